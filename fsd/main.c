@@ -15,6 +15,7 @@
 #include "fsd/locks/lock_release.h"
 #include "fsd/options.h"
 #include "fsd/request/subdir.h"
+#include "fsd/request/writeback.h"
 #include "fsd/store_events.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
@@ -51,6 +52,7 @@ struct kvfs {
     uv_work_t opener;                 /* see on_ready */
     bool denies_write;                /* the user who runs kvfs may not write to the mount */
     struct lock_release lock_release; /* used only with a server */
+    struct writeback writeback;       /* used only with the option writeback */
     int exit_code;
 };
 
@@ -74,6 +76,7 @@ static const char usage[] =
     "  -o cache-size=SIZE memory for small files of a server that were just written or are read ahead\n"
     "                     (default 64M; 0 disables both)\n"
     "  -o replica         read from a replica, which may lag slightly; the mount is read-only\n"
+    "  -o writeback       buffer writes and attribute changes until close, fsync or at most a second, as NFS does\n"
     "  -o password-file=FILE\n"
     "                     read the password from the first line of FILE\n"
     "  -o user=NAME       log in as this user; the mount gets the user's permissions\n"
@@ -227,19 +230,28 @@ static void on_events_stopped(void *user)
 }
 
 /* Stops the notifications first. One may be blocked on a request, so the loop keeps serving until they have stopped. */
+static void on_written_back(void *user)
+{
+    struct kvfs *kvfs = user;
+    if (kvfs->writeback.buffer.changes)
+        kvfs->exit_code = 1;
+    store_events_stop(&kvfs->events, on_events_stopped, kvfs);
+}
+
 static void on_end(struct device *device, int error)
 {
     struct kvfs *kvfs = device->user;
     if (error)
         log_error("%s: FUSE device error: %s", kvfs->fs.mountpoint, error_text(error));
     kvfs->exit_code = error ? 1 : 0;
-    store_events_stop(&kvfs->events, on_events_stopped, kvfs);
+    writeback_stop(&kvfs->fs, kvfs->options.timeo_ms, on_written_back, kvfs);
 }
 
 static void on_signal(uv_signal_t *signal, int number)
 {
     (void)number;
     struct kvfs *kvfs = signal->data;
+    writeback_send_all(&kvfs->fs);
     device_unmount(&kvfs->device);
 }
 
@@ -375,11 +387,14 @@ static int mount_store(struct kvfs *kvfs)
     kvfs->fs.no_negative_dentries = uname(&kernel) != 0 || !kernel_invalidates_negative(kernel.release);
     kvfs->fs.syncs_writes = options->mount_flags & (MS_SYNCHRONOUS | MS_DIRSYNC);
     store_events_attach(&kvfs->events);
+    if (options->writeback)
+        writeback_init(&kvfs->writeback, &kvfs->loop, &kvfs->fs);
     const struct lock_mount mount = {.backend = kvfs->fs.backend,
                                      .inodes = &kvfs->fs.inodes,
                                      .dentries = &kvfs->fs.dentries,
                                      .mountpoint = kvfs->fs.mountpoint,
                                      .on_loss = fence_invalidate,
+                                     .delay_release = writeback_delay_release,
                                      .user = &kvfs->fs};
     if (kvfs->client && lock_release_init(&kvfs->lock_release, &kvfs->loop, &mount))
         kvfs->fs.lock_release = &kvfs->lock_release;

@@ -77,6 +77,7 @@ static const struct option_rule mount_rules[] = {
     {"debug", SET_FLAG, offsetof(struct options, debug)},
     {"nonempty", SET_FLAG, offsetof(struct options, nonempty)},
     {"submounts", SET_FLAG, offsetof(struct options, submounts)},
+    {"writeback", SET_FLAG, offsetof(struct options, writeback)},
     {"replica", SET_FLAG, offsetof(struct options, from_replica)},
     {"uid=", SET_UID, 0},
     {"gid=", SET_GID, 0},
@@ -377,6 +378,9 @@ static int resolve_store(struct parse *parse)
     if (rc == 0 && store->kind == ADDRESS_DIRECTORY && parse->options->from_replica)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "option replica: an embedded store has no replicas; specify a server's address");
+    if (rc == 0 && store->kind == ADDRESS_DIRECTORY && parse->options->writeback)
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "option writeback: an embedded store has no round trips to save; omit the option");
     /* The kernel unmounts whatever is mounted on a name when a lookup of that name fails. */
     if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->soft && parse->options->submounts)
         return errmsg_set(parse->errmsg, -EINVAL,
@@ -483,6 +487,8 @@ char *options_text(const struct options *options)
         rc = buf_printf(&text, "replica: yes\n");
     if (rc == 0 && options->cache_bytes != CACHE_DEFAULT_BYTES)
         rc = buf_printf(&text, "cache-size: %llu\n", (unsigned long long)options->cache_bytes);
+    if (rc == 0 && options->writeback)
+        rc = buf_printf(&text, "writeback: yes\n");
     if (rc == 0 && view->has_uid)
         rc = buf_printf(&text, "uid: %u\n", view->uid);
     if (rc == 0 && view->has_gid)

@@ -84,7 +84,10 @@ uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_reques
     struct cached_inode *inode = lru_table_find(&cache->inodes, id);
     if (!inode)
         return id;
-    uint64_t size = inode->attr.size, offset = request->op == KV_OP_APPEND ? size : request->offset;
+    if (request->options & KV_OPT_TRUNCATE)
+        meta_cache_drop_value(cache, inode);
+    uint64_t size = request->options & KV_OPT_TRUNCATE ? 0 : inode->attr.size;
+    uint64_t offset = request->op == KV_OP_APPEND ? size : request->offset;
     bool has_data = (request->op == KV_OP_WRITE || request->op == KV_OP_APPEND) && request->value.len;
     bool is_known = inode->value_bytes == size ? offset <= size : offset == 0 && request->value.len >= size;
     if (has_data && is_known && !meta_cache_writes_of(cache, id)->in_flight)

@@ -14,7 +14,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { RETRIES = 20000, RETRY_US = 100, COMPARISONS_MAX = 8 };
+enum { RETRIES = 20000, RETRY_US = 100, COMPARISONS_MAX = 8, SEARCHED_FDS_MAX = 256 };
 
 /* Reads the system call in which the thread is blocked. Returns 0, 1 if the thread is running, or -errno. */
 static int read_call(uint32_t thread, struct proc_fd_call *ret_call)
@@ -89,6 +89,36 @@ bool proc_fd_refers_to(uint32_t process, int fd, uint64_t device, uint64_t id)
     snprintf(path, sizeof path, "/proc/%u/fd/%d", process, fd);
     return statx(AT_FDCWD, path, AT_STATX_DONT_SYNC, STATX_INO, &file) == 0 && file.stx_ino == id &&
            makedev(file.stx_dev_major, file.stx_dev_minor) == device;
+}
+
+/* Reads a descriptor's entry in /proc/PID/fdinfo. The entry has no inode number before Linux 5.14. */
+static bool is_writer(int dir, const char *name, uint64_t id)
+{
+    char text[256];
+    unsigned flags;
+    unsigned long long inode;
+    int fd = openat(dir, name, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return false;
+    ssize_t len = read(fd, text, sizeof text - 1);
+    close(fd);
+    text[len < 0 ? 0 : len] = '\0';
+    return sscanf(text, "pos: %*d flags: %o mnt_id: %*d ino: %llu", &flags, &inode) == 2 && inode == id &&
+           (flags & O_ACCMODE) != O_RDONLY;
+}
+
+size_t proc_fd_count_writers(uint32_t thread, uint64_t id)
+{
+    char path[64];
+    const struct dirent *entry;
+    size_t found = 0;
+    snprintf(path, sizeof path, "/proc/%u/fdinfo", thread);
+    DIR *dir = opendir(path);
+    for (int count = 0; dir && count < SEARCHED_FDS_MAX && (entry = readdir(dir)); count++)
+        found += entry->d_name[0] != '.' && is_writer(dirfd(dir), entry->d_name, id);
+    if (dir)
+        closedir(dir);
+    return found;
 }
 
 bool proc_fd_is_mapped(uint32_t process, uint64_t device, uint64_t id)

@@ -8,6 +8,7 @@
 #define KV_FSD_HOST_PROC_FD_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 /* Returns whether the system allows kvfs to inspect other processes. */
@@ -29,6 +30,10 @@ bool proc_fd_is_mapped(uint32_t process, uint64_t device, uint64_t id);
 /* Returns whether the process's descriptor refers to inode `id`. Uses only cached attributes, so it sends no request to
  * this daemon or to the server of another file system. */
 bool proc_fd_refers_to(uint32_t process, int fd, uint64_t device, uint64_t id);
+
+/* Returns the number of the thread's writable descriptors of files with the inode number `id`, on any file system.
+ * Descriptors that cannot be inspected are not counted. */
+size_t proc_fd_count_writers(uint32_t thread, uint64_t id);
 
 /* Checks whether the thread has a descriptor for the open file description that is registered in `epoll` with `data`.
  * Returns 1 if so, 0 if not or if the description is closed, or -errno. */

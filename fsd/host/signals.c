@@ -6,14 +6,23 @@
 
 static uint64_t bit(int signal) { return UINT64_C(1) << (signal - 1); }
 
-bool signals_has_fatal(pid_t thread, bool include_handled)
+static bool has_fatal(struct proc_status status, bool include_handled)
 {
-    struct proc_status status;
-    if (proc_status_read(thread, &status, NULL) < 0)
-        return true;
     /* In a traced process (strace(1), gdb(1)), ignored signals also show as pending. */
     uint64_t ignored = status.ignored | bit(SIGCHLD) | bit(SIGCONT) | bit(SIGURG) | bit(SIGWINCH);
     uint64_t stops = bit(SIGSTOP) | bit(SIGTSTP) | bit(SIGTTIN) | bit(SIGTTOU);
     uint64_t terminating = include_handled ? bit(SIGINT) | bit(SIGTERM) | bit(SIGHUP) | bit(SIGQUIT) : 0;
     return status.pending & ~status.blocked & ~ignored & ~stops & (~status.caught | terminating);
+}
+
+bool signals_has_fatal(pid_t thread, bool include_handled)
+{
+    struct proc_status status;
+    return proc_status_read(thread, &status, NULL) < 0 || has_fatal(status, include_handled);
+}
+
+bool signals_is_killed(pid_t thread)
+{
+    struct proc_status status;
+    return proc_status_read(thread, &status, NULL) == 0 && has_fatal(status, false);
 }

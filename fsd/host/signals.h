@@ -9,5 +9,7 @@
  * SIGTERM, SIGHUP and SIGQUIT count even if the process has a handler for them. Handled timer signals, SIGCHLD and
  * Ctrl-Z never count. Returns true if /proc cannot be read. */
 bool signals_has_fatal(pid_t thread, bool include_handled);
+/* Returns whether the thread is known to be exiting because of a signal, or about to. */
+bool signals_is_killed(pid_t thread);
 
 #endif

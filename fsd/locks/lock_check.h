@@ -14,6 +14,8 @@
 
 enum { LOCK_CHECK_PROBES = 64, LOCK_CHECK_RETRY_MS = 250 };
 
+struct tracked_owner;
+
 /* The parts of the mount that the lock code uses. All are borrowed. */
 struct lock_mount {
     struct backend *backend;
@@ -21,6 +23,9 @@ struct lock_mount {
     const struct dentries *dentries;
     const char *mountpoint;                   /* valid only once the mount is up */
     void (*on_loss)(void *user, uint64_t id); /* called when the mount has lost its locks on a file */
+    /* Called before the locks of a closed owner are released. If it returns true, the release is left to a later call
+     * of lock_release_end_owner. May be NULL. */
+    bool (*delay_release)(void *user, const struct tracked_owner *owner);
     void *user;
 };
 

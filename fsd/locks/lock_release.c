@@ -52,10 +52,10 @@ struct kv_request lock_release_make_unlock(const struct kv_request *lock)
 
 /* --- closed owners --- */
 
-/* Releases the locks of an owner that has exited or closed the file. */
-static void on_owner_closed(void *user, const struct tracked_owner *owner)
+void lock_release_end_owner(struct lock_release *release, const struct tracked_owner *owner)
 {
-    struct lock_release *release = user;
+    if (release->closing)
+        return;
     for (int record = 0; record < 2; record++) {
         struct kv_request unlock = {.op = KV_OP_UNLOCK,
                                     .options = KV_OPT_KIND | KV_OPT_OWNER,
@@ -67,6 +67,13 @@ static void on_owner_closed(void *user, const struct tracked_owner *owner)
         held_locks_record(&release->held, &unlock);
         lock_release_unlock(release, &unlock);
     }
+}
+
+static void on_owner_closed(void *user, const struct tracked_owner *owner)
+{
+    struct lock_release *release = user;
+    if (!release->mount.delay_release || !release->mount.delay_release(release->mount.user, owner))
+        lock_release_end_owner(release, owner);
 }
 
 /* --- events --- */

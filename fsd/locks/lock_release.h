@@ -61,6 +61,8 @@ void lock_release_close(struct lock_release *release);
 void lock_release_before_lock(struct lock_release *release, const struct kv_request *lock);
 /* Releases the locks on this file whose owners have exited or closed it. */
 void lock_release_poll(struct lock_release *release, uint64_t id);
+/* Releases the locks of an owner that has exited or closed the file. */
+void lock_release_end_owner(struct lock_release *release, const struct tracked_owner *owner);
 /* Starts to track a new owner whose grant has been recorded, and replies to `req`. If the owner cannot be tracked,
  * releases the lock and replies with ENOLCK. */
 void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const struct kv_request *lock);

@@ -1,5 +1,5 @@
 /* The table of FUSE operations. The kernel itself handles access checks (default_permissions), and the locks of an
- * embedded store (device.c). It never sends release or releasedir, because open and opendir are disabled (op_open).
+ * embedded store (device.c). It never sends releasedir, and sends release only with the option writeback (op_open).
  */
 #include "fsd/ops/ops.h"
 
@@ -21,8 +21,9 @@ const struct fuse_lowlevel_ops fs_ops = {
     .statfs = op_statfs,
     .ioctl = op_ioctl,
     .open = op_open,
-    .opendir = op_open,
-    .flush = op_open,
+    .opendir = op_opendir,
+    .flush = op_flush,
+    .release = op_release,
     .read = op_read,
     .write = op_write,
     .fallocate = op_fallocate,

@@ -28,6 +28,9 @@ void op_statfs(fuse_req_t req, fuse_ino_t ino);
 void op_ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void *argument, struct fuse_file_info *file,
               unsigned flags, const void *input, size_t input_size, size_t size);
 void op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file);
+void op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file);
+void op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file);
+void op_release(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file);
 void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *file);
 void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset, struct fuse_file_info *file);
 void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t length, struct fuse_file_info *file);

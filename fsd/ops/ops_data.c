@@ -1,8 +1,9 @@
-/* FUSE operations on file contents: read, write, fallocate, lseek, copy_file_range and fsync. */
+/* FUSE operations on file contents: open, close, read, write, fallocate, lseek, copy_file_range and fsync. */
 #include "fsd/ops/ops.h"
 
 #include "fsd/ops/caller.h"
 #include "fsd/request/direct_io.h"
+#include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 
 #include <fcntl.h>
@@ -16,12 +17,36 @@ enum { READ_PIECES_MAX = 512 };
 /* The maximum file size. */
 static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
 
-/* Handles open, opendir and flush. For these, the kernel treats ENOSYS as success and never sends the request again. */
-void op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+/* For opendir, open and flush, the kernel treats ENOSYS as success and never sends the request again. Only the option
+ * writeback needs open and flush. */
+void op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
 {
     (void)ino;
     (void)file;
     fuse_reply_err(req, ENOSYS);
+}
+
+void op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+{
+    int rc = fs_of(req)->writeback ? writeback_open(req, id_of_ino(ino), file) : -ENOSYS;
+    if (rc < 0)
+        fuse_reply_err(req, -rc);
+    else if (fuse_reply_open(req, file) < 0)
+        writeback_release(fs_of(req), id_of_ino(ino), file);
+}
+
+void op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+{
+    if (fs_of(req)->writeback)
+        writeback_close_file(req, id_of_ino(ino), file);
+    else
+        fuse_reply_err(req, ENOSYS);
+}
+
+void op_release(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+{
+    writeback_release(fs_of(req), id_of_ino(ino), file);
+    fuse_reply_err(req, 0);
 }
 
 /* Copies the pieces into one buffer, for a reply that has too many for writev(2). */
@@ -65,6 +90,10 @@ void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct f
     if (control_files_read(req, ino, size, offset))
         return;
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
+    if (writeback_holds_truncation(fs_of(req), id_of_ino(ino))) {
+        fuse_reply_buf(req, NULL, 0);
+        return;
+    }
     struct kv_request request = {
         .op = KV_OP_READ, .inode = kv_ref_id(id_of_ino(ino)), .offset = (uint64_t)offset, .length = size};
     struct fs_call *call = fs_call(req, finish_read);
@@ -75,25 +104,10 @@ void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct f
     fs_submit(call, &request);
 }
 
-/* Invalidates the data of a failed write, which the kernel put into its page cache before sending it. The reply cannot
- * wait for the notification, which may need a page that this write has locked. So the attributes are invalidated too:
- * the next read then sends a getattr, which waits until the pages are gone (attr_barrier.h). */
-static void drop_unwritten(const struct fs_call *call)
-{
-    struct fs *fs = call->fs;
-    struct attr_state *state = fs->backend->shared ? lookup_counts_attr(&fs->inodes, call->id) : NULL;
-    if (state)
-        attr_state_on_failed_write(state);
-    /* attributes only, so this cannot block */
-    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0);
-    if (fs->notifier && lookup_counts_paged(&fs->inodes, call->id))
-        notifier_range(fs->notifier, call->id, call->offset, call->size);
-}
-
 static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error) {
-        drop_unwritten(call);
+        fs_drop_unwritten(call->fs, call->id, call->offset, call->size);
         fuse_reply_err(call->req, fs_errno(call, reply->error));
     } else {
         fuse_reply_write(call->req, call->size);
@@ -147,6 +161,26 @@ static void drop_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
     }
 }
 
+/* Buffers a write and replies, unless the write must be synchronous. The kernel already writes back a mapping in the
+ * background, and msync(2) relies on the reply. */
+static bool buffer_write(fuse_req_t req, uint64_t id, struct bytes data, off_t offset, struct fuse_file_info *file)
+{
+    struct fs *fs = fs_of(req);
+    if (!file->fh || file->writepage || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) || direct_io_is_direct(file) ||
+        fs->setid_pending_id == id || offset > MAX_OFFSET - (off_t)data.len)
+        return false;
+    struct kv_request request = {.op = file->flags & O_APPEND ? KV_OP_APPEND : KV_OP_WRITE,
+                                 .options = fs->current.drops_setid ? KV_OPT_DROP_SETID : 0,
+                                 .inode = kv_ref_id(id),
+                                 .offset = (uint64_t)offset,
+                                 .value = data};
+    direct_io_record_buffered(fs, id, file);
+    if (!writeback_add(req, &request, file->fh))
+        return false;
+    fuse_reply_write(req, data.len);
+    return true;
+}
+
 /* An O_APPEND write goes to the current end of the file in the store, because other hosts may have appended since the
  * kernel computed its offset. The write-back of a mapping always uses its offset. */
 void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset, struct fuse_file_info *file)
@@ -154,6 +188,8 @@ void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off
     bool append = file->flags & O_APPEND && !file->writepage;
     if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
         size = (size_t)(MAX_OFFSET - offset); /* a short write, as in write(2) */
+    if (buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file))
+        return;
     struct fs_call *call = fs_call(req, append                      ? finish_append
                                         : direct_io_is_direct(file) ? finish_direct_write
                                                                     : finish_write);
@@ -287,15 +323,25 @@ void op_copy_file_range(fuse_req_t req, fuse_ino_t ino, off_t offset, struct fus
     fs_run(req, finish_copy, id_of_ino(target), &request);
 }
 
+static const struct kv_request *finish_fsync(struct fs_call *call, const struct kv_reply *reply)
+{
+    int error = reply->error ? reply->error : writeback_take_error(call->fs, call->id, call->handle);
+    fuse_reply_err(call->req, error ? fs_errno(call, error) : 0);
+    return NULL;
+}
+
 /* Handles fsync and fsyncdir. The store syncs all its changes together, so fdatasync is no cheaper. */
 void op_fsync(fuse_req_t req, fuse_ino_t ino, int datasync, struct fuse_file_info *file)
 {
     (void)datasync;
-    (void)file;
     if (control_files_has_ino(ino)) {
         fuse_reply_err(req, 0);
         return;
     }
-    struct kv_request request = {.op = KV_OP_SYNC, .inode = kv_ref_id(id_of_ino(ino))};
-    fs_run(req, finish_none, id_of_ino(ino), &request);
+    struct fs_call *call = fs_call(req, finish_fsync);
+    if (!call)
+        return;
+    call->id = id_of_ino(ino);
+    call->handle = file->fh;
+    fs_submit(call, &(struct kv_request){.op = KV_OP_SYNC, .inode = kv_ref_id(call->id)});
 }

@@ -5,6 +5,7 @@
 #include "fsd/ops/caller.h"
 #include "fsd/ops/setattr.h"
 #include "fsd/request/recalls.h"
+#include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 
 #include <linux/capability.h>
@@ -32,8 +33,9 @@ void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
         fs_reply_last_known_root(req, fs->current.wants_btime);
         return;
     }
-    const struct kv_attr *cached = fs_has_leases(fs) ? meta_cache_attr(&fs->meta_cache, id_of_ino(ino)) : NULL;
-    if (cached && !(file && fence_forbids_caching(fs, cached->id))) {
+    bool must_flush = writeback_is_dirty(fs, id_of_ino(ino)) && !writeback_holds_truncation(fs, id_of_ino(ino));
+    const struct kv_attr *cached = must_flush ? NULL : fs_cached_attr(fs, id_of_ino(ino), file);
+    if (cached) {
         fs_reply_cached(req, &getattr, cached);
         return;
     }
@@ -119,17 +121,55 @@ static const struct kv_request *drop_setid(struct fs_call *call)
     return caller_add_conditions(call);
 }
 
+/* --- a buffered setattr --- */
+
+/* Buffers the request and replies, if the outcome follows from the inode's attributes in the store. Set-id bits and the
+ * changes of a non-owner depend on the caller's groups and capabilities, so those are left to the store. */
+static bool buffer_setattr(fuse_req_t req, struct kv_request request, bool needs_owner, const struct kv_attr *stored,
+                           uint64_t handle)
+{
+    struct kv_attr base = *stored, current = base;
+    writeback_apply(fs_of(req), &current);
+    if (needs_owner)
+        caller_require_owner(req, &request);
+    uint32_t modes = current.mode | (request.options & KV_OPT_MODE ? request.mode : 0);
+    if (modes & (S_ISUID | S_ISGID) || (request.options & KV_OPT_IF_OWNER && request.if_owner != current.uid) ||
+        (request.options & KV_OPT_SIZE && request.size > VALUE_BYTES_MAX) || !writeback_add(req, &request, handle))
+        return false;
+    fs_reply_setattr(req, &base, base.leased);
+    return true;
+}
+
+/* Continues a truncation whose file was not in the mount's cache. It is buffered even so, to keep a rewrite atomic. */
+static const struct kv_request *finish_stat_for_truncation(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (!reply->error && buffer_setattr(call->req, call->second, false, &reply->attr, call->handle))
+        return NULL;
+    call->finish = finish_setattr;
+    return &call->second;
+}
+
 void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, struct fuse_file_info *file)
 {
-    (void)file;
-    const struct kv_request *first;
+    struct fs *fs = fs_of(req);
+    uint64_t id = id_of_ino(ino), handle = file ? file->fh : 0;
+    const struct kv_request request = setattr_request(id, attr, valid, fs->current.drops_setid), *first;
+    const struct kv_request stat = {.op = KV_OP_STAT, .inode = request.inode};
+    const struct kv_attr *cached = fs->writeback && valid ? fs_cached_attr(fs, id, false) : NULL;
+    if (cached && buffer_setattr(req, request, setattr_needs_owner(valid), cached, handle))
+        return;
     struct fs_call *call = fs_call(req, finish_setattr);
     if (!call)
         return;
-    call->id = id_of_ino(ino);
-    call->second = setattr_request(call->id, attr, valid, call->fs->current.drops_setid);
+    call->id = id;
+    call->second = request;
     if (!valid) {
         first = drop_setid(call);
+    } else if (fs->writeback && !cached && valid & FUSE_SET_ATTR_SIZE && !attr->st_size &&
+               !setattr_needs_owner(valid)) {
+        call->finish = finish_stat_for_truncation;
+        call->handle = handle;
+        first = &stat;
     } else if (fuse_req_ctx(req)->uid && setattr_needs_groups(attr, valid)) {
         call->finish = finish_attr;
         first = caller_add_conditions(call);

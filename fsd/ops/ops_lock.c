@@ -4,6 +4,7 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/locks/lock_release.h"
+#include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 
 #include <sys/file.h>
@@ -116,7 +117,8 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
         lock_release_unlock(call->fs->lock_release, &call->second);
     /* the lock ended with the file or the permission */
     bool has_ended = reply->error == -ESTALE || reply->error == -EACCES;
-    fuse_reply_err(call->req, reply->error && !has_ended ? fs_errno(call, reply->error) : 0);
+    int error = reply->error && !has_ended ? reply->error : writeback_take_error(call->fs, call->id, 0);
+    fuse_reply_err(call->req, error ? fs_errno(call, error) : 0);
     return NULL;
 }
 
@@ -154,19 +156,41 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
 }
 
 /* Unlocking a lost lock lifts the fence. So the kernel must first discard the pages that were modified through a
- * mapping, or it would write them back afterwards. */
+ * mapping, or it would write them back afterwards. Returns true if the call waits for that. */
+static bool await_discard(struct fs_call *call)
+{
+    struct fs *fs = call->fs;
+    if (!held_locks_has_lost(&fs->lock_release->held, call->id, call->second.owner) ||
+        !notifier_inode(fs->notifier, call->id, true))
+        return false;
+    call->finish = start_unlock;
+    fs_await_kernel(call, false);
+    return true;
+}
+
+/* Continues an unlock that has waited for buffered changes. If its caller has stopped waiting, the unlock is sent in
+ * the background, after those changes. */
+static const struct kv_request *finish_writeback(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error == -ECANCELED)
+        return finish_none(call, reply);
+    if (reply->error) {
+        start_unlock(call, reply);
+        return finish_unlock(call, reply);
+    }
+    return await_discard(call) ? NULL : start_unlock(call, reply);
+}
+
 static void unlock(fuse_req_t req, const struct kv_request *request)
 {
-    struct fs_call *call = fs_call(req, start_unlock);
+    struct fs_call *call = fs_call(req, finish_writeback);
     if (!call)
         return;
-    struct fs *fs = call->fs;
     call->id = request->inode.id;
     call->second = *request;
-    if (held_locks_has_lost(&fs->lock_release->held, call->id, request->owner) &&
-        notifier_inode(fs->notifier, call->id, true))
-        fs_await_kernel(call, false);
-    else
+    if (writeback_await(call))
+        fs_allow_interrupt(call);
+    else if (!await_discard(call))
         fs_submit(call, start_unlock(call, NULL));
 }
 

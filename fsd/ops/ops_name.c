@@ -2,6 +2,7 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/request/recalls.h"
+#include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 
 #include <fcntl.h>
@@ -104,16 +105,19 @@ static const struct kv_request *reply_created(struct fs_call *call, const struct
 {
     struct fs *fs = call->fs;
     struct fuse_entry_param entry;
-    int rc = reply->error ? reply->error : fs_entry(call, &reply->attr, &entry);
+    struct fuse_file_info file = {.flags = call->flags};
+    int rc = reply->error ? reply->error : writeback_open(call->req, reply->attr.id, &file);
+    if (rc == 0)
+        rc = fs_entry(call, &reply->attr, &entry);
     if (rc < 0) {
+        writeback_release(fs, reply->attr.id, &file);
         fuse_reply_err(call->req, error_to_errno(rc));
-        return NULL;
-    }
-    struct fuse_file_info file = {.flags = call->flags, .keep_cache = 1, .noflush = 1};
-    if (fuse_reply_create(call->req, &entry, &file) < 0)
+    } else if (fuse_reply_create(call->req, &entry, &file) < 0) {
+        writeback_release(fs, reply->attr.id, &file);
         fs_forget(fs, reply->attr.id, 1);
-    else
+    } else {
         fs_record_dentry(fs, &call->dentry, reply->attr.id);
+    }
     return NULL;
 }
 

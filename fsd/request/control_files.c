@@ -3,6 +3,7 @@
 #include "fsd/request/fs.h"
 #include "fsd/request/recalls.h"
 #include "fsd/request/statx.h"
+#include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
 
@@ -132,6 +133,8 @@ static int write_stats(struct fs *fs, struct buf *text)
                         (unsigned long long)fs->recalls->stuck, (unsigned long long)fs->recalls->lost);
     if (rc == 0 && fs->recalls && !fs->from_replica)
         rc = write_data_stats(&fs->meta_cache.values, text);
+    if (rc == 0 && fs->writeback)
+        rc = writeback_print_stats(fs->writeback, text);
     if (rc == 0 && fs_records_dentries(fs))
         rc = buf_printf(text, "cache.dentries: %zu\n", fs->dentries.count);
     return rc;

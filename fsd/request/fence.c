@@ -1,7 +1,7 @@
 #include "fsd/request/fence.h"
 
 #include "fsd/locks/lock_release.h"
-#include "fsd/request/fs.h"
+#include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 
 void fence_call_close(struct fence_call *fence)
@@ -84,7 +84,7 @@ const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_reque
     struct fence_call *fence = &call->fence;
     struct lock_release *release = call->fs->lock_release;
     bool is_retry = fence->id;
-    uint64_t id = release ? file_of(call, request) : 0;
+    uint64_t id = release && call->req ? file_of(call, request) : 0;
     fence->id = 0;
     if (!id)
         return NULL;
@@ -123,6 +123,7 @@ const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply
 void fence_invalidate(void *user, uint64_t id)
 {
     struct fs *fs = user;
+    writeback_on_lock_loss(fs, id);
     fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0); /* attributes only, so this cannot block */
     notifier_inode(fs->notifier, id, true);                              /* unmaps the pages, and discards dirty ones */
 }

@@ -60,6 +60,9 @@ struct lock_release;
 struct device;
 struct recalls;
 struct fs_call;
+struct write_buffer_change;
+struct writeback;
+struct writeback_waiter;
 
 /* Handles the store's reply. Either replies to call->req and returns NULL, or returns the operation's next request. */
 typedef const struct kv_request *fs_finish(struct fs_call *call, const struct kv_reply *reply);
@@ -83,7 +86,7 @@ struct fs_dentry {
 struct fs_call {
     struct kv_call call; /* must be first: the backend passes it to the callback */
     struct fs *fs;
-    fuse_req_t req;
+    fuse_req_t req; /* NULL for a buffered change */
     fs_finish *finish;
     uint64_t id;           /* the inode that the operation addresses, or 0 if it addresses a name */
     uint64_t offset;       /* readdir: the position; write: the offset that the kernel sent */
@@ -109,6 +112,10 @@ struct fs_call {
     struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
     struct fs_call *next_awaiting;
     struct fs_dentry dentry, target; /* the `inode` and `target` of the first request */
+    /* used with the option writeback */
+    uint64_t handle;                    /* fuse_file_info.fh */
+    struct write_buffer_change *change; /* the buffered change that the call sends */
+    struct writeback_waiter *waiter;    /* set while the call waits for buffered changes */
 };
 
 /* Properties of the current FUSE request that libfuse does not pass on. device.c sets them from the raw message. */
@@ -149,6 +156,7 @@ struct fs {
     uint64_t recall_count;
     struct lock_release *lock_release; /* NULL if the kernel manages locks, for this host only */
     struct recalls *recalls;           /* NULL for an embedded store */
+    struct writeback *writeback;       /* NULL without the option writeback */
     struct meta_cache meta_cache;
     struct prefetcher prefetcher;
     struct kv_reply cached_reply; /* the last reply from meta_cache */
@@ -193,6 +201,14 @@ struct fs_call *fs_call(fuse_req_t req, fs_finish *finish);
 /* Sends the call's first request. Returns true if the call is waiting, and false if it has completed. The request's
  * memory is borrowed only until this function returns. */
 bool fs_submit(struct fs_call *call, const struct kv_request *request);
+/* Like fs_call and fs_submit, for a buffered change, which has no FUSE request. Returns NULL if memory runs out. */
+struct fs_call *fs_call_buffered(struct fs *fs, fs_finish *finish);
+bool fs_submit_buffered(struct fs_call *call, const struct kv_request *request);
+/* Continues a call that has waited for buffered changes. Sends `request` if there is one and `error` is 0. Otherwise
+ * runs call->finish with a reply that has only that error. */
+void fs_resume(struct fs_call *call, const struct kv_request *request, int error);
+/* Lets a signal end a waiting call. fs_submit does this itself. */
+void fs_allow_interrupt(struct fs_call *call);
 /* Suspends the call until the notifier has sent all notifications. A finish function that calls this must return NULL.
  * On resuming, the call sends call->second if `sends_second` is true, and otherwise runs call->finish with an empty
  * reply. */
@@ -216,6 +232,8 @@ int fs_errno(const struct fs_call *call, int error);
 /* Replies with an entry and increments the inode's lookup count, or replies with an error if that fails. */
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
+/* Replies to a setattr on a mount of a server. */
+void fs_reply_setattr(fuse_req_t req, const struct kv_attr *attr, bool leased);
 /* Replies to a getattr with attributes from the mount's cache. */
 void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
 /* Replies to a getattr, including the creation time if `wants_btime` is true. */
@@ -225,8 +243,17 @@ void fs_reply_last_known_root(fuse_req_t req, bool wants_btime);
 /* Returns whether the leases are valid, so that the mount's cache may be used. Checks the clock, because the leases
  * may have expired while kvfs was stopped or the host was suspended, before the loop has noticed. */
 static inline bool fs_has_leases(const struct fs *fs) { return fs->leased && clock_now_ms() < fs->lease_end_ms; }
+/* Returns the attributes with which a getattr can be served from the mount's cache, or NULL. */
+static inline const struct kv_attr *fs_cached_attr(struct fs *fs, uint64_t id, bool is_open_file)
+{
+    const struct kv_attr *cached = fs_has_leases(fs) ? meta_cache_attr(&fs->meta_cache, id) : NULL;
+    return cached && is_open_file && fence_forbids_caching(fs, id) ? NULL : cached;
+}
 /* Returns whether the kernel may cache this call's reply. */
 bool fs_may_cache(const struct fs_call *call, bool leased);
+/* Invalidates the data of a failed write, which the kernel put into its page cache before sending it. A size of 0 means
+ * the rest of the file. */
+void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
 /* Increments the inode's lookup count and fills *ret_entry for the reply. Returns -ENOMEM on failure. */
 int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry_param *ret_entry);
 /* Decrements the lookup count, after a FORGET or when a reply did not reach the kernel. */

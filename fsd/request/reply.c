@@ -2,6 +2,7 @@
 #include "fsd/request/fs.h"
 
 #include "fsd/request/statx.h"
+#include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
 
@@ -46,9 +47,25 @@ static struct attr_state *attr_state_of(struct fs *fs, uint64_t id)
  * sends a getattr at the next use, and the mount's cache serves it. */
 static bool is_unchecked(const struct fs_call *call) { return call->fs->backend->shared && call->sent.is_write; }
 
-int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry_param *ret_entry)
+/* The reply to the write cannot wait for the notification, which may need a page that the write has locked. So the
+ * attributes are invalidated too: the next read then sends a getattr, which waits until the pages are gone
+ * (attr_barrier.h). */
+void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
+{
+    struct attr_state *state = fs->backend->shared ? lookup_counts_attr(&fs->inodes, id) : NULL;
+    if (state)
+        attr_state_on_failed_write(state);
+    /* attributes only, so this cannot block */
+    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0);
+    if (fs->notifier && lookup_counts_paged(&fs->inodes, id))
+        notifier_range(fs->notifier, id, offset, size);
+}
+
+int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct fuse_entry_param *ret_entry)
 {
     struct fs *fs = call->fs;
+    struct kv_attr current = *stored, *attr = &current;
+    bool is_dirty = writeback_apply(fs, attr);
     int rc = lookup_counts_add(&fs->inodes, attr->id);
     if (rc < 0)
         return rc;
@@ -62,7 +79,9 @@ int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry
         .ino = ino_of_id(attr->id),
         .attr = attr_to_stat(attr, &fs->view),
         .attr_timeout =
-            is_unchecked(call) || (state && state->unleased_pages) || fence_forbids_caching(fs, attr->id) ? 0 : timeout,
+            is_dirty || is_unchecked(call) || (state && state->unleased_pages) || fence_forbids_caching(fs, attr->id)
+                ? 0
+                : timeout,
         .entry_timeout = fs->caches_entries || fs->from_replica || !fs->backend->shared ? timeout : 0,
     };
     return 0;
@@ -72,6 +91,8 @@ void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups)
 {
     if (lookup_counts_forget(&fs->inodes, id, lookups))
         releases_add(&fs->releases, id);
+    if (fs->writeback && !fs_kernel_has_inode(fs, id))
+        writeback_take_error(fs, id, 0); /* it has been logged, and no program is left to report it to */
     if (fs->dentries.count && !fs_kernel_has_inode(fs, id))
         dentries_forget(&fs->dentries, id);
 }
@@ -137,10 +158,13 @@ void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
 }
 
 /* Replies to a getattr, or defers the reply until the kernel's inode is current. */
-static void reply_getattr(fuse_req_t req, const struct kv_attr *attr, const struct fs_getattr_args *getattr,
+static void reply_getattr(fuse_req_t req, const struct kv_attr *stored, const struct fs_getattr_args *getattr,
                           bool leased, double timeout_s)
 {
     struct fs *fs = fs_of(req);
+    struct kv_attr current = *stored, *attr = &current;
+    if (writeback_apply(fs, attr))
+        timeout_s = 0;
     struct attr_worker *worker = attr_barrier_find_worker(&fs->barrier, req);
     struct attr_state *state = attr_state_of(fs, attr->id);
     if (worker)
@@ -152,20 +176,26 @@ static void reply_getattr(fuse_req_t req, const struct kv_attr *attr, const stru
     fs_reply_stat(req, getattr->wants_btime, attr, timeout_s);
 }
 
-static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
+void fs_reply_setattr(fuse_req_t req, const struct kv_attr *stored, bool leased)
 {
-    struct fs *fs = call->fs;
+    struct fs *fs = fs_of(req);
+    struct kv_attr current = *stored, *attr = &current;
+    writeback_apply(fs, attr);
     struct attr_state *state = lookup_counts_attr(&fs->inodes, attr->id);
     if (state) {
-        attr_state_on_reply(state, attr, is_leased(call, attr));
+        attr_state_on_reply(state, attr, leased);
         attr_state_on_write_reply(state);
     }
     /* The kernel validates its cached pages against the mtime in every reply except that to a setattr. Pages from
      * before another mount's write would thus appear current forever. So this reply has a wrong mtime on purpose: the
      * next getattr returns a different one, and the kernel drops the pages. */
-    struct kv_attr wrong = *attr;
-    wrong.mtime_ns ^= 1;
-    fs_reply_stat(call->req, call->getattr.wants_btime, &wrong, 0);
+    attr->mtime_ns ^= 1;
+    fs_reply_stat(req, false, attr, 0);
+}
+
+static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
+{
+    fs_reply_setattr(call->req, attr, is_leased(call, attr));
 }
 
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)

@@ -2,6 +2,7 @@
 #include "fsd/request/fs.h"
 
 #include "fsd/host/signals.h"
+#include "fsd/request/writeback.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
@@ -61,7 +62,7 @@ static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
 
 /* Sends a request to the store. Returns the reply if it is available immediately, or NULL. While the session has
  * leases, adds KV_OPT_LEASE so that the reply can be cached. A readdir sets that option itself. */
-static const struct kv_reply *send_request(struct fs_call *call, const struct kv_request *request)
+static const struct kv_reply *send_now(struct fs_call *call, const struct kv_request *request)
 {
     struct fs *fs = call->fs;
     const struct kv_op_info *info = kv_op_info(request->op);
@@ -92,6 +93,17 @@ static const struct kv_reply *send_request(struct fs_call *call, const struct kv
     if (reply)
         meta_cache_on_reply(&fs->meta_cache, &call->sent, reply);
     return reply;
+}
+
+/* Like send_now, but the request first waits for the buffered changes that it depends on. */
+static const struct kv_reply *send_request(struct fs_call *call, const struct kv_request *request)
+{
+    struct fs *fs = call->fs;
+    if (!fs->writeback)
+        return send_now(call, request);
+    if (writeback_delay(call, request, &fs->writeback->failure.error))
+        return NULL;
+    return fs->writeback->failure.error ? &fs->writeback->failure : send_now(call, request);
 }
 
 /* Processes replies and follow-up requests until the operation completes or has to wait. Returns true if it waits. */
@@ -125,6 +137,12 @@ static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
         prefetcher_run(&fs->prefetcher);
 }
 
+bool fs_submit_buffered(struct fs_call *call, const struct kv_request *request)
+{
+    call->dentry.dir = call->target.dir = 0;
+    return advance(call, send_now(call, request));
+}
+
 void fs_await_kernel(struct fs_call *call, bool sends_second)
 {
     call->awaits_kernel = true;
@@ -156,6 +174,20 @@ void fs_fetch_attr(fuse_req_t req, uint64_t id, const struct fs_getattr_args *ge
         fs_set_deadline(call, -ETIMEDOUT);
 }
 
+/* The replies to the buffered changes have usually put the attributes for a waiting getattr into the mount's cache. */
+void fs_resume(struct fs_call *call, const struct kv_request *request, int error)
+{
+    struct fs *fs = call->fs;
+    bool is_getattr = !error && call->finish == finish_getattr;
+    const struct kv_attr *cached = is_getattr ? fs_cached_attr(fs, call->id, call->getattr.is_open_file) : NULL;
+    if (cached) {
+        fs_reply_cached(call->req, &call->getattr, cached);
+        call_free(call);
+    } else {
+        advance(call, request && !error ? send_now(call, request) : &(struct kv_reply){.error = error});
+    }
+}
+
 void fs_on_notified(struct fs *fs)
 {
     static const struct kv_reply nothing = {0};
@@ -182,10 +214,14 @@ static void stop_awaiting(struct fs_call *call, int code)
 static void abort_call(struct fs_call *call, int code)
 {
     call->is_aborted = true;
-    if (call->awaits_kernel)
+    if (call->waiter) {
+        writeback_cancel(call);
+        fs_resume(call, NULL, code);
+    } else if (call->awaits_kernel) {
         stop_awaiting(call, code);
-    else
+    } else {
         backend_cancel(call->fs->backend, &call->call, code);
+    }
 }
 
 /* Returns whether an interrupted call must be aborted. Any signal aborts a blocking lock request (fcntl(2), flock(2)),
@@ -193,6 +229,8 @@ static void abort_call(struct fs_call *call, int code)
  * handles. */
 static bool should_abort(const struct fs_call *call)
 {
+    if (call->waiter && !fuse_req_interrupted(call->req))
+        return signals_is_killed(fuse_req_ctx(call->req)->pid);
     return call->waits || signals_has_fatal(fuse_req_ctx(call->req)->pid, call->fs->backend->shared);
 }
 
@@ -200,7 +238,7 @@ static void on_interrupt(fuse_req_t req, void *user)
 {
     (void)req;
     struct fs_call *call = user;
-    if (!backend_connected(call->fs->backend) && should_abort(call)) {
+    if ((call->waits && call->waiter) || (!backend_connected(call->fs->backend) && should_abort(call))) {
         abort_call(call, -EINTR);
         return;
     }
@@ -225,18 +263,16 @@ static void on_deadline(uv_timer_t *timer)
         uv_timer_start(timer, on_deadline, (uint64_t)(deadlines->first->deadline_ms - now_ms), 0);
 }
 
-struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
+static struct fs_call *call_new(struct fs *fs, fuse_req_t req, fs_finish *finish)
 {
-    struct fs *fs = fs_of(req);
     struct fs_call *call = fs->free_calls;
     if (call) {
         fs->free_calls = call->next;
     } else {
-        call = fs->call_count < FS_CALLS_MAX ? calloc(1, sizeof *call) : NULL;
-        if (!call) {
-            fuse_reply_err(req, EAGAIN);
+        /* the write buffer has a limit of its own */
+        call = fs->call_count < FS_CALLS_MAX || !req ? calloc(1, sizeof *call) : NULL;
+        if (!call)
             return NULL;
-        }
         fs->call_count++;
         call->fs = fs;
         call->call.on_reply = on_reply;
@@ -245,10 +281,23 @@ struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
     call->finish = finish;
     call->id = 0;
     call->flags = 0;
+    call->dentry.id = call->target.id = 0;
     call->is_direct = call->waits = call->awaits_kernel = call->is_aborted = false;
     call->getattr = (struct fs_getattr_args){.wants_btime = fs->current.wants_btime};
     return call;
 }
+
+struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
+{
+    struct fs_call *call = call_new(fs_of(req), req, finish);
+    if (!call)
+        fuse_reply_err(req, EAGAIN);
+    return call;
+}
+
+struct fs_call *fs_call_buffered(struct fs *fs, fs_finish *finish) { return call_new(fs, NULL, finish); }
+
+void fs_allow_interrupt(struct fs_call *call) { fuse_req_interrupt_func(call->req, on_interrupt, call); }
 
 static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref *ref, struct fs_dentry *ret_dentry)
 {
@@ -276,7 +325,7 @@ bool fs_submit(struct fs_call *call, const struct kv_request *request)
     call->may_return_inode = kind == KV_REPLY_ATTR || kind == KV_REPLY_ENTRIES;
     if (call->may_return_inode)
         call->generation = inuse_replies_begin_request(&call->fs->inuse);
-    fuse_req_interrupt_func(call->req, on_interrupt, call);
+    fs_allow_interrupt(call);
     return true;
 }
 
@@ -322,6 +371,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
 
 void fs_close(struct fs *fs)
 {
+    writeback_close(fs);
     while (fs->free_calls) {
         struct fs_call *call = fs->free_calls;
         fs->free_calls = call->next;

@@ -2,7 +2,7 @@
 _kvfs() {
     local cur=${COMP_WORDS[COMP_CWORD]} prev=${COMP_WORDS[COMP_CWORD - 1]} prefix
     local options='uid= gid= umask= soft hard timeo= password-file= allow_other noallow_other auto_unmount
-        nonempty submounts cache-size= replica ro nosuid nodev noexec sync async dirsync remount debug
+        nonempty submounts cache-size= replica writeback ro nosuid nodev noexec sync async dirsync remount debug
         durability=memory durability=written durability=synced persistence=log+snapshots
         persistence=log persistence=snapshots persistence=none save= keep-snapshots= snapshot-at-exit=yes
         snapshot-at-exit=no maxmemory= maxmemory-policy=noeviction maxmemory-policy=allkeys-lru

@@ -1,0 +1,450 @@
+#include "fsd/request/writeback.h"
+
+#include "fsd/cache/logged_path.h"
+#include "fsd/host/proc_fd.h"
+#include "fsd/locks/lock_release.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdlib.h>
+
+enum { WAITER_IDS = 4 }; /* a rename involves two directories and two inodes */
+
+/* A call, or the release of a closed owner's locks, that waits for the changes up to `number`. */
+struct writeback_waiter {
+    TAILQ_ENTRY(writeback_waiter) link;
+    uint64_t ids[WAITER_IDS];
+    uint64_t number;
+    struct fs_call *call; /* NULL for a release */
+    struct tracked_owner owner;
+    bool has_request;
+    struct kv_request request;
+    char bytes[]; /* the memory that `request` points to */
+};
+
+static struct write_buffer_handle *handle_of(uint64_t fh) { return (struct write_buffer_handle *)(uintptr_t)fh; }
+
+static bool has_lost_lock(const struct fs *fs, uint64_t id)
+{
+    return fs->lock_release && locks_has(&fs->lock_release->held.lost, id);
+}
+
+/* --- sending --- */
+
+static void on_timer(uv_timer_t *timer);
+
+static void run_soon(struct writeback *writeback) { uv_timer_start(&writeback->timer, on_timer, 0, 0); }
+
+/* The kernel has the data of a failed change in its page cache, and its attributes in the inode. */
+static void report_loss(struct writeback *writeback, uint64_t id, struct write_buffer_loss loss, int error)
+{
+    struct fs *fs = writeback->fs;
+    struct logged_path path;
+    if (!loss.changes)
+        return;
+    writeback->lost.changes += loss.changes;
+    writeback->lost.bytes += loss.bytes;
+    log_error("cannot write back inode %" PRIu64 " (%s): %s; discarded %zu buffered changes with %zu bytes", id,
+              logged_path_find(&fs->dentries, id, &path), error_text(error), loss.changes, loss.bytes);
+    fs_drop_unwritten(fs, id, 0, 0);
+    if (!fs_kernel_has_inode(fs, id))
+        write_buffer_take_error(&writeback->buffer, id); /* no program is left to report it to */
+}
+
+static void advance(struct writeback *writeback, bool is_closing);
+
+static const struct kv_request *finish_change(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct fs *fs = call->fs;
+    struct writeback *writeback = fs->writeback;
+    int error = reply->error == -ENOENT ? -ESTALE : reply->error;
+    report_loss(writeback, call->id, write_buffer_complete(&writeback->buffer, call->change, error), error);
+    /* The reply to an earlier lookup may still arrive with older attributes. This makes the kernel discard them. */
+    if (!write_buffer_is_dirty(&writeback->buffer, call->id))
+        fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0);
+    if (writeback->is_sending)
+        run_soon(writeback);
+    else
+        advance(writeback, error == -ECANCELED);
+    return NULL;
+}
+
+static void fail_change(struct writeback *writeback, struct write_buffer_change *change, int error)
+{
+    uint64_t id = change->request.inode.id;
+    report_loss(writeback, id, write_buffer_complete(&writeback->buffer, change, error), error);
+}
+
+/* Locking and unlocking wait for the buffer, so the mount's locks are now those under which the change was made. */
+static void send_change(struct writeback *writeback, struct write_buffer_change *change)
+{
+    struct fs *fs = writeback->fs;
+    struct kv_request request = change->request;
+    uint64_t id = request.inode.id;
+    struct fs_call *call = fs_call_buffered(fs, finish_change);
+    if (!call) {
+        fail_change(writeback, change, -ENOMEM);
+        run_soon(writeback);
+        return;
+    }
+    bool changes_data = request.op != KV_OP_SETATTR || request.options & KV_OPT_SIZE;
+    if (changes_data && fs->lock_release && (locks_has(&fs->lock_release->held.locks, id) || has_lost_lock(fs, id)))
+        request.options |= KV_OPT_LOCKED;
+    call->id = id;
+    call->change = change;
+    writeback->requests++;
+    if (fs_submit_buffered(call, &request))
+        write_buffer_sent(change);
+}
+
+/* Sends the changes that are due, and starts the timer for the others. Resumes no waiter. */
+static void send_due(struct writeback *writeback)
+{
+    struct write_buffer_change *change;
+    int64_t now_ms = (int64_t)uv_now(writeback->timer.loop);
+    int64_t deadline_ms = write_buffer_expire(&writeback->buffer, now_ms);
+    if (deadline_ms && !uv_is_active((uv_handle_t *)&writeback->timer))
+        uv_timer_start(&writeback->timer, on_timer, (uint64_t)(deadline_ms - now_ms), 0);
+    writeback->is_sending = true;
+    while ((change = write_buffer_next(&writeback->buffer)))
+        send_change(writeback, change);
+    writeback->is_sending = false;
+}
+
+void writeback_send_all(struct fs *fs)
+{
+    if (!fs->writeback)
+        return;
+    write_buffer_expire(&fs->writeback->buffer, INT64_MAX);
+    send_due(fs->writeback);
+}
+
+bool writeback_add(fuse_req_t req, const struct kv_request *request, uint64_t fh)
+{
+    struct fs *fs = fs_of(req);
+    struct writeback *writeback = fs->writeback;
+    uint64_t id = request->inode.id;
+    if (!writeback || writeback->is_stopping || fs->syncs_writes || has_lost_lock(fs, id))
+        return false;
+    uint32_t thread = (uint32_t)fuse_req_ctx(req)->pid;
+    bool truncates = request->options & KV_OPT_SIZE;
+    /* The setattr for O_TRUNC does not name the open file. */
+    struct write_buffer_handle *handle =
+        truncates && !fh ? write_buffer_find_handle(&writeback->buffer, id, thread) : handle_of(fh);
+    if (handle && handle->error)
+        return false; /* as in NFS, so that a program notices a lasting failure before it closes the file */
+    int64_t now_ms = (int64_t)uv_now(writeback->timer.loop);
+    if (!write_buffer_add(&writeback->buffer, request, now_ms, clock_real_ns(clock_system())))
+        return false;
+    if (handle) {
+        handle->has_truncated = truncates;
+        handle->truncator = thread;
+    } else if (truncates) {
+        write_buffer_flush(&writeback->buffer, id, true); /* no close will follow */
+    }
+    send_due(writeback);
+    return true;
+}
+
+/* --- waiting --- */
+
+static bool is_flushed(const struct writeback *writeback, const uint64_t ids[WAITER_IDS], uint64_t number)
+{
+    for (size_t i = 0; i < WAITER_IDS; i++)
+        if (ids[i] && !write_buffer_is_flushed(&writeback->buffer, ids[i], number))
+            return false;
+    return true;
+}
+
+/* Returns true if a change of one of the inodes has to be waited for. */
+static bool flush(struct writeback *writeback, const uint64_t ids[WAITER_IDS], bool with_truncation)
+{
+    for (size_t i = 0; i < WAITER_IDS; i++)
+        if (ids[i])
+            write_buffer_flush(&writeback->buffer, ids[i], with_truncation);
+    return !is_flushed(writeback, ids, writeback->buffer.last_number);
+}
+
+/* Returns NULL if memory runs out. `request` may be NULL. */
+static struct writeback_waiter *add_waiter(struct writeback *writeback, const uint64_t ids[WAITER_IDS],
+                                           const struct kv_request *request)
+{
+    struct kv_request copy = request ? *request : (struct kv_request){0};
+    struct bytes *parts[] = {&copy.inode.name, &copy.target.name, &copy.name, &copy.value, &copy.groups};
+    size_t count = sizeof parts / sizeof parts[0], len = 0;
+    for (size_t i = 0; i < count; i++)
+        len += parts[i]->len;
+    struct writeback_waiter *waiter = malloc(sizeof *waiter + len);
+    if (!waiter)
+        return NULL;
+    *waiter = (struct writeback_waiter){.number = writeback->buffer.last_number, .has_request = request};
+    memcpy(waiter->ids, ids, sizeof waiter->ids);
+    for (size_t i = 0, at = 0; i < count; at += parts[i++]->len)
+        if (parts[i]->len)
+            parts[i]->data = memcpy(waiter->bytes + at, parts[i]->data, parts[i]->len);
+    waiter->request = copy;
+    TAILQ_INSERT_TAIL(&writeback->waiters, waiter, link);
+    return waiter;
+}
+
+/* Returns true if the call waits. Otherwise it has nothing to wait for, or *ret_error is set. */
+static bool suspend(struct fs_call *call, const uint64_t ids[WAITER_IDS], bool with_truncation,
+                    const struct kv_request *request, int *ret_error)
+{
+    struct writeback *writeback = call->fs->writeback;
+    if (!flush(writeback, ids, with_truncation))
+        return false;
+    writeback->waits++;
+    call->waiter = add_waiter(writeback, ids, request);
+    if (call->waiter)
+        call->waiter->call = call;
+    else
+        *ret_error = -ENOMEM;
+    send_due(writeback);
+    return call->waiter;
+}
+
+/* A file whose changes have failed must not get a new name unnoticed. The kernel would retry after ESTALE. */
+static int take_naming_error(struct fs_call *call, const struct kv_request *request)
+{
+    uint64_t id = request->op == KV_OP_RENAME ? call->dentry.id : request->op == KV_OP_LINK ? request->inode.id : 0;
+    int error = id ? writeback_take_error(call->fs, id, 0) : 0;
+    return error == -ESTALE ? -EIO : error;
+}
+
+static bool has_prefix(struct bytes name, const char *prefix)
+{
+    return name.len >= strlen(prefix) && memcmp(name.data, prefix, strlen(prefix)) == 0;
+}
+
+/* The kernel and the C library query attributes between a truncation and the first write. The replies do not depend on
+ * a held truncation, or have it applied. The kernel also queries security.capability, which depends on no change. */
+bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error)
+{
+    const uint64_t ids[WAITER_IDS] = {request->inode.id, request->target.id, call->dentry.id, call->target.id};
+    bool is_xattr = request->op == KV_OP_GETXATTR, is_virtual = is_xattr && has_prefix(request->name, "user.kv.");
+    bool is_query = request->op == KV_OP_STAT || request->op == KV_OP_LISTXATTR || (is_xattr && !is_virtual);
+    *ret_error = 0;
+    if (request->op == KV_OP_UNLOCK || (is_xattr && has_prefix(request->name, "security.")))
+        return false; /* an unlock has waited before it was recorded */
+    if (suspend(call, ids, !is_query, request, ret_error))
+        return true;
+    if (!*ret_error)
+        *ret_error = take_naming_error(call, request);
+    return false;
+}
+
+bool writeback_await(struct fs_call *call)
+{
+    int error = 0;
+    return call->fs->writeback && suspend(call, (uint64_t[WAITER_IDS]){call->id}, true, NULL, &error);
+}
+
+void writeback_cancel(struct fs_call *call)
+{
+    TAILQ_REMOVE(&call->fs->writeback->waiters, call->waiter, link);
+    free(call->waiter);
+    call->waiter = NULL;
+}
+
+/* This may run while a request is being prepared, so the changes are sent later. */
+bool writeback_delay_release(void *user, const struct tracked_owner *owner)
+{
+    struct fs *fs = user;
+    const uint64_t ids[WAITER_IDS] = {owner->id};
+    if (!fs->writeback || has_lost_lock(fs, owner->id) || !flush(fs->writeback, ids, true))
+        return false;
+    struct writeback_waiter *waiter = add_waiter(fs->writeback, ids, NULL);
+    if (waiter)
+        waiter->owner = *owner;
+    run_soon(fs->writeback);
+    return waiter;
+}
+
+static void resume(struct writeback *writeback, struct writeback_waiter *waiter, bool is_closing)
+{
+    struct fs_call *call = waiter->call;
+    const struct kv_request *request = waiter->has_request ? &waiter->request : NULL;
+    TAILQ_REMOVE(&writeback->waiters, waiter, link);
+    if (call) {
+        call->waiter = NULL;
+        fs_resume(call, request, is_closing ? -ECANCELED : request ? take_naming_error(call, request) : 0);
+    } else if (!is_closing) {
+        lock_release_end_owner(writeback->fs->lock_release, &waiter->owner);
+    }
+    free(waiter);
+}
+
+static void end_stop(struct writeback *writeback)
+{
+    void (*on_stopped)(void *user) = writeback->on_stopped;
+    writeback->on_stopped = NULL;
+    uv_timer_stop(&writeback->stop_timer);
+    if (on_stopped)
+        on_stopped(writeback->user);
+}
+
+static void on_stop_timer(uv_timer_t *timer) { end_stop(timer->data); }
+
+static struct writeback_waiter *first_flushed(const struct writeback *writeback)
+{
+    struct writeback_waiter *waiter = TAILQ_FIRST(&writeback->waiters);
+    while (waiter && !is_flushed(writeback, waiter->ids, waiter->number))
+        waiter = TAILQ_NEXT(waiter, link);
+    return waiter;
+}
+
+/* Sends what is due, and resumes the waiters that it has unblocked. A backend that is closing accepts no request. */
+static void advance(struct writeback *writeback, bool is_closing)
+{
+    struct write_buffer_change *change;
+    struct writeback_waiter *waiter;
+    while (is_closing && (change = write_buffer_next(&writeback->buffer)))
+        fail_change(writeback, change, -ECANCELED);
+    if (!is_closing)
+        send_due(writeback);
+    while ((waiter = first_flushed(writeback)))
+        resume(writeback, waiter, is_closing);
+    if (writeback->on_stopped && !writeback->buffer.changes)
+        uv_timer_start(&writeback->stop_timer, on_stop_timer, 0, 0); /* not inside the backend's callback */
+}
+
+static void on_timer(uv_timer_t *timer) { advance(timer->data, false); }
+
+/* --- open files --- */
+
+int writeback_open(fuse_req_t req, uint64_t id, struct fuse_file_info *file)
+{
+    struct fs *fs = fs_of(req);
+    uint32_t opener = (uint32_t)fuse_req_ctx(req)->pid;
+    bool may_write = fs->writeback && (file->flags & O_ACCMODE) != O_RDONLY && !control_files_has_ino(ino_of_id(id));
+    file->fh = may_write ? (uintptr_t)write_buffer_open(&fs->writeback->buffer, id, opener) : 0;
+    file->keep_cache = 1;
+    file->noflush = !may_write;
+    return may_write && !file->fh ? -ENOMEM : 0;
+}
+
+void writeback_release(struct fs *fs, uint64_t id, const struct fuse_file_info *file)
+{
+    struct write_buffer_handle *handle = handle_of(file->fh);
+    if (!handle)
+        return;
+    if (handle->has_truncated && write_buffer_holds_truncation(&fs->writeback->buffer, id)) {
+        write_buffer_flush(&fs->writeback->buffer, id, true);
+        run_soon(fs->writeback);
+    }
+    write_buffer_release(handle);
+}
+
+/* Returns whether a close must send the file's held truncation, because no write can follow it. A thread has a
+ * duplicate left if it has more descriptors of the file than its other opens explain. */
+static bool ends_truncation(struct fs *fs, uint64_t id, const struct write_buffer_handle *handle)
+{
+    uint32_t thread = handle->truncator;
+    return handle->has_truncated && write_buffer_holds_truncation(&fs->writeback->buffer, id) &&
+           proc_fd_count_writers(thread, id) <= write_buffer_count_siblings(handle, thread);
+}
+
+/* The handle keeps its error, because nothing checks the result of the closes at exit(2), execve(2) and dup2(2). */
+static const struct kv_request *finish_close(struct fs_call *call, const struct kv_reply *reply)
+{
+    int error = reply->error;
+    if (!error) {
+        int unreported = write_buffer_take_error(&call->fs->writeback->buffer, call->id);
+        struct write_buffer_handle *handle = handle_of(call->handle);
+        error = handle->error = handle->error ? handle->error : unreported;
+    }
+    fuse_reply_err(call->req, error ? error_to_errno(error) : 0);
+    return NULL;
+}
+
+void writeback_close_file(fuse_req_t req, uint64_t id, const struct fuse_file_info *file)
+{
+    struct fs *fs = fs_of(req);
+    if (!file->fh || lock_release_is_worker(fs->lock_release, req)) {
+        fuse_reply_err(req, 0);
+        return;
+    }
+    struct fs_call *call = fs_call(req, finish_close);
+    if (!call)
+        return;
+    call->id = id;
+    call->handle = file->fh;
+    bool with_truncation = ends_truncation(fs, id, handle_of(file->fh));
+    int error = 0;
+    if (!suspend(call, (uint64_t[WAITER_IDS]){id}, with_truncation, NULL, &error)) {
+        fs_resume(call, NULL, error);
+        return;
+    }
+    fs_set_deadline(call, -EINTR); /* polls, because the kernel does not interrupt the closes of a killed process */
+    fs_allow_interrupt(call);
+}
+
+int writeback_take_error(struct fs *fs, uint64_t id, uint64_t handle)
+{
+    int error = fs->writeback ? write_buffer_take_error(&fs->writeback->buffer, id) : 0;
+    if (!handle || !handle_of(handle)->error)
+        return error;
+    error = handle_of(handle)->error;
+    handle_of(handle)->error = 0;
+    return error;
+}
+
+void writeback_on_lock_loss(struct fs *fs, uint64_t id)
+{
+    if (!fs->writeback)
+        return;
+    report_loss(fs->writeback, id, write_buffer_discard(&fs->writeback->buffer, id, KV_LOCKLOST), KV_LOCKLOST);
+    run_soon(fs->writeback);
+}
+
+/* --- lifecycle --- */
+
+void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
+{
+    *writeback = (struct writeback){.fs = fs};
+    write_buffer_init(&writeback->buffer);
+    TAILQ_INIT(&writeback->waiters);
+    uv_timer_init(loop, &writeback->timer);
+    uv_timer_init(loop, &writeback->stop_timer);
+    writeback->timer.data = writeback->stop_timer.data = writeback;
+    fs->writeback = writeback;
+}
+
+int writeback_print_stats(const struct writeback *writeback, struct buf *text)
+{
+    return buf_printf(text,
+                      "writeback.changes: %zu\nwriteback.bytes: %zu\nwriteback.requests: %" PRIu64 "\n"
+                      "writeback.waits: %" PRIu64 "\nwriteback.lost_changes: %zu\nwriteback.lost_bytes: %zu\n",
+                      writeback->buffer.changes, writeback->buffer.bytes, writeback->requests, writeback->waits,
+                      writeback->lost.changes, writeback->lost.bytes);
+}
+
+void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void *user), void *user)
+{
+    struct writeback *writeback = fs->writeback;
+    if (writeback)
+        writeback->is_stopping = true;
+    if (!writeback || !writeback->buffer.changes) {
+        on_stopped(user);
+        return;
+    }
+    writeback->on_stopped = on_stopped;
+    writeback->user = user;
+    uv_timer_start(&writeback->stop_timer, on_stop_timer, timeout_ms, 0);
+    writeback_send_all(fs);
+}
+
+void writeback_close(struct fs *fs)
+{
+    struct writeback *writeback = fs->writeback;
+    if (!writeback)
+        return;
+    advance(writeback, true);
+    write_buffer_close(&writeback->buffer);
+    uv_close((uv_handle_t *)&writeback->timer, NULL);
+    uv_close((uv_handle_t *)&writeback->stop_timer, NULL);
+    fs->writeback = NULL;
+}

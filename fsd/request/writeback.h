@@ -1,0 +1,100 @@
+/* The mount option `writeback`: connects the write buffer (write_buffer.h) to the kernel and to the server.
+ *
+ *   write, setattr ──> the buffer ──> the reply to the kernel;  later: fs_submit_buffered
+ *   any other request for a dirty inode ──> flush ──> wait for the replies ──> the request is sent
+ *
+ * Attributes: a getattr waits like any other request, as in NFS, so stat(2) shows the server's timestamps and they do
+ * not change afterwards. It does not wait for a held truncation. Other replies with the attributes of a dirty inode,
+ * such as that to a lookup, get the buffered changes applied and a timeout of 0.
+ *
+ * Closes: only with this option does the mount accept OPEN, so that each open file description that may write has a
+ * handle. The kernel sends FLUSH at each close(2) of such a description, and none for a reader.
+ *
+ * Rewrites: for `echo x > f`, a shell opens and truncates the file, duplicates the descriptor, closes the original, and
+ * only then writes. So a close sends a held truncation only if the truncating thread has no duplicate
+ * left. Rejected: sending it at RELEASE, which arrives after close(2) has returned.
+ *
+ * Rejected: the kernel's write-back cache (FUSE_WRITEBACK_CACHE). The kernel then ignores the size and mtime in
+ * replies, so other hosts' writes would stay invisible, and it computes the offset of an append itself.
+ *
+ * Unless noted, the functions accept a mount without the option, and then do nothing.
+ */
+#ifndef KV_FSD_REQUEST_WRITEBACK_H
+#define KV_FSD_REQUEST_WRITEBACK_H
+
+#include "fsd/cache/write_buffer.h"
+#include "fsd/locks/lock_owners.h"
+#include "fsd/request/fs.h"
+
+struct writeback {
+    struct fs *fs;
+    struct write_buffer buffer;
+    TAILQ_HEAD(, writeback_waiter) waiters; /* oldest first */
+    uv_timer_t timer;                       /* fires at the buffer's next deadline */
+    uv_timer_t stop_timer;                  /* ends the wait of writeback_stop */
+    bool is_sending;
+    bool is_stopping; /* nothing more is buffered */
+    void (*on_stopped)(void *user);
+    void *user;
+    struct kv_reply failure; /* scratch space for the error of writeback_delay */
+    /* totals, for .kvfs/stats */
+    uint64_t requests, waits;
+    struct write_buffer_loss lost;
+};
+
+/* Enables the option for `fs`, which must use a server. */
+void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs);
+/* Sends everything and buffers no more. Calls on_stopped when all changes are complete, or after timeout_ms; possibly
+ * before it returns. */
+void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void *user), void *user);
+/* Close the backend first. The loop must run once more afterwards. */
+void writeback_close(struct fs *fs);
+
+/* Appends the lines for .kvfs/stats. Returns -ENOMEM on failure. */
+int writeback_print_stats(const struct writeback *writeback, struct buf *text);
+
+/* Sets file->fh and the flags for the reply to an open or create. Returns -ENOMEM on failure. */
+int writeback_open(fuse_req_t req, uint64_t id, struct fuse_file_info *file);
+void writeback_release(struct fs *fs, uint64_t id, const struct fuse_file_info *file);
+/* Serves FLUSH: waits for the file's changes, and replies with the handle's error. Requires the option. */
+void writeback_close_file(fuse_req_t req, uint64_t id, const struct fuse_file_info *file);
+
+/* Buffers a `write`, `append` or `setattr`. `fh` is fuse_file_info.fh, or 0. Returns false if the caller must send
+ * the request itself. */
+bool writeback_add(fuse_req_t req, const struct kv_request *request, uint64_t fh);
+/* Applies the buffered changes to an inode's attributes. Returns true if there are any, in which case the kernel must
+ * not cache the result. */
+static inline bool writeback_apply(const struct fs *fs, struct kv_attr *attr)
+{
+    return fs->writeback && write_buffer_apply(&fs->writeback->buffer, attr);
+}
+static inline bool writeback_is_dirty(const struct fs *fs, uint64_t id)
+{
+    return fs->writeback && write_buffer_is_dirty(&fs->writeback->buffer, id);
+}
+/* Returns whether the file is empty because of a truncation that has not been sent. */
+static inline bool writeback_holds_truncation(const struct fs *fs, uint64_t id)
+{
+    return fs->writeback && write_buffer_holds_truncation(&fs->writeback->buffer, id);
+}
+/* Makes all pending changes due, and sends them. */
+void writeback_send_all(struct fs *fs);
+
+/* Call this before sending a program's request; it requires the option. Returns true if the request has to wait for
+ * buffered changes. It is then copied, and passed to fs_resume later. Otherwise *ret_error is 0, or the error with
+ * which the request must fail. */
+bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error);
+/* Flushes the inode call->id. Returns true if the call has to wait; fs_resume is then called without a request. */
+bool writeback_await(struct fs_call *call);
+/* Ends the wait of a call, without calling fs_resume. */
+void writeback_cancel(struct fs_call *call);
+
+/* Returns and clears the error of the handle, which may be 0, or else the file's unreported error, or 0. */
+int writeback_take_error(struct fs *fs, uint64_t id, uint64_t handle);
+
+/* Call this when the mount has lost its locks on the file. Discards the changes that have not been sent. */
+void writeback_on_lock_loss(struct fs *fs, uint64_t id);
+/* The callback for lock_mount.delay_release. `user` is the struct fs. */
+bool writeback_delay_release(void *user, const struct tracked_owner *owner);
+
+#endif

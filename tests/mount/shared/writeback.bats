@@ -1,0 +1,166 @@
+#!/usr/bin/env bats
+# The mount option writeback: what it saves, what the mount and other clients see, and how errors are reported. The
+# longer checks are in writeback.py.
+
+load ../../lib/common
+load ../../lib/expect
+
+teardown() {
+    [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID"
+    cd / && teardown_kvfs
+}
+
+# mount_writeback [ARGUMENT...]: mounts KV_STORE at $M, and logs to $T/mount.log. Sets MOUNT_PID.
+mount_writeback() {
+    M=$T/mnt
+    KV_MOUNT_OPTIONS='' mount_kvfs "$KV_STORE" "$T/other"
+    mkdir "$M"
+    kvfs -f -o writeback "$@" "$KV_STORE" "$M" 2>"$T/mount.log" </dev/null 3>&- &
+    MOUNT_PID=$!
+    wait_until grep -qs '^cache.timeout: leased' "$M/.kvfs/stats"
+}
+
+metric() { sed -n "s/^$1: //p" "$M/.kvfs/stats"; }
+
+# round_trips: prints an upper bound for the number of times that a program has waited for the server.
+round_trips() {
+    awk '/^(requests.total|writeback.waits):/ { sum += $2 } /^writeback.requests:/ { sum -= $2 } END { print sum }' \
+        "$M/.kvfs/stats"
+}
+
+check() {
+    M=$M OTHER=$T/other SERVER_PID=$SERVER_PID MOUNT_PID=$MOUNT_PID \
+        timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/writeback.py" "$@" 3>&-
+}
+
+@test "tar waits for at most 2.5 round trips a file, and 500 writes for at most 15" {
+    local before count
+    start_server
+    mount_writeback
+    check archive >"$T/files.tar"
+    mkdir "$M/tree"
+    before=$(round_trips)
+    tar -C "$M/tree" -xf "$T/files.tar"
+    count=$(($(round_trips) - before))
+    echo "tar: $count round trips"
+    [ "$count" -le 1250 ]
+    tar -C "$T/other/tree" -df "$T/files.tar"
+
+    head -c $((500 * 4096)) /dev/urandom >"$T/large"
+    before=$(metric requests.total)
+    dd if="$T/large" of="$M/large" bs=4096 status=none
+    count=$(($(metric requests.total) - before))
+    echo "dd: $count requests"
+    [ "$count" -le 15 ]
+    kv get large | cmp - "$T/large"
+}
+
+@test "changes return at once, the mount sees them, and they are sent when promised" {
+    start_server
+    mount_writeback
+    check returns_at_once own_view synchronous renames locks rewrites
+}
+
+@test "errors reach close, fsync, rename and unlock, and are logged and counted" {
+    start_server --maxmemory 8M
+    mount_writeback
+    check full_store
+    grep -q 'cannot write back inode [0-9]* (victim): .*discarded' "$T/mount.log"
+    [ "$(metric writeback.lost_bytes)" -gt 0 ]
+}
+
+@test "without the option, the kernel sends no open, flush or release" {
+    local before
+    start_server
+    M=$T/mnt
+    KV_MOUNT_OPTIONS='' mount_kvfs "$KV_STORE" "$M"
+    before=$(grep -E '^calls.(open|release):' "$M/.kvfs/stats")
+    echo one >"$M/file"
+    echo two >"$M/file"
+    is two cat "$M/file"
+    is "$before" grep -E '^calls.(open|release):' "$M/.kvfs/stats"
+    [ "$(metric calls.flush)" -le 1 ]
+    exits 2 'option writeback: an embedded store' kvfs -o writeback "$T/data" "$T/other"
+}
+
+@test "an open file is written back by the timer, and the buffer is bounded" {
+    is_long
+    start_server
+    mount_writeback
+    check timer bounded
+}
+
+@test "a killed process does not wait for a stopped server, and a soft timeout reaches close" {
+    is_long
+    start_server
+    mount_writeback -o soft,timeo=3
+    check killed timeout
+}
+
+@test "a write under a lost lock fails, and changes nothing" {
+    is_long
+    start_server --lease 1s
+    mount_writeback
+    check lost_lock
+}
+
+@test "a process may execute a program while its locked files are written back" {
+    is_long
+    start_server
+    mount_writeback
+    check executes
+}
+
+@test "appends and rewrites are applied exactly once across failovers" {
+    is_long
+    start_server --listen 127.0.0.1:0 --dir "$T/data"
+    local port node=1 number writer
+    port=$(tcp_address)
+    port=${port##*:}
+    KV_STORE=kv://127.0.0.1:$port,127.0.0.2:$port mount_writeback
+    check appends &
+    writer=$!
+    for number in 100 300 500; do
+        wait_until test -e "$T/other/file$number"
+        kill_server
+        node=$((3 - node))
+        start_server --listen "127.0.0.$node:$port" --dir "$T/data"
+    done
+    wait "$writer"
+    kv get log | cmp - <(seq 0 7999)
+    [ "$(metric writeback.lost_changes)" -eq 0 ]
+}
+
+@test "changes that an unreachable server cannot take at the unmount are logged" {
+    is_long
+    local status=0
+    start_server
+    mount_writeback -o timeo=1
+    touch "$M/file"
+    test -e "$M/file"
+    kill -STOP "$SERVER_PID"
+    chmod 600 "$M/file"
+    fusermount3 -u "$M"
+    wait "$MOUNT_PID" || status=$?
+    [ "$status" -eq 1 ]
+    grep -q 'cannot write back inode .*discarded 1 buffered changes' "$T/mount.log"
+}
+
+@test "SIGTERM and unmounting send what is buffered" {
+    is_long
+    start_server
+    mount_writeback
+    check terminated
+    wait "$MOUNT_PID"
+    is 'buffered' kv get open
+    rmdir "$M"
+    umount_kvfs "$T/other"
+    mount_writeback
+    test -e "$M/open"
+    kill -STOP "$SERVER_PID"
+    chmod 604 "$M/open"
+    fusermount3 -u "$M"
+    kill -CONT "$SERVER_PID"
+    wait "$MOUNT_PID"
+    is 604 stat -c %a "$T/other/open"
+}

@@ -1,0 +1,324 @@
+"""The checks of writeback.bats: writeback.py CHECK...
+
+M is a mount with the option writeback, and OTHER a mount of the same store without it.
+"""
+import contextlib
+import errno
+import fcntl
+import io
+import mmap
+import os
+import signal
+import subprocess
+import sys
+import tarfile
+import time
+
+from raw_client import RawClient
+
+M, OTHER = os.environ["M"], os.environ["OTHER"]
+SERVER_PID, MOUNT_PID = int(os.environ["SERVER_PID"]), int(os.environ["MOUNT_PID"])
+store = None if sys.argv[1] in ("archive", "appends") else RawClient(os.environ["KV_STORE"])
+
+
+def metric(name):
+    with open(f"{M}/.kvfs/stats", encoding="ascii") as stats:
+        return int(dict(line.split(": ", 1) for line in stats)[name])
+
+
+def create(name, flags=0):
+    return os.open(f"{M}/{name}", os.O_RDWR | os.O_CREAT | flags, 0o644)
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.005)
+
+
+def error_of(call, *arguments):
+    try:
+        call(*arguments)
+    except OSError as error:
+        return error.errno
+    return 0
+
+
+@contextlib.contextmanager
+def stopped(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def archive():
+    with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as tar:
+        for number in range(500):
+            if number % 25 == 0:
+                directory = tarfile.TarInfo(f"dir{number}")
+                directory.type, directory.mode, directory.uid, directory.gid = tarfile.DIRTYPE, 0o755, *ids()
+                tar.addfile(directory)
+            file = tarfile.TarInfo(f"{directory.name}/file{number}")
+            file.size, file.mtime, file.uid, file.gid = 1 + number * 8, 10**9 + number, *ids()
+            tar.addfile(file, io.BytesIO(os.urandom(file.size)))
+
+
+def ids():
+    return os.geteuid(), os.getegid()
+
+
+def returns_at_once():
+    file = create("at-once")
+    with stopped(SERVER_PID):
+        os.write(file, b"some data")
+        os.ftruncate(file, 4)
+        os.fchmod(file, 0o600)
+        os.fchown(file, *ids())
+        os.utime(file, (5, 7))
+    os.close(file)
+    status = os.stat(f"{OTHER}/at-once")
+    assert (status.st_mode & 0o777, status.st_mtime, store.call("get", "at-once")) == (0o600, 7, b"some")
+
+
+def own_view():
+    """Each call follows a write that is still buffered, and must see it."""
+    file, appender, copy = create("own"), create("own", os.O_APPEND), create("copy")
+    direct = os.open(f"{M}/own", os.O_RDONLY | os.O_DIRECT)
+
+    def listed_size():
+        return next(entry for entry in os.scandir(M) if entry.name == "own").stat().st_size
+
+    def copied():
+        return os.pread(copy, os.copy_file_range(file, copy, 1000, 0, 0), 0)
+
+    def mapped():
+        with mmap.mmap(file, 0) as mapping:
+            return mapping[:]
+
+    expected = b""
+    for view in (lambda: os.stat(f"{M}/own").st_size, listed_size, lambda: os.lseek(file, 0, os.SEEK_END),
+                 lambda: os.lseek(file, 0, os.SEEK_HOLE), lambda: os.pread(file, 1000, 0),
+                 lambda: os.pread(direct, 4096, 0), copied, mapped):
+        os.pwrite(file, b"written", len(expected))
+        os.write(appender, b"appended")
+        expected += b"writtenappended"
+        assert view() in (expected, len(expected)), view
+    os.pwrite(file, b"!", len(expected))
+    os.posix_fallocate(file, 0, len(expected) + 2)
+    assert store.call("get", "own") == expected + b"!\0"
+
+    os.pwrite(file, b"final", 0)
+    before = os.fstat(file)
+    os.fsync(file)
+    assert os.stat(f"{OTHER}/own").st_mtime_ns == before.st_mtime_ns
+
+    os.ftruncate(file, 0)
+    assert (os.fstat(file).st_size, listed_size(), os.pread(file, 9, 0), os.pread(direct, 4096, 0)) == (0, 0, b"", b"")
+    for descriptor in file, appender, copy, direct:
+        os.close(descriptor)
+
+
+def synchronous():
+    data = mmap.mmap(-1, 4096)
+    for flag in os.O_SYNC, os.O_DSYNC, os.O_DIRECT:
+        data[:] = os.urandom(4096)
+        file = create("synchronous", flag)
+        os.write(file, data)
+        assert store.call("get", "synchronous") == data[:]
+        os.close(file)
+
+
+def renames():
+    for name, give_name in ("renamed", os.rename), ("linked", os.link):
+        file = create("source")
+        os.write(file, name.encode())
+        give_name(f"{M}/source", f"{M}/{name}")
+        assert store.call("get", name) == name.encode()
+        os.close(file)
+
+
+def locks():
+    file, other = create("locked"), os.open(f"{OTHER}/locked", os.O_RDWR)
+    for number, lock in enumerate((fcntl.flock, fcntl.lockf)):
+        os.pwrite(file, b"before%d" % number, 0)
+        lock(file, fcntl.LOCK_EX)
+        assert os.pread(other, 9, 0) == b"before%d" % number
+        os.pwrite(file, b"inside%d" % number, 0)
+        lock(file, fcntl.LOCK_UN)
+        assert os.pread(other, 9, 0) == b"inside%d" % number
+    holder = os.open(f"{M}/locked", os.O_RDONLY)
+    fcntl.flock(holder, fcntl.LOCK_EX)
+    os.pwrite(file, b"closing", 0)
+    os.close(holder)
+    fcntl.flock(other, fcntl.LOCK_EX)
+    assert os.pread(other, 9, 0) == b"closing"
+
+
+@contextlib.contextmanager
+def one_change():
+    """Asserts that the block causes one write request at the server, unless it is so slow that the timer interferes."""
+
+    def count():
+        calls = store.call("info", "calls")["calls"]
+        return calls.get("write", 0) + calls.get("setattr", 0)
+
+    before, start = count(), time.monotonic()
+    yield
+    assert count() == before + 1 or time.monotonic() - start > 0.7
+
+
+def rewrites():
+    store.call("set", "value", b"the first value", {"mode": 0o640})
+    os.link(f"{M}/value", f"{M}/alias")
+    os.setxattr(f"{M}/value", "user.color", b"red")
+    before = os.stat(f"{OTHER}/value")
+    for number, command in enumerate(("echo %d", "/bin/echo %d", "echo %d | cat", "{ /bin/true; echo %d; }")):
+        if number == 2:
+            store.call("expire", "value", 3600000)
+        for shell in "bash", "sh":
+            with one_change():
+                subprocess.run([shell, "-c", f"{command % number} >{M}/value"], check=True)
+            with open(f"{M}/alias", "rb") as alias:
+                assert alias.read() == store.call("get", "alias") == b"%d\n" % number
+    file = create("value")
+    store.call("append", "value", b"this recalls the cached attributes")
+    with one_change():
+        os.ftruncate(file, 0)
+        os.write(file, b"uncached")
+        os.close(file)
+    after = os.stat(f"{OTHER}/value")
+    assert (after.st_ino, after.st_nlink, after.st_mode) == (before.st_ino, 2, before.st_mode)
+    assert os.getxattr(f"{OTHER}/value", "user.color") == b"red" and store.call("ttl", "value") > 0
+    unrelated = create("value")
+    os.close(create("value", os.O_TRUNC))
+    assert metric("writeback.changes") == 0 and store.call("get", "value") == b""
+    os.close(unrelated)
+
+
+def full_store():
+    store.call("set", "victim", b"old")
+    file = create("victim")
+    for size in 1 << 18, 1 << 12:
+        while not store.try_call("append", f"filler{size}", bytes(size))[0]:
+            pass
+    data = bytes(400000)
+
+    def fail_write():
+        assert os.pwrite(file, data, 0) == len(data)
+
+    fail_write()
+    assert error_of(os.fsync, file) == errno.ENOSPC
+    assert error_of(os.fsync, file) == 0
+    assert os.pread(file, 9, 0) == b"old"
+    for call in (os.rename, f"{M}/victim", f"{M}/moved"), (os.link, f"{M}/victim", f"{M}/moved"):
+        fail_write()
+        assert error_of(*call) == errno.ENOSPC
+        assert error_of(os.fsync, file) == errno.ENOSPC
+    fcntl.flock(file, fcntl.LOCK_EX)
+    fail_write()
+    assert error_of(fcntl.flock, file, fcntl.LOCK_UN) == errno.ENOSPC
+    assert not store.call("locks")
+    assert error_of(os.fsync, file) == errno.ENOSPC
+
+    os.ftruncate(file, 0)
+    fail_write()
+    with open(f"{M}/victim", "rb") as reader:  # a reader does not take the error
+        assert reader.read() == b"old"
+    assert error_of(fail_write) == errno.ENOSPC
+    assert error_of(os.close, os.dup(file)) == errno.ENOSPC
+    assert error_of(os.close, file) == errno.ENOSPC
+
+
+def timer():
+    file = create("timer")
+    os.write(file, b"data")
+    wait_until(lambda: store.call("get", "timer") == b"data")
+    os.ftruncate(file, 0)
+    wait_until(lambda: store.call("get", "timer") == b"")
+
+
+def bounded():
+    file = create("bounded")
+    with stopped(SERVER_PID):
+        writer = subprocess.Popen(["dd", "if=/dev/zero", "bs=1M", "count=64", "status=none"], stdout=file)
+        wait_until(lambda: metric("writeback.waits") and metric("writeback.bytes") > 30 << 20)
+        assert metric("writeback.bytes") <= 32 << 20 and writer.poll() is None
+    assert writer.wait() == 0 and os.stat(f"{OTHER}/bounded").st_size == 64 << 20
+
+
+def killed():
+    script = f"exec 4>{M}/killed; echo; read -r; echo data >&4"
+    with subprocess.Popen(["bash", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+        writer.stdout.readline()
+        with stopped(SERVER_PID):
+            writer.stdin.close()
+            wait_until(lambda: metric("writeback.waits"))
+            writer.kill()
+            writer.wait()
+            assert metric("writeback.changes") == 1
+    wait_until(lambda: store.call("get", "killed") == b"data\n")
+
+
+def timeout():
+    file = create("timeout")
+    with stopped(SERVER_PID):
+        os.write(file, b"data")
+        assert error_of(os.close, file) == errno.ETIMEDOUT
+
+
+def lost_lock():
+    file, other = create("lost"), os.open(f"{OTHER}/lost", os.O_RDWR)
+    fcntl.flock(file, fcntl.LOCK_EX)
+    os.write(file, b"former holder")
+    with stopped(MOUNT_PID):
+        fcntl.flock(other, fcntl.LOCK_EX)
+        os.write(other, b"new holder")
+    assert error_of(os.close, file) == errno.EIO
+    assert store.call("get", "lost") == b"new holder"
+
+
+def executes():
+    """execve(2) closes files while it holds a lock that some files in /proc/PID need."""
+    child = os.fork()
+    if not child:
+        kept, closed = create("kept"), create("closed")
+        os.set_inheritable(kept, True)
+        fcntl.lockf(kept, fcntl.LOCK_EX)
+        os.kill(SERVER_PID, signal.SIGSTOP)
+        os.write(closed, b"data")
+        os.execv("/bin/true", ["true"])
+    wait_until(lambda: metric("writeback.waits"))
+    time.sleep(1.5)  # the mount inspects each lock owner once a second
+    os.kill(SERVER_PID, signal.SIGCONT)
+    assert os.waitpid(child, 0)[1] == 0 and store.call("get", "closed") == b"data"
+
+
+def appends():
+    log = create("log", os.O_APPEND)
+    for number in range(800):
+        for line in range(number * 10, number * 10 + 10):
+            os.write(log, b"%d\n" % line)
+            os.utime(log)  # keeps the appends from being merged, so that many are in flight
+        os.close(os.dup(log))
+        for text in b"a first, longer text", b"%d" % number:
+            with open(f"{M}/file{number}", "wb") as file:
+                file.write(text)
+    os.close(log)
+    for number in range(800):
+        with open(f"{OTHER}/file{number}", "rb") as file:
+            assert file.read() == b"%d" % number
+
+
+def terminated():
+    file = create("open")
+    os.write(file, b"buffered")
+    os.kill(MOUNT_PID, signal.SIGTERM)
+    wait_until(lambda: not os.path.ismount(M))
+    wait_until(lambda: error_of(os.fstatvfs, file))
+
+
+for check in sys.argv[1:]:
+    globals()[check]()
