@@ -107,8 +107,8 @@ help:
 	@echo 'make lint            check the style and the layering; make fmt formats the sources'
 	@echo 'make bench           run the benchmarks, also against other servers (ON="store large", VALKEY=)'
 	@echo
-	@echo 'make differ          compare random system calls on a mount and on tmpfs (SECONDS=, SEED=)'
-	@echo 'make coherence       check the cache coherence of several mounts and clients (SECONDS=, SEED=)'
+	@echo 'make differ          compare random system calls on a mount and on tmpfs (SECONDS=, SEED=, OPTIONS=)'
+	@echo 'make coherence       check the cache coherence of several mounts and clients (SECONDS=, SEED=, OPTIONS=)'
 	@echo '                     FAULTS="stop cut link server mount" injects faults; USERS=yes adds users'
 	@echo 'make stress          run fio, dbench, bonnie++ and stress-ng on mounts (SECONDS=, ON="embedded fio")'
 	@echo 'make soak            run real programs on a full cache, with failovers and migrations (SECONDS=1800)'
@@ -130,13 +130,14 @@ stop:
 	@scripts/stop
 
 check: all $(UNIT_TESTS) $(COHERENCE_TOOLS)
-	@KV_BUILD='$(BUILD)' SAN='$(SAN)' tests/run $(TESTS)
+	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_MOUNT_OPTIONS='$(OPTIONS)' tests/run $(TESTS)
 
 # Runs at least one round. The timeout allows for the last round and for a busy machine.
 differ: SECONDS ?= 60
 differ: all
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_DIFFER_SECONDS='$(SECONDS)' KV_TEST_SEED='$(SEED)' \
-		KV_TEST_TIMEOUT_S=$$((2 * $(SECONDS) + 300)) tests/run tests/mount/workloads/random_calls.bats \
+		KV_TEST_TIMEOUT_S=$$((2 * $(SECONDS) + 300)) KV_MOUNT_OPTIONS='$(OPTIONS)' tests/run \
+		tests/mount/workloads/random_calls$(if $(OPTIONS),_over_unix).bats \
 		tests/mount/workloads/random_calls_two_mounts_over_unix.bats && \
 		grep '^# .*rounds' '$(BUILD)'/test-logs/*random_calls*.tap
 

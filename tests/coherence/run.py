@@ -27,7 +27,7 @@ import users
 from harness import PASSWORD, Harness
 from shards import ClusterHarness
 from users import TOPS
-from worker import ByKey, ByMount, ByShard, Worker
+from worker import ByKey, ByMount, ByShard, ByWritebackMount, Worker
 
 ROUND_S = 0.3
 FOREVER_S = 1 << 40
@@ -46,7 +46,8 @@ class Workers:
     def __init__(self, harness, options):
         self.until = multiprocessing.Value("d", 0, lock=False)
         never = multiprocessing.Value("b", 0, lock=False)
-        clients = [(f"{mount.name}.{i + 1}", ByMount(mount.path, f"{mount.name}{i}"), mount, mount.user)
+        by_mount = ByWritebackMount if "writeback" in harness.mount_options.split(",") else ByMount
+        clients = [(f"{mount.name}.{i + 1}", by_mount(mount.path, f"{mount.name}{i}"), mount, mount.user)
                    for mount in harness.mounts for i in range(options.workers)]
         by_key = ByShard if options.shards and not options.proxy else ByKey
         for i in range(options.keys):

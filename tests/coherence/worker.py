@@ -183,6 +183,25 @@ class ByMount:
             os.close(file)
 
 
+class ByWritebackMount(ByMount):
+    """With the option writeback, a change counts as done when close(2) or fsync(2) has returned."""
+
+    def write(self, call):
+        super().write(call)
+        if call.path in self.held:
+            os.fsync(self.held[call.path])
+
+    def truncate(self, call):
+        os.close(os.open(self.path(call.path), os.O_WRONLY | os.O_TRUNC))
+
+    def chmod(self, call):
+        def change(file):
+            os.fchmod(file, call.mode)
+            os.fsync(file)
+
+        self.with_file(self.path(call.path), os.O_RDONLY, change)
+
+
 class ByKey:
     """Implements the calls of model.py as requests of a key-value client."""
 

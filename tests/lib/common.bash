@@ -114,13 +114,14 @@ end_server() {
 }
 
 # mount_kvfs STORE DIR [ARGUMENT...]: mounts the store; kvfs daemonizes once the mount is usable. Skips the test if this
-# machine cannot mount FUSE file systems.
+# machine cannot mount FUSE file systems. A mount of a server also gets the options in KV_MOUNT_OPTIONS.
 mount_kvfs() {
     local store=$1 dir=$2 missing
     shift 2
     missing=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)} || true
     [ -z "$missing" ] || skip "$missing"
     [ -d "$dir" ] || mkdir -p "$dir"
+    [[ -z ${KV_MOUNT_OPTIONS:-} || $store != kv*://* ]] || set -- -o "$KV_MOUNT_OPTIONS" "$@"
     if ! timeout 20 "$KV_BIN/kvfs" "$@" "$store" "$dir" >"$T/kvfs.log" 2>&1 </dev/null 3>&-; then
         echo "kvfs $* $store $dir failed:"
         cat "$T/kvfs.log"

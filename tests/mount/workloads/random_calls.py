@@ -13,7 +13,9 @@ Timestamps that a call has set (before 2001) are compared by value. For the othe
 were recorded is compared. Inode numbers, block counts and directory sizes differ between file systems and are ignored.
 """
 import argparse
+import contextlib
 import os
+import pathlib
 import random
 import shutil
 import sys
@@ -23,6 +25,7 @@ import calls
 from calls import Tree, User
 
 HISTORY = int(os.environ.get("KV_DIFFER_HISTORY", 25))  # number of calls to print after a mismatch
+HAS_WRITEBACK = "writeback" in os.environ.get("KV_MOUNT_OPTIONS", "").split(",")
 
 
 def main():
@@ -59,6 +62,8 @@ def run_round(seed, directories, by, steps):
             trees[0].top, trees[0].root = rng.choice(mounts)
             if not calls.prepare_for_two_mounts(trees[0], name):
                 continue
+        if HAS_WRITEBACK and name == "record_times":  # the timestamps of a buffered truncation are provisional
+            write_back(trees[0], directories[:1])
         user.enter()
         results = [trees[0].call(name, arguments)]
         if by and results[0] == "ESTALE":  # the other mount renamed an open directory: see LIMITS in kvfs(8)
@@ -69,6 +74,8 @@ def run_round(seed, directories, by, steps):
         if not by or results[0] != "EXDEV":  # from a directory open on one mount to a path on the other
             results.append(trees[1].call(name, arguments))
         users[0].enter()
+        if by and HAS_WRITEBACK:
+            write_back(trees[0], [directories[0], by])
         history.append(f"{step} as {user.uid} by {trees[0].top}: {name}{arguments} = {shorten(results[0])}")
         if results[0] != results[-1]:
             fail(seed, trees, history, f"on {trees[0].root}: {results[0]}\non {trees[1].root}: {results[1]}")
@@ -77,6 +84,16 @@ def run_round(seed, directories, by, steps):
     for tree in trees:
         tree.end()
         shutil.rmtree(tree.top)
+
+
+def write_back(tree, mountpoints):
+    """Waits until all changes that the option writeback has buffered are in the store."""
+    for descriptor in tree.files.values():
+        with contextlib.suppress(OSError):  # not every file can be synced
+            os.fsync(descriptor)
+    for mountpoint in mountpoints:
+        while "writeback.changes: 0" not in pathlib.Path(mountpoint, ".kvfs/stats").read_text():
+            time.sleep(0.001)
 
 
 def compare(seed, trees, history):
