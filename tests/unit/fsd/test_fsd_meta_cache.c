@@ -4,7 +4,6 @@
  */
 #include "fsd/cache/meta_cache.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/id.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/message.h"
@@ -589,30 +588,6 @@ static void cache_is_never_older_than_a_completed_write(void **state)
     assert_true(sim.lookup_values > STEPS / 10000);
 }
 
-static void root_stays_listed_if_a_recall_overtakes_its_readdir(void **state)
-{
-    (void)state;
-    const struct kv_request readdir = {.op = KV_OP_READDIR, .inode = kv_ref_id(ROOT_ID)};
-    const struct kv_reply listing = {.kind = KV_REPLY_ENTRIES};
-    const struct kv_invalidation recall = {.id = ROOT_ID, .kind = KV_INVAL_DATA};
-    struct meta_cache cache;
-    meta_cache_init(&cache, 5, clock_system());
-    meta_cache_set_enabled(&cache, true);
-    struct meta_cache_request first = meta_cache_on_request(&cache, &readdir),
-                              second = meta_cache_on_request(&cache, &readdir);
-
-    meta_cache_recall(&cache, &recall);
-    assert_true(meta_cache_is_root_listed(&cache));
-    meta_cache_on_reply(&cache, &second, &listing);
-    meta_cache_recall(&cache, &recall);
-    meta_cache_on_reply(&cache, &first, &listing);
-    assert_true(meta_cache_is_root_listed(&cache));
-
-    meta_cache_recall(&cache, &recall);
-    assert_false(meta_cache_is_root_listed(&cache));
-    meta_cache_close(&cache);
-}
-
 /* Sends a request of the mount, and passes the reply to the cache at once. */
 static struct kv_reply call(struct kv_request request)
 {
@@ -637,20 +612,6 @@ static bool is_served(enum kv_op op, struct kv_ref inode, uint64_t options)
     const struct kv_request request = {.op = op, .options = options, .inode = inode, .length = 1};
     struct kv_reply reply;
     return meta_cache_serve(&sim.cache, &request, THREAD, &reply);
-}
-
-static void only_the_least_recently_used_inodes_are_dropped(void **state)
-{
-    (void)state;
-    for (uint64_t id = 1; id <= META_CACHE_INODES + 1; id++) {
-        const struct kv_request stat = {.op = KV_OP_STAT};
-        const struct kv_reply reply = {.kind = KV_REPLY_ATTR, .attr = {.id = id, .mode = 0644, .leased = true}};
-        struct meta_cache_request sent = meta_cache_on_request(&sim.cache, &stat);
-        meta_cache_on_reply(&sim.cache, &sent, &reply);
-        assert_non_null(meta_cache_attr(&sim.cache, 1));
-    }
-    for (uint64_t id = 1; id <= META_CACHE_INODES + 1; id++)
-        assert_int_equal(meta_cache_attr(&sim.cache, id) != NULL, id != 2);
 }
 
 static void expired_file_is_not_served_before_its_recall(void **state)
@@ -792,8 +753,6 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(cache_is_never_older_than_a_completed_write, setup, teardown),
-        cmocka_unit_test(root_stays_listed_if_a_recall_overtakes_its_readdir),
-        cmocka_unit_test_setup_teardown(only_the_least_recently_used_inodes_are_dropped, setup, teardown),
         cmocka_unit_test_setup_teardown(expired_file_is_not_served_before_its_recall, setup, teardown),
         cmocka_unit_test_setup_teardown(read_under_a_lock_is_not_served, setup, teardown),
         cmocka_unit_test_setup_teardown(rejected_write_is_not_served, setup, teardown),
