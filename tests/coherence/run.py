@@ -104,6 +104,8 @@ def check(name, fault, calls, options):
         print(f"\nround {name}{fault and f' ({fault})'}: two processes held conflicting locks at the same time:")
         print("\n".join("  " + exclusion.line_of(lock, both[0].since) for lock in both))
         raise SystemExit(1)
+    if "writeback" in options.mount_options.split(","):
+        calls = search.without_buffered_views(calls)
     try:
         search.check(calls)
         return True

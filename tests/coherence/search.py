@@ -109,6 +109,17 @@ def mask_local_writes(calls):
         yield call
 
 
+def without_buffered_views(calls):
+    """Omits the observations that may show a truncation which their own mount has buffered (the option writeback).
+
+    The mount shows the file as empty at once, but other hosts can still change it before the truncation takes effect.
+    """
+    truncations = [call for call in calls if call.what == "truncate"]
+    return [call for call in calls if call.what not in ("stat", "seek", "read") or not any(
+        host_of(change) == host_of(call) and change.start < call.end and change.end > call.start
+        for change in truncations)]
+
+
 def host_of(call):
     return call.who.partition(".")[0]
 
