@@ -201,7 +201,7 @@ def main():
     print(f"{count} calls are all explained, in {done} rounds; the longest took " +
           ", ".join(f"{took / 1e6:.0f} ms ({where})" for where, took in sorted(longest.items())))
     if undecided:
-        print(f"except for {undecided} rounds that had too many pipe to try")
+        print(f"except for {undecided} rounds that had too many orders to try")
 
 
 main()
