@@ -394,7 +394,7 @@ static int mount_store(struct kvfs *kvfs)
                                      .dentries = &kvfs->fs.dentries,
                                      .mountpoint = kvfs->fs.mountpoint,
                                      .on_loss = fence_invalidate,
-                                     .delay_release = writeback_delay_release,
+                                     .delay_unlock = writeback_delay_unlock,
                                      .user = &kvfs->fs};
     if (kvfs->client && lock_release_init(&kvfs->lock_release, &kvfs->loop, &mount))
         kvfs->fs.lock_release = &kvfs->lock_release;

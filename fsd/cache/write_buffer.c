@@ -166,7 +166,7 @@ size_t write_buffer_count_siblings(const struct write_buffer_handle *handle, uin
 static bool is_truncation(const struct kv_request *request)
 {
     return request->op == KV_OP_SETATTR && request->size == 0 &&
-           (request->options & ~(uint64_t)(KV_OPT_MTIME_NOW | KV_OPT_DROP_SETID)) == KV_OPT_SIZE;
+           (request->options & ~(uint64_t)(KV_OPT_MTIME_NOW | KV_OPT_DROP_SETID | KV_OPT_LOCKED)) == KV_OPT_SIZE;
 }
 
 static bool is_rewrite(const struct write_buffer_change *change) { return change->request.options & KV_OPT_TRUNCATE; }
@@ -205,8 +205,9 @@ static bool merge_write(struct write_buffer *buffer, struct write_buffer_change 
         return false;
     if (is_truncation(&last->request)) {
         last->request.op = KV_OP_WRITE;
-        last->request.options = KV_OPT_TRUNCATE | ((last->request.options | write->options) & KV_OPT_DROP_SETID);
+        last->request.options = KV_OPT_TRUNCATE | (last->request.options & (KV_OPT_DROP_SETID | KV_OPT_LOCKED));
     }
+    last->request.options |= write->options & (KV_OPT_DROP_SETID | KV_OPT_LOCKED);
     return true;
 }
 

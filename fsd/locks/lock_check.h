@@ -23,9 +23,9 @@ struct lock_mount {
     const struct dentries *dentries;
     const char *mountpoint;                   /* valid only once the mount is up */
     void (*on_loss)(void *user, uint64_t id); /* called when the mount has lost its locks on a file */
-    /* Called before the locks of a closed owner are released. If it returns true, the release is left to a later call
-     * of lock_release_end_owner. May be NULL. */
-    bool (*delay_release)(void *user, const struct tracked_owner *owner);
+    /* Called before an unlock without a caller is sent. If it returns true, the unlock is left to a later call of
+     * lock_release_resume_unlock. May be NULL. */
+    bool (*delay_unlock)(void *user, const struct kv_request *unlock);
     void *user;
 };
 

@@ -27,7 +27,7 @@ static void on_unlocked(struct kv_call *call, const struct kv_reply *reply)
 }
 
 /* The call has no deadline, because retrying an unlock later could release a newer lock. */
-void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock)
+static void send_unlock(struct lock_release *release, const struct kv_request *unlock)
 {
     struct kv_call *call = release->closing ? NULL : malloc(sizeof *call);
     if (release->closing)
@@ -42,6 +42,35 @@ void lock_release_unlock(struct lock_release *release, const struct kv_request *
         free(call);
 }
 
+/* A lock request in flight is marked at once, so that it is sent again after the delayed unlock. */
+static bool delay_unlock(struct lock_release *release, const struct kv_request *unlock)
+{
+    if (release->closing || !release->mount.delay_unlock || !release->mount.delay_unlock(release->mount.user, unlock))
+        return false;
+    lock_calls_record_unlock(&release->lock_calls, unlock);
+    return true;
+}
+
+void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock)
+{
+    if (!delay_unlock(release, unlock))
+        send_unlock(release, unlock);
+}
+
+void lock_release_resume_unlock(struct lock_release *release, const struct kv_request *unlock)
+{
+    if (release->closing)
+        return;
+    held_locks_record(&release->held, unlock);
+    send_unlock(release, unlock);
+}
+
+void lock_release_end_lock(struct lock_release *release, const struct kv_request *unlock)
+{
+    if (!delay_unlock(release, unlock))
+        lock_release_resume_unlock(release, unlock);
+}
+
 struct kv_request lock_release_make_unlock(const struct kv_request *lock)
 {
     struct kv_request unlock = *lock;
@@ -52,28 +81,17 @@ struct kv_request lock_release_make_unlock(const struct kv_request *lock)
 
 /* --- closed owners --- */
 
-void lock_release_end_owner(struct lock_release *release, const struct tracked_owner *owner)
+static void on_owner_closed(void *release, const struct tracked_owner *owner)
 {
-    if (release->closing)
-        return;
     for (int record = 0; record < 2; record++) {
         struct kv_request unlock = {.op = KV_OP_UNLOCK,
                                     .options = KV_OPT_KIND | KV_OPT_OWNER,
                                     .inode = kv_ref_id(owner->id),
                                     .name = bytes_of(record ? "posix" : "flock"),
                                     .owner = owner->number};
-        if (!owner->has_locks[record])
-            continue;
-        held_locks_record(&release->held, &unlock);
-        lock_release_unlock(release, &unlock);
+        if (owner->has_locks[record])
+            lock_release_end_lock(release, &unlock);
     }
-}
-
-static void on_owner_closed(void *user, const struct tracked_owner *owner)
-{
-    struct lock_release *release = user;
-    if (!release->mount.delay_release || !release->mount.delay_release(release->mount.user, owner))
-        lock_release_end_owner(release, owner);
 }
 
 /* --- events --- */
@@ -262,8 +280,7 @@ static void inspect_next(struct lock_release *release)
 static void reject_lock(struct lock_release *release, fuse_req_t req, const struct kv_request *lock)
 {
     struct kv_request unlock = lock_release_make_unlock(lock);
-    held_locks_record(&release->held, &unlock);
-    lock_release_unlock(release, &unlock);
+    lock_release_end_lock(release, &unlock);
     fuse_reply_err(req, ENOLCK);
 }
 

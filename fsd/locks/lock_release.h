@@ -61,8 +61,6 @@ void lock_release_close(struct lock_release *release);
 void lock_release_before_lock(struct lock_release *release, const struct kv_request *lock);
 /* Releases the locks on this file whose owners have exited or closed it. */
 void lock_release_poll(struct lock_release *release, uint64_t id);
-/* Releases the locks of an owner that has exited or closed the file. */
-void lock_release_end_owner(struct lock_release *release, const struct tracked_owner *owner);
 /* Starts to track a new owner whose grant has been recorded, and replies to `req`. If the owner cannot be tracked,
  * releases the lock and replies with ENOLCK. */
 void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const struct kv_request *lock);
@@ -76,7 +74,11 @@ static inline bool lock_release_is_worker(const struct lock_release *release, fu
 
 /* Returns the unlock request that undoes `lock`. */
 struct kv_request lock_release_make_unlock(const struct kv_request *lock);
-/* Sends an unlock request and ignores the reply. */
+/* Sends an unlock request and ignores the reply. The mount may delay it (lock_mount.delay_unlock). */
 void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock);
+/* Like lock_release_unlock, but also removes the lock from `held` when the request is sent. */
+void lock_release_end_lock(struct lock_release *release, const struct kv_request *unlock);
+/* Records and sends an unlock that the mount has delayed. */
+void lock_release_resume_unlock(struct lock_release *release, const struct kv_request *unlock);
 
 #endif

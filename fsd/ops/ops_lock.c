@@ -140,15 +140,20 @@ static void lock(fuse_req_t req, const struct kv_request *request, bool waits)
     fs_submit(call, &call->second);
 }
 
+static void record_owner_unlock(struct lock_release *release, const struct kv_request *unlock)
+{
+    struct tracked_owner *owner = lock_owners_find(&release->owners, unlock->inode.id, unlock->owner);
+    if (owner && !unlock->offset && !unlock->length)
+        owner->has_locks[(unlock->options & KV_OPT_OFFSET) != 0] = false;
+}
+
 /* Records the unlock in the mount's tables, and returns its request. */
 static const struct kv_request *start_unlock(struct fs_call *call, const struct kv_reply *reply)
 {
     struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
-    struct tracked_owner *owner = lock_owners_find(&release->owners, call->id, request->owner);
     (void)reply;
-    if (owner && !request->offset && !request->length)
-        owner->has_locks[(request->options & KV_OPT_OFFSET) != 0] = false;
+    record_owner_unlock(release, request);
     held_locks_record(&release->held, request);
     lock_calls_record_unlock(&release->lock_calls, request);
     call->finish = finish_unlock;
@@ -175,8 +180,9 @@ static const struct kv_request *finish_writeback(struct fs_call *call, const str
     if (reply->error == -ECANCELED)
         return finish_none(call, reply);
     if (reply->error) {
-        start_unlock(call, reply);
-        return finish_unlock(call, reply);
+        record_owner_unlock(call->fs->lock_release, &call->second);
+        lock_release_end_lock(call->fs->lock_release, &call->second);
+        return finish_none(call, reply);
     }
     return await_discard(call) ? NULL : start_unlock(call, reply);
 }
@@ -188,8 +194,11 @@ static void unlock(fuse_req_t req, const struct kv_request *request)
         return;
     call->id = request->inode.id;
     call->second = *request;
-    if (writeback_await(call))
+    int error;
+    if (writeback_await_unlock(call, &error))
         fs_allow_interrupt(call);
+    else if (error)
+        fs_resume(call, NULL, error);
     else if (!await_discard(call))
         fs_submit(call, start_unlock(call, NULL));
 }

@@ -12,13 +12,13 @@
 
 enum { WAITER_IDS = 4 }; /* a rename involves two directories and two inodes */
 
-/* A call, or the release of a closed owner's locks, that waits for the changes up to `number`. */
+/* A call, or an unlock that has no caller, that waits for the changes up to `number`. */
 struct writeback_waiter {
     TAILQ_ENTRY(writeback_waiter) link;
     uint64_t ids[WAITER_IDS];
     uint64_t number;
-    struct fs_call *call; /* NULL for a release */
-    struct tracked_owner owner;
+    struct fs_call *call; /* NULL if `request` is an unlock without a caller */
+    bool changes_locks;
     bool has_request;
     struct kv_request request;
     char bytes[]; /* the memory that `request` points to */
@@ -77,25 +77,19 @@ static void fail_change(struct writeback *writeback, struct write_buffer_change 
     report_loss(writeback, id, write_buffer_complete(&writeback->buffer, change, error), error);
 }
 
-/* Locking and unlocking wait for the buffer, so the mount's locks are now those under which the change was made. */
 static void send_change(struct writeback *writeback, struct write_buffer_change *change)
 {
     struct fs *fs = writeback->fs;
-    struct kv_request request = change->request;
-    uint64_t id = request.inode.id;
     struct fs_call *call = fs_call_buffered(fs, finish_change);
     if (!call) {
         fail_change(writeback, change, -ENOMEM);
         run_soon(writeback);
         return;
     }
-    bool changes_data = request.op != KV_OP_SETATTR || request.options & KV_OPT_SIZE;
-    if (changes_data && fs->lock_release && (locks_has(&fs->lock_release->held.locks, id) || has_lost_lock(fs, id)))
-        request.options |= KV_OPT_LOCKED;
-    call->id = id;
+    call->id = change->request.inode.id;
     call->change = change;
     writeback->requests++;
-    if (fs_submit_buffered(call, &request))
+    if (fs_submit_buffered(call, &change->request))
         write_buffer_sent(change);
 }
 
@@ -121,12 +115,22 @@ void writeback_send_all(struct fs *fs)
     send_due(fs->writeback);
 }
 
+/* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */
+static bool has_lock_waiter(const struct writeback *writeback, uint64_t id)
+{
+    const struct writeback_waiter *waiter = TAILQ_FIRST(&writeback->waiters);
+    while (waiter && !(waiter->changes_locks && waiter->ids[0] == id))
+        waiter = TAILQ_NEXT(waiter, link);
+    return waiter;
+}
+
 bool writeback_add(fuse_req_t req, const struct kv_request *request, uint64_t fh)
 {
     struct fs *fs = fs_of(req);
     struct writeback *writeback = fs->writeback;
     uint64_t id = request->inode.id;
-    if (!writeback || writeback->is_stopping || fs->syncs_writes || has_lost_lock(fs, id))
+    if (!writeback || writeback->is_stopping || fs->syncs_writes || has_lost_lock(fs, id) ||
+        has_lock_waiter(writeback, id))
         return false;
     uint32_t thread = (uint32_t)fuse_req_ctx(req)->pid;
     bool truncates = request->options & KV_OPT_SIZE;
@@ -136,7 +140,10 @@ bool writeback_add(fuse_req_t req, const struct kv_request *request, uint64_t fh
     if (handle && handle->error)
         return false; /* as in NFS, so that a program notices a lasting failure before it closes the file */
     int64_t now_ms = (int64_t)uv_now(writeback->timer.loop);
-    if (!write_buffer_add(&writeback->buffer, request, now_ms, clock_real_ns(clock_system())))
+    struct kv_request change = *request;
+    if ((request->op != KV_OP_SETATTR || truncates) && fs->lock_release && locks_has(&fs->lock_release->held.locks, id))
+        change.options |= KV_OPT_LOCKED;
+    if (!write_buffer_add(&writeback->buffer, &change, now_ms, clock_real_ns(clock_system())))
         return false;
     if (handle) {
         handle->has_truncated = truncates;
@@ -185,6 +192,7 @@ static struct writeback_waiter *add_waiter(struct writeback *writeback, const ui
         if (parts[i]->len)
             parts[i]->data = memcpy(waiter->bytes + at, parts[i]->data, parts[i]->len);
     waiter->request = copy;
+    waiter->changes_locks = request && (copy.op == KV_OP_LOCK || copy.op == KV_OP_UNLOCK);
     TAILQ_INSERT_TAIL(&writeback->waiters, waiter, link);
     return waiter;
 }
@@ -236,10 +244,13 @@ bool writeback_delay(struct fs_call *call, const struct kv_request *request, int
     return false;
 }
 
-bool writeback_await(struct fs_call *call)
+bool writeback_await_unlock(struct fs_call *call, int *ret_error)
 {
-    int error = 0;
-    return call->fs->writeback && suspend(call, (uint64_t[WAITER_IDS]){call->id}, true, NULL, &error);
+    *ret_error = 0;
+    if (!call->fs->writeback || !suspend(call, (uint64_t[WAITER_IDS]){call->id}, true, NULL, ret_error))
+        return false;
+    call->waiter->changes_locks = true;
+    return true;
 }
 
 void writeback_cancel(struct fs_call *call)
@@ -250,17 +261,16 @@ void writeback_cancel(struct fs_call *call)
 }
 
 /* This may run while a request is being prepared, so the changes are sent later. */
-bool writeback_delay_release(void *user, const struct tracked_owner *owner)
+bool writeback_delay_unlock(void *user, const struct kv_request *unlock)
 {
     struct fs *fs = user;
-    const uint64_t ids[WAITER_IDS] = {owner->id};
-    if (!fs->writeback || has_lost_lock(fs, owner->id) || !flush(fs->writeback, ids, true))
+    const uint64_t ids[WAITER_IDS] = {unlock->inode.id};
+    if (!fs->writeback || has_lost_lock(fs, ids[0]) || !flush(fs->writeback, ids, true))
         return false;
-    struct writeback_waiter *waiter = add_waiter(fs->writeback, ids, NULL);
-    if (waiter)
-        waiter->owner = *owner;
+    if (!add_waiter(fs->writeback, ids, unlock))
+        log_error("cannot unlock a file: out of memory; it stays locked until the file system is unmounted");
     run_soon(fs->writeback);
-    return waiter;
+    return true;
 }
 
 static void resume(struct writeback *writeback, struct writeback_waiter *waiter, bool is_closing)
@@ -272,7 +282,7 @@ static void resume(struct writeback *writeback, struct writeback_waiter *waiter,
         call->waiter = NULL;
         fs_resume(call, request, is_closing ? -ECANCELED : request ? take_naming_error(call, request) : 0);
     } else if (!is_closing) {
-        lock_release_end_owner(writeback->fs->lock_release, &waiter->owner);
+        lock_release_resume_unlock(writeback->fs->lock_release, request);
     }
     free(waiter);
 }

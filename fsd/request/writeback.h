@@ -14,6 +14,9 @@
  * only then writes. So a close sends a held truncation only if the truncating thread has no duplicate
  * left. Rejected: sending it at RELEASE, which arrives after close(2) has returned.
  *
+ * Locks: a change gets the option `locked` (fence.h) when it is buffered. Every lock and unlock request waits for the
+ * file's changes, and no more are buffered meanwhile. So no unlock is sent while such a change is incomplete.
+ *
  * Rejected: the kernel's write-back cache (FUSE_WRITEBACK_CACHE). The kernel then ignores the size and mtime in
  * replies, so other hosts' writes would stay invisible, and it computes the offset of an append itself.
  *
@@ -23,7 +26,6 @@
 #define KV_FSD_REQUEST_WRITEBACK_H
 
 #include "fsd/cache/write_buffer.h"
-#include "fsd/locks/lock_owners.h"
 #include "fsd/request/fs.h"
 
 struct writeback {
@@ -84,8 +86,9 @@ void writeback_send_all(struct fs *fs);
  * buffered changes. It is then copied, and passed to fs_resume later. Otherwise *ret_error is 0, or the error with
  * which the request must fail. */
 bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error);
-/* Flushes the inode call->id. Returns true if the call has to wait; fs_resume is then called without a request. */
-bool writeback_await(struct fs_call *call);
+/* Flushes the inode call->id before an unlock. Returns true if the call has to wait; fs_resume is then called without a
+ * request. Otherwise *ret_error is 0 or -ENOMEM. */
+bool writeback_await_unlock(struct fs_call *call, int *ret_error);
 /* Ends the wait of a call, without calling fs_resume. */
 void writeback_cancel(struct fs_call *call);
 
@@ -94,7 +97,7 @@ int writeback_take_error(struct fs *fs, uint64_t id, uint64_t handle);
 
 /* Call this when the mount has lost its locks on the file. Discards the changes that have not been sent. */
 void writeback_on_lock_loss(struct fs *fs, uint64_t id);
-/* The callback for lock_mount.delay_release. `user` is the struct fs. */
-bool writeback_delay_release(void *user, const struct tracked_owner *owner);
+/* The callback for lock_mount.delay_unlock. `user` is the struct fs. */
+bool writeback_delay_unlock(void *user, const struct kv_request *unlock);
 
 #endif

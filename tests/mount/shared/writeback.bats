@@ -104,6 +104,20 @@ check() {
     check lost_lock
 }
 
+@test "an unlock follows the changes made under the lock, even if a signal ends its wait" {
+    is_long
+    start_server
+    mount_writeback
+    check aborted_unlock
+}
+
+@test "no change is buffered under a lock that is being released" {
+    is_long
+    start_server
+    mount_writeback
+    check write_during_unlock
+}
+
 @test "a process may execute a program while its locked files are written back" {
     is_long
     start_server

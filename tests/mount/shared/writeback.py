@@ -3,6 +3,7 @@
 M is a mount with the option writeback, and OTHER a mount of the same store without it.
 """
 import contextlib
+import ctypes
 import errno
 import fcntl
 import io
@@ -12,6 +13,7 @@ import signal
 import subprocess
 import sys
 import tarfile
+import threading
 import time
 
 from raw_client import RawClient
@@ -278,6 +280,53 @@ def lost_lock():
         os.write(other, b"new holder")
     assert error_of(os.close, file) == errno.EIO
     assert store.call("get", "lost") == b"new holder"
+
+
+def aborted_unlock():
+    """A signal ends the wait of an unlock, or of a conversion, which also gives up the lock."""
+    flock = ctypes.CDLL(None).flock  # fcntl.flock would retry
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    file, other = create("aborted"), os.open(f"{OTHER}/aborted", os.O_RDWR)
+
+    def interrupt(waits):
+        wait_until(lambda: metric("writeback.waits") > waits)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+
+    for operation in fcntl.LOCK_UN, fcntl.LOCK_SH:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        os.fstat(file)
+        with stopped(SERVER_PID):
+            os.ftruncate(file, 0)
+            os.pwrite(file, b"rewritten", 0)
+            os.pwrite(file, b"last", 10)
+            threading.Thread(target=interrupt, args=[metric("writeback.waits")]).start()
+            assert flock(file, operation) == -1
+            with stopped(MOUNT_PID):
+                os.kill(SERVER_PID, signal.SIGCONT)
+                wait_until(lambda: store.call("get", "aborted") == b"rewritten")
+                assert store.call("locks")
+        fcntl.flock(other, fcntl.LOCK_EX)
+        assert os.pread(other, 4, 10) == b"last"
+        os.fsync(file)
+        fcntl.flock(other, fcntl.LOCK_UN)
+
+
+def write_during_unlock():
+    file, holder = create("unlocking"), create("unlocking")
+    fcntl.flock(holder, fcntl.LOCK_EX)
+    threads = [threading.Thread(target=fcntl.flock, args=[holder, fcntl.LOCK_UN]),
+               threading.Thread(target=os.pwrite, args=[file, b"second", 5])]
+    with stopped(SERVER_PID):
+        os.write(file, b"first")
+        for thread in threads:
+            waits = metric("writeback.waits")
+            thread.start()
+            wait_until(lambda: metric("writeback.waits") > waits or not thread.is_alive())
+        assert metric("writeback.changes") == 1
+    for thread in threads:
+        thread.join()
+    os.fsync(file)
+    assert store.call("get", "unlocking") == b"firstsecond"
 
 
 def executes():
