@@ -44,6 +44,12 @@ bool dir_is_loading(const struct dir *dir) { return dir->order.root == loading_r
 
 bool dir_has_order(const struct dir *dir) { return dir->order.root && !dir_is_loading(dir); }
 
+uint64_t dir_order_cost(const struct dir *dir, size_t added)
+{
+    enum { ENTRY_BYTES = 10 };
+    return !dir->order.root && dir_count(dir) + added > DIR_UNORDERED_MAX ? dir_count(dir) * ENTRY_BYTES : 0;
+}
+
 void dir_load_begin(struct dir *dir, struct mem *mem)
 {
     if (dir_has_order(dir))

@@ -6,7 +6,7 @@
  *                cookie is a hash, as in ext4's htree: it stays valid across insertions and removals, and needs no
  *                state on the server. A full bucket splits on its own, which bounds the longest pause.
  *   name order   A B+tree of dentry pointers, for sorted listings that start at any name. A mount never needs it, so a
- *                directory gets one only on request, or when it exceeds DIR_UNORDERED_MAX entries and sorting it later
+ *                directory gets one only when it exceeds DIR_UNORDERED_MAX entries and sorting it for each listing
  *                would take too long. The directory then keeps it until it is empty.
  *
  * Buckets and leaves grow one size class at a time, to minimize the memory per key: each index takes about 10 bytes per
@@ -54,6 +54,9 @@ void dir_find_many(struct dir_lookup *lookups, size_t count);
 int dir_insert(struct dir *dir, struct mem *mem, struct dentry *dentry);
 
 bool dir_has_order(const struct dir *dir);
+/* Returns the memory that the existing entries need in the name order if `added` more names make the directory build
+ * it, otherwise 0. */
+uint64_t dir_order_cost(const struct dir *dir, size_t added);
 /* Builds the name order, if there is none, to speed up dir_list. Returns -ENOMEM, with the directory unchanged, if out
  * of memory. */
 int dir_build_order(struct dir *dir, struct mem *mem);

@@ -364,8 +364,9 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
     if (!lookup->dir) /* a reference by id, or the root: the inode exists */
         return -EEXIST;
     int rc = exec_check_key(exec, lookup);
+    uint64_t order_bytes = dir_order_cost(inode_dir(lookup->dir), 1);
     if (rc == 0)
-        rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, lookup, type, value.len));
+        rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, lookup, type, value.len) + order_bytes);
     if (rc == 0)
         rc = exec_remove_expired(exec, lookup);
     if (rc == 0)

@@ -3,6 +3,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/integer.h"
@@ -29,7 +30,8 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_
     *ret_inode = lookup.inode;
     if (lookup.inode)
         return exec_admit_growth(exec, lookup.inode, tree_write_cost(lookup.inode, offset, length));
-    rc = exec_admit(exec, exec_create_cost(exec, &lookup, S_IFREG, offset % CHUNK_BYTES + length));
+    rc = exec_admit(exec, exec_create_cost(exec, &lookup, S_IFREG, offset % CHUNK_BYTES + length) +
+                              dir_order_cost(inode_dir(lookup.dir), 1));
     return rc < 0 ? rc : exec_create(exec, &lookup, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
 }
 

@@ -1,6 +1,7 @@
 /* Handlers of the operations on many keys. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/handlers.h"
@@ -127,6 +128,7 @@ struct planned_key {
     size_t missing_from;  /* offset of the first missing parent in the key; the key's length if there is none */
     uint64_t parent_cost; /* minimum memory for one missing parent */
     const struct planned_key *prefix; /* after sorting: the longest other key that is a prefix of this one */
+    const struct dir *growing;        /* the existing directory that gets a new name, or NULL */
 };
 
 /* The missing parents of the last key that had any. */
@@ -168,6 +170,7 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
         lookup.inode ? tree_set_cost(lookup.inode, value.len) : exec_create_cost(exec, &lookup, S_IFREG, value.len);
     *bytes += cost;
     *ret_planned = (struct planned_key){.key = key, .missing_from = key.len};
+    ret_planned->growing = lookup.inode ? NULL : inode_dir(lookup.dir);
     if (lookup.rest.len && lookup.name.data >= key.data && lookup.name.data < key.data + key.len) { /* no symlink */
         ret_planned->missing_from = (size_t)(lookup.name.data - key.data);
         ret_planned->parent_cost = exec_parent_cost(&lookup, 0);
@@ -215,6 +218,31 @@ static uint64_t repeated_parents_cost(const struct planned_key *keys, size_t cou
     return bytes;
 }
 
+static int compare_growing(const void *a, const void *b)
+{
+    uintptr_t left = (uintptr_t)((const struct planned_key *)a)->growing;
+    uintptr_t right = (uintptr_t)((const struct planned_key *)b)->growing;
+    liveness_report(sizeof(struct planned_key));
+    return (left > right) - (left < right);
+}
+
+/* Returns the memory for the name orders that the keys may make their directories build. Overwrites the keys. */
+static uint64_t name_orders_cost(struct planned_key *keys, size_t count)
+{
+    size_t kept = 0;
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < count; i++)
+        if (keys[i].growing && dir_order_cost(keys[i].growing, count))
+            keys[kept++] = keys[i];
+    qsort(keys, kept, sizeof *keys, compare_growing);
+    for (size_t first = 0, end = 0; first < kept; first = end) {
+        while (end < kept && keys[end].growing == keys[first].growing)
+            end++;
+        bytes += dir_order_cost(keys[first].growing, end - first);
+    }
+    return bytes;
+}
+
 static int admit_mset(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -230,7 +258,10 @@ static int admit_mset(struct exec *exec)
         return rc;
     qsort(keys, request->inode_count, sizeof *keys, compare_keys);
     rc = check_no_nesting(exec, keys, request->inode_count);
-    return rc < 0 ? rc : exec_admit(exec, bytes - repeated_parents_cost(keys, request->inode_count));
+    if (rc < 0)
+        return rc;
+    bytes -= repeated_parents_cost(keys, request->inode_count);
+    return exec_admit(exec, bytes + name_orders_cost(keys, request->inode_count));
 }
 
 /* Checks everything in advance, so that either all keys change or none. One conflict is found only while setting: two

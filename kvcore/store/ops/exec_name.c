@@ -179,7 +179,7 @@ int exec_LINK(struct exec *exec)
         rc = -ENOENT;
     if (rc == 0) /* the first name becomes a separate link, too */
         rc = exec_admit(exec, inode_ext_cost(inode) + inode_link_cost(inode->dentry.name_len) +
-                                  inode_link_cost(lookup.name.len));
+                                  inode_link_cost(lookup.name.len) + dir_order_cost(inode_dir(lookup.dir), 1));
     if (rc < 0)
         return rc;
     struct effect effect = exec_effect(exec, EFFECT_LINK);
@@ -339,16 +339,6 @@ static void *alloc_page(struct exec *exec, size_t max, size_t one_bytes)
     return buf_reserve(buf, max * one_bytes) == 0 ? buf->data : NULL;
 }
 
-/* Builds the name order of a directory that is being listed, so that later pages and listings need not sort it again.
- * This is optional, and is skipped if the store is nearly full: a read must not cause evictions. */
-static void prepare_listing(struct exec *exec, const struct inode *dir)
-{
-    enum { SORTED_QUICKLY_MAX = 16, ORDER_BYTES_MAX = 2 * DIR_UNORDERED_MAX * sizeof(struct dentry *) };
-    if (dir_count(inode_dir(dir)) > SORTED_QUICKLY_MAX &&
-        store_used(exec->store) + ORDER_BYTES_MAX <= store_limit(exec->store))
-        (void)dir_build_order(inode_dir(dir), &exec->tree->mem);
-}
-
 int exec_LS(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -367,7 +357,6 @@ int exec_LS(struct exec *exec)
         return -ENOMEM;
     enum kv_entry_shape shape = request->options & KV_OPT_LONG ? KV_ENTRY_ATTR : KV_ENTRY_NAME;
     struct bytes after = request->options & KV_OPT_AFTER ? request->after : (struct bytes){0};
-    prepare_listing(exec, dir);
     for (size_t count = 1; count && !filled;) { /* an empty page would mean the end of the listing */
         count = exec->authz.is_traverse_only ? dir_filter_list(exec, dir, after, found, max)
                                              : dir_list(inode_dir(dir), after, found, max);
