@@ -34,8 +34,11 @@ void exec_set_time(struct exec *exec)
 {
     struct store *store = exec->store;
     struct batch_time *batch = &store->batch_time;
-    if (batch->is_current && !batch->real_ns)
+    if (batch->is_current && !batch->real_ns) {
+        /* Read both clocks: admission may have stalled, and the gap would look like a change of the wall clock. */
         batch->real_ns = clock_real_ns(store->options.clock);
+        batch->mono_ms = clock_mono_ms(store->options.clock);
+    }
     int64_t real_ns = batch->is_current ? batch->real_ns : clock_real_ns(store->options.clock);
     int64_t mono_ms = batch->is_current ? batch->mono_ms : clock_mono_ms(store->options.clock);
     expiry_clock_update(&store->expiry_clock, mono_ms, real_ns);

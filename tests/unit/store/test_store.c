@@ -663,7 +663,7 @@ static void copy_on_write_is_checked_against_maxmemory(void **state)
     free(bytes);
 }
 
-static void ls_builds_the_name_order_unless_the_store_is_full(void **state)
+static void ls_sorts_without_using_memory_of_the_store(void **state)
 {
     struct fixture *fixture = *state;
     const struct tree *tree = fixture->store.state.tree;
@@ -673,16 +673,73 @@ static void ls_builds_the_name_order_unless_the_store_is_full(void **state)
         snprintf(key, sizeof key, "%02d", i * 37 % 100);
         assert_int_equal(set(fixture, key, "value", 0), 0);
     }
-    for (int has_space = 0; has_space <= 1; has_space++) {
-        fixture->store.options.memory_bytes_max = has_space ? UINT64_MAX : tree->mem.used + 100;
-        assert_int_equal(run(fixture, &ls), 0);
-        assert_int_equal(dir_has_order(inode_dir(tree->root)), has_space);
-        assert_int_equal(fixture->reply.count, 100);
-        for (int i = 0; i < 100; i++) {
-            snprintf(key, sizeof key, "%02d", i);
-            assert_true(bytes_equal(fixture->reply.entries[i].name, bytes_of(key)));
-        }
+    uint64_t used = tree->mem.used;
+    assert_int_equal(run(fixture, &ls), 0);
+    assert_int_equal(tree->mem.used, used);
+    assert_int_equal(fixture->reply.count, 100);
+    for (int i = 0; i < 100; i++) {
+        snprintf(key, sizeof key, "%02d", i);
+        assert_true(bytes_equal(fixture->reply.entries[i].name, bytes_of(key)));
     }
+}
+
+static void fill_directory(struct fixture *fixture, const char *dir, int count)
+{
+    char key[32];
+    fixture->store.options.memory_bytes_max = UINT64_MAX;
+    for (int i = 0; i < count; i++) {
+        snprintf(key, sizeof key, "%s/%d", dir, i);
+        assert_int_equal(set(fixture, key, "", 0), 0);
+    }
+}
+
+/* Expects the request to be rejected until the store has space for the name orders of `count` directories. */
+static void expect_order_cost(struct fixture *fixture, struct kv_request request, uint64_t count)
+{
+    struct store *store = &fixture->store;
+    store->options.memory_bytes_max = store_used(store) + count * 8000;
+    assert_int_equal(run(fixture, &request), -ENOSPC);
+    store->options.memory_bytes_max = store_used(store) + count * 12000;
+    assert_int_equal(run(fixture, &request), 0);
+    assert_true(store_used(store) <= store->options.memory_bytes_max);
+}
+
+static void name_order_is_checked_against_maxmemory(void **state)
+{
+    struct fixture *fixture = *state;
+    fill_directory(fixture, "set", DIR_UNORDERED_MAX);
+    expect_order_cost(fixture, on_key(KV_OP_SET, "set/parent/new"), 1);
+    fill_directory(fixture, "append", DIR_UNORDERED_MAX);
+    expect_order_cost(fixture, on_key(KV_OP_APPEND, "append/new"), 1);
+    fill_directory(fixture, "link", DIR_UNORDERED_MAX);
+    struct kv_request link = on_key(KV_OP_LINK, "link/0");
+    link.target = kv_ref_key(bytes_of("link/new"));
+    expect_order_cost(fixture, link, 1);
+
+    enum { KEYS = 5 };
+    const char *keys[KEYS] = {"a/x", "b/x", "c/x", "a/y", "b/y"};
+    struct kv_ref refs[KEYS];
+    struct bytes values[KEYS] = {0};
+    for (int i = 0; i < KEYS; i++)
+        refs[i] = kv_ref_key(bytes_of(keys[i]));
+    fill_directory(fixture, "a", DIR_UNORDERED_MAX);
+    fill_directory(fixture, "b", DIR_UNORDERED_MAX - 1);
+    fill_directory(fixture, "c", DIR_UNORDERED_MAX - 1); /* stays without a name order */
+    expect_order_cost(fixture,
+                      (struct kv_request){.op = KV_OP_MSET, .inodes = refs, .values = values, .inode_count = KEYS}, 2);
+}
+
+static void ttl_starts_after_a_stall_in_admission(void **state)
+{
+    struct fixture *fixture = *state;
+    struct kv_request request = on_key(KV_OP_SET, "key");
+    request.options = KV_OPT_TTL;
+    request.ttl_ms = 100;
+    fixture->store.batch_time = (struct batch_time){.is_current = true, .mono_ms = fixture_mono_ms(&fixture->clock)};
+    fixture->now_ns += 250 * 1000000;
+    assert_int_equal(run(fixture, &request), 0);
+    fixture->store.batch_time.is_current = false;
+    expect_contents(fixture, "key", "");
 }
 
 int main(void)
@@ -715,7 +772,9 @@ int main(void)
         TEST(copy_fails_like_copy_file_range),
         TEST(partial_copy_stops_at_a_chunk_boundary),
         TEST(copy_on_write_is_checked_against_maxmemory),
-        TEST(ls_builds_the_name_order_unless_the_store_is_full),
+        TEST(ls_sorts_without_using_memory_of_the_store),
+        TEST(name_order_is_checked_against_maxmemory),
+        TEST(ttl_starts_after_a_stall_in_admission),
     };
     return cmocka_run_group_tests_name("store", tests, NULL, NULL);
 }
