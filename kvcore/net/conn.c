@@ -257,6 +257,8 @@ static void flush_all(struct conn_group *group, struct conn **dirty)
         dirty_remove(conn);
         if (!must_pause(conn))
             conn_resume(conn);
+        if (conn->out.len) /* conn_flush_soon had no effect while the connection was in this list */
+            conn_flush_soon(conn);
     }
 }
 

@@ -32,6 +32,8 @@ struct fixture {
     struct conn_group group;
     struct client clients[CLIENTS];
     bool starts_batching;
+    bool pauses;        /* each request pauses its connection */
+    int notified_count; /* each request also queues a message for this many clients */
     unsigned log_flushes;
 };
 
@@ -46,8 +48,16 @@ static void append_reply(struct buf *out, uint32_t id)
 
 static void on_message(struct conn *conn, const struct message *message)
 {
+    struct fixture *f = conn->group->owner;
     append_reply(&conn->out, message->id);
-    conn->group->batching |= ((struct fixture *)conn->group->owner)->starts_batching;
+    conn->group->batching |= f->starts_batching;
+    if (f->pauses)
+        conn_pause(conn, true);
+    for (struct client *client = f->clients; client < f->clients + f->notified_count; client++) {
+        append_reply(&client->conn.out, 0);
+        append_reply(&client->expected, 0);
+        conn_flush_soon(&client->conn);
+    }
 }
 
 static void on_close(struct conn *conn, int error) { ((struct client *)conn->owner)->error = error; }
@@ -214,6 +224,25 @@ static void replies_precede_the_close_after_bad_input_or_eof(void **state)
         expect_replies(f, &f->clients[i]);
 }
 
+/* The first connection has a buffered request. It resumes between two that have none, whichever way the list runs. */
+static void output_for_a_connection_that_is_about_to_resume_is_sent(void **state)
+{
+    struct fixture *f = *state;
+    f->pauses = true;
+    send_requests(f, 1, 2);
+    run_loop(f);
+    assert_true(f->clients[0].conn.in.len > 0);
+    f->pauses = false;
+    f->notified_count = 3;
+    conn_pause(&f->clients[1].conn, true);
+    conn_pause(&f->clients[2].conn, true);
+    conn_pause(&f->clients[1].conn, false);
+    conn_pause(&f->clients[0].conn, false);
+    conn_pause(&f->clients[2].conn, false);
+    run_loop(f);
+    expect_all_replies(f);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -222,6 +251,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(failed_send_closes_only_its_connection, setup, teardown),
         cmocka_unit_test_setup_teardown(replies_wait_for_the_log_and_the_cork, setup, teardown),
         cmocka_unit_test_setup_teardown(replies_precede_the_close_after_bad_input_or_eof, setup, teardown),
+        cmocka_unit_test_setup_teardown(output_for_a_connection_that_is_about_to_resume_is_sent, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
