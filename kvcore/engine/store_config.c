@@ -24,7 +24,8 @@ static const struct setting rows[] = {
      .help = "what the data directory contains"},
     {"save", SETTING_CUSTOM, FIELD(snapshots), .parse = parse_save, .initial_text = SNAPSHOT_RULES_DEFAULT,
      .placeholder = "RULES",
-     .help = "pairs of SECONDS and WRITES: take a snapshot once both are reached; \"\": only when the log has grown"},
+     .help = "pairs of SECONDS and WRITES: take a snapshot once both are reached; "
+             "\"\": only when the log is long and larger than the data"},
     {"keep-snapshots", SETTING_NUMBER, FIELD(snapshots.keep), .min = 1, .max = SNAPSHOTS_KEPT_MAX,
      .initial = SNAPSHOTS_KEEP_DEFAULT, .help = "number of snapshots to keep"},
     {"snapshot-at-exit", SETTING_TRISTATE, FIELD(snapshot_at_exit),
