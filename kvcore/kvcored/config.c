@@ -55,6 +55,8 @@ static const struct setting rows[] = {
     {"store", SETTING_INCLUDE, FIELD(store), .table = &store_config_table},
     {"io-uring", SETTING_TRISTATE, FIELD(io_uring),
      .help = "send the replies to many clients with one system call, if the kernel allows it (default yes)"},
+    {"busy-poll", SETTING_TRISTATE, FIELD(busy_poll),
+     .help = "poll briefly after a reply, which lowers latency but uses more CPU time (default yes)"},
     {"replica-of", SETTING_CUSTOM, FIELD(replica_of), .parse = parse_replica_of, .placeholder = "HOST:PORT,...",
      .help = "join the shard of these nodes, unless this node already belongs to a shard"},
     {"sub-replica", SETTING_BOOL, FIELD(sub_replica),

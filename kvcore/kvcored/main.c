@@ -225,7 +225,7 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
     struct server_options server = {.connections_max = config->connections_max,
                                     .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT,
                                     .uses_io_uring = config->io_uring != TRISTATE_NO,
-                                    .busy_poll = &daemon->busy_poll};
+                                    .busy_poll = config->busy_poll != TRISTATE_NO ? &daemon->busy_poll : NULL};
     int rc = auth_config_login(&config->auth, &daemon->login, errmsg);
     if (rc < 0)
         return rc;

@@ -2,6 +2,8 @@
 
 #include <sched.h>
 
+enum { BACKOFF_NS_MAX = 1000 * 1000 * 1000 };
+
 bool poll_state_on_served(struct poll_state *state, uint64_t now_ns)
 {
     if (!state->is_polling && now_ns < state->backoff_until_ns)
@@ -15,8 +17,9 @@ bool poll_state_on_idle(struct poll_state *state, uint64_t now_ns)
 {
     uint64_t waited_ns = now_ns - state->served_ns;
     if (waited_ns > BUSY_POLL_WAIT_NS) {
+        uint64_t backoff_ns = waited_ns * BUSY_POLL_BACKOFF;
         state->is_polling = false;
-        state->backoff_until_ns = now_ns + waited_ns * BUSY_POLL_BACKOFF;
+        state->backoff_until_ns = now_ns + (backoff_ns < BACKOFF_NS_MAX ? backoff_ns : BACKOFF_NS_MAX);
     }
     return state->is_polling;
 }

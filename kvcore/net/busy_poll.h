@@ -7,7 +7,7 @@
  *
  * Polling gains nothing if no request arrives or other processes occupy the CPU. Both cases show as a wait longer than
  * BUSY_POLL_WAIT_NS. After such a wait, polling is disabled for BUSY_POLL_BACKOFF times as long, so it wastes at most
- * 1/BUSY_POLL_BACKOFF of the time.
+ * 1/BUSY_POLL_BACKOFF of the time. The backoff is limited to a second, because a longer wait means a stopped process.
  */
 #ifndef KV_NET_BUSY_POLL_H
 #define KV_NET_BUSY_POLL_H

@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-enum { START_NS = 1000 * 1000 * 1000 };
+enum { SECOND_NS = 1000 * 1000 * 1000, START_NS = SECOND_NS };
 
 static void polling_continues_while_requests_arrive_quickly(void **state)
 {
@@ -25,7 +25,7 @@ static void polling_continues_while_requests_arrive_quickly(void **state)
 static void long_wait_causes_a_proportional_backoff(void **state)
 {
     (void)state;
-    for (uint64_t waited_ns = BUSY_POLL_WAIT_NS + 1; waited_ns < START_NS; waited_ns *= 7) {
+    for (uint64_t waited_ns = BUSY_POLL_WAIT_NS + 1; waited_ns < SECOND_NS / BUSY_POLL_BACKOFF; waited_ns *= 7) {
         struct poll_state polling = {0};
         uint64_t until_ns = START_NS + waited_ns + BUSY_POLL_BACKOFF * waited_ns;
         assert_true(poll_state_on_served(&polling, START_NS));
@@ -34,6 +34,17 @@ static void long_wait_causes_a_proportional_backoff(void **state)
         assert_false(poll_state_on_served(&polling, until_ns - 1));
         assert_true(poll_state_on_served(&polling, until_ns));
     }
+}
+
+static void backoff_lasts_at_most_a_second(void **state)
+{
+    (void)state;
+    struct poll_state polling = {0};
+    uint64_t now_ns = START_NS + 10ull * SECOND_NS;
+    assert_true(poll_state_on_served(&polling, START_NS));
+    assert_false(poll_state_on_idle(&polling, now_ns));
+    assert_false(poll_state_on_served(&polling, now_ns + SECOND_NS - 1));
+    assert_true(poll_state_on_served(&polling, now_ns + SECOND_NS));
 }
 
 static void count_iteration(uv_prepare_t *prepare) { ++*(int *)prepare->data; }
@@ -66,6 +77,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(polling_continues_while_requests_arrive_quickly),
         cmocka_unit_test(long_wait_causes_a_proportional_backoff),
+        cmocka_unit_test(backoff_lasts_at_most_a_second),
         cmocka_unit_test(loop_polls_and_then_sleeps),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
