@@ -6,7 +6,7 @@
 
 static const uint64_t ATIME_OPTIONS = KV_OPT_ATIME | KV_OPT_ATIME_NOW, MTIME_OPTIONS = KV_OPT_MTIME | KV_OPT_MTIME_NOW;
 
-/* A file that has changes, handles or an unreported error. */
+/* A file that has changes, handles or an error. */
 struct write_buffer_file {
     uint64_t id;
     LIST_ENTRY(write_buffer_file) link;
@@ -16,8 +16,10 @@ struct write_buffer_file {
     struct write_buffer_change *unsent; /* the first change that is not in flight */
     int64_t deadline_ms;                /* 0 if no change is pending */
     bool is_ready;                      /* the file is in write_buffer.ready */
-    bool is_rewriting;                  /* a rewrite is in flight */
+    bool is_emptying;                   /* a truncation to size 0 is in flight, with or without a write */
     int error;
+    bool is_reported;      /* write_buffer_report_error has returned the error */
+    uint64_t error_number; /* the newest change that has failed */
     /* The effect of all changes since the file became dirty. `known` has the options of a setattr that would set the
      * valid fields. Without KV_OPT_SIZE, the size is a minimum. */
     struct kv_attr attr;
@@ -64,7 +66,7 @@ static struct write_buffer_change *last_pending(const struct write_buffer_file *
 /* Adds the file to the buffer's queues or removes it, after its changes have been modified. */
 static void update_queues(struct write_buffer *buffer, struct write_buffer_file *file)
 {
-    bool is_ready = file->unsent && file->unsent->is_due && !file->is_rewriting;
+    bool is_ready = file->unsent && file->unsent->is_due && !file->is_emptying;
     if (is_ready && !file->is_ready)
         TAILQ_INSERT_TAIL(&buffer->ready, file, ready_link);
     else if (!is_ready && file->is_ready)
@@ -170,6 +172,17 @@ static bool is_truncation(const struct kv_request *request)
 }
 
 static bool is_rewrite(const struct write_buffer_change *change) { return change->request.options & KV_OPT_TRUNCATE; }
+
+static bool empties_file(const struct kv_request *request)
+{
+    return request->options & KV_OPT_TRUNCATE || (request->options & KV_OPT_SIZE && !request->size);
+}
+
+static void set_truncation_error(struct write_buffer_file *file, int error)
+{
+    for (struct write_buffer_handle *handle = LIST_FIRST(&file->handles); handle; handle = LIST_NEXT(handle, link))
+        handle->truncation_error = error;
+}
 
 /* Returns the position in last->data at which the write belongs, or -1 if it cannot be merged. */
 static int64_t merge_position(const struct write_buffer_change *last, const struct kv_request *write)
@@ -309,6 +322,8 @@ bool write_buffer_add(struct write_buffer *buffer, const struct kv_request *requ
         return false;
     }
     record_attr(file, request, real_ns);
+    if (empties_file(request))
+        set_truncation_error(file, 0);
     if (LIST_EMPTY(&file->handles) || last_pending(file)->size >= WRITE_BUFFER_BATCH_BYTES)
         flush_file(buffer, file);
     return true;
@@ -351,7 +366,7 @@ struct write_buffer_change *write_buffer_next(struct write_buffer *buffer)
         return NULL;
     struct write_buffer_change *change = file->unsent;
     file->unsent = TAILQ_NEXT(change, link);
-    file->is_rewriting = is_rewrite(change);
+    file->is_emptying = empties_file(&change->request);
     update_queues(buffer, file);
     return change;
 }
@@ -385,13 +400,24 @@ static bool split_rewrite(struct write_buffer *buffer, struct write_buffer_chang
     return true;
 }
 
-static void record_error(struct write_buffer_file *file, int error)
+static void record_error(struct write_buffer_file *file, uint64_t number, int error)
 {
-    if (!file->error)
+    if (!file->error || file->is_reported)
         file->error = error;
+    file->is_reported = false;
+    if (number > file->error_number)
+        file->error_number = number;
     for (struct write_buffer_handle *handle = LIST_FIRST(&file->handles); handle; handle = LIST_NEXT(handle, link))
         if (!handle->error)
             handle->error = error;
+}
+
+static void clear_errors(struct write_buffer_file *file, uint64_t number)
+{
+    if (file->error_number > number)
+        return;
+    file->error = 0;
+    set_truncation_error(file, 0);
 }
 
 static void discard_unsent(struct write_buffer *buffer, struct write_buffer_file *file, struct write_buffer_loss *loss)
@@ -410,18 +436,23 @@ struct write_buffer_loss write_buffer_complete(struct write_buffer *buffer, stru
 {
     struct write_buffer_file *file = change->file;
     struct write_buffer_loss loss = {0};
-    if (is_rewrite(change))
-        file->is_rewriting = false;
+    bool empties = empties_file(&change->request);
+    if (empties)
+        file->is_emptying = false;
     if (is_rewrite(change) && error == -EINVAL && split_rewrite(buffer, change)) {
         update_queues(buffer, file);
         return loss;
     }
     if (error) {
         loss = (struct write_buffer_loss){1, change->size};
-        record_error(file, error);
+        record_error(file, change->number, error);
     }
-    if (error && is_rewrite(change))
+    if (empties && error) {
+        set_truncation_error(file, error);
         discard_unsent(buffer, file, &loss);
+    } else if (empties) {
+        clear_errors(file, change->number);
+    }
     change_free(buffer, change);
     update_queues(buffer, file);
     file_free_if_unused(file);
@@ -434,7 +465,7 @@ struct write_buffer_loss write_buffer_discard(struct write_buffer *buffer, uint6
     struct write_buffer_loss loss = {0};
     if (!file || !file->unsent)
         return loss;
-    record_error(file, error);
+    record_error(file, buffer->last_number, error);
     discard_unsent(buffer, file, &loss);
     update_queues(buffer, file);
     return loss;
@@ -451,7 +482,40 @@ int write_buffer_take_error(struct write_buffer *buffer, uint64_t id)
     return error;
 }
 
+int write_buffer_report_error(struct write_buffer *buffer, uint64_t id)
+{
+    struct write_buffer_file *file = file_find(buffer, id);
+    if (!file || file->is_reported)
+        return 0;
+    file->is_reported = true;
+    return file->error;
+}
+
+void write_buffer_on_emptied(struct write_buffer *buffer, uint64_t id, uint64_t number)
+{
+    struct write_buffer_file *file = file_find(buffer, id);
+    if (!file)
+        return;
+    clear_errors(file, number);
+    file_free_if_unused(file);
+}
+
 /* --- queries --- */
+
+bool write_buffer_has_error(const struct write_buffer *buffer, uint64_t id)
+{
+    const struct write_buffer_file *file = file_find(buffer, id);
+    return file && file->error;
+}
+
+int write_buffer_write_error(const struct write_buffer *buffer, uint64_t id)
+{
+    const struct write_buffer_file *file = file_find(buffer, id);
+    const struct write_buffer_handle *handle = file && file->error_number ? LIST_FIRST(&file->handles) : NULL;
+    while (handle && !handle->truncation_error)
+        handle = LIST_NEXT(handle, link);
+    return handle ? handle->truncation_error : 0;
+}
 
 bool write_buffer_is_dirty(const struct write_buffer *buffer, uint64_t id)
 {

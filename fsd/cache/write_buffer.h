@@ -11,11 +11,13 @@
  *
  * Rewrites: a pending truncation to size 0 is *held*. It is then the only pending change of its file, and a flush sends
  * it only if asked to. A write at offset 0 turns it into one `write` with the option `truncate`. An older server
- * rejects that option with EINVAL, and the change is then sent again as two requests. So the file's later changes wait
- * for the reply.
+ * rejects that option with EINVAL, and the change is then sent again as two requests.
  *
- * Errors: the error of a change is recorded in each handle of the file, and in the file itself until some call has
- * reported it. Linux tracks write-back errors in the same way (errseq_t).
+ * Errors: the error of a change is recorded in each handle of the file, and in the file itself. A close reports the
+ * file's error once but leaves it, because programs ignore that result and then rename the file.
+ *
+ * If a truncation to size 0 fails, with or without a write, the later writes must not go into the old contents. So they
+ * wait for its reply, and are rejected until the next such truncation, or until the file's handles are released.
  */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_H
 #define KV_FSD_CACHE_WRITE_BUFFER_H
@@ -54,6 +56,7 @@ struct write_buffer_handle {
     bool has_truncated; /* the last change through this handle was a truncation */
     uint32_t truncator; /* if so, the calling thread */
     /* The fields below are private. */
+    int truncation_error;
     struct write_buffer_file *file;
     LIST_ENTRY(write_buffer_handle) link;
 };
@@ -103,14 +106,22 @@ struct write_buffer_loss {
     size_t changes, bytes;
 };
 
-/* Ends a change that is in flight, which must not be used afterwards. If a rewrite has failed, the file keeps its old
- * contents, so its unsent changes are discarded too. */
+/* Ends a change that is in flight, which must not be used afterwards. If a truncation to size 0 has failed, the file
+ * keeps its old contents, so its unsent changes are discarded too. */
 struct write_buffer_loss write_buffer_complete(struct write_buffer *buffer, struct write_buffer_change *change,
                                                int error);
 /* Discards the file's unsent changes, and records `error` if there are any. */
 struct write_buffer_loss write_buffer_discard(struct write_buffer *buffer, uint64_t id, int error);
-/* Returns the file's error if no call has reported it yet, or 0, and marks it as reported. */
+/* Returns and clears the file's error, or returns 0. */
 int write_buffer_take_error(struct write_buffer *buffer, uint64_t id);
+/* Returns the file's error if this function has not returned it before, or 0. The file keeps the error. */
+int write_buffer_report_error(struct write_buffer *buffer, uint64_t id);
+bool write_buffer_has_error(const struct write_buffer *buffer, uint64_t id);
+/* Returns the error with which a write to the file must fail because of a failed truncation, or 0. */
+int write_buffer_write_error(const struct write_buffer *buffer, uint64_t id);
+/* Call this when the store has emptied the file after the changes up to `number`. Clears the file's error if only such
+ * changes have failed. */
+void write_buffer_on_emptied(struct write_buffer *buffer, uint64_t id, uint64_t number);
 
 /* Returns whether the file has a change that is not complete. */
 bool write_buffer_is_dirty(const struct write_buffer *buffer, uint64_t id);

@@ -72,6 +72,8 @@ static const struct kv_request *finish_setattr(struct fs_call *call, const struc
         call->finish = finish_attr;
         return caller_add_conditions(call);
     }
+    if (call->fs->writeback && !reply->error && request->options & KV_OPT_SIZE && !request->size)
+        write_buffer_on_emptied(&call->fs->writeback->buffer, call->id, call->last_change);
     if (reply->error || !leaves_setgid(call, &reply->attr))
         return finish_attr(call, reply);
     *request = (struct kv_request){
@@ -163,6 +165,7 @@ void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, st
         return;
     call->id = id;
     call->second = request;
+    call->last_change = fs->writeback ? fs->writeback->buffer.last_number : 0;
     if (!valid) {
         first = drop_setid(call);
     } else if (fs->writeback && !cached && valid & FUSE_SET_ATTR_SIZE && !attr->st_size &&

@@ -117,7 +117,7 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
         lock_release_unlock(call->fs->lock_release, &call->second);
     /* the lock ended with the file or the permission */
     bool has_ended = reply->error == -ESTALE || reply->error == -EACCES;
-    int error = reply->error && !has_ended ? reply->error : writeback_take_error(call->fs, call->id, 0);
+    int error = reply->error && !has_ended ? reply->error : writeback_report_error(call->fs, call->id);
     fuse_reply_err(call->req, error ? fs_errno(call, error) : 0);
     return NULL;
 }

@@ -115,6 +115,7 @@ struct fs_call {
     /* used with the option writeback */
     uint64_t handle;                    /* fuse_file_info.fh */
     struct write_buffer_change *change; /* the buffered change that the call sends */
+    uint64_t last_change;               /* setattr: the number of the last change that was buffered before it */
     struct writeback_waiter *waiter;    /* set while the call waits for buffered changes */
 };
 

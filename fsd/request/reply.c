@@ -92,7 +92,7 @@ void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups)
     if (lookup_counts_forget(&fs->inodes, id, lookups))
         releases_add(&fs->releases, id);
     if (fs->writeback && !fs_kernel_has_inode(fs, id))
-        writeback_take_error(fs, id, 0); /* it has been logged, and no program is left to report it to */
+        writeback_forget(fs, id);
     if (fs->dentries.count && !fs_kernel_has_inode(fs, id))
         dentries_forget(&fs->dentries, id);
 }

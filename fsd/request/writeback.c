@@ -37,6 +37,20 @@ static void on_timer(uv_timer_t *timer);
 
 static void run_soon(struct writeback *writeback) { uv_timer_start(&writeback->timer, on_timer, 0, 0); }
 
+void writeback_forget(struct fs *fs, uint64_t id)
+{
+    struct writeback *writeback = fs->writeback;
+    if (!writeback || !write_buffer_has_error(&writeback->buffer, id))
+        return;
+    for (size_t i = 0; i < WRITEBACK_FORGOTTEN_MAX; i++)
+        if (writeback->forgotten[i] == id)
+            return;
+    uint64_t *oldest = &writeback->forgotten[writeback->next_forgotten++ % WRITEBACK_FORGOTTEN_MAX];
+    if (*oldest && !fs_kernel_has_inode(fs, *oldest))
+        write_buffer_take_error(&writeback->buffer, *oldest);
+    *oldest = id;
+}
+
 /* The kernel has the data of a failed change in its page cache, and its attributes in the inode. */
 static void report_loss(struct writeback *writeback, uint64_t id, struct write_buffer_loss loss, int error)
 {
@@ -50,7 +64,7 @@ static void report_loss(struct writeback *writeback, uint64_t id, struct write_b
               logged_path_find(&fs->dentries, id, &path), error_text(error), loss.changes, loss.bytes);
     fs_drop_unwritten(fs, id, 0, 0);
     if (!fs_kernel_has_inode(fs, id))
-        write_buffer_take_error(&writeback->buffer, id); /* no program is left to report it to */
+        writeback_forget(fs, id);
 }
 
 static void advance(struct writeback *writeback, bool is_closing);
@@ -115,6 +129,16 @@ void writeback_send_all(struct fs *fs)
     send_due(fs->writeback);
 }
 
+/* Returns the error of a failed truncation if the request would change the old contents, or 0. */
+static int write_error(const struct writeback *writeback, const struct kv_request *request)
+{
+    enum kv_op op = request->op;
+    bool resizes = op == KV_OP_SETATTR && request->options & KV_OPT_SIZE && request->size;
+    if (op != KV_OP_WRITE && op != KV_OP_APPEND && op != KV_OP_FALLOCATE && op != KV_OP_COPY && !resizes)
+        return 0;
+    return write_buffer_write_error(&writeback->buffer, op == KV_OP_COPY ? request->target.id : request->inode.id);
+}
+
 /* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */
 static bool has_lock_waiter(const struct writeback *writeback, uint64_t id)
 {
@@ -134,6 +158,8 @@ bool writeback_add(fuse_req_t req, const struct kv_request *request, uint64_t fh
         return false;
     uint32_t thread = (uint32_t)fuse_req_ctx(req)->pid;
     bool truncates = request->options & KV_OPT_SIZE;
+    if (write_error(writeback, request))
+        return false; /* writeback_delay rejects it */
     /* The setattr for O_TRUNC does not name the open file. */
     struct write_buffer_handle *handle =
         truncates && !fh ? write_buffer_find_handle(&writeback->buffer, id, thread) : handle_of(fh);
@@ -214,11 +240,15 @@ static bool suspend(struct fs_call *call, const uint64_t ids[WAITER_IDS], bool w
     return call->waiter;
 }
 
-/* A file whose changes have failed must not get a new name unnoticed. The kernel would retry after ESTALE. */
-static int take_naming_error(struct fs_call *call, const struct kv_request *request)
+/* Returns the error with which a request fails because of an earlier change, or 0. A file whose changes have failed
+ * must not get a new name unnoticed. The kernel would retry a rename or link after ESTALE. */
+static int take_request_error(struct fs_call *call, const struct kv_request *request)
 {
-    uint64_t id = request->op == KV_OP_RENAME ? call->dentry.id : request->op == KV_OP_LINK ? request->inode.id : 0;
-    int error = id ? writeback_take_error(call->fs, id, 0) : 0;
+    if (request->op != KV_OP_RENAME && request->op != KV_OP_LINK)
+        return write_error(call->fs->writeback, request);
+    int error = writeback_take_error(call->fs, request->op == KV_OP_RENAME ? call->dentry.id : request->inode.id, 0);
+    if (!error && request->options & KV_OPT_EXCHANGE)
+        error = writeback_take_error(call->fs, call->target.id, 0);
     return error == -ESTALE ? -EIO : error;
 }
 
@@ -240,7 +270,7 @@ bool writeback_delay(struct fs_call *call, const struct kv_request *request, int
     if (suspend(call, ids, !is_query, request, ret_error))
         return true;
     if (!*ret_error)
-        *ret_error = take_naming_error(call, request);
+        *ret_error = take_request_error(call, request);
     return false;
 }
 
@@ -280,7 +310,7 @@ static void resume(struct writeback *writeback, struct writeback_waiter *waiter,
     TAILQ_REMOVE(&writeback->waiters, waiter, link);
     if (call) {
         call->waiter = NULL;
-        fs_resume(call, request, is_closing ? -ECANCELED : request ? take_naming_error(call, request) : 0);
+        fs_resume(call, request, is_closing ? -ECANCELED : request ? take_request_error(call, request) : 0);
     } else if (!is_closing) {
         lock_release_resume_unlock(writeback->fs->lock_release, request);
     }
@@ -362,7 +392,7 @@ static const struct kv_request *finish_close(struct fs_call *call, const struct 
 {
     int error = reply->error;
     if (!error) {
-        int unreported = write_buffer_take_error(&call->fs->writeback->buffer, call->id);
+        int unreported = writeback_report_error(call->fs, call->id);
         struct write_buffer_handle *handle = handle_of(call->handle);
         error = handle->error = handle->error ? handle->error : unreported;
     }
@@ -400,6 +430,11 @@ int writeback_take_error(struct fs *fs, uint64_t id, uint64_t handle)
     error = handle_of(handle)->error;
     handle_of(handle)->error = 0;
     return error;
+}
+
+int writeback_report_error(struct fs *fs, uint64_t id)
+{
+    return fs->writeback ? write_buffer_report_error(&fs->writeback->buffer, id) : 0;
 }
 
 void writeback_on_lock_loss(struct fs *fs, uint64_t id)

@@ -28,6 +28,8 @@
 #include "fsd/cache/write_buffer.h"
 #include "fsd/request/fs.h"
 
+enum { WRITEBACK_FORGOTTEN_MAX = 1024 };
+
 struct writeback {
     struct fs *fs;
     struct write_buffer buffer;
@@ -39,6 +41,8 @@ struct writeback {
     void (*on_stopped)(void *user);
     void *user;
     struct kv_reply failure; /* scratch space for the error of writeback_delay */
+    uint64_t forgotten[WRITEBACK_FORGOTTEN_MAX]; /* a ring of files with an error that the kernel has forgotten */
+    size_t next_forgotten;
     /* totals, for .kvfs/stats */
     uint64_t requests, waits;
     struct write_buffer_loss lost;
@@ -92,8 +96,12 @@ bool writeback_await_unlock(struct fs_call *call, int *ret_error);
 /* Ends the wait of a call, without calling fs_resume. */
 void writeback_cancel(struct fs_call *call);
 
-/* Returns and clears the error of the handle, which may be 0, or else the file's unreported error, or 0. */
+/* Returns and clears the error of the handle, which may be 0, or else the file's error, or 0. */
 int writeback_take_error(struct fs *fs, uint64_t id, uint64_t handle);
+/* Returns the file's error if no close or unlock has reported it yet, or 0. The file keeps it for a rename or link. */
+int writeback_report_error(struct fs *fs, uint64_t id);
+/* Call this when the kernel has forgotten an inode. Its error is kept until newer ones displace it. */
+void writeback_forget(struct fs *fs, uint64_t id);
 
 /* Call this when the mount has lost its locks on the file. Discards the changes that have not been sent. */
 void writeback_on_lock_loss(struct fs *fs, uint64_t id);

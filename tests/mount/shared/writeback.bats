@@ -64,7 +64,7 @@ check() {
 @test "errors reach close, fsync, rename and unlock, and are logged and counted" {
     start_server --maxmemory 8M
     mount_writeback
-    check full_store
+    check full_store failed_rewrite failed_replacement
     grep -q 'cannot write back inode [0-9]* (victim): .*discarded' "$T/mount.log"
     [ "$(metric writeback.lost_bytes)" -gt 0 ]
 }

@@ -234,6 +234,41 @@ def full_store():
     assert error_of(os.close, file) == errno.ENOSPC
 
 
+def failed_replacement():
+    """Requires full_store. A shell ignores the error of its close."""
+    for give_name in os.rename, os.link:
+        subprocess.run(["bash", "-c", f"printf %400000s x >{M}/victim"], check=False, stderr=subprocess.DEVNULL)
+        assert error_of(give_name, f"{M}/victim", f"{M}/moved") == errno.ENOSPC
+    for truncates_at_open in True, False:
+        file = create("victim", os.O_TRUNC)
+        os.write(file, bytes(400000))
+        if not truncates_at_open:
+            assert os.fstat(file).st_size == 0  # waits for the failure
+            os.ftruncate(file, 0)  # not buffered, because the descriptor has an error
+        assert error_of(os.close, file) == errno.ENOSPC
+        if truncates_at_open:
+            os.close(create("victim", os.O_TRUNC))
+        file = create("victim")
+        os.fsync(file)
+        os.close(file)
+
+
+def failed_rewrite():
+    """Requires full_store."""
+    file, synchronous_file = create("victim", os.O_TRUNC), create("victim", os.O_SYNC)
+    os.write(file, bytes(400000))
+    assert error_of(os.fsync, file) == errno.ENOSPC
+    for descriptor in file, synchronous_file:
+        assert error_of(os.pwrite, descriptor, b"x", 0) == errno.ENOSPC
+    assert error_of(os.ftruncate, file, 1) == errno.ENOSPC
+    assert store.call("get", "victim") == b"old"
+    assert error_of(os.close, synchronous_file) == errno.ENOSPC
+    os.ftruncate(file, 0)
+    os.pwrite(file, b"new", 0)
+    os.close(file)
+    assert store.call("get", "victim") == b"new"
+
+
 def timer():
     file = create("timer")
     os.write(file, b"data")
