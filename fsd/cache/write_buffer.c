@@ -371,12 +371,6 @@ struct write_buffer_change *write_buffer_next(struct write_buffer *buffer)
     return change;
 }
 
-void write_buffer_sent(struct write_buffer_change *change)
-{
-    if (!is_rewrite(change)) /* a rewrite may have to be sent again */
-        buf_close(&change->data);
-}
-
 /* --- completion and errors --- */
 
 /* Turns a rewrite that was in flight into a truncation and a write, both due. Returns false if memory runs out. */
@@ -420,13 +414,21 @@ static void clear_errors(struct write_buffer_file *file, uint64_t number)
     set_truncation_error(file, 0);
 }
 
+static void record_loss(struct write_buffer *buffer, const struct write_buffer_change *change,
+                        struct write_buffer_loss *loss)
+{
+    loss->changes++;
+    loss->bytes += change->size;
+    if (buffer->on_loss)
+        buffer->on_loss(buffer->user, change);
+}
+
 static void discard_unsent(struct write_buffer *buffer, struct write_buffer_file *file, struct write_buffer_loss *loss)
 {
     while (file->unsent) {
         struct write_buffer_change *change = file->unsent;
         file->unsent = TAILQ_NEXT(change, link);
-        loss->changes++;
-        loss->bytes += change->size;
+        record_loss(buffer, change, loss);
         change_free(buffer, change);
     }
 }
@@ -444,7 +446,7 @@ struct write_buffer_loss write_buffer_complete(struct write_buffer *buffer, stru
         return loss;
     }
     if (error) {
-        loss = (struct write_buffer_loss){1, change->size};
+        record_loss(buffer, change, &loss);
         record_error(file, change->number, error);
     }
     if (empties && error) {

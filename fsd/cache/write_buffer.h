@@ -39,13 +39,13 @@ struct write_buffer_file;
 
 /* One request to the store. */
 struct write_buffer_change {
-    struct kv_request request; /* `write`, `append` or `setattr`; the value is valid until write_buffer_sent */
+    struct kv_request request; /* `write`, `append` or `setattr` */
     size_t size;               /* bytes of data */
+    uint64_t number;
     /* The fields below are private. */
     struct write_buffer_file *file;
     TAILQ_ENTRY(write_buffer_change) link;
     struct buf data;
-    uint64_t number;
     bool is_due;
 };
 
@@ -65,6 +65,9 @@ struct write_buffer_handle {
 struct write_buffer {
     size_t bytes, changes;
     uint64_t last_number; /* changes are numbered from 1 */
+    /* Called for each change that fails or is discarded, before it is freed. May be NULL. */
+    void (*on_loss)(void *user, const struct write_buffer_change *change);
+    void *user;
     /* The fields below are private. */
     LIST_HEAD(, write_buffer_file) buckets[WRITE_BUFFER_BUCKETS];
     TAILQ_HEAD(, write_buffer_file) pending; /* files with pending changes, earliest deadline first */
@@ -96,10 +99,8 @@ int64_t write_buffer_expire(struct write_buffer *buffer, int64_t now_ms);
 /* Returns whether none of the file's changes up to this number is due or in flight. */
 bool write_buffer_is_flushed(const struct write_buffer *buffer, uint64_t id, uint64_t number);
 
-/* Returns the next change to send, or NULL. The caller sends it, calls write_buffer_sent, and passes the outcome to
- * write_buffer_complete. */
+/* Returns the next change to send, or NULL. The caller sends it, and passes the outcome to write_buffer_complete. */
 struct write_buffer_change *write_buffer_next(struct write_buffer *buffer);
-void write_buffer_sent(struct write_buffer_change *change);
 
 /* The changes that a failure has discarded. */
 struct write_buffer_loss {

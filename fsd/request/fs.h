@@ -204,7 +204,7 @@ struct fs_call *fs_call(fuse_req_t req, fs_finish *finish);
 bool fs_submit(struct fs_call *call, const struct kv_request *request);
 /* Like fs_call and fs_submit, for a buffered change, which has no FUSE request. Returns NULL if memory runs out. */
 struct fs_call *fs_call_buffered(struct fs *fs, fs_finish *finish);
-bool fs_submit_buffered(struct fs_call *call, const struct kv_request *request);
+void fs_submit_buffered(struct fs_call *call, const struct kv_request *request);
 /* Continues a call that has waited for buffered changes. Sends `request` if there is one and `error` is 0. Otherwise
  * runs call->finish with a reply that has only that error. */
 void fs_resume(struct fs_call *call, const struct kv_request *request, int error);

@@ -137,10 +137,10 @@ static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
         prefetcher_run(&fs->prefetcher);
 }
 
-bool fs_submit_buffered(struct fs_call *call, const struct kv_request *request)
+void fs_submit_buffered(struct fs_call *call, const struct kv_request *request)
 {
     call->dentry.dir = call->target.dir = 0;
-    return advance(call, send_now(call, request));
+    advance(call, send_now(call, request));
 }
 
 void fs_await_kernel(struct fs_call *call, bool sends_second)

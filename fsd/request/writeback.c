@@ -51,17 +51,28 @@ void writeback_forget(struct fs *fs, uint64_t id)
     *oldest = id;
 }
 
+static void save_change(void *user, const struct write_buffer_change *change)
+{
+    struct writeback *writeback = user;
+    if (writeback->is_stopping)
+        recovery_file_append(&writeback->recovery, (uint32_t)change->number, &change->request);
+}
+
 /* The kernel has the data of a failed change in its page cache, and its attributes in the inode. */
-static void report_loss(struct writeback *writeback, uint64_t id, struct write_buffer_loss loss, int error)
+static void report_loss(struct writeback *writeback, uint64_t id, struct write_buffer_loss loss, int error,
+                        bool may_be_applied)
 {
     struct fs *fs = writeback->fs;
     struct logged_path path;
+    bool is_saved = writeback->is_stopping && !writeback->recovery.error;
     if (!loss.changes)
         return;
     writeback->lost.changes += loss.changes;
     writeback->lost.bytes += loss.bytes;
-    log_error("cannot write back inode %" PRIu64 " (%s): %s; discarded %zu buffered changes with %zu bytes", id,
-              logged_path_find(&fs->dentries, id, &path), error_text(error), loss.changes, loss.bytes);
+    log_error("cannot write back inode %" PRIu64 " (%s): %s; %s%zu buffered changes with %zu bytes%s%s%s", id,
+              logged_path_find(&fs->dentries, id, &path), error_text(error), may_be_applied ? "" : "discarded ",
+              loss.changes, loss.bytes, may_be_applied ? " may or may not have been applied" : "",
+              is_saved ? "; saved in " : "", is_saved ? writeback->recovery.path : "");
     fs_drop_unwritten(fs, id, 0, 0);
     if (!fs_kernel_has_inode(fs, id))
         writeback_forget(fs, id);
@@ -74,7 +85,14 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     struct fs *fs = call->fs;
     struct writeback *writeback = fs->writeback;
     int error = reply->error == -ENOENT ? -ESTALE : reply->error;
-    report_loss(writeback, call->id, write_buffer_complete(&writeback->buffer, call->change, error), error);
+    struct write_buffer_loss sent = {1, call->change->size};
+    struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
+    if (error == -ETIMEDOUT || error == -ENOTCONN || error == -ECANCELED) { /* the server has not replied */
+        report_loss(writeback, call->id, sent, error, true);
+        loss.changes -= sent.changes;
+        loss.bytes -= sent.bytes;
+    }
+    report_loss(writeback, call->id, loss, error, false);
     /* The reply to an earlier lookup may still arrive with older attributes. This makes the kernel discard them. */
     if (!write_buffer_is_dirty(&writeback->buffer, call->id))
         fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0);
@@ -88,7 +106,7 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
 static void fail_change(struct writeback *writeback, struct write_buffer_change *change, int error)
 {
     uint64_t id = change->request.inode.id;
-    report_loss(writeback, id, write_buffer_complete(&writeback->buffer, change, error), error);
+    report_loss(writeback, id, write_buffer_complete(&writeback->buffer, change, error), error, false);
 }
 
 static void send_change(struct writeback *writeback, struct write_buffer_change *change)
@@ -103,8 +121,7 @@ static void send_change(struct writeback *writeback, struct write_buffer_change 
     call->id = change->request.inode.id;
     call->change = change;
     writeback->requests++;
-    if (fs_submit_buffered(call, &change->request))
-        write_buffer_sent(change);
+    fs_submit_buffered(call, &change->request);
 }
 
 /* Sends the changes that are due, and starts the timer for the others. Resumes no waiter. */
@@ -441,7 +458,7 @@ void writeback_on_lock_loss(struct fs *fs, uint64_t id)
 {
     if (!fs->writeback)
         return;
-    report_loss(fs->writeback, id, write_buffer_discard(&fs->writeback->buffer, id, KV_LOCKLOST), KV_LOCKLOST);
+    report_loss(fs->writeback, id, write_buffer_discard(&fs->writeback->buffer, id, KV_LOCKLOST), KV_LOCKLOST, false);
     run_soon(fs->writeback);
 }
 
@@ -451,6 +468,8 @@ void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
 {
     *writeback = (struct writeback){.fs = fs};
     write_buffer_init(&writeback->buffer);
+    writeback->buffer.on_loss = save_change;
+    writeback->buffer.user = writeback;
     TAILQ_INIT(&writeback->waiters);
     uv_timer_init(loop, &writeback->timer);
     uv_timer_init(loop, &writeback->stop_timer);
@@ -488,6 +507,7 @@ void writeback_close(struct fs *fs)
     if (!writeback)
         return;
     advance(writeback, true);
+    recovery_file_close(&writeback->recovery);
     write_buffer_close(&writeback->buffer);
     uv_close((uv_handle_t *)&writeback->timer, NULL);
     uv_close((uv_handle_t *)&writeback->stop_timer, NULL);

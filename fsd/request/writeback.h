@@ -27,6 +27,7 @@
 
 #include "fsd/cache/write_buffer.h"
 #include "fsd/request/fs.h"
+#include "fsd/request/recovery_file.h"
 
 enum { WRITEBACK_FORGOTTEN_MAX = 1024 };
 
@@ -40,9 +41,10 @@ struct writeback {
     bool is_stopping; /* nothing more is buffered */
     void (*on_stopped)(void *user);
     void *user;
-    struct kv_reply failure; /* scratch space for the error of writeback_delay */
+    struct kv_reply failure;                     /* scratch space for the error of writeback_delay */
     uint64_t forgotten[WRITEBACK_FORGOTTEN_MAX]; /* a ring of files with an error that the kernel has forgotten */
     size_t next_forgotten;
+    struct recovery_file recovery;
     /* totals, for .kvfs/stats */
     uint64_t requests, waits;
     struct write_buffer_loss lost;
@@ -51,7 +53,7 @@ struct writeback {
 /* Enables the option for `fs`, which must use a server. */
 void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs);
 /* Sends everything and buffers no more. Calls on_stopped when all changes are complete, or after timeout_ms; possibly
- * before it returns. */
+ * before it returns. Changes that fail from now on are saved in the recovery file. */
 void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void *user), void *user);
 /* Close the backend first. The loop must run once more afterwards. */
 void writeback_close(struct fs *fs);

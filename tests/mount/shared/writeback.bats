@@ -95,6 +95,7 @@ check() {
     start_server
     mount_writeback -o soft,timeo=3
     check killed timeout
+    grep -q '(timeout): .*1 buffered changes with 4 bytes may or may not have been applied$' "$T/mount.log"
 }
 
 @test "a write under a lost lock fails, and changes nothing" {
@@ -145,19 +146,22 @@ check() {
     [ "$(metric writeback.lost_changes)" -eq 0 ]
 }
 
-@test "changes that an unreachable server cannot take at the unmount are logged" {
+@test "changes that an unreachable server cannot take at the unmount are logged and saved" {
     is_long
-    local status=0
+    local status=0 saved
     start_server
-    mount_writeback -o timeo=1
-    touch "$M/file"
-    test -e "$M/file"
-    kill -STOP "$SERVER_PID"
-    chmod 600 "$M/file"
+    TMPDIR=$T mount_writeback -o timeo=1
+    check abandoned || status=$?
+    [ "$status" -eq 137 ]
     fusermount3 -u "$M"
     wait "$MOUNT_PID" || status=$?
     [ "$status" -eq 1 ]
-    grep -q 'cannot write back inode .*discarded 1 buffered changes' "$T/mount.log"
+    saved=$(echo "$T"/kvfs-unwritten-*)
+    is 600 stat -c %a "$saved"
+    grep -q "(rewritten): .* with 3 bytes may or may not have been applied; saved in $saved$" "$T/mount.log"
+    grep -q "(rewritten): .*discarded 1 buffered changes with 4 bytes; saved in $saved$" "$T/mount.log"
+    kill -CONT "$SERVER_PID"
+    SAVED=$saved check replay
 }
 
 @test "SIGTERM and unmounting send what is buffered" {

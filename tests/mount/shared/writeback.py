@@ -16,6 +16,7 @@ import tarfile
 import threading
 import time
 
+import msgpack
 from raw_client import RawClient
 
 M, OTHER = os.environ["M"], os.environ["OTHER"]
@@ -394,6 +395,26 @@ def appends():
     for number in range(800):
         with open(f"{OTHER}/file{number}", "rb") as file:
             assert file.read() == b"%d" % number
+
+
+def abandoned():
+    """Leaves the server stopped, with changes in flight and one that is not sent."""
+    written, rewritten = create("written"), create("rewritten")
+    os.kill(SERVER_PID, signal.SIGSTOP)
+    os.write(written, b"w" * (512 << 10))
+    os.ftruncate(rewritten, 0)
+    os.write(rewritten, b"new")
+    os.pwrite(rewritten, b"tail", 4)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def replay():
+    for name in "written", "rewritten":
+        os.truncate(f"{OTHER}/{name}", 0)
+    with open(os.environ["SAVED"], "rb") as saved:
+        for _, _, method, arguments in sorted(msgpack.Unpacker(saved)):
+            store.call(method, *arguments)
+    assert store.call("get", "written") == b"w" * (512 << 10) and store.call("get", "rewritten") == b"new\0tail"
 
 
 def terminated():

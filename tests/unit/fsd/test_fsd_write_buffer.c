@@ -121,7 +121,6 @@ static bool send_one(struct simulation *sim)
     bool is_rejected = sim->is_old_server && change->request.options & KV_OPT_TRUNCATE;
     if (!is_rejected)
         execute(&sim->store[change->request.inode.id - FIRST_ID], &change->request);
-    write_buffer_sent(change);
     sim->errors[sim->in_flight_count] = is_rejected ? -EINVAL : 0;
     sim->in_flight[sim->in_flight_count++] = change;
     return true;
