@@ -54,6 +54,7 @@ class Plaintext:
 
     @staticmethod
     def add_mount(cluster, name, address):
+        cluster.mount_options = ""
         cluster.address_as, cluster.has_users = lambda *_: address, False  # the attributes that Mount needs
         cluster.mounts.append(Mount(cluster, name))
 
