@@ -23,7 +23,9 @@ int cli_locate(struct cli *cli, const char *store, const char *source)
     }
     const char *at = strrchr(store, '@'); /* messages omit the part before it, which may hold a password */
     bool needs_name = strcmp(cli->command->name, "sentinel") != 0 && strcmp(cli->command->name, "cluster") != 0;
-    if ((needs_name ? address_parse : address_parse_optional_name)(store, &cli->address, &errmsg) < 0) {
+    int rc = needs_name ? address_parse(store, &cli->address, &errmsg)
+                        : address_parse_optional_name(store, &cli->address, &errmsg);
+    if (rc < 0) {
         cli_error(cli, "%s %s%s: %s", source, at ? "..." : "", at ? at : store, errmsg.text);
         return EXIT_USAGE;
     }
