@@ -160,7 +160,9 @@ static void resent_requests_precede_queued_requests(void **state)
 /* When the connection breaks, only the writes already in its output buffer fail with KV_UNCERTAIN. */
 static void output_bytes_of_the_connection_are_limited(void **state)
 {
-    enum { CALLS = 40, VALUE_BYTES = 1 << 20, TAKEN_MAX = CLIENT_OUTPUT_BYTES / VALUE_BYTES + 1 };
+    /* A large request goes straight to the socket, so the kernel's buffers (tcp_wmem, tcp_rmem) take some as well. */
+    enum { CALLS = 40, VALUE_BYTES = 1 << 20, SOCKET_BYTES = 10 << 20 };
+    enum { TAKEN_MAX = (CLIENT_OUTPUT_BYTES + SOCKET_BYTES) / VALUE_BYTES + 1 };
     struct fixture *f = *state;
     static struct call calls[CALLS];
     unsigned uncertain = 0;
