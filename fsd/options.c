@@ -194,10 +194,22 @@ static int parse_setting(struct parse *parse, const char *option)
     return reject_unknown(parse, option);
 }
 
+/* Returns the rule for an option that has a value but takes none, or that lacks its value; NULL if there is none. */
+static const struct option_rule *find_misused_rule(const struct option_rule *rules, const char *option)
+{
+    char other[64];
+    const char *equals = strchrnul(option, '=');
+    snprintf(other, sizeof other, "%.*s%s", (int)(equals - option), option, *equals ? "" : "=");
+    return find_rule(rules, other);
+}
+
 static int parse_option(struct parse *parse, const struct option_rule *rules, const char *option)
 {
     struct options *options = parse->options;
     const struct option_rule *rule = find_rule(rules, option);
+    if (!rule && !parse->sloppy && find_misused_rule(rules, option))
+        return errmsg_set(parse->errmsg, -EINVAL, "option %s: %s; see kvfs -h", option,
+                          strchr(option, '=') ? "takes no value" : "needs a value");
     if (!rule)
         return parse_setting(parse, option);
     switch (rule->action) {
@@ -487,6 +499,8 @@ char *options_text(const struct options *options)
         rc = buf_printf(&text, "replica: yes\n");
     if (rc == 0 && options->cache_bytes != CACHE_DEFAULT_BYTES)
         rc = buf_printf(&text, "cache-size: %llu\n", (unsigned long long)options->cache_bytes);
+    if (rc == 0 && options->submounts)
+        rc = buf_printf(&text, "submounts: yes\n");
     if (rc == 0 && options->writeback)
         rc = buf_printf(&text, "writeback: yes\n");
     if (rc == 0 && view->has_uid)

@@ -219,6 +219,15 @@ static void flags_are_not_accepted_as_mount_options(void **state)
     }
 }
 
+static void missing_and_surplus_values_are_named(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs kv://h /mnt -o cache-size"), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "cache-size: needs a value"));
+    assert_int_equal(parse("kvfs kv://h /mnt -o writeback=no"), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "writeback=no: takes no value"));
+}
+
 static void arguments_from_mount_are_accepted(void **state)
 {
     (void)state;
@@ -437,6 +446,7 @@ int main(void)
         cmocka_unit_test(wrong_number_of_operands_is_rejected),
         cmocka_unit_test(missing_empty_or_swapped_operand_is_diagnosed),
         cmocka_unit_test(flags_are_not_accepted_as_mount_options),
+        cmocka_unit_test(missing_and_surplus_values_are_named),
         cmocka_unit_test(arguments_from_mount_are_accepted),
         cmocka_unit_test(allow_other_is_the_default_for_root),
         cmocka_unit_test(remount_accepts_the_options_that_mount_passes),
