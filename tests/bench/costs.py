@@ -230,7 +230,7 @@ def cells_of(tenth, full):
 def run(runner, options, report):
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
-    cells = [["", "size", "CPU", "stall", "wait", "bar", "replica CPU", "replica stall", "replay CPU", "short"]]
+    cells = [["", "size", "CPU", "stall", "wait", "target", "replica CPU", "replica stall", "replay CPU", "short"]]
     for row in (row for row in ROWS if re.search(options.rows, row.what)):
         progress(row.what)
         size = max(10, int(row.limit * min(1, options.scale)))

@@ -274,7 +274,7 @@ def switchovers(runner, disk, options, report):
     calm = pause_at(runner, address, "calm", lambda: None)[0]
     seen = []
     for number in range(options.rounds):
-        progress("replicas: a hand-over")
+        progress("replicas: a switchover")
         seen.append(pause_at(runner, address, f"round{number}", lambda: kv(runner, address, "failover")))
         before, address = address, primary_of(runner, address)
         if address == before:
@@ -282,10 +282,10 @@ def switchovers(runner, disk, options, report):
         wait_until(lambda: in_sync(runner, address) == REPLICAS, "the replicas do not follow the new primary")
     pauses, errors, miscounted = zip(*seen)
     progress("")
-    report.at_most("longest pause of 20,000 writes/s at a hand-over, ms", max(pauses), PAUSE_BAR_MS,
-                   note=f"median: {statistics.median(pauses):.2f}, without a hand-over: {calm:.2f}")
-    report.at_most("errors at a hand-over", sum(errors), 0, digits=0)
-    report.at_most("changes lost or made twice at a hand-over", sum(miscounted), 0, digits=0)
+    report.at_most("longest pause of 20,000 writes/s at a switchover, ms", max(pauses), PAUSE_BAR_MS,
+                   note=f"median: {statistics.median(pauses):.2f}, without a switchover: {calm:.2f}")
+    report.at_most("errors at a switchover", sum(errors), 0, digits=0)
+    report.at_most("changes lost or made twice at a switchover", sum(miscounted), 0, digits=0)
     report.table(f"kv failover with {keys * len(LARGE_VALUE) / 1e9:.2g} GB of data", first)
     stop_all(runner, processes)
 

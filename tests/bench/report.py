@@ -29,7 +29,7 @@ class Report:
 
     def table(self, title, first):
         """Prints the rows from index `first` to the end."""
-        cells = [["", "ours", "theirs", "ratio", "bar", "", ""]]
+        cells = [["", "ours", "theirs", "ratio", "target", "", ""]]
         for row in self.rows[first:]:
             number = f",.{row['digits']}f"
             constant = row["ratio"] is None
@@ -46,7 +46,7 @@ class Report:
         print(f"\n{bars - len(short)} of {bars} reached")
         for row in short:
             figure = f"{row['ours']:g}" if row["ratio"] is None else f"{row['ratio']:.2f}"
-            print(f"  short ({row['schedule']}): {row['what']}: {figure}, the bar is {row['bar']:.3g}"
+            print(f"  short ({row['schedule']}): {row['what']}: {figure}, the target is {row['bar']:.3g}"
                   f"{' (' + row['note'] + ')' if row['note'] else ''}")
 
 
