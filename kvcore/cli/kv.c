@@ -242,7 +242,7 @@ static const struct command commands[] = {
      "  -w, --wait    wait until the snapshot is on disk, with a progress bar on a terminal\n"
      "  --all         snapshot the primaries of all shards, not only the node that -s names\n",
      run_snapshot},
-    {"ping", "[-c COUNT] [-i DURATION]", "Check whether the server answers",
+    {"ping", "[-c COUNT] [-i DURATION]", "Check whether the server replies",
      "  -c, --count COUNT          send COUNT pings and print their round-trip times\n"
      "  -i, --interval DURATION    time between pings (default 1s)\n",
      run_ping},
