@@ -14,7 +14,7 @@
  *        └──── a name cannot be expired ────┘
  *
  * The cached dentries are expired one by one, in small batches, so that neither the event loop nor a recall waits long.
- * Negative dentries without a record time out by themselves (dentries.h).
+ * Negative dentries that the mount does not track time out by themselves (dentries.h).
  *
  * Rejected: incrementing the epoch one last time. That would unmount everything inside this mount, possibly the overlay
  * itself.

@@ -33,7 +33,7 @@ void memory_begin(struct memory *memory, uv_loop_t *loop, struct store *store);
 /* Closes the timer. The struct may be freed once the loop has closed another handle after this call. */
 void memory_end(struct memory *memory);
 
-/* Reacts to the store's current memory usage. Call it for each effect. */
+/* Reacts to the store's current memory usage. Call it for each mutation of the tree. */
 void memory_track(struct memory *memory);
 
 void memory_add_info(const struct memory *memory, struct kv_fields *fields);

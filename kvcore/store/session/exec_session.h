@@ -19,7 +19,7 @@ struct session *store_next_session_to_close(struct store *store);
 /* Returns whether the request must wait while store_may_log is false. It need not if it neither logs nor reads data, or
  * if it will be rejected. */
 bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request);
-/* Completes the postponed ends of sessions, and releases one slice of their inodes (cleanup.h). */
+/* Finishes ending the sessions whose cleanup was deferred, and releases a bounded batch of their inodes (cleanup.h). */
 void store_end_postponed(struct store *store);
 
 /* --- internal to the store --- */

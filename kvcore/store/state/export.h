@@ -7,7 +7,8 @@
  *
  * Invariant: the stream so far produces exact copies of the sent inodes, except for the directory entries and byte
  * ranges that are still on the work list. Every other inode of the slots is below such an entry. Once the work list is
- * empty the copy is complete and stays complete, so the freeze only has to wait for the end of the stream.
+ * empty the copy is complete and stays complete, so the final pause of writes only has to wait for the end of the
+ * stream.
  *
  * A file that is renamed into the slots is sent, and a file that is renamed out of them is removed at the target.
  * slot_check.h rejects every other operation that crosses the boundary.

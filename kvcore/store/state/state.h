@@ -42,8 +42,8 @@ static inline uint64_t state_index(const struct store_state *state, uint64_t ver
 /* Initializes an empty state, without a tree or a history. */
 void state_init(struct store_state *state);
 
-/* Applies an effect to the tree and records it in the history. On failure returns an error of tree_apply, leaving the
- * state unchanged. */
+/* Applies one mutation (effect.h) to the tree and records it in the history of recent events for `watch`. On failure
+ * returns an error of tree_apply, leaving the state unchanged. */
 int state_apply(struct store_state *state, struct effect *effect);
 
 /* Ends a write: the effects since the last call have this index and time. */
