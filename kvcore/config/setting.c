@@ -79,15 +79,22 @@ static int fail_range(const struct setting_input *input, const char *noun, const
     return -EINVAL;
 }
 
+enum tristate setting_parse_yes_no(const char *text)
+{
+    if (strcmp(text, "yes") == 0 || strcmp(text, "true") == 0)
+        return TRISTATE_YES;
+    return strcmp(text, "no") == 0 || strcmp(text, "false") == 0 ? TRISTATE_NO : TRISTATE_UNSET;
+}
+
 static int parse_yes_no(const struct setting_input *input, struct errmsg *errmsg)
 {
-    bool yes = strcmp(input->text, "yes") == 0;
-    if (!yes && strcmp(input->text, "no") != 0)
+    enum tristate value = setting_parse_yes_no(input->text);
+    if (value == TRISTATE_UNSET)
         return errmsg_set(errmsg, -EINVAL, "%s takes yes or no, not '%s'", input->setting->name, input->text);
     if (input->setting->type == SETTING_BOOL)
-        *(bool *)input->field = yes;
+        *(bool *)input->field = value == TRISTATE_YES;
     else
-        *(enum tristate *)input->field = yes ? TRISTATE_YES : TRISTATE_NO;
+        *(enum tristate *)input->field = value;
     return 0;
 }
 

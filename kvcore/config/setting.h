@@ -40,6 +40,8 @@ enum setting_flag {
     SETTING_SWITCH = 1 << 2,     /* the option takes no value, and means yes */
     SETTING_READS_FILE = 1 << 3, /* the value names a file that is read immediately; a failure is not a usage error */
     SETTING_NEEDS_UNIT = 1 << 4, /* a duration that rejects a bare number */
+    SETTING_LIVE = 1 << 5,       /* can change at run time: the daemon applies it after `kv config set` or a reload */
+    SETTING_SECRET = 1 << 6,     /* the value may contain a password, so it is never shown or logged */
 };
 
 enum tristate { TRISTATE_UNSET, TRISTATE_NO, TRISTATE_YES };
@@ -114,6 +116,9 @@ void *setting_last_element(const struct setting_ref *ref);
 
 /* Runs the default parser for the setting's type, for `parse` functions that only add a rule to it. */
 int setting_parse(const struct setting_input *input, struct errmsg *errmsg);
+
+/* Returns TRISTATE_YES for "yes" or "true", TRISTATE_NO for "no" or "false", and otherwise TRISTATE_UNSET. */
+enum tristate setting_parse_yes_no(const char *text);
 
 /* Returns the name of the setting's value in --help, such as "SIZE", or NULL for a switch. */
 const char *setting_placeholder(const struct setting *setting);

@@ -24,8 +24,9 @@ static int parse_absolute_path(const struct setting_input *input, struct errmsg 
 static int parse_auth_clients(const struct setting_input *input, struct errmsg *errmsg)
 {
     struct setting_input canonical = *input;
-    if (strcmp(input->text, "yes") == 0)
-        canonical.text = "required";
+    enum tristate value = setting_parse_yes_no(input->text);
+    if (value != TRISTATE_UNSET)
+        canonical.text = value == TRISTATE_YES ? "required" : "no";
     return setting_parse(&canonical, errmsg);
 }
 
