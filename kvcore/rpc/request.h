@@ -161,12 +161,26 @@ struct kv_entry {
 /* The data that each entry of a listing carries in addition to its name. */
 enum kv_entry_shape { KV_ENTRY_NAME, KV_ENTRY_ATTR, KV_ENTRY_COOKIE_ATTR };
 
+enum kv_metric_type { KV_NO_METRIC, KV_COUNTER, KV_GAUGE, KV_HISTOGRAM, KV_STATE, KV_IDENTITY };
+
+/* What a field means to a monitoring system (fields.h). It is not sent, so only the process that built the reply has
+ * it. The strings are static. */
+struct kv_metric {
+    const char *name, *help;
+    const char *label;  /* the name of the label, or NULL */
+    const char *states; /* of a KV_STATE: all possible values, separated by spaces */
+    enum kv_metric_type type;
+    uint16_t label_at, label_len; /* the label's value, as a part of the field's name */
+};
+
 /* One field of a map. Its value is `text` if text.data is set, and otherwise `number`. */
 struct kv_field {
     const char *name; /* "section.field" or "field" */
     uint64_t number;
     struct bytes text;
-    bool starts_row; /* in KV_REPLY_ROWS, marks the first field of a row */
+    bool starts_row;  /* in KV_REPLY_ROWS, marks the first field of a row */
+    uint32_t name_at; /* private to fields.c */
+    struct kv_metric metric;
 };
 
 struct kv_reply {
