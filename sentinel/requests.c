@@ -359,9 +359,11 @@ void requests_on_message(struct conn *conn, const struct message *message)
         return;
     else if (message->error)
         send_error(client, message->id, message->error, message->text);
-    else if (kv_op_info(message->request.op)->flags & KV_OP_S && !auth_is_admin(&client->auth))
+    else if (kv_op_info(message->request.op)->flags & KV_OP_S && !auth_allows(&client->auth, &message->request))
         send_error(client, message->id, -EACCES,
-                   "a sentinel only redirects users to the primary; all other requests need admin=/");
+                   observation_matches(&message->request)
+                       ? "a sentinel only redirects users to the primary; its state needs monitor or admin=/"
+                       : "a sentinel only redirects users to the primary; this request needs admin=/");
     else
         dispatch(client, message);
 }

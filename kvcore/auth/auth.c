@@ -299,6 +299,8 @@ static uint64_t fingerprint_users(const struct users *users)
         const struct user *user = users_at(users, i);
         uint64_t seed = XXH3_64bits(user->name, strlen(user->name));
         fingerprint += seed;
+        if (user->permissions.can_monitor)
+            fingerprint += XXH3_64bits_withSeed("monitor", strlen("monitor"), seed);
         for (size_t k = 0; k < user->permissions.count; k++) {
             const struct grant *grant = &user->permissions.grants[k];
             fingerprint += XXH3_64bits_withSeed(grant->text, strlen(grant->text), seed + grant->permission);

@@ -23,7 +23,7 @@
 #define KV_AUTH_AUTH_H
 
 #include "kvcore/auth/auth_config.h"
-#include "kvcore/auth/users.h"
+#include "kvcore/auth/observation.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/net/conn.h"
 
@@ -119,6 +119,12 @@ static inline bool auth_filter(struct auth_conn *client, const struct message *m
 static inline bool auth_is_admin(const struct auth_conn *client)
 {
     return !client->user || permissions_is_admin(&client->user->permissions);
+}
+
+/* Returns whether an authenticated connection may send this request, which is about the server and not about keys. */
+static inline bool auth_allows(const struct auth_conn *client, const struct kv_request *request)
+{
+    return auth_is_admin(client) || (observation_is_allowed(client->user) && observation_matches(request));
 }
 
 /* Adds the authentication counters to the section `clients` of `info`. */

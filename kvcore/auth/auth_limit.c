@@ -158,14 +158,15 @@ static bool is_named(const struct kv_request *hello, const char *name)
 /* Returns the class of a pending or operator connection after this request. */
 static enum conn_class classify(const struct auth_conn *client, const struct kv_request *request)
 {
-    if (!auth_is_admin(client) || request->options & (KV_OPT_SESSION | KV_OPT_LEASE))
+    if (!observation_is_allowed(client->user) || request->options & (KV_OPT_SESSION | KV_OPT_LEASE))
         return CONN_REJECTED;
     if (request->op == KV_OP_HELLO && (is_named(request, "kvcored") || is_named(request, "kvsentinel")))
-        return CONN_MEMBER;
+        return auth_is_admin(client) ? CONN_MEMBER : CONN_REJECTED;
     if (request->op == KV_OP_HELLO) /* other programs retry after an error here, and try other nodes */
         return is_named(request, "kv") || !(request->options & KV_OPT_CLIENT) ? client->class : CONN_REJECTED;
     bool is_keepalive = client->class == CONN_OPERATOR && (request->op == KV_OP_PING || request->op == KV_OP_BYE);
-    return is_admin_command(request->op) || is_keepalive ? CONN_OPERATOR : CONN_REJECTED;
+    bool is_for_operator = is_admin_command(request->op) || observation_matches(request);
+    return is_for_operator || is_keepalive ? CONN_OPERATOR : CONN_REJECTED;
 }
 
 bool auth_limit_filter(struct auth_conn *client, const struct message *message)

@@ -28,6 +28,7 @@ struct grant {
 struct permissions {
     struct grant *grants;
     size_t count;
+    bool can_monitor; /* the permission `monitor`, which has no prefix (observation.h) */
 };
 
 /* Returns "read", "write", "admin", or otherwise "none". */
@@ -45,7 +46,7 @@ bool permissions_may_shrink(const struct permissions *permissions, struct bytes 
 /* Returns whether the grants include admin on `/`. */
 bool permissions_is_admin(const struct permissions *permissions);
 
-/* Returns whether both have the same grants in the same order. */
+/* Returns whether both have the same grants in the same order. Ignores `monitor`, which gives no access to keys. */
 bool permissions_equal(const struct permissions *a, const struct permissions *b);
 
 /* Returns whether the grant's prefix is below the directory `dir`. If so, *ret_name is the entry of `dir` that leads to

@@ -153,6 +153,12 @@ static int parse_grant(struct users_parser *parser, const char *word, struct use
 {
     struct permissions *permissions = &user->permissions;
     struct grant grant = {0};
+    if (strcmp(word, "monitor") == 0) {
+        permissions->can_monitor = true;
+        return 0;
+    }
+    if (strncmp(word, "monitor=", strlen("monitor=")) == 0)
+        return fail(parser, "the permission monitor covers the whole store: write it without '=' and a prefix");
     for (enum permission permission = PERM_READ; permission <= PERM_ADMIN; permission++) {
         size_t len = strlen(permission_name(permission));
         if (strncmp(word, permission_name(permission), len) == 0 && word[len] == '=')
@@ -160,9 +166,9 @@ static int parse_grant(struct users_parser *parser, const char *word, struct use
     }
     if (!grant.text)
         return fail(parser,
-                    "field %zu is not a permission: write read=PREFIX, write=PREFIX or admin=PREFIX, without spaces; a "
-                    "space in a prefix is %%20",
-                    permissions->count + 3);
+                    "field %zu is not a permission: write read=PREFIX, write=PREFIX or admin=PREFIX, without spaces, "
+                    "or monitor; a space in a prefix is %%20",
+                    permissions->count + permissions->can_monitor + 3);
     const char *problem = decode_prefix(parser, &grant);
     if (problem)
         return fail(parser, "the prefix in '%.64s' %s", word, problem);

@@ -1,6 +1,6 @@
 /* Parses a users file (docs/operating/users.md) into a table of users. This module does no I/O. Each line has the form
  *
- *      NAME HASH PERMISSION=PREFIX...          alice $y$j9T$... read=config write=jobs write=session:*
+ *      NAME HASH PERMISSION...          alice $y$j9T$... read=config write=jobs write=session:* monitor
  */
 #ifndef KV_AUTH_USERS_H
 #define KV_AUTH_USERS_H

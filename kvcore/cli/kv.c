@@ -168,9 +168,11 @@ static const struct command commands[] = {
      "  --kill SESSION    end the session: close its connection and release all that it holds\n",
      run_clients},
     {"whoami", "", "Show the current user and its permissions", NULL, run_whoami},
-    {"passwd", "[-f FILE [-k | -D]] [USER [RIGHT=PREFIX...]]",
+    {"passwd", "[-f FILE [-k | -D]] [USER [PERMISSION...]]",
      "Hash a password, or create or change a line of the users file",
-     "Prompts for the password, or reads it from standard input. Needs no store. RIGHT is read, write or admin:\n"
+     "Prompts for the password, or reads it from standard input. Needs no store. PERMISSION is\n"
+     "read=PREFIX, write=PREFIX, admin=PREFIX, or monitor, which shows the servers' state and key names but no "
+     "values:\n"
      "kv passwd alice read=config write=jobs\n\n"
      "  -f, --file FILE        write the line to this users file; given permissions replace the old ones\n"
      "  -k, --keep-password    change only the user's permissions\n"

@@ -88,7 +88,7 @@ void local_ops_execute(struct reply_target target, const struct kv_request *requ
     const struct kv_reply nothing = {.kind = kv_op_info(request->op)->reply}; /* nil, or no rows */
     if (request->op == KV_OP_CANCEL)
         forward_withdraw(target.downstream, request->ticket);
-    if (request->op == KV_OP_INFO && !auth_is_admin(&target.downstream->auth))
+    if (request->op == KV_OP_INFO && !auth_allows(&target.downstream->auth, request))
         forward_begin(target, request); /* the store decides what a non-admin user may see */
     else if (request->op == KV_OP_HELLO || request->op == KV_OP_INFO)
         reply_with_fields(target, request);

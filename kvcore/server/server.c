@@ -309,7 +309,7 @@ static void apply_outcome(struct client_conn *client, const struct store_outcome
 static bool is_for_service(const struct client_conn *client, const struct message *message)
 {
     return client->server->service && message->error == 0 && kv_op_info(message->request.op)->flags & KV_OP_M &&
-           store_may_administer(client->session);
+           store_allows(client->session, &message->request);
 }
 
 /* The service may mark the connection as internal, whose output waits for no log write. Earlier replies from the store

@@ -18,7 +18,7 @@ teardown() { teardown_nodes; }
 
 alice() { kv --user alice "$@"; }
 
-denied() { exits 4 'user alice lacks the permission|needs the permission admin=/' kv --user alice "$@"; }
+denied() { exits 4 'user alice lacks the permission|needs the permission (monitor or )?admin=/' kv --user alice "$@"; }
 
 @test "kv's commands work within a user's prefixes and are denied outside them, also on a replica" {
     start_node a "${ACCESS[@]}"

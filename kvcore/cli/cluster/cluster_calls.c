@@ -1,6 +1,7 @@
 /* Sends the requests of `kv cluster` to nodes and sentinels: one blocking call at a time, each to one address
  * (peers.h).
  */
+#include "kvcore/auth/observation.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
@@ -114,8 +115,9 @@ static const struct kv_reply *call(struct cluster_admin *admin, struct peers *pe
         (void)reply_copy_set(&admin->reply, &(struct kv_reply){.error = rc});
     /* exit here, because callers would treat the node as down */
     if (reply->error == -EACCES && peers->login.user[0]) {
-        cli_error(admin->cli, "%s: the user %s may not administer the cluster, which requires admin=/ (EACCES)",
-                  address, peers->login.user);
+        cli_error(admin->cli, "%s: the user %s may not %s (EACCES)", address, peers->login.user,
+                  observation_matches(request) ? "inspect the cluster, which requires monitor or admin=/"
+                                               : "administer the cluster, which requires admin=/");
         exit(EXIT_FAILED);
     }
     if (reply->error)

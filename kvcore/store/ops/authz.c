@@ -1,5 +1,6 @@
 #include "kvcore/store/ops/authz.h"
 
+#include "kvcore/auth/observation.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/containers/key.h"
@@ -24,7 +25,7 @@ struct authz_rule {
     unsigned flags;
 };
 
-/* An operation whose entry is missing, or empty, needs admin=/. */
+/* An operation whose entry is missing, or empty, needs admin=/, or `monitor` if it is an observation. */
 static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_HELLO] = {.flags = ANY_USER},
     [KV_OP_BYE] = {.flags = ANY_USER},
@@ -421,8 +422,11 @@ int authz_check(struct exec *exec)
     /* a store node replies to these only that it is not a sentinel */
     if (rule.flags & ANY_USER || info->flags & KV_OP_S)
         return 0;
+    if (exec->user->permissions.can_monitor && observation_matches(request))
+        return 0;
     if (rule.node == PERM_NONE)
-        return kv_reply_fail(exec->reply, -EACCES, "%s: this operation needs the permission admin=/", info->name);
+        return kv_reply_fail(exec->reply, -EACCES, "%s: this operation needs the permission %s", info->name,
+                             observation_needed_permission(request));
     if ((request->op == KV_OP_UNLOCK && is_own_lock(exec)) || (request->op == KV_OP_LOCKS && lists_all_locks(exec)))
         return 0;
     if (is_left_to_slot_check(exec)) {

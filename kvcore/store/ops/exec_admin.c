@@ -1,4 +1,5 @@
 /* Handlers of the operations on the store itself. */
+#include "kvcore/auth/observation.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/store/migrate/exec_cluster.h"
@@ -44,11 +45,11 @@ static bool is_public_field(const char *name)
     return false;
 }
 
-/* Removes the fields that would reveal other users' activity to a non-admin user. */
+/* Removes the fields that would reveal other users' activity to a user without `monitor`. */
 static int finish_info(struct exec *exec, struct kv_fields *fields)
 {
     int rc = fields_finish(fields, exec->reply);
-    if (rc < 0 || !exec->user)
+    if (rc < 0 || observation_is_allowed(exec->user))
         return rc;
     struct kv_field *all = (struct kv_field *)(void *)fields->rows->data;
     size_t count = 0;
@@ -56,7 +57,8 @@ static int finish_info(struct exec *exec, struct kv_fields *fields)
         if (is_public_field(all[i].name))
             all[count++] = all[i];
     exec->reply->count = count;
-    return count ? 0 : kv_reply_fail(exec->reply, -EACCES, "info: that section needs the permission admin=/");
+    return count ? 0
+                 : kv_reply_fail(exec->reply, -EACCES, "info: that section needs the permission monitor or admin=/");
 }
 
 int exec_INFO(struct exec *exec)

@@ -177,8 +177,9 @@ static int check_request(struct store *store, const struct session *session, con
                              info->name);
     if (store->suspended_reason && !store->state.ownership.map && !(info->flags & KV_OP_L) && request->op != KV_OP_JOIN)
         return kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, store->suspended_reason);
-    if (info->flags & KV_OP_M && !store_may_administer(session))
-        return kv_reply_fail(reply, -EACCES, "%s: this operation needs the permission admin=/", info->name);
+    if (info->flags & KV_OP_M && !store_allows(session, request))
+        return kv_reply_fail(reply, -EACCES, "%s: this operation needs the permission %s", info->name,
+                             observation_needed_permission(request));
     return 0;
 }
 

@@ -1,5 +1,6 @@
 #include "kvcore/store/session/exec_lock.h"
 
+#include "kvcore/auth/observation.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/session/cleanup.h"
@@ -350,9 +351,10 @@ static void add_lock(struct kv_fields *fields, const struct lock_spec *spec, con
     fields_number(fields, "pid", session ? spec->pid : 0);
 }
 
-static bool is_admin_of(const struct exec *exec, const struct inode *inode)
+static bool may_see_holders(const struct exec *exec, const struct inode *inode)
 {
-    return !exec->user || (inode && effective_perm_of_inode(exec->user, inode, PERM_ADMIN) == PERM_ADMIN);
+    return observation_is_allowed(exec->user) ||
+           (inode && effective_perm_of_inode(exec->user, inode, PERM_ADMIN) == PERM_ADMIN);
 }
 
 int exec_GETLOCK(struct exec *exec)
@@ -368,7 +370,7 @@ int exec_GETLOCK(struct exec *exec)
     const struct lock_spec *lock = locks_test(&exec->store->locks, id, &spec);
     if (lock) {
         bool shows_holder = lock->locker && (holder_of(lock)->user == exec->session->user ||
-                                             is_admin_of(exec, tree_find(exec->tree, id)));
+                                             may_see_holders(exec, tree_find(exec->tree, id)));
         add_lock(&fields, lock, shows_holder ? holder_of(lock) : NULL);
     }
     return fields_finish(&fields, exec->reply);
@@ -388,10 +390,10 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     const struct inode *inode = tree_find(list->exec->tree, id);
     if (!list->left)
         return false;
-    if (!is_admin_of(list->exec, inode))
+    if (!may_see_holders(list->exec, inode))
         return true;
     int len = inode ? tree_key_of(inode, path.key) : -ENOENT;
-    if (non_admin && len >= 0) /* the first name may be hidden from this user */
+    if (!observation_is_allowed(non_admin) && len >= 0) /* the first name may be hidden from this user */
         len = effective_perm_find_key(non_admin, inode, PERM_ADMIN, &path) ? (int)path.len : 0;
     list->left--;
     fields_row(&list->fields);

@@ -224,13 +224,17 @@ void store_set_users(struct store *store, const struct users *users)
     fencing_log_revocations(store);
 }
 
-bool store_may_administer(const struct session *session) { return session->authenticated && !session->non_admin; }
+bool store_allows(const struct session *session, const struct kv_request *request)
+{
+    return session->authenticated &&
+           (!session->non_admin || (observation_is_allowed(session->non_admin) && observation_matches(request)));
+}
 
-static void add_perm(struct kv_fields *fields, const char *user, enum permission perm, const char *prefix)
+static void add_perm(struct kv_fields *fields, const char *user, const char *permission, const char *prefix)
 {
     fields_row(fields);
     fields_bytes(fields, "user", bytes_of(user));
-    fields_bytes(fields, "right", bytes_of(permission_name(perm)));
+    fields_bytes(fields, "right", bytes_of(permission));
     fields_bytes(fields, "prefix", bytes_of(prefix));
 }
 
@@ -239,10 +243,14 @@ int exec_WHOAMI(struct exec *exec)
     const struct user *user = exec->session->user;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     if (!user)
-        add_perm(&fields, "", PERM_ADMIN, "/");
+        add_perm(&fields, "", permission_name(PERM_ADMIN), "/");
+    else if (user->permissions.can_monitor)
+        add_perm(&fields, user->name, "monitor", "");
     else if (user->permissions.count == 0)
-        add_perm(&fields, user->name, PERM_NONE, "");
-    for (size_t i = 0; user && i < user->permissions.count; i++)
-        add_perm(&fields, user->name, user->permissions.grants[i].permission, user->permissions.grants[i].text);
+        add_perm(&fields, user->name, permission_name(PERM_NONE), "");
+    for (size_t i = 0; user && i < user->permissions.count; i++) {
+        const struct grant *grant = &user->permissions.grants[i];
+        add_perm(&fields, user->name, permission_name(grant->permission), grant->text);
+    }
     return fields_finish_rows(&fields, exec->reply);
 }

@@ -8,6 +8,7 @@
 #ifndef KV_STORE_SESSION_SESSION_AUTH_H
 #define KV_STORE_SESSION_SESSION_AUTH_H
 
+#include "kvcore/auth/observation.h"
 #include "kvcore/store/exec/exec.h"
 
 /* Records that the session's client has authenticated as `user`, which is borrowed until store_set_users. NULL means
@@ -18,9 +19,9 @@ void store_session_login(struct store *store, struct session *session, const str
  * permissions of the user with the same name, or none if that user was removed. The previous table must remain valid
  * during the call. */
 void store_set_users(struct store *store, const struct users *users);
-/* Returns whether the session may do everything that the node's password allows, as operations with the flag KV_OP_M
- * require. */
-bool store_may_administer(const struct session *session);
+/* Returns whether the session may send this request, which is about the node and not about keys. That needs admin=/,
+ * or `monitor` for an observation. */
+bool store_allows(const struct session *session, const struct kv_request *request);
 
 /* --- internal to the store --- */
 

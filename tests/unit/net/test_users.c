@@ -43,6 +43,8 @@ static void error_names_the_line_and_omits_the_password(void **state)
         {"al $6$salt$short", "not a password hash"},
         {"al " ANY_HASH " hunter2", "field 3 is not a permission"},
         {"al " ANY_HASH " read = a", "field 3 is not a permission"},
+        {"al " ANY_HASH " monitor hunter2", "field 4 is not a permission"},
+        {"al " ANY_HASH " monitor=jobs", "covers the whole store"},
         {"al " ANY_HASH " read=", "is empty"},
         {"al " ANY_HASH " read=a//b", "empty component"},
         {"al " ANY_HASH " read=//", "empty component"},

@@ -95,7 +95,8 @@ static void user_without_permissions_can_run_only_session_operations(void **stat
     EXPECT(0, nobody, WHOAMI);
     assert_string_equal(reply_text(), "nobody none ");
     EXPECT(0, ops, CLIENTS);
-    assert_true(store_may_administer(ops) && !store_may_administer(al));
+    const struct kv_request promote = {.op = KV_OP_PROMOTE};
+    assert_true(store_allows(ops, &promote) && !store_allows(al, &promote));
 }
 
 static void traverse_only_directory_is_created_and_filtered(void **state)
