@@ -310,7 +310,8 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until store set key new
     stop_node tracer
     is new store get key
-    [ "$(member_field a a ROLE)" = replica ]
+    is_replica() { [ "$(member_field a a ROLE)" = replica ]; }
+    wait_until is_replica # the node first reloads its data, and meanwhile lists no members
     wait_until node_has a key new
 }
 
