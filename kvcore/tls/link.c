@@ -11,10 +11,12 @@
 #include <openssl/x509v3.h>
 #include <pthread.h>
 #include <stdlib.h>
+#include <time.h>
 
 struct link {
     struct tls_link link; /* must be first */
     SSL *ssl;
+    bool has_received;
     char host[]; /* "" on the server side */
 };
 
@@ -86,6 +88,14 @@ static int link_read(struct tls_link *tls_link, char *into, size_t capacity)
     struct link *link = (struct link *)tls_link;
     if (tls_link->established && !tls_link->received.len && !SSL_pending(link->ssl))
         return 0;
+    if (link->host[0] && !link->has_received && tls_link->received.len) {
+        /* OpenSSL's error for a plaintext reply depends on its version and on the reply's bytes. */
+        if (tls_link->received.data[0] != TLS_FIRST_BYTE && tls_link->received.data[0] != SSL3_RT_ALERT) {
+            strcpy(tls_link->error, "the server does not speak TLS: give it tls-cert-file, or connect without TLS");
+            return KV_TLS;
+        }
+        link->has_received = true;
+    }
     if (ERR_peek_error()) /* libcurl shares the thread's error queue */
         ERR_clear_error();
     int len = SSL_read(link->ssl, into, capacity < INT_MAX ? (int)capacity : INT_MAX);
@@ -99,10 +109,28 @@ static int link_read(struct tls_link *tls_link, char *into, size_t capacity)
     return SSL_want_read(link->ssl) && !tls_link->received.len ? 0 : fail(link);
 }
 
+/* Schedules a KeyUpdate message if one is due. The peer is asked to update its key too, since an older release never
+ * does so by itself. TLS 1.2 has no such message. */
+static void update_key_if_due(struct link *link)
+{
+    struct tls_link *state = &link->link;
+    int64_t now_s = time(NULL);
+    if (state->key_records < TLS_KEY_RECORDS_MAX && now_s - state->key_time_s < TLS_KEY_AGE_MAX_S)
+        return;
+    if (SSL_version(link->ssl) == TLS1_3_VERSION && !SSL_key_update(link->ssl, SSL_KEY_UPDATE_REQUESTED)) {
+        ERR_clear_error(); /* OpenSSL is in the middle of a handshake message; the next write tries again */
+        return;
+    }
+    state->key_records = 0;
+    state->key_time_s = now_s;
+}
+
 static int link_write(struct tls_link *tls_link, struct bytes plain)
 {
     struct link *link = (struct link *)tls_link;
     size_t written;
+    update_key_if_due(link);
+    tls_link->key_records += 1 + plain.len / SSL3_RT_MAX_PLAIN_LENGTH;
     return SSL_write_ex(link->ssl, plain.data, plain.len, &written) ? 0 : fail(link);
 }
 
@@ -144,6 +172,7 @@ int tls_link_new(SSL_CTX *context, const char *host, struct tls_link **ret_link)
     if (!link)
         return -ENOMEM;
     link->link.ops = &ops;
+    link->link.key_time_s = time(NULL);
     link->ssl = SSL_new(context);
     BIO *bio = link->ssl ? BIO_new(bio_method) : NULL;
     if (bio) {

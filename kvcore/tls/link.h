@@ -14,11 +14,17 @@
 
 enum { TLS_FIRST_BYTE = 0x16 }; /* starts every TLS handshake, and no MessagePack-RPC message */
 
+/* A TLS 1.3 link replaces its keys at the first write after either limit. AES-GCM is safe for 2^24.5 records under one
+ * key (RFC 8446, section 5.5), and OpenSSL does not enforce that. */
+enum { TLS_KEY_RECORDS_MAX = 1 << 20, TLS_KEY_AGE_MAX_S = 3600 };
+
 struct tls_link {
     const struct tls_link_ops *ops;
     struct bytes received; /* incoming ciphertext; the caller keeps it valid until `read` returns 0 or an error */
     struct buf wire;       /* outgoing ciphertext; any function may append to it, and the caller sends and removes it */
     bool established;      /* the handshake has completed */
+    uint64_t key_records;  /* records sent since this side last started a key update */
+    int64_t key_time_s;    /* the Unix time of that update, or of the link's creation */
     char error[ERROR_TEXT_BYTES]; /* after KV_TLS: which side rejected what, and why */
 };
 

@@ -13,6 +13,8 @@
 enum { CERT, KEY, CA, FILES };
 enum { CHAIN_BYTES_MAX = 32768 }; /* bounds the memory for an unverified peer's certificate chain */
 
+static const char no_certificate[] = "there is no certificate in PEM format in it";
+
 /* AES-128 is preferred because it is the fastest. TLS 1.2 is limited to AEAD ciphers with forward secrecy. */
 static const char suites_1_3[] = "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256";
 static const char ciphers_1_2[] = "ECDHE+AES128+AESGCM:ECDHE+AESGCM:ECDHE+CHACHA20";
@@ -61,17 +63,18 @@ static int load_certificate(SSL_CTX *context, const char *cert, const char *key,
      * a file without a key. */
     bool has_key = SSL_CTX_use_PrivateKey_file(context, credential_path(key, credential), SSL_FILETYPE_PEM) == 1;
     SSL_CTX_set_default_passwd_cb(context, NULL);
+    if (!has_key && is_encrypted)
+        return fail_load("key", key, "it has a passphrase; write an unencrypted copy with `openssl pkey`", errmsg);
     if (!has_key && key != cert)
         return fail_load(
             "key", key,
-            is_encrypted ? "it has a passphrase; write an unencrypted copy with `openssl pkey`"
-                         : "there is no private key in PEM format in it; is it the certificate, or saved as UTF-16?",
-            errmsg);
+            tls_error_file(key, false, "there is no private key in PEM format in it; is it the certificate?"), errmsg);
     ERR_clear_error();
     if (SSL_CTX_use_certificate_chain_file(context, credential_path(cert, credential)) != 1)
-        return fail_load("certificate", cert, "there is no certificate in PEM format in it", errmsg);
+        return fail_load("certificate", cert, tls_error_file(cert, true, no_certificate), errmsg);
     if (!has_key)
-        return fail_load("certificate", cert, "its private key is missing: give tls-key-file", errmsg);
+        return fail_load("certificate", cert,
+                         tls_error_file(cert, false, "its private key is missing: give tls-key-file"), errmsg);
     if (SSL_CTX_check_private_key(context) != 1) {
         ERR_clear_error();
         return errmsg_set(errmsg, -EINVAL, "the key in %s does not belong to the certificate in %s", key, cert);
@@ -102,19 +105,37 @@ static int64_t expiry_of(SSL_CTX *context)
     return certificate && ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &parts) ? timegm(&parts) : 0;
 }
 
+/* Verifies a server's chain against the system's CAs. Parsing the system's CA bundle takes longer than many handshakes,
+ * so the bundle is loaded only once the hashed CA directory, which usually has the same certificates, is not enough. */
+static int verify_with_system_cas(X509_STORE_CTX *chain, void *context)
+{
+    X509_STORE_CTX *trial = X509_STORE_CTX_new();
+    ERR_set_mark();
+    bool is_trusted = trial &&
+                      X509_STORE_CTX_init(trial, SSL_CTX_get_cert_store(context), X509_STORE_CTX_get0_cert(chain),
+                                          X509_STORE_CTX_get0_untrusted(chain)) &&
+                      X509_verify_cert(trial) == 1;
+    X509_STORE_CTX_free(trial);
+    if (!is_trusted) {
+        SSL_CTX_set_default_verify_file(context);
+        SSL_CTX_set_cert_verify_callback(context, NULL, NULL);
+    }
+    ERR_pop_to_mark();
+    return X509_verify_cert(chain) == 1;
+}
+
 static int load_cas(const struct tls_state *state, SSL_CTX *context, struct errmsg *errmsg)
 {
     char credential[PATH_MAX];
     const char *path = state->paths[CA];
     if (path[0] && SSL_CTX_load_verify_file(context, credential_path(path, credential)) != 1)
-        return fail_load("authority", path, "there is no certificate in PEM format in it", errmsg);
-    if (path[0] || state->side == TLS_SERVER)
-        return 0;
-    /* Parsing the system's CA bundle takes longer than many handshakes, and the CA directory has the same
-     * certificates. */
-    SSL_CTX_set_default_verify_dir(context);
-    if (getenv(X509_get_default_cert_file_env()))
-        SSL_CTX_set_default_verify_file(context);
+        return fail_load("authority", path, tls_error_file(path, true, no_certificate), errmsg);
+    if (path[0]) { /* every certificate in the file is a trust anchor, also that of an intermediate CA */
+        X509_VERIFY_PARAM_set_flags(SSL_CTX_get0_param(context), X509_V_FLAG_PARTIAL_CHAIN);
+    } else if (state->side == TLS_CLIENT) {
+        SSL_CTX_set_default_verify_dir(context);
+        SSL_CTX_set_cert_verify_callback(context, verify_with_system_cas, context);
+    }
     return 0;
 }
 

@@ -4,12 +4,17 @@
 #include "kvcore/tls/tls_internal.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/config/credential.h"
+#include "kvcore/text/text.h"
 
 #include <arpa/inet.h>
+#include <fcntl.h>
+#include <limits.h>
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
+#include <unistd.h>
 
-enum { NAME_TEXT_BYTES = 64 };
+enum { NAME_TEXT_BYTES = 64, DIAGNOSED_BYTES_MAX = 4 << 20 };
 
 /* The text is untrusted and is written to logs and terminals, so unprintable bytes are replaced. */
 static void add_text(struct errmsg *errmsg, const ASN1_STRING *text)
@@ -148,8 +153,6 @@ static const char *describe_failure(int reason, bool is_server)
     case SSL_R_SSLV3_ALERT_HANDSHAKE_FAILURE:
         return is_server ? NULL
                          : "the server refuses the handshake: it requires a client certificate, or other ciphers";
-    case SSL_R_WRONG_VERSION_NUMBER:
-        return is_server ? NULL : "the server does not speak TLS: give it tls-cert-file, or connect without TLS";
     case SSL_R_TLSV1_ALERT_PROTOCOL_VERSION:
     case SSL_R_UNSUPPORTED_PROTOCOL:
         return "client and server have no version of TLS in common; see tls-protocols";
@@ -178,4 +181,42 @@ void tls_error_openssl(const SSL *ssl, unsigned long error, struct errmsg *errms
         errmsg_append(errmsg, "TLS has failed: %s",
                       openssl_text ? openssl_text : "out of memory, or an unknown OpenSSL error");
     }
+}
+
+/* --- files that cannot be loaded --- */
+
+static bool contains(struct bytes text, const char *part) { return memmem(text.data, text.len, part, strlen(part)); }
+
+/* Returns the reason why the contents of a file are not usable as PEM, or NULL if none is evident. OpenSSL reports all
+ * of these as a missing or malformed block. */
+static const char *diagnose_contents(struct bytes text, bool wants_certificate)
+{
+    if (text_is_utf16(text))
+        return "it is saved as UTF-16; save it as ASCII or UTF-8";
+    if (text.len >= 2 && text.data[0] == 0x30 && (unsigned char)text.data[1] >= 0x80)
+        return "it is in a binary format (DER or PKCS#12); convert it to PEM with `openssl x509`, `pkey` or `pkcs12`";
+    if (contains(text, "----------BEGIN"))
+        return "an END line and the next BEGIN line are joined, because a file lacked its final newline; separate them";
+    if (wants_certificate && contains(text, "BEGIN CERTIFICATE-"))
+        return "a certificate in it is damaged: lines are missing, joined or indented; copy the file again";
+    if (wants_certificate && contains(text, "CERTIFICATE REQUEST-"))
+        return "it is a certificate request; use the certificate that the authority has issued for it";
+    if (!wants_certificate && contains(text, "BEGIN OPENSSH PRIVATE KEY-"))
+        return "it is an SSH key; use the key with which the certificate was requested";
+    if (!wants_certificate && contains(text, "PRIVATE KEY-"))
+        return "the private key in it is damaged: lines are missing, joined or indented; copy the file again";
+    return NULL;
+}
+
+const char *tls_error_file(const char *path, bool wants_certificate, const char *otherwise)
+{
+    char credential[PATH_MAX];
+    struct buf text = {0};
+    int fd = open(credential_path(path, credential), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    bool is_read = fd >= 0 && buf_read_all(&text, fd, DIAGNOSED_BYTES_MAX) == 0 && text.len;
+    const char *problem = is_read ? diagnose_contents(buf_bytes(&text), wants_certificate) : NULL;
+    if (fd >= 0)
+        close(fd);
+    buf_close(&text);
+    return problem ? problem : otherwise;
 }

@@ -24,6 +24,10 @@ void tls_error_verify(X509_STORE_CTX *chain, const char *host, struct errmsg *er
 /* Describes an OpenSSL error from a call on `ssl`. */
 void tls_error_openssl(const SSL *ssl, unsigned long error, struct errmsg *errmsg);
 
+/* Returns why OpenSSL could not load a certificate or private key from the file, or `otherwise` if the file's contents
+ * do not show the reason. */
+const char *tls_error_file(const char *path, bool wants_certificate, const char *otherwise);
+
 /* Returns whether the certificate has expired or is not yet valid, and if so fills `errmsg`. */
 bool tls_error_dates(const X509 *certificate, struct errmsg *errmsg);
 

@@ -44,6 +44,17 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [ "$(example python 1 | /usr/bin/python3 -)" = "[1, 2, None, b'hello']" ]
 }
 
+@test "a client trusts the system's CA bundle where the CA directory has no hashed links" {
+    start_secure
+    mkdir certs && cp ca.pem certs/ca-certificates.crt
+    unset KV_TLS_CA_CERT_FILE SSL_CERT_FILE SSL_CERT_DIR
+    run -4 kv ping
+    [[ $output == *'unknown authority'* ]]
+    [ "$(readlink /usr/lib/ssl/cert.pem)" = /etc/ssl/certs/ca-certificates.crt ] || skip "the bundle is elsewhere"
+    unshare -m true 2>/dev/null || skip "this machine does not let us create a mount namespace"
+    unshare -m sh -c 'mount --bind certs /etc/ssl/certs && kv ping'
+}
+
 @test "the manual's Node.js example connects" {
     [ "${KV_WITH_NPM:-}" = yes ] || skip "it fetches a package by npm: set KV_WITH_NPM=yes"
     start_secure

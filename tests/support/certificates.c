@@ -58,7 +58,8 @@ void certificates_make(const struct certificate *certificate)
                                      (const unsigned char *)certificate->name, -1, -1, 0));
     X509_gmtime_adj(X509_getm_notBefore(cert), (long)DAY_S * (is_current ? -1 : certificate->from_day));
     X509_gmtime_adj(X509_getm_notAfter(cert), (long)DAY_S * (is_current ? 7 : certificate->to_day));
-    add_extension(cert, NID_basic_constraints, certificate->signer ? "CA:false" : "CA:true");
+    add_extension(cert, NID_basic_constraints,
+                  certificate->signer && !certificate->is_intermediate ? "CA:false" : "CA:true");
     add_extension(cert, NID_subject_alt_name, certificate->hosts);
     add_extension(cert, NID_ext_key_usage, certificate->purpose);
     sign(cert, key, certificate->signer);

@@ -11,6 +11,7 @@ struct certificate {
     const char *purpose;   /* extendedKeyUsage, or NULL for any purpose */
     int from_day, to_day;  /* validity in days from today; if both are 0, currently valid */
     const char *file_name; /* if set, replaces NAME in the file name */
+    bool is_intermediate;  /* a CA, although it has a signer */
 };
 
 /* Creates the directory with the CA "ca" and two certificates signed by it: "server" (for localhost and 127.0.0.1) and

@@ -245,6 +245,111 @@ static void unusable_file_is_named_in_the_error(void **state)
     }
 }
 
+static void malformed_file_is_rejected_with_its_cause(void **state)
+{
+    (void)state;
+    static const struct {
+        const char *command, *setting, *message; /* the command turns server.pem into the file for that setting */
+    } cases[] = {
+        {"openssl x509; openssl pkey -in server.pem -aes256 -passout pass:words", "tls-cert-file", "has a passphrase"},
+        {"openssl pkey | head -c -1; openssl x509 <ca.pem", "tls-key-file", "are joined"},
+        {"openssl x509 | head -c -1; cat ca.pem", "tls-cert-file", "are joined"},
+        {"openssl x509 | head -c -1; cat ca.pem", "tls-ca-cert-file", "are joined"},
+        {"openssl x509 -outform der", "tls-cert-file", "binary format"},
+        {"iconv -t utf-16", "tls-ca-cert-file", "UTF-16"},
+        {"sed 3d", "tls-cert-file", "a certificate in it is damaged"},
+        {"sed '/BEGIN PRIVATE/{n;d}'", "tls-cert-file", "the private key in it is damaged"},
+        {"openssl req -new -key server.pem -subj /CN=a", "tls-cert-file", "is a certificate request"},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        char command[PATH_MAX + 200];
+        snprintf(command, sizeof command, "cd \"$(dirname '%s')\" && { %s; } <server.pem >bad.pem",
+                 certificates_path("bad"), cases[i].command);
+        assert_int_equal(system(command), 0);
+        struct tls_settings settings = certificates_settings("server", "ca");
+        struct tls *tls = NULL;
+        assert_int_equal(
+            settings_set(&tls_member_table, &settings, cases[i].setting, certificates_path("bad"), &errmsg), 0);
+        assert_int_equal(tls_new(&settings, TLS_SERVER, &tls, &errmsg), -EINVAL);
+        assert_has(errmsg.text, cases[i].message);
+    }
+}
+
+static void intermediate_authority_is_trusted_without_its_root(void **state)
+{
+    (void)state;
+    certificates_make(&(struct certificate){.name = "team", .signer = "ca", .is_intermediate = true});
+    certificates_make(&(struct certificate){.name = "member", .signer = "team", .hosts = "DNS:localhost"});
+    struct tls_settings member = certificates_settings("member", "team");
+    expect_handshake(handshake_with(member, member, "localhost", 999), NULL, NULL);
+    expect_handshake(handshake_with(certificates_settings("client", "team"), member, "localhost", 999),
+                     "unknown authority", "'client': unknown authority 'ca'");
+}
+
+/* tests/server/tls.bats covers the bundle's default path. */
+static void system_bundle_is_used_if_the_directory_lacks_the_authority(void **state)
+{
+    (void)state;
+    struct tls_settings client = certificates_settings(NULL, NULL), server = certificates_settings("server", NULL);
+    expect_handshake(handshake_with(client, server, "localhost", 999), "unknown authority", "unknown authority");
+    setenv("SSL_CERT_FILE", certificates_path("ca"), 1);
+    expect_handshake(handshake_with(client, server, "localhost", 999), NULL, NULL);
+    expect_handshake(handshake_with(client, server, "elsewhere", 999), "wrong name", "wrong name");
+    unsetenv("SSL_CERT_FILE");
+}
+
+static void plaintext_reply_is_explained_whatever_its_bytes(void **state)
+{
+    (void)state;
+    static const char *const replies[] = {"\x94\x01\x01\x93\xa6", "\x94\x03\x03\xff\xff", "HTTP/1.1 400", "-"};
+    struct tls *tls = tls_of(certificates_settings(NULL, "ca"), TLS_CLIENT);
+    for (size_t i = 0; i < sizeof replies / sizeof *replies; i++) {
+        struct tls_link *link;
+        char plain[16];
+        assert_int_equal(tls->link_new(tls, "localhost", &link), 0);
+        assert_int_equal(link->ops->read(link, plain, sizeof plain), 0);
+        link->received = bytes_of(replies[i]);
+        assert_int_equal(link->ops->read(link, plain, sizeof plain), KV_TLS);
+        assert_has(link->error, "does not speak TLS");
+        link->ops->free(link);
+    }
+    tls_free(tls);
+}
+
+/* Sends one byte, and returns the number of records that carried it. */
+static size_t records_for_a_byte(struct tls_link *from, struct tls_link *to)
+{
+    struct buf plain = {0};
+    size_t count = 0;
+    assert_int_equal(from->ops->write(from, bytes_of("x")), 0);
+    const unsigned char *wire = (const unsigned char *)from->wire.data;
+    for (size_t at = 0; at < from->wire.len; at += 5 + wire[at + 3] * 256u + wire[at + 4])
+        count++;
+    assert_int_equal(tls_links_transfer(from, to, 3, &plain), 0);
+    assert_true(bytes_equal(buf_bytes(&plain), bytes_of("x")));
+    buf_close(&plain);
+    return count;
+}
+
+static void both_sides_update_their_keys_at_either_limit(void **state)
+{
+    (void)state;
+    struct handshake ends = default_handshake(999);
+    ends.client->key_records = TLS_KEY_RECORDS_MAX - 1;
+    assert_int_equal(records_for_a_byte(ends.client, ends.server), 1);
+    assert_int_equal(records_for_a_byte(ends.client, ends.server), 2);
+    assert_int_equal(records_for_a_byte(ends.server, ends.client), 2);
+    assert_int_equal(records_for_a_byte(ends.client, ends.server), 1);
+    assert_int_equal(records_for_a_byte(ends.server, ends.client), 1);
+    ends.server->key_time_s -= TLS_KEY_AGE_MAX_S;
+    assert_int_equal(records_for_a_byte(ends.server, ends.client), 2);
+    ends.client->key_time_s -= TLS_KEY_AGE_MAX_S; /* due while it also owes the requested update */
+    assert_int_equal(records_for_a_byte(ends.client, ends.server), 2);
+    assert_int_equal(records_for_a_byte(ends.server, ends.client), 2);
+    assert_int_equal(records_for_a_byte(ends.client, ends.server), 1);
+    handshake_close(&ends);
+}
+
 static void ineffective_setting_is_rejected(void **state)
 {
     (void)state;
@@ -280,6 +385,11 @@ int main(void)
         cmocka_unit_test(tls_1_2_must_be_enabled_explicitly),
         cmocka_unit_test(renewed_certificate_is_used_for_new_links_unless_it_is_invalid),
         cmocka_unit_test(unusable_file_is_named_in_the_error),
+        cmocka_unit_test(malformed_file_is_rejected_with_its_cause),
+        cmocka_unit_test(intermediate_authority_is_trusted_without_its_root),
+        cmocka_unit_test(system_bundle_is_used_if_the_directory_lacks_the_authority),
+        cmocka_unit_test(plaintext_reply_is_explained_whatever_its_bytes),
+        cmocka_unit_test(both_sides_update_their_keys_at_either_limit),
         cmocka_unit_test(ineffective_setting_is_rejected),
     };
     certificates_begin();
