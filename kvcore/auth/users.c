@@ -117,6 +117,24 @@ static const char *validate_prefix(struct bytes prefix, bool is_wildcard)
     return NULL;
 }
 
+/* Returns whether the prefix starts or ends with a typographic quote or a backtick, as when it was copied from a
+ * document. Inside a name, such a character is an apostrophe. */
+static bool has_outer_quote(const char *text)
+{
+    static const char *const quotes[] = {"`",      "\u00ab", "\u00b4", "\u00bb", "\u2018", "\u2019", "\u201a",
+                                         "\u201b", "\u201c", "\u201d", "\u201e", "\u201f", "\u2032", "\u2033",
+                                         "\u2039", "\u203a", "\u300c", "\u300d", "\uff02", "\uff07"};
+    size_t end = strlen(text);
+    while (end && (text[end - 1] == '/' || text[end - 1] == '*'))
+        end--;
+    for (size_t i = 0; i < sizeof quotes / sizeof *quotes; i++) {
+        size_t len = strlen(quotes[i]);
+        if (end >= len && (memcmp(text, quotes[i], len) == 0 || memcmp(text + end - len, quotes[i], len) == 0))
+            return true;
+    }
+    return false;
+}
+
 /* Decodes grant->text, ignoring a leading or trailing '/'. Returns an error message, or NULL on success. */
 static const char *decode_prefix(struct users_parser *parser, struct grant *grant)
 {
@@ -124,6 +142,8 @@ static const char *decode_prefix(struct users_parser *parser, struct grant *gran
     char *out = parser->prefix;
     if (grant->text[0] == '\0')
         return "is empty: write a key, or / for everything";
+    if (has_outer_quote(in))
+        return "is in typographic quotes: remove them; if a name has such a character, write its bytes as %XX";
     for (; *in; in++) {
         if (*in == '*' && in[1])
             return "has a '*' that is not at its end: write %2A for that character in a name";
