@@ -1,5 +1,7 @@
 #include "kvcore/base/log.h"
 
+#include "kvcore/base/utf8.h"
+
 #include <stdarg.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -35,6 +37,7 @@ void log_line(enum log_level level, const char *format, ...)
     va_start(args, format);
     vsnprintf(line, sizeof line, format, args);
     va_end(args);
+    utf8_escape_message(line, sizeof line);
     if (log_syslog) {
         syslog(priorities[level], "%s", line);
         return;

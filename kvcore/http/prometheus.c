@@ -1,7 +1,7 @@
 #include "kvcore/http/prometheus.h"
 
 #include "kvcore/base/histogram.h"
-#include "kvcore/text/utf8.h"
+#include "kvcore/base/utf8.h"
 
 #include <ctype.h>
 #include <inttypes.h>

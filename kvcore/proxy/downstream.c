@@ -2,6 +2,7 @@
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/utf8.h"
 #include "kvcore/proxy/classify.h"
 
 #include <stdarg.h>
@@ -40,6 +41,7 @@ void downstream_reject(struct reply_target target, int code, const char *format,
     va_start(args, format);
     vsnprintf(reply.text, sizeof reply.text, format, args);
     va_end(args);
+    utf8_escape_message(reply.text, sizeof reply.text);
     downstream_reply(target, &reply);
 }
 

@@ -6,6 +6,7 @@
 #include "kvcore/rpc/decoder.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/utf8.h"
 
 enum { ATTR_FIELDS = 14, FIELDS_MAX = 4096 /* in one map */ };
 
@@ -194,6 +195,7 @@ static int read_error(const msgpack_object *error, struct kv_reply *reply)
     size_t len = text.len < sizeof reply->text - 1 ? text.len : sizeof reply->text - 1;
     memcpy(reply->text, text.data, len);
     reply->text[len] = 0;
+    utf8_escape_message(reply->text, sizeof reply->text); /* an older server does not escape keys */
     reply->error = error_from_name(code.data, code.len);
     struct bytes detail = {0};
     bool has_detail = object_str(&error->via.array.ptr[2], &detail);

@@ -1,6 +1,7 @@
 #include "kvcore/rpc/request.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/utf8.h"
 
 #include <endian.h>
 #include <stdarg.h>
@@ -81,6 +82,7 @@ int kv_reply_fail(struct kv_reply *reply, int code, const char *format, ...)
     va_start(args, format);
     vsnprintf(reply->text, sizeof reply->text, format, args);
     va_end(args);
+    utf8_escape_message(reply->text, sizeof reply->text);
     return code;
 }
 

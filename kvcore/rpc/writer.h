@@ -12,7 +12,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/liveness.h"
-#include "kvcore/text/utf8.h"
+#include "kvcore/base/utf8.h"
 
 #include <msgpack/pack_define.h>
 #include <msgpack/timestamp.h>

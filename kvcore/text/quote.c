@@ -1,14 +1,7 @@
 #include "kvcore/text/quote.h"
 
+#include "kvcore/base/utf8.h"
 #include "kvcore/text/hex.h"
-#include "kvcore/text/utf8.h"
-
-/* Returns whether the character at `at` is a control character: C0, DEL, or C1 in UTF-8. */
-static bool is_control(struct bytes bytes, size_t at)
-{
-    unsigned char byte = (unsigned char)bytes.data[at];
-    return byte < 0x20 || byte == 0x7f || (byte == 0xc2 && (unsigned char)bytes.data[at + 1] < 0xa0);
-}
 
 enum quoting { QUOTE_NONE, QUOTE_PLAIN, QUOTE_ESCAPED };
 
@@ -17,7 +10,7 @@ static enum quoting quoting_of(struct bytes name)
     enum quoting quoting = name.len ? QUOTE_NONE : QUOTE_PLAIN;
     for (size_t at = 0, len; at < name.len; at += len) {
         len = utf8_len(name, at);
-        if (len == 0 || is_control(name, at))
+        if (len == 0 || utf8_is_control(name, at))
             return QUOTE_ESCAPED;
         if (strchr(" \"'`$&*()|;<>?[]\\!#~", name.data[at]))
             quoting = QUOTE_PLAIN;
@@ -49,7 +42,7 @@ void quote_escaped(FILE *out, struct bytes name)
             fprintf(out, "\\%c", byte);
         else if (len == 0 || byte < 0x20 || byte == 0x7f)
             fprintf(out, "\\%03o", byte);
-        else if (is_control(name, at))
+        else if (utf8_is_control(name, at))
             fprintf(out, "\\%03o\\%03o", byte, (unsigned char)name.data[at + 1]);
         else
             fwrite(name.data + at, 1, len, out);

@@ -38,6 +38,36 @@ fill() {
     is_json 'v["1"] == v["again"] == "plain" and v["binary"] == {"base64": "YQBi/w=="}' < <(kv export --json jobs -)
 }
 
+@test "a CSV export contains no formula, and numbers stay as they are" {
+    local value number=0
+    for value in =1+1 +A1 -1+1 '@SUM(1)' $' \t=1' $'\n=1' $'\xef\xbc\x9d1' -0x1 -inf - -12 +1.5e-3 a=b; do
+        kv set -- "cells/$((++number + 10))" "$value"
+    done
+    kv set cells/=key $'\xc2\x9b'
+    kv export --csv cells - >"$T/table"
+    [ "$(grep -c "^[12][0-9],\\$'" "$T/table")" -eq 10 ]
+    [ "$(tail -n 4 "$T/table")" = "$(printf '%s\n' 21,-12 22,+1.5e-3 23,a=b "\$'=key',\$'\\302\\233'")" ]
+    kv import -q --csv "$T/table" back
+    cmp <(kv export --lines cells -) <(kv export --lines back -)
+}
+
+@test "control characters in a key reach the terminal neither in messages nor in JSON" {
+    local key=$'a\e[2J\xc2\x9b\x7f\nkv: ok'
+    kv mkdir "$key"
+    kv ln -s /outside "$key/link"
+    {
+        kv del "$key" || true
+        kv get "$key/link" || true
+        kv set "$key//b" x || true
+        kv ls "--$key" || true
+        kv --json ls
+        kv --json stat "$key"
+    } >"$T/said" 2>&1
+    grep -qF 'a\033[2J\302\233\177\012kv: ok' "$T/said"
+    [ "$(LC_ALL=C grep -c $'\e\\|\x9b\\|\x7f\\|^kv: ok' "$T/said")" -eq 0 ]
+    [ "$(kv --json ls | jq -r '.[0]' | tr -d /)" = "$key" ]
+}
+
 @test "an invalid line is reported by number, and nothing is imported" {
     kv mkdir dir
     kv set file x

@@ -90,7 +90,7 @@ static void print_json(struct ls *ls, const struct kv_entry *entry)
     json_t *value = ls->long_form ? attr_json(&entry->attr, "name", &entry->name) : output_json_bytes(entry->name);
     CHECK(value);
     fputs(ls->json_open ? ",\n" : "[\n", stdout);
-    json_dumpf(value, stdout, JSON_ENCODE_ANY);
+    output_json_dump(value, stdout, JSON_ENCODE_ANY);
     json_decref(value);
     ls->json_open = true;
 }

@@ -43,7 +43,7 @@ static void print_json(const struct event *event)
         json_object_set_new(object, "to", output_json_bytes(event->to));
     if (event->dir)
         json_object_set_new(object, "dir", json_true());
-    CHECK(json_dumpf(object, stdout, JSON_COMPACT) == 0 || output_failed());
+    CHECK(output_json_dump(object, stdout, JSON_COMPACT) == 0 || output_failed());
     json_decref(object);
     fputc('\n', stdout);
 }

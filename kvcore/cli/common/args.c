@@ -1,6 +1,7 @@
 #include "kvcore/cli/common/args.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/cli/common/output.h"
 #include "kvcore/text/duration.h"
 
 #include <ctype.h>
@@ -22,8 +23,8 @@ void args_fail(const struct args *args, const char *format, ...)
     va_list args_list;
     va_start(args_list, format);
     fprintf(stderr, "kv: %s: ", command->name);
-    vfprintf(stderr, format, args_list);
-    fprintf(stderr, "\nusage: kv %s %s\n", command->name, command->usage);
+    output_message(stderr, format, args_list);
+    fprintf(stderr, "usage: kv %s %s\n", command->name, command->usage);
     va_end(args_list);
     exit(EXIT_USAGE);
 }

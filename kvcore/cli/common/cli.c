@@ -58,8 +58,7 @@ void cli_error(const struct cli *cli, const char *format, ...)
     fprintf(stderr, "kv: ");
     if (cli->command)
         fprintf(stderr, "%s: ", cli->command->name);
-    vfprintf(stderr, format, args);
-    fputc('\n', stderr);
+    output_message(stderr, format, args);
     va_end(args);
 }
 

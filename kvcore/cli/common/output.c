@@ -1,10 +1,12 @@
 #include "kvcore/cli/common/output.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/utf8.h"
 #include "kvcore/cli/common/cli.h"
 #include "kvcore/text/base64.h"
 #include "kvcore/text/quote.h"
 
+#include <limits.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -57,7 +59,36 @@ void output_name(FILE *out, struct bytes name, bool quoted)
 
 void output_quoted(FILE *out, struct bytes name) { quote_name(out, name); }
 
+void output_message(FILE *out, const char *format, va_list args)
+{
+    char line[4 * PATH_MAX];
+    vsnprintf(line, sizeof line, format, args);
+    utf8_escape_message(line, sizeof line);
+    fprintf(out, "%s\n", line);
+}
+
 /* --- JSON --- */
+
+/* Jansson passes whole characters, and the bytes from DEL on occur only inside strings. */
+static int write_json(const char *data, size_t len, void *out)
+{
+    struct bytes text = bytes_make(data, len);
+    size_t from = 0;
+    for (size_t at = 0; at < len; at++) {
+        if ((unsigned char)data[at] < 0x7f || !utf8_is_control(text, at))
+            continue;
+        fwrite(data + from, 1, at - from, out);
+        at += data[at] != 0x7f; /* the second byte of a C1 control is its code point */
+        fprintf(out, "\\u%04X", (unsigned char)data[at]);
+        from = at + 1;
+    }
+    return fwrite(data + from, 1, len - from, out) == len - from ? 0 : -1;
+}
+
+int output_json_dump(const json_t *value, FILE *out, size_t flags)
+{
+    return json_dump_callback(value, write_json, out, flags);
+}
 
 json_t *output_json_bytes(struct bytes bytes)
 {
@@ -74,7 +105,7 @@ void output_json(json_t *value)
 {
     CHECK(value);
     size_t layout = output_is_terminal() ? JSON_INDENT(2) : 0;
-    if (json_dumpf(value, stdout, layout | JSON_ENCODE_ANY | JSON_REAL_PRECISION(9)) < 0)
+    if (output_json_dump(value, stdout, layout | JSON_ENCODE_ANY | JSON_REAL_PRECISION(9)) < 0)
         record_error();
     fputc('\n', stdout);
     json_decref(value);

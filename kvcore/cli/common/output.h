@@ -5,6 +5,7 @@
 #include "kvcore/base/bytes.h"
 
 #include <jansson.h>
+#include <stdarg.h>
 #include <stdio.h>
 
 /* Returns whether stdout is a terminal. */
@@ -20,8 +21,14 @@ void output_name(FILE *out, struct bytes name, bool quoted);
 /* Writes a name that is always quoted, for use inside a sentence. */
 void output_quoted(FILE *out, struct bytes name);
 
+/* Writes a message as one line, with control characters escaped. */
+void output_message(FILE *out, const char *format, va_list args) __attribute__((format(printf, 2, 0)));
+
 /* Returns a JSON string if the bytes are valid UTF-8, and {"base64": ...} otherwise. */
 json_t *output_json_bytes(struct bytes bytes);
+
+/* Like json_dumpf, but also escapes DEL and the C1 controls, which JSON allows in strings and terminals interpret. */
+int output_json_dump(const json_t *value, FILE *out, size_t flags);
 
 /* Prints a JSON value and a newline. Takes ownership of the value. */
 void output_json(json_t *value);

@@ -63,7 +63,7 @@ static void print_summary(const struct copy *copy, FILE *out)
         json_t *object = json_pack("{s:I, s:I, s:I, s:I}", "copied", (json_int_t)copy->items, "unchanged",
                                    (json_int_t)copy->unchanged, "failed", (json_int_t)copy->failed, "bytes",
                                    (json_int_t)copy->bytes);
-        json_dumpf(object, out, 0);
+        output_json_dump(object, out, 0);
         fputc('\n', out);
         json_decref(object);
         return;

@@ -2,11 +2,11 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/utf8.h"
 #include "kvcore/cli/copy/text_format_internal.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/text/quote.h"
 #include "kvcore/text/text.h"
-#include "kvcore/text/utf8.h"
 
 #include <stdarg.h>
 #include <stdlib.h>

@@ -5,9 +5,10 @@
  * the separator, and whether a space follows the separator. Without a header there are two columns. Rejected: libcsv,
  * which does not report the line on which a field starts.
  */
+#include "kvcore/base/utf8.h"
 #include "kvcore/cli/copy/text_format_internal.h"
 #include "kvcore/text/quote.h"
-#include "kvcore/text/utf8.h"
+#include "kvcore/text/text.h"
 
 #include <stdlib.h>
 #include <strings.h>
@@ -197,9 +198,35 @@ int text_format_read_csv(struct text_reader *reader)
 static bool is_text(struct bytes text)
 {
     for (size_t i = 0; i < text.len; i++)
-        if (((unsigned char)text.data[i] < ' ' && text.data[i] != '\n' && text.data[i] != '\t') || text.data[i] == 0x7f)
+        if (utf8_is_control(text, i) && text.data[i] != '\n' && text.data[i] != '\t')
             return false;
     return utf8_valid(text);
+}
+
+/* Returns whether the text after a sign is a decimal number, such as 12 or 1.5e-3. */
+static bool is_number(struct bytes text)
+{
+    char copy[40], *end;
+    if (text.len == 0 || text.len >= sizeof copy)
+        return false;
+    *(char *)mempcpy(copy, text.data, text.len) = '\0';
+    (void)strtod(copy, &end);
+    return !*end && strspn(copy, "0123456789.") > 0 && !strpbrk(copy, "xX");
+}
+
+/* Returns whether a spreadsheet may evaluate the valid UTF-8 text as a formula. Spreadsheets skip leading white space,
+ * and those for East Asia also accept the full-width signs. */
+static bool is_formula(struct bytes text)
+{
+    static const char *const signs[] = {"=", "+", "-", "@", "\uff1d", "\uff0b", "\uff0d", "\uff20"};
+    for (size_t len; text.len && (len = text.data[0] == '\n' ? 1 : text_space_len(text.data));)
+        text = bytes_make(text.data + len, text.len - len);
+    if (text.len && (text.data[0] == '+' || text.data[0] == '-') && is_number(bytes_make(text.data + 1, text.len - 1)))
+        return false;
+    for (size_t i = 0; i < sizeof signs / sizeof *signs; i++)
+        if (text.len >= strlen(signs[i]) && memcmp(text.data, signs[i], strlen(signs[i])) == 0)
+            return true;
+    return false;
 }
 
 static void write_field(FILE *out, struct bytes text)
@@ -230,7 +257,7 @@ static void write_escaped(FILE *out, struct bytes text)
 
 static void write_text(FILE *out, struct bytes text)
 {
-    if (is_text(text) && !quote_is_escaped(text))
+    if (is_text(text) && !is_formula(text) && !quote_is_escaped(text))
         write_field(out, text);
     else
         write_escaped(out, text);

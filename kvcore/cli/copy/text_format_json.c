@@ -3,11 +3,11 @@
  * in place.
  */
 #include "kvcore/base/check.h"
+#include "kvcore/base/utf8.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/copy/text_format_internal.h"
 #include "kvcore/text/base64.h"
 #include "kvcore/text/quote.h"
-#include "kvcore/text/utf8.h"
 
 #include <stdlib.h>
 
@@ -155,7 +155,7 @@ int text_format_read_json(struct text_reader *reader)
 
 static void write_value(FILE *out, json_t *value)
 {
-    json_dumpf(value, out, JSON_ENCODE_ANY);
+    output_json_dump(value, out, JSON_ENCODE_ANY);
     json_decref(value);
 }
 

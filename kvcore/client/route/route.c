@@ -1,4 +1,5 @@
 #include "kvcore/base/check.h"
+#include "kvcore/base/utf8.h"
 #include "kvcore/client/route/router_internal.h"
 #include "kvcore/client/route/subtree_root.h"
 
@@ -240,6 +241,7 @@ void route_fail(struct route *route, int code, const char *format, ...)
     va_start(args, format);
     vsnprintf(reply.text, sizeof reply.text, format, args);
     va_end(args);
+    utf8_escape_message(reply.text, sizeof reply.text);
     route_finish_soon(route, &reply);
 }
 

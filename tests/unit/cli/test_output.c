@@ -1,5 +1,7 @@
 #include "kvcore/cli/common/output.h"
 
+#include "kvcore/base/utf8.h"
+
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -99,6 +101,24 @@ static void other_bytes_become_base64(void **state)
     expect_json(bytes_of("\xed\xa0\x80"), "{\"base64\":\"7aCA\"}"); /* a surrogate */
 }
 
+static void message_becomes_one_printable_line_within_its_buffer(void **state)
+{
+    (void)state;
+    static const struct {
+        const char *message, *escaped;
+    } cases[] = {
+        {"caf\xc3\xa9 a\\033", "caf\xc3\xa9 a\\033"}, {"a\033[2J\nb", "a\\033[2J\\012b"},
+        {"\xc2\x9b\xff", "\\302\\233\\377"},          {"\t\t\t\t", "\\011\\011\\011"},
+        {"\t0123456789\xc3\xa9", "\\0110123456789"}, /* the cut leaves half a character */
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        char message[16];
+        strcpy(message, cases[i].message);
+        utf8_escape_message(message, sizeof message);
+        assert_string_equal(message, cases[i].escaped);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -107,6 +127,7 @@ int main(void)
         cmocka_unit_test(control_bytes_and_invalid_utf8_are_escaped),
         cmocka_unit_test(names_in_messages_are_always_quoted),
         cmocka_unit_test(unquoted_names_are_raw),
+        cmocka_unit_test(message_becomes_one_printable_line_within_its_buffer),
         cmocka_unit_test(utf8_becomes_a_json_string),
         cmocka_unit_test(other_bytes_become_base64),
     };

@@ -1,4 +1,6 @@
-#include "kvcore/text/utf8.h"
+#include "kvcore/base/utf8.h"
+
+#include <stdio.h>
 
 /* Returns the length of the first UTF-8 sequence, or 0 if it is invalid (Unicode 15, table 3-7). */
 static size_t sequence_len(const unsigned char *at, size_t len)
@@ -53,4 +55,36 @@ bool utf8_valid(struct bytes text)
         at += len;
     }
     return true;
+}
+
+bool utf8_is_control(struct bytes text, size_t at)
+{
+    const unsigned char *byte = (const unsigned char *)text.data + at;
+    return *byte < 0x20 || *byte == 0x7f || (*byte == 0xc2 && at + 1 < text.len && byte[1] < 0xa0);
+}
+
+void utf8_escape_message(char *message, size_t capacity)
+{
+    enum { ESCAPE_LEN = 4 };
+    struct bytes text = bytes_of(message);
+    size_t at = 0;
+    while (at < text.len) {
+        size_t len = utf8_len(text, at);
+        if (len && !utf8_is_control(text, at)) {
+            at += len;
+            continue;
+        }
+        if (at + ESCAPE_LEN >= capacity)
+            break;
+        /* The second byte of a C1 control is then invalid, and is escaped next. */
+        char escape[ESCAPE_LEN + 1];
+        size_t rest = text.len - at - 1, room = capacity - 1 - at - ESCAPE_LEN;
+        rest = rest < room ? rest : room;
+        snprintf(escape, sizeof escape, "\\%03o", (unsigned char)message[at]);
+        memmove(message + at + ESCAPE_LEN, message + at + 1, rest);
+        memcpy(message + at, escape, ESCAPE_LEN);
+        at += ESCAPE_LEN;
+        text.len = at + rest;
+    }
+    message[at] = '\0';
 }
