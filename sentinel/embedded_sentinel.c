@@ -5,8 +5,11 @@
 #include "sentinel/paxos/paxos_uv.h"
 #include "sentinel/sentinel.h"
 
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
+
+enum { SUMMARY_PERIOD_MS = 1000 };
 
 struct embedded_sentinel {
     struct settings settings;
@@ -14,6 +17,9 @@ struct embedded_sentinel {
     uv_async_t stop;
     uv_thread_t thread;
     struct sentinel *sentinel;
+    uv_timer_t summary_timer;
+    pthread_mutex_t summary_lock;
+    struct summary summary;
 };
 
 static int read_settings(struct settings *settings, const char *path, const char *dir, const struct auth_config *auth,
@@ -37,11 +43,29 @@ static int read_settings(struct settings *settings, const char *path, const char
     return 0;
 }
 
+static void on_summary_due(uv_timer_t *timer)
+{
+    struct embedded_sentinel *embedded = timer->data;
+    struct summary summary;
+    sentinel_summarize(embedded->sentinel, &summary);
+    pthread_mutex_lock(&embedded->summary_lock);
+    embedded->summary = summary;
+    pthread_mutex_unlock(&embedded->summary_lock);
+}
+
+void embedded_sentinel_summarize(struct embedded_sentinel *embedded, struct summary *ret_summary)
+{
+    pthread_mutex_lock(&embedded->summary_lock);
+    *ret_summary = embedded->summary;
+    pthread_mutex_unlock(&embedded->summary_lock);
+}
+
 static void on_stop(uv_async_t *stop)
 {
     struct embedded_sentinel *embedded = stop->data;
     if (embedded->sentinel)
         sentinel_free(embedded->sentinel);
+    uv_close((uv_handle_t *)&embedded->summary_timer, NULL);
     uv_close((uv_handle_t *)stop, NULL);
 }
 
@@ -60,13 +84,16 @@ static int start(struct embedded_sentinel *embedded, struct errmsg *errmsg)
         uv_loop_close(&embedded->loop);
         return rc;
     }
-    embedded->stop.data = embedded;
+    uv_timer_init(&embedded->loop, &embedded->summary_timer);
+    embedded->stop.data = embedded->summary_timer.data = embedded;
+    embedded->summary_lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
     (void)host_boot_id(); /* the first call is not thread-safe */
     rc = sentinel_new(&embedded->loop, &embedded->settings, paxos_uv_registers_new, &embedded->sentinel, errmsg);
     if (rc == 0) {
         struct bytes addresses = sentinel_addresses(embedded->sentinel);
         log_info("the sentinel listens on%.*s", (int)addresses.len, addresses.data);
         errmsg->text[0] = '\0';
+        uv_timer_start(&embedded->summary_timer, on_summary_due, 0, SUMMARY_PERIOD_MS);
         rc = uv_thread_create(&embedded->thread, run, embedded);
     }
     if (rc < 0) {

@@ -6,6 +6,7 @@
 
 #include "kvcore/base/errmsg.h"
 #include "sentinel/core/settings.h"
+#include "sentinel/core/summary.h"
 
 struct embedded_sentinel;
 
@@ -18,6 +19,9 @@ int embedded_sentinel_new(const char *path, const char *dir, const struct auth_c
 /* Like embedded_sentinel_new, but with settings built by the caller, which are copied. */
 int embedded_sentinel_start(const struct settings *settings, struct embedded_sentinel **ret_embedded,
                             struct errmsg *errmsg);
+
+/* Returns the sentinel's state of at most a second ago, without waiting for its thread. */
+void embedded_sentinel_summarize(struct embedded_sentinel *embedded, struct summary *ret_summary);
 
 /* Stops the sentinel and joins its thread. Accepts NULL. */
 void embedded_sentinel_free(struct embedded_sentinel *embedded);

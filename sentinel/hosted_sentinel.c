@@ -407,6 +407,16 @@ int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *o
 
 struct service *hosted_sentinel_service(struct hosted_sentinel *hosted) { return &hosted->service; }
 
+void hosted_sentinel_add_info(struct hosted_sentinel *hosted, struct kv_fields *fields)
+{
+    if (!hosted->sentinel && !hosted->state.address[0])
+        return;
+    struct summary summary = {0};
+    if (hosted->sentinel)
+        embedded_sentinel_summarize(hosted->sentinel, &summary);
+    summary_add_info(&summary, fields);
+}
+
 void hosted_sentinel_close(struct hosted_sentinel *hosted)
 {
     if (hosted)

@@ -17,6 +17,7 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/net/service.h"
 #include "kvcore/net/socket_address.h"
+#include "kvcore/rpc/fields.h"
 #include "kvcore/topology/address.h"
 
 enum { HOSTED_SENTINEL_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
@@ -42,6 +43,9 @@ struct hosted_sentinel_options {
 int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *options,
                         struct hosted_sentinel **ret_hosted, struct errmsg *errmsg);
 struct service *hosted_sentinel_service(struct hosted_sentinel *hosted);
+
+/* Adds the sentinel's sections to the node's `info`, if the node runs a sentinel or fails to. */
+void hosted_sentinel_add_info(struct hosted_sentinel *hosted, struct kv_fields *fields);
 
 /* Closes the handles on the node's loop, so that the loop can end. The sentinel keeps running in its own thread.
  * Accepts NULL. */

@@ -138,6 +138,9 @@ static void on_timer(uv_timer_t *timer)
 static void on_event(void *user, const char *event, const char *text)
 {
     struct monitor_io *io = user;
+    io->counts.failovers += strcmp(event, "failover") == 0 || strcmp(event, "loss") == 0;
+    io->counts.unclean_failovers += strcmp(event, "loss") == 0;
+    io->counts.switchovers += strcmp(event, "hand-over") == 0;
     if (!io->is_retired)
         sentinel_log_event(io->sentinel, io->monitor.settings->name, event, text);
 }

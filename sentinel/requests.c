@@ -13,6 +13,8 @@
 #include <stdlib.h>
 
 static const char no_store[] = "this is a sentinel, which has no keys; name the store as kv+sentinel://HOST:PORT/NAME";
+static const char needs_monitor[] =
+    "a sentinel only redirects users to the primary; its state needs monitor or admin=/";
 static const char no_replication[] = "this is a sentinel; `replica-of` needs the port of a node, 7400 by default";
 
 /* --- replies --- */
@@ -320,6 +322,20 @@ static void on_status_request(struct sentinel_conn *client, const struct message
     send_fields(client, message, &fields);
 }
 
+/* Clients recognize a sentinel by the error with which it rejects a node's section, such as `replication`. */
+static void on_info(struct sentinel_conn *client, const struct message *message)
+{
+    struct kv_fields fields = begin_fields(client->sentinel);
+    fields.section = message->request.name;
+    sentinel_add_info(client->sentinel, &fields);
+    if (!fields.rows->len && !fields.error)
+        send_error(client, message->id, -ENOTSUP, no_store);
+    else if (!auth_allows(&client->auth, &message->request))
+        send_error(client, message->id, -EACCES, needs_monitor);
+    else
+        send_fields(client, message, &fields);
+}
+
 static void dispatch(struct sentinel_conn *client, const struct message *message)
 {
     switch (message->request.op) {
@@ -328,6 +344,9 @@ static void dispatch(struct sentinel_conn *client, const struct message *message
         break;
     case KV_OP_PING:
         send_piece(client, message->id, KV_REPLY_TEXT, bytes_of("pong"));
+        break;
+    case KV_OP_INFO:
+        on_info(client, message);
         break;
     case KV_OP_REGISTER:
         on_register(client, message);
@@ -362,7 +381,7 @@ void requests_on_message(struct conn *conn, const struct message *message)
     else if (kv_op_info(message->request.op)->flags & KV_OP_S && !auth_allows(&client->auth, &message->request))
         send_error(client, message->id, -EACCES,
                    observation_matches(&message->request)
-                       ? "a sentinel only redirects users to the primary; its state needs monitor or admin=/"
+                       ? needs_monitor
                        : "a sentinel only redirects users to the primary; this request needs admin=/");
     else
         dispatch(client, message);

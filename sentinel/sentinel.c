@@ -172,6 +172,7 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
         goto err_conns;
     sentinel->loop = loop;
     sentinel->settings = settings;
+    sentinel->started_ms = uv_now(loop);
     sentinel->conns.input_bytes_max = INPUT_BYTES_MAX;
     sentinel->listeners =
         (struct listeners){.loop = loop, .on_connection = on_connection, .on_closed = on_listener_closed};

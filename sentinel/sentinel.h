@@ -14,6 +14,7 @@
 #include "kvcore/base/errmsg.h"
 #include "sentinel/core/registers.h"
 #include "sentinel/core/settings.h"
+#include "sentinel/core/summary.h"
 
 #include <uv.h>
 
@@ -30,6 +31,11 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
 
 /* Returns the listen addresses, each as " kv://HOST:PORT". The result is borrowed. */
 struct bytes sentinel_addresses(const struct sentinel *sentinel);
+
+void sentinel_summarize(struct sentinel *sentinel, struct summary *ret_summary);
+
+/* Adds all fields of `info`. */
+void sentinel_add_info(struct sentinel *sentinel, struct kv_fields *fields);
 
 /* Stops the sentinel. The memory is freed later, from the loop. */
 void sentinel_free(struct sentinel *sentinel);

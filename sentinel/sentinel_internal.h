@@ -17,6 +17,7 @@ struct monitor_io {
     struct monitor_settings settings;
     struct monitor monitor;
     uv_timer_t timer;
+    struct failover_counts counts;
     bool is_retired; /* the shard has left the slot map, so the monitor is stopped and hidden */
     bool is_in_map;  /* scratch flag for discovery.c */
 };
@@ -51,6 +52,7 @@ struct sentinel {
     uv_loop_t *loop;
     const struct settings *settings;
     uint64_t id; /* random id of this process */
+    uint64_t started_ms;
     struct registers *registers;
     struct login login; /* credentials for nodes and other sentinels */
     struct peers peers;

@@ -1,4 +1,4 @@
-/* Builds the reply rows of a sentinel's status operations. docs/reference/operations.md lists their fields. */
+/* Builds the replies of a sentinel's status operations, whose fields docs/reference/operations.md lists, and of `info`. */
 #include "sentinel/sentinel_internal.h"
 
 #include "kvcore/os/clock.h"
@@ -118,4 +118,70 @@ void status_add_rows(struct sentinel *sentinel, const struct kv_request *request
         else if (request->op == KV_OP_ADVICE)
             health_check_shard(monitor, &sentinel->peer_table, are_safe, clock_now_ms(), fields);
     }
+}
+
+/* --- info --- */
+
+/* Counts the rows of a health check by level, and empties the buffers. */
+static struct finding_counts take_findings(struct kv_fields *fields)
+{
+    struct finding_counts counts = {0};
+    struct kv_reply rows = {0};
+    fields_finish_rows(fields, &rows);
+    for (size_t i = 0; i < rows.count; i++) {
+        bool is_level = strcmp(rows.fields[i].name, "level") == 0;
+        counts.warnings += is_level && bytes_equal(rows.fields[i].text, bytes_of("warning"));
+        counts.dangers += is_level && bytes_equal(rows.fields[i].text, bytes_of("danger"));
+    }
+    fields->rows->len = fields->text->len = 0;
+    return counts;
+}
+
+static struct shard_summary summarize_shard(const struct monitor_io *io, int64_t now_ms)
+{
+    const struct shard_config *config = &io->monitor.membership.config;
+    struct shard_summary shard = {.is_up = monitor_primary(&io->monitor)[0],
+                                  .epoch = config->epoch,
+                                  .members = config->count,
+                                  .in_sync = count_in_sync(config),
+                                  .counts = io->counts};
+    snprintf(shard.name, sizeof shard.name, "%s", io->settings.name);
+    for (uint32_t i = 0; i < config->count; i++)
+        shard.responsive += monitor_is_responsive(&io->monitor, i, now_ms);
+    return shard;
+}
+
+void sentinel_summarize(struct sentinel *sentinel, struct summary *ret_summary)
+{
+    const struct sentinel_peers *peers = &sentinel->peer_table;
+    struct buf rows = {0}, text = {0};
+    struct kv_fields findings = {.rows = &rows, .text = &text};
+    int64_t now_ms = clock_now_ms();
+    *ret_summary = (struct summary){.has_registers = sentinel->registers->id && !sentinel->registers->last_error[0],
+                                    .peers = peers->count};
+    for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
+        ret_summary->peers_up += !peer->last_error[0] && !health_check_find_duplicate(peers, peer);
+    bool are_safe = health_check_sentinels(peers, &findings);
+    ret_summary->findings = take_findings(&findings);
+    for (uint32_t i = 0; i < sentinel->monitor_count; i++) {
+        const struct monitor_io *io = sentinel->monitors[i];
+        if (io->is_retired || monitor_is_inactive(&io->monitor))
+            continue;
+        struct shard_summary shard = summarize_shard(io, now_ms);
+        health_check_shard(&io->monitor, peers, are_safe, now_ms, &findings);
+        shard.findings = take_findings(&findings);
+        summary_add_shard(ret_summary, &shard);
+    }
+    buf_close(&rows);
+    buf_close(&text);
+}
+
+void sentinel_add_info(struct sentinel *sentinel, struct kv_fields *fields)
+{
+    struct summary summary;
+    fields_add_server(fields, "sentinel", uv_now(sentinel->loop) - sentinel->started_ms);
+    sentinel_summarize(sentinel, &summary);
+    summary_add_info(&summary, fields);
+    auth_add_info(sentinel->auth, sentinel->client_count, CONNECTIONS_DEFAULT, fields);
+    conn_group_add_info(&sentinel->conns, fields);
 }

@@ -334,19 +334,32 @@ static void on_users(void *owner, const struct users *users)
 
 const struct users *auth_users(const struct auth *auth) { return users_file_table(auth->users_file); }
 
-void auth_add_info(const struct auth *auth, struct kv_fields *fields)
+void auth_add_info(const struct auth *auth, uint64_t connections, uint64_t connections_max, struct kv_fields *fields)
 {
-    fields_number(fields, "clients.reserved", auth->reserve_used);
-    fields_number(fields, "clients.strangers", auth->unauthenticated_count);
-    fields_number(fields, "clients.dismissed", auth->dropped);
-    fields_number(fields, "clients.wrong_passwords", auth->wrong_passwords);
-    fields_number(fields, "clients.tls_failures", auth->tls_failures);
-    fields_number(fields, "clients.users", users_count(auth_users(auth)));
-    fields_number(fields, "clients.users_mark", auth->users_fingerprint);
+    fields_gauge(fields, "clients.connections", connections, "Open connections.");
+    fields_gauge(fields, "clients.connections_max", connections_max, "The limit for connections.");
+    fields_counter(fields, "clients.refused", auth->rejected, "Connections rejected.");
+    fields_gauge(fields, "clients.reserved", auth->reserve_used,
+                 "Connections from the reserve for admins and daemons.");
+    fields_gauge(fields, "clients.strangers", auth->unauthenticated_count,
+                 "Connections that have not authenticated yet.");
+    fields_export_as(fields, "clients.unauthenticated");
+    fields_counter(fields, "clients.dismissed", auth->dropped, "Unauthenticated connections closed at a limit.");
+    fields_counter(fields, "clients.wrong_passwords", auth->wrong_passwords, "Failed password checks.");
+    fields_counter(fields, "clients.tls_failures", auth->tls_failures, "Connections that failed in TLS.");
+    fields_gauge(fields, "clients.users", users_count(auth_users(auth)), "Users in the users file.");
+    fields_gauge(fields, "clients.users_mark", auth->users_fingerprint,
+                 "A fingerprint of the user names and permissions.");
+    fields_export_as(fields, "clients.users_fingerprint");
+    fields_gauge(fields, "clients.users_failed", users_file_error(auth->users_file)[0] != 0,
+                 "1 if the current users file was not loaded.");
     if (users_file_error(auth->users_file)[0])
         fields_text(fields, "clients.users_trouble", "%s", users_file_error(auth->users_file));
-    if (auth->tls)
-        fields_number(fields, "clients.tls_expires", (uint64_t)auth->tls->expires_s);
+    if (auth->tls) {
+        fields_gauge(fields, "clients.tls_expires", (uint64_t)auth->tls->expires_s,
+                     "When the certificate in use expires.");
+        fields_export_as(fields, "clients.tls_expiry_timestamp_s");
+    }
 }
 
 /* --- lifecycle --- */

@@ -89,8 +89,6 @@ bool auth_accept(struct auth *auth, struct auth_conn *client, struct conn *conn,
 /* Performs only the authentication step of auth_accept, for a connection that is open but not yet started. */
 void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *conn);
 
-/* Returns the number of connections rejected at the connection limit. */
-uint64_t auth_rejected_count(const struct auth *auth);
 /* Logs a warning if RLIMIT_NOFILE allows fewer than `clients_max` clients. */
 void auth_warn_file_limit(uint32_t clients_max);
 
@@ -128,6 +126,6 @@ static inline bool auth_allows(const struct auth_conn *client, const struct kv_r
 }
 
 /* Adds the authentication counters to the section `clients` of `info`. */
-void auth_add_info(const struct auth *auth, struct kv_fields *fields);
+void auth_add_info(const struct auth *auth, uint64_t connections, uint64_t connections_max, struct kv_fields *fields);
 
 #endif

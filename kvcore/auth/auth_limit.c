@@ -58,8 +58,6 @@ void auth_warn_file_limit(uint32_t clients_max)
                     (unsigned long long)budget.limit, clients_max, (unsigned long long)budget.client_fds);
 }
 
-uint64_t auth_rejected_count(const struct auth *auth) { return auth->rejected; }
-
 static void describe_limit(const struct auth_conn *client, char *text, size_t text_bytes)
 {
     if (client->exceeds_files)

@@ -653,18 +653,26 @@ struct lease_client *coherence_next_expired(struct coherence *coherence)
 void coherence_info(const struct coherence *coherence, struct kv_fields *fields)
 {
     const struct leases *leases = &coherence->leases;
-    fields_number(fields, "leases.term_ms", (uint64_t)coherence->lease_ms);
-    fields_number(fields, "leases.sessions", coherence->client_count);
-    fields_number(fields, "leases.count", leases->count);
-    fields_number(fields, "leases.max", leases->max);
-    fields_number(fields, "leases.memory_bytes", leases->memory_bytes);
-    fields_number(fields, "leases.granted", leases->granted);
-    fields_number(fields, "leases.recalled", leases->recalled);
-    fields_number(fields, "leases.recall_messages", coherence->messages);
-    fields_number(fields, "leases.pushed_out", leases->evicted);
-    fields_number(fields, "leases.damped", leases->throttled);
-    fields_number(fields, "leases.lapsed", coherence->expired);
-    fields_number(fields, "leases.farewell_bytes", coherence->inuse_queries.bytes);
-    fields_number(fields, "leases.answers_waiting", coherence->waits.count);
-    fields_number(fields, "leases.answers_waited", coherence->waits.total);
+    fields_gauge(fields, "leases.term_ms", (uint64_t)coherence->lease_ms, "The lease duration.");
+    fields_export_as(fields, "leases.duration_ms");
+    fields_gauge(fields, "leases.sessions", coherence->client_count, "Sessions that have requested leases.");
+    fields_gauge(fields, "leases.count", leases->count, "Leases held.");
+    fields_export_as(fields, "leases.held");
+    fields_gauge(fields, "leases.max", leases->max, "The limit for leases.");
+    fields_gauge(fields, "leases.memory_bytes", leases->memory_bytes, "Memory used by the lease table.");
+    fields_counter(fields, "leases.granted", leases->granted, "Leases granted.");
+    fields_counter(fields, "leases.recalled", leases->recalled, "Leases recalled.");
+    fields_counter(fields, "leases.recall_messages", coherence->messages, "Recall notifications sent.");
+    fields_counter(fields, "leases.pushed_out", leases->evicted, "Leases recalled because the lease table was full.");
+    fields_counter(fields, "leases.damped", leases->throttled, "Leases withheld because of frequent recalls.");
+    fields_counter(fields, "leases.lapsed", coherence->expired, "Sessions that lost their leases by a timeout.");
+    fields_export_as(fields, "leases.timeouts");
+    fields_gauge(fields, "leases.farewell_bytes", coherence->inuse_queries.bytes,
+                 "Memory of unlinked files that wait for an in-use query.");
+    fields_export_as(fields, "leases.unlinked_bytes");
+    fields_gauge(fields, "leases.answers_waiting", coherence->waits.count,
+                 "Replies waiting for recalls to be acknowledged.");
+    fields_export_as(fields, "leases.replies_waiting");
+    fields_counter(fields, "leases.answers_waited", coherence->waits.total, "Replies that had to wait for a recall.");
+    fields_export_as(fields, "leases.replies_waited");
 }

@@ -185,10 +185,13 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_text(fields, "persistence.mode", "%s", persistence_name(engine->config.persistence));
     fields_text(fields, "persistence.durability", "%s", durability_names[engine->store.options.durability]);
     fields_text(fields, "persistence.node", "%016llx", loading ? 0 : (unsigned long long)engine->loading.conf.node_id);
-    fields_number(fields, "persistence.loading", loading);
-    fields_number(fields, "persistence.loaded_percent", loading ? engine->store.loaded_percent : 100);
-    fields_number(fields, "persistence.loaded_records", loading ? 0 : recovery->records);
-    fields_number(fields, "persistence.torn_bytes", loading ? 0 : recovery->torn_bytes);
+    fields_gauge(fields, "persistence.loading", loading, "1 while the node loads its data.");
+    fields_gauge(fields, "persistence.loaded_percent", loading ? engine->store.loaded_percent : 100,
+                 "The progress of loading.");
+    fields_gauge(fields, "persistence.loaded_records", loading ? 0 : recovery->records,
+                 "Log records replayed at startup.");
+    fields_gauge(fields, "persistence.torn_bytes", loading ? 0 : recovery->torn_bytes,
+                 "Torn log tail that was discarded at startup.");
     if (engine->has_writer)
         aof_writer_add_info(&engine->writer, fields);
     if (engine->has_snapshots)

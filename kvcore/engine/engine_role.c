@@ -425,5 +425,6 @@ void engine_role_close(struct engine *engine)
 void engine_role_add_info(const struct engine_role *role, struct kv_fields *fields)
 {
     if (role->is_member)
-        fields_number(fields, "persistence.unapplied_bytes", role->pending_bytes);
+        fields_gauge(fields, "persistence.unapplied_bytes", role->pending_bytes,
+                     "Records that are logged but not yet applied.");
 }

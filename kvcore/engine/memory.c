@@ -79,6 +79,6 @@ void memory_track(struct memory *memory)
 void memory_add_info(const struct memory *memory, struct kv_fields *fields)
 {
     fields_text(fields, "memory.max_source", "%s", memory->is_configured ? "maxmemory" : "limit");
-    fields_number(fields, "memory.limit_bytes", memory->budget.limit_bytes);
+    fields_gauge(fields, "memory.limit_bytes", memory->budget.limit_bytes, "The memory of the machine or container.");
     fields_text(fields, "memory.limit_source", "%s", memory->budget.source);
 }

@@ -4,6 +4,7 @@
  * Exit status: 0 after a clean shutdown, 1 after a failure, 2 for a usage error.
  */
 #include "kvcore/auth/auth.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
@@ -36,6 +37,7 @@ struct kvcored {
     int port;                     /* the first TCP port that the server listens on */
     struct shutdown_signals signals;
     struct hosted_sentinel *sentinel;
+    struct store_info_source sentinel_info;
     struct login login; /* credentials for connections to other nodes and sentinels */
     struct buf ready;   /* listening addresses, kept until the ready line is printed */
     /* A copy of the listeners' addresses, because replication outlives the server. */
@@ -127,6 +129,11 @@ static void on_loaded(void *user, int rc, const char *error)
     stop(daemon);
 }
 
+static void add_sentinel_info(struct store_info_source *source, struct kv_fields *fields)
+{
+    hosted_sentinel_add_info(container_of(source, struct kvcored, sentinel_info)->sentinel, fields);
+}
+
 /* Enables the node to host a sentinel. */
 static int open_hosted_sentinel(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
@@ -142,9 +149,12 @@ static int open_hosted_sentinel(struct kvcored *daemon, const struct config *con
                                                         !config->restored && engine_is_copied(&daemon->engine),
                                                     .other = &daemon->replication.service};
     int rc = hosted_sentinel_new(&daemon->loop, &options, &daemon->sentinel, errmsg);
-    if (rc == 0)
-        server_use_service(daemon->server, hosted_sentinel_service(daemon->sentinel));
-    return rc;
+    if (rc < 0)
+        return rc;
+    server_use_service(daemon->server, hosted_sentinel_service(daemon->sentinel));
+    daemon->sentinel_info.add = add_sentinel_info;
+    store_add_info_source(&daemon->engine.store, &daemon->sentinel_info);
+    return 0;
 }
 
 /* Starts listening before the data is loaded, so that clients can see the loading progress. */

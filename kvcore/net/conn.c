@@ -71,12 +71,15 @@ err:
 
 void conn_group_add_info(const struct conn_group *group, struct kv_fields *fields)
 {
-    fields_number(fields, "net.bytes_in", group->bytes_in);
-    fields_number(fields, "net.bytes_out", group->bytes_out);
-    fields_number(fields, "net.reads", group->reads);
-    fields_number(fields, "net.writes", group->writes);
-    fields_number(fields, "net.input_bytes", group->input_bytes);
-    fields_number(fields, "net.output_bytes", group->output_bytes);
+    fields_counter(fields, "net.bytes_in", group->bytes_in, "Bytes received.");
+    fields_export_as(fields, "net.received_bytes");
+    fields_counter(fields, "net.bytes_out", group->bytes_out, "Bytes sent.");
+    fields_export_as(fields, "net.sent_bytes");
+    fields_counter(fields, "net.reads", group->reads, "Socket reads.");
+    fields_counter(fields, "net.writes", group->writes, "System calls that send.");
+    fields_gauge(fields, "net.io_uring", group->ring != NULL, "1 if replies are sent through io_uring.");
+    fields_gauge(fields, "net.input_bytes", group->input_bytes, "Memory held by partially received messages.");
+    fields_gauge(fields, "net.output_bytes", group->output_bytes, "Memory held by unsent messages.");
 }
 
 void conn_group_close(struct conn_group *group)

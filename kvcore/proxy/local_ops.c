@@ -5,8 +5,6 @@
 #include "kvcore/base/version.h"
 #include "kvcore/rpc/fields.h"
 
-#include <unistd.h>
-
 bool local_ops_check_hello(struct reply_target target, const struct kv_request *hello)
 {
     if (target.downstream->proxy->settings->ejects && hello->options & (KV_OPT_SHARD | KV_OPT_LEASE | KV_OPT_SESSION)) {
@@ -30,29 +28,30 @@ static void add_hello(const struct downstream *downstream, const struct kv_reque
 
 static void add_info(const struct proxy *proxy, struct kv_fields *fields)
 {
-    fields_text(fields, "server.version", KVFS_VERSION);
-    fields_text(fields, "server.mode", "proxy");
-    fields_number(fields, "server.pid", (uint64_t)getpid());
-    fields_number(fields, "server.uptime_s", (uv_now(proxy->loop) - proxy->started_ms) / 1000);
+    fields_add_server(fields, "proxy", uv_now(proxy->loop) - proxy->started_ms);
     fields_text(fields, "proxy.store", "%s", proxy->settings->store.text);
-    fields_number(fields, "proxy.connected", backend_connected(client_backend(proxy->pool)));
-    fields_number(fields, "proxy.shards", proxy->trackers.map ? proxy->trackers.map->shard_count : 0);
+    fields_gauge(fields, "proxy.connected", backend_connected(client_backend(proxy->pool)),
+                 "1 if the proxy is connected to the store.");
+    fields_gauge(fields, "proxy.shards", proxy->trackers.map ? proxy->trackers.map->shard_count : 0,
+                 "Shards of the store.");
     if (proxy->settings->ejects)
-        fields_number(fields, "proxy.ejected", probes_down_count(&proxy->probes));
-    fields_number(fields, "proxy.passed", proxy->forwarded);
-    fields_number(fields, "proxy.unanswered", proxy->unanswered);
-    fields_number(fields, "proxy.under_way", proxy->in_flight);
-    fields_number(fields, "proxy.waiting", proxy->waiting);
-    fields_number(fields, "proxy.own_sessions", proxy->dedicated_clients);
-    fields_number(fields, "proxy.tunnels", proxy->tunnels.count);
-    fields_number(fields, "proxy.tunnels_opened", proxy->tunnels.opened);
-    fields_number(fields, "proxy.tunnel_bytes", proxy->tunnels.bytes);
-    fields_number(fields, "stats.requests", proxy->requests);
-    fields_number(fields, "clients.connections", proxy->connections + proxy->tunnels.count);
-    fields_number(fields, "clients.connections_max", proxy->settings->connections_max);
-    fields_number(fields, "clients.accepted", proxy->accepted);
-    fields_number(fields, "clients.refused", auth_rejected_count(proxy->auth));
-    auth_add_info(proxy->auth, fields);
+        fields_gauge(fields, "proxy.ejected", probes_down_count(&proxy->probes), "Nodes currently ejected.");
+    fields_counter(fields, "proxy.passed", proxy->forwarded, "Requests forwarded.");
+    fields_export_as(fields, "proxy.forwarded");
+    fields_counter(fields, "proxy.unanswered", proxy->unanswered,
+                   "Forwarded requests that timed out or have an unknown outcome.");
+    fields_gauge(fields, "proxy.under_way", proxy->in_flight, "Requests in flight to the store.");
+    fields_export_as(fields, "proxy.in_flight");
+    fields_gauge(fields, "proxy.waiting", proxy->waiting, "Requests blocked in lock or watch.");
+    fields_gauge(fields, "proxy.own_sessions", proxy->dedicated_clients,
+                 "Client connections that have a dedicated session on the store.");
+    fields_gauge(fields, "proxy.tunnels", proxy->tunnels.count, "Open tunnels.");
+    fields_counter(fields, "proxy.tunnels_opened", proxy->tunnels.opened, "Tunnels opened.");
+    fields_counter(fields, "proxy.tunnel_bytes", proxy->tunnels.bytes, "Bytes forwarded through tunnels.");
+    fields_counter(fields, "stats.requests", proxy->requests, "Requests received.");
+    fields_export_as(fields, "requests");
+    fields_counter(fields, "clients.accepted", proxy->accepted, "Connections accepted.");
+    auth_add_info(proxy->auth, proxy->connections + proxy->tunnels.count, proxy->settings->connections_max, fields);
     conn_group_add_info(&proxy->group, fields);
 }
 

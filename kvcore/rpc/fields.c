@@ -1,9 +1,11 @@
 #include "kvcore/rpc/fields.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/version.h"
 
 #include <stdarg.h>
 #include <stdio.h>
+#include <unistd.h>
 
 enum { LABEL_BYTES_MAX = NAME_BYTES_MAX - 40 }; /* leaves room for the rest of a field's name */
 
@@ -106,6 +108,14 @@ void fields_text(struct kv_fields *fields, const char *name, const char *format,
     va_end(args);
     len = len < (int)sizeof line ? len : (int)sizeof line - 1;
     fields_bytes(fields, name, bytes_make(line, (size_t)len));
+}
+
+void fields_add_server(struct kv_fields *fields, const char *mode, uint64_t uptime_ms)
+{
+    fields_identity(fields, "server.version", KVFS_VERSION, "The program's version.");
+    fields_identity(fields, "server.mode", mode, "The kind of program.");
+    fields_number(fields, "server.pid", (uint64_t)getpid());
+    fields_gauge(fields, "server.uptime_s", uptime_ms / 1000, "Time since the start.");
 }
 
 /* Moves a field to just after the earlier fields of its section. Several modules add to one section, and most decoders

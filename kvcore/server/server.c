@@ -26,11 +26,8 @@ static_assert((int)CONN_LOOKAHEAD <= WALK_BATCH_MAX, "the keys of one lookahead 
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
     const struct server *server = container_of(source, struct server, info);
-    fields_number(fields, "clients.connections", server->client_count);
-    fields_number(fields, "clients.connections_max", server->options.connections_max);
-    fields_number(fields, "clients.accepted", server->accepted);
-    fields_number(fields, "clients.refused", auth_rejected_count(server->auth));
-    auth_add_info(server->auth, fields);
+    fields_counter(fields, "clients.accepted", server->accepted, "Connections accepted.");
+    auth_add_info(server->auth, server->client_count, server->options.connections_max, fields);
     conn_group_add_info(&server->group, fields);
 }
 

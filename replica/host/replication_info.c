@@ -1,4 +1,4 @@
-/* Builds the section `replication` of the reply to `info`. */
+/* Builds the sections `replication` and `replicas` of the reply to `info`. */
 #include "kvcore/base/container_of.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
@@ -20,27 +20,82 @@ uint64_t replication_lag_ms(const struct replication *replication)
                : (uint64_t)(clock_now_ms() - replication->primary.caught_up_ms);
 }
 
+static void add_promotions(const uint64_t *promotions, struct kv_fields *fields)
+{
+    fields_counter(fields, "replication.failovers", promotions[CAUSE_FAILOVER] + promotions[CAUSE_UNCLEAN_FAILOVER],
+                   "Failovers that made this node the primary.");
+    fields_counter(fields, "replication.unclean_failovers", promotions[CAUSE_UNCLEAN_FAILOVER],
+                   "Failovers to this node after which acknowledged writes may be missing.");
+    fields_counter(fields, "replication.switchovers", promotions[CAUSE_SWITCHOVER],
+                   "Switchovers that made this node the primary.");
+}
+
+/* The lag is known only while the replica is connected. */
+static void add_replica(const struct replication *replication, const struct shard_member *member,
+                        struct kv_fields *fields)
+{
+    uint64_t end = replication->member.shard.tail.index;
+    const struct replica_link *link = replication->senders.first;
+    while (link && !(link->conn && link->replica.node == member->node))
+        link = link->next;
+    fields_gauge(fields, "replicas.connected", link != NULL, "1 while the replica is connected to this primary.");
+    fields_gauge(fields, "replicas.in_sync", member->in_sync, "1 while the replica is in sync.");
+    if (!link)
+        return;
+    uint64_t behind = end > link->ack.matched ? end - link->ack.matched : 0;
+    int64_t since_ms = link->caught_up_ms ? link->caught_up_ms : link->connected_ms;
+    fields_gauge(fields, "replicas.behind_records", behind, "Records that the replica has not acknowledged.");
+    fields_gauge(fields, "replicas.behind_ms", behind ? (uint64_t)(clock_now_ms() - since_ms) : 0,
+                 "Time since the replica was last caught up.");
+}
+
+/* A replaced node and its replacement may share an address. Labels must be unique, so only the later one is listed. */
+static void add_replicas(const struct replication *replication, struct kv_fields *fields)
+{
+    const struct membership *membership = &replication->member.file.membership;
+    for (uint32_t i = 0; i < membership->config.count; i++) {
+        bool is_listed = membership->config.members[i].node != replication->member.file.node;
+        for (uint32_t later = i + 1; later < membership->config.count; later++)
+            is_listed &= strcmp(membership->addresses[i], membership->addresses[later]) != 0;
+        fields_label(fields, "replica", bytes_of(membership->addresses[i]));
+        if (is_listed)
+            add_replica(replication, &membership->config.members[i], fields);
+    }
+    fields_label_end(fields);
+}
+
 void replication_add_info(struct store_info_source *source, struct kv_fields *fields)
 {
     const struct replication *replication = container_of(source, struct replication, info);
     const struct shard *shard = &replication->member.shard;
     const struct membership *membership = &replication->member.file.membership;
-    fields_text(fields, "replication.role", "%s", role_of(replication));
+    fields_state(fields, "replication.role", role_of(replication), "alone primary replica", "The role of this node.");
     if (!replication->member.in_shard)
         return;
     uint64_t end = member_is_primary(&replication->member) ? shard->tail.index : replication->primary.end;
-    fields_text(fields, "replication.shard", "%016llx", (unsigned long long)membership->shard);
+    char id[17];
+    snprintf(id, sizeof id, "%016llx", (unsigned long long)membership->shard);
+    fields_identity(fields, "replication.shard", id, "The shard's id.");
     fields_text(fields, "replication.primary", "%s", membership_address(membership, membership->config.primary));
-    fields_number(fields, "replication.epoch", shard->epoch);
-    fields_number(fields, "replication.members", membership->config.count);
-    fields_number(fields, "replication.in_sync", member_count_in_sync(&replication->member));
-    fields_number(fields, "replication.min_in_sync", replication->options.min_in_sync);
-    fields_number(fields, "replication.index", shard->tail.index);
-    fields_number(fields, "replication.committed",
-                  member_is_primary(&replication->member) ? shard->committed : replication->primary.committed);
-    fields_number(fields, "replication.behind_records", end > shard->tail.index ? end - shard->tail.index : 0);
-    fields_number(fields, "replication.behind_ms", replication_lag_ms(replication));
-    fields_number(fields, "replication.priority", replication->options.priority);
+    fields_gauge(fields, "replication.epoch", shard->epoch, "The current epoch.");
+    fields_gauge(fields, "replication.members", membership->config.count, "Members of the shard.");
+    fields_gauge(fields, "replication.in_sync", member_count_in_sync(&replication->member),
+                 "In-sync members of the shard.");
+    fields_gauge(fields, "replication.min_in_sync", replication->options.min_in_sync, "The setting min-in-sync.");
+    fields_gauge(fields, "replication.index", shard->tail.index, "The index of the last record in this node's log.");
+    fields_gauge(fields, "replication.committed",
+                 member_is_primary(&replication->member) ? shard->committed : replication->primary.committed,
+                 "The highest index that every in-sync member has.");
+    fields_gauge(fields, "replication.behind_records", end > shard->tail.index ? end - shard->tail.index : 0,
+                 "Records that this replica lacks.");
+    fields_gauge(fields, "replication.behind_ms", replication_lag_ms(replication),
+                 "The time since this replica was last caught up.");
+    fields_gauge(fields, "replication.priority", replication->options.priority, "The member's priority for promotion.");
+    fields_gauge(fields, "replication.serving", member_is_serving(&replication->member, clock_now_ms()),
+                 "1 while this node serves as the primary.");
+    add_promotions(replication->member.promotions, fields);
+    if (member_is_primary(&replication->member))
+        add_replicas(replication, fields);
     if (!member_is_monitored(&replication->member))
         return;
     char sentinels[sizeof membership->group.sentinels.addresses + 2 * SENTINELS_MAX];

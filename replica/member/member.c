@@ -411,6 +411,7 @@ static void become_primary(struct member *member, struct shard_actions *next)
     if (member->may_lose_writes)
         member_log(member, LOG_LEVEL_WARNING, "acknowledged writes may be missing after index %llu",
                    (unsigned long long)shard->tail.index);
+    member->promotions[member->may_lose_writes ? CAUSE_UNCLEAN_FAILOVER : shard->config.cause]++;
     member->may_lose_writes = false;
     member_log(member, LOG_LEVEL_INFO, "this node is the primary of epoch %llu, from index %llu on%s",
                (unsigned long long)shard->epoch, (unsigned long long)index, cause_of(&shard->config));

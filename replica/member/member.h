@@ -188,6 +188,7 @@ struct member {
     bool may_lose_writes;     /* acknowledged writes may be missing in the next epoch */
     bool first_record_failed; /* the epoch's first record could not be written yet */
     int64_t below_min_ms;     /* since when fewer than min_in_sync members are in sync; 0 if enough are */
+    uint64_t promotions[CAUSE_UNCLEAN_FAILOVER + 1]; /* epochs that this process has started as primary, by cause */
 };
 
 /* All values of `now_ms` come from the clock that shard.h requires. `wall_ms` is Unix time, and `seed` a random

@@ -6,6 +6,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/client/route/merge.h"
+#include "kvcore/rpc/fields.h"
 #include "kvcore/rpc/reply_copy.h"
 
 #include <ctype.h>
@@ -29,6 +30,38 @@ static const char *field_name(const char *name)
     return len ? name + len + 1 : name;
 }
 
+static const struct {
+    const char *name;
+    double percent;
+} percentiles[] = {{"p50_us", 50}, {"p99_us", 99}, {"p999_us", 99.9}};
+
+static double mean_us_of(const struct histogram *histogram)
+{
+    return histogram->count ? (double)histogram->sum_ns / (double)histogram->count / 1000 : 0;
+}
+
+/* "count=12,mean_us=3.1,p50_us=2.2,p99_us=9.7,p999_us=10.0" */
+static void print_histogram(const struct histogram *histogram)
+{
+    printf("count=%" PRIu64 ",mean_us=%.1f", histogram->count, mean_us_of(histogram));
+    for (size_t i = 0; i < sizeof percentiles / sizeof *percentiles; i++)
+        printf(",%s=%.1f", percentiles[i].name,
+               (double)histogram_percentile_ns(histogram, percentiles[i].percent) / 1000);
+}
+
+static json_t *field_json(const struct kv_field *field)
+{
+    struct histogram histogram;
+    if (!histogram_parse(field->text, &histogram))
+        return field->text.data ? output_json_bytes(field->text) : json_integer((json_int_t)field->number);
+    json_t *object = json_pack("{sIsIsf}", "count", (json_int_t)histogram.count, "sum_ns", (json_int_t)histogram.sum_ns,
+                               "mean_us", mean_us_of(&histogram));
+    for (size_t i = 0; i < sizeof percentiles / sizeof *percentiles; i++)
+        json_object_set_new(object, percentiles[i].name,
+                            json_real((double)histogram_percentile_ns(&histogram, percentiles[i].percent) / 1000));
+    return object;
+}
+
 static void info_print(const struct kv_reply *reply)
 {
     struct bytes section = {"", 0};
@@ -41,7 +74,10 @@ static void info_print(const struct kv_reply *reply)
             section = field_section;
         }
         printf("%s:", field_name(field->name));
-        if (field->text.data)
+        struct histogram histogram;
+        if (histogram_parse(field->text, &histogram))
+            print_histogram(&histogram);
+        else if (field->text.data)
             output_bytes(field->text);
         else
             printf("%" PRIu64, field->number);
@@ -67,8 +103,7 @@ static json_t *info_json(const struct kv_reply *reply)
         char section[64];
         snprintf(section, sizeof section, "%.*s", (int)section_len(field->name), field->name);
         json_t *object = section[0] ? object_get_or_new(root, section) : root;
-        json_t *value = field->text.data ? output_json_bytes(field->text) : json_integer((json_int_t)field->number);
-        json_object_set_new(object, field_name(field->name), value);
+        json_object_set_new(object, field_name(field->name), field_json(field));
     }
     return root;
 }
@@ -81,7 +116,8 @@ static json_t *info_json(const struct kv_reply *reply)
  * meaningless. */
 static bool has_totals(struct bytes section)
 {
-    static const char *const sections[] = {"memory", "keyspace", "stats", "sessions", "locks", "clients", "net"};
+    static const char *const sections[] = {"memory",  "keyspace", "stats",  "sessions", "locks",
+                                           "clients", "net",      "errors", "latency"};
     for (size_t i = 0; i < sizeof sections / sizeof sections[0]; i++)
         if (bytes_equal(section, bytes_of(sections[i])))
             return true;
@@ -113,7 +149,7 @@ static int sum_shards(struct cli *cli, struct reply_copy *totals, json_t *lines)
             int exit_code = cli_check(cli, NULL, info);
             worst = exit_code > worst ? exit_code : worst;
         } else if (totals->reply.count) {
-            merge_metrics(totals->items, totals->reply.count, info);
+            CHECK(merge_metrics(totals, info) == 0);
         } else {
             CHECK(reply_copy_set(totals, info) == 0);
         }
@@ -122,14 +158,31 @@ static int sum_shards(struct cli *cli, struct reply_copy *totals, json_t *lines)
     return worst;
 }
 
-static void apply_totals(struct reply_copy *local, const struct kv_reply *totals)
+static void add_field(struct kv_fields *fields, const struct kv_field *field)
 {
-    struct kv_field *fields = local->items;
-    for (size_t i = 0; i < local->reply.count; i++) {
-        const struct kv_field *total = kv_reply_field(totals, fields[i].name);
-        if (total && has_totals(bytes_make(fields[i].name, section_len(fields[i].name))))
-            fields[i].number = total->number;
+    if (field->text.data)
+        fields_bytes(fields, field->name, field->text);
+    else
+        fields_number(fields, field->name, field->number);
+}
+
+/* Returns whether the totals replace this field. A text other than a histogram describes the node. */
+static bool is_total(const struct kv_field *field)
+{
+    struct histogram histogram;
+    return has_totals(bytes_make(field->name, section_len(field->name))) &&
+           (!field->text.data || histogram_parse(field->text, &histogram));
+}
+
+static void apply_totals(struct kv_fields *fields, const struct kv_reply *local, const struct kv_reply *totals)
+{
+    for (size_t i = 0; i < local->count; i++) {
+        const struct kv_field *total = kv_reply_field(totals, local->fields[i].name);
+        add_field(fields, total && is_total(total) ? total : &local->fields[i]);
     }
+    for (size_t i = 0; i < totals->count; i++)
+        if (is_total(&totals->fields[i]) && !kv_reply_field(local, totals->fields[i].name))
+            add_field(fields, &totals->fields[i]);
 }
 
 /* "shard1:address=a:7400,state=up,nodes=7,..." */
@@ -172,14 +225,20 @@ static void info_show(const struct cli *cli, const struct kv_reply *reply, json_
 }
 
 /* Prints the node's reply with its counters replaced by the totals of all shards. */
-static int info_show_all(struct cli *cli, const struct kv_reply *reply, bool with_shard_lines)
+static int info_show_all(struct cli *cli, const struct kv_reply *reply, struct bytes section)
 {
+    struct buf rows = {0}, text = {0};
+    struct kv_fields fields = {.rows = &rows, .text = &text, .section = section};
+    struct kv_reply shown = {0};
     struct reply_copy local = {0}, totals = {0};
     json_t *lines = json_object();
     CHECK(reply_copy_set(&local, reply) == 0);
     int exit_code = sum_shards(cli, &totals, lines);
-    apply_totals(&local, &totals.reply);
-    info_show(cli, &local.reply, with_shard_lines ? lines : NULL);
+    apply_totals(&fields, &local.reply, &totals.reply);
+    CHECK(fields_finish(&fields, &shown) == 0);
+    info_show(cli, &shown, has_totals(section) ? NULL : lines);
+    buf_close(&rows);
+    buf_close(&text);
     json_decref(lines);
     reply_copy_close(&totals);
     reply_copy_close(&local);
@@ -201,12 +260,13 @@ int run_info(struct cli *cli, int argc, char **argv)
         request.name = bytes_of(args.operands[0]);
     const struct kv_reply *reply = cli_call(cli, &request);
     bool several = !only_node && cli->client && (cli->address.by_hash || client_in_cluster(cli->client));
-    if (several && only_lines)
-        return info_show_all(cli, &(struct kv_reply){.kind = KV_REPLY_MAP}, true);
+    /* The section `errors` may exist only on other shards. */
+    if (several && (only_lines || (reply->error == -EINVAL && has_totals(request.name))))
+        return info_show_all(cli, &(struct kv_reply){.kind = KV_REPLY_MAP}, request.name);
     if (reply->error)
         return cli_check(cli, NULL, reply);
     if (several && (!args.count || has_totals(request.name)))
-        return info_show_all(cli, reply, !args.count);
+        return info_show_all(cli, reply, request.name);
     info_show(cli, reply, NULL);
     return EXIT_OK;
 }

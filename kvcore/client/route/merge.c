@@ -1,5 +1,7 @@
 #include "kvcore/client/route/merge.h"
 
+#include "kvcore/rpc/fields.h"
+
 #include <errno.h>
 #include <stdlib.h>
 
@@ -60,21 +62,74 @@ void merge_root(struct kv_attr *whole, const struct kv_attr *part)
     whole->no_xattrs = whole->no_xattrs && part->no_xattrs;
 }
 
-static bool is_summed(const char *name)
+enum merge_rule { KEEP_FIRST, SUM, MINIMUM };
+
+/* The first matching prefix decides. */
+static enum merge_rule rule_of(const char *name)
 {
-    static const char *const prefixes[] = {"bytes_",    "nodes_", "memory.used_bytes", "memory.max_bytes",
-                                           "keyspace.", "stats.", "sessions.",         "locks.",
-                                           "clients.",  "net.",   "leases.count",      "cluster.slots"};
-    for (size_t i = 0; i < sizeof prefixes / sizeof *prefixes; i++)
-        if (strncmp(name, prefixes[i], strlen(prefixes[i])) == 0)
-            return true;
-    return false;
+    static const struct {
+        const char *prefix;
+        enum merge_rule rule;
+    } rules[] = {{"clients.users_failed", SUM},
+                 {"clients.users", KEEP_FIRST},
+                 {"clients.tls_expires", MINIMUM},
+                 {"net.io_uring", MINIMUM},
+                 {"bytes_", SUM},
+                 {"nodes_", SUM},
+                 {"memory.used_bytes", SUM},
+                 {"memory.max_bytes", SUM},
+                 {"keyspace.", SUM},
+                 {"stats.", SUM},
+                 {"sessions.", SUM},
+                 {"locks.", SUM},
+                 {"clients.", SUM},
+                 {"net.", SUM},
+                 {"leases.count", SUM},
+                 {"cluster.slots", SUM},
+                 {"errors.", SUM},
+                 {"latency.", SUM}};
+    for (size_t i = 0; i < sizeof rules / sizeof *rules; i++)
+        if (strncmp(name, rules[i].prefix, strlen(rules[i].prefix)) == 0)
+            return rules[i].rule;
+    return KEEP_FIRST;
 }
 
-void merge_metrics(struct kv_field *whole, size_t count, const struct kv_reply *part)
+/* `other` is the same field of another shard, or NULL. */
+static void add_merged(struct kv_fields *fields, const struct kv_field *field, const struct kv_field *other)
 {
-    for (size_t i = 0; i < count; i++)
-        for (size_t k = 0; k < part->count && is_summed(whole[i].name); k++)
-            if (strcmp(whole[i].name, part->fields[k].name) == 0)
-                whole[i].number += part->fields[k].number;
+    enum merge_rule rule = other ? rule_of(field->name) : KEEP_FIRST;
+    struct histogram sum, part;
+    if (rule == SUM && histogram_parse(field->text, &sum) && histogram_parse(other->text, &part)) {
+        histogram_merge(&sum, &part);
+        fields_histogram(fields, field->name, &sum, "");
+    } else if (field->text.data) {
+        fields_bytes(fields, field->name, field->text);
+    } else if (rule == MINIMUM && other->number < field->number) {
+        fields_number(fields, field->name, other->number);
+    } else {
+        fields_number(fields, field->name, field->number + (rule == SUM ? other->number : 0));
+    }
+}
+
+int merge_metrics(struct reply_copy *whole, const struct kv_reply *part)
+{
+    struct buf rows = {0}, text = {0};
+    struct kv_fields fields = {.rows = &rows, .text = &text};
+    struct kv_reply reply = whole->reply;
+    struct reply_copy merged = {0};
+    for (size_t i = 0; i < reply.count; i++)
+        add_merged(&fields, &reply.fields[i], kv_reply_field(part, reply.fields[i].name));
+    for (size_t i = 0; i < part->count; i++)
+        if (rule_of(part->fields[i].name) != KEEP_FIRST && !kv_reply_field(&reply, part->fields[i].name))
+            add_merged(&fields, &part->fields[i], NULL);
+    int rc = fields_finish(&fields, &reply);
+    if (rc == 0)
+        rc = reply_copy_set(&merged, &reply);
+    if (rc == 0) {
+        reply_copy_close(whole);
+        *whole = merged;
+    }
+    buf_close(&rows);
+    buf_close(&text);
+    return rc;
 }

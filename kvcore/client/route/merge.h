@@ -6,7 +6,7 @@
 #define KV_CLIENT_ROUTE_MERGE_H
 
 #include "kvcore/base/buf.h"
-#include "kvcore/rpc/request.h"
+#include "kvcore/rpc/reply_copy.h"
 
 /* One page of a listing, merged from one page of each shard. Initialize by zeroing and setting by_cookie. */
 struct merged_page {
@@ -28,7 +28,8 @@ size_t merged_page_finish(struct merged_page *page, size_t limit);
 /* Adds one shard's attributes of the root to `whole`. Initialize `whole` from the shard whose mode and owner apply. */
 void merge_root(struct kv_attr *whole, const struct kv_attr *part);
 
-/* Adds a shard's metrics to the fields of an `info` or `statfs` reply, for those fields where a sum is meaningful. */
-void merge_metrics(struct kv_field *whole, size_t count, const struct kv_reply *part);
+/* Adds a shard's metrics to an `info` or `statfs` reply, for those fields where a total is meaningful. A shard lacks the
+ * fields of operations that it has not executed, so `whole` may gain fields. Returns -ENOMEM on failure. */
+int merge_metrics(struct reply_copy *whole, const struct kv_reply *part);
 
 #endif

@@ -18,13 +18,17 @@ struct row {
 
 static bool is_in_map(const struct router_shard *shard) { return shard->in_map; }
 
-/* The first shard's reply determines the set of fields. */
+/* Fields that have no total are those of the first shard. */
 static void finish_info(struct route *parent)
 {
     struct route *first = TAILQ_FIRST(&parent->subrequests);
-    for (const struct route *sub = first; (sub = TAILQ_NEXT(sub, sibling));)
-        merge_metrics(first->result.items, first->result.reply.count, &sub->result.reply);
-    route_finish(parent, &first->result.reply);
+    int rc = 0;
+    for (const struct route *sub = first; rc == 0 && (sub = TAILQ_NEXT(sub, sibling));)
+        rc = merge_metrics(&first->result, &sub->result.reply);
+    if (rc < 0)
+        route_fail(parent, rc, "out of memory for the reply");
+    else
+        route_finish(parent, &first->result.reply);
 }
 
 static void cache_statfs(struct route *route, const struct kv_reply *reply)
@@ -51,10 +55,10 @@ static void on_statfs(struct route *parent, struct route *sub)
     TAILQ_FOREACH(shard, &parent->router->shards, list) {
         if (!shard->in_map || !shard->statfs.items || whole.reply.error)
             continue;
-        if (whole.items)
-            merge_metrics(whole.items, whole.reply.count, &shard->statfs.reply);
-        else
+        if (!whole.items)
             reply_copy_set(&whole, &shard->statfs.reply);
+        else if (merge_metrics(&whole, &shard->statfs.reply) < 0)
+            kv_reply_fail(&whole.reply, -ENOMEM, "out of memory for the reply");
     }
     whole.reply.kind = KV_REPLY_MAP;
     route_finish(parent, &whole.reply);

@@ -123,15 +123,21 @@ int aof_writer_repair(struct aof_writer *writer, uint64_t snapshot_index)
 void aof_writer_add_info(const struct aof_writer *writer, struct kv_fields *fields)
 {
     int error = aof_writer_error(writer);
-    fields_number(fields, "persistence.appended_index", aof_appended(writer->aof));
-    fields_number(fields, "persistence.written_index", aof_written(writer->aof));
-    fields_number(fields, "persistence.synced_index", aof_synced(writer->aof));
-    fields_number(fields, "persistence.log_bytes", aof_bytes(writer->aof));
-    fields_number(fields, "persistence.log_writes", writer->writes);
-    fields_number(fields, "persistence.log_syncs", writer->syncs);
-    fields_number(fields, "persistence.log_waiting",
-                  commit_queue_count_replies(&writer->synced) + commit_queue_count_replies(&writer->replicated));
-    fields_number(fields, "persistence.log_errors", writer->errors);
+    fields_gauge(fields, "persistence.appended_index", aof_appended(writer->aof),
+                 "The last index appended to the log's buffer.");
+    fields_gauge(fields, "persistence.written_index", aof_written(writer->aof), "The last index passed to write(2).");
+    fields_gauge(fields, "persistence.synced_index", aof_synced(writer->aof), "The last index synced to disk.");
+    fields_gauge(fields, "persistence.log_bytes", aof_bytes(writer->aof), "The size of the log.");
+    fields_counter(fields, "persistence.log_writes", writer->write_times.count, "Writes to the log.");
+    fields_counter(fields, "persistence.log_syncs", writer->sync_times.count, "Syncs of the log.");
+    fields_gauge(fields, "persistence.log_waiting",
+                 commit_queue_count_replies(&writer->synced) + commit_queue_count_replies(&writer->replicated),
+                 "Replies waiting for a sync or for replicas.");
+    fields_counter(fields, "persistence.log_errors", writer->errors, "Errors in writing or syncing the log.");
+    fields_histogram(fields, "persistence.log_write_duration", &writer->write_times, "Duration of writes to the log.");
+    fields_histogram(fields, "persistence.log_sync_duration", &writer->sync_times, "Duration of syncs of the log.");
+    fields_gauge(fields, "persistence.log_failed", error != 0,
+                 "1 while writes are rejected because the log has failed.");
     fields_text(fields, "persistence.log_state", "%s", error ? error_text(error) : "ok");
     fields_text(fields, "persistence.log_last_error", "%s",
                 writer->last_error ? error_text(writer->last_error) : "none");
@@ -162,8 +168,9 @@ static bool has_waiters(const struct aof_writer *writer) { return writer->synced
 static void work_sync(uv_work_t *work)
 {
     struct aof_writer *writer = work->data;
-    uint64_t index;
+    uint64_t index, started_ns = uv_hrtime();
     writer->sync_error = aof_sync(writer->aof, &index);
+    writer->sync_ns = uv_hrtime() - started_ns;
     aof_prepare(writer->aof);
 }
 
@@ -182,7 +189,7 @@ static void on_synced(uv_work_t *work, int status)
     (void)status;
     struct aof_writer *writer = work->data;
     writer->syncing = false;
-    writer->syncs++;
+    histogram_add(&writer->sync_times, writer->sync_ns);
     if (writer->sync_error < 0)
         fail(writer, writer->sync_error);
     else
@@ -198,8 +205,10 @@ int aof_writer_flush(struct aof_writer *writer)
     if (!writer->aof)
         return 0;
     uint64_t before = aof_written(writer->aof), wanted = aof_appended(writer->aof);
+    uint64_t started_ns = before != wanted ? uv_hrtime() : 0;
     int rc = aof_write(writer->aof);
-    writer->writes += before != wanted;
+    if (before != wanted)
+        histogram_add(&writer->write_times, uv_hrtime() - started_ns);
     bool matters = before != wanted || aof_writer_error(writer) < 0; /* otherwise only a sync marker failed */
     if (rc < 0 && matters && (!writer->error_logged || has_waiters(writer)))
         fail(writer, rc);
@@ -220,6 +229,7 @@ static void sync_later(struct aof_writer *writer)
 
 int aof_writer_append(struct aof_writer *writer, const struct log_end *last, struct bytes records)
 {
+    uint64_t started_ns = uv_hrtime();
     int rc = aof_write_records(writer->aof, last, records);
     if (rc == -ENOSPC) {
         writer->last_error = rc;
@@ -231,7 +241,7 @@ int aof_writer_append(struct aof_writer *writer, const struct log_end *last, str
             fail(writer, rc);
         return rc;
     }
-    writer->writes++;
+    histogram_add(&writer->write_times, uv_hrtime() - started_ns);
     writer->bytes += records.len;
     sync_later(writer);
     report_progress(writer);

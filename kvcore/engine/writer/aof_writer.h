@@ -25,6 +25,7 @@
 #ifndef KV_ENGINE_WRITER_AOF_WRITER_H
 #define KV_ENGINE_WRITER_AOF_WRITER_H
 
+#include "kvcore/base/histogram.h"
 #include "kvcore/engine/writer/commit_queue.h"
 #include "kvcore/engine/writer/record_builder.h"
 #include "kvcore/persist/aof/aof.h"
@@ -38,8 +39,9 @@ struct aof_writer {
     uv_loop_t *loop;
     struct aof *aof; /* NULL after closing */
     struct record_builder builder;
-    uint64_t writes, syncs, bytes; /* counters: write(2) calls with records, syncs, and record bytes */
-    int last_error;                /* most recent error, or 0 */
+    uint64_t bytes;                           /* of all records so far */
+    struct histogram write_times, sync_times; /* of write(2) calls with records, and of syncs */
+    int last_error;                           /* most recent error, or 0 */
     uint64_t errors;
     bool full;                                     /* a request was rejected because the disk is full */
     void (*on_failure)(struct aof_writer *writer); /* optional; called when writing or syncing the log fails */
@@ -58,6 +60,7 @@ struct aof_writer {
     uv_work_t work;
     bool syncing;
     int sync_error;
+    uint64_t sync_ns; /* how long the last sync took; set in the thread pool, like sync_error */
     int open_handles;
     int end_error; /* after closing: 0, or why the last records are not durable */
     void (*on_closed)(void *user);

@@ -92,6 +92,7 @@ static void finish_succeeded(struct snapshots *snapshots)
     state->requested = state->requested && state->requested_index > result->index;
     snapshots->taken++;
     snapshots->duration_ms = now_ms(snapshots) - snapshots->started_ms;
+    histogram_add(&snapshots->times, (uint64_t)snapshots->duration_ms * 1000000);
     log_info("snapshot of index %llu (%s): %llu inodes, %llu bytes, %lld ms", (unsigned long long)result->index,
              reason_text(snapshots->reason), (unsigned long long)result->inodes, (unsigned long long)result->bytes,
              (long long)snapshots->duration_ms);
@@ -311,16 +312,26 @@ void snapshots_add_info(const struct snapshots *snapshots, struct kv_fields *fie
     uint64_t done = 0, total = 0;
     if (snapshots->current)
         snapshot_progress(snapshots->current, &done, &total);
-    fields_number(fields, "persistence.snapshot_index", snapshots->state.last_index);
-    fields_number(fields, "persistence.snapshot_bytes", snapshots->state.last_bytes);
-    fields_number(fields, "persistence.snapshot_ms", (uint64_t)snapshots->duration_ms);
-    fields_number(fields, "persistence.snapshot_running", snapshots->current != NULL);
-    fields_number(fields, "persistence.snapshot_done", done);
-    fields_number(fields, "persistence.snapshot_total", total);
-    fields_number(fields, "persistence.disk_free", snapshots->budget.free);
-    fields_number(fields, "persistence.disk_kept", snapshots->budget.reserved);
-    fields_number(fields, "persistence.snapshots_taken", snapshots->taken);
-    fields_number(fields, "persistence.snapshots_failed", snapshots->failed);
+    fields_gauge(fields, "persistence.snapshot_index", snapshots->state.last_index,
+                 "The index of the latest snapshot.");
+    fields_gauge(fields, "persistence.snapshot_bytes", snapshots->state.last_bytes, "The size of the latest snapshot.");
+    fields_gauge(fields, "persistence.snapshot_ms", (uint64_t)snapshots->duration_ms,
+                 "How long the latest snapshot took.");
+    fields_export_as(fields, "persistence.last_snapshot_ms");
+    fields_histogram(fields, "persistence.snapshot_duration", &snapshots->times, "Duration of completed snapshots.");
+    fields_gauge(fields, "persistence.snapshot_running", snapshots->current != NULL,
+                 "1 while a snapshot is being written.");
+    fields_gauge(fields, "persistence.snapshot_done", done, "Inodes that the running snapshot has written.");
+    fields_export_as(fields, "persistence.snapshot_written_inodes");
+    fields_gauge(fields, "persistence.snapshot_total", total, "Inodes that the running snapshot has to write.");
+    fields_export_as(fields, "persistence.snapshot_inodes");
+    fields_gauge(fields, "persistence.disk_free", snapshots->budget.free, "Free space on the data directory's disk.");
+    fields_export_as(fields, "persistence.disk_free_bytes");
+    fields_gauge(fields, "persistence.disk_kept", snapshots->budget.reserved,
+                 "Free disk space that is reserved for the next snapshot.");
+    fields_export_as(fields, "persistence.disk_reserved_bytes");
+    fields_counter(fields, "persistence.snapshots_taken", snapshots->taken, "Snapshots completed.");
+    fields_counter(fields, "persistence.snapshots_failed", snapshots->failed, "Snapshots that failed.");
     fields_text(fields, "persistence.snapshot_error", "%s",
                 snapshots->last_error ? error_text(snapshots->last_error) : "none");
 }

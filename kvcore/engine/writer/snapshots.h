@@ -119,6 +119,7 @@ struct snapshots {
     struct session_walk sessions; /* encodes the sessions for `current`, which precede the inodes */
     enum snapshot_reason reason;
     int64_t started_ms, duration_ms;
+    struct histogram times; /* of completed snapshots */
     uint64_t log_bytes_at_last;
     uint64_t log_bytes_at_start; /* writer->bytes when `current` started */
     uint64_t planned_bytes;      /* upper bound on the size of `current` */

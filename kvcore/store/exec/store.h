@@ -137,6 +137,7 @@ struct store_fencing {
 /* Counters for `info` and for the log. */
 struct store_stats {
     uint64_t requests, op_counts[KV_OP_COUNT];
+    uint64_t hits, misses;          /* keys and names that reads have found, and not found */
     uint64_t expired;               /* inodes removed by expiry */
     uint64_t evicted, evicted_dirs; /* evicted files and directories */
     uint64_t rejected;              /* writes rejected because the store was full */

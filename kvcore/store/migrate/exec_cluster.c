@@ -242,17 +242,25 @@ void cluster_info(const struct store *store, struct kv_fields *fields)
     bool sends =
         ownership->stage == STAGE_NONE && ownership->migration && ownership->migration->from == ownership->number;
     fields_number(fields, "cluster.id", ownership->map->cluster);
-    fields_number(fields, "cluster.number", ownership->number);
-    fields_number(fields, "cluster.map", ownership->map->version);
-    fields_number(fields, "cluster.slots", slot_set_count(&ownership->open));
-    fields_number(fields, "cluster.move", ownership->migration ? ownership->migration->number : 0);
-    fields_text(fields, "cluster.stage", "%s", sends ? "sending" : stages[ownership->stage]);
-    fields_number(fields, "cluster.sent_nodes", runtime->sent_inodes);
-    fields_number(fields, "cluster.sent_bytes", runtime->sent_bytes);
-    fields_number(fields, "cluster.failed_move", runtime->failed_migration);
+    fields_gauge(fields, "cluster.number", ownership->number, "The shard's number.");
+    fields_gauge(fields, "cluster.map", ownership->map->version, "The version of the slot map.");
+    fields_gauge(fields, "cluster.slots", slot_set_count(&ownership->open), "Slots that the shard serves.");
+    fields_gauge(fields, "cluster.move", ownership->migration ? ownership->migration->number : 0,
+                 "Number of the slot migration in progress, or 0.");
+    fields_state(fields, "cluster.stage", sends ? "sending" : stages[ownership->stage],
+                 "none sending frozen arriving arrived", "The stage of the slot migration.");
+    fields_gauge(fields, "cluster.sent_nodes", runtime->sent_inodes, "Inodes sent in the shard's latest migration.");
+    fields_export_as(fields, "cluster.sent_inodes");
+    fields_gauge(fields, "cluster.sent_bytes", runtime->sent_bytes, "Bytes sent in the shard's latest migration.");
+    fields_gauge(fields, "cluster.failed_move", runtime->failed_migration,
+                 "The number of the last migration that the shard aborted.");
     fields_text(fields, "cluster.failure", "%s", runtime->failure);
-    fields_number(fields, "cluster.sweeping", !runtime->is_purged && !store->is_replica);
-    fields_number(fields, "cluster.transfers", ownership->intent_count);
+    fields_gauge(fields, "cluster.sweeping", !runtime->is_purged && !store->is_replica,
+                 "1 while the shard purges slots that it no longer owns.");
+    fields_gauge(fields, "cluster.transfers", ownership->intent_count,
+                 "Cross-shard renames in progress from this shard.");
+    fields_gauge(fields, "cluster.stalled", ownership->intent_count && runtime->rename_error[0],
+                 "1 while a cross-shard rename is stalled.");
     fields_text(fields, "cluster.trouble", "%s", ownership->intent_count ? runtime->rename_error : "");
-    fields_number(fields, "cluster.parked", runtime->parked);
+    fields_gauge(fields, "cluster.parked", runtime->parked, "Requests blocked by a migration or a cross-shard rename.");
 }

@@ -1,13 +1,10 @@
 /* Handlers of the operations on the store itself. */
 #include "kvcore/auth/observation.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/version.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/session/exec_session.h"
-
-#include <unistd.h>
 
 int exec_PING(struct exec *exec)
 {
@@ -65,42 +62,43 @@ int exec_INFO(struct exec *exec)
 {
     struct store *store = exec->store;
     struct kv_fields fields = exec_fields(exec, exec->request->name);
-    fields_text(&fields, "server.version", "%s", KVFS_VERSION);
-    fields_text(&fields, "server.mode", "%s", store->options.mode);
-    fields_number(&fields, "server.pid", (uint64_t)getpid());
-    fields_number(&fields, "server.uptime_s",
-                  (uint64_t)(clock_mono_ms(store->options.clock) - store->started_ms) / 1000);
-    fields_number(&fields, "server.index", state_version(&store->state, store->state.index));
-    fields_number(&fields, "memory.used_bytes", store->state.tree->mem.used);
-    fields_number(&fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store));
-    fields_number(&fields, "memory.max_bytes", store->options.memory_bytes_max);
-    fields_text(&fields, "memory.policy", "%s", evict_policy_names[store->evict.policy]);
-    fields_number(&fields, "keyspace.nodes", store->state.tree->inode_count);
-    fields_number(&fields, "keyspace.held", store->holder_counts.count);
-    fields_number(&fields, "keyspace.in_use", store->open_inodes.local);
-    fields_number(&fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry));
-    fields_number(&fields, "keyspace.expired", store->stats.expired);
-    fields_number(&fields, "keyspace.evicted", store->stats.evicted);
-    fields_number(&fields, "keyspace.evicted_dirs", store->stats.evicted_dirs);
-    fields_number(&fields, "keyspace.refused", store->stats.rejected);
-    fields_number(&fields, "stats.sessions", store->session_count);
-    fields_number(&fields, "stats.requests", store->stats.requests);
+    fields_add_server(&fields, store->options.mode,
+                      (uint64_t)(clock_mono_ms(store->options.clock) - store->started_ms));
+    fields_gauge(&fields, "server.index", state_version(&store->state, store->state.index), "Index of the last write.");
+    fields_gauge(&fields, "memory.used_bytes", store->state.tree->mem.used, "Memory used by inodes, names and values.");
+    fields_gauge(&fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store),
+                 "Used memory that is about to be freed, and does not count against the limit.");
+    fields_gauge(&fields, "memory.max_bytes", store->options.memory_bytes_max, "The limit for used memory.");
+    fields_identity(&fields, "memory.policy", evict_policy_names[store->evict.policy], "The setting maxmemory-policy.");
+    fields_gauge(&fields, "keyspace.nodes", store->state.tree->inode_count, "Inodes, including the root.");
+    fields_export_as(&fields, "keyspace.inodes");
+    fields_gauge(&fields, "keyspace.held", store->holder_counts.count, "Unlinked inodes that sessions hold.");
+    fields_gauge(&fields, "keyspace.in_use", store->open_inodes.local, "Inodes that mounts report as in use.");
+    fields_gauge(&fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry), "Inodes with an expiry time.");
+    fields_counter(&fields, "keyspace.hits", store->stats.hits, "Keys and names that a read has found.");
+    fields_counter(&fields, "keyspace.misses", store->stats.misses, "Keys and names that a read has not found.");
+    fields_counter(&fields, "keyspace.expired", store->stats.expired, "Inodes removed by expiry.");
+    fields_counter(&fields, "keyspace.evicted", store->stats.evicted, "Files evicted because the store was full.");
+    fields_counter(&fields, "keyspace.evicted_dirs", store->stats.evicted_dirs,
+                   "Directories evicted because the store was full.");
+    fields_counter(&fields, "keyspace.refused", store->stats.rejected, "Writes rejected because the store was full.");
+    fields_gauge(&fields, "stats.sessions", store->session_count, "Open sessions.");
+    fields_counter(&fields, "stats.requests", store->stats.requests, "Requests received.");
+    fields_export_as(&fields, "requests");
     sessions_info(store, &fields);
     cluster_info(store, &fields);
-    fields_number(&fields, "locks.held", store->locks.held);
-    fields_number(&fields, "locks.waiting", store->locks.waiting);
+    fields_gauge(&fields, "locks.held", store->locks.held, "Locks held.");
+    fields_gauge(&fields, "locks.waiting", store->locks.waiting, "Requests waiting for a lock.");
     if (store->coherence)
         coherence_info(store->coherence, &fields);
     for (struct store_info_source *source = store->info_sources; source; source = source->next)
         source->add(source, &fields);
-    static const char *const calls[KV_OP_COUNT] = {
-#define X(symbol, name, args, options, flags, reply) [KV_OP_##symbol] = "calls." name,
-        KV_OP_LIST(X)
-#undef X
-    };
-    for (int op = 0; op < KV_OP_COUNT; op++)
+    for (int op = 0; op < KV_OP_COUNT; op++) {
+        fields_label(&fields, "op", bytes_of(kv_op_info(op)->name));
         if (store->stats.op_counts[op])
-            fields_number(&fields, calls[op], store->stats.op_counts[op]);
+            fields_counter(&fields, "calls", store->stats.op_counts[op], "Requests by operation.");
+    }
+    fields_label_end(&fields);
     if (exec->request->name.len && fields.rows->len == 0 && fields.error == 0)
         return kv_reply_fail(exec->reply, -EINVAL, "info: there is no section '%.*s'", (int)exec->request->name.len,
                              exec->request->name.data);

@@ -231,6 +231,38 @@ static int call_after_eviction(struct exec *exec)
     return exec_reject_full(exec, -ENOSPC);
 }
 
+/* Counts the keys that a read has found or missed. A mount finds a name with `stat` and then reads by id, so counting
+ * requests by id would count one hit many times. */
+static void count_lookups(struct store_stats *stats, const struct kv_request *request, const struct kv_reply *reply)
+{
+    uint64_t found = 0;
+    switch (request->op) {
+    case KV_OP_GET:
+    case KV_OP_GETRANGE:
+    case KV_OP_STAT:
+        if (request->inode.kind != KV_REF_ID) {
+            stats->hits += reply->error == 0;
+            stats->misses += reply->error == -ENOENT;
+        }
+        return;
+    case KV_OP_MGET:
+        if (reply->error || request->options & KV_OPT_PEEK)
+            return;
+        for (size_t i = 0; i < reply->count; i++)
+            found += reply->entries[i].present;
+        break;
+    case KV_OP_EXISTS:
+        if (reply->error)
+            return;
+        found = reply->uint;
+        break;
+    default:
+        return;
+    }
+    stats->hits += found;
+    stats->misses += request->inode_count - found;
+}
+
 /* Runs the handler, with the steps that every request needs around it. */
 static void run_handler(struct exec *exec, enum durability level)
 {
@@ -259,6 +291,7 @@ static void run_handler(struct exec *exec, enum durability level)
     }
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
+    count_lookups(&store->stats, request, reply);
     if (reply->error == -ESTALE)
         reply->routing_version = slot_check_stale_version(store);
     if (exec->wants_post_op_attrs)

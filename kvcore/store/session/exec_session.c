@@ -574,9 +574,13 @@ int exec_KILL(struct exec *exec)
 void sessions_info(const struct store *store, struct kv_fields *fields)
 {
     const struct sessions *sessions = &store->state.sessions;
-    fields_number(fields, "sessions.lasting", sessions->by_key.count);
-    fields_number(fields, "sessions.expected", sessions->awaiting_reclaim);
-    fields_number(fields, "sessions.resumed", sessions->resumed);
-    fields_number(fields, "sessions.lapsed", sessions->expired);
-    fields_number(fields, "sessions.requests_repeated", sessions->replayed);
+    fields_gauge(fields, "sessions.lasting", sessions->by_key.count, "Resumable sessions, connected or not.");
+    fields_export_as(fields, "sessions.resumable");
+    fields_gauge(fields, "sessions.expected", sessions->awaiting_reclaim,
+                 "Sessions that have yet to reconnect in the grace period.");
+    fields_counter(fields, "sessions.resumed", sessions->resumed, "Sessions resumed on a new connection.");
+    fields_counter(fields, "sessions.lapsed", sessions->expired, "Sessions that have expired.");
+    fields_export_as(fields, "sessions.expired");
+    fields_counter(fields, "sessions.requests_repeated", sessions->replayed,
+                   "Resent writes that were served from the reply cache.");
 }

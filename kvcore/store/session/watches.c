@@ -633,10 +633,12 @@ int exec_WATCH(struct exec *exec)
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
     const struct watches *watches = container_of(source, struct watches, info);
-    fields_number(fields, "watch.waiting", watches->count);
-    fields_number(fields, "watch.events", watches->store->state.history.events);
-    fields_number(fields, "watch.oldest_index", watches->store->state.history.floor);
-    fields_number(fields, "watch.memory_bytes", history_memory_bytes(&watches->store->state.history));
+    fields_gauge(fields, "watch.waiting", watches->count, "Blocked watch requests.");
+    fields_counter(fields, "watch.events", watches->store->state.history.events, "Events recorded.");
+    fields_gauge(fields, "watch.oldest_index", watches->store->state.history.floor,
+                 "The lowest index from which a watch can continue.");
+    fields_gauge(fields, "watch.memory_bytes", history_memory_bytes(&watches->store->state.history),
+                 "Memory used by the event history.");
 }
 
 int watches_open(struct watches *watches, struct store *store, uint64_t history_bytes, uint64_t id)
