@@ -234,6 +234,7 @@ clean:
 packages:
 	@scripts/install build $(if $(filter check coherence differ failover cluster-faults,$(MAKECMDGOALS)),test) $(if $(filter lint fmt,$(MAKECMDGOALS)),lint) \
 		$(if $(filter fuzz%,$(MAKECMDGOALS)),fuzz) $(if $(filter bench,$(MAKECMDGOALS)),bench) $(if $(filter stress,$(MAKECMDGOALS)),test stress) \
+		$(if $(and $(LONG),$(filter check,$(MAKECMDGOALS))),long) \
 		$(if $(filter soak,$(MAKECMDGOALS)),test soak) $(if $(filter deb check-packages,$(MAKECMDGOALS)),packages)
 
 # --- build rules -------------------------------------------------------------------------------------
