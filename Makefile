@@ -61,6 +61,14 @@ COMPILE = $(CC) -std=c11 -D_GNU_SOURCE -I. $(CPPFLAGS) $(CFLAGS) -fno-omit-frame
 # --as-needed: each program loads only the libraries that it uses.
 LINK = $(CC) -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
 
+# --- version -----------------------------------------------------------------------------------------
+
+VERSION := $(shell sed -n 's/^.define KVFS_VERSION "\(.*\)"$$/\1/p' kvcore/base/version.h)
+# Empty in a tarball, even one that is unpacked inside another repository, unless the caller sets KVFS_COMMIT.
+ifneq ($(wildcard .git),)
+KVFS_COMMIT := $(shell git --no-optional-locks describe --always --abbrev=12 --exclude='*' --dirty=.modified 2>/dev/null)
+endif
+
 # --- sources and products ----------------------------------------------------------------------------
 
 SOURCES := $(sort $(shell find $(wildcard kvcore replica sentinel fsd tests) -name '*.[ch]'))
@@ -223,8 +231,8 @@ DEB := build/deb
 deb: | packages
 	@rm -rf $(DEB) && mkdir -p $(DEB)/kvfs
 	@cp -R $(filter-out build cluster data mnt tests,$(wildcard *)) $(DEB)/kvfs
-	@sed -i "1s/)/+$$(date -u +%Y%m%d%H%M%S))/" $(DEB)/kvfs/debian/changelog
-	cd $(DEB)/kvfs && dpkg-buildpackage --build=binary --no-sign
+	@sed -i "1s/(.*)/($(VERSION)+$$(date -u +%Y%m%d%H%M%S))/" $(DEB)/kvfs/debian/changelog
+	cd $(DEB)/kvfs && KVFS_COMMIT='$(KVFS_COMMIT)' dpkg-buildpackage --build=binary --no-sign
 	@rm -r $(DEB)/kvfs && ls $(DEB)/*.deb
 
 clean:
@@ -249,6 +257,14 @@ $(BUILD)/obj/%.o: %.c Makefile | packages
 	@mkdir -p $(@D)
 	$(if $(V),,@echo 'cc $<')
 	$(Q)$(COMPILE) $(CORE_CFLAGS) -MMD -MP -c -o $@ $<
+
+# A new commit recompiles only version.c. The stamp's name holds the commit, so a different commit has no stamp yet.
+COMMIT_STAMP := $(BUILD)/commit/is-$(KVFS_COMMIT)
+$(BUILD)/obj/kvcore/base/version.o: CPPFLAGS += $(if $(KVFS_COMMIT),-DKVFS_COMMIT='"$(KVFS_COMMIT)"')
+$(BUILD)/obj/kvcore/base/version.o: $(COMMIT_STAMP) $(if $(wildcard $(COMMIT_STAMP)),,new-commit)
+.PHONY: new-commit
+$(COMMIT_STAMP):
+	@rm -rf $(@D) && mkdir -p $(@D) && touch $@
 
 # The archive is removed first, or it would keep the objects of deleted sources.
 $(LIBKVCORE): $(CORE)

@@ -108,11 +108,11 @@ static int print_help(void)
 static int __attribute__((format(printf, 2, 3))) fail(int code, const char *format, ...)
 {
     va_list args;
-    fputs("kvfs: ", stderr);
+    struct errmsg errmsg = {0};
     va_start(args, format);
-    vfprintf(stderr, format, args);
+    errmsg_vappend(&errmsg, format, args);
     va_end(args);
-    fputc('\n', stderr);
+    log_print(STDERR_FILENO, "kvfs: %s\n", errmsg.text);
     return code;
 }
 
@@ -485,7 +485,7 @@ static int start(struct kvfs *kvfs)
     if (options->help)
         return print_help();
     if (options->version)
-        return printf("kvfs %s, FUSE library %s\n", KVFS_VERSION, fuse_pkgversion()) < 0;
+        return printf("kvfs %s, FUSE library %s\n%s", KVFS_VERSION, fuse_pkgversion(), version_commit_line) < 0;
     if (options->remount && !options->fake) {
         int rc = mountinfo_remount(options->mountpoint, options->mount_flags, &errmsg);
         return rc < 0 ? fail(1, "%s", errmsg.text) : 0;
@@ -504,12 +504,12 @@ static int start(struct kvfs *kvfs)
         if (rc < 0)
             return fail(1, "cannot daemonize: %s", error_text(rc));
     }
+    signal(SIGPIPE, SIG_IGN);
     /* A kvfs that is about to daemonize prints only warnings and errors to the terminal. */
     enum log_level level = options->foreground ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING;
     log_open("kvfs", options->debug ? LOG_LEVEL_DEBUG : level);
     warn_of_another_mount(options);
     warn_of_request_timeout(options);
-    signal(SIGPIPE, SIG_IGN);
     umask(0); /* the caller's umask comes with each request */
     if (chdir("/") != 0)
         return fail(1, "cannot change directory to /: %s", strerror(errno));

@@ -6,16 +6,15 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/os/daemon.h"
-#include "kvcore/os/stdio_fds.h"
 #include "sentinel/etcd/etcd.h"
 #include "sentinel/paxos/paxos_uv.h"
 #include "sentinel/sentinel.h"
 
 #include <argp.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
-
-const char *argp_program_version = "kvsentinel " KVFS_VERSION;
+#include <unistd.h>
 
 struct kvsentinel {
     uv_loop_t loop;
@@ -29,6 +28,10 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     const char **path = state->input;
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* does not return */
+    if (key == 'V') {
+        printf("kvsentinel %s\n%s", KVFS_VERSION, version_commit_line);
+        exit(0);
+    }
     if (key == ARGP_KEY_END && !*path)
         argp_error(state, "name the configuration file: kvsentinel -c /etc/kvfs/kvsentinel.conf");
     if (key != 'c' && key != ARGP_KEY_ARG)
@@ -45,6 +48,7 @@ static const char *read_command_line(int argc, char **argv)
     static const struct argp_option options[] = {
         {.name = "config", .key = 'c', .arg = "FILE", .doc = "read settings from FILE; see kvsentinel.conf(5)"},
         {.key = 'h', .flags = OPTION_HIDDEN},
+        {.name = "version", .key = 'V', .doc = "Print program version", .group = -1},
         {0}};
     static const struct argp argp = {
         .options = options,
@@ -79,8 +83,7 @@ static int start(struct kvsentinel *daemon, struct errmsg *errmsg)
         return rc;
     }
     struct bytes addresses = sentinel_addresses(daemon->sentinel);
-    printf("kvsentinel %s ready:%.*s\n", KVFS_VERSION, (int)addresses.len, addresses.data);
-    fflush(stdout);
+    log_print(STDOUT_FILENO, "kvsentinel %s ready:%.*s\n", KVFS_VERSION, (int)addresses.len, addresses.data);
     return 0;
 }
 
@@ -88,7 +91,7 @@ int main(int argc, char **argv)
 {
     static struct kvsentinel daemon;
     struct errmsg errmsg = {0};
-    stdio_fds_ensure_open();
+    daemon_init_process();
     settings_init(&daemon.settings);
     int rc = settings_read(&daemon.settings, read_command_line(argc, argv), &errmsg);
     if (rc == 0)
@@ -99,7 +102,7 @@ int main(int argc, char **argv)
     if (rc == 0)
         rc = start(&daemon, &errmsg);
     if (rc < 0)
-        fprintf(stderr, "kvsentinel: %s\n", errmsg.text[0] ? errmsg.text : error_text(rc));
+        log_print(STDERR_FILENO, "kvsentinel: %s\n", errmsg.text[0] ? errmsg.text : error_text(rc));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     bool is_tidy = uv_loop_close(&daemon.loop) == 0;
     if (rc == 0)

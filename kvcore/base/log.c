@@ -1,19 +1,47 @@
+/* Standard error is shared with other processes, so O_NONBLOCK must not be set on it. Each kind of file has its own way
+ * to write without blocking:
+ *
+ *    socket (the journal, syslog)   send(2) with MSG_DONTWAIT
+ *    pipe or terminal               a private, non-blocking open file description, through /proc/self/fd; if that cannot
+ *                                   be opened (the file belongs to another user), poll(2) before the write
+ *    regular file                   a plain write(2)
+ *
+ * Rejected: a queue and a writer thread, which would lose the last lines before a crash.
+ */
 #include "kvcore/base/log.h"
 
 #include "kvcore/base/utf8.h"
 
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <poll.h>
+#include <pthread.h>
 #include <stdarg.h>
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/un.h>
 #include <syslog.h>
 #include <time.h>
+#include <unistd.h>
+
+enum { TEXT_BYTES = 1024, LINE_BYTES = TEXT_BYTES + 128 };
 
 const char *const log_level_names[] = {"error", "warning", "info", "debug", NULL};
 
 /* The log destination is process-wide. */
 static const char *log_name = "kvfs";
-static enum log_level log_max = LOG_LEVEL_INFO;
+static _Atomic enum log_level log_max = LOG_LEVEL_INFO;
+static _Atomic uint64_t dropped;
 static bool log_syslog;
+static int syslog_fd = -1;
+static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER; /* protects the two variables below */
+static uint64_t dropped_reported;
+static bool is_mid_line; /* the last line was written only in part */
 
 void log_open(const char *name, enum log_level level)
 {
@@ -21,31 +49,117 @@ void log_open(const char *name, enum log_level level)
     log_max = level;
 }
 
+void log_set_level(enum log_level level) { log_max = level; }
+
 void log_to_syslog(void)
 {
     openlog(log_name, LOG_PID, LOG_DAEMON);
+    syslog_fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     log_syslog = true;
+}
+
+uint64_t log_dropped_count(void) { return dropped; }
+
+/* Returns the number of bytes written, or -1. `len` is at most PIPE_BUF, which a writable pipe takes at once. */
+static ssize_t write_without_blocking(int fd, const char *data, size_t len)
+{
+    struct stat file;
+    char path[32];
+    if (fstat(fd, &file) < 0 || S_ISREG(file.st_mode))
+        return write(fd, data, len);
+    if (S_ISSOCK(file.st_mode))
+        return send(fd, data, len, MSG_DONTWAIT | MSG_NOSIGNAL);
+    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
+    int private_fd = open(path, O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    if (private_fd < 0) {
+        struct pollfd ready = {.fd = fd, .events = POLLOUT};
+        return poll(&ready, 1, 0) == 1 && ready.revents == POLLOUT ? write(fd, data, len) : -1;
+    }
+    ssize_t written = write(private_fd, data, len);
+    close(private_fd);
+    return written;
+}
+
+void log_print(int fd, const char *format, ...)
+{
+    char text[4 * PIPE_BUF];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(text, sizeof text, format, args);
+    va_end(args);
+    for (size_t at = 0, len = strlen(text); at < len;) {
+        ssize_t written = write_without_blocking(fd, text + at, len - at < PIPE_BUF ? len - at : PIPE_BUF);
+        if (written <= 0) {
+            dropped++;
+            return;
+        }
+        at += (size_t)written;
+    }
+}
+
+/* syslog(3) blocks while the syslog daemon does not read, so it is used only for a socket that takes no datagrams. */
+static bool send_to_syslog(enum log_level level, const char *text, const struct tm *local)
+{
+    static const int priorities[] = {LOG_ERR, LOG_WARNING, LOG_INFO, LOG_DEBUG};
+    static const struct sockaddr_un address = {.sun_family = AF_UNIX, .sun_path = _PATH_LOG};
+    char line[LINE_BYTES], when[32];
+    strftime(when, sizeof when, "%b %e %H:%M:%S", local);
+    snprintf(line, sizeof line, "<%d>%s %s[%d]: %s", LOG_DAEMON | priorities[level], when, log_name, getpid(), text);
+    if (sendto(syslog_fd, line, strlen(line), MSG_NOSIGNAL, (const struct sockaddr *)&address, sizeof address) >= 0)
+        return true;
+    if (errno != EPROTOTYPE)
+        return false;
+    syslog(priorities[level], "%s", text);
+    return true;
+}
+
+/* Returns whether the whole line was written. */
+static bool emit(enum log_level level, const char *text)
+{
+    struct timespec now;
+    struct tm local;
+    char line[LINE_BYTES], when[32];
+    clock_gettime(CLOCK_REALTIME, &now);
+    localtime_r(&now.tv_sec, &local);
+    if (log_syslog)
+        return send_to_syslog(level, text, &local);
+    strftime(when, sizeof when, "%Y-%m-%d %H:%M:%S", &local);
+    snprintf(line, sizeof line, "%s%s.%03ld %s %s: %s\n", is_mid_line ? "\n" : "", when, now.tv_nsec / 1000000,
+             log_name, log_level_names[level], text);
+    ssize_t written = write_without_blocking(STDERR_FILENO, line, strlen(line));
+    if (written > 0)
+        is_mid_line = line[written - 1] != '\n';
+    return written == (ssize_t)strlen(line);
+}
+
+/* Returns false if the log still accepts nothing. */
+static bool report_dropped(void)
+{
+    char text[96];
+    uint64_t total = dropped;
+    if (total == dropped_reported)
+        return true;
+    snprintf(text, sizeof text, "dropped %llu log lines, because the log was not read or could not be written",
+             (unsigned long long)(total - dropped_reported));
+    if (!emit(LOG_LEVEL_WARNING, text))
+        return false;
+    dropped_reported = total;
+    return true;
 }
 
 void log_line(enum log_level level, const char *format, ...)
 {
-    static const int priorities[] = {LOG_ERR, LOG_WARNING, LOG_INFO, LOG_DEBUG};
     if (level > log_max)
         return;
-    char line[1024];
+    int saved_errno = errno;
+    char text[TEXT_BYTES];
     va_list args;
     va_start(args, format);
-    vsnprintf(line, sizeof line, format, args);
+    vsnprintf(text, sizeof text, format, args);
     va_end(args);
-    utf8_escape_message(line, sizeof line);
-    if (log_syslog) {
-        syslog(priorities[level], "%s", line);
-        return;
-    }
-    struct timespec now;
-    struct tm local;
-    char when[32];
-    clock_gettime(CLOCK_REALTIME, &now);
-    strftime(when, sizeof when, "%Y-%m-%d %H:%M:%S", localtime_r(&now.tv_sec, &local));
-    fprintf(stderr, "%s.%03ld %s %s: %s\n", when, now.tv_nsec / 1000000, log_name, log_level_names[level], line);
+    utf8_escape_message(text, sizeof text);
+    pthread_mutex_lock(&mutex);
+    dropped += !report_dropped() || !emit(level, text);
+    pthread_mutex_unlock(&mutex);
+    errno = saved_errno;
 }

@@ -441,7 +441,7 @@ static int options_parse(struct cli *cli, int argc, char **argv, struct connect_
             cli->durability = optarg;
             break;
         case 'V':
-            puts("kv (kvfs) " KVFS_VERSION);
+            printf("kv (kvfs) %s\n%s", KVFS_VERSION, version_commit_line);
             return EXIT_OK;
         case 'h':
             print_help(stdout);

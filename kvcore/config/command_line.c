@@ -1,5 +1,7 @@
 #include "kvcore/config/command_line.h"
 
+#include "kvcore/base/version.h"
+
 #include <argp.h>
 #include <stdlib.h>
 
@@ -41,6 +43,10 @@ static error_t on_option(int key, char *arg, struct argp_state *state)
     struct errmsg errmsg;
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* exits */
+    if (key == 'V') {
+        printf("%s %s\n%s", parser->command_line->program, KVFS_VERSION, version_commit_line);
+        exit(0);
+    }
     if (key == 'c') {
         if (parser->reads_files && config_file_read(parser->command_line->schema, arg, parser->config, &errmsg) < 0)
             fail(parser, STATUS_FAILED, &errmsg);
@@ -63,10 +69,15 @@ static error_t on_option(int key, char *arg, struct argp_state *state)
 void command_line_parse(const struct command_line *command_line, int argc, char **argv, void *config)
 {
     char help[SETTINGS_MAX][SETTING_HELP_BYTES];
-    struct argp_option options[SETTINGS_MAX + 3] = {
-        {.name = "config", .key = 'c', .arg = "FILE", .doc = "read settings from FILE; other options override them"},
-        {.key = 'h', .flags = OPTION_HIDDEN}};
-    struct argp_option *option = options + 2;
+    struct argp_option options[SETTINGS_MAX + 4] = {
+        {.name = "config",
+         .key = 'c',
+         .arg = "FILE",
+         .doc = "read settings from FILE; other options override them",
+         .group = 1},
+        {.name = "version", .key = 'V', .doc = "Print program version", .group = -1},
+        {.key = 'h', .flags = OPTION_HIDDEN, .group = 1}};
+    struct argp_option *option = options + 3;
     struct argp argp = {.options = options, .parser = on_option, .doc = command_line->doc};
     struct option_parser parser = {.command_line = command_line, .config = config, .reads_files = true};
     parser.count = settings_list(command_line->schema->table, config, parser.refs);

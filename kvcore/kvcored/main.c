@@ -13,19 +13,15 @@
 #include "kvcore/kvcored/config.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/daemon.h"
-#include "kvcore/os/stdio_fds.h"
 #include "kvcore/server/server.h"
 #include "replica/migrate/migrator_io.h"
 #include "sentinel/hosted_sentinel.h"
 
-#include <argp.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-const char *argp_program_version = "kvcored " KVFS_VERSION;
 
 struct kvcored {
     uv_loop_t loop;
@@ -107,8 +103,7 @@ static int start_listeners(struct kvcored *daemon, const struct config *config, 
 static void announce_ready(struct kvcored *daemon)
 {
     server_use_aof_writer(daemon->server, engine_aof_writer(&daemon->engine));
-    printf("kvcored %s ready:%.*s\n", KVFS_VERSION, (int)daemon->ready.len, daemon->ready.data);
-    fflush(stdout);
+    log_print(STDOUT_FILENO, "kvcored %s ready:%.*s\n", KVFS_VERSION, (int)daemon->ready.len, daemon->ready.data);
     buf_close(&daemon->ready);
 }
 
@@ -124,7 +119,7 @@ static void on_loaded(void *user, int rc, const char *error)
         errmsg_set(&errmsg, rc, "%s", error_text(rc));
     if (rc == 0)
         return;
-    fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error);
+    log_print(STDERR_FILENO, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error);
     daemon->exit_code = 1;
     stop(daemon);
 }
@@ -193,7 +188,7 @@ static void use_lease(void *server, bool (*holds)(void *user), void *user) { ser
 static void on_replication_error(void *user, const char *text)
 {
     struct kvcored *daemon = user;
-    fprintf(stderr, "kvcored: %s\n", text);
+    log_print(STDERR_FILENO, "kvcored: %s\n", text);
     daemon->exit_code = 1;
     if (!daemon->stopping)
         stop(daemon);
@@ -266,22 +261,21 @@ int main(int argc, char **argv)
     static struct kvcored daemon;
     static struct config config;
     struct errmsg errmsg = {0};
-    stdio_fds_ensure_open();
+    daemon_init_process();
     config_load(&config, argc, argv);
     log_open("kvcored", config.log_level);
     int rc = config_check(&config, &errmsg);
     if (rc < 0) {
-        fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(rc));
+        log_print(STDERR_FILENO, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(rc));
         return 1;
     }
     daemon_raise_file_limit();
     auth_warn_file_limit(config.connections_max);
-    signal(SIGPIPE, SIG_IGN);
     uv_loop_init(&daemon.loop);
     busy_poll_init(&daemon.busy_poll, &daemon.loop);
     int started = start(&daemon, &config, &errmsg);
     if (started < 0)
-        fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
+        log_print(STDERR_FILENO, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     busy_poll_close(&daemon.busy_poll);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);

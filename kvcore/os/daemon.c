@@ -2,6 +2,7 @@
 
 #include "kvcore/base/log.h"
 #include "kvcore/os/signal_state.h"
+#include "kvcore/os/stdio_fds.h"
 
 #include <string.h>
 #include <sys/resource.h>
@@ -36,6 +37,13 @@ void shutdown_signals_close(struct shutdown_signals *signals)
 {
     for (int i = 0; i < signals->count; i++)
         uv_close((uv_handle_t *)&signals->handles[i], NULL);
+}
+
+void daemon_init_process(void)
+{
+    stdio_fds_ensure_open();
+    signal(SIGPIPE, SIG_IGN);
+    signal(SIGUSR1, SIG_IGN);
 }
 
 void daemon_raise_file_limit(void)

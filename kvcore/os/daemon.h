@@ -22,6 +22,10 @@ int shutdown_signals_start(struct shutdown_signals *signals, uv_loop_t *loop, vo
 /* Closes the handlers. Accepts a zeroed struct. The struct must stay valid until the loop has ended. */
 void shutdown_signals_close(struct shutdown_signals *signals);
 
+/* The first call of a daemon: opens any closed standard descriptor, ignores SIGPIPE, and ignores SIGUSR1 until there is
+ * something to reload. */
+void daemon_init_process(void);
+
 /* Raises the soft limit on open files to the hard limit. */
 void daemon_raise_file_limit(void);
 

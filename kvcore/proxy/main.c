@@ -6,14 +6,11 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/os/daemon.h"
-#include "kvcore/os/stdio_fds.h"
 #include "kvcore/proxy/proxy.h"
 #include "kvcore/tls/tls.h"
 
-#include <argp.h>
 #include <stdio.h>
-
-const char *argp_program_version = "kvproxy " KVFS_VERSION;
+#include <unistd.h>
 
 enum { FIRST_ATTEMPT_MS = 1000 };
 
@@ -66,8 +63,7 @@ static int start(struct proxy_daemon *daemon, struct errmsg *errmsg)
     for (int i = 0; i < daemon->signals.count; i++)
         uv_unref((uv_handle_t *)&daemon->signals.handles[i]); /* a second signal must not interrupt the shutdown */
     if (rc == 0) {
-        printf("kvproxy %s ready:%.*s\n", KVFS_VERSION, (int)ready.len, ready.data);
-        fflush(stdout);
+        log_print(STDOUT_FILENO, "kvproxy %s ready:%.*s\n", KVFS_VERSION, (int)ready.len, ready.data);
     } else {
         stop(daemon);
     }
@@ -79,7 +75,7 @@ int main(int argc, char **argv)
 {
     static struct proxy_daemon daemon;
     struct errmsg errmsg = {0};
-    stdio_fds_ensure_open();
+    daemon_init_process();
     proxy_settings_read(argc, argv, &daemon.settings);
     log_open("kvproxy", daemon.settings.log_level);
     daemon_raise_file_limit();
@@ -87,7 +83,7 @@ int main(int argc, char **argv)
     uv_loop_init(&daemon.loop);
     int started = start(&daemon, &errmsg);
     if (started < 0)
-        fprintf(stderr, "kvproxy: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
+        log_print(STDERR_FILENO, "kvproxy: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     shutdown_signals_close(&daemon.signals);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);

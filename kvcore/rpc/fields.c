@@ -1,6 +1,7 @@
 #include "kvcore/rpc/fields.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
 
 #include <stdarg.h>
@@ -112,10 +113,12 @@ void fields_text(struct kv_fields *fields, const char *name, const char *format,
 
 void fields_add_server(struct kv_fields *fields, const char *mode, uint64_t uptime_ms)
 {
-    fields_identity(fields, "server.version", KVFS_VERSION, "The program's version.");
+    fields_identity(fields, "server.version", version_full, "The program's release and commit.");
     fields_identity(fields, "server.mode", mode, "The kind of program.");
     fields_number(fields, "server.pid", (uint64_t)getpid());
     fields_gauge(fields, "server.uptime_s", uptime_ms / 1000, "Time since the start.");
+    fields_counter(fields, "server.log_dropped", log_dropped_count(),
+                   "Log lines dropped because the log was not read.");
 }
 
 /* Moves a field to just after the earlier fields of its section. Several modules add to one section, and most decoders
