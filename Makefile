@@ -327,6 +327,7 @@ CONFIG_DIR := $(DESTDIR)$(SYSCONFDIR)/kvfs
 CONFIGS := kvcored.conf kvsentinel.conf kvproxy.conf
 CONFIG_TEXT = sed 's|/var/lib/kvfs|$(LOCALSTATEDIR)/lib/kvfs|; s|/etc/kvfs|$(SYSCONFDIR)/kvfs|' scripts/$$name
 MAN := $(PREFIX)/share/man
+MONITORING := $(PREFIX)/share/kvfs
 
 install: all
 	install -d $(DESTDIR)$(PREFIX)/bin $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(SBINDIR)
@@ -337,6 +338,7 @@ install: all
 		install -D -m 644 $$page $(DESTDIR)$(MAN)/man$${page##*.}/$${page##*/} || exit; done
 	for completion in $(wildcard scripts/completion/*.bash); do name=$${completion##*/}; \
 		install -D -m 644 $$completion $(DESTDIR)$(BASH_COMPLETIONS)/$${name%.bash} || exit; done
+	install -D -m 644 -t $(DESTDIR)$(MONITORING) $(wildcard scripts/monitoring/*)
 	ln -sf kvfs $(DESTDIR)$(BASH_COMPLETIONS)/mount.kvfs
 	ln -sf kvfs.8 $(DESTDIR)$(MAN)/man8/mount.kvfs.8
 	for unit in $(if $(SYSTEM_PREFIX),$(wildcard scripts/systemd/*)); do name=$${unit##*/}; install -d $(DESTDIR)$(UNITS) && \
@@ -348,7 +350,7 @@ install: all
 # Keeps the data, and any configuration file that was edited.
 uninstall:
 	rm -f $(addprefix $(DESTDIR)$(PREFIX)/bin/,kvcored kvsentinel kvproxy kv kvfs) $(DESTDIR)$(SBINDIR)/mount.kvfs
-	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs
+	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(MONITORING)
 	rm -f $(foreach section,1 5 8,$(patsubst docs/man/%,$(DESTDIR)$(MAN)/man$(section)/%,$(wildcard docs/man/*.$(section))))
 	rm -f $(patsubst scripts/completion/%.bash,$(DESTDIR)$(BASH_COMPLETIONS)/%,$(wildcard scripts/completion/*.bash))
 	rm -f $(DESTDIR)$(BASH_COMPLETIONS)/mount.kvfs $(DESTDIR)$(MAN)/man8/mount.kvfs.8

@@ -244,6 +244,7 @@ installed() {
     installed /usr
     grep -qx 'dir = "/var/lib/kvfs-sentinel"' "$T/root/etc/kvfs/kvsentinel.conf"
     grep -qx 'StateDirectory=kvfs-sentinel' "$T/root/usr/lib/systemd/system/kvsentinel.service"
+    ls "$T"/root/usr/share/kvfs/{alerts.yml,dashboard.json}
     exits 1 'write sentinels =' "$T/root/usr/bin/kvsentinel" -c "$T/root/etc/kvfs/kvsentinel.conf"
     exits 2 'no store given' "$T/root/usr/bin/kvproxy" -c "$T/root/etc/kvfs/kvproxy.conf"
     make -s -C "$KV_TOP" uninstall PREFIX=/usr DESTDIR="$T/root" SAN="${SAN:-}" 3>&-

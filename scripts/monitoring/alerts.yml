@@ -1,0 +1,244 @@
+# Prometheus alert rules for kvfs. They expect one scrape job for each store, with a name that starts with "kvfs".
+# docs/operating/monitoring.md shows the setup.
+groups:
+  - name: kvfs-availability
+    rules:
+      - alert: KvfsTargetDown
+        expr: up{job=~"kvfs.*"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Prometheus cannot scrape {{ $labels.instance }}'
+          description: >-
+            The process is down or unreachable, or the login or the certificate is rejected. See the page Targets of
+            Prometheus.
+
+      - alert: KvfsNoPrimary
+        expr: |
+          sum by (job, shard) (kvfs_replication_serving
+            * on (job, instance) group_left (shard) kvfs_replication_shard_info) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'No node of the shard {{ $labels.shard }} serves as its primary'
+          description: Run kv replicas at a member. See "A failover does not happen" in the troubleshooting guide.
+
+      - alert: KvfsShardDown
+        expr: max by (job, shard) (kvfs_sentinel_shard_up) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'No sentinel sees a primary of {{ $labels.shard }}'
+          description: kv sentinel status shows what the failover is waiting for.
+
+      - alert: KvfsRestarted
+        expr: resets(kvfs_server_uptime_seconds[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has restarted'
+          description: Unless the restart was planned, read the log of the process.
+
+      - alert: KvfsConnectionsRejected
+        expr: increase(kvfs_clients_refused_total[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} rejects connections'
+          description: Find the client with kv clients, or raise max-connections and the limit of open files.
+
+      - alert: KvfsRenameStalled
+        expr: kvfs_cluster_stalled == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A cross-shard rename at {{ $labels.instance }} is stalled'
+          description: Requests for its source key wait. kv info cluster has the reason.
+
+  - name: kvfs-replication
+    rules:
+      - alert: KvfsFailover
+        expr: increase(kvfs_replication_failovers_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has become the primary in a failover'
+          description: Repair the old primary. kv sentinel events has the details.
+
+      - alert: KvfsWritesMayBeLost
+        expr: increase(kvfs_replication_unclean_failovers_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} has become the primary, and may lack acknowledged writes'
+          description: Its log has the index from which writes may be missing.
+
+      - alert: KvfsTooFewInSync
+        expr: |
+          kvfs_replication_in_sync < kvfs_replication_min_in_sync
+            and on (job, instance) kvfs_replication_role{role="primary"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} rejects writes, because fewer than min-in-sync members are in sync'
+          description: kv replicas shows the state of each member.
+
+      - alert: KvfsReplicaOutOfSync
+        expr: kvfs_replicas_in_sync == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The replica {{ $labels.replica }} of {{ $labels.instance }} is not in sync'
+          description: It cannot take over without losing writes. kv replicas shows its state.
+
+      - alert: KvfsReplicaLagging
+        expr: kvfs_replication_behind_seconds > 30
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The replica {{ $labels.instance }} is {{ $value | humanizeDuration }} behind'
+          description: Reads from it are stale. Check its disk and its link to the primary.
+
+      - alert: KvfsSentinelNotWorking
+        expr: kvfs_sentinel_working == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The sentinel at {{ $labels.instance }} cannot take part in a failover'
+          description: It reaches no majority of the sentinels, or not etcd. Run kv sentinel check.
+
+      - alert: KvfsNextFailureIsFatal
+        expr: max by (job) (kvfs_sentinel_dangers) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A shard of {{ $labels.job }} would not survive the next failure'
+          description: kv sentinel check names the cause and the remedy.
+
+  - name: kvfs-memory-and-disk
+    rules:
+      - alert: KvfsStoreFull
+        expr: increase(kvfs_keyspace_refused_total[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} rejects writes, because it is full'
+          description: kv du shows what takes the memory. Delete keys, or raise maxmemory.
+
+      - alert: KvfsMemoryNearlyFull
+        expr: |
+          (kvfs_memory_used_bytes - kvfs_memory_not_counted_bytes) / kvfs_memory_max_bytes > 0.9
+            and on (job, instance) kvfs_memory_policy_info{policy="noeviction"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory, and does not evict'
+          description: kv du shows what takes the memory. Delete keys, or raise maxmemory.
+
+      - alert: KvfsCacheTooSmall
+        expr: |
+          rate(kvfs_keyspace_misses_total[10m]) > rate(kvfs_keyspace_hits_total[10m])
+            and rate(kvfs_keyspace_evicted_total[10m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} evicts keys, and most reads miss'
+          description: The data in use does not fit. Raise maxmemory, or add a shard.
+
+      - alert: KvfsLogFailed
+        expr: kvfs_persistence_log_failed == 1 or increase(kvfs_persistence_log_errors_total[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} cannot write its log'
+          description: The disk is full or failing. kv info persistence has the error.
+
+      - alert: KvfsSnapshotFailed
+        expr: increase(kvfs_persistence_snapshots_failed_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'A snapshot at {{ $labels.instance }} has failed'
+          description: The log grows until a snapshot succeeds. kv info persistence has the error.
+
+      - alert: KvfsDiskNearlyFull
+        expr: kvfs_persistence_disk_free_bytes < 1.5 * kvfs_persistence_disk_reserved_bytes + 100e6
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} has little more space than the next snapshot needs'
+          description: Writes will soon fail. Free some space.
+
+      - alert: KvfsSlowDisk
+        expr: histogram_quantile(0.99, rate(kvfs_persistence_log_sync_duration_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Syncs of the log at {{ $labels.instance }} take {{ $value | humanizeDuration }}'
+          description: The disk is overloaded or failing. kv slowlog shows the requests that waited for it.
+
+  - name: kvfs-clients
+    rules:
+      - alert: KvfsSlowRequests
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(kvfs_latency_seconds_bucket[5m]))) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'One request in a hundred at {{ $labels.instance }} takes {{ $value | humanizeDuration }} or more'
+          description: kv slowlog shows what the requests waited for.
+
+      - alert: KvfsMountDelaysWriters
+        expr: increase(kvfs_leases_timeouts_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'A mount of {{ $labels.instance }} was unresponsive for longer than its lease'
+          description: Writes may have waited for it. kv slowlog names the mount.
+
+      - alert: KvfsMountDisconnected
+        expr: kvfs_mount_connected == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The mount {{ $labels.instance }} has no connection to its store'
+          description: Its calls wait or fail. The mount logs the reason to syslog.
+
+      - alert: KvfsMountLostWrites
+        expr: increase(kvfs_mount_writeback_lost_changes_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: 'The mount {{ $labels.instance }} has lost buffered writes'
+          description: The mount logs the reason to syslog.
+
+      - alert: KvfsProxyDisconnected
+        expr: kvfs_proxy_connected == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The proxy {{ $labels.instance }} has no connection to its store'
+          description: The log of the proxy has the reason.
+
+      - alert: KvfsProxyEjectedNodes
+        expr: kvfs_proxy_ejected > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The proxy {{ $labels.instance }} has ejected a node'
+          description: The keys of that node are missing until it is back.
+
+  - name: kvfs-access
+    rules:
+      - alert: KvfsCertificateExpiresSoon
+        expr: kvfs_clients_tls_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: 'The certificate of {{ $labels.instance }} expires within two weeks'
+          description: Replace the certificate and key files.
+
+      - alert: KvfsUsersFileRejected
+        expr: kvfs_clients_users_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot load its users file, and uses the previous version'
+          description: kv info --node clients has the error.
+
+      - alert: KvfsLoginsFail
+        expr: rate(kvfs_clients_wrong_passwords_total[5m]) + rate(kvfs_clients_tls_failures_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Logins at {{ $labels.instance }} keep failing'
+          description: A client is misconfigured, or someone is guessing passwords. The log has the addresses.
