@@ -38,7 +38,7 @@ endif
 pkg_config = $(eval $1 := $(shell pkg-config $2))$($1)
 # The pkg-config name is msgpack-c since version 6, and msgpack before.
 CORE_PACKAGES := libuv $$(pkg-config --exists msgpack-c && echo msgpack-c || echo msgpack) \
-	jansson libxxhash libisal liburing libarchive libssl libcrypto libcrypt
+	jansson libxxhash libisal liburing libarchive libssl libcrypto libcrypt libmicrohttpd
 CORE_CFLAGS = $(call pkg_config,CORE_CFLAGS,--cflags $(CORE_PACKAGES))
 CORE_LIBS = $(call pkg_config,CORE_LIBS,--libs $(CORE_PACKAGES))
 FUSE_CFLAGS = $(call pkg_config,FUSE_CFLAGS,--cflags fuse3)

@@ -21,10 +21,13 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
+#include "kvcore/http/http.h"
 #include "kvcore/os/signal_state.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/server/embedded.h"
+#include "kvcore/store/ops/status.h"
 #include "kvcore/tls/tls.h"
+#include "kvcore/topology/readiness.h"
 
 #include <signal.h>
 #include <stdio.h>
@@ -53,6 +56,9 @@ struct kvfs {
     bool denies_write;                /* the user who runs kvfs may not write to the mount */
     struct lock_release lock_release; /* used only with a server */
     struct writeback writeback;       /* used only with the option writeback */
+    struct auth *http_auth;           /* NULL without the option http */
+    struct http_server *http;         /* likewise */
+    bool is_stopping;
     int exit_code;
 };
 
@@ -97,6 +103,7 @@ static int print_help(void)
 {
     enum { HELP_COLUMN = 21 };
     fputs(usage, stdout);
+    settings_print_help(stdout, &http_settings_table, "  -o ", HELP_COLUMN);
     puts("\nTLS, as in kv(1):");
     settings_print_help(stdout, &tls_client_table, "  -o ", HELP_COLUMN);
     puts("\nFor an embedded store, as in kvcored.conf(5):");
@@ -151,6 +158,71 @@ static void on_inuse_query(struct embedded_hooks *watcher)
 }
 
 static void pause_replies(void *user, bool paused) { embedded_pause_replies(((struct kvfs *)user)->embedded, paused); }
+
+/* --- the HTTP server --- */
+
+static void add_store_info(void *user, struct kv_fields *fields)
+{
+    store_add_info(embedded_store(((struct kvfs *)user)->embedded), fields);
+}
+
+static void add_mount_stats(void *user, struct kv_fields *fields)
+{
+    struct kvfs *kvfs = user;
+    http_server_add_info(kvfs->http, fields);
+}
+
+static bool is_ready(void *user, struct errmsg *reason)
+{
+    struct kvfs *kvfs = user;
+    if (kvfs->embedded && !kvfs->is_stopping)
+        return store_is_ready(embedded_store(kvfs->embedded), reason);
+    const struct client_condition condition = {.is_stopping = kvfs->is_stopping,
+                                               .is_connected = backend_connected(kvfs->fs.backend),
+                                               .is_responsive = kvfs->client && client_is_responsive(kvfs->client)};
+    return readiness_of_client(&condition, reason);
+}
+
+/* A mount knows no credentials but its own, so its HTTP server demands the mount's password and presents the mount's
+ * certificate. */
+static int configure_http_auth(struct kvfs *kvfs, struct errmsg *errmsg)
+{
+    static const struct auth_events events = {.server_kind = "mount"};
+    const struct options *options = &kvfs->options;
+    struct auth_config config = {.tls = options->tls};
+    memcpy(config.password, options->store.login.password, sizeof config.password);
+    for (unsigned i = 0; i < options->http.listen_count; i++)
+        if (options->store.is_secure && !config.tls.cert[0] && !address_is_loopback(options->http.listen[i].host))
+            return errmsg_set(errmsg, -EACCES,
+                              "refuses to serve HTTP on %s without TLS, which would expose the password of a store "
+                              "that uses TLS: set tls-cert-file, or use 127.0.0.1",
+                              options->http.listen[i].host);
+    int rc = http_settings_check(&options->http, &config, errmsg);
+    if (rc == 0 && (rc = auth_new(&kvfs->loop, &events, kvfs, &kvfs->http_auth)) < 0)
+        errmsg_set(errmsg, rc, "%s", error_text(rc));
+    return rc < 0 ? rc : auth_configure(kvfs->http_auth, &config, errmsg);
+}
+
+static int open_http(struct kvfs *kvfs, struct errmsg *errmsg)
+{
+    if (!kvfs->options.http.listen_count)
+        return 0;
+    int rc = configure_http_auth(kvfs, errmsg);
+    const struct http_options options = {.settings = &kvfs->options.http,
+                                         .auth = kvfs->http_auth,
+                                         .main_user = kvfs->options.store.login.user,
+                                         .add_info = kvfs->embedded ? add_store_info : NULL,
+                                         .add_mount_stats = add_mount_stats,
+                                         .is_ready = is_ready,
+                                         .owner = kvfs};
+    return rc < 0 ? rc : http_server_new(&kvfs->loop, &options, &kvfs->http, errmsg);
+}
+
+static void close_http(struct kvfs *kvfs)
+{
+    http_server_free(kvfs->http);
+    auth_free(kvfs->http_auth);
+}
 
 /* --- after FUSE_INIT --- */
 
@@ -216,6 +288,7 @@ static void on_embedded_closed(void *user, int error)
 static void on_events_stopped(void *user)
 {
     struct kvfs *kvfs = user;
+    close_http(kvfs);
     device_close(&kvfs->device);
     store_events_close(&kvfs->events);
     if (kvfs->fs.lock_release)
@@ -244,6 +317,7 @@ static void on_end(struct device *device, int error)
     if (error)
         log_error("%s: FUSE device error: %s", kvfs->fs.mountpoint, error_text(error));
     kvfs->exit_code = error ? 1 : 0;
+    kvfs->is_stopping = true;
     writeback_stop(&kvfs->fs, kvfs->options.timeo_ms, on_written_back, kvfs);
 }
 
@@ -398,7 +472,12 @@ static int mount_store(struct kvfs *kvfs)
                                      .user = &kvfs->fs};
     if (kvfs->client && lock_release_init(&kvfs->lock_release, &kvfs->loop, &mount))
         kvfs->fs.lock_release = &kvfs->lock_release;
-    kvfs->fs.control.config = options_text(options);
+    rc = open_http(kvfs, &errmsg);
+    if (rc < 0) {
+        fail(1, "%s", errmsg.text);
+        goto err_fs;
+    }
+    kvfs->fs.control.config = options_text(options, kvfs->http ? http_server_url(kvfs->http) : NULL);
     kvfs->device.on_ready = on_ready;
     kvfs->device.on_batch = kvfs->client ? on_batch : NULL;
     kvfs->device.on_end = on_end;
@@ -418,6 +497,7 @@ static int mount_store(struct kvfs *kvfs)
     return 0;
 
 err_fs:
+    close_http(kvfs);
     if (kvfs->fs.lock_release)
         lock_release_close(&kvfs->lock_release);
     fs_close(&kvfs->fs);

@@ -181,7 +181,7 @@ static int parse_user(struct parse *parse, const char *name)
     return 0;
 }
 
-/* Parses a TLS setting, or records a setting of the embedded store, whose value main.c parses. */
+/* Parses a TLS or HTTP setting, or records a setting of the embedded store, whose value main.c parses. */
 static int parse_setting(struct parse *parse, const char *option)
 {
     char name[64];
@@ -189,6 +189,9 @@ static int parse_setting(struct parse *parse, const char *option)
     snprintf(name, sizeof name, "%.*s", (int)(equals - option), option);
     if (settings_find(&tls_client_table, name))
         return settings_set(&tls_client_table, &parse->connect.tls, name, equals + (*equals == '='), parse->errmsg);
+    if (settings_find(&http_settings_table, name))
+        return settings_set(&http_settings_table, &parse->options->http, name, equals + (*equals == '='),
+                            parse->errmsg);
     if (*equals && settings_find(parse->store_table, name))
         return buf_append(&parse->options->store_options, option, strlen(option) + 1);
     return reject_unknown(parse, option);
@@ -356,14 +359,15 @@ static int make_absolute(struct parse *parse, const char *path, char *ret_path, 
     return (size_t)len < path_bytes ? 0 : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", path);
 }
 
-/* Without a password and without TLS, user= is taken to be mount(8)'s own option, and is ignored. */
+/* Without a password and without TLS, user= is taken to be mount(8)'s own option, and is ignored. With an embedded
+ * store, a password serves only the HTTP server. */
 static int resolve_credentials(struct parse *parse, struct address *store)
 {
     struct connect_options *connect = &parse->connect;
     connect->user = parse->user[0] ? parse->user : NULL;
     connect->password_file = parse->password_file[0] ? parse->password_file : NULL;
     connect->user_needs_password = true;
-    if (connect->password_file && store->kind == ADDRESS_DIRECTORY)
+    if (connect->password_file && store->kind == ADDRESS_DIRECTORY && !parse->options->http.listen_count)
         return errmsg_set(parse->errmsg, -EINVAL, "option password-file: an embedded store has no password");
     int rc = connect_options_resolve_tls(connect, store, parse->errmsg);
     if (rc == 0)
@@ -485,7 +489,7 @@ void options_close(struct options *options)
     buf_close(&options->store_options);
 }
 
-char *options_text(const struct options *options)
+char *options_text(const struct options *options, const char *http_url)
 {
     const struct attr_view *view = &options->view;
     struct buf text = {0};
@@ -495,6 +499,8 @@ char *options_text(const struct options *options)
         rc = buf_printf(&text, "timeo: %u\n", options->timeout_ms / 1000);
     if (rc == 0 && options->store.login.user[0])
         rc = buf_printf(&text, "user: %s\n", options->store.login.user);
+    if (rc == 0 && http_url)
+        rc = buf_printf(&text, "http: %s\n", http_url);
     if (rc == 0 && options->from_replica)
         rc = buf_printf(&text, "replica: yes\n");
     if (rc == 0 && options->cache_bytes != CACHE_DEFAULT_BYTES)

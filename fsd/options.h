@@ -12,12 +12,14 @@
 #include "fsd/cache/attr.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/base/errmsg.h"
+#include "kvcore/http/settings.h"
 #include "kvcore/tls/settings.h"
 #include "kvcore/topology/address.h"
 
 struct options {
     struct address store; /* main.c adds the TLS context */
     struct tls_settings tls;
+    struct http_settings http;
     char mountpoint[4096]; /* an absolute path */
     struct attr_view view;
     uint32_t timeout_ms;  /* the request timeout; 0 for a hard mount, whose requests wait indefinitely */
@@ -46,7 +48,8 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
                   struct options *ret_options, struct errmsg *errmsg);
 void options_close(struct options *options);
 
-/* Returns the effective options as "name: value" lines, which the caller must free, or NULL if memory runs out. */
-char *options_text(const struct options *options);
+/* Returns the effective options as "name: value" lines, which the caller must free, or NULL if memory runs out.
+ * `http_url` is the address of the mount's HTTP server, or NULL. */
+char *options_text(const struct options *options, const char *http_url);
 
 #endif

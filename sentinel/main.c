@@ -23,9 +23,22 @@ struct kvsentinel {
     struct shutdown_signals signals;
 };
 
+enum { OPTION_HTTP = 256 };
+
+struct arguments {
+    const char *path;          /* the configuration file */
+    struct http_settings http; /* replaces the file's setting, unless it is empty */
+};
+
 static error_t parse_option(int key, char *arg, struct argp_state *state)
 {
-    const char **path = state->input;
+    struct arguments *arguments = state->input;
+    const char **path = &arguments->path;
+    struct errmsg errmsg;
+    if (key == OPTION_HTTP && settings_set(&http_settings_table, &arguments->http, "http", arg, &errmsg) < 0)
+        argp_error(state, "%s", errmsg.text);
+    if (key == OPTION_HTTP)
+        return 0;
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* does not return */
     if (key == 'V') {
@@ -42,11 +55,15 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     return 0;
 }
 
-/* Returns the path of the configuration file. Exits on a usage error. */
-static const char *read_command_line(int argc, char **argv)
+/* Exits on a usage error. */
+static void read_command_line(int argc, char **argv, struct arguments *arguments)
 {
     static const struct argp_option options[] = {
         {.name = "config", .key = 'c', .arg = "FILE", .doc = "read settings from FILE; see kvsentinel.conf(5)"},
+        {.name = "http",
+         .key = OPTION_HTTP,
+         .arg = "HOST:PORT",
+         .doc = "serve metrics, probes and a status page over HTTP"},
         {.key = 'h', .flags = OPTION_HIDDEN},
         {.name = "version", .key = 'V', .doc = "Print program version", .group = -1},
         {0}};
@@ -56,10 +73,8 @@ static const char *read_command_line(int argc, char **argv)
         .args_doc = "[FILE]",
         .doc = "A kvfs sentinel: monitors shards with the other sentinels, and promotes a replica if a primary fails.\v"
                "kvsentinel stays in the foreground and stops on SIGTERM. See kvsentinel(8)."};
-    const char *path = NULL;
     argp_err_exit_status = 2;
-    argp_parse(&argp, argc, argv, 0, NULL, &path);
-    return path;
+    argp_parse(&argp, argc, argv, 0, NULL, arguments);
 }
 
 static void stop(void *user)
@@ -90,10 +105,14 @@ static int start(struct kvsentinel *daemon, struct errmsg *errmsg)
 int main(int argc, char **argv)
 {
     static struct kvsentinel daemon;
+    static struct arguments arguments;
     struct errmsg errmsg = {0};
     daemon_init_process();
     settings_init(&daemon.settings);
-    int rc = settings_read(&daemon.settings, read_command_line(argc, argv), &errmsg);
+    read_command_line(argc, argv, &arguments);
+    int rc = settings_read(&daemon.settings, arguments.path, &errmsg);
+    if (arguments.http.listen_count)
+        daemon.settings.http = arguments.http;
     if (rc == 0)
         rc = settings_check(&daemon.settings, &errmsg);
     log_open("kvsentinel", daemon.settings.log_level);

@@ -7,6 +7,7 @@
 #include "kvcore/net/socket_address.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/member_address.h"
+#include "kvcore/topology/readiness.h"
 #include "sentinel/sentinel_internal.h"
 
 #include <stdio.h>
@@ -336,6 +337,14 @@ static void on_info(struct sentinel_conn *client, const struct message *message)
         send_fields(client, message, &fields);
 }
 
+static void on_ready(struct sentinel_conn *client, const struct message *message)
+{
+    struct errmsg reason;
+    struct kv_fields fields = begin_fields(client->sentinel);
+    readiness_add_fields(&fields, status_is_ready(client->sentinel, &reason), &reason);
+    send_fields(client, message, &fields);
+}
+
 static void dispatch(struct sentinel_conn *client, const struct message *message)
 {
     switch (message->request.op) {
@@ -347,6 +356,9 @@ static void dispatch(struct sentinel_conn *client, const struct message *message
         break;
     case KV_OP_INFO:
         on_info(client, message);
+        break;
+    case KV_OP_READY:
+        on_ready(client, message);
         break;
     case KV_OP_REGISTER:
         on_register(client, message);

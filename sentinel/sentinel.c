@@ -35,6 +35,8 @@ struct monitor_io *sentinel_find(struct sentinel *sentinel, struct bytes name)
     return NULL;
 }
 
+struct http_server *sentinel_http(const struct sentinel *sentinel) { return sentinel->http; }
+
 struct bytes sentinel_addresses(const struct sentinel *sentinel) { return buf_bytes(&sentinel->addresses); }
 
 /* --- shutdown --- */
@@ -88,6 +90,8 @@ void sentinel_free(struct sentinel *sentinel)
         close_timer(sentinel, &sentinel->monitors[i]->timer);
     close_timer(sentinel, &sentinel->discovery.timer);
     listeners_close(&sentinel->listeners);
+    http_server_free(sentinel->http);
+    sentinel->http = NULL;
     LIST_FOREACH(client, &sentinel->clients, list)
         conn_close(&client->conn, 0);
     sentinel->open += 1 + (sentinel->registers != NULL);
@@ -135,6 +139,19 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
 
 /* --- startup --- */
 
+static void add_info(void *sentinel, struct kv_fields *fields) { sentinel_add_info(sentinel, fields); }
+static bool is_ready(void *sentinel, struct errmsg *reason) { return status_is_ready(sentinel, reason); }
+
+static int open_http(struct sentinel *sentinel, struct errmsg *errmsg)
+{
+    const struct http_options options = {.settings = &sentinel->settings->http,
+                                         .auth = sentinel->auth,
+                                         .add_info = add_info,
+                                         .is_ready = is_ready,
+                                         .owner = sentinel};
+    return http_server_new(sentinel->loop, &options, &sentinel->http, errmsg);
+}
+
 static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, struct errmsg *errmsg)
 {
     static const struct auth_events auth_events = {.server_kind = "sentinel"};
@@ -146,6 +163,8 @@ static int start(struct sentinel *sentinel, sentinel_registers_new *registers_ne
     if (rc == 0)
         rc = listeners_add_all(&sentinel->listeners, settings->listen, settings->listen_count, "",
                                auth_config_scheme(&settings->auth), &sentinel->addresses, errmsg);
+    if (rc == 0)
+        rc = open_http(sentinel, errmsg);
     if (rc == 0)
         rc = registers_new(sentinel->loop, settings, &sentinel->registers, errmsg);
     for (uint32_t i = 0; rc == 0 && i < settings->monitor_count; i++)

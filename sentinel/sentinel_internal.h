@@ -4,6 +4,7 @@
 
 #include "kvcore/auth/auth.h"
 #include "kvcore/client/link/peers.h"
+#include "kvcore/http/http.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/slot_map.h"
@@ -58,6 +59,7 @@ struct sentinel {
     struct peers peers;
     struct auth *auth;
     struct listeners listeners;
+    struct http_server *http; /* NULL without the setting `http` */
     struct buf addresses;
     struct conn_group conns;
     LIST_HEAD(, sentinel_conn) clients;
@@ -118,6 +120,9 @@ void sentinel_peers_build_reply(struct sentinel *sentinel, const struct vote_req
 void requests_on_message(struct conn *conn, const struct message *message);
 
 /* --- status.c --- */
+
+/* Returns whether the sentinel is ready (readiness.h). If not, sets `reason`. */
+bool status_is_ready(const struct sentinel *sentinel, struct errmsg *reason);
 
 /* Adds the reply rows for `shards`, `nodes`, `sentinels`, `events` or `advice`. `only` restricts them to one shard, and
  * may be NULL. */

@@ -2,6 +2,7 @@
 #include "sentinel/sentinel_internal.h"
 
 #include "kvcore/os/clock.h"
+#include "kvcore/topology/readiness.h"
 
 #include <stdio.h>
 
@@ -184,4 +185,15 @@ void sentinel_add_info(struct sentinel *sentinel, struct kv_fields *fields)
     summary_add_info(&summary, fields);
     auth_add_info(sentinel->auth, sentinel->client_count, CONNECTIONS_DEFAULT, fields);
     conn_group_add_info(&sentinel->conns, fields);
+    http_server_add_info(sentinel->http, fields);
+}
+
+bool status_is_ready(const struct sentinel *sentinel, struct errmsg *reason)
+{
+    const struct sentinel_peers *peers = &sentinel->peer_table;
+    const struct sentinel_condition condition = {.registers_error = sentinel->registers->last_error,
+                                                 .needs_majority = sentinel->registers->ops->serve,
+                                                 .available = health_check_count_available(peers),
+                                                 .count = peers->count};
+    return readiness_of_sentinel(&condition, reason);
 }

@@ -128,7 +128,7 @@ static void on_timer(uv_timer_t *timer)
 void auth_update_timer(struct auth *auth)
 {
     const struct auth_conn *first = TAILQ_FIRST(&auth->unauthenticated), *pending = TAILQ_FIRST(&auth->pending);
-    if (!first && !pending)
+    if (!first && !pending && TAILQ_EMPTY(&auth->waiting))
         return;
     uint64_t due_ms = first ? first->deadline_ms : UINT64_MAX;
     if (pending && pending->pending_deadline_ms < due_ms)
@@ -153,16 +153,37 @@ static bool identify_peer(struct auth_conn *client)
     return address_is_loopback(host);
 }
 
-void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *conn)
+static void attach(struct auth *auth, struct auth_conn *client, struct conn *conn)
 {
     client->auth = auth;
     client->conn = conn;
-    bool is_loopback = identify_peer(client);
+    client->is_loopback = identify_peer(client);
     if (conn->handle.type == UV_TCP) {
         conn_offer_tls(conn, auth->tls);
         client->needs_tls = auth->tls && auth->plaintext != TLS_PLAINTEXT_ANYWHERE &&
-                            (!is_loopback || auth->plaintext == TLS_PLAINTEXT_NOWHERE);
+                            (!client->is_loopback || auth->plaintext == TLS_PLAINTEXT_NOWHERE);
     }
+}
+
+void auth_conn_init_external(struct auth *auth, struct auth_conn *client, struct conn *conn)
+{
+    attach(auth, client, conn);
+    conn->waives_certificate = true;
+}
+
+struct auth_requirements auth_requirements_of(const struct auth_conn *client)
+{
+    return (struct auth_requirements){.is_loopback = client->is_loopback,
+                                      .tls = client->needs_tls,
+                                      .certificate = client->auth->requires_certificate,
+                                      .password = client->auth->password[0]};
+}
+
+bool auth_has_tls(const struct auth *auth) { return auth->tls; }
+
+void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *conn)
+{
+    attach(auth, client, conn);
     if (!auth->password[0] && !client->needs_tls) {
         auth_admit(client, NULL, NULL);
         return;
@@ -371,6 +392,7 @@ int auth_configure(struct auth *auth, const struct auth_config *settings, struct
     random_fill(&auth->seed, sizeof auth->seed);
     memcpy(auth->password, settings->password, sizeof auth->password);
     auth->plaintext = settings->tls.plaintext;
+    auth->requires_certificate = tls_settings_auth(&settings->tls) == TLS_AUTH_REQUIRED;
     if (settings->tls.cert[0])
         rc = tls_new(&settings->tls, TLS_SERVER, &auth->tls, errmsg);
     if (rc == 0 && settings->users_path[0])

@@ -40,7 +40,7 @@ struct auth_conn {
     const struct user *user; /* NULL means full access; the pointer changes with each on_users */
     char peer[56];           /* the peer's address as text (endpoint_of_peer) */
     /* The fields below are private. */
-    bool is_listed, needs_tls;
+    bool is_listed, is_loopback, needs_tls;
     uint8_t messages;
     struct conn *conn;
     struct auth *auth;
@@ -124,6 +124,35 @@ static inline bool auth_allows(const struct auth_conn *client, const struct kv_r
 {
     return auth_is_admin(client) || (observation_is_allowed(client->user) && observation_matches(request));
 }
+
+/* --- connections with another protocol, which share the certificate, the passwords and the throttle --- */
+
+/* What the server's settings demand of one connection. */
+struct auth_requirements {
+    bool is_loopback; /* the peer's address */
+    bool tls;
+    bool certificate; /* if the connection uses TLS */
+    bool password;
+};
+
+/* Identifies the peer of an accepted connection and offers it TLS, with or without a client certificate. The caller
+ * enforces auth_requirements_of and its own limits, and calls auth_conn_close. */
+void auth_conn_init_external(struct auth *auth, struct auth_conn *client, struct conn *conn);
+struct auth_requirements auth_requirements_of(const struct auth_conn *client);
+
+/* `rc` is 0, KV_NOAUTH, KV_BUSY if the login is throttled, or -ENOMEM. `user` is borrowed for the call, and is NULL for
+ * the main password. */
+typedef void auth_on_checked(struct auth_conn *client, int rc, const struct user *user);
+
+/* Checks the password of a user, or the main password if `name` is empty. on_checked fires once, possibly inside this
+ * call, unless the connection closes first. */
+void auth_check_password(struct auth_conn *client, struct bytes name, struct bytes password,
+                         auth_on_checked *on_checked);
+
+bool auth_has_tls(const struct auth *auth);
+
+/* Returns whether the connection's descriptor is among those that are reserved below RLIMIT_NOFILE. */
+bool auth_is_near_file_limit(const struct conn *conn);
 
 /* Adds the authentication counters to the section `clients` of `info`. */
 void auth_add_info(const struct auth *auth, uint64_t connections, uint64_t connections_max, struct kv_fields *fields);

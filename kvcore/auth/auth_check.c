@@ -45,9 +45,10 @@ struct password_check {
     char password[PASSWORD_BYTES]; /* "" if too long or otherwise invalid */
     char hash[USER_HASH_BYTES];    /* the hash that the password is compared with */
     uint64_t digest;
-    bool skips_delay;  /* a failure is reported without delay */
-    uint64_t until_ms; /* end of the failure delay; before that, of the wait for the throttle */
-    struct buf hello;  /* the encoded request; empty while the original is still being handled */
+    bool skips_delay;            /* a failure is reported without delay */
+    uint64_t until_ms;           /* end of the failure delay; before that, of the wait for the throttle */
+    struct buf hello;            /* the encoded request; empty while the original is still being handled */
+    auth_on_checked *on_checked; /* replaces `hello` for auth_check_password */
     uv_work_t work;
     int result; /* result of password_hash_check */
 };
@@ -230,8 +231,8 @@ static bool is_finished(const struct password_check *check)
     return check->state == CHECK_PASSED || check->state == CHECK_BUSY;
 }
 
-/* Authenticates the client or sends the error reply. Returns whether the client is authenticated. */
-static bool deliver_result(struct password_check *check, const struct message *hello)
+/* Returns the result of a finished check as an error code, and logs a throttled login. */
+static int take_result(const struct password_check *check)
 {
     /* a NULL user would have full access */
     CHECK(check->state != CHECK_PASSED || !check->is_for_user || user_of(check));
@@ -239,7 +240,24 @@ static bool deliver_result(struct password_check *check, const struct message *h
         check->auth->dropped++;
         auth_log_failure(check->client, "login throttled: too many wrong passwords from this address");
     }
-    if (check->state == CHECK_PASSED)
+    return check->state == CHECK_PASSED ? 0 : check->state == CHECK_BUSY ? KV_BUSY : KV_NOAUTH;
+}
+
+/* Frees the check first, because the callback may close the connection. */
+static void finish_external(struct password_check *check)
+{
+    struct auth_conn *client = check->client;
+    auth_on_checked *on_checked = check->on_checked;
+    int rc = take_result(check);
+    const struct user *user = rc == 0 ? user_of(check) : NULL;
+    check_free(check);
+    on_checked(client, rc, user);
+}
+
+/* Authenticates the client or sends the error reply. Returns whether the client is authenticated. */
+static bool deliver_result(struct password_check *check, const struct message *hello)
+{
+    if (take_result(check) == 0)
         auth_admit(check->client, user_of(check), &hello->request);
     else if (hello->type == MESSAGE_REQUEST && check->state == CHECK_BUSY)
         auth_reply_error(check->client, hello->id, KV_BUSY,
@@ -258,6 +276,10 @@ static void finish_or_requeue(struct password_check *check)
     struct message hello;
     if (conn && !conn->closing && !is_finished(check)) {
         enqueue(check);
+        return;
+    }
+    if (conn && !conn->closing && check->on_checked) {
+        finish_external(check);
         return;
     }
     if (conn && !conn->closing) {
@@ -320,12 +342,11 @@ static bool is_daemon(const struct kv_request *hello)
            (bytes_equal(hello->name, bytes_of("kvcored")) || bytes_equal(hello->name, bytes_of("kvsentinel")));
 }
 
-static struct password_check *check_new(struct auth_conn *client, const struct kv_request *hello)
+static struct password_check *check_new(struct auth_conn *client, struct bytes name, struct bytes password)
 {
     struct password_check *check = calloc(1, sizeof *check);
     if (!check)
         return NULL;
-    struct bytes name = hello->options & KV_OPT_USER ? hello->user : bytes_of("");
     check->auth = client->auth;
     check->client = client;
     /* The server's own password is throttled under a different address, so that guesses at user passwords do not delay
@@ -335,20 +356,16 @@ static struct password_check *check_new(struct auth_conn *client, const struct k
     check->key.name = XXH3_64bits_withSeed(name.data, name.len, client->auth->seed);
     check->until_ms = uv_now(client->auth->loop) + THROTTLE_WAIT_MS_MAX;
     check->is_for_user = name.len;
-    check->skips_delay = is_daemon(hello);
     copy_string(check->name, sizeof check->name, name);
-    copy_string(check->password, sizeof check->password, hello->value);
+    copy_string(check->password, sizeof check->password, password);
     return check;
 }
 
-bool auth_check_start(struct auth_conn *client, const struct message *hello)
+/* Decides a new check if that needs neither a hash nor a wait. */
+static void try_immediately(struct password_check *check)
 {
-    struct password_check *check = check_new(client, &hello->request);
-    if (!check) {
-        conn_close(client->conn, -ENOMEM);
-        return false;
-    }
-    if (check->is_for_user)
+    const struct auth_conn *client = check->client;
+    if (check->is_for_user && client->auth->users_file)
         users_file_check(client->auth->users_file);
     bool is_long = strlen(check->is_for_user ? check->password : client->auth->password) >= PASSWORD_UNGUESSABLE_BYTES;
     if (is_long && is_verified(check))
@@ -357,6 +374,45 @@ bool auth_check_start(struct auth_conn *client, const struct message *hello)
         record_failure(check);
     else
         try_without_hashing(check);
+}
+
+static void continue_later(struct password_check *check)
+{
+    check->client->check = check;
+    if (check->state == CHECK_WAITING)
+        TAILQ_INSERT_HEAD(&check->auth->waiting, check, list);
+    else
+        enqueue(check);
+    auth_update_timer(check->auth);
+}
+
+void auth_check_password(struct auth_conn *client, struct bytes name, struct bytes password,
+                         auth_on_checked *on_checked)
+{
+    struct password_check *check = check_new(client, name, password);
+    if (!check) {
+        on_checked(client, -ENOMEM, NULL);
+        return;
+    }
+    check->on_checked = on_checked;
+    try_immediately(check);
+    if (is_finished(check))
+        finish_external(check);
+    else
+        continue_later(check);
+}
+
+bool auth_check_start(struct auth_conn *client, const struct message *hello)
+{
+    const struct kv_request *request = &hello->request;
+    struct password_check *check =
+        check_new(client, request->options & KV_OPT_USER ? request->user : bytes_of(""), request->value);
+    if (!check) {
+        conn_close(client->conn, -ENOMEM);
+        return false;
+    }
+    check->skips_delay = is_daemon(request);
+    try_immediately(check);
     if (is_finished(check)) {
         bool is_authenticated = deliver_result(check, hello);
         check_free(check);
@@ -366,12 +422,7 @@ bool auth_check_start(struct auth_conn *client, const struct message *hello)
                                             : encode_notification(&check->hello, &hello->request);
     if (rc < 0)
         conn_close(client->conn, rc);
-    client->check = check;
     conn_pause(client->conn, true);
-    if (check->state == CHECK_WAITING)
-        TAILQ_INSERT_HEAD(&client->auth->waiting, check, list);
-    else
-        enqueue(check);
-    auth_update_timer(client->auth);
+    continue_later(check);
     return false;
 }

@@ -21,6 +21,7 @@ struct auth {
     char password[PASSWORD_BYTES];
     struct tls *tls; /* NULL without a certificate */
     enum tls_plaintext plaintext;
+    bool requires_certificate;
     struct users_file *users_file; /* NULL without a users file */
     uint64_t users_fingerprint;    /* reported by `info` */
     uint8_t secret[32];            /* key for password digests */

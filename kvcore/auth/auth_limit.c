@@ -58,6 +58,13 @@ void auth_warn_file_limit(uint32_t clients_max)
                     (unsigned long long)budget.limit, clients_max, (unsigned long long)budget.client_fds);
 }
 
+bool auth_is_near_file_limit(const struct conn *conn)
+{
+    uv_os_fd_t fd = 0;
+    uv_fileno(&conn->handle, &fd);
+    return (uint64_t)fd >= read_budget().client_fds;
+}
+
 static void describe_limit(const struct auth_conn *client, char *text, size_t text_bytes)
 {
     if (client->exceeds_files)
@@ -115,10 +122,8 @@ void auth_limit_accept(struct auth_conn *client, uint64_t open_count, uint32_t c
 {
     struct auth *auth = client->auth;
     const struct fd_budget budget = read_budget();
-    uv_os_fd_t fd = 0;
-    uv_fileno(&client->conn->handle, &fd);
     auth->clients_max = clients_max;
-    client->exceeds_files = (uint64_t)fd >= budget.client_fds;
+    client->exceeds_files = auth_is_near_file_limit(client->conn);
     if (!client->exceeds_files && open_count - auth->beyond_limit <= clients_max)
         return;
     /* Eviction cannot lower this connection's descriptor, but it frees one for the client's next attempt. */
@@ -145,7 +150,7 @@ static bool is_admin_command(enum kv_op op)
 {
     return kv_op_info(op)->flags & (KV_OP_M | KV_OP_S) || op == KV_OP_INFO || op == KV_OP_CLIENTS || op == KV_OP_KILL ||
            op == KV_OP_SNAPSHOT || op == KV_OP_SLOT_MAP || op == KV_OP_SLOT_LIST || op == KV_OP_TIES ||
-           op == KV_OP_JOIN;
+           op == KV_OP_JOIN || op == KV_OP_READY;
 }
 
 static bool is_named(const struct kv_request *hello, const char *name)

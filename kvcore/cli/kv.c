@@ -248,6 +248,10 @@ static const struct command commands[] = {
      "  -c, --count COUNT          send COUNT pings and print their round-trip times\n"
      "  -i, --interval DURATION    time between pings (default 1s)\n",
      run_ping},
+    {"ready", "[-w DURATION]", "Check whether a node, sentinel or proxy can do its job now",
+     "Exits with 0 if it can, and with 1 and the reason if it cannot.\n"
+     "  -w, --wait DURATION    wait this long for the server to start and become ready\n",
+     run_ready},
     {"bench",
      "[-t TESTS] [-c CLIENTS] [-P PIPELINE] [-d BYTES] [-n REQUESTS] [-r KEYSPACE] [-k PREFIX] [-q] [--seed N]",
      "Measure the server's throughput and latency",

@@ -1,6 +1,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_internal.h"
+#include "kvcore/client/link/primary_conn.h"
 #include "kvcore/client/route/ring.h"
 #include "kvcore/client/route/subtree_root.h"
 #include "kvcore/os/clock.h"
@@ -210,6 +211,17 @@ bool client_node(const struct client *client, struct address_node *ret_node)
     TAILQ_FOREACH(conn, &client->channels, list)
         if (channel_node(conn->channel, ret_node))
             return true;
+    return false;
+}
+
+bool client_is_responsive(const struct client *client)
+{
+    const struct shard_channel *conn;
+    TAILQ_FOREACH(conn, &client->channels, list) {
+        const struct primary_conn *link = conn->closing ? NULL : channel_link(conn->channel);
+        if (link && primary_conn_is_up(link) && !primary_conn_is_suspect(link) && (!link->lease_ms || conn->has_lease))
+            return true;
+    }
     return false;
 }
 

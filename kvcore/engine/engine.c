@@ -11,6 +11,7 @@
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/store/lifecycle.h"
+#include "kvcore/topology/readiness.h"
 
 #include <signal.h>
 #include <sys/resource.h>
@@ -176,6 +177,12 @@ static uint64_t disk_space(struct store_storage *backing)
     return engine->has_writer ? disk_budget_for_data(&engine->snapshots.budget) : UINT64_MAX;
 }
 
+static void describe(struct store_info_source *source, struct node_condition *condition)
+{
+    const struct engine *engine = container_of(source, struct engine, info);
+    condition->log_error = engine->has_writer ? aof_writer_error(&engine->writer) : 0;
+}
+
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
     const struct engine *engine = container_of(source, struct engine, info);
@@ -268,6 +275,7 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     engine->backing = (struct store_storage){admit, request_snapshot, disk_space};
     engine_role_open(engine, options->is_member);
     engine->info.add = add_info;
+    engine->info.describe = describe;
     store_add_info_source(&engine->store, &engine->info);
     engine->sink.on_effect = on_effect;
     store_add_sink(&engine->store, &engine->sink);

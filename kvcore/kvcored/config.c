@@ -51,6 +51,7 @@ static const struct setting rows[] = {
      .parse = daemon_settings_parse_listen, .default_port = KV_PORT_DEFAULT, .placeholder = "HOST:PORT",
      .help = "listen on this address; may be repeated; port 0: any free port (default: 127.0.0.1:7400)"},
     {DAEMON_SETTING_UNIX(struct config)},
+    {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_member_table},
     {"store", SETTING_INCLUDE, FIELD(store), .table = &store_config_table},
     {"io-uring", SETTING_TRISTATE, FIELD(io_uring),
@@ -181,6 +182,8 @@ int config_check(const struct config *config, struct errmsg *errmsg)
     int rc = auth_config_check(&config->auth, false, errmsg);
     if (rc == 0)
         rc = check_password(config, errmsg);
+    if (rc == 0)
+        rc = http_settings_check(&config->http, &config->auth, errmsg);
     if (rc == 0 && config->min_in_sync > 1)
         rc = check_log(config, "min-in-sync", errmsg);
     if (rc == 0 && config->replica_of[0])

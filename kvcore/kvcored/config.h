@@ -6,6 +6,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/config/config_file.h"
 #include "kvcore/engine/store_config.h"
+#include "kvcore/http/settings.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/topology/member_address.h"
 
@@ -19,6 +20,7 @@ struct config {
     char unix_path[4096]; /* "" if not set */
     char dir[4096];       /* "" if not set */
     struct auth_config auth;
+    struct http_settings http;
     uint32_t connections_max;
     struct store_config store;
     uint32_t lease_ms;

@@ -10,10 +10,12 @@
 #include "kvcore/base/version.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
+#include "kvcore/http/http.h"
 #include "kvcore/kvcored/config.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/daemon.h"
 #include "kvcore/server/server.h"
+#include "kvcore/store/ops/status.h"
 #include "replica/migrate/migrator_io.h"
 #include "sentinel/hosted_sentinel.h"
 
@@ -28,6 +30,8 @@ struct kvcored {
     struct busy_poll busy_poll;
     struct engine engine;
     struct server *server;
+    struct http_server *http; /* NULL without the setting `http` */
+    struct store_info_source http_info;
     struct replication replication;
     struct migrator_io *migrator; /* NULL until the data is loaded */
     int port;                     /* the first TCP port that the server listens on */
@@ -66,6 +70,8 @@ static void on_server_closed(void *user)
 static void stop(struct kvcored *daemon)
 {
     shutdown_signals_close(&daemon->signals);
+    http_server_free(daemon->http);
+    daemon->http = NULL;
     hosted_sentinel_close(daemon->sentinel);
     server_free(daemon->server, on_server_closed, daemon);
 }
@@ -79,7 +85,7 @@ static void on_signal(void *user)
         exit(0); /* loading cannot be aborted, and does not modify the disk */
     if (daemon->stopping)
         return;
-    daemon->stopping = true;
+    daemon->stopping = daemon->engine.store.is_stopping = true;
     replication_switch_over(&daemon->replication, on_switchover_done, daemon);
 }
 
@@ -152,6 +158,26 @@ static int open_hosted_sentinel(struct kvcored *daemon, const struct config *con
     return 0;
 }
 
+static void add_info(void *store, struct kv_fields *fields) { store_add_info(store, fields); }
+static bool is_ready(void *store, struct errmsg *reason) { return store_is_ready(store, reason); }
+
+static void add_http_info(struct store_info_source *source, struct kv_fields *fields)
+{
+    http_server_add_info(container_of(source, struct kvcored, http_info)->http, fields);
+}
+
+static int open_http(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
+{
+    const struct http_options options = {.settings = &config->http,
+                                         .auth = server_auth(daemon->server),
+                                         .add_info = add_info,
+                                         .is_ready = is_ready,
+                                         .owner = &daemon->engine.store};
+    daemon->http_info.add = add_http_info;
+    store_add_info_source(&daemon->engine.store, &daemon->http_info);
+    return http_server_new(&daemon->loop, &options, &daemon->http, errmsg);
+}
+
 /* Starts listening before the data is loaded, so that clients can see the loading progress. */
 static int serve(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
@@ -161,6 +187,8 @@ static int serve(struct kvcored *daemon, const struct config *config, struct err
     daemon->replication.options.listens = (struct listen_addresses){daemon->bound, config->listen_count};
     if (rc == 0)
         rc = open_hosted_sentinel(daemon, config, errmsg);
+    if (rc == 0)
+        rc = open_http(daemon, config, errmsg);
     if (rc == 0)
         rc = shutdown_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
     if (rc == 0 && !engine_load(&daemon->engine, on_loaded, daemon))

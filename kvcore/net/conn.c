@@ -529,6 +529,17 @@ static void on_closed(uv_handle_t *handle)
         link->ops->free(link);
 }
 
+void conn_shutdown(struct conn *conn)
+{
+    uv_os_fd_t fd;
+    if (conn->link) {
+        conn_tls_shutdown(conn, 0);
+        conn->link->wire.len = 0;
+    }
+    if (uv_fileno(&conn->handle, &fd) == 0)
+        shutdown(fd, SHUT_WR);
+}
+
 void conn_close(struct conn *conn, int error)
 {
     if (!conn->closing && error == 0) {

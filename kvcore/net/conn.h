@@ -147,8 +147,9 @@ struct conn {
     /* Limits the size of a message and of each read. A longer message closes the connection with -E2BIG. 0 means
      * MESSAGE_BYTES_MAX. */
     uint32_t message_bytes_max;
-    bool tls_lifts_limit;   /* a completed TLS handshake resets message_bytes_max to 0 */
-    bool is_closed_by_peer; /* the peer has closed the connection cleanly */
+    bool tls_lifts_limit;    /* a completed TLS handshake resets message_bytes_max to 0 */
+    bool waives_certificate; /* a TLS client may omit its certificate; the owner checks conn_has_peer_certificate */
+    bool is_closed_by_peer;  /* the peer has closed the connection cleanly */
     /* The fields below are private. */
     struct tls_link *link;  /* NULL for plaintext */
     struct tls *server_tls; /* used while detecting_tls is set; if NULL, TLS clients are rejected */
@@ -188,6 +189,12 @@ static inline void conn_offer_tls(struct conn *conn, struct tls *tls)
 
 /* Returns whether a TLS handshake has completed. */
 static inline bool conn_is_secure(const struct conn *conn) { return conn->link && conn->link->established; }
+
+/* Returns whether the peer has presented a valid certificate. */
+static inline bool conn_has_peer_certificate(const struct conn *conn)
+{
+    return conn_is_secure(conn) && conn->link->ops->has_peer_certificate(conn->link);
+}
 
 /* Starts reading. After an error the caller must still close the connection. */
 int conn_start(struct conn *conn);
@@ -255,6 +262,9 @@ int conn_transfer(struct conn *conn, struct conn *successor, struct buf *unread)
 /* Returns a human-readable message for the error passed to on_close, or NULL after a normal close. Valid only inside
  * on_close. */
 const char *conn_error_text(const struct conn *conn, int error);
+
+/* Signals the end of the output to the peer, and keeps reading. Call this only if no output is unsent. */
+void conn_shutdown(struct conn *conn);
 
 /* Closes the connection; on_close fires after this call returns. May be called repeatedly, and the first error is kept.
  * If `error` is 0, first flushes as much of `out` as the socket accepts. */

@@ -353,6 +353,8 @@ static void process_first_bytes(struct conn *conn, struct bytes first)
         reject_tls(conn);
         rc = KV_TLS;
     } else if ((rc = conn->server_tls->link_new(conn->server_tls, NULL, &conn->link)) == 0) {
+        if (conn->waives_certificate)
+            conn->link->ops->waive_certificate(conn->link);
         process_encrypted(conn, first);
     }
     if (rc < 0)

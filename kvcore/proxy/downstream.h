@@ -109,6 +109,12 @@ bool local_ops_check_hello(struct reply_target target, const struct kv_request *
 /* Executes a request of CLASS_LOCAL. */
 void local_ops_execute(struct reply_target target, const struct kv_request *request);
 
+/* Adds the proxy's own fields of `info`. */
+void local_ops_add_info(const struct proxy *proxy, struct kv_fields *fields);
+
+/* Returns whether the proxy is ready (readiness.h). If not, sets `reason`. */
+bool local_ops_is_ready(const struct proxy *proxy, struct errmsg *reason);
+
 /* Replies to a ping without forwarding it. */
 void local_ops_pong(struct reply_target target);
 

@@ -4,6 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/topology/readiness.h"
 
 bool local_ops_check_hello(struct reply_target target, const struct kv_request *hello)
 {
@@ -26,7 +27,7 @@ static void add_hello(const struct downstream *downstream, const struct kv_reque
         fields_number(fields, "session", downstream->number);
 }
 
-static void add_info(const struct proxy *proxy, struct kv_fields *fields)
+void local_ops_add_info(const struct proxy *proxy, struct kv_fields *fields)
 {
     fields_add_server(fields, "proxy", uv_now(proxy->loop) - proxy->started_ms);
     fields_text(fields, "proxy.store", "%s", proxy->settings->store.text);
@@ -53,9 +54,18 @@ static void add_info(const struct proxy *proxy, struct kv_fields *fields)
     fields_counter(fields, "clients.accepted", proxy->accepted, "Connections accepted.");
     auth_add_info(proxy->auth, proxy->connections + proxy->tunnels.count, proxy->settings->connections_max, fields);
     conn_group_add_info(&proxy->group, fields);
+    http_server_add_info(proxy->http, fields);
 }
 
-/* Replies to `hello` or `info`. */
+bool local_ops_is_ready(const struct proxy *proxy, struct errmsg *reason)
+{
+    const struct client_condition condition = {.is_stopping = proxy->stop_by_ms,
+                                               .is_connected = backend_connected(client_backend(proxy->pool)),
+                                               .is_responsive = client_is_responsive(proxy->pool)};
+    return readiness_of_client(&condition, reason);
+}
+
+/* Replies to `hello`, `ready` or `info`. */
 static void reply_with_fields(struct reply_target target, const struct kv_request *request)
 {
     struct buf rows = {0}, text = {0};
@@ -63,9 +73,12 @@ static void reply_with_fields(struct reply_target target, const struct kv_reques
     struct kv_reply reply = {0};
     if (request->op == KV_OP_HELLO) {
         add_hello(target.downstream, request, &fields);
+    } else if (request->op == KV_OP_READY) {
+        struct errmsg reason;
+        readiness_add_fields(&fields, local_ops_is_ready(target.downstream->proxy, &reason), &reason);
     } else {
         fields.section = request->name;
-        add_info(target.downstream->proxy, &fields);
+        local_ops_add_info(target.downstream->proxy, &fields);
     }
     reply.error = fields_finish(&fields, &reply);
     if (reply.error || reply.count)
@@ -89,7 +102,7 @@ void local_ops_execute(struct reply_target target, const struct kv_request *requ
         forward_withdraw(target.downstream, request->ticket);
     if (request->op == KV_OP_INFO && !auth_allows(&target.downstream->auth, request))
         forward_begin(target, request); /* the store decides what a non-admin user may see */
-    else if (request->op == KV_OP_HELLO || request->op == KV_OP_INFO)
+    else if (request->op == KV_OP_HELLO || request->op == KV_OP_READY || request->op == KV_OP_INFO)
         reply_with_fields(target, request);
     else if (request->op == KV_OP_KEEP) /* the router would record the ids as held, and never release them */
         downstream_reject(target, -EINVAL, "keep: valid only in a resumable session with leases, which needs a tunnel");

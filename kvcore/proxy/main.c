@@ -59,6 +59,8 @@ static int start(struct proxy_daemon *daemon, struct errmsg *errmsg)
         rc = listeners_add_all(&daemon->proxy.listeners, settings->listen, settings->listen_count, settings->unix_path,
                                auth_config_scheme(&settings->auth), &ready, errmsg);
     if (rc == 0)
+        rc = proxy_open_http(&daemon->proxy, errmsg);
+    if (rc == 0)
         rc = shutdown_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
     for (int i = 0; i < daemon->signals.count; i++)
         uv_unref((uv_handle_t *)&daemon->signals.handles[i]); /* a second signal must not interrupt the shutdown */

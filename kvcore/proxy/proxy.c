@@ -114,6 +114,19 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     return rc;
 }
 
+static void add_info(void *proxy, struct kv_fields *fields) { local_ops_add_info(proxy, fields); }
+static bool is_ready(void *proxy, struct errmsg *reason) { return local_ops_is_ready(proxy, reason); }
+
+int proxy_open_http(struct proxy *proxy, struct errmsg *errmsg)
+{
+    const struct http_options options = {.settings = &proxy->settings->http,
+                                         .auth = proxy->auth,
+                                         .add_info = add_info,
+                                         .is_ready = is_ready,
+                                         .owner = proxy};
+    return http_server_new(proxy->loop, &options, &proxy->http, errmsg);
+}
+
 void proxy_finish_close(struct proxy *proxy)
 {
     if (!proxy->closing || !LIST_EMPTY(&proxy->downstreams))
@@ -131,6 +144,8 @@ static void on_stop_timer(uv_timer_t *timer)
         return;
     LIST_FOREACH(downstream, &proxy->downstreams, list)
         downstream_close(downstream);
+    http_server_free(proxy->http);
+    proxy->http = NULL;
     pools_close(proxy);
     tunnels_shutdown(&proxy->tunnels);
     primary_trackers_close(&proxy->trackers);

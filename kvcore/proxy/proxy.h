@@ -20,6 +20,7 @@
 #include "kvcore/auth/auth.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
+#include "kvcore/http/http.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/proxy/primary_trackers.h"
@@ -32,6 +33,7 @@ struct forward;
 struct proxy {
     struct client *pool;
     struct listeners listeners;
+    struct http_server *http; /* NULL without the setting `http` */
     /* The fields below are private to this directory. */
     uv_loop_t *loop;
     const struct proxy_settings *settings;
@@ -60,6 +62,9 @@ struct proxy {
 /* Initializes a zeroed proxy and starts connecting to the store. The caller adds the listeners. Borrows `settings`;
  * both structs must stay valid until the loop has ended. On failure the proxy closes itself, and may set `errmsg`. */
 int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, struct errmsg *errmsg);
+
+/* Starts the HTTP server if the settings ask for one. Returns a negative code and sets `errmsg` on failure. */
+int proxy_open_http(struct proxy *proxy, struct errmsg *errmsg);
 
 /* Stops listening and reading, waits briefly for the replies to requests in flight, and closes everything. */
 void proxy_stop(struct proxy *proxy);

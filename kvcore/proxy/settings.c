@@ -32,6 +32,7 @@ static const struct setting rows[] = {
      .parse = daemon_settings_parse_listen, .default_port = PROXY_PORT_DEFAULT, .placeholder = "HOST:PORT",
      .help = "listen on this address; may be repeated; port 0: any free port (default: 127.0.0.1:7500)"},
     {DAEMON_SETTING_UNIX(struct proxy_settings)},
+    {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_proxy_table},
     {"store-password-file", SETTING_CUSTOM, FIELD(store_password), .parse = daemon_settings_read_password,
      .flags = SETTING_READS_FILE, .placeholder = "FILE",
@@ -60,7 +61,8 @@ static int check(const struct proxy_settings *settings, struct errmsg *errmsg)
         return errmsg_set(errmsg, 2,
                           "--eject is for independent nodes, kv+hash://a,b,c; in %s no node can replace another",
                           settings->store.text);
-    if (auth_config_check(&settings->auth, settings->store.is_secure, errmsg) < 0)
+    if (auth_config_check(&settings->auth, settings->store.is_secure, errmsg) < 0 ||
+        http_settings_check(&settings->http, &settings->auth, errmsg) < 0)
         return 1;
     const struct address *exposed = auth_config_find_exposed(&settings->auth, settings->listen, settings->listen_count);
     if (!exposed)

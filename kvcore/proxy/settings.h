@@ -5,6 +5,7 @@
 #include "kvcore/auth/auth_config.h"
 #include "kvcore/base/log.h"
 #include "kvcore/config/config_file.h"
+#include "kvcore/http/settings.h"
 #include "kvcore/topology/address.h"
 
 #include <stdint.h>
@@ -18,6 +19,7 @@ struct proxy_settings {
     unsigned listen_count;
     char unix_path[4096];    /* empty if none */
     struct auth_config auth; /* for clients; the CA and certificate are also used to connect to a kvs:// store */
+    struct http_settings http;
     uint32_t connections_max;
     uint32_t timeout_ms;
     bool ejects;

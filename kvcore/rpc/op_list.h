@@ -43,6 +43,7 @@
     X(WHOAMI, "whoami", "", 0, KV_OP_I | KV_OP_L, ROWS)                                                                \
     X(CLAIM, "claim", "?N", KV_OPT_CHECKED, KV_OP_I, NIL)                                                              \
     X(PING, "ping", "", 0, KV_OP_I | KV_OP_L, TEXT)                                                                    \
+    X(READY, "ready", "", 0, KV_OP_I | KV_OP_L, MAP)                                                                   \
     X(RECALLED, "recalled", "k", 0, KV_OP_I | KV_OP_L, NIL)                                                            \
     X(CANCEL, "cancel", "k", 0, KV_OP_I | KV_OP_L, NIL)                                                                \
     X(INFO, "info", "?x", 0, KV_OP_I | KV_OP_L, MAP)                                                                   \

@@ -354,6 +354,8 @@ err_local:
 
 struct backend *embedded_backend(struct embedded *embedded) { return &embedded->backend; }
 
+struct store *embedded_store(struct embedded *embedded) { return &embedded->engine.store; }
+
 void embedded_set_hooks(struct embedded *embedded, struct embedded_hooks *hooks) { embedded->hooks = hooks; }
 
 void embedded_pause_replies(struct embedded *embedded, bool paused) { server_pause_replies(embedded->server, paused); }

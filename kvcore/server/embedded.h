@@ -26,6 +26,9 @@ int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *c
 /* Returns the store's backend interface, which is valid until embedded_close. */
 struct backend *embedded_backend(struct embedded *embedded);
 
+/* Returns the store, for its status (kvcore/store/ops/status.h). It is valid until embedded_close. */
+struct store *embedded_store(struct embedded *embedded);
+
 /* Callbacks into the backend's user (the mount), which caches replies and has files open. */
 struct embedded_hooks {
     /* Another client has modified the store, or inodes have expired. The mount must invalidate these items. */

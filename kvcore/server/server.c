@@ -218,6 +218,8 @@ void server_free(struct server *server, void (*on_closed)(void *user), void *use
 
 void server_use_aof_writer(struct server *server, struct aof_writer *writer) { server->outboxes.writer = writer; }
 
+struct auth *server_auth(struct server *server) { return server->auth; }
+
 void server_use_service(struct server *server, struct service *service) { server->service = service; }
 
 /* Queued requests run before postponed work, because one of them may reclaim a session that would otherwise time

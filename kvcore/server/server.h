@@ -14,6 +14,7 @@
 #include "kvcore/net/service.h"
 #include "kvcore/store/exec/store.h"
 
+struct auth;
 struct server;
 
 struct server_options {
@@ -51,6 +52,9 @@ void server_close_clients(struct server *server);
 
 /* Returns the listeners, to which the caller adds addresses. server_free closes them. */
 struct listeners *server_listeners(struct server *server);
+
+/* Returns the authentication state, which is valid until server_free. */
+struct auth *server_auth(struct server *server);
 
 /* Stops or resumes reading client requests. Replies are still sent. */
 void server_pause_requests(struct server *server, bool paused);

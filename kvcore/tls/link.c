@@ -140,6 +140,18 @@ static void link_shutdown(struct tls_link *tls_link)
         ERR_clear_error();
 }
 
+static void link_waive_certificate(struct tls_link *tls_link)
+{
+    SSL *ssl = ((struct link *)tls_link)->ssl;
+    SSL_set_verify(ssl, SSL_get_verify_mode(ssl) & ~SSL_VERIFY_FAIL_IF_NO_PEER_CERT, tls_link_on_verify);
+}
+
+static bool link_has_peer_certificate(const struct tls_link *tls_link)
+{
+    const SSL *ssl = ((const struct link *)tls_link)->ssl;
+    return SSL_get0_peer_certificate(ssl) && SSL_get_verify_result(ssl) == X509_V_OK;
+}
+
 static void link_free(struct tls_link *tls_link)
 {
     SSL_free(((struct link *)tls_link)->ssl);
@@ -165,7 +177,8 @@ static bool expect_host(SSL *ssl, char *host)
 
 int tls_link_new(SSL_CTX *context, const char *host, struct tls_link **ret_link)
 {
-    static const struct tls_link_ops ops = {link_read, link_write, link_shutdown, link_free};
+    static const struct tls_link_ops ops = {
+        link_read, link_write, link_shutdown, link_waive_certificate, link_has_peer_certificate, link_free};
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, make_bio_method);
     struct link *link = bio_method ? calloc(1, sizeof *link + (host ? strlen(host) : 0) + 1) : NULL;

@@ -348,6 +348,7 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
     replication->suspension =
         (struct suspension){.engine = engine, .member = &replication->member, .senders = &replication->senders};
     replication->info.add = replication_add_info;
+    replication->info.describe = replication_describe;
     store_add_info_source(&engine->store, &replication->info);
     senders_open(&replication->senders, loop, engine->disk, &replication->member.file.membership, on_snapshot_needed,
                  replication);

@@ -2,6 +2,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/topology/readiness.h"
 #include "replica/host/replication_internal.h"
 
 #include <stdio.h>
@@ -102,4 +103,35 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
     sentinel_list_format(&membership->group.sentinels, sentinels, sizeof sentinels);
     fields_text(fields, "replication.monitor", "%s", membership->group.name);
     fields_bytes(fields, "replication.sentinels", bytes_of(sentinels));
+}
+
+static bool is_in_sync(const struct member *member)
+{
+    const struct shard_config *config = &member->file.membership.config;
+    for (uint32_t i = 0; i < config->count; i++)
+        if (config->members[i].node == member->file.node)
+            return config->members[i].in_sync;
+    return false;
+}
+
+void replication_describe(struct store_info_source *source, struct node_condition *condition)
+{
+    const struct replication *replication = container_of(source, struct replication, info);
+    const struct member *member = &replication->member;
+    const struct primary_link *link = replication->primary_link;
+    condition->role = member_is_primary(member) ? READINESS_PRIMARY
+                      : member->in_shard        ? READINESS_REPLICA
+                      : replication->is_joining ? READINESS_JOINING
+                                                : READINESS_STANDALONE;
+    condition->detail = member->blocked_reason[0] || !link ? member->blocked_reason : link->last_error;
+    condition->has_lease = member_is_serving(member, clock_now_ms());
+    if (member->in_shard) {
+        condition->in_sync = member_count_in_sync(member);
+        condition->min_in_sync = replication->options.min_in_sync;
+    }
+    condition->link = !link || link->state == PRIMARY_LINK_CONNECTING ? READINESS_LINK_DOWN
+                      : link->state == PRIMARY_LINK_STREAMING         ? READINESS_LINK_STREAMING
+                                                                      : READINESS_LINK_FULL_SYNC;
+    condition->is_caught_up =
+        !replication->engine->store.has_uncommitted && (member->file.is_sub || is_in_sync(member));
 }

@@ -133,6 +133,7 @@ void replication_log_slow(const struct replication *replication, struct replica_
 uint64_t replication_lag_ms(const struct replication *replication);
 /* Adds the section `replication` to the reply to `info`. */
 void replication_add_info(struct store_info_source *source, struct kv_fields *fields);
+void replication_describe(struct store_info_source *source, struct node_condition *condition);
 
 /* --- replication_admin.c --- */
 

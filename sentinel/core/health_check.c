@@ -107,6 +107,8 @@ static void check_peer(struct health_report *report, const struct sentinel_peers
         check_clock(report, peer->address, peer->clock_ahead_ms);
 }
 
+uint32_t health_check_count_available(const struct sentinel_peers *peers) { return count_available(peers, NULL).count; }
+
 bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields *fields)
 {
     struct health_report report = {fields, "", true};

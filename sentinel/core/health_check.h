@@ -19,6 +19,9 @@ struct sentinel_peers {
 const struct sentinel_peer *health_check_find_duplicate(const struct sentinel_peers *peers,
                                                         const struct sentinel_peer *peer);
 
+/* Returns the number of distinct sentinels that reply and can use the registers. */
+uint32_t health_check_count_available(const struct sentinel_peers *peers);
+
 /* Both functions add rows to `fields`, and return true if none has the level `danger`. */
 bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields *fields);
 bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,

@@ -135,6 +135,7 @@ static const struct setting rows[] = {
     {"listen", SETTING_CUSTOM, LIST(listen, listen_count), .parse = parse_listen,
      .default_port = KV_SENTINEL_PORT_DEFAULT, .help = "the addresses to listen on"},
     {"dir", SETTING_PATH, FIELD(dir), .help = "the directory of the built-in registers"},
+    {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_member_table},
     {"sentinels", SETTING_CUSTOM, LIST(sentinels.addresses, sentinels.count), .parse = parse_sentinel,
      .default_port = KV_SENTINEL_PORT_DEFAULT, .help = "all sentinels, including this one; three or five are usual"},
@@ -237,6 +238,8 @@ int settings_check(const struct settings *settings, struct errmsg *errmsg)
         return errmsg_set(errmsg, -EINVAL,
                           "the sentinel has nowhere to store its registers: write dir = PATH, or etcd = {HOST:PORT}");
     int rc = check_auth(settings, errmsg);
+    if (rc == 0)
+        rc = http_settings_check(&settings->http, &settings->auth, errmsg);
     for (uint32_t i = 0; rc == 0 && i < settings->sentinels.count; i++)
         rc = check_sentinel(&settings->sentinels, i, errmsg);
     for (unsigned i = 0; rc == 0 && i < settings->monitor_count; i++)

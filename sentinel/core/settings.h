@@ -16,6 +16,7 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/log.h"
 #include "kvcore/config/config_file.h"
+#include "kvcore/http/settings.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/topology/membership.h"
 
@@ -41,8 +42,9 @@ struct monitor_settings {
 struct settings {
     struct address listen[LISTEN_MAX];
     unsigned listen_count;
-    char dir[4096];                                   /* for the built-in registers; "": none */
-    struct auth_config auth;                          /* the nodes have the same password */
+    char dir[4096];          /* for the built-in registers; "": none */
+    struct auth_config auth; /* the nodes have the same password */
+    struct http_settings http;
     struct sentinel_list sentinels;                   /* including this one */
     char etcd[SETTINGS_ETCD_MAX][SETTINGS_URL_BYTES]; /* http://HOST:PORT; if set, etcd stores the registers */
     unsigned etcd_count;

@@ -25,7 +25,7 @@ command_run run_check;
 /* cmd_watch.c */
 command_run run_watch;
 /* cmd_admin.c */
-command_run run_info, run_ping;
+command_run run_info, run_ping, run_ready;
 /* cmd_sessions.c */
 command_run run_clients;
 command_run run_locks;

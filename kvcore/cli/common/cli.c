@@ -78,6 +78,7 @@ static bool is_node_op(enum kv_op op)
     switch (op) {
     case KV_OP_INFO:
     case KV_OP_PING:
+    case KV_OP_READY:
     case KV_OP_WHOAMI:
     case KV_OP_CLIENTS:
     case KV_OP_KILL:

@@ -175,6 +175,8 @@ static inline bool primary_conn_lacks_primary(const struct primary_conn *link)
     return (!link->up || link->health.is_suspect) && nodes_lack_primary(&link->nodes);
 }
 
+static inline bool primary_conn_is_suspect(const struct primary_conn *link) { return link->health.is_suspect; }
+
 /* Records that the peer has replied to a request, which resets the backoff for the next reconnect. */
 static inline void primary_conn_reset_backoff(struct primary_conn *link)
 {

@@ -39,6 +39,7 @@
 #include "kvcore/tree/walk_cache.h"
 
 struct kv_fields;
+struct node_condition;
 struct watches;
 
 enum { STORE_PRIMARY_BYTES = 272 }; /* [HOST]:PORT and the terminating NUL */
@@ -87,6 +88,8 @@ struct store_holder {
 struct store_info_source {
     void (*add)(struct store_info_source *source, struct kv_fields *fields);
     struct store_info_source *next;
+    /* Fills in what the source knows about the store's readiness. May be NULL. */
+    void (*describe)(struct store_info_source *source, struct node_condition *condition);
 };
 
 /* The part of a log record that concerns a resumable session: the reply to its request, or a session event. */
@@ -172,6 +175,7 @@ struct store {
     } session_only_run; /* the newest run of session-only records: indexes above `after`, up to `last` */
     bool loading;       /* only operations with the flag KV_OP_L are served; loaded_percent is the progress */
     unsigned loaded_percent;
+    bool is_stopping; /* the process is shutting down, so the store reports that it is not ready */
     /* The store is a replica and only applies the primary's writes. Clients may read, but nothing that happens here
      * changes the data (kvcore/engine/engine_role.h). */
     bool is_replica;

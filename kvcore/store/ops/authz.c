@@ -32,6 +32,7 @@ static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_WHOAMI] = {.flags = ANY_USER},
     [KV_OP_CLAIM] = {.flags = ANY_USER},
     [KV_OP_PING] = {.flags = ANY_USER},
+    [KV_OP_READY] = {.flags = ANY_USER},
     [KV_OP_RECALLED] = {.flags = ANY_USER},
     [KV_OP_CANCEL] = {.flags = ANY_USER},
     [KV_OP_INFO] = {.flags = ANY_USER},

@@ -4,7 +4,9 @@
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/ops/status.h"
 #include "kvcore/store/session/exec_session.h"
+#include "kvcore/topology/readiness.h"
 
 int exec_PING(struct exec *exec)
 {
@@ -58,47 +60,70 @@ static int finish_info(struct exec *exec, struct kv_fields *fields)
                  : kv_reply_fail(exec->reply, -EACCES, "info: that section needs the permission monitor or admin=/");
 }
 
+void store_add_info(struct store *store, struct kv_fields *fields)
+{
+    fields_add_server(fields, store->options.mode, (uint64_t)(clock_mono_ms(store->options.clock) - store->started_ms));
+    fields_gauge(fields, "server.index", state_version(&store->state, store->state.index), "Index of the last write.");
+    fields_gauge(fields, "memory.used_bytes", store->state.tree->mem.used, "Memory used by inodes, names and values.");
+    fields_gauge(fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store),
+                 "Used memory that is about to be freed, and does not count against the limit.");
+    fields_gauge(fields, "memory.max_bytes", store->options.memory_bytes_max, "The limit for used memory.");
+    fields_identity(fields, "memory.policy", evict_policy_names[store->evict.policy], "The setting maxmemory-policy.");
+    fields_gauge(fields, "keyspace.nodes", store->state.tree->inode_count, "Inodes, including the root.");
+    fields_export_as(fields, "keyspace.inodes");
+    fields_gauge(fields, "keyspace.held", store->holder_counts.count, "Unlinked inodes that sessions hold.");
+    fields_gauge(fields, "keyspace.in_use", store->open_inodes.local, "Inodes that mounts report as in use.");
+    fields_gauge(fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry), "Inodes with an expiry time.");
+    fields_counter(fields, "keyspace.hits", store->stats.hits, "Keys and names that a read has found.");
+    fields_counter(fields, "keyspace.misses", store->stats.misses, "Keys and names that a read has not found.");
+    fields_counter(fields, "keyspace.expired", store->stats.expired, "Inodes removed by expiry.");
+    fields_counter(fields, "keyspace.evicted", store->stats.evicted, "Files evicted because the store was full.");
+    fields_counter(fields, "keyspace.evicted_dirs", store->stats.evicted_dirs,
+                   "Directories evicted because the store was full.");
+    fields_counter(fields, "keyspace.refused", store->stats.rejected, "Writes rejected because the store was full.");
+    fields_gauge(fields, "stats.sessions", store->session_count, "Open sessions.");
+    fields_counter(fields, "stats.requests", store->stats.requests, "Requests received.");
+    fields_export_as(fields, "requests");
+    sessions_info(store, fields);
+    cluster_info(store, fields);
+    fields_gauge(fields, "locks.held", store->locks.held, "Locks held.");
+    fields_gauge(fields, "locks.waiting", store->locks.waiting, "Requests waiting for a lock.");
+    if (store->coherence)
+        coherence_info(store->coherence, fields);
+    for (struct store_info_source *source = store->info_sources; source; source = source->next)
+        source->add(source, fields);
+    for (int op = 0; op < KV_OP_COUNT; op++) {
+        fields_label(fields, "op", bytes_of(kv_op_info(op)->name));
+        if (store->stats.op_counts[op])
+            fields_counter(fields, "calls", store->stats.op_counts[op], "Requests by operation.");
+    }
+    fields_label_end(fields);
+}
+
+bool store_is_ready(struct store *store, struct errmsg *reason)
+{
+    struct node_condition condition = {.is_stopping = store->is_stopping,
+                                       .is_loading = store->loading,
+                                       .loaded_percent = store->loaded_percent,
+                                       .suspended_reason = store->state.ownership.map ? NULL : store->suspended_reason};
+    for (struct store_info_source *source = store->info_sources; source; source = source->next)
+        if (source->describe)
+            source->describe(source, &condition);
+    return readiness_of_node(&condition, reason);
+}
+
+int exec_READY(struct exec *exec)
+{
+    struct errmsg reason;
+    struct kv_fields fields = exec_fields(exec, bytes_of(""));
+    readiness_add_fields(&fields, store_is_ready(exec->store, &reason), &reason);
+    return fields_finish(&fields, exec->reply);
+}
+
 int exec_INFO(struct exec *exec)
 {
-    struct store *store = exec->store;
     struct kv_fields fields = exec_fields(exec, exec->request->name);
-    fields_add_server(&fields, store->options.mode,
-                      (uint64_t)(clock_mono_ms(store->options.clock) - store->started_ms));
-    fields_gauge(&fields, "server.index", state_version(&store->state, store->state.index), "Index of the last write.");
-    fields_gauge(&fields, "memory.used_bytes", store->state.tree->mem.used, "Memory used by inodes, names and values.");
-    fields_gauge(&fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store),
-                 "Used memory that is about to be freed, and does not count against the limit.");
-    fields_gauge(&fields, "memory.max_bytes", store->options.memory_bytes_max, "The limit for used memory.");
-    fields_identity(&fields, "memory.policy", evict_policy_names[store->evict.policy], "The setting maxmemory-policy.");
-    fields_gauge(&fields, "keyspace.nodes", store->state.tree->inode_count, "Inodes, including the root.");
-    fields_export_as(&fields, "keyspace.inodes");
-    fields_gauge(&fields, "keyspace.held", store->holder_counts.count, "Unlinked inodes that sessions hold.");
-    fields_gauge(&fields, "keyspace.in_use", store->open_inodes.local, "Inodes that mounts report as in use.");
-    fields_gauge(&fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry), "Inodes with an expiry time.");
-    fields_counter(&fields, "keyspace.hits", store->stats.hits, "Keys and names that a read has found.");
-    fields_counter(&fields, "keyspace.misses", store->stats.misses, "Keys and names that a read has not found.");
-    fields_counter(&fields, "keyspace.expired", store->stats.expired, "Inodes removed by expiry.");
-    fields_counter(&fields, "keyspace.evicted", store->stats.evicted, "Files evicted because the store was full.");
-    fields_counter(&fields, "keyspace.evicted_dirs", store->stats.evicted_dirs,
-                   "Directories evicted because the store was full.");
-    fields_counter(&fields, "keyspace.refused", store->stats.rejected, "Writes rejected because the store was full.");
-    fields_gauge(&fields, "stats.sessions", store->session_count, "Open sessions.");
-    fields_counter(&fields, "stats.requests", store->stats.requests, "Requests received.");
-    fields_export_as(&fields, "requests");
-    sessions_info(store, &fields);
-    cluster_info(store, &fields);
-    fields_gauge(&fields, "locks.held", store->locks.held, "Locks held.");
-    fields_gauge(&fields, "locks.waiting", store->locks.waiting, "Requests waiting for a lock.");
-    if (store->coherence)
-        coherence_info(store->coherence, &fields);
-    for (struct store_info_source *source = store->info_sources; source; source = source->next)
-        source->add(source, &fields);
-    for (int op = 0; op < KV_OP_COUNT; op++) {
-        fields_label(&fields, "op", bytes_of(kv_op_info(op)->name));
-        if (store->stats.op_counts[op])
-            fields_counter(&fields, "calls", store->stats.op_counts[op], "Requests by operation.");
-    }
-    fields_label_end(&fields);
+    store_add_info(exec->store, &fields);
     if (exec->request->name.len && fields.rows->len == 0 && fields.error == 0)
         return kv_reply_fail(exec->reply, -EINVAL, "info: there is no section '%.*s'", (int)exec->request->name.len,
                              exec->request->name.data);

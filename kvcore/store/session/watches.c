@@ -644,7 +644,7 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
 int watches_open(struct watches *watches, struct store *store, uint64_t history_bytes, uint64_t id)
 {
     *watches =
-        (struct watches){.store = store, .id = public_id(id), .sink = {NULL, on_end, NULL}, .info = {add_info, NULL}};
+        (struct watches){.store = store, .id = public_id(id), .sink = {NULL, on_end, NULL}, .info = {.add = add_info}};
     TAILQ_INIT(&watches->waiting);
     int rc = history_init(&watches->store->state.history, history_bytes);
     if (rc < 0)
