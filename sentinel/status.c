@@ -156,10 +156,10 @@ void sentinel_summarize(struct sentinel *sentinel, struct summary *ret_summary)
 {
     const struct sentinel_peers *peers = &sentinel->peer_table;
     struct buf rows = {0}, text = {0};
+    struct errmsg reason;
     struct kv_fields findings = {.rows = &rows, .text = &text};
     int64_t now_ms = clock_now_ms();
-    *ret_summary = (struct summary){.has_registers = sentinel->registers->id && !sentinel->registers->last_error[0],
-                                    .peers = peers->count};
+    *ret_summary = (struct summary){.is_ready = status_is_ready(sentinel, &reason), .peers = peers->count};
     for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
         ret_summary->peers_up += !peer->last_error[0] && !health_check_find_duplicate(peers, peer);
     bool are_safe = health_check_sentinels(peers, &findings);
@@ -180,7 +180,9 @@ void sentinel_summarize(struct sentinel *sentinel, struct summary *ret_summary)
 void sentinel_add_info(struct sentinel *sentinel, struct kv_fields *fields)
 {
     struct summary summary;
-    fields_add_server(fields, "sentinel", uv_now(sentinel->loop) - sentinel->started_ms);
+    struct errmsg reason;
+    fields_add_server(fields, "sentinel", uv_now(sentinel->loop) - sentinel->started_ms,
+                      status_is_ready(sentinel, &reason));
     sentinel_summarize(sentinel, &summary);
     summary_add_info(&summary, fields);
     auth_add_info(sentinel->auth, sentinel->client_count, CONNECTIONS_DEFAULT, fields);

@@ -29,7 +29,8 @@ static void add_hello(const struct downstream *downstream, const struct kv_reque
 
 void local_ops_add_info(const struct proxy *proxy, struct kv_fields *fields)
 {
-    fields_add_server(fields, "proxy", uv_now(proxy->loop) - proxy->started_ms);
+    struct errmsg reason;
+    fields_add_server(fields, "proxy", uv_now(proxy->loop) - proxy->started_ms, local_ops_is_ready(proxy, &reason));
     fields_text(fields, "proxy.store", "%s", proxy->settings->store.text);
     fields_gauge(fields, "proxy.connected", backend_connected(client_backend(proxy->pool)),
                  "1 if the proxy is connected to the store.");

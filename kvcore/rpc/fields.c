@@ -111,12 +111,13 @@ void fields_text(struct kv_fields *fields, const char *name, const char *format,
     fields_bytes(fields, name, bytes_make(line, (size_t)len));
 }
 
-void fields_add_server(struct kv_fields *fields, const char *mode, uint64_t uptime_ms)
+void fields_add_server(struct kv_fields *fields, const char *mode, uint64_t uptime_ms, bool is_ready)
 {
     fields_identity(fields, "server.version", version_full, "The program's release and commit.");
     fields_identity(fields, "server.mode", mode, "The kind of program.");
     fields_number(fields, "server.pid", (uint64_t)getpid());
     fields_gauge(fields, "server.uptime_s", uptime_ms / 1000, "Time since the start.");
+    fields_gauge(fields, "server.ready", is_ready, "1 while the program can do its job, as /readyz reports.");
     fields_counter(fields, "server.log_dropped", log_dropped_count(),
                    "Log lines dropped because the log was not read.");
 }

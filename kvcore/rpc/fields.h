@@ -65,7 +65,7 @@ static inline void fields_label(struct kv_fields *fields, const char *label, str
 static inline void fields_label_end(struct kv_fields *fields) { fields->label = NULL; }
 
 /* Adds the fields of the section `server` that every program has. */
-void fields_add_server(struct kv_fields *fields, const char *mode, uint64_t uptime_ms);
+void fields_add_server(struct kv_fields *fields, const char *mode, uint64_t uptime_ms, bool is_ready);
 
 /* Store the fields in the reply, as a map or as rows. Return 0 or -ENOMEM. */
 int fields_finish(struct kv_fields *fields, struct kv_reply *reply);

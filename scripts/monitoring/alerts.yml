@@ -31,6 +31,14 @@ groups:
           summary: 'No sentinel sees a primary of {{ $labels.shard }}'
           description: kv sentinel status shows what the failover is waiting for.
 
+      - alert: KvfsNotReady
+        expr: kvfs_server_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} runs, but cannot do its job'
+          description: /readyz and kv ready give the reason.
+
       - alert: KvfsRestarted
         expr: resets(kvfs_server_uptime_seconds[10m]) > 0
         labels: {severity: warning}
@@ -95,8 +103,8 @@ groups:
           summary: 'The replica {{ $labels.instance }} is {{ $value | humanizeDuration }} behind'
           description: Reads from it are stale. Check its disk and its link to the primary.
 
-      - alert: KvfsSentinelNotWorking
-        expr: kvfs_sentinel_working == 0
+      - alert: KvfsSentinelNotReady
+        expr: kvfs_sentinel_ready == 0
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -31,7 +31,7 @@ static void add_shard_info(const struct shard_summary *shard, struct kv_fields *
 
 void summary_add_info(const struct summary *summary, struct kv_fields *fields)
 {
-    fields_gauge(fields, "sentinel.working", summary->has_registers,
+    fields_gauge(fields, "sentinel.ready", summary->is_ready,
                  "1 while this sentinel can use the state that the sentinels share.");
     fields_gauge(fields, "sentinel.peers", summary->peers, "Sentinels in the group, including this one.");
     fields_gauge(fields, "sentinel.peers_up", summary->peers_up, "Sentinels that reply, including this one.");

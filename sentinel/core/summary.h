@@ -28,7 +28,7 @@ struct shard_summary {
 };
 
 struct summary {
-    bool has_registers; /* the sentinel can read and write the state that it shares with the others */
+    bool is_ready; /* as readiness_of_sentinel decides */
     uint32_t peers, peers_up;
     struct finding_counts findings; /* about the sentinels and all shards */
     uint32_t shard_count, shards_down;

@@ -37,6 +37,14 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'kvfs_server_ready{instance="bad"}', values: 0x60}
+      - {series: 'kvfs_server_ready{instance="good"}', values: 1x40 0x20}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsNotReady",instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'kvfs_server_uptime_seconds{instance="bad"}', values: 0+60x40 0+60x20}
       - {series: 'kvfs_server_uptime_seconds{instance="good"}', values: 0+60x60}
     promql_expr_test:
@@ -105,11 +113,11 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'kvfs_sentinel_working{instance="bad"}', values: 0x60}
-      - {series: 'kvfs_sentinel_working{instance="good"}', values: 1x60}
+      - {series: 'kvfs_sentinel_ready{instance="bad"}', values: 0x60}
+      - {series: 'kvfs_sentinel_ready{instance="good"}', values: 1x60}
     promql_expr_test:
       - <<: *firing
-        exp_samples: [{labels: '{alertname="KvfsSentinelNotWorking",instance="bad"}', value: 1}]
+        exp_samples: [{labels: '{alertname="KvfsSentinelNotReady",instance="bad"}', value: 1}]
 
   - interval: 1m
     input_series:

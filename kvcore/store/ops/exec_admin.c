@@ -62,7 +62,9 @@ static int finish_info(struct exec *exec, struct kv_fields *fields)
 
 void store_add_info(struct store *store, struct kv_fields *fields)
 {
-    fields_add_server(fields, store->options.mode, (uint64_t)(clock_mono_ms(store->options.clock) - store->started_ms));
+    struct errmsg reason;
+    fields_add_server(fields, store->options.mode, (uint64_t)(clock_mono_ms(store->options.clock) - store->started_ms),
+                      store_is_ready(store, &reason));
     fields_gauge(fields, "server.index", state_version(&store->state, store->state.index), "Index of the last write.");
     fields_gauge(fields, "memory.used_bytes", store->state.tree->mem.used, "Memory used by inodes, names and values.");
     fields_gauge(fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store),
