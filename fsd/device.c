@@ -6,6 +6,7 @@
 #include "fsd/ops/ops.h"
 #include "fsd/request/recalls.h"
 #include "fsd/request/statx.h"
+#include "fsd/request/trace_line.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -88,10 +89,28 @@ static ssize_t write_init(const struct fs *fs, int fd, struct iovec *iov, int co
     return writev(fd, patched, 2);
 }
 
+static void begin_call(struct fs *fs, const struct fuse_in_header *header)
+{
+    bool is_for_store = !control_files_has_call(header);
+    struct trace_call *trace = is_for_store && trace_is_active(&fs->trace) ? trace_line_describe(fs, header) : NULL;
+    call_meter_begin(&fs->meter, header, is_for_store, trace, uv_hrtime());
+}
+
+/* Runs before the reply is sent, so that a call is in the counters and in the trace by the time that it returns. */
+static void end_call(struct fs *fs, const struct iovec *reply, int count)
+{
+    struct call_result result;
+    if (call_meter_end(&fs->meter, reply, count, uv_hrtime(), &result) && result.trace)
+        trace_write(&fs->trace, &result);
+}
+
+/* Other threads call this too, but only for notifications, whose `unique` is 0. */
 static ssize_t on_writev(int fd, struct iovec *iov, int count, void *user)
 {
     struct fs *fs = user;
     struct device *device = fs->device;
+    if (((const struct fuse_out_header *)iov[0].iov_base)->unique)
+        end_call(fs, iov, count);
     if (device->has_init_reply) {
         ssize_t len = writev(fd, iov, count);
         if (len > 0)
@@ -139,9 +158,13 @@ static bool serve_one(struct device *device, int *ret_error)
     int len = fuse_session_receive_buf(device->session, &device->buffer);
     if (len > 0) {
         struct fuse_in_header *header = device->buffer.mem;
-        control_files_count(&device->fs->control, header->opcode, (size_t)len);
+        struct fuse_out_header no_reply = {.unique = header->unique};
+        begin_call(device->fs, header);
         translate(device->fs, header);
         fuse_session_process_buf(device->session, &device->buffer);
+        if (call_meter_needs_no_reply(&device->fs->meter))
+            end_call(device->fs, &(struct iovec){&no_reply, sizeof no_reply}, 1);
+        call_meter_defer(&device->fs->meter);
     } else if (len != -EINTR && len != -EAGAIN) {
         *ret_error = len; /* 0 after an unmount */
     }

@@ -157,6 +157,8 @@ static void on_inuse_query(struct embedded_hooks *watcher)
     open_reporter_query(&kvfs->events.reporter);
 }
 
+static int find_key(void *user, uint64_t id, char *out) { return embedded_key_of(user, id, out); }
+
 static void pause_replies(void *user, bool paused) { embedded_pause_replies(((struct kvfs *)user)->embedded, paused); }
 
 /* --- the HTTP server --- */
@@ -453,6 +455,8 @@ static int mount_store(struct kvfs *kvfs)
     rc = fs_init(&kvfs->fs, &kvfs->loop, backend, &options->view);
     if (rc < 0)
         goto err_store;
+    kvfs->fs.find_key = kvfs->embedded ? find_key : NULL;
+    kvfs->fs.find_key_user = kvfs->embedded;
     kvfs->fs.submounts = options->submounts;
     kvfs->fs.meta_cache.values.bytes_max = options->cache_bytes;
     kvfs->fs.from_replica = options->from_replica;

@@ -16,4 +16,7 @@ struct logged_path {
 /* Returns the last known path below the mount point. It starts with "..." if a name is unknown or does not fit. */
 const char *logged_path_find(const struct dentries *dentries, uint64_t id, struct logged_path *path);
 
+/* Like logged_path_find, but with the names unchanged and a '/' before each. Returns NULL if no name is known. */
+char *logged_path_find_raw(const struct dentries *dentries, uint64_t id, struct logged_path *path);
+
 #endif

@@ -1,4 +1,4 @@
-/* Reads a thread's process id, capabilities, signal masks and groups from /proc/PID/status. */
+/* Reads a thread's process id, name, capabilities, signal masks and groups from /proc/PID/status. */
 #ifndef KV_FSD_HOST_PROC_STATUS_H
 #define KV_FSD_HOST_PROC_STATUS_H
 
@@ -9,6 +9,7 @@
 
 struct proc_status {
     pid_t process;         /* the process that the thread belongs to */
+    char name[16];         /* the thread's name, which for the main thread is the program's */
     uint64_t capabilities; /* effective set, one bit for each number in capabilities(7) */
     /* Signal masks, with signal 1 in the lowest bit. `pending` includes the signals pending for the whole process. */
     uint64_t pending, blocked, ignored, caught;

@@ -254,7 +254,8 @@ static const struct kv_request *finish_readlink(struct fs_call *call, const stru
 void op_readlink(fuse_req_t req, fuse_ino_t ino)
 {
     struct kv_request request = {.op = KV_OP_READLINK, .inode = kv_ref_id(id_of_ino(ino))};
-    fs_run(req, finish_readlink, id_of_ino(ino), &request);
+    if (!control_files_readlink(req, ino))
+        fs_run(req, finish_readlink, id_of_ino(ino), &request);
 }
 
 /* Replies to unlink, rmdir and rename. reply->uint is the id of the inode that has lost its last link, or 0. */

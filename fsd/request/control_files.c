@@ -1,62 +1,14 @@
 #include "fsd/request/control_files.h"
 
 #include "fsd/request/fs.h"
-#include "fsd/request/recalls.h"
-#include "fsd/request/statx.h"
-#include "fsd/request/writeback.h"
+#include "fsd/request/mount_stats.h"
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
 
-#include <linux/fuse.h>
 #include <stdlib.h>
 #include <unistd.h>
 
-enum { INO_DIR = 2, INO_STATS = 3, INO_CONFIG = 4, INO_WATCH_DIR = 5, INO_SNAPSHOT = 16 };
-
-static const char *const opcode_names[CONTROL_OPCODES] = {
-    [FUSE_LOOKUP] = "lookup",
-    [FUSE_FORGET] = "forget",
-    [FUSE_GETATTR] = "getattr",
-    [FUSE_SETATTR] = "setattr",
-    [FUSE_READLINK] = "readlink",
-    [FUSE_SYMLINK] = "symlink",
-    [FUSE_MKNOD] = "mknod",
-    [FUSE_MKDIR] = "mkdir",
-    [FUSE_UNLINK] = "unlink",
-    [FUSE_RMDIR] = "rmdir",
-    [FUSE_RENAME] = "rename",
-    [FUSE_LINK] = "link",
-    [FUSE_OPEN] = "open",
-    [FUSE_READ] = "read",
-    [FUSE_WRITE] = "write",
-    [FUSE_STATFS] = "statfs",
-    [FUSE_RELEASE] = "release",
-    [FUSE_FSYNC] = "fsync",
-    [FUSE_SETXATTR] = "setxattr",
-    [FUSE_GETXATTR] = "getxattr",
-    [FUSE_LISTXATTR] = "listxattr",
-    [FUSE_REMOVEXATTR] = "removexattr",
-    [FUSE_FLUSH] = "flush",
-    [FUSE_INIT] = "init",
-    [FUSE_OPENDIR] = "opendir",
-    [FUSE_READDIR] = "readdir",
-    [FUSE_RELEASEDIR] = "releasedir",
-    [FUSE_FSYNCDIR] = "fsyncdir",
-    [FUSE_GETLK] = "getlk",
-    [FUSE_SETLK] = "setlk",
-    [FUSE_SETLKW] = "setlkw",
-    [FUSE_CREATE] = "create",
-    [FUSE_INTERRUPT] = "interrupt",
-    [FUSE_DESTROY] = "destroy",
-    [FUSE_BATCH_FORGET] = "batch_forget",
-    [FUSE_FALLOCATE] = "fallocate",
-    [FUSE_READDIRPLUS] = "readdirplus",
-    [FUSE_RENAME2] = "rename2",
-    [FUSE_LSEEK] = "lseek",
-    [FUSE_IOCTL] = "ioctl",
-    [FUSE_COPY_FILE_RANGE] = "copy_file_range",
-    [STATX_OPCODE] = "statx",
-};
+enum { INO_DIR = 2, INO_STATS = 3, INO_CONFIG = 4, INO_WATCH_DIR = 5, INO_TRACE = 6, INO_SNAPSHOT = 16 };
 
 void control_files_close(struct control_files *control)
 {
@@ -64,12 +16,6 @@ void control_files_close(struct control_files *control)
         free(control->snapshots[i].text);
     free(control->config);
     control_watch_close(&control->watches);
-}
-
-void control_files_count(struct control_files *control, unsigned opcode, size_t bytes)
-{
-    control->calls[opcode < CONTROL_OPCODES ? opcode : 0]++;
-    control->bytes_in += bytes;
 }
 
 static bool is_control_ref(const struct kv_ref *ref)
@@ -86,61 +32,15 @@ bool control_files_has_target(const struct kv_request *request)
     return is_control_ref(&request->inode) || is_control_ref(&request->target);
 }
 
+bool control_files_has_call(const struct fuse_in_header *header)
+{
+    return control_files_has_ino(header->nodeid) || (header->nodeid == FUSE_ROOT_ID && header->opcode == FUSE_LOOKUP &&
+                                                     strcmp((const char *)(header + 1), CONTROL_DIR_NAME) == 0);
+}
+
 /* --- file contents --- */
 
-static const char *timeout_text(const struct fs *fs)
-{
-    static_assert(FS_REPLICA_CACHE_MS == 1000, "the text below states this timeout");
-    if (fs->from_replica)
-        return "1 s";
-    if (!fs->backend->shared)
-        return "unlimited";
-    return !fs->leased ? "none" : fs->caches_entries ? "leased" : "leased, names not";
-}
-
-static int write_data_stats(const struct meta_cache_values *values, struct buf *text)
-{
-    return buf_printf(
-        text, "data.bytes: %llu\ndata.hits: %llu\ndata.misses: %llu\ndata.fetched: %llu\ndata.unused: %llu\n",
-        (unsigned long long)values->bytes, (unsigned long long)values->hits, (unsigned long long)values->misses,
-        (unsigned long long)values->fetched, (unsigned long long)values->unused);
-}
-
-static int write_stats(struct fs *fs, struct buf *text)
-{
-    const struct control_files *control = &fs->control;
-    uint64_t total = 0;
-    int rc = 0;
-    for (unsigned i = 0; i < CONTROL_OPCODES; i++)
-        total += control->calls[i];
-    rc = buf_printf(text, "store: %s\nconnected: %s\ncalls.total: %llu\n", fs->backend->shared ? "server" : "embedded",
-                    backend_connected(fs->backend) ? "yes" : "no", (unsigned long long)total);
-    for (unsigned i = 0; i < CONTROL_OPCODES && rc == 0; i++)
-        if (control->calls[i])
-            rc = buf_printf(text, "calls.%s: %llu\n", opcode_names[i] ? opcode_names[i] : "other",
-                            (unsigned long long)control->calls[i]);
-    if (rc == 0)
-        rc = buf_printf(text,
-                        "bytes.from_kernel: %llu\nbytes.to_kernel: %llu\ncache.inodes: %zu\n"
-                        "cache.timeout: %s\nrequests.total: %llu\nrequests.allocated: %zu\n",
-                        (unsigned long long)control->bytes_in, (unsigned long long)control->bytes_out, fs->inodes.count,
-                        timeout_text(fs), (unsigned long long)control->requests, fs->call_count);
-    if (rc == 0 && control->has_behind_ms && backend_connected(fs->backend))
-        rc = buf_printf(text, "replica.behind_ms: %llu\n", (unsigned long long)control->behind_ms);
-    if (rc == 0 && fs->recalls && !fs->from_replica)
-        rc = buf_printf(text, "calls.known: %llu\nrecalls.received: %llu\nrecalls.stuck: %llu\nleases.lost: %llu\n",
-                        (unsigned long long)fs->meta_cache.hits, (unsigned long long)fs->recalls->received,
-                        (unsigned long long)fs->recalls->stuck, (unsigned long long)fs->recalls->lost);
-    if (rc == 0 && fs->recalls && !fs->from_replica)
-        rc = write_data_stats(&fs->meta_cache.values, text);
-    if (rc == 0 && fs->writeback)
-        rc = writeback_print_stats(fs->writeback, text);
-    if (rc == 0 && fs_records_dentries(fs))
-        rc = buf_printf(text, "cache.dentries: %zu\n", fs->dentries.count);
-    return rc;
-}
-
-static int snapshot_new(struct fs *fs, bool config, fuse_ino_t *ret_ino)
+static int snapshot_new(struct fs *fs, fuse_ino_t file, fuse_ino_t *ret_ino)
 {
     struct control_files *control = &fs->control;
     for (unsigned tries = 0; tries < CONTROL_SNAPSHOTS_MAX; tries++) {
@@ -149,14 +49,16 @@ static int snapshot_new(struct fs *fs, bool config, fuse_ino_t *ret_ino)
         if (snapshot->text)
             continue;
         struct buf text = {0};
-        int rc = config ? buf_printf(&text, "%s", control->config ? control->config : "") : write_stats(fs, &text);
+        int rc = file == INO_STATS ? mount_stats_print(fs, &text) : 0;
+        if (file == INO_CONFIG && control->config)
+            rc = buf_printf(&text, "%s", control->config);
         if (rc == 0)
             rc = buf_append(&text, "", 1); /* so that text.data is never NULL */
         if (rc < 0) {
             buf_close(&text);
             return rc;
         }
-        *snapshot = (struct control_snapshot){text.data, text.len - 1, 0, clock_real_ns(clock_system()), config};
+        *snapshot = (struct control_snapshot){text.data, text.len - 1, 0, clock_real_ns(clock_system()), file};
         *ret_ino = INO_SNAPSHOT + at;
         return 0;
     }
@@ -192,8 +94,10 @@ static bool attr_of(struct fs *fs, fuse_ino_t ino, struct kv_attr *ret_attr)
     ret_attr->mode = S_IFREG | readers;
     ret_attr->nlink = 1;
     if (snapshot) {
-        ret_attr->id = id_of_ino(snapshot->config ? INO_CONFIG : INO_STATS);
-        ret_attr->size = snapshot->len;
+        ret_attr->id = id_of_ino(snapshot->file);
+        ret_attr->size = snapshot->file == INO_TRACE ? TRACE_LINK_BYTES : snapshot->len;
+        if (snapshot->file == INO_TRACE)
+            ret_attr->mode = S_IFLNK | 0777;
     } else if (ino >= CONTROL_INO_WATCH && control_watch_get(fs, ino - CONTROL_INO_WATCH, &watch)) {
         ret_attr->size = watch.size;
     } else {
@@ -277,7 +181,7 @@ static const struct kv_request *finish_behind(struct fs_call *call, const struct
     control->has_behind_ms = behind != NULL;
     if (behind)
         control->behind_ms = behind->number;
-    int rc = snapshot_new(call->fs, false, &ino);
+    int rc = snapshot_new(call->fs, INO_STATS, &ino);
     if (rc < 0) {
         fuse_reply_err(call->req, -rc);
         return NULL;
@@ -314,7 +218,9 @@ bool control_files_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
     if (parent == FUSE_ROOT_ID && strcmp(name, CONTROL_DIR_NAME) == 0)
         rc = 0;
     else if (parent == INO_DIR && (strcmp(name, "stats") == 0 || strcmp(name, "config") == 0))
-        rc = snapshot_new(fs_of(req), name[0] == 'c', &ino);
+        rc = snapshot_new(fs_of(req), name[0] == 'c' ? INO_CONFIG : INO_STATS, &ino);
+    else if (parent == INO_DIR && strcmp(name, "trace") == 0)
+        rc = snapshot_new(fs_of(req), INO_TRACE, &ino);
     else if (parent == INO_DIR && strcmp(name, "watch") == 0)
         ino = INO_WATCH_DIR;
     else if (control_files_has_ino(parent) && strcmp(name, ".") == 0)
@@ -378,6 +284,19 @@ bool control_files_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offse
     return true;
 }
 
+bool control_files_readlink(fuse_req_t req, fuse_ino_t ino)
+{
+    char target[TRACE_LINK_BYTES];
+    if (!control_files_has_ino(ino))
+        return false;
+    int rc = trace_offer(&fs_of(req)->trace, fuse_req_ctx(req)->uid, fuse_req_ctx(req)->pid, target);
+    if (rc < 0)
+        fuse_reply_err(req, -rc);
+    else
+        fuse_reply_readlink(req, target);
+    return true;
+}
+
 /* Returns no attributes, even for readdirplus, so the kernel looks up each name. */
 bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus)
 {
@@ -385,11 +304,8 @@ bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t of
         const char *name;
         fuse_ino_t ino;
         mode_t mode;
-    } entries[] = {{".", INO_DIR, S_IFDIR},
-                   {"..", FUSE_ROOT_ID, S_IFDIR},
-                   {"stats", INO_STATS, S_IFREG},
-                   {"config", INO_CONFIG, S_IFREG},
-                   {"watch", INO_WATCH_DIR, S_IFDIR}};
+    } entries[] = {{".", INO_DIR, S_IFDIR},         {"..", FUSE_ROOT_ID, S_IFDIR}, {"stats", INO_STATS, S_IFREG},
+                   {"config", INO_CONFIG, S_IFREG}, {"trace", INO_TRACE, S_IFLNK}, {"watch", INO_WATCH_DIR, S_IFDIR}};
     if (!control_files_has_ino(ino))
         return false;
     char data[1024];

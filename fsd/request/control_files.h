@@ -1,6 +1,6 @@
 /* The virtual directory .kvfs in the mount's root. Its files `stats` and `config` describe the mount in "name: value"
  * lines. The daemon serves them without the store, so they are readable while the server is disconnected. For
- * .kvfs/watch, see control_watch.h.
+ * .kvfs/watch, see control_watch.h, and for .kvfs/trace, see trace.h.
  *
  * The root's listing omits .kvfs, and the store rejects a top-level key of that name with EPERM, so the directory hides
  * no key. The inode numbers correspond to ids with sequence 0, which the store never assigns. fs_submit fails any store
@@ -9,7 +9,7 @@
  * Opening a file on this mount sends no FUSE request, so reads go through the page cache, which must not return
  * outdated contents. Each lookup of a file therefore takes a snapshot of its contents under a new inode number, which
  * lasts until the kernel forgets it. A program that has the file open reads one consistent snapshot, whose length
- * matches stat(2).
+ * matches stat(2). The kernel also caches a symlink's target, so `trace` is an empty snapshot for the same reason.
  */
 #ifndef KV_FSD_REQUEST_CONTROL_FILES_H
 #define KV_FSD_REQUEST_CONTROL_FILES_H
@@ -21,11 +21,11 @@
 #define FUSE_USE_VERSION 312
 #endif
 #include <fuse_lowlevel.h>
+#include <linux/fuse.h>
 #include <stdatomic.h>
 
 enum {
     CONTROL_SNAPSHOTS_MAX = 256, /* snapshots that the kernel references; further lookups fail with ENFILE */
-    CONTROL_OPCODES = 64,        /* the number of per-opcode counters */
     CONTROL_INO_WATCH = 1024,    /* the first of CONTROL_WATCHES_MAX inode numbers */
 };
 
@@ -34,14 +34,12 @@ struct control_snapshot {
     size_t len;
     uint64_t lookups;
     int64_t time_ns;
-    bool config;
+    fuse_ino_t file; /* the inode number under which the directory lists the file */
 };
 
 struct control_files {
-    char *config; /* the contents of .kvfs/config; NULL means empty */
-    uint64_t calls[CONTROL_OPCODES];
+    char *config;                   /* the contents of .kvfs/config; NULL means empty */
     uint64_t requests;              /* requests to the store; with a server, each is a round trip */
-    uint64_t bytes_in;              /* bytes read from the FUSE device */
     atomic_uint_fast64_t bytes_out; /* bytes written to the FUSE device, also by the notifier thread */
     uint64_t behind_ms;             /* the replication lag that the replica last reported */
     bool has_behind_ms;
@@ -52,11 +50,11 @@ struct control_files {
 
 void control_files_close(struct control_files *control);
 
-/* Counts a FUSE request for .kvfs/stats. */
-void control_files_count(struct control_files *control, unsigned opcode, size_t bytes);
-
 /* Returns whether the inode number belongs to .kvfs or a file in it. Number 1 is the store's root. */
 static inline bool control_files_has_ino(fuse_ino_t ino) { return ino > 1 && ino < 1 << 14; }
+
+/* Returns whether a FUSE request refers to .kvfs or a file in it. */
+bool control_files_has_call(const struct fuse_in_header *header);
 
 /* Returns whether a store request refers to .kvfs or a file in it. */
 bool control_files_has_target(const struct kv_request *request);
@@ -66,6 +64,7 @@ bool control_files_lookup(fuse_req_t req, fuse_ino_t parent, const char *name);
 bool control_files_forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups); /* sends no reply */
 bool control_files_getattr(fuse_req_t req, fuse_ino_t ino);
 bool control_files_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset);
+bool control_files_readlink(fuse_req_t req, fuse_ino_t ino);
 bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus);
 bool control_files_getxattr(fuse_req_t req, fuse_ino_t ino);
 bool control_files_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size);

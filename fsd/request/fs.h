@@ -38,6 +38,7 @@
 #include "fsd/request/direct_io.h"
 #include "fsd/request/fence.h"
 #include "fsd/request/prefetcher.h"
+#include "fsd/request/trace.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/clock.h"
@@ -165,6 +166,11 @@ struct fs {
     struct attr_view view;
     bool syncs_writes; /* the mount options sync and dirsync: a write completes only when it is on disk */
     struct control_files control;
+    struct call_meter meter;
+    struct trace trace;
+    /* With an embedded store, finds an inode's key for the trace, like tree_key_of. Otherwise NULL. */
+    int (*find_key)(void *user, uint64_t id, char *out);
+    void *find_key_user;
     struct busy_poll busy;
     struct fs_request_flags current;
     uint64_t setid_pending_id; /* an inode whose set-id bits the next write must clear (ops_inode.c) */
@@ -265,6 +271,11 @@ void fs_hold(struct fs *fs, uint64_t id);
 /* Returns whether the mount tracks dentries. Only with a server can dentries stay cached without a recall, and only a
  * primary holds inodes for a mount. */
 static inline bool fs_records_dentries(const struct fs *fs) { return fs->recalls && !fs->from_replica; }
+/* A mount of a replica also records dentries while it is traced, because the trace has no other source of paths. */
+static inline bool fs_records_names(const struct fs *fs)
+{
+    return fs_records_dentries(fs) || (fs->from_replica && fs->trace.reader_count);
+}
 /* Records that the kernel has this name for inode `id`, or as a negative dentry if `id` is 0. */
 void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id);
 void fs_record_dentry(struct fs *fs, const struct fs_dentry *dentry, uint64_t id);

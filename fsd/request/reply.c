@@ -123,7 +123,7 @@ bool fs_unpin(struct fs *fs, uint64_t id)
 /* An inode may be pinned again after fs_unpin, by a delayed reply or by a lookup in a removed directory. */
 void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id)
 {
-    if (!dir || !fs_records_dentries(fs))
+    if (!dir || !fs_records_names(fs))
         return;
     dentries_set(&fs->dentries, dir, name, id);
     if (lookup_counts_is_held(&fs->inodes, dir) || (id && lookup_counts_is_held(&fs->inodes, id)))

@@ -302,7 +302,7 @@ void fs_allow_interrupt(struct fs_call *call) { fuse_req_interrupt_func(call->re
 static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref *ref, struct fs_dentry *ret_dentry)
 {
     ret_dentry->dir = ret_dentry->id = ret_dentry->name_len = 0;
-    if (ref->kind != KV_REF_NAME || !fs_records_dentries(fs))
+    if (ref->kind != KV_REF_NAME || !fs_records_names(fs))
         return;
     CHECK(ref->name.len <= NAME_BYTES_MAX);
     ret_dentry->dir = ref->id;
@@ -364,6 +364,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
     inuse_replies_init(&fs->inuse, &fs->inodes);
     fs->deadlines.timer.data = &fs->deadlines;
     busy_poll_init(&fs->busy, loop);
+    trace_init(&fs->trace, loop);
     attr_barrier_init(&fs->barrier, loop, fs);
     int rc = releases_init(&fs->releases, loop, backend);
     return rc < 0 ? rc : uv_timer_init(loop, &fs->deadlines.timer);
@@ -382,6 +383,8 @@ void fs_close(struct fs *fs)
     releases_close(&fs->releases);
     inuse_replies_close(&fs->inuse);
     control_files_close(&fs->control);
+    trace_close(&fs->trace);
+    call_meter_close(&fs->meter);
     prefetcher_close(&fs->prefetcher);
     meta_cache_close(&fs->meta_cache);
     attr_barrier_stop(&fs->barrier);

@@ -477,15 +477,6 @@ void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
     fs->writeback = writeback;
 }
 
-int writeback_print_stats(const struct writeback *writeback, struct buf *text)
-{
-    return buf_printf(text,
-                      "writeback.changes: %zu\nwriteback.bytes: %zu\nwriteback.requests: %" PRIu64 "\n"
-                      "writeback.waits: %" PRIu64 "\nwriteback.lost_changes: %zu\nwriteback.lost_bytes: %zu\n",
-                      writeback->buffer.changes, writeback->buffer.bytes, writeback->requests, writeback->waits,
-                      writeback->lost.changes, writeback->lost.bytes);
-}
-
 void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void *user), void *user)
 {
     struct writeback *writeback = fs->writeback;

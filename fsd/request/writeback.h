@@ -58,9 +58,6 @@ void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void 
 /* Close the backend first. The loop must run once more afterwards. */
 void writeback_close(struct fs *fs);
 
-/* Appends the lines for .kvfs/stats. Returns -ENOMEM on failure. */
-int writeback_print_stats(const struct writeback *writeback, struct buf *text);
-
 /* Sets file->fh and the flags for the reply to an open or create. Returns -ENOMEM on failure. */
 int writeback_open(fuse_req_t req, uint64_t id, struct fuse_file_info *file);
 void writeback_release(struct fs *fs, uint64_t id, const struct fuse_file_info *file);

@@ -356,6 +356,12 @@ struct backend *embedded_backend(struct embedded *embedded) { return &embedded->
 
 struct store *embedded_store(struct embedded *embedded) { return &embedded->engine.store; }
 
+int embedded_key_of(const struct embedded *embedded, uint64_t id, char *out)
+{
+    const struct inode *inode = tree_find(embedded->engine.store.state.tree, id);
+    return inode ? tree_key_of(inode, out) : -ENOENT;
+}
+
 void embedded_set_hooks(struct embedded *embedded, struct embedded_hooks *hooks) { embedded->hooks = hooks; }
 
 void embedded_pause_replies(struct embedded *embedded, bool paused) { server_pause_replies(embedded->server, paused); }

@@ -29,6 +29,9 @@ struct backend *embedded_backend(struct embedded *embedded);
 /* Returns the store, for its status (kvcore/store/ops/status.h). It is valid until embedded_close. */
 struct store *embedded_store(struct embedded *embedded);
 
+/* Writes the key of an inode to `out` (KEY_BYTES_MAX bytes). Returns its length, or a negative error if it has none. */
+int embedded_key_of(const struct embedded *embedded, uint64_t id, char *out);
+
 /* Callbacks into the backend's user (the mount), which caches replies and has files open. */
 struct embedded_hooks {
     /* Another client has modified the store, or inodes have expired. The mount must invalidate these items. */

@@ -179,7 +179,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     on a cluster create -q "$(address_of a)" "$(address_of b)"
     on a cluster check
     KV_USER=alice KV_PASSWORD=apple run -4 on a cluster check
-    [[ $output == *'which requires admin=/ (EACCES)' && ${#lines[@]} -eq 1 ]]
+    [[ $output == *'which requires monitor or admin=/ (EACCES)' && ${#lines[@]} -eq 1 ]]
     kv passwd -f other -k alice write=/
     run -1 on a cluster check
     [[ $output == *'differ in their users (1 and 1) or permissions'* ]]

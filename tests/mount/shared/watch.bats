@@ -79,6 +79,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     grep -q ' gone /$' "$T/out"
     is 'config
 stats
+trace
 watch' ls "$T/shared/.kvfs"
     fails cat "$T/shared/.kvfs/watch/a%2F%2Fb"
     fails touch "$T/shared/.kvfs/watch/dir"
