@@ -43,6 +43,7 @@ enum { SHUTDOWN_SIGNALS = sizeof shutdown_signals / sizeof shutdown_signals[0], 
 
 struct kvfs {
     struct options options;
+    struct passwords passwords; /* used only with the option password-file */
     struct daemonize_state daemonize;
     uv_loop_t loop;
     uv_signal_t signals[SHUTDOWN_SIGNALS];
@@ -192,6 +193,7 @@ static int configure_http_auth(struct kvfs *kvfs, struct errmsg *errmsg)
     static const struct auth_events events = {.server_kind = "mount"};
     const struct options *options = &kvfs->options;
     struct auth_config config = {.tls = options->tls};
+    config.passwords = options->store.login.passwords;
     memcpy(config.password, options->store.login.password, sizeof config.password);
     for (unsigned i = 0; i < options->http.listen_count; i++)
         if (options->store.is_secure && !config.tls.cert[0] && !address_is_loopback(options->http.listen[i].host))
@@ -357,6 +359,32 @@ static int await_server(const struct options *options, struct client *client)
     return rc < 0 ? fail(rc, "%s", errmsg.text) : 0;
 }
 
+/* Returns whether the mount will hide `path`, or the directory that it is in. */
+static bool is_below_mountpoint(const struct options *options, const char *path)
+{
+    char part[PATH_MAX], real[PATH_MAX];
+    size_t len = strlen(options->mountpoint);
+    snprintf(part, sizeof part, "%s", path);
+    for (char *slash; (slash = strrchr(part, '/')); *slash = '\0')
+        if (realpath(part, real) && strncmp(real, options->mountpoint, len) == 0 && (!real[len] || real[len] == '/'))
+            return true;
+    return false;
+}
+
+/* Makes each new connection read the password file again, so that the mount survives a change of the password. Not if
+ * the path leads through this mount, which would then wait for itself, or names a descriptor, which may be reused. */
+static void follow_password_file(struct kvfs *kvfs)
+{
+    struct options *options = &kvfs->options;
+    const char *path = options->password_path;
+    if (!path[0] || strncmp(path, "/dev/fd/", 8) == 0 || strncmp(path, "/proc/self/", 11) == 0 ||
+        is_below_mountpoint(options, path))
+        return;
+    passwords_init(&kvfs->passwords, options->store.login.password, "");
+    kvfs->passwords.path = path;
+    options->store.login.passwords = &kvfs->passwords;
+}
+
 static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
 {
     const struct options *options = &kvfs->options;
@@ -369,6 +397,7 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
         fail(rc, "%s", errmsg.text);
         return rc;
     }
+    follow_password_file(kvfs);
     store_events_init_server(&kvfs->events, &kvfs->fs, &kvfs->loop, &client_options);
     if (options->from_replica) {
         client_options.from_replica = true;

@@ -359,6 +359,17 @@ static int make_absolute(struct parse *parse, const char *path, char *ret_path, 
     return (size_t)len < path_bytes ? 0 : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", path);
 }
 
+/* The daemon reads the file again after it has changed its working directory. Symlinks are not resolved, because a new
+ * password often repoints them. */
+static void remember_password_file(const char *path, struct options *options)
+{
+    char cwd[PATH_MAX] = "";
+    if ((path[0] != '/' && !getcwd(cwd, sizeof cwd)) ||
+        snprintf(options->password_path, sizeof options->password_path, "%s%s%s", cwd, cwd[0] ? "/" : "", path) >=
+            (int)sizeof options->password_path)
+        options->password_path[0] = '\0';
+}
+
 /* Without a password and without TLS, user= is taken to be mount(8)'s own option, and is ignored. With an embedded
  * store, a password serves only the HTTP server. */
 static int resolve_credentials(struct parse *parse, struct address *store)
@@ -372,6 +383,8 @@ static int resolve_credentials(struct parse *parse, struct address *store)
     int rc = connect_options_resolve_tls(connect, store, parse->errmsg);
     if (rc == 0)
         rc = connect_options_resolve_user(connect, store, parse->errmsg);
+    if (rc == 0 && connect->password_file && !store->login.password[0])
+        remember_password_file(connect->password_file, parse->options);
     if (rc == 0)
         rc = connect_options_resolve_password(connect, store, parse->errmsg);
     if (rc == 0 && store->is_secure && connect->user && !store->login.password[0])

@@ -20,7 +20,8 @@ struct options {
     struct address store; /* main.c adds the TLS context */
     struct tls_settings tls;
     struct http_settings http;
-    char mountpoint[4096]; /* an absolute path */
+    char password_path[4096]; /* absolute path of the file that gave the password, or "" */
+    char mountpoint[4096];    /* an absolute path */
     struct attr_view view;
     uint32_t timeout_ms;  /* the request timeout; 0 for a hard mount, whose requests wait indefinitely */
     uint32_t timeo_ms;    /* the option timeo, which also applies to hard mounts (router_options.root_wait_ms) */

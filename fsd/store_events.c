@@ -192,7 +192,8 @@ static void on_state(void *user, bool connected, const char *message)
     if (connected)
         log_info("%s", message);
     else if (strncmp(message, CLIENT_REJECTED_TEXT, strlen(CLIENT_REJECTED_TEXT)) == 0)
-        log_error("%s; requests fail until the server accepts the login again; to use a new password, mount again",
+        log_error("%s; requests fail until the server accepts the login again; write a new password to the "
+                  "password-file, or mount again",
                   message);
     else
         log_warning("%s; requests %s", message, events->soft ? "fail until it is back" : "wait for it");

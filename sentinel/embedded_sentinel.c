@@ -34,8 +34,10 @@ static int read_settings(struct settings *settings, const char *path, const char
                           "%s names etcd, which a sentinel inside a node cannot use: run kvsentinel with it", path);
     if (!settings->dir[0] && dir[0])
         snprintf(settings->dir, sizeof settings->dir, "%.4000s/sentinel", dir);
-    if (!settings->auth.password[0])
+    if (!settings->auth.password[0] || strcmp(settings->auth.password, auth->password) == 0) {
         memcpy(settings->auth.password, auth->password, sizeof auth->password);
+        settings->auth.passwords = auth->passwords;
+    }
     if (!settings->auth.users_path[0])
         memcpy(settings->auth.users_path, auth->users_path, sizeof auth->users_path);
     if (!settings->auth.tls.first_set)
@@ -132,6 +134,18 @@ int embedded_sentinel_new(const char *path, const char *dir, const struct auth_c
     int rc = settings ? read_settings(settings, path, dir, auth, errmsg) : -ENOMEM;
     if (rc == 0)
         rc = embedded_sentinel_start(settings, ret_embedded, errmsg);
+    free(settings);
+    return rc;
+}
+
+int embedded_sentinel_check(const char *path, const char *dir, const struct auth_config *auth, struct errmsg *errmsg)
+{
+    struct settings *settings = malloc(sizeof *settings);
+    int rc = settings ? read_settings(settings, path, dir, auth, errmsg) : errmsg_set(errmsg, -ENOMEM, "out of memory");
+    if (rc == 0)
+        rc = settings_check(settings, errmsg);
+    if (rc == 0)
+        rc = settings_check_files(settings, errmsg);
     free(settings);
     return rc;
 }

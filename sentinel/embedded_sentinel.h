@@ -16,6 +16,9 @@ struct embedded_sentinel;
 int embedded_sentinel_new(const char *path, const char *dir, const struct auth_config *auth,
                           struct embedded_sentinel **ret_embedded, struct errmsg *errmsg);
 
+/* Checks what embedded_sentinel_new would read, without starting the sentinel. */
+int embedded_sentinel_check(const char *path, const char *dir, const struct auth_config *auth, struct errmsg *errmsg);
+
 /* Like embedded_sentinel_new, but with settings built by the caller, which are copied. */
 int embedded_sentinel_start(const struct settings *settings, struct embedded_sentinel **ret_embedded,
                             struct errmsg *errmsg);

@@ -1,10 +1,12 @@
 /* kvsentinel: reads its settings, starts a sentinel, prints a ready line, and runs until SIGTERM, SIGINT or SIGHUP.
+ * SIGUSR1 reloads the settings.
  *
  * Exit status: 0 after a requested shutdown, 1 if startup fails, 2 for a usage error.
  */
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
+#include "kvcore/config/command_line.h"
 #include "kvcore/os/daemon.h"
 #include "sentinel/etcd/etcd.h"
 #include "sentinel/paxos/paxos_uv.h"
@@ -16,26 +18,31 @@
 #include <string.h>
 #include <unistd.h>
 
+enum { OPTION_HTTP = 256, OPTION_CHECK };
+
 struct kvsentinel {
+    const char *path;          /* of the configuration file */
+    struct http_settings http; /* the option, which replaces the file's setting unless it is empty */
+    bool checks_only;
+    struct live_config live_config;
+    struct passwords passwords;
+    struct reload_signal reload_signal;
     uv_loop_t loop;
     struct settings settings;
     struct sentinel *sentinel;
     struct shutdown_signals signals;
 };
 
-enum { OPTION_HTTP = 256 };
-
-struct arguments {
-    const char *path;          /* the configuration file */
-    struct http_settings http; /* replaces the file's setting, unless it is empty */
-};
-
 static error_t parse_option(int key, char *arg, struct argp_state *state)
 {
-    struct arguments *arguments = state->input;
-    const char **path = &arguments->path;
+    struct kvsentinel *daemon = state->input;
+    const char **path = &daemon->path;
+    if (key == OPTION_CHECK) {
+        daemon->checks_only = true;
+        return 0;
+    }
     struct errmsg errmsg;
-    if (key == OPTION_HTTP && settings_set(&http_settings_table, &arguments->http, "http", arg, &errmsg) < 0)
+    if (key == OPTION_HTTP && settings_set(&http_settings_table, &daemon->http, "http", arg, &errmsg) < 0)
         argp_error(state, "%s", errmsg.text);
     if (key == OPTION_HTTP)
         return 0;
@@ -56,10 +63,11 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
 }
 
 /* Exits on a usage error. */
-static void read_command_line(int argc, char **argv, struct arguments *arguments)
+static void read_command_line(struct kvsentinel *daemon, int argc, char **argv)
 {
     static const struct argp_option options[] = {
         {.name = "config", .key = 'c', .arg = "FILE", .doc = "read settings from FILE; see kvsentinel.conf(5)"},
+        {.name = "check-config", .key = OPTION_CHECK, .doc = COMMAND_LINE_CHECK_HELP},
         {.name = "http",
          .key = OPTION_HTTP,
          .arg = "HOST:PORT",
@@ -72,15 +80,61 @@ static void read_command_line(int argc, char **argv, struct arguments *arguments
         .parser = parse_option,
         .args_doc = "[FILE]",
         .doc = "A kvfs sentinel: monitors shards with the other sentinels, and promotes a replica if a primary fails.\v"
-               "kvsentinel stays in the foreground and stops on SIGTERM. See kvsentinel(8)."};
+               "kvsentinel stays in the foreground, stops on SIGTERM, and reloads its settings on SIGUSR1. See "
+               "kvsentinel(8)."};
     argp_err_exit_status = 2;
-    argp_parse(&argp, argc, argv, 0, NULL, arguments);
+    argp_parse(&argp, argc, argv, 0, NULL, daemon);
+}
+
+static void apply_options(const struct kvsentinel *daemon, struct settings *settings)
+{
+    if (daemon->http.listen_count)
+        settings->http = daemon->http;
+}
+
+static int load_settings(void *user, void *ret_settings, struct errmsg *errmsg)
+{
+    const struct kvsentinel *daemon = user;
+    settings_init(ret_settings);
+    int rc = settings_reread(ret_settings, daemon->path, &daemon->settings, errmsg);
+    apply_options(daemon, ret_settings);
+    return rc;
+}
+
+static int check_settings(void *user, const void *proposed, struct errmsg *errmsg)
+{
+    const struct kvsentinel *daemon = user;
+    const struct settings *settings = proposed;
+    int rc = settings_check(settings, errmsg);
+    return rc < 0 ? rc : auth_config_check_change(&daemon->settings.auth, &settings->auth, errmsg);
+}
+
+static void apply_settings(void *user)
+{
+    struct kvsentinel *daemon = user;
+    log_set_level(daemon->settings.log_level);
+    passwords_set(&daemon->passwords, daemon->settings.auth.password, daemon->settings.auth.second_password);
+}
+
+static void init_live_config(struct kvsentinel *daemon)
+{
+    struct settings *settings = &daemon->settings;
+    passwords_init(&daemon->passwords, settings->auth.password, settings->auth.second_password);
+    settings->auth.passwords = &daemon->passwords;
+    daemon->live_config = (struct live_config){.table = sentinel_settings_schema.table,
+                                               .config = settings,
+                                               .config_bytes = sizeof *settings,
+                                               .load = load_settings,
+                                               .check = check_settings,
+                                               .apply = apply_settings,
+                                               .user = daemon};
 }
 
 static void stop(void *user)
 {
     struct kvsentinel *daemon = user;
     shutdown_signals_close(&daemon->signals);
+    reload_signal_close(&daemon->reload_signal);
     sentinel_free(daemon->sentinel);
 }
 
@@ -91,7 +145,10 @@ static int start(struct kvsentinel *daemon, struct errmsg *errmsg)
                           &daemon->sentinel, errmsg);
     if (rc < 0)
         return rc;
+    sentinel_use_live_config(daemon->sentinel, &daemon->live_config);
     rc = shutdown_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
+    if (rc == 0)
+        rc = reload_signal_start(&daemon->reload_signal, &daemon->loop, live_config_on_signal, &daemon->live_config);
     if (rc < 0) {
         errmsg_set(errmsg, rc, "cannot install signal handlers: %s", error_text(rc));
         stop(daemon);
@@ -105,17 +162,18 @@ static int start(struct kvsentinel *daemon, struct errmsg *errmsg)
 int main(int argc, char **argv)
 {
     static struct kvsentinel daemon;
-    static struct arguments arguments;
     struct errmsg errmsg = {0};
     daemon_init_process();
     settings_init(&daemon.settings);
-    read_command_line(argc, argv, &arguments);
-    int rc = settings_read(&daemon.settings, arguments.path, &errmsg);
-    if (arguments.http.listen_count)
-        daemon.settings.http = arguments.http;
+    read_command_line(&daemon, argc, argv);
+    int rc = settings_read(&daemon.settings, daemon.path, &errmsg);
+    apply_options(&daemon, &daemon.settings);
     if (rc == 0)
         rc = settings_check(&daemon.settings, &errmsg);
     log_open("kvsentinel", daemon.settings.log_level);
+    if (rc == 0 && daemon.checks_only && (rc = settings_check_files(&daemon.settings, &errmsg)) == 0)
+        return puts("kvsentinel: the configuration is valid") < 0;
+    init_live_config(&daemon);
     daemon_raise_file_limit();
     uv_loop_init(&daemon.loop);
     if (rc == 0)

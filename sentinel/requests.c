@@ -6,6 +6,7 @@
 #include "kvcore/net/endpoint.h"
 #include "kvcore/net/socket_address.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/rpc/config_op.h"
 #include "kvcore/topology/member_address.h"
 #include "kvcore/topology/readiness.h"
 #include "sentinel/sentinel_internal.h"
@@ -345,6 +346,22 @@ static void on_ready(struct sentinel_conn *client, const struct message *message
     send_fields(client, message, &fields);
 }
 
+static void on_config(struct sentinel_conn *client, const struct message *message)
+{
+    struct kv_fields fields = begin_fields(client->sentinel);
+    struct kv_reply reply = {0};
+    if (!auth_allows(&client->auth, &message->request))
+        kv_reply_fail(&reply, -EACCES, "config: this operation needs the permission %s",
+                      observation_needed_permission(&message->request));
+    else if (!client->sentinel->live_config)
+        kv_reply_fail(&reply, -ENOTSUP,
+                      "config: this sentinel runs inside a node and follows its passwords and log level: send the "
+                      "command to that node");
+    else
+        (void)config_op_execute(client->sentinel->live_config, &message->request, &fields, &reply);
+    send_reply(client, message->id, &reply);
+}
+
 static void dispatch(struct sentinel_conn *client, const struct message *message)
 {
     switch (message->request.op) {
@@ -359,6 +376,9 @@ static void dispatch(struct sentinel_conn *client, const struct message *message
         break;
     case KV_OP_READY:
         on_ready(client, message);
+        break;
+    case KV_OP_CONFIG:
+        on_config(client, message);
         break;
     case KV_OP_REGISTER:
         on_register(client, message);

@@ -37,6 +37,8 @@ struct monitor_io *sentinel_find(struct sentinel *sentinel, struct bytes name)
 
 struct http_server *sentinel_http(const struct sentinel *sentinel) { return sentinel->http; }
 
+void sentinel_use_live_config(struct sentinel *sentinel, struct live_config *live) { sentinel->live_config = live; }
+
 struct bytes sentinel_addresses(const struct sentinel *sentinel) { return buf_bytes(&sentinel->addresses); }
 
 /* --- shutdown --- */

@@ -12,6 +12,7 @@
 #define KV_SENTINEL_SENTINEL_H
 
 #include "kvcore/base/errmsg.h"
+#include "kvcore/config/live_config.h"
 #include "sentinel/core/registers.h"
 #include "sentinel/core/settings.h"
 #include "sentinel/core/summary.h"
@@ -28,6 +29,9 @@ typedef int sentinel_registers_new(uv_loop_t *loop, const struct settings *setti
  * `errmsg`; the caller must then run the loop to completion to free the partial state. */
 int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_registers_new *registers_new,
                  struct sentinel **ret_sentinel, struct errmsg *errmsg);
+
+/* Enables the operation `config`. Borrows `live`. */
+void sentinel_use_live_config(struct sentinel *sentinel, struct live_config *live);
 
 /* Returns the listen addresses, each as " kv://HOST:PORT". The result is borrowed. */
 struct bytes sentinel_addresses(const struct sentinel *sentinel);

@@ -52,7 +52,8 @@ struct sentinel_conn {
 struct sentinel {
     uv_loop_t *loop;
     const struct settings *settings;
-    uint64_t id; /* random id of this process */
+    struct live_config *live_config; /* NULL in a sentinel that runs inside a node */
+    uint64_t id;                     /* random id of this process */
     uint64_t started_ms;
     struct registers *registers;
     struct login login; /* credentials for nodes and other sentinels */

@@ -117,7 +117,7 @@ static void on_timer(uv_timer_t *timer)
     auth_check_poll(auth);
     auth_limit_expire(auth);
     while ((first = TAILQ_FIRST(&auth->unauthenticated)) && first->deadline_ms <= uv_now(auth->loop)) {
-        if (!auth->password[0] && conn_is_secure(first->conn))
+        if (!auth->has_password && conn_is_secure(first->conn))
             auth_admit(first, NULL, NULL);
         else
             drop_client(first, "authentication timed out after ten seconds");
@@ -176,7 +176,7 @@ struct auth_requirements auth_requirements_of(const struct auth_conn *client)
     return (struct auth_requirements){.is_loopback = client->is_loopback,
                                       .tls = client->needs_tls,
                                       .certificate = client->auth->requires_certificate,
-                                      .password = client->auth->password[0]};
+                                      .password = client->auth->has_password};
 }
 
 bool auth_has_tls(const struct auth *auth) { return auth->tls; }
@@ -184,12 +184,12 @@ bool auth_has_tls(const struct auth *auth) { return auth->tls; }
 void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *conn)
 {
     attach(auth, client, conn);
-    if (!auth->password[0] && !client->needs_tls) {
+    if (!auth->has_password && !client->needs_tls) {
         auth_admit(client, NULL, NULL);
         return;
     }
     conn->message_bytes_max = UNAUTH_BYTES_MAX;
-    conn->tls_lifts_limit = !auth->password[0];
+    conn->tls_lifts_limit = !auth->has_password;
     client->deadline_ms = uv_now(auth->loop) + UNAUTH_TIMEOUT_MS;
     client->is_listed = true;
     TAILQ_INSERT_TAIL(&auth->unauthenticated, client, list);
@@ -286,7 +286,7 @@ static bool authenticate(struct auth_conn *client, const struct message *message
         drop_client(client, "plaintext connection rejected (tls-plaintext)");
         return false;
     }
-    if (!client->is_authenticated && !auth->password[0])
+    if (!client->is_authenticated && !auth->has_password)
         auth_admit(client, NULL, NULL);
     if (!client->is_authenticated && client->messages++ == UNAUTH_MESSAGES_MAX) {
         drop_client(client, "too many messages before authentication");
@@ -390,7 +390,9 @@ int auth_configure(struct auth *auth, const struct auth_config *settings, struct
     int rc = 0;
     random_fill(auth->secret, sizeof auth->secret);
     random_fill(&auth->seed, sizeof auth->seed);
-    memcpy(auth->password, settings->password, sizeof auth->password);
+    passwords_init(&auth->fixed_passwords, settings->password, settings->second_password);
+    auth->passwords = settings->passwords ? settings->passwords : &auth->fixed_passwords;
+    auth->has_password = settings->password[0];
     auth->plaintext = settings->tls.plaintext;
     auth->requires_certificate = tls_settings_auth(&settings->tls) == TLS_AUTH_REQUIRED;
     if (settings->tls.cert[0])

@@ -22,7 +22,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/tls/digest.h"
-#include "kvcore/topology/password.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -116,7 +115,7 @@ static uint64_t digest_of(const struct password_check *check)
 
 static bool is_verified(struct password_check *check)
 {
-    if (!check->is_for_user && password_matches(check->auth->password, bytes_of(check->password)))
+    if (!check->is_for_user && passwords_match(check->auth->passwords, bytes_of(check->password)))
         return true;
     if (check->is_for_user)
         choose_hash(check);
@@ -367,7 +366,8 @@ static void try_immediately(struct password_check *check)
     const struct auth_conn *client = check->client;
     if (check->is_for_user && client->auth->users_file)
         users_file_check(client->auth->users_file);
-    bool is_long = strlen(check->is_for_user ? check->password : client->auth->password) >= PASSWORD_UNGUESSABLE_BYTES;
+    size_t len = check->is_for_user ? strlen(check->password) : passwords_shortest_len(client->auth->passwords);
+    bool is_long = len >= PASSWORD_UNGUESSABLE_BYTES;
     if (is_long && is_verified(check))
         check->state = CHECK_PASSED;
     else if (is_long && !check->is_for_user)

@@ -7,8 +7,12 @@
 
 /* A zeroed struct means no authentication and no TLS. */
 struct auth_config {
-    char password[PASSWORD_BYTES]; /* "" if not set */
-    char users_path[PATH_MAX];     /* "" if not set */
+    char password[PASSWORD_BYTES];        /* "" if not set */
+    char second_password[PASSWORD_BYTES]; /* also accepted, during a rotation; "" if not set */
+    /* In a running daemon: the current values of the two passwords, which its other threads share. Borrowed; NULL if
+     * they never change. */
+    struct passwords *passwords;
+    char users_path[PATH_MAX]; /* "" if not set */
     struct tls_settings tls;
 };
 
@@ -17,6 +21,12 @@ extern const struct setting_table auth_member_table; /* for nodes and sentinels 
 
 /* Returns -EINVAL if the settings are inconsistent. See tls_settings_check for `is_client`. */
 int auth_config_check(const struct auth_config *config, bool is_client, struct errmsg *errmsg);
+
+/* Returns -EINVAL if a daemon that runs with the settings `running` cannot switch to `next`. */
+int auth_config_check_change(const struct auth_config *running, const struct auth_config *next, struct errmsg *errmsg);
+
+/* Loads the certificates and the users file as a server would, and discards them. For --check-config. */
+int auth_config_check_files(const struct auth_config *config, struct errmsg *errmsg);
 
 /* Returns the first address that would admit an unauthenticated client from another host, or NULL. */
 const struct address *auth_config_find_exposed(const struct auth_config *config, const struct address *listen,

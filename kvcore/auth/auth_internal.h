@@ -18,7 +18,9 @@ struct auth {
     uv_loop_t *loop;
     const struct auth_events *events;
     void *owner;
-    char password[PASSWORD_BYTES];
+    bool has_password;
+    struct passwords *passwords; /* the daemon's, or fixed_passwords; valid if has_password */
+    struct passwords fixed_passwords;
     struct tls *tls; /* NULL without a certificate */
     enum tls_plaintext plaintext;
     bool requires_certificate;

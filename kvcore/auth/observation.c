@@ -36,6 +36,8 @@ bool observation_matches(const struct kv_request *request)
         return true;
     case KV_OP_MEMBER:
         return is_status_query(request->value);
+    case KV_OP_CONFIG:
+        return bytes_equal(request->name, bytes_of("get"));
     case KV_OP_DUTY:
         return request->name.len == 0;
     case KV_OP_REGISTER:

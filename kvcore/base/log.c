@@ -2,8 +2,8 @@
  * to write without blocking:
  *
  *    socket (the journal, syslog)   send(2) with MSG_DONTWAIT
- *    pipe or terminal               a private, non-blocking open file description, through /proc/self/fd; if that cannot
- *                                   be opened (the file belongs to another user), poll(2) before the write
+ *    pipe or terminal               a private, non-blocking open file description, through /proc/self/fd; if that
+ *                                   cannot be opened (the file belongs to another user), poll(2) before the write
  *    regular file                   a plain write(2)
  *
  * Rejected: a queue and a writer thread, which would lose the last lines before a crash.

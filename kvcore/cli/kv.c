@@ -167,6 +167,14 @@ static const struct command commands[] = {
      "  --all             query the primaries of all shards, not only the node that -s names\n"
      "  --kill SESSION    end the session: close its connection and release all that it holds\n",
      run_clients},
+    {"config", "[--node] get [PATTERN] | set NAME VALUE... | reload", "Show or change the settings of running daemons",
+     "  get [PATTERN]        show the settings, and whether each is live or needs a restart; PATTERN is a shell glob\n"
+     "  set NAME VALUE...    change live settings, all or none, until the next restart or reload\n"
+     "  reload               read the configuration file and the password files again\n\n"
+     "If -s names a node, the command reaches every member of its shard or cluster. If it names a sentinel, the\n"
+     "command reaches all sentinels. At a proxy, it reaches only that proxy.\n\n"
+     "  --node    reach only the daemon that -s names\n",
+     run_config},
     {"whoami", "", "Show the current user and its permissions", NULL, run_whoami},
     {"passwd", "[-f FILE [-k | -D]] [USER [PERMISSION...]]",
      "Hash a password, or create or change a line of the users file",

@@ -3,12 +3,13 @@
 #include "kvcore/base/version.h"
 
 #include <argp.h>
+#include <errno.h>
 #include <stdlib.h>
 
 enum { STATUS_FAILED = 1, STATUS_USAGE = 2 };
 
 /* The argp key of a setting without a short option is FIRST_KEY plus its index. */
-enum { FIRST_KEY = 256 };
+enum { CHECK_KEY = 256, FIRST_KEY };
 
 struct option_parser {
     const struct command_line *command_line;
@@ -18,29 +19,31 @@ struct option_parser {
     bool is_given[SETTINGS_MAX];
     size_t count;
     bool reads_files; /* the first pass, which applies only --config */
+    bool checks_only;
+    const void *running; /* NULL at startup */
+    int status;          /* the exit status for the error in `errmsg`, or 0 */
+    struct errmsg *errmsg;
 };
-
-static _Noreturn void fail(const struct option_parser *parser, int status, const struct errmsg *errmsg)
-{
-    fprintf(stderr, "%s: %s\n", parser->command_line->program, errmsg->text);
-    exit(status);
-}
 
 static void apply_option(struct option_parser *parser, size_t index, const char *text)
 {
     const struct setting_ref *ref = &parser->refs[index];
-    struct errmsg errmsg;
     if (!parser->is_given[index])
         setting_clear_list(ref);
     parser->is_given[index] = true;
-    if (setting_set(ref, ref->setting->flags & SETTING_SWITCH ? "yes" : text, &errmsg) < 0)
-        fail(parser, ref->setting->flags & SETTING_READS_FILE ? STATUS_FAILED : STATUS_USAGE, &errmsg);
+    if (setting_set(ref, ref->setting->flags & SETTING_SWITCH ? "yes" : text, parser->errmsg) < 0)
+        parser->status = ref->setting->flags & SETTING_READS_FILE ? STATUS_FAILED : STATUS_USAGE;
 }
 
 static error_t on_option(int key, char *arg, struct argp_state *state)
 {
     struct option_parser *parser = state->input;
-    struct errmsg errmsg;
+    if (parser->status)
+        return 0;
+    if (key == CHECK_KEY) {
+        parser->checks_only = true;
+        return 0;
+    }
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* exits */
     if (key == 'V') {
@@ -48,8 +51,9 @@ static error_t on_option(int key, char *arg, struct argp_state *state)
         exit(0);
     }
     if (key == 'c') {
-        if (parser->reads_files && config_file_read(parser->command_line->schema, arg, parser->config, &errmsg) < 0)
-            fail(parser, STATUS_FAILED, &errmsg);
+        if (parser->reads_files &&
+            config_file_reread(parser->command_line->schema, arg, parser->config, parser->running, parser->errmsg) < 0)
+            parser->status = STATUS_FAILED;
         return 0;
     }
     size_t index = 0;
@@ -66,35 +70,60 @@ static error_t on_option(int key, char *arg, struct argp_state *state)
     return 0;
 }
 
-void command_line_parse(const struct command_line *command_line, int argc, char **argv, void *config)
+static void parse(struct option_parser *parser, int argc, char **argv)
 {
+    const struct command_line *command_line = parser->command_line;
     char help[SETTINGS_MAX][SETTING_HELP_BYTES];
-    struct argp_option options[SETTINGS_MAX + 4] = {
+    struct argp_option options[SETTINGS_MAX + 5] = {
         {.name = "config",
          .key = 'c',
          .arg = "FILE",
          .doc = "read settings from FILE; other options override them",
          .group = 1},
+        {.name = "check-config", .key = CHECK_KEY, .doc = COMMAND_LINE_CHECK_HELP},
         {.name = "version", .key = 'V', .doc = "Print program version", .group = -1},
         {.key = 'h', .flags = OPTION_HIDDEN, .group = 1}};
-    struct argp_option *option = options + 3;
+    struct argp_option *option = options + 4;
     struct argp argp = {.options = options, .parser = on_option, .doc = command_line->doc};
-    struct option_parser parser = {.command_line = command_line, .config = config, .reads_files = true};
-    parser.count = settings_list(command_line->schema->table, config, parser.refs);
-    for (size_t i = 0; i < parser.count; i++) {
-        const struct setting *setting = parser.refs[i].setting;
-        parser.keys[i] = setting->letter ? setting->letter : FIRST_KEY + (int)i;
+    parser->count = settings_list(command_line->schema->table, parser->config, parser->refs);
+    settings_set_running(parser->refs, parser->count, parser->config, parser->running);
+    parser->reads_files = true;
+    for (size_t i = 0; i < parser->count; i++) {
+        const struct setting *setting = parser->refs[i].setting;
+        parser->keys[i] = setting->letter ? setting->letter : FIRST_KEY + (int)i;
         if (setting->flags & SETTING_POSITIONAL) {
-            parser.keys[i] = ARGP_KEY_ARG;
+            parser->keys[i] = ARGP_KEY_ARG;
             argp.args_doc = setting_placeholder(setting);
         } else if (!(setting->flags & SETTING_FILE_ONLY)) {
             setting_format_help(setting, help[i]);
             *option++ = (struct argp_option){
-                .name = setting->name, .key = parser.keys[i], .arg = setting_placeholder(setting), .doc = help[i]};
+                .name = setting->name, .key = parser->keys[i], .arg = setting_placeholder(setting), .doc = help[i]};
         }
     }
     argp_err_exit_status = STATUS_USAGE;
-    argp_parse(&argp, argc, argv, 0, NULL, &parser);
-    parser.reads_files = false;
-    argp_parse(&argp, argc, argv, 0, NULL, &parser);
+    argp_parse(&argp, argc, argv, 0, NULL, parser);
+    parser->reads_files = false;
+    if (!parser->status)
+        argp_parse(&argp, argc, argv, 0, NULL, parser);
+}
+
+bool command_line_parse(const struct command_line *command_line, int argc, char **argv, void *config)
+{
+    struct errmsg errmsg;
+    struct option_parser parser = {.command_line = command_line, .config = config, .errmsg = &errmsg};
+    parse(&parser, argc, argv);
+    if (parser.status) {
+        fprintf(stderr, "%s: %s\n", command_line->program, errmsg.text);
+        exit(parser.status);
+    }
+    return parser.checks_only;
+}
+
+int command_line_reparse(const struct command_line *command_line, int argc, char **argv, void *config,
+                         const void *running, struct errmsg *errmsg)
+{
+    struct option_parser parser = {
+        .command_line = command_line, .config = config, .running = running, .errmsg = errmsg};
+    parse(&parser, argc, argv);
+    return parser.status ? -EINVAL : 0;
 }

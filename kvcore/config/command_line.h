@@ -1,4 +1,5 @@
-/* Parses a daemon's command line with argp: --config, --help, and one option for each row of its table of settings. */
+/* Parses a daemon's command line with argp: --config, --check-config, --help, --version, and one option for each
+ * row of its table of settings. */
 #ifndef KV_CONFIG_COMMAND_LINE_H
 #define KV_CONFIG_COMMAND_LINE_H
 
@@ -15,7 +16,14 @@ struct command_line {
  * list replaces the list of the files.
  *
  * Exits after --help and --version. On an error, prints it and exits: with status 1 if a configuration or password file
- * is unreadable or invalid, otherwise with status 2. */
-void command_line_parse(const struct command_line *command_line, int argc, char **argv, void *config);
+ * is unreadable or invalid, otherwise with status 2. Returns whether --check-config is given. */
+bool command_line_parse(const struct command_line *command_line, int argc, char **argv, void *config);
+
+/* Repeats a successful command_line_parse, for a reload by a daemon whose settings are `running`. Does not exit. */
+int command_line_reparse(const struct command_line *command_line, int argc, char **argv, void *config,
+                         const void *running, struct errmsg *errmsg);
+
+/* The help text of --check-config. */
+#define COMMAND_LINE_CHECK_HELP "check the settings and the files that they name, and exit"
 
 #endif

@@ -198,6 +198,14 @@ static int parse_scope(struct file_parser *parser, struct scope *scope)
 
 int config_file_read(const struct config_schema *schema, const char *path, void *config, struct errmsg *errmsg)
 {
+    return config_file_reread(schema, path, config, NULL, errmsg);
+}
+
+int config_file_reread(const struct config_schema *schema, const char *path, void *config, const void *running,
+                       struct errmsg *errmsg)
+{
+    if (running && setting_names_pipe(path))
+        return errmsg_set(errmsg, -EINVAL, "%s is not a regular file, so it cannot be read again", path);
     char credential[PATH_MAX];
     struct errmsg ignored = {0};
     struct file_parser parser = {.schema = schema, .path = path, .errmsg = errmsg ? errmsg : &ignored};
@@ -206,6 +214,7 @@ int config_file_read(const struct config_schema *schema, const char *path, void 
         return rc;
     struct scope top;
     scope_init(&top, schema->table, config, 0);
+    settings_set_running(top.refs, top.count, config, running);
     rc = parse_scope(&parser, &top);
     if (rc == 0)
         rc = apply_values(&parser, &top);

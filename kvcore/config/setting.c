@@ -9,6 +9,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
 enum { NUMBER_TEXT_BYTES = 32, CHOICES_TEXT_BYTES = 128, HELP_COLUMNS = 100 };
 
@@ -207,6 +208,10 @@ int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *
     size_t index = setting->capacity ? *count_of(ref) : 0;
     if (setting->capacity && index == setting->capacity)
         return errmsg_set(errmsg, -EINVAL, "%s has more than %zu entries", setting->name, setting->capacity);
+    if (ref->running && setting->flags & SETTING_READS_FILE && setting_names_pipe(text)) {
+        setting_copy(ref, ref->running);
+        return 0;
+    }
     const struct setting_input input = {setting, ref->config, field_of(ref, index), text};
     int rc = setting->parse ? setting->parse(&input, errmsg) : setting_parse(&input, errmsg);
     if (rc < 0)
@@ -216,6 +221,18 @@ int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *
     if (ref->table->on_set)
         ref->table->on_set(ref->config, setting);
     return 0;
+}
+
+bool setting_names_pipe(const char *path)
+{
+    struct stat file;
+    return stat(path, &file) == 0 && !S_ISREG(file.st_mode) && !S_ISDIR(file.st_mode);
+}
+
+void setting_copy(const struct setting_ref *ref, const void *from)
+{
+    CHECK(!ref->setting->capacity);
+    memcpy(field_of(ref, 0), (const char *)from + ref->setting->offset, ref->setting->bytes);
 }
 
 void setting_clear_list(const struct setting_ref *ref)
@@ -236,7 +253,7 @@ static size_t append_refs(const struct setting_table *table, char *config, struc
             continue;
         }
         CHECK(count < SETTINGS_MAX);
-        refs[count++] = (struct setting_ref){setting, table, config};
+        refs[count++] = (struct setting_ref){setting, table, config, NULL};
     }
     return count;
 }
@@ -244,6 +261,12 @@ static size_t append_refs(const struct setting_table *table, char *config, struc
 size_t settings_list(const struct setting_table *table, void *config, struct setting_ref ret_refs[SETTINGS_MAX])
 {
     return append_refs(table, config, ret_refs, 0);
+}
+
+void settings_set_running(struct setting_ref *refs, size_t count, const void *config, const void *running)
+{
+    for (size_t i = 0; running && i < count; i++)
+        refs[i].running = (const char *)running + ((const char *)refs[i].config - (const char *)config);
 }
 
 /* The result has no setting if the name is unknown. */
@@ -278,6 +301,100 @@ void settings_set_defaults(const struct setting_table *table, void *config)
             CHECK(setting_set(ref, ref->setting->initial_text, NULL) == 0);
         else if (ref->setting->initial)
             store_integer(ref->setting, field_of(ref, 0), ref->setting->initial);
+}
+
+/* --- current values ----------------------------------------------------------------------------------------------- */
+
+int setting_format_string(const void *field, struct buf *out) { return buf_printf(out, "%s", (const char *)field); }
+
+static uint64_t load_integer(const struct setting *setting, const void *field)
+{
+    return setting->bytes == sizeof(uint64_t) ? *(const uint64_t *)field : *(const uint32_t *)field;
+}
+
+static int append_element(const struct setting *setting, const void *field, struct buf *out)
+{
+    static const char *const tristates[] = {[TRISTATE_UNSET] = "", [TRISTATE_NO] = "no", [TRISTATE_YES] = "yes"};
+    char number[NUMBER_TEXT_BYTES];
+    if (setting->format)
+        return setting->format(field, out);
+    switch (setting->type) {
+    case SETTING_BOOL:
+        return setting_format_string(*(const bool *)field ? "yes" : "no", out);
+    case SETTING_TRISTATE:
+        return setting_format_string(tristates[*(const enum tristate *)field], out);
+    case SETTING_NUMBER:
+    case SETTING_SIZE:
+    case SETTING_DURATION:
+        if (load_integer(setting, field) < setting->min) /* not set */
+            return 0;
+        return setting_format_string(format_number(setting, load_integer(setting, field), number), out);
+    case SETTING_ENUM:
+        return setting_format_string(setting->choices[load_integer(setting, field)], out);
+    case SETTING_STRING:
+    case SETTING_PATH:
+        return setting_format_string(field, out);
+    default:
+        return setting_format_string("(not shown)", out);
+    }
+}
+
+static int append_value(const struct setting_ref *ref, struct buf *out);
+
+static int append_section(const struct setting_table *table, void *section, struct buf *out)
+{
+    struct setting_ref refs[SETTINGS_MAX];
+    size_t count = settings_list(table, section, refs);
+    int rc = buf_printf(out, " {");
+    for (size_t i = 0; rc == 0 && i < count; i++) {
+        size_t before = out->len;
+        rc = buf_printf(out, " %s = ", refs[i].setting->name);
+        size_t after = out->len;
+        if (rc == 0)
+            rc = append_value(&refs[i], out);
+        if (out->len == after)
+            out->len = before;
+    }
+    return rc < 0 ? rc : buf_printf(out, " }");
+}
+
+/* Includes secrets. */
+static int append_value(const struct setting_ref *ref, struct buf *out)
+{
+    const struct setting *setting = ref->setting;
+    size_t count = setting->capacity ? *count_of(ref) : 1;
+    bool has_braces = count > 1 && setting->type != SETTING_SECTION;
+    int rc = has_braces ? buf_printf(out, "{") : 0;
+    for (size_t i = 0; rc == 0 && i < count; i++) {
+        rc = i ? buf_printf(out, has_braces ? ", " : " ") : 0;
+        if (rc == 0)
+            rc = append_element(setting, field_of(ref, i), out);
+        if (rc == 0 && setting->type == SETTING_SECTION)
+            rc = append_section(setting->table, field_of(ref, i), out);
+    }
+    return rc == 0 && has_braces ? buf_printf(out, "}") : rc;
+}
+
+void setting_format_value(const struct setting_ref *ref, char ret_text[SETTING_VALUE_BYTES])
+{
+    struct buf text = {0};
+    if (append_value(ref, &text) < 0)
+        strcpy(ret_text, "(out of memory)");
+    else if (text.len && ref->setting->flags & SETTING_SECRET)
+        strcpy(ret_text, "hidden");
+    else
+        snprintf(ret_text, SETTING_VALUE_BYTES, "%.*s", (int)text.len, text.len ? text.data : "");
+    buf_close(&text);
+}
+
+bool setting_equal(const struct setting_ref *a, const struct setting_ref *b)
+{
+    struct buf first = {0}, second = {0};
+    bool is_equal = append_value(a, &first) == 0 && append_value(b, &second) == 0 &&
+                    bytes_equal(buf_bytes(&first), buf_bytes(&second));
+    buf_close(&first);
+    buf_close(&second);
+    return is_equal;
 }
 
 /* --- help --------------------------------------------------------------------------------------------------------- */

@@ -11,6 +11,7 @@
 #ifndef KV_CONFIG_SETTING_H
 #define KV_CONFIG_SETTING_H
 
+#include "kvcore/base/buf.h"
 #include "kvcore/base/errmsg.h"
 
 #include <stdbool.h>
@@ -42,6 +43,7 @@ enum setting_flag {
     SETTING_NEEDS_UNIT = 1 << 4, /* a duration that rejects a bare number */
     SETTING_LIVE = 1 << 5,       /* can change at run time: the daemon applies it after `kv config set` or a reload */
     SETTING_SECRET = 1 << 6,     /* the value may contain a password, so it is never shown or logged */
+    SETTING_ALIAS = 1 << 7,      /* sets the field of another row, under whose name a reload reports a change */
 };
 
 enum tristate { TRISTATE_UNSET, TRISTATE_NO, TRISTATE_YES };
@@ -67,6 +69,8 @@ struct setting {
     const struct setting_table *table;
     /* Replaces the type's parser, and may call it (setting_parse). For a section, parses the title. */
     int (*parse)(const struct setting_input *input, struct errmsg *errmsg);
+    /* For SETTING_CUSTOM and a section's title: appends the value, or one list element, in the syntax of `parse`. */
+    int (*format)(const void *field, struct buf *out);
     unsigned flags;
     char letter;             /* the short option, or 0 */
     const char *placeholder; /* names the value in --help; NULL selects the type's default */
@@ -90,11 +94,19 @@ struct setting_ref {
     const struct setting *setting;
     const struct setting_table *table; /* the innermost one */
     void *config;                      /* the struct that `table` describes */
+    const void *running;               /* during a reload: the running daemon's copy of `config`; otherwise NULL */
 };
 
 /* Lists the settings of a table and of the tables that it includes, and returns their number. `config` may be NULL if
  * the caller only reads the rows. */
 size_t settings_list(const struct setting_table *table, void *config, struct setting_ref ret_refs[SETTINGS_MAX]);
+
+/* Prepares the result of settings_list for a reload into `config`. A setting that reads a pipe then keeps its value in
+ * `running`, because a pipe can be read only once, and reading it could block. Does nothing if `running` is NULL. */
+void settings_set_running(struct setting_ref *refs, size_t count, const void *config, const void *running);
+
+/* Returns whether the path names a pipe, a device or a socket. */
+bool setting_names_pipe(const char *path);
 
 /* Returns the setting with this name, or NULL. */
 const struct setting *settings_find(const struct setting_table *table, const char *name);
@@ -107,6 +119,19 @@ void settings_set_defaults(const struct setting_table *table, void *config);
 int settings_set(const struct setting_table *table, void *config, const char *name, const char *text,
                  struct errmsg *errmsg);
 int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *errmsg);
+
+/* Copies the setting's value from `from`, a struct of the same type as ref->config. Not for lists. */
+void setting_copy(const struct setting_ref *ref, const void *from);
+
+/* Writes the value as a file would give it, "" if it is not set, or "hidden" for a secret. Truncates a long list. */
+enum { SETTING_VALUE_BYTES = 4096 };
+void setting_format_value(const struct setting_ref *ref, char ret_text[SETTING_VALUE_BYTES]);
+
+/* Compares the values of one setting in two structs. */
+bool setting_equal(const struct setting_ref *a, const struct setting_ref *b);
+
+/* A `format` for a char array. */
+int setting_format_string(const void *field, struct buf *out);
 
 /* Empties a list. Leaves other settings unchanged. */
 void setting_clear_list(const struct setting_ref *ref);

@@ -282,6 +282,18 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     return 0;
 }
 
+void engine_configure(struct engine *engine, const struct store_config *config)
+{
+    struct store_config before = engine->config;
+    engine->config = *config;
+    engine->config.persistence = before.persistence; /* may have been overridden by engine_open */
+    store_config_finalize(&engine->config);
+    if (engine->has_snapshots)
+        engine->snapshots.policy = engine->config.snapshots;
+    if (config->memory_bytes_max != before.memory_bytes_max || config->eviction != before.eviction)
+        memory_configure(&engine->memory, config->memory_bytes_max, config->eviction);
+}
+
 static void on_expiry_timer_closed(uv_handle_t *handle)
 {
     struct engine *engine = handle->data;

@@ -115,6 +115,9 @@ bool engine_is_copied(const struct engine *engine);
 /* Returns whether loading has proved that no write was lost. */
 bool engine_is_complete(const struct engine *engine);
 
+/* Puts the live settings of `config` into effect. */
+void engine_configure(struct engine *engine, const struct store_config *config);
+
 /* Returns the AOF writer for which replies must wait, or NULL if the store has no log. Valid once the engine is
  * loaded. */
 struct aof_writer *engine_aof_writer(struct engine *engine);

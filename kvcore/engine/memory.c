@@ -4,23 +4,34 @@
 #include "kvcore/engine/heap.h"
 #include "kvcore/rpc/fields.h"
 
+#include <errno.h>
+
+enum { SHRINK_SLICE_NS = 2000000, SHRINK_PAUSE_MS = 1, SHRINK_RETRY_MS = 100 };
+
 static void read_limits(struct memory *memory, uint64_t used)
 {
     memory->last_used = used;
     memory_limit_read(&memory->limit, used, &memory->budget);
 }
 
-uint64_t memory_open(struct memory *memory, uint64_t configured_bytes)
+/* Returns the limit for the store. */
+static uint64_t choose_limit(struct memory *memory, uint64_t configured_bytes, uint64_t used)
 {
-    *memory = (struct memory){.is_configured = configured_bytes};
-    memory_limit_open(&memory->limit, "");
-    read_limits(memory, 0);
+    memory->is_configured = configured_bytes;
+    read_limits(memory, used);
     if (configured_bytes > memory->budget.limit_bytes)
         log_warning("maxmemory is %llu MiB, but only %llu MiB are available (%s): the system would kill this process "
                     "before the store is full; lower maxmemory, or raise that limit",
                     (unsigned long long)configured_bytes >> 20, (unsigned long long)memory->budget.limit_bytes >> 20,
                     memory->budget.source);
     return configured_bytes ? configured_bytes : memory->budget.data_bytes;
+}
+
+uint64_t memory_open(struct memory *memory, uint64_t configured_bytes)
+{
+    *memory = (struct memory){0};
+    memory_limit_open(&memory->limit, "");
+    return choose_limit(memory, configured_bytes, 0);
 }
 
 static void update_limit(struct memory *memory)
@@ -46,10 +57,50 @@ static void log_rejections(struct memory *memory, int64_t now_ms)
     memory->logged_advice = store->stats.rejected_advice;
 }
 
+/* Evicts for one time slice, and returns the delay before the next. A replica applies its primary's evictions, and
+ * starts its own only if it is promoted. */
+static uint64_t shrink(struct memory *memory)
+{
+    struct store *store = memory->store;
+    uint64_t start = uv_hrtime();
+    int rc;
+    if (store->loading || store->is_replica || store->readonly_reason || !store_may_log(store))
+        return SHRINK_RETRY_MS;
+    do
+        rc = eviction_shrink(store);
+    while (rc == -EINPROGRESS && uv_hrtime() - start < SHRINK_SLICE_NS);
+    if (rc < 0)
+        return rc == -EINPROGRESS ? SHRINK_PAUSE_MS : SHRINK_RETRY_MS;
+    memory->is_shrinking = false;
+    if (store_used(store) > store_limit(store))
+        log_warning("the store uses %llu bytes, more than its limit of %llu, and can evict nothing under %s: delete "
+                    "files, or raise maxmemory",
+                    (unsigned long long)store_used(store), (unsigned long long)store_limit(store),
+                    evict_policy_names[store->evict.policy]);
+    return MEMORY_POLL_MS;
+}
+
 static void on_timer(uv_timer_t *timer)
 {
-    update_limit(timer->data);
-    log_rejections(timer->data, (int64_t)uv_now(timer->loop));
+    struct memory *memory = timer->data;
+    uint64_t delay_ms = memory->is_shrinking ? shrink(memory) : MEMORY_POLL_MS;
+    if (uv_now(timer->loop) >= memory->next_poll_ms || !memory->is_shrinking) {
+        memory->next_poll_ms = uv_now(timer->loop) + MEMORY_POLL_MS;
+        update_limit(memory);
+        log_rejections(memory, (int64_t)uv_now(timer->loop));
+    }
+    uv_update_time(timer->loop); /* the pause starts after the slice */
+    uv_timer_start(timer, on_timer, delay_ms, 0);
+}
+
+void memory_configure(struct memory *memory, uint64_t configured_bytes, enum evict_policy policy)
+{
+    struct store *store = memory->store;
+    store->options.memory_bytes_max = choose_limit(memory, configured_bytes, store_used(store));
+    store->options.eviction = policy;
+    evict_set_policy(&store->evict, policy);
+    memory->is_shrinking = true;
+    uv_timer_start(&memory->timer, on_timer, 0, 0);
 }
 
 void memory_begin(struct memory *memory, uv_loop_t *loop, struct store *store)
@@ -57,7 +108,7 @@ void memory_begin(struct memory *memory, uv_loop_t *loop, struct store *store)
     memory->store = store;
     uv_timer_init(loop, &memory->timer);
     memory->timer.data = memory;
-    uv_timer_start(&memory->timer, on_timer, MEMORY_POLL_MS, MEMORY_POLL_MS);
+    uv_timer_start(&memory->timer, on_timer, MEMORY_POLL_MS, 0);
     uv_unref((uv_handle_t *)&memory->timer);
 }
 

@@ -2,6 +2,8 @@
  *
  * If the user has set maxmemory, that is the limit, and a warning is logged if the machine or container allows less.
  * Otherwise memory_limit.h recomputes the limit once a second, and whenever the data has grown by MEMORY_STEP_BYTES.
+ *
+ * If the operator lowers the limit below the usage, the store evicts in time slices until the data fits.
  */
 #ifndef KV_ENGINE_MEMORY_H
 #define KV_ENGINE_MEMORY_H
@@ -16,8 +18,10 @@ enum { MEMORY_STEP_BYTES = 8 << 20, MEMORY_POLL_MS = 1000, MEMORY_LOG_INTERVAL_M
 struct memory {
     struct store *store;
     bool is_configured;         /* the user has set maxmemory */
+    bool is_shrinking;          /* the settings have changed, and the store may be above its limit */
     bool tight;                 /* memory usage is so high that freed memory must be returned quickly */
     uint64_t last_used;         /* memory usage at the last check */
+    uint64_t next_poll_ms;      /* when the limits are read next while the store is shrinking */
     uint64_t logged_rejections; /* number of rejected writes already logged */
     int64_t logged_ms;          /* when they were last logged, or 0 */
     const char *logged_advice;  /* the advice in that log message */
@@ -30,6 +34,8 @@ struct memory {
  * 0. */
 uint64_t memory_open(struct memory *memory, uint64_t configured_bytes);
 void memory_begin(struct memory *memory, uv_loop_t *loop, struct store *store);
+/* Changes maxmemory (0: not set) and the eviction policy. */
+void memory_configure(struct memory *memory, uint64_t configured_bytes, enum evict_policy policy);
 /* Closes the timer. The struct may be freed once the loop has closed another handle after this call. */
 void memory_end(struct memory *memory);
 

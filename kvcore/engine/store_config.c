@@ -1,6 +1,7 @@
 #include "kvcore/engine/store_config.h"
 
 #include "kvcore/base/limits.h"
+#include "kvcore/base/log.h"
 
 static const char *const persistence_names[] = {"log+snapshots", "log", "snapshots", "none", NULL};
 
@@ -11,29 +12,46 @@ static int parse_save(const struct setting_input *input, struct errmsg *errmsg)
     return snapshot_rules_parse(input->field, input->text, errmsg);
 }
 
+static int format_save(const void *field, struct buf *out)
+{
+    const struct snapshot_policy *policy = field;
+    int rc = 0;
+    for (unsigned i = 0; rc == 0 && i < policy->rule_count; i++)
+        rc = buf_printf(out, "%s%llu %llu", i ? " " : "", (unsigned long long)policy->rules[i].seconds,
+                        (unsigned long long)policy->rules[i].changes);
+    return rc;
+}
+
 #define FIELD(field) SETTING_FIELD(struct store_config, field)
 
 static const struct setting rows[] = {
-    {"maxmemory", SETTING_SIZE, FIELD(memory_bytes_max), .min = MEMORY_BYTES_MIN,
+    {"maxmemory", SETTING_SIZE, FIELD(memory_bytes_max), .min = MEMORY_BYTES_MIN, .flags = SETTING_LIVE,
      .help = "memory limit for the data, such as 512mb or 4gb (default: 2/3 of the available memory)"},
     {"maxmemory-policy", SETTING_ENUM, FIELD(eviction), .choices = evict_policy_names, .placeholder = "POLICY",
-     .help = "at the limit, fail writes with ENOSPC or evict files"},
+     .flags = SETTING_LIVE, .help = "at the limit, fail writes with ENOSPC or evict files"},
     {"durability", SETTING_ENUM, FIELD(durability), .choices = durability_names, .initial = DURABILITY_WRITTEN,
      .placeholder = "LEVEL", .help = "the level that a write must reach before its reply is sent"},
     {"persistence", SETTING_ENUM, FIELD(persistence), .choices = persistence_names,
      .help = "what the data directory contains"},
-    {"save", SETTING_CUSTOM, FIELD(snapshots), .parse = parse_save, .initial_text = SNAPSHOT_RULES_DEFAULT,
-     .placeholder = "RULES",
+    {"save", SETTING_CUSTOM, FIELD(snapshots), .parse = parse_save, .format = format_save,
+     .initial_text = SNAPSHOT_RULES_DEFAULT, .placeholder = "RULES", .flags = SETTING_LIVE,
      .help = "pairs of SECONDS and WRITES: take a snapshot once both are reached; "
              "\"\": only when the log is long and larger than the data"},
     {"keep-snapshots", SETTING_NUMBER, FIELD(snapshots.keep), .min = 1, .max = SNAPSHOTS_KEPT_MAX,
-     .initial = SNAPSHOTS_KEEP_DEFAULT, .help = "number of snapshots to keep"},
-    {"snapshot-at-exit", SETTING_TRISTATE, FIELD(snapshot_at_exit),
+     .initial = SNAPSHOTS_KEEP_DEFAULT, .flags = SETTING_LIVE, .help = "number of snapshots to keep"},
+    {"snapshot-at-exit", SETTING_TRISTATE, FIELD(snapshot_at_exit), .flags = SETTING_LIVE,
      .help = "take a snapshot at shutdown (default: only if persistence is snapshots)"},
     {0},
 };
 
-const struct setting_table store_config_table = {.rows = rows};
+static void on_set(void *user, const struct setting *setting)
+{
+    struct store_config *config = user;
+    config->is_persistence_given |= setting->offset == offsetof(struct store_config, persistence);
+    config->is_durability_given |= setting->offset == offsetof(struct store_config, durability);
+}
+
+const struct setting_table store_config_table = {rows, on_set};
 
 void store_config_init(struct store_config *config)
 {
@@ -48,4 +66,20 @@ void store_config_finalize(struct store_config *config)
                                     : config->snapshot_at_exit == TRISTATE_YES;
     if (config->persistence == PERSISTENCE_LOG)
         config->snapshots.rule_count = 0;
+}
+
+void store_config_warn(const struct store_config *config, bool has_directory)
+{
+    const char *durability = durability_names[config->durability], *persistence = persistence_name(config->persistence);
+    bool needs_log = config->is_durability_given && config->durability != DURABILITY_MEMORY;
+    if (!has_directory && config->is_persistence_given && config->persistence != PERSISTENCE_NONE)
+        log_warning("persistence %s has no effect without a data directory: all data is lost at a stop; set --dir",
+                    persistence);
+    if (!has_directory && needs_log)
+        log_warning("durability %s has no effect without a data directory: all data is lost at a stop; set --dir",
+                    durability);
+    else if (needs_log && config->durability != DURABILITY_WRITTEN && !persistence_logs(config->persistence))
+        log_warning("durability %s has no effect with persistence %s, which writes no log: set persistence to "
+                    "log+snapshots or log",
+                    durability, persistence);
 }

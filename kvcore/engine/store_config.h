@@ -31,6 +31,7 @@ struct store_config {
     enum tristate snapshot_at_exit; /* as configured; store_config_finalize derives snapshots.at_exit */
     uint64_t memory_bytes_max;      /* 0: derived from the limits of the machine and its cgroups (memory_limit.h) */
     enum evict_policy eviction;
+    bool is_persistence_given, is_durability_given; /* set explicitly, even if to the default */
 };
 
 extern const struct setting_table store_config_table;
@@ -40,5 +41,8 @@ void store_config_init(struct store_config *config);
 
 /* Derives the snapshot policy from the persistence mode. Call it after all settings have been applied. */
 void store_config_finalize(struct store_config *config);
+
+/* Logs a warning for each setting that promises more than the store can do. */
+void store_config_warn(const struct store_config *config, bool has_directory);
 
 #endif

@@ -1,6 +1,7 @@
 #include "kvcore/http/settings.h"
 
 #include "kvcore/auth/auth_config.h"
+#include "kvcore/topology/daemon_settings.h"
 
 #include <errno.h>
 #include <string.h>
@@ -22,7 +23,8 @@ static int parse_listen(const struct setting_input *input, struct errmsg *errmsg
 
 static const struct setting rows[] = {
     {"http", SETTING_CUSTOM, SETTING_LIST(struct http_settings, listen, listen_count), .parse = parse_listen,
-     .placeholder = "HOST:PORT", .help = "serve metrics, probes and a status page over HTTP; may be repeated"},
+     .format = daemon_settings_format_listen, .placeholder = "HOST:PORT",
+     .help = "serve metrics, probes and a status page over HTTP; may be repeated"},
     {0},
 };
 

@@ -2,8 +2,12 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/config/command_line.h"
+#include "kvcore/net/listeners.h"
+#include "kvcore/os/daemon.h"
 #include "kvcore/topology/daemon_settings.h"
 #include "kvcore/topology/member_status.h"
+#include "replica/host/replication.h"
+#include "sentinel/embedded_sentinel.h"
 
 #include <errno.h>
 #include <string.h>
@@ -48,7 +52,8 @@ static const struct setting rows[] = {
     {"dir", SETTING_PATH, FIELD(dir), .letter = 'd', .placeholder = "DIR",
      .help = "the data directory, which only one process can use at a time"},
     {"listen", SETTING_CUSTOM, SETTING_LIST(struct config, listen, listen_count), .letter = 'l',
-     .parse = daemon_settings_parse_listen, .default_port = KV_PORT_DEFAULT, .placeholder = "HOST:PORT",
+     .parse = daemon_settings_parse_listen, .format = daemon_settings_format_listen, .default_port = KV_PORT_DEFAULT,
+     .placeholder = "HOST:PORT",
      .help = "listen on this address; may be repeated; port 0: any free port (default: 127.0.0.1:7400)"},
     {DAEMON_SETTING_UNIX(struct config)},
     {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
@@ -58,14 +63,16 @@ static const struct setting rows[] = {
      .help = "send the replies to many clients with one system call, if the kernel allows it (default yes)"},
     {"busy-poll", SETTING_TRISTATE, FIELD(busy_poll),
      .help = "poll briefly after a reply, which lowers latency but uses more CPU time (default yes)"},
-    {"replica-of", SETTING_CUSTOM, FIELD(replica_of), .parse = parse_replica_of, .placeholder = "HOST:PORT,...",
+    {"replica-of", SETTING_CUSTOM, FIELD(replica_of), .parse = parse_replica_of, .format = setting_format_string,
+     .placeholder = "HOST:PORT,...",
      .help = "join the shard of these nodes, unless this node already belongs to a shard"},
     {"sub-replica", SETTING_BOOL, FIELD(sub_replica),
      .help = "serve reads only, replicating from exactly that node, even a replica, without joining its shard"},
-    {"announce", SETTING_CUSTOM, FIELD(announce), .parse = parse_node, .placeholder = "HOST:PORT",
+    {"announce", SETTING_CUSTOM, FIELD(announce), .parse = parse_node, .format = setting_format_string,
+     .placeholder = "HOST:PORT",
      .help = "the address at which other nodes and clients reach this node, if they cannot detect it"},
     {"min-in-sync", SETTING_NUMBER, FIELD(min_in_sync), .min = 1, .max = MEMBERS_MAX, .initial = 1,
-     .help = "reject writes while fewer members are in sync, counting the primary"},
+     .flags = SETTING_LIVE, .help = "reject writes while fewer members are in sync, counting the primary"},
     {"replica-timeout", SETTING_DURATION, FIELD(replica_timeout_ms), .min = REPLICA_TIMEOUT_MS_MIN,
      .max = REPLICA_TIMEOUT_MS_MAX, .initial = REPLICA_TIMEOUT_MS_MIN,
      .help = "how long writes wait for a replica that makes no progress"},
@@ -110,17 +117,32 @@ void config_init(struct config *config)
     settings_set_defaults(&table, config);
 }
 
-void config_load(struct config *config, int argc, char **argv)
+static const struct command_line command_line = {
+    .program = "kvcored",
+    .schema = &config_schema,
+    .doc = "A kvfs store node: keeps keys in memory and serves them over MessagePack-RPC.\v"
+           "kvcored stays in the foreground, stops on SIGTERM, and reloads its settings on SIGUSR1. See kvcored(8)."};
+
+static void add_default_address(struct config *config)
 {
-    static const struct command_line command_line = {
-        .program = "kvcored",
-        .schema = &config_schema,
-        .doc = "A kvfs store node: keeps keys in memory and serves them over MessagePack-RPC.\v"
-               "kvcored stays in the foreground and stops on SIGTERM. See kvcored(8)."};
-    config_init(config);
-    command_line_parse(&command_line, argc, argv, config);
     if (config->listen_count == 0 && !config->unix_path[0])
         CHECK(settings_set(&table, config, "listen", "127.0.0.1", NULL) == 0);
+}
+
+bool config_load(struct config *config, int argc, char **argv)
+{
+    config_init(config);
+    bool checks_only = command_line_parse(&command_line, argc, argv, config);
+    add_default_address(config);
+    return checks_only;
+}
+
+int config_reload(struct config *config, int argc, char **argv, const struct config *running, struct errmsg *errmsg)
+{
+    config_init(config);
+    int rc = command_line_reparse(&command_line, argc, argv, config, running, errmsg);
+    add_default_address(config);
+    return rc;
 }
 
 /* --- checks across settings --------------------------------------------------------------------------------------- */
@@ -192,5 +214,28 @@ int config_check(const struct config *config, struct errmsg *errmsg)
         rc = check_reachable(config, errmsg);
     if (rc == 0 && config->sub_replica && strchr(config->replica_of, ','))
         rc = errmsg_set(errmsg, -EINVAL, "a sub-replica replicates from one node: set replica-of to a single address");
+    return rc;
+}
+
+void config_warn(const struct config *config)
+{
+    store_config_warn(&config->store, config->dir[0]);
+    if (config->sub_replica && !config->replica_of[0])
+        log_warning("sub-replica has no effect without replica-of: set replica-of to the node to replicate from");
+}
+
+int config_check_files(const struct config *config, struct errmsg *errmsg)
+{
+    int rc = auth_config_check_files(&config->auth, errmsg);
+    if (rc == 0)
+        rc = listeners_check(config->listen, config->listen_count, config->unix_path, errmsg);
+    if (rc == 0)
+        rc = listeners_check(config->http.listen, config->http.listen_count, "", errmsg);
+    if (rc == 0 && config->dir[0])
+        rc = daemon_check_directory(config->dir, errmsg);
+    if (rc == 0 && config->dir[0] && replication_has_shard_file(config->dir))
+        rc = check_log(config, "a shard member", errmsg);
+    if (rc == 0 && config->sentinel[0])
+        rc = embedded_sentinel_check(config->sentinel, config->dir, &config->auth, errmsg);
     return rc;
 }

@@ -47,11 +47,20 @@ extern const struct config_schema config_schema;
 void config_init(struct config *config);
 
 /* Sets the defaults, then applies the configuration file and the command line. Listens on 127.0.0.1:7400 if neither
- * names an address or a socket. May exit: see command_line_parse. */
-void config_load(struct config *config, int argc, char **argv);
+ * names an address or a socket. May exit, and returns whether --check-config is given: see command_line_parse. */
+bool config_load(struct config *config, int argc, char **argv);
+
+/* Like config_load, for a node that runs with the settings `running`. Does not exit. */
+int config_reload(struct config *config, int argc, char **argv, const struct config *running, struct errmsg *errmsg);
 
 /* Validates the settings as a whole. Returns -EACCES if other hosts could reach the node without a password, or -EINVAL
  * if the settings are inconsistent or the node could not be a member of the shard that they name. */
 int config_check(const struct config *config, struct errmsg *errmsg);
+
+/* Logs a warning for each setting that has no effect without another one. */
+void config_warn(const struct config *config);
+
+/* Checks the files, directories and addresses that the settings name, without listening or modifying anything. */
+int config_check_files(const struct config *config, struct errmsg *errmsg);
 
 #endif

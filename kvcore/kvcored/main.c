@@ -1,5 +1,5 @@
 /* kvcored, the store node. Parses its settings, opens the engine and the server, prints the ready line, and runs the
- * event loop until SIGTERM, SIGINT or SIGHUP triggers an orderly shutdown.
+ * event loop until SIGTERM, SIGINT or SIGHUP triggers an orderly shutdown. SIGUSR1 reloads the settings.
  *
  * Exit status: 0 after a clean shutdown, 1 after a failure, 2 for a usage error.
  */
@@ -8,6 +8,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
+#include "kvcore/config/live_config.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/http/http.h"
@@ -26,6 +27,12 @@
 #include <unistd.h>
 
 struct kvcored {
+    int argc;
+    char **argv;
+    struct config config;
+    struct live_config live_config;
+    struct passwords passwords;
+    struct reload_signal reload_signal;
     uv_loop_t loop;
     struct busy_poll busy_poll;
     struct engine engine;
@@ -70,6 +77,7 @@ static void on_server_closed(void *user)
 static void stop(struct kvcored *daemon)
 {
     shutdown_signals_close(&daemon->signals);
+    reload_signal_close(&daemon->reload_signal);
     http_server_free(daemon->http);
     daemon->http = NULL;
     hosted_sentinel_close(daemon->sentinel);
@@ -191,6 +199,8 @@ static int serve(struct kvcored *daemon, const struct config *config, struct err
         rc = open_http(daemon, config, errmsg);
     if (rc == 0)
         rc = shutdown_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
+    if (rc == 0)
+        rc = reload_signal_start(&daemon->reload_signal, &daemon->loop, live_config_on_signal, &daemon->live_config);
     if (rc == 0 && !engine_load(&daemon->engine, on_loaded, daemon))
         on_loaded(daemon, 0, "");
     return rc;
@@ -244,6 +254,46 @@ static int open_replication(struct kvcored *daemon, const struct config *config)
     return rc;
 }
 
+static int load_config(void *user, void *ret_config, struct errmsg *errmsg)
+{
+    const struct kvcored *daemon = user;
+    return config_reload(ret_config, daemon->argc, daemon->argv, &daemon->config, errmsg);
+}
+
+static int check_config(void *user, const void *proposed, struct errmsg *errmsg)
+{
+    const struct kvcored *daemon = user;
+    const struct config *config = proposed;
+    int rc = config_check(config, errmsg);
+    return rc < 0 ? rc : auth_config_check_change(&daemon->config.auth, &config->auth, errmsg);
+}
+
+static void apply_config(void *user)
+{
+    struct kvcored *daemon = user;
+    const struct config *config = &daemon->config;
+    log_set_level(config->log_level);
+    passwords_set(&daemon->passwords, config->auth.password, config->auth.second_password);
+    engine_configure(&daemon->engine, &config->store);
+    replication_set_min_in_sync(&daemon->replication, config->min_in_sync);
+    server_set_connections_max(daemon->server, config->connections_max);
+    auth_warn_file_limit(config->connections_max);
+}
+
+static void init_live_config(struct kvcored *daemon)
+{
+    struct config *config = &daemon->config;
+    passwords_init(&daemon->passwords, config->auth.password, config->auth.second_password);
+    config->auth.passwords = &daemon->passwords;
+    daemon->live_config = (struct live_config){.table = config_schema.table,
+                                               .config = config,
+                                               .config_bytes = sizeof *config,
+                                               .load = load_config,
+                                               .check = check_config,
+                                               .apply = apply_config,
+                                               .user = daemon};
+}
+
 /* After a failure, the caller must still run the loop to close what was opened. */
 static int start(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
@@ -266,6 +316,7 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
     rc = engine_open(&daemon->engine, &daemon->loop, &engine, errmsg);
     if (rc < 0)
         return rc;
+    daemon->engine.store.live_config = &daemon->live_config;
     rc = server_new(&daemon->loop, &daemon->engine.store, &server, &daemon->server);
     if (rc < 0) {
         engine_close(&daemon->engine, on_engine_closed, daemon);
@@ -287,21 +338,29 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
 int main(int argc, char **argv)
 {
     static struct kvcored daemon;
-    static struct config config;
+    struct config *config = &daemon.config;
     struct errmsg errmsg = {0};
     daemon_init_process();
-    config_load(&config, argc, argv);
-    log_open("kvcored", config.log_level);
-    int rc = config_check(&config, &errmsg);
+    daemon.argc = argc;
+    daemon.argv = argv;
+    bool checks_only = config_load(config, argc, argv);
+    log_open("kvcored", config->log_level);
+    int rc = config_check(config, &errmsg);
+    if (rc == 0 && checks_only)
+        rc = config_check_files(config, &errmsg);
     if (rc < 0) {
         log_print(STDERR_FILENO, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(rc));
         return 1;
     }
+    config_warn(config);
+    if (checks_only)
+        return puts("kvcored: the configuration is valid") < 0;
+    init_live_config(&daemon);
     daemon_raise_file_limit();
-    auth_warn_file_limit(config.connections_max);
+    auth_warn_file_limit(config->connections_max);
     uv_loop_init(&daemon.loop);
     busy_poll_init(&daemon.busy_poll, &daemon.loop);
-    int started = start(&daemon, &config, &errmsg);
+    int started = start(&daemon, config, &errmsg);
     if (started < 0)
         log_print(STDERR_FILENO, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);

@@ -6,9 +6,12 @@
 #include "kvcore/net/resolver.h"
 #include "kvcore/os/socket_path.h"
 
+#include <errno.h>
+#include <libgen.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 enum { LISTEN_BACKLOG = 1024 };
 
@@ -197,6 +200,32 @@ int listeners_add_tcp(struct listeners *listeners, const struct address *address
                 rc == UV_EADDRINUSE ? "; another node may be running there: stop it, or choose another port" : "");
     }
     return 0;
+}
+
+int listeners_check(const struct address *addresses, unsigned count, const char *unix_path, struct errmsg *errmsg)
+{
+    for (unsigned i = 0; i < count; i++) {
+        struct resolver_result found;
+        resolver_resolve_blocking(addresses[i].host, 0, &found);
+        if (found.error)
+            return errmsg_set(errmsg, -EINVAL, "cannot listen on '%s': %s", addresses[i].host, found.error);
+        const union socket_address *local = &found.addresses[0];
+        socklen_t len = local->any.sa_family == AF_INET ? sizeof(struct sockaddr_in) : sizeof(struct sockaddr_in6);
+        int fd = socket(local->any.sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+        int rc = fd < 0 || bind(fd, &local->any, len) < 0 ? -errno : 0;
+        if (fd >= 0)
+            close(fd);
+        if (rc < 0)
+            return errmsg_set(errmsg, rc, "cannot listen on %s:%d: %s", addresses[i].host, addresses[i].port,
+                              uv_strerror(rc));
+    }
+    char parent[PATH_MAX];
+    snprintf(parent, sizeof parent, "%s", unix_path);
+    struct stat file;
+    if (unix_path[0] && lstat(unix_path, &file) == 0 && !S_ISSOCK(file.st_mode))
+        return errmsg_set(errmsg, -EEXIST, "cannot listen on '%s': it exists and is not a socket", unix_path);
+    int rc = unix_path[0] && access(dirname(parent), W_OK | X_OK) < 0 ? -errno : 0;
+    return rc < 0 ? errmsg_set(errmsg, rc, "cannot listen on '%s': %s", unix_path, uv_strerror(rc)) : 0;
 }
 
 int listeners_add_unix(struct listeners *listeners, const char *path, struct errmsg *errmsg)

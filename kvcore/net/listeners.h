@@ -44,4 +44,8 @@ int listeners_add_all(struct listeners *listeners, const struct address *address
 /* Closes all listening sockets. */
 void listeners_close(struct listeners *listeners);
 
+/* Checks, without listening, that the addresses belong to this host and that a socket can be created at `unix_path`
+ * (may be ""). A port or socket that is in use is no error, because a running daemon may have it. */
+int listeners_check(const struct address *addresses, unsigned count, const char *unix_path, struct errmsg *errmsg);
+
 #endif

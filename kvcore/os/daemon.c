@@ -4,8 +4,14 @@
 #include "kvcore/os/signal_state.h"
 #include "kvcore/os/stdio_fds.h"
 
+#include <errno.h>
+#include <libgen.h>
+#include <limits.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
 static void on_signal(uv_signal_t *handle, int number)
 {
@@ -39,6 +45,34 @@ void shutdown_signals_close(struct shutdown_signals *signals)
         uv_close((uv_handle_t *)&signals->handles[i], NULL);
 }
 
+static void on_reload_signal(uv_signal_t *handle, int number)
+{
+    (void)number;
+    struct reload_signal *reload = handle->data;
+    reload->on_reload(reload->user);
+}
+
+int reload_signal_start(struct reload_signal *reload, uv_loop_t *loop, void (*on_reload)(void *user), void *user)
+{
+    int rc = uv_signal_init(loop, &reload->handle);
+    if (rc < 0)
+        return rc;
+    reload->on_reload = on_reload;
+    reload->user = user;
+    reload->handle.data = reload;
+    uv_unref((uv_handle_t *)&reload->handle);
+    return uv_signal_start(&reload->handle, on_reload_signal, SIGUSR1);
+}
+
+void reload_signal_close(struct reload_signal *reload)
+{
+    if (!reload->on_reload)
+        return;
+    reload->on_reload = NULL;
+    uv_close((uv_handle_t *)&reload->handle, NULL);
+    signal(SIGUSR1, SIG_IGN); /* libuv has restored the default action, which would abort the shutdown */
+}
+
 void daemon_init_process(void)
 {
     stdio_fds_ensure_open();
@@ -53,4 +87,17 @@ void daemon_raise_file_limit(void)
         return;
     limit.rlim_cur = limit.rlim_max;
     setrlimit(RLIMIT_NOFILE, &limit);
+}
+
+int daemon_check_directory(const char *path, struct errmsg *errmsg)
+{
+    char copy[PATH_MAX], *existing = copy;
+    struct stat file;
+    int rc;
+    snprintf(copy, sizeof copy, "%s", path);
+    while ((rc = stat(existing, &file) < 0 ? -errno : 0) == -ENOENT && strcmp(existing, ".") != 0)
+        existing = dirname(existing);
+    if (rc == 0)
+        rc = !S_ISDIR(file.st_mode) ? -ENOTDIR : access(existing, W_OK | X_OK) < 0 ? -errno : 0;
+    return rc < 0 ? errmsg_set(errmsg, rc, "cannot use the directory '%s': %s", path, strerror(-rc)) : 0;
 }

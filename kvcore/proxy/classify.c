@@ -14,6 +14,7 @@ enum request_class classify_request(const struct kv_request *request)
     case KV_OP_CANCEL:
     case KV_OP_INFO:
     case KV_OP_READY:
+    case KV_OP_CONFIG:
     case KV_OP_SLOT_LIST:
         return CLASS_LOCAL;
     case KV_OP_KILL:

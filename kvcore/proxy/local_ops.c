@@ -3,6 +3,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
+#include "kvcore/rpc/config_op.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/topology/readiness.h"
 
@@ -90,6 +91,21 @@ static void reply_with_fields(struct reply_target target, const struct kv_reques
     buf_close(&text);
 }
 
+static void execute_config(struct reply_target target, const struct kv_request *request)
+{
+    struct buf rows = {0}, text = {0};
+    struct kv_fields fields = {.rows = &rows, .text = &text};
+    struct kv_reply reply = {0};
+    if (auth_allows(&target.downstream->auth, request))
+        (void)config_op_execute(target.downstream->proxy->live_config, request, &fields, &reply);
+    else
+        kv_reply_fail(&reply, -EACCES, "config: this operation needs the permission %s",
+                      observation_needed_permission(request));
+    downstream_reply(target, &reply);
+    buf_close(&rows);
+    buf_close(&text);
+}
+
 void local_ops_pong(struct reply_target target)
 {
     const struct bytes pong = bytes_of("pong");
@@ -105,6 +121,8 @@ void local_ops_execute(struct reply_target target, const struct kv_request *requ
         forward_begin(target, request); /* the store decides what a non-admin user may see */
     else if (request->op == KV_OP_HELLO || request->op == KV_OP_READY || request->op == KV_OP_INFO)
         reply_with_fields(target, request);
+    else if (request->op == KV_OP_CONFIG)
+        execute_config(target, request);
     else if (request->op == KV_OP_KEEP) /* the router would record the ids as held, and never release them */
         downstream_reject(target, -EINVAL, "keep: valid only in a resumable session with leases, which needs a tunnel");
     else

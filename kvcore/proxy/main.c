@@ -1,10 +1,11 @@
 /* kvproxy: reads the settings, connects to the store, listens, prints the ready line, and runs the loop until SIGTERM,
- * SIGINT or SIGHUP.
+ * SIGINT or SIGHUP. SIGUSR1 reloads the settings.
  *
  * Exit status: 0 after a requested shutdown, 1 if startup failed, 2 for a usage error.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
+#include "kvcore/config/live_config.h"
 #include "kvcore/os/daemon.h"
 #include "kvcore/proxy/proxy.h"
 #include "kvcore/tls/tls.h"
@@ -15,6 +16,11 @@
 enum { FIRST_ATTEMPT_MS = 1000 };
 
 struct proxy_daemon {
+    int argc;
+    char **argv;
+    struct live_config live_config;
+    struct passwords passwords, store_passwords;
+    struct reload_signal reload_signal;
     uv_loop_t loop;
     struct proxy_settings settings;
     struct proxy proxy;
@@ -28,6 +34,48 @@ static void stop(void *user)
     if (!daemon->stopping)
         proxy_stop(&daemon->proxy);
     daemon->stopping = true;
+}
+
+static int load_settings(void *user, void *ret_settings, struct errmsg *errmsg)
+{
+    const struct proxy_daemon *daemon = user;
+    return proxy_settings_reread(daemon->argc, daemon->argv, &daemon->settings, ret_settings, errmsg);
+}
+
+static int check_settings(void *user, const void *proposed, struct errmsg *errmsg)
+{
+    const struct proxy_daemon *daemon = user;
+    const struct proxy_settings *settings = proposed;
+    if (proxy_settings_check(settings, errmsg))
+        return -EINVAL;
+    return auth_config_check_change(&daemon->settings.auth, &settings->auth, errmsg);
+}
+
+static void apply_settings(void *user)
+{
+    struct proxy_daemon *daemon = user;
+    const struct proxy_settings *settings = &daemon->settings;
+    log_set_level(settings->log_level);
+    passwords_set(&daemon->passwords, settings->auth.password, settings->auth.second_password);
+    passwords_set(&daemon->store_passwords, proxy_settings_store_password(settings), "");
+    auth_warn_file_limit(settings->connections_max);
+}
+
+static void init_live_config(struct proxy_daemon *daemon)
+{
+    struct proxy_settings *settings = &daemon->settings;
+    passwords_init(&daemon->passwords, settings->auth.password, settings->auth.second_password);
+    passwords_init(&daemon->store_passwords, proxy_settings_store_password(settings), "");
+    settings->auth.passwords = &daemon->passwords;
+    settings->store.login.passwords = &daemon->store_passwords;
+    daemon->live_config = (struct live_config){.table = proxy_settings_schema.table,
+                                               .config = settings,
+                                               .config_bytes = sizeof *settings,
+                                               .load = load_settings,
+                                               .check = check_settings,
+                                               .apply = apply_settings,
+                                               .user = daemon};
+    daemon->proxy.live_config = &daemon->live_config;
 }
 
 /* An unreachable store may come up later, so the proxy starts anyway. A store that rejects the proxy is a fatal
@@ -62,6 +110,8 @@ static int start(struct proxy_daemon *daemon, struct errmsg *errmsg)
         rc = proxy_open_http(&daemon->proxy, errmsg);
     if (rc == 0)
         rc = shutdown_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
+    if (rc == 0)
+        rc = reload_signal_start(&daemon->reload_signal, &daemon->loop, live_config_on_signal, &daemon->live_config);
     for (int i = 0; i < daemon->signals.count; i++)
         uv_unref((uv_handle_t *)&daemon->signals.handles[i]); /* a second signal must not interrupt the shutdown */
     if (rc == 0) {
@@ -78,8 +128,17 @@ int main(int argc, char **argv)
     static struct proxy_daemon daemon;
     struct errmsg errmsg = {0};
     daemon_init_process();
-    proxy_settings_read(argc, argv, &daemon.settings);
+    daemon.argc = argc;
+    daemon.argv = argv;
+    bool checks_only = proxy_settings_read(argc, argv, &daemon.settings);
     log_open("kvproxy", daemon.settings.log_level);
+    if (checks_only && proxy_settings_check_files(&daemon.settings, &errmsg) < 0) {
+        log_print(STDERR_FILENO, "kvproxy: %s\n", errmsg.text);
+        return 1;
+    }
+    if (checks_only)
+        return puts("kvproxy: the configuration is valid") < 0;
+    init_live_config(&daemon);
     daemon_raise_file_limit();
     auth_warn_file_limit(daemon.settings.connections_max);
     uv_loop_init(&daemon.loop);
@@ -88,6 +147,7 @@ int main(int argc, char **argv)
         log_print(STDERR_FILENO, "kvproxy: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     shutdown_signals_close(&daemon.signals);
+    reload_signal_close(&daemon.reload_signal);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     tls_free(daemon.settings.store.login.tls);
     int rc = uv_loop_close(&daemon.loop);

@@ -16,8 +16,9 @@ static void on_tunnel_timer(uv_timer_t *timer) { pending_tunnels_poll(timer->dat
 static int encode_hello(struct buf *out, struct reply_target target, const struct kv_request *hello)
 {
     struct kv_request passed = *hello;
+    char password[PASSWORD_BYTES];
     passed.options &= ~(uint64_t)KV_OPT_HOST;
-    login_fill_hello(downstream_login(target.downstream), &passed);
+    login_fill_hello(downstream_login(target.downstream), &passed, password);
     return encode_request(out, target.id, &passed);
 }
 

@@ -33,7 +33,8 @@ struct forward;
 struct proxy {
     struct client *pool;
     struct listeners listeners;
-    struct http_server *http; /* NULL without the setting `http` */
+    struct http_server *http;        /* NULL without the setting `http` */
+    struct live_config *live_config; /* serves the operation `config`; borrowed; set it before adding listeners */
     /* The fields below are private to this directory. */
     uv_loop_t *loop;
     const struct proxy_settings *settings;

@@ -2,6 +2,8 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/config/command_line.h"
+#include "kvcore/net/listeners.h"
+#include "kvcore/tls/tls.h"
 #include "kvcore/topology/daemon_settings.h"
 
 #include <errno.h>
@@ -24,18 +26,26 @@ static int parse_store(const struct setting_input *input, struct errmsg *errmsg)
     return 0;
 }
 
+/* The address's text has no password. */
+static int format_store(const void *field, struct buf *out)
+{
+    const struct address *store = field;
+    return setting_format_string(store->text, out);
+}
+
 #define FIELD(field) SETTING_FIELD(struct proxy_settings, field)
 
 static const struct setting rows[] = {
-    {"store", SETTING_CUSTOM, FIELD(store), .parse = parse_store, .flags = SETTING_POSITIONAL, .placeholder = "STORE"},
+    {"store", SETTING_CUSTOM, FIELD(store), .parse = parse_store, .format = format_store, .flags = SETTING_POSITIONAL,
+     .placeholder = "STORE"},
     {"listen", SETTING_CUSTOM, SETTING_LIST(struct proxy_settings, listen, listen_count), .letter = 'l',
-     .parse = daemon_settings_parse_listen, .default_port = PROXY_PORT_DEFAULT, .placeholder = "HOST:PORT",
+     .parse = daemon_settings_parse_listen, .format = daemon_settings_format_listen, .default_port = PROXY_PORT_DEFAULT,
+     .placeholder = "HOST:PORT",
      .help = "listen on this address; may be repeated; port 0: any free port (default: 127.0.0.1:7500)"},
     {DAEMON_SETTING_UNIX(struct proxy_settings)},
     {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_proxy_table},
-    {"store-password-file", SETTING_CUSTOM, FIELD(store_password), .parse = daemon_settings_read_password,
-     .flags = SETTING_READS_FILE, .placeholder = "FILE",
+    {"store-password-file", DAEMON_SETTING_PASSWORD_FILE, FIELD(store_password), .parse = daemon_settings_read_password,
      .help = "the store's password, if it differs from the proxy's"},
     {"eject", SETTING_BOOL, FIELD(ejects), .flags = SETTING_SWITCH,
      .help = "for caches at kv+hash://: take a node out of the ring while it is down; mounts are then rejected"},
@@ -50,8 +60,7 @@ static const struct setting_table table = {.rows = rows};
 
 const struct config_schema proxy_settings_schema = {.table = &table, .manual = "kvproxy(8)"};
 
-/* Checks across settings. Returns 0, or the exit status. */
-static int check(const struct proxy_settings *settings, struct errmsg *errmsg)
+int proxy_settings_check(const struct proxy_settings *settings, struct errmsg *errmsg)
 {
     if (!settings->store.text[0])
         return errmsg_set(errmsg, 2,
@@ -73,28 +82,56 @@ static int check(const struct proxy_settings *settings, struct errmsg *errmsg)
                       exposed->host, exposed->port);
 }
 
-void proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_settings)
+static const struct command_line command_line = {
+    .program = "kvproxy",
+    .schema = &proxy_settings_schema,
+    .extra_argument = "takes one STORE; write several nodes as kv://a,b or kv+hash://a,b",
+    .doc = "Presents a kvfs store of many nodes to clients as a single server.\v"
+           "STORE is kv://HOST[:PORT][,...] for a shard or a cluster, kv+sentinel://HOST[,...]/NAME, "
+           "kv+hash://HOST[:PORT][,...] for independent nodes, or kv+unix://PATH; for TLS, write kvs instead of kv. "
+           "kvproxy stays in the foreground, stops on SIGTERM, and reloads its settings on SIGUSR1. See kvproxy(8)."};
+
+static void finalize(struct proxy_settings *settings)
 {
-    static const struct command_line command_line = {
-        .program = "kvproxy",
-        .schema = &proxy_settings_schema,
-        .extra_argument = "takes one STORE; write several nodes as kv://a,b or kv+hash://a,b",
-        .doc =
-            "Presents a kvfs store of many nodes to clients as a single server.\v"
-            "STORE is kv://HOST[:PORT][,...] for a shard or a cluster, kv+sentinel://HOST[,...]/NAME, "
-            "kv+hash://HOST[:PORT][,...] for independent nodes, or kv+unix://PATH; for TLS, write kvs instead of kv. "
-            "kvproxy stays in the foreground and stops on SIGTERM. See kvproxy(8)."};
+    if (settings->listen_count == 0 && !settings->unix_path[0])
+        CHECK(settings_set(&table, settings, "listen", "127.0.0.1", NULL) == 0);
+    if (settings->store.login.password[0]) /* a password in the address wins, and can then change like the file's */
+        memcpy(settings->store_password, settings->store.login.password, sizeof settings->store_password);
+    CHECK(address_set_password(&settings->store, proxy_settings_store_password(settings)) == 0);
+}
+
+bool proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_settings)
+{
     struct errmsg errmsg;
     memset(ret_settings, 0, sizeof *ret_settings);
     settings_set_defaults(&table, ret_settings);
-    command_line_parse(&command_line, argc, argv, ret_settings);
-    if (ret_settings->listen_count == 0 && !ret_settings->unix_path[0])
-        CHECK(settings_set(&table, ret_settings, "listen", "127.0.0.1", NULL) == 0);
-    int status = check(ret_settings, &errmsg);
+    bool checks_only = command_line_parse(&command_line, argc, argv, ret_settings);
+    finalize(ret_settings);
+    int status = proxy_settings_check(ret_settings, &errmsg);
     if (status) {
         fprintf(stderr, "kvproxy: %s\n", errmsg.text);
         exit(status);
     }
-    const char *password = ret_settings->store_password[0] ? ret_settings->store_password : ret_settings->auth.password;
-    CHECK(address_set_password(&ret_settings->store, password) == 0);
+    return checks_only;
+}
+
+int proxy_settings_reread(int argc, char **argv, const struct proxy_settings *running,
+                          struct proxy_settings *ret_settings, struct errmsg *errmsg)
+{
+    settings_set_defaults(&table, ret_settings);
+    int rc = command_line_reparse(&command_line, argc, argv, ret_settings, running, errmsg);
+    finalize(ret_settings);
+    return rc;
+}
+
+int proxy_settings_check_files(const struct proxy_settings *settings, struct errmsg *errmsg)
+{
+    struct tls *tls = NULL;
+    int rc = settings->store.is_secure ? tls_new(&settings->auth.tls, TLS_CLIENT, &tls, errmsg) : 0;
+    tls_free(tls);
+    if (rc == 0)
+        rc = auth_config_check_files(&settings->auth, errmsg);
+    if (rc == 0)
+        rc = listeners_check(settings->http.listen, settings->http.listen_count, "", errmsg);
+    return rc < 0 ? rc : listeners_check(settings->listen, settings->listen_count, settings->unix_path, errmsg);
 }

@@ -29,7 +29,23 @@ struct proxy_settings {
 extern const struct config_schema proxy_settings_schema;
 
 /* Sets the defaults, then applies the configuration file and the command line. Exits after --help and --version. If the
- * proxy cannot run with these settings, prints why and exits: with status 2 for a usage error, otherwise 1. */
-void proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_settings);
+ * proxy cannot run with these settings, prints why and exits: with status 2 for a usage error, otherwise 1.
+ * Returns whether --check-config is given. */
+bool proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_settings);
+
+/* Reads the settings again into a zeroed struct, for a proxy that runs with `running`. Neither exits nor checks. */
+int proxy_settings_reread(int argc, char **argv, const struct proxy_settings *running,
+                          struct proxy_settings *ret_settings, struct errmsg *errmsg);
+
+/* Checks across settings. Returns 0, or the exit status, which is positive. */
+int proxy_settings_check(const struct proxy_settings *settings, struct errmsg *errmsg);
+
+/* Checks the files and addresses that the settings name, without listening or connecting. */
+int proxy_settings_check_files(const struct proxy_settings *settings, struct errmsg *errmsg);
+
+static inline const char *proxy_settings_store_password(const struct proxy_settings *settings)
+{
+    return settings->store_password[0] ? settings->store_password : settings->auth.password;
+}
 
 #endif

@@ -49,6 +49,7 @@
     X(INFO, "info", "?x", 0, KV_OP_I | KV_OP_L, MAP)                                                                   \
     X(CLIENTS, "clients", "", KV_OPT_SINCE | KV_OPT_LIMIT, KV_OP_I, ROWS)                                              \
     X(KILL, "kill", "k", 0, 0, NIL)                                                                                    \
+    X(CONFIG, "config", "x?v", 0, KV_OP_I | KV_OP_L, ROWS)                                                             \
     X(SNAPSHOT, "snapshot", "", 0, KV_OP_I, UINT)                                                                      \
     X(WATCH, "watch", "?N", KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_LIMIT | KV_OPT_MAP | KV_OPT_CURSOR,                 \
       KV_OP_I | KV_OP_T, ROWS)                                                                                         \

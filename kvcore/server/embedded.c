@@ -4,6 +4,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/config/live_config.h"
 #include "kvcore/rpc/reply_copy.h"
 #include "kvcore/server/server.h"
 #include "kvcore/store/ops/execute.h"
@@ -16,6 +17,8 @@
 struct embedded {
     struct backend backend; /* must be first: cast to struct embedded */
     struct engine engine;
+    struct store_config config; /* as given, with the changes of `kv config set` */
+    struct live_config live_config;
     struct server *server;
     struct session session;
     struct kv_reply reply;
@@ -295,6 +298,12 @@ static int listen_in(struct embedded *embedded, uv_loop_t *loop, const char *dir
     return 0;
 }
 
+static void apply_config(void *user)
+{
+    struct embedded *embedded = user;
+    engine_configure(&embedded->engine, &embedded->config);
+}
+
 int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct embedded **ret_embedded,
                   struct errmsg *errmsg)
 {
@@ -312,6 +321,7 @@ int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *c
     struct embedded *embedded = calloc(1, sizeof *embedded);
     if (!embedded)
         return -ENOMEM;
+    store_config_warn(config, true);
     int rc = engine_open(&embedded->engine, loop, &options, errmsg);
     if (rc < 0)
         goto err_local;
@@ -332,6 +342,13 @@ int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *c
         errmsg_set(errmsg, rc, "cannot serve '%s': %s", dir, error_text(rc));
         goto err_engine;
     }
+    embedded->config = *config;
+    embedded->live_config = (struct live_config){.table = &store_config_table,
+                                                 .config = &embedded->config,
+                                                 .config_bytes = sizeof embedded->config,
+                                                 .apply = apply_config,
+                                                 .user = embedded};
+    embedded->engine.store.live_config = &embedded->live_config;
     server_use_aof_writer(embedded->server, engine_aof_writer(&embedded->engine));
     uv_idle_init(loop, &embedded->canceller);
     embedded->canceller.data = embedded;

@@ -220,6 +220,8 @@ void server_use_aof_writer(struct server *server, struct aof_writer *writer) { s
 
 struct auth *server_auth(struct server *server) { return server->auth; }
 
+void server_set_connections_max(struct server *server, uint32_t count) { server->options.connections_max = count; }
+
 void server_use_service(struct server *server, struct service *service) { server->service = service; }
 
 /* Queued requests run before postponed work, because one of them may reclaim a session that would otherwise time

@@ -31,6 +31,9 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
  * `errmsg` on failure. */
 int server_configure_auth(struct server *server, const struct auth_config *settings, struct errmsg *errmsg);
 
+/* Changes the connection limit. Connections that are already open stay open. */
+void server_set_connections_max(struct server *server, uint32_t count);
+
 /* Makes replies wait for the durability that the store requires. Borrows `writer` until the server is freed. */
 void server_use_aof_writer(struct server *server, struct aof_writer *writer);
 

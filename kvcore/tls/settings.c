@@ -52,6 +52,15 @@ static int parse_protocols(const struct setting_input *input, struct errmsg *err
     return 0;
 }
 
+static int format_protocols(const void *field, struct buf *out)
+{
+    const struct tls_settings *settings = field;
+    return setting_format_string(settings->disables_1_3 ? "TLSv1.2"
+                                 : settings->allows_1_2 ? "TLSv1.2+TLSv1.3"
+                                                        : "TLSv1.3",
+                                 out);
+}
+
 static void on_set(void *config, const struct setting *setting)
 {
     struct tls_settings *settings = config;
@@ -68,7 +77,7 @@ static const struct setting client_rows[] = {
      .help = "the certificate's private key, if it is in a separate file"},
     {"tls-ca-cert-file", SETTING_PATH, FIELD(ca), .parse = parse_absolute_path,
      .help = "the CAs that verify the certificates of peers"},
-    {"tls-protocols", SETTING_CUSTOM, .parse = parse_protocols, .placeholder = "VERSIONS",
+    {"tls-protocols", SETTING_CUSTOM, .parse = parse_protocols, .format = format_protocols, .placeholder = "VERSIONS",
      .help = "TLSv1.3 (default) or TLSv1.2+TLSv1.3"},
     {0},
 };

@@ -14,6 +14,12 @@ int daemon_settings_parse_listen(const struct setting_input *input, struct errms
     return address_parse_with_port(input->text, input->setting->default_port, input->field, errmsg);
 }
 
+int daemon_settings_format_listen(const void *field, struct buf *out)
+{
+    const struct address *address = field;
+    return buf_printf(out, strchr(address->host, ':') ? "[%s]:%d" : "%s:%d", address->host, address->port);
+}
+
 int daemon_settings_parse_node(const struct setting_input *input, struct errmsg *errmsg)
 {
     struct errmsg reason;

@@ -15,6 +15,14 @@ int daemon_settings_parse_node(const struct setting_input *input, struct errmsg 
 /* Reads the password from the file that the value names, into a char array. */
 int daemon_settings_read_password(const struct setting_input *input, struct errmsg *errmsg);
 
+/* Formats a struct address as HOST:PORT. */
+int daemon_settings_format_listen(const void *field, struct buf *out);
+
+/* The type and flags of a row that reads a password from a file. */
+#define DAEMON_SETTING_PASSWORD_FILE                                                                                   \
+    SETTING_CUSTOM, .format = setting_format_string, .placeholder = "FILE",                                            \
+                    .flags = SETTING_READS_FILE | SETTING_LIVE | SETTING_SECRET
+
 /* Each is the body of a row, for a struct `type` that has the fields named here. */
 
 #define DAEMON_SETTING_UNIX(type)                                                                                      \
@@ -23,10 +31,12 @@ int daemon_settings_read_password(const struct setting_input *input, struct errm
 
 #define DAEMON_SETTING_MAX_CONNECTIONS(type)                                                                           \
     "max-connections", SETTING_NUMBER, SETTING_FIELD(type, connections_max),                                           \
-        .min = 1, .max = 1000000, .initial = CONNECTIONS_DEFAULT, .help = "maximum number of client connections"
+        .min = 1, .max = 1000000, .flags = SETTING_LIVE, .initial = CONNECTIONS_DEFAULT,                               \
+        .help = "maximum number of client connections"
 
 #define DAEMON_SETTING_LOG_LEVEL(type)                                                                                 \
     "log-level", SETTING_ENUM, SETTING_FIELD(type, log_level), .choices = log_level_names, .initial = LOG_LEVEL_INFO,  \
-                                                               .placeholder = "LEVEL", .help = "what to log"
+                                                               .placeholder = "LEVEL", .flags = SETTING_LIVE,          \
+                                                               .help = "what to log"
 
 #endif

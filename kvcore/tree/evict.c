@@ -44,6 +44,16 @@ void evict_init(struct evict *evict, enum evict_policy policy)
     evict->ticks = evict->lrulfu.ticks;
 }
 
+void evict_set_policy(struct evict *evict, enum evict_policy policy)
+{
+    bool has_access_counts = evict->policy == EVICT_LFU;
+    if (policy == evict->policy)
+        return;
+    evict_init(evict, policy);
+    if (has_access_counts) /* a higher count then reads as a more recent tick */
+        evict->ticks = evict->lrulfu.ticks = LRULFU_AGE_MAX;
+}
+
 const char *const evict_policy_names[] = {
     [EVICT_NONE] = "noeviction",
     [EVICT_LRU] = "allkeys-lru",

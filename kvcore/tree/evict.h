@@ -78,6 +78,9 @@ struct evict {
 
 void evict_init(struct evict *evict, enum evict_policy policy);
 
+/* Switches the policy of a store with data. The inodes' counters are reinterpreted, not reset. */
+void evict_set_policy(struct evict *evict, enum evict_policy policy);
+
 /* The names that Redis gives these policies, indexed by policy. Ends with NULL. */
 extern const char *const evict_policy_names[];
 

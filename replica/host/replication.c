@@ -324,6 +324,14 @@ static void on_snapshot_needed(void *user)
         (void)backing->snapshot(backing, &reply, &index);
 }
 
+void replication_set_min_in_sync(struct replication *replication, uint32_t count)
+{
+    replication->options.min_in_sync = count;
+    member_set_min_in_sync(&replication->member, count);
+    snprintf(replication->min_in_sync_error, sizeof replication->min_in_sync_error,
+             "fewer members are in sync than min-in-sync requires (%u); `kv replicas` shows which are missing", count);
+}
+
 int replication_open(struct replication *replication, uv_loop_t *loop, struct engine *engine,
                      const struct replication_server *server, const struct replication_options *options)
 {
@@ -342,9 +350,7 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
         return rc;
     member_init(&replication->member, &replication->host, &member_options, random_nonzero(),
                 clock_real_ns(clock_system()) / 1000000, clock_now_ms());
-    snprintf(replication->min_in_sync_error, sizeof replication->min_in_sync_error,
-             "fewer members are in sync than min-in-sync requires (%u); `kv replicas` shows which are missing",
-             options->min_in_sync);
+    replication_set_min_in_sync(replication, options->min_in_sync);
     replication->suspension =
         (struct suspension){.engine = engine, .member = &replication->member, .senders = &replication->senders};
     replication->info.add = replication_add_info;

@@ -141,4 +141,7 @@ void replication_switch_over(struct replication *replication, void (*on_switched
 /* Call this after closing the server. on_closed fires when the loop no longer uses `replication`. */
 void replication_close(struct replication *replication, void (*on_closed)(void *user), void *user);
 
+/* Changes the setting min-in-sync. Writes that wait for it continue at the next tick. */
+void replication_set_min_in_sync(struct replication *replication, uint32_t count);
+
 #endif

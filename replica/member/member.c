@@ -464,6 +464,11 @@ static void check_min_in_sync(struct member *member)
                                                          shard_scale_ms(&member->options.times, BELOW_MIN_GRACE_MS);
 }
 
+void member_set_min_in_sync(struct member *member, uint32_t count)
+{
+    member->options.min_in_sync = member->shard.min_in_sync = count;
+}
+
 void member_run_actions(struct member *member, const struct shard_actions *first)
 {
     struct shard_actions actions = *first;

@@ -306,4 +306,7 @@ uint64_t member_releasable_index(const struct member *member, uint64_t session_o
 /* Returns the index up to which every in-sync member has synced its log. `synced` is this node's own value. */
 uint64_t member_synced_by_all(const struct member *member, uint64_t synced);
 
+/* Changes options.min_in_sync. The next member_tick updates rejects_writes. */
+void member_set_min_in_sync(struct member *member, uint32_t count);
+
 #endif

@@ -85,6 +85,17 @@ _kv_cluster() {
     mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")
 }
 
+# Prints the candidates for the last of the words after `config`: the actions, or the names of the settings.
+_kv_config() {
+    case " ${*:1:$#-1} " in
+    *" get "* | *" set "*)
+        command kv "${store[@]}" --timeout 1s config --node get 2>/dev/null | awk 'NR > 1 { print $1 }'
+        ;;
+    *" reload "*) ;;
+    *) echo get set reload ;;
+    esac
+}
+
 _kv() {
     local words cur prev word candidates command="" store=() i
     _kv_words
@@ -125,6 +136,7 @@ _kv() {
             failover | forget) mapfile -t COMPREPLY < <(compgen -W "$(_kv_replicas)" -- "$cur") ;;
             replicas | promote | whoami | passwd) ;;
             sentinel) mapfile -t COMPREPLY < <(compgen -W "$(_kv_sentinel "${words[@]:i+1}")" -- "$cur") ;;
+            config) mapfile -t COMPREPLY < <(compgen -W "$(_kv_config "${words[@]:i+1}")" -- "$cur") ;;
             cluster) _kv_cluster "${words[@]:i+1}" ;;
             *) _kv_keys ;;
             esac

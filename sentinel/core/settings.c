@@ -1,5 +1,7 @@
 #include "sentinel/core/settings.h"
 
+#include "kvcore/net/listeners.h"
+#include "kvcore/os/daemon.h"
 #include "kvcore/topology/daemon_settings.h"
 #include "kvcore/topology/member_address.h"
 #include "kvcore/topology/register_value.h"
@@ -114,9 +116,12 @@ static int parse_quorum(const struct setting_input *input, struct errmsg *errmsg
     return rc < 0 ? rc : check_quorum(monitor, monitor->quorum_max, errmsg);
 }
 
+static_assert(offsetof(struct monitor_settings, name) == 0, "the title of a section is formatted as a string");
+
 static const struct setting monitor_rows[] = {
     {"nodes", SETTING_CUSTOM, SETTING_LIST(struct monitor_settings, nodes, node_count),
-     .parse = daemon_settings_parse_node, .help = "some members of the shard, used to discover the others"},
+     .parse = daemon_settings_parse_node, .format = setting_format_string,
+     .help = "some members of the shard, used to discover the others"},
     {"quorum", SETTING_NUMBER, SETTING_FIELD(struct monitor_settings, quorum), .min = 1, .max = SENTINELS_MAX,
      .parse = parse_quorum, .help = "how many sentinels must consider the primary down"},
     /* A bare number is ambiguous: it means seconds in other settings, but milliseconds in Redis Sentinel. */
@@ -133,19 +138,21 @@ static const struct setting_table monitor_table = {.rows = monitor_rows};
 
 static const struct setting rows[] = {
     {"listen", SETTING_CUSTOM, LIST(listen, listen_count), .parse = parse_listen,
-     .default_port = KV_SENTINEL_PORT_DEFAULT, .help = "the addresses to listen on"},
+     .format = daemon_settings_format_listen, .default_port = KV_SENTINEL_PORT_DEFAULT,
+     .help = "the addresses to listen on"},
     {"dir", SETTING_PATH, FIELD(dir), .help = "the directory of the built-in registers"},
     {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_member_table},
     {"sentinels", SETTING_CUSTOM, LIST(sentinels.addresses, sentinels.count), .parse = parse_sentinel,
-     .default_port = KV_SENTINEL_PORT_DEFAULT, .help = "all sentinels, including this one; three or five are usual"},
-    {"etcd", SETTING_CUSTOM, LIST(etcd, etcd_count), .parse = parse_etcd, .default_port = ETCD_PORT_DEFAULT,
-     .help = "the members of the etcd cluster that stores the registers"},
+     .format = setting_format_string, .default_port = KV_SENTINEL_PORT_DEFAULT,
+     .help = "all sentinels, including this one; three or five are usual"},
+    {"etcd", SETTING_CUSTOM, LIST(etcd, etcd_count), .parse = parse_etcd, .format = setting_format_string,
+     .default_port = ETCD_PORT_DEFAULT, .help = "the members of the etcd cluster that stores the registers"},
     {"etcd-prefix", SETTING_STRING, FIELD(etcd_prefix), .parse = parse_etcd_prefix, .initial_text = "/kvfs/",
      .help = "the prefix of the registers' keys in etcd"},
     {DAEMON_SETTING_LOG_LEVEL(struct settings)},
     {"monitor", SETTING_SECTION, LIST(monitors, monitor_count), .table = &monitor_table, .parse = parse_monitor_name,
-     .help = "the shards that one sentinel monitors"},
+     .format = setting_format_string, .help = "the shards that one sentinel monitors"},
     {0},
 };
 
@@ -192,7 +199,12 @@ void settings_init(struct settings *settings)
 
 int settings_read(struct settings *settings, const char *path, struct errmsg *errmsg)
 {
-    int rc = config_file_read(&sentinel_settings_schema, path, settings, errmsg);
+    return settings_reread(settings, path, NULL, errmsg);
+}
+
+int settings_reread(struct settings *settings, const char *path, const struct settings *running, struct errmsg *errmsg)
+{
+    int rc = config_file_reread(&sentinel_settings_schema, path, settings, running, errmsg);
     if (rc == 0 && !settings->listen_count)
         rc = settings_set(&table, settings, "listen", "127.0.0.1", errmsg);
     return rc;
@@ -245,4 +257,14 @@ int settings_check(const struct settings *settings, struct errmsg *errmsg)
     for (unsigned i = 0; rc == 0 && i < settings->monitor_count; i++)
         rc = check_monitor(settings, i, errmsg);
     return rc;
+}
+
+int settings_check_files(const struct settings *settings, struct errmsg *errmsg)
+{
+    int rc = auth_config_check_files(&settings->auth, errmsg);
+    if (rc == 0)
+        rc = listeners_check(settings->listen, settings->listen_count, "", errmsg);
+    if (rc == 0)
+        rc = listeners_check(settings->http.listen, settings->http.listen_count, "", errmsg);
+    return rc < 0 || settings->etcd_count ? rc : daemon_check_directory(settings->dir, errmsg);
 }

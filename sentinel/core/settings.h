@@ -62,7 +62,13 @@ void settings_init(struct settings *settings);
 /* Reads a configuration file. Listens on 127.0.0.1:27400 if the file names no address. */
 int settings_read(struct settings *settings, const char *path, struct errmsg *errmsg);
 
+/* Like settings_read, for a sentinel that runs with the settings `running`. */
+int settings_reread(struct settings *settings, const char *path, const struct settings *running, struct errmsg *errmsg);
+
 /* Checks across settings: may a sentinel run with them? */
 int settings_check(const struct settings *settings, struct errmsg *errmsg);
+
+/* Checks the files, directory and addresses that the settings name, without listening or modifying anything. */
+int settings_check_files(const struct settings *settings, struct errmsg *errmsg);
 
 #endif

@@ -259,7 +259,8 @@ static int send_hello(struct bench_client *client)
 {
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_CLIENT, .name = bytes_of("kv bench")};
     const struct address *address = &client->bench->options.address;
-    login_fill_hello(&address->login, &hello);
+    char password[PASSWORD_BYTES];
+    login_fill_hello(&address->login, &hello, password);
     if (client->bench->options.replica)
         hello.options |= KV_OPT_REPLICA;
     client->state = CLIENT_HANDSHAKE;

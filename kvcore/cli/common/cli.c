@@ -81,6 +81,7 @@ static bool is_node_op(enum kv_op op)
     case KV_OP_READY:
     case KV_OP_WHOAMI:
     case KV_OP_CLIENTS:
+    case KV_OP_CONFIG:
     case KV_OP_KILL:
     case KV_OP_SNAPSHOT:
     case KV_OP_REPLICAS:

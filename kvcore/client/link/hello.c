@@ -9,12 +9,13 @@
 int hello_encode(struct buf *out, const struct hello *hello)
 {
     struct kv_request request = {.op = KV_OP_HELLO};
+    char password[PASSWORD_BYTES];
     if (hello->name) {
         request.options |= KV_OPT_CLIENT;
         request.name = bytes_of(hello->name);
     }
     if (hello->login)
-        login_fill_hello(hello->login, &request);
+        login_fill_hello(hello->login, &request, password);
     if (hello->monitor) {
         request.options |= KV_OPT_MONITOR;
         request.after = bytes_of(hello->monitor);

@@ -408,6 +408,48 @@ int eviction_free_memory(struct store *store, const struct memory_need *need)
     return rc < 0 && rc != -EINPROGRESS && eviction->reserved_bytes && need->bytes <= free_bytes ? 0 : rc;
 }
 
+/* store_used discounts victims that mounts still hold only up to a share of the limit, which may now be far smaller
+ * than they are. */
+static bool is_over_limit_without_victims(const struct store *store)
+{
+    const struct mem *mem = &store->state.tree->mem;
+    uint64_t queried = store->coherence ? store->coherence->inuse_queries.bytes : 0;
+    return mem->used - mem->retained > store_limit(store) + queried + eviction_draining_bytes(&store->eviction);
+}
+
+int eviction_shrink(struct store *store)
+{
+    if (store->evict.policy == EVICT_NONE)
+        return 0;
+    /* After a restart or a failover, locks and open files are unknown until their holders reconnect. */
+    if (sessions_may_reclaim_any(&store->state.sessions))
+        return -EAGAIN;
+    end_draining_periods(store);
+    if (!is_over_limit_without_victims(store))
+        return store_used(store) > store_limit(store) ? -EAGAIN : 0;
+    if (free_unreachable(store))
+        return -EINPROGRESS;
+    open_inodes_query(store);
+    const struct memory_need nothing = {0};
+    struct chooser chooser = chooser_of(store, &nothing);
+    uint64_t steps = REQUEST_STEPS;
+    store->eviction.request_ids.len = 0;
+    store->evict.exhausted = false;
+    while (steps > 0 && !store_is_reaping(store) && is_over_limit_without_victims(store)) {
+        struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser.owner, &steps);
+        if (victim && remove_victim(store, victim) < 0)
+            return -EAGAIN;
+        if (!victim && store->evict.exhausted)
+            return 0;
+        store->eviction.fruitless_steps = victim ? 0 : store->eviction.fruitless_steps + REQUEST_STEPS;
+    }
+    /* Only an uninterrupted search sets `exhausted`, so a long one without a victim also ends the shrinking. */
+    if (store->eviction.fruitless_steps <= FRUITLESS_PASSES * store->state.tree->inode_count + REQUEST_STEPS)
+        return -EINPROGRESS;
+    store->eviction.fruitless_steps = 0;
+    return 0;
+}
+
 void eviction_prepare(struct store *store)
 {
     struct eviction *eviction = &store->eviction;

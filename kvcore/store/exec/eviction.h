@@ -63,6 +63,10 @@ void eviction_close(struct eviction *eviction);
  * (the request must yield). */
 int eviction_free_memory(struct store *store, const struct memory_need *need);
 
+/* Evicts one small batch from a store that is above its limit. Returns 0 if it is within the limit or nothing more can
+ * be evicted, -EINPROGRESS if the caller should call again, or -EAGAIN if it should do so after a pause. */
+int eviction_shrink(struct store *store);
+
 /* Returns the free memory that is reserved for another session. */
 static inline uint64_t eviction_reserved_bytes(const struct eviction *eviction, uint64_t session)
 {

@@ -182,9 +182,10 @@ struct store {
     bool has_uncommitted; /* the replica has writes that may never be committed, so clients may not read yet */
     /* If not NULL, why all reads and writes are rejected: a shard regards this node as a member whose disk was lost. */
     const char *suspended_reason;
-    uint64_t last_write;         /* index of the last request with effects that this process has executed, or 0 */
-    const char *readonly_reason; /* why clients' writes are rejected, or NULL; borrowed */
-    const char *blocked_reason;  /* why the shard serves no clients and what to do, or NULL if unknown; borrowed */
+    uint64_t last_write;             /* index of the last request with effects that this process has executed, or 0 */
+    struct live_config *live_config; /* serves the operation `config`; borrowed; may be NULL */
+    const char *readonly_reason;     /* why clients' writes are rejected, or NULL; borrowed */
+    const char *blocked_reason;      /* why the shard serves no clients and what to do, or NULL if unknown; borrowed */
     char primary[STORE_PRIMARY_BYTES]; /* on a replica: HOST:PORT of the primary, or "" if unknown */
     const char *members;               /* space-separated HOST:PORT of the shard's members, or NULL; borrowed */
     uint64_t shard_id;                 /* valid if `members` is set */

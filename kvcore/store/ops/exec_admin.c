@@ -1,6 +1,7 @@
 /* Handlers of the operations on the store itself. */
 #include "kvcore/auth/observation.h"
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/config_op.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/handlers.h"
@@ -130,6 +131,14 @@ int exec_INFO(struct exec *exec)
         return kv_reply_fail(exec->reply, -EINVAL, "info: there is no section '%.*s'", (int)exec->request->name.len,
                              exec->request->name.data);
     return finish_info(exec, &fields);
+}
+
+int exec_CONFIG(struct exec *exec)
+{
+    struct kv_fields fields = exec_fields(exec, bytes_of(""));
+    if (!exec->store->live_config)
+        return kv_reply_fail(exec->reply, -ENOTSUP, "config: this store has no settings");
+    return config_op_execute(exec->store->live_config, exec->request, &fields, exec->reply);
 }
 
 int exec_SNAPSHOT(struct exec *exec)

@@ -88,10 +88,14 @@ static const struct spelling {
     ROW(NUMBER, "99999999999999999999", INVALID),
     ROW(BOOL, "yes", true),
     ROW(BOOL, "no", false),
+    ROW(BOOL, "true", true),
+    ROW(BOOL, "false", false),
     ROW(BOOL, "", INVALID),
     ROW(BOOL, "maybe", INVALID),
     ROW(TRISTATE, "yes", TRISTATE_YES),
     ROW(TRISTATE, "no", TRISTATE_NO),
+    ROW(TRISTATE, "true", TRISTATE_YES),
+    ROW(TRISTATE, "false", TRISTATE_NO),
     ROW(TRISTATE, "", INVALID),
     ROW(ENUM, "", INVALID),
     ROW(ENUM, "other", INVALID),
@@ -191,12 +195,35 @@ static void options_override_the_file_in_any_order(void **state)
     assert_int_equal(config.listen[1].port, 4);
 }
 
+static void check_can_be_shown(const struct setting_table *table)
+{
+    struct setting_ref refs[SETTINGS_MAX];
+    for (size_t i = 0, count = settings_list(table, NULL, refs); i < count; i++) {
+        const struct setting *setting = refs[i].setting;
+        if ((setting->type == SETTING_CUSTOM || setting->type == SETTING_SECTION) && !setting->format)
+            fail_msg("%s has no format function", setting->name);
+        if (strstr(setting->name, "password") && !(setting->flags & SETTING_SECRET))
+            fail_msg("%s is not secret", setting->name);
+        if (setting->type == SETTING_SECTION)
+            check_can_be_shown(setting->table);
+    }
+}
+
+static void every_setting_can_be_shown_and_every_password_is_secret(void **state)
+{
+    (void)state;
+    check_can_be_shown(config_schema.table);
+    check_can_be_shown(proxy_settings_schema.table);
+    check_can_be_shown(sentinel_settings_schema.table);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(all_settings_of_a_type_accept_the_same_spellings),
         cmocka_unit_test(help_lists_the_choices_and_the_default),
         cmocka_unit_test(options_override_the_file_in_any_order),
+        cmocka_unit_test(every_setting_can_be_shown_and_every_password_is_secret),
     };
     return cmocka_run_group_tests_name("settings", tests, NULL, NULL);
 }

@@ -1,0 +1,350 @@
+/* `kv config`: shows and changes the settings of running daemons.
+ *
+ * By default a command reaches every member of the store, because a setting that only the primary has is lost in the
+ * next failover. `set` first has every member validate the values, so that a value which one of them rejects changes
+ * none. A member that is down does not prevent the change: lowering min-in-sync is needed exactly then.
+ */
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
+#include "kvcore/cli/cmd/commands.h"
+#include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/rows.h"
+#include "kvcore/cli/common/sentinels.h"
+
+#include <errno.h>
+#include <stdio.h>
+
+struct config_run {
+    struct cli *cli;
+    struct cluster_admin admin;
+    json_t *targets; /* HOST:PORT of each daemon; empty if the only one is the daemon that -s names */
+    json_t *rows;    /* the rows of all replies, each with the field `node` */
+    json_t *replied; /* the names of the daemons that have executed the request */
+};
+
+/* --- finding the daemons --- */
+
+static void add_target(struct config_run *run, const char *address)
+{
+    size_t i;
+    const json_t *target;
+    json_array_foreach(run->targets, i, target) if (member_address_equal(json_string_value(target), address)) return;
+    json_array_append_new(run->targets, json_string(address));
+}
+
+/* Adds the daemons in a reply to `replicas` or `sentinels`, and returns their number. */
+static size_t add_listed(struct config_run *run, const struct kv_reply *reply)
+{
+    size_t i, count = 0;
+    const json_t *row;
+    json_t *rows = reply->error ? json_array() : rows_json(reply);
+    json_array_foreach(rows, i, row) if (strcmp(sentinels_text(row, "role"), "sub-replica") != 0 &&
+                                         strchr(sentinels_text(row, "address"), ':'))
+    {
+        add_target(run, sentinels_text(row, "address"));
+        count++;
+    }
+    json_decref(rows);
+    return count;
+}
+
+/* Adds the current members of the shard that has these addresses, or the addresses themselves if none lists any. */
+static void add_shard(struct config_run *run, const char *addresses)
+{
+    const struct kv_request request = {.op = KV_OP_REPLICAS};
+    char address[MEMBER_ADDRESS_BYTES];
+    for (const char *rest = addresses; addresses_next(&rest, address);)
+        if (add_listed(run, cluster_call(&run->admin, address, &request, CLUSTER_QUERY_MS)))
+            return;
+    while (addresses_next(&addresses, address))
+        add_target(run, address);
+}
+
+static void add_independent_nodes(struct config_run *run)
+{
+    struct buf all = {0};
+    char address[MEMBER_ADDRESS_BYTES];
+    cluster_format_addresses(&run->cli->address, &all);
+    for (const char *rest = all.data; addresses_next(&rest, address);)
+        add_shard(run, address);
+    buf_close(&all);
+}
+
+/* A sub-replica lists itself without an address in its reply to `replicas`. */
+static bool is_from_sub_replica(const struct kv_reply *reply)
+{
+    size_t i;
+    const json_t *row;
+    json_t *rows = rows_json(reply);
+    bool is_sub = false;
+    json_array_foreach(rows, i, row) is_sub |=
+        strcmp(sentinels_text(row, "role"), "sub-replica") == 0 && strcmp(sentinels_text(row, "address"), "-") == 0;
+    json_decref(rows);
+    return is_sub;
+}
+
+/* Returns an exit code. */
+static int find_targets(struct config_run *run)
+{
+    struct cli *cli = run->cli;
+    struct slot_map *map = NULL;
+    if (cli->address.by_hash) {
+        add_independent_nodes(run);
+        return EXIT_OK;
+    }
+    const struct kv_reply *reply = cli_call(cli, &(struct kv_request){.op = KV_OP_REPLICAS});
+    if (reply->error == -ENOTSUP) { /* a sentinel, a proxy or an embedded store */
+        add_listed(run, cli_call(cli, &(struct kv_request){.op = KV_OP_SENTINELS}));
+        return EXIT_OK;
+    }
+    if (reply->error == -EBUSY) /* the node is not a member yet */
+        return EXIT_OK;
+    if (reply->error)
+        return cli_check(cli, NULL, reply);
+    if (is_from_sub_replica(reply))
+        return EXIT_OK;
+    add_listed(run, reply);
+    reply = cli_call(cli, &(struct kv_request){.op = KV_OP_SLOT_MAP});
+    if (!reply->error && reply->count && slot_map_decode(reply->pieces[0], &map) == 0 && map->shard_count > 1) {
+        json_array_clear(run->targets);
+        for (uint32_t i = 0; i < map->shard_count; i++)
+            add_shard(run, map->shards[i].addresses);
+    }
+    slot_map_free(map);
+    if (json_array_size(run->targets) == 1)
+        json_array_clear(run->targets);
+    return EXIT_OK;
+}
+
+/* --- sending the request --- */
+
+static size_t count_targets(const struct config_run *run)
+{
+    return json_array_size(run->targets) ? json_array_size(run->targets) : 1;
+}
+
+static const char *name_target(const struct config_run *run, size_t index)
+{
+    const json_t *target = json_array_get(run->targets, index);
+    return target ? json_string_value(target) : run->cli->directory[0] ? run->cli->directory : run->cli->address.text;
+}
+
+static const struct kv_reply *call(struct config_run *run, size_t index, const char *action, struct bytes value)
+{
+    const struct kv_request request = {.op = KV_OP_CONFIG, .name = bytes_of(action), .value = value};
+    if (!json_array_size(run->targets))
+        return cli_call(run->cli, &request);
+    return cluster_call(&run->admin, name_target(run, index), &request, CLUSTER_COMMAND_MS);
+}
+
+/* Prints the error of one daemon, and returns the exit code. */
+static int report_error(struct config_run *run, size_t index, const struct kv_reply *reply)
+{
+    const char *name = name_target(run, index), *text = reply->text[0] ? reply->text : error_text(reply->error);
+    if (reply->error == -ENOSYS) {
+        cli_error(run->cli, "%s runs a release without `kv config`: change its configuration and restart it", name);
+        return EXIT_FAILED;
+    }
+    if (!json_array_size(run->targets))
+        return cli_check(run->cli, NULL, reply);
+    cli_error(run->cli, "%s: %s", name, text + (strncmp(text, "config: ", 8) == 0 ? 8 : 0));
+    bool is_down = reply->error == -ETIMEDOUT || reply->error == -ECONNREFUSED || reply->error == -ECONNRESET;
+    return is_down ? EXIT_UNREACHABLE : EXIT_FAILED;
+}
+
+/* Returns EXIT_OK unless a daemon rejects the values. */
+static int validate_on_all(struct config_run *run, struct bytes lines)
+{
+    for (size_t i = 0; i < json_array_size(run->targets); i++) {
+        const struct kv_reply *reply = call(run, i, "check", lines);
+        if (reply->error == -EINVAL) {
+            report_error(run, i, reply);
+            cli_error(run->cli, "nothing has changed");
+            return EXIT_FAILED;
+        }
+    }
+    return EXIT_OK;
+}
+
+static int execute_on_all(struct config_run *run, const char *action, struct bytes value)
+{
+    int exit_code = EXIT_OK;
+    for (size_t i = 0; i < count_targets(run); i++) {
+        const struct kv_reply *reply = call(run, i, action, value);
+        if (reply->error) {
+            int code = report_error(run, i, reply);
+            exit_code = code > exit_code ? code : exit_code;
+            continue;
+        }
+        size_t at;
+        json_t *rows = rows_json(reply), *row;
+        json_array_append_new(run->replied, json_string(name_target(run, i)));
+        json_array_foreach(rows, at, row)
+        {
+            json_object_set_new(row, "node", json_string(name_target(run, i)));
+            json_object_set_new(row, "live", json_boolean(json_integer_value(json_object_get(row, "live"))));
+            json_array_append(run->rows, row);
+        }
+        json_decref(rows);
+    }
+    return exit_code;
+}
+
+/* --- output --- */
+
+static bool have_same(const json_t *a, const json_t *b, const char *field)
+{
+    return json_equal(json_object_get(a, field), json_object_get(b, field));
+}
+
+/* Groups the rows by setting. A setting with the same value on all daemons gets one row. */
+static json_t *merge_rows(const struct config_run *run)
+{
+    json_t *groups = json_object(), *merged = json_array(), *group, *row;
+    const char *name;
+    size_t i;
+    json_array_foreach(run->rows, i, row)
+    {
+        if (!json_object_get(groups, sentinels_text(row, "name")))
+            json_object_set_new(groups, sentinels_text(row, "name"), json_array());
+        json_array_append(json_object_get(groups, sentinels_text(row, "name")), row);
+    }
+    json_object_foreach(groups, name, group)
+    {
+        json_t *first = json_array_get(group, 0);
+        bool is_uniform = json_array_size(group) == count_targets(run);
+        json_array_foreach(group, i, row) is_uniform &= have_same(row, first, "value");
+        if (is_uniform) {
+            json_object_set_new(first, "node", json_string("all"));
+            json_array_append(merged, first);
+        } else {
+            json_array_extend(merged, group);
+        }
+    }
+    json_decref(groups);
+    return merged;
+}
+
+static void format_value(struct buf *out, const json_t *value, const json_t *row)
+{
+    (void)row;
+    if (json_is_string(value) && !json_string_length(value))
+        CHECK(buf_printf(out, "-") == 0);
+}
+
+static void format_live(struct buf *out, const json_t *value, const json_t *row)
+{
+    (void)row;
+    CHECK(buf_printf(out, "%s", json_is_true(value) ? "live" : "restart") == 0);
+}
+
+static void format_result(struct buf *out, const json_t *value, const json_t *row)
+{
+    (void)row;
+    CHECK(buf_printf(out, "%s", json_is_true(value) ? "applied" : "needs-restart") == 0);
+}
+
+static void print_settings(const struct config_run *run)
+{
+    static const struct column columns[] = {{"node", "node", NULL},
+                                            {"name", "name", NULL},
+                                            {"change", "live", format_live},
+                                            {"value", "value", format_value},
+                                            {0}};
+    json_t *merged = merge_rows(run);
+    rows_print_columns(merged, columns + (count_targets(run) == 1));
+    json_decref(merged);
+}
+
+static void print_changes(const struct config_run *run, bool is_reload)
+{
+    static const struct column columns[] = {{"node", "node", NULL},
+                                            {"name", "name", NULL},
+                                            {"before", "before", format_value},
+                                            {"value", "value", format_value},
+                                            {"result", "live", format_result},
+                                            {0}};
+    size_t replied = json_array_size(run->replied);
+    if (!replied)
+        return;
+    rows_print_columns(run->rows, columns + (count_targets(run) == 1));
+    printf("%s%s on ", json_array_size(run->rows) ? "\n" : "", is_reload ? "Reloaded" : "Set");
+    if (count_targets(run) == 1)
+        printf("%s only", name_target(run, 0));
+    else
+        printf("%zu of %zu members", replied, count_targets(run));
+    if (!is_reload)
+        puts(", until the next restart or reload: change the configuration too.");
+    else
+        puts(json_array_size(run->rows) ? "." : "; nothing has changed.");
+}
+
+/* --- the command --- */
+
+/* Builds the operation's second argument from the operands after the action. */
+static void encode_operands(const struct args *args, struct buf *out)
+{
+    const char *action = args->operands[0];
+    if (strcmp(action, "get") == 0) {
+        args_expect(args, 1, 2);
+        CHECK(buf_printf(out, "%s", args->count == 2 ? args->operands[1] : "*") == 0);
+    } else if (strcmp(action, "reload") == 0) {
+        args_expect(args, 1, 1);
+    } else if (strcmp(action, "set") != 0) {
+        args_fail(args, "unknown action '%s': use get, set or reload", action);
+    } else if (args->count < 3 || args->count % 2 == 0) {
+        args_fail(args, "set takes pairs of NAME and VALUE; quote a value that contains spaces");
+    }
+    for (int i = 1; strcmp(action, "set") == 0 && i < args->count; i += 2) {
+        if (strpbrk(args->operands[i], "=\n") || strchr(args->operands[i + 1], '\n'))
+            args_fail(args, "a name cannot contain '=', and neither a name nor a value can contain a newline");
+        CHECK(buf_printf(out, "%s=%s\n", args->operands[i], args->operands[i + 1]) == 0);
+    }
+}
+
+static int execute_and_print(struct config_run *run, const char *action, struct bytes value)
+{
+    bool is_get = strcmp(action, "get") == 0;
+    int exit_code = execute_on_all(run, action, value);
+    if (run->cli->json && json_array_size(run->replied))
+        output_json(json_incref(run->rows));
+    else if (is_get)
+        print_settings(run);
+    else
+        print_changes(run, strcmp(action, "reload") == 0);
+    if (exit_code != EXIT_OK || !is_get || json_array_size(run->rows))
+        return exit_code;
+    cli_error(run->cli, "no setting matches '%.*s'", (int)value.len, value.data);
+    return EXIT_NO;
+}
+
+int run_config(struct cli *cli, int argc, char **argv)
+{
+    static const struct option options[] = {{"node", no_argument, NULL, 'n'}, ARGS_COMMON};
+    struct args args;
+    struct buf value = {0};
+    bool is_one_node = false;
+    args_begin(&args, cli, argc, argv, "", options);
+    while (args_next(&args) != ARGS_END)
+        is_one_node = true;
+    args_expect(&args, 1, -1);
+    encode_operands(&args, &value);
+    if (is_one_node && (cli->address.other_count || cli->address.by_sentinels))
+        args_fail(&args, "--node needs the address of one daemon: kv -s kv://HOST:PORT");
+    const char *action = args.operands[0];
+    struct config_run run = {.cli = cli, .targets = json_array(), .rows = json_array(), .replied = json_array()};
+    cluster_init(&run.admin, cli);
+    int exit_code = is_one_node ? EXIT_OK : find_targets(&run);
+    if (exit_code == EXIT_OK && strcmp(action, "set") == 0)
+        exit_code = validate_on_all(&run, buf_bytes(&value));
+    if (exit_code == EXIT_OK)
+        exit_code = execute_and_print(&run, action, buf_bytes(&value));
+    cluster_close(&run.admin);
+    json_decref(run.targets);
+    json_decref(run.rows);
+    json_decref(run.replied);
+    buf_close(&value);
+    return exit_code;
+}
