@@ -240,7 +240,7 @@ static void count_lookups(struct store_stats *stats, const struct kv_request *re
     case KV_OP_GET:
     case KV_OP_GETRANGE:
     case KV_OP_STAT:
-        if (request->inode.kind != KV_REF_ID) {
+        if (request->inode.kind != KV_REF_ID && request->inode.name.len) { /* the empty key is the root */
             stats->hits += reply->error == 0;
             stats->misses += reply->error == -ENOENT;
         }
