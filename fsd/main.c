@@ -43,7 +43,8 @@ enum { SHUTDOWN_SIGNALS = sizeof shutdown_signals / sizeof shutdown_signals[0], 
 
 struct kvfs {
     struct options options;
-    struct passwords passwords; /* used only with the option password-file */
+    struct passwords passwords;               /* used only with the option password-file */
+    char label[HOST_NAME_MAX + 1 + PATH_MAX]; /* HOST:MOUNTPOINT */
     struct daemonize_state daemonize;
     uv_loop_t loop;
     uv_signal_t signals[SHUTDOWN_SIGNALS];
@@ -388,8 +389,11 @@ static void follow_password_file(struct kvfs *kvfs)
 static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
 {
     const struct options *options = &kvfs->options;
-    struct client_options client_options = {
-        .name = "kvfs", .timeout_ms = options->timeout_ms, .for_mount = true, .root_wait_ms = options->timeo_ms};
+    struct client_options client_options = {.name = "kvfs",
+                                            .mount = kvfs->label,
+                                            .timeout_ms = options->timeout_ms,
+                                            .for_mount = true,
+                                            .root_wait_ms = options->timeo_ms};
     struct client *client = NULL;
     struct errmsg errmsg;
     int rc = options->store.is_secure ? tls_new(&options->tls, TLS_CLIENT, &kvfs->options.store.login.tls, &errmsg) : 0;
@@ -441,7 +445,10 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
 {
     struct options *options = &kvfs->options;
     struct errmsg errmsg = {"out of memory"};
+    char host[HOST_NAME_MAX + 1] = "";
     int rc;
+    gethostname(host, sizeof host - 1);
+    snprintf(kvfs->label, sizeof kvfs->label, "%s:%s", host, options->mountpoint);
     if (options->store.kind == ADDRESS_DIRECTORY) {
         struct store_config config;
         rc = read_store_config(options, &config, &errmsg);
@@ -455,6 +462,7 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
         }
         store_events_init_embedded(&kvfs->events, &kvfs->fs, pause_replies, kvfs);
         kvfs->watcher = (struct embedded_hooks){on_change, should_hold, has_inode, on_late, on_inuse_query};
+        embedded_set_label(kvfs->embedded, kvfs->label);
         embedded_set_hooks(kvfs->embedded, &kvfs->watcher);
         *ret_backend = embedded_backend(kvfs->embedded);
         return 0;

@@ -25,6 +25,8 @@ bool observation_matches(const struct kv_request *request)
     switch (request->op) {
     case KV_OP_INFO:
     case KV_OP_CLIENTS:
+    case KV_OP_SLOWLOG:
+    case KV_OP_PREFIXES:
     case KV_OP_LOCKS:
     case KV_OP_REPLICAS:
     case KV_OP_TIES:

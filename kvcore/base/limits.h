@@ -134,6 +134,16 @@
 #define WATCH_PAGE_BYTES            (1u << 20)  /* a reply ends after the write whose events exceed this */
 #define WATCH_WAITING_BYTES_MAX     (64u << 20) /* blocked watch requests of all clients */
 
+/* The slow log and the busiest prefixes (kvcore/store/exec/activity.h) */
+#define SLOWLOG_THRESHOLD_MS_DEFAULT 10
+#define SLOWLOG_THRESHOLD_MS_MAX     3600000
+#define SLOWLOG_ENTRIES_DEFAULT      128
+#define SLOWLOG_ENTRIES_MAX          4096
+#define TIMING_KEY_BYTES             128 /* longer keys and prefixes are truncated */
+#define MOUNT_LABEL_BYTES            128 /* HOST:MOUNTPOINT, including the NUL */
+#define PREFIX_DEPTH_MAX             3
+#define PREFIX_ENTRIES               64 /* prefixes tracked for each depth */
+
 /* Shards */
 #define MEMBERS_MAX            16  /* a primary and its replicas; largest value of the option `min-in-sync` */
 #define REPLICA_TIMEOUT_MS_MIN 300 /* minimum and default of `replica-timeout` and `primary-lease` */

@@ -29,7 +29,10 @@
     "that arguments that start with '-', including '-' itself, are taken literally.\n"
 #define QUIET_HELP    "  -q, --quiet    do not show progress\n"
 #define DURATION_HELP "A DURATION is a number with a unit: 10 (seconds), 10s, 500ms, 5m, 2h, 1d, 1h30m.\n"
-#define NODE_HELP     "The command applies to the node that -s names, which need not be the primary.\n"
+#define ACTIVITY_HELP                                                                                                  \
+    "  -n, --limit COUNT show at most COUNT rows (default: 20)\n"                                                      \
+    "  --node            in a cluster, query only the node that -s names, not the primaries of all shards\n"
+#define NODE_HELP "The command applies to the node that -s names, which need not be the primary.\n"
 
 static command_run run_help;
 
@@ -163,7 +166,8 @@ static const struct command commands[] = {
      "  --node    show only the counters of the node that -s names\n",
      run_info},
     {"clients", "[--all | --kill SESSION]", "List client sessions, including temporarily disconnected ones",
-     "LEASES, LOCKS and HELD count the session's leases, locks and open unlinked files.\n\n"
+     "LEASES, LOCKS and HELD count the session's leases, locks and open unlinked files. BLOCKING\n"
+     "counts the writes that wait for a mount to acknowledge a recall, and RECALL_MS is the age of the oldest.\n\n"
      "  --all             query the primaries of all shards, not only the node that -s names\n"
      "  --kill SESSION    end the session: close its connection and release all that it holds\n",
      run_clients},
@@ -175,6 +179,15 @@ static const struct command commands[] = {
      "command reaches all sentinels. At a proxy, it reaches only that proxy.\n\n"
      "  --node    reach only the daemon that -s names\n",
      run_config},
+    {"slowlog", "[-n COUNT] [--node] [reset]", "Show the slowest recent requests, and what they waited for",
+     "A node keeps its last requests that took at least slowlog-threshold (default: 10ms). SPENT_ON is recall,\n"
+     "migration, replica, disk, run (execution) or queue (behind other requests). RECALLED_FROM is the mount that\n"
+     "acknowledged last; `kv clients --kill ITS_SESSION` ends its session. reset empties the log.\n\n" ACTIVITY_HELP,
+     run_slowlog},
+    {"prefixes", "[-n COUNT] [--node] [DEPTH]", "Show the key prefixes that receive the most requests",
+     "DEPTH is the number of components: 1 (default), 2 or 3. The counts cover the last 5 to 10 seconds, and are\n"
+     "estimated from samples above 256 requests a second.\n\n" ACTIVITY_HELP,
+     run_prefixes},
     {"whoami", "", "Show the current user and its permissions", NULL, run_whoami},
     {"passwd", "[-f FILE [-k | -D]] [USER [PERMISSION...]]",
      "Hash a password, or create or change a line of the users file",

@@ -278,6 +278,8 @@ static void on_up(struct primary_conn *link)
     if (!primary_conn_is_up(link))
         return; /* the reclaim ran out of memory, which broke the connection */
     channel_lease_up(channel);
+    if (channel->options.mount) /* not an option of hello, which older servers would reject */
+        channel_notify(channel, &(struct kv_request){.op = KV_OP_MOUNTED, .name = bytes_of(channel->options.mount)});
     send_waiting(channel);
     if (channel->options.on_connect)
         channel->options.on_connect(channel->options.user);

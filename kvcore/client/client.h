@@ -53,6 +53,7 @@ struct primary_conn;
 #define CLIENT_REJECTED_TEXT "rejected by"
 
 struct client_options {
+    const char *mount;   /* for a mount, HOST:MOUNTPOINT for the server's client list; borrowed; may be NULL */
     const char *name;    /* name in the server's client list; may be NULL */
     uint32_t timeout_ms; /* timeout of each request; 0 for none */
     /* For command-line tools: if the first connection is refused, fail all queued requests immediately rather than at

@@ -140,6 +140,7 @@ int coherence_join(struct coherence *coherence, struct lease_client *client)
         return rc;
     wait_queue_init(&client->wait_queue);
     wait_queue_init(&client->advisory_queue);
+    client->wait_queue.owner = client->advisory_queue.owner = client;
     client->joined = true;
     client->last_recv_ms = now_of(coherence);
     TAILQ_INSERT_TAIL(&coherence->clients, client, list);

@@ -69,6 +69,7 @@ void waits_add(struct waits *waits, struct wait_queue *queue, uint64_t recall_se
     *edge = (struct wait_edge){.wait = wait, .recall_seq = recall_seq};
     TAILQ_INSERT_TAIL(&queue->edges, edge, list);
     queue->last = edge;
+    queue->count++;
     wait->acks_left++;
     if (!queue->listed)
         TAILQ_INSERT_TAIL(&waits->queues, queue, list);
@@ -103,8 +104,12 @@ static void edge_done(struct waits *waits, struct wait_queue *queue, struct wait
     if (queue->last == edge)
         queue->last = NULL;
     free(edge);
-    if (--wait->acks_left == 0 && !wait->is_untracked && wait != waits->next)
+    queue->count--;
+    if (--wait->acks_left == 0 && !wait->is_untracked && wait != waits->next) {
         TAILQ_INSERT_TAIL(&waits->ready, wait, list);
+        if (waits->on_last_ack)
+            waits->on_last_ack(waits, wait, queue);
+    }
     if (TAILQ_EMPTY(&queue->edges)) {
         TAILQ_REMOVE(&waits->queues, queue, list);
         queue->listed = false;

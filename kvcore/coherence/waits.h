@@ -15,6 +15,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/durability.h"
+#include "kvcore/rpc/timing.h"
 
 #include <sys/queue.h>
 
@@ -26,6 +27,8 @@ struct wait_queue {
     struct wait_edges edges; /* the waiting replies, oldest first */
     struct wait_edge *last;  /* the most recently added edge, which the current request reuses */
     uint64_t recall_seq_max; /* the highest in `edges`, which are not sorted by sequence number */
+    size_t count;            /* number of edges */
+    void *owner;             /* user data for on_last_ack */
     TAILQ_ENTRY(wait_queue) list;
     bool listed;      /* the queue is non-empty, and is in waits.queues */
     bool is_excluded; /* waits_add_all skips this queue */
@@ -34,10 +37,11 @@ struct wait_queue {
 /* A delayed reply. */
 struct wait {
     struct buf reply;
-    uint32_t id;                 /* the request's message id */
-    struct durability_wait safe; /* the durability that the reply must wait for next */
-    void *owner;                 /* NULL if the reply should be discarded */
-    uint64_t output_bytes;       /* for the owner's accounting of pending output */
+    uint32_t id;                  /* the request's message id */
+    struct durability_wait safe;  /* the durability that the reply must wait for next */
+    void *owner;                  /* NULL if the reply should be discarded */
+    uint64_t output_bytes;        /* for the owner's accounting of pending output */
+    struct request_timing timing; /* belongs to the owner */
     /* The fields below are private. */
     size_t acks_left;
     int64_t since_ms;
@@ -55,6 +59,8 @@ struct waits {
     struct wait *next; /* preallocated for the current request */
     struct wait_list ready, untracked;
     struct wait_queue_list queues;
+    /* Called with the last queue that a reply has waited in, while that still exists. May be NULL. */
+    void (*on_last_ack)(struct waits *waits, struct wait *wait, struct wait_queue *queue);
 };
 
 void waits_init(struct waits *waits);

@@ -134,6 +134,9 @@ static int make_store(struct engine *engine, const struct engine_options *option
     /* avoid the ids of an earlier in-memory store */
     tree_set_base_sequence(engine->store.state.tree, epoch_random_sequence(0, random));
     rc = make_history(engine, options->history_bytes);
+    if (rc == 0)
+        rc = slowlog_configure(&engine->store.activity.slowlog, options->config.slowlog_threshold_ms,
+                               options->config.slowlog_entries);
     if (rc == 0 && options->lease_ms) {
         rc = coherence_init(&engine->coherence, options->lease_ms, seed, store.clock);
         engine->store.coherence = rc == 0 ? &engine->coherence : NULL;

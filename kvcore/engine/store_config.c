@@ -41,6 +41,11 @@ static const struct setting rows[] = {
      .initial = SNAPSHOTS_KEEP_DEFAULT, .flags = SETTING_LIVE, .help = "number of snapshots to keep"},
     {"snapshot-at-exit", SETTING_TRISTATE, FIELD(snapshot_at_exit), .flags = SETTING_LIVE,
      .help = "take a snapshot at shutdown (default: only if persistence is snapshots)"},
+    {"slowlog-threshold", SETTING_DURATION, FIELD(slowlog_threshold_ms), .max = SLOWLOG_THRESHOLD_MS_MAX,
+     .initial = SLOWLOG_THRESHOLD_MS_DEFAULT, .flags = SETTING_LIVE,
+     .help = "requests that take this long enter the slow log; 0 logs all"},
+    {"slowlog-max-len", SETTING_NUMBER, FIELD(slowlog_entries), .max = SLOWLOG_ENTRIES_MAX,
+     .initial = SLOWLOG_ENTRIES_DEFAULT, .flags = SETTING_LIVE, .help = "number of entries that the slow log keeps"},
     {0},
 };
 

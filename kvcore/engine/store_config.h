@@ -32,6 +32,8 @@ struct store_config {
     uint64_t memory_bytes_max;      /* 0: derived from the limits of the machine and its cgroups (memory_limit.h) */
     enum evict_policy eviction;
     bool is_persistence_given, is_durability_given; /* set explicitly, even if to the default */
+    int64_t slowlog_threshold_ms;
+    uint32_t slowlog_entries;
 };
 
 extern const struct setting_table store_config_table;

@@ -10,7 +10,7 @@ static int64_t system_real_ns(struct clock *clock)
     return (int64_t)now.tv_sec * 1000000000 + now.tv_nsec;
 }
 
-static int64_t system_mono_ms(struct clock *clock)
+int64_t clock_system_mono_ms(struct clock *clock)
 {
     (void)clock;
     struct timespec now;
@@ -20,6 +20,6 @@ static int64_t system_mono_ms(struct clock *clock)
 
 struct clock *clock_system(void)
 {
-    static struct clock system = {system_real_ns, system_mono_ms};
+    static struct clock system = {system_real_ns, clock_system_mono_ms};
     return &system;
 }

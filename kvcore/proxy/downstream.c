@@ -3,6 +3,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/utf8.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/proxy/classify.h"
 
 #include <stdarg.h>
@@ -16,9 +17,26 @@ enum {
 
 /* --- replies --- */
 
+/* Replies that are sent together share one reading of the clock. */
+void downstream_record_latency(struct reply_target *target)
+{
+    struct proxy *proxy = target->downstream->proxy;
+    if (!target->downstream->conn.out.len || proxy->replied_ns < target->start_ns ||
+        proxy->replied_loop_ms != uv_now(proxy->loop)) {
+        proxy->replied_ns = clock_now_ns();
+        proxy->replied_loop_ms = uv_now(proxy->loop);
+    }
+    histogram_add(&proxy->ops.latency[target->op], (uint64_t)(proxy->replied_ns - target->start_ns));
+    target->start_ns = 0;
+}
+
 size_t downstream_reply(struct reply_target target, const struct kv_reply *reply)
 {
     struct conn *conn = &target.downstream->conn;
+    if (target.start_ns)
+        downstream_record_latency(&target);
+    if (reply->error && target.op < KV_OP_COUNT)
+        op_stats_count_error(&target.downstream->proxy->ops, target.op, reply->error);
     if (!target.wants_reply || target.downstream->closed)
         return 0;
     size_t before = conn->out.len;
@@ -191,8 +209,20 @@ static void dispatch(struct reply_target target, const struct message *message)
 static struct reply_target target_of(struct downstream *downstream, const struct message *message)
 {
     bool wants_reply = message->type == MESSAGE_REQUEST;
-    return (struct reply_target){downstream, wants_reply ? message->id : 0, wants_reply};
+    return (struct reply_target){downstream, wants_reply ? message->id : 0, wants_reply,
+                                 message->error ? KV_OP_COUNT : message->request.op,
+                                 message->error ? 0 : downstream->read_ns};
 }
+
+static void begin_request(struct downstream *downstream, const struct message *message)
+{
+    if (!downstream->in_batch)
+        downstream->read_ns = clock_now_ns();
+    downstream->in_batch = true;
+    dispatch(target_of(downstream, message), message);
+}
+
+static void on_batch_end(struct conn *conn) { ((struct downstream *)conn->owner)->in_batch = false; }
 
 static void on_message(struct conn *conn, const struct message *message)
 {
@@ -205,7 +235,7 @@ static void on_message(struct conn *conn, const struct message *message)
     else if (message->error)
         downstream_reject(target_of(downstream, message), message->error, "%s", message->text);
     else
-        dispatch(target_of(downstream, message), message);
+        begin_request(downstream, message);
     if (downstream->window_bytes >= PROXY_WINDOW_BYTES)
         conn_pause(conn, true);
 }
@@ -267,7 +297,8 @@ static void on_close(struct conn *conn, int error)
     downstream_resume(downstream);
 }
 
-static const struct conn_handler downstream_handler = {.on_message = on_message, .on_close = on_close};
+static const struct conn_handler downstream_handler = {
+    .on_message = on_message, .on_batch_end = on_batch_end, .on_close = on_close};
 
 struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)
 {

@@ -42,8 +42,10 @@ struct downstream {
     uint64_t window_bytes;         /* their share of PROXY_WINDOW_BYTES */
     uint64_t reply_estimate_bytes; /* expected size of the next reply */
     struct buf deferred;           /* the deferred message, encoded; for a pending tunnel, the hello for the node */
-    bool has_session_state;        /* has requested a lock or a hold on an unlinked inode */
-    bool closed;                   /* the connection is closed; the struct lives until its requests complete */
+    int64_t read_ns;               /* when the last batch of requests was read */
+    bool in_batch;
+    bool has_session_state; /* has requested a lock or a hold on an unlinked inode */
+    bool closed;            /* the connection is closed; the struct lives until its requests complete */
     /* While waiting for a tunnel: */
     bool awaits_tunnel;
     TAILQ_ENTRY(downstream) by_tunnel_deadline;
@@ -56,6 +58,8 @@ struct reply_target {
     struct downstream *downstream;
     uint32_t id;
     bool wants_reply; /* false for a notification */
+    enum kv_op op;    /* KV_OP_COUNT if the request is invalid */
+    int64_t start_ns; /* when the request was read; 0 if its latency is not to be recorded */
 };
 
 /* --- downstream.c --- */
@@ -77,6 +81,9 @@ struct client *downstream_client(struct downstream *downstream);
 
 /* Closes the downstream at shutdown, without waiting for the store. */
 void downstream_close(struct downstream *downstream);
+
+/* Records the latency of a request up to now, and clears target->start_ns. */
+void downstream_record_latency(struct reply_target *target);
 
 /* Send a reply or an error, unless the message was a notification or the connection is closed. downstream_reply returns
  * the number of bytes appended. */

@@ -14,7 +14,6 @@ struct forward {
     struct kv_call call; /* must be first: the call pointer is cast to the forward */
     LIST_ENTRY(forward) list;
     struct reply_target target;
-    enum kv_op op;
     uint64_t bytes;        /* size of the request */
     uint64_t window_bytes; /* share of the downstream's window; 0 for a blocking request */
     bool withdrawn;
@@ -61,7 +60,7 @@ static void relay_reply(const struct forward *forward, const struct kv_reply *re
 {
     struct downstream *downstream = forward->target.downstream;
     uint64_t bytes = 0, remembered = downstream->reply_estimate_bytes - downstream->reply_estimate_bytes / 16;
-    if (forward->op == KV_OP_SLOT_MAP && primary_trackers_is_single_reply(reply))
+    if (forward->target.op == KV_OP_SLOT_MAP && primary_trackers_is_single_reply(reply))
         reply_single_map(forward->target);
     else if (reply->error)
         downstream_reject(forward->target, reply->error, "%s", reply->text);
@@ -111,9 +110,10 @@ void forward_begin(struct reply_target target, const struct kv_request *request)
     *forward =
         (struct forward){.call.on_reply = on_reply,
                          .target = target,
-                         .op = request->op,
                          .bytes = bytes,
                          .window_bytes = classify_may_block(request) ? 0 : bytes + downstream->reply_estimate_bytes};
+    if (!forward->window_bytes) /* the time for which it blocks is no latency */
+        downstream_record_latency(&forward->target);
     LIST_INSERT_HEAD(&downstream->forwards, forward, list);
     downstream->window_bytes += forward->window_bytes;
     proxy->request_bytes += bytes;

@@ -57,6 +57,7 @@ void local_ops_add_info(const struct proxy *proxy, struct kv_fields *fields)
     auth_add_info(proxy->auth, proxy->connections + proxy->tunnels.count, proxy->settings->connections_max, fields);
     conn_group_add_info(&proxy->group, fields);
     http_server_add_info(proxy->http, fields);
+    op_stats_add_info(&proxy->ops, NULL, fields);
 }
 
 bool local_ops_is_ready(const struct proxy *proxy, struct errmsg *reason)

@@ -60,8 +60,8 @@ static void try_open(struct downstream *downstream)
     } else if (uv_now(proxy->loop) >= downstream->tunnel_deadline_ms) {
         pending_tunnel_end(downstream);
         buf_close(&downstream->deferred);
-        downstream_reject((struct reply_target){downstream, downstream->hello_id, true}, KV_MOVED, "hello: %s",
-                          errmsg.text);
+        downstream_reject((struct reply_target){downstream, downstream->hello_id, true, KV_OP_HELLO, 0}, KV_MOVED,
+                          "hello: %s", errmsg.text);
         downstream_resume(downstream);
     }
 }

@@ -26,6 +26,7 @@
 #include "kvcore/proxy/primary_trackers.h"
 #include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/settings.h"
+#include "kvcore/rpc/op_stats.h"
 
 struct downstream;
 struct forward;
@@ -58,6 +59,9 @@ struct proxy {
     uint64_t started_ms, stop_by_ms;
     bool closing;
     struct tunnels tunnels;
+    int64_t replied_ns;       /* the last reading of the clock for a reply */
+    uint64_t replied_loop_ms; /* the loop's time at that reading */
+    struct op_stats ops;
 };
 
 /* Initializes a zeroed proxy and starts connecting to the store. The caller adds the listeners. Borrows `settings`;

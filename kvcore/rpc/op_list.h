@@ -48,6 +48,10 @@
     X(CANCEL, "cancel", "k", 0, KV_OP_I | KV_OP_L, NIL)                                                                \
     X(INFO, "info", "?x", 0, KV_OP_I | KV_OP_L, MAP)                                                                   \
     X(CLIENTS, "clients", "", KV_OPT_SINCE | KV_OPT_LIMIT, KV_OP_I, ROWS)                                              \
+    X(MOUNTED, "mounted", "x", 0, KV_OP_I | KV_OP_L, NIL)                                                              \
+    X(SLOWLOG, "slowlog", "", KV_OPT_SINCE | KV_OPT_LIMIT, KV_OP_I | KV_OP_L, ROWS)                                    \
+    X(SLOWLOG_RESET, "slowlog_reset", "", 0, KV_OP_I | KV_OP_L, NIL)                                                   \
+    X(PREFIXES, "prefixes", "?l", KV_OPT_LIMIT, KV_OP_I | KV_OP_L, ROWS)                                               \
     X(KILL, "kill", "k", 0, 0, NIL)                                                                                    \
     X(CONFIG, "config", "x?v", 0, KV_OP_I | KV_OP_L, ROWS)                                                             \
     X(SNAPSHOT, "snapshot", "", 0, KV_OP_I, UINT)                                                                      \

@@ -7,6 +7,7 @@
 #include "kvcore/config/live_config.h"
 #include "kvcore/rpc/reply_copy.h"
 #include "kvcore/server/server.h"
+#include "kvcore/store/exec/activity.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
 
@@ -42,7 +43,8 @@ struct parked_call {
     enum kv_op op;
     struct buf changes; /* as in struct embedded; set only while waiting for the disk */
     struct reply_copy copy;
-    int code; /* the error that the call was cancelled with */
+    struct request_timing timing; /* unused for a request that has blocked on purpose */
+    int code;                     /* the error that the call was cancelled with */
     struct parked_call *next;
 };
 
@@ -70,8 +72,14 @@ static void call_end(struct parked_call *parked, int code)
     struct kv_call *call = parked->call;
     struct reply_copy copy = parked->copy;
     char text[ERROR_TEXT_BYTES];
+    struct store *store = &parked->embedded->engine.store;
     call->backend_state = NULL;
+    if (parked->timing.count) {
+        request_times_end_phase(&parked->timing.times, PHASE_DISK, clock_now_ns());
+        activity_finish(store, &parked->embedded->session, &parked->timing, parked->timing.times.mark_ns);
+    }
     if (code < 0) {
+        op_stats_count_error(&store->activity.ops, parked->op, code);
         report_failed_write(parked->embedded, parked->op, &copy.reply, &parked->changes);
         aof_writer_format_error(code, text, sizeof text);
         kv_reply_fail(&copy.reply, code, "%s", text);
@@ -157,6 +165,8 @@ static void on_deferred_reply(struct deferred *deferred, struct kv_reply *reply)
     free(parked);
     call->backend_state = NULL;
     embedded->reply = *reply;
+    if (reply->error)
+        op_stats_count_error(&embedded->engine.store.activity.ops, op, reply->error);
     const struct kv_reply *ready = await_durability(embedded, op, call, &commit_wait);
     if (ready)
         call->on_reply(call, ready);
@@ -182,10 +192,27 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     struct embedded *embedded = (struct embedded *)backend;
     struct store *store = &embedded->engine.store;
     embedded->changes.len = 0;
+    struct request_timing timing;
+    int64_t start_ns = clock_now_ns();
+    request_timing_init(&timing, &(struct request_times){.start_ns = start_ns, .mark_ns = start_ns}, request,
+                        embedded->session.id);
+    prefix_counts_advance(&store->activity.prefixes, start_ns / 1000000);
     struct store_outcome outcome = store_execute(store, &embedded->session, request, &embedded->reply);
-    if (outcome.deferred)
-        return defer_reply(embedded, request->op, call, outcome.deferred);
-    return await_durability(embedded, request->op, call, &outcome.commit_wait);
+    request_times_end_phase(&timing.times, PHASE_RUN, clock_now_ns());
+    const struct aof_writer *writer = engine_aof_writer(&embedded->engine);
+    bool writes_log = writer && aof_writer_has_unwritten(writer);
+    const struct kv_reply *reply = outcome.deferred
+                                       ? defer_reply(embedded, request->op, call, outcome.deferred)
+                                       : await_durability(embedded, request->op, call, &outcome.commit_wait);
+    activity_count(store, &embedded->session, request, reply ? reply->error : 0);
+    if (!reply && !outcome.deferred) {
+        ((struct parked_call *)call->backend_state)->timing = timing;
+        return NULL;
+    }
+    if (writes_log && !aof_writer_has_unwritten(writer))
+        request_times_end_phase(&timing.times, PHASE_DISK, clock_now_ns());
+    activity_finish(store, &embedded->session, &timing, timing.times.mark_ns);
+    return reply;
 }
 
 static void on_canceller(uv_idle_t *canceller)
@@ -377,6 +404,11 @@ int embedded_key_of(const struct embedded *embedded, uint64_t id, char *out)
 {
     const struct inode *inode = tree_find(embedded->engine.store.state.tree, id);
     return inode ? tree_key_of(inode, out) : -ENOENT;
+}
+
+void embedded_set_label(struct embedded *embedded, const char *label)
+{
+    session_set_mount(&embedded->session, bytes_of(label));
 }
 
 void embedded_set_hooks(struct embedded *embedded, struct embedded_hooks *hooks) { embedded->hooks = hooks; }

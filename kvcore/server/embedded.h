@@ -32,6 +32,9 @@ struct store *embedded_store(struct embedded *embedded);
 /* Writes the key of an inode to `out` (KEY_BYTES_MAX bytes). Returns its length, or a negative error if it has none. */
 int embedded_key_of(const struct embedded *embedded, uint64_t id, char *out);
 
+/* Sets the HOST:MOUNTPOINT under which the backend appears in `clients` and the slow log. */
+void embedded_set_label(struct embedded *embedded, const char *label);
+
 /* Callbacks into the backend's user (the mount), which caches replies and has files open. */
 struct embedded_hooks {
     /* Another client has modified the store, or inodes have expired. The mount must invalidate these items. */

@@ -16,10 +16,11 @@ void lease_queue_init(struct lease_queue *queue, struct conn_group *group)
 
 void lease_queue_close(struct lease_queue *queue) { parked_close(&queue->requests); }
 
-void lease_queue_add(struct lease_queue *queue, struct lease_waiter *waiter, const struct message *message)
+void lease_queue_add(struct lease_queue *queue, struct lease_waiter *waiter, const struct message *message,
+                     const struct request_times *times)
 {
     uint64_t bytes_before = queue->requests.bytes;
-    int rc = parked_add(&queue->requests, waiter, message);
+    int rc = parked_add(&queue->requests, waiter, message, times);
     if (rc < 0) {
         conn_close(waiter->conn, rc);
         return;
@@ -59,7 +60,7 @@ void lease_queue_drop_calls(struct lease_queue *queue, struct lease_waiter *wait
     count_input(queue);
 }
 
-void lease_queue_run_next(struct lease_queue *queue, void (*run)(void *waiter, const struct message *message))
+void lease_queue_run_next(struct lease_queue *queue, parked_run *run)
 {
     if (!parked_is_running(&queue->requests))
         parked_start_run(&queue->requests);

@@ -39,7 +39,8 @@ void lease_queue_init(struct lease_queue *queue, struct conn_group *group);
 void lease_queue_close(struct lease_queue *queue);
 
 /* Queues a copy of the request. Closes the connection if memory runs out. */
-void lease_queue_add(struct lease_queue *queue, struct lease_waiter *waiter, const struct message *message);
+void lease_queue_add(struct lease_queue *queue, struct lease_waiter *waiter, const struct message *message,
+                     const struct request_times *times);
 /* Removes a cancellable request. Returns false if there is none with this id. */
 bool lease_queue_cancel(struct lease_queue *queue, struct lease_waiter *waiter, uint32_t id);
 /* Drops all requests of a connection that is closing. */
@@ -48,7 +49,7 @@ void lease_queue_drop(struct lease_queue *queue, struct lease_waiter *waiter);
 void lease_queue_drop_calls(struct lease_queue *queue, struct lease_waiter *waiter);
 
 /* Runs the oldest request, like parked_run_next. `run` must call lease_waiter_dequeued first. */
-void lease_queue_run_next(struct lease_queue *queue, void (*run)(void *waiter, const struct message *message));
+void lease_queue_run_next(struct lease_queue *queue, parked_run *run);
 /* Records that one of the waiter's requests has left the queue. Resumes the connection after the last one. */
 void lease_waiter_dequeued(struct lease_waiter *waiter);
 

@@ -16,6 +16,7 @@ struct unflushed_reply {
 struct outbox_queue {
     struct commit_wait wait; /* must be first: cast to struct outbox_queue */
     struct outbox *outbox;
+    enum outbox_reason reason;
     struct reply_queue replies;
 };
 
@@ -98,7 +99,7 @@ static int fail_unflushed(struct outbox *outbox, int error)
     return 0;
 }
 
-void outbox_flush_log(struct outboxes *outboxes)
+int outbox_flush_log(struct outboxes *outboxes)
 {
     int error = outboxes->writer ? aof_writer_flush(outboxes->writer) : 0;
     CHECK(error < 0 || !outboxes->writer || !aof_writer_has_unwritten(outboxes->writer));
@@ -109,6 +110,7 @@ void outbox_flush_log(struct outboxes *outboxes)
         if (rc < 0)
             conn_close(outbox->conn, rc);
     }
+    return error;
 }
 
 /* --- queued replies --- */
@@ -119,7 +121,7 @@ static struct outbox_queue *queue_of(struct outbox *outbox, enum outbox_reason r
 {
     struct outbox_queue **queue = &outbox->queues[reason];
     if (!*queue && (*queue = calloc(1, sizeof **queue)))
-        **queue = (struct outbox_queue){.wait.on_release = on_commit, .outbox = outbox};
+        **queue = (struct outbox_queue){.wait.on_release = on_commit, .outbox = outbox, .reason = reason};
     return *queue;
 }
 
@@ -212,6 +214,7 @@ static void on_commit(struct commit_wait *wait, int error)
         conn_close(conn, rc);
         return;
     }
+    queue->outbox->outboxes->on_release(queue->outbox, queue->reason, wait->index, error);
     wait_for_first(queue);
     conn_flush_soon(conn);
 }
@@ -227,7 +230,7 @@ bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *group)
     return !outboxes->check_lease || outboxes->has_lease;
 }
 
-static enum outbox_reason reason_of(struct outbox *outbox, const struct durability_wait *wait)
+enum outbox_reason outbox_reason_of(struct outbox *outbox, const struct durability_wait *wait)
 {
     const struct aof_writer *writer = outbox->outboxes->writer;
     if (!writer)
@@ -254,7 +257,7 @@ struct outbox_target {
 
 static int target_begin(struct outbox *outbox, const struct durability_wait *wait, struct outbox_target *ret_target)
 {
-    *ret_target = (struct outbox_target){reason_of(outbox, wait), &outbox->conn->out, 0};
+    *ret_target = (struct outbox_target){outbox_reason_of(outbox, wait), &outbox->conn->out, 0};
     if (ret_target->reason < OUTBOX_WRITTEN) {
         struct outbox_queue *queue = queue_of(outbox, ret_target->reason);
         if (!queue)
@@ -269,15 +272,15 @@ static int target_end(struct outbox *outbox, uint32_t id, const struct durabilit
                       const struct outbox_target *target)
 {
     if (target->reason == OUTBOX_NOTHING)
-        return 0;
+        return OUTBOX_NOTHING;
     if (target->reason == OUTBOX_WRITTEN)
-        return add_unflushed(outbox, id, target->start);
+        return add_unflushed(outbox, id, target->start) < 0 ? -ENOMEM : OUTBOX_WRITTEN;
     struct outbox_queue *queue = outbox->queues[target->reason];
     int rc = add(queue, id, target->start, wait);
     struct durability_wait first = without_reads(*wait);
     if (rc == 0 && target->reason != OUTBOX_LEASE)
         aof_writer_wait(outbox->outboxes->writer, &first, &queue->wait);
-    return rc;
+    return rc < 0 ? rc : (int)target->reason;
 }
 
 int outbox_add_reply(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct durability_wait *wait)
@@ -308,7 +311,7 @@ void outbox_resume(struct outbox *outbox)
     struct reply_queue all = take_all(queue);
     const struct reply_queue_entry *entries = reply_queue_entries(&all);
     int rc = 0;
-    for (size_t i = 0, at = 0; rc == 0 && i < reply_queue_count(&all); at += entries[i++].len) {
+    for (size_t i = 0, at = 0; rc >= 0 && i < reply_queue_count(&all); at += entries[i++].len) {
         struct durability_wait wait = reply_queue_entry_wait(&entries[i]);
         rc = outbox_add_encoded(outbox, entries[i].id, bytes_make(all.bytes.data + at, entries[i].len), &wait);
     }

@@ -17,6 +17,7 @@
 #include "kvcore/engine/writer/aof_writer.h"
 #include "kvcore/net/conn.h"
 
+struct outbox;
 struct outbox_queue;
 
 /* What a reply waits for. Each reason before OUTBOX_WRITTEN has its own queue. */
@@ -30,6 +31,8 @@ struct outboxes {
     bool has_lease;                  /* cached result of check_lease */
     uint64_t checked_reads;          /* the connections' read count when has_lease was cached */
     struct outbox *unflushed;
+    /* Called when a queue has released its replies up to `index`, or has resolved all after the log's `error`. */
+    void (*on_release)(struct outbox *outbox, enum outbox_reason reason, uint64_t index, int error);
 };
 
 /* The outbox of one connection. */
@@ -46,14 +49,17 @@ void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *
 /* Drops all waiting replies. */
 void outbox_close(struct outbox *outbox);
 
-/* Encodes a reply, which is sent once `wait` is satisfied. After a negative result, the caller must close the
- * connection. */
+/* Encodes a reply, which is sent once `wait` is satisfied. Returns the enum outbox_reason. After a negative result,
+ * the caller must close the connection. */
 int outbox_add_reply(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct durability_wait *wait);
 
 /* outbox_add_reply in two steps, for a reply that first waits for something else: outbox_encode writes the reply to
  * `out`, and outbox_add_encoded later copies it into the outbox. */
 int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply);
 int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded, const struct durability_wait *wait);
+
+/* Returns what a reply that is added now would wait for. */
+enum outbox_reason outbox_reason_of(struct outbox *outbox, const struct durability_wait *wait);
 
 /* Returns whether the lease is valid. One check covers all requests that have arrived since the previous check. */
 bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *group);
@@ -62,8 +68,8 @@ bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *group)
  * durability. */
 void outbox_resume(struct outbox *outbox);
 
-/* Writes the log. If that fails, replaces the replies that waited for the write by errors. Call this before sending any
- * output. */
-void outbox_flush_log(struct outboxes *outboxes);
+/* Writes the log. If that fails, replaces the replies that waited for the write by errors, and returns the error. Call
+ * this before sending any output. */
+int outbox_flush_log(struct outboxes *outboxes);
 
 #endif

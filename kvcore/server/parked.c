@@ -29,7 +29,7 @@ static void free_request(struct parked_request *request)
     free(request);
 }
 
-int parked_add(struct parked *parked, void *owner, const struct message *message)
+int parked_add(struct parked *parked, void *owner, const struct message *message, const struct request_times *times)
 {
     if (!parked->decoder && !(parked->decoder = decoder_new()))
         return -ENOMEM;
@@ -38,6 +38,7 @@ int parked_add(struct parked *parked, void *owner, const struct message *message
         return -ENOMEM;
     *request = (struct parked_request){.owner = owner,
                                        .id = message->id,
+                                       .times = *times,
                                        .is_request = message->type == MESSAGE_REQUEST,
                                        .is_cancellable = kv_op_info(message->request.op)->flags & KV_OP_T};
     int rc = request->is_request ? encode_request(&request->frame, message->id, &message->request)
@@ -107,12 +108,13 @@ void parked_start_run(struct parked *parked)
     TAILQ_CONCAT(&parked->running, &parked->waiting, list);
 }
 
-void parked_run_next(struct parked *parked, void (*run)(void *owner, const struct message *message))
+void parked_run_next(struct parked *parked, parked_run *run)
 {
     struct parked_request *request = TAILQ_FIRST(&parked->running);
     struct message message;
     unlink_request(parked, &parked->running, request);
-    run(request->owner, message_decode(parked->decoder, buf_bytes(&request->frame), &message) == 0 ? &message : NULL);
+    run(request->owner, message_decode(parked->decoder, buf_bytes(&request->frame), &message) == 0 ? &message : NULL,
+        &request->times);
     free_request(request);
     if (!parked_is_running(parked))
         decoder_trim(parked->decoder);

@@ -6,6 +6,7 @@
 #define KV_SERVER_PARKED_H
 
 #include "kvcore/rpc/message.h"
+#include "kvcore/rpc/timing.h"
 
 #include <sys/queue.h>
 
@@ -14,6 +15,7 @@ struct parked_request {
     uint32_t id;
     bool is_request, is_cancellable;
     struct buf frame;
+    struct request_times times;
     TAILQ_ENTRY(parked_request) list;
 };
 
@@ -31,7 +33,7 @@ void parked_init(struct parked *parked);
 void parked_close(struct parked *parked);
 
 /* Queues a copy of the request. Returns -ENOMEM on failure. The caller must enforce PARKED_BYTES_MAX. */
-int parked_add(struct parked *parked, void *owner, const struct message *message);
+int parked_add(struct parked *parked, void *owner, const struct message *message, const struct request_times *times);
 /* Drops all requests of an owner. */
 void parked_drop(struct parked *parked, const void *owner);
 /* Like parked_drop, but keeps the owner's notifications. Returns the number of requests dropped. */
@@ -43,8 +45,10 @@ bool parked_cancel(struct parked *parked, const void *owner, uint32_t id);
 void parked_start_run(struct parked *parked);
 static inline bool parked_is_running(const struct parked *parked) { return !TAILQ_EMPTY(&parked->running); }
 
+typedef void parked_run(void *owner, const struct message *message, struct request_times *times);
+
 /* Removes the next request of the current run and passes it to `run`, which may add and drop requests. `message` is
  * NULL if there was no memory to decode it. */
-void parked_run_next(struct parked *parked, void (*run)(void *owner, const struct message *message));
+void parked_run_next(struct parked *parked, parked_run *run);
 
 #endif

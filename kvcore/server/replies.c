@@ -5,16 +5,17 @@
 #include "kvcore/base/container_of.h"
 
 enum {
-    REPLY_OVERHEAD_BYTES = 256, /* memory overhead of a reply that waits for recalls */
+    REPLY_OVERHEAD_BYTES = 256 + sizeof(struct request_timing), /* memory overhead of a reply that waits for recalls */
 };
 
-void replies_send(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
-                  const struct durability_wait *wait)
+enum outbox_reason replies_send(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
+                                const struct durability_wait *wait)
 {
     int rc = replayed.len ? outbox_add_encoded(&client->outbox, id, replayed, wait)
                           : outbox_add_reply(&client->outbox, id, reply, wait);
     if (rc < 0)
         conn_close(&client->conn, rc);
+    return rc < 0 ? OUTBOX_NOTHING : (enum outbox_reason)rc;
 }
 
 void replies_send_when_recalled(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
@@ -31,7 +32,7 @@ void replies_send_when_recalled(struct client_conn *client, uint32_t id, struct 
     client->conn.parked_bytes += wait->output_bytes;
 }
 
-static void send_recalled(const struct wait *wait)
+static enum outbox_reason send_recalled(const struct wait *wait)
 {
     struct client_conn *client = wait->owner;
     client->conn.internal = false;
@@ -41,6 +42,7 @@ static void send_recalled(const struct wait *wait)
         conn_close(&client->conn, rc);
     else
         conn_flush_soon(&client->conn);
+    return rc < 0 ? OUTBOX_NOTHING : (enum outbox_reason)rc;
 }
 
 /* Sends the reply to a deferred request. */
@@ -51,6 +53,8 @@ static void on_deferred_reply(struct deferred *deferred, struct kv_reply *reply)
     struct wait *wait = deferred->reports_writes && coherence ? coherence_deferred_wait(coherence) : NULL;
     struct durability_wait commit_wait = store_wait_least(client->server->store, deferred->commit_wait);
     client->conn.internal = false;
+    if (reply->error)
+        op_stats_count_error(&client->server->store->activity.ops, deferred->op, reply->error);
     if (wait)
         replies_send_when_recalled(client, deferred->id, reply, (struct bytes){0}, wait, &commit_wait);
     else
@@ -63,6 +67,7 @@ void replies_defer(struct client_conn *client, const struct message *message, st
     deferred->on_reply = on_deferred_reply;
     deferred->owner = client;
     deferred->id = message->id;
+    deferred->op = message->request.op;
     if (message->type != MESSAGE_REQUEST)
         deferred_drop(deferred);
 }
@@ -118,8 +123,7 @@ void replies_send_recalls(struct server *server)
         buf_close(&messages);
     }
     while ((wait = waits_next_ready(&coherence->waits))) {
-        if (wait->owner)
-            send_recalled(wait);
+        latency_end_recalls(server, wait, wait->owner ? send_recalled(wait) : OUTBOX_NOTHING);
         wait_free(wait);
     }
 }

@@ -8,6 +8,7 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/server/server_internal.h"
+#include "kvcore/store/exec/activity.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/exec_scope.h"
@@ -35,7 +36,7 @@ static void before_flush(struct conn_group *group)
 {
     struct server *server = group->owner;
     group->batching = false;
-    outbox_flush_log(&server->outboxes);
+    latency_flush_log(server);
 }
 
 static void session_timer_start(struct server *server);
@@ -134,6 +135,7 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     server->group.busy_poll = options->busy_poll;
     if (options->uses_io_uring && (rc = conn_ring_open(&server->group)) < 0)
         log_info("io_uring is unavailable (%s); sending replies separately", error_text(rc));
+    server->outboxes.on_release = latency_on_release;
     server->info.add = add_info;
     uv_timer_init(loop, &server->session_timer);
     uv_timer_init(loop, &server->inuse_timer);
@@ -145,6 +147,7 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     store->deferred.owner = server;
     if (store->coherence) {
         store->coherence->on_output = on_coherence_output;
+        store->coherence->waits.on_last_ack = latency_on_last_ack;
         store->coherence->owner = server;
     }
     store_add_info_source(store, &server->info);
@@ -169,6 +172,7 @@ static void finish_if_closed(struct server *server)
     store_remove_info_source(server->store, &server->info);
     store_remove_sink(server->store, &server->sink);
     parked_close(&server->parked);
+    buf_close(&server->latency.unsent);
     time_slices_close(&server->slices);
     cleanup_set_callback(server->store, NULL, NULL);
     lease_queue_close(&server->lease_queue);
@@ -206,8 +210,10 @@ void server_free(struct server *server, void (*on_closed)(void *user), void *use
         conn_close(&client->conn, 0);
     free_lingering_clients(server);
     server->store->deferred.on_ready = NULL;
-    if (server->store->coherence)
+    if (server->store->coherence) {
         server->store->coherence->on_output = NULL;
+        server->store->coherence->waits.on_last_ack = NULL;
+    }
     uv_close((uv_handle_t *)&server->late_work, on_handle_closed);
     uv_close((uv_handle_t *)&server->session_timer, on_handle_closed);
     uv_close((uv_handle_t *)&server->inuse_timer, on_handle_closed);
@@ -244,8 +250,10 @@ void server_use_lease(struct server *server, bool (*check_lease)(void *user), vo
 void server_lease_restored(struct server *server)
 {
     server->outboxes.checked_reads = UINT64_MAX;
-    for (struct client_conn *client = server->clients; client; client = client->next)
+    for (struct client_conn *client = server->clients; client; client = client->next) {
         outbox_resume(&client->outbox);
+        latency_resume(client);
+    }
     if (!server->closing)
         uv_idle_start(&server->late_work, on_late_work);
 }
@@ -259,7 +267,11 @@ void server_pause_requests(struct server *server, bool paused)
         conn_flush_soon(&client->conn);
 }
 
-void server_pause_replies(struct server *server, bool paused) { conn_group_cork(&server->group, paused); }
+void server_pause_replies(struct server *server, bool paused)
+{
+    latency_pause_replies(server, paused);
+    conn_group_cork(&server->group, paused);
+}
 
 /* Delays all replies until the log is written. Even if a request asks for less durability, no client may see a change
  * before it is written. In a replicated shard this is unnecessary, because each reply waits for the changes that it
@@ -319,7 +331,7 @@ static void forward_to_service(struct client_conn *client, const struct message 
 {
     struct server *server = client->server;
     if (!client->conn.internal && client->conn.out.len)
-        outbox_flush_log(&server->outboxes);
+        latency_flush_log(server);
     server->service->on_message(server->service, &client->conn, message);
 }
 
@@ -343,9 +355,9 @@ static void count_parked(struct server *server)
 }
 
 /* The request must wait: an error reply could be wrong, because a rename may be in progress. */
-static void park(struct client_conn *client, const struct message *message)
+static void park(struct client_conn *client, const struct message *message, const struct request_times *times)
 {
-    int rc = parked_add(&client->server->parked, client, message);
+    int rc = parked_add(&client->server->parked, client, message, times);
     count_parked(client->server);
     client->parked_count += rc == 0;
     if (rc < 0)
@@ -374,57 +386,77 @@ static void close_others(struct client_conn *client)
         }
 }
 
-/* Returns whether the request has yielded, which requires `may_yield`. */
-static bool execute(struct client_conn *client, const struct message *message, bool may_yield)
+/* Sends, delays or drops the reply to a request that has run for the last time, and accounts for the request. */
+static void complete(struct client_conn *client, const struct message *message, const struct store_outcome *outcome,
+                     const struct request_times *times)
+{
+    struct server *server = client->server;
+    enum outbox_reason reason = OUTBOX_NOTHING;
+    activity_count(server->store, client->session, &message->request, server->reply.error);
+    if (outcome->deferred) {
+        replies_defer(client, message, outcome->deferred);
+    } else if (message->type == MESSAGE_REQUEST && outcome->recalls) {
+        replies_send_when_recalled(client, message->id, &server->reply, outcome->replayed, outcome->recalls,
+                                   &outcome->commit_wait);
+        latency_begin_recalls(client, &message->request, times, outcome->recalls);
+        return;
+    } else if (message->type == MESSAGE_REQUEST) {
+        reason = replies_send(client, message->id, &server->reply, outcome->replayed, &outcome->commit_wait);
+    }
+    latency_add(client, &message->request, times, reason, &outcome->commit_wait);
+}
+
+/* Runs a request from times->mark_ns on. Returns whether it has yielded, which requires `may_yield`. */
+static bool execute(struct client_conn *client, const struct message *message, bool may_yield,
+                    struct request_times *times)
 {
     struct server *server = client->server;
     const struct slot_ownership *ownership = &server->store->state.ownership;
     bool is_one_of_many = ownership->map && !ownership->is_only_shard;
-    struct store_outcome outcome = {0};
     if (message->error) {
         server->reply.leased = false;
         kv_reply_fail(&server->reply, message->error, "%s", message->text);
-    } else {
-        client->session->message = request_number(message);
-        client->session->may_yield = may_yield;
-        outcome = store_execute(server->store, client->session, &message->request, &server->reply);
-        apply_outcome(client, &outcome);
-        /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
-        if ((message->request.op == KV_OP_LOCK || client->session->locker.count) &&
-            !client->session->lease_client.joined)
-            conn_set_peer_timeout(&client->conn);
-        if (client->conn.internal && reveals_data(message, &outcome))
-            client->conn.internal = false;
-        if (is_one_of_many && !ownership->map)
-            close_others(client);
-        if (message->request.op == KV_OP_HELLO) /* only other nodes expect these notifications (peers.h) */
-            client->conn.pings_while_receiving = strcmp(client->session->client, "kvcored") == 0;
-        if (message->request.op == KV_OP_CANCEL)
-            cancel_parked(client, (uint32_t)message->request.ticket);
+        if (message->type == MESSAGE_REQUEST)
+            replies_send(client, message->id, &server->reply, (struct bytes){0}, &(struct durability_wait){0});
+        return false;
     }
-    if (outcome.deferred)
-        replies_defer(client, message, outcome.deferred);
-    else if (outcome.parks)
-        park(client, message);
-    else if (outcome.yields || message->type != MESSAGE_REQUEST)
-        return outcome.yields;
-    else if (outcome.recalls)
-        replies_send_when_recalled(client, message->id, &server->reply, outcome.replayed, outcome.recalls,
-                                   &outcome.commit_wait);
+    client->session->message = request_number(message);
+    client->session->may_yield = may_yield;
+    struct store_outcome outcome = store_execute(server->store, client->session, &message->request, &server->reply);
+    apply_outcome(client, &outcome);
+    /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
+    if ((message->request.op == KV_OP_LOCK || client->session->locker.count) && !client->session->lease_client.joined)
+        conn_set_peer_timeout(&client->conn);
+    if (client->conn.internal && reveals_data(message, &outcome))
+        client->conn.internal = false;
+    if (is_one_of_many && !ownership->map)
+        close_others(client);
+    if (message->request.op == KV_OP_HELLO) /* only other nodes expect these notifications (peers.h) */
+        client->conn.pings_while_receiving = strcmp(client->session->client, "kvcored") == 0;
+    if (message->request.op == KV_OP_CANCEL)
+        cancel_parked(client, (uint32_t)message->request.ticket);
+    if (!outcome.parks && !outcome.yields) {
+        complete(client, message, &outcome, times);
+        return false;
+    }
+    request_times_end_phase(times, PHASE_RUN, server_now_ns(server));
+    if (outcome.parks)
+        park(client, message, times);
     else
-        replies_send(client, message->id, &server->reply, outcome.replayed, &outcome.commit_wait);
-    return false;
+        client->yielded_times = *times;
+    return !outcome.parks;
 }
 
-static void run_parked(void *owner, const struct message *message)
+static void run_parked(void *owner, const struct message *message, struct request_times *times)
 {
     struct client_conn *client = owner;
+    request_times_end_phase(times, PHASE_MIGRATION, server_now_ns(client->server));
     client->parked_count--;
     client->server->store->runtime.is_parking_full = false; /* this request was already admitted to the queue */
     if (client->conn.closing)                               /* its session may have resumed on another connection */
         return;
     if (message)
-        execute(client, message, false);
+        execute(client, message, false, times);
     else
         conn_close(&client->conn, -ENOMEM);
     conn_flush_soon(&client->conn);
@@ -458,27 +490,29 @@ static void run_next_parked(struct server *server)
 }
 
 /* `is_behind` means that earlier requests of this connection still await replay. */
-static void execute_or_queue(struct client_conn *client, const struct message *message, bool is_behind, bool may_yield)
+static void execute_or_queue(struct client_conn *client, const struct message *message, bool is_behind, bool may_yield,
+                             struct request_times *times)
 {
     struct server *server = client->server;
     bool waits = (is_behind || !has_lease(server)) && !message->error &&
                  (store_needs_lease(server->store, client->session, &message->request) ||
                   (is_behind && message->request.op == KV_OP_BYE));
     if (waits)
-        lease_queue_add(&server->lease_queue, &client->waiter, message);
-    else if (execute(client, message, may_yield))
+        lease_queue_add(&server->lease_queue, &client->waiter, message, times);
+    else if (execute(client, message, may_yield, times))
         time_slice_yield(&server->slices, &client->slice, message);
 }
 
-static void run_queued(void *owner, const struct message *message)
+static void run_queued(void *owner, const struct message *message, struct request_times *times)
 {
     struct lease_waiter *waiter = owner;
     struct client_conn *client = waiter->conn->owner;
     lease_waiter_dequeued(waiter);
+    request_times_end_phase(times, PHASE_REPLICA, server_now_ns(client->server));
     if (!message)
         conn_close(&client->conn, -ENOMEM);
     else if (!client->conn.closing || (client->conn.is_closed_by_peer && message->type == MESSAGE_NOTIFICATION))
-        execute(client, message, false);
+        execute(client, message, false, times);
     conn_flush_soon(&client->conn);
     if (client->is_lingering)
         schedule_late_work(client->server);
@@ -511,20 +545,22 @@ static void resume_requests(struct server *server)
         schedule_late_work(server);
 }
 
-/* Records that the client is alive, renews its leases, and returns the current time. */
-static int64_t record_activity(struct client_conn *client)
+/* Records that the client is alive, and renews its leases. */
+static void record_activity(struct client_conn *client, int64_t now_ms)
 {
     struct store *store = client->server->store;
     if (client->session->lease_client.joined)
         coherence_renew(store->coherence, &client->session->lease_client);
-    return client->session->last_recv_ms = clock_mono_ms(store->options.clock);
+    client->session->last_recv_ms = now_ms;
 }
 
 static bool execute_again(struct conn *conn, const struct message *message)
 {
-    record_activity(conn->owner);
+    struct client_conn *client = conn->owner;
+    client->yielded_times.mark_ns = server_now_ns(client->server);
+    record_activity(client, client->yielded_times.mark_ns / 1000000);
     conn_flush_soon(conn);
-    return execute(conn->owner, message, true);
+    return execute(client, message, true, &client->yielded_times);
 }
 
 /* Returns whether more requests can continue immediately. */
@@ -542,7 +578,10 @@ static void on_message(struct conn *conn, const struct message *message)
         conn_close(conn, -EPROTO);
         return;
     }
-    int64_t now_ms = record_activity(client);
+    int64_t now_ns = server->latency.now_ns ? server->latency.now_ns : latency_begin_batch(client);
+    int64_t now_ms = (int64_t)((uint64_t)now_ns / 1000000);
+    server->latency.now_ns = 0;
+    record_activity(client, now_ms);
     if (!auth_filter(&client->auth, message))
         return;
     if (is_for_service(client, message)) {
@@ -551,11 +590,15 @@ static void on_message(struct conn *conn, const struct message *message)
     }
     struct batch_time *time = &server->store->batch_time;
     bool is_time_current = !can_replay(server);
-    resume_requests(server);
+    if (!is_time_current) {
+        resume_requests(server);
+        now_ns = server_now_ns(server);
+    }
+    struct request_times times = {.start_ns = client->latency.read_ns, .mark_ns = now_ns};
     *time = (struct batch_time){is_time_current, now_ms, time->mono_ms == now_ms ? time->real_ns : 0};
     bool is_behind = client->waiter.count || (client->parked_count && has_parked_to_run(server));
     if (!conn->closing)
-        execute_or_queue(client, message, is_behind, !is_behind && !conn->paused_by_owner);
+        execute_or_queue(client, message, is_behind, !is_behind && !conn->paused_by_owner, &times);
     time->is_current = false;
     if (time_slice_check(&server->slices, &client->slice, now_ms))
         schedule_late_work(server);
@@ -569,6 +612,7 @@ static void on_batch_end(struct conn *conn)
     walk_batch_clear(&server->store->state.tree->batch); /* the keys are in the input buffer, which is reused */
     server->store->batch_time.real_ns = 0;
     replies_send_recalls(server);
+    latency_end_batch(conn->owner);
     server->outboxes.checked_reads = UINT64_MAX; /* a paused connection starts its next batch without a read */
 }
 
@@ -620,6 +664,7 @@ static void log_closed(const struct session *session, int error)
 /* Drops the connection's waiting replies and requests, and detaches it from the store. */
 static void detach_client(struct client_conn *client)
 {
+    latency_detach(client);
     outbox_close(&client->outbox);
     drop_queued(client);
     time_slice_drop(&client->server->slices, &client->slice);

@@ -4,6 +4,7 @@
 
 #include "kvcore/auth/auth.h"
 #include "kvcore/net/listeners.h"
+#include "kvcore/server/latency.h"
 #include "kvcore/server/lease_queue.h"
 #include "kvcore/server/outbox.h"
 #include "kvcore/server/parked.h"
@@ -19,6 +20,8 @@ struct client_conn {
     struct outbox outbox;
     struct lease_waiter waiter;
     struct time_slice slice;
+    struct request_times yielded_times; /* of the request that has yielded */
+    struct conn_latency latency;
     uint64_t parked_count;
     bool is_lingering;  /* the connection has closed, but its notifications still wait for the lease */
     struct wait *waits; /* replies that wait for recalls */
@@ -32,6 +35,7 @@ struct server {
     struct server_options options;
     struct conn_group group;
     struct outboxes outboxes;
+    struct latency latency;
     struct service *service; /* borrowed; may be NULL */
     struct lease_queue lease_queue;
     struct time_slices slices;
@@ -56,12 +60,14 @@ struct server {
     void *user;
 };
 
+static inline int64_t server_now_ns(const struct server *server) { return clock_mono_ns(server->store->options.clock); }
+
 /* --- replies.c --- */
 
 /* Sends a reply once `wait` is satisfied. For a retried request, `replayed` is the encoded reply from the reply
- * cache. */
-void replies_send(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
-                  const struct durability_wait *wait);
+ * cache. Returns what the reply waits for. */
+enum outbox_reason replies_send(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
+                                const struct durability_wait *wait);
 
 /* Delays a reply until all caches have dropped the old state, and then until the change is durable. */
 void replies_send_when_recalled(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,

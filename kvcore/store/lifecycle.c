@@ -42,6 +42,7 @@ void store_close(struct store *store)
     for (size_t i = 0; i < sizeof store->scratch / sizeof store->scratch[0]; i++)
         buf_close(&store->scratch[i]);
     walk_cache_close(&store->walk_cache);
+    slowlog_close(&store->activity.slowlog);
     *store = (struct store){0};
 }
 

@@ -15,6 +15,7 @@ _kvcored() {
     --snapshot-at-exit | --sub-replica | --restored | --io-uring | --busy-poll | --tls-replication)
         mapfile -t COMPREPLY < <(compgen -W 'yes no' -- "$cur")
         ;;
+    --slowlog-threshold | --slowlog-max-len) ;;
     --save | --keep-snapshots | --listen | -l | --maxmemory | --max-connections | --lease | --watch-history | \
         --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
         --sentinel-port | --announce-sentinel-port) ;;

@@ -29,6 +29,8 @@ command_run run_info, run_ping, run_ready;
 /* cmd_sessions.c */
 command_run run_clients;
 command_run run_config;
+command_run run_slowlog;
+command_run run_prefixes;
 command_run run_locks;
 /* cmd_shard.c */
 command_run run_replicas, run_replicaof, run_failover, run_forget, run_promote, run_release;

@@ -1,4 +1,4 @@
-/* Sends requests about the whole store (info, statfs, clients, locks, sync, snapshot) to every shard, and merges the
+/* Sends requests about the whole store (info, statfs, clients, sync and so on) to every shard, and merges the
  * replies.
  */
 #include "kvcore/client/route/merge.h"
@@ -8,7 +8,7 @@
 
 enum { STATFS_WAIT_MS = 700 }; /* a mount waits this long, once, for an unresponsive shard's statfs */
 
-/* A row of `clients` or `locks`. */
+/* A row of a reply. */
 struct row {
     const struct kv_field *fields;
     size_t count;
@@ -70,10 +70,21 @@ static int compare_rows(const void *a, const void *b)
     const struct row *x = a, *y = b;
     if (x->order != y->order)
         return x->order < y->order ? -1 : 1;
-    return (x->shard > y->shard) - (x->shard < y->shard);
+    if (x->shard != y->shard)
+        return x->shard < y->shard ? -1 : 1;
+    return (x->fields > y->fields) - (x->fields < y->fields);
 }
 
-/* Sorts sessions by number, which their paging relies on. Locks stay in shard order. */
+/* Sessions are sorted by number, which their paging relies on. Slow requests come newest first, and prefixes busiest
+ * first. Locks stay in shard order. */
+static uint64_t order_of(enum kv_op op, const struct row *row, size_t arrival)
+{
+    const struct kv_reply fields = {.fields = row->fields, .count = row->count};
+    if (op == KV_OP_SLOWLOG || op == KV_OP_PREFIXES)
+        return UINT64_MAX - kv_reply_number(&fields, op == KV_OP_SLOWLOG ? "time_ms" : "per_s");
+    return op == KV_OP_CLIENTS ? row->fields[0].number : arrival;
+}
+
 static int collect_rows(const struct route *parent, struct buf *rows)
 {
     const struct route *sub;
@@ -82,8 +93,8 @@ static int collect_rows(const struct route *parent, struct buf *rows)
         for (size_t first = 0, end; first < reply->count; first = end) {
             for (end = first + 1; end < reply->count && !reply->fields[end].starts_row;)
                 end++;
-            struct row row = {&reply->fields[first], end - first, sub->pinned->number,
-                              parent->request.op == KV_OP_CLIENTS ? reply->fields[first].number : rows->len};
+            struct row row = {&reply->fields[first], end - first, sub->pinned->number, 0};
+            row.order = order_of(parent->request.op, &row, rows->len);
             if (buf_append(rows, &row, sizeof row) < 0)
                 return -ENOMEM;
         }
@@ -174,6 +185,9 @@ bool all_begin(struct route *route)
     case KV_OP_SNAPSHOT:
     case KV_OP_INFO:
     case KV_OP_CLIENTS:
+    case KV_OP_SLOWLOG:
+    case KV_OP_SLOWLOG_RESET:
+    case KV_OP_PREFIXES:
         if (!ref_is_root(&route->request.inode))
             return false;
         send_to_all(route);

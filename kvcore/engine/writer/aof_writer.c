@@ -104,7 +104,9 @@ void aof_writer_notify_synced(struct aof_writer *writer)
 {
     if (!writer->is_replicated)
         commit_queue_release(&writer->synced, aof_synced(writer->aof));
+    writer->is_reporting_sync = true;
     report_progress(writer);
+    writer->is_reporting_sync = false;
 }
 
 int aof_writer_repair(struct aof_writer *writer, uint64_t snapshot_index)

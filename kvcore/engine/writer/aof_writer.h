@@ -53,6 +53,7 @@ struct aof_writer {
     uint64_t sync_wanted;      /* highest index for which a sync has been requested */
     uint64_t reported_written; /* written index at the last on_progress */
     bool is_replicated;
+    bool is_reporting_sync;               /* replies that are released now were waiting for this node's own sync */
     uint64_t committed, committed_synced; /* if is_replicated: indexes that the shard has committed, and synced */
     bool error_logged;                    /* the current failure has been logged */
     uv_idle_t flush_idle;

@@ -27,13 +27,16 @@
 #include "kvcore/locks/locks.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/durability.h"
+#include "kvcore/rpc/op_stats.h"
 #include "kvcore/rpc/request.h"
 #include "kvcore/store/exec/eviction.h"
 #include "kvcore/store/exec/open_inodes.h"
 #include "kvcore/store/exec/post_op_attrs.h"
 #include "kvcore/store/state/deferred.h"
 #include "kvcore/store/state/expiry_clock.h"
+#include "kvcore/store/state/prefix_counts.h"
 #include "kvcore/store/state/shard_runtime.h"
+#include "kvcore/store/state/slowlog.h"
 #include "kvcore/store/state/state.h"
 #include "kvcore/tree/evict.h"
 #include "kvcore/tree/walk_cache.h"
@@ -147,6 +150,17 @@ struct store_stats {
     const char *rejected_advice;    /* static text: the cause of the last such rejection, and what to do */
 };
 
+enum { ACTIVITY_LABELS = 64 };
+
+/* See activity.h. */
+struct store_activity {
+    struct slowlog slowlog;
+    struct op_stats ops;
+    struct histogram recall_waits;
+    struct prefix_counts prefixes;
+    struct session_label labels[ACTIVITY_LABELS]; /* indexed by session id, modulo the size */
+};
+
 /* Saves clock reads for requests that were received together. Any moment after their arrival is a correct timestamp for
  * them, so those that start in the same millisecond share one reading of the wall clock. */
 struct batch_time {
@@ -220,6 +234,7 @@ struct store {
     struct store_stats stats;
     struct walk_cache walk_cache;
     struct buf scratch[2]; /* memory that replies point to: rows (pieces, entries, fields), and text */
+    struct store_activity activity;
 };
 
 /* What the caller must do for a request, in addition to sending the reply. */

@@ -91,16 +91,15 @@ void store_add_info(struct store *store, struct kv_fields *fields)
     cluster_info(store, fields);
     fields_gauge(fields, "locks.held", store->locks.held, "Locks held.");
     fields_gauge(fields, "locks.waiting", store->locks.waiting, "Requests waiting for a lock.");
-    if (store->coherence)
+    if (store->coherence) {
         coherence_info(store->coherence, fields);
+        fields_histogram(fields, "leases.wait", &store->activity.recall_waits,
+                         "Time that replies waited for mounts to acknowledge recalls.");
+    }
     for (struct store_info_source *source = store->info_sources; source; source = source->next)
         source->add(source, fields);
-    for (int op = 0; op < KV_OP_COUNT; op++) {
-        fields_label(fields, "op", bytes_of(kv_op_info(op)->name));
-        if (store->stats.op_counts[op])
-            fields_counter(fields, "calls", store->stats.op_counts[op], "Requests by operation.");
-    }
-    fields_label_end(fields);
+    slowlog_add_info(&store->activity.slowlog, fields);
+    op_stats_add_info(&store->activity.ops, store->stats.op_counts, fields);
 }
 
 bool store_is_ready(struct store *store, struct errmsg *reason)

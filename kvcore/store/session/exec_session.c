@@ -523,6 +523,16 @@ int exec_CLAIM(struct exec *exec)
 
 /* --- listing sessions --- */
 
+/* Returns for how long the oldest reply has waited for the client to acknowledge a recall: at least 1, or 0 if no reply
+ * waits. */
+static uint64_t recall_age_ms(const struct lease_client *client, int64_t now_ms)
+{
+    int64_t since_ms;
+    if (!waits_since(&client->wait_queue, &since_ms) && !waits_since(&client->advisory_queue, &since_ms))
+        return 0;
+    return now_ms > since_ms ? (uint64_t)(now_ms - since_ms) : 1;
+}
+
 int exec_CLIENTS(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -547,6 +557,12 @@ int exec_CLIENTS(struct exec *exec)
         fields_number(&fields, "locks", session->locker.count);
         fields_number(&fields, "held", session->held.count);
         fields_text(&fields, "user", "%s", session->user ? session->user->name : "");
+        fields_number(&fields, "requests", session->requests);
+        const struct lease_client *client = &session->lease_client;
+        fields_number(&fields, "blocking",
+                      client->wait_queue.count ? client->wait_queue.count : client->advisory_queue.count);
+        fields_number(&fields, "recall_ms", recall_age_ms(client, now_ms));
+        fields_text(&fields, "mount", "%s", session->mount);
     }
     return fields_finish_rows(&fields, exec->reply);
 }

@@ -47,6 +47,7 @@ struct deferred {
     void (*on_reply)(struct deferred *deferred, struct kv_reply *reply);
     void *owner;
     uint32_t id; /* message id of the request */
+    enum kv_op op;
 };
 
 /* The deferred replies of one session. A zeroed list is empty. */

@@ -302,3 +302,14 @@ struct cached_reply *session_reply_slot(struct resumable_session *resumable, uin
     CHECK(cached && cached->message == 0 && cached->encoded.len == 0);
     return cached;
 }
+
+void session_set_mount(struct session *session, struct bytes label)
+{
+    char *mount = session->mount;
+    size_t len = label.len < MOUNT_LABEL_BYTES ? label.len : MOUNT_LABEL_BYTES - 1;
+    while (len && len < label.len && (label.data[len] & 0xc0) == 0x80) /* does not split a UTF-8 sequence */
+        len--;
+    for (size_t i = 0; i < len; i++)
+        mount[i] = (unsigned char)label.data[i] < ' ' || label.data[i] == 127 ? '?' : label.data[i];
+    mount[len] = '\0';
+}

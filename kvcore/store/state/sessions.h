@@ -81,12 +81,17 @@ struct session {
     bool may_yield;                      /* the current request may end with store_outcome.yields */
     /* an earlier slice of the current request caused recalls, for which the reply must wait */
     bool has_pending_recalls;
-    void *connection; /* owned by the server; NULL if not connected */
-    char address[48]; /* the client's last address, filled in by the server */
+    void *connection;              /* owned by the server; NULL if not connected */
+    char address[48];              /* the client's last address, filled in by the server */
+    char mount[MOUNT_LABEL_BYTES]; /* HOST:MOUNTPOINT if the client has sent `mounted`; otherwise "" */
+    uint64_t requests;             /* requests executed by this node */
     int64_t started_ms, last_recv_ms;
     struct open_report open_report;
     TAILQ_ENTRY(session) all; /* link in store->all_sessions */
 };
+
+/* Sets session->mount. Truncates a long label, and replaces control characters. */
+void session_set_mount(struct session *session, struct bytes label);
 
 /* Hashes an id for `revoked_ids`. Ids cannot be used directly, because ids of different hash slots have the same low
  * bits. */
