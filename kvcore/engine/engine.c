@@ -293,6 +293,8 @@ void engine_configure(struct engine *engine, const struct store_config *config)
     store_config_finalize(&engine->config);
     if (engine->has_snapshots)
         engine->snapshots.policy = engine->config.snapshots;
+    if (slowlog_configure(&engine->store.activity.slowlog, config->slowlog_threshold_ms, config->slowlog_entries) < 0)
+        log_error("out of memory: the slow log keeps its previous settings");
     if (config->memory_bytes_max != before.memory_bytes_max || config->eviction != before.eviction)
         memory_configure(&engine->memory, config->memory_bytes_max, config->eviction);
 }

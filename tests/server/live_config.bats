@@ -106,6 +106,31 @@ fill() {
     kill "$watcher"
 }
 
+@test "the slow log and the number of snapshots follow their settings" {
+    is_long
+    start_server --dir "$T/data" --slowlog-threshold 1h
+    kv set quiet value
+    kv --json slowlog | is_json 'v == []'
+    kv config set slowlog-threshold 0ms slowlog-max-len 2 keep-snapshots 1 snapshot-at-exit true
+    local i
+    for i in 1 2 3; do kv set "key$i" value && kv snapshot; done
+    kv --json slowlog | is_json 'len(v) == 2'
+    kv set last value
+    stop_server
+    is "$T/data/snapshot-$(printf %020d 5).rdb" find "$T/data" -name '*.rdb'
+}
+
+@test "a mount does not read a password file that it hides" {
+    is_long
+    mkdir "$T/mnt"
+    echo sesame | tee "$T/password" >"$T/mnt/password"
+    start_server --dir "$T/data" --password-file "$T/password"
+    mount_kvfs "$KV_STORE" "$T/mnt" -o "nonempty,password-file=$T/mnt/password"
+    stop_server
+    start_server --dir "$T/data" --password-file "$T/password"
+    timeout 20 touch "$T/mnt/file"
+}
+
 @test "the settings of an embedded store change, and its mount sees the evictions" {
     is_long
     mount_kvfs "$T/data" "$T/mnt" -o maxmemory=64mb,maxmemory-policy=allkeys-lru

@@ -16,6 +16,7 @@ enum {
     /* After this many steps of the clock hand, a request is admitted up to 1/SMALL_SHARE over the limit, and later
      * requests continue the search. Passing a million hot or protected files therefore stalls no request. */
     REQUEST_STEPS = 4096,
+    SHRINK_STEPS = 256, /* for each call of eviction_shrink */
     FRUITLESS_PASSES = 4,
     SMALL_SHARE = 64,
     GRACE_SHARE = 4, /* while locks are unknown, the store may exceed its limit by 1/GRACE_SHARE before it evicts */
@@ -432,7 +433,7 @@ int eviction_shrink(struct store *store)
     open_inodes_query(store);
     const struct memory_need nothing = {0};
     struct chooser chooser = chooser_of(store, &nothing);
-    uint64_t steps = REQUEST_STEPS;
+    uint64_t steps = SHRINK_STEPS;
     store->eviction.request_ids.len = 0;
     store->evict.exhausted = false;
     while (steps > 0 && !store_is_reaping(store) && is_over_limit_without_victims(store)) {
@@ -441,7 +442,7 @@ int eviction_shrink(struct store *store)
             return -EAGAIN;
         if (!victim && store->evict.exhausted)
             return 0;
-        store->eviction.fruitless_steps = victim ? 0 : store->eviction.fruitless_steps + REQUEST_STEPS;
+        store->eviction.fruitless_steps = victim ? 0 : store->eviction.fruitless_steps + SHRINK_STEPS;
     }
     /* Only an uninterrupted search sets `exhausted`, so a long one without a victim also ends the shrinking. */
     if (store->eviction.fruitless_steps <= FRUITLESS_PASSES * store->state.tree->inode_count + REQUEST_STEPS)

@@ -186,7 +186,8 @@ static void send_hello(struct test_client *client, const char *user, const char 
     struct login login = {0};
     strcpy(login.user, user);
     strcpy(login.password, password);
-    login_fill_hello(&login, &hello);
+    char sent[PASSWORD_BYTES];
+    login_fill_hello(&login, &hello, sent);
     send_request(client, hello);
 }
 
