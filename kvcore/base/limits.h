@@ -195,6 +195,16 @@
 #define CLIENT_DEAD_PEER_MS        10000  /* a peer whose host acknowledges nothing for this long is dead */
 #define CONN_KEEPALIVE_MS          120000 /* a server's equivalent for an idle client that holds no lock */
 
+/* The status that `kv top` and the status page show (kvcore/status) */
+#define STATUS_TARGETS_MAX 1024  /* daemons that are polled */
+#define STATUS_CLIENTS_MAX 2000  /* clients that are read from each node */
+#define STATUS_EVENTS_MAX  200   /* events that are kept of each sentinel */
+#define STATUS_ROWS_MAX    50    /* rows in each list, such as clients or findings */
+#define STATUS_ROUND_MS    250   /* how long a status waits for replies */
+#define STATUS_OVERDUE_MS  900   /* a daemon is down if a poll takes this long; just under the default interval */
+#define STATUS_TIMEOUT_MS  5000  /* a poll is then repeated on a new connection */
+#define STATUS_LINGER_MS   60000 /* how long a finding stays listed after it has ended */
+
 static_assert(CLIENT_REMOVED_MS > CLIENT_BACKOFF_LAST_MS, "a removed shard is tried once more");
 static_assert(SESSION_MIGRATED_MS > 3 * CLIENT_MEMBERS_MS, "a client with locks learns of a new shard in time");
 static_assert(4ull * RECALL_ITEMS_MAX < MESSAGE_ITEMS_MAX, "a recall is one message");

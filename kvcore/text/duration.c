@@ -3,6 +3,7 @@
 #include <ctype.h>
 #include <errno.h>
 #include <stddef.h>
+#include <stdio.h>
 #include <string.h>
 
 static const struct {
@@ -70,4 +71,21 @@ int duration_parse(const char *text, int64_t *ret_ms)
     } while (*text);
     *ret_ms = total_ms;
     return 0;
+}
+
+struct duration_text duration_format(double us)
+{
+    static const struct {
+        const char *name;
+        double us, below; /* the unit is used for values below this many */
+    } steps[] = {{"us", 1, 999.5}, {"ms", 1e3, 999.5}, {"s", 1e6, 120},
+                 {"m", 6e7, 120},  {"h", 36e8, 48},    {"d", 864e8, 0}};
+    struct duration_text result = {"0"};
+    size_t step = 0;
+    while (steps[step].below && us / steps[step].us >= steps[step].below)
+        step++;
+    double value = us / steps[step].us;
+    if (us > 0)
+        snprintf(result.text, sizeof result.text, "%.*f%s", value < 9.95, value, steps[step].name);
+    return result;
 }

@@ -187,7 +187,10 @@ static void on_dialed(struct conn *conn, int status, const char *errmsg)
 /* Runs from the timer, so that no failure is reported inside peers_call. */
 static void peer_connect(struct peer_conn *peer)
 {
-    const struct dial_target target = {.host = peer->at.host, .port = peer->at.port, .tls = peer->peers->login.tls};
+    const struct dial_target target = {.path = peer->address[0] ? NULL : peer->peers->socket_path,
+                                       .host = peer->at.host,
+                                       .port = peer->at.port,
+                                       .tls = peer->peers->login.tls};
     peer->started = true;
     int rc = dialer_start(&peer->dialer, &peer->conn, &target, on_dialed);
     if (rc < 0)
@@ -197,15 +200,17 @@ static void peer_connect(struct peer_conn *peer)
 static int peer_new(struct peers *peers, const char *address, struct peer_conn **ret_peer)
 {
     const struct hello hello = {.name = peers->name, .login = &peers->login};
-    struct address parsed;
+    struct address parsed = {0};
     struct errmsg errmsg;
-    if (strlen(address) >= MEMBER_ADDRESS_BYTES || !address[0] ||
-        address_parse_host_port(address, &parsed, &errmsg) < 0)
+    bool is_unix = !address[0];
+    if (is_unix ? !peers->socket_path
+                : strlen(address) >= MEMBER_ADDRESS_BYTES || address_parse_host_port(address, &parsed, &errmsg) < 0)
         return -EINVAL;
     struct peer_conn *peer = calloc(1, sizeof *peer);
     if (!peer)
         return -ENOMEM;
-    if (hello_encode(&peer->conn.out, &hello) < 0 || conn_init(&peer->conn, &peers->group, false, &handler, peer) < 0) {
+    if (hello_encode(&peer->conn.out, &hello) < 0 ||
+        conn_init(&peer->conn, &peers->group, is_unix, &handler, peer) < 0) {
         buf_close(&peer->conn.out);
         free(peer);
         return -ENOMEM;

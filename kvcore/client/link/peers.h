@@ -23,6 +23,8 @@ struct peers {
     /* May be set after peers_open. A call's timeout then restarts whenever the peer shows that the link makes progress:
      * by a reply to an earlier call, or by a notification that a long request is still arriving. */
     bool waits_for_slow_links;
+    /* May be set after peers_open: the Unix socket that the address "" refers to. Borrowed. */
+    const char *socket_path;
     /* The fields below are private. */
     struct conn_group group;
     TAILQ_HEAD(, peer_conn) list;
