@@ -14,6 +14,7 @@
 #include "kvcore/cli/connect.h"
 #include "kvcore/cli/copy/cmd_copy.h"
 #include "kvcore/cli/tls_init.h"
+#include "kvcore/cli/top/cmd_top.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/text/duration.h"
 #include "kvcore/tls/link.h"
@@ -165,6 +166,13 @@ static const struct command commands[] = {
      "shards has one line per shard.\n\n"
      "  --node    show only the counters of the node that -s names\n",
      run_info},
+    {"top", "[--node] [-i DURATION] [-n COUNT]", "Show the load, health and problems of the store, live",
+     "Polls all members, shards and sentinels. q quits. If the output is not a terminal, prints one frame after\n"
+     "another; with --json, one object for each frame.\n\n"
+     "  --node                    show only the node or proxy that -s names\n"
+     "  -i, --interval DURATION   time between frames (default 1s)\n"
+     "  -n, --count COUNT         exit after this many frames\n",
+     run_top},
     {"clients", "[--all | --kill SESSION]", "List client sessions, including temporarily disconnected ones",
      "LEASES, LOCKS and HELD count the session's leases, locks and open unlinked files. BLOCKING\n"
      "counts the writes that wait for a mount to acknowledge a recall, and RECALL_MS is the age of the oldest.\n\n"

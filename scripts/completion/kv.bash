@@ -120,7 +120,7 @@ _kv() {
     --durability) mapfile -t COMPREPLY < <(compgen -W 'written replicated synced' -- "$cur") ;;
     --password-file | --tls-*-file | --file | --repair) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
     --user | --tls-protocols | --timeout | --ttl | --limit | --after | --depth | --if-version | \
-        --mode | -m | --since | --count) ;;
+        --mode | -m | --since | --interval | --count) ;;
     *)
         if [[ $cur == -* ]]; then
             candidates=$(command kv help $command 2>/dev/null | grep -oE -- '--[a-z][a-z-]*')

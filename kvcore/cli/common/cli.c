@@ -22,7 +22,8 @@ int cli_locate(struct cli *cli, const char *store, const char *source)
         return EXIT_USAGE;
     }
     const char *at = strrchr(store, '@'); /* messages omit the part before it, which may hold a password */
-    bool needs_name = strcmp(cli->command->name, "sentinel") != 0 && strcmp(cli->command->name, "cluster") != 0;
+    bool needs_name = strcmp(cli->command->name, "sentinel") != 0 && strcmp(cli->command->name, "cluster") != 0 &&
+                      strcmp(cli->command->name, "top") != 0;
     int rc = needs_name ? address_parse(store, &cli->address, &errmsg)
                         : address_parse_optional_name(store, &cli->address, &errmsg);
     if (rc < 0) {
