@@ -14,6 +14,7 @@
 #include "fsd/host/mountpoint.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/options.h"
+#include "fsd/request/mount_stats.h"
 #include "fsd/request/subdir.h"
 #include "fsd/request/writeback.h"
 #include "fsd/store_events.h"
@@ -173,6 +174,7 @@ static void add_store_info(void *user, struct kv_fields *fields)
 static void add_mount_stats(void *user, struct kv_fields *fields)
 {
     struct kvfs *kvfs = user;
+    mount_stats_add(&kvfs->fs, fields);
     http_server_add_info(kvfs->http, fields);
 }
 
@@ -183,7 +185,7 @@ static bool is_ready(void *user, struct errmsg *reason)
         return store_is_ready(embedded_store(kvfs->embedded), reason);
     const struct client_condition condition = {.is_stopping = kvfs->is_stopping,
                                                .is_connected = backend_connected(kvfs->fs.backend),
-                                               .is_responsive = kvfs->client && client_is_responsive(kvfs->client)};
+                                               .is_responsive = kvfs->client && client_probe(kvfs->client)};
     return readiness_of_client(&condition, reason);
 }
 

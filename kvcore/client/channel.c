@@ -519,6 +519,8 @@ struct backend *channel_backend(struct channel *channel) { return &channel->back
 
 const struct primary_conn *channel_link(const struct channel *channel) { return &channel->link; }
 
+bool channel_probe(struct channel *channel) { return primary_conn_probe(&channel->link); }
+
 bool channel_lacks_primary(const struct channel *channel) { return primary_conn_lacks_primary(&channel->link); }
 
 bool channel_node(const struct channel *channel, struct address_node *ret_node)

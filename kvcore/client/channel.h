@@ -49,6 +49,9 @@ void channel_confirm_locks(struct channel *channel);
 void channel_check_lease(struct channel *channel);
 bool channel_node(const struct channel *channel, struct address_node *ret_node);
 bool channel_lacks_primary(const struct channel *channel);
+
+/* See primary_conn_probe. */
+bool channel_probe(struct channel *channel);
 void channel_set_root(struct channel *channel, uint64_t id);
 
 const struct primary_conn *channel_link(const struct channel *channel);

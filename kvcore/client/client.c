@@ -1,7 +1,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_internal.h"
-#include "kvcore/client/link/primary_conn.h"
 #include "kvcore/client/route/ring.h"
 #include "kvcore/client/route/subtree_root.h"
 #include "kvcore/os/clock.h"
@@ -214,15 +213,13 @@ bool client_node(const struct client *client, struct address_node *ret_node)
     return false;
 }
 
-bool client_is_responsive(const struct client *client)
+bool client_probe(struct client *client)
 {
     const struct shard_channel *conn;
-    TAILQ_FOREACH(conn, &client->channels, list) {
-        const struct primary_conn *link = conn->closing ? NULL : channel_link(conn->channel);
-        if (link && primary_conn_is_up(link) && !primary_conn_is_suspect(link) && (!link->lease_ms || conn->has_lease))
-            return true;
-    }
-    return false;
+    bool is_responsive = false;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        is_responsive |= !conn->closing && channel_probe(conn->channel);
+    return is_responsive;
 }
 
 bool client_lacks_primary(const struct client *client)

@@ -171,9 +171,8 @@ bool client_is_routed(const struct client *client);
 /* Gets the address of the first connected node. Returns false if disconnected, or connected over a Unix socket. */
 bool client_node(const struct client *client, struct address_node *ret_node);
 
-/* Returns whether at least one shard is connected, is not suspected to be unresponsive, and renews the client's leases
- * if it grants any. */
-bool client_is_responsive(const struct client *client);
+/* Returns whether at least one shard is connected and has not stopped replying; see primary_conn_probe. */
+bool client_probe(struct client *client);
 
 /* Returns whether replicas reply while their primary is unreachable or unresponsive. */
 bool client_lacks_primary(const struct client *client);

@@ -22,7 +22,7 @@
 
 enum {
     READ_BYTES = 65536,
-    RUNS_MAX = 8, /* consecutive runs of libmicrohttpd; a request needs at most three */
+    RUNS_MAX = 256, /* consecutive runs of libmicrohttpd; each reads once, into a buffer that grows in small steps */
 };
 
 static const struct http_header default_headers[] = {
@@ -108,7 +108,7 @@ static void run_library(struct http_server *server)
 
 /* --- output --- */
 
-static void release_parser(struct http_request *request)
+void exchange_detach(struct http_request *request)
 {
     if (request->parser)
         *request->parser_context = NULL;
@@ -125,8 +125,6 @@ static void release_parser(struct http_request *request)
     request->near_fd = -1;
     run_library(request->server);
 }
-
-void exchange_detach(struct http_request *request) { release_parser(request); }
 
 void exchange_on_drained(struct conn *conn)
 {
@@ -154,7 +152,7 @@ static void collect_output(struct http_request *request)
     } while (count > 0);
     if (count < 0 && errno == EAGAIN)
         return;
-    release_parser(request);
+    exchange_detach(request);
     request->state = HTTP_SENDING;
     conn_pause(conn, true);
     conn_flush(conn);

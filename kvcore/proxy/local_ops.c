@@ -64,7 +64,7 @@ bool local_ops_is_ready(const struct proxy *proxy, struct errmsg *reason)
 {
     const struct client_condition condition = {.is_stopping = proxy->stop_by_ms,
                                                .is_connected = backend_connected(client_backend(proxy->pool)),
-                                               .is_responsive = client_is_responsive(proxy->pool)};
+                                               .is_responsive = client_probe(proxy->pool)};
     return readiness_of_client(&condition, reason);
 }
 

@@ -37,7 +37,7 @@ struct tls_link_ops {
     int (*write)(struct tls_link *link, struct bytes plain);
     /* Queues a close_notify alert. */
     void (*shutdown)(struct tls_link *link);
-    /* Lets the client of a new server link omit its certificate. A certificate that it does send must still be valid. */
+    /* Lets the client of a new server link omit its certificate. One that it does send must still be valid. */
     void (*waive_certificate)(struct tls_link *link);
     /* Returns whether the peer of an established link has presented a valid certificate. */
     bool (*has_peer_certificate)(const struct tls_link *link);

@@ -18,7 +18,7 @@ _kvcored() {
     --slowlog-threshold | --slowlog-max-len) ;;
     --save | --keep-snapshots | --listen | -l | --maxmemory | --max-connections | --lease | --watch-history | \
         --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
-        --sentinel-port | --announce-sentinel-port) ;;
+        --sentinel-port | --announce-sentinel-port | --http) ;;
     *) mapfile -t COMPREPLY < <(compgen -W "$(command kvcored --help | grep -oE -- '--[a-z][a-z-]*')" -- "$cur") ;;
     esac
 }

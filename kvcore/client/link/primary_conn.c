@@ -366,12 +366,25 @@ void primary_conn_expect_reply(struct primary_conn *link)
 
 /* --- acting on an unresponsive or deposed primary --- */
 
+enum { PROBE_TIMEOUT_MS = 2000 };
+
 static void ping(struct primary_conn *link)
 {
     const struct kv_request request = {.op = KV_OP_PING};
+    if (!link->pings)
+        link->pinged_ms = primary_conn_now_ms(link);
     if (encode_request(&link->up->conn.out, PING_ID, &request) == 0)
         link->pings++;
     conn_flush_soon(&link->up->conn);
+}
+
+bool primary_conn_probe(struct primary_conn *link)
+{
+    if (!primary_conn_is_up(link))
+        return false;
+    if (!link->pings)
+        ping(link);
+    return primary_conn_now_ms(link) - link->pinged_ms < PROBE_TIMEOUT_MS || conn_is_transferring(&link->up->conn);
 }
 
 static void poll_other_nodes(struct primary_conn *link)
@@ -633,12 +646,14 @@ static void on_socket_message(struct conn *conn, const struct message *message)
     if (link->tunnel && link->health.is_suspect &&
         responsiveness_clear_suspect(&link->health, link->server.lacks_lease))
         dial_stop_all(link, NULL); /* the second connection may lead to the same node, which was only slow */
-    if (link->pings && message->type == MESSAGE_RESPONSE && message->id == PING_ID)
+    if (link->pings && message->type == MESSAGE_RESPONSE && message->id == PING_ID) {
         link->pings--;
-    else if (link->is_polling && message->type == MESSAGE_RESPONSE && message->id == HELLO_ID)
+        link->pinged_ms = primary_conn_now_ms(link);
+    } else if (link->is_polling && message->type == MESSAGE_RESPONSE && message->id == HELLO_ID) {
         on_members(link, message);
-    else
+    } else {
         link->events->on_message(link, message);
+    }
 }
 
 static void on_socket_close(struct conn *conn, int error)

@@ -141,6 +141,7 @@ struct primary_conn {
     int64_t selected_due_ms;
     struct responsiveness health;
     unsigned pings;      /* number of outstanding pings */
+    int64_t pinged_ms;   /* since when a ping has been outstanding without a reply to any */
     int64_t poll_due_ms; /* next poll of the member list */
     bool is_polling;     /* a poll of the member list is outstanding */
     bool repeats_poll;   /* poll again as soon as that reply arrives */
@@ -175,7 +176,9 @@ static inline bool primary_conn_lacks_primary(const struct primary_conn *link)
     return (!link->up || link->health.is_suspect) && nodes_lack_primary(&link->nodes);
 }
 
-static inline bool primary_conn_is_suspect(const struct primary_conn *link) { return link->health.is_suspect; }
+/* Returns whether the node is connected and has not stopped replying. Sends a ping if none is outstanding, so that a
+ * later call notices a node that has stopped while the connection is idle. */
+bool primary_conn_probe(struct primary_conn *link);
 
 /* Records that the peer has replied to a request, which resets the backoff for the next reconnect. */
 static inline void primary_conn_reset_backoff(struct primary_conn *link)
