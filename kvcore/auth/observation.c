@@ -28,6 +28,7 @@ bool observation_matches(const struct kv_request *request)
     case KV_OP_SLOWLOG:
     case KV_OP_PREFIXES:
     case KV_OP_LOCKS:
+    case KV_OP_DU:
     case KV_OP_REPLICAS:
     case KV_OP_TIES:
     case KV_OP_SHARDS:

@@ -92,6 +92,11 @@ static const struct command commands[] = {
      run_ls},
     {"tree", "[--depth N] [PREFIX]", "Show a directory and its contents as a tree",
      "  --depth N    descend at most N levels\n", run_tree},
+    {"du", "[-d N] [-n N] [PREFIX]", "Show what takes the memory, largest first",
+     "Counts the memory of names, values, xattrs and indexes on the server, and fetches no values.\n\n"
+     "  -d, --depth N    list entries up to N levels below the prefix (default 1); 0 shows only the total\n"
+     "  -n, --limit N    list the N largest entries (default 20)\n",
+     run_du},
     {"stat", "[-L] KEY", "Show the attributes of a key", "  -L, --follow    follow a symbolic link\n", run_stat},
     {"mkdir", "[-p] [-m MODE] KEY...", "Create directories",
      "  -p, --parents      also create missing parents; an existing directory is not an error\n"

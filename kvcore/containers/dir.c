@@ -8,6 +8,8 @@
 #include "kvcore/containers/dir_order.h"
 #include "kvcore/containers/dir_sort.h"
 
+#include <malloc.h>
+
 /* If order.root points to a tree, both indexes contain the same dentries. */
 struct dir {
     struct dir_hash hash;
@@ -86,6 +88,16 @@ int dir_build_order(struct dir *dir, struct mem *mem)
 }
 
 size_t dir_count(const struct dir *dir) { return dir->hash.count; }
+
+uint64_t dir_memory_bytes(const struct dir *dir)
+{
+    enum { BUCKET_BYTES_PER_10 = 103, ORDER_BYTES_PER_10 = 95 };
+    const struct dir_hash *hash = &dir->hash;
+    uint64_t bytes_per_10 = (hash->depth ? BUCKET_BYTES_PER_10 : 0) + (dir_has_order(dir) ? ORDER_BYTES_PER_10 : 0);
+    return malloc_usable_size((void *)(uintptr_t)dir) +
+           (hash->depth ? malloc_usable_size(hash->table) : malloc_usable_size(hash->only)) +
+           hash->count * bytes_per_10 / 10;
+}
 
 struct dentry *dir_find(const struct dir *dir, struct bytes name) { return dir_hash_find(&dir->hash, name); }
 

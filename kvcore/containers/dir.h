@@ -35,6 +35,8 @@ struct dir *dir_new(struct mem *mem, uint64_t hash_seed);
 void dir_free(struct dir *dir, struct mem *mem);
 
 size_t dir_count(const struct dir *dir);
+/* Returns the memory of the indexes, without the dentries. For more than one bucket, it is an estimate. */
+uint64_t dir_memory_bytes(const struct dir *dir);
 
 /* Returns the dentry with this name, or NULL if absent. */
 struct dentry *dir_find(const struct dir *dir, struct bytes name);

@@ -474,6 +474,15 @@ uint64_t rope_memory_bytes(const struct rope *rope, bool with_shared)
     return bytes;
 }
 
+size_t rope_add_memory(const struct rope *rope, size_t max, uint64_t *next, uint64_t *bytes)
+{
+    const struct chunk *chunk;
+    size_t count = 0;
+    for (; count < max && (chunk = chunk_next(rope, *next, next)); count++, ++*next)
+        *bytes += chunk_memory_bytes(chunk) / chunk->references + (rope->chunked ? sizeof chunk : 0);
+    return count;
+}
+
 uint64_t rope_truncate_cost(const struct rope *rope, uint64_t offset)
 {
     const struct chunk *chunk = chunk_at(rope, offset / CHUNK_BYTES);

@@ -68,6 +68,10 @@ uint64_t rope_cost(uint64_t length);
  * if `with_shared` is set, and not at all otherwise. */
 uint64_t rope_memory_bytes(const struct rope *rope, bool with_shared);
 
+/* Adds the memory of up to `max` chunks to *bytes, starting with chunk number *next, and advances *next past them.
+ * Includes their share of the radix map. A shared chunk counts proportionally. Returns the number of chunks. */
+size_t rope_add_memory(const struct rope *rope, size_t max, uint64_t *next, uint64_t *bytes);
+
 /* Returns the memory that a write to this range would add, which is 0 if the range is allocated and not shared with
  * another file. Copying a chunk that is pinned by a snapshot costs nothing, because the old chunk is then accounted as
  * retained memory (mem.h). */

@@ -16,6 +16,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 
+#include <malloc.h>
+
 struct xattr_entry {
     uint32_t value_len;
     uint8_t name_len;
@@ -219,6 +221,15 @@ static void split_if_long(struct xattrs **xattrs, struct mem *mem, size_t number
 }
 
 /* --- public --- */
+
+size_t xattrs_memory_bytes(const struct xattrs *xattrs)
+{
+    const struct xattr_index *index = index_of(xattrs);
+    size_t bytes = malloc_usable_size((void *)(uintptr_t)xattrs);
+    for (size_t i = 0; index && i < index->count; i++)
+        bytes += malloc_usable_size(index->lists[i]);
+    return bytes;
+}
 
 void xattrs_free(struct xattrs *xattrs, struct mem *mem)
 {

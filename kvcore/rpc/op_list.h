@@ -93,6 +93,7 @@
     X(MGET, "mget", "N", KV_OPT_PEEK, KV_OP_I | KV_OP_F, VALUES)                                                       \
     X(MSET, "mset", "P", KV_OWNER_OPTIONS | KV_OPT_SPLIT, KV_OP_W | KV_OP_I | KV_OP_F, NIL)                            \
     X(LS, "ls", "?n", KV_OPT_AFTER | KV_OPT_LIMIT | KV_OPT_LONG | KV_OPT_MAP, KV_OP_I | KV_OP_F, ENTRIES)              \
+    X(DU, "du", "nl", KV_OPT_CURSOR | KV_OPT_LIMIT | KV_OPT_SHARD, KV_OP_I, ROWS)                                      \
     X(EXPIRE, "expire", "nm", 0, KV_OP_W | KV_OP_F, BOOL)                                                              \
     X(TTL, "ttl", "n", 0, KV_OP_I | KV_OP_F, INT)                                                                      \
     X(PERSIST, "persist", "n", 0, KV_OP_W | KV_OP_F, BOOL)                                                             \

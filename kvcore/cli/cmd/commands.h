@@ -16,6 +16,8 @@ command_run run_stat, run_mkdir, run_rmdir;
 command_run run_mv, run_ln, run_readlink;
 /* cmd_list.c */
 command_run run_ls, run_tree;
+/* cmd_du.c */
+command_run run_du;
 /* cmd_policy.c */
 command_run run_policy;
 /* cmd_remove.c */

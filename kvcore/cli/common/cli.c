@@ -102,10 +102,10 @@ static bool is_node_op(enum kv_op op)
  * which every member of the shard would have to log. */
 static bool is_read_only(const struct command *command)
 {
-    static const char *const readers[] = {"get",   "exists",  "getrange", "mget",     "ttl",     "ls",
-                                          "tree",  "stat",    "readlink", "export",   "dump",    "locks",
-                                          "watch", "sync",    "bench",    "failover", "forget",  "sentinel",
-                                          "info",  "clients", "snapshot", "slowlog",  "prefixes"};
+    static const char *const readers[] = {"get",      "exists", "getrange", "mget",     "ttl",      "ls",
+                                          "tree",     "du",     "stat",     "readlink", "export",   "dump",
+                                          "locks",    "watch",  "sync",     "bench",    "failover", "forget",
+                                          "sentinel", "info",   "clients",  "snapshot", "slowlog",  "prefixes"};
     for (size_t i = 0; i < sizeof readers / sizeof readers[0]; i++)
         if (strcmp(command->name, readers[i]) == 0)
             return true;

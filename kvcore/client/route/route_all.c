@@ -156,6 +156,20 @@ static void send_to_all(struct route *route)
     route_await_subrequests(route, on_subrequest, 0);
 }
 
+static void on_only_subrequest(struct route *parent, struct route *sub) { route_finish(parent, &sub->result.reply); }
+
+/* The cursor of `du` is valid for one shard, so the client walks the root once for each. */
+static void send_du_of_root(struct route *route)
+{
+    const struct kv_request *request = &route->request;
+    if (!(request->options & KV_OPT_SHARD))
+        route_fail(route, -EINVAL, "du: the root is on all shards; name each in turn with the option shard");
+    else if (!slot_map_shard(route->router->map, request->shard))
+        route_fail(route, -EINVAL, "du: there is no shard %u any more; start again", request->shard);
+    else if (route_add_subrequest(route, request, router_shard(route->router, request->shard)))
+        route_await_subrequests(route, on_only_subrequest, 0);
+}
+
 /* Replies with the client's own map, because independent nodes have none. */
 static void reply_with_map(struct route *route)
 {
@@ -192,6 +206,10 @@ bool all_begin(struct route *route)
             return false;
         send_to_all(route);
         return true;
+    case KV_OP_DU:
+        if (ref_is_root(&route->request.inode))
+            send_du_of_root(route);
+        return ref_is_root(&route->request.inode);
     case KV_OP_KILL:
         route_fail(route, -ENOTSUP,
                    "kill: session numbers are per shard; send the request to the node that has this session");

@@ -29,6 +29,11 @@ static void record_read(struct exec *exec, const struct lookup_result *lookup)
         exec_record_read(exec, inode->version);
 }
 
+static bool only_observes(const struct kv_request *request)
+{
+    return request->options & KV_OPT_PEEK || request->op == KV_OP_DU || request->op == KV_OP_LOCKS;
+}
+
 /* A mount sends several requests for one write, so under LFU they must not count as several uses. */
 static void record_use(struct exec *exec, struct inode *inode, bool by_id)
 {
@@ -36,7 +41,7 @@ static void record_use(struct exec *exec, struct inode *inode, bool by_id)
     bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
     if (writes) /* if memory runs out here, the inode may be evicted just before the write */
         (void)buf_append(&exec->store->eviction.request_ids, &inode->id, sizeof inode->id);
-    if (!(evict->policy == EVICT_LFU && by_id && writes) && !(exec->request->options & KV_OPT_PEEK))
+    if (!(evict->policy == EVICT_LFU && by_id && writes) && !only_observes(exec->request))
         evict_record_access(evict, exec->tree, inode);
 }
 

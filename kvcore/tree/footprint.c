@@ -1,0 +1,37 @@
+#include "kvcore/tree/footprint.h"
+
+#include "kvcore/containers/dir.h"
+#include "kvcore/containers/xattr.h"
+
+#include <malloc.h>
+
+/* A pointer in a leaf of the slot's radix map, with the slack of the size classes, and the branches above the leaf. */
+enum { ID_ENTRY_BYTES = 9, ID_SLOT_BYTES = 16 };
+
+static uint64_t block_bytes(const void *block) { return malloc_usable_size((void *)(uintptr_t)block); }
+
+static uint64_t id_map_share(const struct tree *tree, const struct inode *inode)
+{
+    size_t count = tree->slots[id_slot(inode->id) % SLOTS].inodes.count;
+    return inode->id == ROOT_ID ? 0 : ID_ENTRY_BYTES + ID_SLOT_BYTES / count;
+}
+
+static uint64_t expiry_share(const struct tree *tree, const struct inode *inode)
+{
+    const struct expiry_heap *heap = inode_is_dir(inode) ? &tree->expiry.dirs : &tree->expiry.files;
+    return inode->flags & INODE_EXPIRES ? heap->capacity * sizeof *heap->entries / heap->count : 0;
+}
+
+uint64_t footprint_of_inode(const struct tree *tree, const struct inode *inode)
+{
+    const struct inode_ext *ext = inode_ext(inode);
+    uint64_t bytes = block_bytes(inode) + id_map_share(tree, inode);
+    if (ext)
+        bytes += block_bytes(ext) + xattrs_memory_bytes(ext->xattrs) + expiry_share(tree, inode);
+    return bytes + (inode_is_dir(inode) ? dir_memory_bytes(inode_dir(inode)) : 0);
+}
+
+uint64_t footprint_of_name(const struct dentry *name)
+{
+    return name && name->kind == DENTRY_LINK ? block_bytes(inode_link_of(name)) : 0;
+}
