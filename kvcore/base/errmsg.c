@@ -1,5 +1,7 @@
 #include "kvcore/base/errmsg.h"
 
+#include "kvcore/base/redact.h"
+
 #include <stdio.h>
 #include <string.h>
 
@@ -12,6 +14,7 @@ int errmsg_set(struct errmsg *errmsg, int code, const char *format, ...)
     va_start(args, format);
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
+    redact_message(text);
     strcpy(errmsg->text, text);
     return code;
 }
@@ -30,6 +33,7 @@ void errmsg_vappend(struct errmsg *errmsg, const char *format, va_list args)
         return;
     size_t len = strlen(errmsg->text);
     vsnprintf(errmsg->text + len, sizeof errmsg->text - len, format, args);
+    redact_message(errmsg->text);
 }
 
 void errmsg_copy(const struct errmsg *errmsg, char *ret_text, size_t text_bytes)

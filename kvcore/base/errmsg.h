@@ -1,7 +1,8 @@
 /* The human-readable message that accompanies an error code.
  *
  * A function that takes a struct errmsg fills it when it fails; the caller need not initialize it. errmsg_set and
- * errmsg_append do nothing with a NULL errmsg. Text that does not fit is truncated.
+ * errmsg_append do nothing with a NULL errmsg. Text that does not fit is truncated, and the
+ * password of a URL is hidden (redact.h).
  *
  * The struct has 8 KiB, so it belongs on the stack. A struct that exists per connection, request or peer stores its
  * last error in an array of ERROR_TEXT_BYTES, the limit of the protocol, and fills that with errmsg_copy.

@@ -1,5 +1,7 @@
 #include "kvcore/base/utf8.h"
 
+#include "kvcore/base/redact.h"
+
 #include <stdio.h>
 
 /* Returns the length of the first UTF-8 sequence, or 0 if it is invalid (Unicode 15, table 3-7). */
@@ -65,6 +67,7 @@ bool utf8_is_control(struct bytes text, size_t at)
 
 void utf8_escape_message(char *message, size_t capacity)
 {
+    redact_message(message);
     enum { ESCAPE_LEN = 4 };
     struct bytes text = bytes_of(message);
     size_t at = 0;

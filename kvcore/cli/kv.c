@@ -402,7 +402,8 @@ static void list_options(struct option ret_options[OPTIONS_MAX])
 
 static int usage_fail(const char *message, const char *arg)
 {
-    fprintf(stderr, "kv: %s%s\nTry 'kv help'.\n", message, arg);
+    cli_error(&(struct cli){0}, "%s%s", message, arg);
+    fputs("Try 'kv help'.\n", stderr);
     return EXIT_USAGE;
 }
 
@@ -424,7 +425,7 @@ static int unknown_option_fail(const char *arg)
 
 static int timeout_fail(const char *text)
 {
-    fprintf(stderr, "kv: --timeout: '%s' is not a duration: use 10, 10s, 500ms, 5m or 1h\n", text);
+    cli_error(&(struct cli){0}, "--timeout: '%s' is not a duration: use 10, 10s, 500ms, 5m or 1h", text);
     return EXIT_USAGE;
 }
 

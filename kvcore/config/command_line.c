@@ -1,5 +1,6 @@
 #include "kvcore/config/command_line.h"
 
+#include "kvcore/base/redact.h"
 #include "kvcore/base/version.h"
 
 #include <argp.h>
@@ -101,7 +102,9 @@ static void parse(struct option_parser *parser, int argc, char **argv)
         }
     }
     argp_err_exit_status = STATUS_USAGE;
+    FILE *original = redact_stderr_begin(); /* the second pass sees no new syntax errors */
     argp_parse(&argp, argc, argv, 0, NULL, parser);
+    redact_stderr_end(original);
     parser->reads_files = false;
     if (!parser->status)
         argp_parse(&argp, argc, argv, 0, NULL, parser);

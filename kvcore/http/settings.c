@@ -16,7 +16,7 @@ static int parse_listen(const struct setting_input *input, struct errmsg *errmsg
     if (!text[0] || strchr(text, '/') || address_parse_with_port(text, NO_PORT, &address, errmsg) < 0 ||
         address.port == NO_PORT)
         return errmsg_set(errmsg, -EINVAL, "%s takes HOST:PORT, such as 127.0.0.1:9400, not '%s'", input->setting->name,
-                          text);
+                          address_without_login(text));
     *(struct address *)input->field = address;
     return 0;
 }

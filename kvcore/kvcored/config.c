@@ -29,6 +29,9 @@ static int parse_replica_of(const struct setting_input *input, struct errmsg *er
     const char *text = input->text;
     size_t list_len = 0;
     bool has_more = strcmp(text, "none") != 0;
+    if (strchr(text, '@')) /* checked first, because a comma would split the password */
+        return errmsg_set(errmsg, -EINVAL,
+                          "replica-of: the address takes no password: all members of a shard have the same one");
     for (unsigned count = 0; has_more; count++) {
         size_t len = strcspn(text, ",");
         if (count == ADDRESS_NODES_MAX)

@@ -18,7 +18,7 @@ static int parse_store(const struct setting_input *input, struct errmsg *errmsg)
         return rc;
     if (store.kind == ADDRESS_DIRECTORY)
         return errmsg_set(errmsg, -EINVAL, "'%s' is not a server address; write kv://HOST:PORT or kv+unix://PATH",
-                          input->text);
+                          address_without_login(input->text));
     if (store.kind == ADDRESS_TCP && store.path[0])
         return errmsg_set(errmsg, -EINVAL, "%s: a proxy serves a whole store; let its clients name the directory",
                           store.text);

@@ -81,6 +81,8 @@ static int split_host_port(const char *text, char *host, size_t host_bytes, cons
 static int parse_host_port(const char *text, int default_port, struct address *address, struct errmsg *errmsg)
 {
     const char *port = NULL;
+    if (strchr(text, '@'))
+        return errmsg_set(errmsg, -EINVAL, "this address takes no user or password: write HOST:PORT");
     int rc = split_host_port(text, address->host, sizeof address->host, &port, errmsg);
     if (rc < 0)
         return rc;
@@ -175,6 +177,12 @@ static const struct scheme *scheme_at(const char *text, size_t omitted)
 static const char *scheme_of(const struct address *address)
 {
     return schemes[3 * address->is_secure + (address->by_sentinels ? 1 : address->by_hash ? 2 : 0)].text;
+}
+
+const char *address_without_login(const char *text)
+{
+    const char *at = strrchr(text, '@');
+    return at ? at + 1 : text;
 }
 
 bool address_is_tcp(const char *text) { return scheme_at(text, 0); }
@@ -322,6 +330,9 @@ static int parse(const char *text, struct address *address, struct errmsg *errms
     if (rc < 0)
         return rc;
     const char *separator = strstr(text, "://");
+    if (!separator && looks_like_server(text) && strchr(text, '@'))
+        return errmsg_set(errmsg, -EINVAL, "a server is written kv://USER:PASSWORD@%.256s",
+                          address_without_login(text));
     if (!separator && looks_like_server(text))
         return errmsg_set(errmsg, -EINVAL, "a server is written kv://%.256s, and a directory of that name ./%.256s",
                           text, text);

@@ -96,4 +96,7 @@ int address_parse_with_port(const char *text, int default_port, struct address *
 /* Returns whether this host name or IP address is a loopback address (127.0.0.0/8, ::1, localhost). */
 bool address_is_loopback(const char *host);
 
+/* Returns the part of an unparsed address that a message may repeat: what follows any user and password. */
+const char *address_without_login(const char *text);
+
 #endif

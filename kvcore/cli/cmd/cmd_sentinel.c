@@ -161,7 +161,7 @@ static int change_sentinels(struct cli *cli, int argc, char **argv, enum kv_op o
     struct errmsg errmsg;
     args_parse_operands(&args, cli, argc, argv, 1, 1);
     if (member_address_with_port(args.operands[0], KV_SENTINEL_PORT_DEFAULT, address, &errmsg) < 0)
-        args_fail(&args, "%s: %s", args.operands[0], errmsg.text);
+        args_fail(&args, "%s: %s", address_without_login(args.operands[0]), errmsg.text);
     int exit_code = sentinels_find(cli, NULL, SENTINELS_NODE_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;

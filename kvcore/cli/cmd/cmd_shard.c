@@ -113,7 +113,7 @@ static void read_address(const struct args *args, char *text, char address[MEMBE
 {
     struct errmsg errmsg;
     if (member_address_parse(text, address, &errmsg) < 0)
-        args_fail(args, "%s: %s", text, errmsg.text);
+        args_fail(args, "%s: %s", address_without_login(text), errmsg.text);
 }
 
 int run_replicaof(struct cli *cli, int argc, char **argv)
