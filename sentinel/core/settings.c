@@ -78,6 +78,8 @@ static int parse_etcd(const struct setting_input *input, struct errmsg *errmsg)
     char given[SETTINGS_URL_BYTES], address[MEMBER_ADDRESS_BYTES];
     const char *text = input->text, *scheme = strncasecmp(text, "https://", 8) == 0 ? "https://" : "http://";
     text += strncasecmp(text, scheme, strlen(scheme)) == 0 ? strlen(scheme) : 0;
+    if (strchr(text, '@'))
+        return errmsg_set(errmsg, -EINVAL, "an address of etcd takes no login: set etcd-user and etcd-password-file");
     if (strstr(text, "://"))
         return errmsg_set(errmsg, -EINVAL, "etcd is reached over HTTP: write http://HOST:PORT or https://HOST:PORT");
     size_t len = strlen(text);
@@ -150,6 +152,11 @@ static const struct setting rows[] = {
      .default_port = ETCD_PORT_DEFAULT, .help = "the members of the etcd cluster that stores the registers"},
     {"etcd-prefix", SETTING_STRING, FIELD(etcd_prefix), .parse = parse_etcd_prefix, .initial_text = "/kvfs/",
      .help = "the prefix of the registers' keys in etcd"},
+    {"etcd-user", SETTING_STRING, FIELD(etcd_user), .help = "the user as which the sentinel logs in to etcd"},
+    {"etcd-password-file", DAEMON_SETTING_PASSWORD_FILE, FIELD(etcd_password), .parse = daemon_settings_read_password,
+     .help = "the file with that user's password in its first line"},
+    {"etcd-password", SETTING_STRING, FIELD(etcd_password), .flags = SETTING_FILE_ONLY | SETTING_LIVE | SETTING_SECRET,
+     .help = "that user's password; overrides etcd-password-file"},
     {DAEMON_SETTING_LOG_LEVEL(struct settings)},
     {"monitor", SETTING_SECTION, LIST(monitors, monitor_count), .table = &monitor_table, .parse = parse_monitor_name,
      .format = setting_format_string, .help = "the shards that one sentinel monitors"},
@@ -249,6 +256,9 @@ int settings_check(const struct settings *settings, struct errmsg *errmsg)
     if (!settings->dir[0] && !settings->etcd_count)
         return errmsg_set(errmsg, -EINVAL,
                           "the sentinel has nowhere to store its registers: write dir = PATH, or etcd = {HOST:PORT}");
+    if (!settings->etcd_user[0] != !settings->etcd_password[0])
+        return errmsg_set(errmsg, -EINVAL,
+                          "a login to etcd needs both etcd-user and etcd-password-file (or etcd-password)");
     int rc = check_auth(settings, errmsg);
     if (rc == 0)
         rc = http_settings_check(&settings->http, &settings->auth, errmsg);

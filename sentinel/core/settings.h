@@ -49,6 +49,8 @@ struct settings {
     char etcd[SETTINGS_ETCD_MAX][SETTINGS_URL_BYTES]; /* http://HOST:PORT; if set, etcd stores the registers */
     unsigned etcd_count;
     char etcd_prefix[256]; /* of the registers' keys in etcd */
+    char etcd_user[256];   /* "": no login */
+    char etcd_password[PASSWORD_BYTES];
     struct monitor_settings monitors[MONITORS_MAX];
     unsigned monitor_count;
     enum log_level log_level;

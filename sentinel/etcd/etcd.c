@@ -10,7 +10,11 @@
  * anything under the new id.
  *
  * A refresh is an internal call that creates the id and the list if they are missing. It runs at startup, when the
- * watch reports a change to those keys or breaks, and periodically while there is an error.
+ * watch reports a change to those keys or breaks, and periodically.
+ *
+ * A refresh ends with a probe: a write whose condition never holds. etcd checks its alarms, its quota and the user's
+ * permissions as for any write, and commits the probe through its leader, but stores nothing. An etcd that serves reads
+ * and rejects writes is thus reported before a failover needs it.
  */
 #include "sentinel/etcd/etcd.h"
 
@@ -28,6 +32,8 @@ enum {
     CALL_MS = REGISTER_CALL_MS - 50, /* leaves time to deliver the failure */
     CHANGE_MS = 5000,                /* timeout for add and remove */
     RETRY_MS = 250,                  /* delay after a failed refresh */
+    REFRESH_MS = 2000,               /* delay after a successful one */
+    IMPOSSIBLE_REVISION = 1,         /* that of an empty etcd, so no key has it */
 };
 
 enum { READ_ID, READ_SENTINELS, READ_REGISTER }; /* indexes of a transaction's reads */
@@ -42,6 +48,7 @@ struct etcd_call {
     struct etcd_request *request;
     uint64_t adoptions; /* etcd->adoptions when the request was sent */
     bool has_written;   /* a write has been attempted */
+    bool is_probing;    /* a refresh has reached its last step */
     char key[ETCD_KEY_BYTES];
     uint64_t expected;
     struct buf value; /* encoded value of a swap */
@@ -69,7 +76,8 @@ struct etcd {
     uint64_t revision, adoptions; /* revision of the last response that adopt() applied; number of responses applied */
     uv_timer_t timer;             /* starts the next refresh */
     bool refreshing, refresh_again;
-    uint64_t notified_id; /* the id that the watchers were last notified of */
+    bool probe_has_failed; /* successful reads then do not clear the error */
+    uint64_t notified_id;  /* the id that the watchers were last notified of */
     bool closing;
     void (*on_closed)(void *user);
     void *user;
@@ -190,6 +198,14 @@ static void write_sentinels(struct etcd_call *call, const struct etcd_entry *ent
     buf_close(&text);
 }
 
+static void probe(struct etcd_call *call)
+{
+    etcd_layout_register_key(&call->etcd->layout, call->id, "-probe", call->key);
+    call->is_probing = true;
+    call->deadline_ms = uv_now(call->etcd->client.loop) + CALL_MS;
+    write_key(call, call->key, &(struct etcd_entry){.mod_revision = IMPOSSIBLE_REVISION}, bytes_of("probe"));
+}
+
 /* --- handling a response, by kind of call --- */
 
 static void advance_register(struct etcd_call *call, const struct etcd_result *result)
@@ -255,7 +271,7 @@ static void adopt(const struct etcd_call *call, uint64_t revision, uint64_t id, 
     etcd->registers.id = id;
     if (list->count)
         etcd->registers.sentinels = *list;
-    if (id && list->count)
+    if (id && list->count && !etcd->probe_has_failed)
         etcd->registers.last_error[0] = '\0';
     else if (!id && !etcd->registers.last_error[0])
         strcpy(etcd->registers.last_error, "etcd has lost the registers; wait a moment while new ones are created");
@@ -289,6 +305,8 @@ static void advance(struct etcd_call *call, const struct etcd_result *result)
         write_sentinels(call, list_entry, &etcd->registers.sentinels);
     else if (!list_is_valid)
         finish_with_foreign_key(call, etcd->layout.sentinels_key);
+    else if (call->kind == REFRESH && !call->is_probing)
+        probe(call);
     else if (call->kind == REFRESH)
         finish(call, 0, NULL, "");
     else
@@ -300,6 +318,8 @@ static void on_result(void *user, int rc, const struct etcd_result *result, cons
     struct etcd_call *call = user;
     struct etcd *etcd = call->etcd;
     call->request = NULL;
+    if (call->is_probing)
+        etcd->probe_has_failed = rc < 0;
     if (rc < 0) {
         snprintf(etcd->registers.last_error, sizeof etcd->registers.last_error, "%s", reason);
         refresh_in(etcd, RETRY_MS);
@@ -340,7 +360,7 @@ static void refresh_in(struct etcd *etcd, uint64_t delay_ms)
 {
     if (etcd->refreshing)
         etcd->refresh_again = true;
-    else if (!delay_ms || !uv_is_active((uv_handle_t *)&etcd->timer))
+    else if (!uv_is_active((uv_handle_t *)&etcd->timer) || delay_ms < uv_timer_get_due_in(&etcd->timer))
         uv_timer_start(&etcd->timer, on_refresh_due, delay_ms, 0);
 }
 
@@ -351,8 +371,7 @@ static void end_refresh(struct etcd *etcd, int rc, const char *reason)
         return;
     if (rc < 0)
         snprintf(etcd->registers.last_error, sizeof etcd->registers.last_error, "%s", reason);
-    if (rc < 0 || etcd->refresh_again)
-        refresh_in(etcd, rc < 0 ? RETRY_MS : 0);
+    refresh_in(etcd, rc < 0 ? RETRY_MS : etcd->refresh_again ? 0 : REFRESH_MS);
     if (etcd->registers.id && etcd->registers.id != etcd->notified_id) {
         etcd->notified_id = etcd->registers.id;
         notify_watchers(etcd, NULL);

@@ -4,6 +4,10 @@
  * transaction is also sent to the next one, and the first response wins. etcd may therefore receive a transaction
  * several times, even after its callback has fired. The write is applied at most once, because it is conditional on the
  * key's mod_revision. The response may come from a duplicate, however, and then has `written` false.
+ *
+ * Login: with etcd-user, transactions wait until a login has returned a token, which all endpoints accept. A token
+ * expires, and etcd forgets it when it restarts, so a transaction whose token is rejected logs in again and is
+ * repeated. If etcd has authentication disabled, no token is sent until etcd demands one.
  */
 #ifndef KV_SENTINEL_ETCD_ETCD_CLIENT_H
 #define KV_SENTINEL_ETCD_ETCD_CLIENT_H
@@ -13,8 +17,12 @@
 #include "sentinel/etcd/etcd_json.h"
 #include "sentinel/etcd/http.h"
 
+#include <sys/queue.h>
+
 /* One line of a watch stream can contain several values. */
 enum { ETCD_RESPONSE_BYTES_MAX = 16 * REGISTER_VALUE_BYTES_MAX };
+
+struct etcd_request;
 
 struct etcd_endpoint {
     char url[SETTINGS_URL_BYTES];
@@ -27,14 +35,21 @@ struct etcd_client {
     struct etcd_endpoint endpoints[SETTINGS_ETCD_MAX];
     unsigned count;
     uint64_t failures;
+    const struct settings *settings;
+    LIST_HEAD(, etcd_request) requests;
+    struct etcd_request *login; /* NULL unless a login is in flight */
+    bool is_logged_in;
+    uint64_t login_count;     /* successful logins; identifies the current token */
+    struct buf authorization; /* the header with the token, NUL-terminated; empty if there is no token */
+    int login_rc;             /* result of the last login, which is not repeated before login_retry_ms */
+    uint64_t login_retry_ms;
+    char login_error[ERROR_TEXT_BYTES];
 };
-
-struct etcd_request;
 
 /* If rc is 0, `result` is valid. Otherwise `reason` is an error message with advice. Both are borrowed for the call. */
 typedef void etcd_on_result(void *user, int rc, const struct etcd_result *result, const char *reason);
 
-/* Returns -ENOMEM on failure. */
+/* Borrows the settings. Returns -ENOMEM on failure. */
 int etcd_client_init(struct etcd_client *client, uv_loop_t *loop, const struct settings *settings);
 /* All requests must have completed or been cancelled. */
 void etcd_client_close(struct etcd_client *client);
@@ -50,7 +65,9 @@ void etcd_client_cancel(struct etcd_request *request);
 int etcd_client_choose(const struct etcd_client *client, unsigned tried);
 /* Records a failure, so that the endpoint is tried after all others. */
 void etcd_client_avoid(struct etcd_client *client, unsigned endpoint);
-/* Sends a POST to an endpoint. post->url holds only the path. Returns -ENOMEM on failure. */
+/* Returns whether a request needs a token that the client does not have yet. */
+bool etcd_client_needs_login(const struct etcd_client *client);
+/* Sends a POST to an endpoint, with the token. post->url holds only the path. Returns -ENOMEM on failure. */
 int etcd_client_post(struct etcd_client *client, unsigned endpoint, const struct http_post *post,
                      struct http_request **ret_request);
 

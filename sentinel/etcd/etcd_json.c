@@ -12,6 +12,8 @@
 /* gRPC's status codes. */
 enum { GRPC_PERMISSION_DENIED = 7, GRPC_UNAUTHENTICATED = 16 };
 
+enum { TOKEN_BYTES_MAX = 4096 };
+
 /* --- requests: built with printf, because base64 and digits need no escaping --- */
 
 /* Appends `before`, the bytes in base64, and `after`. */
@@ -86,6 +88,18 @@ int etcd_json_encode_watch(struct buf *out, const char *prefix)
     return rc;
 }
 
+int etcd_json_encode_login(struct buf *out, const char *user, const char *password)
+{
+    json_t *login = json_pack("{ssss}", "name", user, "password", password);
+    if (!login)
+        return -EINVAL;
+    char *text = json_dumps(login, JSON_COMPACT);
+    int rc = text ? buf_append(out, text, strlen(text)) : -ENOMEM;
+    free(text);
+    json_decref(login);
+    return rc;
+}
+
 /* --- responses --- */
 
 static json_t *parse(struct bytes json) { return json.len ? json_loadb(json.data, json.len, 0, NULL) : NULL; }
@@ -157,20 +171,54 @@ void etcd_json_close_result(struct etcd_result *result)
         buf_close(&result->entries[i].value);
 }
 
+int etcd_json_decode_login(struct bytes json, struct buf *out)
+{
+    json_t *root = parse(json);
+    const char *token = json_string_value(json_object_get(root, "token"));
+    size_t len = 0;
+    while (token && token[len] > ' ' && token[len] <= '~') /* the token becomes part of a header */
+        len++;
+    int rc = len && !token[len] && len <= TOKEN_BYTES_MAX ? buf_append(out, token, len) : -EPROTO;
+    json_decref(root);
+    return rc;
+}
+
+/* The gRPC code alone does not tell these errors apart, and differs between releases of etcd. */
+static int classify_error(const char *message, uint64_t code)
+{
+    static const struct {
+        const char *text;
+        int rc;
+    } errors[] = {
+        {"database space exceeded", -ENOSPC},
+        {"corrupt cluster", -EIO},
+        {"request is too large", -EFBIG},
+        {"larger than max", -EFBIG},
+        {"user name is empty", -ENOKEY},
+        {"invalid auth token", -ENOKEY},
+        {"revision of auth store is old", -ENOKEY},
+        {"revision in header is old", -ENOKEY},
+        {"authentication failed", -EKEYREJECTED},
+        {"authentication is not enabled", -ENOTSUP},
+        {"permission denied", -EACCES},
+    };
+    for (size_t i = 0; i < sizeof errors / sizeof errors[0]; i++)
+        if (strstr(message, errors[i].text))
+            return errors[i].rc;
+    return code == GRPC_PERMISSION_DENIED ? -EACCES : code == GRPC_UNAUTHENTICATED ? -ENOKEY : -EAGAIN;
+}
+
 int etcd_json_decode_error(struct bytes json, char ret_message[ETCD_MESSAGE_BYTES])
 {
+    static const char common_name[] = "CommonName of client"; /* this error is plain text */
+    if (json.len >= sizeof common_name && memcmp(json.data, common_name, sizeof common_name - 1) == 0) {
+        strcpy(ret_message, "the client certificate has a common name");
+        return -EPERM;
+    }
     json_t *root = parse(json);
     const char *message = json_string_value(json_object_get(root, "message"));
     uint64_t code = get_number(root, "code");
-    int rc = -EAGAIN;
-    if (!message || !code)
-        rc = -EPROTO;
-    else if (strstr(message, "database space exceeded"))
-        rc = -ENOSPC;
-    else if (code == GRPC_PERMISSION_DENIED || code == GRPC_UNAUTHENTICATED || strstr(message, "user name is empty"))
-        rc = -EACCES;
-    else if (strstr(message, "request is too large") || strstr(message, "larger than max"))
-        rc = -EFBIG;
+    int rc = message && code ? classify_error(message, code) : -EPROTO;
     snprintf(ret_message, ETCD_MESSAGE_BYTES, "%s", rc == -EPROTO ? "not a response from etcd 3.4 or later" : message);
     for (char *at = ret_message; *at; at++)
         if (*at < ' ' || *at > '~')

@@ -1,5 +1,6 @@
-/* Encodes and decodes the messages of the JSON gateway (/v3/kv/txn and /v3/watch) of etcd 3.4 and 3.5. Keys and values
- * are base64, 64-bit numbers are strings, and fields with default values are omitted. Does no I/O.
+/* Encodes and decodes the messages of the JSON gateway (/v3/kv/txn, /v3/watch and /v3/auth/authenticate) of etcd 3.4
+ * and 3.5. Keys and values are base64, 64-bit numbers are strings, and fields with default values are omitted. Does no
+ * I/O.
  */
 #ifndef KV_SENTINEL_ETCD_ETCD_JSON_H
 #define KV_SENTINEL_ETCD_ETCD_JSON_H
@@ -34,9 +35,23 @@ int etcd_json_encode_txn(struct buf *out, const struct etcd_txn *txn);
 int etcd_json_decode_txn(struct bytes json, const struct etcd_txn *txn, struct etcd_result *ret_result);
 void etcd_json_close_result(struct etcd_result *result);
 
-/* Decodes a response whose status is not 200, and copies etcd's message. Returns -ENOSPC if etcd's quota is exhausted,
- * -EACCES if it requires authentication, -EFBIG if the request is too large, -EAGAIN if another member may succeed, and
- * -EPROTO if the response is not from etcd. */
+/* Appends a login request. Returns -EINVAL if the user or the password is not UTF-8, or -ENOMEM. */
+int etcd_json_encode_login(struct buf *out, const char *user, const char *password);
+/* Appends the token in the response to a login. Returns -EPROTO or -ENOMEM on failure. */
+int etcd_json_decode_login(struct bytes json, struct buf *out);
+
+/* Decodes a response whose status is not 200, and copies etcd's message. Returns:
+ *
+ *    -ENOSPC        the quota is exhausted (the alarm NOSPACE)
+ *    -EIO           the members' data differs (the alarm CORRUPT)
+ *    -EFBIG         the request is too large
+ *    -ENOKEY        the token is missing or no longer valid
+ *    -EKEYREJECTED  the user or the password is wrong
+ *    -EACCES        the user lacks a permission
+ *    -EPERM         the gateway rejects the name in the client certificate
+ *    -ENOTSUP       a login was sent, but authentication is disabled
+ *    -EAGAIN        another member may succeed
+ *    -EPROTO        the response is not from etcd */
 int etcd_json_decode_error(struct bytes json, char ret_message[ETCD_MESSAGE_BYTES]);
 
 /* Appends a request to watch all keys that start with `prefix`, which must end in '/'. Returns -ENOMEM on failure. */

@@ -78,13 +78,12 @@ static void on_timer(uv_timer_t *timer)
         fail(watch);
         return;
     }
-    /* With this header, a member that has lost its leader cancels the watch and rejects a new one. */
-    struct http_post post = {.url = "/v3/watch",
-                             .body = buf_bytes(&watch->body),
-                             .header = "Grpc-Metadata-Hasleader: true",
-                             .on_line = on_line,
-                             .on_done = on_done,
-                             .user = watch};
+    if (etcd_client_needs_login(watch->client)) { /* the next transaction logs in */
+        stop(watch, RETRY_MS);
+        return;
+    }
+    struct http_post post = {
+        .url = "/v3/watch", .body = buf_bytes(&watch->body), .on_line = on_line, .on_done = on_done, .user = watch};
     stop(watch, CREATE_MS);
     watch->endpoint = (unsigned)etcd_client_choose(watch->client, 0);
     if (etcd_client_post(watch->client, watch->endpoint, &post, &watch->stream) < 0)

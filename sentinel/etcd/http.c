@@ -304,9 +304,11 @@ static bool configure(struct http_request *request)
     CURL *easy = request->easy;
     const struct http_post *post = &request->post;
     /* An empty Expect header saves a round trip before a large body. */
-    if (!add_header(request, "Content-Type: application/json") || !add_header(request, "Expect:") ||
-        (post->header && !add_header(request, post->header)))
+    if (!add_header(request, "Content-Type: application/json") || !add_header(request, "Expect:"))
         return false;
+    for (size_t i = 0; i < sizeof post->headers / sizeof post->headers[0] && post->headers[i]; i++)
+        if (!add_header(request, post->headers[i]))
+            return false;
     curl_easy_setopt(easy, CURLOPT_HTTPHEADER, request->headers);
     curl_easy_setopt(easy, CURLOPT_POSTFIELDSIZE, (long)post->body.len);
     curl_easy_setopt(easy, CURLOPT_POSTFIELDS, post->body.data);

@@ -16,7 +16,7 @@ struct http_request;
 struct http_post {
     const char *url;
     struct bytes body;         /* JSON; borrowed until the request completes or is cancelled */
-    const char *header;        /* extra header as "Name: value", or NULL */
+    const char *headers[2];    /* extra headers as "Name: value", up to the first NULL */
     size_t response_bytes_max; /* the request fails if more than this is buffered */
     /* Optional. Receives each complete line of the response as it arrives; on_done then receives the remainder. */
     void (*on_line)(void *user, struct bytes line);

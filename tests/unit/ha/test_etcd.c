@@ -339,6 +339,13 @@ static void full_etcd_gives_advice_and_remains_readable(void **state)
     }
     assert_non_null(strstr(result.text, "etcdctl compact"));
     assert_int_equal(get(two).rc, 0);
+    /* A sentinel that has nothing to write notices too, and a read does not clear its error. */
+    two->ops->free(two, on_closed, &two);
+    AWAIT(!two);
+    open_registers(&two);
+    AWAIT(strstr(two->last_error, "rejects writes"));
+    assert_int_equal(get(two).rc, 0);
+    assert_true(two->last_error[0]);
 }
 
 /* Gives each test its own key prefix. */

@@ -103,9 +103,28 @@ static void errors_map_to_distinct_codes(void **state)
     assert_string_equal(message, "no?leader");
     assert_int_equal(etcd_json_decode_error(json("{'message':'too many requests','code':8}"), message), -EAGAIN);
     assert_int_equal(etcd_json_decode_error(json("{'message':'database space exceeded','code':8}"), message), -ENOSPC);
-    assert_int_equal(etcd_json_decode_error(json("{'message':'user name is empty','code':3}"), message), -EACCES);
+    assert_int_equal(etcd_json_decode_error(json("{'message':'user name is empty','code':3}"), message), -ENOKEY);
+    assert_int_equal(etcd_json_decode_error(json("{'message':'invalid auth token','code':16}"), message), -ENOKEY);
+    assert_int_equal(etcd_json_decode_error(json("{'message':'permission denied','code':7}"), message), -EACCES);
+    assert_int_equal(etcd_json_decode_error(json("{'message':'corrupt cluster','code':15}"), message), -EIO);
+    assert_int_equal(etcd_json_decode_error(json("CommonName of client sending a request"), message), -EPERM);
     assert_int_equal(etcd_json_decode_error(json("{'message':'request is too large','code':3}"), message), -EFBIG);
     assert_int_equal(etcd_json_decode_error(json("404 page not found"), message), -EPROTO);
+}
+
+static void a_login_is_escaped_and_its_token_cannot_add_a_header(void **state)
+{
+    (void)state;
+    struct buf out = {0};
+    assert_int_equal(etcd_json_encode_login(&out, "user", "\xff"), -EINVAL);
+    assert_int_equal(etcd_json_encode_login(&out, "user", "a\"b"), 0);
+    assert_true(bytes_equal(buf_bytes(&out), json("{'name':'user','password':'a\\'b'}")));
+    out.len = 0;
+    assert_int_equal(etcd_json_decode_login(json("{'token':'a\\r\\nHost: b'}"), &out), -EPROTO);
+    assert_int_equal(etcd_json_decode_login(json("{}"), &out), -EPROTO);
+    assert_int_equal(etcd_json_decode_login(json("{'token':'abc.12'}"), &out), 0);
+    assert_true(bytes_equal(buf_bytes(&out), bytes_of("abc.12")));
+    buf_close(&out);
 }
 
 static void watch_responses_list_their_keys(void **state)
@@ -147,6 +166,7 @@ int main(void)
         cmocka_unit_test(mismatched_response_is_not_mistaken_for_an_absent_key),
         cmocka_unit_test(truncated_responses_are_rejected_and_bit_flips_are_harmless),
         cmocka_unit_test(errors_map_to_distinct_codes),
+        cmocka_unit_test(a_login_is_escaped_and_its_token_cannot_add_a_header),
         cmocka_unit_test(watch_responses_list_their_keys),
         cmocka_unit_test(foreign_values_are_rejected_as_id_or_sentinel_list),
     };
