@@ -22,7 +22,6 @@ static const struct setting common_rows[] = {
      .help = "require the password in the first line of FILE"},
     {"second-password-file", DAEMON_SETTING_PASSWORD_FILE, FIELD(second_password), .parse = parse_second_password,
      .help = "also accept the password in FILE, while the password is being changed"},
-    /* Not resolved with credential_path: edits of the file would not reach systemd's copy. */
     {"users-file", SETTING_PATH, FIELD(users_path),
      .help = "the store's users, each with a password and permissions; see kv passwd"},
     {0},

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/log.h"
+#include "kvcore/config/credential.h"
 #include "kvcore/os/file_stamp.h"
 
 #include <errno.h>
@@ -28,6 +29,7 @@ struct users_file {
     uint64_t writer_until_ms; /* end of the wait for an active writer, or 0 if none is known */
     bool needs_reread;        /* read the file again even if its stamp is unchanged */
     bool read_failed;
+    bool copy_is_outdated;    /* see credential.h */
     struct errmsg last_error; /* the last error logged, or "" if the file is valid */
     users_file_on_change *on_change;
     void *owner;
@@ -42,7 +44,8 @@ struct users_file {
 /* Opens with O_NONBLOCK, so that a FIFO without a writer cannot block the loop. */
 static int read_text(const char *path, struct buf *text, struct errmsg *errmsg)
 {
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    char credential[PATH_MAX];
+    int fd = open(credential_path(path, credential), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
     int rc = fd < 0 ? -errno : lseek(fd, 0, SEEK_SET) < 0 ? -ESPIPE : buf_read_all(text, fd, USERS_FILE_BYTES_MAX);
     if (fd >= 0)
         close(fd);
@@ -77,6 +80,15 @@ static int install_table(struct users_file *file, struct buf *text, struct errms
 }
 
 /* --- change detection --- */
+
+static const char outdated_copy[] = "only root may read the users file, and it has changed since systemd copied it: "
+                                    "run `systemctl reload` on this service";
+
+static bool update_stamp(struct users_file *file)
+{
+    char credential[PATH_MAX];
+    return file_stamp_update(&file->stamp, credential_path(file->path, credential));
+}
 
 /* Returns whether inotify has reported a change to the file. The stamp alone is not enough, because two changes within
  * one tick of the file system's clock may leave it unchanged. */
@@ -134,7 +146,7 @@ static void reload(struct users_file *file, bool is_stable)
 static bool reload_if_changed(struct users_file *file)
 {
     bool has_changed = drain_events(file);
-    has_changed |= file_stamp_update(&file->stamp, file->path);
+    has_changed |= update_stamp(file);
     if (has_changed)
         reload(file, false);
     return has_changed;
@@ -148,6 +160,10 @@ static void on_timer(uv_timer_t *timer)
     struct users_file *file = timer->data;
     if (!reload_if_changed(file) && (file->needs_reread || file->read_failed))
         reload(file, true);
+    bool was_outdated = file->copy_is_outdated;
+    file->copy_is_outdated = credential_is_outdated(file->path);
+    if (file->copy_is_outdated && !was_outdated)
+        log_warning("%s: %s", file->path, outdated_copy);
 }
 
 static void on_events(uv_poll_t *watch, int status, int events)
@@ -156,7 +172,7 @@ static void on_events(uv_poll_t *watch, int status, int events)
     (void)status, (void)events;
     if (!drain_events(file))
         return;
-    file_stamp_update(&file->stamp, file->path);
+    update_stamp(file);
     reload(file, false);
 }
 
@@ -201,7 +217,7 @@ int users_file_new(uv_loop_t *loop, const char *path, users_file_on_change *on_c
     snprintf(file->path, sizeof file->path, "%s", path);
     file->on_change = on_change;
     file->owner = owner;
-    file_stamp_update(&file->stamp, path);
+    update_stamp(file);
     int rc = read_text(path, &file->text, errmsg);
     if (rc == 0)
         rc = parse(path, &file->text, &file->users, errmsg);
@@ -234,4 +250,7 @@ void users_file_free(struct users_file *file)
 
 const struct users *users_file_table(const struct users_file *file) { return file ? file->users : NULL; }
 
-const char *users_file_error(const struct users_file *file) { return file ? file->last_error.text : ""; }
+const char *users_file_error(const struct users_file *file)
+{
+    return !file ? "" : file->copy_is_outdated ? outdated_copy : file->last_error.text;
+}

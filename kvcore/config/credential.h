@@ -1,12 +1,20 @@
-/* Finds systemd's copy of a file that only root may read, for a daemon that runs as another user. */
+/* Finds the copy of a file that only root may read, for a daemon that systemd runs as another user.
+ *
+ * The shipped units copy /etc/kvfs/NAME to $KVFS_COPIES/etc/kvfs/NAME at each start and reload. A unit with
+ * LoadCredential=kvfs:/etc/kvfs has it as $CREDENTIALS_DIRECTORY/kvfs_NAME (systemd.exec(5)); systemd limits those
+ * copies to 1 MB in total, and never renews them.
+ */
 #ifndef KV_CONFIG_CREDENTIAL_H
 #define KV_CONFIG_CREDENTIAL_H
 
 #include <limits.h>
+#include <stdbool.h>
 
-/* Returns the path to open: `path` itself or, if this process may not read it, the path of systemd's copy, which is
- * written to ret_copy. A unit with LoadCredential=kvfs:/etc/kvfs finds /etc/kvfs/password as kvfs_password
- * in $CREDENTIALS_DIRECTORY (systemd.exec(5)). */
+/* Returns the path to open: `path` itself or, if this process may not read it, the path of its copy, which is written
+ * to ret_copy. */
 const char *credential_path(const char *path, char ret_copy[PATH_MAX]);
+
+/* Returns whether a copy is read instead of `path`, and the file has changed since the copy was made. */
+bool credential_is_outdated(const char *path);
 
 #endif

@@ -181,7 +181,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     fails grep wrongsecret "$T/last.out"
 }
 
-@test "under systemd, a node reads root-only files from the unit's credentials" {
+@test "a node reads root-only files from the credentials of a unit with LoadCredential" {
     [ "$(id -u)" -eq 0 ] || skip "only root can start a node as another user"
     mkdir "$T/kvfs" "$T/credentials"
     echo sesame >"$T/kvfs/password"
