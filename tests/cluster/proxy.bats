@@ -188,3 +188,12 @@ holder_is_at() { on "$1" --json clients | jq -e 'any(.locks == 1 and .state == "
     start_proxy p --eject "$(hash_of a b c)"
     check eject "kv://$(address_of b)" "${NODE_PID[b]}"
 }
+
+@test "the manual's haproxy configuration is valid, and closes the connections of a proxy that is down" {
+    local haproxy
+    haproxy=$(PATH=$PATH:/usr/sbin command -v haproxy) || skip "there is no haproxy: run scripts/install"
+    sed -n '/^    listen kvfs/,/^$/ { s/p[12]:/127.0.0.1:/; p }' "$KV_TOP/docs/operating/clusters.md" >"$T/haproxy.cfg"
+    "$haproxy" -c -f "$T/haproxy.cfg"
+    # default-server applies only to the servers after it.
+    grep -m1 'server .* check\|default-server' "$T/haproxy.cfg" | grep -q 'on-marked-down shutdown-sessions'
+}
