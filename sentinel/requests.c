@@ -312,6 +312,36 @@ static void on_vote_request(struct sentinel_conn *client, const struct message *
     send_bytes(client, message->id, rc, &bytes);
 }
 
+/* Sends the reply to `advice`, with the value of CLUSTER_CREATION_REGISTER if it could be read. */
+static void on_creation(void *user, int rc, const struct register_value *value, const char *reason)
+{
+    struct pending_reply *pending = user;
+    struct sentinel_conn *client = pending->client;
+    (void)reason; /* the other findings cover a register that cannot be read */
+    if (client && !client->sentinel->closing) {
+        const struct message message = {.id = pending->id, .request = {.op = KV_OP_ADVICE}};
+        struct kv_fields fields = begin_fields(client->sentinel);
+        health_check_creation(rc == 0 ? value->bytes : bytes_of(""), &fields);
+        status_add_rows(client->sentinel, &message.request, pending->only, &fields);
+        send_fields(client, &message, &fields);
+    }
+    pending_free(pending);
+}
+
+/* Reads the register for each request, so that a check right after `kv cluster create` does not see an old value. Skips
+ * the read while the registers fail, because the reply would only be delayed. */
+static void on_advice(struct sentinel_conn *client, uint32_t id, const struct monitor_io *only)
+{
+    struct registers *registers = client->sentinel->registers;
+    struct pending_reply *pending = pending_new(client, id);
+    if (!pending)
+        return;
+    pending->only = only;
+    if (!client->sentinel->discovery.has_read ||
+        registers->ops->get(registers, CLUSTER_CREATION_REGISTER, on_creation, pending) < 0)
+        on_creation(pending, KV_BUSY, NULL, NULL);
+}
+
 static void on_status_request(struct sentinel_conn *client, const struct message *message)
 {
     struct bytes name = is_cluster_name(client->sentinel, message->request.name) ? bytes_of("") : message->request.name;
@@ -320,6 +350,10 @@ static void on_status_request(struct sentinel_conn *client, const struct message
     if (name.len && !only)
         return;
     sentinel_peers_sync_list(client->sentinel);
+    if (message->request.op == KV_OP_ADVICE) {
+        on_advice(client, message->id, only);
+        return;
+    }
     status_add_rows(client->sentinel, &message->request, only, &fields);
     send_fields(client, message, &fields);
 }

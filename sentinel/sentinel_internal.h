@@ -37,6 +37,7 @@ struct discovery {
 struct pending_reply {
     struct sentinel_conn *client; /* NULL if the connection has closed */
     uint32_t id;
+    const struct monitor_io *only; /* for `advice`: the shard that the request names, or NULL */
     LIST_ENTRY(pending_reply) list;
 };
 

@@ -35,6 +35,7 @@ void sentinel_peers_build_reply(struct sentinel *sentinel, const struct vote_req
         return;
     ret_vote->host = host_id();
     ret_vote->time_ms = sentinel_wall_ms();
+    ret_vote->tls_expiry = tls_expiry_earlier(auth_tls_expiry(sentinel->auth), tls_expiry_of(sentinel->login.tls));
     memcpy(ret_vote->last_error, sentinel->registers->last_error, sizeof ret_vote->last_error);
     for (uint32_t i = 0; i < sentinel->settings->monitor_count; i++)
         vote_reply_add_name(ret_vote, sentinel->settings->monitors[i].name);

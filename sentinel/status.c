@@ -110,14 +110,18 @@ void status_add_rows(struct sentinel *sentinel, const struct kv_request *request
     bool are_safe = request->op == KV_OP_ADVICE && health_check_sentinels(&sentinel->peer_table, fields);
     for (uint32_t i = 0; i < sentinel->monitor_count; i++) {
         const struct monitor *monitor = &sentinel->monitors[i]->monitor;
-        if (only ? monitor != &only->monitor : sentinel->monitors[i]->is_retired || monitor_is_inactive(monitor))
+        if (only ? monitor != &only->monitor : sentinel->monitors[i]->is_retired)
             continue;
-        if (request->op == KV_OP_SHARDS)
+        if (!only && monitor_is_inactive(monitor)) {
+            if (request->op == KV_OP_ADVICE)
+                health_check_certificates(monitor, fields);
+        } else if (request->op == KV_OP_SHARDS) {
             add_shard(monitor, fields);
-        else if (request->op == KV_OP_NODES)
+        } else if (request->op == KV_OP_NODES) {
             add_nodes(monitor, fields);
-        else if (request->op == KV_OP_ADVICE)
+        } else if (request->op == KV_OP_ADVICE) {
             health_check_shard(monitor, &sentinel->peer_table, are_safe, clock_now_ms(), fields);
+        }
     }
 }
 

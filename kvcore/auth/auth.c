@@ -355,6 +355,8 @@ static void on_users(void *owner, const struct users *users)
 
 const struct users *auth_users(const struct auth *auth) { return users_file_table(auth->users_file); }
 
+struct tls_expiry auth_tls_expiry(const struct auth *auth) { return tls_expiry_of(auth->tls); }
+
 void auth_add_info(const struct auth *auth, uint64_t connections, uint64_t connections_max, struct kv_fields *fields)
 {
     fields_gauge(fields, "clients.connections", connections, "Open connections.");

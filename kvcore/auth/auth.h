@@ -26,6 +26,7 @@
 #include "kvcore/auth/observation.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/net/conn.h"
+#include "kvcore/tls/link.h"
 
 #include <sys/queue.h>
 
@@ -153,6 +154,9 @@ bool auth_has_tls(const struct auth *auth);
 
 /* Returns whether the connection's descriptor is among those that are reserved below RLIMIT_NOFILE. */
 bool auth_is_near_file_limit(const struct conn *conn);
+
+/* Returns when the certificate for incoming connections, or one that it depends on, expires. */
+struct tls_expiry auth_tls_expiry(const struct auth *auth);
 
 /* Adds the authentication counters to the section `clients` of `info`. */
 void auth_add_info(const struct auth *auth, uint64_t connections, uint64_t connections_max, struct kv_fields *fields);

@@ -221,6 +221,7 @@ static void log_data_directory(const char *dir)
 static void pause_clients(void *server, bool paused) { server_pause_requests(server, paused); }
 static void close_clients(void *server) { server_close_clients(server); }
 static void on_lease_restored(void *server) { server_lease_restored(server); }
+static struct tls_expiry find_tls_expiry(void *server) { return server_tls_expiry(server); }
 static void use_lease(void *server, bool (*holds)(void *user), void *user) { server_use_lease(server, holds, user); }
 
 static void on_replication_error(void *user, const char *text)
@@ -237,7 +238,7 @@ static void on_replication_error(void *user, const char *text)
 static int open_replication(struct kvcored *daemon, const struct config *config)
 {
     const struct replication_server server = {daemon->server,    pause_clients,        close_clients, use_lease,
-                                              on_lease_restored, on_replication_error, daemon};
+                                              on_lease_restored, on_replication_error, daemon,        find_tls_expiry};
     uint32_t lease_ms = config->primary_lease_ms ? config->primary_lease_ms : config->replica_timeout_ms;
     const struct replication_options options = {
         .replica_of = config->replica_of,

@@ -100,6 +100,8 @@ static void on_users(void *owner, const struct users *users)
 
 static const struct auth_events auth_events = {.on_admit = on_admit, .on_users = on_users, .server_kind = "node"};
 
+struct tls_expiry server_tls_expiry(const struct server *server) { return auth_tls_expiry(server->auth); }
+
 int server_configure_auth(struct server *server, const struct auth_config *settings, struct errmsg *errmsg)
 {
     server->store->options.needs_login = settings->password[0];

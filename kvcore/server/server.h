@@ -30,6 +30,8 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
 /* Enables authentication. Until this is called, the server admits every client. Returns a negative error and sets
  * `errmsg` on failure. */
 int server_configure_auth(struct server *server, const struct auth_config *settings, struct errmsg *errmsg);
+/* See auth_tls_expiry. */
+struct tls_expiry server_tls_expiry(const struct server *server);
 
 /* Changes the connection limit. Connections that are already open stay open. */
 void server_set_connections_max(struct server *server, uint32_t count);

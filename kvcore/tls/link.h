@@ -44,14 +44,38 @@ struct tls_link_ops {
     void (*free)(struct tls_link *link);
 };
 
+/* Part of `error` if either side has rejected a certificate as expired. The health checks match it. */
+#define TLS_EXPIRED_TEXT "expired"
+
+enum tls_part { TLS_PART_CERTIFICATE, TLS_PART_INTERMEDIATE, TLS_PART_AUTHORITY };
+
+/* When new connections start to fail, and which certificate of the chain is the first to expire. */
+struct tls_expiry {
+    int64_t at_s; /* Unix time; 0 for never */
+    enum tls_part part;
+};
+
+static inline struct tls_expiry tls_expiry_earlier(struct tls_expiry a, struct tls_expiry b)
+{
+    return !b.at_s || (a.at_s && a.at_s <= b.at_s) ? a : b;
+}
+
 /* A TLS context: the certificate and CAs for either client or server connections. Not thread-safe. */
 struct tls {
     /* Creates a link, which may outlive `tls`. For a client, `host` is the name or address that the server's
      * certificate must match; a server passes NULL. Returns -ENOMEM, or -EINVAL if `host` is not a valid name. */
     int (*link_new)(struct tls *tls, const char *host, struct tls_link **ret_link);
     void (*free)(struct tls *tls);
+    /* Loads renewed files, at most once per second, and returns the expiry of those in use. */
+    struct tls_expiry (*expiry)(struct tls *tls);
     int64_t expires_s; /* expiry of the current certificate in Unix time, or 0 without a certificate */
 };
+
+/* Accepts NULL. */
+static inline struct tls_expiry tls_expiry_of(struct tls *tls)
+{
+    return tls ? tls->expiry(tls) : (struct tls_expiry){0};
+}
 
 /* Accepts NULL. */
 static inline void tls_free(struct tls *tls)

@@ -28,6 +28,9 @@ struct tls_state {
     SSL_CTX *context;
     struct errmsg last_error; /* error of the last load attempt, or "" */
     time_t last_attempt_s;
+    struct tls_expiry expiry; /* of `context`; valid if has_expiry is set */
+    bool has_expiry;
+    time_t expiry_checked_s;
 };
 
 /* --- loading --- */
@@ -96,13 +99,6 @@ static int check_dates(const struct tls_state *state, SSL_CTX *context, struct e
         log_warning("%s", errmsg->text);
     errmsg->text[0] = '\0';
     return 0;
-}
-
-static int64_t expiry_of(SSL_CTX *context)
-{
-    const X509 *certificate = SSL_CTX_get0_certificate(context);
-    struct tm parts;
-    return certificate && ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &parts) ? timegm(&parts) : 0;
 }
 
 /* Verifies a server's chain against the system's CAs. Parsing the system's CA bundle takes longer than many handshakes,
@@ -181,7 +177,8 @@ static int load(struct tls_state *state, struct errmsg *errmsg)
     if (rc < 0)
         return rc;
     state->context = context;
-    state->tls.expires_s = expiry_of(context);
+    state->tls.expires_s = tls_expiry_of_certificate(SSL_CTX_get0_certificate(context));
+    state->has_expiry = false;
     return 0;
 }
 
@@ -189,9 +186,11 @@ static int load(struct tls_state *state, struct errmsg *errmsg)
 
 static bool files_have_changed(struct tls_state *state)
 {
+    char credential[PATH_MAX];
     bool changed = false;
     for (int i = 0; i < FILES; i++)
-        changed |= state->paths[i][0] && file_stamp_update(&state->stamps[i], state->paths[i]);
+        changed |=
+            state->paths[i][0] && file_stamp_update(&state->stamps[i], credential_path(state->paths[i], credential));
     return changed;
 }
 
@@ -218,6 +217,19 @@ static int new_link(struct tls *tls, const char *host, struct tls_link **ret_lin
     return tls_link_new(state->context, host, ret_link);
 }
 
+/* The chain is examined only on demand, because that verifies signatures and would slow down the start of `kv`. */
+static struct tls_expiry find_expiry(struct tls *tls)
+{
+    struct tls_state *state = (struct tls_state *)tls;
+    if (state->expiry_checked_s != time(NULL))
+        reload(state);
+    state->expiry_checked_s = time(NULL);
+    if (!state->has_expiry)
+        state->expiry = tls_expiry_of_context(state->context, state->paths[CA][0]);
+    state->has_expiry = true;
+    return state->expiry;
+}
+
 static void free_state(struct tls *tls)
 {
     SSL_CTX_free(((struct tls_state *)tls)->context);
@@ -229,7 +241,7 @@ int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls 
     struct tls_state *state = calloc(1, sizeof *state);
     if (!state)
         return errmsg_set(errmsg, -ENOMEM, "cannot load the certificates: out of memory");
-    state->tls = (struct tls){.link_new = new_link, .free = free_state};
+    state->tls = (struct tls){.link_new = new_link, .free = free_state, .expiry = find_expiry};
     state->settings = *settings;
     state->side = side;
     bool has_other = side == TLS_CLIENT && settings->client_cert[0];

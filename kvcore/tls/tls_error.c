@@ -75,7 +75,7 @@ bool tls_error_dates(const X509 *certificate, struct errmsg *errmsg)
     bool is_early = X509_cmp_current_time(X509_get0_notBefore(certificate)) > 0;
     if (!is_early && X509_cmp_current_time(X509_get0_notAfter(certificate)) > 0)
         return false;
-    errmsg_set(errmsg, KV_TLS, is_early ? "it is not valid before " : "it expired on ");
+    errmsg_set(errmsg, KV_TLS, is_early ? "it is not valid before " : "it " TLS_EXPIRED_TEXT " on ");
     add_time(errmsg, is_early ? X509_get0_notBefore(certificate) : X509_get0_notAfter(certificate));
     errmsg_append(errmsg, is_early ? "; check the clocks" : "; renew it");
     return true;
@@ -125,7 +125,7 @@ static const char *describe_alert(int reason, bool is_server)
 {
     switch (reason) {
     case SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED:
-        return "it has expired; renew it";
+        return "it has " TLS_EXPIRED_TEXT "; renew it";
     case SSL_R_TLSV1_ALERT_UNKNOWN_CA:
         return "unknown authority; its tls-ca-cert-file must have that authority's certificate";
     case SSL_R_TLSV1_ALERT_DECRYPT_ERROR:

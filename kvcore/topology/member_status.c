@@ -44,7 +44,11 @@ int member_status_encode(struct buf *out, const struct member_status *status)
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, status->priority, status->min_in_sync, status->register_unreachable, status->host,
                             (uint64_t)status->time_ms, status->process, status->is_loading);
-    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(status->address));
+    if (rc == 0)
+        rc = peer_codec_put_bytes(out, bytes_of(status->address));
+    if (rc == 0)
+        rc = PEER_CODEC_PUT(out, status->used_bytes, status->max_bytes, status->max_is_derived);
+    return rc < 0 ? rc : peer_codec_put_expiry(out, status->tls_expiry);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -71,5 +75,11 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
     ret_status->process = decode_varint(&decode);
     ret_status->is_loading = decode_varint_to(&decode, 1);
     peer_codec_get_text(&decode, ret_status->address, MEMBER_ADDRESS_BYTES);
+    if (!peer_codec_has_more(&decode))
+        return peer_codec_end(&decode);
+    ret_status->used_bytes = decode_varint(&decode);
+    ret_status->max_bytes = decode_varint(&decode);
+    ret_status->max_is_derived = decode_varint_to(&decode, 1);
+    ret_status->tls_expiry = peer_codec_get_expiry(&decode);
     return peer_codec_end(&decode);
 }

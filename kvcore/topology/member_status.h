@@ -5,6 +5,7 @@
 #ifndef KV_TOPOLOGY_MEMBER_STATUS_H
 #define KV_TOPOLOGY_MEMBER_STATUS_H
 
+#include "kvcore/tls/link.h"
 #include "kvcore/topology/membership.h"
 
 enum shard_role { ROLE_NONE, ROLE_REPLICA, ROLE_PRIMARY };
@@ -44,6 +45,10 @@ struct member_status {
     uint64_t process;
     bool is_loading;                    /* it is still loading, so it cannot report yet whether it belongs to a shard */
     char address[MEMBER_ADDRESS_BYTES]; /* where the sender of the request can reach it; "" if unknown */
+    /* For health checks; all 0 from a release that does not send them: */
+    uint64_t used_bytes, max_bytes; /* its data and its memory limit */
+    bool max_is_derived;            /* the limit follows the available memory, because maxmemory is not set */
+    struct tls_expiry tls_expiry;
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

@@ -18,6 +18,11 @@ int peer_codec_put_bytes(struct buf *out, struct bytes bytes)
     return rc < 0 ? rc : buf_append(out, bytes.data, bytes.len);
 }
 
+int peer_codec_put_expiry(struct buf *out, struct tls_expiry expiry)
+{
+    return PEER_CODEC_PUT(out, expiry.at_s < 0 ? 1 : (uint64_t)expiry.at_s, expiry.part);
+}
+
 struct decode peer_codec_begin(struct bytes bytes)
 {
     struct decode decode = {bytes.data, bytes.data + bytes.len, false};
@@ -36,4 +41,10 @@ void peer_codec_get_text(struct decode *decode, char *ret_text, size_t text_byte
     if (text.len)
         memcpy(ret_text, text.data, text.len);
     ret_text[text.len] = '\0';
+}
+
+struct tls_expiry peer_codec_get_expiry(struct decode *decode)
+{
+    int64_t at_s = (int64_t)decode_varint_to(decode, INT64_MAX);
+    return (struct tls_expiry){at_s, (enum tls_part)decode_varint_to(decode, TLS_PART_AUTHORITY)};
 }

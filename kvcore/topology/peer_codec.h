@@ -9,6 +9,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/varint.h"
+#include "kvcore/tls/link.h"
 
 #include <errno.h>
 
@@ -17,6 +18,7 @@ enum { PEER_CODEC_VERSION = 1 };
 /* Each function appends to `out`, and returns -ENOMEM on failure. */
 int peer_codec_put_numbers(struct buf *out, const uint64_t *numbers, size_t count);
 int peer_codec_put_bytes(struct buf *out, struct bytes bytes);
+int peer_codec_put_expiry(struct buf *out, struct tls_expiry expiry);
 
 /* Appends the arguments after `out` as varints. */
 #define PEER_CODEC_PUT(out, ...)                                                                                       \
@@ -27,6 +29,7 @@ int peer_codec_put_bytes(struct buf *out, struct bytes bytes);
 struct decode peer_codec_begin(struct bytes bytes);
 /* Reads a byte string as a C string. Sets decode->bad if the bytes contain a NUL or do not fit with a terminator. */
 void peer_codec_get_text(struct decode *decode, char *ret_text, size_t text_bytes);
+struct tls_expiry peer_codec_get_expiry(struct decode *decode);
 
 static inline bool peer_codec_has_more(const struct decode *decode) { return !decode->bad && decode->at < decode->end; }
 

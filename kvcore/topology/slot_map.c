@@ -319,3 +319,23 @@ int slot_map_decode(struct bytes bytes, struct slot_map **ret_map)
         *ret_map = map;
     return rc;
 }
+
+/* --- an unfinished creation: the number of shards, and the command as a byte string --- */
+
+int cluster_creation_encode(struct buf *out, const struct cluster_creation *creation)
+{
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, creation->shard_count);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, creation->command);
+}
+
+int cluster_creation_decode(struct bytes bytes, struct cluster_creation *ret_creation)
+{
+    if (!bytes.len)
+        return -EPROTO;
+    struct decode decode = peer_codec_begin(bytes);
+    ret_creation->shard_count = (uint32_t)decode_varint_to(&decode, SHARDS_MAX);
+    ret_creation->command = decode_bytes(&decode);
+    for (size_t i = 0; i < ret_creation->command.len; i++)
+        decode.bad |= ret_creation->command.data[i] < ' ' || ret_creation->command.data[i] > '~';
+    return peer_codec_end(&decode);
+}

@@ -21,7 +21,15 @@
 #include "kvcore/base/slot.h"
 #include "kvcore/topology/membership.h"
 
-#define CLUSTER_REGISTER "cluster"
+#define CLUSTER_REGISTER          "cluster"
+#define CLUSTER_CREATION_REGISTER "cluster.creation"
+
+/* The value of CLUSTER_CREATION_REGISTER while `kv cluster create` has not finished; otherwise that register is empty.
+ * The map alone cannot tell: after each step it is that of a valid, smaller cluster. */
+struct cluster_creation {
+    uint32_t shard_count;
+    struct bytes command; /* the command line that completes the cluster, in printable ASCII; borrowed */
+};
 
 struct map_shard {
     uint32_t number; /* 1..SHARD_NUMBER_MAX */
@@ -82,6 +90,11 @@ void slot_map_end_migration(struct slot_map *map, uint32_t shard, bool done);
 int slot_map_encode(struct buf *out, const struct slot_map *map);
 /* Decodes a new map, which the caller frees. Returns -EPROTO if the bytes are invalid, or -ENOMEM. */
 int slot_map_decode(struct bytes bytes, struct slot_map **ret_map);
+
+/* Appends to `out`. Returns -ENOMEM on failure. */
+int cluster_creation_encode(struct buf *out, const struct cluster_creation *creation);
+/* Returns -EPROTO if the bytes are empty or invalid. */
+int cluster_creation_decode(struct bytes bytes, struct cluster_creation *ret_creation);
 
 /* Writes the name under which sentinels monitor a shard of a cluster, such as "shard-7". */
 void slot_map_shard_name(uint32_t shard, char ret_name[REGISTER_NAME_BYTES]);

@@ -36,6 +36,7 @@ struct replication_server {
     void (*on_lease_renewed)(void *server);
     void (*on_error)(void *user, const char *text); /* fatal error: the node must stop */
     void *user;
+    struct tls_expiry (*tls_expiry)(void *server);
 };
 
 struct replication_options {

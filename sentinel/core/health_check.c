@@ -1,12 +1,17 @@
 #include "sentinel/core/health_check.h"
 
+#include "kvcore/text/progress.h"
+#include "kvcore/topology/slot_map.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <time.h>
 
-enum { CLOCK_SKEW_MS = 2000 };
+enum { CLOCK_SKEW_MS = 2000, EXPIRY_WARNING_S = 14 * 24 * 3600 };
 
-enum health_level { LEVEL_OK, LEVEL_WARNING, LEVEL_DANGER };
+/* A fault is a danger that needs no further failure: something is broken now. */
+enum health_level { LEVEL_OK, LEVEL_WARNING, LEVEL_DANGER, LEVEL_FAULT };
 
 struct health_report {
     struct kv_fields *fields;
@@ -14,20 +19,60 @@ struct health_report {
     bool is_safe;
 };
 
+static void add_row(struct health_report *report, enum health_level level, struct bytes text)
+{
+    static const char *const levels[] = {"ok", "warning", "danger", "danger"};
+    fields_row(report->fields);
+    fields_bytes(report->fields, "name", bytes_of(report->name));
+    fields_bytes(report->fields, "level", bytes_of(levels[level]));
+    fields_bytes(report->fields, "text", text);
+    if (level == LEVEL_FAULT)
+        fields_number(report->fields, "fault", 1);
+    report->is_safe &= level < LEVEL_DANGER;
+}
+
 __attribute__((format(printf, 3, 4))) static void add_finding(struct health_report *report, enum health_level level,
                                                               const char *format, ...)
 {
-    static const char *const levels[] = {"ok", "warning", "danger"};
     char text[2 * ERROR_TEXT_BYTES];
     va_list args;
     va_start(args, format);
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
-    fields_row(report->fields);
-    fields_bytes(report->fields, "name", bytes_of(report->name));
-    fields_bytes(report->fields, "level", bytes_of(levels[level]));
-    fields_bytes(report->fields, "text", bytes_of(text));
-    report->is_safe &= level != LEVEL_DANGER;
+    add_row(report, level, bytes_of(text));
+}
+
+/* `kind` is "node" or "sentinel", and `time_ms` is its wall clock. */
+static void check_expiry(struct health_report *report, const char *kind, const char *address, struct tls_expiry expiry,
+                         int64_t time_ms)
+{
+    static const char *const parts[] = {"the certificate", "an intermediate certificate",
+                                        "the authority's certificate"};
+    char date[32] = "";
+    struct tm fields;
+    if (!expiry.at_s || expiry.at_s - time_ms / 1000 > EXPIRY_WARNING_S)
+        return;
+    if (gmtime_r(&(time_t){expiry.at_s}, &fields))
+        strftime(date, sizeof date, "%Y-%m-%d %H:%M UTC", &fields);
+    bool has_expired = expiry.at_s <= time_ms / 1000;
+    add_finding(
+        report, has_expired ? LEVEL_FAULT : LEVEL_WARNING,
+        "%s of the %s %s %s on %s, %s new TLS connections fail, also those of a failover: renew %s", parts[expiry.part],
+        kind, address, has_expired ? "expired" : "expires", date, has_expired ? "so" : "after which",
+        expiry.part == TLS_PART_AUTHORITY ? "it in tls-ca-cert-file" : "it in tls-cert-file or tls-client-cert-file");
+}
+
+/* `error` is why the replica or sentinel does not reply, and `removal` the command that removes it. */
+static void add_unreachable(struct health_report *report, const char *kind, const char *address, const char *error,
+                            const char *removal)
+{
+    if (strstr(error, TLS_EXPIRED_TEXT))
+        add_finding(report, LEVEL_FAULT, "the %s %s is unreachable (%s): renew the expired certificate", kind, address,
+                    error);
+    else
+        add_finding(report, LEVEL_WARNING,
+                    "the %s %s does not reply (%s): start it, or run `%s` if it is permanently gone", kind, address,
+                    error, removal);
 }
 
 static void check_clock(struct health_report *report, const char *address, int64_t ahead_ms)
@@ -86,8 +131,9 @@ static struct availability count_available(const struct sentinel_peers *peers, c
     return available;
 }
 
+/* `error_level` applies if the sentinel cannot use the registers. */
 static void check_peer(struct health_report *report, const struct sentinel_peers *peers,
-                       const struct sentinel_peer *peer)
+                       const struct sentinel_peer *peer, enum health_level error_level)
 {
     const struct sentinel_peer *duplicate = health_check_find_duplicate(peers, peer);
     if (duplicate) { /* which entry holds the vote is unknown here; `add` keeps that entry */
@@ -97,14 +143,13 @@ static void check_peer(struct health_report *report, const struct sentinel_peers
         return;
     }
     if (peer->last_error[0])
-        add_finding(
-            report, LEVEL_WARNING,
-            "the sentinel %s does not reply (%s): start it, or run `kv sentinel remove` if it is permanently gone",
-            peer->address, peer->last_error);
+        add_unreachable(report, "sentinel", peer->address, peer->last_error, "kv sentinel remove");
     else if (peer->reply.last_error[0])
-        add_finding(report, LEVEL_WARNING, "the sentinel %s: %s", peer->address, peer->reply.last_error);
-    if (!peer->last_error[0])
-        check_clock(report, peer->address, peer->clock_ahead_ms);
+        add_finding(report, error_level, "the sentinel %s: %s", peer->address, peer->reply.last_error);
+    if (peer->last_error[0])
+        return;
+    check_clock(report, peer->address, peer->clock_ahead_ms);
+    check_expiry(report, "sentinel", peer->address, peer->reply.tls_expiry, peer->reply.time_ms);
 }
 
 uint32_t health_check_count_available(const struct sentinel_peers *peers) { return count_available(peers, NULL).count; }
@@ -114,13 +159,16 @@ bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields
     struct health_report report = {fields, "", true};
     struct availability available = count_available(peers, NULL);
     uint32_t needed = peers->are_acceptors ? peers->count / 2 + 1 : 1;
+    bool lacks_etcd = !peers->are_acceptors && !available.count;
     for (uint32_t i = 0; i < peers->count; i++)
-        check_peer(&report, peers, &peers->entries[i]);
+        check_peer(&report, peers, &peers->entries[i], lacks_etcd ? LEVEL_FAULT : LEVEL_WARNING);
     if (available.count <= needed)
         add_finding(&report, LEVEL_DANGER, "%u of %u %s available, and the minimum is %u: %s; %s", available.count,
                     peers->count, peers->count == 1 ? "sentinel is" : "sentinels are", needed,
                     available.count < needed ? "no shard can fail over now" : "the loss of one would stop failovers",
-                    available.count < peers->count ? "restore the others" : "run three or more (`kv sentinel add`)");
+                    lacks_etcd                       ? "repair their access to etcd"
+                    : available.count < peers->count ? "restore the others"
+                                                     : "run three or more (`kv sentinel add`)");
     else if (available.count - available.colocated < needed)
         add_finding(&report, LEVEL_DANGER,
                     "the sentinels %s run on one machine: failover survives the loss of one of them, but not of the "
@@ -133,6 +181,21 @@ bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields
         add_finding(&report, LEVEL_OK, "%u of %u sentinels are available, and the minimum is %u", available.count,
                     peers->count, needed);
     return report.is_safe;
+}
+
+void health_check_creation(struct bytes value, struct kv_fields *fields)
+{
+    struct health_report report = {fields, "", true};
+    struct cluster_creation creation;
+    struct buf text = {0};
+    if (cluster_creation_decode(value, &creation) < 0)
+        return;
+    int rc = buf_printf(
+        &text, "the creation of the cluster has not finished; unless it is still running, complete it with `%.*s`",
+        (int)creation.command.len, creation.command.data);
+    add_row(&report, LEVEL_FAULT,
+            rc == 0 ? buf_bytes(&text) : bytes_of("`kv cluster create` has not finished; repeat it"));
+    buf_close(&text);
 }
 
 /* --- shards ------------------------------------------------------------------------------------------------------- */
@@ -163,6 +226,25 @@ static void check_quorum(struct health_report *report, const struct monitor *mon
                     available.count, subject, quorum);
 }
 
+/* Derived limits vary with the memory that other processes use, so a small difference in one is not reported. */
+static void check_memory(struct health_report *report, const struct monitor_node *replica,
+                         const struct node_status *primary)
+{
+    uint64_t max = replica->last.max_bytes;
+    const char *remedy = replica->last.max_is_derived ? "give it more memory" : "raise its maxmemory";
+    if (!max || max >= primary->max_bytes)
+        return;
+    if (max < primary->used_bytes)
+        add_finding(report, LEVEL_FAULT,
+                    "the replica %s has a memory limit of %s, less than the %s of data: as the primary it would reject "
+                    "writes or evict keys; %s",
+                    replica->address, progress_size(max).text, progress_size(primary->used_bytes).text, remedy);
+    else if (!replica->last.max_is_derived || max < primary->max_bytes / 4 * 3)
+        add_finding(report, LEVEL_WARNING,
+                    "the replica %s has a memory limit of %s, less than the primary's %s: the data may outgrow it; %s",
+                    replica->address, progress_size(max).text, progress_size(primary->max_bytes).text, remedy);
+}
+
 /* Returns whether the replica could be promoted. */
 static bool check_replica(struct health_report *report, const struct monitor *monitor, uint32_t i,
                           const struct monitor_node *primary, int64_t now_ms)
@@ -175,9 +257,8 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
                     "\"%s\"`, or run `kv forget` if the replica is permanently gone",
                     node->address, primary->address);
     else if (!monitor_is_responsive(monitor, i, now_ms))
-        add_finding(report, LEVEL_WARNING,
-                    "the replica %s does not reply (%s): start it, or run `kv forget` if it is permanently gone",
-                    node->address, node->last_error[0] ? node->last_error : "timed out");
+        add_unreachable(report, "replica", node->address, node->last_error[0] ? node->last_error : "timed out",
+                        "kv forget");
     else if (!monitor->membership.config.members[i].in_sync)
         add_finding(report, LEVEL_WARNING,
                     "the replica %s is not in sync, %llu records behind; `kv replicas` shows its progress",
@@ -190,6 +271,7 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
 static void check_node(struct health_report *report, const struct monitor_node *node, bool is_primary)
 {
     check_clock(report, node->address, node->clock_ahead_ms);
+    check_expiry(report, "node", node->address, node->last.tls_expiry, node->last.time_ms);
     if (node->last.register_unreachable)
         add_finding(report, is_primary ? LEVEL_DANGER : LEVEL_WARNING,
                     "%s cannot reach the sentinels' register, so as a primary it could not continue after a replica "
@@ -210,6 +292,7 @@ static void check_members(struct health_report *report, const struct monitor *mo
         if (!monitor_is_responsive(monitor, i, now_ms))
             continue;
         check_node(report, node, node == primary);
+        check_memory(report, node, &primary->last);
         in_sync += config->members[i].in_sync;
         min_in_sync = node->last.min_in_sync > min_in_sync ? node->last.min_in_sync : min_in_sync;
     }
@@ -232,6 +315,14 @@ static void check_members(struct health_report *report, const struct monitor *mo
                     in_sync, min_in_sync);
 }
 
+void health_check_certificates(const struct monitor *monitor, struct kv_fields *fields)
+{
+    struct health_report report = {fields, monitor->settings->name, true};
+    for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + monitor->node_count; node++)
+        if (node->last_recv_ms && !node->last_error[0] && !node->reported_ms)
+            check_expiry(&report, "node", node->address, node->last.tls_expiry, node->last.time_ms);
+}
+
 bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,
                         int64_t now_ms, struct kv_fields *fields)
 {
@@ -242,6 +333,8 @@ bool health_check_shard(const struct monitor *monitor, const struct sentinel_pee
         add_finding(&report, LEVEL_DANGER, "no primary is serving; see `kv sentinel events`");
     if (monitor_primary(monitor)[0])
         check_members(&report, monitor, now_ms);
+    else
+        health_check_certificates(monitor, fields);
     check_quorum(&report, monitor, peers, sentinels_are_safe);
     if (report.is_safe && sentinels_are_safe)
         add_finding(&report, LEVEL_OK, "the loss of any one machine would be survived, with every acknowledged write");

@@ -143,7 +143,12 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
                                 .tail = status->tail,
                                 .priority = status->priority,
                                 .min_in_sync = status->min_in_sync,
-                                .host = status->host};
+                                .host = status->host,
+                                .used_bytes = status->used_bytes,
+                                .max_bytes = status->max_bytes,
+                                .max_is_derived = status->max_is_derived,
+                                .time_ms = status->time_ms,
+                                .tls_expiry = status->tls_expiry};
 }
 
 bool monitor_is_ours(const struct monitor *monitor, const struct node_status *status)

@@ -53,6 +53,10 @@ struct node_status {
     struct log_position tail;
     uint32_t priority, min_in_sync;
     uint64_t host;
+    uint64_t used_bytes, max_bytes;
+    bool max_is_derived;
+    int64_t time_ms; /* its wall clock */
+    struct tls_expiry tls_expiry;
 };
 
 /* A member's state when it promised the epoch that is being prepared. */

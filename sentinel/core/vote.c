@@ -24,7 +24,9 @@ int vote_reply_encode(struct buf *out, const struct vote_reply *reply)
                             (uint64_t)reply->time_ms);
     if (rc == 0)
         rc = peer_codec_put_bytes(out, bytes_of(reply->last_error));
-    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(reply->names));
+    if (rc == 0)
+        rc = peer_codec_put_bytes(out, bytes_of(reply->names));
+    return rc < 0 ? rc : peer_codec_put_expiry(out, reply->tls_expiry);
 }
 
 int vote_reply_decode(struct bytes bytes, struct vote_reply *ret_reply)
@@ -37,6 +39,7 @@ int vote_reply_decode(struct bytes bytes, struct vote_reply *ret_reply)
     ret_reply->time_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
     peer_codec_get_text(&decode, ret_reply->last_error, sizeof ret_reply->last_error);
     peer_codec_get_text(&decode, ret_reply->names, sizeof ret_reply->names);
+    ret_reply->tls_expiry = peer_codec_has_more(&decode) ? peer_codec_get_expiry(&decode) : (struct tls_expiry){0};
     return peer_codec_end(&decode);
 }
 

@@ -5,6 +5,7 @@
 #define KV_SENTINEL_CORE_VOTE_H
 
 #include "kvcore/base/buf.h"
+#include "kvcore/tls/link.h"
 #include "kvcore/topology/membership.h"
 
 /* Asks whether the receiver considers the primary of this shard and epoch down. With an empty name, the request is a
@@ -24,6 +25,7 @@ struct vote_reply {
     int64_t time_ms;                                    /* the sentinel's wall clock */
     char last_error[ERROR_TEXT_BYTES];                  /* copied from struct registers */
     char names[MONITORS_MAX * REGISTER_NAME_BYTES + 2]; /* configured shards, each with a space on both sides */
+    struct tls_expiry tls_expiry;
 };
 
 /* The result of the last ping to a sentinel, which may be this one. */

@@ -9,9 +9,9 @@
  *
  * The authoritative slot map is stored in a compare-and-swap register on the sentinels; nodes hold copies.
  *
- * The command keeps no state. Each step inspects the cluster and does only what is missing. A command that was killed
- * at any point can therefore be repeated, and after a compare-and-swap only the resulting map matters, not which client
- * wrote it.
+ * The command keeps no state, except that `create` records its command line for `check` until it is done. Each step
+ * inspects the cluster and does only what is missing. A command that was killed at any point can therefore be repeated,
+ * and after a compare-and-swap only the resulting map matters, not which client wrote it.
  *
  * Functions that return int return 0, or a negative error with a message in admin->last_error.
  */
@@ -136,6 +136,8 @@ int cluster_read_map(struct cluster_admin *admin, int64_t deadline_ms);
  * register. Afterwards admin->map is the register's value, as after cluster_read_map, and the caller must check whether
  * its change took effect. */
 int cluster_cas_map(struct cluster_admin *admin, struct slot_map *next);
+/* Records an unfinished `create` on the sentinels. With NULL, clears a record of at most `shard_count` shards. */
+int cluster_record_creation(struct cluster_admin *admin, const struct cluster_creation *creation, uint32_t shard_count);
 /* Returns a copy of the map with the next version, to be modified and passed to cluster_cas_map. */
 struct slot_map *cluster_next_map(const struct cluster_admin *admin);
 
@@ -160,6 +162,9 @@ int cluster_read_link_groups(struct cluster_admin *admin, const char *address, s
 /* Finds the sentinels that these nodes host, or has the first node bootstrap a new group. Sets
  * admin->sentinel_group. */
 int cluster_bootstrap_sentinels(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count);
+/* Sets admin->sentinel_group to the sentinels that monitor a node outside any cluster, or to the one that it hosts.
+ * Returns false if there are none. */
+bool cluster_find_sentinels_of(struct cluster_admin *admin, const char *node);
 /* Updates admin->sentinel_group with the sentinels' current list and the id of their registers. */
 int cluster_refresh_sentinels(struct cluster_admin *admin);
 /* Starts and stops hosted sentinels so that they are well spread over these shards, with none in the shard `leaving`.
@@ -195,9 +200,10 @@ void cluster_list_members(const struct node_view *primary, char ret_addresses[CL
 bool cluster_has_node(const struct cluster_admin *admin, const struct node_view *view);
 
 /* Creates a cluster. Each of `shards` lists its members' addresses, the primary first; they are numbered from 1. If
- * `sentinels` is not empty, those sentinels store the map instead of hosted ones. */
+ * `sentinels` is not empty, those sentinels store the map instead of hosted ones. `command` is recorded as
+ * unfinished, until the caller clears it. */
 int cluster_create(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count,
-                   const struct sentinel_list *sentinels);
+                   const struct sentinel_list *sentinels, struct bytes command);
 /* Adds shards without slots, or adds replicas to existing shards. */
 int cluster_add(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count);
 /* Completes an interrupted `add`, and corrects the placement of sentinels and the root's attributes. */
@@ -221,5 +227,8 @@ bool cluster_is_dissolved(struct cluster_admin *admin);
 /* Both return an exit code. `read_error` is "", or the reason why the map is only a node's copy. */
 int cluster_status(struct cluster_admin *admin, const char *read_error);
 int cluster_check(struct cluster_admin *admin, const char *read_error);
+/* For a store without a map: reports the faults of its sentinels, if it has any, such as an unfinished `create`.
+ * Returns an exit code, or -ENOENT if there is nothing to report. */
+int cluster_check_without_map(struct cluster_admin *admin);
 
 #endif

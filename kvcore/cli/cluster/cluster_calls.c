@@ -457,6 +457,30 @@ int cluster_cas_membership(struct cluster_admin *admin, const char *name, const 
     return rc;
 }
 
+int cluster_record_creation(struct cluster_admin *admin, const struct cluster_creation *creation, uint32_t shard_count)
+{
+    struct register_request request = {.name = CLUSTER_CREATION_REGISTER};
+    struct cluster_creation stored;
+    struct register_value value;
+    struct buf bytes = {0};
+    int rc = call_register(admin, &request, cluster_deadline(admin), &value);
+    if (rc < 0)
+        return rc;
+    bool is_recorded = cluster_creation_decode(value.bytes, &stored) == 0;
+    if (value.bytes.len && !is_recorded) /* a monitor has the register's name */
+        return 0;
+    if (!creation && (!is_recorded || stored.shard_count > shard_count))
+        return 0;
+    CHECK(!creation || cluster_creation_encode(&bytes, creation) == 0);
+    request.expected = value.version;
+    request.value =
+        (struct register_value){value.version + 1, uv_hrtime(), creation ? buf_bytes(&bytes) : bytes_of("")};
+    /* If another command wins the swap, the record is left to that command. */
+    rc = call_register(admin, &request, cluster_deadline(admin), &value);
+    buf_close(&bytes);
+    return rc;
+}
+
 static int call_for_map(struct cluster_admin *admin, struct register_request *request, int64_t deadline_ms)
 {
     struct register_value value;

@@ -35,13 +35,14 @@ struct check_state {
 __attribute__((format(printf, 3, 4))) static void add_finding(struct check_state *state, const char *level,
                                                               const char *format, ...)
 {
-    char text[2 * CLUSTER_ERROR_BYTES];
+    char *text;
     va_list args;
     va_start(args, format);
-    vsnprintf(text, sizeof text, format, args);
+    CHECK(vasprintf(&text, format, args) >= 0);
     va_end(args);
     json_array_append_new(state->findings,
                           json_pack("{ssso}", "level", level, "text", output_json_bytes(bytes_of(text))));
+    free(text);
     state->has_fault |= strcmp(level, "fault") == 0;
 }
 
@@ -235,17 +236,60 @@ static void run_checks(struct check_state *state)
 
 /* --- the command --- */
 
-static void add_sentinel_findings(struct check_state *state)
+static void add_sentinel_findings(struct check_state *state, bool only_faults)
 {
     const struct kv_reply *reply = cluster_call_sentinels(state->admin, &(struct kv_request){.op = KV_OP_ADVICE}, 0);
     json_t *rows = reply->error ? NULL : rows_json(reply);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
         const char *name = sentinels_text(row, "name");
-        add_finding(state, strcmp(sentinels_text(row, "level"), "ok") == 0 ? "ok" : "warning", "%s%s%s", name,
-                    name[0] ? ": " : "", sentinels_text(row, "text"));
+        bool is_fault = json_integer_value(json_object_get(row, "fault"));
+        bool is_ok = strcmp(sentinels_text(row, "level"), "ok") == 0;
+        if (is_fault || !only_faults)
+            add_finding(state,
+                        is_fault ? "fault"
+                        : is_ok  ? "ok"
+                                 : "warning",
+                        "%s%s%s", name, name[0] ? ": " : "", sentinels_text(row, "text"));
     }
     json_decref(rows);
+}
+
+/* Frees the state, and returns the exit code. */
+static int print_findings(struct check_state *state)
+{
+    for (size_t i = 0; !state->admin->cli->json && i < json_array_size(state->findings); i++) {
+        const json_t *row = json_array_get(state->findings, i);
+        printf("%-7s  %s\n", sentinels_text(row, "level"), sentinels_text(row, "text"));
+    }
+    if (state->admin->cli->json)
+        output_json(json_incref(state->findings));
+    json_decref(state->findings);
+    json_decref(state->first_progress);
+    json_decref(state->root);
+    return state->has_fault ? EXIT_NO : EXIT_OK;
+}
+
+int cluster_check_without_map(struct cluster_admin *admin)
+{
+    struct check_state state = {.admin = admin, .findings = json_array()};
+    char error[CLUSTER_ERROR_BYTES], address[MEMBER_ADDRESS_BYTES];
+    struct buf named = {0};
+    memcpy(error, admin->last_error, sizeof error);
+    if (!admin->sentinel_group.sentinels.count && admin->cli->address.kind == ADDRESS_TCP)
+        cluster_format_addresses(&admin->cli->address, &named);
+    for (const char *rest = named.data; rest && addresses_next(&rest, address);)
+        if (cluster_find_sentinels_of(admin, address))
+            break;
+    buf_close(&named);
+    if (admin->sentinel_group.sentinels.count)
+        add_sentinel_findings(&state, true);
+    if (state.has_fault) {
+        add_finding(&state, "fault", "%s", error);
+        return print_findings(&state);
+    }
+    json_decref(state.findings);
+    return cluster_fail(admin, -ENOENT, "%s; if that command was interrupted, repeat it", error);
 }
 
 int cluster_check(struct cluster_admin *admin, const char *read_error)
@@ -261,15 +305,6 @@ int cluster_check(struct cluster_admin *admin, const char *read_error)
                     read_error);
     if (!state.has_fault)
         add_finding(&state, "ok", "each of the %d slots has one owner, which serves it", SLOTS);
-    add_sentinel_findings(&state);
-    for (size_t i = 0; !admin->cli->json && i < json_array_size(state.findings); i++) {
-        const json_t *row = json_array_get(state.findings, i);
-        printf("%-7s  %s\n", sentinels_text(row, "level"), sentinels_text(row, "text"));
-    }
-    if (admin->cli->json)
-        output_json(json_incref(state.findings));
-    json_decref(state.findings);
-    json_decref(state.first_progress);
-    json_decref(state.root);
-    return state.has_fault ? EXIT_NO : EXIT_OK;
+    add_sentinel_findings(&state, false);
+    return print_findings(&state);
 }

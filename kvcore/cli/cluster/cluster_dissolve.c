@@ -32,7 +32,8 @@ static int clear_register(struct cluster_admin *admin, const struct node_view *v
             return cluster_fail(admin, -EBUSY, "the cluster has %u shards: `kv cluster remove` all but one first",
                                 admin->map->shard_count);
         push_map_to_removed(admin, named);
-        if ((rc = cluster_join(admin, view->address, admin->map, 0)) == 0)
+        if ((rc = cluster_record_creation(admin, NULL, SHARDS_MAX)) == 0 &&
+            (rc = cluster_join(admin, view->address, admin->map, 0)) == 0)
             rc = cluster_cas_map(admin, NULL);
     }
     if (rc != -ENOENT)

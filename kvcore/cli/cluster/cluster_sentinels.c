@@ -107,6 +107,19 @@ int cluster_refresh_sentinels(struct cluster_admin *admin)
     return 0;
 }
 
+bool cluster_find_sentinels_of(struct cluster_admin *admin, const char *node)
+{
+    struct sentinel_list *list = &admin->sentinel_group.sentinels;
+    struct hosted_view hosted;
+    struct node_view view;
+    if (cluster_query_node(admin, node, &view) < 0)
+        return false;
+    admin->sentinel_group = view.status.membership.group;
+    if (!list->count && call_hosted(admin, node, "", "", &hosted) == 0 && hosted.sentinel[0])
+        memcpy(list->addresses[list->count++], hosted.sentinel, sizeof hosted.sentinel);
+    return list->count;
+}
+
 int cluster_bootstrap_sentinels(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count)
 {
     struct sentinel_list *list = &admin->sentinel_group.sentinels;

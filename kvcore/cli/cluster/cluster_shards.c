@@ -1,6 +1,7 @@
 /* Adds shards to a cluster and removes them. The steps of each command are:
  *
- *   create     check all nodes; attach replicas; start sentinels; write the first map; continue as add
+ *   create     check all nodes; start one sentinel; record the command; attach replicas; start the other sentinels;
+ *              write the first map; continue as add
  *   add        check all nodes; attach replicas; add to the map without slots; join; copy the root's attributes
  *   remove     drain; wait until it is empty; move its sentinels; remove it from the map; end its monitoring
  *
@@ -483,7 +484,7 @@ static int read_for_create(struct cluster_admin *admin, const struct node_view *
 }
 
 int cluster_create(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count,
-                   const struct sentinel_list *sentinels)
+                   const struct sentinel_list *sentinels, struct bytes command)
 {
     struct node_view first;
     int rc = find_named_primary(admin, &shards[0], &first);
@@ -496,6 +497,8 @@ int cluster_create(struct cluster_admin *admin, const struct map_shard *shards, 
         rc = check_shards(admin, shards, count, true);
     if (rc == 0 && !has_sentinels && (rc = cluster_bootstrap_sentinels(admin, shards, count)) == 0)
         rc = read_for_create(admin, &first);
+    if (rc == 0)
+        rc = cluster_record_creation(admin, &(struct cluster_creation){count, command}, 0);
     for (uint32_t i = 0; rc == 0 && i < count; i++)
         rc = form_shard(admin, &shards[i]);
     if (rc == 0 && !admin->map)

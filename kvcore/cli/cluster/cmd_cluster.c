@@ -36,6 +36,9 @@ static unsigned parse_addresses(const struct args *args, const char *list, int d
     struct errmsg errmsg;
     const char *at = strncmp(list, "kv://", 5) == 0 ? list + 5 : list;
     unsigned count = 0;
+    if (strchr(list, '@'))
+        args_fail(args, "'%s': this address takes no user or password; give them with --user and --password-file",
+                  address_without_login(list));
     if (strncmp(list, "kvs://", 6) == 0)
         args_fail(args, "'%s': use HOST:PORT here, and enable TLS before the command: kv --tls cluster ...", list);
     do {
@@ -116,7 +119,8 @@ static int find_shard(struct cluster_admin *admin, const struct cluster_args *cm
                    : cluster_fail(admin, -ENOENT, "there is no shard %s; `kv cluster status` lists them", operand);
     }
     if (member_address_parse(operand, address, &errmsg) < 0)
-        args_fail(&cmdline->args, "'%s' is neither a shard number nor an address: %s", operand, errmsg.text);
+        args_fail(&cmdline->args, "'%s' is neither a shard number nor an address: %s", address_without_login(operand),
+                  errmsg.text);
     for (uint32_t i = 0; i < map->shard_count; i++) {
         *ret_shard = map->shards[i].number;
         if (addresses_contain(map->shards[i].addresses, address))
@@ -142,12 +146,39 @@ static int rebalance_unless_empty(struct cluster_admin *admin, const struct clus
     return cmdline->options & WITH_EMPTY ? 0 : cluster_migrate(admin, &(struct migration_goal){.kind = GOAL_REBALANCE});
 }
 
+/* Also ends an interrupted `create` if the cluster now has as many shards as that command named. */
+static int finish_growing(struct cluster_admin *admin, const struct cluster_args *cmdline)
+{
+    int rc = rebalance_unless_empty(admin, cmdline);
+    return rc < 0 || cmdline->options & WITH_EMPTY ? rc : cluster_record_creation(admin, NULL, admin->map->shard_count);
+}
+
+/* Appends the command line with which another user can repeat this `create`. */
+static void format_create(struct buf *out, const struct cli *cli, const struct cluster_args *cmdline,
+                          const struct slot_map *named)
+{
+    CHECK(buf_printf(out, "kv%s cluster create%s", cli->address.is_secure ? " --tls" : "",
+                     cmdline->options & WITH_EMPTY ? " --empty" : "") == 0);
+    for (uint32_t i = 0; i < cmdline->sentinels.count; i++)
+        CHECK(buf_printf(out, "%s%s", i ? "," : " --sentinels ", cmdline->sentinels.addresses[i]) == 0);
+    for (uint32_t i = 0; i < named->shard_count; i++) {
+        char address[MEMBER_ADDRESS_BYTES], separator = ' ';
+        for (const char *rest = named->shards[i].addresses; addresses_next(&rest, address); separator = ',')
+            CHECK(buf_printf(out, "%c%s", separator, address) == 0);
+    }
+}
+
 static int verb_create(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
     struct slot_map *named = parse_shards(cmdline);
-    int rc = cluster_create(admin, named->shards, named->shard_count, &cmdline->sentinels);
+    struct buf command = {0};
+    format_create(&command, admin->cli, cmdline, named);
+    int rc = cluster_create(admin, named->shards, named->shard_count, &cmdline->sentinels, buf_bytes(&command));
+    buf_close(&command);
     slot_map_free(named);
-    if (rc == 0 && (rc = rebalance_unless_empty(admin, cmdline)) == 0) {
+    if (rc == 0)
+        rc = rebalance_unless_empty(admin, cmdline);
+    if (rc == 0 && (rc = cluster_record_creation(admin, NULL, SHARDS_MAX)) == 0) {
         struct buf store = {0};
         for (uint32_t i = 0; i < admin->sentinel_group.sentinels.count; i++)
             CHECK(buf_printf(&store, "%s%s", i ? "," : "", admin->sentinel_group.sentinels.addresses[i]) == 0);
@@ -166,7 +197,7 @@ static int verb_add(struct cluster_admin *admin, const struct cluster_args *cmdl
     if (rc == 0)
         rc = cluster_add(admin, named->shards, named->shard_count);
     slot_map_free(named);
-    return rc < 0 ? rc : rebalance_unless_empty(admin, cmdline);
+    return rc < 0 ? rc : finish_growing(admin, cmdline);
 }
 
 static int verb_remove(struct cluster_admin *admin, const struct cluster_args *cmdline)
@@ -204,7 +235,7 @@ static int verb_rebalance(struct cluster_admin *admin, const struct cluster_args
     int rc = open_cluster(admin);
     if (rc == 0)
         rc = cluster_repair(admin);
-    return rc < 0 ? rc : rebalance_unless_empty(admin, cmdline);
+    return rc < 0 ? rc : finish_growing(admin, cmdline);
 }
 
 static int verb_cancel(struct cluster_admin *admin, const struct cluster_args *cmdline)
@@ -265,6 +296,8 @@ static int verb_check(struct cluster_admin *admin, const struct cluster_args *cm
     char read_error[CLUSTER_ERROR_BYTES];
     int rc = open_read_only(admin, read_error);
     (void)cmdline;
+    if (rc == -ENOENT && !admin->map)
+        return cluster_check_without_map(admin);
     return rc < 0 ? rc : cluster_check(admin, read_error);
 }
 

@@ -364,8 +364,8 @@ static bool health_check_reports(const char *level, const char *substring)
     bool found = false;
     health_check_shard(&f.monitor, &f.peers, health_check_sentinels(&f.peers, &fields), f.now_ms, &fields);
     assert_int_equal(fields_finish_rows(&fields, &reply), 0);
-    for (const struct kv_field *row = reply.fields; row < reply.fields + reply.count; row += 3)
-        found |= bytes_equal(row[1].text, bytes_of(level)) &&
+    for (const struct kv_field *row = reply.fields; row < reply.fields + reply.count; row++)
+        found |= strcmp(row->name, "name") == 0 && bytes_equal(row[1].text, bytes_of(level)) &&
                  memmem(row[2].text.data, row[2].text.len, substring, strlen(substring));
     buf_close(&rows);
     buf_close(&text);
@@ -419,6 +419,44 @@ static void replicas_that_cannot_take_over_are_reported(void **state)
     assert_true(health_check_reports("warning", "c:1 is 3600 s behind"));
 }
 
+static void certificates_warn_for_two_weeks_and_then_are_critical(void **state)
+{
+    enum { EXPIRY_S = 1800000000, TWO_WEEKS_S = 14 * 24 * 3600 };
+    (void)state;
+    f.nodes[B].tls_expiry = (struct tls_expiry){EXPIRY_S, TLS_PART_INTERMEDIATE};
+    f.nodes[B].time_ms = (EXPIRY_S - TWO_WEEKS_S - 1) * 1000ll;
+    receive_status(B, 0);
+    assert_false(health_check_reports("warning", ""));
+    f.nodes[B].time_ms += 1000;
+    receive_status(B, 0);
+    assert_true(
+        health_check_reports("warning", "intermediate certificate of the node b:1 expires on 2027-01-15 08:00"));
+    assert_true(health_check_reports("ok", "would be survived"));
+    f.peers.entries[1].reply.tls_expiry = (struct tls_expiry){EXPIRY_S, TLS_PART_AUTHORITY};
+    f.peers.entries[1].reply.time_ms = EXPIRY_S * 1000ll;
+    assert_true(health_check_reports("danger", "authority's certificate of the sentinel t:1 expired"));
+    assert_false(health_check_reports("ok", ""));
+}
+
+static void a_replica_with_less_memory_is_reported(void **state)
+{
+    (void)state;
+    f.nodes[A].max_bytes = 100 << 20;
+    f.nodes[A].used_bytes = 50 << 20;
+    receive_status(A, 0);
+    assert_false(health_check_reports("warning", "")); /* an older release sends no limit */
+    f.nodes[B].max_bytes = 90 << 20;
+    f.nodes[B].max_is_derived = true;
+    receive_status(B, 0);
+    assert_false(health_check_reports("warning", ""));
+    f.nodes[B].max_is_derived = false;
+    receive_status(B, 0);
+    assert_true(health_check_reports("warning", "less than the primary's"));
+    f.nodes[B].max_bytes = 40 << 20;
+    receive_status(B, 0);
+    assert_true(health_check_reports("danger", "of data"));
+}
+
 static void event_log_keeps_the_latest_events_in_order(void **state)
 {
     struct event_log *events = calloc(1, sizeof *events);
@@ -465,6 +503,8 @@ int main(void)
         TEST(three_machines_survive_a_failure),
         TEST(two_of_three_sentinels_on_one_machine_is_critical),
         TEST(a_missing_sentinel_leaves_none_to_spare),
+        TEST(certificates_warn_for_two_weeks_and_then_are_critical),
+        TEST(a_replica_with_less_memory_is_reported),
         TEST(replicas_that_cannot_take_over_are_reported),
         TEST(event_log_keeps_the_latest_events_in_order),
     };
