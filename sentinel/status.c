@@ -1,4 +1,4 @@
-/* Builds the replies of a sentinel's status operations, whose fields docs/reference/operations.md lists, and of `info`. */
+/* Builds a sentinel's replies to `info` and to the status operations. docs/reference lists their fields. */
 #include "sentinel/sentinel_internal.h"
 
 #include "kvcore/os/clock.h"

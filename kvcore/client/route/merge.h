@@ -28,8 +28,8 @@ size_t merged_page_finish(struct merged_page *page, size_t limit);
 /* Adds one shard's attributes of the root to `whole`. Initialize `whole` from the shard whose mode and owner apply. */
 void merge_root(struct kv_attr *whole, const struct kv_attr *part);
 
-/* Adds a shard's metrics to an `info` or `statfs` reply, for those fields where a total is meaningful. A shard lacks the
- * fields of operations that it has not executed, so `whole` may gain fields. Returns -ENOMEM on failure. */
+/* Adds a shard's metrics to an `info` or `statfs` reply, for those fields where a total is meaningful. A shard lacks
+ * the fields of operations that it has not executed, so `whole` may gain fields. Returns -ENOMEM on failure. */
 int merge_metrics(struct reply_copy *whole, const struct kv_reply *part);
 
 #endif
