@@ -5,6 +5,8 @@
 #include <errno.h>
 #include <stdlib.h>
 
+enum { COPY_FILE_RANGE_64_OPCODE = 53 }; /* newer than the kernel headers */
+
 static const char *const opcode_names[CALL_METER_OPCODES] = {
     [FUSE_LOOKUP] = "lookup",
     [FUSE_FORGET] = "forget",
@@ -47,6 +49,9 @@ static const char *const opcode_names[CALL_METER_OPCODES] = {
     [FUSE_LSEEK] = "lseek",
     [FUSE_IOCTL] = "ioctl",
     [FUSE_COPY_FILE_RANGE] = "copy_file_range",
+    [FUSE_POLL] = "poll",
+    [FUSE_SYNCFS] = "syncfs",
+    [COPY_FILE_RANGE_64_OPCODE] = "copy_file_range_64",
     [FUSE_TMPFILE] = "tmpfile",
     [STATX_OPCODE] = "statx",
 };
