@@ -25,7 +25,7 @@
 enum {
     SCAN_ENTRIES = 64, /* the least that dir_scan accepts; what follows a subdirectory is scanned again */
     /* A unit of work is about one directory entry or one chunk. */
-    PAGE_WORK = 4096,
+    PAGE_WORK = 2048,
     FILTER_WORK = 512,
     KEY_BYTES_PER_WORK = 64,
     /* Only renames can make a key longer than KEY_BYTES_MAX. The walk does not descend beyond this length. */
