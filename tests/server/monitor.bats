@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The permission `monitor`, on nodes, sentinels and proxies (docs/operating/users.md).
+# The permission `monitor`, on nodes, sentinels and proxies (docs/operating/users.md). http.bats covers HTTP.
 
 load ../lib/common
 load ../lib/expect
@@ -29,6 +29,7 @@ users_mark_differs() { [ "$(users_mark)" != "$1" ]; }
 @test "monitor shows a node's state, but neither reads nor changes anything" {
     start_node a "${ACCESS[@]}"
     KV_STORE=kv://$(address_of a)
+    mark=$(users_mark)
     kv set hidden/key the-value
     eye whoami | grep -q 'eye *monitor'
     eye --json info | is_json 'v["keyspace"]["nodes"] >= 2'
@@ -42,7 +43,6 @@ users_mark_differs() { [ "$(users_mark)" != "$1" ]; }
         denied eye $command
     done
     denied alice replicas
-    mark=$(users_mark)
     kv passwd -f "$T/users" -k eye read=other
     wait_until users_mark_differs "$mark"
     denied eye clients
@@ -50,6 +50,27 @@ users_mark_differs() { [ "$(users_mark)" != "$1" ]; }
     kv passwd -f "$T/users" -k eye read=other monitor
     wait_until users_mark_differs "$mark"
     eye clients
+}
+
+# observes_the_store: runs the commands that work at a node and at a proxy alike.
+observes_the_store() {
+    local command
+    for command in info clients locks slowlog prefixes du 'config get' ready; do
+        # shellcheck disable=SC2086
+        eye $command >"$T/out"
+        fails grep -E 'secret|the-value' "$T/out"
+    done
+    eye du hidden | grep -q hidden/key
+    eye --json top -n 1 >"$T/top"
+    fails grep -E 'EACCES|permission|admin=' "$T/top"
+    for command in 'get hidden/key' 'slowlog reset' 'config set log-level debug' 'config reload'; do
+        # shellcheck disable=SC2086
+        denied eye $command
+    done
+    for command in clients slowlog prefixes 'config get' 'du hidden'; do
+        # shellcheck disable=SC2086
+        denied alice $command
+    done
 }
 
 @test "monitor inspects a cluster, its sentinels and a proxy" {
@@ -65,11 +86,14 @@ users_mark_differs() { [ "$(users_mark)" != "$1" ]; }
     eye -s "$(cluster_by_sentinels)" cluster status
     denied alice cluster status
     denied eye cluster move --to "$((3 - $(shard_of hidden)))" --key hidden
-    denied eye sentinel remove "$(cluster_status '.sentinels[0].address')"
+    sentinel=$(cluster_status '.sentinels[0].address')
+    denied eye sentinel remove "$sentinel"
+    eye -s "kv://$sentinel" info
+    denied alice -s "kv://$sentinel" info
+    denied eye -s "kv://$sentinel" config reload
+    observes_the_store
     KV_STORE=kv://$(address_of p)
     eye --json info | is_json 'v["server"]["mode"] == "proxy"'
     eye clients | grep -q eye
-    eye locks
-    denied eye get hidden/key
-    denied alice clients
+    observes_the_store
 }

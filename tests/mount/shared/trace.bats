@@ -3,6 +3,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/http
 
 setup() {
     setup_kvfs
@@ -125,4 +126,23 @@ shows_each_call() {
     stat --cached=never "$M/own" >/dev/null
     [ "$(counter cache.hits)" -gt "$hits" ]
     [ "$(counter cache.misses)" = "$misses" ]
+}
+
+@test "/metrics has the counters of .kvfs/stats, and follows the connection" {
+    is_long
+    start_server
+    mount_kvfs "$KV_STORE" "$M" -o writeback,http=127.0.0.1:0
+    url=$(sed -n 's/^http: //p' "$M/.kvfs/config")/metrics
+    cd "$T"
+    mkdir -p "$M/dir/sub"
+    fails rmdir "$M/dir"
+    replies 200 '^kvfs_mount_connected 1$' "$url"
+    for sample in 'calls_total{op="mkdir"} 2' 'errors_total{op="rmdir"} 1' 'latency_seconds_count{op="mkdir"} 2' \
+        'writeback_lost_changes_total 0'; do
+        grep -qxF "kvfs_mount_$sample" body
+    done
+    ! command -v promtool || promtool check metrics <body
+    kill_server
+    wait_until replies 200 '^kvfs_mount_connected 0$' "$url"
+    [ "$(counter connected)" = no ]
 }
