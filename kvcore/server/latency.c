@@ -61,7 +61,7 @@ void latency_end_batch(struct client_conn *client)
 /* --- adding records --- */
 
 /* Reads the clock, and saves the next request of the batch from doing so. */
-static int64_t read_clock(struct server *server)
+static inline int64_t read_clock(struct server *server)
 {
     int64_t now_ns = server_now_ns(server);
     server->latency.now_ns = server->latency.in_batch ? now_ns : 0;

@@ -1,4 +1,6 @@
-"""Checks of latency and the slow log that need control over pipelining: latency.py ADDRESS CHECK."""
+"""Checks of latency and the slow log that need control over pipelining: latency.py ADDRESS CHECK [ARGUMENT]."""
+import os
+import signal
 import sys
 
 from raw_client import RawClient
@@ -62,4 +64,13 @@ def check_blocking(client):
     assert len([row for row in call(client, "slowlog") if row["operation"] == "watch"]) == 1
 
 
-globals()["check_" + sys.argv[2]](RawClient(sys.argv[1]))
+def check_stopped_replica(client, pid):
+    """The reply to whoami overtakes that to the write, which proves that the write is waiting."""
+    os.kill(int(pid), signal.SIGSTOP)
+    client.send(client.request("set", "on/replica", "x") + client.request("whoami"))
+    assert client.receive()[1] == client.id
+    os.kill(int(pid), signal.SIGCONT)
+    assert not client.receive()[2]
+
+
+globals()["check_" + sys.argv[2]](RawClient(sys.argv[1]), *sys.argv[3:])

@@ -18,7 +18,7 @@ teardown() {
     teardown_nodes
 }
 
-check() { PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B "$BATS_TEST_DIRNAME/latency.py" "$KV_STORE" "$1"; }
+check() { PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B "$BATS_TEST_DIRNAME/latency.py" "$KV_STORE" "$@"; }
 
 start_a() {
     start_node a "$@"
@@ -68,6 +68,25 @@ stop_caching_mount() {
     exits 2 DEPTH kv prefixes 4
 }
 
+@test "the settings change at run time, and only an admin may reset the slow log" {
+    is_long
+    echo secret >"$T/password"
+    echo word | kv passwd eye monitor >"$T/users"
+    echo word | kv passwd alice write=jobs >>"$T/users"
+    chmod 600 "$T/password" "$T/users"
+    start_a --password-file "$T/password" --users "$T/users"
+    export KV_PASSWORD=secret
+    kv config set slowlog-threshold 0 slowlog-max-len 3
+    kv set a b
+    kv --json slowlog | is_json 'len(v) == 3'
+    export KV_PASSWORD=word
+    kv --user eye --json slowlog | is_json 'len(v) == 3'
+    kv --user eye prefixes
+    exits 4 EACCES kv --user eye slowlog reset
+    exits 4 EACCES kv --user alice slowlog
+    exits 4 EACCES kv --user alice prefixes
+}
+
 @test "a stopped mount shows in clients while it delays a write, and in the slow log afterwards" {
     start_a --lease 60s --slowlog-threshold 0
     stop_caching_mount
@@ -108,16 +127,9 @@ stop_caching_mount() {
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
     check counts
-    kill -STOP "${NODE_PID[b]}"
-    kv set on/replica x 3>&- &
-    local writer=$!
-    wait_until has_executed_sets 302
-    kill -CONT "${NODE_PID[b]}"
-    wait "$writer"
+    check stopped_replica "${NODE_PID[b]}"
     logged '.key == "on/replica" and .replica_us > 0 and .recall_us == 0'
 }
-
-has_executed_sets() { info_field_is a calls set "$1"; }
 
 @test "an embedded store logs the requests of its own mount by path" {
     is_long

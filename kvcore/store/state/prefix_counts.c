@@ -6,7 +6,7 @@
 
 enum {
     EXACT_SAMPLES = 256, /* requests of each second that are all counted */
-    SAMPLES_PER_STEP = 8 /* after those, the mean distance between samples grows by one every so many samples */
+    SAMPLES_PER_STEP = 2 /* after those, the mean distance between samples grows by one every so many samples */
 };
 
 static uint32_t total_of(const struct prefix_entry *entry, bool is_write)
@@ -38,19 +38,32 @@ void prefix_counts_start_second(struct prefix_counts *counts, int64_t now_ms)
     counts->second_end_ms = now_ms + 1000 < counts->window_end_ms ? now_ms + 1000 : counts->window_end_ms;
 }
 
+/* Returns PREFIX_ENTRIES if the value is missing. The loop has no early exit, so that the compiler can vectorize it. */
+static size_t find_first(const uint32_t values[PREFIX_ENTRIES], uint32_t value)
+{
+    int32_t first = PREFIX_ENTRIES;
+    for (int32_t i = 0; i < PREFIX_ENTRIES; i++) {
+        int32_t candidate = values[i] == value ? i : PREFIX_ENTRIES;
+        first = candidate < first ? candidate : first;
+    }
+    return (size_t)first;
+}
+
 static void count_prefix(struct prefix_table *table, struct bytes prefix, bool is_write, uint32_t weight)
 {
     uint32_t hash = crc32c(0, prefix.data, prefix.len);
-    size_t least = 0;
-    for (size_t i = 0; i < PREFIX_ENTRIES; i++) {
-        struct prefix_entry *entry = &table->entries[i];
-        if (table->hashes[i] == hash && bytes_equal(prefix, bytes_make(entry->prefix, entry->len))) {
-            entry->counts[0][is_write] += weight;
-            table->ranks[i] += weight;
-            return;
-        }
-        least = table->ranks[i] < table->ranks[least] ? i : least;
+    size_t found = find_first(table->hashes, hash);
+    if (found < PREFIX_ENTRIES &&
+        bytes_equal(prefix, bytes_make(table->entries[found].prefix, table->entries[found].len))) {
+        table->entries[found].counts[0][is_write] += weight;
+        table->ranks[found] += weight;
+        return;
     }
+    uint32_t least_rank = UINT32_MAX;
+    for (size_t i = 0; i < PREFIX_ENTRIES; i++)
+        least_rank = table->ranks[i] < least_rank ? table->ranks[i] : least_rank;
+    /* Another prefix with the same hash is replaced, so that the hashes stay unique. */
+    size_t least = found < PREFIX_ENTRIES ? found : find_first(table->ranks, least_rank);
     struct prefix_entry *entry = &table->entries[least];
     memset(entry->counts, 0, sizeof entry->counts);
     entry->counts[0][is_write] = 1; /* one sample proves only one request */

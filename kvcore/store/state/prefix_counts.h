@@ -6,7 +6,7 @@
  * reported, so keys that are used once do not appear busy.
  *
  * The first requests of each second are all counted. After that, requests are sampled at random and ever more rarely,
- * and each sample is weighted accordingly: about 4000 samples are taken of a million requests.
+ * and each sample is weighted accordingly: about 2000 samples are taken of a million requests.
  *
  * The counts cover the current window and the one before it. Reading them changes nothing for other observers.
  */
