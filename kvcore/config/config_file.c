@@ -206,6 +206,8 @@ int config_file_reread(const struct config_schema *schema, const char *path, voi
 {
     if (running && setting_names_pipe(path))
         return errmsg_set(errmsg, -EINVAL, "%s is not a regular file, so it cannot be read again", path);
+    if (running && credential_check_current(path, errmsg) < 0)
+        return -ESTALE;
     char credential[PATH_MAX];
     struct errmsg ignored = {0};
     struct file_parser parser = {.schema = schema, .path = path, .errmsg = errmsg ? errmsg : &ignored};

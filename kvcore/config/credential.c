@@ -34,3 +34,11 @@ bool credential_is_outdated(const char *path)
     return original.st_ctim.tv_sec != copied.st_ctim.tv_sec ? original.st_ctim.tv_sec > copied.st_ctim.tv_sec
                                                             : original.st_ctim.tv_nsec > copied.st_ctim.tv_nsec;
 }
+
+int credential_check_current(const char *path, struct errmsg *errmsg)
+{
+    if (!credential_is_outdated(path))
+        return 0;
+    return errmsg_set(errmsg, -ESTALE, "%s has changed, but this service reads a copy of it: run `systemctl reload`",
+                      path);
+}

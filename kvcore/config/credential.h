@@ -7,6 +7,8 @@
 #ifndef KV_CONFIG_CREDENTIAL_H
 #define KV_CONFIG_CREDENTIAL_H
 
+#include "kvcore/base/errmsg.h"
+
 #include <limits.h>
 #include <stdbool.h>
 
@@ -16,5 +18,8 @@ const char *credential_path(const char *path, char ret_copy[PATH_MAX]);
 
 /* Returns whether a copy is read instead of `path`, and the file has changed since the copy was made. */
 bool credential_is_outdated(const char *path);
+
+/* For a reload, which must not report success with old contents: returns -ESTALE if credential_is_outdated. */
+int credential_check_current(const char *path, struct errmsg *errmsg);
 
 #endif

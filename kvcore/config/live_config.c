@@ -85,6 +85,7 @@ static int assign(struct config_change *change, struct bytes line, struct errmsg
                           name);
     if (flags & SETTING_READS_FILE && setting_names_pipe(value))
         return errmsg_set(errmsg, -EINVAL, "%s: '%s' is not a regular file", name, value);
+    change->proposed[i].running = change->running[i].config;
     change->is_assigned[i] = true;
     return setting_set(&change->proposed[i], value, errmsg);
 }

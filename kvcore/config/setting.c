@@ -1,6 +1,7 @@
 #include "kvcore/config/setting.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/config/credential.h"
 #include "kvcore/config/tilde.h"
 #include "kvcore/text/duration.h"
 #include "kvcore/text/size.h"
@@ -212,6 +213,8 @@ int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *
         setting_copy(ref, ref->running);
         return 0;
     }
+    if (ref->running && setting->flags & SETTING_READS_FILE && credential_check_current(text, errmsg) < 0)
+        return -ESTALE;
     const struct setting_input input = {setting, ref->config, field_of(ref, index), text};
     int rc = setting->parse ? setting->parse(&input, errmsg) : setting_parse(&input, errmsg);
     if (rc < 0)

@@ -86,6 +86,27 @@ fill() {
     value_is maxmemory 64mb
 }
 
+@test "a reload fails if the service's copy of a root-only file is outdated" {
+    is_long
+    [ "$(id -u)" -eq 0 ] && command -v setpriv >/dev/null || skip "needs root and setpriv"
+    chmod a+x "$BATS_RUN_TMPDIR" "$T"
+    install -d -o 65534 "$T/run"
+    cp "$KV_BIN/kvcored" "$T/kvcored"
+    install -m 600 <(echo 'maxmemory = 64mb') "$T/conf"
+    install -D -m 444 "$T/conf" "$T/copies/$T/conf"
+    KVFS_COPIES=$T/copies setpriv --reuid 65534 --regid 65534 --clear-groups "$T/kvcored" -c "$T/conf" \
+        --unix "$T/run/s.sock" >"$T/server.out" 2>"$T/server.log" </dev/null 3>&- &
+    SERVER_PID=$!
+    export KV_STORE=kv+unix://$T/run/s.sock
+    wait_until kv ping
+    edit() { echo 'maxmemory = 32mb' >"$T/conf" && [ "$T/conf" -nt "$T/copies/$T/conf" ]; }
+    wait_until edit
+    exits 4 'run `systemctl reload`' kv config reload
+    install -m 444 "$T/conf" "$T/copies/$T/conf"
+    kv config reload
+    value_is maxmemory 32mb
+}
+
 @test "snapshot rules, the log level and the connection limit take effect" {
     is_long
     start_server --dir "$T/data" --save '' --log-level error
