@@ -3,6 +3,7 @@ import json
 import os
 import pty
 import select
+import signal
 import socket
 import subprocess
 import sys
@@ -32,8 +33,9 @@ def log_a_line():
 
 
 def has_dropped():
-    for _ in range(20):
-        log_a_line()
+    for _ in range(100):
+        node.send_signal(signal.SIGUSR1)
+        os.sched_yield()
     return json.loads(kv("--json", "info", "server").stdout)["server"]["log_dropped"] > 0
 
 

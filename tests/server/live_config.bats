@@ -188,6 +188,7 @@ fill() {
 }
 
 @test "settings without an effect cause a warning, not an error" {
+    is_long
     start_server --durability synced --persistence log --sub-replica true
     logged 'warning: durability synced has no effect without a data directory'
     logged 'warning: persistence log has no effect without a data directory'
@@ -197,6 +198,7 @@ fill() {
 }
 
 @test "all programs and info report the same version" {
+    is_long
     start_server
     local release commit program
     release=$(sed -n 's/^#define KVFS_VERSION "\(.*\)"$/\1/p' "$KV_TOP/kvcore/base/version.h")
