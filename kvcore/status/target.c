@@ -73,7 +73,7 @@ static void identify(struct target *target)
         target->kind == TARGET_SENTINEL
             ? row_find(target_last(target, QUERY_SENTINELS), "state", "this")
             : row_find(target_last(target, QUERY_REPLICAS), "node", row_text(info, "persistence.node"));
-    if (self)
+    if (self && !row_is(self, "address", "-")) /* a replica that is not a member yet does not know its address */
         snprintf(target->listed, sizeof target->listed, "%s", row_text(self, "address"));
 }
 
