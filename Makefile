@@ -266,8 +266,16 @@ $(BUILD)/obj/kvcore/base/version.o: $(COMMIT_STAMP) $(if $(wildcard $(COMMIT_STA
 $(COMMIT_STAMP):
 	@rm -rf $(@D) && mkdir -p $(@D) && touch $@
 
+# The status page's files, as C strings. The directory is a prerequisite because a file may have been removed.
+PAGE_ASSETS := $(sort $(wildcard kvcore/page/assets/*))
+$(BUILD)/obj/page_assets.o: $(PAGE_ASSETS) kvcore/page/assets kvcore/page/assets.h scripts/embed Makefile | packages
+	@mkdir -p $(@D)
+	$(if $(V),,@echo 'embed kvcore/page/assets')
+	$(Q)scripts/embed $(PAGE_ASSETS) >$(@:.o=.c)
+	$(Q)$(COMPILE) -c -o $@ $(@:.o=.c)
+
 # The archive is removed first, or it would keep the objects of deleted sources.
-$(LIBKVCORE): $(CORE)
+$(LIBKVCORE): $(CORE) $(BUILD)/obj/page_assets.o
 $(LIBKVFS): $(FSD)
 $(LIBTESTS): $(SHARED)
 $(LIBKVCORE) $(LIBKVFS) $(LIBTESTS): Makefile | packages

@@ -22,9 +22,10 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
-#include "kvcore/http/http.h"
+#include "kvcore/engine/datadir.h"
 #include "kvcore/os/signal_state.h"
 #include "kvcore/os/stdio_fds.h"
+#include "kvcore/page/page.h"
 #include "kvcore/server/embedded.h"
 #include "kvcore/store/ops/status.h"
 #include "kvcore/tls/tls.h"
@@ -61,6 +62,7 @@ struct kvfs {
     struct writeback writeback;       /* used only with the option writeback */
     struct auth *http_auth;           /* NULL without the option http */
     struct http_server *http;         /* likewise */
+    struct page *page;                /* likewise */
     bool is_stopping;
     int exit_code;
 };
@@ -222,12 +224,18 @@ static int open_http(struct kvfs *kvfs, struct errmsg *errmsg)
                                          .add_mount_stats = add_mount_stats,
                                          .is_ready = is_ready,
                                          .owner = kvfs};
-    return rc < 0 ? rc : http_server_new(&kvfs->loop, &options, &kvfs->http, errmsg);
+    if (rc == 0)
+        rc = http_server_new(&kvfs->loop, &options, &kvfs->http, errmsg);
+    struct address store = kvfs->options.store;
+    if (kvfs->embedded)
+        page_address_of_socket(kvfs->options.store.path, DATADIR_SOCKET, &(struct login){0}, &store);
+    return rc < 0 ? rc : page_new(&kvfs->loop, kvfs->http, &store, &kvfs->page, errmsg);
 }
 
 static void close_http(struct kvfs *kvfs)
 {
     http_server_free(kvfs->http);
+    page_free(kvfs->page);
     auth_free(kvfs->http_auth);
 }
 

@@ -94,6 +94,7 @@ void sentinel_free(struct sentinel *sentinel)
     listeners_close(&sentinel->listeners);
     http_server_free(sentinel->http);
     sentinel->http = NULL;
+    page_free(sentinel->page);
     LIST_FOREACH(client, &sentinel->clients, list)
         conn_close(&client->conn, 0);
     sentinel->open += 1 + (sentinel->registers != NULL);
@@ -144,6 +145,20 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
 static void add_info(void *sentinel, struct kv_fields *fields) { sentinel_add_info(sentinel, fields); }
 static bool is_ready(void *sentinel, struct errmsg *reason) { return status_is_ready(sentinel, reason); }
 
+/* The status page starts from the group's addresses, which the sentinels' certificates name, and not from a listener,
+ * which may be a wildcard. */
+static int open_page(struct sentinel *sentinel, struct errmsg *errmsg)
+{
+    const struct sentinel_list *group = &sentinel->settings->sentinels;
+    char members[SENTINELS_MAX * MEMBER_ADDRESS_BYTES] = "";
+    struct address address;
+    for (size_t i = 0, len = 0; i < group->count; i++)
+        len += (size_t)snprintf(members + len, sizeof members - len, "%s%s", i ? " " : "", group->addresses[i]);
+    if (!group->count || address_of_members(members, &sentinel->login, &address) < 0)
+        page_address_of_listener(&sentinel->listeners.bound[0], &sentinel->login, &address);
+    return page_new(sentinel->loop, sentinel->http, &address, &sentinel->page, errmsg);
+}
+
 static int open_http(struct sentinel *sentinel, struct errmsg *errmsg)
 {
     const struct http_options options = {.settings = &sentinel->settings->http,
@@ -151,7 +166,8 @@ static int open_http(struct sentinel *sentinel, struct errmsg *errmsg)
                                          .add_info = add_info,
                                          .is_ready = is_ready,
                                          .owner = sentinel};
-    return http_server_new(sentinel->loop, &options, &sentinel->http, errmsg);
+    int rc = http_server_new(sentinel->loop, &options, &sentinel->http, errmsg);
+    return rc < 0 || !sentinel->http ? rc : open_page(sentinel, errmsg);
 }
 
 static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, struct errmsg *errmsg)

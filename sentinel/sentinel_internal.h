@@ -4,9 +4,9 @@
 
 #include "kvcore/auth/auth.h"
 #include "kvcore/client/link/peers.h"
-#include "kvcore/http/http.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/page/page.h"
 #include "kvcore/topology/slot_map.h"
 #include "sentinel/core/event_log.h"
 #include "sentinel/core/health_check.h"
@@ -62,6 +62,7 @@ struct sentinel {
     struct auth *auth;
     struct listeners listeners;
     struct http_server *http; /* NULL without the setting `http` */
+    struct page *page;        /* likewise */
     struct buf addresses;
     struct conn_group conns;
     LIST_HEAD(, sentinel_conn) clients;

@@ -11,10 +11,10 @@
 #include "kvcore/config/live_config.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
-#include "kvcore/http/http.h"
 #include "kvcore/kvcored/config.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/daemon.h"
+#include "kvcore/page/page.h"
 #include "kvcore/server/server.h"
 #include "kvcore/store/ops/status.h"
 #include "replica/migrate/migrator_io.h"
@@ -38,6 +38,7 @@ struct kvcored {
     struct engine engine;
     struct server *server;
     struct http_server *http; /* NULL without the setting `http` */
+    struct page *page;        /* likewise */
     struct store_info_source http_info;
     struct replication replication;
     struct migrator_io *migrator; /* NULL until the data is loaded */
@@ -80,6 +81,8 @@ static void stop(struct kvcored *daemon)
     reload_signal_close(&daemon->reload_signal);
     http_server_free(daemon->http);
     daemon->http = NULL;
+    page_free(daemon->page);
+    daemon->page = NULL;
     hosted_sentinel_close(daemon->sentinel);
     server_free(daemon->server, on_server_closed, daemon);
 }
@@ -174,6 +177,21 @@ static void add_http_info(struct store_info_source *source, struct kv_fields *fi
     http_server_add_info(container_of(source, struct kvcored, http_info)->http, fields);
 }
 
+/* The status page reaches this node as a client. With TLS it prefers a Unix socket, because the certificate need not
+ * name the address of a listener. */
+static int open_page(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
+{
+    struct address self;
+    bool prefers_socket = config->auth.tls.cert[0] || !config->listen_count;
+    if (prefers_socket && config->unix_path[0])
+        page_address_of_socket(config->unix_path, NULL, &daemon->login, &self);
+    else if (prefers_socket && config->dir[0])
+        page_address_of_socket(config->dir, DATADIR_SOCKET, &daemon->login, &self);
+    else if (!prefers_socket || !config->announce[0] || address_of_members(config->announce, &daemon->login, &self) < 0)
+        page_address_of_listener(&daemon->bound[0], &daemon->login, &self);
+    return page_new(&daemon->loop, daemon->http, &self, &daemon->page, errmsg);
+}
+
 static int open_http(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
     const struct http_options options = {.settings = &config->http,
@@ -183,7 +201,8 @@ static int open_http(struct kvcored *daemon, const struct config *config, struct
                                          .owner = &daemon->engine.store};
     daemon->http_info.add = add_http_info;
     store_add_info_source(&daemon->engine.store, &daemon->http_info);
-    return http_server_new(&daemon->loop, &options, &daemon->http, errmsg);
+    int rc = http_server_new(&daemon->loop, &options, &daemon->http, errmsg);
+    return rc < 0 || !daemon->http ? rc : open_page(daemon, config, errmsg);
 }
 
 /* Starts listening before the data is loaded, so that clients can see the loading progress. */

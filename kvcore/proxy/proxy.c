@@ -124,7 +124,9 @@ int proxy_open_http(struct proxy *proxy, struct errmsg *errmsg)
                                          .add_info = add_info,
                                          .is_ready = is_ready,
                                          .owner = proxy};
-    return http_server_new(proxy->loop, &options, &proxy->http, errmsg);
+    int rc = http_server_new(proxy->loop, &options, &proxy->http, errmsg);
+    return rc < 0 || !proxy->http ? rc
+                                  : page_new(proxy->loop, proxy->http, &proxy->settings->store, &proxy->page, errmsg);
 }
 
 void proxy_finish_close(struct proxy *proxy)
@@ -146,6 +148,7 @@ static void on_stop_timer(uv_timer_t *timer)
         downstream_close(downstream);
     http_server_free(proxy->http);
     proxy->http = NULL;
+    page_free(proxy->page);
     pools_close(proxy);
     tunnels_shutdown(&proxy->tunnels);
     primary_trackers_close(&proxy->trackers);

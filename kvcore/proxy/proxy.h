@@ -20,9 +20,9 @@
 #include "kvcore/auth/auth.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
-#include "kvcore/http/http.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/net/listeners.h"
+#include "kvcore/page/page.h"
 #include "kvcore/proxy/primary_trackers.h"
 #include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/settings.h"
@@ -35,6 +35,7 @@ struct proxy {
     struct client *pool;
     struct listeners listeners;
     struct http_server *http;        /* NULL without the setting `http` */
+    struct page *page;               /* likewise */
     struct live_config *live_config; /* serves the operation `config`; borrowed; set it before adding listeners */
     /* The fields below are private to this directory. */
     uv_loop_t *loop;

@@ -1,0 +1,283 @@
+// One function for each section of the page, named after the section's id. Each takes the status, which
+// docs/reference/status.md describes, and returns the content, or null if the section does not apply to this store.
+
+import {html, svg, untrusted} from "./dom.js";
+import * as format from "./format.js";
+import {badge, empty, heading, icon, meter, note, shorten, table, tableHead, tableRow} from "./widgets.js";
+
+const SLOTS = 16384;
+const SHARD_COLOURS = 6;
+const SHARD_LEVELS = {ok: "ok", degraded: "warning", "failing-over": "danger", down: "danger"};
+const LEVEL_NAMES = {ok: "OK", warning: "Warning", danger: "Critical"};
+const EVENT_LEVELS = {
+    loss: "danger", down: "danger", quorum: "danger", waits: "danger", trouble: "danger",
+    failover: "warning", "new-primary": "warning", "out-of-sync": "warning", silent: "warning",
+    up: "ok", "in-sync": "ok", back: "ok", well: "ok",
+};
+
+const membersOf = status => (status.shards ?? []).flatMap(shard => shard.members);
+const ago = (status, timeMs) => html("time", {title: new Date(timeMs).toString()},
+    `${format.age((status.time_ms - timeMs) / 1000)}\u00a0ago`);
+const mono = text => untrusted(text ?? format.UNKNOWN, "mono");
+
+// Shows `commands` in backquotes as code. Not for text that may contain a key or a client's name.
+const prose = text => text.split(/`([^`]*)`/).map((part, i) => html(i % 2 ? "code" : "span", {}, untrusted(part)));
+
+function clientName({client, address, user}) {
+    return [untrusted(client || "unnamed"), " ", note(user && ["as ", untrusted(user), " "], mono(address))];
+}
+
+// The request rate of a row, with a bar that compares it to the busiest row.
+function rateColumn(rows) {
+    const most = Math.max(...rows.map(row => row.requests_per_s ?? 0));
+    return ["Requests", "number",
+        row => [format.rate(row.requests_per_s), most > 0 && meter(row.requests_per_s / most)]];
+}
+
+// A warning of the sentinel check is about the next failure, not about a present one.
+const isPrecaution = finding => finding.kind === "sentinel-check" && finding.level !== "danger";
+
+export function headline(status) {
+    const active = (status.findings ?? []).filter(finding => finding.active);
+    const problems = active.filter(finding => !isPrecaution(finding));
+    if (status.error)
+        return {level: "danger", text: "The store does not reply"};
+    if (active.length === 0)
+        return {level: "ok", text: "Healthy"};
+    if (problems.length === 0)
+        return {level: "ok", text: "Serving normally"};
+    return {level: status.health, text: format.plural(problems.length, "problem")};
+}
+
+function describeStore(status) {
+    const members = membersOf(status);
+    const sentinels = status.sentinels ?? [];
+    const up = (list, noun) => `${list.filter(item => item.up).length} of ${format.plural(list.length, noun)} up`;
+    if (status.kind === "node" && members[0]?.up)
+        return "A single node without replicas";
+    return [
+        status.kind === "cluster" && format.plural(status.shards.length, "shard"),
+        members.length > 0 && up(members, "node"),
+        sentinels.length > 0 && up(sentinels, "sentinel"),
+        status.truncated && "further daemons are not shown",
+    ].filter(Boolean).join(" \u00b7 ");
+}
+
+export function findings(status) {
+    const {level, text} = headline(status);
+    const all = status.findings ?? [];
+    const [precaution, ...morePrecautions] = all.filter(isPrecaution);
+    const [shown, button] = shorten("findings", all.filter(finding => !morePrecautions.includes(finding)), 5);
+    const item = finding => html("li", {class: finding.active ? finding.level : "ended"},
+        finding.active ? badge(finding.level, LEVEL_NAMES[finding.level]) :
+            badge("neutral", `${format.age(finding.age_ms / 1000)} ago`),
+        html("div", {}, html("p", {}, untrusted(finding.text)),
+            finding.remedy && html("p", {class: "note"}, prose(finding.remedy)),
+            finding === precaution && morePrecautions.length > 0 && html("a", {href: "#checks"},
+                `${format.exact(morePrecautions.length)} more in the sentinel check`)));
+    return [
+        html("div", {class: `headline ${level}`},
+            icon(level), html("h2", {}, text), note(status.error ? untrusted(status.error) : describeStore(status))),
+        shown.length > 0 && html("ul", {class: "findings"}, shown.map(item)),
+        button,
+    ];
+}
+
+export function totals(status) {
+    const total = status.totals ?? {};
+    const figure = (title, value, detail) =>
+        html("div", {}, html("dt", {}, title), html("dd", {}, value), html("dd", {class: "note"}, detail));
+    return html("dl", {},
+        figure("Keys", format.exact(total.keys),
+            total.keys === 0 ? "the store is empty" : `${format.rate(total.expiries_per_s)} expire`),
+        figure("Evictions", format.rate(total.evictions_per_s), `${format.rate(total.rejected_per_s)} writes rejected`),
+        figure("Errors", format.rate(total.errors_per_s), `of ${format.rate(total.requests_per_s)} requests`),
+        figure("Network out", perSecond(total.out_bytes_per_s), `${perSecond(total.in_bytes_per_s)} in`),
+        figure("Connections", format.exact(total.connections), `${format.exact(total.mounts)} from mounts`),
+        figure("Waiting writes", format.exact(total.writers_waiting), "for a mount's recall"));
+}
+
+const perSecond = bytes => format.isKnown(bytes) ? `${format.bytes(bytes)}/s` : format.UNKNOWN;
+
+function daemonBadge({up, state, role, in_sync: isInSync}) {
+    if (!up)
+        return badge(state === "connecting" ? "neutral" : "danger", state ?? "down");
+    if (role === "sentinel")
+        return badge("ok", "up");
+    if (role === "replica" && state === "following")
+        return isInSync ? badge("ok", "in sync") : badge("warning", "out of sync");
+    return badge(state === "serving" || state === "following" ? "ok" : "warning", state ?? "unknown");
+}
+
+function memberHealth(member) {
+    const progress = format.isKnown(member.copied_percent) && `${member.copied_percent}% copied`;
+    const detail = member.error || progress || (member.restricted && "needs the permission monitor");
+    return [daemonBadge(member), detail && html("div", {class: "note"}, untrusted(detail))];
+}
+
+function memberLag({role, behind_ms: lagMs, behind_records: records}) {
+    if (role === "primary")
+        return format.UNKNOWN;
+    return [format.milliseconds(lagMs), records > 0 && html("div", {class: "note"}, format.plural(records, "record"))];
+}
+
+function memberMemory({used_bytes: used, max_bytes: max}) {
+    return [format.bytes(used), max > 0 && [note(` of ${format.bytes(max)}`), meter(used / max)]];
+}
+
+const MEMBER_COLUMNS = [
+    ["Node", "name", member => mono(member.address)],
+    ["Role", "", ({role}) => html("span", {class: `role ${role === "primary" ? role : ""}`}, role)],
+    ["Health", "", memberHealth],
+    ["Lag", "number", memberLag],
+    ["Requests", "number", member => format.rate(member.requests_per_s)],
+    ["p99", "number", member => format.microseconds(member.p99_us)],
+    ["Memory", "number memory", memberMemory],
+    ["Uptime", "number", member => html("span", {title: member.version && `version ${member.version}`},
+        format.age(member.uptime_s))],
+];
+
+function memberGroup(title, members) {
+    return html("tbody", {},
+        title && html("tr", {class: "group"}, html("th", {colspan: MEMBER_COLUMNS.length, scope: "rowgroup"}, title)),
+        members.map(member => tableRow(MEMBER_COLUMNS, member)));
+}
+
+export function shards(status) {
+    if (!status.shards?.length)
+        return null;
+    const hasShards = status.kind === "cluster" || status.kind === "shard";
+    // Unhealthy shards come first in a long list, so that shortening it hides none of them.
+    const all = status.shards.length <= 6 ? status.shards :
+        [...status.shards].sort((a, b) => (a.state === "ok") - (b.state === "ok"));
+    const [shown, button] = shorten("shards", all, 6);
+    const title = shard => [untrusted(shard.name || "Shard"),
+        badge(SHARD_LEVELS[shard.state] ?? "neutral", shard.state),
+        format.isKnown(shard.epoch) && note(`epoch ${shard.epoch}`), shard.note && note(prose(shard.note))];
+    return [
+        heading(hasShards ? "Shards and members" : "Nodes"),
+        html("table", {}, tableHead(MEMBER_COLUMNS),
+            shown.map(shard => memberGroup(hasShards && title(shard), shard.members)),
+            status.proxies?.length > 0 && memberGroup("Proxies", status.proxies)),
+        button,
+    ];
+}
+
+export function slots(status) {
+    if (status.kind !== "cluster")
+        return null;
+    const share = slots => `${(100 * slots / SLOTS).toFixed(3)}%`;
+    const number = shard => shard.name.replace(/^\D*/, "");
+    const colour = shard => `shard-${(Number(number(shard)) + SHARD_COLOURS - 1) % SHARD_COLOURS}`;
+    const segment = (shard, [first, last]) => svg("g", {class: colour(shard)},
+        svg("title", {}, `${shard.name}: slots ${first} to ${last}`),
+        svg("rect", {x: share(first), width: share(last - first + 1), height: "100%"}),
+        last - first > SLOTS / 20 && svg("text", {x: share((first + last) / 2), y: 17}, number(shard)));
+    const keys = shard => shard.members.find(member => member.address === shard.primary)?.keys;
+    const [shown, button] = shorten("slots", status.shards, 12);
+    return [
+        heading("Slot distribution", `${format.exact(SLOTS)} hash slots`),
+        svg("svg", {class: "slot-map", role: "img", "aria-label": "The slots of each shard"},
+            status.shards.map(shard => (shard.slot_ranges ?? []).map(range => segment(shard, range)))),
+        html("ul", {class: "slot-legend"}, shown.map(shard => html("li", {},
+            html("span", {class: `swatch ${colour(shard)}`}), untrusted(shard.name),
+            note(format.plural(shard.slots, "slot"), " \u00b7 ", format.plural(keys(shard), "key"))))),
+        button,
+    ];
+}
+
+function mountHealth(mount) {
+    if (mount.recall_ms >= 500)
+        return [badge("danger", "blocks writers"),
+            html("div", {class: "note"}, `recall pending for ${format.milliseconds(mount.recall_ms)}`)];
+    return mount.state === "connected" ? badge("ok", "connected") : badge("warning", "disconnected");
+}
+
+export function mounts({mounts = []}) {
+    return [heading("Mounts"), table("mounts", [
+        ["Mount", "name", clientName],
+        ["Health", "", mountHealth],
+        ["Requests", "number", mount => format.rate(mount.requests_per_s)],
+        ["Leases", "number", mount => format.exact(mount.leases)],
+    ], mounts, "No mount is connected.")];
+}
+
+export function locks({locks = [], totals}) {
+    const summary = locks.length > 0 &&
+        `${format.exact(totals.locks_held)} held, ${format.exact(totals.locks_waiting)} waiting`;
+    return [heading("Locks", summary), table("locks", [
+        ["Key", "name", lock => lock.key ? mono(lock.key) : note("unlinked file")],
+        ["State", "", lock => lock.state === "held" ? "held" : badge("warning", "waiting")],
+        ["Type", "", lock => lock.type],
+        ["Client", "text", lock => untrusted(lock.client ?? "")],
+    ], locks, "No locks are held.")];
+}
+
+export function clients({clients = []}) {
+    return [heading("Busiest clients"), table("clients", [
+        ["Client", "name", clientName],
+        ["Node", "", client => mono(client.node)],
+        rateColumn(clients),
+    ], clients, "No client is sending requests.")];
+}
+
+export function prefixes({prefixes = []}) {
+    return [heading("Busiest prefixes"), table("prefixes", [
+        ["Prefix", "name", ({prefix}) => prefix ? mono(prefix) : note("top level")],
+        rateColumn(prefixes),
+    ], prefixes, "No keys are being accessed.")];
+}
+
+export function slowlog(status) {
+    return [heading("Slow requests", "newest first"), table("slowlog", [
+        ["Request", "name", row => [html("b", {}, untrusted(row.operation)), " ", mono(row.key ?? "")]],
+        ["Duration", "number", row => format.microseconds(row.duration_us)],
+        ["When", "number", row => ago(status, row.time_ms)],
+        ["Waited for", "text", row => untrusted(row.waited_for || format.UNKNOWN)],
+        ["Client", "text", row => untrusted(row.client || "unnamed")],
+        ["Node", "", row => mono(row.node)],
+    ], status.slowlog ?? [], "No slow requests have been recorded.")];
+}
+
+export function operations({operations = []}) {
+    return [heading("Operations"), table("operations", [
+        ["Operation", "name", row => mono(row.name)],
+        ["p50", "number", row => format.microseconds(row.p50_us)],
+        ["p99", "number", row => format.microseconds(row.p99_us)],
+        ["Errors", "number", row => format.rate(row.errors_per_s)],
+        rateColumn(operations),
+    ], operations, "No requests are arriving.")];
+}
+
+export function events(status) {
+    const all = status.events ?? [];
+    const [shown, button] = shorten("events", all, 5);
+    const last = all.find(event => event.failover);
+    const item = event => html("li", {}, icon(EVENT_LEVELS[event.event] ?? "neutral"), html("div", {},
+        html("p", {}, html("b", {}, untrusted(event.event)), " ", untrusted(event.shard), " ",
+            note(ago(status, event.time_ms))),
+        html("p", {class: "note"}, prose(event.text))));
+    if (!status.sentinels?.length && all.length === 0)
+        return [heading("Failovers and events"), empty("No sentinels monitor this store, so it does not fail over.")];
+    return [
+        heading("Failovers and events", last ? ["last failover ", ago(status, last.time_ms)] : "no recent failover"),
+        all.length > 0 ? html("ul", {class: "events"}, shown.map(item)) : empty("The sentinels have no events."),
+        button,
+    ];
+}
+
+export function checks({sentinels = [], checks = []}) {
+    if (sentinels.length === 0)
+        return null;
+    const [shown, button] = shorten("checks", checks);
+    const level = check => check.level === "danger" && !check.fault ? badge("warning", "At risk") :
+        badge(check.level, LEVEL_NAMES[check.level]);
+    return [
+        heading("Sentinel check", "would each shard survive one more failure?"),
+        html("ul", {class: "sentinels"}, sentinels.map(sentinel =>
+            html("li", {}, mono(sentinel.address), daemonBadge(sentinel), note(untrusted(sentinel.error ?? ""))))),
+        html("ul", {class: "findings"}, shown.map(check => html("li", {}, level(check),
+            html("p", {}, check.shard && [html("b", {}, untrusted(check.shard)), " "], prose(check.text))))),
+        button,
+    ];
+}
