@@ -13,11 +13,13 @@ load ../../lib/expect
         echo "$i" >>mnt/count
         [ "$i" != 10 ] || kill -9 "$(scripts/cluster primary)"
     done
+    page=$(sed -n 's/^Status page: //p' "$T/last.out")
+    exits 0 '<title>kvfs status' curl -sSf --noproxy '*' "$page"
     is "$(seq 30)" kv -s "$(cat cluster/store)" get count
     exits 0 'Three nodes' scripts/cluster 3>&-
     exits 0 'Stopped 6' scripts/stop
     [ ! -e mnt ]
-    exits 0 'Three nodes' scripts/cluster 3>&-
+    exits 0 "Status page: $page" scripts/cluster 3>&-
     is "$(seq 30)" cat mnt/count
     scripts/stop
     wait_until is '' bash -c ". '$KV_TOP/tests/lib/cleanup.bash'; processes_of '$T' | xargs -r ps -o comm= -p | grep ^kv || true"
