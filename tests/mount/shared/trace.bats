@@ -65,6 +65,7 @@ shows_each_call() {
 }
 
 @test "each reader gets every call on an embedded store, until the unmount" {
+    is_long
     mkdir "$T/data"
     mount_kvfs "$T/data" "$M"
     shows_each_call
