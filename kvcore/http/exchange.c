@@ -17,7 +17,7 @@
 #include "kvcore/http/http_internal.h"
 
 #include <microhttpd.h>
-#include <strings.h>
+#include <poll.h>
 #include <unistd.h>
 
 enum {
@@ -97,13 +97,20 @@ void exchange_stop(struct http_server *server)
         MHD_stop_daemon(server->daemon);
 }
 
-static void run_library(struct http_server *server)
+/* The library has work if it asks for a timeout of 0, or if its epoll descriptor has events. */
+static bool library_has_work(struct MHD_Daemon *daemon)
 {
     MHD_UNSIGNED_LONG_LONG wait_ms;
+    struct pollfd query = {.fd = MHD_get_daemon_info(daemon, MHD_DAEMON_INFO_EPOLL_FD)->epoll_fd, .events = POLLIN};
+    return (MHD_get_timeout(daemon, &wait_ms) == MHD_YES && wait_ms == 0) || poll(&query, 1, 0) != 0;
+}
+
+static void run_library(struct http_server *server)
+{
     int runs = 0;
     do
         MHD_run(server->daemon);
-    while (++runs < RUNS_MAX && MHD_get_timeout(server->daemon, &wait_ms) == MHD_YES && wait_ms == 0);
+    while (++runs < RUNS_MAX && library_has_work(server->daemon));
 }
 
 /* --- output --- */

@@ -122,8 +122,10 @@ static int start_request(void **state)
     assert_int_equal(connect(test.client, &address->any, socket_address_bytes(address)), 0);
     assert_int_equal(write(test.client, request, strlen(request)), strlen(request));
     shutdown(test.client, SHUT_WR);
-    for (test.request = NULL; !test.request;)
+    for (test.request = NULL; !test.request;) {
         uv_run(&test.loop, UV_RUN_ONCE);
+        assert_int_equal(test.server->request_count, 1);
+    }
     return 0;
 }
 
