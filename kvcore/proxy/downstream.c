@@ -2,7 +2,6 @@
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/utf8.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/proxy/classify.h"
 
@@ -59,7 +58,6 @@ void downstream_reject(struct reply_target target, int code, const char *format,
     va_start(args, format);
     vsnprintf(reply.text, sizeof reply.text, format, args);
     va_end(args);
-    utf8_escape_message(reply.text, sizeof reply.text);
     downstream_reply(target, &reply);
 }
 

@@ -23,22 +23,11 @@ static void write_envelope(struct writer *writer, uint32_t id)
     writer_uint32(writer, id);
 }
 
-/* Returns the error message as valid UTF-8, which str requires. File names in a message may contain arbitrary bytes,
- * and truncation may have split a character. */
-static struct bytes sanitize_text(const char *text, char scratch[ERROR_TEXT_BYTES])
-{
-    struct bytes bytes = {text, strnlen(text, ERROR_TEXT_BYTES)};
-    if (utf8_valid(bytes))
-        return bytes;
-    for (size_t i = 0; i < bytes.len; i++)
-        scratch[i] = text[i] & 0x80 ? '?' : text[i];
-    return bytes_make(scratch, bytes.len);
-}
-
 static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *reply)
 {
-    char scratch[ERROR_TEXT_BYTES];
-    struct bytes text = sanitize_text(reply->text, scratch), code = bytes_of(error_name(reply->error));
+    char escaped[ERROR_TEXT_BYTES]; /* a str must be valid UTF-8, and not every text comes from kv_reply_fail */
+    utf8_escape_message(strcpy(escaped, reply->text), sizeof escaped);
+    struct bytes text = bytes_of(escaped), code = bytes_of(error_name(reply->error));
     struct writer writer;
     int rc =
         writer_begin(&writer, out, ENVELOPE_BYTES + 6 * WRITER_HEADER_BYTES + code.len + text.len + reply->primary.len);

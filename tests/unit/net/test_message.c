@@ -497,7 +497,7 @@ static void an_error_text_is_always_utf8(void **state)
     assert_int_equal(decode_literal(out.data, out.len, &message), 0);
     assert_int_equal(decode_result(decoder, KV_OP_GET, 0, &got), 0);
     assert_int_equal(got.error, -ENOENT);
-    assert_string_equal(got.text, "no key '?\?'");
+    assert_string_equal(got.text, "no key '\\377\\303'");
     buf_close(&out);
 }
 
