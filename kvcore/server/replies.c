@@ -3,6 +3,7 @@
 #include "kvcore/server/server_internal.h"
 
 #include "kvcore/base/container_of.h"
+#include "kvcore/store/exec/activity.h"
 
 enum {
     REPLY_OVERHEAD_BYTES = 256 + sizeof(struct request_timing), /* memory overhead of a reply that waits for recalls */
@@ -18,8 +19,9 @@ enum outbox_reason replies_send(struct client_conn *client, uint32_t id, struct 
     return rc < 0 ? OUTBOX_NOTHING : (enum outbox_reason)rc;
 }
 
-void replies_send_when_recalled(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
-                                struct wait *wait, const struct durability_wait *commit_wait)
+/* Delays a reply until all caches have dropped the old state, and then until the change is durable. */
+static void send_when_recalled(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
+                               struct wait *wait, const struct durability_wait *commit_wait)
 {
     wait->id = id;
     wait->safe = *commit_wait;
@@ -56,13 +58,15 @@ static void on_deferred_reply(struct deferred *deferred, struct kv_reply *reply)
     if (reply->error)
         op_stats_count_error(&client->server->store->activity.ops, deferred->op, reply->error);
     if (wait)
-        replies_send_when_recalled(client, deferred->id, reply, (struct bytes){0}, wait, &commit_wait);
+        send_when_recalled(client, deferred->id, reply, (struct bytes){0}, wait, &commit_wait);
     else
         replies_send(client, deferred->id, reply, (struct bytes){0}, &commit_wait);
     conn_flush_soon(&client->conn);
 }
 
-void replies_defer(struct client_conn *client, const struct message *message, struct deferred *deferred)
+/* Arranges for a deferred reply to be sent when it is ready. The reply need not wait for the request's recalls, because
+ * those come from expired inodes that the request encountered, not from its own changes. */
+static void defer_reply(struct client_conn *client, const struct message *message, struct deferred *deferred)
 {
     deferred->on_reply = on_deferred_reply;
     deferred->owner = client;
@@ -70,6 +74,25 @@ void replies_defer(struct client_conn *client, const struct message *message, st
     deferred->op = message->request.op;
     if (message->type != MESSAGE_REQUEST)
         deferred_drop(deferred);
+}
+
+void replies_complete(struct client_conn *client, const struct message *message, const struct store_outcome *outcome,
+                      const struct request_times *times)
+{
+    struct server *server = client->server;
+    enum outbox_reason reason = OUTBOX_NOTHING;
+    activity_count(server->store, client->session, &message->request, server->reply.error);
+    if (outcome->deferred) {
+        defer_reply(client, message, outcome->deferred);
+    } else if (message->type == MESSAGE_REQUEST && outcome->recalls) {
+        send_when_recalled(client, message->id, &server->reply, outcome->replayed, outcome->recalls,
+                           &outcome->commit_wait);
+        latency_begin_recalls(client, &message->request, times, outcome->recalls);
+        return;
+    } else if (message->type == MESSAGE_REQUEST) {
+        reason = replies_send(client, message->id, &server->reply, outcome->replayed, &outcome->commit_wait);
+    }
+    latency_add(client, &message->request, times, reason, &outcome->commit_wait);
 }
 
 bool replies_send_deferred(struct server *server, bool is_bulk)

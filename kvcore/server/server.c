@@ -8,7 +8,6 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/server/server_internal.h"
-#include "kvcore/store/exec/activity.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/exec_scope.h"
@@ -388,26 +387,6 @@ static void close_others(struct client_conn *client)
         }
 }
 
-/* Sends, delays or drops the reply to a request that has run for the last time, and accounts for the request. */
-static void complete(struct client_conn *client, const struct message *message, const struct store_outcome *outcome,
-                     const struct request_times *times)
-{
-    struct server *server = client->server;
-    enum outbox_reason reason = OUTBOX_NOTHING;
-    activity_count(server->store, client->session, &message->request, server->reply.error);
-    if (outcome->deferred) {
-        replies_defer(client, message, outcome->deferred);
-    } else if (message->type == MESSAGE_REQUEST && outcome->recalls) {
-        replies_send_when_recalled(client, message->id, &server->reply, outcome->replayed, outcome->recalls,
-                                   &outcome->commit_wait);
-        latency_begin_recalls(client, &message->request, times, outcome->recalls);
-        return;
-    } else if (message->type == MESSAGE_REQUEST) {
-        reason = replies_send(client, message->id, &server->reply, outcome->replayed, &outcome->commit_wait);
-    }
-    latency_add(client, &message->request, times, reason, &outcome->commit_wait);
-}
-
 /* Runs a request from times->mark_ns on. Returns whether it has yielded, which requires `may_yield`. */
 static bool execute(struct client_conn *client, const struct message *message, bool may_yield,
                     struct request_times *times)
@@ -438,7 +417,7 @@ static bool execute(struct client_conn *client, const struct message *message, b
     if (message->request.op == KV_OP_CANCEL)
         cancel_parked(client, (uint32_t)message->request.ticket);
     if (!outcome.parks && !outcome.yields) {
-        complete(client, message, &outcome, times);
+        replies_complete(client, message, &outcome, times);
         return false;
     }
     request_times_end_phase(times, PHASE_RUN, server_now_ns(server));

@@ -69,13 +69,9 @@ static inline int64_t server_now_ns(const struct server *server) { return clock_
 enum outbox_reason replies_send(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
                                 const struct durability_wait *wait);
 
-/* Delays a reply until all caches have dropped the old state, and then until the change is durable. */
-void replies_send_when_recalled(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
-                                struct wait *wait, const struct durability_wait *commit_wait);
-
-/* Arranges for a deferred reply to be sent when it is ready. The reply need not wait for the request's recalls, because
- * those come from expired inodes that the request encountered, not from its own changes. */
-void replies_defer(struct client_conn *client, const struct message *message, struct deferred *deferred);
+/* Sends, delays or drops the reply to a request that has run for the last time, and accounts for the request. */
+void replies_complete(struct client_conn *client, const struct message *message, const struct store_outcome *outcome,
+                      const struct request_times *times);
 
 /* Sends deferred replies of one kind for one time slice. Returns whether more may be ready. */
 bool replies_send_deferred(struct server *server, bool is_bulk);

@@ -36,12 +36,11 @@ def check_counts(client):
 
 def check_culprit(client):
     """With a threshold of 1 ms: a slow request in a pipeline has its own row."""
-    keys = [f"big/{i}" for i in range(60000)]
-    call(client, "mset", *[part for key in keys for part in (key, "x")])
+    call(client, "mset", "small", "x", "big", bytes(64 << 20))
     call(client, "slowlog_reset")
-    pipeline(client, [("exists", "small"), ("exists", *keys), ("get", "big/0")])
+    pipeline(client, [("get", "small"), ("get", "big")])
     rows = call(client, "slowlog")
-    slow = [row for row in rows if row["operation"] == "exists" and row["key"] == "big/0"]
+    slow = [row for row in rows if row["operation"] == "get" and row["key"] == "big"]
     assert len(slow) == 1 and slow[0]["requests"] == 1 and slow[0]["run_us"] >= 1000, rows
     for row in rows:
         phases = sum(row[name + "_us"] for name in ("queue", "run", "disk", "replica", "recall", "migration"))

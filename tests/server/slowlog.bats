@@ -126,7 +126,9 @@ stop_caching_mount() {
     logged '.key == "on/disk" and .disk_us > 0 and .replica_us == 0'
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
+    kv config set slowlog-threshold 1h # so that requests share records
     check counts
+    kv config set slowlog-threshold 0
     check stopped_replica "${NODE_PID[b]}"
     logged '.key == "on/replica" and .replica_us > 0 and .recall_us == 0'
 }
