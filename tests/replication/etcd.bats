@@ -59,6 +59,8 @@ check_reports() { kv -s "kv://$SENTINELS" sentinel check | grep -E -- "$1"; }
 
 etcd_works() { sentinels_are_healthy s1 && kv -s "kv://$SENTINELS" sentinel status | grep -q ' this'; }
 
+has_rejected_token() { curl -s --noproxy '*' "$ETCD/metrics" | grep '^grpc_server_handled_total.*"Unauthenticated".*"Txn".* [1-9]'; }
+
 etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_debugging_mvcc_watcher_total //p')" -ge 1 ]; }
 
 @test "a sentinel logs in when etcd demands it and after etcd has restarted, and then fails over" {
@@ -83,6 +85,18 @@ etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_
     kill_node a
     is value kv --timeout 30 get key
     fails grep hunter "$T/s1.log"
+}
+
+@test "a sentinel renews a token that has expired" {
+    echo 0123456789abcdef0123456789abcdef >"$T/jwt.key"
+    start_etcd 'enable-grpc-gateway: true' "auth-token: jwt,priv-key=$T/jwt.key,sign-method=HS256,ttl=3s"
+    add_users
+    enable_auth
+    start_etcd_sentinel 'etcd-user = kvfs' "etcd-password-file = \"$T/password\""
+    wait_until etcd_works
+    wait_until has_rejected_token
+    wait_until kv -s "kv://$SENTINELS" sentinel add "$(address_of s2)"
+    wait_until etcd_has_watch
 }
 
 @test "a wrong login and a missing permission are reported without the password" {
