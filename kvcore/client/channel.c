@@ -19,6 +19,9 @@ static void on_deadline(uv_timer_t *timer);
 
 /* --- failing requests --- */
 
+/* A server reports a throttled login only after two seconds, so a shorter timeout expires first. */
+static const char login_hint[] = "; the login is pending: a server delays it after wrong passwords from this address";
+
 static void schedule_callbacks(struct channel *channel)
 {
     if (!TAILQ_EMPTY(&channel->table.ending) && !uv_is_active((uv_handle_t *)&channel->callback_timer))
@@ -37,6 +40,8 @@ static void describe_timeout(struct channel *channel, const struct pending_reque
                       link->failures == 1 ? "" : "s", link->last_error);
     else if (!primary_conn_is_up(link) && link->address.by_sentinels && link->last_error[0] && !link->was_up)
         errmsg_append(errmsg, "; a sentinel reports: %s", link->last_error);
+    else if (!primary_conn_is_up(link) && primary_conn_awaits_login(link))
+        errmsg_append(errmsg, "%s", login_hint);
     else if (!ended->was_sent && primary_conn_is_up(link))
         errmsg_append(errmsg, "; %zu earlier requests are outstanding", channel->table.sent_count);
 }
@@ -722,8 +727,8 @@ int channel_connect_result(const struct channel *channel, uint32_t timeout_ms, s
     if (primary_conn_is_up(link))
         return 0;
     if (!link->failures)
-        return errmsg_set(errmsg, -ETIMEDOUT, "cannot reach %s: no reply within %g s", channel->text,
-                          timeout_ms / 1000.0);
+        return errmsg_set(errmsg, -ETIMEDOUT, "cannot reach %s: no reply within %g s%s", channel->text,
+                          timeout_ms / 1000.0, primary_conn_awaits_login(link) ? login_hint : "");
     if (link->forbidden)
         return errmsg_set(errmsg, -EACCES, "%s: you may not use this store: permission denied", channel->text);
     return errmsg_set(errmsg, channel->rejected ? channel->rejected : -ECONNREFUSED,

@@ -41,10 +41,10 @@ __attribute__((format(printf, 2, 3))) static void set_error(struct primary_link 
     if (strcmp(reason, link->last_error) == 0)
         return;
     memcpy(link->last_error, reason, sizeof reason);
-    if (reason[0])
-        log_warning("this replica does not follow: %s%s", reason,
-                    strstr(reason, ERROR_NO_PRIMARY_TEXT) ? "; retrying (normal while a shard starts or fails over)"
-                                                          : "");
+    if (strstr(reason, ERROR_NO_PRIMARY_TEXT)) /* normal while a shard starts or fails over */
+        log_info("waiting for the shard to have a primary (%s)", reason);
+    else if (reason[0])
+        log_warning("this replica does not follow: %s", reason);
 }
 
 void primary_link_abort(struct primary_link *link, int code, const char *reason)

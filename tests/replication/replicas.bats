@@ -392,3 +392,15 @@ cannot_join() {
     wait_until is_lost
     exits 0 'missing since 20' on b promote --force
 }
+
+@test "a replica that waits for its shard to have a primary logs no warning" {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    kill_node a
+    kill_node b
+    start_node a # waits for b, which may have been promoted
+    start_node c --replica-of "$(address_of a)"
+    wait_until grep -q 'info: waiting for the shard to have a primary' "$T/c.log"
+    fails grep 'warning.*knows of none' "$T/c.log"
+}

@@ -494,3 +494,15 @@ serve_endless() {
     is '' bash -c 'kv --json clients 2>/dev/null || true'
     kill_server
 }
+
+@test "a timeout during the login mentions throttling" {
+    echo sesame >"$T/password"
+    start_server --password-file "$T/password"
+    kill -STOP "$SERVER_PID"
+    mentions_throttling() { KV_PASSWORD=sesame kv --timeout 100ms ping 2>&1 | grep 'login is pending.*wrong passwords'; }
+    local status=0
+    wait_until mentions_throttling || status=$?
+    kill -CONT "$SERVER_PID"
+    stop_server
+    [ $status = 0 ]
+}

@@ -222,6 +222,15 @@ static bool is_serving(const struct primary_conn *link, const struct client_node
     return link->up && link->up->node == node;
 }
 
+bool primary_conn_awaits_login(const struct primary_conn *link)
+{
+    const struct node_socket *sock;
+    TAILQ_FOREACH(sock, &link->sockets, list)
+        if (sock->state == SOCKET_HELLO_SENT && (!link->address.is_secure || conn_is_secure(&sock->conn)))
+            return link->address.login.password[0];
+    return false;
+}
+
 void dial_time_out(struct primary_conn *link, struct client_node *node)
 {
     static const char *const waited_for[] = {"no reply to the connection request", "connected, but no reply to hello",

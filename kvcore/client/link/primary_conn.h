@@ -168,6 +168,9 @@ struct conn *primary_conn_socket(struct primary_conn *link);
 /* Gets the address of the current node. Returns false if disconnected, or connected over a Unix socket. */
 bool primary_conn_node(const struct primary_conn *link, struct address_node *ret_node);
 
+/* Returns whether a node has been sent a password and has not replied yet. */
+bool primary_conn_awaits_login(const struct primary_conn *link);
+
 static inline bool primary_conn_is_up(const struct primary_conn *link) { return link->up; }
 
 /* Returns whether replicas reply while their primary is unreachable or unresponsive. */
