@@ -158,6 +158,8 @@ static void add_slow_requests(json_t *status, const json_t *rows, const char *no
 {
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *from = json_array_get(rows, i);
+        if (is_internal(from))
+            continue;
         json_t *row = append_row(
             status, "slowlog", from,
             "id time_ms duration_us operation key client address cause recall_us mount mount_address mount_session",

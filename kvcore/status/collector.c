@@ -121,8 +121,8 @@ static void on_timer(uv_timer_t *timer)
     discovery_update(discovery, now_ms);
     for (size_t i = 0; i < discovery->target_count; i++)
         awaits |= poll_target(collector, discovery->targets[i], now_ms);
-    /* the first round waits longer, because it also connects and discovers */
-    int64_t due_ms = collector->round_ms + (collector->status ? STATUS_ROUND_MS : STATUS_OVERDUE_MS);
+    /* the first round waits longer, so that each daemon that it discovers is either up or down by then */
+    int64_t due_ms = collector->round_ms + STATUS_ROUND_MS + (collector->status ? 0 : STATUS_OVERDUE_MS);
     bool reports = !collector->is_reported && (!awaits || now_ms >= due_ms);
     collector->is_reported |= reports;
     if (collector->is_reported)

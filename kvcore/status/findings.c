@@ -11,7 +11,7 @@
 enum {
     RECALL_SLOW_MS = 500, /* a healthy mount acknowledges a recall within milliseconds */
     MOUNT_IDLE_S = 4,     /* longer than the time between two lease renewals */
-    LAG_MS = 1000,
+    LAG_MS = 250,
     LOOKUPS_MIN_PER_S = 5, /* fewer lookups give no meaningful hit ratio */
     HIT_RATIO_LOW_PERCENT = 80,
     ALMOST_FULL_PERCENT = 90,
@@ -136,11 +136,12 @@ static struct title lag_of(const json_t *member)
     char time[32] = "";
     double records = row_number(member, "behind_records"), ms = row_number(member, "behind_ms");
     bool is_out = row_is(member, "role", "replica") && json_is_false(json_object_get(member, "in_sync"));
+    const char *effect = is_out ? " and is out of sync" : row_flag(member, "in_sync") ? " and delays writers" : "";
     if (ms > 0)
         snprintf(time, sizeof time, " (%s)", duration_format(ms * 1000).text);
     if (records > 0 && (is_out || ms >= LAG_MS))
         snprintf(lag.text, sizeof lag.text, "lags by %.0f record%s%s%s", records, records == 1 ? "" : "s", time,
-                 is_out ? " and is out of sync" : "");
+                 effect);
     else if (is_out)
         snprintf(lag.text, sizeof lag.text, "is out of sync");
     return lag;
@@ -162,7 +163,7 @@ static void check_reachability(json_t *findings, const json_t *shard, const json
             (struct finding){row_is(daemon, "role", "primary") ? "danger" : "warning", "member-down", address, 0},
             "%s is down: %s.%s%s%s\n%s%s", title.text, error, lag.text[0] ? " It " : "", lag.text,
             lag.text[0] ? "." : "",
-            is_silent ? "Check whether its process is stopped, or its host is overloaded or cut off."
+            is_silent ? "Check whether its process is stopped, its disk stalls, or its host is overloaded or cut off."
                       : "Read its log, and start it again.",
             row_is(daemon, "role", "replica") ? " If it is lost, remove it with `kv forget`." : "");
     if (row_flag(daemon, "restricted"))
@@ -175,7 +176,7 @@ static void check_lag(json_t *findings, const json_t *shard, const json_t *membe
 {
     const struct finding finding = {"warning", "replica-lags", row_text(member, "address"), 0};
     struct title title = title_of(shard, member), lag = lag_of(member);
-    if (!lag.text[0] || row_is(member, "state", "down"))
+    if (!lag.text[0] || row_is(member, "state", "down") || row_is(member, "state", "connecting"))
         return;
     if (row_is(member, "state", "copying") || row_is(member, "state", "loading"))
         add(findings, finding, "%s %s: it is %s.\nWait until it has finished. It cannot take over before then.",
@@ -183,7 +184,7 @@ static void check_lag(json_t *findings, const json_t *shard, const json_t *membe
     else if (row_text(member, "note")[0])
         add(findings, finding, "%s %s: %s.\n`kv replicas` shows its state, and its log has the details.", title.text,
             lag.text, row_text(member, "note"));
-    else if (row_is(member, "state", "following") || row_is(member, "state", "joining"))
+    else if (row_is(member, "state", "following") || row_is(member, "state", "joining") || !row_flag(member, "up"))
         add(findings, finding,
             "%s %s: it receives or stores writes more slowly than the primary.\nCheck its disk and CPU, and the "
             "network "

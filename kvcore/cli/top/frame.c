@@ -14,6 +14,8 @@ enum {
     PLAIN_ROWS_MAX = 10,
     LEFT_WIDTH_MAX = 72,
     LABEL_WIDTH = 9,
+    FINDINGS_PERCENT = 55, /* the largest share of the remaining lines */
+    MEMBERS_PERCENT = 80,
 };
 
 static const struct table_column member_columns[] = {
@@ -206,20 +208,23 @@ static int count_lines(const struct frame *frame, const json_t *finding, bool wi
     return counter.lines;
 }
 
-/* Shows the first finding in full, then as many causes as fit in `room` lines, and then their remedies. */
-static void add_findings(struct frame *frame, const json_t *findings, int room)
+/* Shows the first finding in full, then as many causes as fit, and then their remedies. The sentinels' checks get less
+ * room, because they are mostly about the setup and stay for long. */
+static void add_findings(struct frame *frame, const json_t *findings)
 {
+    int space = frame->lines_max - frame->lines, room = space * FINDINGS_PERCENT / 100, used = 1; /* for "and N more" */
     size_t count = json_array_size(findings), shown = 0, remedies = 1;
     char more[80];
     for (; shown < count; shown++) {
-        int lines = count_lines(frame, json_array_get(findings, shown), shown == 0);
-        if (shown && lines + (shown + 1 < count) > room)
+        const json_t *finding = json_array_get(findings, shown);
+        int lines = count_lines(frame, finding, shown == 0);
+        if (shown && used + lines > (row_is(finding, "kind", "sentinel-check") ? room / 2 : room))
             break;
-        room -= lines;
+        used += lines;
     }
-    for (room -= shown < count; remedies < shown; remedies++) {
+    for (; remedies < shown; remedies++) {
         const json_t *finding = json_array_get(findings, remedies);
-        if ((room -= count_lines(frame, finding, true) - count_lines(frame, finding, false)) < 0)
+        if ((used += count_lines(frame, finding, true) - count_lines(frame, finding, false)) > room)
             break;
     }
     if (count)
@@ -339,13 +344,12 @@ static void add_lists(struct frame *frame, const json_t *status)
 
 void frame_render(const json_t *status, struct frame_size size, bool has_color, struct buf *out)
 {
-    enum { FINDINGS_PERCENT = 35, MEMBERS_PERCENT = 70 }; /* of the space that is left, if the rest is needed */
     struct frame frame = {
         .size = size, .out = out, .line.has_color = has_color, .lines_max = size.height ? size.height : INT_MAX / 100};
     json_t *members = list_members(status);
     struct band band = band_of((struct table){.columns = member_columns, .rows = members}, (struct table){0});
     add_header(&frame, status);
-    add_findings(&frame, json_object_get(status, "findings"), (frame.lines_max - frame.lines) * FINDINGS_PERCENT / 100);
+    add_findings(&frame, json_object_get(status, "findings"));
     add_members(&frame, &band, (frame.lines_max - frame.lines) * MEMBERS_PERCENT / 100);
     add_lists(&frame, status);
     json_decref(members);
