@@ -10,7 +10,6 @@
 
 enum {
     RECALL_SLOW_MS = 500, /* a healthy mount acknowledges a recall within milliseconds */
-    MOUNT_IDLE_S = 4,     /* longer than the time between two lease renewals */
     LAG_MS = 250,
     LOOKUPS_MIN_PER_S = 5, /* fewer lookups give no meaningful hit ratio */
     HIT_RATIO_LOW_PERCENT = 80,
@@ -97,14 +96,15 @@ static void add_past_delays(json_t *findings, const json_t *status)
     }
 }
 
-/* An older node does not report whom writers wait for. A running mount renews its leases, so an idle one is suspect. */
+/* An older node does not report whom writers wait for. A running mount renews its leases three times in each lease
+ * duration, so one that has been idle for longer is suspect. */
 static void add_idle_mounts(json_t *findings, const json_t *mounts, const json_t *member)
 {
     for (size_t i = 0; row_number(member, "writers_waiting") > 0 && i < json_array_size(mounts); i++) {
         const json_t *mount = json_array_get(mounts, i);
         const char *address = row_text(mount, "address");
         if (row_is(mount, "node", row_text(member, "address")) && isnan(row_number(mount, "recall_ms")) &&
-            row_number(mount, "idle_s") >= MOUNT_IDLE_S)
+            row_number(mount, "idle_s") > row_number(member, "lease_ms") / 3000 + 0.5)
             add(findings, (struct finding){"danger", "mount-delays-writers", address, 0},
                 "The mount %s (%s) probably delays writers on %s: they wait for a recall, and it has sent nothing for "
                 "%.0f s.\n" MOUNT_REMEDY,

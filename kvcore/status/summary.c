@@ -145,6 +145,7 @@ static json_t *describe_member(struct summary *summary, const struct layout_shar
     row_set_text(
         row, "snapshot_error",
         sample_rate(info, "persistence.snapshots_failed") > 0 ? row_text(info->now, "persistence.snapshot_error") : "");
+    row_set_integer(row, "lease_ms", row_number(info->now, "leases.term_ms"));
     row_set_integer(row, "min_in_sync", row_number(info->now, "replication.min_in_sync"));
     json_object_set_new(row, "restricted", json_boolean(is_denied(member->target->samples[QUERY_CLIENTS].error)));
     for (int i = 0; i < MEASURES; i++)

@@ -14,7 +14,7 @@ setup() {
     HASH=$(openssl passwd -6 secret)
     printf '%s\n' "eye $HASH monitor" "alice $HASH write=jobs" >"$T/users"
     ACCESS=(--password-file "$T/password" --users-file "$T/users")
-    JOBS=()
+    LOGIN=(--user eye) JOBS=()
 }
 
 teardown() {
@@ -37,7 +37,7 @@ in_background() {
     JOBS+=($!)
 }
 
-print_frame() { kv --user eye top -n 1 -i 100ms; }
+print_frame() { kv "${LOGIN[@]}" top -n 1 -i 100ms; }
 
 # shows PATTERN...: succeeds if each pattern matches a line of one frame.
 shows() {
@@ -50,7 +50,7 @@ eventually_shows() { wait_until shows "$@" || { cat "$T/frame" && return 1; }; }
 
 # watch_status: keeps one `kv top` running. `status_has FILTER` then waits until its last status satisfies the filter.
 watch_status() {
-    kv --user eye top --json -i 200ms >"$T/statuses" 3>&- &
+    kv "${LOGIN[@]}" top --json -i 200ms >"$T/statuses" 3>&- &
     JOBS+=($!)
 }
 
@@ -207,9 +207,8 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     old=$("$KV_TOP/tests/released/programs" 8e19f6d 3>&-) || status=$?
     [ $status -ne 77 ] || skip "$old"
     unset KV_PASSWORD
-    ACCESS=()
-    print_frame() { kv top -n 1 -i 100ms; }
-    KV_BIN=$old start_store --lease 600s
+    ACCESS=() LOGIN=()
+    KV_BIN=$old start_store --lease 20s
     KV_BIN=$old start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
     kv set config old
@@ -221,5 +220,6 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     mapfile -t MOUNT_PIDS < <(daemon_of "$T/mnt")
     kill -STOP "${MOUNT_PIDS[@]}"
     in_background kv --timeout 0 set config new
-    eventually_shows 'The mount kvfs \(127.0.0.1:[0-9]+\) probably delays writers'
+    watch_status
+    wait_until grep -qE 'The mount kvfs \(127.0.0.1:[0-9]+\) probably delays writers' "$T/statuses"
 }
