@@ -119,7 +119,7 @@ etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_
     fails grep hunter "$T/s1.log"
 }
 
-@test "a full etcd is a fault of the cluster, and so is an etcd without a leader" {
+@test "a full etcd is a fault of the cluster, and so is one that is corrupt or has no leader" {
     start_etcd 'enable-grpc-gateway: true' 'quota-backend-bytes: 1000000'
     start_etcd_sentinel
     start_node a
@@ -136,6 +136,10 @@ etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_
     control defrag
     control alarm disarm
     wait_until on a cluster check
+
+    curl -sf --noproxy '*' "$ETCD/v3/maintenance/alarm" -d '{"action": "ACTIVATE", "memberID": "1", "alarm": "CORRUPT"}'
+    wait_until cluster_reports '^fault .*corrupt cluster.*etcdctl alarm list'
+    control alarm disarm
 
     # A second member that never starts leaves the first without a majority.
     control member add second --peer-urls "http://$(address_of s3)"
