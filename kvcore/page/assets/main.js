@@ -13,20 +13,20 @@ const HISTORY_MS = 10 * 60e3;
 
 const PLOTS = [
     {
-        title: "Requests", format: format.rate, least: 2, empty: "waiting for data",
+        title: "Requests", format: format.rate, least: 2,
         series: [{name: "all", field: "requests_per_s"}, {name: "errors", field: "errors_per_s"}],
     },
     {
-        title: "Latency", format: format.microseconds, least: 20, empty: "no requests",
+        title: "Latency", format: format.microseconds, least: 20,
         series: [{name: "p99", field: "p99_us"}, {name: "p50", field: "p50_us"}],
     },
     {
-        title: "Memory", format: format.bytes, base: 1024, least: 1024, empty: "waiting for data",
+        title: "Memory", format: format.bytes, base: 1024, least: 1024,
         series: [{name: "used", field: "used_bytes"}],
         detail: totals => totals.max_bytes > 0 && `of ${format.bytes(totals.max_bytes)}`,
     },
     {
-        title: "Hit ratio", format: format.percent, empty: "no reads",
+        title: "Hit ratio", format: format.percent,
         series: [{name: "hits", field: "hit_ratio"}],
         detail: totals => format.isKnown(totals.misses_per_s) && `${format.rate(totals.misses_per_s)} misses`,
     },
@@ -58,8 +58,8 @@ function renderStatus() {
     const totals = status.totals ?? {};
     updateUnlessSelected(byId("store"), untrusted(status.store ?? "", "mono"));
     for (const element of document.querySelectorAll("main > section")) {
-        // Without a reply from the store, an empty list would wrongly say that there is nothing.
-        const isKnown = !status.error || element.id === "findings" || element.id === "shards";
+        // Without the store's reply, an empty list would wrongly say that there is nothing.
+        const isKnown = sections.hasDetails(status) || element.id === "findings" || element.id === "shards";
         updateUnlessSelected(element, isKnown && sections[element.id](status));
     }
     byId("plots").hidden = false;

@@ -12,7 +12,7 @@ const GAP_MS = 5e3; // samples that are further apart are not connected
 
 export class Plot {
     // `options` has title; format, which turns a value into text; series, a list of {name, field}; and optionally
-    // base (1024 for bytes), least (the smallest top of the y axis) and empty (the text for a plot without values).
+    // base (1024 for bytes) and least (the smallest top of the y axis).
     constructor(element, options) {
         Object.assign(this, {element, options, samples: [], cursorMs: null, pointerX: null});
         element.setAttribute("tabindex", "0");
@@ -52,7 +52,7 @@ export class Plot {
     }
 
     draw() {
-        const {title, series, format, empty} = this.options;
+        const {title, series, format} = this.options;
         const width = this.element.clientWidth;
         if (this.samples.length === 0 || width === 0)
             return;
@@ -67,7 +67,7 @@ export class Plot {
                 this.drawAxes(scale),
                 series.map(({field}, i) => this.drawSeries(scale, field, i)),
                 values.length === 0 &&
-                    svg("text", {class: "no-data", x: (scale.left + scale.right) / 2, y: HEIGHT / 2 - 20}, empty),
+                    svg("text", {class: "no-data", x: (scale.left + scale.right) / 2, y: HEIGHT / 2 - 20}, "no data"),
                 cursor && this.drawCursor(scale, cursor)),
             cursor && this.drawTooltip(cursor, scale.x(cursor.timeMs) > width / 2));
     }

@@ -34,6 +34,10 @@ function rateColumn(rows) {
         row => [format.rate(row.requests_per_s), most > 0 && meter(row.requests_per_s / most)]];
 }
 
+// Returns false if no daemon replies, or if all reject the login's queries.
+export const hasDetails = status =>
+    !status.error && !(membersOf(status).length > 0 && membersOf(status).every(member => member.restricted));
+
 // A warning of the sentinel check is about the next failure, not about a present one.
 const isPrecaution = finding => finding.kind === "sentinel-check" && finding.level !== "danger";
 
