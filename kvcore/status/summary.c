@@ -94,14 +94,22 @@ static const json_t *own_row(const struct summary *summary, const struct target 
     return row_find(target_current(node, QUERY_REPLICAS, summary->now_ms)->now, "address", node->listed);
 }
 
-/* Returns whether another member that is up has a working connection to this one. */
+/* Returns whether another daemon shows that a member which cannot be polled is working. The connections of a paused
+ * process stay open, so after a timeout it is not enough that a replica is connected to its primary. */
 static bool is_seen_by_peer(const struct summary *summary, const struct layout_shard *shard,
                             const struct layout_member *member)
 {
+    const json_t *monitored = summary->sentinel ? target_last(summary->sentinel, QUERY_NODES) : NULL;
+    const json_t *seen = row_find(monitored, "address", discovery_name(summary->discovery, member->target));
+    bool is_silent = target_probe(member->target)->error == -ETIMEDOUT;
+    if (seen && is_silent)
+        return !row_is(seen, "state", "silent");
     if (!shard->view || !target_is_up(shard->view, summary->now_ms))
         return false;
-    bool is_primary = row_is(member->row, "role", "primary");
-    return row_is(is_primary ? own_row(summary, shard->view) : member->row, "state", "following");
+    if (row_is(member->row, "role", "primary"))
+        return !is_silent && row_is(own_row(summary, shard->view), "state", "following");
+    return row_is(member->row, "state", "following") &&
+           (!is_silent || (row_number(member->row, "in_sync") > 0 && !(row_number(member->row, "behind_ms") > 0)));
 }
 
 static void describe_replication(const struct summary *summary, const struct layout_shard *shard,

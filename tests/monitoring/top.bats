@@ -93,6 +93,10 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     mount_kvfs "$KV_STORE" "$T/healthy"
     has_leases() { cat "$T/mnt/config" "$T/healthy/config" && kv --json clients | jq -e 'map(select(.leases > 0)) | length == 2'; }
     wait_until has_leases
+    exec {lock}<"$T/healthy/config"
+    flock "$lock"
+    eventually_shows "^config +held +exclusive +[^ ]*:$T/healthy"
+    exec {lock}<&-
     mapfile -t MOUNT_PIDS < <(daemon_of "$T/mnt")
     kill -STOP "${MOUNT_PIDS[@]}"
     in_background kv --timeout 0 set config new
@@ -112,6 +116,11 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     kill -STOP "${NODE_PID[b]}"
     eventually_shows "The replica $(address_of b) is down: no reply. It lags by [0-9]+ records .* out of sync" \
         "^$(address_of a) +primary +serving" "^$(address_of b) +replica +down +no "
+    # The primary still has its connection after the poll has timed out.
+    kill "${JOBS[0]}"
+    watch_status
+    status_has '.shards[0].members[1].behind_ms > 7000'
+    status_has '.shards[0].members[1].state == "down"'
 }
 
 @test "top shows a replica that lags because its disk is slow" {
