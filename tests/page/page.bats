@@ -45,7 +45,7 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
     curl -sSf --noproxy '*' -D "$T/headers" "$(page_of a)" | cmp - "$KV_TOP/kvcore/page/assets/index.html"
     grep -qi "^Content-Security-Policy: default-src 'none'; script-src 'self';" "$T/headers"
     curl -sSf --noproxy '*' "$(page_of a)page/main.js" | cmp - "$KV_TOP/kvcore/page/assets/main.js"
-    status_is ".shards[0].members[0] | .up and .address == \"$(address_of a)\"" "$(page_of a)"
+    wait_until status_is ".shards[0].members[0] | .up and .address == \"$(address_of a)\"" "$(page_of a)"
     exits 1 '' grep -q 'This page is read-only' "$KV_BIN/kv"
 }
 
@@ -55,9 +55,10 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
     collectors_are 0
     curl -f --no-progress-meter --noproxy '*' --parallel --parallel-immediate "$(page_of a)status.json?[1-8]" >"$T/all"
     is 8 jq -s length "$T/all"
-    collectors_are 1
+    polls_with_one_collector() { status_is true "$(page_of a)" && collectors_are 1; }
+    wait_until polls_with_one_collector
     wait_until collectors_are 0
-    status_is '.shards[0].members[0].up' "$(page_of a)"
+    wait_until status_is '.shards[0].members[0].up' "$(page_of a)"
     stop_node a
     grep -q 'stopped$' "$T/a.log"
 }

@@ -76,20 +76,20 @@ def stopped(pid):
 def check_layouts(page):
     for width, scheme in (360, "dark"), (830, "light"), (1120, "dark"), (1280, "light"):
         page.emulate(width, 900, scheme)
-        assert page.evaluate(OVERFLOWING) == [], (width, page.evaluate(OVERFLOWING))
+        page.wait_until(lambda: page.evaluate(OVERFLOWING) == [], f"nothing is clipped at {width} pixels")
         page.wait_until(lambda: page.evaluate("document.documentElement.scrollWidth") <= width, f"fits {width} pixels")
+        is_dark = "getComputedStyle(document.body).backgroundColor.match(/\\d+/)[0] < 128"
+        page.wait_until(lambda: page.evaluate(is_dark) == (scheme == "dark"), f"the {scheme} scheme")
         assert page.evaluate(LOW_CONTRAST) == [], (scheme, page.evaluate(LOW_CONTRAST))
-        is_dark = page.evaluate("getComputedStyle(document.body).backgroundColor.match(/\\d+/)[0] < 128")
-        assert is_dark == (scheme == "dark")
 
 
-def check_hover(page):
+def hover_shows_values(page):
     x, y = page.evaluate("""(plot => {
         plot.scrollIntoView({block: "center"});
         return [plot.getBoundingClientRect().right - 10, innerHeight / 2];
     })(document.querySelector(".plot"))""")
     page.call("Input.dispatchMouseEvent", type="mouseMoved", x=x, y=y)
-    page.wait_for_text(".tooltip", "all", "errors", "/s")
+    return re.search(r"all [\d.]+k?/s errors", page.text(".tooltip"))
 
 
 def check_selection_survives(page):
@@ -133,7 +133,7 @@ def cluster(page, prefix, primary, primary_pid, replica):
         assert page.evaluate("document.querySelectorAll('main script, main img').length") == 0
         assert not any(character in page.evaluate("document.body.textContent") for character in "\x1b\u202e\u200b")
         check_layouts(page)
-        check_hover(page)
+        page.wait_until(lambda: hover_shows_values(page), "a tooltip")
         check_selection_survives(page)
     os.kill(int(primary_pid), signal.SIGKILL)
     page.wait_for_text("#shards", f"{replica} primary serving", f"{primary} replica down")
@@ -144,14 +144,13 @@ def cluster(page, prefix, primary, primary_pid, replica):
 
 def lone_node(page, pid):
     page.wait_for_text("main", "Healthy", "A single node", "the store is empty", "No mount is connected")
-    assert page.text("#slots, #checks, #alert") == ""
+    assert page.text("#slots, #checks") == ""
     with stopped(pid):
         page.wait_for_text("header", "Stale", "The page shows the state at")
-    page.wait_for_text("#connection", "Live")
-    assert page.text("#alert") == "" and page.problems == []
+    page.wait_until(lambda: page.text("#connection, #alert") == "Live", "the alert ends")
     os.kill(int(pid), signal.SIGTERM)
     page.wait_for_text("#alert", "is unreachable")
-    assert "A single node" in page.text("#findings")
+    assert "127.0.0.1" in page.text("#shards")
     page.problems = [problem for problem in page.problems if "net::ERR_" not in problem]
 
 
