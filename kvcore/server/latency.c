@@ -7,6 +7,8 @@
 enum {
     UNSENT_BYTES_MAX = 1 << 20, /* beyond this, records are finished before their replies are sent */
     SHARED_RUN_DIVISOR = 8,     /* requests share a record while they have run for this part of the threshold */
+    GETS_PER_READING = 8,
+    SHORT_VALUE_BYTES = 4096,
 };
 
 static struct latency_record *records_of(const struct buf *list) { return (struct latency_record *)(void *)list->data; }
@@ -53,6 +55,9 @@ void latency_end_batch(struct client_conn *client)
     struct latency *latency = &client->server->latency;
     client->latency.paused_bytes_in = client->conn.paused_by_owner ? client->conn.bytes_in : 0;
     latency->in_batch = false;
+    if (latency->is_now_old)
+        latency->now_ns = 0;
+    latency->is_now_old = false;
     if (latency->unsent.len)
         finish_unsent_if_released(client->server, latency->now_ns ? latency->now_ns : server_now_ns(client->server));
     latency->now_ns = 0;
@@ -64,6 +69,7 @@ void latency_end_batch(struct client_conn *client)
 static inline int64_t read_clock(struct server *server)
 {
     int64_t now_ns = server_now_ns(server);
+    server->latency.is_now_old = false;
     server->latency.now_ns = server->latency.in_batch ? now_ns : 0;
     return now_ns;
 }
@@ -114,20 +120,29 @@ void latency_add(struct client_conn *client, const struct kv_request *request, c
                  enum outbox_reason reason, const struct durability_wait *wait)
 {
     struct server *server = client->server;
-    int64_t now_ns = read_clock(server);
-    struct latency_record *last = server->latency.last;
-    if (last && last->timing.op == request->op && last->timing.times.mark_ns == times->mark_ns &&
-        last->client == client && last->reason == reason) {
-        int64_t run_ns = last->timing.times.phase_ns[PHASE_RUN] + now_ns - times->mark_ns;
-        if (run_ns * SHARED_RUN_DIVISOR < server->store->activity.slowlog.threshold_ns) {
-            last->timing.times.phase_ns[PHASE_RUN] = run_ns;
-            last->timing.times.mark_ns = now_ns;
-            last->timing.count++;
-            last->wait.index = wait->index > last->wait.index ? wait->index : last->wait.index;
-            return;
-        }
+    struct latency *latency = &server->latency;
+    struct latency_record *last = latency->last;
+    bool follows_last = last && last->timing.op == request->op && last->timing.times.mark_ns == times->mark_ns &&
+                        last->client == client && last->reason == reason;
+    int64_t run_ns = follows_last ? last->timing.times.phase_ns[PHASE_RUN] : 0, now_ns = times->mark_ns;
+    int64_t threshold_ns = server->store->activity.slowlog.threshold_ns;
+    follows_last = follows_last && run_ns * SHARED_RUN_DIVISOR < threshold_ns;
+    if (follows_last && request->op == KV_OP_GET && last->timing.count % GETS_PER_READING && latency->in_batch &&
+        (server->reply.error || server->reply.bytes <= SHORT_VALUE_BYTES)) {
+        latency->now_ns = now_ns;
+        latency->is_now_old = true;
+    } else {
+        now_ns = read_clock(server);
+        run_ns += now_ns - times->mark_ns;
     }
-    add_first(client, request, times, reason, wait, now_ns);
+    if (!follows_last || run_ns * SHARED_RUN_DIVISOR >= threshold_ns) {
+        add_first(client, request, times, reason, wait, now_ns);
+        return;
+    }
+    last->timing.times.phase_ns[PHASE_RUN] = run_ns;
+    last->timing.times.mark_ns = now_ns;
+    last->timing.count++;
+    last->wait.index = wait->index > last->wait.index ? wait->index : last->wait.index;
 }
 
 /* --- recalls --- */

@@ -3,7 +3,7 @@
  * The clock is read once after each request, and that reading is also the start of the next request of the batch. The
  * time slices need it anyway. Consecutive requests of one operation, read together and waiting for the same thing,
  * share one record, so a pipelined request costs a few comparisons. A request that ran for long gets its own record,
- * so that the slow log names its key.
+ * so that the slow log names its key. A get of a short value cannot run for long, so several share one reading.
  *
  * Each record waits where its replies do (outbox.h):
  *
@@ -32,7 +32,8 @@ struct latency_record {
 
 /* A server's state. Initialize to zero. */
 struct latency {
-    int64_t now_ns; /* the end of the batch's last request; 0 if the next request must read the clock */
+    int64_t now_ns;  /* the end of the batch's last request; 0 if the next request must read the clock */
+    bool is_now_old; /* short gets have run since now_ns */
     bool in_batch;
     bool are_replies_paused;
     struct buf unsent;           /* array of struct latency_record */
