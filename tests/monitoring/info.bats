@@ -31,6 +31,16 @@ info_holds() { info_is "$1" "$2" true; }
     info_is a .net.io_uring 0
 }
 
+@test "the lookup of a directory on the way to a missing key is not a hit" {
+    start_node a
+    on a set cache/present value
+    on a stat cache
+    fails on a stat cache/absent
+    info_is a '.keyspace | [.hits, .misses]' '[0,1]'
+    on a stat cache/present
+    info_is a '.keyspace | [.hits, .misses]' '[1,1]'
+}
+
 @test "log writes, syncs and snapshots are timed, and io_uring is reported if the node has a ring" {
     start_node a
     on a set key value

@@ -11,6 +11,8 @@
 #include "kvcore/store/session/redirect.h"
 #include "kvcore/store/session/session_auth.h"
 
+#include <sys/stat.h>
+
 enum {
     SCRATCH_KEPT_BYTES_MAX = 4 << 20,
     EVICTION_ATTEMPTS = 4, /* a request's need rises if a key or parent that it names expires during the eviction */
@@ -232,7 +234,8 @@ static int call_after_eviction(struct exec *exec)
 }
 
 /* Counts the keys that a read has found or missed. A mount finds a name with `stat` and then reads by id, so counting
- * requests by id would count one hit many times. */
+ * requests by id would count one hit many times. It also finds each directory of a path, even if the file is missing,
+ * so a directory is not a hit. */
 static void count_lookups(struct store_stats *stats, const struct kv_request *request, const struct kv_reply *reply)
 {
     uint64_t found = 0;
@@ -241,7 +244,7 @@ static void count_lookups(struct store_stats *stats, const struct kv_request *re
     case KV_OP_GETRANGE:
     case KV_OP_STAT:
         if (request->inode.kind != KV_REF_ID && request->inode.name.len) { /* the empty key is the root */
-            stats->hits += reply->error == 0;
+            stats->hits += reply->error == 0 && !(request->op == KV_OP_STAT && S_ISDIR(reply->attr.mode));
             stats->misses += reply->error == -ENOENT;
         }
         return;
