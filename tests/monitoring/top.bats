@@ -206,6 +206,7 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     status_has 'any(.findings[]; .kind == "shard-down" and .active and (.remedy | test("kv promote")))'
     on b promote --force
     status_has ".shards[0].primary == \"$(address_of b)\" and .events[0].event == \"new-primary\""
+    on b --json clients | jq -e 'any(.user == "eye" and .client == "kv-top")' # it connected while b was a replica
     kill_node b
     status_has '.error != null and (.shards[0].members | length > 0 and all(.state == "down"))'
 }

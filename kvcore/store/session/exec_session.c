@@ -431,6 +431,9 @@ int exec_HELLO(struct exec *exec)
     int rc = request->options & KV_OPT_MONITOR ? exec_reject_sentinel_op(exec) : authenticate(exec);
     if (rc == 0)
         rc = store_check_role(store, request->options & KV_OPT_REPLICA, KV_OP_HELLO, exec->reply);
+    /* Sentinels, other nodes and monitors keep using a connection to a replica after MOVED. */
+    if (rc == KV_MOVED && request->options & KV_OPT_CLIENT && !exec->session->resumable)
+        set_client(exec->session, request->name);
     /* While the store is loading, the sessions of the previous run are not known yet. */
     if (rc == 0 && is_resumable && !store->loading)
         rc = attach_resumable(exec, &resumed, &expired);
