@@ -198,6 +198,19 @@ static void check_lag(json_t *findings, const json_t *shard, const json_t *membe
             title.text, lag.text);
 }
 
+/* If so, the evictions and rejections of the last interval happened at the old limit, and say nothing about the new. */
+static bool was_limit_raised(const json_t *member, const json_t *previous)
+{
+    const json_t *shards = json_object_get(previous, "shards");
+    for (size_t i = 0; i < json_array_size(shards); i++) {
+        const json_t *members = json_object_get(json_array_get(shards, i), "members");
+        const json_t *before = row_find(members, "address", row_text(member, "address"));
+        if (before)
+            return row_number(member, "max_bytes") > row_number(before, "max_bytes");
+    }
+    return false;
+}
+
 static void check_memory(json_t *findings, const json_t *shard, const json_t *member)
 {
     const char *address = row_text(member, "address");
@@ -329,7 +342,8 @@ void findings_add(json_t *status, const json_t *previous)
             const json_t *member = json_array_get(members, j);
             check_reachability(findings, shard, member);
             check_disk(findings, shard, member);
-            check_memory(findings, shard, member);
+            if (!was_limit_raised(member, previous))
+                check_memory(findings, shard, member);
             check_lag(findings, shard, member);
             add_idle_mounts(findings, mounts, member);
         }

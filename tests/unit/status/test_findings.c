@@ -83,6 +83,22 @@ static void an_ended_fault_stays_listed_for_a_while(void **state)
     json_decref(later);
 }
 
+static void evictions_are_not_blamed_on_a_limit_that_was_just_raised(void **state)
+{
+    (void)state;
+#define MISSING "'evictions_per_s': 9, 'hits_per_s': 1, 'misses_per_s': 9, 'hit_ratio': 0.1, 'max_bytes': "
+    json_t *small = status_with(1000, MISSING "2097152", "", NULL);
+    json_t *raised = status_with(2000, MISSING "4194304", "", small);
+    json_t *still_small = status_with(3000, MISSING "4194304", "", raised);
+    assert_non_null(strstr(row_text(finding_at(raised, 0), "text"), "limit of 2.0 MiB"));
+    assert_false(row_flag(finding_at(raised, 0), "active"));
+    assert_non_null(strstr(row_text(finding_at(still_small, 0), "text"), "limit of 4.0 MiB"));
+    assert_true(row_flag(finding_at(still_small, 0), "active"));
+    json_decref(small);
+    json_decref(raised);
+    json_decref(still_small);
+}
+
 static void faults_come_before_advice_on_the_setup(void **state)
 {
     (void)state;
@@ -105,6 +121,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(each_condition_has_its_threshold),
         cmocka_unit_test(an_ended_fault_stays_listed_for_a_while),
+        cmocka_unit_test(evictions_are_not_blamed_on_a_limit_that_was_just_raised),
         cmocka_unit_test(faults_come_before_advice_on_the_setup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
