@@ -182,7 +182,8 @@ static const struct command commands[] = {
      "LEASES, LOCKS and HELD count the session's leases, locks and open unlinked files. BLOCKING\n"
      "counts the writes that wait for a mount to acknowledge a recall, and RECALL_MS is the age of the oldest.\n\n"
      "  --all             query the primaries of all shards, not only the node that -s names\n"
-     "  --kill SESSION    end the session: close its connection and release all that it holds\n",
+     "  --kill SESSION    end the session: close its connection and release all that it holds;\n"
+     "                    each node numbers its own sessions, so in a cluster use -s kv://SERVER\n",
      run_clients},
     {"config", "[--node] get [PATTERN] | set NAME VALUE... | reload", "Show or change the settings of running daemons",
      "  get [PATTERN]        show the settings, and whether each is live or needs a restart; PATTERN is a shell glob\n"
@@ -195,7 +196,8 @@ static const struct command commands[] = {
     {"slowlog", "[-n COUNT] [--node] [reset]", "Show the slowest recent requests, and what they waited for",
      "A node keeps its last requests that took at least slowlog-threshold (default: 10ms). SPENT_ON is recall,\n"
      "migration, replica, disk, run (execution) or queue (behind other requests). RECALLED_FROM is the mount that\n"
-     "acknowledged last; `kv clients --kill ITS_SESSION` ends its session. reset empties the log.\n\n" ACTIVITY_HELP,
+     "acknowledged last; `kv -s kv://SERVER clients --kill ITS_SESSION` ends its session. reset empties\n"
+     "the log.\n\n" ACTIVITY_HELP,
      run_slowlog},
     {"prefixes", "[-n COUNT] [--node] [DEPTH]", "Show the key prefixes that receive the most requests",
      "DEPTH is the number of components: 1 (default), 2 or 3. The counts cover the last 5 to 10 seconds, and are\n"
