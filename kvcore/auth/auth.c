@@ -379,8 +379,8 @@ void auth_add_info(const struct auth *auth, uint64_t connections, uint64_t conne
     if (users_file_error(auth->users_file)[0])
         fields_text(fields, "clients.users_trouble", "%s", users_file_error(auth->users_file));
     if (auth->tls) {
-        fields_gauge(fields, "clients.tls_expires", (uint64_t)auth->tls->expires_s,
-                     "When the certificate in use expires.");
+        fields_gauge(fields, "clients.tls_expires", (uint64_t)auth_tls_expiry(auth).at_s,
+                     "When the certificate in use, or the first of its issuers, expires.");
         fields_export_as(fields, "clients.tls_expiry_timestamp_s");
     }
 }

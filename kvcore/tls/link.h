@@ -68,7 +68,6 @@ struct tls {
     void (*free)(struct tls *tls);
     /* Loads renewed files, at most once per second, and returns the expiry of those in use. */
     struct tls_expiry (*expiry)(struct tls *tls);
-    int64_t expires_s; /* expiry of the current certificate in Unix time, or 0 without a certificate */
 };
 
 /* Accepts NULL. */

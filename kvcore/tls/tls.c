@@ -177,7 +177,6 @@ static int load(struct tls_state *state, struct errmsg *errmsg)
     if (rc < 0)
         return rc;
     state->context = context;
-    state->tls.expires_s = tls_expiry_of_certificate(SSL_CTX_get0_certificate(context));
     state->has_expiry = false;
     return 0;
 }

@@ -12,7 +12,7 @@
 
 enum { CHAIN_DEPTH_MAX = 16 };
 
-int64_t tls_expiry_of_certificate(const X509 *certificate)
+static int64_t expiry_of(const X509 *certificate)
 {
     struct tm parts;
     return certificate && ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &parts) ? timegm(&parts) : 0;
@@ -29,8 +29,7 @@ static X509 *find_issuer(STACK_OF(X509) * candidates, X509 *subject)
     X509 *best = NULL;
     for (int i = 0; i < sk_X509_num(candidates); i++) {
         X509 *candidate = sk_X509_value(candidates, i);
-        if ((!subject || has_issued(candidate, subject)) &&
-            (!best || tls_expiry_of_certificate(candidate) > tls_expiry_of_certificate(best)))
+        if ((!subject || has_issued(candidate, subject)) && (!best || expiry_of(candidate) > expiry_of(best)))
             best = candidate;
     }
     return best;
@@ -38,7 +37,7 @@ static X509 *find_issuer(STACK_OF(X509) * candidates, X509 *subject)
 
 static void add_certificate(struct tls_expiry *first, const X509 *certificate, enum tls_part part)
 {
-    *first = tls_expiry_earlier(*first, (struct tls_expiry){tls_expiry_of_certificate(certificate), part});
+    *first = tls_expiry_earlier(*first, (struct tls_expiry){expiry_of(certificate), part});
 }
 
 struct tls_expiry tls_expiry_of_context(SSL_CTX *context, bool has_authorities)

@@ -33,8 +33,6 @@ bool tls_error_dates(const X509 *certificate, struct errmsg *errmsg);
 
 /* --- tls_expiry.c --- */
 
-/* Returns the end of the validity period in Unix time, or 0 for NULL. */
-int64_t tls_expiry_of_certificate(const X509 *certificate);
 /* `has_authorities` is false if the context trusts the system's authorities, which are not examined. */
 struct tls_expiry tls_expiry_of_context(SSL_CTX *context, bool has_authorities);
 

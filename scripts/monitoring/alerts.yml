@@ -232,8 +232,8 @@ groups:
         expr: kvfs_clients_tls_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: 'The certificate of {{ $labels.instance }} expires within two weeks'
-          description: Replace the certificate and key files.
+          summary: 'The certificate of {{ $labels.instance }}, or an issuer of it, expires within two weeks'
+          description: Replace the certificate that expires; `kv sentinel check` says which one it is.
 
       - alert: KvfsUsersFileRejected
         expr: kvfs_clients_users_failed == 1

@@ -116,3 +116,14 @@ info_holds() { info_is "$1" "$2" true; }
     exits 4 'needs monitor' on s1 --user alice info
     exits 4 'this is a sentinel' on s1 --user alice info replication
 }
+
+@test "tls_expires is the first expiry in the chain" {
+    is_long
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 2 -subj /CN=authority \
+        -keyout "$T/ca.key" -out "$T/ca.crt"
+    "$KV_TOP/tests/failover/certify" "$T" localhost
+    start_server --tls-cert-file "$T/localhost.pem" --tls-ca-cert-file "$T/ca.crt"
+    local end
+    end=$(openssl x509 -in "$T/ca.crt" -noout -enddate)
+    kv --json info clients | is_json "v['clients']['tls_expires'] == $(date -d "${end#*=}" +%s)"
+}

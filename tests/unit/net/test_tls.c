@@ -203,7 +203,7 @@ static void renewed_certificate_is_used_for_new_links_unless_it_is_invalid(void 
     expect_handshake(run_handshake(client, server, "first", 999), "wrong name", "wrong name");
     certificates_make(&(struct certificate){"renewed", "ca", "DNS:second", .from_day = -9, .to_day = -2});
     expect_handshake(run_handshake(client, server, "second", 999), NULL, NULL);
-    assert_in_range(server->expires_s - time(NULL), 6 * 86400, 7 * 86400);
+    assert_in_range(tls_expiry_of(server).at_s - time(NULL), 6 * 86400, 7 * 86400);
     assert_int_equal(truncate(certificates_path("renewed"), 100), 0);
     expect_handshake(run_handshake(client, server, "second", 999), NULL, NULL);
     assert_int_equal(unlink(certificates_path("renewed")), 0);
