@@ -121,7 +121,7 @@ static void on_client_closed(struct conn *conn, int error)
 
 static const struct conn_handler client_handler = {.on_message = requests_on_message, .on_close = on_client_closed};
 
-static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
+static int on_connection(struct listeners *listeners, int fd, bool unix_socket)
 {
     struct sentinel *sentinel = sentinel_of(listeners);
     struct sentinel_conn *client = calloc(1, sizeof *client);
@@ -134,8 +134,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     sentinel->open++;
     sentinel->client_count++;
     /* A shorter keepalive than a node's: a client that was partitioned reconnects, and never closes this connection. */
-    if (auth_accept(sentinel->auth, &client->auth, &client->conn, listener, sentinel->client_count,
-                    CONNECTIONS_DEFAULT))
+    if (auth_accept(sentinel->auth, &client->auth, &client->conn, fd, sentinel->client_count, CONNECTIONS_DEFAULT))
         uv_tcp_keepalive(&client->conn.tcp, 1, KEEPALIVE_S);
     return 0;
 }

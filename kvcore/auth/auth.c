@@ -198,10 +198,10 @@ void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *co
     auth_update_timer(auth);
 }
 
-bool auth_accept(struct auth *auth, struct auth_conn *client, struct conn *conn, uv_stream_t *listener,
-                 uint64_t open_count, uint32_t clients_max)
+bool auth_accept(struct auth *auth, struct auth_conn *client, struct conn *conn, int fd, uint64_t open_count,
+                 uint32_t clients_max)
 {
-    int rc = uv_accept(listener, &conn->stream);
+    int rc = conn_open(conn, fd);
     if (rc == 0) {
         auth_conn_init(auth, client, conn);
         auth_limit_accept(client, open_count, clients_max);

@@ -78,14 +78,14 @@ void auth_free(struct auth *auth);
 /* Returns the current table of users, or NULL if there is no users file. */
 const struct users *auth_users(const struct auth *auth);
 
-/* Accepts a connection, starts its authentication, applies the connection limit, enables TCP keepalive and starts
+/* Takes an accepted socket, starts its authentication, applies the connection limit, enables TCP keepalive and starts
  * reading. Every server calls this from its listeners' on_connection, after conn_init.
  *
  * `open_count` includes this connection. Beyond `clients_max`, only members, sentinels and the operator are served, and
  * clients get KV_BUSY. Returns false if the connection failed or was rejected; its on_close then follows.
  */
-bool auth_accept(struct auth *auth, struct auth_conn *client, struct conn *conn, uv_stream_t *listener,
-                 uint64_t open_count, uint32_t clients_max);
+bool auth_accept(struct auth *auth, struct auth_conn *client, struct conn *conn, int fd, uint64_t open_count,
+                 uint32_t clients_max);
 
 /* Performs only the authentication step of auth_accept, for a connection that is open but not yet started. */
 void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *conn);

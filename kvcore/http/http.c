@@ -130,7 +130,7 @@ static void apply_limits(struct http_server *server, const struct http_request *
         drop(choose_victim(server), KV_BUSY);
 }
 
-static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
+static int on_connection(struct listeners *listeners, int fd, bool unix_socket)
 {
     static const struct conn_handler handler = {
         .on_bytes = exchange_on_bytes, .on_drained = exchange_on_drained, .on_close = on_conn_closed};
@@ -148,7 +148,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     server->open_handles++;
     if (!uv_is_active((uv_handle_t *)&server->timer))
         uv_timer_start(&server->timer, on_timer, HTTP_TIMEOUT_MS, 0);
-    int rc = uv_accept(listener, &request->conn.stream);
+    int rc = conn_open(&request->conn, fd);
     if (rc == 0) {
         auth_conn_init_external(server->options.auth, &request->auth, &request->conn);
         apply_limits(server, request);

@@ -109,6 +109,14 @@ int conn_init(struct conn *conn, struct conn_group *group, bool unix_socket, con
     return 0;
 }
 
+int conn_open(struct conn *conn, int fd)
+{
+    int rc = conn->handle.type == UV_TCP ? uv_tcp_open(&conn->tcp, fd) : uv_pipe_open(&conn->pipe, fd);
+    if (rc < 0)
+        close(fd);
+    return rc;
+}
+
 int conn_start(struct conn *conn)
 {
     CHECK(!conn->started && !conn->closing);
@@ -491,12 +499,7 @@ static int dup_socket(const struct conn *conn, struct conn *successor)
     if (rc < 0)
         return rc;
     int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
-    if (copy < 0)
-        return -errno;
-    rc = successor->handle.type == UV_TCP ? uv_tcp_open(&successor->tcp, copy) : uv_pipe_open(&successor->pipe, copy);
-    if (rc < 0)
-        close(copy);
-    return rc;
+    return copy < 0 ? -errno : conn_open(successor, copy);
 }
 
 int conn_transfer(struct conn *conn, struct conn *successor, struct buf *unread)

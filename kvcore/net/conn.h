@@ -196,6 +196,9 @@ static inline bool conn_has_peer_certificate(const struct conn *conn)
     return conn_is_secure(conn) && conn->link->ops->has_peer_certificate(conn->link);
 }
 
+/* Gives an initialized connection its socket. Takes `fd`, also on failure. */
+int conn_open(struct conn *conn, int fd);
+
 /* Starts reading. After an error the caller must still close the connection. */
 int conn_start(struct conn *conn);
 

@@ -68,12 +68,9 @@ static void finish(struct dial *dial, int status, const char *errmsg)
 static int start_conn(const struct dial *dial, int fd)
 {
     struct conn *conn = dial->conn;
-    int rc = conn->handle.type == UV_TCP ? uv_tcp_open(&conn->tcp, fd) : uv_pipe_open(&conn->pipe, fd);
-    if (rc < 0) {
-        close(fd);
-        return rc;
-    }
-    rc = conn_use_tls(conn, dial->tls, dial->host);
+    int rc = conn_open(conn, fd);
+    if (rc == 0)
+        rc = conn_use_tls(conn, dial->tls, dial->host);
     return rc < 0 ? rc : conn_start(conn);
 }
 

@@ -13,99 +13,99 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum { LISTEN_BACKLOG = 1024 };
-
-union stream {
-    uv_handle_t handle;
-    uv_stream_t stream;
-    uv_tcp_t tcp;
-    uv_pipe_t pipe;
+enum {
+    LISTEN_BACKLOG = 1024,
+    ACCEPTS_MAX = 64, /* per socket and event-loop iteration */
+    RETRY_MS = 100,   /* delay after accept(2) has failed */
 };
 
 struct listener {
-    union stream socket;
-    union stream spare; /* accepts a connection for which there is no memory */
+    union {
+        uv_handle_t handle;
+        uv_tcp_t tcp;
+        uv_pipe_t pipe;
+    } socket; /* only binds and closes the descriptor */
+    int fd;
+    uv_poll_t poll;
+    uv_timer_t retry_timer;
+    unsigned open_handles;
     struct listeners *listeners;
     struct listener *next;
     struct socket_path path; /* path of a Unix socket, which libuv unlinks on close */
     bool unix_socket;
-    bool spare_open;
-    bool has_next; /* another connection arrived while `spare` was still closing */
-    bool closed;   /* `socket` has closed; the listener is freed when `spare` has closed too */
+    bool is_failing; /* the last accept(2) failed, which has been logged */
 };
-
-static int stream_init(uv_loop_t *loop, union stream *stream, bool unix_socket)
-{
-    return unix_socket ? uv_pipe_init(loop, &stream->pipe, 0) : uv_tcp_init(loop, &stream->tcp);
-}
 
 /* --- closing --- */
 
-static void free_if_closed(struct listener *listener)
+static void on_handle_closed(uv_handle_t *handle)
 {
+    struct listener *listener = handle->data;
     struct listeners *listeners = listener->listeners;
-    if (!listener->closed || listener->spare_open)
+    if (--listener->open_handles)
         return;
+    socket_path_close(&listener->path);
     free(listener);
     listeners->open--;
     if (listeners->on_closed)
         listeners->on_closed(listeners);
 }
 
-static void on_socket_closed(uv_handle_t *handle)
+static void listener_close(struct listener *listener)
 {
-    struct listener *listener = handle->data;
-    socket_path_close(&listener->path);
-    listener->closed = true;
-    free_if_closed(listener);
+    if (listener->poll.data) {
+        uv_close((uv_handle_t *)&listener->poll, on_handle_closed);
+        uv_close((uv_handle_t *)&listener->retry_timer, on_handle_closed);
+    }
+    uv_close(&listener->socket.handle, on_handle_closed);
 }
 
 void listeners_close(struct listeners *listeners)
 {
     for (struct listener *listener = listeners->first; listener; listener = listener->next)
-        uv_close(&listener->socket.handle, on_socket_closed);
+        listener_close(listener);
     listeners->first = NULL;
 }
 
 /* --- connections --- */
 
-static void drop_connection(struct listener *listener);
+static void on_readable(uv_poll_t *poll, int status, int events);
 
-static void on_spare_closed(uv_handle_t *handle)
+static void on_retry(uv_timer_t *timer)
 {
-    struct listener *listener = handle->data;
-    bool has_next = listener->has_next && !uv_is_closing(&listener->socket.handle);
-    listener->spare_open = listener->has_next = false;
-    if (has_next)
-        drop_connection(listener);
-    else
-        free_if_closed(listener);
+    struct listener *listener = timer->data;
+    uv_poll_start(&listener->poll, UV_READABLE, on_readable);
 }
 
-/* Accepts the pending connection and closes it. */
-static void drop_connection(struct listener *listener)
+/* The socket stays readable, so polling it again at once would spin. */
+static void back_off(struct listener *listener, int error)
 {
-    listener->has_next = listener->spare_open;
-    if (listener->spare_open || stream_init(listener->listeners->loop, &listener->spare, listener->unix_socket) < 0)
-        return;
-    listener->spare_open = true;
-    listener->spare.handle.data = listener;
-    uv_accept(&listener->socket.stream, &listener->spare.stream);
-    uv_close(&listener->spare.handle, on_spare_closed);
+    if (!listener->is_failing)
+        log_warning("cannot accept a connection: %s; new clients wait until that changes", uv_strerror(error));
+    listener->is_failing = true;
+    uv_poll_stop(&listener->poll);
+    uv_timer_start(&listener->retry_timer, on_retry, RETRY_MS, 0);
 }
 
-static void on_connection(uv_stream_t *stream, int status)
+static void on_readable(uv_poll_t *poll, int status, int events)
 {
-    struct listener *listener = stream->data;
+    struct listener *listener = poll->data;
     struct listeners *listeners = listener->listeners;
-    if (status < 0) {
-        log_warning("cannot accept a connection: %s", uv_strerror(status));
-        return;
+    (void)events;
+    for (int i = 0; status == 0 && i < ACCEPTS_MAX && !uv_is_closing((uv_handle_t *)poll); i++) {
+        int fd = accept4(listener->fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
+        if (fd < 0) {
+            status = errno == ECONNABORTED || errno == EINTR ? 0 : -errno;
+            continue;
+        }
+        listener->is_failing = false;
+        if (listeners->on_connection(listeners, fd, listener->unix_socket) < 0) {
+            log_error("cannot accept a connection: out of memory");
+            close(fd);
+        }
     }
-    if (listeners->on_connection(listeners, stream, listener->unix_socket) == 0)
-        return;
-    log_error("cannot accept a connection: out of memory");
-    drop_connection(listener);
+    if (status < 0 && status != -EAGAIN)
+        back_off(listener, status);
 }
 
 /* --- listening --- */
@@ -115,12 +115,14 @@ static struct listener *listener_new(struct listeners *listeners, bool unix_sock
     struct listener *listener = calloc(1, sizeof *listener);
     if (!listener)
         return NULL;
-    int rc = stream_init(listeners->loop, &listener->socket, unix_socket);
+    int rc = unix_socket ? uv_pipe_init(listeners->loop, &listener->socket.pipe, 0)
+                         : uv_tcp_init(listeners->loop, &listener->socket.tcp);
     if (rc < 0) {
         free(listener);
         return NULL;
     }
     listener->socket.handle.data = listener;
+    listener->open_handles = 1;
     listener->listeners = listeners;
     listener->path.directory = -1;
     listener->unix_socket = unix_socket;
@@ -133,9 +135,19 @@ static int listener_start(struct listener *listener, int rc)
 {
     struct listeners *listeners = listener->listeners;
     if (rc == 0)
-        rc = uv_listen(&listener->socket.stream, LISTEN_BACKLOG, on_connection);
+        rc = uv_fileno(&listener->socket.handle, &listener->fd);
+    if (rc == 0 && listen(listener->fd, LISTEN_BACKLOG) < 0)
+        rc = -errno;
+    if (rc == 0)
+        rc = uv_poll_init(listeners->loop, &listener->poll, listener->fd);
+    if (rc == 0) {
+        uv_timer_init(listeners->loop, &listener->retry_timer);
+        listener->poll.data = listener->retry_timer.data = listener;
+        listener->open_handles += 2;
+        rc = uv_poll_start(&listener->poll, UV_READABLE, on_readable);
+    }
     if (rc < 0) {
-        uv_close(&listener->socket.handle, on_socket_closed);
+        listener_close(listener);
         return rc;
     }
     listener->next = listeners->first;
@@ -174,8 +186,11 @@ static int listen_tcp(struct listeners *listeners, const union socket_address *a
     struct listener *listener = listener_new(listeners, false);
     if (!listener)
         return -ENOMEM;
-    int rc = listener_start(listener, uv_tcp_bind(&listener->socket.tcp, &address->any, flags));
-    return rc < 0 ? rc : socket_address_of_local(&listener->socket.handle, ret_bound);
+    int rc = uv_tcp_bind(&listener->socket.tcp, &address->any, flags);
+    int len = sizeof *ret_bound;
+    if (rc == 0) /* also returns EADDRINUSE, which uv_tcp_bind defers */
+        rc = uv_tcp_getsockname(&listener->socket.tcp, &ret_bound->any, &len);
+    return listener_start(listener, rc);
 }
 
 int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count,

@@ -1,7 +1,8 @@
 /* The listening sockets of a server.
  *
- * libuv stops accepting until the pending connection has been accepted. If there is no memory for a connection, it is
- * therefore accepted anyway and closed immediately.
+ * If there is no memory for a connection, it is closed. If accept(2) fails, as without a free descriptor, connections
+ * wait in the backlog, and the call is retried after a delay. Rejected: uv_listen, which cannot be paused. It retries
+ * without a delay, and libuv 1.44 does so without returning to the event loop.
  */
 #ifndef KV_NET_LISTENERS_H
 #define KV_NET_LISTENERS_H
@@ -17,8 +18,8 @@ struct listener;
 
 struct listeners {
     uv_loop_t *loop;
-    /* Called when a connection is ready for uv_accept. Returns a negative code if out of memory. */
-    int (*on_connection)(struct listeners *listeners, uv_stream_t *listener, bool unix_socket);
+    /* Takes an accepted socket, unless it returns a negative code because it is out of memory. */
+    int (*on_connection)(struct listeners *listeners, int fd, bool unix_socket);
     void (*on_closed)(struct listeners *listeners); /* called after each socket has closed; may be NULL */
     size_t open;                                    /* number of sockets not yet closed */
     struct listener *first;                         /* private */

@@ -6,14 +6,14 @@
 
 enum { STOP_MS = 2000, STOP_POLL_MS = 5 };
 
-static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
+static int on_connection(struct listeners *listeners, int fd, bool unix_socket)
 {
     struct proxy *proxy = container_of(listeners, struct proxy, listeners);
     struct downstream *downstream = downstream_new(proxy, unix_socket);
     if (!downstream)
         return -ENOMEM;
-    if (auth_accept(proxy->auth, &downstream->auth, &downstream->conn, listener,
-                    proxy->connections + proxy->tunnels.count, proxy->settings->connections_max))
+    if (auth_accept(proxy->auth, &downstream->auth, &downstream->conn, fd, proxy->connections + proxy->tunnels.count,
+                    proxy->settings->connections_max))
         downstream->number = ++proxy->accepted;
     return 0;
 }

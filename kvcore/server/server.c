@@ -109,7 +109,7 @@ int server_configure_auth(struct server *server, const struct auth_config *setti
     return rc;
 }
 
-static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket);
+static int on_connection(struct listeners *listeners, int fd, bool unix_socket);
 static void on_listener_closed(struct listeners *listeners);
 
 int server_new(uv_loop_t *loop, struct store *store, const struct server_options *options, struct server **ret_server)
@@ -758,13 +758,13 @@ static struct client_conn *new_client(struct server *server, bool unix_socket)
     return client;
 }
 
-static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
+static int on_connection(struct listeners *listeners, int fd, bool unix_socket)
 {
     struct server *server = server_of(listeners);
     struct client_conn *client = new_client(server, unix_socket);
     if (!client)
         return -ENOMEM;
-    if (auth_accept(server->auth, &client->auth, &client->conn, listener, server->client_count,
+    if (auth_accept(server->auth, &client->auth, &client->conn, fd, server->client_count,
                     server->options.connections_max)) {
         server->accepted += !auth_is_limited(&client->auth);
         snprintf(client->own_session.address, sizeof client->own_session.address, "%.47s", client->auth.peer);

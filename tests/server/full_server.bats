@@ -14,7 +14,7 @@ setup() {
 
 teardown() {
     kill "${FILLERS[@]}" 2>/dev/null || true
-    wait "${FILLERS[@]}" 2>/dev/null || true
+    [ "${#FILLERS[@]}" = 0 ] || wait "${FILLERS[@]}" 2>/dev/null || true
     teardown_sentinels
 }
 
@@ -97,4 +97,23 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     start_node a
     wait_until eval 'on a clients | grep -q kvproxy'
     [ "$(info_field p clients refused)" -gt 0 ]
+}
+
+@test "a node without a free descriptor logs that once, serves its clients later, and stops on SIGTERM" {
+    is_long
+    start_node a
+    failures() { grep -c 'cannot accept a connection' "$T/a.log"; }
+    has_failed() { [ "$(failures)" -ge "$1" ]; }
+    prlimit --pid "${NODE_PID[a]}" --nofile=4:
+    on a --timeout 60 set key value 3>&- &
+    local client=$!
+    wait_until has_failed 1
+    prlimit --pid "${NODE_PID[a]}" --nofile=256:
+    wait "$client"
+    [ "$(failures)" = 1 ]
+    prlimit --pid "${NODE_PID[a]}" --nofile=4:
+    fails on a --timeout 0.2 ping
+    wait_until has_failed 2
+    kill "${NODE_PID[a]}"
+    wait_until process_ended "${NODE_PID[a]}"
 }

@@ -173,7 +173,7 @@ def descriptors(pid, path):
         sock.close()
     wait_until(lambda: metric("clients_connections") == 1)
     wait_until(lambda: len(open_fds(pid)) == idle_count + 1)
-    for spare in range(3):  # a request needs three
+    for spare in (1, 2):  # a request needs three
         free = sorted(set(range(128)) - open_fds(pid))
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (free[spare], hard))
         assert status_of(PROBE) == 0

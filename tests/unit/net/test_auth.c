@@ -67,13 +67,13 @@ static void on_accepted_closed(struct conn *conn, int error)
     f.open--;
 }
 
-static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
+static int on_connection(struct listeners *listeners, int fd, bool unix_socket)
 {
     static const struct conn_handler handler = {.on_message = on_request, .on_close = on_accepted_closed};
     struct server_conn *accepted = &f.accepted[f.accepted_count++];
     (void)listeners;
     assert_int_equal(conn_init(&accepted->conn, &f.group, unix_socket, &handler, accepted), 0);
-    auth_accept(f.auth, &accepted->auth, &accepted->conn, listener, ++f.open, f.open_max);
+    auth_accept(f.auth, &accepted->auth, &accepted->conn, fd, ++f.open, f.open_max);
     return 0;
 }
 
