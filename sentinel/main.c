@@ -104,11 +104,26 @@ static int load_settings(void *user, void *ret_settings, struct errmsg *errmsg)
     return rc;
 }
 
+/* The sentinel keeps its addresses of etcd until a restart, so it must not send them a login meant for others, such as
+ * for https:// instead of http://. */
+static int check_etcd_change(const struct settings *running, const struct settings *next, struct errmsg *errmsg)
+{
+    bool has_moved = running->etcd_count != next->etcd_count;
+    for (unsigned i = 0; !has_moved && i < next->etcd_count; i++)
+        has_moved = strcmp(running->etcd[i], next->etcd[i]) != 0;
+    if (has_moved &&
+        (strcmp(running->etcd_user, next->etcd_user) != 0 || strcmp(running->etcd_password, next->etcd_password) != 0))
+        return errmsg_set(errmsg, -EINVAL, "etcd and its login have both changed, which needs a restart");
+    return 0;
+}
+
 static int check_settings(void *user, const void *proposed, struct errmsg *errmsg)
 {
     const struct kvsentinel *daemon = user;
     const struct settings *settings = proposed;
     int rc = settings_check(settings, errmsg);
+    if (rc == 0)
+        rc = check_etcd_change(&daemon->settings, settings, errmsg);
     return rc < 0 ? rc : auth_config_check_change(&daemon->settings.auth, &settings->auth, errmsg);
 }
 

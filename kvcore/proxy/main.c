@@ -11,6 +11,7 @@
 #include "kvcore/tls/tls.h"
 
 #include <stdio.h>
+#include <string.h>
 #include <unistd.h>
 
 enum { FIRST_ATTEMPT_MS = 1000 };
@@ -48,6 +49,10 @@ static int check_settings(void *user, const void *proposed, struct errmsg *errms
     const struct proxy_settings *settings = proposed;
     if (proxy_settings_check(settings, errmsg))
         return -EINVAL;
+    /* The proxy stays with the old store, which must not get the new store's password. */
+    if (strcmp(settings->store.text, daemon->settings.store.text) != 0 &&
+        strcmp(proxy_settings_store_password(settings), proxy_settings_store_password(&daemon->settings)) != 0)
+        return errmsg_set(errmsg, -EINVAL, "store and its password have both changed, which needs a restart");
     return auth_config_check_change(&daemon->settings.auth, &settings->auth, errmsg);
 }
 

@@ -115,14 +115,17 @@ static void finish(struct etcd_request *request, int rc, const struct etcd_resul
     request->on_result(request->user, rc, result, reason);
 }
 
+static void log_out(struct etcd_client *client)
+{
+    client->is_logged_in = false;
+    client->authorization.len = 0;
+}
+
 /* Discards the token that the request was sent with, unless it has been replaced since. */
 static void discard_token(const struct etcd_request *request)
 {
-    struct etcd_client *client = request->client;
-    if (request->login_count != client->login_count)
-        return;
-    client->is_logged_in = false;
-    client->authorization.len = 0;
+    if (request->login_count == request->client->login_count)
+        log_out(request->client);
 }
 
 /* Fails the request with a message that lists each endpoint tried and its error. */
@@ -303,6 +306,7 @@ static void on_login(void *user, int rc, const struct etcd_result *result, const
 static void start_login(struct etcd_client *client, uint64_t now_ms)
 {
     struct buf body = {0};
+    strcpy(client->login_user, client->settings->etcd_user);
     int rc = etcd_json_encode_login(&body, client->settings->etcd_user, client->settings->etcd_password);
     if (rc == 0 && (client->login = start_request(client, &body, now_ms + LOGIN_MS, on_login, client)))
         client->login->is_login = true;
@@ -356,6 +360,8 @@ int etcd_client_submit(struct etcd_client *client, const struct etcd_txn *txn, u
                        struct etcd_request **ret_request, etcd_on_result *on_result, void *user)
 {
     struct buf body = {0};
+    if (strcmp(client->login_user, client->settings->etcd_user) != 0) /* changed by a reload */
+        log_out(client);
     if (etcd_json_encode_txn(&body, txn) < 0) {
         buf_close(&body);
         return -ENOMEM;

@@ -37,7 +37,8 @@ struct etcd_client {
     uint64_t failures;
     const struct settings *settings;
     LIST_HEAD(, etcd_request) requests;
-    struct etcd_request *login; /* NULL unless a login is in flight */
+    struct etcd_request *login;                               /* NULL unless a login is in flight */
+    char login_user[sizeof((struct settings *)0)->etcd_user]; /* the user of the last login */
     bool is_logged_in;
     uint64_t login_count;     /* successful logins; identifies the current token */
     struct buf authorization; /* the header with the token, NUL-terminated; empty if there is no token */

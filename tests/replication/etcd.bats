@@ -119,6 +119,31 @@ etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_
     fails grep hunter "$T/s1.log"
 }
 
+@test "a reload adds, replaces and removes the login" {
+    start_etcd
+    add_users
+    control user add second:other
+    control user grant-role second kvfs
+    enable_auth
+    start_etcd_sentinel
+    wait_until check_reports '^danger .*requires a login'
+    reload_with() {
+        sed -i '/^etcd-/d' "$T/s1.conf"
+        echo "$1" >>"$T/s1.conf"
+        kv -s "kv://$SENTINELS" config reload --node
+    }
+    reload_with "etcd-user = kvfs  etcd-password-file = \"$T/password\""
+    wait_until etcd_works
+    reload_with 'etcd-user = second  etcd-password = other'
+    control user delete kvfs
+    wait_until kv -s "kv://$SENTINELS" sentinel add "$(address_of s2)"
+    reload_with ''
+    sed -i 's,http://,https://,' "$T/s1.conf"
+    echo 'etcd-user = second  etcd-password = other' >>"$T/s1.conf"
+    exits 4 'etcd and its login have both changed' kv -s "kv://$SENTINELS" config reload --node
+    wait_until check_reports '^danger .*requires a login'
+}
+
 @test "a full etcd is a fault of the cluster, and so is one that is corrupt or has no leader" {
     start_etcd 'enable-grpc-gateway: true' 'quota-backend-bytes: 1000000'
     start_etcd_sentinel

@@ -79,6 +79,21 @@ teardown() {
     done
 }
 
+@test "a reload does not give a proxy the password of another store" {
+    is_long
+    echo sesame >"$T/password"
+    export KV_PASSWORD=sesame
+    start_node a --password-file "$T/password"
+    echo "store = \"kv://:sesame@$(address_of a)\"" >"$T/conf"
+    start_proxy p --config "$T/conf" --password-file "$T/password"
+    echo "store = \"kv+unix://$T/other.sock\"  store-password-file = \"$T/other\"" >"$T/conf"
+    echo other >"$T/other"
+    exits 4 'store and its password have both changed' on p config reload
+    stop_node a
+    start_node a --password-file "$T/password"
+    wait_until on p set key value
+}
+
 # step NUMBER: runs the commands of that step in the manual, with the test's directory and addresses.
 step() {
     awk -v step="$1." '/^## / { inside = $0 == "## Changing the password" } /^[0-9]\. / { wanted = $1 == step }
