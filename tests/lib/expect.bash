@@ -3,11 +3,12 @@
 
 # fails COMMAND...: asserts that the command fails with any status, without timing out.
 fails() {
-    if timeout 20 "$@"; then
-        echo "this should have failed: $*"
-        return 1
-    fi
-    [ $? -ne 124 ]
+    local status=0
+    timeout 20 "$@" || status=$?
+    case $status in
+    0) echo "this should have failed: $*" && return 1 ;;
+    124) echo "this timed out: $*" && return 1 ;;
+    esac
 }
 
 # exits STATUS PATTERN COMMAND...: asserts that the command exits with STATUS, and that a line of its stdout or stderr
