@@ -64,12 +64,25 @@ def check_blocking(client):
 
 
 def check_stopped_replica(client, pid):
-    """The reply to whoami overtakes that to the write, which proves that the write is waiting."""
+    """The reply to whoami overtakes that to the write, which proves that the write is waiting. `clients` overtakes
+    it too. `locks` waits, but stays out of the slow log."""
     os.kill(int(pid), signal.SIGSTOP)
-    client.send(client.request("set", "on/replica", "x") + client.request("whoami"))
-    assert client.receive()[1] == client.id
+    client.send(client.request("set", "on/replica", "x"))
+    client.send(client.request("locks"))
+    for method in ["whoami", "clients"] * 100:  # also makes the wait the longest phase of `locks`
+        client.send(client.request(method))
+        assert client.receive()[1] == client.id, method
     os.kill(int(pid), signal.SIGCONT)
-    assert not client.receive()[2]
+    assert not client.receive()[2] and not client.receive()[2]
+    rows = [row for row in call(client, "slowlog") if row["operation"] == "locks"]
+    assert all(row["replica_us"] <= row["duration_us"] / 2 + 1 for row in rows), rows
+
+
+def check_polls(client):
+    """`clients` overtakes a read that is waiting."""
+    client.send(client.request("get", "waits") + client.request("clients"))
+    _, reply_id, error, _ = client.receive()
+    assert (reply_id, error) == (client.id, None)
 
 
 globals()["check_" + sys.argv[2]](RawClient(sys.argv[1]), *sys.argv[3:])

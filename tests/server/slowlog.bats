@@ -133,6 +133,17 @@ stop_caching_mount() {
     logged '.key == "on/replica" and .replica_us > 0 and .recall_us == 0'
 }
 
+@test "a primary without its lease still lists its clients" {
+    is_long
+    start_a --replica-timeout 60s
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    STOPPED=${NODE_PID[b]}
+    kill -STOP "$STOPPED"
+    wait_until eval 'kv ready | grep -q lease'
+    check polls
+}
+
 @test "an embedded store logs the requests of its own mount by path" {
     is_long
     mount_kvfs "$T/store" "$T/mnt" -o slowlog-threshold=0,slowlog-max-len=1000

@@ -77,6 +77,9 @@ static void set_key(const struct store *store, const struct request_timing *timi
 void activity_log_slow(struct store *store, const struct session *session, const struct request_timing *timing,
                        int64_t duration_ns)
 {
+    /* Monitors poll `locks`, which waits for replicas. Those polls would displace the requests of applications. */
+    if (timing->op == KV_OP_LOCKS && timing->times.phase_ns[PHASE_REPLICA] > duration_ns / 2)
+        return;
     struct slowlog_entry *entry = slowlog_add(&store->activity.slowlog);
     if (!entry)
         return;

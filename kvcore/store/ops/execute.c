@@ -78,8 +78,7 @@ static struct durability_wait commit_wait_of(const struct exec *exec, enum durab
         return store_wait_least(store, (struct durability_wait){exec->index, level, false});
     if (store->is_replicated && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
         return (struct durability_wait){0, DURABILITY_REPLICATED, true};
-    /* the operation reads no data */
-    if (!store_reads_wait(store, level) || kv_op_info(exec->request->op)->flags & KV_OP_L)
+    if (!store_reads_wait(store, level) || store_is_status_request(exec->request))
         return (struct durability_wait){0};
     return store_wait_least(store, (struct durability_wait){newest_index_read(exec), level, true});
 }
@@ -355,7 +354,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     session->has_pending_recalls = outcome.yields && (session->has_pending_recalls || outcome.recalls);
     if (store->coherence && store->coherence->grants.any)
         store_scope_add_leases(store, session->resumable, request, reply, &outcome.commit_wait);
-    if (store->fencing.has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))
+    if (store->fencing.has_unlogged_revocations && (!store_is_status_request(request) || store_may_log(store)))
         fencing_log_revocations(store);
     return outcome;
 }

@@ -407,6 +407,11 @@ static bool wants_resumable(const struct store *store, const struct kv_request *
            (!store->readonly_reason || leases || hello->session);
 }
 
+bool store_is_status_request(const struct kv_request *request)
+{
+    return kv_op_info(request->op)->flags & KV_OP_L || request->op == KV_OP_CLIENTS;
+}
+
 bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request)
 {
     unsigned flags = kv_op_info(request->op)->flags;
@@ -416,7 +421,7 @@ bool store_needs_lease(const struct store *store, const struct session *session,
                (resumable->session.user_is_known && resumable->session.user != session->user);
     }
     bool is_rejected = store->readonly_reason && flags & KV_OP_W && request->op != KV_OP_RELEASE; /* by store_admit */
-    return !(flags & KV_OP_L) && !is_rejected;
+    return !store_is_status_request(request) && !is_rejected;
 }
 
 int exec_HELLO(struct exec *exec)

@@ -16,6 +16,10 @@ void store_session_disconnect(struct store *store, struct session *session);
  * must reconnect because a lock was revoked (fencing.h). Also removes sessions that expired long ago. */
 struct session *store_next_session_to_close(struct store *store);
 
+/* Returns whether the request reads no data, and so waits neither for replicas nor for the primary's lease. `clients`
+ * is such a request, because an operator needs it most while writes are stalled. `locks` is not: it reveals keys. */
+bool store_is_status_request(const struct kv_request *request);
+
 /* Returns whether the request must wait while store_may_log is false. It need not if it neither logs nor reads data, or
  * if it will be rejected. */
 bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request);
