@@ -127,3 +127,15 @@ info_holds() { info_is "$1" "$2" true; }
     end=$(openssl x509 -in "$T/ca.crt" -noout -enddate)
     kv --json info clients | is_json "v['clients']['tls_expires'] == $(date -d "${end#*=}" +%s)"
 }
+
+@test "kv info escapes control characters in a text" {
+    local users=$T/$'users\e[2J'
+    echo secret >"$T/password"
+    echo word | kv passwd eye monitor >"$users"
+    chmod 600 "$T/password" "$users"
+    start_node a --password-file "$T/password" --users "$users"
+    echo damaged >>"$users"
+    export KV_PASSWORD=secret
+    wait_until eval 'on a info clients | grep "^users_trouble:." >"$T/line"'
+    grep -F 'users\033[2J' "$T/line"
+}

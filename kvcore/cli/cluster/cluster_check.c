@@ -260,7 +260,7 @@ static int print_findings(struct check_state *state)
 {
     for (size_t i = 0; !state->admin->cli->json && i < json_array_size(state->findings); i++) {
         const json_t *row = json_array_get(state->findings, i);
-        printf("%-7s  %s\n", sentinels_text(row, "level"), sentinels_text(row, "text"));
+        output_line("%-7s  %s", sentinels_text(row, "level"), sentinels_text(row, "text"));
     }
     if (state->admin->cli->json)
         output_json(json_incref(state->findings));

@@ -47,6 +47,7 @@ static void print_histogram(const struct histogram *histogram)
     for (size_t i = 0; i < sizeof percentiles / sizeof *percentiles; i++)
         printf(",%s=%.1f", percentiles[i].name,
                (double)histogram_percentile_ns(histogram, percentiles[i].percent) / 1000);
+    putchar('\n');
 }
 
 static json_t *field_json(const struct kv_field *field)
@@ -78,10 +79,9 @@ static void info_print(const struct kv_reply *reply)
         if (histogram_parse(field->text, &histogram))
             print_histogram(&histogram);
         else if (field->text.data)
-            output_bytes(field->text);
+            output_line("%.*s", (int)field->text.len, field->text.data);
         else
-            printf("%" PRIu64, field->number);
-        fputc('\n', stdout);
+            printf("%" PRIu64 "\n", field->number);
     }
 }
 

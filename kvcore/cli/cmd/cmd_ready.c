@@ -41,7 +41,7 @@ static int print_result(struct cli *cli, const struct kv_reply *reply)
     else if (is_ready(reply))
         puts("ready");
     else
-        printf("not ready: %s\n", reason);
+        output_line("not ready: %s", reason);
     return is_ready(reply) ? EXIT_OK : EXIT_NO;
 }
 

@@ -106,7 +106,7 @@ static int run_health_check(struct cli *cli, int argc, char **argv)
         const char *name = sentinels_text(row, "name"), *level = sentinels_text(row, "level");
         is_safe &= strcmp(level, "danger") != 0;
         if (!cli->json)
-            printf("%-7s  %s%s%s\n", level, name, name[0] ? ": " : "", sentinels_text(row, "text"));
+            output_line("%-7s  %s%s%s", level, name, name[0] ? ": " : "", sentinels_text(row, "text"));
     }
     if (cli->json)
         output_json(json_incref(rows));

@@ -40,8 +40,8 @@ static void print_event(const json_t *event, int name_width)
     char when[32] = "";
     if (localtime_r(&seconds, &local))
         strftime(when, sizeof when, "%Y-%m-%d %H:%M:%S", &local);
-    printf("%s.%03d  %-*s  %-11s  %s\n", when, (int)(time_ns_of(event) / 1000000 % 1000), name_width,
-           name[0] ? name : "-", sentinels_text(event, "event"), sentinels_text(event, "text"));
+    output_line("%s.%03d  %-*s  %-11s  %s", when, (int)(time_ns_of(event) / 1000000 % 1000), name_width,
+                name[0] ? name : "-", sentinels_text(event, "event"), sentinels_text(event, "text"));
 }
 
 static bool is_equal(const json_t *a, const json_t *b, const char *field)

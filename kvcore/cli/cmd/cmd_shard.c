@@ -42,9 +42,11 @@ static void print_notes(const struct kv_reply *reply)
         const struct kv_field *field = &reply->fields[i];
         if (strcmp(field->name, "address") == 0)
             address = field->text;
-        else if (strcmp(field->name, "note") == 0)
-            printf("%s%.*s: %.*s\n", count++ ? "" : "\n", (int)address.len, address.data, (int)field->text.len,
-                   field->text.data);
+        if (strcmp(field->name, "note") != 0)
+            continue;
+        if (count++ == 0)
+            putchar('\n');
+        output_line("%.*s: %.*s", (int)address.len, address.data, (int)field->text.len, field->text.data);
     }
 }
 

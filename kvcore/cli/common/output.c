@@ -67,6 +67,14 @@ void output_message(FILE *out, const char *format, va_list args)
     fprintf(out, "%s\n", line);
 }
 
+void output_line(const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    output_message(stdout, format, args);
+    va_end(args);
+}
+
 /* --- JSON --- */
 
 /* Jansson passes whole characters, and the bytes from DEL on occur only inside strings. */

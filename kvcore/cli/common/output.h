@@ -24,6 +24,9 @@ void output_quoted(FILE *out, struct bytes name);
 /* Writes a message as one line, with control characters escaped. */
 void output_message(FILE *out, const char *format, va_list args) __attribute__((format(printf, 2, 0)));
 
+/* Writes such a line to stdout. Use it for text from a server, which may repeat what other users have chosen. */
+void output_line(const char *format, ...) __attribute__((format(printf, 1, 2)));
+
 /* Returns a JSON string if the bytes are valid UTF-8, and {"base64": ...} otherwise. */
 json_t *output_json_bytes(struct bytes bytes);
 

@@ -184,8 +184,11 @@ void rows_print_note(const json_t *row, const char *subject, unsigned *count)
 {
     const char *about = string_or_empty(json_object_get(row, subject));
     const char *note = string_or_empty(json_object_get(row, "note"));
-    if (note[0])
-        printf("%s%s%s%s\n", (*count)++ ? "" : "\n", about, about[0] ? ": " : "", note);
+    if (!note[0])
+        return;
+    if ((*count)++ == 0)
+        putchar('\n');
+    output_line("%s%s%s", about, about[0] ? ": " : "", note);
 }
 
 void rows_print_notes(const json_t *array, const char *subject, unsigned *count)
