@@ -215,7 +215,9 @@ static const struct command commands[] = {
      "  -D, --delete           remove the user\n",
      run_passwd},
     {"locks", "[KEY]", "List file locks and their waiters",
-     "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n", run_locks},
+     "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n"
+     "MOUNT is the host and mount point, if the client is a mount.\n",
+     run_locks},
     {"replicas", "", "Show the members of a node's shard and their replication lag",
      "BEHIND is the number of records that a replica lacks, and BEHIND_MS is how long it has lagged. IN_SYNC means\n"
      "that it has every acknowledged write. COPIED is the progress of a full sync, which a new replica "

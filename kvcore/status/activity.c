@@ -172,25 +172,21 @@ static void add_slow_requests(json_t *status, const json_t *rows, const char *no
     }
 }
 
-static void add_locks(json_t *status, const json_t *locks, const json_t *clients, const char *node)
+static void add_locks(json_t *status, const json_t *locks, const char *node)
 {
     for (size_t i = 0; i < json_array_size(locks); i++) {
         const json_t *lock = json_array_get(locks, i);
         json_t *row = append_row(status, "locks", lock, "key state kind client pid", node);
         row_set_text(row, "type", row_text(lock, "mode"));
-        for (size_t j = 0; row_is(row, "client", "kvfs") && j < json_array_size(clients); j++) {
-            const json_t *client = json_array_get(clients, j);
-            if (json_equal(json_object_get(client, "session"), json_object_get(lock, "session")) &&
-                row_text(client, "mount")[0])
-                row_set_text(row, "client", row_text(client, "mount"));
-        }
+        if (row_text(lock, "mount")[0])
+            row_set_text(row, "client", row_text(lock, "mount"));
     }
 }
 
 size_t activity_add_node(json_t *status, const struct target *node, const char *name, int64_t now_ms)
 {
     if (!row_is(target_last(node, QUERY_INFO), "replication.role", "replica")) /* else the reply is outdated */
-        add_locks(status, target_current(node, QUERY_LOCKS, now_ms)->now, target_last(node, QUERY_CLIENTS), name);
+        add_locks(status, target_current(node, QUERY_LOCKS, now_ms)->now, name);
     add_prefixes(status, target_current(node, QUERY_PREFIXES, now_ms)->now, name);
     add_slow_requests(status, target_current(node, QUERY_SLOWLOG, now_ms)->now, name);
     size_t mounts = add_clients(status, target_current(node, QUERY_CLIENTS, now_ms), name);

@@ -401,6 +401,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     fields_text(&list->fields, "state", waits ? "waits" : "held");
     add_lock(&list->fields, spec, holder_of(spec));
     fields_number(&list->fields, "node", id);
+    fields_text(&list->fields, "mount", "%s", holder_of(spec)->mount);
     return true;
 }
 

@@ -59,7 +59,7 @@ no_locks() { [ -z "$(kv locks)" ]; }
     start_server --dir "$T/data"
     run timeout 20 flock -n "$B/probe" true
     [ "$status" -eq 1 ]
-    kv locks | grep -q 'probe  *held  *flock  *exclusive'
+    kv locks | grep -q "probe  *held  *flock  *exclusive .* $HOSTNAME:/"
     kill "$holder"
     wait "$holder" || true
     timeout 20 flock "$B/probe" true
