@@ -189,7 +189,10 @@ static int open_page(struct kvcored *daemon, const struct config *config, struct
         page_address_of_socket(config->dir, DATADIR_SOCKET, &daemon->login, &self);
     else if (!prefers_socket || !config->announce[0] || address_of_members(config->announce, &daemon->login, &self) < 0)
         page_address_of_listener(&daemon->bound[0], &daemon->login, &self);
-    return page_new(&daemon->loop, daemon->http, &self, &daemon->page, errmsg);
+    int rc = page_new(&daemon->loop, daemon->http, &self, &daemon->page, errmsg);
+    if (rc == 0 && config->auth.tls.plaintext != TLS_PLAINTEXT_NOWHERE)
+        page_skip_tls_on_loopback(daemon->page);
+    return rc;
 }
 
 static int open_http(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)

@@ -19,6 +19,7 @@ enum { PAGE_INTERVAL_MS = 1000, PAGE_IDLE_MS = 5000 };
 struct page {
     uv_loop_t *loop;
     struct address store;
+    bool skips_tls;
     struct collector *collector; /* NULL while stopped */
     char *status;                /* the latest status as JSON text; NULL unless running */
     uint64_t requested_ms;       /* the time of the latest request for the status */
@@ -79,8 +80,11 @@ static void on_status(void *user, json_t *status)
 
 static int start_collector(struct page *page)
 {
-    const struct collector_options options = {
-        .name = "status-page", .interval_ms = PAGE_INTERVAL_MS, .on_status = on_status, .user = page};
+    const struct collector_options options = {.name = "status-page",
+                                              .interval_ms = PAGE_INTERVAL_MS,
+                                              .skips_tls = page->skips_tls,
+                                              .on_status = on_status,
+                                              .user = page};
     return collector_new(page->loop, &page->store, &options, &page->collector);
 }
 
@@ -116,6 +120,11 @@ int page_new(uv_loop_t *loop, struct http_server *server, const struct address *
     }
     *ret_page = page;
     return 0;
+}
+
+void page_skip_tls_on_loopback(struct page *page)
+{
+    page->skips_tls = page->store.kind == ADDRESS_TCP && address_is_loopback(page->store.host);
 }
 
 void page_free(struct page *page)

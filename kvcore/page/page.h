@@ -16,6 +16,10 @@ struct page;
 int page_new(uv_loop_t *loop, struct http_server *server, const struct address *store, struct page **ret_page,
              struct errmsg *errmsg);
 
+/* Makes the page poll its own process without TLS if page_new got a loopback address, which the process's certificate
+ * need not name. Call this only if the process accepts plaintext on loopback. */
+void page_skip_tls_on_loopback(struct page *page);
+
 /* Call this after http_server_free. Accepts NULL. */
 void page_free(struct page *page);
 

@@ -16,6 +16,7 @@ enum { BATCH_MS = 2 }; /* replies that arrive within this time share one discove
 struct collector {
     struct collector_options options;
     struct peers peers;
+    char plaintext_address[MEMBER_ADDRESS_BYTES]; /* "" unless options.skips_tls */
     uv_timer_t timer;
     struct discovery discovery;
     json_t *status;   /* the last one; NULL before the first */
@@ -148,6 +149,10 @@ int collector_new(uv_loop_t *loop, const struct address *address, const struct c
     collector->discovery.owner = collector;
     if (address->kind != ADDRESS_TCP)
         collector->peers.socket_path = collector->discovery.address.path;
+    if (options->skips_tls) {
+        member_address_format(address->host, address->port, collector->plaintext_address);
+        collector->peers.plaintext_address = collector->plaintext_address;
+    }
     uv_update_time(loop);
     collector->round_ms = collector->due_ms = (int64_t)uv_now(loop);
     uv_timer_init(loop, &collector->timer);

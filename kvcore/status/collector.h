@@ -24,15 +24,16 @@ struct collector_options {
     const char *name;     /* name in the nodes' client lists; a static string */
     uint32_t interval_ms; /* time between two polls, over which rates and percentiles are computed */
     bool this_node;       /* poll only the node or proxy at the address, and discover nothing */
+    bool skips_tls;       /* connect to the address itself without TLS; discovered daemons still get the login's */
     /* Called once in each interval with the new status, which is borrowed; json_incref keeps it. The first call comes
      * as soon as discovery has finished, and has no rates yet. The callback may call collector_free. */
     void (*on_status)(void *user, json_t *status);
     void *user;
 };
 
-/* Creates a collector and starts polling. Copies `address`, whose login is used for every daemon and needs the right
- * `monitor`. Returns -ENOMEM or a libuv error on failure. An unreachable store is not a failure; the status reports
- * it. */
+/* Creates a collector and starts polling. Copies `address`, whose login is used for every daemon and needs the
+ * permission `monitor`. Returns -ENOMEM or a libuv error on failure. An unreachable store is not a failure; the status
+ * reports it. */
 int collector_new(uv_loop_t *loop, const struct address *address, const struct collector_options *options,
                   struct collector **ret_collector);
 

@@ -102,6 +102,18 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
     exits 1 '' grep -q secret "$T/status.json"
 }
 
+@test "the page of a TLS node without a Unix socket works although the certificate does not name loopback" {
+    cd "$T"
+    openssl req -x509 -newkey ed25519 -noenc -days 1 -keyout node.key -out node.pem -subj /CN=node \
+        -addext subjectAltName=DNS:node.example 2>/dev/null
+    kvcored --listen 127.0.0.1:0 --tls-cert-file node.pem --tls-key-file node.key --tls-ca-cert-file node.pem \
+        "${HTTP[@]}" >a.out 2>a.log 3>&- &
+    NODE_PID[a]=$!
+    wait_until node_is_ready a
+    wait_until grep -q 'serving HTTP' a.log
+    wait_until status_is '[.shards[].members[].up] == [true]' "$(page_of a | sed s/https/http/)"
+}
+
 @test "the page shows a cluster under load, keeps keys as text, fits a phone, and follows a failover" {
     needs_browser
     start_cluster 3 1 "${HTTP[@]}"

@@ -187,10 +187,12 @@ static void on_dialed(struct conn *conn, int status, const char *errmsg)
 /* Runs from the timer, so that no failure is reported inside peers_call. */
 static void peer_connect(struct peer_conn *peer)
 {
+    const char *plaintext = peer->peers->plaintext_address;
+    bool is_plaintext = plaintext && strcmp(peer->address, plaintext) == 0;
     const struct dial_target target = {.path = peer->address[0] ? NULL : peer->peers->socket_path,
                                        .host = peer->at.host,
                                        .port = peer->at.port,
-                                       .tls = peer->peers->login.tls};
+                                       .tls = is_plaintext ? NULL : peer->peers->login.tls};
     peer->started = true;
     int rc = dialer_start(&peer->dialer, &peer->conn, &target, on_dialed);
     if (rc < 0)

@@ -25,6 +25,8 @@ struct peers {
     bool waits_for_slow_links;
     /* May be set after peers_open: the Unix socket that the address "" refers to. Borrowed. */
     const char *socket_path;
+    /* May be set after peers_open: an address that is called without TLS. Borrowed. */
+    const char *plaintext_address;
     /* The fields below are private. */
     struct conn_group group;
     TAILQ_HEAD(, peer_conn) list;
