@@ -9,8 +9,13 @@
 
 struct cell {
     char *text;
+    size_t column;
     bool is_number, starts_row;
 };
+
+static struct cell *cells_of(const struct buf *list) { return (struct cell *)(void *)list->data; }
+
+static size_t count_of(const struct buf *list) { return list->len / sizeof(struct cell); }
 
 /* Returns the text of a cell. The caller frees it. */
 static char *cell_text(const struct kv_field *field)
@@ -29,19 +34,25 @@ static char *cell_text(const struct kv_field *field)
     return text;
 }
 
-/* Returns the column header for a field. The caller frees it. */
-static char *cell_name(const struct kv_field *field)
+/* Returns the field's column, which is added if it is new. Columns are found by name, because the shards of a store may
+ * run releases whose rows have different fields. A header is aligned like the column's first cell. */
+static size_t column_of(struct rows *rows, const struct kv_field *field)
 {
-    char *name = strdup(field->name);
-    CHECK(name);
-    for (char *letter = name; *letter; letter++)
+    size_t column = 0;
+    for (; column < count_of(&rows->headers); column++)
+        if (strcasecmp(cells_of(&rows->headers)[column].text, field->name) == 0)
+            return column;
+    struct cell header = {.text = strdup(field->name), .column = column, .is_number = !field->text.data};
+    CHECK(header.text);
+    for (char *letter = header.text; *letter; letter++)
         *letter = (char)toupper((unsigned char)*letter);
-    return name;
+    CHECK(buf_append(&rows->headers, &header, sizeof header) == 0);
+    return column;
 }
 
-static void add_cell(struct rows *rows, const struct kv_field *field, char *(*text)(const struct kv_field *field))
+static void add_cell(struct rows *rows, const struct kv_field *field)
 {
-    struct cell cell = {.text = text(field), .is_number = !field->text.data, .starts_row = field->starts_row};
+    struct cell cell = {cell_text(field), column_of(rows, field), !field->text.data, field->starts_row};
     CHECK(buf_append(&rows->cells, &cell, sizeof cell) == 0);
 }
 
@@ -54,19 +65,40 @@ static void print_cell(const struct cell *cell, int width, bool last)
     fputs(last ? "\n" : "  ", stdout);
 }
 
-/* Each column is as wide as its widest cell. Numbers are right-aligned. */
-static void print_table(const struct cell *cells, size_t count)
+/* Prints "-" in the columns for which the row has no cell. */
+static void print_row(const struct rows *rows, const struct cell *cells, size_t count, const int *widths)
 {
-    int *widths = calloc(count, sizeof *widths);
-    CHECK(widths);
-    for (size_t i = 0, column = 0; i < count; i++) {
-        int width = (int)strlen(cells[i].text);
-        column = cells[i].starts_row ? 0 : column + 1;
-        widths[column] = width > widths[column] ? width : widths[column];
+    size_t columns = count_of(&rows->headers);
+    for (size_t column = 0; column < columns; column++) {
+        struct cell cell = {.text = (char[]){"-"}, .is_number = cells_of(&rows->headers)[column].is_number};
+        for (size_t i = 0; i < count; i++)
+            cell = cells[i].column == column ? cells[i] : cell;
+        print_cell(&cell, widths[column], column + 1 == columns);
     }
-    for (size_t i = 0, column = 0; i < count; i++) {
-        column = cells[i].starts_row ? 0 : column + 1;
-        print_cell(&cells[i], widths[column], i + 1 == count || cells[i + 1].starts_row);
+}
+
+static void widen_columns(int *widths, const struct buf *list)
+{
+    for (size_t i = 0; i < count_of(list); i++) {
+        const struct cell *cell = &cells_of(list)[i];
+        int width = (int)strlen(cell->text);
+        widths[cell->column] = width > widths[cell->column] ? width : widths[cell->column];
+    }
+}
+
+/* Each column is as wide as its widest cell. Numbers are right-aligned. */
+static void print_table(const struct rows *rows)
+{
+    const struct cell *cells = cells_of(&rows->cells);
+    int *widths = calloc(count_of(&rows->headers), sizeof *widths);
+    CHECK(widths);
+    widen_columns(widths, &rows->headers);
+    widen_columns(widths, &rows->cells);
+    print_row(rows, cells_of(&rows->headers), count_of(&rows->headers), widths);
+    for (size_t first = 0, end; first < count_of(&rows->cells); first = end) {
+        for (end = first + 1; end < count_of(&rows->cells) && !cells[end].starts_row;)
+            end++;
+        print_row(rows, cells + first, end - first, widths);
     }
     free(widths);
 }
@@ -106,29 +138,29 @@ void rows_add(struct rows *rows, const struct cli *cli, const struct kv_reply *r
         add_json(rows->json, reply);
         return;
     }
-    bool needs_titles = !rows->cells.len;
-    for (size_t i = 0; needs_titles && i < reply->count && (i == 0 || !reply->fields[i].starts_row); i++)
-        add_cell(rows, &reply->fields[i], cell_name);
     for (size_t i = 0; i < reply->count; i++)
-        add_cell(rows, &reply->fields[i], cell_text);
+        add_cell(rows, &reply->fields[i]);
 }
-
-static size_t count_cells(const struct rows *rows) { return rows->cells.len / sizeof(struct cell); }
 
 void rows_print(const struct rows *rows)
 {
     if (rows->json)
         output_json(json_incref(rows->json));
     if (rows->cells.len)
-        print_table((const struct cell *)(const void *)rows->cells.data, count_cells(rows));
+        print_table(rows);
+}
+
+static void close_cells(struct buf *list)
+{
+    for (size_t i = 0; i < count_of(list); i++)
+        free(cells_of(list)[i].text);
+    buf_close(list);
 }
 
 void rows_close(struct rows *rows)
 {
-    struct cell *cells = (struct cell *)(void *)rows->cells.data;
-    for (size_t i = 0; i < count_cells(rows); i++)
-        free(cells[i].text);
-    buf_close(&rows->cells);
+    close_cells(&rows->headers);
+    close_cells(&rows->cells);
     json_decref(rows->json);
 }
 
@@ -145,10 +177,7 @@ void rows_format_yes_no(struct buf *out, const json_t *value, const json_t *row)
     CHECK(buf_printf(out, "%s", json_integer_value(value) ? "yes" : "no") == 0);
 }
 
-/* Adds the cells of one row. If `text` is cell_name, adds the headers instead, each aligned like its cell in that
- * row. */
-static void add_columns(struct rows *rows, const json_t *row, const struct column *columns,
-                        char *(*text)(const struct kv_field *field))
+static void add_row(struct rows *rows, const json_t *row, const struct column *columns)
 {
     for (const struct column *column = columns; column->title; column++) {
         const json_t *value = json_object_get(row, column->field);
@@ -164,7 +193,7 @@ static void add_columns(struct rows *rows, const json_t *row, const struct colum
             field.text = bytes_of(json_is_true(value) ? "yes" : "no");
         else
             field.text = bytes_of(string_or_empty(value));
-        add_cell(rows, &field, text);
+        add_cell(rows, &field);
         buf_close(&formatted);
     }
 }
@@ -172,10 +201,8 @@ static void add_columns(struct rows *rows, const json_t *row, const struct colum
 void rows_print_columns(const json_t *array, const struct column *columns)
 {
     struct rows rows = {0};
-    if (json_array_size(array))
-        add_columns(&rows, json_array_get(array, 0), columns, cell_name);
     for (size_t i = 0; i < json_array_size(array); i++)
-        add_columns(&rows, json_array_get(array, i), columns, cell_text);
+        add_row(&rows, json_array_get(array, i), columns);
     rows_print(&rows);
     rows_close(&rows);
 }

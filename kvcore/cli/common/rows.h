@@ -10,13 +10,13 @@
 
 /* A zeroed struct has no rows. */
 struct rows {
-    struct buf cells; /* table output: array of struct cell, headers first */
+    struct buf headers, cells; /* table output: arrays of struct cell */
     json_t *json;
 };
 
 /* Copies the rows of a reply. */
 void rows_add(struct rows *rows, const struct cli *cli, const struct kv_reply *reply);
-/* Prints the rows. The columns are the fields of the first row, in order. A table without rows has no header either. */
+/* Prints the rows. The columns are the fields, in order of first appearance. A table without rows has no header. */
 void rows_print(const struct rows *rows);
 void rows_close(struct rows *rows);
 
