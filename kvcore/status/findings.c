@@ -187,14 +187,12 @@ static void check_lag(json_t *findings, const json_t *shard, const json_t *membe
     else if (row_is(member, "state", "following") || row_is(member, "state", "joining") || !row_flag(member, "up"))
         add(findings, finding,
             "%s %s: it receives or stores writes more slowly than the primary.\nCheck its disk and CPU, and the "
-            "network "
-            "between it and the primary.",
+            "network between it and the primary.",
             title.text, lag.text);
     else
         add(findings, finding,
             "%s %s: it is running, but is not connected to the primary.\nCheck the network between the two. Its log "
-            "has "
-            "the reason.",
+            "has the reason.",
             title.text, lag.text);
 }
 
@@ -227,15 +225,13 @@ static void check_memory(json_t *findings, const json_t *shard, const json_t *me
     if (row_number(member, "rejected_per_s") > 0)
         add(findings, (struct finding){"danger", "store-full", address, 0},
             "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.\nRaise the limit with `kv config "
-            "set "
-            "maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
+            "set maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
             title.text, size_of(member, "used_bytes").text, size_of(member, "max_bytes").text,
             row_text(member, "policy"), evicts ? "finds nothing to evict" : "evicts nothing");
     else if (!evicts && isfinite(percent) && percent >= ALMOST_FULL_PERCENT && row_is(member, "role", "primary"))
         add(findings, (struct finding){"warning", "store-full", address, 0},
             "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.\nRaise the limit with `kv config "
-            "set "
-            "maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
+            "set maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
             title.text, percent, size_of(member, "used_bytes").text, size_of(member, "max_bytes").text);
 }
 
@@ -262,9 +258,9 @@ static void check_shard(json_t *findings, const json_t *shard, bool is_complete)
         in_sync += row_flag(json_array_get(members, i), "in_sync");
     if (is_complete && row_is(primary, "state", "serving") && in_sync && in_sync < row_number(primary, "min_in_sync"))
         add(findings, (struct finding){"danger", "too-few-in-sync", name, 0},
-            "%s rejects writes: in-sync members are %.0f, and min-in-sync is %.0f.\nBring a replica back, or lower the "
-            "setting with `kv config set min-in-sync N`.",
-            title_of(shard, primary).text, in_sync, row_number(primary, "min_in_sync"));
+            "%s rejects writes: min-in-sync is %.0f, but only %.0f member%s in sync.\nBring a replica back, or lower "
+            "the setting with `kv config set min-in-sync N`.",
+            title_of(shard, primary).text, row_number(primary, "min_in_sync"), in_sync, in_sync == 1 ? " is" : "s are");
     if (!row_is(shard, "state", "down") && !row_is(shard, "state", "failing-over"))
         return;
     if (row_is(primary, "state", "loading"))
