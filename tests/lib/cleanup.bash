@@ -35,11 +35,11 @@ processes_of() {
 
 # process_ended PID: succeeds if the process is gone or is a zombie.
 process_ended() {
-    local word state=
-    while read -r word state _; do
-        [ "$word" != State: ] || break
-    done 2>/dev/null <"/proc/$1/status"
-    [[ $state == [ZX]* || -z $state ]]
+    local stat=
+    # Read the whole file. If bash stops earlier and the process then exits, it cannot seek back, and a later `read` from
+    # another file returns the rest of this one.
+    read -r -d '' stat 2>/dev/null <"/proc/$1/stat" || true
+    [[ ${stat##*) } == [ZX]* || -z $stat ]]
 }
 
 # remove_leftovers DIR: removes all mounts and kills all processes of DIR, and prints each of them.
