@@ -71,6 +71,7 @@ static void on_migrator_closed(void *user)
 static void on_server_closed(void *user)
 {
     struct kvcored *daemon = user;
+    daemon->server = NULL;
     migrator_io_free(daemon->migrator, on_migrator_closed, daemon);
 }
 
@@ -240,11 +241,41 @@ static void log_data_directory(const char *dir)
                     dir, name);
 }
 
-static void pause_clients(void *server, bool paused) { server_pause_requests(server, paused); }
-static void close_clients(void *server) { server_close_clients(server); }
-static void on_lease_restored(void *server) { server_lease_restored(server); }
-static struct tls_expiry find_tls_expiry(void *server) { return server_tls_expiry(server); }
-static void use_lease(void *server, bool (*holds)(void *user), void *user) { server_use_lease(server, holds, user); }
+/* The callbacks through which replication controls the server. At shutdown replication closes after the server, and
+ * may still change the node's role in between, so they accept that the server is gone. */
+static void pause_clients(void *user, bool paused)
+{
+    struct kvcored *daemon = user;
+    if (daemon->server)
+        server_pause_requests(daemon->server, paused);
+}
+
+static void close_clients(void *user)
+{
+    struct kvcored *daemon = user;
+    if (daemon->server)
+        server_close_clients(daemon->server);
+}
+
+static void on_lease_restored(void *user)
+{
+    struct kvcored *daemon = user;
+    if (daemon->server)
+        server_lease_restored(daemon->server);
+}
+
+static void use_lease(void *user, bool (*holds)(void *holds_user), void *holds_user)
+{
+    struct kvcored *daemon = user;
+    if (daemon->server)
+        server_use_lease(daemon->server, holds, holds_user);
+}
+
+static struct tls_expiry find_tls_expiry(void *user)
+{
+    const struct kvcored *daemon = user;
+    return daemon->server ? server_tls_expiry(daemon->server) : (struct tls_expiry){0};
+}
 
 static void on_replication_error(void *user, const char *text)
 {
@@ -259,8 +290,13 @@ static void on_replication_error(void *user, const char *text)
 /* Opens replication, which lets the node be or become a member of a shard. */
 static int open_replication(struct kvcored *daemon, const struct config *config)
 {
-    const struct replication_server server = {daemon->server,    pause_clients,        close_clients, use_lease,
-                                              on_lease_restored, on_replication_error, daemon,        find_tls_expiry};
+    const struct replication_server server = {.user = daemon,
+                                              .pause = pause_clients,
+                                              .close_clients = close_clients,
+                                              .set_lease_check = use_lease,
+                                              .on_lease_renewed = on_lease_restored,
+                                              .on_error = on_replication_error,
+                                              .tls_expiry = find_tls_expiry};
     uint32_t lease_ms = config->primary_lease_ms ? config->primary_lease_ms : config->replica_timeout_ms;
     const struct replication_options options = {
         .replica_of = config->replica_of,

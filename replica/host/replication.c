@@ -80,9 +80,9 @@ static void step_down(struct member_host *host)
     log_info("this node is no longer the primary%s%s", primary[0] ? "; the new primary is " : "", primary);
     /* first: only the new primary may log the end of the sessions closed below */
     engine_demote(replication->engine, primary);
-    replication->server.close_clients(replication->server.server);
+    replication->server.close_clients(replication->server.user);
     aof_writer_set_replicated(replication_aof_writer(replication), false);
-    replication->server.set_lease_check(replication->server.server, NULL, NULL);
+    replication->server.set_lease_check(replication->server.user, NULL, NULL);
 }
 
 static int become_primary(struct member_host *host, bool lost, uint64_t *ret_index)
@@ -95,7 +95,7 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
     if (rc < 0)
         return rc;
     aof_writer_set_replicated(replication_aof_writer(replication), true);
-    replication->server.set_lease_check(replication->server.server, has_lease, replication);
+    replication->server.set_lease_check(replication->server.user, has_lease, replication);
     for (uint32_t i = 0; i < config->count; i++)
         senders_retain_log(&replication->senders, config->members[i].node, before.index, clock_now_ms());
     return 0;
@@ -149,7 +149,7 @@ static void heartbeat(struct member_host *host)
 static void pause_clients(struct member_host *host, bool paused)
 {
     const struct replication_server *server = &replication_of(host)->server;
-    server->pause(server->server, paused);
+    server->pause(server->user, paused);
 }
 
 static void write_log(struct member_host *host, enum log_level level, const char *text)
@@ -218,7 +218,7 @@ void replication_finish_step(struct replication *replication)
     release_replies(replication);
     if (replication->lease_expired && member_can_read(&replication->member, clock_now_ms())) {
         replication->lease_expired = false;
-        replication->server.on_lease_renewed(replication->server.server);
+        replication->server.on_lease_renewed(replication->server.user);
     }
     replication->engine->store.blocked_reason =
         replication->member.blocked_reason[0] ? replication->member.blocked_reason : NULL;

@@ -29,14 +29,13 @@
 
 /* The server functions that replication calls. */
 struct replication_server {
-    void *server;
-    void (*pause)(void *server, bool paused); /* a paused server reads no client requests, but still sends replies */
-    void (*close_clients)(void *server);
-    void (*set_lease_check)(void *server, bool (*is_valid)(void *user), void *user);
-    void (*on_lease_renewed)(void *server);
-    void (*on_error)(void *user, const char *text); /* fatal error: the node must stop */
     void *user;
-    struct tls_expiry (*tls_expiry)(void *server);
+    void (*pause)(void *user, bool paused); /* a paused server reads no client requests, but still sends replies */
+    void (*close_clients)(void *user);
+    void (*set_lease_check)(void *user, bool (*is_valid)(void *checked), void *checked);
+    void (*on_lease_renewed)(void *user);
+    void (*on_error)(void *user, const char *text); /* fatal error: the node must stop */
+    struct tls_expiry (*tls_expiry)(void *user);
 };
 
 struct replication_options {

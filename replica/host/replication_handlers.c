@@ -147,7 +147,7 @@ static void on_status_request(struct replication *replication, struct conn *conn
     status.used_bytes = status.is_loading ? 0 : store_used(&replication->engine->store);
     status.max_bytes = replication->engine->store.options.memory_bytes_max;
     status.max_is_derived = !replication->engine->memory.is_configured;
-    status.tls_expiry = tls_expiry_earlier(replication->server.tls_expiry(replication->server.server),
+    status.tls_expiry = tls_expiry_earlier(replication->server.tls_expiry(replication->server.user),
                                            tls_expiry_of(replication->options.login.tls));
     replication_local_address(replication, conn, status.address);
     int rc = member_status_encode(&bytes, &status);

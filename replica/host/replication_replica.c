@@ -72,7 +72,7 @@ static const char *on_sync_reply(struct primary_link *link, const struct sync_re
         if (member_join(&replication->member, &sync_reply->membership, &log, clock_now_ms()) < 0)
             return SHARD_FILE_NAME " cannot be written";
         engine_demote(replication->engine, replication_primary_address(replication));
-        replication->server.close_clients(replication->server.server);
+        replication->server.close_clients(replication->server.user);
         replication->is_joining = false;
         suspension_end(&replication->suspension);
     } else if (sync_reply->membership.shard != replication->member.file.membership.shard) {
@@ -256,6 +256,6 @@ int replication_leave(struct replication *replication)
     replication->is_joining = false;
     engine->store.members = engine->store.readonly_reason = engine->store.blocked_reason = NULL;
     aof_writer_set_replicated(replication_aof_writer(replication), false);
-    replication->server.set_lease_check(replication->server.server, NULL, NULL);
+    replication->server.set_lease_check(replication->server.user, NULL, NULL);
     return 0;
 }
