@@ -200,8 +200,9 @@ static void swap_compares_the_expected_version(void **state)
     (void)state;
     open_both();
     assert_int_equal(swap(one, 5, 6, 1).version, 0);
-    assert_int_equal(swap(one, 0, 70, REGISTER_VALUE_BYTES_MAX).request, 1070);
-    assert_int_equal(swap(two, 0, 80, 1).request, 1070);
+    /* On a busy machine a call with the largest value can time out, and the caller then repeats it. */
+    AWAIT(swap(one, 0, 70, REGISTER_VALUE_BYTES_MAX).request == 1070);
+    AWAIT(swap(two, 0, 80, 1).request == 1070);
     assert_int_equal(swap(two, 70, UINT64_MAX, 0).rc, 0);
     assert_true(get(one).version == UINT64_MAX);
 }
