@@ -166,6 +166,7 @@ static void on_hello(struct sentinel_conn *client, const struct message *message
         fields_text(&fields, "version", "%s", KVFS_VERSION);
         fields_number(&fields, "protocol", 1);
         fields_number(&fields, "registers", client->sentinel->registers->id);
+        fields_number(&fields, "spread", 1);
         send_fields(client, message, &fields);
     }
 }

@@ -150,7 +150,7 @@ static bool is_admin_command(enum kv_op op)
 {
     return kv_op_info(op)->flags & (KV_OP_M | KV_OP_S) || op == KV_OP_INFO || op == KV_OP_CLIENTS || op == KV_OP_KILL ||
            op == KV_OP_SNAPSHOT || op == KV_OP_SLOT_MAP || op == KV_OP_SLOT_LIST || op == KV_OP_TIES ||
-           op == KV_OP_JOIN || op == KV_OP_READY || op == KV_OP_CONFIG || op == KV_OP_SLOWLOG ||
+           op == KV_OP_JOIN || op == KV_OP_PIN || op == KV_OP_READY || op == KV_OP_CONFIG || op == KV_OP_SLOWLOG ||
            op == KV_OP_SLOWLOG_RESET || op == KV_OP_PREFIXES;
 }
 

@@ -153,6 +153,9 @@
 /* Clusters */
 #define SHARDS_MAX                  1024         /* in one slot map */
 #define SHARD_NUMBER_MAX            65535        /* shards over the lifetime of a cluster */
+#define SPREAD_DIRS_MAX             64           /* spread directories in one slot map, their ancestors included */
+#define SPREAD_KEY_BYTES_MAX        1023         /* the key of a spread directory */
+#define SPREAD_PIN_MS               10000        /* after this, a shard releases a pin whose directory was not spread */
 #define MIGRATION_BACKLOG_BYTES_MAX (256u << 20) /* unsent writes to migrating slots; beyond it the migration aborts */
 #define CROSS_RENAMES_MAX           64           /* concurrent outgoing cross-shard renames per shard */
 #define COMMIT_RECORDS_MAX          (16 * SHARDS_MAX) /* commit records of cross-shard renames per shard */

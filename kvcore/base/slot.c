@@ -54,6 +54,22 @@ unsigned slot_set_count(const struct slot_set *set)
     return count;
 }
 
+bool slot_set_has_any(const struct slot_set *set, const struct slot_set *other)
+{
+    for (size_t i = 0; i < sizeof set->words / sizeof set->words[0]; i++)
+        if (set->words[i] & other->words[i])
+            return true;
+    return false;
+}
+
+bool slot_set_has_all(const struct slot_set *set, const struct slot_set *other)
+{
+    for (size_t i = 0; i < sizeof set->words / sizeof set->words[0]; i++)
+        if (~set->words[i] & other->words[i])
+            return false;
+    return true;
+}
+
 bool slot_set_next_range(const struct slot_set *set, unsigned from, unsigned *ret_first, unsigned *ret_last)
 {
     while (from < SLOTS && !slot_set_has(set, from))

@@ -7,7 +7,7 @@
 
 /* Returns the slot of a key, 0..SLOTS-1: the CRC-16/XMODEM of its first component. If that component has a non-empty
  * hash tag between its first '{' and the next '}', only the tag is hashed, as in Redis Cluster. The root is in slot 0.
- */
+ * In a cluster, use slot_map_key_slot, which also knows the spread directories. */
 unsigned key_slot(struct bytes key);
 
 /* A bitmap of slots. A zeroed struct is the empty set. */
@@ -28,6 +28,9 @@ static inline void slot_set_remove(struct slot_set *set, unsigned slot)
 }
 
 unsigned slot_set_count(const struct slot_set *set);
+/* Return whether `set` has at least one of the slots of `other`, or all of them. */
+bool slot_set_has_any(const struct slot_set *set, const struct slot_set *other);
+bool slot_set_has_all(const struct slot_set *set, const struct slot_set *other);
 
 /* Finds the first range of consecutive slots at or after `from`. Returns false if there is none. */
 bool slot_set_next_range(const struct slot_set *set, unsigned from, unsigned *ret_first, unsigned *ret_last);

@@ -21,6 +21,7 @@ enum request_class classify_request(const struct kv_request *request)
     case KV_OP_KILL:
     case KV_OP_TIES:
     case KV_OP_JOIN:
+    case KV_OP_PIN:
     case KV_OP_CARRY:
         return CLASS_NODE;
     case KV_OP_LOCK:

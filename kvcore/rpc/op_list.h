@@ -93,7 +93,7 @@
     X(MGET, "mget", "N", KV_OPT_PEEK, KV_OP_I | KV_OP_F, VALUES)                                                       \
     X(MSET, "mset", "P", KV_OWNER_OPTIONS | KV_OPT_SPLIT, KV_OP_W | KV_OP_I | KV_OP_F, NIL)                            \
     X(LS, "ls", "?n", KV_OPT_AFTER | KV_OPT_LIMIT | KV_OPT_LONG | KV_OPT_MAP, KV_OP_I | KV_OP_F, ENTRIES)              \
-    X(DU, "du", "nl", KV_OPT_CURSOR | KV_OPT_LIMIT | KV_OPT_SHARD, KV_OP_I, ROWS)                                      \
+    X(DU, "du", "nl", KV_OPT_CURSOR | KV_OPT_LIMIT | KV_OPT_SHARD | KV_OPT_MAP, KV_OP_I, ROWS)                         \
     X(EXPIRE, "expire", "nm", 0, KV_OP_W | KV_OP_F, BOOL)                                                              \
     X(TTL, "ttl", "n", 0, KV_OP_I | KV_OP_F, INT)                                                                      \
     X(PERSIST, "persist", "n", 0, KV_OP_W | KV_OP_F, BOOL)                                                             \
@@ -117,7 +117,7 @@
     /* inodes */                                                                                                       \
     X(SETATTR, "setattr", "n",                                                                                         \
       KV_OWNER_OPTIONS | KV_OPT_SIZE | KV_OPT_ATIME | KV_OPT_MTIME | KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW |             \
-          KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED,                          \
+          KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED | KV_OPT_MAP,             \
       KV_OP_W | KV_OP_I, ATTR)                                                                                         \
     X(READ, "read", "nol", KV_OPT_LOCKED, KV_OP_I, BYTES)                                                              \
     X(WRITE, "write", "nov", KV_OPT_TRUNCATE | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE,       \
@@ -138,17 +138,18 @@
     X(GETLOCK, "getlock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED, KV_OP_I | KV_OP_F, MAP)                                \
     X(LOCKS, "locks", "?n", KV_OPT_LIMIT, KV_OP_I | KV_OP_F, ROWS)                                                     \
     X(GETXATTR, "getxattr", "nx", 0, KV_OP_I, BYTES)                                                                   \
-    X(SETXATTR, "setxattr", "nxv", KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W,    \
-      NIL)                                                                                                             \
+    X(SETXATTR, "setxattr", "nxv",                                                                                     \
+      KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_MAP, KV_OP_W, NIL)               \
     X(LISTXATTR, "listxattr", "n", 0, KV_OP_I, ENTRIES)                                                                \
-    X(REMOVEXATTR, "removexattr", "nx", KV_OPT_IF_OWNER | KV_OPT_LEASE, KV_OP_W, NIL)                                  \
+    X(REMOVEXATTR, "removexattr", "nx", KV_OPT_IF_OWNER | KV_OPT_LEASE | KV_OPT_MAP, KV_OP_W, NIL)                     \
     X(STATFS, "statfs", "", 0, KV_OP_I, MAP)                                                                           \
     /* cluster */                                                                                                      \
     X(SLOT_MAP, "map", "", 0, KV_OP_I | KV_OP_L, BYTES)                                                                \
     X(SLOT_LIST, "slots", "", 0, KV_OP_I | KV_OP_L, ROWS)                                                              \
     X(TIES, "ties", "c", 0, KV_OP_I, ROWS)                                                                             \
     X(JOIN, "join", "v", KV_OPT_SHARD, KV_OP_W | KV_OP_I, NIL)                                                         \
-    X(CARRY, "carry", "v", 0, KV_OP_W, BYTES)
+    X(CARRY, "carry", "v", 0, KV_OP_W, BYTES)                                                                          \
+    X(PIN, "pin", "n", KV_OPT_MAP, KV_OP_W | KV_OP_I, UINT)
 
 /* The table of options: X(SYMBOL, "name", TYPE, field of struct kv_request). A BOOL option has no field: true sets its
  * bit in request->options, and false is the same as omitting the option. */

@@ -4,6 +4,10 @@
  *    number of shards;      for each: its number, its addresses as a byte string
  *    runs of slots until SLOTS are covered; for each: its length, the owner
  *    number of migrations;  for each: its number, from, to, number of runs; for each run: first slot, last slot
+ *    only in format 2: number of spread directories; for each: its key as a byte string, id, first slot, slot count
+ *
+ * A map has format 2 only while it has spread directories. Older programs would ignore appended fields and compute
+ * wrong slots, whereas they reject an unknown format.
  */
 #include "kvcore/topology/slot_map.h"
 
@@ -13,7 +17,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { ADDRESSES_BYTES = SHARD_MEMBERS_MAX * MEMBER_ADDRESS_BYTES };
+enum { ADDRESSES_BYTES = SHARD_MEMBERS_MAX * MEMBER_ADDRESS_BYTES, FORMAT_SPREAD = 2 };
 
 struct slot_map *slot_map_new(uint64_t cluster)
 {
@@ -59,12 +63,14 @@ struct slot_map *slot_map_next(const struct slot_map *map)
     next->version++;
     next->shards = NULL;
     next->migrations = NULL;
-    next->shard_count = next->migration_count = 0;
+    next->shard_count = next->migration_count = next->spreads.count = 0;
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < map->shard_count; i++)
         rc = append_shard(next, map->shards[i].number, map->shards[i].addresses);
     for (uint32_t i = 0; rc == 0 && i < map->migration_count; i++)
         rc = append_migration(next, &map->migrations[i]);
+    for (uint32_t i = 0; rc == 0 && i < map->spreads.count; i++)
+        rc = spread_table_put(&next->spreads, &map->spreads.dirs[i]);
     if (rc == 0)
         return next;
     slot_map_free(next);
@@ -79,6 +85,7 @@ void slot_map_free(struct slot_map *map)
         free(map->shards[i].addresses);
     free(map->shards);
     free(map->migrations);
+    spread_table_close(&map->spreads);
     free(map);
 }
 
@@ -102,6 +109,12 @@ const struct map_migration *slot_map_migration_of(const struct slot_map *map, ui
         if (map->migrations[i].from == shard || map->migrations[i].to == shard)
             return &map->migrations[i];
     return NULL;
+}
+
+int slot_map_name_slot(const struct slot_map *map, uint64_t dir, struct bytes name)
+{
+    const struct spread_dir *spread = spread_by_id(&map->spreads, dir);
+    return spread ? (int)spread_name_slot(spread, name) : -1;
 }
 
 void slot_map_slots_of(const struct slot_map *map, uint32_t shard, struct slot_set *ret_slots)
@@ -194,6 +207,45 @@ void slot_map_end_migration(struct slot_map *map, uint32_t shard, bool done)
     map->migrations[at] = map->migrations[--map->migration_count];
 }
 
+/* Checks that the shard of the directory's name owns its whole range, and is in no migration. */
+static int check_one_owner(const struct slot_map *map, const struct spread_dir *dir)
+{
+    uint32_t owner = map->owners[slot_map_key_slot(map, dir->key)];
+    if (dir->first >= SLOTS || dir->count > SLOTS - dir->first)
+        return -EINVAL;
+    for (unsigned i = 0; i < dir->count; i++)
+        if (map->owners[dir->first + i] != owner)
+            return -EXDEV;
+    return slot_map_migration_of(map, owner) ? -EBUSY : 0;
+}
+
+int slot_map_spread(struct slot_map *map, const struct spread_dir *dir)
+{
+    const struct spread_dir *before = spread_by_key(&map->spreads, dir->key);
+    int rc = !map->cluster ? -ENOTSUP : before == &spread_root ? -EINVAL : check_one_owner(map, dir);
+    if (rc == 0 && before)
+        rc = check_one_owner(map, before);
+    return rc < 0 ? rc : spread_table_put(&map->spreads, dir);
+}
+
+int slot_map_unspread(struct slot_map *map, struct bytes key)
+{
+    struct spread_table *table = &map->spreads;
+    const struct spread_dir *dir = spread_by_key(table, key);
+    int rc = dir && dir != &spread_root ? check_one_owner(map, dir) : -ENOENT;
+    if (rc < 0)
+        return rc;
+    if (spread_has_nested(table, dir))
+        return spread_table_put(table, &(struct spread_dir){key, dir->id, slot_map_key_slot(map, key), 1});
+    do {
+        const struct spread_dir *parent = spread_above(table, dir->key, &key); /* sorted earlier, so it stays valid */
+        spread_table_remove(table, dir);
+        dir = parent;
+    } while (dir != &spread_root && dir->count == 1 && !spread_has_nested(table, dir) &&
+             check_one_owner(map, dir) == 0);
+    return 0;
+}
+
 /* --- encoding --- */
 
 /* Returns the first slot after `first` with another owner, or SLOTS. Compares in large strides, because the map is
@@ -230,9 +282,21 @@ static int encode_migration(struct buf *out, const struct map_migration *migrati
     return rc;
 }
 
+static int encode_spreads(struct buf *out, const struct spread_table *table)
+{
+    int rc = PEER_CODEC_PUT(out, table->count);
+    for (uint32_t i = 0; rc == 0 && i < table->count; i++) {
+        rc = peer_codec_put_bytes(out, table->dirs[i].key);
+        if (rc == 0)
+            rc = PEER_CODEC_PUT(out, table->dirs[i].id, table->dirs[i].first, table->dirs[i].count);
+    }
+    return rc;
+}
+
 int slot_map_encode(struct buf *out, const struct slot_map *map)
 {
-    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, map->cluster, map->version, map->next_number);
+    unsigned format = map->spreads.count ? FORMAT_SPREAD : PEER_CODEC_VERSION;
+    int rc = PEER_CODEC_PUT(out, format, map->cluster, map->version, map->next_number);
     if (rc == 0)
         rc = sentinel_group_encode(out, &map->group);
     if (rc == 0)
@@ -248,7 +312,7 @@ int slot_map_encode(struct buf *out, const struct slot_map *map)
         rc = PEER_CODEC_PUT(out, map->migration_count);
     for (uint32_t i = 0; rc == 0 && i < map->migration_count; i++)
         rc = encode_migration(out, &map->migrations[i]);
-    return rc;
+    return rc == 0 && map->spreads.count ? encode_spreads(out, &map->spreads) : rc;
 }
 
 static int decode_shards(struct decode *decode, struct slot_map *map)
@@ -297,9 +361,26 @@ static int decode_migration(struct decode *decode, struct slot_map *map)
                                                                                     : append_migration(map, &migration);
 }
 
+static int decode_spreads(struct decode *decode, struct slot_map *map)
+{
+    uint64_t count = decode_varint_to(decode, SPREAD_DIRS_MAX);
+    for (uint64_t left = count; left; left--) {
+        struct spread_dir dir = {.key = decode_bytes(decode)};
+        dir.id = decode_varint(decode);
+        dir.first = (uint32_t)decode_varint_to(decode, SLOTS);
+        dir.count = (uint32_t)decode_varint_to(decode, SLOTS);
+        int rc = decode->bad ? -EPROTO : spread_table_put(&map->spreads, &dir);
+        if (rc < 0)
+            return rc == -ENOMEM ? rc : -EPROTO;
+    }
+    return count && count == map->spreads.count && map->cluster ? 0 : -EPROTO;
+}
+
 int slot_map_decode(struct bytes bytes, struct slot_map **ret_map)
 {
-    struct decode decode = peer_codec_begin(bytes);
+    struct decode decode = {bytes.data, bytes.data + bytes.len, false};
+    uint64_t format = decode_varint(&decode);
+    decode.bad |= format != PEER_CODEC_VERSION && format != FORMAT_SPREAD;
     struct slot_map *map = slot_map_new(decode_varint(&decode));
     if (!map)
         return -ENOMEM;
@@ -311,6 +392,8 @@ int slot_map_decode(struct bytes bytes, struct slot_map **ret_map)
         rc = decode_owners(&decode, map);
     for (uint64_t left = decode_varint_to(&decode, SHARDS_MAX / 2); rc == 0 && left; left--)
         rc = decode_migration(&decode, map);
+    if (rc == 0 && format == FORMAT_SPREAD)
+        rc = decode_spreads(&decode, map);
     if (rc == 0)
         rc = peer_codec_end(&decode);
     if (rc < 0)

@@ -1,11 +1,12 @@
-/* The slot map of a cluster: its shards, the owner of each hash slot, and the slot migrations in progress. No I/O.
+/* The slot map of a cluster: its shards, the owner of each hash slot, the slot migrations in progress, and the spread
+ * directories (spread.h). No I/O.
  *
  * The map is the value of the sentinels' register CLUSTER_REGISTER, and changes only there, by compare-and-swap. Nodes,
  * proxies and clients hold copies. Any of them may pass on a version that the register has held, and none of them ever
  * reverts to an older version.
  *
  *    writer                changes
- *    `kv cluster`          adds and removes shards without slots; begins or cancels a migration
+ *    `kv cluster`          adds and removes shards without slots; begins or cancels a migration; spreads directories
  *    a migration's source  ends it: assigns the slots to the target, or cancels (replica/migrate/migrator.h)
  *    a primary             updates the addresses of its shard
  *
@@ -18,7 +19,7 @@
 #ifndef KV_TOPOLOGY_SLOT_MAP_H
 #define KV_TOPOLOGY_SLOT_MAP_H
 
-#include "kvcore/base/slot.h"
+#include "kvcore/base/spread.h"
 #include "kvcore/topology/membership.h"
 
 #define CLUSTER_REGISTER          "cluster"
@@ -50,6 +51,7 @@ struct slot_map {
     uint32_t shard_count, migration_count;
     struct map_shard *shards;
     struct map_migration *migrations;
+    struct spread_table spreads;
     uint16_t owners[SLOTS]; /* the shard number for each slot */
 };
 
@@ -64,6 +66,15 @@ void slot_map_free(struct slot_map *map);
  * the map changes. */
 const struct map_shard *slot_map_shard(const struct slot_map *map, uint32_t number);
 const struct map_migration *slot_map_migration_of(const struct slot_map *map, uint32_t shard);
+
+/* Returns the slot of a key. */
+static inline unsigned slot_map_key_slot(const struct slot_map *map, struct bytes key)
+{
+    return spread_key_slot(&map->spreads, key);
+}
+
+/* Returns the slot of a name in the directory with this id, or -1 if that is neither the root nor spread. */
+int slot_map_name_slot(const struct slot_map *map, uint64_t dir, struct bytes name);
 
 /* Collects the slots that a shard owns. */
 void slot_map_slots_of(const struct slot_map *map, uint32_t shard, struct slot_set *ret_slots);
@@ -85,6 +96,18 @@ int slot_map_begin_migration(struct slot_map *map, uint32_t from, uint32_t to, c
 /* Ends the migration in which this shard takes part. With `done` the target gets the slots; otherwise the migration is
  * cancelled. */
 void slot_map_end_migration(struct slot_map *map, uint32_t shard, bool done);
+
+/* The next two functions change the slots of keys, but never their shard, so shards that have the old map and shards
+ * that have the new one agree on the owner of every key. For that, one shard must own the slot of the directory's name
+ * and its whole range, before and after the change (else -EXDEV), and be in no migration (else -EBUSY). */
+
+/* Spreads a directory, or gives a spread one another range. A new one must have been pinned under the previous version
+ * of the map (docs/internals/clusters.md). Also returns the errors of spread_table_put, and -ENOTSUP for independent
+ * nodes. */
+int slot_map_spread(struct slot_map *map, const struct spread_dir *dir);
+/* Makes a spread directory an ordinary one, or a mere ancestor with one slot if others are nested in it. Also removes
+ * those mere ancestors that are no longer needed and meet the condition above. Returns -ENOENT if it is not spread. */
+int slot_map_unspread(struct slot_map *map, struct bytes key);
 
 /* Appends to `out`. Returns -ENOMEM on failure. */
 int slot_map_encode(struct buf *out, const struct slot_map *map);

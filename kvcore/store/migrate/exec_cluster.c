@@ -1,7 +1,8 @@
-/* Handlers of the operations `join`, `map`, `slots` and `ties`, and the steps that apply a new slot map. */
+/* Handlers of the operations `join`, `pin`, `map`, `slots` and `ties`, and the steps that apply a new slot map. */
 #include "kvcore/store/migrate/exec_cluster.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/containers/key.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/session/watches.h"
 
@@ -153,6 +154,65 @@ int exec_JOIN(struct exec *exec)
     return rc;
 }
 
+/* --- pin --- */
+
+static int check_pin_request(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    if (!ownership->map)
+        return kv_reply_fail(exec->reply, -ENOTSUP, "pin: the node is in no cluster; `kv cluster create` makes one");
+    if (request->inode.kind != KV_REF_KEY || !request->inode.name.len || !(request->options & KV_OPT_MAP))
+        return kv_reply_fail(exec->reply, -EINVAL,
+                             "pin: give the key of a directory below the root, and the option map");
+    if (request->inode.name.len > SPREAD_KEY_BYTES_MAX)
+        return kv_reply_fail(exec->reply, -ENAMETOOLONG, "pin: the key of a spread directory has at most %d bytes",
+                             SPREAD_KEY_BYTES_MAX);
+    if (request->map_version != ownership->map->version)
+        return slot_check_reject_map(exec, "the shard has another version of the slot map");
+    if (ownership->migration)
+        return kv_reply_fail(exec->reply, -EBUSY, "pin: shard %u is migrating slots; try again when that has ended",
+                             ownership->number);
+    return 0;
+}
+
+static int check_pinnable(struct exec *exec, const struct inode *dir)
+{
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    char key[KEY_BYTES_MAX];
+    int len = tree_key_of(dir, key);
+    if (!inode_is_dir(dir) || len < 0 || !bytes_equal(bytes_make(key, (size_t)len), exec->request->inode.name))
+        return kv_reply_fail(exec->reply, -ENOTDIR, "pin: the key is not a directory, or leads through a symlink");
+    if (dir->flags & INODE_EXPIRES)
+        return kv_reply_fail(exec->reply, -EINVAL,
+                             "pin: the directory has a time to live, but a spread one cannot expire; `kv persist` "
+                             "removes it");
+    if (!slot_ownership_is_pinned(ownership, inode_dir_dentry(dir)->dir->id))
+        return kv_reply_fail(exec->reply, -EINVAL, "pin: the parent directory must be spread or pinned first");
+    if (ownership->pin_count == SPREAD_DIRS_MAX)
+        return kv_reply_fail(exec->reply, -EBUSY, "pin: %d directories are already pinned; try again in %d s",
+                             SPREAD_DIRS_MAX, SPREAD_PIN_MS / 1000);
+    return 0;
+}
+
+int exec_PIN(struct exec *exec)
+{
+    struct inode *dir;
+    struct buf record = {0};
+    int rc = check_pin_request(exec);
+    if (rc == 0)
+        rc = exec_find_inode(exec, &exec->request->inode, &dir);
+    if (rc == 0)
+        rc = check_pinnable(exec, dir);
+    if (rc < 0)
+        return rc;
+    exec->reply->kind = KV_REPLY_UINT;
+    exec->reply->uint = dir->id;
+    if (slot_ownership_is_pinned(&exec->store->state.ownership, dir->id))
+        return 0;
+    return exec_apply_ownership(exec, slot_ownership_put_pin(&record, dir->id), &record);
+}
+
 /* --- reporting --- */
 
 static int check_loaded(struct exec *exec)
@@ -188,6 +248,15 @@ int exec_SLOT_LIST(struct exec *exec)
         fields_number(&fields, "last", end - 1);
         fields_number(&fields, "shard", map->owners[first]);
         fields_bytes(&fields, "addresses", bytes_of(slot_map_shard(map, map->owners[first])->addresses));
+        fields_number(&fields, "map", map->version);
+    }
+    for (uint32_t i = 0; map && i < map->spreads.count; i++) {
+        const struct spread_dir *dir = &map->spreads.dirs[i];
+        fields_row(&fields);
+        fields_bytes(&fields, "directory", dir->key);
+        fields_number(&fields, "id", dir->id);
+        fields_number(&fields, "base", dir->first);
+        fields_number(&fields, "count", dir->count);
         fields_number(&fields, "map", map->version);
     }
     return fields_finish_rows(&fields, exec->reply);

@@ -19,6 +19,6 @@ void store_wake_parked(struct store *store);
 int exec_apply_ownership(struct exec *exec, int rc, struct buf *record);
 void cluster_info(const struct store *store, struct kv_fields *fields);
 
-exec_handler exec_JOIN, exec_SLOT_MAP, exec_SLOT_LIST, exec_TIES;
+exec_handler exec_JOIN, exec_PIN, exec_SLOT_MAP, exec_SLOT_LIST, exec_TIES;
 
 #endif

@@ -76,14 +76,17 @@ static int redirect(struct exec *exec, int slot)
     return set_redirect_target(exec, map->owners[slot]);
 }
 
-static int reject_partial_view(struct exec *exec)
+int slot_check_reject_map(struct exec *exec, const char *reason)
 {
     const struct slot_ownership *ownership = ownership_of(exec);
-    kv_reply_fail(
-        exec->reply, KV_MOVED,
-        "%s: this shard has only part of the cluster; query all shards with the option map, now %llu, or use kvproxy",
-        op_name(exec), (unsigned long long)ownership->map->version);
+    kv_reply_fail(exec->reply, KV_MOVED, "%s: %s; query all shards with the option map, now %llu, or use kvproxy",
+                  op_name(exec), reason, (unsigned long long)ownership->map->version);
     return set_redirect_target(exec, ownership->number);
+}
+
+static int reject_partial_view(struct exec *exec)
+{
+    return slot_check_reject_map(exec, "this shard has only part of the cluster");
 }
 
 static int reject_cross_shard(struct exec *exec, const char *reason)

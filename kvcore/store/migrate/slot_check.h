@@ -23,6 +23,9 @@ enum slot_access { SLOT_OPEN, SLOT_WAITING, SLOT_REMOTE };
  * id that is not on this shard. */
 enum slot_access slot_check_ref(const struct store *store, const struct kv_ref *ref, int *ret_slot);
 
+/* Fails the request with KV_MOVED, which makes the client read the slot map and retry. */
+int slot_check_reject_map(struct exec *exec, const char *reason);
+
 /* Returns the routing version to send with -ESTALE, or 0 if no other shard can have the inode. */
 uint64_t slot_check_stale_version(const struct store *store);
 

@@ -72,7 +72,7 @@ static struct durability_wait commit_wait_of(const struct exec *exec, enum durab
     const struct store *store = exec->store;
     if (!store->storage || store->is_replica)
         return (struct durability_wait){0};
-    if (exec->request->op == KV_OP_SYNC)
+    if (exec->request->op == KV_OP_SYNC || exec->request->op == KV_OP_PIN) /* the slot map will rely on the pin */
         return (struct durability_wait){store->state.index, DURABILITY_SYNCED, false};
     if (exec->changed)
         return store_wait_least(store, (struct durability_wait){exec->index, level, false});

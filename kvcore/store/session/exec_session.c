@@ -367,6 +367,8 @@ static void add_shard_fields(struct kv_fields *fields, const struct store *store
 {
     if (store->node_id)
         fields_number(fields, "node", store->node_id);
+    if (store->node_id)
+        fields_number(fields, "spread", 1);
     if (store->state.ownership.map) {
         fields_number(fields, "cluster", store->state.ownership.map->cluster);
         fields_number(fields, "number", store->state.ownership.number);

@@ -12,7 +12,8 @@ enum ownership_record_kind {
     OWNERSHIP_INTENT_END,
     OWNERSHIP_COMMIT,
     OWNERSHIP_COUNTERS,
-    OWNERSHIP_INCOMING
+    OWNERSHIP_INCOMING,
+    OWNERSHIP_PIN
 };
 enum { FLAG_LINKS = 1, FLAG_NOREPLACE = 2, FLAG_POST_OP_ATTRS = 4, FLAG_USER = 8 };
 
@@ -27,6 +28,14 @@ void slot_ownership_close(struct slot_ownership *ownership)
     free(ownership->commits);
     free(ownership->incomings);
     *ownership = (struct slot_ownership){0};
+}
+
+bool slot_ownership_is_pinned(const struct slot_ownership *ownership, uint64_t id)
+{
+    for (uint32_t i = 0; i < ownership->pin_count; i++)
+        if (ownership->pins[i] == id)
+            return true;
+    return ownership->map && spread_by_id(&ownership->map->spreads, id);
 }
 
 const struct rename_intent *slot_ownership_intent(const struct slot_ownership *ownership, uint64_t number)
@@ -98,6 +107,8 @@ int slot_ownership_put_stage(struct buf *out, enum migration_stage stage, uint64
 {
     return PEER_CODEC_PUT(out, OWNERSHIP_STAGE, stage, version_offset);
 }
+
+int slot_ownership_put_pin(struct buf *out, uint64_t id) { return PEER_CODEC_PUT(out, OWNERSHIP_PIN, id); }
 
 int slot_ownership_put_intent(struct buf *out, const struct rename_intent *intent)
 {
@@ -183,6 +194,7 @@ static int apply_map(struct slot_ownership *ownership, struct decode *decode)
     ownership->number = number;
     ownership->migration = migration;
     ownership->owned = owned;
+    ownership->pin_count = 0;
     update_slot_sets(ownership);
     return 0;
 }
@@ -196,6 +208,15 @@ static int apply_stage(struct slot_ownership *ownership, struct decode *decode)
     ownership->stage = stage;
     raise_version_offset(ownership, version_offset);
     update_slot_sets(ownership);
+    return 0;
+}
+
+static int apply_pin(struct slot_ownership *ownership, struct decode *decode)
+{
+    uint64_t id = decode_varint(decode);
+    if (decode->bad || !ownership->map || ownership->pin_count == SPREAD_DIRS_MAX)
+        return -EBADMSG;
+    ownership->pins[ownership->pin_count++] = id;
     return 0;
 }
 
@@ -313,6 +334,8 @@ static int apply_next(struct slot_ownership *ownership, struct decode *decode)
         return apply_commit(ownership, decode);
     case OWNERSHIP_INCOMING:
         return apply_incoming(ownership, decode);
+    case OWNERSHIP_PIN:
+        return apply_pin(ownership, decode);
     case OWNERSHIP_COUNTERS:
         return apply_counters(ownership, decode);
     default:
@@ -338,6 +361,8 @@ static int put_all(const struct slot_ownership *ownership, struct buf *out)
     buf_close(&map);
     if (rc == 0)
         rc = slot_ownership_put_stage(out, ownership->stage, ownership->version_offset);
+    for (uint32_t i = 0; rc == 0 && i < ownership->pin_count; i++)
+        rc = slot_ownership_put_pin(out, ownership->pins[i]);
     for (uint32_t i = 0; rc == 0 && i < ownership->intent_count; i++)
         rc = slot_ownership_put_intent(out, &ownership->intents[i]);
     for (size_t i = 0; rc == 0 && i < ownership->commit_count; i++) {

@@ -16,6 +16,8 @@
  * shard's versions therefore exceed its log indexes by an offset, which grows when inodes are imported. Rejected:
  * letting the index jump, which needs a new epoch, and so a membership change, for each renamed file.
  *
+ * A pin keeps a directory in place until the next slot map, which either has it as a spread directory or never will.
+ *
  * A cross-shard rename (rename_source.h) logs an intent at the source and a commit record at the target.
  */
 #ifndef KV_STORE_STATE_SLOT_OWNERSHIP_H
@@ -79,6 +81,8 @@ struct slot_ownership {
     size_t commit_count;
     struct incoming_file *incomings;
     size_t incoming_count;
+    uint64_t pins[SPREAD_DIRS_MAX]; /* ids of the directories that were pinned under this version of the map */
+    uint32_t pin_count;
     /* Derived from the fields above: */
     const struct map_migration *migration; /* the migration that involves this shard, or NULL */
     struct slot_set owned;
@@ -100,6 +104,7 @@ int slot_ownership_apply(struct slot_ownership *ownership, struct bytes record);
 int slot_ownership_put_map(struct buf *out, uint32_t number, uint64_t version, struct bytes map);
 /* `version_offset`, here and in slot_ownership_put_commit, is the minimum offset from now on. */
 int slot_ownership_put_stage(struct buf *out, enum migration_stage stage, uint64_t version_offset);
+int slot_ownership_put_pin(struct buf *out, uint64_t id);
 int slot_ownership_put_intent(struct buf *out, const struct rename_intent *intent);
 int slot_ownership_put_intent_end(struct buf *out, uint64_t number);
 int slot_ownership_put_incoming(struct buf *out, const struct incoming_file *incoming);
@@ -113,6 +118,9 @@ int slot_ownership_save(const struct slot_ownership *ownership, struct buf *out)
 /* Consumes the output of slot_ownership_save from the front of `metadata`, into a zeroed struct. Returns -EBADMSG or
  * -ENOMEM on failure. */
 int slot_ownership_load(struct slot_ownership *ownership, struct bytes *metadata);
+
+/* Returns whether the directory is the root, is spread, or has a pin. It must then keep its key. */
+bool slot_ownership_is_pinned(const struct slot_ownership *ownership, uint64_t id);
 
 /* The lookup functions return NULL if there is no match. A result is valid until the next record is applied. */
 const struct rename_intent *slot_ownership_intent(const struct slot_ownership *ownership, uint64_t number);
