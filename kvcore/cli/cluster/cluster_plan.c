@@ -28,12 +28,20 @@ void link_groups_union(struct link_groups *links, unsigned slot, unsigned other)
 
 /* --- shares --- */
 
-/* A plan under construction. Shards are identified by their index in the map. */
+/* A plan under construction. Shards are identified by their index in the map.
+ *
+ * The plan is built in passes, each of which evens out one range of slots: that of each spread directory, and last that
+ * of the root, which is all slots. A pass fixes the groups that touch its range, so no later pass undoes its work. */
 struct plan_builder {
     const struct slot_map *map;
     struct link_groups *links;
-    uint16_t owners[SLOTS];      /* index of each slot's planned owner */
-    uint16_t group_sizes[SLOTS]; /* size of each group, stored at its lowest slot */
+    uint16_t owners[SLOTS]; /* index of each slot's planned owner */
+    int totals[SHARDS_MAX]; /* slots of each shard, in all ranges */
+    struct slot_set linked; /* slots whose group has other slots */
+    struct slot_set fixed;  /* groups that an earlier pass has placed, by their lowest slot */
+    /* The current pass. */
+    unsigned first, end;
+    uint16_t group_sizes[SLOTS]; /* slots in the range of each group that may move, stored at its lowest slot */
     int counts[SHARDS_MAX], shares[SHARDS_MAX];
     bool is_stuck[SHARDS_MAX]; /* above its share, but has only groups that fit nowhere else */
 };
@@ -56,9 +64,39 @@ static void builder_begin(struct plan_builder *builder, const struct slot_map *m
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         const struct map_migration *migration = migration_of_slot(map, slot);
         builder->owners[slot] = (uint16_t)index_of(map, migration ? migration->to : map->owners[slot]);
-        builder->counts[builder->owners[slot]]++;
-        builder->group_sizes[link_groups_find(links, slot)]++;
+        builder->totals[builder->owners[slot]]++;
+        unsigned group = link_groups_find(links, slot);
+        if (group != slot) {
+            slot_set_add(&builder->linked, slot);
+            slot_set_add(&builder->linked, group);
+        }
     }
+}
+
+static void begin_pass(struct plan_builder *builder, const struct spread_dir *dir)
+{
+    builder->first = dir->first;
+    builder->end = dir->first + dir->count;
+    memset(builder->group_sizes, 0, sizeof builder->group_sizes);
+    memset(builder->counts, 0, sizeof builder->counts);
+    memset(builder->is_stuck, 0, sizeof builder->is_stuck);
+    for (unsigned slot = builder->first; slot < builder->end; slot++) {
+        unsigned group = link_groups_find(builder->links, slot);
+        builder->counts[builder->owners[slot]]++;
+        builder->group_sizes[group] += !slot_set_has(&builder->fixed, group);
+    }
+    for (unsigned slot = builder->first; slot < builder->end; slot++)
+        slot_set_add(&builder->fixed, link_groups_find(builder->links, slot));
+}
+
+/* Iterates over the directories that get a pass, the root last. *at starts at 0. Returns NULL at the end. */
+static const struct spread_dir *next_pass(const struct slot_map *map, uint32_t *at)
+{
+    const struct spread_table *table = &map->spreads;
+    while (*at < table->count && table->dirs[*at].count == 1)
+        ++*at;
+    uint32_t index = (*at)++;
+    return index < table->count ? &table->dirs[index] : index == table->count ? &spread_root : NULL;
 }
 
 static void builder_end(const struct plan_builder *builder, struct plan *ret_plan)
@@ -77,8 +115,11 @@ static int deficit_of(const struct plan_builder *builder, unsigned index)
 
 static void assign_slot(struct plan_builder *builder, unsigned slot, unsigned index)
 {
-    builder->counts[builder->owners[slot]]--;
-    builder->counts[index]++;
+    int is_in_range = slot >= builder->first && slot < builder->end;
+    builder->counts[builder->owners[slot]] -= is_in_range;
+    builder->counts[index] += is_in_range;
+    builder->totals[builder->owners[slot]]--;
+    builder->totals[index]++;
     builder->owners[slot] = (uint16_t)index;
 }
 
@@ -89,12 +130,21 @@ static void assign_group(struct plan_builder *builder, unsigned group, unsigned 
             assign_slot(builder, slot, index);
 }
 
+/* Compares two shards by `counts`, and if those are equal by their slots outside the range. The remainders of many
+ * ranges thus go to different shards. */
+static int compare_shards(const struct plan_builder *builder, const int *counts, unsigned one, unsigned other)
+{
+    if (counts[one] != counts[other])
+        return counts[one] - counts[other];
+    return (builder->totals[one] - builder->counts[one]) - (builder->totals[other] - builder->counts[other]);
+}
+
 /* Returns the shard with the fewest slots, other than `excluded`. */
 static unsigned smallest_shard(const struct plan_builder *builder, const int *counts, unsigned excluded)
 {
     unsigned best = excluded == 0;
     for (unsigned index = 0; index < builder->map->shard_count; index++)
-        if (index != excluded && counts[index] < counts[best])
+        if (index != excluded && compare_shards(builder, counts, index, best) < 0)
             best = index;
     return best;
 }
@@ -104,18 +154,20 @@ static unsigned smallest_shard(const struct plan_builder *builder, const int *co
 static void assign_single_slots(struct plan_builder *builder)
 {
     int index = (int)builder->map->shard_count - 1;
-    for (int slot = SLOTS - 1; slot >= 0; slot--) {
+    for (unsigned slot = builder->end; slot-- > builder->first;) {
         while (index >= 0 && deficit_of(builder, (unsigned)index) <= 0)
             index--;
-        if (index >= 0 && builder->group_sizes[slot] == 1 && deficit_of(builder, builder->owners[slot]) < 0)
-            assign_slot(builder, (unsigned)slot, (unsigned)index);
+        if (index >= 0 && builder->group_sizes[slot] && !slot_set_has(&builder->linked, slot) &&
+            deficit_of(builder, builder->owners[slot]) < 0)
+            assign_slot(builder, slot, (unsigned)index);
     }
 }
 
-/* The remainder of the division stays with the shards that have the most slots. */
+/* The remainder of the division stays with the shards that have the most slots in the range, so that it need not move.
+ * Among equal shards it goes to those with the fewest slots elsewhere. */
 static void share_evenly(struct plan_builder *builder)
 {
-    unsigned count = builder->map->shard_count, sharers = count, slots = SLOTS;
+    unsigned count = builder->map->shard_count, sharers = count, slots = builder->end - builder->first;
     for (unsigned index = 0; index < count; index++) {
         sharers -= builder->is_stuck[index];
         slots -= builder->is_stuck[index] ? (unsigned)builder->counts[index] : 0;
@@ -123,10 +175,11 @@ static void share_evenly(struct plan_builder *builder)
     CHECK(sharers); /* the shards cannot all be above their shares */
     for (unsigned index = 0; index < count; index++) {
         unsigned larger = 0;
-        for (unsigned other = 0; other < count; other++)
-            larger +=
-                !builder->is_stuck[other] && (builder->counts[other] > builder->counts[index] ||
-                                              (other < index && builder->counts[other] == builder->counts[index]));
+        for (unsigned other = 0; other < count; other++) {
+            int lead = builder->counts[other] - builder->counts[index];
+            lead = lead ? lead : builder->totals[index] - builder->totals[other];
+            larger += !builder->is_stuck[other] && (lead > 0 || (lead == 0 && other < index));
+        }
         builder->shares[index] =
             builder->is_stuck[index] ? builder->counts[index] : (int)(slots / sharers + (larger < slots % sharers));
     }
@@ -141,13 +194,18 @@ static bool mark_stuck(struct plan_builder *builder)
     return has_marked;
 }
 
+static bool may_move_group(const struct plan_builder *builder, unsigned group)
+{
+    return builder->group_sizes[group] && slot_set_has(&builder->linked, group);
+}
+
 /* Moves a group only if that reduces the imbalance between the two shards. */
 static bool assign_groups(struct plan_builder *builder)
 {
     bool has_assigned = false;
     for (unsigned group = 0; group < SLOTS; group++) {
         unsigned from = builder->owners[group];
-        if (builder->group_sizes[group] < 2 || deficit_of(builder, from) >= 0)
+        if (!may_move_group(builder, group) || deficit_of(builder, from) >= 0)
             continue;
         unsigned to = smallest_shard(builder, builder->counts, from);
         if (builder->counts[from] - builder->counts[to] <= builder->group_sizes[group])
@@ -158,30 +216,58 @@ static bool assign_groups(struct plan_builder *builder)
     return has_assigned;
 }
 
+static void balance_range(struct plan_builder *builder, const struct spread_dir *dir)
+{
+    begin_pass(builder, dir);
+    do { /* each iteration reduces the sum of the squared counts, or excludes a shard */
+        share_evenly(builder);
+        assign_single_slots(builder);
+    } while (assign_groups(builder) || mark_stuck(builder));
+}
+
 void plan_rebalance(const struct slot_map *map, struct link_groups *links, struct plan *ret_plan)
 {
     struct plan_builder builder;
+    const struct spread_dir *dir;
     builder_begin(&builder, map, links);
-    do { /* each iteration reduces the sum of the squared counts, or excludes a shard */
-        share_evenly(&builder);
-        assign_single_slots(&builder);
-    } while (assign_groups(&builder) || mark_stuck(&builder));
+    for (uint32_t at = 0; (dir = next_pass(map, &at));)
+        balance_range(&builder, dir);
     builder_end(&builder, ret_plan);
+}
+
+void plan_distribute(const struct slot_map *map, struct link_groups *links, const struct spread_dir *dir,
+                     struct plan *ret_plan)
+{
+    struct plan_builder builder;
+    const struct spread_dir *earlier;
+    builder_begin(&builder, map, links);
+    for (uint32_t at = 0; (earlier = next_pass(map, &at)) && earlier != dir;)
+        begin_pass(&builder, earlier); /* fixes the same groups as plan_rebalance, so that the two agree */
+    balance_range(&builder, dir);
+    builder_end(&builder, ret_plan);
+}
+
+static void drain_range(struct plan_builder *builder, const struct spread_dir *dir, unsigned leaving)
+{
+    begin_pass(builder, dir);
+    for (unsigned group = 0; group < SLOTS; group++)
+        if (may_move_group(builder, group) && builder->owners[group] == leaving)
+            assign_group(builder, group, smallest_shard(builder, builder->counts, leaving));
+    memcpy(builder->shares, builder->counts, sizeof builder->shares);
+    for (; builder->shares[leaving]; builder->shares[leaving]--)
+        builder->shares[smallest_shard(builder, builder->shares, leaving)]++;
+    assign_single_slots(builder);
 }
 
 void plan_drain(const struct slot_map *map, struct link_groups *links, uint32_t shard, struct plan *ret_plan)
 {
     struct plan_builder builder;
+    const struct spread_dir *dir;
     unsigned leaving = index_of(map, shard);
     CHECK(map->shard_count > 1);
     builder_begin(&builder, map, links);
-    for (unsigned group = 0; group < SLOTS; group++)
-        if (builder.group_sizes[group] > 1 && builder.owners[group] == leaving)
-            assign_group(&builder, group, smallest_shard(&builder, builder.counts, leaving));
-    memcpy(builder.shares, builder.counts, sizeof builder.shares);
-    for (; builder.shares[leaving]; builder.shares[leaving]--)
-        builder.shares[smallest_shard(&builder, builder.shares, leaving)]++;
-    assign_single_slots(&builder);
+    for (uint32_t at = 0; (dir = next_pass(map, &at));)
+        drain_range(&builder, dir, leaving);
     for (unsigned slot = 0; slot < SLOTS; slot++) /* a migration in progress may have split a group */
         if (builder.owners[slot] == leaving)
             assign_slot(&builder, slot, builder.owners[link_groups_find(links, slot)]);
@@ -222,9 +308,19 @@ unsigned plan_update(struct plan *plan, const struct slot_map *map)
     return left;
 }
 
+/* Counts a slot against the batch's limit for the spread directory whose range has it. Returns false at that limit. */
+static bool count_range_slot(const struct spread_table *table, unsigned slot, unsigned counts[SPREAD_DIRS_MAX])
+{
+    for (uint32_t i = 0; i < table->count; i++)
+        if (table->dirs[i].count > 1 && slot - table->dirs[i].first < table->dirs[i].count)
+            return counts[i]++ < PLAN_BATCH_RANGE_SLOTS;
+    return true;
+}
+
 bool plan_next(const struct plan *plan, const struct slot_map *map, struct link_groups *links,
                struct map_migration *ret_migration)
 {
+    unsigned range_counts[SPREAD_DIRS_MAX] = {0};
     int slot = SLOTS - 1;
     while (slot >= 0 &&
            (!plan->targets[slot] || plan->targets[slot] == map->owners[slot] ||
@@ -234,7 +330,8 @@ bool plan_next(const struct plan *plan, const struct slot_map *map, struct link_
         return false;
     *ret_migration = (struct map_migration){.from = map->owners[slot], .to = plan->targets[slot]};
     for (unsigned count = 0; slot >= 0 && count < PLAN_BATCH_SLOTS; slot--) {
-        if (map->owners[slot] != ret_migration->from || plan->targets[slot] != ret_migration->to)
+        if (map->owners[slot] != ret_migration->from || plan->targets[slot] != ret_migration->to ||
+            !count_range_slot(&map->spreads, (unsigned)slot, range_counts))
             continue;
         slot_set_add(&ret_migration->slots, (unsigned)slot);
         count++;

@@ -6,7 +6,10 @@
 
 #include "kvcore/topology/slot_map.h"
 
-enum { PLAN_BATCH_SLOTS = 1024 }; /* slots per migration, not counting slots added for hard links */
+enum {
+    PLAN_BATCH_SLOTS = 1024,     /* slots per migration, not counting slots added for hard links */
+    PLAN_BATCH_RANGE_SLOTS = 32, /* of those, from the range of one spread directory, whose slots hold far more data */
+};
 
 /* Hard-link groups, as a union-find structure. Slots that hold names of the same inode must stay on one shard, so they
  * migrate together. */
@@ -24,9 +27,14 @@ struct plan {
     uint16_t targets[SLOTS];
 };
 
-/* Plans equal shares of slots, as far as hard-link groups allow, while moving as few slots as possible. */
+/* Plans equal shares of each spread directory's range, and then of all slots, as far as hard-link groups allow, while
+ * moving as few slots as possible. */
 void plan_rebalance(const struct slot_map *map, struct link_groups *links, struct plan *ret_plan);
-/* Plans to move all slots of `shard` to the shards with the fewest slots. The map must have another shard. */
+/* Like plan_rebalance, for the range of only one of the map's spread directories. */
+void plan_distribute(const struct slot_map *map, struct link_groups *links, const struct spread_dir *dir,
+                     struct plan *ret_plan);
+/* Plans to move all slots of `shard`, each to the shard with the fewest slots of its range. The map must have another
+ * shard. */
 void plan_drain(const struct slot_map *map, struct link_groups *links, uint32_t shard, struct plan *ret_plan);
 /* Plans to move `slots`, and the rest of their hard-link groups, to the shard `to`. */
 void plan_move(const struct slot_map *map, struct link_groups *links, const struct slot_set *slots, uint32_t to,
