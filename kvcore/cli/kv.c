@@ -253,7 +253,7 @@ static const struct command commands[] = {
      "-s names the sentinels (kv+sentinel://HOST,HOST,HOST, optionally with /NAME), or with kv:// one sentinel or\n"
      "the nodes that they monitor. Without -s and $KV_STORE, kv tries the default node and then 127.0.0.1:27400.\n",
      run_sentinel},
-    {"cluster", "[status|check|locate|create|add|remove|move|rebalance|cancel|dissolve] [ARGUMENTS]",
+    {"cluster", "[status|check|locate|create|add|remove|move|rebalance|spread|cancel|dissolve] [ARGUMENTS]",
      "Create and manage a cluster of several shards",
      "  status                       show shards, members, slots, memory, migrations and sentinels (the default)\n"
      "  check                        check that each slot has one serving owner; exit code 1 if not\n"
@@ -263,6 +263,7 @@ static const struct command commands[] = {
      "  remove SHARD                 move a shard's slots to the other shards, and remove it\n"
      "  move --to SHARD [SLOTS]...   move slots, such as 7 or 0-99,200\n"
      "  rebalance                    give each shard an equal share of the slots\n"
+     "  spread DIRECTORY...          distribute the names in a directory over all shards, while it is in use\n"
      "  cancel [SHARD]               cancel this shard's slot migration, or all migrations\n"
      "  dissolve                     turn the last shard into a standalone store; or a removed node, if -s names\n"
      "                               only that node\n\n"
@@ -272,6 +273,7 @@ static const struct command commands[] = {
      "  --empty             create, add: give the new shards no slots yet\n"
      "  --sentinels LIST    create: store the slot map on these running sentinels, not on new ones in the nodes\n"
      "  --key KEY           move: select the slot of this key\n"
+     "  --undo              spread: bring the directory's names back to one shard\n"
      "  --force             remove: do not wait for open unlinked files, or for a dead shard without slots;\n"
      "                      add: replace a shard that has lost its data with an empty node\n"
      "  -q, --quiet         print only errors\n",

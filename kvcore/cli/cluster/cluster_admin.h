@@ -6,6 +6,7 @@
  *   cluster_status.c    status                           cluster_root.c       attributes of the root directory
  *   cluster_check.c     check                            cluster_fence.c      fences a lost shard's members
  *   cluster_plan.c      plans migrations, without I/O    cluster_takeover.c   reassigns a lost shard's slots
+ *   cluster_spread.c    spread                           spread_plan.c        its next step, without I/O
  *
  * The authoritative slot map is stored in a compare-and-swap register on the sentinels; nodes hold copies.
  *
@@ -144,13 +145,16 @@ struct slot_map *cluster_next_map(const struct cluster_admin *admin);
 /* --- cluster_migrate.c --- */
 
 struct migration_goal {
-    enum { GOAL_REBALANCE, GOAL_DRAIN, GOAL_MOVE } kind;
+    enum { GOAL_REBALANCE, GOAL_DRAIN, GOAL_MOVE, GOAL_DISTRIBUTE } kind;
     uint32_t shard;        /* the shard to drain, or the target of GOAL_MOVE */
     struct slot_set slots; /* the slots of GOAL_MOVE */
+    struct bytes key;      /* the spread directory whose range GOAL_DISTRIBUTE evens out */
 };
 
 /* Migrates slots until the goal is reached. */
 int cluster_migrate(struct cluster_admin *admin, const struct migration_goal *goal);
+/* Waits until the shard's current migration, if it has one, has ended. */
+int cluster_await_migration(struct cluster_admin *admin, uint32_t shard);
 /* Cancels the migration that involves `shard`, or all migrations if `shard` is 0. */
 int cluster_cancel(struct cluster_admin *admin, uint32_t shard);
 /* Adds a primary's hard-link groups to `links`. If `keys` is not NULL, appends [slot, key] to it for each file that
@@ -212,6 +216,13 @@ int cluster_repair(struct cluster_admin *admin);
 int cluster_remove(struct cluster_admin *admin, uint32_t shard);
 /* Ends the monitoring of a shard that has left the map and that the sentinels have dropped. */
 int cluster_unmonitor(struct cluster_admin *admin, const char *addresses);
+
+/* --- cluster_spread.c --- */
+
+/* Distributes the names in a directory over all shards. */
+int cluster_spread(struct cluster_admin *admin, const char *key);
+/* Brings the names in a spread directory back to one shard, and makes it an ordinary directory. */
+int cluster_unspread(struct cluster_admin *admin, const char *key);
 
 /* --- cluster_dissolve.c --- */
 

@@ -89,8 +89,10 @@ static void compute_plan(struct migration_run *run)
         plan_rebalance(map, &run->links, &run->plan);
     else if (goal->kind == GOAL_DRAIN)
         plan_drain(map, &run->links, goal->shard, &run->plan);
-    else
+    else if (goal->kind == GOAL_MOVE)
         plan_move(map, &run->links, &goal->slots, goal->shard, &run->plan);
+    else
+        plan_distribute(map, &run->links, spread_by_key(&map->spreads, goal->key), &run->plan);
 }
 
 /* Reads hard-link groups only from shards that would lose slots, because that makes a shard walk all its inodes. */
@@ -98,7 +100,9 @@ static int make_plan(struct migration_run *run)
 {
     const struct slot_map *map = run->admin->map;
     bool is_queried[SHARDS_MAX] = {0};
-    if (run->goal->kind != GOAL_REBALANCE && !slot_map_shard(map, run->goal->shard))
+    if (run->goal->kind == GOAL_DISTRIBUTE && !spread_by_key(&map->spreads, run->goal->key))
+        return cluster_fail(run->admin, -EBUSY, "another command has undone the spreading of the directory");
+    if (run->goal->shard && !slot_map_shard(map, run->goal->shard))
         return cluster_fail(run->admin, -ENOENT, "there is no shard %u; `kv cluster status` lists them",
                             run->goal->shard);
     if (run->goal->kind == GOAL_DRAIN && map->shard_count == 1)
@@ -285,6 +289,35 @@ static int await_change(struct migration_run *run, unsigned done, unsigned total
     return rc < 0 ? rc : cluster_read_map(admin, cluster_deadline(admin));
 }
 
+static struct migration_run *run_new(struct cluster_admin *admin, const struct migration_goal *goal, const char *label)
+{
+    struct migration_run *run = calloc(1, sizeof *run);
+    CHECK(run);
+    run->admin = admin;
+    run->goal = goal;
+    memcpy(run->initial_owners, admin->map->owners, sizeof run->initial_owners);
+    progress_begin(&admin->progress, label, admin->quiet);
+    return run;
+}
+
+int cluster_await_migration(struct cluster_admin *admin, uint32_t shard)
+{
+    const struct map_migration *now = slot_map_migration_of(admin->map, shard);
+    if (!now)
+        return 0;
+    const struct map_migration migration = *now;
+    struct migration_run *run = run_new(admin, NULL, "waiting for a migration");
+    int rc = 0;
+    track_migration(run, &migration, migration.number);
+    cluster_push_map(admin, migration.to);
+    cluster_push_map(admin, migration.from);
+    while (rc == 0 && (now = slot_map_migration_of(admin->map, shard)) && now->number == migration.number)
+        rc = await_change(run, 0, 1);
+    progress_clear(&admin->progress);
+    free(run);
+    return rc;
+}
+
 /* --- the whole plan --- */
 
 static int execute_plan(struct migration_run *run)
@@ -325,12 +358,7 @@ static void report_moved(struct migration_run *run)
 
 int cluster_migrate(struct cluster_admin *admin, const struct migration_goal *goal)
 {
-    struct migration_run *run = calloc(1, sizeof *run);
-    CHECK(run);
-    run->admin = admin;
-    run->goal = goal;
-    memcpy(run->initial_owners, admin->map->owners, sizeof run->initial_owners);
-    progress_begin(&admin->progress, "moving slots", admin->quiet);
+    struct migration_run *run = run_new(admin, goal, "moving slots");
     int rc = execute_plan(run);
     progress_clear(&admin->progress);
     report_moved(run);

@@ -14,7 +14,15 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { WITH_QUIET = 1, WITH_FORCE = 2, WITH_EMPTY = 4, WITH_SENTINELS = 8, WITH_TO = 16, WITH_KEY = 32 };
+enum {
+    WITH_QUIET = 1,
+    WITH_FORCE = 2,
+    WITH_EMPTY = 4,
+    WITH_SENTINELS = 8,
+    WITH_TO = 16,
+    WITH_KEY = 32,
+    WITH_UNDO = 64,
+};
 
 /* The parsed command line, without the verb. */
 struct cluster_args {
@@ -24,7 +32,8 @@ struct cluster_args {
     unsigned options; /* WITH_* */
     struct sentinel_list sentinels;
     const char *to;
-    struct slot_set slots; /* slots of the keys given with --key */
+    const char **keys; /* those given with --key */
+    int key_count;
 };
 
 /* --- arguments --- */
@@ -53,15 +62,30 @@ static unsigned parse_addresses(const struct args *args, const char *list, int d
     return count;
 }
 
-/* Returns the hash slot of a key; the empty key is the root. Only the first path component determines the slot, so only
- * that is validated. */
-static unsigned parse_slot_of(const struct args *args, const char *key)
+/* Validates a key, and returns it without trailing slashes. The empty key is the root. */
+static struct bytes parse_key(const struct args *args, const char *operand)
 {
+    struct bytes key = bytes_of(operand);
     const char *reason;
-    size_t len = strcspn(key, "/");
-    if (*key && key_check(bytes_make(key, len ? len : strlen(key)), &reason) < 0)
-        args_fail(args, "the key '%s' %s", key, reason);
-    return key_slot(bytes_of(key));
+    while (key.len > 1 && key.data[key.len - 1] == '/')
+        key.len--;
+    if (key.len && key_check(key, &reason) < 0)
+        args_fail(args, "the key '%s' %s", operand, reason);
+    return key;
+}
+
+/* Returns the hash slot of a key. Only the components that determine the slot are validated. */
+static unsigned parse_slot_of(const struct args *args, const struct slot_map *map, const char *operand)
+{
+    struct bytes rest;
+    const char *reason;
+    spread_above(&map->spreads, bytes_of(operand), &rest);
+    size_t len = (size_t)(rest.data - operand) + strcspn(rest.data, "/");
+    if (!rest.len && len) /* a spread directory with a trailing slash */
+        len--;
+    if (*operand && key_check(bytes_make(operand, len ? len : strlen(operand)), &reason) < 0)
+        args_fail(args, "the key '%s' %s", operand, reason);
+    return slot_map_key_slot(map, bytes_make(operand, len));
 }
 
 static void parse_sentinels(struct cluster_args *cmdline, const char *list)
@@ -211,15 +235,17 @@ static int verb_remove(struct cluster_admin *admin, const struct cluster_args *c
 
 static int verb_move(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    struct migration_goal goal = {.kind = GOAL_MOVE, .slots = cmdline->slots};
+    struct migration_goal goal = {.kind = GOAL_MOVE};
     for (int i = 0; i < cmdline->count; i++)
         if (!slots_parse(cmdline->operands[i], &goal.slots))
             args_fail(&cmdline->args, "'%s' is not a slot or a range of slots from 0 to %d; use --key to name a key",
                       cmdline->operands[i], SLOTS - 1);
-    if (!cmdline->to || !slot_set_count(&goal.slots))
+    if (!cmdline->to || !(cmdline->count + cmdline->key_count))
         args_fail(&cmdline->args,
                   "name the slots and their target: move --to SHARD SLOTS, or move --to SHARD --key KEY");
     int rc = open_cluster(admin);
+    for (int i = 0; rc == 0 && i < cmdline->key_count; i++)
+        slot_set_add(&goal.slots, parse_slot_of(&cmdline->args, admin->map, cmdline->keys[i]));
     if (rc == 0)
         rc = find_shard(admin, cmdline, cmdline->to, &goal.shard);
     if (rc == 0)
@@ -236,6 +262,23 @@ static int verb_rebalance(struct cluster_admin *admin, const struct cluster_args
     if (rc == 0)
         rc = cluster_repair(admin);
     return rc < 0 ? rc : finish_growing(admin, cmdline);
+}
+
+static int verb_spread(struct cluster_admin *admin, const struct cluster_args *cmdline)
+{
+    for (int i = 0; i < cmdline->count; i++) {
+        char *operand = cmdline->operands[i];
+        if (!operand[strspn(operand, "/")] || strcmp(operand, ".") == 0)
+            args_fail(&cmdline->args, "the root is always spread over all shards; name a directory below it");
+        size_t len = parse_key(&cmdline->args, operand).len;
+        if (len > SPREAD_KEY_BYTES_MAX)
+            args_fail(&cmdline->args, "the key of a spread directory has at most %d bytes", SPREAD_KEY_BYTES_MAX);
+        operand[len] = '\0';
+    }
+    int rc = open_cluster(admin);
+    for (int i = 0; rc == 0 && i < cmdline->count; i++)
+        rc = (cmdline->options & WITH_UNDO ? cluster_unspread : cluster_spread)(admin, cmdline->operands[i]);
+    return rc;
 }
 
 static int verb_cancel(struct cluster_admin *admin, const struct cluster_args *cmdline)
@@ -310,7 +353,8 @@ static int verb_locate(struct cluster_admin *admin, const struct cluster_args *c
     json_t *rows = json_array();
     for (int i = 0; i < cmdline->count; i++) {
         struct bytes key = bytes_of(cmdline->operands[i]);
-        unsigned slot = parse_slot_of(&cmdline->args, cmdline->operands[i]), shard = admin->map->owners[slot];
+        unsigned slot = parse_slot_of(&cmdline->args, admin->map, cmdline->operands[i]),
+                 shard = admin->map->owners[slot];
         struct bytes primary = map_shard_primary(slot_map_shard(admin->map, shard));
         json_array_append_new(rows, json_pack("{sosisiso}", "key", output_json_bytes(key), "slot", (int)slot, "shard",
                                               (int)shard, "primary", output_json_bytes(primary)));
@@ -343,6 +387,7 @@ static const struct verb {
     {"remove", verb_remove, 1, 1, WITH_QUIET | WITH_FORCE},
     {"move", verb_move, 0, -1, WITH_QUIET | WITH_TO | WITH_KEY},
     {"rebalance", verb_rebalance, 0, 0, WITH_QUIET},
+    {"spread", verb_spread, 1, -1, WITH_QUIET | WITH_FORCE | WITH_UNDO},
     {"cancel", verb_cancel, 0, 1, WITH_QUIET},
     {"dissolve", verb_dissolve, 0, 0, WITH_QUIET},
 };
@@ -355,6 +400,7 @@ static const struct option options[] = {{"quiet", no_argument, NULL, OPTION_FIRS
                                         {"sentinels", required_argument, NULL, OPTION_FIRST + WITH_SENTINELS},
                                         {"to", required_argument, NULL, OPTION_FIRST + WITH_TO},
                                         {"key", required_argument, NULL, OPTION_FIRST + WITH_KEY},
+                                        {"undo", no_argument, NULL, OPTION_FIRST + WITH_UNDO},
                                         ARGS_COMMON};
 
 static void parse_options(struct cluster_args *cmdline)
@@ -367,7 +413,7 @@ static void parse_options(struct cluster_args *cmdline)
         else if (with == WITH_TO)
             cmdline->to = optarg;
         else if (with == WITH_KEY)
-            slot_set_add(&cmdline->slots, parse_slot_of(&cmdline->args, optarg));
+            cmdline->keys[cmdline->key_count++] = optarg;
     }
 }
 
@@ -428,8 +474,9 @@ static int exit_for(int rc)
 
 int run_cluster(struct cli *cli, int argc, char **argv)
 {
-    struct cluster_args cmdline = {0};
+    struct cluster_args cmdline = {.keys = calloc((size_t)argc, sizeof *cmdline.keys)};
     struct cluster_admin admin;
+    CHECK(cmdline.keys);
     args_begin(&cmdline.args, cli, argc, argv, "q", options);
     parse_options(&cmdline);
     const struct verb *verb = parse_verb(&cmdline);
@@ -443,5 +490,6 @@ int run_cluster(struct cli *cli, int argc, char **argv)
     else if (verb->allowed_options & WITH_QUIET)
         print_done(&admin);
     cluster_close(&admin);
+    free(cmdline.keys);
     return rc < 0 ? exit_for(rc) : rc;
 }
