@@ -405,11 +405,14 @@ static void wake(void *user, int64_t at_ms)
         uv_timer_start(&client->timer, on_timer, (uint64_t)(at_ms - now_ms(client)), 0);
 }
 
-/* Invalidates the caller's cached root, which was merged from a different set of shards. */
-static void recall_root(struct client *client)
+/* Invalidates the caller's cached root and spread directories, which were merged from a different set of shards. */
+static void recall_merged_dirs(struct client *client)
 {
-    struct kv_invalidation change = {.id = ROOT_ID, .kind = KV_INVAL_ALL};
-    struct kv_recall recall = {.invalidations = &change, .count = 1};
+    const struct spread_table *spreads = &router_map(client->router)->spreads;
+    struct kv_invalidation changes[1 + SPREAD_DIRS_MAX] = {{.id = ROOT_ID, .kind = KV_INVAL_ALL}};
+    struct kv_recall recall = {.invalidations = changes, .count = 1 + spreads->count};
+    for (uint32_t i = 0; i < spreads->count; i++)
+        changes[1 + i] = (struct kv_invalidation){.id = spreads->dirs[i].id, .kind = KV_INVAL_ALL};
     recall.ticket = router_recall(client->router, NULL, &recall);
     subtree_root_recall(client->root, &recall);
     client->options.on_recall(client->options.user, &recall);
@@ -429,7 +432,7 @@ static void on_map(void *user, bool moved)
     }
     watch_mux_on_map(client->watchers);
     if (moved && client->until_ms)
-        recall_root(client);
+        recall_merged_dirs(client);
     if (client->options.on_map)
         client->options.on_map(client->options.user);
 }

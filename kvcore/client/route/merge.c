@@ -52,7 +52,7 @@ size_t merged_page_finish(struct merged_page *page, size_t limit)
 static int64_t later(int64_t a, int64_t b) { return a > b ? a : b; }
 
 /* The version is a sum, so that it increases with every write at any shard. */
-void merge_root(struct kv_attr *whole, const struct kv_attr *part)
+void merge_dir_attr(struct kv_attr *whole, const struct kv_attr *part)
 {
     whole->version += part->version;
     whole->nlink += part->nlink > 2 ? part->nlink - 2 : 0;

@@ -1,6 +1,6 @@
-/* Merges the replies of several shards: directory pages, the root's attributes, and metrics. A merged page is sorted by
- * name or by readdir cookie, and ends before any entry that a shard has yet to return, so a listing skips nothing. No
- * I/O.
+/* Merges the replies of several shards: directory pages, the attributes of a divided directory, and metrics. A merged
+ * page is sorted by name or by readdir cookie, and ends before any entry that a shard has yet to return, so a listing
+ * skips nothing. No I/O.
  */
 #ifndef KV_CLIENT_ROUTE_MERGE_H
 #define KV_CLIENT_ROUTE_MERGE_H
@@ -25,8 +25,8 @@ int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool 
  * share the last entry's cookie. If the result is 0 although has_end is set, the listing continues after `end`. */
 size_t merged_page_finish(struct merged_page *page, size_t limit);
 
-/* Adds one shard's attributes of the root to `whole`. Initialize `whole` from the shard whose mode and owner apply. */
-void merge_root(struct kv_attr *whole, const struct kv_attr *part);
+/* Adds one shard's part of a directory to `whole`. Initialize `whole` from the shard whose mode and owner apply. */
+void merge_dir_attr(struct kv_attr *whole, const struct kv_attr *part);
 
 /* Adds a shard's metrics to an `info` or `statfs` reply, for those fields where a total is meaningful. A shard lacks
  * the fields of operations that it has not executed, so `whole` may gain fields. Returns -ENOMEM on failure. */

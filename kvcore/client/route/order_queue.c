@@ -2,28 +2,28 @@
 
 #include "kvcore/client/route/route_request.h"
 
-uint16_t order_queue_index(const struct kv_ref *ref)
+static uint16_t index_of(const struct spread_table *spreads, const struct kv_ref *ref)
 {
-    if (ref_routes_by_id(ref))
-        return (uint16_t)(SLOTS + (ref->id * 0x9e3779b97f4a7c15ull >> 40) % SLOTS);
-    return ref->kind == KV_REF_ID ? 0 : (uint16_t)key_slot(ref->name);
+    int slot = ref_slot(spreads, ref);
+    return slot < 0 ? (uint16_t)(SLOTS + (ref->id * 0x9e3779b97f4a7c15ull >> 40) % SLOTS) : (uint16_t)slot;
 }
 
 /* A request that may block joins no queue, because it would delay the others. Neither does a request for the root,
  * which is on every shard. */
-void order_queue_assign(struct order_queue_set *set, const struct kv_request *request)
+void order_queue_assign(struct order_queue_set *set, const struct spread_table *spreads,
+                        const struct kv_request *request)
 {
     const struct kv_ref *inode = route_inode(request), *target = route_target(request);
     set->count = 0;
     if (!inode || route_may_block(request) || request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE)
         return;
     for (size_t i = 0; i < request->inode_count; i++)
-        set->indexes[set->count++] = order_queue_index(&request->inodes[i]);
+        set->indexes[set->count++] = index_of(spreads, &request->inodes[i]);
     if (request->inode_count || ref_is_root(inode))
         return;
-    set->indexes[set->count++] = order_queue_index(inode);
+    set->indexes[set->count++] = index_of(spreads, inode);
     if (target)
-        set->indexes[set->count++] = order_queue_index(target);
+        set->indexes[set->count++] = index_of(spreads, target);
 }
 
 void order_queue_set_state(struct order_queue *table, struct order_queue_set *set, enum order_state state,
@@ -34,7 +34,7 @@ void order_queue_set_state(struct order_queue *table, struct order_queue_set *se
         queue->blocked += (state == ORDER_BLOCKED) - (set->state == ORDER_BLOCKED);
         queue->in_flight += (state == ORDER_IN_FLIGHT) - (set->state == ORDER_IN_FLIGHT);
         if (state == ORDER_IN_FLIGHT)
-            queue->shard = (uint16_t)shard;
+            queue->shard = queue->in_flight > 1 && queue->shard != (uint16_t)shard ? 0 : (uint16_t)shard;
     }
     set->state = state;
 }

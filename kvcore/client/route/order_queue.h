@@ -7,14 +7,14 @@
 #ifndef KV_CLIENT_ROUTE_ORDER_QUEUE_H
 #define KV_CLIENT_ROUTE_ORDER_QUEUE_H
 
-#include "kvcore/base/slot.h"
+#include "kvcore/base/spread.h"
 #include "kvcore/rpc/request.h"
 
 enum { ORDER_QUEUES = 2 * SLOTS };
 
 struct order_queue {
     uint32_t blocked, in_flight;
-    uint16_t shard; /* destination of the routes in flight */
+    uint16_t shard; /* destination of the routes in flight; 0 if a new map has joined queues of several shards */
     /* Send one route at a time until a shard has executed one. Otherwise a new owner that does not have the new map yet
      * could reject the first of two writes and accept the second. */
     bool serialized;
@@ -30,11 +30,10 @@ struct order_queue_set {
     uint16_t *indexes; /* borrowed, with room for the request's node_count + 2 entries */
 };
 
-/* Returns the reference's slot, or an index of at least SLOTS if the reference is routed by id. */
-uint16_t order_queue_index(const struct kv_ref *ref);
-
-/* Computes the queues of a request. The set must be in the state ORDER_NONE. */
-void order_queue_assign(struct order_queue_set *set, const struct kv_request *request);
+/* Computes the queues of a request: for each reference its slot, or an index of at least SLOTS if it is routed by id.
+ * The set must be in the state ORDER_NONE. */
+void order_queue_assign(struct order_queue_set *set, const struct spread_table *spreads,
+                        const struct kv_request *request);
 /* Changes the set's state, and updates the counters of its queues. `shard` is used only with ORDER_IN_FLIGHT. */
 void order_queue_set_state(struct order_queue *table, struct order_queue_set *set, enum order_state state,
                            uint32_t shard);

@@ -17,23 +17,9 @@ static void on_shard_reply(struct kv_call *call, const struct kv_reply *reply);
 
 /* --- lifecycle --- */
 
-static void copy_bytes(char **at, struct bytes *bytes)
+static void assign_queues(struct route *route)
 {
-    if (!bytes->len) {
-        bytes->data = bytes->data ? "" : NULL;
-        return;
-    }
-    bytes->data = memcpy(*at, bytes->data, bytes->len);
-    *at += bytes->len;
-}
-
-static size_t request_bytes(const struct kv_request *request)
-{
-    size_t bytes = request->inode.name.len + request->target.name.len + request->value.len + request->name.len +
-                   request->after.len + request->groups.len + request->host.len + request->durability.len;
-    for (size_t i = 0; i < request->inode_count; i++)
-        bytes += request->inodes[i].name.len + (request->values ? request->values[i].len : 0);
-    return bytes;
+    order_queue_assign(&route->queues, router_spreads(route->router), &route->request);
 }
 
 /* A single allocation holds the route, then its refs, values, positions and queue indexes, then all byte strings. */
@@ -41,7 +27,7 @@ struct route *route_new(struct router *router, struct route *parent, const struc
 {
     size_t count = request->inode_count;
     size_t arrays = count * (sizeof(struct kv_ref) + sizeof(struct bytes) + sizeof(uint32_t));
-    size_t queues = (count + 2) * sizeof(uint16_t), bytes = arrays + queues + request_bytes(request);
+    size_t queues = (count + 2) * sizeof(uint16_t), bytes = arrays + queues + route_request_bytes(request);
     struct route *route = malloc(sizeof *route + bytes);
     if (!route)
         return NULL;
@@ -57,21 +43,8 @@ struct route *route_new(struct router *router, struct route *parent, const struc
         .queues.indexes = (uint16_t *)(positions + count),
         .positions = positions,
         .bytes = parent ? 0 : bytes};
-    struct kv_request *copy = &route->request;
-    struct bytes *fields[] = {&copy->inode.name, &copy->target.name, &copy->value, &copy->name,
-                              &copy->after,      &copy->groups,      &copy->host,  &copy->durability};
-    char *at = (char *)route->queues.indexes + queues;
-    for (size_t i = 0; i < sizeof fields / sizeof *fields; i++)
-        copy_bytes(&at, fields[i]);
-    for (size_t i = 0; i < count; i++) {
-        refs[i] = request->inodes[i];
-        values[i] = request->values ? request->values[i] : (struct bytes){0};
-        copy_bytes(&at, &refs[i].name);
-        copy_bytes(&at, &values[i]);
-    }
-    copy->inodes = count ? refs : NULL;
-    copy->values = count && request->values ? values : NULL;
-    order_queue_assign(&route->queues, &route->request);
+    route_request_copy(&route->request, refs, values, (char *)route->queues.indexes + queues);
+    assign_queues(route);
     TAILQ_INIT(&route->subrequests);
     TAILQ_INSERT_TAIL(parent ? &parent->subrequests : &router->routes, route, sibling);
     if (parent)
@@ -250,10 +223,12 @@ void route_fail(struct route *route, int code, const char *format, ...)
 bool route_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard)
 {
     struct route *sub = route_new(parent->router, parent, request);
-    if (sub)
+    if (!sub)
+        route_fail(parent, -ENOMEM, "out of memory for the request");
+    else if (shard)
         pin(sub, shard);
     else
-        route_fail(parent, -ENOMEM, "out of memory for the request");
+        sub->queues.count = 0; /* it must not wait for requests that were submitted after its parent */
     return sub;
 }
 
@@ -347,10 +322,19 @@ static void fail_as_overdue(struct route *route)
                entry ? entry->addresses : "removed", route->router->options.root_wait_ms / 1000.0);
 }
 
+/* Returns whether this is a stat that may lead to a divided directory indirectly, so that it needs the option `map`. */
+static bool may_reach_divided_dir(const struct route *route)
+{
+    const struct kv_request *request = &route->request;
+    return request->op == KV_OP_STAT && !route->pinned &&
+           (request->options & KV_OPT_MAP || route->router->map->spreads.count) &&
+           (route->redirects || request->options & KV_OPT_PARENT);
+}
+
 static void send_to(struct route *route, struct router_shard *shard)
 {
     struct router *router = route->router;
-    route->overdue_shard = root_overdue_shard(route, shard);
+    route->overdue_shard = partial_overdue_shard(route, shard);
     if (route->overdue_shard) {
         fail_as_overdue(route);
         return;
@@ -367,6 +351,10 @@ static void send_to(struct route *route, struct router_shard *shard)
     if (shard->down && route->call)
         router_wake_by(router, router->fetch.due_ms); /* a newer map may have another route */
     const struct kv_ref *target = route->pinned ? NULL : route_target(&route->request);
+    if (may_reach_divided_dir(route)) {
+        route->request.options |= KV_OPT_MAP;
+        route->request.map_version = router->map->version;
+    }
     if (!target && !(route->request.options & KV_OPT_SPLIT)) {
         submit(route, shard, &route->request);
         return;
@@ -379,7 +367,7 @@ static void send_to(struct route *route, struct router_shard *shard)
                    kv_op_info(request.op)->name);
         return;
     }
-    if (request.shard != shard->number && ref_routes_by_id(target))
+    if (request.shard != shard->number && ref_has_id(target))
         request.options |= kv_op_info(request.op)->options & KV_OPT_SHARD;
     submit(route, shard, &request);
 }
@@ -412,13 +400,12 @@ void route_admit(struct route *route)
     } else if (route->request.op == KV_OP_WATCH && router->watch_backend &&
                (router->map->cluster || router->map->shard_count > 1)) {
         submit(route, NULL, &route->request);
-    } else if (route->queues.count ? !keys_begin(route)
-                                   : !root_begin(route) && !all_begin(route) && !session_mux_begin(route)) {
+    } else if (route->queues.count ? !keys_begin(route) : !session_mux_begin(route)) {
         struct router_shard *shard = route_destination(route);
-        if (order_queue_allows(route->router->queues, &route->queues, shard->number))
-            send_to(route, shard);
-        else
+        if (!order_queue_allows(route->router->queues, &route->queues, shard->number))
             block(route);
+        else if (!dir_begin(route) && !all_begin(route))
+            send_to(route, shard);
     }
 }
 
@@ -452,6 +439,36 @@ void route_retry_later(struct route *route, struct router_shard *shard, const st
     block_until(route, router_now_ms(route->router) + redirect_wait_ms(route));
 }
 
+void route_recheck(struct route *route, const struct kv_reply *reply)
+{
+    route->rechecked = true;
+    router_refresh(route->router, 0);
+    route->redirects = 16;
+    route_retry_later(route, NULL, reply);
+}
+
+static void requeue_all(struct route_list *routes)
+{
+    struct route *route;
+    TAILQ_FOREACH(route, routes, sibling) {
+        enum order_state state = route->queues.state;
+        requeue_all(&route->subrequests);
+        if (!route->queues.count)
+            continue;
+        order_queue_set_state(route->router->queues, &route->queues, ORDER_NONE, 0);
+        assign_queues(route);
+        order_queue_set_state(route->router->queues, &route->queues, state, route->shard ? route->shard->number : 0);
+    }
+}
+
+/* A key may have changed its owner between the two maps although its new slot has not. */
+void routes_requeue(struct router *router)
+{
+    requeue_all(&router->routes);
+    for (unsigned i = 0; i < ORDER_QUEUES; i++)
+        router->queues[i].serialized = true;
+}
+
 /* --- replies --- */
 
 /* Returns whether the backend has had no connection since the route was submitted to it. */
@@ -465,7 +482,7 @@ bool route_can_reroute(const struct route *route)
 static void record_reply(struct route *route, const struct kv_reply *reply)
 {
     struct router_shard *shard = route->shard;
-    root_update(shard, route, reply);
+    dir_record_reply(shard, route, reply);
     if (reply->error)
         return;
     session_mux_record_hold(shard, route->request.op, reply);
@@ -492,7 +509,7 @@ static void follow_symlink(struct route *route, const struct kv_reply *reply)
     } else {
         leave_queues(route);
         *inode = kv_ref_key(buf_bytes(&route->rewritten));
-        order_queue_assign(&route->queues, &route->request);
+        assign_queues(route);
         route_retry(route);
     }
 }
@@ -503,7 +520,7 @@ static void handle_moved(struct route *route, const struct kv_reply *reply)
     const struct kv_ref *inode = route_inode(&route->request);
     bool is_known = router->map && reply->routing_version <= router->map->version;
     order_queue_serialize(route->router->queues, &route->queues, true);
-    if (inode && ref_routes_by_id(inode))
+    if (inode && ref_has_id(inode))
         id_shard_map_remove(&router->locations, id_shard_map_find(&router->locations, inode->id));
     if (is_known && route->request.op == KV_OP_MSET && !(route->request.options & KV_OPT_SPLIT) &&
         keys_are_spread(route))
@@ -536,6 +553,29 @@ static void finish_reroute(struct route *route)
         route_retry(route);
 }
 
+/* The result is one part of a divided directory: the request reached it by ".." or a symlink, or was sent under an
+ * older map. A write must not be repeated, and its post-op attributes cannot be kept, so its result only loses the
+ * lease. */
+static void merge_result(struct route *route, const struct kv_reply *reply)
+{
+    struct kv_request *request = &route->request;
+    if (reply->has_post_op && reply->attr.id != ROOT_ID) {
+        struct kv_reply unleased = *reply;
+        unleased.attr.leased = unleased.attr.no_xattrs = false;
+        route_finish(route, &unleased);
+        return;
+    }
+    bool is_lookup = request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME &&
+                     !(request->options & KV_OPT_PARENT) && route->router->map &&
+                     dir_by_ref(route->router, &request->inode);
+    *request = (struct kv_request){.op = KV_OP_STAT,
+                                   .inode = is_lookup ? request->inode : kv_ref_id(reply->attr.id),
+                                   .options = request->options & KV_OPT_LEASE};
+    leave_queues(route);
+    assign_queues(route);
+    route_retry(route);
+}
+
 /* Handles the reply to an attempt: finishes the route, or retries it. */
 static void handle_reply(struct route *route, const struct kv_reply *reply)
 {
@@ -546,6 +586,9 @@ static void handle_reply(struct route *route, const struct kv_reply *reply)
         record_reply(route, reply);
     if (route->is_rerouting && reply->error == KV_MOVED && !has_version) {
         finish_reroute(route);
+    } else if (route->is_written && reply->error == -ENODATA) { /* repeated after the copies became one */
+        route_finish(route,
+                     &(struct kv_reply){.has_post_op = kv_op_has_post_op(route->request.op, route->request.options)});
     } else if (route->overdue_shard && reply->error == -ETIMEDOUT) {
         fail_as_overdue(route);
     } else if (route->pinned || (!route->call && !route->parent)) {
@@ -564,15 +607,9 @@ static void handle_reply(struct route *route, const struct kv_reply *reply)
     } else if (has_version && (reply->error == KV_MOVED || reply->error == KV_CROSSSLOT)) {
         handle_moved(route, reply);
     } else if (reply->error == -ECONNREFUSED && router_in_cluster(router) && is_unsent(route) && !route->rechecked) {
-        route->rechecked = true; /* the shard may have been removed since the map was read */
-        router_refresh(router, 0);
-        route->redirects = 16;
-        route_retry_later(route, NULL, reply);
-    } else if (!reply->error && reply->kind == KV_REPLY_ATTR && reply->attr.id == ROOT_ID) {
-        route->request = (struct kv_request){.op = KV_OP_STAT, .options = route->request.options & KV_OPT_LEASE};
-        leave_queues(route); /* reached by ".." or a symlink; the root must be merged from all shards */
-        order_queue_assign(&route->queues, &route->request);
-        route_retry(route);
+        route_recheck(route, reply); /* the shard may have been removed since the map was read */
+    } else if (!reply->error && reply->kind == KV_REPLY_ATTR && dir_by_id(router, reply->attr.id)) {
+        merge_result(route, reply);
     } else {
         order_queue_serialize(route->router->queues, &route->queues, false);
         route_finish(route, reply);

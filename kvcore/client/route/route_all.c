@@ -16,7 +16,11 @@ struct row {
     uint64_t order;
 };
 
-static bool is_in_map(const struct router_shard *shard) { return shard->in_map; }
+static bool is_in_map(const struct route *parent, const struct router_shard *shard)
+{
+    (void)parent;
+    return shard->in_map;
+}
 
 /* Fields that have no total are those of the first shard. */
 static void finish_info(struct route *parent)
@@ -156,18 +160,48 @@ static void send_to_all(struct route *route)
     route_await_subrequests(route, on_subrequest, 0);
 }
 
-static void on_only_subrequest(struct route *parent, struct route *sub) { route_finish(parent, &sub->result.reply); }
-
-/* The cursor of `du` is valid for one shard, so the client walks the root once for each. */
-static void send_du_of_root(struct route *route)
+static void on_copy_replied(struct route *parent, struct route *sub)
 {
-    const struct kv_request *request = &route->request;
-    if (!(request->options & KV_OPT_SHARD))
-        route_fail(route, -EINVAL, "du: the root is on all shards; name each in turn with the option shard");
-    else if (!slot_map_shard(route->router->map, request->shard))
-        route_fail(route, -EINVAL, "du: there is no shard %u any more; start again", request->shard);
-    else if (route_add_subrequest(route, request, router_shard(route->router, request->shard)))
-        route_await_subrequests(route, on_only_subrequest, 0);
+    if (dir_all_succeeded(parent, sub))
+        route_finish(parent, &sub->result.reply);
+}
+
+/* The names that were created in a directory are in the logs of all its shards. */
+static void send_sync_of_dir(struct route *route, const struct merged_dir *dir)
+{
+    struct router_shard *shard;
+    route->dir_id = dir->entry->id;
+    TAILQ_FOREACH(shard, &route->router->shards, list) {
+        struct kv_request request = route->request;
+        if (shard != dir->home) /* only the home has the directory's locks */
+            request.options &= ~KV_OPT_LOCKED;
+        if (dir_part_at(dir, shard)->is_merged && !dir_add_subrequest(route, &request, shard))
+            return;
+    }
+    route_await_subrequests(route, on_copy_replied, 0);
+}
+
+/* The cursor of `du` is valid for one shard, so the client walks a divided directory once for each. */
+static void send_du_of_dir(struct route *route, const struct merged_dir *dir)
+{
+    static const struct kv_field nothing[] = {
+        {.name = "key", .text = {"", 0}, .starts_row = true}, {.name = "bytes"}, {.name = "keys"}, {.name = "dirs"}};
+    struct kv_request request = route->request;
+    struct router_shard *shard = router_shard(route->router, request.shard);
+    route->dir_id = dir->entry->id;
+    if (dir->index) {
+        request.options |= KV_OPT_MAP;
+        request.map_version = route->router->map->version;
+    }
+    if (!(request.options & KV_OPT_SHARD))
+        route_fail(route, -EINVAL, "du: %s; name each in turn with the option shard",
+                   dir->index ? "the directory is on several shards" : "the root is on all shards");
+    else if (!slot_map_shard(route->router->map, request.shard))
+        route_fail(route, -EINVAL, "du: there is no shard %u any more; start again", request.shard);
+    else if (!dir_part_at(dir, shard)->has_copy)
+        route_finish_soon(route, &(struct kv_reply){.kind = KV_REPLY_ROWS, .fields = nothing, .count = 4});
+    else if (dir_add_subrequest(route, &request, shard))
+        route_await_subrequests(route, on_copy_replied, 0);
 }
 
 /* Replies with the client's own map, because independent nodes have none. */
@@ -187,6 +221,7 @@ static void reply_with_map(struct route *route)
 bool all_begin(struct route *route)
 {
     struct router *router = route->router;
+    const struct merged_dir *dir;
     if (router->map->shard_count == 1)
         return false;
     switch (route->request.op) {
@@ -195,6 +230,13 @@ bool all_begin(struct route *route)
             route_await_subrequests(route, on_statfs, router_now_ms(router) + STATFS_WAIT_MS);
         return true;
     case KV_OP_SYNC:
+        if (!(dir = dir_by_ref(router, &route->request.inode)))
+            return false;
+        if (dir->index)
+            send_sync_of_dir(route, dir);
+        else
+            send_to_all(route);
+        return true;
     case KV_OP_LOCKS:
     case KV_OP_SNAPSHOT:
     case KV_OP_INFO:
@@ -207,9 +249,9 @@ bool all_begin(struct route *route)
         send_to_all(route);
         return true;
     case KV_OP_DU:
-        if (ref_is_root(&route->request.inode))
-            send_du_of_root(route);
-        return ref_is_root(&route->request.inode);
+        if ((dir = dir_by_ref(router, &route->request.inode)))
+            send_du_of_dir(route, dir);
+        return dir;
     case KV_OP_KILL:
         route_fail(route, -ENOTSUP,
                    "kill: session numbers are per shard; send the request to the node that has this session");

@@ -56,12 +56,12 @@ static bool has_new_destination(const struct route *route)
 }
 
 /* Starts the search for the request's inode, or for its target if `target` is set. Returns false if that reference is
- * not routed by id. */
+ * without an id. */
 static bool start_search(struct route *route, bool target)
 {
     route->locate.target = target;
     route->locate.round = 0;
-    if (!wanted_ref(route) || !ref_routes_by_id(wanted_ref(route)))
+    if (!wanted_ref(route) || !ref_has_id(wanted_ref(route)))
         return false;
     query_all(route);
     return true;
@@ -73,7 +73,7 @@ static void retry_unchanged(struct route *route)
     const struct kv_reply denied = {.error = -ESTALE, .text = "a shard reported an existing inode as stale"};
     if (route->request.op == KV_OP_COPY && route->target_shard != route->shard->number)
         route_fail(route, -EXDEV, "copy: the two files are on different shards");
-    else if (route->locate.retries++ < RETRIES_MAX)
+    else if (router_map_is_stale(route->router) || route->locate.retries++ < RETRIES_MAX)
         route_retry_later(route, NULL, &denied);
     else
         finish_not_found(route);

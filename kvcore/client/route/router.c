@@ -57,7 +57,8 @@ static struct router_shard *find_or_add_shard(struct router *router, uint32_t nu
         return shard;
     shard->router = router;
     TAILQ_INIT(&shard->in_flight);
-    if (!set_number(shard, number)) {
+    if (!dir_reserve_parts(shard, router->dir_count) || !set_number(shard, number)) {
+        free(shard->parts);
         free(shard);
         return NULL;
     }
@@ -136,7 +137,7 @@ void router_shard_down(struct router_shard *shard)
     if (shard_is_responsive(shard))
         shard->down_since_ms = router_now_ms(shard->router);
     shard->down = true;
-    root_invalidate(shard);
+    dir_invalidate_all(shard);
 }
 
 /* Returns whether a removed shard that is down still has time to return. The first call starts that period. */
@@ -189,6 +190,12 @@ static void install_map(struct router *router, struct slot_map *map)
             slot_map_free(map);
             return;
         }
+    TAILQ_FOREACH(shard, &router->shards, list)
+        if (!dir_reserve_parts(shard, 1 + map->spreads.count)) {
+            slot_map_free(map);
+            return;
+        }
+    bool has_new_entries = !spread_table_equal(router_spreads(router), &map->spreads);
     router->map = map;
     TAILQ_FOREACH(shard, &router->shards, list) {
         shard->in_map = router_shard(router, shard->number) == shard && slot_map_shard(map, shard->number);
@@ -201,9 +208,12 @@ static void install_map(struct router *router, struct slot_map *map)
             moved = router->queues[slot].serialized = true;
     }
     slot_map_free(old);
+    dir_adopt_map(router, has_new_entries);
+    if (has_new_entries)
+        routes_requeue(router);
     TAILQ_FOREACH(shard, &router->shards, list) {
         if (moved)
-            root_invalidate(shard);
+            dir_invalidate_all(shard);
         if (shard->in_map || shard->down)
             check_shard(shard, true);
     }
@@ -490,7 +500,7 @@ void router_tick(struct router *router)
     struct router_shard *shard;
     router->wake_ms = INT64_MAX;
     routes_tick(router);
-    root_tick(router);
+    partial_tick(router);
     TAILQ_FOREACH(shard, &router->shards, list)
         if (!shard->in_map && !router->stopped)
             check_shard(shard, false);
@@ -514,6 +524,8 @@ int router_new(const struct router_ops *ops, void *user, const struct router_opt
                               .connects_all = options->for_mount,
                               .wake_ms = INT64_MAX,
                               .queues = queues,
+                              .dirs[0] = {.is_divided = true, .entry = &spread_root},
+                              .dir_count = 1,
                               .locations.count_max = CLIENT_ID_CACHE_MAX};
     TAILQ_INIT(&router->shards);
     TAILQ_INIT(&router->routes);
@@ -543,6 +555,7 @@ void router_free(struct router *router)
     while ((shard = TAILQ_FIRST(&router->shards))) {
         TAILQ_REMOVE(&router->shards, shard, list);
         reply_copy_close(&shard->statfs);
+        free(shard->parts);
         free(shard);
     }
     session_mux_close(&router->sessions);

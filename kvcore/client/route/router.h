@@ -2,11 +2,12 @@
  * and no clock of its own. The routing rules are specified in docs/reference/protocol.md, "Clusters".
  *
  *    request                                    is sent to
- *    a key, or a name in the root               the owner of its slot
+ *    a key, or a name in a spread directory     the owner of its slot; the root counts as a spread directory
  *    an id, or a name in another directory      the id's last known shard, else the owner of its origin slot
  *    mget, exists, del; mset with `split`       the owner of each key; the replies are merged in order
- *    stat, ls and readdir of the root           every shard that has slots; merged
- *    writes to the root's attributes            the owner of slot 0, then all others
+ *    stat, ls, readdir and sync of a spread     the owners of its name and of its range; merged
+ *    directory
+ *    writes to its attributes                   the owner of its name (slot 0 for the root), then all other copies
  *    statfs, info, clients, locks, snapshot,    all shards; merged
  *    sync of the root
  *    any other request without an inode         one shard, the same one while it is responsive
@@ -46,12 +47,12 @@ struct router_ops {
 
 struct router_options {
     uint32_t timeout_ms; /* timeout of each request; 0 for none */
-    /* Connect to all shards rather than on demand, and let stat of the root and statfs skip shards that are down or
-     * unresponsive, because the kernel needs these on every path lookup. */
+    /* Connect to all shards rather than on demand, and let stat of a spread directory and statfs skip shards that are
+     * down or unresponsive, because the kernel needs these on every path lookup. */
     bool for_mount;
-    /* If not 0: once a shard has been down or unresponsive for this long while others reply, requests for the root or a
-     * name in it fail with -ETIMEDOUT if they need that shard. The kernel holds the root's lock during such a request,
-     * which would block all access to the names on other shards. */
+    /* If not 0: once a shard has been down or unresponsive for this long while others reply, requests for a directory
+     * on several shards or a name in it fail with -ETIMEDOUT if they need that shard. The kernel holds the directory's
+     * lock during such a request, which would block all access to the names on other shards. */
     uint32_t root_wait_ms;
 };
 

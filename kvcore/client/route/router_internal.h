@@ -5,7 +5,9 @@
  *    route_select.c   shard selection
  *    route_keys.c     multi-key requests
  *    route_locate.c   the search for an inode that is not at the expected shard
- *    route_root.c     the root's attributes and listing
+ *    route_dir.c      the attributes of divided directories: the root, and spread directories on several shards
+ *    route_listing.c  their listings
+ *    route_partial.c  results and timeouts for a mount while a shard is unresponsive
  *    route_all.c      other requests for all shards
  *
  * A struct route is a routed request, with its own copy of the request. It is either sent to one shard at a time, or is
@@ -72,16 +74,18 @@ struct route {
     bool withdrawn;         /* the caller has withdrawn the request */
     bool is_rerouting;      /* the router has cancelled the attempt in order to retry at another shard */
     bool is_uncertain;      /* with is_rerouting: the request is a write that the shard may have received */
-    bool rechecked;         /* the map was read again after a refused connection */
+    bool rechecked;         /* route_recheck has read the map again */
     bool is_final;          /* READY: the router generated the reply, which bypasses handle_reply */
     uint32_t overdue_shard; /* shard whose root_wait_ms timeout cancelled the route, or 0 */
     bool split_each_key;    /* each key needs its own subrequest */
     bool continued;         /* in a listing: a later subrequest fetches this shard's next page */
+    bool is_written;        /* the home of a divided directory has applied this write */
     struct order_queue_set queues;
     /* Fields of a parent. */
     route_on_subrequest *on_subrequest;
     struct route_list subrequests;
     size_t outstanding; /* number of subrequests without a reply */
+    uint64_t dir_id;    /* the divided directory that the subrequests are about, or 0 */
     struct {
         bool target;      /* the search is for the request's target, not its first inode */
         unsigned round;   /* starts at 1 */
@@ -98,6 +102,27 @@ struct route {
     TAILQ_ENTRY(route) by_deadline;
 };
 
+/* One shard's share of the root or of a spread directory. */
+struct dir_part {
+    uint32_t slots;          /* number of slots of the directory's range that the shard owns */
+    bool is_merged;          /* the shard has such slots or is the home, so listings and attributes include it */
+    bool has_copy;           /* also true if the shard only owns slots of a nested spread directory */
+    struct kv_attr attr;     /* the shard's last attributes; id 0 if none, current if `leased` */
+    uint64_t invalidated_at; /* router->invalidations when the lease on `attr` last ended */
+};
+
+/* The root or a spread directory. */
+struct merged_dir {
+    uint32_t index;                 /* in router->dirs and in each shard's `parts`; 0 for the root */
+    bool is_divided;                /* it is the root, or several shards have a copy */
+    const struct spread_dir *entry; /* borrowed from the map */
+    struct router_shard *home;      /* the owner of the slot of its name */
+    struct {
+        int64_t newest_ns, added_ns;
+        uint64_t sum;
+    } mtime; /* at the last merge */
+};
+
 struct router_shard {
     struct router *router;
     uint32_t number;
@@ -105,17 +130,17 @@ struct router_shard {
     uint32_t slots;          /* number of slots that the shard owns */
     bool in_map;
     bool down;             /* as last reported by the owner */
-    bool unresponsive;     /* a request about the root timed out, and a probe is outstanding (route_root.c) */
+    bool unresponsive;     /* a request timed out, and a probe is outstanding (route_partial.c) */
     bool fetching;         /* a request for the map is outstanding */
     uint32_t connects;     /* number of connections so far */
     int64_t down_since_ms; /* since when the shard has been down or unresponsive */
     int64_t abandon_ms;    /* if removed and down: when its writes fail with KV_UNCERTAIN; otherwise 0 */
     struct route_list in_flight;
     size_t in_flight_count;
-    struct kv_attr root;          /* the shard's last attributes of the root; id 0 if none, current if `leased` */
-    uint64_t root_invalidated_at; /* router->invalidations when the lease on `root` last ended */
-    struct reply_copy statfs;     /* the last reply to statfs */
-    uint64_t ack_number;          /* scratch for session_mux.c: the number about to be acknowledged */
+    struct dir_part *parts; /* indexed like router->dirs */
+    uint32_t part_capacity;
+    struct reply_copy statfs; /* the last reply to statfs */
+    uint64_t ack_number;      /* scratch for session_mux.c: the number about to be acknowledged */
     TAILQ_ENTRY(router_shard) list;
 };
 
@@ -144,6 +169,8 @@ struct router {
     struct order_queue *queues;
     struct id_shard_map locations; /* cache of the ids that are not at the owner of their origin slot */
     struct kv_reply error_reply;
+    struct merged_dir dirs[1 + SPREAD_DIRS_MAX]; /* the root, then the map's spread directories in their order */
+    uint32_t dir_count;
     /* Reading the map. */
     struct {
         uint64_t version;          /* newest version known to exist */
@@ -156,10 +183,6 @@ struct router {
     } fetch;
     /* Leases. */
     uint64_t invalidations; /* number of recalls and lease expirations so far */
-    struct {
-        int64_t newest_ns, added_ns;
-        uint64_t sum;
-    } mtime; /* the root's mtime at the last merge */
     struct session_mux sessions;
 };
 
@@ -167,6 +190,11 @@ struct router {
 
 static inline int64_t router_now_ms(const struct router *router) { return router->ops->now_ms(router->user); }
 static inline bool router_in_cluster(const struct router *router) { return router->map && router->map->cluster; }
+static inline const struct spread_table *router_spreads(const struct router *router)
+{
+    static const struct spread_table none;
+    return router->map ? &router->map->spreads : &none;
+}
 static inline bool shard_is_responsive(const struct router_shard *shard)
 {
     return !shard->down && !shard->unresponsive;
@@ -216,6 +244,8 @@ void route_finish_soon(struct route *route, const struct kv_reply *reply);
 void route_retry(struct route *route);
 /* Like route_retry, after a redirect from `shard`: waits for a new map or a short backoff. */
 void route_retry_later(struct route *route, struct router_shard *shard, const struct kv_reply *reply);
+/* Like route_retry_later, after an error that an outdated map would explain. Sets `rechecked`. */
+void route_recheck(struct route *route, const struct kv_reply *reply);
 /* Cancels the route with `code`, like backend_cancel. */
 void route_cancel(struct route *route, int code);
 void route_withdraw(struct route *route);
@@ -225,10 +255,12 @@ bool route_can_reroute(const struct route *route);
 void route_reroute(struct route *route, bool force);
 /* Processes deadlines, ready replies, parent timers and blocked routes. */
 void routes_tick(struct router *router);
+/* Moves all routes to the ordering queues of a map whose spread directories have changed. */
+void routes_requeue(struct router *router);
 /* Finishes all routes immediately, without calling their backends. */
 void routes_close(struct router *router);
 
-/* Adds a subrequest pinned to one shard. If memory runs out, fails the parent and returns false. */
+/* Adds a subrequest, pinned to `shard` unless that is NULL. If memory runs out, fails the parent and returns false. */
 bool route_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard);
 void route_drop_subrequests(struct route *parent);
 /* Admits the subrequests that were added. For `due_ms`, see route_on_subrequest. */
@@ -260,25 +292,51 @@ void keys_reject(struct route *route);
 /* Starts the search after an attempt has failed with -ESTALE. Must not be called inside route_admit. */
 void locate_start(struct route *route);
 
-/* --- route_root.c --- */
+/* --- route_dir.c --- */
 
-bool root_begin(struct route *route);
-/* Caches the root's attributes from a shard's reply, and replaces them in its post-op attributes with the merged
- * ones. */
-void root_update(struct router_shard *shard, const struct route *route, const struct kv_reply *reply);
+bool dir_begin(struct route *route);
+/* Return the directory if it is divided, and otherwise NULL. The result is valid until the map changes. dir_by_ref
+ * requires a map. */
+struct merged_dir *dir_by_id(struct router *router, uint64_t id);
+struct merged_dir *dir_by_ref(struct router *router, const struct kv_ref *ref);
+
+static inline struct dir_part *dir_part_at(const struct merged_dir *dir, const struct router_shard *shard)
+{
+    return &shard->parts[dir->index];
+}
+
+/* Makes room for the shard's parts of `count` directories. Returns false if memory runs out. */
+bool dir_reserve_parts(struct router_shard *shard, uint32_t count);
+/* Derives the directories and their parts from a new map, for which all shards must have room. */
+void dir_adopt_map(struct router *router, bool has_new_entries);
+/* Caches the parts in a shard's reply, and replaces those among its post-op attributes with the merged ones. */
+void dir_record_reply(struct router_shard *shard, const struct route *route, const struct kv_reply *reply);
+/* Mark the shard's cached part of one directory, or of all, as stale. */
+void dir_invalidate(struct router_shard *shard, const struct merged_dir *dir);
+void dir_invalidate_all(struct router_shard *shard);
+/* Like route_add_subrequest, but refers to parent->dir_id by id unless the shard is its home. */
+bool dir_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard);
+/* Call this from on_subrequest. Returns true once all subrequests have succeeded. After an error, finishes or retries
+ * the parent. */
+bool dir_all_succeeded(struct route *parent, struct route *sub);
+
+/* --- route_listing.c --- */
+
+void listing_begin(struct route *route, const struct merged_dir *dir);
+
+/* --- route_partial.c --- */
+
 /* Marks the shard as unresponsive until it replies to a probe. */
-void root_mark_unresponsive(struct router_shard *shard);
+void partial_mark_unresponsive(struct router_shard *shard);
 /* Returns the number of a shard that the route needs and that has exceeded root_wait_ms, or 0. `shard` is the route's
  * destination. */
-uint32_t root_overdue_shard(const struct route *route, const struct router_shard *shard);
+uint32_t partial_overdue_shard(const struct route *route, const struct router_shard *shard);
 /* Cancels the routes that need an overdue shard. */
-void root_tick(struct router *router);
-/* Marks the shard's cached attributes of the root as stale. */
-void root_invalidate(struct router_shard *shard);
+void partial_tick(struct router *router);
+typedef bool partial_filter(const struct route *parent, const struct router_shard *shard);
 /* For parents that accept partial results: adds a subrequest for each responsive shard that `wanted` selects, or for
  * all selected shards if none is responsive. Returns false if the parent has failed. */
-bool partial_add_subrequests(struct route *parent, const struct kv_request *request,
-                             bool (*wanted)(const struct router_shard *shard));
+bool partial_add_subrequests(struct route *parent, const struct kv_request *request, partial_filter *wanted);
 /* Call this from such a parent's on_subrequest. Returns true if the parent should finish with the replies so far.
  * `has_some` means that a result exists even without any reply. */
 bool partial_is_complete(struct route *parent, const struct route *sub, bool has_some);

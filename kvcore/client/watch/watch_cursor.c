@@ -83,12 +83,25 @@ static void find_owners(const struct slot_map *map, struct shard_set *owners)
         shard_set_add(owners, map->owners[slot]);
 }
 
+static void find_copies(const struct slot_map *map, const struct spread_dir *dir, struct shard_set *owners)
+{
+    struct slot_set slots;
+    spread_subtree_slots(&map->spreads, dir, &slots);
+    for (unsigned slot = 0; slot < SLOTS; slot++)
+        if (slot_set_has(&slots, slot))
+            shard_set_add(owners, map->owners[slot]);
+}
+
 static void find_concerned(const struct slot_map *map, const struct kv_request *request, struct shard_set *concerned)
 {
     bool all = request->inode_count == 0;
     for (size_t i = 0; i < request->inode_count; i++) {
-        all |= request->inodes[i].name.len == 0;
-        shard_set_add(concerned, map->owners[key_slot(request->inodes[i].name)]);
+        struct bytes key = request->inodes[i].name;
+        const struct spread_dir *dir = spread_by_key(&map->spreads, key);
+        all |= dir == &spread_root;
+        shard_set_add(concerned, map->owners[slot_map_key_slot(map, key)]);
+        if (dir && !all)
+            find_copies(map, dir, concerned);
     }
     if (all)
         find_owners(map, concerned);

@@ -1,0 +1,164 @@
+/* Merges the listing of a divided directory from the pages of its shards.
+ *
+ * A listing waits for every shard that has names of the directory. A page is filled completely if there are enough
+ * names, because a script that lists a small directory with one request expects all of it.
+ *
+ * An entry that is itself a divided directory has the attributes of only one copy, so a `stat` subrequest fetches the
+ * merged ones before the page is returned.
+ */
+#include "kvcore/client/route/merge.h"
+#include "kvcore/client/route/router_internal.h"
+
+enum { READDIR_LIMIT_MIN = 64 };
+
+static uint32_t limit_of(const struct kv_request *request)
+{
+    uint32_t least = request->op == KV_OP_READDIR ? READDIR_LIMIT_MIN : 1;
+    uint32_t limit = request->options & KV_OPT_LIMIT ? request->limit : LISTING_DEFAULT;
+    return limit < least ? least : limit < LISTING_MAX ? limit : LISTING_MAX;
+}
+
+/* An independent node may still have keys from a time when the address listed other nodes. No request could reach those
+ * keys, so listings omit them. */
+static bool belongs(const void *user, struct bytes name)
+{
+    const struct router_shard *shard = user;
+    return shard->router->map->owners[key_slot(name)] == shard->number;
+}
+
+/* Keeps parent->invalidations, which tells whether a recall has arrived since the first subrequest was sent. */
+static void await_more(struct route *parent)
+{
+    uint64_t invalidations = parent->invalidations;
+    route_await_subrequests(parent, parent->on_subrequest, 0);
+    parent->invalidations = invalidations;
+}
+
+static void list_after(struct route *parent, const struct kv_entry *end)
+{
+    parent->rewritten.len = 0;
+    if (parent->request.op == KV_OP_READDIR) {
+        parent->request.cookie = end->cookie;
+    } else if (buf_append(&parent->rewritten, end->name.data, end->name.len) == 0) {
+        parent->request.after = buf_bytes(&parent->rewritten);
+        parent->request.options |= KV_OPT_AFTER;
+    } else {
+        route_fail(parent, -ENOMEM, "out of memory for the request");
+        return;
+    }
+    route_retry(parent);
+}
+
+/* Requests the next page from the shard at which the merged page ends, and from the shards that probably have no more
+ * entries. */
+static void list_more(struct route *parent, const struct kv_entry *end)
+{
+    struct route *sub;
+    TAILQ_FOREACH(sub, &parent->subrequests, sibling) {
+        const struct kv_reply *page = &sub->result.reply;
+        if (sub->state != ROUTE_DONE || !sub->pinned || sub->continued || !page->count)
+            continue;
+        struct kv_request request = sub->request;
+        request.after = page->entries[page->count - 1].name;
+        request.options |= KV_OPT_AFTER;
+        sub->continued = page->count < request.limit || bytes_equal(request.after, end->name);
+        if (sub->continued && !route_add_subrequest(parent, &request, sub->pinned))
+            return;
+    }
+    await_more(parent);
+}
+
+static bool has_attrs(const struct kv_request *request)
+{
+    return request->op == KV_OP_READDIR ? !(request->options & KV_OPT_SHORT) : request->options & KV_OPT_LONG;
+}
+
+static const struct route *find_stat(const struct route *parent, uint64_t id)
+{
+    const struct route *sub;
+    TAILQ_FOREACH(sub, &parent->subrequests, sibling)
+        if (!sub->pinned && sub->request.inode.id == id)
+            break;
+    return sub;
+}
+
+/* Gives each divided directory among the entries its merged attributes. Returns false if the parent has failed, or
+ * must wait for some of them. */
+static bool merge_entry_attrs(struct route *parent, struct kv_entry *entries, size_t count)
+{
+    if (!parent->router->map->spreads.count || !has_attrs(&parent->request))
+        return true;
+    for (struct kv_entry *entry = entries; entry < entries + count; entry++) {
+        if (!S_ISDIR(entry->attr.mode) || !dir_by_id(parent->router, entry->attr.id))
+            continue;
+        const struct route *sub = find_stat(parent, entry->attr.id);
+        const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_id(entry->attr.id)};
+        if (sub && sub->state == ROUTE_DONE) {
+            bool has_lease = entry->attr.leased && sub->result.reply.attr.leased, is_plain = entry->attr.no_xattrs;
+            entry->attr = sub->result.reply.attr;
+            entry->attr.leased = has_lease;
+            entry->attr.no_xattrs = has_lease && is_plain;
+        } else if (!sub && !route_add_subrequest(parent, &stat, NULL)) {
+            return false;
+        }
+    }
+    if (!parent->outstanding)
+        return true;
+    await_more(parent);
+    return false;
+}
+
+/* Early replies have waited for the last one. A recall delivered in between would appear to predate them, so the
+ * entries then lose their leases. */
+static void finish_page(struct route *parent, struct merged_page *page)
+{
+    struct kv_entry *entries = (struct kv_entry *)(void *)page->entries.data;
+    struct kv_reply reply = {.kind = KV_REPLY_ENTRIES,
+                             .shape = TAILQ_FIRST(&parent->subrequests)->result.reply.shape,
+                             .count = merged_page_finish(page, limit_of(&parent->request)),
+                             .entries = entries};
+    for (size_t i = 0; i < reply.count && parent->invalidations != parent->router->invalidations; i++)
+        entries[i].attr.leased = entries[i].attr.no_xattrs = false;
+    if (!reply.count && page->has_end)
+        list_after(parent, &page->end);
+    else if (!page->by_cookie && page->has_end && reply.count < limit_of(&parent->request))
+        list_more(parent, &page->end);
+    else if (merge_entry_attrs(parent, entries, reply.count))
+        route_finish(parent, &reply);
+}
+
+static void on_page(struct route *parent, struct route *sub)
+{
+    struct merged_page page = {.by_cookie = parent->request.op == KV_OP_READDIR};
+    int rc = 0;
+    if (!dir_all_succeeded(parent, sub))
+        return;
+    TAILQ_FOREACH(sub, &parent->subrequests, sibling)
+        if (rc == 0 && sub->pinned)
+            rc = merged_page_add(&page, &sub->result.reply, sub->continued,
+                                 router_in_cluster(parent->router) ? NULL : belongs, sub->pinned);
+    if (rc < 0)
+        route_fail(parent, rc, "out of memory for the reply");
+    else
+        finish_page(parent, &page);
+    buf_close(&page.entries);
+}
+
+/* Requests twice each shard's share of a page, plus a margin, which usually fills the page. */
+void listing_begin(struct route *route, const struct merged_dir *dir)
+{
+    struct router *router = route->router;
+    struct router_shard *shard;
+    struct kv_request request = route->request;
+    uint32_t limit = limit_of(&request);
+    request.options = (request.options & ~KV_OPT_MAP) | KV_OPT_LIMIT | (router_in_cluster(router) ? KV_OPT_MAP : 0);
+    request.map_version = router->map->version;
+    TAILQ_FOREACH(shard, &router->shards, list) {
+        const struct dir_part *part = dir_part_at(dir, shard);
+        uint32_t share = 2 * limit * part->slots / dir->entry->count + READDIR_LIMIT_MIN;
+        request.limit = share < limit ? share : limit;
+        if (part->is_merged && !dir_add_subrequest(route, &request, shard))
+            return;
+    }
+    route_await_subrequests(route, on_page, 0);
+}
