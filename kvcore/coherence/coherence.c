@@ -539,17 +539,17 @@ void coherence_await_all_and_reclaims(struct coherence *coherence)
     await_reclaims(coherence, &(struct write_set){0});
 }
 
-static bool is_root(void *user, uint64_t id)
+static bool is_spread(void *user, uint64_t id)
 {
-    (void)user;
-    return id == ROOT_ID;
+    const struct spread_table *const *spreads = user;
+    return id == ROOT_ID || (*spreads && spread_by_id(*spreads, id));
 }
 
-void coherence_recall_root(struct coherence *coherence)
+void coherence_recall_root(struct coherence *coherence, const struct spread_table *spreads)
 {
     bool in_request = coherence->in_request;
     coherence->in_request = false;
-    leases_recall_where(&coherence->leases, is_root, NULL);
+    leases_recall_where(&coherence->leases, is_spread, &spreads);
     recall_subtree(coherence, ROOT_ID);
     coherence->in_request = in_request;
 }

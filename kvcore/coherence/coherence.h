@@ -58,6 +58,7 @@
 #ifndef KV_COHERENCE_COHERENCE_H
 #define KV_COHERENCE_COHERENCE_H
 
+#include "kvcore/base/spread.h"
 #include "kvcore/coherence/inuse_queries.h"
 #include "kvcore/coherence/lease_scope.h"
 #include "kvcore/coherence/leases.h"
@@ -198,8 +199,9 @@ void coherence_await_all_and_reclaims(struct coherence *coherence);
 /* Like coherence_await_all, but waits at most ADVISORY_TIMEOUT_MS for advisory recalls, as a write does. */
 void coherence_await_visible(struct coherence *coherence);
 /* Recalls the root and all its entries from every client, whether or not it holds such a lease. No reply waits for
- * this. A client that has sent only hello gets the recall after its next message. */
-void coherence_recall_root(struct coherence *coherence);
+ * this. A client that has sent only hello gets the recall after its next message. Also recalls the leases on the spread
+ * directories; `spreads` may be NULL. */
+void coherence_recall_root(struct coherence *coherence, const struct spread_table *spreads);
 /* Recalls the leases on an unchanged inode's attributes, so that its next access causes a request. No reply waits for
  * this. Returns false if there was no such lease. */
 bool coherence_recall_attributes(struct coherence *coherence, uint64_t id);

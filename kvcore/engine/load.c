@@ -70,7 +70,7 @@ static int apply(struct recovery_target *target, struct tree *tree, const struct
     (void)epoch_is_first_record(record, &before);
     if (!state->tree) /* the history starts with the first replayed record */
         history_begin(&state->history, state_version(state, before));
-    state->tree = tree;
+    state_set_tree(state, tree);
     history_expect_reader(&state->history); /* for `watch` clients from before the restart */
     uint64_t base = tree->base_sequence;
     int rc = apply_record(state, record, NULL);

@@ -53,9 +53,9 @@ void store_adopt(struct store *store, struct store_state *from)
     tree_free(state->tree);
     history_close(&state->history);
     traverse_dirs_close(&state->traverse_dirs);
-    state->tree = from->tree;
     state->history = from->history;
     state->ownership = from->ownership;
+    state_set_tree(state, from->tree);
     state->index = from->index;
     state->names_index = from->names_index;
     if (store->is_replica || from->last_time_ns > state->last_time_ns)

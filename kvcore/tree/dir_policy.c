@@ -71,6 +71,14 @@ void dir_policy_index(struct tree *tree, const struct inode *inode)
         (void)radix_set(&tree->emptied, &tree->mem, inode->id, tree);
 }
 
+/* A spread directory cannot be evicted, so where it would be a unit, its entries are the units. */
+static const struct inode *unit_below_spread(const struct tree *tree, const struct dentry *name)
+{
+    while (!tree_spread_of(tree, name->dir))
+        name = inode_dir_dentry(name->dir);
+    return dentry_inode(name);
+}
+
 static enum evict_scope scope_of_name(const struct tree *tree, const struct dentry *name, const struct inode **ret_unit)
 {
     if (!name->dir)
@@ -83,8 +91,8 @@ static enum evict_scope scope_of_name(const struct tree *tree, const struct dent
             continue;
         if (!bytes_equal(value, bytes_of("unit")))
             return SCOPE_NEVER;
-        *ret_unit = child;
-        return child == inode ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
+        *ret_unit = tree_spread_of(tree, child) ? unit_below_spread(tree, name) : child;
+        return *ret_unit == inode ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
     }
     return SCOPE_DEFAULT;
 }

@@ -101,6 +101,29 @@ struct inode *tree_lookup(const struct inode *dir, struct bytes name)
     return dentry ? dentry_inode(dentry) : NULL;
 }
 
+const struct spread_dir *tree_spread_of(const struct tree *tree, const struct inode *inode)
+{
+    if (inode == tree->root)
+        return &spread_root;
+    const struct spread_dir *spread =
+        tree->spreads && inode_is_dir(inode) ? spread_by_id(tree->spreads, inode->id) : NULL;
+    if (!spread)
+        return NULL;
+    struct bytes key = spread->key, name;
+    for (const struct dentry *dentry; key.len && (dentry = inode_dir_dentry(inode)); inode = dentry->dir) {
+        key = key_parent(key, &name);
+        if (!bytes_equal(name, dentry_name(dentry)))
+            return NULL;
+    }
+    return !key.len && inode == tree->root ? spread : NULL;
+}
+
+bool tree_is_outside(const struct tree *tree, const struct slot_set *slots, const struct inode *dir, struct bytes name)
+{
+    const struct spread_dir *spread = tree_spread_of(tree, dir);
+    return spread && !slot_set_has(slots, spread_name_slot(spread, name));
+}
+
 struct inode *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor)
 {
     for (; cursor->slot < SLOTS; *cursor = (struct tree_cursor){.slot = cursor->slot + 1}) {
@@ -242,12 +265,15 @@ static int walk(const struct tree *tree, const struct slot_set *slots, struct tr
             return -ENAMETOOLONG;
         if ((rc = call_hook(hook, TREE_STEP_DOWN, name)) < 0)
             return rc;
-        if (followed && slots && dir == tree->root && !slot_set_has(slots, key_slot(name))) {
+        struct inode *inode = tree_lookup(dir, name), *expired = NULL;
+        /* The slot of a spread directory's name does not matter for the keys below it. */
+        if (followed && slots && tree_is_outside(tree, slots, dir, name) &&
+            !(inode && rest.len && tree_spread_of(tree, inode))) {
+            ret_result->dir = dir;
             ret_result->name = name;
             ret_result->rest = rest;
             return KV_DETOUR;
         }
-        struct inode *inode = tree_lookup(dir, name), *expired = NULL;
         if (inode && inode_has_expired(inode, now_ns)) {
             expired = inode;
             inode = NULL;
@@ -280,9 +306,12 @@ static int walk(const struct tree *tree, const struct slot_set *slots, struct tr
         if (cache && followed && rest.len == key_left)
             walk_cache_skip_key(cache, tree, key, &dir, &rest);
     }
-    if (rc == 0)
-        set_dir_result(tree, dir, ret_result);
-    return rc;
+    if (rc < 0)
+        return rc;
+    set_dir_result(tree, dir, ret_result);
+    return followed && slots && ret_result->dir && tree_is_outside(tree, slots, ret_result->dir, ret_result->name)
+               ? KV_DETOUR
+               : 0;
 }
 
 int tree_walk_hooked(const struct tree *tree, const struct slot_set *slots, struct tree_walk_hook *hook,
@@ -297,18 +326,22 @@ int tree_walk_cached(const struct tree *tree, struct walk_cache *cache, struct b
     return walk(tree, cache->slots, NULL, cache, key, follow, cache->now_ns, ret_result);
 }
 
-/* Returns the hash slot of `name` in path->dir, which must be reachable from the root. */
-static unsigned slot_of_path(const struct dir_path *path, struct bytes name)
+/* Returns the hash slot of `name` in path->dir, which must be reachable from the root. An empty name stands for the
+ * directory itself. */
+static unsigned slot_of_path(const struct tree *tree, const struct dir_path *path, struct bytes name)
 {
-    if (path->len)
-        name = bytes_make(path->key, (size_t)((const char *)rawmemchr(path->key, '/') - path->key));
-    return key_slot(name);
+    struct bytes key = bytes_make(path->key, path->len < sizeof path->key ? path->len : sizeof path->key);
+    if (!tree->spreads)
+        return key_slot(key.len ? key : name);
+    key.len -= key.len && !name.len; /* the trailing '/' */
+    const struct spread_dir *dir = spread_above(tree->spreads, key, &key);
+    return spread_name_slot(dir, key.len ? key : name);
 }
 
 static unsigned slot_of_entry(const struct tree *tree, const struct inode *dir, struct bytes name)
 {
     const struct dir_path *path = dir_path_of(tree, dir);
-    return path->top == tree->root ? slot_of_path(path, name) : id_slot(path->top->id);
+    return path->top == tree->root ? slot_of_path(tree, path, name) : id_slot(path->top->id);
 }
 
 uint64_t tree_next_id(const struct tree *tree, const struct inode *dir, struct bytes name)
@@ -332,7 +365,7 @@ unsigned tree_slot_of(const struct tree *tree, const struct inode *inode)
 int tree_entry_slot(const struct tree *tree, const struct inode *dir, struct bytes name)
 {
     const struct dir_path *path = dir_path_of(tree, dir);
-    return path->top == tree->root ? (int)slot_of_path(path, name) : -1;
+    return path->top == tree->root ? (int)slot_of_path(tree, path, name) : -1;
 }
 
 int tree_inode_slot(const struct tree *tree, const struct inode *inode)

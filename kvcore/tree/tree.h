@@ -22,7 +22,7 @@
 
 #include "kvcore/base/id.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/base/slot.h"
+#include "kvcore/base/spread.h"
 #include "kvcore/containers/radix.h"
 #include "kvcore/tree/dir_path.h"
 #include "kvcore/tree/effect.h"
@@ -43,12 +43,13 @@ struct tree {
     struct inode *root;
     uint64_t inode_count;
     struct expiry expiry;
-    bool has_settings;         /* some directory has, or once had, a policy setting (dir_policy.h) */
-    struct radix emptied;      /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
-    struct bulk *bulk;         /* NULL unless a bulk load is in progress */
-    struct cow_hook *cow_hook; /* NULL unless a snapshot is in progress (cow_hook.h) */
-    struct dir_path *path;     /* a cache, which read-only functions also update */
-    struct walk_batch batch;   /* the resolved keys of pipelined requests */
+    bool has_settings;                  /* some directory has, or once had, a policy setting (dir_policy.h) */
+    struct radix emptied;               /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
+    struct bulk *bulk;                  /* NULL unless a bulk load is in progress */
+    struct cow_hook *cow_hook;          /* NULL unless a snapshot is in progress (cow_hook.h) */
+    struct dir_path *path;              /* a cache, which read-only functions also update */
+    struct walk_batch batch;            /* the resolved keys of pipelined requests */
+    const struct spread_table *spreads; /* borrowed from the slot map; NULL unless it has spread directories */
     struct tree_slot slots[SLOTS];
 };
 
@@ -112,8 +113,16 @@ struct lookup_result {
  */
 int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t now_ns, struct lookup_result *ret_result);
 
-/* Like tree_walk, but returns KV_DETOUR if a symlink leads to a top-level name whose slot is not in `slots`. The result
- * then contains that name and the rest of the path, for a redirect to another shard. */
+/* Returns the entry of a spread directory or of the root, and NULL for any other inode. A leftover that has the id of a
+ * spread directory, but another key, is not spread. */
+const struct spread_dir *tree_spread_of(const struct tree *tree, const struct inode *inode);
+
+/* Returns whether `dir` is the root or spread, and `name` in it has a slot that is not in `slots`. */
+bool tree_is_outside(const struct tree *tree, const struct slot_set *slots, const struct inode *dir, struct bytes name);
+
+/* Like tree_walk, but returns KV_DETOUR if a symlink leads to a name in the root or in a spread directory whose slot is
+ * not in `slots`. The result then contains that directory, the name and the rest of the path, for a redirect to another
+ * shard. */
 int tree_walk_within(const struct tree *tree, const struct slot_set *slots, struct bytes key, bool follow,
                      int64_t now_ns, struct lookup_result *ret_result);
 

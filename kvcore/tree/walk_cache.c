@@ -41,7 +41,7 @@ static struct inode *step(const struct walk_cache *cache, const struct tree *tre
         return dir;
     if (bytes_equal(name, bytes_of("..")))
         return dir == tree->root ? NULL : inode_dir_dentry(dir)->dir;
-    if (name.len > NAME_BYTES_MAX || (cache->slots && dir == tree->root && !slot_set_has(cache->slots, key_slot(name))))
+    if (name.len > NAME_BYTES_MAX || (cache->slots && tree_is_outside(tree, cache->slots, dir, name)))
         return NULL;
     struct inode *inode = tree_lookup(dir, name);
     return inode && inode_is_dir(inode) && !inode_has_expired(inode, cache->now_ns) ? inode : NULL;

@@ -229,6 +229,20 @@ static bool is_due(struct migrator *migrator, int64_t at_ms)
     return migrator->now_ms >= at_ms;
 }
 
+/* Returns whether the command that pinned a directory has failed to change the map in time. Any newer map releases the
+ * pin, and makes a late compare-and-swap of that command fail. */
+static bool has_overdue_pin(struct migrator *migrator)
+{
+    const struct slot_ownership *ownership = migrator_ownership(migrator);
+    if (!ownership->pin_count)
+        return false;
+    if (migrator->pinned_version != ownership->map->version) {
+        migrator->pinned_version = ownership->map->version;
+        migrator->pinned_ms = migrator->now_ms;
+    }
+    return is_due(migrator, migrator->pinned_ms + SPREAD_PIN_MS);
+}
+
 static void poll_register(struct migrator *migrator)
 {
     const struct slot_ownership *ownership = migrator_ownership(migrator);
@@ -236,7 +250,7 @@ static void poll_register(struct migrator *migrator)
         migrator->register_call_ms = migrator->now_ms;
     migrator->stage = ownership->stage;
     bool ends_migration = migrator->migration.phase >= MIGRATION_COMMITTING;
-    if (ends_migration || has_other_addresses(migrator)) {
+    if (ends_migration || has_other_addresses(migrator) || has_overdue_pin(migrator)) {
         int64_t pause_ms = !ends_migration ? ADDRESSES_MS : migrator->register_calls ? HEDGE_MS : REGISTER_FAILED_MS;
         if (migrator->register_calls < REGISTER_CALLS_MAX && is_due(migrator, migrator->swapped_ms + pause_ms)) {
             swap(migrator);

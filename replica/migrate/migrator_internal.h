@@ -75,6 +75,8 @@ struct migrator {
     int64_t register_call_ms, swapped_ms;
     enum migration_stage stage; /* as of the previous step */
     char *addresses;            /* addresses of the shard's members; NULL if unknown */
+    uint64_t pinned_version;    /* the version of the map under which a pin was last seen, and since when */
+    int64_t pinned_ms;
     /* The target of the last migration, which must be notified of the outcome: */
     uint32_t notify_shard;
     unsigned notifies_left;

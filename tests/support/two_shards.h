@@ -192,14 +192,14 @@ static inline void pair_run_until_idle(struct pair *pair)
 
 static inline struct side *owner_of(struct pair *pair, const char *key)
 {
-    return &pair->sides[pair->map->owners[key_slot(bytes_of(key))] - 1];
+    return &pair->sides[pair->map->owners[slot_map_key_slot(pair->map, bytes_of(key))] - 1];
 }
 
 /* Starts migrating the slot of `key` to the other shard. */
 static inline void start_migration(struct pair *pair, const char *key)
 {
     struct slot_set slots = {0};
-    unsigned slot = key_slot(bytes_of(key));
+    unsigned slot = slot_map_key_slot(pair->map, bytes_of(key));
     slot_set_add(&slots, slot);
     pair->map->version++;
     assert_int_equal(slot_map_begin_migration(pair->map, pair->map->owners[slot], 3 - pair->map->owners[slot], &slots),
@@ -217,7 +217,7 @@ static inline void migrate_key(struct pair *pair, const char *key)
 static inline int run_routed(struct pair *pair, struct kv_request request)
 {
     for (int left = 100000;; pair_step(pair)) {
-        struct side *side = &pair->sides[pair->map->owners[key_slot(request.inode.name)] - 1];
+        struct side *side = &pair->sides[pair->map->owners[slot_map_key_slot(pair->map, request.inode.name)] - 1];
         int rc = run_at(side, request);
         for (uint64_t changes; pair->outcome.parks; store_finish_unparking(&side->store)) {
             for (changes = side->store.state.ownership.generation; changes == side->store.state.ownership.generation;

@@ -102,7 +102,7 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
     const struct chooser *chooser = (struct chooser *)owner;
     const struct store *store = chooser->store;
     const struct buf *request_ids = &store->eviction.request_ids;
-    if (locks_has(&store->locks, inode->id))
+    if (locks_has(&store->locks, inode->id) || store_is_pinned(store, inode))
         return EVICT_LOCKED;
     if (chooser->need && request_ids->len &&
         bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))

@@ -106,11 +106,59 @@ struct effect exec_effect(const struct exec *exec, enum effect_kind kind)
     return effect;
 }
 
+/* Returns the pinned directory that has this name, or NULL. */
+static const struct inode *pinned_at(const struct exec *exec, uint64_t dir_id, struct bytes name)
+{
+    const struct inode *dir = tree_find(exec->tree, dir_id);
+    const struct inode *inode = dir && inode_is_dir(dir) ? tree_lookup(dir, name) : NULL;
+    return inode && store_is_pinned(exec->store, inode) ? inode : NULL;
+}
+
+/* Returns the pinned directory whose key the effect would end, or NULL. */
+static const struct inode *pinned_victim(const struct exec *exec, const struct effect *effect)
+{
+    const struct inode *inode;
+    switch (effect->kind) {
+    case EFFECT_RENAME:
+        inode = pinned_at(exec, effect->dir, effect->name);
+        return inode || effect->flags & EFFECT_NOREPLACE ? inode : pinned_at(exec, effect->to_dir, effect->to_name);
+    case EFFECT_RMDIR:
+    case EFFECT_DETACH:
+        return pinned_at(exec, effect->dir, effect->name);
+    case EFFECT_EXPIRE:
+        inode = effect->expires_ns == INT64_MAX ? NULL : tree_find(exec->tree, effect->id);
+        return inode && store_is_pinned(exec->store, inode) ? inode : NULL;
+    default:
+        return NULL;
+    }
+}
+
+int exec_reject_pinned(struct exec *exec, const struct inode *dir)
+{
+    char key[KEY_BYTES_MAX];
+    int len = tree_key_of(dir, key);
+    if (!exec->request || !exec->reply)
+        return -EBUSY;
+    return kv_reply_fail(exec->reply, -EBUSY,
+                         "%s: '%.*s' is a spread directory or above one, so it cannot be renamed, removed or expire; "
+                         "see `kv cluster spread --undo`",
+                         kv_op_info(exec->request->op)->name,
+                         len < 0    ? 0
+                         : len < 80 ? len
+                                    : 80,
+                         key);
+}
+
 int exec_apply(struct exec *exec, struct effect *effect)
 {
     struct exporter *exporter = exec->store->runtime.exporter;
     if (exec->store->is_replica)
         return KV_READONLY;
+    if ((exec->tree->spreads || exec->store->state.ownership.pin_count) && !(effect->flags & EFFECT_MIGRATING)) {
+        const struct inode *pinned = pinned_victim(exec, effect);
+        if (pinned)
+            return exec_reject_pinned(exec, pinned);
+    }
     if (exporter)
         export_before(exporter, effect);
     int rc = state_apply(&exec->store->state, effect);

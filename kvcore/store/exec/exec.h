@@ -182,6 +182,8 @@ int exec_set_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns)
 /* Applies an effect and passes it to the sinks. Returns KV_READONLY on a replica, whose writes come only from the
  * primary. */
 int exec_apply(struct exec *exec, struct effect *effect);
+/* Fails the request with -EBUSY, as exec_apply does for an effect that would end the key of a pinned directory. */
+int exec_reject_pinned(struct exec *exec, const struct inode *dir);
 
 /* Creates an inode at a name that the lookup has found unused, along with any missing parents. Owner and mode come from
  * the request's options, or otherwise from the parent. */

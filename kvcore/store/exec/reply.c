@@ -42,6 +42,18 @@ static uint32_t nlink_of(const struct exec *exec, const struct inode *inode)
     return inode_nlink(inode) - hidden;
 }
 
+/* Leaves out the copies of nested spread directories whose names other shards own, so that the link counts add up. */
+static void subtract_foreign_copies(const struct exec *exec, const struct inode *dir, struct kv_attr *attr)
+{
+    const struct spread_table *table = exec->tree->spreads;
+    for (const struct spread_dir *nested = table->dirs; nested < table->dirs + table->count; nested++) {
+        const struct inode *copy = tree_find(exec->tree, nested->id);
+        if (copy && tree_spread_of(exec->tree, copy) && inode_dir_dentry(copy)->dir == dir &&
+            !slot_ownership_has_name(&exec->store->state.ownership, nested))
+            attr->nlink--;
+    }
+}
+
 void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct kv_attr *ret_attr)
 {
     const struct inode_ext *ext = inode_ext(inode);
@@ -64,6 +76,8 @@ void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct k
         .expires_ns = expires ? ext->expires_ns + exec->store->expiry_clock.wall_offset_ns : 0,
         .no_xattrs = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(inode),
     };
+    if (exec->tree->spreads && tree_spread_of(exec->tree, inode))
+        subtract_foreign_copies(exec, inode, ret_attr);
     if (exec->user && inode_is_dir(inode))
         dir_filter_attr(exec, inode, ret_attr);
 }

@@ -128,7 +128,10 @@ static bool lookup_in_last_parent(struct exec *exec, struct bytes key, bool foll
         return false;
     if (!last->dir) {
         if (key_check(parent, NULL) < 0 || walk_key(exec, parent, true, lookup) < 0 || !lookup->inode ||
-            !inode_is_dir(lookup->inode) || lookup->inode == exec->tree->root)
+            !inode_is_dir(lookup->inode))
+            return false;
+        const struct spread_dir *spread = tree_spread_of(exec->tree, lookup->inode);
+        if (spread && !bytes_equal(spread->key, parent)) /* reached through a symlink: no slot has been checked */
             return false;
         /* the path had a symlink: see record_read */
         if (lookup->name.data + lookup->name.len != parent.data + parent.len)
@@ -141,11 +144,13 @@ static bool lookup_in_last_parent(struct exec *exec, struct bytes key, bool foll
 
 /* Writes the key for the rest of an interrupted walk. Returns false if that is not a valid key, because it contains
  * "..". */
-static bool write_redirect_key(struct buf *key, const struct lookup_result *lookup)
+static bool write_redirect_key(const struct tree *tree, struct buf *key, const struct lookup_result *lookup)
 {
     struct bytes rest = lookup->rest, name;
     key->len = 0;
-    bool fits = buf_append(key, lookup->name.data, lookup->name.len) == 0;
+    struct bytes dir = tree_spread_of(tree, lookup->dir)->key;
+    bool fits = (!dir.len || buf_printf(key, "%s/", dir.data) == 0) &&
+                buf_append(key, lookup->name.data, lookup->name.len) == 0;
     while (fits && key_next(&rest, &name))
         if (name.len && !bytes_equal(name, bytes_of(".")))
             fits = buf_append(key, "/", 1) == 0 && buf_append(key, name.data, name.len) == 0;
@@ -160,7 +165,7 @@ static int redirect_symlink(struct exec *exec, const struct lookup_result *looku
     const char *op_name = kv_op_info(request->op)->name;
     struct buf *key = &exec->store->scratch[1];
     if (strchr(kv_op_info(request->op)->args, 't') || (request->op == KV_OP_MSET && request->inode_count > 1) ||
-        !write_redirect_key(key, lookup))
+        !write_redirect_key(exec->tree, key, lookup))
         return kv_reply_fail(exec->reply, -EXDEV,
                              "%s: a symlink in the path leads to another shard; use the key that it points to",
                              op_name);

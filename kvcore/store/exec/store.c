@@ -69,6 +69,14 @@ bool store_may_remove(const struct store *store, const struct inode *inode)
            !slot_ownership_intent_for(ownership, inode->id);
 }
 
+bool store_is_pinned(const struct store *store, const struct inode *inode)
+{
+    const struct slot_ownership *ownership = &store->state.ownership;
+    if (!inode_is_dir(inode) || inode->id == ROOT_ID || !slot_ownership_is_pinned(ownership, inode->id))
+        return false;
+    return !spread_by_id(&ownership->map->spreads, inode->id) || tree_spread_of(store->state.tree, inode);
+}
+
 bool store_is_migrating(const struct store *store, const struct migrating_set *migrating, uint64_t id)
 {
     if (!migrating->slots)

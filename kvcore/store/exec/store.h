@@ -310,6 +310,8 @@ static inline bool store_is_reaping(const struct store *store) { return store->r
 /* Returns whether the store may expire or evict the inode now. It may not while the inode is frozen or being
  * imported. */
 bool store_may_remove(const struct store *store, const struct inode *inode);
+/* Returns whether the inode is a directory below the root that is spread or has a pin, and so must keep its key. */
+bool store_is_pinned(const struct store *store, const struct inode *inode);
 /* Returns whether the inode is in the migrating set. The root counts as slot 0. */
 bool store_is_migrating(const struct store *store, const struct migrating_set *migrating, uint64_t id);
 

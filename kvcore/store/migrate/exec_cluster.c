@@ -27,6 +27,46 @@ void store_wake_parked(struct store *store)
 
 /* --- a new map --- */
 
+/* Returns the lowest sequence number among the ids of the spread directories. */
+static uint64_t lowest_sequence(const struct spread_table *table)
+{
+    uint64_t lowest = UINT64_MAX;
+    for (uint32_t i = 0; i < table->count; i++)
+        lowest = id_sequence(table->dirs[i].id) < lowest ? id_sequence(table->dirs[i].id) : lowest;
+    return lowest;
+}
+
+static int create_copy(struct exec *exec, const struct spread_dir *dir)
+{
+    const struct spread_table *table = exec->tree->spreads;
+    struct effect align = exec_effect(exec, EFFECT_ALIGN), create = exec_effect(exec, EFFECT_CREATE);
+    const struct inode *parent = tree_find(exec->tree, spread_above(table, dir->key, &create.name)->id);
+    if (!parent)
+        return -ENOENT;
+    align.offset = exec->tree->hash_seed;
+    align.length = lowest_sequence(table);
+    create.flags = EFFECT_MIGRATING | EFFECT_QUIET;
+    create.id = dir->id;
+    create.dir = parent->id;
+    create.mode = parent->mode;
+    create.uid = parent->uid;
+    create.gid = parent->gid;
+    /* If all shards were lost, no migration has given this one the cluster's base sequence. */
+    int rc = align.length < exec->tree->base_sequence ? exec_apply(exec, &align) : 0;
+    return rc < 0 ? rc : exec_apply(exec, &create);
+}
+
+/* Migrations bring the copies of spread directories, but the replacement for a lost shard gets its slots without one. */
+static int create_missing_copies(struct exec *exec)
+{
+    const struct spread_table *table = exec->tree->spreads;
+    int rc = 0;
+    for (uint32_t i = 0; rc == 0 && table && i < table->count; i++)
+        if (exec->store->state.ownership.parts[i].is_held && !tree_find(exec->tree, table->dirs[i].id))
+            rc = create_copy(exec, &table->dirs[i]);
+    return rc;
+}
+
 static int apply_map(struct exec *exec, uint32_t number, struct bytes map)
 {
     struct store *store = exec->store;
@@ -34,19 +74,20 @@ static int apply_map(struct exec *exec, uint32_t number, struct bytes map)
     const struct slot_ownership *ownership = &store->state.ownership;
     uint64_t since = ownership->since, version = state_version(&store->state, store->state.index);
     enum migration_stage stage = ownership->stage;
+    uint64_t spread_changes = ownership->spread_changes;
     struct buf record = {0};
     int rc = exec_apply_ownership(exec, slot_ownership_put_map(&record, number, version, map), &record);
     if (rc < 0)
         return rc;
-    if (ownership->since != since || ownership->stage != stage) {
+    if (ownership->since != since || ownership->stage != stage)
         runtime->is_purged = false;
-        runtime->purge_cookie = runtime->purge_dir = 0;
-    }
+    if (ownership->since != since || ownership->stage != stage || ownership->spread_changes != spread_changes)
+        runtime->purge = (struct purge_cursor){0};
     if (ownership->since != since && store->coherence)
-        coherence_recall_root(store->coherence);
+        coherence_recall_root(store->coherence, exec->tree->spreads);
     if (ownership->since != since && store->watches)
         watches_wake_all(store->watches);
-    return 0;
+    return create_missing_copies(exec);
 }
 
 int store_adopt_map(struct store *store, struct bytes bytes)

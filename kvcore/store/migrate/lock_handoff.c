@@ -19,11 +19,14 @@ struct recall_filter {
     const struct migrating_set *migrating;
 };
 
-/* Leases on the root cover names in all slots. */
+/* Leases on the root and on a spread directory cover names in many slots. */
 static bool is_recalled(void *user, uint64_t id)
 {
     const struct recall_filter *filter = user;
-    return id == ROOT_ID || store_is_migrating(filter->store, filter->migrating, id);
+    const struct slot_ownership *ownership = &filter->store->state.ownership;
+    const struct spread_dir *dir = spread_by_id(&ownership->map->spreads, id);
+    return dir ? slot_ownership_part(ownership, dir).is_migrating
+               : store_is_migrating(filter->store, filter->migrating, id);
 }
 
 int lock_handoff_recall_leases(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait)

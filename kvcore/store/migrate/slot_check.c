@@ -22,15 +22,36 @@ static enum slot_access check_slot(const struct slot_ownership *ownership, unsig
     return slot_set_has(&ownership->waiting, slot) ? SLOT_WAITING : SLOT_REMOTE;
 }
 
+/* Returns the spread directory that the reference names without a symlink, or NULL. Returns NULL for the root. */
+static const struct spread_dir *spread_of_ref(const struct store *store, const struct kv_ref *ref)
+{
+    const struct spread_table *table = store->state.tree->spreads;
+    if (!table || is_root(ref))
+        return NULL;
+    if (ref->kind == KV_REF_NAME)
+        return spread_by_name(table, ref->id, ref->name);
+    return ref->kind == KV_REF_KEY ? spread_by_key(table, ref->name) : spread_by_id(table, ref->id);
+}
+
+/* Returns the slot that follows from the reference and the map, or -1 if only the tree knows it. */
+static int mapped_slot(const struct slot_map *map, const struct kv_ref *ref)
+{
+    if (ref->kind == KV_REF_KEY)
+        return (int)slot_map_key_slot(map, ref->name);
+    const struct spread_dir *dir = spread_by_id(&map->spreads, ref->id);
+    if (!dir)
+        return -1;
+    return (int)(ref->kind == KV_REF_NAME ? spread_name_slot(dir, ref->name) : slot_map_key_slot(map, dir->key));
+}
+
 enum slot_access slot_check_ref(const struct store *store, const struct kv_ref *ref, int *ret_slot)
 {
     *ret_slot = -1;
     if (is_root(ref))
         return SLOT_OPEN;
-    if (ref->kind == KV_REF_KEY || ref->id == ROOT_ID) {
-        *ret_slot = (int)key_slot(ref->name);
+    *ret_slot = mapped_slot(store->state.ownership.map, ref);
+    if (*ret_slot >= 0)
         return check_slot(&store->state.ownership, (unsigned)*ret_slot);
-    }
     const struct inode *inode = tree_find(store->state.tree, ref->id);
     if (!inode || (inode_nlink(inode) == 0 && slot_ownership_is_incoming(&store->state.ownership, inode->id)))
         return SLOT_REMOTE;
@@ -38,6 +59,25 @@ enum slot_access slot_check_ref(const struct store *store, const struct kv_ref *
     enum slot_access access = slot < 0 ? SLOT_OPEN : check_slot(&store->state.ownership, (unsigned)slot);
     *ret_slot = access == SLOT_REMOTE ? -1 : slot;
     return access;
+}
+
+static bool is_changing_owner(const struct slot_ownership *ownership)
+{
+    return ownership->stage == STAGE_FROZEN || ownership->stage == STAGE_IMPORTED;
+}
+
+/* Checks the shard's copy of a spread directory. */
+static enum slot_access check_part(const struct slot_ownership *ownership, const struct spread_dir *dir)
+{
+    struct spread_part part = slot_ownership_part(ownership, dir);
+    return part.is_migrating && is_changing_owner(ownership) ? SLOT_WAITING : part.is_held ? SLOT_OPEN : SLOT_REMOTE;
+}
+
+bool slot_check_is_remote(const struct store *store, const struct kv_ref *ref)
+{
+    const struct spread_dir *dir = spread_of_ref(store, ref);
+    int slot;
+    return (dir ? check_part(&store->state.ownership, dir) : slot_check_ref(store, ref, &slot)) == SLOT_REMOTE;
 }
 
 /* --- rejections --- */
@@ -163,6 +203,8 @@ static int check_one(struct exec *exec, const struct kv_ref *ref)
 {
     int slot;
     enum slot_access access = slot_check_ref(exec->store, ref, &slot);
+    if (access == SLOT_REMOTE && slot >= 0 && ref->kind != KV_REF_KEY && ref->id != ROOT_ID)
+        exec->store->runtime.map_is_stale = true; /* the client may know that the directory is no longer spread */
     if (access == SLOT_REMOTE)
         return slot < 0 && ownership_of(exec)->is_only_shard && !slot_ownership_is_incoming(ownership_of(exec), ref->id)
                    ? PASSES
@@ -172,12 +214,18 @@ static int check_one(struct exec *exec, const struct kv_ref *ref)
     return is_lock_reclaim(exec) ? PASSES : PARKS;
 }
 
+static uint32_t mapped_owner(const struct slot_map *map, const struct kv_ref *ref)
+{
+    int slot = mapped_slot(map, ref);
+    return map->owners[slot < 0 ? key_slot(ref->name) : (unsigned)slot];
+}
+
 static bool has_one_owner(const struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    const uint16_t *owners = ownership_of(exec)->map->owners;
+    const struct slot_map *map = ownership_of(exec)->map;
     for (size_t i = 1; i < request->inode_count; i++)
-        if (owners[key_slot(request->inodes[i].name)] != owners[key_slot(request->inodes[0].name)])
+        if (mapped_owner(map, &request->inodes[i]) != mapped_owner(map, &request->inodes[0]))
             return false;
     return true;
 }
@@ -189,10 +237,11 @@ static int check_many(struct exec *exec)
     for (size_t i = 0; rc == PASSES && i < request->inode_count; i++)
         rc = check_one(exec, &request->inodes[i]);
     if (rc == KV_MOVED && !has_one_owner(exec)) {
-        kv_reply_fail(exec->reply, KV_CROSSSLOT,
-                      "%s: the keys are on different shards; keys with the same first component, or the same {tag} in "
-                      "it, always share a shard",
-                      op_name(exec));
+        kv_reply_fail(
+            exec->reply, KV_CROSSSLOT,
+            "%s: the keys are on different shards; keys share a shard if their name in the root or in a spread "
+            "directory is the same, or has the same {tag}",
+            op_name(exec));
         return set_routing_version(exec);
     }
     /* `del` must not stop halfway with an error after which the client resends it. */
@@ -215,33 +264,73 @@ static bool has_current_map(const struct exec *exec)
     return slot_set_count(&ownership->owned) == SLOTS;
 }
 
-static bool is_changing_owner(const struct slot_ownership *ownership)
+/* Returns the root or the spread directory to which a key leads through a symlink, such as "a/up" -> "..", or NULL. */
+static const struct spread_dir *spread_behind_symlink(struct exec *exec)
 {
-    return ownership->stage == STAGE_FROZEN || ownership->stage == STAGE_IMPORTED;
+    const struct kv_request *request = exec->request;
+    bool is_listing = request->op == KV_OP_LS || request->op == KV_OP_READDIR;
+    struct lookup_result lookup;
+    if (request->inode.kind != KV_REF_KEY || is_root(&request->inode) || !(is_listing || exec->tree->spreads))
+        return NULL;
+    int rc = exec_lookup(exec, &request->inode, is_listing || request->options & KV_OPT_FOLLOW, &lookup);
+    exec->reply->error = 0;
+    const struct spread_dir *dir = rc == 0 && lookup.inode ? tree_spread_of(exec->tree, lookup.inode) : NULL;
+    return dir != &spread_root || is_listing ? dir : NULL;
 }
 
-/* A symlink such as "a/up" -> ".." leads to the root, too. */
-static bool lists_root(struct exec *exec)
+static int reject_symlink_to_parts(struct exec *exec, const struct spread_dir *dir)
+{
+    kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to %s, which is on several shards", op_name(exec),
+                  dir->key.len ? "a spread directory" : "the root");
+    exec->reply->primary = dir->key;
+    return set_routing_version(exec);
+}
+
+/* Checks a request for this shard's part of a spread directory. A client that does not know of the other parts must
+ * neither take this one for the whole nor change it alone. */
+static int check_spread(struct exec *exec, const struct spread_dir *dir)
+{
+    const struct kv_request *request = exec->request;
+    const struct slot_ownership *ownership = ownership_of(exec);
+    enum slot_access access = check_part(ownership, dir);
+    bool has_map = request->options & KV_OPT_MAP;
+    if (access == SLOT_WAITING)
+        return PARKS;
+    if (has_map && request->map_version < ownership->since)
+        return reject_partial_view(exec);
+    if (access == SLOT_REMOTE && request->op == KV_OP_STAT && has_map && request->inode.kind == KV_REF_ID)
+        return redirect(exec, -1); /* the client is searching for the id */
+    if (access == SLOT_REMOTE)
+        return check_one(exec, &request->inode);
+    if (!has_map && !(request->options & KV_OPT_SHARD) && !slot_ownership_part(ownership, dir).is_whole)
+        return slot_check_reject_map(exec, "the directory is spread over several shards");
+    return ownership->intent_count && touches_renamed_file(exec, &request->inode) ? PARKS : PASSES;
+}
+
+/* Checks an operation that goes to every copy of a spread directory. */
+static int check_copies(struct exec *exec)
+{
+    const struct spread_dir *dir = spread_of_ref(exec->store, &exec->request->inode);
+    if (dir)
+        return check_spread(exec, dir);
+    int rc = check_one(exec, &exec->request->inode);
+    dir = rc == PASSES ? spread_behind_symlink(exec) : NULL;
+    return dir && !ownership_of(exec)->is_only_shard ? reject_symlink_to_parts(exec, dir) : rc;
+}
+
+/* All copies of a spread directory have the same xattrs. `kv cluster check` compares them, by id. */
+static int check_xattr_read(struct exec *exec)
 {
     const struct kv_ref *ref = &exec->request->inode;
-    struct lookup_result lookup;
-    if (is_root(ref) || ref->kind != KV_REF_KEY)
-        return is_root(ref);
-    bool is_root_dir = exec_lookup(exec, ref, true, &lookup) == 0 && lookup.inode == exec->tree->root;
-    exec->reply->error = 0;
-    return is_root_dir;
+    const struct spread_dir *dir = ref->kind == KV_REF_ID ? spread_of_ref(exec->store, ref) : NULL;
+    return dir && check_part(ownership_of(exec), dir) == SLOT_OPEN ? PASSES : check_one(exec, ref);
 }
 
 static int check_listing(struct exec *exec)
 {
-    int rc = check_one(exec, &exec->request->inode);
-    if (rc != PASSES || !lists_root(exec))
+    int rc = check_copies(exec);
+    if (rc != PASSES || !is_root(&exec->request->inode))
         return rc;
-    if (!is_root(&exec->request->inode) && !ownership_of(exec)->is_only_shard) {
-        kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to the root, which is on all shards", op_name(exec));
-        exec->reply->primary = bytes_of("");
-        return set_routing_version(exec);
-    }
     if (is_changing_owner(ownership_of(exec)))
         return PARKS;
     return has_current_map(exec) ? PASSES : reject_partial_view(exec);
@@ -255,8 +344,9 @@ static int check_watch(struct exec *exec)
     if (request->options & KV_OPT_MAP || request->inode_count == 0)
         return reject_partial_view(exec);
     for (size_t i = 0; i < request->inode_count; i++) {
-        unsigned slot = key_slot(request->inodes[i].name);
-        if (is_root(&request->inodes[i]))
+        unsigned slot = slot_map_key_slot(ownership_of(exec)->map, request->inodes[i].name);
+        const struct spread_dir *dir = spread_of_ref(exec->store, &request->inodes[i]);
+        if (is_root(&request->inodes[i]) || (dir && !slot_ownership_part(ownership_of(exec), dir).is_whole))
             return reject_partial_view(exec);
         if (!slot_set_has(&ownership_of(exec)->owned, slot))
             return redirect(exec, (int)slot);
@@ -342,7 +432,9 @@ static bool is_target_remote(const struct exec *exec, int *ret_slot)
 {
     const struct kv_ref *target = &exec->request->target;
     *ret_slot = -1;
-    if (exec->user && target->kind != KV_REF_KEY && !exec_is_visible(exec, tree_find(exec->tree, target->id)))
+    bool is_spread = target->id != ROOT_ID && spread_by_id(&ownership_of(exec)->map->spreads, target->id);
+    if (exec->user && target->kind != KV_REF_KEY && !is_spread &&
+        !exec_is_visible(exec, tree_find(exec->tree, target->id)))
         return true;
     return slot_check_ref(exec->store, target, ret_slot) == SLOT_REMOTE;
 }
@@ -404,7 +496,15 @@ static int check_request(struct exec *exec)
     case KV_OP_STAT: /* a client that searches for an inode must know every shard to which it may have migrated */
         if (request->options & KV_OPT_MAP && request->map_version < ownership_of(exec)->map->version)
             return reject_partial_view(exec);
-        return check_one(exec, &request->inode);
+        return request->options & KV_OPT_PARENT ? check_one(exec, &request->inode) : check_copies(exec);
+    case KV_OP_GETXATTR:
+    case KV_OP_LISTXATTR:
+        return check_xattr_read(exec);
+    case KV_OP_DU:
+    case KV_OP_SETATTR:
+    case KV_OP_SETXATTR:
+    case KV_OP_REMOVEXATTR:
+        return check_copies(exec);
     default:
         return strchr(kv_op_info(request->op)->args, 'n') ? check_one(exec, &request->inode) : PASSES;
     }
@@ -416,7 +516,7 @@ bool slot_check_request(struct store *store, struct session *session, const stru
     const struct slot_ownership *ownership = &store->state.ownership;
     enum kv_op op = request->op;
     if ((op == KV_OP_GET || op == KV_OP_SET) && request->inode.kind == KV_REF_KEY && !ownership->intent_count &&
-        slot_set_has(&ownership->open, key_slot(request->inode.name)))
+        slot_set_has(&ownership->open, slot_map_key_slot(ownership->map, request->inode.name)))
         return true; /* fast path for the most common case */
     struct exec exec = exec_begin(store, session, request, reply);
     if (expiry_count(&exec.tree->expiry))

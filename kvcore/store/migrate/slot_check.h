@@ -5,6 +5,7 @@
  *   a slot is frozen or just imported           parked (store_outcome.parks)
  *   it touches a file in a cross-shard rename   parked
  *   a slot belongs to another shard             rejected with a routing version
+ *   it takes a part for the whole directory     rejected with a routing version
  *   it renames a file to another shard          parked, and the rename starts (rename_source.h)
  */
 #ifndef KV_STORE_MIGRATE_SLOT_CHECK_H
@@ -22,6 +23,9 @@ enum slot_access { SLOT_OPEN, SLOT_WAITING, SLOT_REMOTE };
 /* Checks the slot of a reference. Sets *ret_slot to -1 if there is no slot: for the root, an inode without a key, or an
  * id that is not on this shard. */
 enum slot_access slot_check_ref(const struct store *store, const struct kv_ref *ref, int *ret_slot);
+
+/* Returns whether the reference belongs to another shard. A spread directory does not, if this shard has a copy. */
+bool slot_check_is_remote(const struct store *store, const struct kv_ref *ref);
 
 /* Fails the request with KV_MOVED, which makes the client read the slot map and retry. */
 int slot_check_reject_map(struct exec *exec, const char *reason);

@@ -135,8 +135,7 @@ static void descend(struct ref_check *check, struct bytes key)
 
 static bool is_remote(const struct exec *exec, const struct kv_ref *ref)
 {
-    int slot;
-    return exec->store->state.ownership.map && slot_check_ref(exec->store, ref, &slot) == SLOT_REMOTE;
+    return exec->store->state.ownership.map && slot_check_is_remote(exec->store, ref);
 }
 
 /* Symlinks are followed only where the user may read. A key whose literal text has less than read permission is
@@ -177,6 +176,8 @@ static int follow_id(struct ref_check *check, uint64_t id, enum permission enoug
     struct exec *exec = check->exec;
     const struct kv_ref ref = kv_ref_id(id);
     const struct inode *inode = is_remote(exec, &ref) ? NULL : tree_find(exec->tree, id);
+    if (!inode && exec->tree->spreads && spread_by_id(exec->tree->spreads, id))
+        return IS_HARMLESS; /* the slot map, which every user may read, tells where to redirect the request */
     exec->authz.used_tree |= id != ROOT_ID;
     if (check->user == exec->user)
         check->perm = permission_on_inode(exec->store, exec->session, inode, enough);

@@ -112,8 +112,11 @@ static void count_open_dir(struct walk *walk)
 {
     const struct inode *dir = walk->dir;
     uint64_t bytes = footprint_of_inode(walk->exec->tree, dir) + footprint_of_name(inode_dir_dentry(dir));
-    add_usage(walk,
-              (struct usage){.bytes = walk->readable_level <= walk->level ? bytes : 0, .dirs = dir->id != ROOT_ID});
+    const struct spread_dir *spread = tree_spread_of(walk->exec->tree, dir);
+    /* Of the copies of a spread directory, only one counts as a directory. */
+    bool counts =
+        !spread || (dir->id != ROOT_ID && slot_ownership_has_name(&walk->exec->store->state.ownership, spread));
+    add_usage(walk, (struct usage){.bytes = walk->readable_level <= walk->level ? bytes : 0, .dirs = counts});
 }
 
 /* --- walking --- */
@@ -157,8 +160,10 @@ static bool is_live(struct walk *walk, const struct dentry *name)
     const struct slot_ownership *ownership = &walk->exec->store->state.ownership;
     const struct inode *inode = dentry_inode(name);
     exec_record_read(walk->exec, inode->version);
-    if (ownership->map && walk->dir->id == ROOT_ID && !slot_set_has(&ownership->owned, key_slot(dentry_name(name))))
-        return false;
+    if (ownership->map && tree_is_outside(walk->exec->tree, &ownership->owned, walk->dir, dentry_name(name))) {
+        const struct spread_dir *spread = tree_spread_of(walk->exec->tree, inode);
+        return spread && slot_ownership_part(ownership, spread).is_held;
+    }
     return !inode_has_expired(inode, walk->exec->expiry_now_ns);
 }
 

@@ -310,7 +310,7 @@ static void add_entry(struct exec *exec, struct dentry *dentry, uint64_t cookie,
 {
     const struct inode *inode = dentry_inode(dentry);
     const struct slot_ownership *ownership = &exec->store->state.ownership;
-    if (ownership->map && dentry->dir->id == ROOT_ID && !slot_set_has(&ownership->open, key_slot(dentry_name(dentry))))
+    if (ownership->map && tree_is_outside(exec->tree, &ownership->open, dentry->dir, dentry_name(dentry)))
         return; /* the slot is migrating, or has migrated away */
     if (inode_has_expired(inode, exec->expiry_now_ns)) {
         exec_record_read(exec, inode->version); /* the omission depends on this version */

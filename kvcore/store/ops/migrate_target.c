@@ -122,13 +122,47 @@ static bool stays_inside(const struct exec *exec, const struct effect *effect)
     }
 }
 
+/* Returns the root or spread directory that the effect creates or whose attributes it changes, or NULL. */
+static const struct spread_dir *copy_changed_by(const struct exec *exec, const struct effect *effect)
+{
+    const struct spread_table *table = &exec->store->state.ownership.map->spreads;
+    const struct spread_dir *dir = spread_by_id(table, effect->id);
+    if (!dir || effect->kind == EFFECT_ATTR || effect->kind == EFFECT_SET_XATTR)
+        return dir;
+    if (effect->kind == EFFECT_CREATE)
+        return S_ISDIR(effect->mode) && dir == spread_by_name(table, effect->dir, effect->name) ? dir : NULL;
+    bool is_attr = effect->kind == EFFECT_REMOVE_XATTR || effect->kind == EFFECT_RESTORE_TIMES ||
+                   (effect->kind == EFFECT_EXPIRE && effect->expires_ns == INT64_MAX);
+    return is_attr && dir != &spread_root ? dir : NULL;
+}
+
+static int64_t later(int64_t a, int64_t b) { return a > b ? a : b; }
+
+/* A copy that is in use gets its attributes from clients, so it takes only times that are later than its own. Without
+ * them the directory's mtime would go back when the source drops its copy. */
+static int merge_into_copy(struct exec *exec, struct effect *effect)
+{
+    const struct inode *copy = tree_find(exec->tree, effect->id);
+    if (effect->kind != EFFECT_RESTORE_TIMES || !copy)
+        return 0;
+    effect->flags |= EFFECT_MIGRATING;
+    effect->version = copy->version;
+    effect->btime_ns = copy->btime_ns;
+    effect->atime_ns = inode_atime_ns(copy);
+    effect->mtime_ns = later(effect->mtime_ns, copy->mtime_ns);
+    effect->time_ns = later(effect->time_ns, inode_ctime_ns(copy));
+    return exec_apply(exec, effect);
+}
+
 static int import_effect(struct exec *exec, const struct migrate_request *msg, struct effect *effect,
                          struct migrate_reply *reply)
 {
-    bool is_for_root = effect->id == ROOT_ID && (effect->kind == EFFECT_ATTR || effect->kind == EFFECT_SET_XATTR);
-    if (is_for_root && slot_set_count(&exec->store->state.ownership.owned))
-        return 0;
-    if (effect->flags & EFFECT_HOLD || !(is_for_root || stays_inside(exec, effect)))
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    const struct spread_dir *copy = copy_changed_by(exec, effect);
+    if (copy && slot_ownership_part(ownership, copy).is_held)
+        return merge_into_copy(exec, effect);
+    if (effect->flags & EFFECT_HOLD ||
+        !(copy ? slot_ownership_part(ownership, copy).is_migrating : stays_inside(exec, effect)))
         return -EPROTO;
     if (effect->kind == EFFECT_CREATE && tree_find(exec->tree, effect->id))
         return migrate_target_retry(reply, "the target still has a file that it has renamed to the source");

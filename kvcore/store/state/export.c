@@ -42,6 +42,17 @@ static bool has_slot(const struct exporter *exporter, int slot)
     return slot >= 0 && slot_set_has(&exporter->slots, (unsigned)slot);
 }
 
+static const struct spread_dir *spread_of(const struct exporter *exporter, const struct inode *inode)
+{
+    return tree_spread_of(exporter->state->tree, inode);
+}
+
+/* Returns whether the inode's name is in the slots, or the inode is a spread directory that may have such names. */
+static bool is_inside(const struct exporter *exporter, const struct inode *inode)
+{
+    return spread_of(exporter, inode) || has_slot(exporter, tree_inode_slot(exporter->state->tree, inode));
+}
+
 static bool is_sent(const struct exporter *exporter, uint64_t id)
 {
     return id == ROOT_ID || radix_find(&exporter->sent, id);
@@ -176,8 +187,9 @@ static void forward(struct exporter *exporter, const struct effect *effect)
 
 static void put_stamp(struct exporter *exporter, uint64_t id)
 {
-    if (id != ROOT_ID)
-        check_result(exporter, inode_stream_put_stamp(&exporter->stream, find_inode(exporter, id)));
+    const struct inode *inode = find_inode(exporter, id);
+    if (!spread_of(exporter, inode)) /* export_finish sends the times of spread directories */
+        check_result(exporter, inode_stream_put_stamp(&exporter->stream, inode));
 }
 
 static void unmark_if_outside(struct exporter *exporter, uint64_t id)
@@ -285,8 +297,7 @@ void export_after(struct exporter *exporter, const struct effect *effect)
     case EFFECT_SLOT_OWNERSHIP:
         return;
     default:
-        if (radix_find(&exporter->sent, effect->id) &&
-            has_slot(exporter, tree_inode_slot(exporter->state->tree, effect->ret_inode)))
+        if (radix_find(&exporter->sent, effect->id) && is_inside(exporter, effect->ret_inode))
             forward_inode_write(exporter, effect);
     }
 }
@@ -318,7 +329,7 @@ static void walk_page(struct exporter *exporter, const struct inode *dir, struct
     if (count)
         add_work(exporter, work.id, found[count - 1].cookie, 0);
     for (size_t i = 0; i < count; i++)
-        if (dir->id != ROOT_ID || slot_set_has(&exporter->slots, key_slot(dentry_name(found[i].dentry))))
+        if (!tree_is_outside(exporter->state->tree, &exporter->slots, dir, dentry_name(found[i].dentry)))
             ensure_sent(exporter, dentry_inode(found[i].dentry));
 }
 
@@ -328,7 +339,7 @@ static void walk_step(struct exporter *exporter)
     exporter->work.len -= sizeof work;
     memcpy(&work, exporter->work.data + exporter->work.len, sizeof work);
     const struct inode *inode = is_sent(exporter, work.id) ? find_inode(exporter, work.id) : NULL;
-    if (!inode || (work.id != ROOT_ID && !has_slot(exporter, tree_inode_slot(exporter->state->tree, inode))))
+    if (!inode || !is_inside(exporter, inode))
         return;
     if (inode_is_dir(inode)) {
         walk_page(exporter, inode, work);
@@ -373,6 +384,25 @@ static void put_alignment(struct exporter *exporter)
                                    .source_offset = tree_next_sequence(tree) + id_gap(&exporter->state->ownership)});
 }
 
+/* Sends the spread directories that the slots concern, ancestors first, or only their times. */
+static void send_spread_dirs(struct exporter *exporter, bool only_times)
+{
+    const struct spread_table *table = exporter->state->tree->spreads;
+    for (uint32_t i = 0; table && i < table->count && !exporter->failure[0]; i++) {
+        if (!exporter->state->ownership.parts[i].is_migrating)
+            continue;
+        const struct inode *copy = find_inode(exporter, table->dirs[i].id);
+        if (!copy || !spread_of(exporter, copy)) /* possible if a failover with data loss has lost the pin */
+            snprintf(exporter->failure, sizeof exporter->failure,
+                     "'%.160s' is not the directory that was spread; run `kv cluster spread --undo` for it",
+                     table->dirs[i].key.data);
+        else if (only_times)
+            check_result(exporter, inode_stream_put_stamp(&exporter->stream, copy));
+        else
+            send_inode(exporter, copy);
+    }
+}
+
 struct exporter *export_new(const struct store_state *state, const struct slot_set *slots)
 {
     const struct inode *root = state->tree->root;
@@ -391,6 +421,7 @@ struct exporter *export_new(const struct store_state *state, const struct slot_s
                                    .gid = root->gid});
     check_result(exporter, inode_stream_put_xattrs(&exporter->stream, root));
     add_work(exporter, ROOT_ID, 0, 0);
+    send_spread_dirs(exporter, false);
     return exporter;
 }
 
@@ -404,7 +435,11 @@ void export_free(struct exporter *exporter)
     free(exporter);
 }
 
-void export_finish(struct exporter *exporter) { put_alignment(exporter); }
+void export_finish(struct exporter *exporter)
+{
+    send_spread_dirs(exporter, true);
+    put_alignment(exporter);
+}
 
 struct bytes export_batch(const struct exporter *exporter, size_t bytes)
 {

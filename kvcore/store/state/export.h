@@ -13,6 +13,9 @@
  * A file that is renamed into the slots is sent, and a file that is renamed out of them is removed at the target.
  * slot_check.h rejects every other operation that crosses the boundary.
  *
+ * The stream starts with the spread directories that have slots in the migration, ancestors first, and the walk enters
+ * each of them, whichever shard owns its name. A target that already has a copy keeps it (migrate_target.c).
+ *
  * Rejected: resending modified inodes in rounds, which never finishes for a large file that a client keeps appending
  * to.
  *
@@ -42,7 +45,7 @@ void export_restore(struct exporter *exporter, uint64_t id);
 /* Continues the walk until the stream has `bytes` unacknowledged bytes, or for a fraction of a millisecond. Returns
  * whether the work list is empty. */
 bool export_walk(struct exporter *exporter, size_t bytes);
-/* Ends the stream with the source's id sequence. Call this once the slots are frozen. */
+/* Ends the stream with the times of the spread directories and the source's id sequence. Call this once the slots are frozen. */
 void export_finish(struct exporter *exporter);
 
 /* Returns about `bytes` of whole effects, from the first unacknowledged byte. The result is valid until the next

@@ -37,7 +37,11 @@ struct shard_runtime {
         uint64_t bytes;              /* memory that the stream has added to the tree */
     } import;
     bool is_purged; /* the tree contains only slots that the shard owns or is importing */
-    uint64_t purge_cookie, purge_dir;
+    struct purge_cursor {
+        uint32_t scanned; /* number of directories that are done: first the root, then the spread directories */
+        uint64_t cookie;  /* the position in the next one */
+        uint64_t dir;     /* the unowned directory below it that is being emptied, or 0 */
+    } purge;
     struct buf rename_results; /* results of cross-shard renames, for their parked requests (rename_source.c) */
     /* Reported by `info`: */
     uint64_t sent_inodes, sent_bytes, parked, failed_migration;

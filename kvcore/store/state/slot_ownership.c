@@ -150,6 +150,15 @@ static void update_slot_sets(struct slot_ownership *ownership)
     ownership->is_only_shard = slot_set_count(&ownership->open) == SLOTS && ownership->map->shard_count == 1;
 }
 
+static struct spread_part part_of(const struct slot_ownership *ownership, const struct spread_dir *dir)
+{
+    struct slot_set slots;
+    spread_subtree_slots(&ownership->map->spreads, dir, &slots);
+    return (struct spread_part){slot_set_has_any(&ownership->owned, &slots),
+                                slot_set_has_all(&ownership->owned, &slots),
+                                ownership->migration && slot_set_has_any(&ownership->migration->slots, &slots)};
+}
+
 static void raise_version_offset(struct slot_ownership *ownership, uint64_t version_offset)
 {
     ownership->version_offset = version_offset > ownership->version_offset ? version_offset : ownership->version_offset;
@@ -189,12 +198,16 @@ static int apply_map(struct slot_ownership *ownership, struct decode *decode)
         ownership->since = map->version;
     if (!migration || !ownership->migration || migration->number != ownership->migration->number)
         ownership->stage = STAGE_NONE;
+    ownership->spread_changes += ownership->map && !spread_table_equal(&ownership->map->spreads, &map->spreads);
     slot_map_free(ownership->map);
     ownership->map = map;
     ownership->number = number;
     ownership->migration = migration;
     ownership->owned = owned;
     ownership->pin_count = 0;
+    ownership->root_part = part_of(ownership, &spread_root);
+    for (uint32_t i = 0; i < map->spreads.count; i++)
+        ownership->parts[i] = part_of(ownership, &map->spreads.dirs[i]);
     update_slot_sets(ownership);
     return 0;
 }

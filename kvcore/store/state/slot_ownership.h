@@ -66,6 +66,13 @@ struct incoming_file {
     int64_t deadline_ms;
 };
 
+/* A shard's part of the root or of a spread directory, judged by the slots of spread_subtree_slots. */
+struct spread_part {
+    bool is_held;      /* the shard owns one of those slots, and so has a copy of the directory */
+    bool is_whole;     /* it owns all of them */
+    bool is_migrating; /* one of them is in the shard's migration */
+};
+
 /* A zeroed struct describes a store that is not in a cluster. */
 struct slot_ownership {
     struct slot_map *map; /* NULL if the shard is not in a cluster */
@@ -88,7 +95,9 @@ struct slot_ownership {
     struct slot_set owned;
     struct slot_set open;    /* slots that are owned and not frozen */
     struct slot_set waiting; /* slots that are frozen or imported; their requests are parked */
-    bool is_only_shard;      /* the cluster has one shard, and all slots are open */
+    struct spread_part root_part, parts[SPREAD_DIRS_MAX]; /* in the order of map->spreads */
+    bool is_only_shard;                                   /* the cluster has one shard, and all slots are open */
+    uint64_t spread_changes; /* incremented whenever the list of spread directories changes; not stored */
     uint64_t generation;     /* incremented whenever a parked request may be able to continue; not stored */
 };
 
@@ -118,6 +127,19 @@ int slot_ownership_save(const struct slot_ownership *ownership, struct buf *out)
 /* Consumes the output of slot_ownership_save from the front of `metadata`, into a zeroed struct. Returns -EBADMSG or
  * -ENOMEM on failure. */
 int slot_ownership_load(struct slot_ownership *ownership, struct bytes *metadata);
+
+/* `dir` must come from the shard's current map. */
+static inline struct spread_part slot_ownership_part(const struct slot_ownership *ownership,
+                                                     const struct spread_dir *dir)
+{
+    return dir == &spread_root ? ownership->root_part : ownership->parts[dir - ownership->map->spreads.dirs];
+}
+
+/* Returns whether the shard owns the slot of the directory's own name. The root's is slot 0. */
+static inline bool slot_ownership_has_name(const struct slot_ownership *ownership, const struct spread_dir *dir)
+{
+    return slot_set_has(&ownership->owned, slot_map_key_slot(ownership->map, dir->key));
+}
 
 /* Returns whether the directory is the root, is spread, or has a pin. It must then keep its key. */
 bool slot_ownership_is_pinned(const struct slot_ownership *ownership, uint64_t id);

@@ -9,6 +9,22 @@ void state_init(struct store_state *state)
     sessions_init(&state->sessions);
 }
 
+void state_set_tree(struct store_state *state, struct tree *tree)
+{
+    const struct slot_map *map = state->ownership.map;
+    state->tree = tree;
+    tree->spreads = map && map->spreads.count ? &map->spreads : NULL;
+}
+
+/* A write to the root or to a spread directory goes to every copy, but only the owner of its name reports it to
+ * watchers. */
+static bool is_reported_elsewhere(const struct store_state *state, const struct effect *effect)
+{
+    const struct spread_dir *dir =
+        state->ownership.map && effect->id ? spread_by_id(&state->ownership.map->spreads, effect->id) : NULL;
+    return dir && !slot_ownership_has_name(&state->ownership, dir);
+}
+
 static int apply_ownership(struct store_state *state, const struct effect *effect)
 {
     const struct slot_ownership *ownership = &state->ownership;
@@ -20,6 +36,7 @@ static int apply_ownership(struct store_state *state, const struct effect *effec
         marker.to = ownership->migration->to;
     }
     int rc = slot_ownership_apply(&state->ownership, effect->value);
+    state_set_tree(state, state->tree);
     if (marker.migration && ownership->since > marker.previous) {
         marker.map = ownership->since;
         marker.is_source = marker.from == ownership->number;
@@ -43,8 +60,7 @@ int state_apply(struct store_state *state, struct effect *effect)
     if (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_MIGRATING) &&
         (effect->flags & EFFECT_EXCHANGE || inode_is_dir(effect->ret_inode)))
         state->names_index = effect->version; /* all inodes below get new keys, but keep their versions */
-    /* A write to the root goes to every shard, but only the owner of slot 0 reports it to watchers. */
-    if (effect->id != ROOT_ID || !state->ownership.map || slot_set_has(&state->ownership.owned, 0))
+    if (!is_reported_elsewhere(state, effect))
         history_record(&state->history, state->tree, effect);
     return 0;
 }

@@ -41,6 +41,8 @@ static inline uint64_t state_index(const struct store_state *state, uint64_t ver
 
 /* Initializes an empty state, without a tree or a history. */
 void state_init(struct store_state *state);
+/* Sets the tree, and gives it the spread directories of the current slot map. */
+void state_set_tree(struct store_state *state, struct tree *tree);
 
 /* Applies one mutation (effect.h) to the tree and records it in the history of recent events for `watch`. On failure
  * returns an error of tree_apply, leaving the state unchanged. */

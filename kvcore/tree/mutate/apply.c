@@ -12,15 +12,16 @@
 #include "kvcore/tree/mutate/names.h"
 #include "kvcore/tree/mutate/value.h"
 
-static bool preserves_times(const struct effect *effect, const struct inode *inode)
+/* A shard's copy of the root or of a spread directory has its own times, which imported names must not change. */
+static bool preserves_times(const struct tree *tree, const struct effect *effect, const struct inode *inode)
 {
-    return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MIGRATING && inode->id == ROOT_ID);
+    return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MIGRATING && tree_spread_of(tree, inode));
 }
 
 /* Updates the mtime, ctime and version after a change to the contents or entries. */
-static void touch(struct inode *inode, const struct effect *effect)
+static void touch(const struct tree *tree, struct inode *inode, const struct effect *effect)
 {
-    if (preserves_times(effect, inode))
+    if (preserves_times(tree, effect, inode))
         return;
     inode->mtime_ns = effect->time_ns;
     inode->version = effect->version;
@@ -29,9 +30,9 @@ static void touch(struct inode *inode, const struct effect *effect)
 }
 
 /* Updates the ctime and version after a change to the attributes. The inode must have an extension. */
-static void touch_attr(struct inode *inode, const struct effect *effect)
+static void touch_attr(const struct tree *tree, struct inode *inode, const struct effect *effect)
 {
-    if (preserves_times(effect, inode))
+    if (preserves_times(tree, effect, inode))
         return;
     inode->version = effect->version;
     inode_ext(inode)->ctime_ns = effect->time_ns;
@@ -185,7 +186,7 @@ static int apply_create(struct tree *tree, struct effect *effect)
         inode_free(inode, &tree->mem);
         return rc;
     }
-    touch(dir, effect);
+    touch(tree, dir, effect);
     effect->ret_inode = inode;
     return 0;
 }
@@ -209,8 +210,8 @@ static int apply_link(struct tree *tree, struct effect *effect)
     rc = names_link(tree, &inode, dir, effect->name);
     if (rc < 0)
         return rc;
-    touch(dir, effect);
-    touch_attr(inode, effect);
+    touch(tree, dir, effect);
+    touch_attr(tree, inode, effect);
     effect->ret_inode = inode;
     return 0;
 }
@@ -221,7 +222,7 @@ static struct inode *touch_survivor(const struct tree *tree, uint64_t id, struct
     struct inode *survivor = tree_find(tree, id);
     if (!survivor)
         return NULL;
-    touch_attr(survivor, effect);
+    touch_attr(tree, survivor, effect);
     if (inode_nlink(survivor) == 0)
         effect->ret_held = id;
     return survivor;
@@ -245,7 +246,7 @@ static int apply_unlink(struct tree *tree, struct effect *effect)
     rc = names_remove(tree, dentry, detaches || effect->flags & EFFECT_HOLD);
     if (rc < 0)
         return rc;
-    touch(dir, effect);
+    touch(tree, dir, effect);
     effect->ret_other = id;
     effect->ret_inode = touch_survivor(tree, id, effect);
     return 0;
@@ -338,7 +339,7 @@ static int exchange(struct tree *tree, struct effect *effect, const struct renam
     if (rc < 0)
         return rc;
     struct inode *other = tree_lookup(args->from_dir, effect->name);
-    touch_attr(other, effect);
+    touch_attr(tree, other, effect);
     effect->ret_other = other->id;
     effect->ret_inode = tree_lookup(args->to_dir, effect->to_name);
     return 0;
@@ -377,9 +378,9 @@ static int apply_rename(struct tree *tree, struct effect *effect)
     rc = effect->flags & EFFECT_EXCHANGE ? exchange(tree, effect, &args) : move_name(tree, effect, &args);
     if (rc < 0)
         return rc;
-    touch_attr(effect->ret_inode, effect);
-    touch(args.from_dir, effect);
-    touch(args.to_dir, effect);
+    touch_attr(tree, effect->ret_inode, effect);
+    touch(tree, args.from_dir, effect);
+    touch(tree, args.to_dir, effect);
     return 0;
 }
 
@@ -416,7 +417,7 @@ static int apply_value(struct tree *tree, struct effect *effect)
     rc = change_value(tree, &inode, effect);
     if (rc < 0)
         return rc;
-    touch(inode, effect);
+    touch(tree, inode, effect);
     effect->ret_inode = inode;
     return 0;
 }
@@ -440,7 +441,7 @@ static int apply_attr(struct tree *tree, struct effect *effect)
         inode_ext(inode)->atime_ns = effect->atime_ns;
     if (effect->mask & EFFECT_MTIME)
         inode->mtime_ns = effect->mtime_ns;
-    touch_attr(inode, effect);
+    touch_attr(tree, inode, effect);
     effect->ret_inode = inode;
     return 0;
 }
@@ -464,7 +465,7 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
     if (dir_policy_is_setting(effect->name))
         dir_path_invalidate(tree);
     dir_policy_index(tree, inode);
-    touch_attr(inode, effect);
+    touch_attr(tree, inode, effect);
     effect->ret_inode = inode;
     return 0;
 }
@@ -487,7 +488,7 @@ static int apply_expire(struct tree *tree, struct effect *effect)
         rc = expiry_set(tree, inode, effect->expires_ns);
     if (rc < 0)
         return rc;
-    if (!preserves_times(effect, inode))
+    if (!preserves_times(tree, effect, inode))
         inode->version = effect->version;
     effect->ret_inode = inode;
     return 0;

@@ -345,7 +345,7 @@ TEST(a_name_whose_lease_was_recalled_with_the_whole_directory_is_waited_for)
 {
     traverse_root();
     lease(&f.mount, entry("", "missing"));
-    coherence_recall_root(&f.coherence);
+    coherence_recall_root(&f.coherence, NULL);
     assert_true(set_waits("missing"));
     assert_int_equal(advance_ms(ADVISORY_TIMEOUT_MS), 0);
     assert_int_equal(acknowledge(&f.mount), 1);

@@ -143,7 +143,7 @@ static void root_recall_does_not_overtake_the_hello_reply(void **state)
     struct fixture *f = *state;
     struct lease_client *mount = &hello(f, 0, "elsewhere")->lease_client;
     struct buf messages;
-    coherence_recall_root(&f->coherence);
+    coherence_recall_root(&f->coherence, NULL);
     assert_null(coherence_next_output(&f->coherence, &messages));
     assert_null(coherence_deferred_wait(&f->coherence));
     coherence_renew(&f->coherence, mount);
