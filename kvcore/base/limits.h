@@ -158,6 +158,8 @@
 #define SPREAD_PIN_MS               10000        /* after this, a shard releases a pin whose directory was not spread */
 #define MIGRATION_BACKLOG_BYTES_MAX (256u << 20) /* unsent writes to migrating slots; beyond it the migration aborts */
 #define CROSS_RENAMES_MAX           64           /* concurrent outgoing cross-shard renames per shard */
+#define CROSS_RENAME_NAMES_MAX      1024         /* names in a directory that is renamed between shards */
+#define CROSS_RENAME_PIECE_BYTES    (512u << 10) /* data in such a directory, or in one piece of a renamed file */
 #define COMMIT_RECORDS_MAX          (16 * SHARDS_MAX) /* commit records of cross-shard renames per shard */
 #define LEASE_WAITER_BYTES_MAX      (1u << 20)        /* requests of one connection that wait for the primary lease */
 #define LEASE_QUEUE_BYTES_MAX       (64u << 20)  /* total for all connections; exceeding either pauses a connection */

@@ -566,6 +566,15 @@ void leases_recall_entries(struct leases *leases, uint64_t dir)
     }
 }
 
+void leases_recall_inode(struct leases *leases, uint64_t id)
+{
+    for (uint32_t index = *bucket_of(leases, id), next; index; index = next) {
+        next = at(leases, index)->next;
+        if (at(leases, index)->inode == id)
+            recall_all(leases, index);
+    }
+}
+
 void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, uint64_t id), void *user)
 {
     for (uint32_t index = leases->oldest, next; index; index = next) {

@@ -35,6 +35,15 @@ uint64_t inode_stored_bytes(const struct inode *inode)
     return inode->flags & INODE_ROPE ? rope_stored_bytes(&inode_ext(inode)->rope) : inode->inline_len;
 }
 
+bool inode_is_within(const struct inode *inode, const struct inode *top)
+{
+    while (inode && inode != top) {
+        const struct dentry *name = inode_first_dentry(inode);
+        inode = name ? name->dir : NULL;
+    }
+    return inode;
+}
+
 int64_t inode_ctime_ns(const struct inode *inode)
 {
     return inode->flags & INODE_EXT ? inode_ext(inode)->ctime_ns : inode->mtime_ns;

@@ -135,6 +135,9 @@ const struct dentry *inode_first_dentry(const struct inode *inode);
 /* Returns a directory's only dentry, or NULL for the root or an unlinked directory. `inode` must be a directory. */
 struct dentry *inode_dir_dentry(const struct inode *inode);
 
+/* Returns whether the inode is `top`, or its first name is below `top`. Returns false if either is NULL. */
+bool inode_is_within(const struct inode *inode, const struct inode *top);
+
 /* Allocates an inode with an embedded name and space for an inline value of inline_len bytes, which the caller fills.
  * Does not add it to any index. Returns NULL if out of memory. */
 struct inode *inode_new(struct mem *mem, uint64_t id, uint16_t mode, struct bytes name, size_t inline_len);

@@ -101,6 +101,11 @@ struct lookup_result {
     char path[2 * KEY_BYTES_MAX + 2]; /* buffer for `name` and `rest` after a symlink was followed */
 };
 
+static inline bool lookup_followed_symlink(const struct lookup_result *lookup)
+{
+    return lookup->name.data >= lookup->path && lookup->name.data < lookup->path + sizeof lookup->path;
+}
+
 /* Resolves a key, which must be valid (key_check) or empty. Inodes that have expired by now_ns count as missing.
  * Follows intermediate symlinks, and a final symlink if `follow` is set. Returns 0 and fills *ret_result, even if the
  * inode does not exist. Otherwise *ret_result is undefined, and the error is one of:

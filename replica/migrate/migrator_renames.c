@@ -5,6 +5,7 @@
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/rename_source.h"
+#include "kvcore/store/migrate/rename_tree.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/state/export.h"
 #include "replica/migrate/migrator_internal.h"
@@ -47,6 +48,31 @@ static void back_off(struct migrator *migrator, struct rename_state *rename, str
              slot_ownership_intent(migrator_ownership(migrator), rename->number)->to, (int)reason.len, reason.data);
 }
 
+static bool is_tree(const struct migrator *migrator, const struct rename_intent *intent)
+{
+    const struct inode *inode = tree_find(migrator->store->state.tree, intent->id);
+    return inode && inode_is_dir(inode);
+}
+
+static void abort_cross_shard(struct rename_state *rename, const char *reason)
+{
+    rename->abort_error = -EXDEV;
+    rename->abort_reason = reason;
+}
+
+static void finish_with_reply(struct migrator *migrator, struct rename_state *rename,
+                              const struct migrate_reply *result)
+{
+    char text[ERROR_TEXT_BYTES];
+    int error = result->error == KV_BUSY && rename->abort_error ? rename->abort_error : result->error;
+    const char *reason = error == -EXDEV ? rename->abort_reason : NULL;
+    if (error == -EPROTO && is_tree(migrator, slot_ownership_intent(migrator_ownership(migrator), rename->number)))
+        reason = RENAME_TREE_OLD_TARGET;
+    if (reason)
+        snprintf(text, sizeof text, RENAME_EXDEV_FORMAT, reason);
+    finish_rename(migrator, rename, reason ? -EXDEV : error, reason ? bytes_of(text) : result->text);
+}
+
 void rename_handle_reply(struct migrator *migrator, struct rename_state *rename, const struct migrate_reply *result,
                          const struct kv_reply *reply)
 {
@@ -67,8 +93,7 @@ void rename_handle_reply(struct migrator *migrator, struct rename_state *rename,
         rename->pause_ms = 0;
         return;
     }
-    finish_rename(migrator, rename,
-                  result->error == KV_BUSY && rename->abort_error ? rename->abort_error : result->error, result->text);
+    finish_with_reply(migrator, rename, result);
 }
 
 static int recall(struct migrator *migrator, const struct rename_intent *intent, struct rename_state *rename)
@@ -103,12 +128,14 @@ static bool is_ready(struct migrator *migrator, const struct rename_intent *inte
     store_cancel_migrating_locks(store, &(struct migrating_set){.id = intent->id});
     /* that session was waiting when the intent began */
     if (lock_handoff_blocker(store, &(struct migrating_set){.id = intent->id}))
-        rename->abort_error = -EXDEV;
+        abort_cross_shard(rename, "a client without a resumable session has a lock");
+    if (store->runtime.has_old_replica && is_tree(migrator, intent)) /* it has connected since */
+        abort_cross_shard(rename, RENAME_TREE_OLD_REPLICA);
     if (!migrator->host->is_durable(migrator->host->user, rename->index) || rename->recalls)
         return false;
     if (exporter && export_progress(exporter).acknowledged < rename->position)
         return false;
-    return store_end_grace_if_due(store) || !sessions_may_reclaim_lock(&store->state.sessions, intent->id);
+    return store_end_grace_if_due(store) || !lock_handoff_awaits_reclaim(store, intent->id);
 }
 
 /* Returns the number of bytes encoded. */

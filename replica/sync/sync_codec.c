@@ -13,9 +13,10 @@ int sync_request_encode(struct buf *out, const struct sync_request *sync_request
                             sync_request->is_sub);
     if (rc == 0)
         rc = peer_codec_put_bytes(out, bytes_of(sync_request->address));
-    return rc < 0 ? rc
-                  : PEER_CODEC_PUT(out, sync_request->priority, sync_request->accepts_parts,
-                                   sync_request->committed.epoch, sync_request->committed.index);
+    return rc < 0
+               ? rc
+               : PEER_CODEC_PUT(out, sync_request->priority, sync_request->accepts_parts, sync_request->committed.epoch,
+                                sync_request->committed.index, sync_request->renames_trees);
 }
 
 int sync_request_decode(struct bytes bytes, struct sync_request *ret_request)
@@ -35,6 +36,7 @@ int sync_request_decode(struct bytes bytes, struct sync_request *ret_request)
     ret_request->accepts_parts = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     if (peer_codec_has_more(&decode))
         ret_request->committed = log_position_decode(&decode);
+    ret_request->renames_trees = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     decode.bad |= !ret_request->node || !ret_request->incarnation;
     return peer_codec_end(&decode);
 }

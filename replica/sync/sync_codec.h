@@ -22,6 +22,7 @@ struct sync_request {
     uint32_t priority;             /* see struct member_status */
     bool accepts_parts;            /* the replica can assemble a large record from parts; older versions cannot */
     struct log_position committed; /* see struct shard_file */
+    bool renames_trees;            /* once promoted, it can complete the rename of a directory between shards */
 };
 
 enum sync_mode {

@@ -59,6 +59,17 @@ void store_remove_info_source(struct store *store, struct store_info_source *sou
         *at = source->next;
 }
 
+bool store_sends_dir_below(const struct store *store, const struct inode *dir)
+{
+    const struct slot_ownership *ownership = &store->state.ownership;
+    for (uint32_t i = 0; inode_is_dir(dir) && i < ownership->intent_count; i++) {
+        const struct inode *top = tree_find(store->state.tree, ownership->intents[i].id);
+        if (top && inode_is_dir(top) && inode_is_within(top, dir))
+            return true;
+    }
+    return false;
+}
+
 bool store_may_remove(const struct store *store, const struct inode *inode)
 {
     const struct slot_ownership *ownership = &store->state.ownership;
@@ -66,7 +77,7 @@ bool store_may_remove(const struct store *store, const struct inode *inode)
         return true;
     int slot = tree_inode_slot(store->state.tree, inode);
     return (slot < 0 || slot_set_has(&ownership->open, (unsigned)slot)) &&
-           !slot_ownership_intent_for(ownership, inode->id);
+           !slot_ownership_intent_covering(ownership, inode) && !store_sends_dir_below(store, inode);
 }
 
 bool store_is_pinned(const struct store *store, const struct inode *inode)
@@ -79,9 +90,9 @@ bool store_is_pinned(const struct store *store, const struct inode *inode)
 
 bool store_is_migrating(const struct store *store, const struct migrating_set *migrating, uint64_t id)
 {
-    if (!migrating->slots)
-        return id == migrating->id;
     const struct inode *inode = tree_find(store->state.tree, id);
+    if (!migrating->slots)
+        return id == migrating->id || inode_is_within(inode, tree_find(store->state.tree, migrating->id));
     int slot = id == ROOT_ID ? 0 : inode ? tree_inode_slot(store->state.tree, inode) : -1;
     return slot >= 0 && slot_set_has(migrating->slots, (unsigned)slot);
 }

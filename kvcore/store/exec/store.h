@@ -312,6 +312,8 @@ static inline bool store_is_reaping(const struct store *store) { return store->r
 bool store_may_remove(const struct store *store, const struct inode *inode);
 /* Returns whether the inode is a directory below the root that is spread or has a pin, and so must keep its key. */
 bool store_is_pinned(const struct store *store, const struct inode *inode);
+/* Returns whether this directory, or one below it, is being renamed to another shard. */
+bool store_sends_dir_below(const struct store *store, const struct inode *dir);
 /* Returns whether the inode is in the migrating set. The root counts as slot 0. */
 bool store_is_migrating(const struct store *store, const struct migrating_set *migrating, uint64_t id);
 

@@ -12,6 +12,13 @@
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/topology/peer_codec.h"
 
+/* Iterates over the names below the inode `id`, starting with a `name` of NULL. Returns NULL at the end. */
+static const struct dentry *next_below(const struct store *store, uint64_t id, const struct dentry *name)
+{
+    const struct inode *top = tree_find(store->state.tree, id);
+    return top && inode_is_dir(top) ? tree_next_in_subtree(top, name ? name : inode_dir_dentry(top)) : NULL;
+}
+
 /* --- leases --- */
 
 struct recall_filter {
@@ -32,7 +39,6 @@ static bool is_recalled(void *user, uint64_t id)
 int lock_handoff_recall_leases(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait)
 {
     struct recall_filter filter = {store, migrating};
-    struct write_set changed = {.bounded = !migrating->slots};
     struct coherence *coherence = store->coherence;
     if (!coherence)
         return 0;
@@ -41,6 +47,8 @@ int lock_handoff_recall_leases(struct store *store, const struct migrating_set *
         return rc;
     const struct inode *inode = migrating->slots ? NULL : tree_find(store->state.tree, migrating->id);
     const struct dentry *name = inode ? inode_first_dentry(inode) : NULL;
+    bool is_dir = inode && inode_is_dir(inode);
+    struct write_set changed = {.bounded = !migrating->slots && !is_dir};
     struct effect unlink = {
         .kind = EFFECT_UNLINK, .dir = name ? name->dir->id : migrating->id, .ret_other = migrating->id};
     if (migrating->slots) {
@@ -50,6 +58,10 @@ int lock_handoff_recall_leases(struct store *store, const struct migrating_set *
         write_set_add_effect(&changed, &unlink);
         coherence_recall_effect(coherence, store->state.tree, NULL, &unlink);
     }
+    if (is_dir)
+        leases_recall_inode(&coherence->leases, inode->id);
+    for (name = NULL; is_dir && (name = next_below(store, inode->id, name));)
+        leases_recall_inode(&coherence->leases, dentry_inode(name)->id);
     coherence_await_all(coherence);
     struct wait *wait = coherence_end_replay(coherence, &changed);
     if (wait)
@@ -83,10 +95,30 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     return scan->rc == 0;
 }
 
+static void scan_locks(struct lock_scan *scan)
+{
+    const struct migrating_set *migrating = scan->migrating;
+    const struct locks *locks = &scan->store->locks;
+    const struct dentry *name = NULL;
+    locks_each(locks, migrating->slots ? 0 : migrating->id, on_lock, scan);
+    while (!migrating->slots && scan->rc == 0 && (name = next_below(scan->store, migrating->id, name)))
+        if (name == inode_first_dentry(dentry_inode(name)))
+            locks_each(locks, dentry_inode(name)->id, on_lock, scan);
+}
+
+bool lock_handoff_awaits_reclaim(const struct store *store, uint64_t id)
+{
+    const struct sessions *sessions = &store->state.sessions;
+    bool awaits = sessions_may_reclaim_lock(sessions, id);
+    for (const struct dentry *name = NULL; !awaits && (name = next_below(store, id, name));)
+        awaits = sessions_may_reclaim_lock(sessions, dentry_inode(name)->id);
+    return awaits;
+}
+
 const struct session *lock_handoff_blocker(const struct store *store, const struct migrating_set *migrating)
 {
     struct lock_scan scan = {.store = store, .migrating = migrating};
-    locks_each(&store->locks, migrating->slots ? 0 : migrating->id, on_lock, &scan);
+    scan_locks(&scan);
     return scan.blocker;
 }
 
@@ -113,7 +145,7 @@ int lock_handoff_encode(struct buf *out, const struct store *store, const struct
             scan.rc = peer_codec_put_bytes(out, bytes_of(session->client));
     }
     if (scan.rc == 0)
-        locks_each(&store->locks, migrating->slots ? 0 : migrating->id, on_lock, &scan);
+        scan_locks(&scan);
     return scan.rc;
 }
 

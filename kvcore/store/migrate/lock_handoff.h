@@ -18,6 +18,9 @@
  * over. */
 const struct session *lock_handoff_blocker(const struct store *store, const struct migrating_set *migrating);
 
+/* Returns whether a session may still reclaim a lock on the inode, or on one below it, after a failover. */
+bool lock_handoff_awaits_reclaim(const struct store *store, uint64_t id);
+
 /* Recalls all leases on the migrating inodes. *ret_wait must be NULL before the call, and is non-NULL until every
  * client has dropped its cached copies; wait_disown_all ends the wait early. Returns -ENOMEM on failure. */
 int lock_handoff_recall_leases(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait);

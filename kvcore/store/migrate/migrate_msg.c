@@ -16,8 +16,13 @@ int migrate_request_encode(struct buf *out, const struct migrate_request *msg)
     if (rc == 0)
         rc = peer_codec_put_bytes(out, msg->handoff);
     if (rc == 0)
+        rc = peer_codec_put_bytes(out, msg->is_tree ? (struct bytes){0} : msg->effects);
+    if (rc == 0 && (msg->user.len || msg->is_tree))
+        rc = peer_codec_put_bytes(out, msg->user);
+    /* An older target ignores these fields, and rejects the rename with -EPROTO because it finds no effects. */
+    if (rc == 0 && msg->is_tree)
         rc = peer_codec_put_bytes(out, msg->effects);
-    return rc == 0 && msg->user.len ? peer_codec_put_bytes(out, msg->user) : rc;
+    return rc == 0 && msg->is_tree ? peer_codec_put_bytes(out, msg->old_key) : rc;
 }
 
 int migrate_request_decode(struct bytes bytes, struct migrate_request *ret_msg)
@@ -43,6 +48,11 @@ int migrate_request_decode(struct bytes bytes, struct migrate_request *ret_msg)
     msg.effects = decode_bytes(&decode);
     if (peer_codec_has_more(&decode))
         msg.user = decode_bytes(&decode);
+    msg.is_tree = peer_codec_has_more(&decode);
+    if (msg.is_tree) {
+        msg.effects = decode_bytes(&decode);
+        msg.old_key = decode_bytes(&decode);
+    }
     if (!decode.bad)
         *ret_msg = msg;
     return peer_codec_end(&decode);

@@ -37,6 +37,8 @@ struct migrate_request {
     struct bytes user; /* the user who needs permission for `target`; empty if no check is needed */
     bool noreplace;
     int64_t expires_ns;
+    bool is_tree;         /* `effects` create a directory with its contents (rename_tree.h) */
+    struct bytes old_key; /* with is_tree: the directory's key at the source; empty if it is too long */
 };
 
 enum migrate_status {
@@ -52,7 +54,7 @@ struct migrate_reply {
     enum migrate_status status;
     uint64_t position; /* stream bytes that the target has received */
     int error;         /* with REJECTED */
-    struct bytes text; /* with RETRY and REJECTED: the reason; may be empty */
+    struct bytes text; /* with RETRY and REJECTED: the reason; with OK: a directory's new key; may be empty */
     struct bytes map;  /* the target's slot map, if it is newer than the sender's */
 };
 

@@ -6,6 +6,7 @@
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/purge.h"
+#include "kvcore/store/migrate/rename_tree.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/state/export.h"
@@ -14,7 +15,7 @@
 #include <stdio.h>
 
 /* The first piece is small, because the target may reject the name. */
-enum { FIRST_PIECE_BYTES = 64 << 10, PIECE_BYTES = 512 << 10 };
+enum { FIRST_PIECE_BYTES = 64 << 10 };
 
 /* The result of a finished rename, for its parked request. */
 struct rename_result {
@@ -28,12 +29,19 @@ struct rename_result {
 
 static int reject_cross_shard(struct exec *exec, const char *what)
 {
-    return kv_reply_fail(exec->reply, -EXDEV,
-                         "%s: the two names are on different shards, and %s; copy it, or give both names one {tag}",
-                         kv_op_info(exec->request->op)->name, what);
+    return kv_reply_fail(exec->reply, -EXDEV, "%s: " RENAME_EXDEV_FORMAT, kv_op_info(exec->request->op)->name, what);
 }
 
-static int check_file(struct exec *exec, const struct lookup_result *from)
+static const char *file_blocker(const struct exec *exec, const struct inode *file)
+{
+    if (inode_nlink(file) != (exec->request->op == KV_OP_LINK ? 0 : 1))
+        return "all names of a file must be on one shard";
+    if (lock_handoff_blocker(exec->store, &(struct migrating_set){.id = file->id}))
+        return "a client without a resumable session has a lock on the file";
+    return NULL;
+}
+
+static int check_source(struct exec *exec, const struct lookup_result *from)
 {
     const struct kv_request *request = exec->request;
     const struct inode *inode = from->inode;
@@ -45,14 +53,15 @@ static int check_file(struct exec *exec, const struct lookup_result *from)
     if (request->target.kind == KV_REF_ID ||
         (request->options & KV_OPT_EXCHANGE && request->options & KV_OPT_NOREPLACE))
         return is_link ? -EEXIST : -EINVAL;
-    if (inode_is_dir(inode))
-        return is_link ? -EPERM : reject_cross_shard(exec, "a directory cannot move between shards");
+    if (inode_is_dir(inode) && is_link)
+        return -EPERM;
+    if (store_is_pinned(exec->store, inode))
+        return exec_reject_pinned(exec, inode);
     if (request->options & KV_OPT_EXCHANGE)
         return reject_cross_shard(exec, "they cannot be exchanged");
-    if (inode_nlink(inode) != (is_link ? 0 : 1))
-        return reject_cross_shard(exec, "all names of a file must be on one shard");
-    if (lock_handoff_blocker(exec->store, &(struct migrating_set){.id = inode->id}))
-        return reject_cross_shard(exec, "a client without a resumable session has a lock on the file");
+    const char *blocker = inode_is_dir(inode) ? rename_tree_blocker(exec, inode) : file_blocker(exec, inode);
+    if (blocker)
+        return reject_cross_shard(exec, blocker);
     return request->target.kind == KV_REF_KEY ? key_check(request->target.name, NULL)
                                               : name_check(request->target.name, NULL);
 }
@@ -94,7 +103,7 @@ int rename_source_start(struct exec *exec, uint32_t to)
     if (rc == 0)
         rc = exec_lookup(exec, &request->inode, false, &from);
     if (rc == 0)
-        rc = check_file(exec, &from);
+        rc = check_source(exec, &from);
     if (rc < 0 || must_wait(store, from.inode))
         return rc;
     struct rename_intent intent = {.number = next_number(store, exec->index),
@@ -106,8 +115,8 @@ int rename_source_start(struct exec *exec, uint32_t to)
                                    .wants_post_op_attrs = kv_op_has_post_op(request->op, request->options),
                                    .session = exec->session->resumable ? exec->session->id : 0,
                                    .message = exec->session->message};
-    bool is_readable =
-        inode_stored_bytes(from.inode) > FIRST_PIECE_BYTES && exec_expires_ns(exec, from.inode) == INT64_MAX;
+    bool is_readable = !inode_is_dir(from.inode) && inode_stored_bytes(from.inode) > FIRST_PIECE_BYTES &&
+                       exec_expires_ns(exec, from.inode) == INT64_MAX;
     if (exec->user)
         strcpy(intent.user, exec->user->name);
     intent.low_water = low_water_of(&store->state.ownership, &intent);
@@ -143,18 +152,29 @@ static int pack_piece(const struct inode *inode, uint64_t position, struct buf *
     if (rc <= 0)
         return rc;
     while ((rc = inode_stream_put_bytes(bytes, inode, &at, inode_size(inode))) == 0 &&
-           bytes->len < (position ? PIECE_BYTES : FIRST_PIECE_BYTES))
+           bytes->len < (position ? CROSS_RENAME_PIECE_BYTES : FIRST_PIECE_BYTES))
         continue;
     *ret_next = rc == 0 && at < inode_size(inode) ? at + 1 : 0;
     return rc < 0 ? rc : 0;
+}
+
+static int append_key(struct buf *out, const struct inode *inode)
+{
+    char key[KEY_BYTES_MAX];
+    int len = tree_key_of(inode, key);
+    return len < 0 ? 0 : buf_append(out, key, (size_t)len);
 }
 
 int rename_source_pack(const struct store *store, const struct rename_intent *intent, uint64_t position,
                        struct buf *bytes, struct migrate_request *msg)
 {
     const struct inode *inode = position == MIGRATE_POSITION_QUERY ? NULL : tree_find(store->state.tree, intent->id);
-    int rc = inode ? pack_piece(inode, position, bytes, &msg->next) : 0;
+    msg->is_tree = inode && inode_is_dir(inode);
+    int rc = msg->is_tree ? rename_tree_pack(bytes, inode) : inode ? pack_piece(inode, position, bytes, &msg->next) : 0;
     size_t effects_len = bytes->len;
+    if (rc == 0 && msg->is_tree)
+        rc = append_key(bytes, inode);
+    size_t key_end = bytes->len;
     if (rc == 0 && inode && !msg->next)
         rc = lock_handoff_encode(bytes, store, &(struct migrating_set){.id = intent->id});
     if (rc < 0)
@@ -169,7 +189,8 @@ int rename_source_pack(const struct store *store, const struct rename_intent *in
     msg->noreplace = intent->noreplace;
     msg->expires_ns = inode ? inode_expires_ns(inode) : INT64_MAX;
     msg->effects = bytes_make(bytes->data, effects_len);
-    msg->handoff = bytes->len ? bytes_make(bytes->data + effects_len, bytes->len - effects_len) : msg->effects;
+    msg->old_key = bytes->len ? bytes_make(bytes->data + effects_len, key_end - effects_len) : msg->effects;
+    msg->handoff = bytes->len ? bytes_make(bytes->data + key_end, bytes->len - key_end) : msg->effects;
     return 0;
 }
 
@@ -220,14 +241,26 @@ static bool reserve_reply(struct store *store, const struct rename_intent *inten
     return session_reserve_reply(sessions, resumable, intent->message) == 0;
 }
 
-static int remove_source_file(struct exec *exec, const struct rename_intent *intent, struct rename_result *result)
+static int remove_source(struct exec *exec, const struct rename_intent *intent, struct bytes new_key,
+                         struct rename_result *result)
 {
     const struct inode *inode = tree_find(exec->tree, intent->id);
     if (!inode)
         return 0;
     exec_fill_attr(exec, inode, &result->attr);
     result->attr.nlink = 1;
-    return exec_discard_inode(exec, intent->id, inode_first_dentry(inode), 0);
+    int rc = inode_is_dir(inode) ? rename_tree_log_other_key(exec, new_key) : 0;
+    if (rc == 0 && inode_is_dir(inode))
+        rc = rename_tree_discard_contents(exec, inode);
+    return rc < 0 ? rc : exec_discard_inode(exec, intent->id, inode_first_dentry(inode), 0);
+}
+
+static bool has_space_to_finish(struct store *store, const struct rename_intent *intent, int error)
+{
+    const struct inode *inode = error ? NULL : tree_find(store->state.tree, intent->id);
+    bool is_dir = inode && inode_is_dir(inode);
+    return store_has_log_space(store, is_dir ? KEY_BYTES_MAX + rename_tree_count(inode) * RECORD_NAME_BYTES
+                                             : RECORD_NAME_BYTES);
 }
 
 int rename_source_finish(struct store *store, uint64_t number, int error, struct bytes text)
@@ -236,7 +269,7 @@ int rename_source_finish(struct store *store, uint64_t number, int error, struct
     struct rename_result result = {
         .session = intent.session ? intent.session : intent.caller, .message = intent.message, .error = error};
     struct buf record = {0};
-    int rc = store_has_log_space(store, RECORD_NAME_BYTES) ? slot_ownership_put_intent_end(&record, number) : -ENOSPC;
+    int rc = has_space_to_finish(store, &intent, error) ? slot_ownership_put_intent_end(&record, number) : -ENOSPC;
     if (rc == 0)
         rc = buf_reserve(&store->runtime.rename_results, sizeof result);
     bool caches_reply = rc == 0 && !error && reserve_reply(store, &intent);
@@ -245,7 +278,7 @@ int rename_source_finish(struct store *store, uint64_t number, int error, struct
     if (caches_reply)
         store->session_entry = (struct session_entry){.session = intent.session, .message = intent.message};
     if (rc == 0 && !error)
-        rc = remove_source_file(&exec, &intent, &result);
+        rc = remove_source(&exec, &intent, text, &result);
     rc = exec_apply_ownership(&exec, rc, &record);
     if (rc == 0 && caches_reply)
         cache_reply(&exec, &intent, &result);

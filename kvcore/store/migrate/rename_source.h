@@ -1,6 +1,6 @@
-/* The source side of a cross-shard rename, which moves one file to another shard atomically. The same protocol links a
- * file created with O_TMPFILE. Does no I/O: replica/migrate/migrator.h sends the messages, and rename_target.c receives
- * them.
+/* The source side of a cross-shard rename, which moves one file to another shard atomically. The same protocol moves a
+ * small directory (rename_tree.h), and links a file created with O_TMPFILE. Does no I/O: replica/migrate/migrator.h
+ * sends the messages, and rename_target.c receives them.
  *
  *   source                                               target
  *   logs an intent; requests for the file now wait
@@ -34,6 +34,8 @@
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/migrate/migrate_msg.h"
 
+#define RENAME_EXDEV_FORMAT "the two names are on different shards, and %s; copy it, or give both names one {tag}"
+
 /* --- for slot_check.c --- */
 
 /* Logs an intent for the current rename or link, or does nothing if the rename cannot start yet. In both cases the
@@ -65,8 +67,9 @@ int rename_source_pack(const struct store *store, const struct rename_intent *in
 /* Makes reads of the file wait too. The last piece may be sent once the leases are recalled. */
 void rename_source_block_reads(struct store *store, uint64_t number);
 
-/* Ends an intent with the target's decision; `error` is 0 if the target has the file. After KV_MOVED or KV_BUSY the
- * request starts over. Returns -ENOSPC or -ENOMEM on failure, leaving the intent open. */
+/* Ends an intent with the target's decision; `error` is 0 if the target has the file, and `text` is that of its
+ * reply. After KV_MOVED or KV_BUSY the request starts over. Returns -ENOSPC or -ENOMEM on failure, leaving the intent
+ * open. */
 int rename_source_finish(struct store *store, uint64_t number, int error, struct bytes text);
 
 #endif

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/rename_source.h"
+#include "kvcore/store/migrate/rename_tree.h"
 #include "kvcore/store/state/effective_perm.h"
 
 enum { PASSES = 0, PARKS = 1 }; /* or a negative error */
@@ -142,15 +143,6 @@ static bool is_lock_reclaim(const struct exec *exec)
     return exec->request->op == KV_OP_LOCK && exec->session->resumable && exec->session->resumable->awaiting_reclaim;
 }
 
-static bool is_within(const struct inode *dir, const struct inode *above)
-{
-    while (dir && dir != above) {
-        const struct dentry *name = inode_first_dentry(dir);
-        dir = name ? name->dir : NULL;
-    }
-    return dir;
-}
-
 /* Returns whether the reference may mean this name, whose directory has expired. The directory may have lost its key,
  * so only the last component is compared. */
 static bool may_be_expired_name(struct exec *exec, const struct kv_ref *ref, const struct dentry *name)
@@ -164,7 +156,13 @@ static bool may_be_expired_name(struct exec *exec, const struct kv_ref *ref, con
            exec_is_dir_removed(exec, name->dir);
 }
 
-/* Returns whether the request touches a file in a cross-shard rename. */
+static bool may_set_expiry(const struct kv_request *request)
+{
+    return request->op == KV_OP_EXPIRE ||
+           (request->op == KV_OP_SETXATTR && bytes_equal(request->name, bytes_of(XATTR_TTL)));
+}
+
+/* Returns whether the request touches a file or directory in a cross-shard rename. */
 static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
 {
     const struct slot_ownership *ownership = ownership_of(exec);
@@ -176,9 +174,11 @@ static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
     int rc = exec_lookup(exec, ref, follows, &lookup);
     exec->reply->error = 0;
     const struct inode *inode = rc < 0 ? NULL : lookup.inode ? lookup.inode : lookup.expired;
-    bool is_indirect =
-        ref->kind == KV_REF_KEY &&
-        (rc < 0 || (lookup.name.data >= lookup.path && lookup.name.data < lookup.path + sizeof lookup.path));
+    bool is_indirect = ref->kind == KV_REF_KEY && (rc < 0 || lookup_followed_symlink(&lookup));
+    if (rename_tree_covers(exec, ref, rc, &lookup))
+        return true;
+    if (inode && may_set_expiry(exec->request) && store_sends_dir_below(exec->store, inode))
+        return true; /* the directory must not expire in transit */
     for (uint32_t i = 0; i < ownership->intent_count; i++) {
         if (only_reads && rename_source_is_readable(exec->store, &ownership->intents[i]))
             continue;
@@ -190,7 +190,7 @@ static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
             return true;
         if (name && (rc < 0 || !lookup.inode) && may_be_expired_name(exec, ref, name))
             return true;
-        if (name && op == KV_OP_RENAME && is_within(name->dir, inode)) /* the file's old key must not change */
+        if (name && op == KV_OP_RENAME && inode_is_within(name->dir, inode)) /* the file's old key must not change */
             return true;
         /* the path may have led through the file */
         if (name && is_indirect && (S_ISLNK(file->mode) || rc == -ENOTDIR))
@@ -380,8 +380,8 @@ static int check_tmpfile(struct exec *exec)
                : kv_reply_fail(exec->reply, -ENOENT, "tmpfile: the directory has been removed");
 }
 
-/* Returns whether the request would join a migrating slot and one that stays. Renaming a file with a single name is
- * allowed. */
+/* Returns whether the request would join a migrating slot and one that stays. Renaming a file with a single name,
+ * or a small directory, is allowed. */
 static bool crosses_migration(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -398,8 +398,8 @@ static bool crosses_migration(struct exec *exec)
         slot_set_has(&ownership->migration->slots, (unsigned)from_slot) ==
             slot_set_has(&ownership->migration->slots, (unsigned)to_slot))
         return false;
-    return request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE || inode_is_dir(from.inode) ||
-           inode_nlink(from.inode) > 1;
+    return request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE ||
+           (inode_is_dir(from.inode) ? !rename_tree_is_separable(from.inode) : inode_nlink(from.inode) > 1);
 }
 
 /* Returns the shard of a target that is not here, or 0 if it is unknown. */

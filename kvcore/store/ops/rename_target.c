@@ -1,8 +1,10 @@
 /* The target side of a cross-shard rename. rename_source.h describes the protocol. */
 #include "kvcore/base/error.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/migrate_msg.h"
+#include "kvcore/store/migrate/rename_tree.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/migrate_target.h"
@@ -11,7 +13,7 @@
 
 enum { STALLED_MS = 30000 }; /* a large file is rejected after this long without a piece */
 
-/* Two renames that target each other's files would deadlock, so only the one from the lower-numbered shard waits. */
+/* Two renames that target each other's inodes would deadlock, so only the one from the lower-numbered shard waits. */
 static int resolve_conflict(const struct migrate_request *msg, struct migrate_reply *reply)
 {
     return msg->from < msg->to ? migrate_target_retry(reply, "the new name is itself being renamed to another shard")
@@ -27,6 +29,31 @@ static int lookup_target(struct exec *exec, const struct migrate_request *msg, s
     return rc < 0 ? rc : exec_lookup(exec, &msg->target, false, ret_lookup);
 }
 
+/* Returns whether a file or directory is being renamed out of this directory, which may thereby become empty. */
+static bool is_losing_entry(const struct exec *exec, const struct inode *dir)
+{
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    for (uint32_t i = 0; i < ownership->intent_count; i++) {
+        const struct inode *inode = tree_find(exec->tree, ownership->intents[i].id);
+        const struct dentry *name = inode ? inode_first_dentry(inode) : NULL;
+        if (name && name->dir == dir)
+            return true;
+    }
+    return false;
+}
+
+/* Checks the rules of rename(2) for an inode that has the new name. */
+static int check_replaced(struct exec *exec, const struct migrate_request *msg, const struct inode *old)
+{
+    if (msg->noreplace)
+        return -EEXIST;
+    if (inode_is_dir(old) != msg->is_tree)
+        return msg->is_tree ? -ENOTDIR : -EISDIR;
+    if (store_is_pinned(exec->store, old))
+        return exec_reject_pinned(exec, old);
+    return msg->is_tree && dir_count(inode_dir(old)) ? exec_check_children_expired(exec, old) : 0;
+}
+
 /* Checks that the file may have the new name. Returns 0, MIGRATE_RETRY, MIGRATE_EVICTED (check again), or the error
  * with which to reject the rename. */
 static int check_target(struct exec *exec, const struct migrate_request *msg, uint64_t id, struct lookup_result *lookup,
@@ -38,19 +65,22 @@ static int check_target(struct exec *exec, const struct migrate_request *msg, ui
         return slot < 0 ? -ESTALE : KV_MOVED;
     if (access == SLOT_WAITING)
         return migrate_target_retry(reply, "the slot of the new name is migrating");
-    if (msg->position == 0 && tree_find(exec->tree, id))
+    if (msg->position == 0 && (tree_find(exec->tree, id) || rename_tree_has_copy(exec->tree, msg)))
         return migrate_target_retry(reply, "the target has not yet removed its earlier copy of the file");
     int rc = lookup_target(exec, msg, lookup);
+    if (rename_tree_covers(exec, &msg->target, rc, lookup)) {
+        exec->reply->error = 0;
+        return resolve_conflict(msg, reply);
+    }
     if (rc < 0)
         return rc == KV_DETOUR ? -EXDEV : rc;
     const struct inode *old = lookup->inode ? lookup->inode : lookup->expired;
-    if (old && slot_ownership_intent_for(&exec->store->state.ownership, old->id))
+    if (old && (slot_ownership_intent_for(&exec->store->state.ownership, old->id) ||
+                (msg->is_tree && is_losing_entry(exec, old))))
         return resolve_conflict(msg, reply);
     if (!lookup->dir)
         return -EINVAL;
-    if (lookup->inode && (msg->noreplace || inode_is_dir(lookup->inode)))
-        return msg->noreplace ? -EEXIST : -EISDIR;
-    rc = exec_check_parent(lookup);
+    rc = lookup->inode ? check_replaced(exec, msg, lookup->inode) : exec_check_parent(lookup);
     if (rc == 0)
         rc = exec_check_key(exec, lookup);
     return rc < 0 ? rc : migrate_target_admit(exec, msg);
@@ -102,7 +132,8 @@ static int log_commit(struct exec *exec, const struct migrate_request *msg, int 
         &record);
 }
 
-static int install(struct exec *exec, const struct migrate_request *msg, uint64_t id, struct lookup_result *lookup)
+/* Takes over the sessions and locks, and starts the record that installs the inodes. */
+static int begin_install(struct exec *exec, const struct migrate_request *msg)
 {
     struct buf record = {0};
     int rc = lock_handoff_receive(exec->store, msg->handoff);
@@ -112,6 +143,26 @@ static int install(struct exec *exec, const struct migrate_request *msg, uint64_
                                   slot_ownership_put_stage(&record, exec->store->state.ownership.stage,
                                                            migrate_target_version_offset(exec, msg)),
                                   &record);
+    return rc;
+}
+
+static int install_tree(struct exec *exec, const struct migrate_request *msg, struct lookup_result *lookup)
+{
+    int rc = begin_install(exec, msg);
+    if (rc == 0) /* importing sessions may have released inodes, so look up again */
+        rc = lookup_target(exec, msg, lookup);
+    if (rc == 0) /* time has passed, too */
+        rc = lookup->inode ? check_replaced(exec, msg, lookup->inode) : exec_check_parent(lookup);
+    if (rc == 0)
+        rc = rename_tree_install(exec, msg, lookup);
+    if (rc < 0)
+        rename_tree_drop_locks(exec->store, msg);
+    return rc;
+}
+
+static int install_file(struct exec *exec, const struct migrate_request *msg, uint64_t id, struct lookup_result *lookup)
+{
+    int rc = begin_install(exec, msg);
     if (rc == 0)
         rc = unpack(exec, msg, id);
     if (rc == 0) /* importing sessions may have released inodes, so look up again */
@@ -235,7 +286,8 @@ static int decide(struct exec *exec, const struct migrate_request *msg, struct m
         return 0;
     if (!msg->id)
         return msg->position == MIGRATE_POSITION_QUERY ? KV_BUSY : -ENOENT;
-    if ((incoming && incoming->id != msg->id) || (msg->position == 0 && msg->effects.len == 0))
+    if ((incoming && incoming->id != msg->id) || (msg->position == 0 && msg->effects.len == 0) ||
+        (msg->is_tree && (incoming || msg->position || msg->next)))
         return -EPROTO;
     uint64_t position = position_of(exec, msg);
     if (msg->position != position)
@@ -245,7 +297,19 @@ static int decide(struct exec *exec, const struct migrate_request *msg, struct m
         rc = check_target(exec, msg, msg->id, &lookup, reply);
     if (rc != 0)
         return rc;
-    return msg->next ? receive_piece(exec, msg, reply) : install(exec, msg, msg->id, &lookup);
+    if (msg->is_tree)
+        return install_tree(exec, msg, &lookup);
+    return msg->next ? receive_piece(exec, msg, reply) : install_file(exec, msg, msg->id, &lookup);
+}
+
+/* Returns the key of a received directory, in scratch memory, or an empty string if it has none any more. */
+static struct bytes new_key_of(struct exec *exec, const struct migrate_request *msg)
+{
+    const struct inode *top = tree_find(exec->tree, msg->id);
+    struct buf *scratch = &exec->store->scratch[0];
+    scratch->len = 0;
+    int len = top && buf_reserve(scratch, KEY_BYTES_MAX) == 0 ? tree_key_of(top, scratch->data) : 0;
+    return len > 0 ? bytes_make(scratch->data, (size_t)len) : (struct bytes){0};
 }
 
 int rename_target_receive(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *ret_reply)
@@ -266,6 +330,8 @@ int rename_target_receive(struct exec *exec, const struct migrate_request *msg, 
     if (error) {
         ret_reply->text = migrate_target_reason(exec, error);
         drop_pieces(exec, slot_ownership_incoming(ownership, msg->from, msg->number));
+    } else if (msg->is_tree) {
+        ret_reply->text = new_key_of(exec, msg);
     }
     if (msg->next) /* this reply does not wait for the disk, so the source must not act on it */
         (void)request_more(ret_reply, MIGRATE_POSITION_QUERY);

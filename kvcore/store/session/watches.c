@@ -75,6 +75,19 @@ static bool is_visible(const struct user *user, struct bytes key, bool is_dir)
     return permissions_for_key(&user->permissions, key) >= (is_dir ? PERM_TRAVERSE : PERM_READ);
 }
 
+/* A client watches all shards. The target reports a directory's rename between shards to those who watch the new name,
+ * so that it precedes all later events below that name. The source reports it to the others. */
+static bool is_reported_here(const struct watch_query *query, const struct history_event *event)
+{
+    const struct user *user = query->session->non_admin;
+    struct history_event arrival = *event;
+    if (event->side == HISTORY_LOCAL)
+        return true;
+    arrival.key = event->to;
+    bool watches_new_name = (!user || is_visible(user, event->to, true)) && is_watched(query, &arrival);
+    return watches_new_name == (event->side == HISTORY_TARGET);
+}
+
 /* Returns whether the event matches the query, and stores it in *ret_visible as the user may see it. A rename with one
  * hidden name appears as the creation or removal of the other name. */
 static bool filter_event(const struct watch_query *query, const struct history_event *event,
@@ -82,6 +95,8 @@ static bool filter_event(const struct watch_query *query, const struct history_e
 {
     const struct user *user = query->session->non_admin;
     *ret_visible = *event;
+    if (!is_reported_here(query, event))
+        return false;
     if (!user)
         return is_watched(query, event);
     bool has_key = is_visible(user, event->key, event->dir);

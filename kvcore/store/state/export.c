@@ -166,7 +166,8 @@ void export_before(struct exporter *exporter, const struct effect *effect)
                                           effect->kind == EFFECT_LINK ||
                                           (effect->kind == EFFECT_CREATE && !(effect->flags & EFFECT_HOLD));
     exporter->from_inside = exporter->to_inside = exporter->replaces = false;
-    if (exporter->failure[0] || !has_name)
+    /* With EFFECT_MIGRATING, the inode is part of a cross-shard rename and is not in the stream. */
+    if (exporter->failure[0] || !has_name || effect->flags & EFFECT_MIGRATING)
         return;
     exporter->from_inside = prepare_name(exporter, effect->dir, effect->name, &is_at_target);
     if (effect->kind == EFFECT_RENAME)
@@ -202,9 +203,34 @@ static void unmark_if_outside(struct exporter *exporter, uint64_t id)
 /* Removes a name at the target, where the effect itself cannot be applied. */
 static void put_unlink(struct exporter *exporter, const struct effect *effect, uint64_t dir, struct bytes name)
 {
-    put(exporter,
-        &(struct effect){
-            .kind = EFFECT_UNLINK, .version = effect->version, .time_ns = effect->time_ns, .dir = dir, .name = name});
+    put(exporter, &(struct effect){.kind = inode_is_dir(effect->ret_inode) ? EFFECT_RMDIR : EFFECT_UNLINK,
+                                   .version = effect->version,
+                                   .time_ns = effect->time_ns,
+                                   .dir = dir,
+                                   .name = name});
+}
+
+static void withdraw_name(struct exporter *exporter, const struct dentry *name)
+{
+    const struct inode *inode = dentry_inode(name);
+    if (is_sent(exporter, inode->id))
+        put(exporter, &(struct effect){.kind = inode_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK,
+                                       .flags = EFFECT_QUIET,
+                                       .dir = name->dir->id,
+                                       .name = dentry_name(name)});
+}
+
+/* Removes everything below an inode at the target, each directory after its entries. No hard link leads outside. */
+static void withdraw_contents(struct exporter *exporter, const struct inode *top)
+{
+    const struct dentry *first = inode_is_dir(top) ? dir_next(inode_dir(top), NULL) : NULL;
+    for (const struct dentry *name = first, *next; name; name = next) {
+        next = tree_next_in_subtree(top, name);
+        for (; dentry_inode(name) != (next ? next->dir : top); name = inode_dir_dentry(name->dir))
+            withdraw_name(exporter, name);
+    }
+    for (const struct dentry *name = first; name; name = tree_next_in_subtree(top, name))
+        radix_remove(&exporter->sent, &exporter->mem, dentry_inode(name)->id);
 }
 
 static void forward_rename(struct exporter *exporter, const struct effect *effect)
@@ -212,6 +238,7 @@ static void forward_rename(struct exporter *exporter, const struct effect *effec
     if (exporter->from_inside && exporter->to_inside) {
         forward(exporter, effect);
     } else if (exporter->from_inside) {
+        withdraw_contents(exporter, effect->ret_inode);
         put_unlink(exporter, effect, effect->dir, effect->name);
         unmark_if_outside(exporter, effect->ret_inode->id);
     } else if (exporter->to_inside) {
@@ -275,7 +302,7 @@ static void forward_name_write(struct exporter *exporter, const struct effect *e
 
 void export_after(struct exporter *exporter, const struct effect *effect)
 {
-    if (exporter->failure[0])
+    if (exporter->failure[0] || effect->flags & EFFECT_MIGRATING)
         return;
     switch (effect->kind) {
     case EFFECT_RENAME:
@@ -304,13 +331,12 @@ void export_after(struct exporter *exporter, const struct effect *effect)
 
 void export_withdraw(struct exporter *exporter, uint64_t id)
 {
-    const struct inode *inode = radix_remove(&exporter->sent, &exporter->mem, id) ? find_inode(exporter, id) : NULL;
-    const struct dentry *name =
-        inode && tree_inode_slot(exporter->state->tree, inode) >= 0 ? inode_first_dentry(inode) : NULL;
-    if (name)
-        put(exporter,
-            &(struct effect){
-                .kind = EFFECT_UNLINK, .flags = EFFECT_QUIET, .dir = name->dir->id, .name = dentry_name(name)});
+    const struct inode *inode = is_sent(exporter, id) ? find_inode(exporter, id) : NULL;
+    if (inode && tree_inode_slot(exporter->state->tree, inode) >= 0) {
+        withdraw_contents(exporter, inode);
+        withdraw_name(exporter, inode_first_dentry(inode));
+    }
+    radix_remove(&exporter->sent, &exporter->mem, id);
 }
 
 void export_restore(struct exporter *exporter, uint64_t id)

@@ -37,8 +37,8 @@ void export_free(struct exporter *exporter);
 void export_before(struct exporter *exporter, const struct effect *effect);
 void export_after(struct exporter *exporter, const struct effect *effect);
 
-/* export_withdraw excludes a file from the migration when its cross-shard rename starts. export_restore includes it
- * again if the rename fails. */
+/* export_withdraw excludes a file or directory from the migration when its cross-shard rename starts. export_restore
+ * includes it again if the rename fails. */
 void export_withdraw(struct exporter *exporter, uint64_t id);
 void export_restore(struct exporter *exporter, uint64_t id);
 

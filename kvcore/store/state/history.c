@@ -21,7 +21,7 @@ struct event_header {
     uint64_t index;
     int64_t time_ns;
     uint16_t key_len, to_len;
-    uint8_t kind, dir;
+    uint8_t kind, dir, side;
 };
 
 static_assert(sizeof(struct history_block) == HISTORY_BLOCK_BYTES, "a block is a power of two");
@@ -110,9 +110,12 @@ static void append_event(struct history *history, const struct effect *effect, e
         return;
     }
     char *at = block->bytes + block->len;
+    enum history_side side = !history->other_key_len || kind != HISTORY_RENAME ? HISTORY_LOCAL
+                             : effect->kind == EFFECT_RMDIR                    ? HISTORY_SOURCE
+                                                                               : HISTORY_TARGET;
     /* Write the header in place. A temporary would be read back immediately, which stalls on all earlier stores. */
-    *(struct event_header *)(void *)at = (struct event_header){effect->version,  effect->time_ns, (uint16_t)key_len,
-                                                               (uint16_t)to.len, (uint8_t)kind,   dir};
+    *(struct event_header *)(void *)at = (struct event_header){
+        effect->version, effect->time_ns, (uint16_t)key_len, (uint16_t)to.len, (uint8_t)kind, dir, (uint8_t)side};
     at += sizeof(struct event_header);
     if (key->dir.len)
         memcpy(at, key->dir.data, key->dir.len);
@@ -144,8 +147,9 @@ static void record_name(struct history *history, const struct tree *tree, const 
                         enum history_kind kind, bool dir)
 {
     struct split_key key;
+    struct bytes to = {history->other_key, effect->kind == EFFECT_RMDIR ? history->other_key_len : 0};
     if (find_key(tree, tree_find(tree, effect->dir), effect->name, &key))
-        append_event(history, effect, kind, dir, &key, (struct bytes){0});
+        append_event(history, effect, to.len ? HISTORY_RENAME : kind, dir, &key, to);
 }
 
 /* Returns whether this request already has an event for the inode that implies this one: CREATE implies CHANGE, and
@@ -190,7 +194,8 @@ static void record_rename(struct history *history, const struct tree *tree, cons
         return;
     memcpy(mempcpy(history->to, key.dir.data, key.dir.len), key.name.data, key.name.len);
     struct bytes to = {history->to, key.dir.len + key.name.len};
-    if (find_key(tree, tree_find(tree, effect->dir), effect->name, &key))
+    key = (struct split_key){.name = {history->other_key, history->other_key_len}};
+    if (key.name.len || find_key(tree, tree_find(tree, effect->dir), effect->name, &key))
         append_event(history, effect, both ? HISTORY_EXCHANGE : HISTORY_RENAME, dir, &key, to);
 }
 
@@ -249,6 +254,13 @@ void history_record(struct history *history, const struct tree *tree, const stru
     }
 }
 
+void history_set_other_key(struct history *history, struct bytes key)
+{
+    history->other_key_len = key.len;
+    if (key.len)
+        memcpy(history->other_key, key.data, key.len);
+}
+
 void history_record_marker(struct history *history, const struct effect *effect, const struct history_marker *marker)
 {
     const struct split_key key = {.name = bytes_make((const char *)marker, sizeof *marker)};
@@ -262,7 +274,7 @@ void history_end(struct history *history, uint64_t index)
     if (!history->max || history->events_of_index > HISTORY_EVENTS_OF_INDEX_MAX ||
         history->bytes_of_index > HISTORY_BYTES_OF_INDEX_MAX)
         history->floor = index;
-    history->events_of_index = history->bytes_of_index = 0;
+    history->events_of_index = history->bytes_of_index = history->other_key_len = 0;
 }
 
 void history_skip(struct history *history, uint64_t after, uint64_t index)
@@ -330,7 +342,8 @@ int history_next(const struct history *history, struct history_cursor *cursor, s
     struct event_header header;
     cursor->at += read_header(block, cursor->at, &header);
     *ret_event = (struct history_event){header.index, header.time_ns,        header.kind,
-                                        header.dir,   {key, header.key_len}, {key + header.key_len, header.to_len}};
+                                        header.dir,   {key, header.key_len}, {key + header.key_len, header.to_len},
+                                        header.side};
     return 1;
 }
 

@@ -41,6 +41,9 @@ enum history_kind {
 #undef X
 };
 
+/* Both shards record the rename of a directory between them, and watches.c reports it from only one. */
+enum history_side { HISTORY_LOCAL, HISTORY_SOURCE, HISTORY_TARGET };
+
 struct history_event {
     uint64_t index;
     int64_t time_ns;
@@ -48,6 +51,7 @@ struct history_event {
     bool dir; /* the key names a directory */
     struct bytes key;
     struct bytes to; /* empty except for RENAME and EXCHANGE */
+    enum history_side side;
 };
 
 struct history_marker {
@@ -80,6 +84,8 @@ struct history {
     uint64_t last_id; /* inode of the last event; last_kind is that event's kind */
     enum history_kind last_kind;
     char to[KEY_BYTES_MAX + 1];
+    char other_key[KEY_BYTES_MAX]; /* see history_set_other_key */
+    size_t other_key_len;
 };
 
 /* A reader's position, between two events. */
@@ -98,6 +104,9 @@ void history_close(struct history *history);
 /* Records the events of an effect that was just applied to the tree. If memory runs out, all events up to the effect's
  * index count as discarded. */
 void history_record(struct history *history, const struct tree *tree, const struct effect *effect);
+/* Until the request ends or the key is set again, records the removal of a directory as its rename to `key` on another
+ * shard, and the rename of a directory as its arrival from there. An empty key ends that. */
+void history_set_other_key(struct history *history, struct bytes key);
 /* Records a marker for the migration that this effect completes. */
 void history_record_marker(struct history *history, const struct effect *effect, const struct history_marker *marker);
 /* Call this when the request with this index has ended. If the request has more events than fit in one reply, they all

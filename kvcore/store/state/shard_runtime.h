@@ -5,6 +5,7 @@
  *   slot_check.h       decides whether a request is served, parked or redirected
  *   export.h           source of a slot migration: streams the slots' inodes and writes
  *   rename_source.h    source of a cross-shard rename
+ *   rename_tree.h      cross-shard rename of a directory
  *   migrate_msg.h      messages between shards; migrate_target.c and rename_target.c receive them
  *   lock_handoff.h     sessions and locks that migrate with their inodes
  *   purge.h            removes the slots that have migrated away
@@ -30,6 +31,7 @@ struct shard_runtime {
     bool renames_paused; /* two cross-shard renames have conflicted, so new ones back off briefly */
     /* a client has named a shard that is newer than the slot map; the migrator must reload the map */
     bool map_is_stale;
+    bool has_old_replica; /* a replica could not complete the rename of a directory after a failover */
     bool is_parking_full; /* set by the server when it cannot park more requests */
     struct {
         uint64_t migration, attempt; /* the migration and attempt whose stream is being received; 0 if none */
@@ -52,8 +54,8 @@ struct shard_runtime {
 /* Call this when the store becomes primary. Discards the state of any earlier period as primary. */
 void shard_runtime_reset(struct shard_runtime *runtime);
 
-/* The inodes that are about to migrate to another shard: those in `slots`, or the single inode `id` if `slots` is
- * NULL. */
+/* The inodes that are about to migrate to another shard: those in `slots`, or, if `slots` is NULL, the inode
+ * `id` and everything below it. */
 struct migrating_set {
     const struct slot_set *slots;
     uint64_t id;

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/topology/peer_codec.h"
+#include "kvcore/tree/inode.h"
 
 #include <stdlib.h>
 
@@ -52,6 +53,17 @@ const struct rename_intent *slot_ownership_intent_for(const struct slot_ownershi
         if (ownership->intents[i].id == id)
             return &ownership->intents[i];
     return NULL;
+}
+
+const struct rename_intent *slot_ownership_intent_covering(const struct slot_ownership *ownership,
+                                                           const struct inode *inode)
+{
+    const struct rename_intent *intent = NULL;
+    while (ownership->intent_count && inode && !(intent = slot_ownership_intent_for(ownership, inode->id))) {
+        const struct dentry *name = inode_first_dentry(inode);
+        inode = name ? name->dir : NULL;
+    }
+    return intent;
 }
 
 struct incoming_file *slot_ownership_incoming(const struct slot_ownership *ownership, uint32_t from, uint64_t number)
@@ -109,6 +121,25 @@ int slot_ownership_put_stage(struct buf *out, enum migration_stage stage, uint64
 }
 
 int slot_ownership_put_pin(struct buf *out, uint64_t id) { return PEER_CODEC_PUT(out, OWNERSHIP_PIN, id); }
+
+/* The key is appended to a record that repeats the stage, because an older replica rejects an unknown kind of record
+ * but ignores additional fields. */
+int slot_ownership_put_other_key(struct buf *out, const struct slot_ownership *ownership, struct bytes key)
+{
+    int rc = slot_ownership_put_stage(out, ownership->stage, 0);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, key);
+}
+
+struct bytes slot_ownership_other_key(struct bytes record)
+{
+    struct decode decode = {record.data, record.data + record.len, false};
+    if (decode_varint(&decode) != OWNERSHIP_STAGE)
+        return (struct bytes){0};
+    (void)decode_varint(&decode); /* the stage */
+    (void)decode_varint(&decode); /* the version offset */
+    struct bytes key = decode_bytes(&decode);
+    return decode.bad || key.len > KEY_BYTES_MAX ? (struct bytes){0} : key;
+}
 
 int slot_ownership_put_intent(struct buf *out, const struct rename_intent *intent)
 {

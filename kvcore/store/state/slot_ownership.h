@@ -73,6 +73,8 @@ struct spread_part {
     bool is_migrating; /* one of them is in the shard's migration */
 };
 
+struct inode;
+
 /* A zeroed struct describes a store that is not in a cluster. */
 struct slot_ownership {
     struct slot_map *map; /* NULL if the shard is not in a cluster */
@@ -114,6 +116,10 @@ int slot_ownership_put_map(struct buf *out, uint32_t number, uint64_t version, s
 /* `version_offset`, here and in slot_ownership_put_commit, is the minimum offset from now on. */
 int slot_ownership_put_stage(struct buf *out, enum migration_stage stage, uint64_t version_offset);
 int slot_ownership_put_pin(struct buf *out, uint64_t id);
+/* Changes no state. Notes the key that a renamed directory has, or had, on the other shard (history.h). */
+int slot_ownership_put_other_key(struct buf *out, const struct slot_ownership *ownership, struct bytes key);
+/* Returns the key in such a record, or an empty string for any other record. */
+struct bytes slot_ownership_other_key(struct bytes record);
 int slot_ownership_put_intent(struct buf *out, const struct rename_intent *intent);
 int slot_ownership_put_intent_end(struct buf *out, uint64_t number);
 int slot_ownership_put_incoming(struct buf *out, const struct incoming_file *incoming);
@@ -147,6 +153,9 @@ bool slot_ownership_is_pinned(const struct slot_ownership *ownership, uint64_t i
 /* The lookup functions return NULL if there is no match. A result is valid until the next record is applied. */
 const struct rename_intent *slot_ownership_intent(const struct slot_ownership *ownership, uint64_t number);
 const struct rename_intent *slot_ownership_intent_for(const struct slot_ownership *ownership, uint64_t id);
+/* Returns the intent for this inode or for a directory above it. */
+const struct rename_intent *slot_ownership_intent_covering(const struct slot_ownership *ownership,
+                                                           const struct inode *inode);
 struct incoming_file *slot_ownership_incoming(const struct slot_ownership *ownership, uint32_t from, uint64_t number);
 bool slot_ownership_is_incoming(const struct slot_ownership *ownership, uint64_t id);
 /* Returns the commit record for this intent, or the low-water entry if the number is below the low-water mark. */

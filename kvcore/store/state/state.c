@@ -43,6 +43,7 @@ static int apply_ownership(struct store_state *state, const struct effect *effec
         marker.emptied = slot_set_count(&ownership->owned) == 0;
         history_record_marker(&state->history, effect, &marker);
     }
+    history_set_other_key(&state->history, slot_ownership_other_key(effect->value));
     if (state->ownership.version_offset != version_offset)
         state->names_index = effect->version + state->ownership.version_offset - version_offset;
     return rc;

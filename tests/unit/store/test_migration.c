@@ -386,7 +386,7 @@ static void rejected_rename_leaves_both_files(void **state)
     assert_int_equal(run_routed(pair, rename), -EEXIST);
     assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "a", "m/dir")), -EISDIR);
     assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "a", "m/none/b")), -ENOENT);
-    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/dir", "dir")), -EXDEV);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/dir", "a")), -ENOTDIR);
     assert_int_equal(run_routed(pair, on_keys(KV_OP_LINK, "a", "m/c")), -EXDEV);
     expect_contents(pair, "a", "1");
     expect_contents(pair, "m/dir/b", "2");
