@@ -19,7 +19,9 @@ struct file {
 struct state {
     struct file files[PATHS];
     uint64_t counters[COUNTERS];
-    uint64_t dirs; /* a bit for each path */
+    uint64_t dirs;                  /* a bit for each path */
+    uint64_t no_parent, no_subtree; /* a bit for each deep path whose dN/s/t, or dN/s, does not exist */
+    uint64_t has_expired;           /* a deep file has expired; it prevents a MOVE_DIR until the store removes it */
 };
 
 const char *call_name(enum call_kind kind)
@@ -81,6 +83,8 @@ static void exchange(struct state *state, unsigned one, unsigned other)
     for (unsigned path = 0; path < PATHS; path++)
         state->files[path].names = swapped(state->files[path].names, one, other);
     state->dirs = swapped(state->dirs, one, other);
+    state->no_parent = swapped(state->no_parent, one, other);
+    state->no_subtree = swapped(state->no_subtree, one, other);
 }
 
 static bool match_stat(struct state *state, struct file file, const struct stat_result *stat)
@@ -134,9 +138,11 @@ static bool is_permitted(const struct state *state, const struct call *call, con
     case CALL_PUBLISH:
     case CALL_MKDIR:
     case CALL_RMDIR:
+    case CALL_PRUNE:
         return !(barred & here);
     case CALL_RENAME:
     case CALL_NOREPLACE:
+    case CALL_MOVE_DIR:
     case CALL_EXCHANGE:
         return !(barred & (here | there));
     case CALL_LINK:
@@ -149,17 +155,26 @@ static bool is_permitted(const struct state *state, const struct call *call, con
 static bool succeeds(const struct state *state, const struct call *call, const struct file *file)
 {
     bool is_free = !state->files[call->other].names;
+    uint64_t here = 1u << call->path, there = 1u << call->other;
     switch (call->kind) {
     case CALL_SET:
     case CALL_INCR:
     case CALL_EXPIRED:
-    case CALL_EXCHANGE:
         return true;
+    case CALL_EXCHANGE:
+        return !(state->no_subtree & (here | there));
+    case CALL_MOVE_DIR:
+        return !(state->no_subtree & here) &&
+               (call->cell % 2 ? state->no_subtree & there : state->no_parent & there || here == there);
+    case CALL_PRUNE:
+        return !file->names && !((state->no_parent | state->dirs) & here);
+    case CALL_RENAME:
+        return file->names && !(state->no_parent & there);
     case CALL_PUBLISH:
-        return !file->names;
+        return !file->names && !(state->no_parent & here);
     case CALL_MKDIR:
     case CALL_RMDIR:
-        return (state->dirs >> call->path & 1) == (call->kind == CALL_RMDIR);
+        return (state->dirs >> call->path & 1) == (call->kind == CALL_RMDIR) && !(state->no_parent & here);
     case CALL_FIND:
         return file->names & ~call->hidden;
     case CALL_GETXATTR:
@@ -168,7 +183,7 @@ static bool succeeds(const struct state *state, const struct call *call, const s
         return file->names && !is_free && !(file->names >> call->other & 1 && file->size >= end_of(call->cell));
     case CALL_LINK:
     case CALL_NOREPLACE:
-        return file->names && is_free;
+        return file->names && is_free && !(state->no_parent & there);
     default:
         return file->names;
     }
@@ -183,6 +198,8 @@ static bool apply(struct state *state, const struct call *call, struct file file
             return false;
         if (!file.names)
             file = (struct file){.names = 1u << call->path, .mode = 0644};
+        state->no_parent &= ~(1u << call->path);
+        state->no_subtree &= ~(1u << call->path);
         memset(file.cells, 0, sizeof file.cells);
         file.size = file.expiry = 0;
         file.version = call->result - 1;
@@ -214,6 +231,7 @@ static bool apply(struct state *state, const struct call *call, struct file file
     case CALL_GETXATTR:
         return call->result == file.xattr;
     case CALL_EXPIRED:
+        state->has_expired |= file.names >> DEEP_PATH != 0;
         rename_file(state, file, file.names, 0);
         return true;
     case CALL_UNLINK:
@@ -232,6 +250,13 @@ static bool apply(struct state *state, const struct call *call, struct file file
     case CALL_PUBLISH:
         put(state, (struct file){.names = 1u << call->path, .mode = 0644, .id = call->id});
         return true;
+    case CALL_PRUNE:
+        state->no_parent |= 1u << call->path;
+        return true;
+    case CALL_MOVE_DIR:
+        if (call->path != call->other)
+            state->no_subtree |= 1u << call->other;
+        /* fall through */
     case CALL_EXCHANGE:
         exchange(state, call->path, call->other);
         return true;
@@ -260,6 +285,8 @@ static bool step(struct state *state, const struct call *call)
         return false;
     if (call->outcome == CALL_DENIED)
         return true;
+    if (call->outcome == CALL_EXDEV && call->kind == CALL_MOVE_DIR)
+        return __builtin_popcountll(file.names) > 1 || file.expiry || state->has_expired;
     if (call->outcome == CALL_EXDEV)
         return !must_work || call->overlaps_migration || __builtin_popcountll(file.names) > 1;
     if (call->outcome == CALL_UNCERTAIN) {

@@ -37,10 +37,12 @@ static const struct cell {
     X(NOREPLACE, 2) /* rename, if `other` does not exist */                                                            \
     X(LINK, 1)      /* link as `other` */                                                                              \
     X(PUBLISH, 2)   /* tmpfile, then link */                                                                           \
+    X(MOVE_DIR, 8)  /* rename the directory dN/s above a deep path; with NOREPLACE if `cell` is odd */                 \
     X(EXCHANGE, 2)  /* swap the directories above two deep paths */                                                    \
     X(MKDIR, 1)     /* a sibling of the path */                                                                        \
     X(RMDIR, 1)                                                                                                        \
-    X(INCR, 4) /* increment counter number `path` */                                                                   \
+    X(PRUNE, 4) /* remove the parent dN/s/t of a deep path, so that dN/s can be replaced */                            \
+    X(INCR, 4)  /* increment counter number `path` */                                                                  \
     X(STAT, 12)                                                                                                        \
     X(FIND, 4) /* stat by `id` */                                                                                      \
     X(LIST, 1) /* list the root; recorded as one EXISTS for each of its paths */                                       \

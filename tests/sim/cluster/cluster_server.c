@@ -9,6 +9,7 @@
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/session_auth.h"
+#include "kvcore/store/state/inode_stream.h"
 #include "tests/sim/cluster/cluster_internal.h"
 
 enum { TICK_MS = 25, SLICE = 100 };
@@ -169,12 +170,20 @@ static void allow_for_delay(const struct store *store, const struct kv_request *
         users_prolong((now_ns - msg.expiry_now_ns) / 1000000);
 }
 
-/* The request then points into `bytes`. */
-static void strip_user(struct kv_request *request, struct buf *bytes)
+/* Injects the bugs that omit part of a message between shards. The request then points into `bytes`. */
+static void strip_message(struct kv_request *request, struct buf *bytes)
 {
     struct migrate_request msg;
     CHECK(migrate_request_decode(request->value, &msg) == 0);
-    msg.user.len = 0;
+    if (cluster.bug == CLUSTER_RENAME_OMITS_USER)
+        msg.user.len = 0;
+    if (cluster.bug == CLUSTER_TREE_OMITS_LOCKS && msg.is_tree)
+        msg.handoff = bytes_make("", 1); /* a list of 0 sessions */
+    if (cluster.bug == CLUSTER_TREE_OMITS_FILES && msg.is_tree) {
+        size_t at = 0;
+        CHECK(inode_stream_next(msg.effects, &at, &(struct effect){0}) == 0);
+        msg.effects.len = at;
+    }
     CHECK(migrate_request_encode(bytes, &msg) == 0);
     request->value = buf_bytes(bytes);
 }
@@ -188,8 +197,8 @@ static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes fra
     CHECK(message_decode(cluster.decoder, frame, &message) == 0 && message.error == 0);
     conn->session->message = message.type == MESSAGE_REQUEST ? message.id : 0;
     allow_for_delay(&primary->store, &message.request);
-    if (cluster.bug == CLUSTER_RENAME_OMITS_USER && message.request.op == KV_OP_CARRY)
-        strip_user(&message.request, &stripped);
+    if (cluster.bug && message.request.op == KV_OP_CARRY)
+        strip_message(&message.request, &stripped);
     struct store_outcome outcome = store_execute(&primary->store, conn->session, &message.request, &reply);
     if (outcome.session)
         take_session(conn, outcome.session);

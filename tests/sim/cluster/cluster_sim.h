@@ -43,6 +43,8 @@
     X(NO_ROUTING_VERSION, 2, "ESTALE lacks the routing version, so the router does not search")                        \
     X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
     X(RENAME_OMITS_USER, 5, "the target of a cross-shard rename does not receive the user")                            \
+    X(TREE_OMITS_LOCKS, 1, "a directory reaches another shard without the locks in it")                                \
+    X(TREE_OMITS_FILES, 1, "a directory reaches another shard without its contents")                                   \
     X(FORGETS_USER, 1, "a new primary gives a user all permissions")
 
 enum cluster_bug {
@@ -63,6 +65,7 @@ struct cluster_bug_info {
     X(calls, "calls checked")                                                                                          \
     X(cached, "of them from a cache")                                                                                  \
     X(renames, "cross-shard renames")                                                                                  \
+    X(dir_renames, "cross-shard renames of directories")                                                               \
     X(denied, "calls denied for lack of permission")                                                                   \
     X(locks, "locks granted")                                                                                          \
     X(parked, "requests that waited for a slot or a file")                                                             \

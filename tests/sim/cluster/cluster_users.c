@@ -17,6 +17,7 @@ static const char *const paths[PATHS] = {"f0",   "f1",   "f2",   "f3",       "f4
                                          "d0/a", "d1/a", "d2/a", "d0/s/t/b", "d1/s/t/b", "d2/s/t/b"};
 static const char *const dirs[PATHS] = {[TOP_PATHS] = "d0/e", "d1/e", "d2/e", "d0/s/t/e", "d1/s/t/e", "d2/s/t/e"};
 static const char *const subtrees[PATHS] = {[DEEP_PATH] = "d0/s", "d1/s", "d2/s"};
+static const char *const parents[PATHS] = {[DEEP_PATH] = "d0/s/t", "d1/s/t", "d2/s/t"};
 static const char *const counters[COUNTERS] = {"c0", "c1", "d2/c"};
 
 static void on_next_action(void *subject, uint64_t number, struct bytes bytes);
@@ -179,6 +180,8 @@ static struct kv_request request_for(const struct actor *user, const struct call
         [CALL_LINK] = {KV_OP_LINK},
         [CALL_PUBLISH] = {KV_OP_TMPFILE},
         [CALL_EXCHANGE] = {KV_OP_RENAME, KV_OPT_EXCHANGE},
+        [CALL_MOVE_DIR] = {KV_OP_RENAME},
+        [CALL_PRUNE] = {KV_OP_RMDIR},
         [CALL_MKDIR] = {KV_OP_MKDIR},
         [CALL_RMDIR] = {KV_OP_RMDIR},
         [CALL_INCR] = {KV_OP_INCR},
@@ -198,7 +201,11 @@ static struct kv_request request_for(const struct actor *user, const struct call
         request.ttl_ms = (int64_t)call->result;
     if (call->kind == CALL_INCR)
         request.delta = 1, request.inode = key(counters[call->path]);
-    if (call->kind == CALL_EXCHANGE)
+    if (call->kind == CALL_MOVE_DIR && call->cell % 2)
+        request.options |= KV_OPT_NOREPLACE;
+    if (call->kind == CALL_PRUNE)
+        request.inode = key(parents[call->path]);
+    if (call->kind == CALL_EXCHANGE || call->kind == CALL_MOVE_DIR)
         request.inode = key(subtrees[call->path]), request.target = key(subtrees[call->other]);
     if (call->kind == CALL_MKDIR || call->kind == CALL_RMDIR)
         request.inode = key(dirs[call->path]);
@@ -402,6 +409,8 @@ static void apply_reply(struct actor *user, struct call *call, const struct kv_r
         record_lock(user);
     else if (call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE)
         cluster.result.counts.renames += owner_of(call->path) != owner_of(call->other);
+    else if (call->kind == CALL_MOVE_DIR)
+        cluster.result.counts.dir_renames += owner_of(call->path) != owner_of(call->other);
 }
 
 static bool is_expected(const struct call *call, int error)
@@ -414,6 +423,8 @@ static bool is_expected(const struct call *call, int error)
         return error >= KV_ERROR_END && error != -EIO && error != -ESTALE && error != -EPROTO;
     if (error == -EXDEV)
         return call->kind == CALL_COPY || (call->kind >= CALL_RENAME && call->kind <= CALL_EXCHANGE);
+    if (error == -ENOTEMPTY)
+        return call->kind == CALL_MOVE_DIR || call->kind == CALL_PRUNE;
     if (call->kind == CALL_FIND || call->kind == CALL_LOCK || call->kind == CALL_UNLOCK)
         return error == -ESTALE || (error == -EAGAIN && call->kind == CALL_LOCK);
     return call->kind != CALL_LIST &&
@@ -587,7 +598,7 @@ static struct call choose(struct actor *user)
         call.kind = call.id ? call.kind : CALL_STAT;
     } else if (call.kind == CALL_PUBLISH && !user->is_mount) {
         call.kind = CALL_SET;
-    } else if (call.kind == CALL_EXCHANGE) {
+    } else if (call.kind == CALL_EXCHANGE || call.kind == CALL_MOVE_DIR || call.kind == CALL_PRUNE) {
         call.path = DEEP_PATH + sim_below(DIRS);
         call.other = DEEP_PATH + sim_below(DIRS);
     } else if (call.kind == CALL_MKDIR || call.kind == CALL_RMDIR) {

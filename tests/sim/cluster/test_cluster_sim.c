@@ -14,7 +14,7 @@ static void a_cluster_behaves_as_one_store(void **state)
 {
     struct rng rng = rng_start("test_cluster_sim");
     struct cluster_result result;
-    uint64_t migrated = 0, renames = 0, failovers = 0, denied = 0;
+    uint64_t migrated = 0, renames = 0, dir_renames = 0, failovers = 0, denied = 0;
     (void)state;
     for (int i = 0; i < CORRECT_SEEDS; i++) {
         uint64_t seed = rng_next(&rng);
@@ -23,11 +23,12 @@ static void a_cluster_behaves_as_one_store(void **state)
             fail_msg("simulate_cluster --seed %llu: %s", (unsigned long long)seed, result.violation);
         migrated += result.counts.migrated;
         renames += result.counts.renames;
+        dir_renames += result.counts.dir_renames;
         denied += result.counts.denied;
         failovers += result.counts.failovers;
     }
     assert_true(migrated > 2 * CORRECT_SEEDS && renames > CORRECT_SEEDS && failovers > CORRECT_SEEDS &&
-                denied > CORRECT_SEEDS);
+                denied > CORRECT_SEEDS && dir_renames > 0);
 }
 
 /* A change to the code may invalidate a bug's seed, so later seeds are tried too. */
