@@ -91,6 +91,8 @@ static enum evict_scope scope_of_name(const struct tree *tree, const struct dent
             continue;
         if (!bytes_equal(value, bytes_of("unit")))
             return SCOPE_NEVER;
+        if (tree_spread_of(tree, inode))
+            return SCOPE_DEFAULT;
         *ret_unit = tree_spread_of(tree, child) ? unit_below_spread(tree, name) : child;
         return *ret_unit == inode ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
     }
