@@ -54,12 +54,16 @@ load_continues() {
 
 runs_new_program() { [ "$(readlink "/proc/${NODE_PID[$1]}/exe")" = "$(realpath "$NEW_BIN/$2")" ]; }
 
-# upgrade_node NAME OTHER_MEMBER...: a primary switches over when it is stopped.
-upgrade_node() {
+# restart_upgraded NAME OTHER_MEMBER...: a primary switches over when it is stopped.
+restart_upgraded() {
     stop_node "$1"
     KV_BIN=$NEW_BIN start_node "$1"
     runs_new_program "$1" kvcored
     wait_until all_in_sync "$@"
+}
+
+upgrade_node() {
+    restart_upgraded "$@"
     load_continues
 }
 
@@ -153,4 +157,34 @@ switch_over() {
     wait_until in_sync a b
     on a failover
     is value on b get key
+}
+
+@test "a directory moves between shards only if no node of the last release has to complete the rename" {
+    start_cluster 2 1
+    wait_until cluster_check_passes
+    one=$(key_of 1) two=$(key_of 2)
+    kv set "$one/sub/file" value
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    restart_upgraded n1b n1a
+    on n1a failover "$(address_of n1b)"
+    wait_until is_primary n1b
+    wait_until all_in_sync n1a n1b
+    wait_until exits 4 'a replica runs an older kvfs' kv mv "$one" "$two"
+    restart_upgraded n1a n1b
+    wait_until exits 4 "the new name's shard runs an older kvfs" kv mv "$one" "$two"
+
+    # The target's old replica applies the records, and an old mount finds the inodes.
+    restart_upgraded n2b n2a
+    on n2a failover "$(address_of n2b)"
+    wait_until is_primary n2b
+    wait_until all_in_sync n2a n2b
+    exec {file}>>"$T/mnt/$one/sub/file"
+    kv mv "$one" "$two"
+    printf ' one' >&$file
+    on n2b failover "$(address_of n2a)"
+    wait_until is_primary n2a
+    printf ' two' >&$file
+    exec {file}>&-
+    is 'value one two' kv get "$two/sub/file"
+    is "$two" ls "$T/mnt"
 }
