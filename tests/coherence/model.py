@@ -224,6 +224,8 @@ def facts_used(state, call):
             facts.update(dentries(state, call, path[:depth]))
         for inode in inodes(state, call, path):
             facts |= {inode, (inode, BELOW)}
+            if call.error == "EXDEV":
+                facts.update(filter(None, state.seen((inode, BELOW), call.start)))
     if call.what == "list":
         facts.update((ROOT, name) for name in NAMES)
     facts.discard(ROOT)
@@ -427,6 +429,15 @@ def kinds_of(state, call, dentry):
                 yield "linked"
             if any(below is not None for below in state.seen((inode, BELOW), call.start)):
                 yield "full"
+            if not {"dir", "linked"}.isdisjoint(kinds_below(state, call, inode)):
+                yield "may hold a link"
+
+
+def kinds_below(state, call, inode):
+    for below in state.seen((inode, BELOW), call.start):
+        for facts in state.seen(below, call.start) if below is not None else ():
+            if facts:
+                yield "linked" if facts.kind == "file" and facts.links > 1 else facts.kind
 
 
 def lookup_results(state, call, path):
@@ -451,8 +462,8 @@ EXPLAINED_BY = {
     "ENOTDIR": {"file", "+file", "file on the way", "+file on the way"},
     "EPERM": {"dir"},
 }
-# The same for EXDEV; shards.py checks that the call crossed shards. A file with one link can be renamed across shards.
-EXPLAINED_FOR_EXDEV = {"rename": {"dir", "linked"}, "link": {"dir", "file"}}
+# The same for EXDEV; shards.py checks that the call crossed shards. Only hard links prevent such a rename.
+EXPLAINED_FOR_EXDEV = {"rename": {"may hold a link", "linked"}, "link": {"dir", "file"}}
 EXPLAINED_FOR_CREATES = {**EXPLAINED_BY, "ENOENT": {"none on the way"}, "EEXIST": {"file", "dir"}}
 
 

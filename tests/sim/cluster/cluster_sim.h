@@ -43,7 +43,7 @@
     X(NO_ROUTING_VERSION, 2, "ESTALE lacks the routing version, so the router does not search")                        \
     X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
     X(RENAME_OMITS_USER, 5, "the target of a cross-shard rename does not receive the user")                            \
-    X(TREE_OMITS_LOCKS, 1, "a directory reaches another shard without the locks in it")                                \
+    X(TREE_OMITS_LOCKS, 27, "a directory reaches another shard without the locks in it")                               \
     X(TREE_OMITS_FILES, 1, "a directory reaches another shard without its contents")                                   \
     X(FORGETS_USER, 1, "a new primary gives a user all permissions")
 
