@@ -221,8 +221,8 @@ static int unpack(struct exec *exec, const struct migrate_request *msg, uint64_t
         struct effect effect;
         bool is_top = at == 0;
         rc = inode_stream_next(msg->effects, &at, &effect);
-        if (rc < 0)
-            return rc;
+        if (rc < 0 || effect.flags & EFFECT_HOLD)
+            return -EPROTO;
         bool fits = is_top ? effect.kind == EFFECT_CREATE && S_ISDIR(effect.mode) && effect.id == msg->id
                            : stays_inside(exec->tree, &effect, msg->id);
         names += effect.kind == EFFECT_CREATE || effect.kind == EFFECT_LINK;
