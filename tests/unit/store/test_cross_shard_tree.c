@@ -149,6 +149,9 @@ static void opposite_renames_do_not_nest_two_directories(void **state)
                             back = on_keys(KV_OP_RENAME, "far/u", "m/t/sub/u");
     put(pair, "far/u/c", "third");
     assert_true(parks(pair->sides, there) && parks(pair->sides + 1, back));
+    pair_step(pair);
+    pair_step(pair); /* both messages have arrived, and neither was accepted */
+    assert_int_equal(pair->sides[1].store.state.ownership.renames_received, 0);
     pair_run_until_idle(pair);
     expect_contents(pair, "far/u/t/sub/b", "second");
     assert_int_equal(run_routed(pair, back), -ENOENT);
