@@ -5,48 +5,62 @@
 #include <errno.h>
 #include <stdlib.h>
 
-static int compare_names(const void *a, const void *b)
-{
-    return bytes_compare(((const struct kv_entry *)a)->name, ((const struct kv_entry *)b)->name);
-}
-
-static int compare_cookies(const void *a, const void *b)
-{
-    const struct kv_entry *x = a, *y = b;
-    return (x->cookie > y->cookie) - (x->cookie < y->cookie);
-}
+/* The entries of one shard's page that have not been merged yet. */
+struct page_run {
+    const struct kv_entry *next, *end;
+    const void *user; /* for `belongs` */
+};
 
 static int compare(const struct merged_page *page, const struct kv_entry *a, const struct kv_entry *b)
 {
-    return page->by_cookie ? compare_cookies(a, b) : compare_names(a, b);
+    return page->by_cookie ? (a->cookie > b->cookie) - (a->cookie < b->cookie) : bytes_compare(a->name, b->name);
 }
 
-int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool continued,
-                    bool (*belongs)(const void *user, struct bytes name), const void *user)
+int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool continued, const void *user)
 {
     if (!part->count)
         return 0;
-    const struct kv_entry *last = &part->entries[part->count - 1];
-    if (!continued && (!page->has_end || compare(page, last, &page->end) < 0))
-        page->end = *last;
+    const struct page_run run = {part->entries, part->entries + part->count, user};
+    if (!continued && (!page->has_end || compare(page, run.end - 1, &page->end) < 0))
+        page->end = run.end[-1];
     page->has_end = page->has_end || !continued;
-    for (size_t i = 0; i < part->count; i++)
-        if ((!belongs || belongs(user, part->entries[i].name)) &&
-            buf_append(&page->entries, &part->entries[i], sizeof *last) < 0)
+    return buf_append(&page->runs, &run, sizeof run);
+}
+
+/* Returns the run with the smallest next entry, or NULL if all are exhausted. */
+static struct page_run *next_run(const struct merged_page *page)
+{
+    struct page_run *runs = (struct page_run *)(void *)page->runs.data, *best = NULL;
+    for (size_t i = 0; i < page->runs.len / sizeof *runs; i++)
+        if (runs[i].next < runs[i].end && (!best || compare(page, runs[i].next, best->next) < 0))
+            best = &runs[i];
+    return best;
+}
+
+int merged_page_finish(struct merged_page *page, size_t limit)
+{
+    const struct kv_entry *last = NULL;
+    struct page_run *run;
+    while ((run = next_run(page))) {
+        const struct kv_entry *entry = run->next++;
+        if (page->has_end && compare(page, entry, &page->end) > 0)
+            break;
+        if (last && page->count >= limit && compare(page, entry, last) != 0)
+            break;
+        if (page->belongs && !page->belongs(run->user, entry->name))
+            continue;
+        if (buf_append(&page->entries, entry, sizeof *entry) < 0)
             return -ENOMEM;
+        page->count++;
+        last = entry;
+    }
     return 0;
 }
 
-size_t merged_page_finish(struct merged_page *page, size_t limit)
+void merged_page_close(struct merged_page *page)
 {
-    struct kv_entry *entries = (struct kv_entry *)(void *)page->entries.data;
-    size_t count = page->entries.len / sizeof *entries, taken = 0;
-    if (count)
-        qsort(entries, count, sizeof *entries, page->by_cookie ? compare_cookies : compare_names);
-    while (taken < count && (!page->has_end || compare(page, &entries[taken], &page->end) <= 0) &&
-           (taken < limit || (taken && compare(page, &entries[taken], &entries[taken - 1]) == 0)))
-        taken++;
-    return taken;
+    buf_close(&page->runs);
+    buf_close(&page->entries);
 }
 
 static int64_t later(int64_t a, int64_t b) { return a > b ? a : b; }

@@ -8,22 +8,26 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/reply_copy.h"
 
-/* One page of a listing, merged from one page of each shard. Initialize by zeroing and setting by_cookie. */
+/* One page of a listing, merged from the sorted pages of the shards. Initialize the first two fields, and zero the
+ * others. */
 struct merged_page {
-    bool by_cookie;      /* sort by cookie (readdir) instead of by name */
+    bool by_cookie;                                       /* sort by cookie (readdir) instead of by name */
+    bool (*belongs)(const void *user, struct bytes name); /* selects the entries; NULL for all */
+    struct buf runs;                                      /* struct page_run (merge.c) */
     struct buf entries;  /* struct kv_entry; the names are borrowed from the shards' pages */
+    size_t count;        /* number of entries */
     bool has_end;        /* at least one shard's last page was not empty */
     struct kv_entry end; /* the smallest last entry of those pages; that shard may have more entries after it */
 };
 
-/* Adds a shard's page, omitting the entries for which `belongs` (may be NULL) returns false. Set `continued` if the
- * shard's next page is added as well. Returns -ENOMEM on failure. */
-int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool continued,
-                    bool (*belongs)(const void *user, struct bytes name), const void *user);
+/* Adds and borrows a shard's page. Set `continued` if the shard's next page is added as well. `user` is passed to
+ * `belongs`. Returns -ENOMEM on failure. */
+int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool continued, const void *user);
 
-/* Sorts the entries and returns how many of them form the page: the entries up to `end`, at most `limit`, plus any that
- * share the last entry's cookie. If the result is 0 although has_end is set, the listing continues after `end`. */
-size_t merged_page_finish(struct merged_page *page, size_t limit);
+/* Collects the entries up to `end`: at most `limit`, plus any that share the last entry's cookie. If there are none
+ * although has_end is set, the listing continues after `end`. Returns -ENOMEM on failure. */
+int merged_page_finish(struct merged_page *page, size_t limit);
+void merged_page_close(struct merged_page *page);
 
 /* Adds one shard's part of a directory to `whole`. Initialize `whole` from the shard whose mode and owner apply. */
 void merge_dir_attr(struct kv_attr *whole, const struct kv_attr *part);

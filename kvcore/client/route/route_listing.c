@@ -1,7 +1,7 @@
 /* Merges the listing of a divided directory from the pages of its shards.
  *
- * A listing waits for every shard that has names of the directory. A page is filled completely if there are enough
- * names, because a script that lists a small directory with one request expects all of it.
+ * A listing waits for every shard that has names of the directory. A page of `ls` is filled completely if there are
+ * enough names, because a script that lists a small directory with one request expects all of it.
  *
  * An entry that is itself a divided directory has the attributes of only one copy, so a `stat` subrequest fetches the
  * merged ones before the page is returned.
@@ -9,7 +9,7 @@
 #include "kvcore/client/route/merge.h"
 #include "kvcore/client/route/router_internal.h"
 
-enum { READDIR_LIMIT_MIN = 64 };
+enum { READDIR_LIMIT_MIN = 64, SHARE_MARGIN = 28 };
 
 static uint32_t limit_of(const struct kv_request *request)
 {
@@ -50,7 +50,7 @@ static void list_after(struct route *parent, const struct kv_entry *end)
 }
 
 /* Requests the next page from the shard at which the merged page ends, and from the shards that probably have no more
- * entries. */
+ * entries. The limit doubles, because a {tag} may have put most names on one shard. */
 static void list_more(struct route *parent, const struct kv_entry *end)
 {
     struct route *sub;
@@ -59,14 +59,23 @@ static void list_more(struct route *parent, const struct kv_entry *end)
         if (sub->state != ROUTE_DONE || !sub->pinned || sub->continued || !page->count)
             continue;
         struct kv_request request = sub->request;
-        request.after = page->entries[page->count - 1].name;
-        request.options |= KV_OPT_AFTER;
-        sub->continued = page->count < request.limit || bytes_equal(request.after, end->name);
+        const struct kv_entry *last = &page->entries[page->count - 1];
+        sub->continued = page->count < request.limit || bytes_equal(last->name, end->name);
+        request.limit = request.limit < limit_of(&parent->request) / 2 ? 2 * request.limit : limit_of(&parent->request);
+        if (request.op == KV_OP_READDIR) {
+            request.cookie = last->cookie;
+        } else {
+            request.after = last->name;
+            request.options |= KV_OPT_AFTER;
+        }
         if (sub->continued && !route_add_subrequest(parent, &request, sub->pinned))
             return;
     }
     await_more(parent);
 }
+
+/* A mount takes a short page of a directory as the end of its read-ahead, which it rarely does in the root. */
+static bool fills_pages(const struct route *route) { return route->request.op == KV_OP_LS || route->dir_id != ROOT_ID; }
 
 static bool has_attrs(const struct kv_request *request)
 {
@@ -115,13 +124,13 @@ static void finish_page(struct route *parent, struct merged_page *page)
     struct kv_entry *entries = (struct kv_entry *)(void *)page->entries.data;
     struct kv_reply reply = {.kind = KV_REPLY_ENTRIES,
                              .shape = TAILQ_FIRST(&parent->subrequests)->result.reply.shape,
-                             .count = merged_page_finish(page, limit_of(&parent->request)),
+                             .count = page->count,
                              .entries = entries};
     for (size_t i = 0; i < reply.count && parent->invalidations != parent->router->invalidations; i++)
         entries[i].attr.leased = entries[i].attr.no_xattrs = false;
     if (!reply.count && page->has_end)
         list_after(parent, &page->end);
-    else if (!page->by_cookie && page->has_end && reply.count < limit_of(&parent->request))
+    else if (fills_pages(parent) && page->has_end && reply.count < limit_of(&parent->request))
         list_more(parent, &page->end);
     else if (merge_entry_attrs(parent, entries, reply.count))
         route_finish(parent, &reply);
@@ -129,22 +138,25 @@ static void finish_page(struct route *parent, struct merged_page *page)
 
 static void on_page(struct route *parent, struct route *sub)
 {
-    struct merged_page page = {.by_cookie = parent->request.op == KV_OP_READDIR};
+    struct merged_page page = {.by_cookie = parent->request.op == KV_OP_READDIR,
+                               .belongs = router_in_cluster(parent->router) ? NULL : belongs};
     int rc = 0;
     if (!dir_all_succeeded(parent, sub))
         return;
     TAILQ_FOREACH(sub, &parent->subrequests, sibling)
         if (rc == 0 && sub->pinned)
-            rc = merged_page_add(&page, &sub->result.reply, sub->continued,
-                                 router_in_cluster(parent->router) ? NULL : belongs, sub->pinned);
+            rc = merged_page_add(&page, &sub->result.reply, sub->continued, sub->pinned);
+    if (rc == 0)
+        rc = merged_page_finish(&page, limit_of(&parent->request));
     if (rc < 0)
         route_fail(parent, rc, "out of memory for the reply");
     else
         finish_page(parent, &page);
-    buf_close(&page.entries);
+    merged_page_close(&page);
 }
 
-/* Requests twice each shard's share of a page, plus a margin, which usually fills the page. */
+/* Requests each shard's share of a page, plus a margin of at least three standard deviations, which usually fills the
+ * page. */
 void listing_begin(struct route *route, const struct merged_dir *dir)
 {
     struct router *router = route->router;
@@ -155,7 +167,8 @@ void listing_begin(struct route *route, const struct merged_dir *dir)
     request.map_version = router->map->version;
     TAILQ_FOREACH(shard, &router->shards, list) {
         const struct dir_part *part = dir_part_at(dir, shard);
-        uint32_t share = 2 * limit * part->slots / dir->entry->count + READDIR_LIMIT_MIN;
+        uint32_t share = limit * part->slots / dir->entry->count;
+        share += share / 12 + SHARE_MARGIN;
         request.limit = share < limit ? share : limit;
         if (part->is_merged && !dir_add_subrequest(route, &request, shard))
             return;
