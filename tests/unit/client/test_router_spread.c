@@ -1,0 +1,311 @@
+/* Tests the router's rules for spread directories against scripted shards. The name of the directory "d" belongs to
+ * shard 1, and its range to the shards that each test chooses. */
+#include "tests/unit/client/fake_shards.h"
+
+enum { HOME = 1, RANGE_FIRST = 3000, RANGE_COUNT = 2, NESTED_SLOT = 3010 };
+
+#define DIR_ID    id_make(7, 7)
+#define NESTED_ID id_make(7, 8)
+#define DIR_KEY   kv_ref_key(bytes_of("d"))
+#define DIR_NAME  kv_ref_name(ROOT_ID, bytes_of("d"))
+
+static void publish_map(void)
+{
+    sim.map->version++;
+    router_refresh(sim.router, sim.map->version);
+    advance(0);
+}
+
+/* Changes the authoritative map, without telling the router. */
+static void spread_over(uint16_t first_owner, uint16_t second_owner)
+{
+    const struct spread_dir dir = {bytes_of("d"), DIR_ID, RANGE_FIRST, RANGE_COUNT};
+    sim.map->owners[key_slot(dir.key)] = HOME;
+    sim.map->owners[RANGE_FIRST] = first_owner;
+    sim.map->owners[RANGE_FIRST + 1] = second_owner;
+    assert_int_equal(spread_table_put(&sim.map->spreads, &dir), 0);
+}
+
+static void start_spread(bool for_mount, uint16_t first_owner, uint16_t second_owner)
+{
+    start_router(7, for_mount);
+    spread_over(first_owner, second_owner);
+    publish_map();
+}
+
+/* Returns a key in the directory that has this slot of the range. */
+static struct kv_ref child_in(unsigned index)
+{
+    static char keys[RANGE_COUNT][NAME_BYTES];
+    for (int i = 0; !keys[index][0] || key_slot(bytes_of(keys[index] + 2)) % RANGE_COUNT != index; i++)
+        snprintf(keys[index], NAME_BYTES, "d/%d", i);
+    return kv_ref_key(bytes_of(keys[index]));
+}
+
+static struct kv_ref child_name_in(unsigned index)
+{
+    return kv_ref_name(DIR_ID, bytes_of(child_in(index).name.data + 2));
+}
+
+/* Each part has one subdirectory, and the shard's number as its mode. */
+static struct kv_attr part_at(int shard, int64_t mtime_ns)
+{
+    return (struct kv_attr){.id = DIR_ID,
+                            .version = (uint64_t)mtime_ns,
+                            .mode = S_IFDIR | (uint32_t)shard,
+                            .nlink = 3,
+                            .mtime_ns = mtime_ns,
+                            .leased = true};
+}
+
+static void reply_with_part(int shard, enum kv_op op)
+{
+    send_reply(shard, op, (struct kv_reply){.attr = part_at(shard, 1000 * shard)});
+}
+
+static void expect_whole(const struct kv_attr *attr, bool leased)
+{
+    assert_int_equal(attr->mode, S_IFDIR | HOME);
+    assert_int_equal(attr->nlink, 4);
+    assert_int_equal(attr->mtime_ns, 2000);
+    assert_int_equal(attr->leased, leased);
+}
+
+static struct result *stat_of(struct kv_ref ref) { return submit((struct kv_request){.op = KV_OP_STAT, .inode = ref}); }
+
+static void look_up_dir(void)
+{
+    struct result *lookup = stat_of(DIR_NAME);
+    assert_int_equal(next_at(1, KV_OP_STAT)->request.inode.kind, KV_REF_NAME);
+    assert_int_equal(next_at(2, KV_OP_STAT)->first_id, DIR_ID);
+    reply_with_part(2, KV_OP_STAT);
+    reply_with_part(1, KV_OP_STAT);
+    expect_whole(&expect_result(lookup, 0)->attr, true);
+}
+
+static void names_go_to_the_owner_of_their_slot(void **state)
+{
+    (void)state;
+    start_spread(false, 2, 3);
+    submit((struct kv_request){.op = KV_OP_GET, .inode = child_in(0)});
+    assert_queues(0, 1, 0);
+    submit((struct kv_request){.op = KV_OP_CREATE, .inode = child_name_in(1)});
+    assert_queues(0, 1, 1);
+    submit((struct kv_request){.op = KV_OP_TMPFILE, .inode = kv_ref_id(DIR_ID)});
+    assert_queues(1, 1, 1);
+}
+
+static void lookup_asks_only_the_home_while_the_parts_are_leased(void **state)
+{
+    struct kv_attr unleased = part_at(1, 1000);
+    (void)state;
+    start_spread(true, 1, 2);
+    look_up_dir();
+    expect_whole(&expect_result(stat_of(kv_ref_id(DIR_ID)), 0)->attr, true);
+    struct result *lookup = stat_of(DIR_NAME);
+    assert_queues(1, 0, 0);
+    unleased.leased = false;
+    send_reply(1, KV_OP_STAT, (struct kv_reply){.attr = unleased});
+    expect_whole(&expect_result(lookup, 0)->attr, false);
+    recall(2, 1, DIR_ID);
+    stat_of(kv_ref_id(DIR_ID));
+    assert_queues(1, 1, 0);
+}
+
+static void lookup_without_the_home_has_no_lease(void **state)
+{
+    (void)state;
+    start_spread(true, 1, 2);
+    look_up_dir();
+    struct result *lookup = stat_of(DIR_NAME);
+    advance(1000);
+    expect_whole(&expect_result(lookup, 0)->attr, false);
+}
+
+static struct kv_attr create_at(int shard, struct kv_ref name, struct kv_attr post_op)
+{
+    struct result *create = submit((struct kv_request){.op = KV_OP_CREATE, .options = KV_OPT_LEASE, .inode = name});
+    send_reply(shard, KV_OP_CREATE,
+               (struct kv_reply){.has_post_op = true, .post_op_attrs = &post_op, .post_op_count = 1});
+    expect_result(create, 0);
+    return create->post_op_attr;
+}
+
+static void post_op_attributes_are_merged_or_have_no_lease(void **state)
+{
+    (void)state;
+    start_spread(true, 1, 2);
+    assert_false(create_at(1, child_name_in(0), part_at(1, 900)).leased);
+    recall(1, 1, DIR_ID);
+    look_up_dir();
+    struct kv_attr attr = create_at(1, child_name_in(0), part_at(1, 1500));
+    assert_true(attr.leased && attr.nlink == 4 && attr.mtime_ns > 2000);
+    assert_queues(0, 0, 0);
+}
+
+/* The recall of the root announces a map in which the directory may be divided. */
+static void post_op_attributes_have_no_lease_while_the_map_is_being_read(void **state)
+{
+    const struct kv_invalidation root = {.id = ROOT_ID, .kind = KV_INVAL_ALL};
+    const struct kv_attr part = part_at(1, 1000);
+    (void)state;
+    start_router(7, true);
+    struct result *create =
+        submit((struct kv_request){.op = KV_OP_CREATE, .inode = kv_ref_name(id_at(1), bytes_of("f"))});
+    router_recall(sim.router, sim.fakes[1].shard, &(struct kv_recall){1, &root, 1});
+    send_reply(1, KV_OP_CREATE, (struct kv_reply){.has_post_op = true, .post_op_attrs = &part, .post_op_count = 1});
+    assert_true(create->done && !create->post_op_attr.leased);
+}
+
+static void listing_of_the_parent_has_the_merged_attributes(void **state)
+{
+    const struct kv_entry entry = {.name = bytes_of("d"), .cookie = 9, .attr = part_at(1, 1000)};
+    (void)state;
+    start_spread(true, 1, 2);
+    struct result *page = submit((struct kv_request){.op = KV_OP_READDIR, .options = KV_OPT_LEASE});
+    send_reply(1, KV_OP_READDIR, (struct kv_reply){.entries = &entry, .count = 1});
+    send_reply(2, KV_OP_READDIR, OK);
+    send_reply(3, KV_OP_READDIR, OK);
+    reply_with_part(1, KV_OP_STAT);
+    reply_with_part(2, KV_OP_STAT);
+    expect_whole(&expect_result(page, 0)->entries[0].attr, true);
+}
+
+static void stat_through_a_symlink_is_merged(void **state)
+{
+    (void)state;
+    start_spread(false, 1, 2);
+    struct result *stat = submit((struct kv_request){.op = KV_OP_STAT, .options = KV_OPT_FOLLOW, .inode = key_at(2)});
+    send_reply(2, KV_OP_STAT, MOVED);
+    advance(10);
+    assert_true(next_at(2, KV_OP_STAT)->request.options & KV_OPT_MAP);
+    reply_with_part(2, KV_OP_STAT);
+    reply_with_part(1, KV_OP_STAT);
+    expect_whole(&expect_result(stat, 0)->attr, true);
+}
+
+static void error_of_the_home_wins_over_an_unknown_id(void **state)
+{
+    static const enum kv_op ops[] = {KV_OP_STAT, KV_OP_LS};
+    (void)state;
+    start_spread(false, 1, 2);
+    for (size_t i = 0; i < sizeof ops / sizeof *ops; i++) {
+        struct result *result = submit((struct kv_request){.op = ops[i], .inode = DIR_KEY});
+        send_reply(2, ops[i], STALE(1));
+        send_reply(1, ops[i], (struct kv_reply){.error = -EACCES});
+        expect_result(result, -EACCES);
+    }
+}
+
+static void write_is_repeated_for_a_copy_that_a_migration_has_made(void **state)
+{
+    (void)state;
+    start_spread(false, 1, 2);
+    struct result *remove =
+        submit((struct kv_request){.op = KV_OP_REMOVEXATTR, .options = KV_OPT_IF_OWNER, .inode = DIR_KEY});
+    assert_int_equal(next_at(1, KV_OP_REMOVEXATTR)->request.options, KV_OPT_IF_OWNER | KV_OPT_MAP);
+    assert_queues(1, 0, 0);
+    send_reply(1, KV_OP_REMOVEXATTR, OK);
+    spread_over(1, 3);
+    sim.map->version++;
+    send_reply(2, KV_OP_REMOVEXATTR, MOVED);
+    send_reply(1, KV_OP_REMOVEXATTR, (struct kv_reply){.error = -ENODATA});
+    assert_int_equal(next_at(3, KV_OP_REMOVEXATTR)->request.options, KV_OPT_MAP);
+    assert_false(remove->done);
+    send_reply(3, KV_OP_REMOVEXATTR, OK);
+    expect_result(remove, 0);
+}
+
+static void shard_of_a_nested_range_gets_writes_but_no_listing(void **state)
+{
+    (void)state;
+    start_spread(false, 1, 1);
+    assert_int_equal(
+        spread_table_put(&sim.map->spreads, &(struct spread_dir){bytes_of("d/e"), NESTED_ID, NESTED_SLOT, 1}), 0);
+    sim.map->owners[NESTED_SLOT] = 3;
+    publish_map();
+    submit((struct kv_request){.op = KV_OP_LS, .inode = DIR_KEY});
+    assert_queues(1, 0, 0);
+    send_reply(1, KV_OP_LS, OK);
+    submit((struct kv_request){.op = KV_OP_SETATTR, .inode = DIR_KEY});
+    reply_with_part(1, KV_OP_SETATTR);
+    assert_queues(0, 0, 1);
+}
+
+static void listing_continues_after_the_directory_has_become_ordinary(void **state)
+{
+    (void)state;
+    start_spread(false, 1, 2);
+    struct result *page = submit((struct kv_request){.op = KV_OP_LS, .inode = DIR_KEY});
+    spread_table_close(&sim.map->spreads);
+    sim.map->version++;
+    send_reply(2, KV_OP_LS, STALE(1));
+    send_reply(1, KV_OP_LS, OK);
+    assert_queues(1, 0, 0);
+    send_reply(1, KV_OP_LS, OK);
+    expect_result(page, 0);
+}
+
+static void submit_incr(struct kv_ref key, int64_t delta)
+{
+    submit((struct kv_request){.op = KV_OP_INCR, .inode = key, .delta = delta});
+}
+
+static void expect_incr(int shard, int64_t delta)
+{
+    assert_int_equal(next_at(shard, KV_OP_INCR)->request.delta, delta);
+    send_reply(shard, KV_OP_INCR, OK);
+}
+
+static void writes_stay_in_order_when_their_key_gets_another_slot(void **state)
+{
+    (void)state;
+    start_router(7, false);
+    sim.map->owners[key_slot(bytes_of("d"))] = HOME;
+    publish_map();
+    submit_incr(child_in(0), 1);
+    spread_over(2, 3);
+    publish_map();
+    submit_incr(child_in(0), 2);
+    assert_queues(1, 0, 0);
+    send_reply(1, KV_OP_INCR, MOVED);
+    expect_incr(2, 1);
+    expect_incr(2, 2);
+}
+
+static void writes_stay_in_order_when_two_slots_become_one(void **state)
+{
+    (void)state;
+    start_spread(false, 2, 1);
+    submit_incr(child_in(0), 1);
+    submit_incr(child_in(1), 7);
+    spread_table_close(&sim.map->spreads);
+    publish_map();
+    expect_incr(1, 7);
+    submit_incr(child_in(0), 2);
+    assert_queues(0, 1, 0);
+    send_reply(2, KV_OP_INCR, MOVED);
+    expect_incr(1, 1);
+    expect_incr(1, 2);
+}
+
+int main(void)
+{
+#define TEST(name) cmocka_unit_test_teardown(name, teardown)
+    const struct CMUnitTest tests[] = {
+        TEST(names_go_to_the_owner_of_their_slot),
+        TEST(lookup_asks_only_the_home_while_the_parts_are_leased),
+        TEST(lookup_without_the_home_has_no_lease),
+        TEST(post_op_attributes_are_merged_or_have_no_lease),
+        TEST(post_op_attributes_have_no_lease_while_the_map_is_being_read),
+        TEST(listing_of_the_parent_has_the_merged_attributes),
+        TEST(stat_through_a_symlink_is_merged),
+        TEST(error_of_the_home_wins_over_an_unknown_id),
+        TEST(write_is_repeated_for_a_copy_that_a_migration_has_made),
+        TEST(shard_of_a_nested_range_gets_writes_but_no_listing),
+        TEST(listing_continues_after_the_directory_has_become_ordinary),
+        TEST(writes_stay_in_order_when_their_key_gets_another_slot),
+        TEST(writes_stay_in_order_when_two_slots_become_one),
+    };
+    return cmocka_run_group_tests_name("router_spread", tests, NULL, NULL);
+}
