@@ -404,7 +404,7 @@ void route_admit(struct route *route)
         struct router_shard *shard = route_destination(route);
         if (!order_queue_allows(route->router->queues, &route->queues, shard->number))
             block(route);
-        else if (!dir_begin(route) && !all_begin(route))
+        else if (!route_dir_begin(route) && !all_begin(route))
             send_to(route, shard);
     }
 }
@@ -482,7 +482,7 @@ bool route_can_reroute(const struct route *route)
 static void record_reply(struct route *route, const struct kv_reply *reply)
 {
     struct router_shard *shard = route->shard;
-    dir_record_reply(shard, route, reply);
+    route_dir_record_reply(shard, route, reply);
     if (reply->error)
         return;
     session_mux_record_hold(shard, route->request.op, reply);
@@ -567,7 +567,7 @@ static void merge_result(struct route *route, const struct kv_reply *reply)
     }
     bool is_lookup = request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME &&
                      !(request->options & KV_OPT_PARENT) && route->router->map &&
-                     dir_by_ref(route->router, &request->inode);
+                     route_dir_by_ref(route->router, &request->inode);
     *request = (struct kv_request){.op = KV_OP_STAT,
                                    .inode = is_lookup ? request->inode : kv_ref_id(reply->attr.id),
                                    .options = request->options & KV_OPT_LEASE};
@@ -608,7 +608,7 @@ static void handle_reply(struct route *route, const struct kv_reply *reply)
         handle_moved(route, reply);
     } else if (reply->error == -ECONNREFUSED && router_in_cluster(router) && is_unsent(route) && !route->rechecked) {
         route_recheck(route, reply); /* the shard may have been removed since the map was read */
-    } else if (!reply->error && reply->kind == KV_REPLY_ATTR && dir_by_id(router, reply->attr.id)) {
+    } else if (!reply->error && reply->kind == KV_REPLY_ATTR && route_dir_by_id(router, reply->attr.id)) {
         merge_result(route, reply);
     } else {
         order_queue_serialize(route->router->queues, &route->queues, false);

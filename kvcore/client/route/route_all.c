@@ -162,22 +162,20 @@ static void send_to_all(struct route *route)
 
 static void on_copy_replied(struct route *parent, struct route *sub)
 {
-    if (dir_all_succeeded(parent, sub))
+    if (route_dir_all_succeeded(parent, sub))
         route_finish(parent, &sub->result.reply);
 }
 
-/* The names that were created in a directory are in the logs of all its shards. */
+/* The names that were created in a directory are in the logs of all its shards. A shard syncs its whole log, so only
+ * the home needs the caller's request, for the directory's locks and permissions. */
 static void send_sync_of_dir(struct route *route, const struct merged_dir *dir)
 {
+    static const struct kv_request sync = {.op = KV_OP_SYNC};
     struct router_shard *shard;
-    route->dir_id = dir->entry->id;
-    TAILQ_FOREACH(shard, &route->router->shards, list) {
-        struct kv_request request = route->request;
-        if (shard != dir->home) /* only the home has the directory's locks */
-            request.options &= ~KV_OPT_LOCKED;
-        if (dir_part_at(dir, shard)->is_merged && !dir_add_subrequest(route, &request, shard))
+    TAILQ_FOREACH(shard, &route->router->shards, list)
+        if (dir_part_at(dir, shard)->is_merged &&
+            !route_add_subrequest(route, shard == dir->home ? &route->request : &sync, shard))
             return;
-    }
     route_await_subrequests(route, on_copy_replied, 0);
 }
 
@@ -200,7 +198,7 @@ static void send_du_of_dir(struct route *route, const struct merged_dir *dir)
         route_fail(route, -EINVAL, "du: there is no shard %u any more; start again", request.shard);
     else if (!dir_part_at(dir, shard)->has_copy)
         route_finish_soon(route, &(struct kv_reply){.kind = KV_REPLY_ROWS, .fields = nothing, .count = 4});
-    else if (dir_add_subrequest(route, &request, shard))
+    else if (route_dir_add_subrequest(route, &request, shard))
         route_await_subrequests(route, on_copy_replied, 0);
 }
 
@@ -230,7 +228,7 @@ bool all_begin(struct route *route)
             route_await_subrequests(route, on_statfs, router_now_ms(router) + STATFS_WAIT_MS);
         return true;
     case KV_OP_SYNC:
-        if (!(dir = dir_by_ref(router, &route->request.inode)))
+        if (!(dir = route_dir_by_ref(router, &route->request.inode)))
             return false;
         if (dir->index)
             send_sync_of_dir(route, dir);
@@ -249,7 +247,7 @@ bool all_begin(struct route *route)
         send_to_all(route);
         return true;
     case KV_OP_DU:
-        if ((dir = dir_by_ref(router, &route->request.inode)))
+        if ((dir = route_dir_by_ref(router, &route->request.inode)))
             send_du_of_dir(route, dir);
         return dir;
     case KV_OP_KILL:

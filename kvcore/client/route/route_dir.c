@@ -30,14 +30,14 @@ static struct merged_dir *dir_of_entry(struct router *router, const struct sprea
     return dir->is_divided ? dir : NULL;
 }
 
-struct merged_dir *dir_by_id(struct router *router, uint64_t id)
+struct merged_dir *route_dir_by_id(struct router *router, uint64_t id)
 {
     if (id == ROOT_ID)
         return &router->dirs[0];
     return router->map ? dir_of_entry(router, spread_by_id(&router->map->spreads, id)) : NULL;
 }
 
-struct merged_dir *dir_by_ref(struct router *router, const struct kv_ref *ref)
+struct merged_dir *route_dir_by_ref(struct router *router, const struct kv_ref *ref)
 {
     return dir_of_entry(router, ref_spread_dir(&router->map->spreads, ref));
 }
@@ -48,18 +48,18 @@ static void invalidate_part(struct router *router, struct dir_part *part)
     part->invalidated_at = ++router->invalidations;
 }
 
-void dir_invalidate(struct router_shard *shard, const struct merged_dir *dir)
+void route_dir_invalidate(struct router_shard *shard, const struct merged_dir *dir)
 {
     invalidate_part(shard->router, dir_part_at(dir, shard));
 }
 
-void dir_invalidate_all(struct router_shard *shard)
+void route_dir_invalidate_all(struct router_shard *shard)
 {
     for (uint32_t i = 0; i < shard->router->dir_count; i++)
         invalidate_part(shard->router, &shard->parts[i]);
 }
 
-bool dir_reserve_parts(struct router_shard *shard, uint32_t count)
+bool route_dir_reserve_parts(struct router_shard *shard, uint32_t count)
 {
     if (count <= shard->part_capacity)
         return true;
@@ -103,7 +103,7 @@ static void assign_parts(struct router *router, struct merged_dir *dir)
     }
 }
 
-void dir_adopt_map(struct router *router, bool has_new_entries)
+void route_dir_adopt_map(struct router *router, bool has_new_entries)
 {
     const struct spread_table *table = &router->map->spreads;
     struct router_shard *shard;
@@ -122,9 +122,9 @@ void dir_adopt_map(struct router *router, bool has_new_entries)
 /* --- subrequests --- */
 
 /* Only the home can resolve the directory's name, and reports errors as a single node would. */
-bool dir_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard)
+bool route_dir_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard)
 {
-    const struct merged_dir *dir = dir_by_id(parent->router, parent->dir_id);
+    const struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     struct kv_request part = *request;
     if (dir && dir->index && shard != dir->home)
         part.inode = kv_ref_id(parent->dir_id);
@@ -147,7 +147,7 @@ static void fail_or_recheck(struct route *parent, const struct kv_reply *error)
 }
 
 /* -ESTALE waits for the other replies, because the home may have a better error, such as -EACCES. */
-bool dir_all_succeeded(struct route *parent, struct route *sub)
+bool route_dir_all_succeeded(struct route *parent, struct route *sub)
 {
     const struct kv_reply *error = sub->result.reply.error ? &sub->result.reply : NULL;
     if (is_redirect(sub))
@@ -212,7 +212,7 @@ static void cache_part(struct dir_part *part, const struct route *route, const s
 static void merge_post_op(struct router_shard *shard, const struct route *route, struct kv_attr *attr)
 {
     struct router *router = shard->router;
-    struct merged_dir *dir = dir_by_id(router, attr->id);
+    struct merged_dir *dir = route_dir_by_id(router, attr->id);
     if (dir)
         cache_part(dir_part_at(dir, shard), route, attr);
     if (dir ? router->map && merge_parts(router, dir, false, attr) && attr->leased : !router_map_is_stale(router))
@@ -223,7 +223,7 @@ static void merge_post_op(struct router_shard *shard, const struct route *route,
 
 /* A session's own writes cause no recall. So unless the reply lists the modified inodes, any write may have modified
  * any directory. */
-void dir_record_reply(struct router_shard *shard, const struct route *route, const struct kv_reply *reply)
+void route_dir_record_reply(struct router_shard *shard, const struct route *route, const struct kv_reply *reply)
 {
     struct router *router = shard->router;
     struct kv_attr *post_op = reply->error ? NULL : (struct kv_attr *)(uintptr_t)reply->post_op_attrs;
@@ -232,7 +232,7 @@ void dir_record_reply(struct router_shard *shard, const struct route *route, con
         if (shard->parts[i].attr.leased)
             invalidate_part(router, &shard->parts[i]);
     const struct merged_dir *dir =
-        !reply->error && reply->kind == KV_REPLY_ATTR ? dir_by_id(router, reply->attr.id) : NULL;
+        !reply->error && reply->kind == KV_REPLY_ATTR ? route_dir_by_id(router, reply->attr.id) : NULL;
     if (dir)
         cache_part(dir_part_at(dir, shard), route, &reply->attr);
     for (size_t i = 0; post_op && i < reply->post_op_count; i++)
@@ -242,13 +242,13 @@ void dir_record_reply(struct router_shard *shard, const struct route *route, con
 
 static bool lacks_lease(const struct merged_dir *dir, const struct router_shard *shard)
 {
-    return dir_part_at(dir, shard)->is_merged && !dir_part_at(dir, shard)->attr.leased;
+    return dir_part_at(dir, shard)->is_merged && !route_dir_part_at(dir, shard)->attr.leased;
 }
 
 /* A lookup also needs the home for the lease on the name. */
 static bool needs_stat(const struct route *parent, const struct router_shard *shard)
 {
-    const struct merged_dir *dir = dir_by_id(parent->router, parent->dir_id);
+    const struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     return lacks_lease(dir, shard) || (shard == dir->home && parent->request.inode.kind == KV_REF_NAME);
 }
 
@@ -256,7 +256,7 @@ static bool any_has_lease(const struct router *router, const struct merged_dir *
 {
     const struct router_shard *shard;
     TAILQ_FOREACH(shard, &router->shards, list)
-        if (dir_part_at(dir, shard)->is_merged && dir_part_at(dir, shard)->attr.leased)
+        if (dir_part_at(dir, shard)->is_merged && route_dir_part_at(dir, shard)->attr.leased)
             return true;
     return false;
 }
@@ -299,7 +299,7 @@ static void finish_stat(struct route *parent, struct merged_dir *dir)
 static void on_stat(struct route *parent, struct route *sub)
 {
     struct router *router = parent->router;
-    struct merged_dir *dir = dir_by_id(router, parent->dir_id);
+    struct merged_dir *dir = route_dir_by_id(router, parent->dir_id);
     const struct route *lookup = find_lookup(parent);
     int error = sub ? sub->result.reply.error : 0;
     if (is_redirect(sub))
@@ -343,7 +343,7 @@ static struct kv_request write_request(const struct route *route)
 
 static void on_written_all(struct route *parent, struct route *sub)
 {
-    struct merged_dir *dir = dir_by_id(parent->router, parent->dir_id);
+    struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     struct kv_reply reply = {.kind = kv_op_info(parent->request.op)->reply,
                              .has_post_op = kv_op_has_post_op(parent->request.op, parent->request.options)};
     if (parent->outstanding)
@@ -370,10 +370,10 @@ static void on_written_all(struct route *parent, struct route *sub)
  * write has to be repeated under a newer map. */
 static void on_written_first(struct route *parent, struct route *sub)
 {
-    const struct merged_dir *dir = dir_by_id(parent->router, parent->dir_id);
+    const struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     uint64_t map_version = sub->request.map_version;
     struct router_shard *shard;
-    if (!(parent->is_written && sub->result.reply.error == -ENODATA) && !dir_all_succeeded(parent, sub))
+    if (!(parent->is_written && sub->result.reply.error == -ENODATA) && !route_dir_all_succeeded(parent, sub))
         return;
     parent->is_written = true;
     parent->request.options &= ~(KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER);
@@ -384,7 +384,7 @@ static void on_written_first(struct route *parent, struct route *sub)
     const struct kv_request request = write_request(parent);
     TAILQ_FOREACH(shard, &parent->router->shards, list)
         if (dir && dir_part_at(dir, shard)->has_copy && shard != sub->pinned &&
-            !dir_add_subrequest(parent, &request, shard))
+            !route_dir_add_subrequest(parent, &request, shard))
             return;
     route_await_subrequests(parent, on_written_all, parent->outstanding ? 0 : 1);
 }
@@ -392,23 +392,23 @@ static void on_written_first(struct route *parent, struct route *sub)
 static void write_begin(struct route *route, const struct merged_dir *dir)
 {
     const struct kv_request request = write_request(route);
-    if (dir_add_subrequest(route, &request, dir->home))
+    if (route_dir_add_subrequest(route, &request, dir->home))
         route_await_subrequests(route, on_written_first, 0);
 }
 
-bool dir_begin(struct route *route)
+bool route_dir_begin(struct route *route)
 {
     const struct kv_request *request = &route->request;
     const struct kv_ref *inode = route_inode(request);
     enum kv_op op = request->op;
     bool lists = op == KV_OP_LS || op == KV_OP_READDIR;
     bool writes = op == KV_OP_SETATTR || op == KV_OP_SETXATTR || op == KV_OP_REMOVEXATTR;
-    const struct merged_dir *dir = lists || writes || op == KV_OP_STAT ? dir_by_ref(route->router, inode) : NULL;
+    const struct merged_dir *dir = lists || writes || op == KV_OP_STAT ? route_dir_by_ref(route->router, inode) : NULL;
     if (!dir || (dir->index && request->options & KV_OPT_PARENT))
         return false;
     route->dir_id = dir->entry->id;
     if (lists)
-        listing_begin(route, dir);
+        route_listing_begin(route, dir);
     else if (writes)
         write_begin(route, dir);
     else

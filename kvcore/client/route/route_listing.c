@@ -98,7 +98,7 @@ static bool merge_entry_attrs(struct route *parent, struct kv_entry *entries, si
     if (!parent->router->map->spreads.count || !has_attrs(&parent->request))
         return true;
     for (struct kv_entry *entry = entries; entry < entries + count; entry++) {
-        if (!S_ISDIR(entry->attr.mode) || !dir_by_id(parent->router, entry->attr.id))
+        if (!S_ISDIR(entry->attr.mode) || !route_dir_by_id(parent->router, entry->attr.id))
             continue;
         const struct route *sub = find_stat(parent, entry->attr.id);
         const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_id(entry->attr.id)};
@@ -141,7 +141,7 @@ static void on_page(struct route *parent, struct route *sub)
     struct merged_page page = {.by_cookie = parent->request.op == KV_OP_READDIR,
                                .belongs = router_in_cluster(parent->router) ? NULL : belongs};
     int rc = 0;
-    if (!dir_all_succeeded(parent, sub))
+    if (!route_dir_all_succeeded(parent, sub))
         return;
     TAILQ_FOREACH(sub, &parent->subrequests, sibling)
         if (rc == 0 && sub->pinned)
@@ -157,7 +157,7 @@ static void on_page(struct route *parent, struct route *sub)
 
 /* Requests each shard's share of a page, plus a margin of at least three standard deviations, which usually fills the
  * page. */
-void listing_begin(struct route *route, const struct merged_dir *dir)
+void route_listing_begin(struct route *route, const struct merged_dir *dir)
 {
     struct router *router = route->router;
     struct router_shard *shard;
@@ -170,7 +170,7 @@ void listing_begin(struct route *route, const struct merged_dir *dir)
         uint32_t share = limit * part->slots / dir->entry->count;
         share += share / 12 + SHARE_MARGIN;
         request.limit = share < limit ? share : limit;
-        if (part->is_merged && !dir_add_subrequest(route, &request, shard))
+        if (part->is_merged && !route_dir_add_subrequest(route, &request, shard))
             return;
     }
     route_await_subrequests(route, on_page, 0);

@@ -41,7 +41,7 @@ bool partial_add_subrequests(struct route *parent, const struct kv_request *requ
     bool takes_all = !router->options.for_mount || !any_is_responsive(router);
     TAILQ_FOREACH(shard, &router->shards, list)
         if (wanted(parent, shard) && (takes_all || shard_is_responsive(shard)) &&
-            !dir_add_subrequest(parent, request, shard))
+            !route_dir_add_subrequest(parent, request, shard))
             return false;
     return true;
 }
@@ -82,7 +82,7 @@ static bool is_overdue(const struct router_shard *shard)
 
 static bool is_name_in_divided_dir(struct router *router, const struct kv_ref *ref)
 {
-    return ref && ref->kind == KV_REF_NAME && dir_by_id(router, ref->id);
+    return ref && ref->kind == KV_REF_NAME && route_dir_by_id(router, ref->id);
 }
 
 static bool locks_divided_dir(const struct route *route)
@@ -91,7 +91,7 @@ static bool locks_divided_dir(const struct route *route)
     const struct kv_ref *inode = route_inode(request);
     if (is_name_in_divided_dir(route->router, inode) || is_name_in_divided_dir(route->router, route_target(request)))
         return true;
-    return inode && dir_by_ref(route->router, inode) &&
+    return inode && route_dir_by_ref(route->router, inode) &&
            (request->op == KV_OP_READDIR || kv_op_info(request->op)->flags & KV_OP_W);
 }
 

@@ -57,7 +57,7 @@ static struct router_shard *find_or_add_shard(struct router *router, uint32_t nu
         return shard;
     shard->router = router;
     TAILQ_INIT(&shard->in_flight);
-    if (!dir_reserve_parts(shard, router->dir_count) || !set_number(shard, number)) {
+    if (!route_dir_reserve_parts(shard, router->dir_count) || !set_number(shard, number)) {
         free(shard->parts);
         free(shard);
         return NULL;
@@ -137,7 +137,7 @@ void router_shard_down(struct router_shard *shard)
     if (shard_is_responsive(shard))
         shard->down_since_ms = router_now_ms(shard->router);
     shard->down = true;
-    dir_invalidate_all(shard);
+    route_dir_invalidate_all(shard);
 }
 
 /* Returns whether a removed shard that is down still has time to return. The first call starts that period. */
@@ -191,7 +191,7 @@ static void install_map(struct router *router, struct slot_map *map)
             return;
         }
     TAILQ_FOREACH(shard, &router->shards, list)
-        if (!dir_reserve_parts(shard, 1 + map->spreads.count)) {
+        if (!route_dir_reserve_parts(shard, 1 + map->spreads.count)) {
             slot_map_free(map);
             return;
         }
@@ -208,12 +208,12 @@ static void install_map(struct router *router, struct slot_map *map)
             moved = router->queues[slot].serialized = true;
     }
     slot_map_free(old);
-    dir_adopt_map(router, has_new_entries);
+    route_dir_adopt_map(router, has_new_entries);
     if (has_new_entries)
         routes_requeue(router);
     TAILQ_FOREACH(shard, &router->shards, list) {
         if (moved)
-            dir_invalidate_all(shard);
+            route_dir_invalidate_all(shard);
         if (shard->in_map || shard->down)
             check_shard(shard, true);
     }

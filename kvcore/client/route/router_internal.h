@@ -294,11 +294,11 @@ void locate_start(struct route *route);
 
 /* --- route_dir.c --- */
 
-bool dir_begin(struct route *route);
+bool route_dir_begin(struct route *route);
 /* Return the directory if it is divided, and otherwise NULL. The result is valid until the map changes. dir_by_ref
  * requires a map. */
-struct merged_dir *dir_by_id(struct router *router, uint64_t id);
-struct merged_dir *dir_by_ref(struct router *router, const struct kv_ref *ref);
+struct merged_dir *route_dir_by_id(struct router *router, uint64_t id);
+struct merged_dir *route_dir_by_ref(struct router *router, const struct kv_ref *ref);
 
 static inline struct dir_part *dir_part_at(const struct merged_dir *dir, const struct router_shard *shard)
 {
@@ -306,23 +306,23 @@ static inline struct dir_part *dir_part_at(const struct merged_dir *dir, const s
 }
 
 /* Makes room for the shard's parts of `count` directories. Returns false if memory runs out. */
-bool dir_reserve_parts(struct router_shard *shard, uint32_t count);
+bool route_dir_reserve_parts(struct router_shard *shard, uint32_t count);
 /* Derives the directories and their parts from a new map, for which all shards must have room. */
-void dir_adopt_map(struct router *router, bool has_new_entries);
+void route_dir_adopt_map(struct router *router, bool has_new_entries);
 /* Caches the parts in a shard's reply, and replaces those among its post-op attributes with the merged ones. */
-void dir_record_reply(struct router_shard *shard, const struct route *route, const struct kv_reply *reply);
+void route_dir_record_reply(struct router_shard *shard, const struct route *route, const struct kv_reply *reply);
 /* Mark the shard's cached part of one directory, or of all, as stale. */
-void dir_invalidate(struct router_shard *shard, const struct merged_dir *dir);
-void dir_invalidate_all(struct router_shard *shard);
+void route_dir_invalidate(struct router_shard *shard, const struct merged_dir *dir);
+void route_dir_invalidate_all(struct router_shard *shard);
 /* Like route_add_subrequest, but refers to parent->dir_id by id unless the shard is its home. */
-bool dir_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard);
+bool route_dir_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard);
 /* Call this from on_subrequest. Returns true once all subrequests have succeeded. After an error, finishes or retries
  * the parent. */
-bool dir_all_succeeded(struct route *parent, struct route *sub);
+bool route_dir_all_succeeded(struct route *parent, struct route *sub);
 
 /* --- route_listing.c --- */
 
-void listing_begin(struct route *route, const struct merged_dir *dir);
+void route_listing_begin(struct route *route, const struct merged_dir *dir);
 
 /* --- route_partial.c --- */
 

@@ -75,9 +75,9 @@ uint64_t router_recall(struct router *router, struct router_shard *shard, const 
 {
     router->invalidations++;
     for (size_t i = 0; shard && i < recall->count; i++) {
-        const struct merged_dir *dir = dir_by_id(router, recall->invalidations[i].id);
+        const struct merged_dir *dir = route_dir_by_id(router, recall->invalidations[i].id);
         if (dir)
-            dir_invalidate(shard, dir);
+            route_dir_invalidate(shard, dir);
         if (dir && !dir->index && recall->invalidations[i].kind == KV_INVAL_ALL)
             router_hint_map(shard, 0);
     }
@@ -99,7 +99,7 @@ void router_recalled(struct router *router, uint64_t ticket)
 /* The caller has dropped its cache. The recalls are still acknowledged, in case the session is alive. */
 void router_shard_expired(struct router_shard *shard)
 {
-    dir_invalidate_all(shard);
+    route_dir_invalidate_all(shard);
     sequence_expire(&shard->router->sessions.queries, shard);
     if (!backend_connected(shard->backend))
         sequence_expire(&shard->router->sessions.recalls, shard);
@@ -183,7 +183,7 @@ void session_mux_record_hold(struct router_shard *shard, enum kv_op op, const st
 
 void router_late_reply(struct router_shard *shard, enum kv_op op, const struct kv_reply *reply)
 {
-    dir_invalidate_all(shard);
+    route_dir_invalidate_all(shard);
     if (!reply->error)
         session_mux_record_hold(shard, op, reply);
 }
