@@ -242,7 +242,7 @@ void route_dir_record_reply(struct router_shard *shard, const struct route *rout
 
 static bool lacks_lease(const struct merged_dir *dir, const struct router_shard *shard)
 {
-    return dir_part_at(dir, shard)->is_merged && !route_dir_part_at(dir, shard)->attr.leased;
+    return dir_part_at(dir, shard)->is_merged && !dir_part_at(dir, shard)->attr.leased;
 }
 
 /* A lookup also needs the home for the lease on the name. */
@@ -256,7 +256,7 @@ static bool any_has_lease(const struct router *router, const struct merged_dir *
 {
     const struct router_shard *shard;
     TAILQ_FOREACH(shard, &router->shards, list)
-        if (dir_part_at(dir, shard)->is_merged && route_dir_part_at(dir, shard)->attr.leased)
+        if (dir_part_at(dir, shard)->is_merged && dir_part_at(dir, shard)->attr.leased)
             return true;
     return false;
 }
