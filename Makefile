@@ -118,8 +118,9 @@ help:
 	@echo 'make differ          compare random system calls on a mount and on tmpfs (SECONDS=, SEED=, OPTIONS=)'
 	@echo 'make coherence       check the cache coherence of several mounts and clients (SECONDS=, SEED=, OPTIONS=)'
 	@echo '                     FAULTS="stop cut link server mount" injects faults; USERS=yes adds users'
+	@echo '                     SHARDS=3 REPLICAS=1 LEASE=5 FAULTS="spread move primary": in spread directories'
 	@echo 'make stress          run fio, dbench, bonnie++ and stress-ng on mounts (SECONDS=, ON="embedded fio")'
-	@echo 'make soak            run real programs on a full cache, with failovers and migrations (SECONDS=1800)'
+	@echo 'make soak            run real programs on a full, spread cache, with failovers and migrations (SECONDS=1800)'
 	@echo 'make crash           kill stores under load (ROUNDS=100, SEED=)'
 	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
 	@echo 'make cluster-faults  the same for a cluster on six hosts, with slot migrations'
@@ -151,6 +152,7 @@ differ: all
 
 # Faults to inject (tests/coherence/faults.py): FAULTS="stop cut link server mount" on one node,
 # REPLICAS=2 FAULTS="handover primary pause replica" on a shard, SHARDS=3 REPLICAS=1 FAULTS="move primary" on a cluster.
+# With the fault `spread`, all rounds are in spread directories.
 # SENTINELS=yes adds sentinels, PROXY=yes kvproxy, and USERS=yes users with different permissions. LEASE is in seconds.
 # OPTIONS are mount options; with OPTIONS=submounts the mounts behave as on a kernel before Linux 6.16.
 coherence: SECONDS ?= 60

@@ -41,3 +41,8 @@ run_checker() {
 @test "the history is consistent on a cluster while slots migrate and primaries are killed" {
     run_checker --seconds 4 --lease 5 --shards 3 --replicas 1 --faults move move primary
 }
+
+@test "the history is consistent in directories that are spread under load, with users, migrations and failovers" {
+    is_long
+    run_checker --seconds 8 --lease 5 --shards 3 --replicas 1 --users --faults spread spread move primary
+}

@@ -19,7 +19,10 @@ With replicas, where killed nodes are restarted and all nodes are in sync afterw
 
 On a cluster:
 
-    move      the slot of one of the round's names migrates; half of the other faults then also overlap a migration
+    move      the slot of one of the round's names migrates
+    spread    the round's directory or one above it is spread, or that is undone (spread.py)
+
+Half of the other faults then overlap one of these two.
 
 With sentinels, the sentinels promote the replica instead of this module.
 """
@@ -30,8 +33,9 @@ import time
 from harness import wait_until
 
 KINDS = ("stop", "daemon", "cut", "link", "server", "mount", "handover", "primary", "pause", "replica", "host", "frozen", "move",
-         "proxy")
-KEEP_LOCKS = ("handover", "primary", "pause", "replica", "move")  # every mount can still reach the current primary
+         "spread", "proxy")
+MIGRATIONS = ("move", "spread")
+KEEP_LOCKS = ("handover", "primary", "pause", "replica", *MIGRATIONS)  # every mount can still reach the current primary
 NEED_ROOT = ("cut", "link")
 
 
@@ -46,16 +50,21 @@ class Faults:
         finish = None
         if self.harness.shards:
             self.harness.select_shard(self.rng)
-        if kind != "move" and "move" in self.kinds and self.rng.random() < 0.5:
-            finish = self.harness.start_migration(random.Random(self.rng.random()))
+        migrations = [each for each in self.kinds if each in MIGRATIONS]
+        if kind not in MIGRATIONS and migrations and self.rng.random() < 0.5:
+            migration = self.rng.choice(migrations)
+            finish = self.harness.start_migration(getattr(self.harness, migration), random.Random(self.rng.random()))
         time.sleep(self.rng.uniform(0, 0.1))
         output = getattr(self, kind)(self.rng.choice(mounts)) or ""
         if finish:
             finish()
-        return f"{kind} {output}" + " during a migration" * bool(finish)
+        return f"{kind} {output}" + (f" during a {migration}" if finish else "")
 
     def move(self, _):
         return ", ".join(self.harness.move(self.rng) for _ in range(self.rng.randint(1, 3)))
+
+    def spread(self, _):
+        return ", ".join(self.harness.spread(self.rng) for _ in range(self.rng.randint(1, 3)))
 
     def proxy(self, _):
         self.harness.proxy.kill()

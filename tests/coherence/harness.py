@@ -12,7 +12,7 @@ import tempfile
 import time
 
 import users
-from model import HELD, is_in_root, key_in
+from model import HELD, is_prefix, key_in
 
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
@@ -241,7 +241,7 @@ class Harness:
     def create_round(self, name):
         """Creates a round's directory and files in the initial state of model.py."""
         env = {**os.environ, "KV_STORE": self.address_for(None)}
-        if not is_in_root(name):
+        if not is_prefix(name):
             subprocess.run([f"{BIN}/kv", "mkdir", name], env=env, check=True)
         for key in [key_in(name, (held,)) for held in HELD] + [users.hidden_sibling(name)] * self.has_users:
             subprocess.run([f"{BIN}/kv", "set", key, ""], env=env, check=True, stdout=subprocess.DEVNULL)

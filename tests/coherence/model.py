@@ -28,21 +28,24 @@ BELOW = "x"  # the only name in directories other than the root
 HELD = ("e", "f")  # files that exist from the start and are never renamed, so workers can keep them open
 BYTES = 8  # size of a token
 MODE = 0o644  # mode of a new file
+DIR_MODE = 0o755  # mode of a round's new directory
+VIA = "via"  # in runs with spread directories: a directory of symlinks to the round's other names
+UP = "up"  # the symlink in VIA to the round's directory
 HOLE = b"\0" * BYTES
 ANY = None  # in a read's result: a token that reveals nothing about the store
 OVER = 0  # like ANY, but at the end of the result, where the store may have no token yet
 UNKNOWN = "UNKNOWN"  # the error of a call without a reply, which may take effect at any time
 
 
-def is_in_root(round_name):
-    """Returns whether the round has no directory, and instead uses its name as a prefix for keys in the store's
-    root."""
+def is_prefix(round_name):
+    """Returns whether the round has no directory, and instead uses its name as a prefix for keys in the root or in
+    a directory that several rounds share."""
     return round_name.endswith("-")
 
 
 def key_in(round_name, path):
-    if is_in_root(round_name):
-        return round_name + "/".join(path) if path else ""
+    if is_prefix(round_name):
+        return round_name + "/".join(path) if path else round_name.rpartition("/")[0]
     return "/".join((round_name,) + path)
 
 
@@ -60,6 +63,7 @@ class Call(NamedTuple):
     end: int = 0
     error: Optional[str] = None
     result: object = None
+    variant: str = ""  # how the call reaches its path, which must not affect the result
 
     def is_mutation(self):
         return self.what in MUTATIONS and self.error in (None, UNKNOWN)
@@ -71,6 +75,14 @@ class Inode(NamedTuple):
     links: int = 1
     size: Optional[int] = 0  # in tokens; None if unknown
     mode: int = MODE
+
+
+class Directory(NamedTuple):
+    """The attributes of the round's directory."""
+
+    mode: int
+    subdirs: int  # among NAMES, according to the link count
+    mtime_ns: int  # checked by mtime.py
 
 
 class State:
@@ -175,17 +187,17 @@ def retained(fact, value, until, now, pending):
 
 def may_see(call, fact, value):
     if isinstance(fact, tuple):
-        return call.what == "list" or fact[1] in (BELOW, *call.path, *call.other)
+        return call.what in ("list", "stat_dir") or fact[1] in (BELOW, *call.path, *call.other)
     if fact < 0:
         return call.what == "read" and not call.error and (
             value is None or len(value) == len(call.result) or OVER in call.result or HOLE in call.result or
             any(map(operator.eq, value, call.result)))
-    return (call.what in ("stat", "seek", "access") and not call.error) or call.error == "EXDEV"
+    return (call.what in ("stat", "stat_dir", "seek", "access") and not call.error) or call.error == "EXDEV"
 
 
 def initial_state():
     """Returns the initial state: a directory that contains only an empty file for each name in HELD."""
-    facts = {ROOT: Inode("dir", None)}
+    facts = {ROOT: Inode("dir", None, mode=DIR_MODE)}
     for inode, name in enumerate(HELD, 1 << 50):
         facts.update({(ROOT, name): inode, inode: Inode("file", None), -inode: ()})
     return State(facts, {}, frozenset())
@@ -226,9 +238,10 @@ def facts_used(state, call):
             facts |= {inode, (inode, BELOW)}
             if call.error == "EXDEV":
                 facts.update(filter(None, state.seen((inode, BELOW), call.start)))
-    if call.what == "list":
+    if call.what in ("list", "stat_dir"):
         facts.update((ROOT, name) for name in NAMES)
-    facts.discard(ROOT)
+    if call.what not in ("stat_dir", "chmod_dir"):
+        facts.discard(ROOT)
     return facts
 
 
@@ -310,6 +323,10 @@ def chmod(state, call):
         yield {inode: state.facts[inode]._replace(mode=call.mode)} if is_kind(state.facts, inode, "file") else {}
 
 
+def chmod_dir(state, call):
+    yield {ROOT: state.facts[ROOT]._replace(mode=call.mode)}
+
+
 def unlink(state, call):
     for dentry in dentries(state, call, call.path):
         inode = state.facts.get(dentry)
@@ -356,6 +373,7 @@ MUTATIONS = {
     "append": rewrite(lambda tokens, call: tokens + (call.token,)),
     "truncate": rewrite(lambda tokens, call: ()),
     "chmod": chmod,
+    "chmod_dir": chmod_dir,
     "unlink": unlink,
     "rmdir": rmdir,
     "link": link,
@@ -376,6 +394,14 @@ def may_show(seen, shown):
         return False
     return shown.kind == "dir" or all(value in before or None in before
                                       for value, before in zip(shown[2:], zip(*(inode[2:] for inode in seen))))
+
+
+def stat_dir(state, call):
+    """Checks the mode and the link count. The count may be too high, because both shards of a migration count a
+    subdirectory until the source has purged it. spread.py checks that it becomes exact."""
+    least = sum({"none", "file"}.isdisjoint(kinds_of(state, call, (ROOT, name))) for name in NAMES)
+    return least <= call.result.subdirs and any(
+        before.mode == call.result.mode for before in state.seen(ROOT, call.start))
 
 
 def seek(state, call):
@@ -412,7 +438,7 @@ def listing(state, call):
                for parent in inodes(state, call, call.path) if is_kind(state.facts, parent, "dir"))
 
 
-OBSERVATIONS = {"stat": stat, "seek": seek, "access": access, "read": read, "list": listing}
+OBSERVATIONS = {"stat": stat, "stat_dir": stat_dir, "seek": seek, "access": access, "read": read, "list": listing}
 
 
 # --- errors ---

@@ -9,7 +9,8 @@ violation, the script prints the few calls that prove it and exits with status 1
 their timing, so a race may take several runs to recur. faults.py lists the faults that can be injected.
 
 With --shards, two of three rounds put their names directly in the root, so that the names belong to different shards.
-The same applies with --users (users.py), where no user sees the whole root.
+The same applies with --users (users.py), where no user sees the whole root. With the fault `spread`, all rounds are
+in spread directories (spread.py).
 """
 import argparse
 import collections
@@ -22,10 +23,12 @@ import time
 
 import exclusion
 import faults
+import mtime
 import search
 import users
 from harness import PASSWORD, Harness
 from shards import ClusterHarness
+from spread import SpreadHarness
 from users import TOPS
 from worker import ByKey, ByMount, ByShard, ByWritebackMount, Worker
 
@@ -57,7 +60,8 @@ class Workers:
         self.pipes = {}
         for number, (who, by, mount, _) in enumerate(clients):
             ours, theirs = multiprocessing.Pipe()
-            worker = Worker(who, by, options.seed, number, len(clients), self.until, mount.suspension if mount else never)
+            worker = Worker(who, by, options.seed, number, len(clients), self.until,
+                            mount.suspension if mount else never, "spread" in options.faults)
             if mount and who in self.readers:
                 worker.exclude(users.NOT_FOR_READERS)
             if mount:
@@ -104,6 +108,10 @@ def check(name, fault, calls, options):
         print(f"\nround {name}{fault and f' ({fault})'}: two processes held conflicting locks at the same time:")
         print("\n".join("  " + exclusion.line_of(lock, both[0].since) for lock in both))
         raise SystemExit(1)
+    if stale := mtime.find_stale(calls):
+        print(f"\nround {name}{fault and f' ({fault})'}: the directory's mtime does not show a completed change:")
+        print("\n".join("  " + search.line_of(call, stale[0].start) for call in stale))
+        raise SystemExit(1)
     if "writeback" in options.mount_options.split(","):
         calls = search.without_buffered_views(calls)
     try:
@@ -141,8 +149,8 @@ def parse_options():
     options = parser.parse_args()
     if options.sentinels and not options.replicas:
         parser.error("--sentinels needs --replicas")
-    if options.shards < 2 and (options.shards or options.proxy or "move" in options.faults):
-        parser.error("a cluster, --proxy and the fault move need --shards 2 or more")
+    if options.shards < 2 and (options.shards or options.proxy or set(options.faults) & set(faults.MIGRATIONS)):
+        parser.error("a cluster, --proxy and the faults move and spread need --shards 2 or more")
     if "proxy" in options.faults and not options.proxy:
         parser.error("the fault proxy needs --proxy")
     if options.shards and "link" in options.faults:
@@ -155,14 +163,16 @@ def parse_options():
 def rounds(harness, options):
     """Runs the rounds, and yields (name, fault, calls) for each."""
     workers, injector = Workers(harness, options), faults.Faults(harness, options.faults, options.seed)
-    for top in range(TOPS):
+    for top in range(0 if "spread" in options.faults else TOPS):
         harness.create_round(f"top{top}")
     deadline, number, last = time.monotonic() + options.seconds, 0, None
     while time.monotonic() < deadline:
         number += 1
         # Every other round uses a new top-level name, which is in no mount's lease scope yet.
         name = f"r{number}" if number % 2 else f"top{number // 2 % TOPS}/r{number}"
-        if (options.shards or options.users) and number % 3:
+        if "spread" in options.faults:
+            name = harness.choose_round(number)
+        elif (options.shards or options.users) and number % 3:
             name = f"r{number}-"
         harness.create_round(name)
         if options.users:
@@ -183,7 +193,8 @@ def main():
     count, longest, undecided, done = 0, {}, 0, 0
     across = collections.Counter()
     Harness.has_users, Harness.mount_options = options.users, options.mount_options
-    with ClusterHarness(options) if options.shards else Harness(
+    cluster = SpreadHarness if "spread" in options.faults else ClusterHarness
+    with cluster(options) if options.shards else Harness(
             options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels) as harness:
         for name, fault, calls in rounds(harness, options):
             check_exdev(harness, name, fault, calls)
@@ -197,7 +208,7 @@ def main():
                 longest[where] = max(longest.get(where, 0), call.end - call.start)
         if options.shards:
             harness.check()
-            print(f"{harness.moves} moves; between shards {across[None]} renames were done, and {across['EXDEV']} refused")
+            print(f"{harness.summary()}; between shards {across[None]} renames were done, and {across['EXDEV']} refused")
     print(f"{count} calls are all explained, in {done} rounds; the longest took " +
           ", ".join(f"{took / 1e6:.0f} ms ({where})" for where, took in sorted(longest.items())))
     if undecided:

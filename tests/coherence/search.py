@@ -230,7 +230,8 @@ WRITES = ("set", "replace", "write", "append")
 
 def line_of(call, zero):
     name = " ".join("/".join(path) or "." for path in (call.path, call.other) if path or call.what == "list")
-    token = f" {text_of(call.token)}" if call.what in WRITES else f" {call.mode:03o}" if call.what == "chmod" else ""
+    token = f" {text_of(call.token)}" if call.what in WRITES else f" {call.mode:03o}" if "chmod" in call.what else ""
+    token += f" ({call.variant})" * bool(call.variant)
     end = "      ..." if call.error == UNKNOWN else f"{(call.end - zero) / 1e6:9.3f}"
     return f"{(call.start - zero) / 1e6:9.3f} {end} ms  {call.who:5} {call.what} {name}{token} -> {result_of(call)}"
 
@@ -242,6 +243,8 @@ def result_of(call):
         node = call.result
         return f"{node.kind}, inode {node.inode}" + (
             f", {node.links} links, {node.size} tokens, {node.mode:03o}" if node.kind == "file" else "")
+    if call.what == "stat_dir":
+        return f"{call.result.mode:03o}, {call.result.subdirs} subdirectories, mtime {call.result.mtime_ns}"
     if call.what == "seek":
         return f"{call.result} tokens"
     if call.what == "access":

@@ -1,6 +1,5 @@
 """A cluster for run.py. Starts the nodes, migrates slots, and tracks when a rename or a link may fail with EXDEV."""
 import json
-import os
 import subprocess
 import threading
 import time
@@ -15,7 +14,7 @@ LEARN_NS = 6 * 10 ** 9  # after a failover, a primary may need this long to lear
 
 
 class Period(NamedTuple):
-    """From `start` to `end`, `owners` maps top-level names to shards. The names in `moving` are being migrated."""
+    """From `start` to `end`, `owners` maps keys to shards. The names in `moving` are being migrated."""
 
     start: int
     end: int
@@ -99,11 +98,17 @@ class ClusterHarness(Harness):
     def check(self):
         self.kv_checked("cluster", "check")
 
+    def summary(self):
+        return f"{self.moves} moves"
+
     # --- which shard owns the names of a round ---
 
     def owners(self):
-        tops = sorted({top_of(self.round, (name,)) for name in NAMES + HELD} | {FILE})
-        return {line.split()[5]: int(line.split()[3]) for line in self.kv_checked("cluster", "locate", *tops).splitlines()}
+        lines = self.kv_checked("cluster", "locate", *sorted(self.movable_keys())).splitlines()
+        return {line.split()[5]: int(line.split()[3]) for line in lines if line.startswith("slot ")}
+
+    def movable_keys(self):
+        return {top_of(self.round, (name,)) for name in NAMES + HELD} | {FILE}
 
     def create_round(self, name):
         super().create_round(name)
@@ -128,13 +133,13 @@ class ClusterHarness(Harness):
         self.periods += [Period(start, end + LEARN_NS * (not is_clear), before, frozenset(moving)), Period(start, FOREVER, after)]
         return f"{top} to shard {to}" + " (refused)" * bool(done.returncode)
 
-    def start_migration(self, rng):
-        """Starts a migration in the background. Returns a function that waits for it to finish."""
+    def start_migration(self, migrate, rng):
+        """Calls `migrate` in the background. Returns a function that waits for it to finish."""
         failures = []
 
         def run():
             try:
-                self.move(rng)
+                migrate(rng)
             except SystemExit as failure:
                 failures.append(failure)
 
@@ -161,4 +166,4 @@ class ClusterHarness(Harness):
 
 
 def top_of(round_name, path):
-    return key_in(round_name, path).partition(os.sep)[0]
+    return key_in(round_name, path[:1])

@@ -2,7 +2,8 @@
 import itertools
 
 from exclusion import overlap
-from model import BYTES, HOLE, Call, Inode
+from model import BYTES, HOLE, Call, Directory, Inode
+from mtime import find_stale
 from search import UNKNOWN, Violation, check, excerpt
 
 
@@ -175,6 +176,24 @@ def a_seek_to_the_end_reflects_the_last_write():
     made = call(0, 1, "set", "e", value="x"), call(2, 3, "append", "e", value="y")
     expect_valid(*made, call(4, 5, "seek", "e", result=2))
     expect_violation(*made, call(4, 5, "seek", "e", result=1))
+
+
+def the_directory_shows_a_completed_chmod_and_mkdir():
+    changes = call(1, 2, "chmod_dir", "", mode=0o711), call(3, 4, "mkdir", "c")
+    expect_valid(*changes, call(0, 5, "stat_dir", "", result=Directory(0o755, 0, 0)))
+    expect_valid(*changes, call(5, 6, "stat_dir", "", result=Directory(0o711, 1, 0)))
+    expect_violation(*changes, call(5, 6, "stat_dir", "", result=Directory(0o755, 1, 0)))
+    expect_violation(*changes, call(5, 6, "stat_dir", "", result=Directory(0o711, 0, 0)))
+
+
+def the_mtime_of_the_directory_advances_with_a_completed_change():
+    def stat(start, mtime_ns):
+        return call(start, start + 1, "stat_dir", "", result=Directory(0o755, 0, mtime_ns))
+
+    create = call(3, 6, "create", "a")
+    assert find_stale([stat(1, 10), create, stat(7, 10)])
+    assert not find_stale([stat(1, 10), create, stat(5, 10), stat(7, 11)])
+    assert not find_stale([stat(3, 11), create, stat(7, 11)])
 
 
 def access_is_denied_after_chmod_has_returned():

@@ -10,7 +10,7 @@ from exclusion import FILE
 from model import MUTATIONS
 
 TOPS = 4  # number of top-level names that the rounds cycle through
-ROUNDS = ["r*"] + [f"top{top}/r*" for top in range(TOPS)]
+ROUNDS = ["r*"] + [f"top{top}/{middle}r*" for top in range(TOPS) for middle in ("", "mid/")]
 PERMISSIONS = {
     "writer": [f"write={prefix}" for prefix in ROUNDS + ["spare-*", FILE]],
     "reader": [f"read={prefix}" for prefix in ROUNDS] + [f"write={FILE}"],

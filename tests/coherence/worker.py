@@ -11,7 +11,7 @@ import sys
 import time
 
 from exclusion import FILE, is_shared
-from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, Call, Inode, is_in_root, key_in
+from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, UP, VIA, Call, Directory, Inode, is_prefix, key_in
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from raw_client import RawClient  # pylint: disable=wrong-import-position
@@ -20,6 +20,7 @@ NO_REPLY = {errno.ETIMEDOUT, errno.EIO, errno.ENOTCONN, errno.ECONNABORTED, errn
             errno.EINTR, errno.EPIPE}
 READ_BYTES = 1 << 16
 NOBODY = 65534
+SLOTS = 16384
 
 libc = ctypes.CDLL(None)
 
@@ -40,10 +41,25 @@ def attributes_of(inode, mode, links, size):
     return Inode("dir", inode) if stat.S_ISDIR(mode) else Inode("file", inode, links, size // BYTES, stat.S_IMODE(mode))
 
 
+def directory_of(mode, links, mtime_ns):
+    """The link count includes the directory's name, "." and VIA."""
+    return Directory(stat.S_IMODE(mode), links - 3, mtime_ns)
+
+
+def key_of(round_name, call):
+    """Returns the key by which the call reaches its first path. Some variants lead through a symlink in VIA."""
+    key = key_in(round_name, call.path)
+    if call.variant == "symlink":
+        return "/".join((key_in(round_name, (VIA,)), *call.path))
+    if call.variant == "symlink to .." and call.path:
+        return key_in(round_name, (VIA, UP)) + "/" + key.removeprefix(key_in(round_name, ())).lstrip("/")
+    return key_in(round_name, (VIA, UP)) if call.variant == "symlink to .." else key
+
+
 def names_in(round_name, path, found):
     """Returns the names in a listing that belong to this round."""
     assert len(found) == len(set(found)), f"a name is listed twice: {found}"
-    prefix = round_name if is_in_root(round_name) and not path else ""
+    prefix = os.path.basename(round_name) if is_prefix(round_name) and not path else ""
     return frozenset(name[len(prefix):] for name in found if name.startswith(prefix))
 
 
@@ -81,6 +97,9 @@ class ByMount:
     def path(self, names):
         return f"{self.top}/{key_in(self.round, names)}"
 
+    def target(self, call):
+        return f"{self.top}/{key_of(self.round, call)}"
+
     def is_orphan(self, path):
         """Returns whether the file was opened on a mount that has since been killed. It may still show cached bytes
         (kvfs(8))."""
@@ -90,8 +109,18 @@ class ByMount:
             return True
 
     def stat(self, call):
-        status = os.stat(self.path(call.path))
+        status = os.stat(self.target(call))
         return attributes_of(status.st_ino, status.st_mode, status.st_nlink, status.st_size)
+
+    def stat_dir(self, call):
+        """A listing of the parent gives the kernel the directory's attributes, which the stat(2) then shows."""
+        if call.variant == "parent":
+            os.listdir(os.path.dirname(self.target(call)))
+        status = os.fstat(self.held[()]) if call.variant == "open" else os.stat(self.target(call))
+        return directory_of(status.st_mode, status.st_nlink, status.st_mtime_ns)
+
+    def chmod_dir(self, call):
+        self.chmod(call)
 
     def seek(self, call):
         return os.lseek(self.held[call.path], 0, os.SEEK_END) // BYTES
@@ -117,13 +146,13 @@ class ByMount:
     def read(self, call):
         if call.path in self.held and call.number % 4:
             return tokens_of(os.pread(self.held[call.path], READ_BYTES, 0))
-        return tokens_of(self.with_file(self.path(call.path), os.O_RDONLY, lambda file: os.read(file, READ_BYTES)))
+        return tokens_of(self.with_file(self.target(call), os.O_RDONLY, lambda file: os.read(file, READ_BYTES)))
 
     def list(self, call):
-        return names_in(self.round, call.path, os.listdir(self.path(call.path)))
+        return names_in(self.round, call.path, os.listdir(self.target(call)))
 
     def create(self, call):
-        return self.with_file(self.path(call.path), os.O_CREAT | os.O_EXCL | os.O_WRONLY, inode_of)
+        return self.with_file(self.target(call), os.O_CREAT | os.O_EXCL | os.O_WRONLY, inode_of)
 
     def replace(self, call):
         def fill(file):
@@ -131,32 +160,32 @@ class ByMount:
             return os.fstat(file).st_ino
 
         inode = self.with_file(self.spare, os.O_CREAT | os.O_TRUNC | os.O_WRONLY, fill)
-        os.rename(self.spare, self.path(call.path))
+        os.rename(self.spare, self.target(call))
         return inode
 
     def write(self, call):
         if call.path in self.held:
             os.pwrite(self.held[call.path], call.token, 0)
             return
-        self.with_file(self.path(call.path), os.O_WRONLY, lambda file: os.pwrite(file, call.token, 0))
+        self.with_file(self.target(call), os.O_WRONLY, lambda file: os.pwrite(file, call.token, 0))
 
     def append(self, call):
-        self.with_file(self.path(call.path), os.O_WRONLY | os.O_APPEND, lambda file: os.write(file, call.token))
+        self.with_file(self.target(call), os.O_WRONLY | os.O_APPEND, lambda file: os.write(file, call.token))
 
     def truncate(self, call):
-        os.truncate(self.path(call.path), 0)
+        os.truncate(self.target(call), 0)
 
     def chmod(self, call):
-        os.chmod(self.path(call.path), call.mode)
+        os.chmod(self.target(call), call.mode)
 
     def mkdir(self, call):
-        os.mkdir(self.path(call.path))
+        os.mkdir(self.target(call))
 
     def unlink(self, call):
-        os.unlink(self.path(call.path))
+        os.unlink(self.target(call))
 
     def rmdir(self, call):
-        os.rmdir(self.path(call.path))
+        os.rmdir(self.target(call))
 
     def link(self, call):
         os.link(self.path(call.path), self.path(call.other))
@@ -192,14 +221,14 @@ class ByWritebackMount(ByMount):
             os.fsync(self.held[call.path])
 
     def truncate(self, call):
-        os.close(os.open(self.path(call.path), os.O_WRONLY | os.O_TRUNC))
+        os.close(os.open(self.target(call), os.O_WRONLY | os.O_TRUNC))
 
     def chmod(self, call):
         def change(file):
             os.fchmod(file, call.mode)
             os.fsync(file)
 
-        self.with_file(self.path(call.path), os.O_RDONLY, change)
+        self.with_file(self.target(call), os.O_RDONLY, change)
 
 
 class ByKey:
@@ -243,37 +272,53 @@ class ByKey:
     def key(self, names):
         return key_in(self.top, names)
 
+    def target(self, call):
+        return key_of(self.top, call)
+
+    def stat_dir(self, call):
+        if call.variant == "parent":
+            parent, name = os.path.split(self.top)
+            before = name[:-1] + chr(ord(name[-1]) - 1) + "~"
+            attributes = dict(self.request("ls", parent, {"long": True, "after": before, "limit": 3}))[name]
+        else:
+            attributes = self.request("stat", self.target(call))
+        return directory_of(attributes[2], attributes[5], attributes[9])
+
+    def chmod_dir(self, call):
+        self.chmod(call)
+
     def stat(self, call):
-        inode, _, mode, _, _, links, size = self.request("stat", self.key(call.path))[:7]
+        inode, _, mode, _, _, links, size = self.request("stat", self.target(call))[:7]
         return attributes_of(inode, mode, links, size)
 
     def read(self, call):
-        return tokens_of(self.request("get", self.key(call.path)))
+        return tokens_of(self.request("get", self.target(call)))
 
     def list(self, call):
-        found = self.listing(self.key(call.path), {"after": self.top} if is_in_root(self.top) and not call.path else {})
+        options = {"after": os.path.basename(self.top)} if is_prefix(self.top) and not call.path else {}
+        found = self.listing(self.target(call), options)
         return names_in(self.top, call.path, [name.decode() if isinstance(name, bytes) else name for name in found])
 
     def listing(self, key, options):
         return self.request("ls", key, options)
 
     def append(self, call):
-        self.request("append", self.key(call.path), call.token)
+        self.request("append", self.target(call), call.token)
 
     def chmod(self, call):
-        self.request("setattr", self.key(call.path), {"mode": call.mode})
+        self.request("setattr", self.target(call), {"mode": call.mode})
 
     def set(self, call):
-        self.request("set", self.key(call.path), call.token)
+        self.request("set", self.target(call), call.token)
 
     def unlink(self, call):
-        self.request("unlink", self.key(call.path))
+        self.request("unlink", self.target(call))
 
     def rename(self, call):
-        self.request("rename", self.key(call.path), self.key(call.other))
+        self.request("rename", self.target(call), self.key(call.other))
 
     def mkdir(self, call):
-        self.request("mkdir", self.key(call.path))
+        self.request("mkdir", self.target(call))
 
 
 class ByShard(ByKey):
@@ -281,7 +326,11 @@ class ByShard(ByKey):
 
     def __init__(self, addresses, login):
         super().__init__(addresses, login)
-        self.peers, self.owners = {}, {}  # address -> connection; top-level name -> address
+        self.peers, self.owners = {}, {}  # address -> connection; key -> address
+
+    def begin(self, round_name):
+        super().begin(round_name)
+        self.owners.clear()
 
     def connect(self):
         pass
@@ -304,29 +353,46 @@ class ByShard(ByKey):
             del self.peers[address]
         return problem, result
 
-    def request(self, method, *params):
-        top = params[0].partition("/")[0]
+    def request_once(self, method, key, *params):
+        """Returns (error, result), where the error is None, MOVED or DETOUR. Raises any other."""
+        problem, result = self.request_at(self.owners.get(key) or random.choice(self.addresses), method, key, *params)
+        if problem and (problem[0] not in ("MOVED", "DETOUR") or len(problem) < 4):
+            raise OSError(getattr(errno, problem[0], errno.EIO), problem[1])
+        if problem and problem[0] == "MOVED":
+            self.owners[key] = problem[2] and f"kv://{problem[2]}"
+            time.sleep(0.001)
+        return problem, result
+
+    def request(self, method, key, *params):
         while True:
-            problem, result = self.request_at(self.owners.get(top) or random.choice(self.addresses), method, *params)
+            problem, result = self.request_once(method, key, *params)
             if not problem:
                 return result
-            if problem[0] != "MOVED" or len(problem) < 4:
-                raise OSError(getattr(errno, problem[0], errno.EIO), problem[1])
-            self.owners[top] = problem[2] and f"kv://{problem[2]}"
-            time.sleep(0.001)
+            key = problem[2] if problem[0] == "DETOUR" else key
 
     def listing(self, key, options):
-        while not key:
-            runs = self.request_at(random.choice(self.addresses), "slots")[1] or []
-            parts = [self.list_root_of_shard(addresses, {**options, "map": runs[0]["map"]})
-                     for addresses in {run["addresses"] for run in runs}]
-            if parts and None not in parts:
-                return sum(parts, [])
-            time.sleep(0.001)
-        return super().listing(key, options)
+        """Tries one shard first, which must not reply with its part of a divided directory."""
+        while True:
+            problem, names = self.request_once("ls", key, options) if key else (["MOVED"], None)
+            if problem and problem[0] == "DETOUR":
+                key = problem[2]
+            elif not problem or (names := self.list_divided(key, options)) is not None:
+                return names
 
-    def list_root_of_shard(self, addresses, options):
-        replies = (self.request_at(f"kv://{address}", "ls", "", options) for address in addresses.split())
+    def list_divided(self, key, options):
+        """Merges the parts of the root or of a spread directory. Returns None if the map was outdated."""
+        rows = self.request_at(random.choice(self.addresses), "slots")[1] or []
+        ranges = {row["directory"]: (row["base"], row["base"] + row["count"]) for row in rows if "directory" in row}
+        first, end = ranges.get(key, (0, 0)) if key else (0, SLOTS)
+        shards = {row["addresses"] for row in rows if "shard" in row and row["first"] < end and first <= row["last"]}
+        parts = [self.list_part(addresses, key, {**options, "map": rows[0]["map"]}) for addresses in shards]
+        if parts and None not in parts:
+            return sum(parts, [])
+        time.sleep(0.001)
+        return None
+
+    def list_part(self, addresses, key, options):
+        replies = (self.request_at(f"kv://{address}", "ls", key, options) for address in addresses.split())
         return next((names for problem, names in replies if not problem), None)
 
 
@@ -338,9 +404,13 @@ KEY_CALLS = OBSERVATIONS + ["set"] * 3 + ["unlink", "rename", "mkdir"]
 OBSERVATIONS_HELD = ["read"] * 16 + ["seek"] * 4 + ["access"] * 4 + ["stat"] * 2
 MOUNT_CALLS_HELD = OBSERVATIONS_HELD + ["write", "write", "append", "truncate", "chmod"]
 KEY_CALLS_HELD = ["read", "stat"] + ["set"] * 3 + ["append"] + ["chmod"] * 3
+# Calls on the round's directory, in runs with spread directories:
+DIR_CALLS = ["stat_dir"] * 10 + ["list"] * 4 + ["mkdir", "rmdir"] + ["chmod_dir"] * 2
 
 
 def a_path(rng, what):
+    if what in ("stat_dir", "chmod_dir"):
+        return ()
     if what == "list":
         return () if rng.random() < 0.8 else (rng.choice(NAMES[2:]),)
     wants_dir = what in ("mkdir", "rmdir")
@@ -353,7 +423,7 @@ class Worker:
     """One worker. Shared memory holds `until` (the round's end), `suspension` (no call may start) and `busy` (a call is
     running)."""
 
-    def __init__(self, who, by, seed, number, count, until, suspension):
+    def __init__(self, who, by, seed, number, count, until, suspension, has_spread):
         self.who, self.by, self.rng = who, by, random.Random(f"{seed} {who}")
         self.until, self.suspension, self.busy = until, suspension, multiprocessing.Value("b", 0, lock=False)
         self.number, self.step = number + 1, count
@@ -365,6 +435,10 @@ class Worker:
         self.on_held = 0  # fraction of this round's calls that use the files in HELD
         self.extra = []  # additional kinds of calls for this round
         self.locks = "lock" in self.kinds
+        self.has_spread = has_spread
+        # A client without a router sees only one shard's part of the attributes.
+        self.kinds_dir = [kind for kind in DIR_CALLS if has_spread and not isinstance(by, ByShard) and (
+            by_mount or kind != "rmdir")]
 
     def exclude(self, kinds):
         self.kinds = [kind for kind in self.kinds if kind not in kinds]
@@ -386,7 +460,21 @@ class Worker:
                 other = a_path(self.rng, what)
         if what == "set":
             path = path[:1]  # a deeper key would also create the directory
-        return self.new_call(what, path, other)
+        call = self.new_call(what, path, other)
+        if what == "chmod_dir":  # others must still be able to traverse the directory
+            call = call._replace(mode=call.mode | 0o011)
+        return call._replace(variant=self.choose_variant(call)) if self.has_spread else call
+
+    def choose_variant(self, call):
+        if call.what == "stat_dir":
+            return self.rng.choice(("", "parent", "open", "symlink to ..") if isinstance(self.by, ByMount) else
+                                   ("", "parent"))
+        if call.what == "chmod_dir" and isinstance(self.by, ByKey):  # setattr does not follow a symlink
+            return ""
+        if call.other or call.what in ("lock", "unlock") or self.rng.random() < 0.7:
+            return ""
+        follows_symlink = len(call.path) > 1 or (call.path and call.what in ("read", "list"))
+        return self.rng.choice(("symlink", "symlink to ..")) if follows_symlink else "symlink to .."
 
     def new_call(self, what, path, other=()):
         self.number += self.step
@@ -421,14 +509,17 @@ class Worker:
         """Makes random calls until the round ends, then observes every name once more. Returns the calls."""
         with self.in_call():
             self.by.begin(name)
-        self.on_held = random.Random(name).choice((0.1, 0.1, 0.1, 1) if is_in_root(name) else (0.1, 1))
-        self.extra = ["rename"] * 12 * is_in_root(name)
+        is_divided = is_prefix(name) or self.has_spread
+        self.on_held = random.Random(name).choice((0.1, 0.1, 0.1, 1) if is_divided else (0.1, 1))
+        self.extra = ["rename"] * 12 * is_divided + self.kinds_dir * (not is_prefix(name))
         calls = []
         while time.monotonic() < self.until.value:
             calls.append(self.make(self.next_call()))
         if self.by.locked is not None:
             self.number += self.step
             calls.append(self.make(Call(self.number, self.who, "unlock", ())))
+        if "stat_dir" in self.extra:
+            calls.append(self.make(self.new_call("stat_dir", ())))
         self.by.end()
         for path in [(), *((name,) for name in NAMES + HELD), *((name, BELOW) for name in NAMES[2:])]:
             for what in ("stat", "read", "list"):
