@@ -1,9 +1,9 @@
 """Tests search.py on fixed histories. It must reject the impossible ones and accept the possible ones."""
 import itertools
 
+import mtime
 from exclusion import overlap
 from model import BYTES, HOLE, Call, Directory, Inode
-from mtime import find_stale
 from search import UNKNOWN, Violation, check, excerpt
 
 
@@ -191,9 +191,9 @@ def the_mtime_of_the_directory_advances_with_a_completed_change():
         return call(start, start + 1, "stat_dir", "", result=Directory(0o755, 0, mtime_ns))
 
     create = call(3, 6, "create", "a")
-    assert find_stale([stat(1, 10), create, stat(7, 10)])
-    assert not find_stale([stat(1, 10), create, stat(5, 10), stat(7, 11)])
-    assert not find_stale([stat(3, 11), create, stat(7, 11)])
+    assert mtime.find_stale([stat(1, 10), create, stat(7, 10)])
+    assert not mtime.find_stale([stat(1, 10), create, stat(5, 10), stat(7, 11)])
+    assert not mtime.find_stale([stat(3, 11), create, stat(7, 11)])
 
 
 def access_is_denied_after_chmod_has_returned():
