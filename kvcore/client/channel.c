@@ -285,6 +285,8 @@ static void on_up(struct primary_conn *link)
     channel_lease_up(channel);
     if (channel->options.mount) /* not an option of hello, which older servers would reject */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_MOUNTED, .name = bytes_of(channel->options.mount)});
+    if (link->supports_spread && !channel->options.fail_fast) /* short-lived commands save the message */
+        channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")});
     send_waiting(channel);
     if (channel->options.on_connect)
         channel->options.on_connect(channel->options.user);

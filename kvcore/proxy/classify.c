@@ -12,6 +12,7 @@ enum request_class classify_request(const struct kv_request *request)
     case KV_OP_KEEP:
     case KV_OP_INUSE:
     case KV_OP_MOUNTED:
+    case KV_OP_SUPPORTS:
     case KV_OP_CANCEL:
     case KV_OP_INFO:
     case KV_OP_READY:

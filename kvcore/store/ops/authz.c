@@ -35,6 +35,7 @@ static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_READY] = {.flags = ANY_USER},
     [KV_OP_RECALLED] = {.flags = ANY_USER},
     [KV_OP_MOUNTED] = {.flags = ANY_USER},
+    [KV_OP_SUPPORTS] = {.flags = ANY_USER},
     [KV_OP_CANCEL] = {.flags = ANY_USER},
     [KV_OP_INFO] = {.flags = ANY_USER},
     [KV_OP_WATCH] = {.flags = ANY_USER},

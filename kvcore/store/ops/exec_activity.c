@@ -33,6 +33,12 @@ int exec_PREFIXES(struct exec *exec)
     return fields_finish_rows(&fields, exec->reply);
 }
 
+int exec_SUPPORTS(struct exec *exec)
+{
+    exec->session->supports_spread |= bytes_equal(exec->request->name, bytes_of("spread"));
+    return 0;
+}
+
 int exec_MOUNTED(struct exec *exec)
 {
     session_set_mount(exec->session, exec->request->name);

@@ -573,6 +573,7 @@ int exec_CLIENTS(struct exec *exec)
                       client->wait_queue.count ? client->wait_queue.count : client->advisory_queue.count);
         fields_number(&fields, "recall_ms", recall_age_ms(client, now_ms));
         fields_text(&fields, "mount", "%s", session->mount);
+        fields_text(&fields, "supports", "%s", session->supports_spread ? "spread" : "");
     }
     return fields_finish_rows(&fields, exec->reply);
 }

@@ -84,6 +84,7 @@ struct session {
     void *connection;              /* owned by the server; NULL if not connected */
     char address[48];              /* the client's last address, filled in by the server */
     char mount[MOUNT_LABEL_BYTES]; /* HOST:MOUNTPOINT if the client has sent `mounted`; otherwise "" */
+    bool supports_spread;          /* the client has sent `supports "spread"` */
     uint64_t requests;             /* requests executed by this node */
     int64_t started_ms, last_recv_ms;
     struct open_report open_report;

@@ -88,7 +88,8 @@ static void user_without_permissions_can_run_only_session_operations(void **stat
             strcat(strcat(allowed, kv_op_info(op)->name), " ");
     }
     assert_string_equal(
-        allowed, "hello bye whoami claim ping ready recalled cancel info mounted keep inuse release statfs map slots ");
+        allowed,
+        "hello bye whoami claim ping ready recalled cancel info mounted keep inuse release statfs map slots supports ");
     EXPECT(0, nobody, INFO);
     assert_int_equal(env.reply.count, 2);
     EXPECT(-EACCES, nobody, INFO, .name = bytes_of("keyspace"));

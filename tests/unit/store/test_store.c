@@ -477,10 +477,10 @@ static void requests_fail_until_the_session_authenticates(void **state)
 static void every_operation_rejects_a_stale_id_without_side_effects(void **state)
 {
     struct fixture *fixture = *state;
-    static const enum kv_op without_inode[] = {KV_OP_HELLO,     KV_OP_BYE,           KV_OP_CLIENTS,  KV_OP_PING,
-                                               KV_OP_CANCEL,    KV_OP_INFO,          KV_OP_STATFS,   KV_OP_SLOT_MAP,
-                                               KV_OP_SLOT_LIST, KV_OP_TIES,          KV_OP_WHOAMI,   KV_OP_MOUNTED,
-                                               KV_OP_SLOWLOG,   KV_OP_SLOWLOG_RESET, KV_OP_PREFIXES, KV_OP_READY};
+    static const enum kv_op without_inode[] = {
+        KV_OP_HELLO,   KV_OP_BYE,           KV_OP_CLIENTS,   KV_OP_PING,  KV_OP_CANCEL,  KV_OP_INFO,
+        KV_OP_STATFS,  KV_OP_SLOT_MAP,      KV_OP_SLOT_LIST, KV_OP_TIES,  KV_OP_WHOAMI,  KV_OP_MOUNTED,
+        KV_OP_SLOWLOG, KV_OP_SLOWLOG_RESET, KV_OP_PREFIXES,  KV_OP_READY, KV_OP_SUPPORTS};
     for (int code = 0; code < KV_OP_COUNT; code++) {
         bool skip = false;
         for (size_t i = 0; i < sizeof without_inode / sizeof without_inode[0]; i++)
