@@ -2,10 +2,10 @@
  * their cursors, and keeps only the largest entries.
  */
 #include "kvcore/base/check.h"
-#include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/shards.h"
 #include "kvcore/text/progress.h"
 
 #include <inttypes.h>
@@ -24,6 +24,9 @@ struct du {
     uint32_t depth, limit;
     struct buf rows; /* array of struct du_row */
     struct du_row total;
+    struct slot_map *map;                 /* NULL if the store is a single node or shard */
+    const struct spread_dir *top;         /* the prefix's entry in the map, or NULL */
+    struct du_row parts[SPREAD_DIRS_MAX]; /* sums over the shards, for each of the map's spread directories */
     struct progress progress;
 };
 
@@ -47,6 +50,26 @@ static void keep_largest(struct du *du, size_t count)
         free(rows_of(du)[row_count(du) - 1].key);
 }
 
+/* Returns the sums for an entry that is a spread directory, or NULL. `key` is relative to the prefix. */
+static struct du_row *find_parts(struct du *du, struct bytes key)
+{
+    for (uint32_t i = 0; du->top && i < du->map->spreads.count; i++) {
+        const struct spread_dir *dir = &du->map->spreads.dirs[i];
+        size_t skipped = du->top->key.len ? du->top->key.len + 1 : 0;
+        if (spread_contains(du->top, dir->key) && key.len == dir->key.len - skipped + 1 &&
+            key.data[key.len - 1] == '/' && memcmp(key.data, dir->key.data + skipped, key.len - 1) == 0)
+            return &du->parts[i];
+    }
+    return NULL;
+}
+
+static void add_sums(struct du_row *sums, const struct du_row *row)
+{
+    sums->bytes += row->bytes;
+    sums->keys += row->keys;
+    sums->dirs += row->dirs;
+}
+
 /* Adds the entries of a page. Returns its last row, which has the sums so far. */
 static struct du_row add_page(struct du *du, const struct kv_reply *reply)
 {
@@ -61,7 +84,14 @@ static struct du_row add_page(struct du *du, const struct kv_reply *reply)
         if (end == reply->count)
             break;
         CHECK(asprintf(&row.key, "%s%s%.*s", du->prefix, *du->prefix ? "/" : "", (int)key.len, key.data) >= 0);
-        CHECK(buf_append(&du->rows, &row, sizeof row) == 0);
+        struct du_row *parts = find_parts(du, key);
+        if (parts) {
+            free(parts->key);
+            parts->key = row.key;
+            add_sums(parts, &row);
+        } else {
+            CHECK(buf_append(&du->rows, &row, sizeof row) == 0);
+        }
     }
     if (row_count(du) >= 2 * du->limit)
         keep_largest(du, du->limit);
@@ -77,11 +107,11 @@ static int report_failure(struct du *du, const struct kv_reply *reply)
     return EXIT_FAILED;
 }
 
-/* Walks the prefix. For the root of a sharded store, `shard` selects one shard's part; otherwise it is 0. */
+/* Walks the prefix. For the root or a spread directory, `shard` selects one shard's part; otherwise it is 0. */
 static int walk(struct du *du, uint32_t shard)
 {
     struct kv_request request = {.op = KV_OP_DU,
-                                 .inode = cli_ref(du->prefix),
+                                 .inode = du->top ? kv_ref_key(du->top->key) : cli_ref(du->prefix),
                                  .length = du->depth,
                                  .options = KV_OPT_LIMIT | (shard ? KV_OPT_SHARD : 0),
                                  .limit = du->limit,
@@ -101,40 +131,36 @@ static int walk(struct du *du, uint32_t shard)
         progress_show(&du->progress, du->total.keys + sums.keys, du->total.bytes + sums.bytes, 0);
     }
     buf_close(&cursor);
-    du->total.bytes += sums.bytes;
-    du->total.keys += sums.keys;
-    du->total.dirs += sums.dirs;
+    add_sums(&du->total, &sums);
     return reply->error ? report_failure(du, reply) : EXIT_OK;
 }
 
-/* Sets *ret_map to NULL if the store is a single node or shard. */
-static int fetch_map(struct du *du, struct slot_map **ret_map)
+/* Goes by the id, because the prefix may lead through a symlink. */
+static const struct spread_dir *find_top(struct du *du)
 {
-    const struct kv_reply *reply = cli_call(du->cli, &(struct kv_request){.op = KV_OP_SLOT_MAP});
-    *ret_map = NULL;
-    if (reply->error)
-        return report_failure(du, reply);
-    int rc = reply->bytes ? slot_map_decode(kv_reply_bytes(reply), ret_map) : 0;
-    if (rc < 0)
-        cli_error(du->cli, "cannot decode the slot map: %s", error_text(rc));
-    return rc < 0 ? EXIT_FAILED : EXIT_OK;
+    struct kv_attr attr;
+    const struct spread_dir *dir = du->map ? spread_by_key(&du->map->spreads, bytes_of(du->prefix)) : NULL;
+    if (dir || !du->map || !du->map->spreads.count || !strchr(du->prefix, '/'))
+        return dir;
+    return cli_stat(du->cli, du->prefix, 0, &attr) == 0 ? spread_by_id(&du->map->spreads, attr.id) : NULL;
 }
 
-/* A top-level name is on one shard with everything below it, so the shards' entries are distinct. */
-static int walk_root(struct du *du)
+/* The shards' entries are distinct, except for spread directories. */
+static int walk_shards(struct du *du)
 {
-    struct slot_map *map, *later = NULL;
-    int exit_code = fetch_map(du, &map);
-    if (exit_code == EXIT_OK && !map)
-        return walk(du, 0);
+    const struct slot_map *map = du->map;
+    struct slot_map *later = NULL;
+    int exit_code = EXIT_OK;
     for (uint32_t i = 0; exit_code == EXIT_OK && i < map->shard_count; i++)
         exit_code = walk(du, map->shards[i].number);
+    for (uint32_t i = 0; i < map->spreads.count; i++)
+        if (du->parts[i].key)
+            CHECK(buf_append(&du->rows, &du->parts[i], sizeof du->parts[i]) == 0);
     progress_clear(&du->progress);
     if (exit_code == EXIT_OK)
-        exit_code = fetch_map(du, &later);
+        exit_code = shards_fetch_map(du->cli, &later);
     if (later && memcmp(map->owners, later->owners, sizeof map->owners) != 0)
         cli_error(du->cli, "warning: slots have migrated meanwhile, so their keys may be missing or counted twice");
-    slot_map_free(map);
     slot_map_free(later);
     return exit_code;
 }
@@ -190,12 +216,15 @@ int run_du(struct cli *cli, int argc, char **argv)
     args_expect(&args, 0, 1);
     du.prefix = args.count ? args_directory(args.operands[0]) : "";
     progress_begin(&du.progress, "du", false);
-    int exit_code = *du.prefix ? walk(&du, 0) : walk_root(&du);
+    int exit_code = shards_fetch_map(cli, &du.map);
+    if (exit_code == EXIT_OK)
+        exit_code = (du.top = find_top(&du)) ? walk_shards(&du) : walk(&du, 0);
     progress_clear(&du.progress);
     keep_largest(&du, du.limit);
     if (exit_code == EXIT_OK)
         (cli->json ? print_json : print_table)(&du);
     keep_largest(&du, 0);
     buf_close(&du.rows);
+    slot_map_free(du.map);
     return exit_code;
 }

@@ -2,7 +2,8 @@
  *
  * The recursion uses inode ids, so an entry that is renamed concurrently is removed only from the directory where it
  * was listed. Files are removed in batches, with one `del` per listing page; a directory is removed once it is empty.
- * Like rm(1), the command continues after a failure and does not follow symlinks.
+ * Like rm(1), the command continues after a failure and does not follow symlinks. A spread directory is
+ * emptied, but cannot be removed.
  */
 #include "kvcore/cli/cmd/commands.h"
 
@@ -104,9 +105,10 @@ static int remove_page(struct remover *remover, uint64_t dir, const struct kv_re
             files[count++] = ref;
             continue;
         }
-        exit_code = max_exit_code(exit_code, empty_directory(remover, entry->attr.id));
-        if (exit_code == EXIT_OK)
-            exit_code = remove_directory(remover, &ref, NULL);
+        int dir_exit_code = empty_directory(remover, entry->attr.id);
+        if (dir_exit_code == EXIT_OK)
+            dir_exit_code = remove_directory(remover, &ref, NULL);
+        exit_code = max_exit_code(exit_code, dir_exit_code);
     }
     exit_code = max_exit_code(exit_code, remove_files(remover, files, count));
     free(files);

@@ -265,7 +265,7 @@ static int report_error(struct cli *cli, const char *key, const char *to, const 
     if (failed.error == KV_NOAUTH && cli->address.login.user[0] && cli->address.login.password[0])
         advice = NULL;
     if (failed.error == -EXDEV && to && cli->client && client_map(cli->client))
-        advice = diagnose_error_exdev(cli->last_op, cli->last_options, key, to);
+        advice = diagnose_error_exdev(client_map(cli->client), cli->last_op, cli->last_options, key, to);
     if (failed.error == -ETIMEDOUT && cli->client && client_lacks_primary(cli->client))
         advice = cli_in_cluster(cli) ? CLI_SHARD_DOWN
                                      : "no primary responds: restart it, or if it is permanently lost, run kv -s "

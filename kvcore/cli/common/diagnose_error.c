@@ -2,7 +2,6 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/slot.h"
 #include "kvcore/cli/common/output.h"
 
 #include <stdlib.h>
@@ -122,9 +121,10 @@ static const char *advice_for_directory(enum kv_op op)
     }
 }
 
-const char *diagnose_error_exdev(enum kv_op op, uint64_t options, const char *from, const char *to)
+const char *diagnose_error_exdev(const struct slot_map *map, enum kv_op op, uint64_t options, const char *from,
+                                 const char *to)
 {
-    if (key_slot(bytes_of(from)) == key_slot(bytes_of(to)))
+    if (slot_map_key_slot(map, bytes_of(from)) == slot_map_key_slot(map, bytes_of(to)))
         return NULL;
     if (op == KV_OP_LINK)
         return "kv ln -s creates a symbolic link, which can point to any shard";

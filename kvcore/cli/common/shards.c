@@ -4,18 +4,28 @@
 
 #include <stdio.h>
 
+int shards_fetch_map(struct cli *cli, struct slot_map **ret_map)
+{
+    const struct kv_reply *reply = cli_call(cli, &(struct kv_request){.op = KV_OP_SLOT_MAP});
+    *ret_map = NULL;
+    if (reply->error)
+        return reply->error == -ENOSYS ? EXIT_OK : cli_check(cli, NULL, reply);
+    int rc = kv_reply_bytes(reply).len ? slot_map_decode(kv_reply_bytes(reply), ret_map) : 0;
+    if (rc < 0)
+        cli_error(cli, "cannot decode the slot map: %s", error_text(rc));
+    return rc < 0 ? EXIT_FAILED : EXIT_OK;
+}
+
 int shards_begin(struct shards *shards, struct cli *cli)
 {
-    const struct kv_request request = {.op = KV_OP_SLOT_MAP};
     *shards = (struct shards){.cli = cli, .visited = UINT32_MAX};
     cli_disconnect(cli);
-    const struct kv_reply *reply = cli_call(cli, &request);
-    if (reply->error && reply->error != -ENOSYS)
-        return cli_check(cli, NULL, reply);
-    int rc = !reply->error && client_is_routed(cli->client) ? slot_map_decode(kv_reply_bytes(reply), &shards->map) : 0;
-    if (rc < 0) {
-        cli_error(cli, "cannot decode the slot map: %s", error_text(rc));
-        return EXIT_FAILED;
+    int exit_code = shards_fetch_map(cli, &shards->map);
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    if (shards->map && !client_is_routed(cli->client)) { /* a proxy is visited as one server */
+        slot_map_free(shards->map);
+        shards->map = NULL;
     }
     shards->visited = 0;
     return EXIT_OK;

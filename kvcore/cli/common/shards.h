@@ -18,6 +18,15 @@ struct shards {
     char address[MEMBER_ADDRESS_BYTES]; /* last known primary of the current shard; "" without a map */
 };
 
+/* Fetches the slot map, also through a proxy. The caller frees it. Sets *ret_map to NULL if the store is a single node
+ * or shard. Returns an exit code. */
+int shards_fetch_map(struct cli *cli, struct slot_map **ret_map);
+/* Returns the slot of a key under a map that may be NULL. */
+static inline unsigned shards_key_slot(const struct slot_map *map, struct bytes key)
+{
+    return map ? slot_map_key_slot(map, key) : key_slot(key);
+}
+
 /* Reconnects to the whole store. Returns an exit code; after an error the iteration is empty. */
 int shards_begin(struct shards *shards, struct cli *cli);
 /* Directs cli_call to the next shard. Returns false after the last shard. */

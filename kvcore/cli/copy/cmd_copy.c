@@ -6,6 +6,7 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/listing.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/copy.h"
 
 #include <inttypes.h>
@@ -123,7 +124,13 @@ int run_import(struct cli *cli, int argc, char **argv)
     }
     if (store_has_keys(cli) < 0)
         return EXIT_UNREACHABLE;
-    return copy_all(&copy, source_disk_new(cli, args.operands[0], key), sink_store_new(cli, key, false, true), stdout);
+    struct slot_map *map;
+    int exit_code = shards_fetch_map(cli, &map);
+    if (exit_code == EXIT_OK)
+        exit_code = copy_all(&copy, source_disk_new(cli, args.operands[0], key),
+                             sink_store_new(cli, map, key, false, true), stdout);
+    slot_map_free(map);
+    return exit_code;
 }
 
 int run_export(struct cli *cli, int argc, char **argv)
@@ -165,6 +172,26 @@ static int dump_name(char *file, const char *operand, char *part, bool in_place)
     return snprintf(part, PATH_MAX, "%s%s", file, in_place ? "" : ".part") < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
+/* A dump is a plain archive that any store can load, so it does not record which directories are spread. */
+static void note_spread_directories(struct cli *cli)
+{
+    struct slot_map *map;
+    size_t count = 0;
+    (void)shards_fetch_map(cli, &map);
+    for (uint32_t i = 0; map && i < map->spreads.count; i++) {
+        if (map->spreads.dirs[i].count == 1)
+            continue;
+        if (!count++)
+            fputs("kv: dump: before loading this dump into a new cluster, create and spread these directories:",
+                  stderr);
+        fputc(' ', stderr);
+        output_name(stderr, map->spreads.dirs[i].key, true);
+    }
+    if (count)
+        fputc('\n', stderr);
+    slot_map_free(map);
+}
+
 int run_dump(struct cli *cli, int argc, char **argv)
 {
     struct args args;
@@ -187,6 +214,8 @@ int run_dump(struct cli *cli, int argc, char **argv)
     }
     if (exit_code != EXIT_OK && !in_place)
         cli_error(cli, "%s: not written; the partial dump is in %s", file, part);
+    if (exit_code == EXIT_OK && !quiet)
+        note_spread_directories(cli);
     return exit_code;
 }
 
@@ -236,6 +265,13 @@ int run_load(struct cli *cli, int argc, char **argv)
         return EXIT_FAILED;
     }
     progress_begin(&copy.progress, "load", quiet);
-    struct item_source *source = source_archive_new(cli, file);
-    return source ? copy_all(&copy, source, sink_store_new(cli, "", !has_keys, false), stdout) : EXIT_FAILED;
+    struct slot_map *map;
+    int exit_code = shards_fetch_map(cli, &map);
+    if (exit_code == EXIT_OK) {
+        struct item_source *source = source_archive_new(cli, file);
+        exit_code =
+            source ? copy_all(&copy, source, sink_store_new(cli, map, "", !has_keys, false), stdout) : EXIT_FAILED;
+    }
+    slot_map_free(map);
+    return exit_code;
 }

@@ -104,8 +104,9 @@ struct item_source *source_store_new(struct cli *cli, const char *key, const cha
  * `next`. */
 int source_store_single(struct item_source *source, struct copy_item *ret_item);
 /* Creates a sink that writes below `key` in the store. `empty` promises that nothing exists there yet, which saves the
- * lookups. `sorted` promises that items arrive in name order, each directory directly followed by all its contents. */
-struct item_sink *sink_store_new(struct cli *cli, const char *key, bool empty, bool sorted);
+ * lookups. `sorted` promises that items arrive in name order, each directory directly followed by all its contents.
+ * Borrows `map`, which is NULL if the store is a single node or shard. */
+struct item_sink *sink_store_new(struct cli *cli, const struct slot_map *map, const char *key, bool empty, bool sorted);
 
 /* Creates a source for a local directory. `destination` is the key that receives the copy. It is skipped if the
  * directory is on a mount of the same store. */

@@ -19,9 +19,9 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/slot.h"
 #include "kvcore/cli/common/listing.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/id_paths.h"
 
 #include <stdio.h>
@@ -61,7 +61,8 @@ struct sink_store {
     struct item_sink sink; /* must be first */
     struct cli *cli;
     struct copy *copy;
-    const char *top; /* the key that receives the copy */
+    const char *top;            /* the key that receives the copy */
+    const struct slot_map *map; /* NULL if the store is a single node or shard */
     bool empty, sorted;
     unsigned temp_count;     /* number of temporary names used */
     uint64_t item;           /* number of the current item */
@@ -318,7 +319,8 @@ static int link_across(struct sink_store *store, const struct copy_item *item, c
     int rc = cli_call(store->cli, link)->error;
     if (rc != -EXDEV || (rc = cli_stat(store->cli, first, 0, &attr)) < 0)
         return rc;
-    const char *copy = id_paths_find_or_add(&store->copies, key_slot(link->target.name), attr.id, store->key);
+    const char *copy =
+        id_paths_find_or_add(&store->copies, shards_key_slot(store->map, link->target.name), attr.id, store->key);
     if (!copy)
         return make_copy(store, item, first);
     link->inode = cli_ref(copy);
@@ -333,7 +335,7 @@ static int make_link(struct sink_store *store, const struct copy_item *item)
     if (len < 0 || (size_t)len >= sizeof first)
         return -ENAMETOOLONG;
     struct kv_request link = {.op = KV_OP_LINK, .inode = cli_ref(first), .target = cli_ref(store->key)};
-    if (key_slot(link.inode.name) != key_slot(link.target.name))
+    if (shards_key_slot(store->map, link.inode.name) != shards_key_slot(store->map, link.target.name))
         return link_across(store, item, first, &link);
     return put(store, item->path, &link, 0);
 }
@@ -380,12 +382,12 @@ static int store_make(struct item_sink *sink, struct copy *copy, const struct co
 static int begin_temporary(struct sink_store *store, const struct copy_item *item)
 {
     size_t dir_len = (size_t)(last_name(store->key) - store->key);
-    unsigned slot = key_slot(bytes_of(store->key));
+    unsigned slot = shards_key_slot(store->map, bytes_of(store->key));
     long pid = getpid();
     do /* in the root, about one name in 16384 has the right slot */
         snprintf(store->temp_key, sizeof store->temp_key, "%.*s.kv-%ld-%u", (int)dir_len, store->key, pid,
                  store->temp_count++);
-    while (key_slot(bytes_of(store->temp_key)) != slot);
+    while (shards_key_slot(store->map, bytes_of(store->temp_key)) != slot);
     struct kv_request create = {
         .op = KV_OP_CREATE, .inode = cli_ref(store->temp_key), .options = KV_OPT_MODE | KV_OPT_NX, .mode = 0600};
     int rc = put(store, item->path, &create, 0);
@@ -454,6 +456,8 @@ static int store_leave(struct item_sink *sink, struct copy *copy, const struct c
     struct sink_store *store = (struct sink_store *)sink;
     (void)copy;
     CHECK(store->dirs && store->dirs->path_len == strlen(item->path));
+    if (store->map && spread_by_key(&store->map->spreads, bytes_of(store->dirs->key)))
+        wait_for(store, 0, 0); /* names that are still being created on other shards would change the times again */
     int rc = put_attributes(store, item, store->dirs->key);
     dir_leave(store);
     return rc;
@@ -476,7 +480,7 @@ static void store_close(struct item_sink *sink)
     free(store);
 }
 
-struct item_sink *sink_store_new(struct cli *cli, const char *key, bool empty, bool sorted)
+struct item_sink *sink_store_new(struct cli *cli, const struct slot_map *map, const char *key, bool empty, bool sorted)
 {
     struct sink_store *store = calloc(1, sizeof *store);
     if (!store)
@@ -489,6 +493,7 @@ struct item_sink *sink_store_new(struct cli *cli, const char *key, bool empty, b
                                      .finish = store_finish,
                                      .close = store_close};
     store->cli = cli;
+    store->map = map;
     store->top = key;
     store->empty = empty;
     store->sorted = sorted;

@@ -12,6 +12,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/batch.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/copy.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/text/quote.h"
@@ -46,6 +47,7 @@ struct import {
     struct copy *copy;
     const char *file; /* file name for messages */
     struct text_table *table;
+    struct slot_map *map; /* NULL if the store is a single node or shard */
     struct batch batch;
     struct kv_ref *refs; /* the keys, in the order of the sorted rows */
     struct bytes *values;
@@ -114,8 +116,9 @@ static int check_targets(struct import *import)
 static size_t batch_len(const struct import *import, size_t from, size_t *ret_bytes)
 {
     size_t count = text_table_count(import->table), at = from;
-    unsigned slot = key_slot(import->refs[from].name);
-    for (*ret_bytes = 0; at < count && at - from < REFS_MAX && key_slot(import->refs[at].name) == slot; at++) {
+    unsigned slot = shards_key_slot(import->map, import->refs[from].name);
+    for (*ret_bytes = 0;
+         at < count && at - from < REFS_MAX && shards_key_slot(import->map, import->refs[at].name) == slot; at++) {
         size_t bytes = import->refs[at].name.len + import->values[at].len + ROW_BYTES;
         if (at > from && *ret_bytes + bytes > READ_BYTES_MAX)
             break;
@@ -134,6 +137,7 @@ static int set_some(struct import *import, size_t *at)
          sent_bytes += bytes) {
         lens[requests] = batch_len(import, *at, &bytes);
         struct kv_request set = {.op = KV_OP_MSET,
+                                 .options = import->map ? KV_OPT_SPLIT : 0, /* the directory may be spread meanwhile */
                                  .inodes = import->refs + *at,
                                  .values = import->values + *at,
                                  .inode_count = lens[requests]};
@@ -168,10 +172,10 @@ static int set_all(struct import *import)
     return exit_code;
 }
 
-static int compare_slots(const void *a, const void *b)
+static int compare_slots(const void *a, const void *b, void *map)
 {
     const struct text_row *one = a, *other = b;
-    int order = (int)key_slot(one->key) - (int)key_slot(other->key);
+    int order = (int)shards_key_slot(map, one->key) - (int)shards_key_slot(map, other->key);
     return order ? order : bytes_compare(one->key, other->key);
 }
 
@@ -182,8 +186,8 @@ static int import_rows(struct import *import)
     import->refs = calloc(count, sizeof *import->refs);
     import->values = calloc(count, sizeof *import->values);
     CHECK(import->refs && import->values && batch_init(&import->batch, import->copy->cli, REQUESTS_MAX) == 0);
-    qsort(rows, count, sizeof *rows, compare_slots);
-    int exit_code = EXIT_OK;
+    int exit_code = shards_fetch_map(import->copy->cli, &import->map);
+    qsort_r(rows, count, sizeof *rows, compare_slots, import->map);
     for (size_t i = 0; i < count && exit_code == EXIT_OK; i++) {
         import->refs[i] = kv_ref_key(rows[i].key);
         import->values[i] = rows[i].value;
@@ -196,6 +200,7 @@ static int import_rows(struct import *import)
     if (exit_code == EXIT_OK)
         exit_code = set_all(import);
     batch_close(&import->batch);
+    slot_map_free(import->map);
     free(import->refs);
     free(import->values);
     return exit_code;

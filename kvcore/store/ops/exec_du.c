@@ -9,7 +9,7 @@
  *   string    the position: each open directory's name and a '/', then the last name that was counted in the deepest
  *
  * An entry is reported when it is complete. A request reports only its `limit` largest entries, among which are those
- * of the `limit` largest of the whole walk.
+ * of the `limit` largest of the whole walk. It also reports every spread directory, whose parts the client adds up.
  */
 #include "kvcore/auth/observation.h"
 #include "kvcore/base/error.h"
@@ -39,6 +39,7 @@ struct usage {
 struct du_entry {
     struct usage usage;
     size_t key_at, key_len; /* in walk->keys */
+    bool is_part;           /* this shard's part of a spread directory */
 };
 
 struct walk {
@@ -71,9 +72,9 @@ static void add_usage(struct walk *walk, struct usage usage)
 }
 
 /* Reports the entry at the position. */
-static void report(struct walk *walk, struct usage usage)
+static void report(struct walk *walk, struct usage usage, bool is_part)
 {
-    const struct du_entry entry = {usage, walk->keys.len, walk->len};
+    const struct du_entry entry = {usage, walk->keys.len, walk->len, is_part};
     if (buf_append(&walk->keys, walk->position, walk->len) < 0 || buf_append(&walk->entries, &entry, sizeof entry) < 0)
         walk->error = -ENOMEM;
     walk->work += walk->len / KEY_BYTES_PER_WORK;
@@ -143,7 +144,7 @@ static void ascend(struct walk *walk)
     const struct dentry *name = inode_dir_dentry(walk->dir);
     walk->len = walk->dir_len;
     if (walk->level <= walk->depth) {
-        report(walk, walk->sums[walk->level]);
+        report(walk, walk->sums[walk->level], tree_spread_of(walk->exec->tree, walk->dir));
         walk->sums[walk->level] = (struct usage){0};
     }
     if (walk->readable_level == walk->level)
@@ -188,7 +189,7 @@ static bool visit(struct walk *walk, const struct dentry *name)
     }
     add_usage(walk, usage);
     if (counts && walk->level < walk->depth)
-        report(walk, usage);
+        report(walk, usage, false);
     return walk->work < PAGE_WORK;
 }
 
@@ -317,8 +318,13 @@ static int reply_with_page(struct walk *walk, bool is_complete)
     size_t count = walk->entries.len / sizeof *entries;
     if (count)
         qsort_r(entries, count, sizeof *entries, compare_entries, &walk->keys);
-    for (size_t i = 0; i < count && (!(request->options & KV_OPT_LIMIT) || i < request->limit); i++)
+    size_t left = request->options & KV_OPT_LIMIT ? request->limit : count;
+    for (size_t i = 0; i < count; i++) {
+        if (!entries[i].is_part && !left)
+            continue;
+        left -= !entries[i].is_part;
         add_row(&fields, key_of(&entries[i], &walk->keys), &entries[i].usage);
+    }
     add_row(&fields, bytes_of(""), &walk->sums[0]);
     if (!is_complete)
         add_cursor(walk, &fields);
