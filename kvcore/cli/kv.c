@@ -65,8 +65,8 @@ static const struct command commands[] = {
     {"mget", "KEY...", "Print the values of several keys, one per line",
      "A missing key is shown as (nil), or as null in JSON.\n", run_mget},
     {"mset", "[--split] KEY VALUE [KEY VALUE]...", "Set several keys atomically",
-     "If the store has several shards, all keys must be on the same shard. That is guaranteed if their first\n"
-     "path components are equal or have the same {tag}.\n\n"
+     "If the store has several shards, all keys must be on the same shard. That is guaranteed if they are below\n"
+     "one name in the root or in a spread directory, or below names there that have the same {tag}.\n\n"
      "  --split    accept keys on several shards; each shard's part is atomic, but may fail on its own\n",
      run_mset},
     {"expire", "KEY DURATION", "Set the time to live of a key, or of a directory with its contents", DURATION_HELP,
@@ -255,7 +255,8 @@ static const struct command commands[] = {
      run_sentinel},
     {"cluster", "[status|check|locate|create|add|remove|move|rebalance|spread|cancel|dissolve] [ARGUMENTS]",
      "Create and manage a cluster of several shards",
-     "  status                       show shards, members, slots, memory, migrations and sentinels (the default)\n"
+     "  status                       show shards, members, slots, memory, spread directories, migrations and\n"
+     "                               sentinels (the default)\n"
      "  check                        check that each slot has one serving owner; exit code 1 if not\n"
      "  locate KEY...                show the slot and the shard of each key\n"
      "  create NODES...              create a cluster from running nodes; only the first shard may have data\n"
@@ -275,7 +276,9 @@ static const struct command commands[] = {
      "  --key KEY           move: select the slot of this key\n"
      "  --undo              spread: bring the directory's names back to one shard\n"
      "  --force             remove: do not wait for open unlinked files, or for a dead shard without slots;\n"
-     "                      add: replace a shard that has lost its data with an empty node\n"
+     "                      add: replace a shard that has lost its data with an empty node;\n"
+     "                      spread: go ahead although a replica or sentinel is down; with --undo, although the\n"
+     "                      directory does not fit on one shard\n"
      "  -q, --quiet         print only errors\n",
      run_cluster},
     {"sync", "", "Wait until all earlier writes are on the server's disk", NULL, run_sync},

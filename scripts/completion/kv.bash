@@ -75,8 +75,8 @@ _kv_cluster() {
     local word verb="" candidates=""
     for word in "${@:1:$#-1}"; do [[ $word == -* || -n $verb ]] || verb=$word; done
     case $verb:$prev in
-    :*) candidates='status check locate create add remove move rebalance cancel dissolve' ;;
-    locate:* | move:--key)
+    :*) candidates='status check locate create add remove move rebalance spread cancel dissolve' ;;
+    locate:* | spread:* | move:--key)
         _kv_keys
         return
         ;;

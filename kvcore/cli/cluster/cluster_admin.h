@@ -3,10 +3,11 @@
  *   cmd_cluster.c       command line                     cluster_migrate.c    runs a plan's migrations
  *   cluster_shards.c    create, add, remove              cluster_calls.c      requests to nodes and sentinels
  *   cluster_dissolve.c  dissolve                         cluster_sentinels.c  sentinels hosted by nodes
- *   cluster_status.c    status                           cluster_root.c       attributes of the root directory
+ *   cluster_status.c    status                           cluster_copies.c     the shards' copies of a directory
  *   cluster_check.c     check                            cluster_fence.c      fences a lost shard's members
  *   cluster_plan.c      plans migrations, without I/O    cluster_takeover.c   reassigns a lost shard's slots
  *   cluster_spread.c    spread                           spread_plan.c        its next step, without I/O
+ *   cluster_support.c   finds programs that predate spread directories
  *
  * The authoritative slot map is stored in a compare-and-swap register on the sentinels; nodes hold copies.
  *
@@ -67,7 +68,7 @@ struct node_view {
     uint64_t users, users_fingerprint;
     char users_error[ERROR_TEXT_BYTES];
     /* The `cluster` section of `info`; all zero if the node is in no cluster. */
-    uint64_t cluster, number, map, migration, sent_inodes, sent_bytes, failed_migration, purging, renames;
+    uint64_t cluster, number, map, migration, sent_inodes, sent_bytes, failed_migration, purging, renames, pins;
     char stage[16], failure[ERROR_TEXT_BYTES], rename_error[ERROR_TEXT_BYTES];
 };
 
@@ -189,12 +190,23 @@ int cluster_fence(struct cluster_admin *admin, uint32_t shard, const struct node
 /* Assigns all slots of a lost shard to the empty shard `replacement`, and removes the lost shard from the map. */
 int cluster_take_over(struct cluster_admin *admin, uint32_t lost, uint32_t replacement);
 
-/* --- cluster_root.c --- */
+/* --- cluster_copies.c --- */
 
-/* Reads the mode, owner, group and xattrs of a primary's root directory into an object that the caller frees. */
-int cluster_read_root(struct cluster_admin *admin, const char *address, json_t **ret_root);
-/* Copies the root's attributes from the owner of slot 0 to the shard `only`, or to all shards if `only` is 0. */
-int cluster_copy_root(struct cluster_admin *admin, uint32_t only);
+/* Lists the reachable shards whose copy of a directory differs from the authoritative one in its mode, owner, group or
+ * xattrs, and returns their number. `dir` is the root or in the map. */
+size_t cluster_compare_copies(struct cluster_admin *admin, const struct spread_dir *dir, uint32_t *ret_authoritative,
+                              uint32_t ret_differing[SHARDS_MAX]);
+/* Copies those attributes of the root and of each spread directory to the shard `only`, or to all if `only` is 0. */
+int cluster_repair_copies(struct cluster_admin *admin, uint32_t only);
+
+/* --- cluster_support.c --- */
+
+/* Checks that a node or sentinel supports spread directories. Returns -ENOTSUP if it does not. */
+int cluster_check_support(struct cluster_admin *admin, const char *address);
+/* Checks that for all nodes and sentinels; with --force, for those that are reachable. */
+int cluster_check_all_support(struct cluster_admin *admin);
+/* Prints a warning for the connected mounts and proxies that have not announced that support. */
+void cluster_warn_of_old_clients(struct cluster_admin *admin);
 
 /* --- cluster_shards.c --- */
 
@@ -210,7 +222,7 @@ int cluster_create(struct cluster_admin *admin, const struct map_shard *shards, 
                    const struct sentinel_list *sentinels, struct bytes command);
 /* Adds shards without slots, or adds replicas to existing shards. */
 int cluster_add(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count);
-/* Completes an interrupted `add`, and corrects the placement of sentinels and the root's attributes. */
+/* Completes an interrupted `add`, and corrects the placement of sentinels and the copies of directories. */
 int cluster_repair(struct cluster_admin *admin);
 /* Migrates a shard's slots to the other shards and removes it from the map. */
 int cluster_remove(struct cluster_admin *admin, uint32_t shard);
@@ -219,6 +231,12 @@ int cluster_unmonitor(struct cluster_admin *admin, const char *addresses);
 
 /* --- cluster_spread.c --- */
 
+#define TIED_RANGE_ADVICE                                                                                              \
+    "because hard links tie its slots together: `kv cluster status` lists them; replace them with copies or "          \
+    "symlinks, and run `kv cluster rebalance`"
+
+/* Returns whether hard links keep the planner from making a directory's range more even. */
+bool cluster_is_range_tied(struct cluster_admin *admin, const struct spread_dir *dir);
 /* Distributes the names in a directory over all shards. */
 int cluster_spread(struct cluster_admin *admin, const char *key);
 /* Brings the names in a spread directory back to one shard, and makes it an ordinary directory. */

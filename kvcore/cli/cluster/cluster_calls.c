@@ -195,6 +195,7 @@ static void parse_info(const struct kv_reply *info, struct node_view *view)
     view->failed_migration = kv_reply_number(info, "cluster.failed_move");
     view->purging = kv_reply_number(info, "cluster.sweeping");
     view->renames = kv_reply_number(info, "cluster.transfers");
+    view->pins = kv_reply_number(info, "cluster.pins");
     reply_text(info, "cluster.stage", view->stage, sizeof view->stage);
     reply_text(info, "cluster.failure", view->failure, sizeof view->failure);
     reply_text(info, "cluster.trouble", view->rename_error, sizeof view->rename_error);

@@ -1,6 +1,7 @@
 /* kv cluster check: compares the map in the register with the maps that the primaries use, and reports problems.
  *
- * A fault is something that is wrong now. A warning means that the cluster would not survive a further failure. The
+ * A fault is something that is wrong now. A warning means that the cluster would not survive a further failure, or that
+ * a spread directory is not where it should be. The
  * nodes are queried one by one while slots may be migrating, so a difference counts only if it persists for
  * CONVERGE_MS. A migration may stall for one lease duration longer, because its source waits for the leases of an
  * unresponsive mount to expire.
@@ -29,7 +30,6 @@ struct check_state {
     uint8_t owner_counts[SLOTS]; /* number of primaries that claim each slot */
     struct slot_set unreachable; /* slots of unreachable shards */
     struct node_view first;      /* the first primary that replied */
-    json_t *root;                /* root attributes of the owner of slot 0 */
 };
 
 __attribute__((format(printf, 3, 4))) static void add_finding(struct check_state *state, const char *level,
@@ -116,19 +116,6 @@ static void check_migration(struct check_state *state, const struct map_migratio
         state->lease_ms = (int64_t)source->lease_ms;
 }
 
-static void check_root(struct check_state *state, const struct node_view *primary)
-{
-    json_t *root = NULL;
-    if (!state->root || cluster_read_root(state->admin, primary->address, &root) < 0)
-        return;
-    if (!json_equal(root, state->root))
-        add_finding(state, "fault",
-                    "the root's mode, owner or xattrs on shard %u differ from those on shard %u, which is "
-                    "authoritative: `kv cluster rebalance` copies them",
-                    (unsigned)primary->number, state->admin->map->owners[0]);
-    json_decref(root);
-}
-
 static void check_node_map(struct check_state *state, const struct node_view *primary, const struct slot_map *node_map)
 {
     count_served(state, primary, node_map);
@@ -164,6 +151,8 @@ static void check_members(struct check_state *state, const struct map_shard *sha
         if (member_address_equal(address, primary->address) || cluster_query_node(state->admin, address, &view) < 0)
             continue;
         check_users(state, &view);
+        if (state->admin->map->spreads.count && cluster_check_support(state->admin, address) == -ENOTSUP)
+            add_finding(state, "fault", "%s", state->admin->last_error);
         if (!view.is_serving || view.node_id == primary->node_id || view.cluster != primary->cluster ||
             view.number != primary->number)
             continue;
@@ -203,7 +192,13 @@ static void check_shard(struct check_state *state, const struct map_shard *shard
     slot_map_free(node_map);
     check_users(state, &view);
     check_members(state, shard, &view);
-    check_root(state, &view);
+    if (view.pins)
+        add_finding(
+            state, "warning",
+            "shard %u has pinned directories for a `kv cluster spread` that has not finished, so they cannot be "
+            "renamed or removed: repeat that command, or wait %d s for the shard to release them, which needs "
+            "the sentinels",
+            shard->number, SPREAD_PIN_MS / 1000);
     if (view.rename_error[0])
         add_finding(state, "fault", "shard %u cannot complete a cross-shard rename: %s", shard->number,
                     view.rename_error);
@@ -220,18 +215,67 @@ static void check_shard(struct check_state *state, const struct map_shard *shard
                     shard->number);
 }
 
+/* --- the root and spread directories --- */
+
+static void check_copies(struct check_state *state, const struct spread_dir *dir)
+{
+    uint32_t authoritative, differing[SHARDS_MAX];
+    size_t count = cluster_compare_copies(state->admin, dir, &authoritative, differing);
+    bool is_root = dir == &spread_root;
+    for (size_t i = 0; i < count; i++)
+        add_finding(state, "fault",
+                    "%s%s%s on shard %u differ from those on shard %u, which is authoritative: `kv cluster rebalance` "
+                    "copies them",
+                    is_root ? "the root's mode, owner or xattrs" : "the mode, owner or xattrs of '",
+                    is_root ? "" : dir->key.data, is_root ? "" : "'", differing[i], authoritative);
+}
+
+static bool is_range_migrating(const struct slot_map *map, const struct spread_dir *dir)
+{
+    unsigned first, last;
+    for (uint32_t i = 0; i < map->migration_count; i++)
+        if (slot_set_next_range(&map->migrations[i].slots, dir->first, &first, &last) &&
+            first < dir->first + dir->count)
+            return true;
+    return false;
+}
+
+static void check_range(struct check_state *state, const struct spread_dir *dir)
+{
+    const struct slot_map *map = state->admin->map;
+    const char *key = dir->key.data;
+    if (dir->count == 1 && !spread_has_nested(&map->spreads, dir))
+        add_finding(state, "warning",
+                    "'%s' cannot be renamed or removed, although nothing in it is spread any more: `kv cluster spread "
+                    "--undo %s` releases it",
+                    key, key);
+    if (dir->count == 1 || range_is_even(map, dir) || is_range_migrating(map, dir))
+        return;
+    if (cluster_is_range_tied(state->admin, dir))
+        add_finding(state, "warning", "'%s' is spread unevenly, " TIED_RANGE_ADVICE, key);
+    else if (range_slots_of(map, dir, map->owners[dir->first]) == dir->count)
+        add_finding(state, "warning",
+                    "'%s' is spread, but all its names are on shard %u, as after an interrupted command: `kv cluster "
+                    "spread %s` distributes them, and with --undo makes it an ordinary directory",
+                    key, map->owners[dir->first], key);
+    else
+        add_finding(state, "warning", "'%s' is spread unevenly: `kv cluster spread %s` evens it out", key, key);
+}
+
 static void run_checks(struct check_state *state)
 {
     struct cluster_admin *admin = state->admin;
-    struct node_view view;
+    const struct spread_table *table = &admin->map->spreads;
     json_array_clear(state->findings);
-    json_decref(state->root);
     *state = (struct check_state){.admin = admin, .findings = state->findings, .first_progress = state->first_progress};
-    if (cluster_primary(admin, admin->map->owners[0], 0, &view) == 0)
-        (void)cluster_read_root(admin, view.address, &state->root);
     for (uint32_t i = 0; i < admin->map->shard_count; i++)
         check_shard(state, &admin->map->shards[i]);
     check_owners(state);
+    check_copies(state, &spread_root);
+    for (const struct spread_dir *dir = table->dirs; dir < table->dirs + table->count; dir++) {
+        check_copies(state, dir);
+        check_range(state, dir);
+    }
 }
 
 /* --- the command --- */
@@ -266,7 +310,6 @@ static int print_findings(struct check_state *state)
         output_json(json_incref(state->findings));
     json_decref(state->findings);
     json_decref(state->first_progress);
-    json_decref(state->root);
     return state->has_fault ? EXIT_NO : EXIT_OK;
 }
 

@@ -101,7 +101,7 @@ static int make_plan(struct migration_run *run)
     const struct slot_map *map = run->admin->map;
     bool is_queried[SHARDS_MAX] = {0};
     if (run->goal->kind == GOAL_DISTRIBUTE && !spread_by_key(&map->spreads, run->goal->key))
-        return cluster_fail(run->admin, -EBUSY, "another command has undone the spreading of the directory");
+        return cluster_fail(run->admin, -EBUSY, "the directory is no longer spread");
     if (run->goal->shard && !slot_map_shard(map, run->goal->shard))
         return cluster_fail(run->admin, -ENOENT, "there is no shard %u; `kv cluster status` lists them",
                             run->goal->shard);

@@ -295,6 +295,25 @@ void plan_move(const struct slot_map *map, struct link_groups *links, const stru
             slot_set_has(&all, slot) && (map->owners[slot] != to || migration_of_slot(map, slot)) ? (uint16_t)to : 0;
 }
 
+unsigned range_slots_of(const struct slot_map *map, const struct spread_dir *dir, uint32_t shard)
+{
+    unsigned count = 0;
+    for (unsigned slot = dir->first; slot < dir->first + dir->count; slot++)
+        count += map->owners[slot] == shard;
+    return count;
+}
+
+bool range_is_even(const struct slot_map *map, const struct spread_dir *dir)
+{
+    for (uint32_t i = 0; i < map->shard_count; i++) {
+        unsigned count = range_slots_of(map, dir, map->shards[i].number);
+        unsigned error = (unsigned)abs((int)(count * map->shard_count) - (int)dir->count); /* times the shard count */
+        if (error > map->shard_count && error > dir->count / 10)
+            return false;
+    }
+    return true;
+}
+
 /* --- batches --- */
 
 unsigned plan_update(struct plan *plan, const struct slot_map *map)

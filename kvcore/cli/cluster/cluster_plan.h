@@ -40,6 +40,11 @@ void plan_drain(const struct slot_map *map, struct link_groups *links, uint32_t 
 void plan_move(const struct slot_map *map, struct link_groups *links, const struct slot_set *slots, uint32_t to,
                struct plan *ret_plan);
 
+/* Returns how many slots of a directory's range a shard owns. */
+unsigned range_slots_of(const struct slot_map *map, const struct spread_dir *dir, uint32_t shard);
+/* Returns whether each shard's part of the range is within a tenth, or within one slot, of an equal share. */
+bool range_is_even(const struct slot_map *map, const struct spread_dir *dir);
+
 /* Drops the slots that have reached their targets, and returns how many remain. */
 unsigned plan_update(struct plan *plan, const struct slot_map *map);
 /* Finds a migration that can start now, in parallel with those in the map. Its number is left unset. Returns false if

@@ -2,7 +2,7 @@
  *
  *   create     check all nodes; start one sentinel; record the command; attach replicas; start the other sentinels;
  *              write the first map; continue as add
- *   add        check all nodes; attach replicas; add to the map without slots; join; copy the root's attributes
+ *   add        check all nodes; attach replicas; add to the map without slots; join; copy directory attributes
  *   remove     drain; wait until it is empty; move its sentinels; remove it from the map; end its monitoring
  *
  * A removed shard keeps replying with MOVED. As an empty standalone store it would accept writes from clients that
@@ -71,6 +71,9 @@ static int check_node(struct cluster_admin *admin, struct preflight *preflight, 
         return cluster_fail(admin, -ENOTSUP,
                             "%s writes no log: start it with --dir, and with the persistence `log` or `log+snapshots`",
                             view->address);
+    int rc = admin->map && admin->map->spreads.count ? cluster_check_support(admin, view->address) : 0;
+    if (rc < 0)
+        return rc;
     snprintf(id, sizeof id, "%llx", (unsigned long long)view->node_id);
     if (json_object_get(preflight->ids, id))
         return cluster_fail(admin, -EINVAL, "%s and %s are the same node, or have copies of one data directory",
@@ -430,7 +433,7 @@ static int add_shard(struct cluster_admin *admin, const struct map_shard *shard,
     if (rc == 0 && primary.status.membership.shard)
         rc = update_addresses(admin, number, &primary);
     if (rc == 0)
-        rc = cluster_copy_root(admin, number);
+        rc = cluster_repair_copies(admin, number);
     *ret_number = number;
     return rc;
 }
@@ -545,7 +548,7 @@ int cluster_repair(struct cluster_admin *admin)
     for (uint32_t i = 0; rc == 0 && i < admin->map->shard_count; i++)
         rc = join_shard(admin, admin->map->shards[i].number, false);
     if (rc == 0)
-        rc = cluster_copy_root(admin, 0);
+        rc = cluster_repair_copies(admin, 0);
     return rc < 0 ? rc : cluster_place_sentinels(admin, admin->map->shards, admin->map->shard_count, 0);
 }
 

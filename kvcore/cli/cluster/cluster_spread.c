@@ -12,6 +12,7 @@ struct spread_run {
     struct spread_step step;
     int64_t deadline_ms; /* for repeating a change of the map */
     unsigned gathers;
+    bool is_checked; /* check_cluster has run */
 };
 
 /* --- steps that both directions have --- */
@@ -79,7 +80,7 @@ static int explain_pin_error(struct cluster_admin *admin, struct bytes key, int 
     if (rc == -ENOENT)
         return cluster_fail(admin, rc, "there is no directory '%.*s'; create it first, with `kv mkdir -p`",
                             (int)key.len, key.data);
-    if (rc == -ENOTDIR)
+    if (rc == -ENOTDIR || rc == KV_DETOUR || rc == -ELOOP)
         return cluster_fail(admin, rc, "'%.*s' is a file or a symlink; name a directory, by a key without symlinks",
                             (int)key.len, key.data);
     if (rc == -EINVAL)
@@ -89,7 +90,25 @@ static int explain_pin_error(struct cluster_admin *admin, struct bytes key, int 
     return rc == -ENOTSUP || rc == -ENOSPC || rc == -ENAMETOOLONG ? rc : 0;
 }
 
-static int declare(struct spread_run *run)
+/* Runs once, before the first change. A shard that is down would only stop the command halfway. */
+static int check_cluster(struct spread_run *run)
+{
+    struct cluster_admin *admin = run->admin;
+    struct node_view view;
+    int rc = 0;
+    for (uint32_t i = 0; rc == 0 && i < admin->map->shard_count; i++)
+        rc = cluster_primary(admin, admin->map->shards[i].number, cluster_deadline(admin), &view);
+    if (rc < 0)
+        return cluster_fail(admin, rc, "%s; repeat the command when `kv cluster check` passes", admin->last_error);
+    if (!admin->map->spreads.count && (rc = cluster_check_all_support(admin)) == 0)
+        cluster_warn_of_old_clients(admin);
+    run->is_checked = true;
+    run->deadline_ms = cluster_deadline(admin);
+    return rc;
+}
+
+/* Sets *ret_is_pinned unless the step has to be decided again. */
+static int pin_directories(struct spread_run *run, bool *ret_is_pinned)
 {
     struct cluster_admin *admin = run->admin;
     struct spread_step *step = &run->step;
@@ -101,23 +120,73 @@ static int declare(struct spread_run *run)
         return retry(run, rc);
     for (struct spread_dir *pin = step->pins; pin < step->pins + step->pin_count; pin++) {
         const struct kv_request request = {
-            .op = KV_OP_PIN, .inode = {.name = pin->key}, .options = KV_OPT_MAP, .map_version = admin->map->version};
+            .op = KV_OP_PIN, .inode = kv_ref_key(pin->key), .options = KV_OPT_MAP, .map_version = admin->map->version};
         const struct kv_reply *reply = cluster_call(admin, view.address, &request, CLUSTER_COMMAND_MS);
         if (reply->error)
             return (rc = explain_pin_error(admin, pin->key, reply->error)) < 0 ? rc : retry(run, reply->error);
         pin->id = reply->uint;
     }
-    if ((rc = change_map(run)) == 0 && range_length(admin->map, step->key) > 1) {
-        const struct spread_dir *dir = spread_by_key(&admin->map->spreads, step->key);
-        cluster_report(admin, "the names in '%s' now have the slots %u-%u", run->key, dir->first,
-                       dir->first + dir->count - 1);
-    }
-    return rc;
+    *ret_is_pinned = true;
+    return 0;
+}
+
+/* Pins before gathering too, so that no slot migrates for a key that cannot be spread. */
+static int gather_or_declare(struct spread_run *run)
+{
+    struct cluster_admin *admin = run->admin;
+    bool is_pinned = false;
+    int rc = pin_directories(run, &is_pinned);
+    if (rc < 0 || !is_pinned)
+        return rc;
+    if (run->step.kind == SPREAD_GATHER)
+        return prepare(run);
+    if ((rc = change_map(run)) < 0 || range_length(admin->map, run->step.key) <= 1)
+        return rc;
+    const struct spread_dir *dir = spread_by_key(&admin->map->spreads, run->step.key);
+    cluster_report(admin, "the names in '%s' now have the slots %u-%u", run->key, dir->first,
+                   dir->first + dir->count - 1);
+    cluster_report(admin, "an mset of keys below different names there now needs --split and is not atomic, and a hard "
+                          "link between them fails with EXDEV, unless the names have the same {tag}");
+    return 0;
+}
+
+bool cluster_is_range_tied(struct cluster_admin *admin, const struct spread_dir *dir)
+{
+    const struct slot_map *map = admin->map;
+    struct link_groups links;
+    struct node_view view;
+    struct plan plan;
+    link_groups_init(&links);
+    for (uint32_t i = 0; i < map->shard_count; i++)
+        if (range_slots_of(map, dir, map->shards[i].number) * map->shard_count > dir->count &&
+            cluster_primary(admin, map->shards[i].number, 0, &view) == 0)
+            (void)cluster_read_link_groups(admin, view.address, &links, NULL);
+    plan_distribute(map, &links, dir, &plan);
+    return !plan_update(&plan, map);
+}
+
+static int distribute(struct cluster_admin *admin, const char *key)
+{
+    int rc = cluster_migrate(admin, &(struct migration_goal){.kind = GOAL_DISTRIBUTE, .key = bytes_of(key)});
+    const struct spread_dir *dir = spread_by_key(&admin->map->spreads, bytes_of(key));
+    if (!dir || dir->count == 1)
+        return cluster_fail(admin, -EBUSY, "another command has undone the spreading of '%s'", key);
+    if (rc < 0)
+        return cluster_fail(admin, rc, "%s. Until then '%s' is usable, but spread unevenly", admin->last_error, key);
+    if (range_is_even(admin->map, dir))
+        cluster_report(admin, "'%s' is spread evenly over %u shard%s", key, admin->map->shard_count,
+                       admin->map->shard_count == 1 ? "" : "s");
+    else if (cluster_is_range_tied(admin, dir))
+        cli_error(admin->cli, "warning: '%s' is spread unevenly, " TIED_RANGE_ADVICE, key);
+    else
+        cli_error(admin->cli, "warning: another command has moved slots of '%s': repeat this one to even them out",
+                  key);
+    return 0;
 }
 
 int cluster_spread(struct cluster_admin *admin, const char *key)
 {
-    struct spread_run run = {.admin = admin, .key = key, .deadline_ms = cluster_deadline(admin)};
+    struct spread_run run = {.admin = admin, .key = key};
     int rc = 0;
     while (rc == 0) {
         if (spread_plan_next(admin->map, bytes_of(key), &run.step) < 0)
@@ -126,25 +195,95 @@ int cluster_spread(struct cluster_admin *admin, const char *key)
                                 "included; `kv cluster spread --undo` frees one",
                                 key, SPREAD_DIRS_MAX);
         if (run.step.kind == SPREAD_DISTRIBUTE)
-            return cluster_migrate(admin, &(struct migration_goal){.kind = GOAL_DISTRIBUTE, .key = bytes_of(key)});
-        rc = run.step.kind == SPREAD_DECLARE ? declare(&run) : prepare(&run);
+            return distribute(admin, key);
+        if (!run.is_checked)
+            rc = check_cluster(&run);
+        else
+            rc = run.step.kind == SPREAD_WAIT ? prepare(&run) : gather_or_declare(&run);
     }
     return rc;
 }
 
 /* --- undoing --- */
 
+/* Returns the memory below a spread directory on one shard, or 0 if the shard cannot tell. */
+static uint64_t measure(struct cluster_admin *admin, const struct spread_dir *dir, const struct node_view *primary)
+{
+    struct kv_request request = {
+        .op = KV_OP_DU, .inode = kv_ref_id(dir->id), .options = KV_OPT_MAP, .map_version = primary->map};
+    struct buf cursor = {0};
+    const struct kv_reply *reply;
+    struct bytes next;
+    while (!(reply = cluster_call(admin, primary->address, &request, CLUSTER_QUERY_MS))->error &&
+           (next = kv_reply_text(reply, "cursor")).len) {
+        cursor.len = 0;
+        CHECK(buf_append(&cursor, next.data, next.len) == 0);
+        request.options |= KV_OPT_CURSOR;
+        request.after = buf_bytes(&cursor);
+    }
+    buf_close(&cursor);
+    return reply->error ? 0 : kv_reply_number(reply, "bytes");
+}
+
+/* Returns the memory of the names that a shard would give up. Nested spread directories stay where they are. */
+static uint64_t measure_range(struct cluster_admin *admin, const struct spread_dir *dir,
+                              const struct node_view *primary)
+{
+    const struct spread_table *table = &admin->map->spreads;
+    uint64_t bytes = measure(admin, dir, primary), nested = 0;
+    struct bytes rest;
+    for (const struct spread_dir *other = table->dirs; other < table->dirs + table->count; other++)
+        if (spread_above(table, other->key, &rest) == dir)
+            nested += measure(admin, other, primary);
+    return bytes > nested ? bytes - nested : 0;
+}
+
+/* A shard that cannot hold the whole directory would be left full, or would evict keys. */
+static int check_room(struct cluster_admin *admin, const struct spread_step *step)
+{
+    const struct slot_map *map = admin->map;
+    const struct spread_dir *dir = spread_by_key(&map->spreads, step->key);
+    struct node_view target, source;
+    uint64_t needed = 0;
+    int rc = cluster_primary(admin, step->shard, cluster_deadline(admin), &target);
+    for (const struct map_shard *shard = map->shards; rc == 0 && shard < map->shards + map->shard_count; shard++)
+        if (shard->number != step->shard && range_slots_of(map, dir, shard->number) &&
+            (rc = cluster_primary(admin, shard->number, cluster_deadline(admin), &source)) == 0)
+            needed += measure_range(admin, dir, &source);
+    if (rc < 0)
+        return cluster_fail(admin, rc, "%s; repeat the command when `kv cluster check` passes", admin->last_error);
+    if (!target.max_bytes || target.used_bytes + needed <= target.max_bytes)
+        return 0;
+    return cluster_fail(admin, -ENOSPC,
+                        "'%s' does not fit on shard %u: the other shards hold %s of it, and shard %u uses %s of %s. "
+                        "Remove keys or raise its maxmemory; --force goes ahead, and evicts keys if the shard has an "
+                        "eviction policy",
+                        dir->key.data, step->shard, progress_size(needed).text, step->shard,
+                        progress_size(target.used_bytes).text, progress_size(target.max_bytes).text);
+}
+
 int cluster_unspread(struct cluster_admin *admin, const char *key)
 {
     struct spread_run run = {.admin = admin, .key = key, .deadline_ms = cluster_deadline(admin)};
+    bool was_spread = range_length(admin->map, bytes_of(key)) > 1;
     int rc = 0;
     while (rc == 0) {
         spread_plan_next_undo(admin->map, bytes_of(key), &run.step);
         if (run.step.kind == SPREAD_DONE)
             break;
+        if (run.step.kind == SPREAD_GATHER && was_spread && !run.gathers && !admin->force &&
+            (rc = check_room(admin, &run.step)) < 0)
+            return rc;
         rc = run.step.kind == SPREAD_REMOVE ? change_map(&run) : prepare(&run);
     }
-    if (rc == 0)
-        cluster_report(admin, "'%s' is not spread", key);
-    return rc;
+    if (rc < 0 && range_length(admin->map, bytes_of(key)) > 1)
+        return cluster_fail(admin, rc, "%s. '%s' is still spread; without --undo the command evens it out again",
+                            admin->last_error, key);
+    if (rc < 0)
+        return rc;
+    cluster_report(admin, "'%s' is %s spread%s", key, was_spread ? "no longer" : "not",
+                   range_length(admin->map, bytes_of(key))
+                       ? "; while a directory below it is, it cannot be renamed or removed"
+                       : "");
+    return 0;
 }

@@ -11,7 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { RANGES_SHOWN = 4, KEYS_SHOWN = 3 };
+enum { RANGES_SHOWN = 4, KEYS_SHOWN = 3, SHARES_SHOWN = 12 };
 
 /* --- queries --- */
 
@@ -147,6 +147,24 @@ static void add_shard(struct cluster_admin *admin, const struct map_shard *shard
     add_link_groups(admin, &view, json_object_get(status, "ties"));
 }
 
+/* Lists the spread directories, without their mere ancestors. */
+static json_t *spread_json(const struct slot_map *map)
+{
+    json_t *rows = json_array();
+    for (const struct spread_dir *dir = map->spreads.dirs; dir < map->spreads.dirs + map->spreads.count; dir++) {
+        if (dir->count == 1)
+            continue;
+        json_t *shards = json_array();
+        for (const struct map_shard *shard = map->shards; shard < map->shards + map->shard_count; shard++)
+            json_array_append_new(shards, json_pack("{sisi}", "shard", (int)shard->number, "slot_count",
+                                                    (int)range_slots_of(map, dir, shard->number)));
+        json_array_append_new(rows, json_pack("{sososbso}", "key", output_json_bytes(dir->key), "slots",
+                                              json_sprintf("%u-%u", dir->first, dir->first + dir->count - 1), "even",
+                                              range_is_even(map, dir), "shards", shards));
+    }
+    return rows;
+}
+
 static json_t *sentinels_json(struct cluster_admin *admin)
 {
     const struct kv_reply *reply = cluster_call_sentinels(admin, &(struct kv_request){.op = KV_OP_SENTINELS}, 0);
@@ -177,6 +195,18 @@ static void format_ranges(struct buf *out, const json_t *value, const json_t *ro
     struct slot_set slots = {0};
     if (slots_parse(json_string_value(value), &slots))
         CHECK(slots_text(out, &slots, RANGES_SHOWN) == 0);
+}
+
+/* Formats each shard's number of slots, as "1:86,2:85,3:85". */
+static void format_shares(struct buf *out, const json_t *value, const json_t *row)
+{
+    (void)row;
+    for (size_t i = 0; i < json_array_size(value) && i < SHARES_SHOWN; i++)
+        CHECK(buf_printf(out, "%s%d:%d", i ? "," : "",
+                         (int)json_integer_value(json_object_get(json_array_get(value, i), "shard")),
+                         (int)json_integer_value(json_object_get(json_array_get(value, i), "slot_count"))) == 0);
+    if (json_array_size(value) > SHARES_SHOWN)
+        CHECK(buf_printf(out, ",...") == 0);
 }
 
 static void print_table(const json_t *list, const struct column *columns)
@@ -246,6 +276,13 @@ static void print_status(const struct cluster_admin *admin, const json_t *status
         {"ranges", "slots", format_ranges},
         {0},
     };
+    static const struct column spread_columns[] = {
+        {"spread_directory", "key", NULL},
+        {"range", "slots", NULL},
+        {"even", "even", NULL},
+        {"slots_by_shard", "shards", format_shares},
+        {0},
+    };
     static const struct column sentinel_columns[] = {
         {"sentinel", "address", NULL},
         {"state", "state", NULL},
@@ -257,6 +294,7 @@ static void print_status(const struct cluster_admin *admin, const json_t *status
            (unsigned long long)admin->map->version);
     print_table(shards, shard_columns);
     print_members(shards);
+    print_table(json_object_get(status, "spread"), spread_columns);
     print_table(json_object_get(status, "moves"), move_columns);
     print_table(sentinels, sentinel_columns);
     print_link_groups(json_object_get(status, "ties"));
@@ -272,6 +310,7 @@ int cluster_status(struct cluster_admin *admin, const char *read_error)
                                "shards", "moves", "ties");
     for (uint32_t i = 0; i < map->shard_count; i++)
         add_shard(admin, &map->shards[i], status);
+    json_object_set_new(status, "spread", spread_json(map));
     json_object_set_new(status, "sentinels", sentinels_json(admin));
     json_object_set_new(status, "note",
                         json_sprintf("%s%s", read_error[0] ? "this is a node's copy of the map: " : "", read_error));

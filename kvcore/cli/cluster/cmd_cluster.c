@@ -62,30 +62,38 @@ static unsigned parse_addresses(const struct args *args, const char *list, int d
     return count;
 }
 
-/* Validates a key, and returns it without trailing slashes. The empty key is the root. */
-static struct bytes parse_key(const struct args *args, const char *operand)
+/* Removes trailing slashes, which completion leaves after a directory. */
+static struct bytes trim_key(struct bytes key)
 {
-    struct bytes key = bytes_of(operand);
-    const char *reason;
     while (key.len > 1 && key.data[key.len - 1] == '/')
         key.len--;
-    if (key.len && key_check(key, &reason) < 0)
-        args_fail(args, "the key '%s' %s", operand, reason);
     return key;
 }
 
 /* Returns the hash slot of a key. Only the components that determine the slot are validated. */
 static unsigned parse_slot_of(const struct args *args, const struct slot_map *map, const char *operand)
 {
-    struct bytes rest;
+    struct bytes key = trim_key(bytes_of(operand)), rest;
     const char *reason;
-    spread_above(&map->spreads, bytes_of(operand), &rest);
+    spread_above(&map->spreads, key, &rest);
     size_t len = (size_t)(rest.data - operand) + strcspn(rest.data, "/");
-    if (!rest.len && len) /* a spread directory with a trailing slash */
-        len--;
-    if (*operand && key_check(bytes_make(operand, len ? len : strlen(operand)), &reason) < 0)
+    if (key.len && key_check(len ? bytes_make(operand, len) : key, &reason) < 0)
         args_fail(args, "the key '%s' %s", operand, reason);
-    return slot_map_key_slot(map, bytes_make(operand, len));
+    return slot_map_key_slot(map, key);
+}
+
+/* Validates the operand of `spread`, and removes its trailing slashes. */
+static void parse_directory(const struct args *args, char *operand)
+{
+    struct bytes key = trim_key(bytes_of(operand));
+    const char *reason;
+    if (!operand[strspn(operand, "/")] || strcmp(operand, ".") == 0)
+        args_fail(args, "the root is always spread over all shards; name a directory below it");
+    if (key_check(key, &reason) < 0)
+        args_fail(args, "the key '%s' %s", operand, reason);
+    if (key.len > SPREAD_KEY_BYTES_MAX)
+        args_fail(args, "the key of a spread directory has at most %d bytes", SPREAD_KEY_BYTES_MAX);
+    operand[key.len] = '\0';
 }
 
 static void parse_sentinels(struct cluster_args *cmdline, const char *list)
@@ -266,15 +274,12 @@ static int verb_rebalance(struct cluster_admin *admin, const struct cluster_args
 
 static int verb_spread(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    for (int i = 0; i < cmdline->count; i++) {
-        char *operand = cmdline->operands[i];
-        if (!operand[strspn(operand, "/")] || strcmp(operand, ".") == 0)
-            args_fail(&cmdline->args, "the root is always spread over all shards; name a directory below it");
-        size_t len = parse_key(&cmdline->args, operand).len;
-        if (len > SPREAD_KEY_BYTES_MAX)
-            args_fail(&cmdline->args, "the key of a spread directory has at most %d bytes", SPREAD_KEY_BYTES_MAX);
-        operand[len] = '\0';
-    }
+    for (int i = 0; i < cmdline->count; i++)
+        parse_directory(&cmdline->args, cmdline->operands[i]);
+    if (admin->cli->address.by_hash)
+        return cluster_fail(admin, -ENOTSUP,
+                            "the independent nodes of kv+hash:// cannot spread a directory: use top-level names, or a "
+                            "cluster (`kv cluster create`)");
     int rc = open_cluster(admin);
     for (int i = 0; rc == 0 && i < cmdline->count; i++)
         rc = (cmdline->options & WITH_UNDO ? cluster_unspread : cluster_spread)(admin, cmdline->operands[i]);
@@ -356,12 +361,19 @@ static int verb_locate(struct cluster_admin *admin, const struct cluster_args *c
         unsigned slot = parse_slot_of(&cmdline->args, admin->map, cmdline->operands[i]),
                  shard = admin->map->owners[slot];
         struct bytes primary = map_shard_primary(slot_map_shard(admin->map, shard));
-        json_array_append_new(rows, json_pack("{sosisiso}", "key", output_json_bytes(key), "slot", (int)slot, "shard",
-                                              (int)shard, "primary", output_json_bytes(primary)));
+        const struct spread_dir *dir = spread_by_key(&admin->map->spreads, trim_key(key));
+        bool is_spread = dir && dir != &spread_root && dir->count > 1;
+        json_t *row = json_pack("{sosisiso}", "key", output_json_bytes(key), "slot", (int)slot, "shard", (int)shard,
+                                "primary", output_json_bytes(primary));
+        if (is_spread)
+            json_object_set_new(row, "spread", json_sprintf("%u-%u", dir->first, dir->first + dir->count - 1));
+        json_array_append_new(rows, row);
         if (admin->cli->json)
             continue;
         printf("slot %-5u  shard %u  %.*s  ", slot, shard, (int)primary.len, primary.data);
         output_name(stdout, key, true);
+        if (is_spread)
+            printf("  (spread: the names in it have the slots %u-%u)", dir->first, dir->first + dir->count - 1);
         putchar('\n');
     }
     if (admin->cli->json)

@@ -367,6 +367,7 @@ void cluster_info(const struct store *store, struct kv_fields *fields)
     fields_text(fields, "cluster.failure", "%s", runtime->failure);
     fields_gauge(fields, "cluster.sweeping", !runtime->is_purged && !store->is_replica,
                  "1 while the shard purges slots that it no longer owns.");
+    fields_gauge(fields, "cluster.pins", ownership->pin_count, "Directories that are pinned in order to be spread.");
     fields_gauge(fields, "cluster.transfers", ownership->intent_count,
                  "Cross-shard renames in progress from this shard.");
     fields_gauge(fields, "cluster.stalled", ownership->intent_count && runtime->rename_error[0],

@@ -1,10 +1,13 @@
 /* Tests the plans of `kv cluster` by applying them to a slot map, without any nodes. */
 #include "kvcore/cli/cluster/cluster_plan.h"
+#include "kvcore/cli/cluster/spread_plan.h"
 #include "tests/support/rng.h"
 
+#include <errno.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
+#include <stdio.h>
 
 #include <cmocka.h>
 
@@ -211,6 +214,170 @@ static void random_link_groups_are_never_split_and_a_second_plan_is_empty(void *
     }
 }
 
+/* --- spread directories --- */
+
+static const struct spread_dir *entry_of(const char *key) { return spread_by_key(&map->spreads, bytes_of(key)); }
+
+/* Carries out one step of `kv cluster spread`. Returns false if it was the last. */
+static bool take_step(const char *key, bool undoes)
+{
+    static uint64_t last_id = 100;
+    struct spread_step step;
+    if (undoes)
+        spread_plan_next_undo(map, bytes_of(key), &step);
+    else
+        assert_int_equal(spread_plan_next(map, bytes_of(key), &step), 0);
+    switch (step.kind) {
+    case SPREAD_GATHER:
+        plan_move(map, &groups, &step.slots, step.shard, &plan);
+        assert_true(execute_plan().moved);
+        return true;
+    case SPREAD_WAIT:
+        slot_map_end_migration(map, step.shard, true);
+        return true;
+    case SPREAD_DECLARE:
+    case SPREAD_REMOVE:
+        for (uint32_t i = 0; i < step.pin_count; i++)
+            step.pins[i].id = ++last_id;
+        assert_int_equal(spread_plan_apply(map, &step), 0); /* fails if a key would change its shard */
+        return true;
+    case SPREAD_DISTRIBUTE:
+        plan_distribute(map, &groups, entry_of(key), &plan);
+        execute_plan();
+        return false;
+    default:
+        return false;
+    }
+}
+
+static void run_command(const char *key, bool undoes)
+{
+    for (unsigned steps = 0; take_step(key, undoes); steps++)
+        assert_true(steps < 20);
+}
+
+/* The model: each shard has the quotient of a range's length and the number of shards, or one slot more. */
+static void assert_even(const struct spread_dir *dir)
+{
+    unsigned share = dir->count / map->shard_count;
+    for (uint32_t i = 0; i < map->shard_count; i++)
+        assert_in_range(range_slots_of(map, dir, map->shards[i].number), share, share + 1);
+}
+
+static void assert_ranges_even(void)
+{
+    for (uint32_t i = 0; i < map->spreads.count; i++)
+        assert_even(&map->spreads.dirs[i]);
+}
+
+static void spreading_moves_only_the_range_in_small_batches(void **state)
+{
+    (void)state;
+    add_shards(3);
+    rebalance();
+    assert_true(take_step("cache", false));
+    assert_false(range_is_even(map, entry_of("cache")));
+    plan_distribute(map, &groups, entry_of("cache"), &plan);
+    struct outcome outcome = execute_plan();
+    assert_int_equal(outcome.moved, 170);
+    assert_int_equal(outcome.batch_max, PLAN_BATCH_RANGE_SLOTS);
+    assert_true(range_is_even(map, entry_of("cache")));
+}
+
+static void every_directory_gets_its_own_even_range_until_the_map_is_full(void **state)
+{
+    struct spread_step step;
+    char key[16];
+    (void)state;
+    add_shards(7);
+    rebalance();
+    for (unsigned i = 0; i < SPREAD_DIRS_MAX; i++) {
+        snprintf(key, sizeof key, "d%u", i);
+        if (i == SPREAD_DIRS_MAX - 1)
+            assert_int_equal(spread_plan_next(map, bytes_of("two/entries"), &step), -ENOSPC);
+        run_command(key, false);
+    }
+    assert_ranges_even();
+    for (uint32_t shard = 1; shard <= 7; shard++) /* the remainders do not pile up on one shard */
+        assert_in_range(count_of(shard), SLOTS / 7 - 20, SLOTS / 7 + 20);
+    assert_int_equal(spread_plan_next(map, bytes_of("another"), &step), -ENOSPC);
+    assert_int_equal(spread_plan_next(map, bytes_of("d0"), &step), 0);
+}
+
+static void undo_keeps_only_the_ancestors_that_are_needed(void **state)
+{
+    (void)state;
+    add_shards(3);
+    rebalance();
+    run_command("a/b/c", false);
+    assert_int_equal(entry_of("a/b")->count, 1);
+    run_command("a", false); /* the name a/b gets a new slot, but its entry keeps the old one */
+    run_command("a/b", true);
+    assert_int_equal(map->spreads.count, 3);
+    run_command("a/b/c", true);
+    assert_int_equal(map->spreads.count, 1);
+    run_command("a/d", false);
+    run_command("a", true);
+    assert_int_equal(entry_of("a")->count, 1);
+    run_command("a/d", true);
+    assert_int_equal(map->spreads.count, 0);
+}
+
+static void linked_slots_of_a_range_stay_together_and_the_rest_is_distributed(void **state)
+{
+    (void)state;
+    add_shards(3);
+    assert_true(take_step("cache", false));
+    const struct spread_dir *dir = entry_of("cache");
+    for (unsigned i = 0; i < 156; i++)
+        link_groups_union(&groups, SLOTS - 1, dir->first + i);
+    rebalance();
+    assert_int_equal(range_slots_of(map, dir, 2), 50);
+    assert_int_equal(range_slots_of(map, dir, 3), 50);
+    assert_even(&spread_root);
+    assert_int_equal(rebalance().moved, 0);
+}
+
+static void random_commands_keep_every_range_even(void **state)
+{
+    static const char *const keys[] = {"a", "a/b", "a/b/c", "a/d", "e", "f/g/h", "f/i"};
+    struct rng rng = rng_start("spread");
+    (void)state;
+    add_shards(2);
+    for (int round = 0; round < 40; round++) {
+        const char *key = keys[rng_below(&rng, sizeof keys / sizeof keys[0])];
+        uint32_t shard = map->shards[rng_below(&rng, map->shard_count)].number;
+        uint64_t choice = rng_below(&rng, 8);
+        if (choice == 0 && map->shard_count > 1) {
+            plan_drain(map, &groups, shard, &plan);
+            execute_plan();
+            assert_int_equal(slot_map_remove(map, shard), 0);
+        } else if (choice < 2) {
+            add_shards(1);
+            rebalance();
+            assert_even(&spread_root);
+            assert_int_equal(rebalance().moved, 0);
+        } else {
+            struct slot_set name = {0};
+            slot_set_add(&name, slot_map_key_slot(map, bytes_of(key)));
+            bool undoes = choice > 5;
+            /* fails harmlessly if the shard already owns the name */
+            (void)slot_map_begin_migration(map, map->owners[slot_map_key_slot(map, bytes_of(key))], shard, &name);
+            run_command(key, undoes);
+            assert_int_equal(entry_of(key) && entry_of(key)->count > 1, !undoes);
+            if (!undoes)
+                assert_even(entry_of(key));
+            rebalance(); /* the migration of the name may have taken a slot from another range */
+        }
+        assert_ranges_even();
+    }
+    for (size_t i = 0; i < sizeof keys / sizeof keys[0]; i++)
+        run_command(keys[i], true);
+    assert_int_equal(map->spreads.count, 0);
+}
+
+/* --- sentinels and text --- */
+
 /* Returns the nodes that are chosen to run a sentinel. A node is written as a letter for its machine and a digit for
  * its shard. The letter is a capital if the node already runs a sentinel. */
 static const char *choose(const char *nodes, uint32_t others)
@@ -278,6 +445,11 @@ int main(void)
         TEST(shares_are_even_when_every_slot_is_linked),
         TEST(oversized_link_group_stays_and_the_rest_is_balanced),
         TEST(random_link_groups_are_never_split_and_a_second_plan_is_empty),
+        TEST(spreading_moves_only_the_range_in_small_batches),
+        TEST(every_directory_gets_its_own_even_range_until_the_map_is_full),
+        TEST(undo_keeps_only_the_ancestors_that_are_needed),
+        TEST(linked_slots_of_a_range_stay_together_and_the_rest_is_distributed),
+        TEST(random_commands_keep_every_range_even),
         TEST(sentinels_are_spread_over_machines_then_shards),
         TEST(sentinels_stay_unless_another_machine_is_free),
         TEST(slot_ranges_are_parsed_and_formatted),

@@ -1,0 +1,302 @@
+# `kv cluster spread`, and what the other `kv` commands do with spread directories.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/cluster
+load ../lib/proxy
+
+setup() {
+    setup_nodes
+    export KV_STORE
+}
+
+teardown() {
+    local status=0
+    umount_all || status=1
+    teardown_nodes && return $status
+}
+
+# Shard 1 keeps all slots, which saves the migrations of `create`.
+start_quickly() { CLUSTER_OPTIONS=--empty start_cluster "$@"; }
+
+# fill DIRECTORY COUNT [VALUE]
+fill() { seq "$2" | sed "s/.*/k& ${3:-v&}/" | kv import -q --lines - "$1" >/dev/null; }
+
+# has_all DIRECTORY COUNT: the directory has exactly what `fill` wrote.
+has_all() { diff <(kv export --lines "$1" - | sort) <(seq "$2" | sed 's/.*/k&\tv&/' | sort) >&2; }
+
+# shares_are DIRECTORY COUNTS: the shards' numbers of slots in the directory's range, in ascending order.
+shares_are() { [ "$(cluster_status "[.spread[] | select(.key == \"$1\") | .shards[].slot_count] | sort | join(\" \")")" = "$2" ]; }
+
+range_of() { cluster_status ".spread[] | select(.key == \"$1\") | .slots"; }
+
+check_lacks() { kv cluster check >"$T/check.out" && ! grep -E "$1" "$T/check.out"; }
+
+# on_one_copy NODE OPERATION ARGUMENT...: sends a request to one node, bypassing the router. Arguments are JSON, in
+# which MAP stands for the node's version of the slot map.
+on_one_copy() {
+    PYTHONPATH=$BATS_TEST_DIRNAME/../lib /usr/bin/python3 - "$(address_of "$1")" "${@:2}" <<'PYTHON'
+import json, socket, sys, msgpack
+host, port = sys.argv[1].split(":")
+sock, unpacker = socket.create_connection((host, int(port))), msgpack.Unpacker()
+def call(op, params):
+    sock.sendall(msgpack.packb([0, 1, op, params]))
+    while True:
+        for _, _, error, result in unpacker:
+            assert error is None, error
+            return result
+        unpacker.feed(sock.recv(65536))
+version = str(call("hello", [])["map"])
+call(sys.argv[2], [json.loads(arg.replace("MAP", version)) for arg in sys.argv[3:]])
+PYTHON
+}
+
+@test "a directory with data is spread, listed, located and brought back" {
+    start_quickly 2
+    fill app/users 200
+    exits 0 "'app/users' is spread evenly over 2 shards" kv cluster spread app/users/
+    grep -q 'mset.*--split.*hard link' "$T/last.out"
+    exits 0 '^app/users +[0-9]+-[0-9]+ +yes +1:128,2:128$' kv cluster status
+    exits 0 "spread: the names in it have the slots $(range_of app/users)" kv cluster locate app/users
+    exits 0 "" on n2a get "$(key_of 2 app/users/k)"
+    has_all app/users 200
+    kv cluster spread --json app/users | is_json 'v["moved_slots"] == 0'
+    exits 4 'EBUSY' kv mv app other
+    exits 0 "'app/users' is no longer spread" kv cluster spread --undo app/users
+    is '[]' jq -c .spread < <(kv cluster status --json)
+    kv mv app other
+    has_all other/users 200
+}
+
+@test "what cannot be spread is rejected with the reason, and moves nothing" {
+    is_long
+    start_node alone
+    exits 1 'is not in a cluster' on alone cluster spread a
+    exits 4 'kv\+hash:// cannot spread' kv -s "kv+hash://$(address_of alone)" cluster spread a
+    start_quickly 2
+    kv set dir/file value
+    kv mkdir dir/sub expiring expiring/sub
+    kv expire expiring 1h
+    kv ln -s dir link
+    move_key missing 2 # a range would have to be gathered there first
+    exits 1 "there is no directory 'missing'" kv cluster spread missing/sub
+    is 1 jq '.shards[1].slot_count' < <(kv cluster status --json)
+    exits 4 "'dir/file' is a file or a symlink" kv cluster spread dir/file
+    exits 4 "'link' is a file or a symlink" kv cluster spread link/sub
+    exits 4 "'expiring' has a time to live" kv cluster spread expiring/sub
+    for root in "" / .; do exits 2 'the root is always spread' kv cluster spread "$root"; done
+    exits 2 'the key' kv cluster spread dir/../x
+    exits 2 'at most 1023 bytes' kv cluster spread "$(printf 'a/%.0s' {1..512})a"
+    exits 4 'at most 64 spread directories' kv cluster spread "$(printf 'a/%.0s' {1..64})a"
+    exits 0 "'dir' is not spread" kv cluster spread --undo dir
+    stop_node n2a
+    exits 3 'shard 2 has no primary|sentinels' kv --timeout 300ms cluster spread dir
+}
+
+@test "100000 keys end within a tenth of a third on each of three shards" {
+    is_long
+    start_quickly 3
+    fill cache 100000
+    kv cluster spread -q cache
+    is_even() { [ "$(cluster_status '[.shards[].nodes | . > 30000 and . < 36667] | all')" = true ]; }
+    wait_until is_even
+    kv du --json cache | is_json 'v["keys"] == 100000 and v["dirs"] == 1'
+}
+
+@test "add, remove and dissolve keep nested directories even and complete" {
+    is_long
+    start_quickly 2
+    fill a/b/c 300
+    fill d 300
+    kv cluster spread -q a/b/c a d
+    start_shard 3
+    kv cluster add -q "$(members_of 3)"
+    for dir in a a/b/c d; do shares_are $dir '85 85 86'; done
+    kv cluster remove -q 1
+    for dir in a a/b/c d; do shares_are $dir '128 128'; done
+    exits 0 'while a directory below it is' kv cluster spread --undo a
+    kv cluster spread -q --undo a/b/c
+    kv mv a/b a/e
+    kv cluster remove -q 3
+    KV_STORE=kv://$(address_of n2a)
+    kv cluster dissolve -q
+    kv mv d f
+    has_all a/e/c 300
+    has_all f 300
+}
+
+@test "a command that is killed again and again finishes, in both directions" {
+    is_long
+    start_quickly 3
+    fill a/b 500
+    move_key a 2
+    for undo in "" --undo; do
+        for ((ms = 20; ; ms += 20)); do
+            status=0
+            # shellcheck disable=SC2086
+            timeout -s KILL "${ms}e-3" kv cluster spread -q $undo a/b || status=$?
+            [ $status -eq 137 ] || break
+        done
+        [ $status -eq 0 ]
+        [ -n "$undo" ] || shares_are a/b '85 85 86'
+        has_all a/b 500
+    done
+    kv mv a c
+}
+
+@test "commands that run at once all succeed" {
+    is_long
+    start_quickly 3
+    for dir in one two two/nested; do fill $dir 100; done
+    move_key one 2
+    pids=()
+    for dir in one one two two/nested; do
+        kv cluster spread -q $dir 3>&- &
+        pids+=($!)
+    done
+    for pid in "${pids[@]}"; do wait "$pid"; done
+    kv cluster spread -q one two two/nested
+    for dir in one two two/nested; do shares_are $dir '85 85 86'; done
+    has_all one 100
+    has_all two/nested 100
+}
+
+@test "the command outlasts the loss of the primary and its sentinel" {
+    is_long
+    start_quickly 3 1
+    fill cache 2000
+    kv cluster spread cache >"$T/spread.out" 3>&- &
+    wait_until grep -q 'now have the slots' "$T/spread.out"
+    kill_node n1a
+    wait $!
+    shares_are cache '85 85 86'
+    has_all cache 2000
+    kv mkdir other
+    kv cluster spread -q other # the replica that is down has been checked before
+}
+
+@test "check reports pins, uneven ranges and differing copies, and its advice fixes them" {
+    is_long
+    start_quickly 2
+    fill cache 100
+    on_one_copy n1a pin '"cache"' '{"map": MAP}'
+    exits 0 'warning +shard 1 has pinned directories' kv cluster check
+    kv cluster spread -q cache
+    check_lacks 'pinned|cache'
+    move_slots "$(range_of cache)" 1
+    exits 0 "all its names are on shard 1.*\`kv cluster spread cache\`" kv cluster check
+    move_key cache/k1 2
+    exits 0 "'cache' is spread unevenly: \`kv cluster spread cache\`" kv cluster check
+    kv cluster spread -q cache
+    on_one_copy n2a setattr '"cache"' '{"mode": 448, "map": MAP}'
+    on_one_copy n2a setxattr '"cache"' '"user.stray"' '"1"' '{"map": MAP}'
+    exits 1 "fault +the mode, owner or xattrs of 'cache' on shard 2 differ" kv cluster check
+    exits 0 "'cache' on shard 2 now has the attributes of shard 1" kv cluster rebalance
+    check_lacks cache
+}
+
+@test "hard links that tie the range are reported" {
+    is_long
+    start_quickly 2
+    mkdir "$T/tree"
+    echo value >"$T/tree/0"
+    for i in {1..300}; do ln "$T/tree/0" "$T/tree/$i"; done
+    kv import -q "$T/tree" cache
+    exits 0 "warning: 'cache' is spread unevenly, because hard links" kv cluster spread cache
+    exits 0 "warning +'cache' is spread unevenly, because hard links" kv cluster check
+    kv rm -r cache/{1..300}
+    kv cluster spread -q cache
+    shares_are cache '128 128'
+}
+
+@test "a shard without room stops the command, and nothing is lost" {
+    is_long
+    start_quickly 2 0 --maxmemory 8M
+    printf -v value '%010000d' 0
+    move_key other 2
+    fill cache 500 "$value"
+    fill other 700 "$value"
+    exits 4 "cancelled 5 times.*'cache' is usable, but spread unevenly" kv cluster spread cache
+    kv rm -r other
+    kv cluster spread -q cache
+    fill cache/more 1
+    fill cache 1000 "$value"
+    exits 4 "'cache' does not fit on shard 1" kv cluster spread --undo cache
+    shares_are cache '128 128'
+    kv du --json cache | is_json 'v["keys"] == 1001'
+}
+
+@test "the replacement of a lost shard gets the directory's attributes" {
+    is_long
+    start_quickly 3
+    fill a/cache 300
+    kv policy --default-ttl 1h a/cache
+    move_key a 3
+    kv cluster spread -q a/cache
+    kill_node n3a
+    rm -r "$T/n3a"
+    start_node n3a
+    exits 0 "'a/cache' on shard 4 now has the attributes" kv cluster add --empty --force "$(members_of 3)"
+    key=$(key_of 4 a/cache/new)
+    kv set "$key" value
+    [ "$(kv ttl "$key")" -gt 3000 ]
+    shares_are a/cache '85 85 86'
+}
+
+@test "du, import, dump, load and rm work in spread directories, also through a proxy" {
+    is_long
+    start_quickly 3
+    fill app/cache 600
+    fill app/plain 50
+    kv ln -s app link
+    kv du --json -d 2 -n 2 >"$T/before"
+    kv cluster spread -q app app/cache
+    start_proxy p "$KV_STORE"
+    mkdir -p "$T/tree"/{a,b}
+    for i in {1..8}; do random_file "$T/tree/large$i" 3000000; done
+    echo linked >"$T/tree/a/first"
+    for i in {1..8}; do ln "$T/tree/a/first" "$T/tree/link$i"; done
+    touch -d 2020-01-01 "$T/tree"
+    summary() { jq -c '[.keys, .dirs, (.entries[] | .key, .keys, .dirs)]'; }
+    for store in "$KV_STORE" "kv://$(address_of p)"; do
+        is "$(summary <"$T/before")" echo "$(kv -s "$store" du --json -d 2 -n 2 | summary)"
+        kv -s "$store" du --json link/cache | is_json 'v["keys"] == 600'
+        KV_STORE=$store fill app/cache 600
+    done
+    kv mkdir app/tree
+    kv cluster spread -q app/tree
+    exits 0 'copied instead of hard-linked' on p import "$T/tree" app/tree
+    exits 0 'spread these directories: app app/cache app/tree' kv dump "$T/dump"
+    exits 4 'app/cache.*EBUSY' kv rm -r app
+    kv du --json app | is_json 'v["keys"] == 0 and v["dirs"] == 3'
+    kv load -q --merge "$T/dump"
+    has_all app/cache 600
+    kv export -q app/tree "$T/copy"
+    diff -r "$T/tree" "$T/copy"
+    is "$(stat -c %Y "$T/tree")" stat -c %Y "$T/copy"
+    kv top --json | is_json 'len(v["shards"]) == 3'
+}
+
+@test "programs of the last release are found before they could fail" {
+    is_long
+    old=$("$BATS_TEST_DIRNAME/../released/programs" 8e19f6d 3>&-) || skip "$old"
+    start_quickly 3
+    kv mkdir cache
+    KV_BIN=$old start_node old
+    kv cluster add -q --empty "$(members_of 2),$(address_of old)"
+    exits 4 "$(address_of old) runs a version of kvfs without spread directories" kv cluster spread --force cache
+    stop_node old
+    exits 3 'cannot check that every node.*--force' kv cluster spread cache
+    start_proxy new "$KV_STORE"
+    on new ls
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    ls "$T/mnt"
+    exits 1 'no directory' kv cluster spread --force missing
+    fails grep predates "$T/last.out"
+    KV_BIN=$old start_proxy p "$KV_STORE"
+    on p ls
+    exits 0 'warning: kvproxy at 127.0.0.1 predates' kv cluster spread --force cache
+    KV_BIN=$old start_node other
+    exits 4 'without spread directories: upgrade it' kv cluster add "$(address_of other)"
+}
