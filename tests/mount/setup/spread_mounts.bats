@@ -1,0 +1,133 @@
+#!/usr/bin/env bats
+# Spread directories through mounts, kv and kvproxy.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/shard
+load ../../lib/cluster
+load ../../lib/proxy
+
+setup() {
+    is_long
+    setup_nodes
+    M=$T/mnt OTHER=$T/other
+}
+
+teardown() {
+    umount_all
+    teardown_nodes
+}
+
+run_case() { /usr/bin/python3 "$BATS_TEST_DIRNAME/spread_mounts.py" "$@"; }
+
+# child_of DIRECTORY NUMBER: prints a key in the directory that the shard owns.
+child_of() { key_of "$2" "$1/c"; }
+
+@test "every mount sees a spread directory's current attributes and listing" {
+    start_cluster 3
+    start_proxy p "$KV_STORE"
+    kv mkdir -p app/users
+    mount_kvfs "$KV_STORE" "$M"
+    mount_kvfs "kv://$(address_of p)/app" "$OTHER" -o writeback
+    mount_kvfs "$KV_STORE/app/users" "$T/own" -o submounts
+    mount_kvfs "kv://$(address_of p)/app/users" "$T/cached"
+    run_case coherence "kv://$(address_of p)" app/users "$M/app/users" "$OTHER/users" "$T/own" "$T/cached"
+}
+
+@test "settings, symlinks, several keys and file handles work in nested spread directories" {
+    local shard key keys=()
+    start_cluster 3
+    start_proxy p "$KV_STORE"
+    on p set a/b/old/f old
+    mount_kvfs "$KV_STORE" "$M"
+    mount_kvfs "$KV_STORE/a/b/old" "$T/below"
+    kv cluster spread -q a a/b
+    for shard in 1 2 3; do keys+=("$(child_of a/b $shard)"); done
+
+    on p policy --default-ttl 1h a
+    chgrp 7 "$M/a/b"
+    chmod 2775 "$M/a/b"
+    setfacl -d -m u:9:rw "$M/a/b"
+    for key in "${keys[@]}"; do
+        echo "$key" >"$M/$key"
+        [ "$(kv ttl "$key")" -gt 0 ]
+        is 7 stat -c %g "$M/$key"
+        exits 0 '^user:9:rw' getfacl -n "$M/$key"
+    done
+    kv policy --default-ttl inherit a
+    exits 4 'different shards' kv mset "${keys[0]}" 1 "${keys[1]}" 2
+    on p mset --split "${keys[0]}" 1 "${keys[1]}" 2 "${keys[2]}" 3
+    is $'3\nold\n1\n2' kv mget "${keys[2]}" a/b/old/f "${keys[0]}" "${keys[1]}"
+    is 3 kv del "${keys[@]}"
+
+    kv set "${keys[1]}/f" far
+    kv mkdir "${keys[0]}"
+    kv ln -s "../${keys[1]##*/}/f" "${keys[0]}/across"
+    kv ln -s .. "${keys[0]}/up"
+    is far kv get "${keys[0]}/across"
+    is "$(kv ls a/b)" kv ls "${keys[0]}/up"
+    is $'3\n3\n5' stat -c %h "$M" "$M/a" "$M/a/b"
+
+    move_key a/b/old $(($(shard_of a/b/old) % 3 + 1))
+    file_is "$T/below/f" old
+    kv set a/b/old/f new
+    file_is "$T/below/f" new
+    mount_kvfs "$KV_STORE" "$T/replica" -o replica
+    is "$(ls "$M/a/b")" ls "$T/replica/a/b"
+    file_is "$T/replica/${keys[0]}/across" far
+    [ "$(id -u)" -ne 0 ] || python3 "$KV_TOP/tests/mount/posix/handles.py" "$M" a a/b a/b/old a/b/old/f "${keys[0]}" "${keys[1]}"
+}
+
+@test "a spread directory costs the same requests as an ordinary one" {
+    start_cluster 3
+    start_proxy p "$KV_STORE"
+    kv mkdir plain spread
+    kv cluster spread -q spread
+    mount_kvfs "$KV_STORE" "$M"
+    run_case costs "$M" "kv://$(address_of p)" "kv://$(address_of n1a)" "kv://$(address_of n2a)" "kv://$(address_of n3a)"
+}
+
+@test "requests, directory streams and watches continue while a directory is spread and brought back" {
+    start_cluster 3
+    start_proxy p "$KV_STORE"
+    kv mkdir -p app/users
+    mount_kvfs "$KV_STORE" "$M"
+    run_case continuity "kv://$(address_of p)" app/users "$M/app/users"
+}
+
+@test "a user sees only its own names in a spread directory" {
+    export KV_PASSWORD=secret
+    echo secret >"$T/password"
+    echo "alice $(openssl passwd -6 secret) write=users/a*" >"$T/users"
+    start_cluster 3 0 --password-file "$T/password" --users-file "$T/users"
+    printf '%s v\n' {users,hidden}/{a,b}{1..9}/f | kv import -q --lines
+    kv cluster spread -q users hidden
+    is "$(printf 'a%s\n' {1..9})" kv --user alice ls users
+    is users kv --user alice ls
+    exits 4 'lacks the permission' kv --user alice ls hidden
+    exits 4 'lacks the permission' kv --user alice stat hidden
+    mount_kvfs "kv://alice@${KV_STORE#kv://}" "$M"
+    is "$(printf 'a%s\n' {1..9})" ls "$M/users"
+    mkdir "$M/users/a"{10..19}
+    exits 1 'Permission denied' mkdir "$M/users/b10"
+    exits 1 'Permission denied' stat "$M/hidden"
+    fails chmod 700 "$M/users"
+}
+
+@test "while the shard of a spread directory's name is down, the names on other shards work" {
+    local home near far
+    start_cluster 3 0 --lease 1s
+    kv mkdir users
+    kv cluster spread -q users
+    home=$(shard_of users)
+    near=$(child_of users $((home % 3 + 1))) far=$(child_of users "$home")
+    mount_kvfs "$KV_STORE" "$M" -o timeo=1
+    echo one >"$M/$near"
+    kill_node "n${home}a"
+    exits 2 'Connection timed out' ls "$M/users"
+    exits 1 'Connection timed out' cat "$M/$far"
+    kv set "$near" two
+    file_is "$M/$near" two
+    start_node "n${home}a"
+    wait_until is "${near#*/}" ls "$M/users"
+}
