@@ -314,6 +314,18 @@ static void on_stat(struct route *parent, struct route *sub)
         finish_stat(parent, dir);
 }
 
+/* Returns whether some part of the attributes is cached, or can be read without waiting for an unresponsive shard. */
+static bool has_available_part(const struct router *router, const struct merged_dir *dir)
+{
+    const struct router_shard *shard;
+    TAILQ_FOREACH(shard, &router->shards, list) {
+        const struct dir_part *part = dir_part_at(dir, shard);
+        if (part->is_merged && (part->attr.id || shard_is_responsive(shard)))
+            return true;
+    }
+    return false;
+}
+
 static void stat_begin(struct route *route, const struct merged_dir *dir)
 {
     struct router *router = route->router;
@@ -325,7 +337,8 @@ static void stat_begin(struct route *route, const struct merged_dir *dir)
                                     .map_version = router->map->version};
     route->request.map_version = router->map->version;
     route->request.options &= ~KV_OPT_TRAVERSE; /* a retry could reach a shard after a readdir that was sent later */
-    if (partial_add_subrequests(route, &stat, needs_stat))
+    if (dir->index && !has_available_part(router, dir) ? route_dir_add_subrequest(route, &stat, dir->home)
+                                                       : partial_add_subrequests(route, &stat, needs_stat))
         route_await_subrequests(route, on_stat, route->outstanding ? router_now_ms(router) + STAT_WAIT_MS : 1);
 }
 

@@ -122,6 +122,20 @@ static void lookup_without_the_home_has_no_lease(void **state)
     expect_whole(&expect_result(lookup, 0)->attr, false);
 }
 
+static void first_stat_waits_while_all_copies_are_down(void **state)
+{
+    (void)state;
+    start_spread(true, 1, 2);
+    take_down(1);
+    take_down(2);
+    struct result *stat = stat_of(kv_ref_id(DIR_ID));
+    assert_queues(1, 0, 0);
+    advance(500);
+    assert_false(stat->done);
+    reply_with_part(1, KV_OP_STAT);
+    assert_false(expect_result(stat, 0)->attr.leased);
+}
+
 static struct kv_attr create_at(int shard, struct kv_ref name, struct kv_attr post_op)
 {
     struct result *create = submit((struct kv_request){.op = KV_OP_CREATE, .options = KV_OPT_LEASE, .inode = name});
@@ -296,6 +310,7 @@ int main(void)
         TEST(names_go_to_the_owner_of_their_slot),
         TEST(lookup_asks_only_the_home_while_the_parts_are_leased),
         TEST(lookup_without_the_home_has_no_lease),
+        TEST(first_stat_waits_while_all_copies_are_down),
         TEST(post_op_attributes_are_merged_or_have_no_lease),
         TEST(post_op_attributes_have_no_lease_while_the_map_is_being_read),
         TEST(listing_of_the_parent_has_the_merged_attributes),
