@@ -83,6 +83,10 @@ void traverse_dirs_apply(struct traverse_dirs *table, const struct effect *effec
                    (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_EXCHANGE));
     if (removes && effect->ret_other)
         drop_dir(table, effect->ret_other);
+    /* A spread directory is gaining names whose changes another shard has recorded. With its old stamp, a kernel could
+     * keep a listing from before those changes. */
+    if (effect->kind == EFFECT_RESTORE_TIMES && effect->flags & EFFECT_MIGRATING)
+        drop_dir(table, effect->id);
     if (effect->flags & (EFFECT_MIGRATING | EFFECT_QUIET))
         return;
     switch (effect->kind) {
