@@ -125,7 +125,8 @@ help:
 	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
 	@echo 'make cluster-faults  the same for a cluster on six hosts, with slot migrations'
 	@echo '                     TLS=yes: either of the two with TLS, a user, a proxy and a traffic capture'
-	@echo 'make simulate        simulate shards under virtual time (SEEDS=); KIND=cluster for clusters'
+	@echo 'make simulate        simulate shards under virtual time (SEEDS=; SEED= is the first)'
+	@echo '                     KIND=cluster: clusters, half of them with spread directories (SEEDS= or SECONDS=)'
 	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS))'
 	@echo 'make check-packages  install, upgrade and remove the packages on fresh Debian systems (RELEASES=)'
 
@@ -198,7 +199,7 @@ cluster-faults: all
 # Simulates shards under virtual time. SEED=n is the first seed.
 SEEDS ?= 10000
 simulate: $(call test_programs,simulate$(if $(filter cluster,$(KIND)),_cluster))
-	@$< '$(SEEDS)' $(SEED)
+	@$< $(if $(and $(filter cluster,$(KIND)),$(SECONDS)),--seconds '$(SECONDS)','$(SEEDS)') $(SEED)
 
 # Not part of check, because it bootstraps whole Debian systems. RELEASES="trixie" selects some.
 check-packages: | packages
@@ -318,6 +319,10 @@ $(BIN)/kvsentinel $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)
 # tests/sim/shard/shard_bugs.c injects bugs into the replication code by wrapping these functions.
 $(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_client_swap \
 	$(foreach name,promise handle_ack switch_over tick set_config,-Wl,--wrap=shard_$(name))
+
+# tests/sim/cluster/cluster_bugs.c injects bugs into the code for spread directories by wrapping these functions.
+$(call test_programs,test_cluster_sim simulate_cluster): EXTRA_LIBS += \
+	$(foreach name,merge_dir_attr store_purge_slots export_new tree_walk_within,-Wl,--wrap=$(name))
 
 # tests/sim/models/paxos_bugs.c injects bugs into Paxos by wrapping these functions.
 $(call test_programs,test_paxos_search test_paxos_faults): EXTRA_LIBS += \

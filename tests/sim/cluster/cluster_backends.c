@@ -328,10 +328,23 @@ static void wake(void *user, int64_t at_ms)
         sim_post(at_ms - cluster.now_ms, on_wake, user, (uint64_t)at_ms, (struct bytes){0});
 }
 
+/* Like shard_channel.c, recalls the spread directories. */
+static void on_map(void *subject, bool moved)
+{
+    struct actor *user = subject;
+    const struct spread_table *table = &router_map(user->router)->spreads;
+    for (uint32_t i = 0; moved && i < table->count; i++)
+        dirs_invalidate(user, table->dirs[i].id);
+}
+
 void user_open(struct actor *user, unsigned number, bool is_mount)
 {
-    static const struct router_ops ops = {
-        .open = open_backend, .close = close_backend, .now_ms = now_ms, .wake = wake, .notify = notify};
+    static const struct router_ops ops = {.open = open_backend,
+                                          .close = close_backend,
+                                          .now_ms = now_ms,
+                                          .wake = wake,
+                                          .on_map = on_map,
+                                          .notify = notify};
     struct slot_map *map;
     *user = (struct actor){.number = number, .is_mount = is_mount};
     CHECK(router_new(&ops, user, &(struct router_options){.for_mount = is_mount}, &user->router) == 0);

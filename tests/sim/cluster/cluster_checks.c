@@ -10,8 +10,9 @@
 #include "tests/support/tree_dump.h"
 
 struct static_file {
-    char key[32];
+    char key[SIM_KEY_BYTES];
     uint32_t digest;
+    uint32_t shard; /* the last shard on which it was checked */
 };
 
 struct seen_id {
@@ -19,7 +20,7 @@ struct seen_id {
     int64_t btime_ns;
 };
 
-static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); }
+static struct kv_ref key(const char *text) { return kv_ref_key(sim_key(text)); }
 
 /* --- static files --- */
 
@@ -72,14 +73,14 @@ static void load(struct primary *primary, struct kv_request request)
 static void track_file(const char *name)
 {
     struct static_file file = {0};
-    snprintf(file.key, sizeof file.key, "%s", name);
+    snprintf(file.key, sizeof file.key, "%s", sim_key(name).data);
     CHECK(buf_append(&cluster.static_files, &file, sizeof file) == 0);
 }
 
 static void load_file(struct primary *primary, const char *name)
 {
     static char noise[200000];
-    char other[32];
+    char other[SIM_KEY_BYTES];
     unsigned kind = sim_below(12), length = sim_below(kind ? 300 : sizeof noise - 100);
     for (size_t i = noise[1] ? sizeof noise : 0; i < sizeof noise; i++)
         noise[i] = (char)(i * i % 251);
@@ -102,17 +103,19 @@ static void load_file(struct primary *primary, const char *name)
 
 void checks_load_static_files(struct primary *primary)
 {
-    static const char *const dirs[] = {"d0/s/t", "d1/s/t", "d2/s/t", "d0/z/y", "d1/z/y", "d2/z/y"};
+    static const char *const dirs[] = {"d0/s/t", "d1/s/t", "d2/s/t", "d0/z/y", "d1/z/y", "d2/z/y", "d0/x/p", "d1/x"};
     char name[32];
     for (size_t i = 0; i < sizeof dirs / sizeof *dirs; i++)
         load(primary, (struct kv_request){.op = KV_OP_MKDIR, .options = KV_OPT_PARENTS, .inode = key(dirs[i])});
     load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("l0"), .value = bytes_of("f0")});
     load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("l1"), .value = bytes_of("d1/s/t/b")});
-    load(primary, (struct kv_request){.op = KV_OP_SET, .inode = key("c0"), .value = bytes_of("0")});
-    load(primary, (struct kv_request){.op = KV_OP_SET, .inode = key("c1"), .value = bytes_of("0")});
+    load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("d2/l"), .value = bytes_of("../f0")});
+    load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("d2/m"), .value = bytes_of("../d1")});
+    for (unsigned i = 0; i < COUNTERS; i++)
+        load(primary, (struct kv_request){.op = KV_OP_SET, .inode = key(sim_counters[i]), .value = bytes_of("0")});
     load(primary, (struct kv_request){
                       .op = KV_OP_MKNOD, .options = KV_OPT_MODE, .inode = key("d0/z/fifo"), .mode = S_IFIFO | 0600});
-    static const char *const tracked[] = {"l0", "l1", "d0/z", "d0/z/y", "d0/z/fifo", "d1/z", "d2/z/y"};
+    static const char *const tracked[] = {"l0", "l1", "d2/l", "d0/z/fifo", "d2/z", "d2/z/y"};
     for (size_t i = 0; i < sizeof tracked / sizeof *tracked; i++)
         track_file(tracked[i]);
     for (unsigned i = 0, count = 3 + sim_below(sim_below(8) ? 20 : 400); i < count; i++) {
@@ -124,12 +127,15 @@ void checks_load_static_files(struct primary *primary)
         one->digest = digest_of(primary->store.state.tree, one->key);
 }
 
-static void check_static_files(const struct primary *primary, const char *top)
+static struct static_file *static_file_at(size_t index)
 {
-    for (const struct static_file *one = (void *)cluster.static_files.data;
-         (char *)one < cluster.static_files.data + cluster.static_files.len; one++)
-        if (strncmp(one->key, top, 2) == 0 && one->digest != digest_of(primary->store.state.tree, one->key))
-            cluster_violation("%s has changed on shard %u", one->key, primary->shard->number);
+    struct static_file *files = (void *)cluster.static_files.data;
+    return index < cluster.static_files.len / sizeof *files ? &files[index] : NULL;
+}
+
+struct bytes checks_static_key(size_t index)
+{
+    return static_file_at(index) ? bytes_of(static_file_at(index)->key) : (struct bytes){0};
 }
 
 /* --- migrated copies --- */
@@ -150,59 +156,152 @@ static uint32_t digest_below(const struct inode *inode, const char *side)
     return digest;
 }
 
+/* Returns a digest of the migrating names in the root or a spread directory, and in the spread directories below it.
+ * The copies of those directories differ by design, and are left out. */
+static uint32_t digest_migrating(const struct slot_ownership *ownership, const struct inode *dir, const char *side)
+{
+    const struct spread_table *table = &ownership->map->spreads;
+    const struct spread_dir *spread = spread_by_id(table, dir->id);
+    struct dir_scan_entry found;
+    uint32_t digest = 0;
+    for (uint64_t at = 0; dir_scan(inode_dir(dir), at, &found, 1); at = found.cookie) {
+        const struct inode *inode = dentry_inode(found.dentry);
+        const struct spread_dir *nested = spread_by_name(table, dir->id, dentry_name(found.dentry));
+        if (nested && nested->id == inode->id)
+            digest += digest_migrating(ownership, inode, side);
+        else if (slot_set_has(&ownership->migration->slots, spread_name_slot(spread, dentry_name(found.dentry))))
+            digest += crc32c(digest_below(inode, side), found.dentry->name, found.dentry->name_len);
+    }
+    return digest;
+}
+
 void checks_copy(const struct primary *primary)
 {
     const struct store_state *state = &primary->store.state;
+    const struct map_migration *migration = state->ownership.migration;
     bool is_source = state->ownership.stage == STAGE_FROZEN;
     if (primary->is_deposed || cluster.is_measuring || (!is_source && state->ownership.stage != STAGE_IMPORTED))
         return;
-    for (unsigned i = 0; i < SIM_TOPS; i++) {
-        const struct map_migration *migration = state->ownership.migration;
-        if (!slot_set_has(&migration->slots, key_slot(bytes_of(sim_tops[i]))) ||
-            migration->number < cluster.frozen[i].migration)
-            continue;
-        uint32_t digest =
-            digest_below(tree_lookup(state->tree->root, bytes_of(sim_tops[i])), is_source ? "source" : "target");
-        if (!is_source && digest != cluster.frozen[i].digest)
-            cluster_violation("migration %" PRIu64 " has imported a copy of %s that differs from the frozen source",
-                              migration->number, sim_tops[i]);
-        cluster.frozen[i].migration = migration->number;
-        cluster.frozen[i].digest = digest;
-    }
+    struct sim_shard *source = cluster.shards[migration->from];
+    if (migration->number < source->frozen_migration)
+        return;
+    uint32_t digest = digest_migrating(&state->ownership, state->tree->root, is_source ? "source" : "target");
+    if (!is_source && digest != source->frozen_digest)
+        cluster_violation("migration %" PRIu64 " has imported a copy that differs from the frozen source",
+                          migration->number);
+    source->frozen_migration = migration->number;
+    source->frozen_digest = digest;
 }
 
 /* --- owners ------------------------------------------------------------------------------------------------------- */
 
 /* A primary counts as serving only if all its records are committed. */
-static bool serves(struct primary *primary, const char *top)
+static bool is_settled(const struct primary *primary)
+{
+    return primary && !primary->log.len && primary->store.state.ownership.map;
+}
+
+static bool serves(struct primary *primary, struct bytes name)
 {
     struct kv_reply reply;
-    if (!primary || primary->log.len || !primary->store.state.ownership.map)
+    if (!is_settled(primary))
         return false;
     struct store_outcome outcome =
-        primary_execute(primary, &(struct kv_request){.op = KV_OP_STAT, .inode = key(top)}, &reply);
+        primary_execute(primary, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_key(name)}, &reply);
     return !outcome.parks && reply.error != KV_MOVED;
+}
+
+static void check_owner(struct bytes name, bool is_final)
+{
+    uint32_t owner = sim_owner_of(name);
+    for (uint32_t number = 1; cluster.shards[number]; number++)
+        if (number != owner && serves(cluster.shards[number]->primary, name))
+            cluster_violation("shard %u serves %s, which belongs to shard %u", number, name.data, owner);
+    if (is_final && !serves(cluster.shards[owner]->primary, name))
+        cluster_violation("no shard serves %s", name.data);
+}
+
+static void check_static_file(struct static_file *file, bool is_final)
+{
+    uint32_t owner = sim_owner_of(bytes_of(file->key));
+    struct primary *primary = cluster.shards[owner]->primary;
+    if (is_final)
+        check_owner(bytes_of(file->key), true);
+    else if (owner == file->shard || !serves(primary, bytes_of(file->key)))
+        return;
+    file->shard = owner;
+    if (file->digest != digest_of(primary->store.state.tree, file->key))
+        cluster_violation("%s has changed on shard %u", file->key, owner);
+}
+
+/* Returns whether the shard owns the key or, if that is a spread directory, any key below it. */
+static bool must_have(uint32_t shard, struct bytes name)
+{
+    const struct spread_table *table = &cluster.map->spreads;
+    const struct spread_dir *dir = spread_by_key(table, name);
+    for (const struct spread_dir *range = dir; dir && range < table->dirs + table->count; range++)
+        for (uint32_t i = 0; i < range->count && (range == dir || spread_contains(dir, range->key)); i++)
+            if (cluster.map->owners[range->first + i] == shard)
+                return true;
+    return sim_owner_of(name) == shard;
+}
+
+static const struct inode *check_copy(uint32_t shard, const struct spread_dir *dir)
+{
+    static struct lookup_result lookup;
+    if (tree_walk(cluster.shards[shard]->primary->store.state.tree, dir->key, false, 0, &lookup) == 0 && lookup.inode &&
+        lookup.inode->id == dir->id && !(lookup.inode->flags & INODE_EXPIRES))
+        return lookup.inode;
+    cluster_violation("on shard %u, the spread directory %s is missing, replaced or about to expire", shard,
+                      dir->key.data);
+    return NULL;
+}
+
+static uint32_t digest_shared_attrs(const struct inode *inode)
+{
+    struct bytes value = bytes_of("");
+    if (inode_ext(inode))
+        xattrs_get(inode_ext(inode)->xattrs, bytes_of("user.x"), &value);
+    return crc32c(inode->mode ^ inode->uid << 16, value.data, value.len);
+}
+
+/* Returns whether the directory has had one writer at a time, and each write has been acknowledged. */
+static bool must_have_equal_copies(uint64_t id)
+{
+    for (const struct sim_dir *dir = cluster.dirs; dir < cluster.dirs + SIM_DIRS; dir++)
+        if (dir->id == id)
+            return dir->writes.started == dir->writes.acked;
+    return false;
+}
+
+static void check_spread_dir(const struct spread_dir *dir, bool is_final)
+{
+    unsigned slot = slot_map_key_slot(cluster.map, dir->key);
+    const struct primary *primary = cluster.shards[cluster.map->owners[slot]]->primary;
+    if (!is_settled(primary) || !slot_set_has(&primary->store.state.ownership.open, slot))
+        return;
+    const struct inode *first = check_copy(primary->shard->number, dir), *other;
+    for (uint32_t number = 1; is_final && first && cluster.shards[number]; number++)
+        if (must_have(number, dir->key) && (other = check_copy(number, dir)) && must_have_equal_copies(dir->id) &&
+            digest_shared_attrs(other) != digest_shared_attrs(first))
+            cluster_violation("the copies of %s on shards %u and %u have different attributes", dir->key.data,
+                              primary->shard->number, number);
 }
 
 void checks_probe(bool is_final)
 {
-    for (unsigned i = 0; i < SIM_TOPS && !cluster.is_measuring; i++) {
-        uint32_t server = 0, owner = cluster.map->owners[key_slot(bytes_of(sim_tops[i]))];
-        for (uint32_t number = 1; cluster.shards[number]; number++) {
-            if (!serves(cluster.shards[number]->primary, sim_tops[i]))
-                continue;
-            if (number != owner)
-                cluster_violation("shard %u serves %s, which belongs to shard %u", number, sim_tops[i], owner);
-            server = number;
-        }
-        struct sim_shard *shard = cluster.shards[server];
-        if (server && (is_final || shard != cluster.servers[i]))
-            check_static_files(shard->primary, sim_tops[i]);
-        if (server)
-            cluster.servers[i] = shard;
-        else if (is_final)
-            cluster_violation("no shard serves %s", sim_tops[i]);
-    }
+    static const char *const deep[] = {"d0/a", "d1/a", "d2/a", "d0/s/t/b", "d1/s/t/b", "d2/c"};
+    if (cluster.is_measuring)
+        return;
+    for (unsigned i = 0; i < SIM_TOPS; i++)
+        if (i < TOP_PATHS || i >= TOP_PATHS + DIRS) /* the others are directories */
+            check_owner(sim_key(sim_tops[i]), is_final);
+    for (size_t i = 0; i < sizeof deep / sizeof *deep; i++)
+        check_owner(sim_key(deep[i]), is_final);
+    for (size_t i = 0; static_file_at(i); i++)
+        check_static_file(static_file_at(i), is_final);
+    for (uint32_t i = 0; i < cluster.map->spreads.count; i++)
+        check_spread_dir(&cluster.map->spreads.dirs[i], is_final);
 }
 
 /* --- ids, replay, purging --- */
@@ -226,7 +325,7 @@ void checks_replay(struct sim_shard *shard)
     struct store replica;
     const struct store_state *state = &shard->primary->store.state;
     struct buf notes[2] = {0};
-    sim_shard_load(shard, &replica);
+    sim_shard_load(shard, NULL, &replica);
     tree_verify(state->tree);
     char *live = tree_dump(state->tree), *replayed = tree_dump(replica.state.tree);
     CHECK(slot_ownership_save(&state->ownership, &notes[0]) == 0);
@@ -254,8 +353,7 @@ static bool is_purged(const struct primary *primary)
         const struct inode *inode;
         for (uint64_t at = 0; (inode = tree_next(tree, (unsigned)slot, at, &at)); at++, seen++) {
             int len = tree_key_of(inode, name);
-            bool belongs =
-                len > 0 && cluster.map->owners[key_slot(bytes_make(name, (size_t)len))] == primary->shard->number;
+            bool belongs = len > 0 && must_have(primary->shard->number, bytes_make(name, (size_t)len));
             if (!len || (belongs && !locks_has(&primary->store.locks, inode->id)))
                 continue;
             cluster_trace("shard %u still has %s%" PRIx64 " %.*s", primary->shard->number, belongs ? "a lock on " : "",

@@ -15,6 +15,8 @@ struct event {
     size_t len;
 };
 
+static const int64_t YEAR_2026_MS = 1767225600000;
+
 struct cluster_sim cluster;
 
 static struct event *heap(void) { return (struct event *)(void *)cluster.events.data; }
@@ -91,6 +93,18 @@ void *sim_alloc(size_t bytes)
     return block;
 }
 
+int64_t sim_real_ns(int64_t at_ms) { return (YEAR_2026_MS + at_ms) * 1000000; }
+
+struct bytes sim_key(const char *path)
+{
+    static char keys[16][SIM_KEY_BYTES];
+    static unsigned turn;
+    char *key = keys[turn++ % 16];
+    CHECK(strlen(cluster.base) + 1 + strlen(path) < SIM_KEY_BYTES);
+    strcpy(stpcpy(stpcpy(key, cluster.base), *cluster.base && *path ? "/" : ""), path);
+    return bytes_of(key);
+}
+
 void cluster_trace(const char *format, ...)
 {
     va_list arguments;
@@ -118,6 +132,7 @@ void sim_begin(uint64_t seed, enum cluster_bug bug, bool traces)
 {
     cluster = (struct cluster_sim){.rng = {seed * 0x9e3779b97f4a7c15ull | 1},
                                    .bug = bug,
+                                   .base = "",
                                    .traces = traces,
                                    .now_ms = START_MS,
                                    .decoder = decoder_new(),
@@ -130,6 +145,7 @@ void sim_end(void)
 {
     cluster.result.counts.virtual_ms = (uint64_t)(cluster.now_ms - START_MS);
     cluster.is_working = cluster.traces = false;
+    watcher_close();
     for (struct actor *user = cluster.users; user < cluster.users + SIM_USERS; user++)
         user_close(user);
     for (unsigned number = 1; number <= SIM_SHARDS_MAX && cluster.shards[number]; number++)

@@ -7,6 +7,7 @@
 #include "kvcore/client/route/router.h"
 #include "kvcore/engine/writer/record_builder.h"
 #include "kvcore/rpc/message.h"
+#include "kvcore/store/session/watches.h"
 #include "replica/migrate/migrator.h"
 #include "tests/sim/cluster/cluster_model.h"
 #include "tests/sim/cluster/cluster_sim.h"
@@ -17,7 +18,11 @@
 
 enum {
     SIM_SHARDS_MAX = 300,
+    SIM_SHARDS_EVER_MAX = 8, /* in a run with faults */
     SIM_USERS = 4,
+    SIM_COMMANDS = 2,
+    SIM_DIRS = 7,
+    SIM_KEY_BYTES = 40,
     SIM_TOPS = 16,
     SIM_LEASE_MS = 5000, /* longer than any series of faults can disconnect a mount */
     SIM_TIMEOUT_MS = 700,
@@ -56,6 +61,7 @@ struct primary {
     struct sim_shard *shard;
     struct store store;
     struct coherence coherence;
+    struct watches watches;
     struct store_storage storage;
     struct record_builder builder;
     struct migrator *migrator;
@@ -80,6 +86,8 @@ struct sim_shard {
     struct primary *primary; /* NULL during a failover */
     struct primary *former;  /* the most recently deposed primary */
     bool has_joined;
+    uint64_t frozen_migration; /* the last migration that the shard has frozen as its source */
+    uint32_t frozen_digest;    /* of the data that it froze */
 };
 
 /* A user's backend for one shard, as in kvcore/client: a resumable session and a connection that is re-established. */
@@ -94,6 +102,25 @@ struct shard_backend {
     uint32_t generation;
     TAILQ_HEAD(, pending_request) in_flight;
     LIST_ENTRY(shard_backend) of_user;
+};
+
+struct write_counts {
+    uint64_t started, acked;
+};
+
+/* The last values written to a directory. */
+struct dir_state {
+    uint64_t uid, xattr;
+    int64_t
+        changed_ms[SIM_USERS]; /* the start of the latest call that has added or removed a name that the user sees */
+};
+
+/* A directory that users never remove. */
+struct sim_dir {
+    char key[SIM_KEY_BYTES];
+    uint64_t id, parent_id;
+    struct write_counts writes; /* to its attributes and xattrs */
+    struct dir_state acked;
 };
 
 struct actor {
@@ -119,6 +146,11 @@ struct actor {
         enum call_outcome outcome;
         struct stat_result stat;
     } cache[TOP_PATHS];
+    struct dir_cache {
+        struct dir_state least; /* what had been acknowledged when the current call started */
+        struct kv_attr attr;    /* valid if leased */
+        bool is_recalled;       /* during the current call */
+    } dirs[SIM_DIRS];
 };
 
 extern struct cluster_sim {
@@ -133,6 +165,8 @@ extern struct cluster_sim {
     /* Parameters derived from the seed. */
     unsigned delay_ms, commit_ms, fault_ms, pause_ms, shards_max, skew_ms;
     unsigned weights[CALL_KINDS];
+    bool spreads;     /* the operator spreads directories */
+    const char *base; /* the directory that has the users' paths; "" for the root */
     /* in the recovery phase, the operator sends the map, so shards need not wait for their next poll */
     bool pushes_map;
     unsigned stat_percent; /* the percentage of the first mount's calls that are turned into `stat` */
@@ -143,14 +177,13 @@ extern struct cluster_sim {
     int64_t register_down_until_ms, next_cut_ms, migration_started_ms;
     struct host operator_host;
     struct sim_shard *shards[SIM_SHARDS_MAX + 2]; /* indexed by number; NULL-terminated */
-    struct sim_shard *servers[SIM_TOPS];          /* the shard that last served each name in the root */
-    struct {
-        uint64_t migration;
-        uint32_t digest;
-    } frozen[SIM_TOPS]; /* the digest of each name's subtree when a source last froze it */
     struct actor users[SIM_USERS];
-    struct users *table; /* NULL if all users have all permissions */
-    uint64_t dir_ids[DIRS];
+    struct users *table;           /* NULL if all users have all permissions */
+    struct sim_dir dirs[SIM_DIRS]; /* the base first, then d0, d1 and d2 */
+    struct write_counts increments[COUNTERS];
+    struct command *commands[SIM_COMMANDS];
+    bool may_pin_subtree; /* a command has tried to spread one of the subtrees that the model renames */
+    struct watcher *watcher;
     struct buf calls, seen_ids, static_files;
     uint64_t last_number;
 } cluster;
@@ -174,6 +207,14 @@ void sim_await(bool (*holds)(void), const char *what);
 void *sim_alloc(size_t bytes);
 void cluster_trace(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void cluster_violation(const char *format, ...) __attribute__((format(printf, 1, 2)));
+/* Converts virtual time to the real time of a clock without skew. */
+int64_t sim_real_ns(int64_t at_ms);
+/* Returns the key of a path below the base. It is followed by a NUL, and valid for the next few calls. */
+struct bytes sim_key(const char *path);
+static inline uint32_t sim_owner_of(struct bytes key)
+{
+    return cluster.map->owners[slot_map_key_slot(cluster.map, key)];
+}
 static inline unsigned sim_below(uint64_t below) { return (unsigned)rng_below(&cluster.rng, below); }
 static inline bool sim_fault_occurs(unsigned one_in) { return cluster.injects_faults && sim_below(one_in) == 0; }
 static inline bool sim_has_failed(void) { return cluster.result.violation[0]; }
@@ -209,8 +250,8 @@ void primary_start_timers(struct primary *primary, bool is_first);
 
 struct sim_shard *sim_shard_new(uint32_t number);
 void sim_shard_close(struct sim_shard *shard);
-/* Builds a replica's store from the shard's committed records. */
-void sim_shard_load(struct sim_shard *shard, struct store *ret_store);
+/* Builds a replica's store from the shard's committed records. `watches` may be NULL. */
+void sim_shard_load(struct sim_shard *shard, struct watches *watches, struct store *ret_store);
 void sim_shard_fail_over(struct sim_shard *shard);
 /* Makes the primary step down and become primary again, with the same store and migrator. */
 void sim_shard_resume(struct sim_shard *shard);
@@ -221,10 +262,29 @@ struct store_outcome primary_execute(struct primary *primary, const struct kv_re
 
 void operator_bootstrap(unsigned shards);
 int operator_call_register(struct primary *primary, uint64_t expected, const struct register_value *value);
+struct slot_map *operator_next_map(void);
+/* Stores the map in the register, and takes ownership of it. */
+void operator_swap(struct slot_map *map);
+void operator_send_map(struct sim_shard *shard);
 bool operator_start_migration(uint32_t from, uint32_t to, const struct slot_set *slots);
 void operator_start(void);
 /* Returns whether the register's map has no migration and all primaries use that map. */
 bool operator_is_done(void);
+
+/* --- cluster_commands.c: `kv cluster spread` --- */
+
+/* Starts a random command, unless too many are running. The end of the faults kills it. */
+void commands_start_one(void);
+bool commands_are_idle(void);
+/* Spreads one more directory or undoes all, and reports a violation unless that succeeds. */
+void commands_run_last(void);
+
+/* --- cluster_bugs.c --- */
+
+struct spread_step;
+void bugs_change_step(struct spread_step *step, bool undoes);
+/* Returns true if the bug has replaced spread_plan_apply. */
+bool bugs_change_map(struct slot_map *next, const struct spread_step *step);
 
 /* --- cluster_faults.c --- */
 
@@ -242,8 +302,9 @@ void user_close(struct actor *user);
 
 /* --- cluster_users.c --- */
 
-/* The names in the root. The first TOP_PATHS are paths of the model. */
+/* The names in the base. The first TOP_PATHS are paths of the model. */
 extern const char *const sim_tops[SIM_TOPS];
+extern const char *const sim_counters[COUNTERS];
 
 /* Restricts all users except the second to some of the paths. The static files must be loaded. */
 void users_restrict(struct primary *primary);
@@ -257,14 +318,41 @@ void user_start(struct actor *user);
 void user_cache_reply(struct shard_backend *link, const struct kv_request *request, const struct kv_reply *reply);
 /* If `invalidation` is NULL, drops everything that was leased through `link`. */
 void user_invalidate(struct shard_backend *link, const struct kv_invalidation *invalidation);
+bool user_sees(const struct actor *user, unsigned path);
+bool users_may_be_uncertain(const struct call *call);
 bool users_are_idle(void);
 void users_check_calls(void);
 /* Allows the files that had not expired `ms` ago to live that much longer. */
 void users_prolong(int64_t ms);
 
+/* --- cluster_dirs.c --- */
+
+/* The static files must be loaded. */
+void dirs_load(const struct primary *primary);
+/* Records that a call has added or removed a path of the model. */
+void dirs_record_change(unsigned path, int64_t started_ms);
+/* Called for every call and every reply, of any kind. They check the directories' attributes. */
+void dirs_begin_call(struct actor *user);
+void dirs_take_reply(struct actor *user, const struct kv_reply *reply);
+/* Drops a directory's cached attributes, or those of all directories if `id` is 0. */
+void dirs_invalidate(struct actor *user, uint64_t id);
+/* The steps of CALL_DIR_STAT and the later kinds. dirs_next_page returns true if a listing continues. */
+void dirs_choose(const struct actor *user, struct call *call);
+struct kv_request dirs_request(const struct actor *user, const struct call *call);
+bool dirs_next_page(struct actor *user, const struct kv_reply *reply, struct kv_request *ret_request);
+void dirs_end_call(struct actor *user, const struct kv_reply *reply);
+
+/* --- cluster_watcher.c --- */
+
+void watcher_start(int64_t delay_ms);
+bool watcher_has_all_events(void);
+void watcher_close(void);
+
 /* --- cluster_checks.c --- */
 
 void checks_load_static_files(struct primary *primary);
+/* Returns the key of a static file, or NULL data after the last one. */
+struct bytes checks_static_key(size_t index);
 /* Called when the primary's slot ownership has changed. */
 void checks_copy(const struct primary *primary);
 void checks_probe(bool is_final);

@@ -124,6 +124,7 @@ static bool is_permitted(const struct state *state, const struct call *call, con
     case CALL_EXPIRED:
     case CALL_FIND:
     case CALL_INCR:
+    case CALL_COUNTER:
         return true;
     case CALL_READ:
     case CALL_GETXATTR:
@@ -159,6 +160,7 @@ static bool succeeds(const struct state *state, const struct call *call, const s
     switch (call->kind) {
     case CALL_SET:
     case CALL_INCR:
+    case CALL_COUNTER:
     case CALL_EXPIRED:
         return true;
     case CALL_EXCHANGE:
@@ -194,7 +196,7 @@ static bool apply(struct state *state, const struct call *call, struct file file
 {
     switch (call->kind) {
     case CALL_SET:
-        if (call->result <= file.version && file.times)
+        if (call->result && call->result <= file.version && file.times)
             return false;
         if (!file.names)
             file = (struct file){.names = 1u << call->path, .mode = 0644};
@@ -202,7 +204,7 @@ static bool apply(struct state *state, const struct call *call, struct file file
         state->no_subtree &= ~(1u << call->path);
         memset(file.cells, 0, sizeof file.cells);
         file.size = file.expiry = 0;
-        file.version = call->result - 1;
+        file.version = (call->result ? call->result : file.version) - 1;
         write_cell(state, file, 0, call->number);
         return true;
     case CALL_WRITE:
@@ -266,6 +268,8 @@ static bool apply(struct state *state, const struct call *call, struct file file
         return true;
     case CALL_INCR:
         return call->result == ++state->counters[call->path];
+    case CALL_COUNTER:
+        return call->result == state->counters[call->path];
     case CALL_STAT:
     case CALL_FIND:
         return match_stat(state, file, &call->stat);
@@ -315,7 +319,8 @@ static bool changes_nothing(const struct state *state, const struct call *call)
     if (call->outcome == CALL_DONE && (call->kind == CALL_STAT || call->kind == CALL_FIND))
         return file_of(state, call).times;
     return call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV || call->outcome == CALL_DENIED ||
-           call->kind == CALL_READ || call->kind == CALL_GETXATTR || call->kind == CALL_EXISTS;
+           call->kind == CALL_READ || call->kind == CALL_GETXATTR || call->kind == CALL_EXISTS ||
+           call->kind == CALL_COUNTER;
 }
 
 static bool extend_order(struct order *order, const struct state *state, size_t first, uint64_t placed);

@@ -13,7 +13,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* The paths that files can have: in the root, in each directory, and deep below each directory. */
+/* The paths that files can have: in the base, in each directory, and deep below each directory. */
 enum { TOP_PATHS = 6, DIRS = 3, DEEP_PATH = TOP_PATHS + DIRS, PATHS = DEEP_PATH + DIRS, COUNTERS = 3, CELLS = 4 };
 
 /* The ranges of a file that calls write. Each is a hole, or is filled with one repeated number. */
@@ -41,15 +41,23 @@ static const struct cell {
     X(EXCHANGE, 2)  /* swap the directories above two deep paths */                                                    \
     X(MKDIR, 1)     /* a sibling of the path */                                                                        \
     X(RMDIR, 1)                                                                                                        \
-    X(PRUNE, 4) /* remove the parent dN/s/t of a deep path, so that dN/s can be replaced */                            \
-    X(INCR, 4)  /* increment counter number `path` */                                                                  \
+    X(PRUNE, 4)   /* remove the parent dN/s/t of a deep path, so that dN/s can be replaced */                          \
+    X(INCR, 4)    /* increment counter number `path` */                                                                \
+    X(COUNTER, 0) /* read counter number `path` */                                                                     \
     X(STAT, 12)                                                                                                        \
     X(FIND, 4) /* stat by `id` */                                                                                      \
-    X(LIST, 1) /* list the root; recorded as one EXISTS for each of its paths */                                       \
+    X(LIST, 1) /* list the base; recorded as one EXISTS for each of its paths */                                       \
     X(EXISTS, 0)                                                                                                       \
     X(LOCK, 8) /* lock `id`; locks are checked outside the model */                                                    \
     X(UNLOCK, 0)                                                                                                       \
-    X(CHURN, 12) /* any write in subtrees outside the model; only their migration is checked */
+    X(MSET, 3)     /* recorded as a SET of `path` and one of `other`, whose versions are unknown */                    \
+    X(MGET, 2)     /* recorded as one COUNTER for each counter */                                                      \
+    X(CHURN, 12)   /* any write in subtrees outside the model; only their migration is checked */                      \
+    X(DIR_STAT, 5) /* this call and the following ones are about a directory, and are checked outside the model */     \
+    X(DIR_LIST, 2)                                                                                                     \
+    X(DIR_CHMOD, 2)                                                                                                    \
+    X(DIR_SETXATTR, 1)                                                                                                 \
+    X(DIR_GETXATTR, 1)
 
 enum call_kind {
 #define X(symbol, weight) CALL_##symbol,

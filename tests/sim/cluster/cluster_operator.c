@@ -3,7 +3,7 @@
  */
 #include "tests/sim/cluster/cluster_internal.h"
 
-enum { SHARDS_EVER_MAX = 8, CLUSTER_ID = 77 };
+enum { CLUSTER_ID = 77, SLOTS_IN_USE = SIM_TOPS + 10 };
 
 /* --- the register ------------------------------------------------------------------------------------------------- */
 
@@ -12,12 +12,16 @@ static void trace_map(const char *author)
     char owners[SIM_TOPS * 16] = "";
     for (size_t i = 0, at = 0; cluster.traces && i < SIM_TOPS; i++)
         at += (size_t)snprintf(owners + at, sizeof owners - at, " %s:%u", sim_tops[i],
-                               cluster.map->owners[key_slot(bytes_of(sim_tops[i]))]);
+                               sim_owner_of(sim_key(sim_tops[i])));
     cluster_trace("map %" PRIu64 " by %s, %u shards;%s", cluster.map->version, author, cluster.map->shard_count,
                   owners);
     for (const struct map_migration *migration = cluster.map->migrations;
          migration < cluster.map->migrations + cluster.map->migration_count; migration++)
         cluster_trace("  with migration %" PRIu64 " from %u to %u", migration->number, migration->from, migration->to);
+    for (const struct spread_dir *dir = cluster.map->spreads.dirs;
+         dir < cluster.map->spreads.dirs + cluster.map->spreads.count; dir++)
+        cluster_trace("  with %s (%" PRIx64 ") on shard %u, slots %u+%u", dir->key.data, dir->id,
+                      sim_owner_of(dir->key), dir->first, dir->count);
 }
 
 /* Takes ownership of the map. */
@@ -105,7 +109,7 @@ static void on_map_sent(void *user, uint64_t joins, const struct kv_reply *reply
     shard->has_joined |= joins && !reply->error;
 }
 
-static void send_map(struct sim_shard *shard)
+void operator_send_map(struct sim_shard *shard)
 {
     const struct kv_request request = {.op = KV_OP_JOIN,
                                        .value = buf_bytes(&cluster.map_bytes),
@@ -114,14 +118,14 @@ static void send_map(struct sim_shard *shard)
     sim_conn_call(&cluster.operator_host, shard->primary, &request, on_map_sent, shard, !shard->has_joined);
 }
 
-static struct slot_map *next_map(void)
+struct slot_map *operator_next_map(void)
 {
     struct slot_map *map = slot_map_next(cluster.map);
     CHECK(map);
     return map;
 }
 
-static void swap(struct slot_map *map) { store_map(map, rng_next(&cluster.rng), "the operator"); }
+void operator_swap(struct slot_map *map) { store_map(map, rng_next(&cluster.rng), "the operator"); }
 
 static uint32_t add_to(struct slot_map *map)
 {
@@ -150,65 +154,71 @@ void operator_bootstrap(unsigned shards)
         add_to(map);
     for (unsigned slot = 0; slot < SLOTS; slot++)
         map->owners[slot] = (uint16_t)(1 + slot * shards / SLOTS);
-    swap(map);
+    operator_swap(map);
     for (unsigned number = 1; number <= shards; number++)
-        send_map(cluster.shards[number]);
+        operator_send_map(cluster.shards[number]);
     sim_await(have_joined, "a shard does not join");
 }
 
 bool operator_start_migration(uint32_t from, uint32_t to, const struct slot_set *slots)
 {
-    struct slot_map *map = next_map();
+    struct slot_map *map = operator_next_map();
     if (!cluster.shards[to]->has_joined || slot_map_begin_migration(map, from, to, slots) < 0) {
         slot_map_free(map);
         return false;
     }
     cluster.result.counts.migrations++;
     cluster.migration_started_ms = cluster.now_ms;
-    swap(map);
-    send_map(cluster.shards[from]);
-    send_map(cluster.shards[to]);
+    operator_swap(map);
+    operator_send_map(cluster.shards[from]);
+    operator_send_map(cluster.shards[to]);
     return true;
 }
 
 static uint32_t any_shard(void) { return cluster.map->shards[sim_below(cluster.map->shard_count)].number; }
 
+/* Returns the slot of a name in the base, of a name in one of its directories, or of the base itself. */
+static unsigned slot_in_use(unsigned index)
+{
+    static const char *const more[] = {"", "d0/a", "d1/a", "d2/a", "d0/s", "d1/s", "d2/c", "d0/x", "d0/z", "d0/x/p"};
+    static_assert(SIM_TOPS + sizeof more / sizeof *more == SLOTS_IN_USE, "one slot for each");
+    return slot_map_key_slot(cluster.map, sim_key(index < SIM_TOPS ? sim_tops[index] : more[index - SIM_TOPS]));
+}
+
 /* Migrates all slots of a shard, or some of the slots in use. */
 static void start_migration(void)
 {
-    uint32_t from = cluster.map->owners[key_slot(bytes_of(sim_tops[sim_below(SIM_TOPS)]))];
+    uint32_t from = cluster.map->owners[slot_in_use(sim_below(SIM_TOPS))];
     struct slot_set slots = {0};
     if (sim_below(6) == 0)
         slot_map_slots_of(cluster.map, from, &slots);
-    for (unsigned i = 0; i <= SIM_TOPS; i++) {
-        unsigned slot = i < SIM_TOPS ? key_slot(bytes_of(sim_tops[i])) : 0;
-        if (cluster.map->owners[slot] == from && sim_below(5) < 2)
-            slot_set_add(&slots, slot);
-    }
+    for (unsigned i = 0; i < (cluster.spreads ? SLOTS_IN_USE : SIM_TOPS + 1); i++)
+        if (cluster.map->owners[slot_in_use(i)] == from && sim_below(5) < 2)
+            slot_set_add(&slots, slot_in_use(i));
     operator_start_migration(from, any_shard(), &slots);
 }
 
 static void cancel_migration(void)
 {
     struct map_migration migration = cluster.map->migrations[sim_below(cluster.map->migration_count)];
-    struct slot_map *map = next_map();
+    struct slot_map *map = operator_next_map();
     slot_map_end_migration(map, migration.from, false);
-    swap(map);
+    operator_swap(map);
     if (sim_below(3) == 0 && operator_start_migration(migration.from, migration.to, &migration.slots))
         return;
-    send_map(cluster.shards[migration.from]);
-    send_map(cluster.shards[migration.to]);
+    operator_send_map(cluster.shards[migration.from]);
+    operator_send_map(cluster.shards[migration.to]);
 }
 
 static void add_shard(void)
 {
-    struct slot_map *map = next_map();
+    struct slot_map *map = operator_next_map();
     struct sim_shard *shard = sim_shard_new(add_to(map));
     cluster.result.counts.added++;
     if (sim_below(4) == 0) /* the tree's hash seed changes during this snapshot */
         snapshot_job_start(shard->primary);
-    swap(map);
-    send_map(shard);
+    operator_swap(map);
+    operator_send_map(shard);
 }
 
 static bool has_current_map(const struct sim_shard *shard)
@@ -237,14 +247,14 @@ static bool is_unneeded(uint32_t number)
 static bool remove_shard(void)
 {
     uint32_t number = any_shard();
-    struct slot_map *map = next_map();
+    struct slot_map *map = operator_next_map();
     if (slot_map_remove(map, number) < 0 || !is_unneeded(number)) {
         slot_map_free(map);
         return false;
     }
     cluster.result.counts.removed++;
-    swap(map);
-    send_map(cluster.shards[number]);
+    operator_swap(map);
+    operator_send_map(cluster.shards[number]);
     return true;
 }
 
@@ -259,11 +269,13 @@ bool operator_is_done(void)
 static void act(void)
 {
     unsigned choice = sim_below(20);
-    bool may_add = cluster.map->shard_count < cluster.shards_max && cluster.map->next_number <= SHARDS_EVER_MAX;
+    bool may_add = cluster.map->shard_count < cluster.shards_max && cluster.map->next_number <= SIM_SHARDS_EVER_MAX;
     if (may_add && (choice < 4 || cluster.map->shard_count == 1))
         add_shard();
     else if (choice < 7 && cluster.map->shard_count > 2 && remove_shard())
         return;
+    else if (cluster.spreads && sim_below(3))
+        commands_start_one();
     else if (choice >= 16 && cluster.map->migration_count)
         cancel_migration();
     else
@@ -277,7 +289,7 @@ static void on_next_action(void *subject, uint64_t number, struct bytes bytes)
         struct sim_shard *shard = cluster.shards[cluster.map->shards[i].number];
         if (!shard->has_joined ||
             (!cluster.injects_faults && cluster.pushes_map && !cluster.map->migration_count && !has_current_map(shard)))
-            send_map(shard);
+            operator_send_map(shard);
     }
     if (cluster.injects_faults && cluster.now_ms >= cluster.register_down_until_ms)
         act();

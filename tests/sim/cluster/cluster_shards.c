@@ -11,7 +11,7 @@
 #include "kvcore/store/session/session_auth.h"
 #include "tests/sim/cluster/cluster_internal.h"
 
-static const int64_t YEAR_2026_MS = 1767225600000;
+enum { HISTORY_BYTES = 8 << 20 };
 
 static int64_t mono_ms(struct clock *clock)
 {
@@ -21,7 +21,7 @@ static int64_t mono_ms(struct clock *clock)
 
 static int64_t real_ns(struct clock *clock)
 {
-    return (YEAR_2026_MS + cluster.now_ms + container_of(clock, struct sim_shard, clock)->skew_ms) * 1000000;
+    return sim_real_ns(cluster.now_ms + container_of(clock, struct sim_shard, clock)->skew_ms);
 }
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
@@ -144,7 +144,7 @@ static bool is_safe(void *user, uint64_t index)
 
 /* --- primaries ---------------------------------------------------------------------------------------------------- */
 
-void sim_shard_load(struct sim_shard *shard, struct store *ret_store)
+void sim_shard_load(struct sim_shard *shard, struct watches *watches, struct store *ret_store)
 {
     const struct store_options options = {.memory_bytes_max = UINT64_MAX / 2,
                                           .hash_seed = shard->hash_seed,
@@ -158,6 +158,7 @@ void sim_shard_load(struct sim_shard *shard, struct store *ret_store)
     cluster.now_ms = now_ms;
     tree_set_base_sequence(ret_store->state.tree, shard->first_sequence);
     ret_store->is_replica = true;
+    CHECK(!watches || watches_open(watches, ret_store, HISTORY_BYTES, shard->number) == 0);
     for (size_t at = 0; at < shard->log.len;) {
         struct record record = record_at(&shard->log, at);
         int rc = apply_record(&ret_store->state, &record, NULL);
@@ -198,7 +199,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     primary->io = (struct migrator_host){send_migrate_request, call_register, is_safe, primary};
     STAILQ_INIT(&primary->replies);
     STAILQ_INIT(&primary->parked);
-    sim_shard_load(shard, store);
+    sim_shard_load(shard, cluster.is_measuring ? NULL : &primary->watches, store);
     CHECK(coherence_init(&primary->coherence, SIM_LEASE_MS, shard->hash_seed, &shard->clock) == 0);
     store->coherence = &primary->coherence;
     store->storage = &primary->storage;
@@ -233,6 +234,7 @@ static void on_death(void *subject, uint64_t number, struct bytes bytes)
     migrator_free(primary->migrator);
     record_builder_close(&primary->builder);
     store_close(&primary->store);
+    watches_close(&primary->watches);
     coherence_close(&primary->coherence);
     buf_close(&primary->log);
 }

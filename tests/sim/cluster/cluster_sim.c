@@ -13,11 +13,12 @@ const struct cluster_bug_info *cluster_bug_info(enum cluster_bug bug)
 
 /* Each run omits some kinds of calls and favours others, which finds more bugs than a fixed mix. Hard links force slots
  * to migrate together, so most runs have none. */
-static void choose_parameters(void)
+static void choose_parameters(uint64_t seed)
 {
 #define X(symbol, weight) weight,
     static const unsigned weights[] = {CALL_LIST(X)}, factors[] = {0, 1, 1, 1, 4}, fault_ms[] = {80, 200, 500, 3000};
 #undef X
+    static const char *const bases[] = {"", "u", "u", "u/v"};
     for (unsigned kind = 0; kind < CALL_KINDS; kind++)
         cluster.weights[kind] = weights[kind] * factors[sim_below(5)];
     cluster.weights[CALL_SET] += 4;
@@ -31,6 +32,9 @@ static void choose_parameters(void)
     cluster.pause_ms = 30 + sim_below(200);
     cluster.shards_max = 2 + sim_below(3);
     cluster.skew_ms = sim_below(4) ? 0 : 100;
+    cluster.spreads = seed % 4 >= 2;
+    cluster.base = cluster.spreads ? bases[sim_below(4)] : "";
+    cluster.pause_ms /= cluster.spreads ? 2 : 1;
 }
 
 /* A deposed primary that sees a migration in the map also drives it, and the target rejects the second stream. */
@@ -45,7 +49,6 @@ static bool are_deposed_dead(void)
 /* Migrates a slot that has no locks or hard links, so nothing can block the migration. */
 static void migrate_once_more(void)
 {
-    sim_await(are_deposed_dead, "a deposed primary is still running");
     unsigned slot = key_slot(bytes_of("b0"));
     uint32_t from = cluster.map->owners[slot], to = cluster.map->shards[cluster.map->shards[0].number == from].number;
     struct slot_set slots = {0};
@@ -60,8 +63,9 @@ static void migrate_once_more(void)
 void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cluster_result *ret_result)
 {
     sim_begin(seed, bug, traces);
-    choose_parameters();
+    choose_parameters(seed);
     checks_load_static_files(sim_shard_new(1)->primary);
+    dirs_load(cluster.shards[1]->primary);
     if (seed % 2)
         users_restrict(cluster.shards[1]->primary);
     operator_bootstrap(1);
@@ -72,17 +76,23 @@ void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cl
     }
     operator_start();
     faults_start();
+    watcher_start(sim_below(FAULT_PHASE_MS));
     sim_run(FAULT_PHASE_MS);
 
     cluster_trace("all faults end");
     cluster.injects_faults = false;
+    sim_await(commands_are_idle, "a command is still running");
     sim_await(operator_is_done, "a migration does not end, or a shard does not get the map");
     sim_run(RECOVERY_MS);
     cluster.is_working = false;
     sim_await(users_are_idle, "a call never gets a reply");
     sim_await(checks_is_purged, "an inode or a lock is left over");
+    sim_await(watcher_has_all_events, "the watcher misses an event");
+    sim_await(are_deposed_dead, "a deposed primary is still running");
     if (!sim_has_failed())
-        migrate_once_more();
+        checks_probe(true);
+    if (!sim_has_failed())
+        (cluster.spreads ? commands_run_last : migrate_once_more)();
     sim_await(checks_is_purged, "an inode is left over after the last migration");
 
     if (!sim_has_failed())

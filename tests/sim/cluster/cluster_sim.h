@@ -12,13 +12,18 @@
  * 2. Recovery phase: no faults. All calls must get a reply, all migrations must end, and one more migration must
  *    succeed.
  *
- * If the seed is odd, three of the four users can write some paths, can read others, and cannot see the rest.
+ * If the seed is odd, three of the four users can write some paths, can read others, and cannot see the rest. If the
+ * seed is 2 or 3 modulo 4, the operator also spreads directories and undoes that. In most of those runs the users'
+ * paths are below a *base* directory, which is spread like the directories in it.
  *
  * Invariants:
  *
  * - All replies, including reads from caches, are consistent with a single store (cluster_model.h).
+ * - A directory's attributes, listings and xattrs are never stale (cluster_dirs.c), and its copies end up equal.
+ * - A spread directory keeps its key and its id, although users try to rename, remove and expire some of them.
+ * - A watcher misses no event, and sees none that no user has caused (cluster_watcher.c).
  * - No lock is granted twice, and no id is allocated twice.
- * - A slot is served by at most one shard, and at the end by exactly one.
+ * - A key is served by at most one shard, and at the end by exactly one.
  * - A migration's target has every attribute and byte that its source has frozen.
  * - No shard keeps data of slots that it does not own.
  * - Replaying a shard's records reproduces its store, and a snapshot equals the store at the snapshot's start.
@@ -32,10 +37,10 @@
 /* Injected bugs. Each breaks one guarantee that the real code relies on. The number is a seed that detects the bug;
  * `simulate_cluster --bugs` prints new seeds. */
 #define CLUSTER_BUG_LIST(X)                                                                                            \
-    X(REPLIES_EARLY, 2, "a client gets its reply before the record is committed")                                      \
-    X(PEER_REPLIES_EARLY, 2, "another shard gets its reply before the record is committed")                            \
-    X(ALWAYS_SAFE, 2, "the migrator treats a freeze or an intent as committed immediately")                            \
-    X(LOSES_RECORD, 2, "a new primary lacks committed records")                                                        \
+    X(REPLIES_EARLY, 1, "a client gets its reply before the record is committed")                                      \
+    X(PEER_REPLIES_EARLY, 1, "another shard gets its reply before the record is committed")                            \
+    X(ALWAYS_SAFE, 8, "the migrator treats a freeze or an intent as committed immediately")                            \
+    X(LOSES_RECORD, 1, "a new primary lacks committed records")                                                        \
     X(SWAPS_ANY_VERSION, 2, "the register accepts a swap that expects an older version")                               \
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
     X(REPEATS_AS_NEW, 1, "a write without a reply is resent under a new id")                                           \
@@ -43,8 +48,14 @@
     X(NO_ROUTING_VERSION, 2, "ESTALE lacks the routing version, so the router does not search")                        \
     X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
     X(RENAME_OMITS_USER, 5, "the target of a cross-shard rename does not receive the user")                            \
-    X(TREE_OMITS_LOCKS, 27, "a directory reaches another shard without the locks in it")                               \
-    X(TREE_OMITS_FILES, 1, "a directory reaches another shard without its contents")                                   \
+    X(TREE_OMITS_LOCKS, 24, "a directory reaches another shard without the locks in it")                               \
+    X(TREE_OMITS_FILES, 16, "a directory reaches another shard without its contents")                                  \
+    X(SPREADS_UNGATHERED, 2, "a directory is spread over a range that other shards own")                               \
+    X(UNDOES_UNGATHERED, 2, "a spread directory leaves the map while other shards have its names")                     \
+    X(SHOWS_ONE_PART, 2, "a mount gets a lease on the attributes of one copy of a spread directory")                   \
+    X(PURGES_BY_ROOT_NAME, 2, "the purge judges a spread directory's contents by the slot of its name")                \
+    X(EXPORTS_BY_ROOT_NAME, 2, "a migration enters a spread directory only if its name migrates")                      \
+    X(SYMLINK_SKIPS_CHECK, 2, "after a symlink, the slot is checked only in the root")                                 \
     X(FORGETS_USER, 1, "a new primary gives a user all permissions")
 
 enum cluster_bug {
@@ -71,6 +82,11 @@ struct cluster_bug_info {
     X(parked, "requests that waited for a slot or a file")                                                             \
     X(migrations, "migrations started")                                                                                \
     X(migrated, "migrations completed")                                                                                \
+    X(spread, "directories spread")                                                                                    \
+    X(unspread, "directories made ordinary again")                                                                     \
+    X(killed, "runs of `kv cluster spread` killed")                                                                    \
+    X(pinned, "attempts to rename, remove or expire a spread directory")                                               \
+    X(events, "events watched")                                                                                        \
     X(added, "shards added")                                                                                           \
     X(removed, "shards removed")                                                                                       \
     X(failovers, "changes of primary")                                                                                 \

@@ -18,7 +18,7 @@ static const char *const paths[PATHS] = {"f0",   "f1",   "f2",   "f3",       "f4
 static const char *const dirs[PATHS] = {[TOP_PATHS] = "d0/e", "d1/e", "d2/e", "d0/s/t/e", "d1/s/t/e", "d2/s/t/e"};
 static const char *const subtrees[PATHS] = {[DEEP_PATH] = "d0/s", "d1/s", "d2/s"};
 static const char *const parents[PATHS] = {[DEEP_PATH] = "d0/s/t", "d1/s/t", "d2/s/t"};
-static const char *const counters[COUNTERS] = {"c0", "c1", "d2/c"};
+const char *const sim_counters[COUNTERS] = {"c0", "c1", "d2/c"};
 
 static void on_next_action(void *subject, uint64_t number, struct bytes bytes);
 
@@ -26,7 +26,9 @@ static struct call *calls(void) { return (struct call *)(void *)cluster.calls.da
 
 static size_t call_count(void) { return cluster.calls.len / sizeof(struct call); }
 
-static uint32_t owner_of(unsigned path) { return cluster.map->owners[key_slot(bytes_of(paths[path]))]; }
+static uint32_t owner_of(unsigned path) { return sim_owner_of(sim_key(paths[path])); }
+
+static uint64_t base_id(void) { return cluster.dirs[0].id; }
 
 static const char *describe(const struct call *call)
 {
@@ -62,24 +64,31 @@ static unsigned paths_of(const struct actor *user, char letter)
     return bits;
 }
 
+bool user_sees(const struct actor *user, unsigned path) { return !(paths_of(user, '-') >> path & 1); }
+
+static void add_permission(struct buf *text, const char *permission, const char *path)
+{
+    CHECK(buf_printf(text, " %s=%s", permission, sim_key(path).data) == 0);
+}
+
 static void add_permissions(struct buf *text, unsigned path, const char *permission)
 {
-    unsigned dir = path % DIRS;
-    if (path < TOP_PATHS)
-        CHECK(buf_printf(text, " %s=%s", permission, paths[path]) == 0);
-    else if (path < DEEP_PATH)
-        CHECK(buf_printf(text, " %s=d%u/a %s=d%u/e", permission, dir, permission, dir) == 0);
-    else
-        CHECK(buf_printf(text, " %s=d%u/s", permission, dir) == 0);
+    add_permission(text, permission, path < DEEP_PATH ? paths[path] : subtrees[path]);
+    if (path >= TOP_PATHS && path < DEEP_PATH)
+        add_permission(text, permission, dirs[path]);
 }
 
 void users_restrict(struct primary *primary)
 {
+    static const char *const writable[] = {"c*", "d2/c", "d0/x", "d1/x"};
     struct buf text = {0};
     struct errmsg errmsg;
     for (unsigned number = 0; number < SIM_USERS; number++) {
-        CHECK(buf_printf(&text, "\nuser%u $1$$0123456789012345678901 read=l* write=c* write=d2/c write=d0/x write=d1/x",
-                         number) == 0);
+        CHECK(buf_printf(&text, "\nuser%u $1$$0123456789012345678901", number) == 0);
+        add_permission(&text, "read", "l*");
+        add_permission(&text, "read", "d2/l");
+        for (size_t i = 0; i < sizeof writable / sizeof *writable; i++)
+            add_permission(&text, "write", writable[i]);
         for (unsigned path = 0; permissions[number] && path < PATHS; path++)
             if (permissions[number][path] != '-')
                 add_permissions(&text, path, permissions[number][path] == 'w' ? "write" : "read");
@@ -87,8 +96,6 @@ void users_restrict(struct primary *primary)
     CHECK(users_parse(buf_bytes(&text), &cluster.table, &errmsg) == 0);
     buf_close(&text);
     store_set_users(&primary->store, cluster.table);
-    for (unsigned dir = 0; dir < DIRS; dir++)
-        cluster.dir_ids[dir] = tree_lookup(primary->store.state.tree->root, bytes_of(sim_tops[TOP_PATHS + dir]))->id;
 }
 
 const struct user *users_login_of(const struct host *host)
@@ -109,18 +116,18 @@ static struct bytes repeated(uint64_t number, uint64_t length)
     return bytes_make((const char *)words, length);
 }
 
-static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); }
+static struct kv_ref key(const char *text) { return kv_ref_key(sim_key(text)); }
 
 /* Refers to the file by key, by parent and name as a mount does, or through a symlink if the operation follows
  * symlinks. */
 static struct kv_ref ref_of(const struct actor *user, unsigned path, bool follows)
 {
     if (follows && (path == LINKED_TOP || path == LINKED_DEEP) && sim_below(2))
-        return key(path == LINKED_TOP ? "l0" : "l1");
+        return key(path == LINKED_DEEP ? "l1" : sim_below(2) ? "l0" : "d2/l");
     const char *name = paths[path];
-    if (cluster.table && user->is_mount && path >= TOP_PATHS && path < DEEP_PATH)
-        return kv_ref_name(cluster.dir_ids[path % DIRS], bytes_of("a"));
-    return user->is_mount && !strchr(name, '/') ? kv_ref_name(ROOT_ID, bytes_of(name)) : key(name);
+    if ((cluster.table || cluster.spreads) && user->is_mount && path >= TOP_PATHS && path < DEEP_PATH)
+        return kv_ref_name(cluster.dirs[1 + path % DIRS].id, bytes_of("a"));
+    return user->is_mount && !strchr(name, '/') ? kv_ref_name(base_id(), bytes_of(name)) : key(name);
 }
 
 static struct kv_ref churned_key(char text[16])
@@ -147,8 +154,28 @@ static struct kv_request churn(void)
     return request;
 }
 
+static struct kv_request multi_key_request(const struct call *call)
+{
+    static struct kv_ref refs[COUNTERS];
+    static struct bytes values[2];
+    if (call->kind == CALL_MGET) {
+        for (unsigned i = 0; i < COUNTERS; i++)
+            refs[i] = key(sim_counters[i]);
+        return (struct kv_request){.op = KV_OP_MGET, .inodes = refs, .inode_count = COUNTERS};
+    }
+    refs[0] = key(paths[call->path]);
+    refs[1] = key(paths[call->other]);
+    values[0] = values[1] = repeated(call->number, cells[0].length);
+    return (struct kv_request){
+        .op = KV_OP_MSET, .options = KV_OPT_SPLIT, .inodes = refs, .values = values, .inode_count = 2};
+}
+
 static struct kv_request request_for(const struct actor *user, const struct call *call)
 {
+    if (call->kind >= CALL_DIR_STAT)
+        return dirs_request(user, call);
+    if (call->kind == CALL_MSET || call->kind == CALL_MGET)
+        return multi_key_request(call);
     if (call->kind == CALL_CHURN)
         return churn();
     struct kv_request request = {.inode = ref_of(user, call->path, call->kind == CALL_SET || call->kind == CALL_READ),
@@ -194,13 +221,13 @@ static struct kv_request request_for(const struct actor *user, const struct call
     request.op = forms[call->kind].op;
     request.options = forms[call->kind].options | (call->kind == CALL_STAT && user->is_mount ? KV_OPT_LEASE : 0);
     if (user->is_mount && (request.op == KV_OP_UNLINK || request.op == KV_OP_RENAME || request.op == KV_OP_RMDIR))
-        request.options |= KV_OPT_HOLD;
+        request.options |= KV_OPT_HOLD | (cluster.spreads ? KV_OPT_LEASE : 0);
     if (call->kind == CALL_READ)
         request.last = (int64_t)request.size - 1;
     if (call->kind == CALL_EXPIRE)
         request.ttl_ms = (int64_t)call->result;
     if (call->kind == CALL_INCR)
-        request.delta = 1, request.inode = key(counters[call->path]);
+        request.delta = 1, request.inode = key(sim_counters[call->path]);
     if (call->kind == CALL_MOVE_DIR && call->cell % 2)
         request.options |= KV_OPT_NOREPLACE;
     if (call->kind == CALL_PRUNE)
@@ -212,7 +239,7 @@ static struct kv_request request_for(const struct actor *user, const struct call
     if (call->kind == CALL_PUBLISH || call->kind == CALL_LIST)
         request.inode = key("");
     if (call->kind == CALL_LIST && user->is_mount)
-        request.op = KV_OP_READDIR, request.cookie = 0;
+        request.op = KV_OP_READDIR, request.cookie = 0, request.options |= cluster.spreads ? KV_OPT_LEASE : 0;
     if (call->id)
         request.inode = kv_ref_id(call->id);
     return request;
@@ -256,7 +283,7 @@ static void handle_page(struct actor *user, const struct kv_reply *reply)
         while (top < SIM_TOPS && !bytes_equal(reply->entries[i].name, bytes_of(sim_tops[top])))
             top++;
         if (top == SIM_TOPS || user->call.result >> top & 1)
-            cluster_violation("the root's listing has a duplicate or unknown name");
+            cluster_violation("the base's listing has a duplicate or unknown name");
         user->call.result |= 1u << top;
     }
     request.options |= request.op == KV_OP_LS ? KV_OPT_AFTER : 0;
@@ -270,12 +297,44 @@ static void record_listing(struct call call)
     uint64_t listed = call.result;
     unsigned shown = call.hidden ? SIM_TOPS - STATIC_TOPS : SIM_TOPS;
     if (listed >> TOP_PATHS != (1u << (shown - TOP_PATHS)) - 1)
-        cluster_violation("the root's listing lacks a permanent name, or shows a hidden one");
+        cluster_violation("the base's listing lacks a permanent name, or shows a hidden one");
     call.kind = CALL_EXISTS;
     for (call.path = 0; call.path < TOP_PATHS; call.path++) {
         call.outcome = listed >> call.path & 1 ? CALL_DONE : call.hidden >> call.path & 1 ? CALL_DENIED : CALL_FAILED;
         record_call(&call);
     }
+}
+
+static void record_mset(struct call call)
+{
+    call.kind = CALL_SET;
+    record_call(&call);
+    call.path = call.other;
+    record_call(&call);
+}
+
+static void record_mget(struct call call, const struct kv_reply *reply)
+{
+    call.kind = CALL_COUNTER;
+    for (call.path = 0; call.path < COUNTERS; call.path++) {
+        struct bytes digits = reply->entries[call.path].name;
+        call.result = reply->entries[call.path].present ? 0 : UINT64_MAX;
+        for (size_t i = 0; reply->entries[call.path].present && i < digits.len; i++)
+            call.result = 10 * call.result + (uint64_t)(digits.data[i] - '0');
+        record_call(&call);
+    }
+}
+
+/* A rename between two links of one file changes nothing. */
+static void record_changed_names(const struct call *call)
+{
+    bool renames = call->kind == CALL_NOREPLACE ||
+                   (call->kind == CALL_RENAME && call->path != call->other && !cluster.weights[CALL_LINK]);
+    if (renames || call->kind == CALL_UNLINK || call->kind == CALL_PUBLISH || call->kind == CALL_MKDIR ||
+        call->kind == CALL_RMDIR)
+        dirs_record_change(call->path, call->started_ms);
+    if (renames || call->kind == CALL_LINK)
+        dirs_record_change(call->other, call->started_ms);
 }
 
 /* --- locks -------------------------------------------------------------------------------------------------------- */
@@ -393,6 +452,9 @@ void users_prolong(int64_t ms)
 
 static void apply_reply(struct actor *user, struct call *call, const struct kv_reply *reply)
 {
+    record_changed_names(call);
+    if (call->kind == CALL_INCR)
+        cluster.increments[call->path].acked++;
     if (call->kind == CALL_SET || call->kind == CALL_INCR)
         call->result = reply->uint;
     else if (call->kind == CALL_READ || call->kind == CALL_GETXATTR)
@@ -405,6 +467,8 @@ static void apply_reply(struct actor *user, struct call *call, const struct kv_r
         record_expiry(*call);
     else if (call->kind == CALL_LIST)
         record_listing(*call);
+    else if (call->kind == CALL_MGET)
+        record_mget(*call, reply);
     else if (call->kind == CALL_LOCK)
         record_lock(user);
     else if (call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE)
@@ -413,21 +477,29 @@ static void apply_reply(struct actor *user, struct call *call, const struct kv_r
         cluster.result.counts.dir_renames += owner_of(call->path) != owner_of(call->other);
 }
 
+bool users_may_be_uncertain(const struct call *call)
+{
+    return cluster.result.counts.removed && cluster.now_ms - call->started_ms >= CLIENT_REMOVED_MS;
+}
+
 static bool is_expected(const struct call *call, int error)
 {
     if (error == KV_UNCERTAIN)
-        return cluster.result.counts.removed && call->ended_ms - call->started_ms >= CLIENT_REMOVED_MS;
+        return users_may_be_uncertain(call);
     if (error == -EACCES)
         return call->hidden && call->kind != CALL_LIST;
     if (call->kind == CALL_CHURN)
         return error >= KV_ERROR_END && error != -EIO && error != -ESTALE && error != -EPROTO;
     if (error == -EXDEV)
         return call->kind == CALL_COPY || (call->kind >= CALL_RENAME && call->kind <= CALL_EXCHANGE);
+    if (error == -EBUSY)
+        return cluster.may_pin_subtree &&
+               (call->kind == CALL_MOVE_DIR || call->kind == CALL_EXCHANGE || call->kind == CALL_PRUNE);
     if (error == -ENOTEMPTY)
         return call->kind == CALL_MOVE_DIR || call->kind == CALL_PRUNE;
     if (call->kind == CALL_FIND || call->kind == CALL_LOCK || call->kind == CALL_UNLOCK)
         return error == -ESTALE || (error == -EAGAIN && call->kind == CALL_LOCK);
-    return call->kind != CALL_LIST &&
+    return call->kind < CALL_LIST &&
            (error == -ENOENT || error == -EEXIST || error == -ENODATA || (error == -EINVAL && call->kind == CALL_COPY));
 }
 
@@ -462,12 +534,28 @@ static bool is_any_migration_known(void)
     return cluster.map->migration_count;
 }
 
+static void handle_dir_reply(struct actor *user, const struct kv_reply *reply)
+{
+    struct kv_request request;
+    if (dirs_next_page(user, reply, &request)) {
+        submit(user, &request);
+        return;
+    }
+    dirs_end_call(user, reply);
+    end_call(user);
+}
+
 static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
 {
     struct actor *user = container_of(pending, struct actor, pending);
     struct call *call = &user->call;
     if (reply->error == -ECANCELED)
         return;
+    dirs_take_reply(user, reply);
+    if (call->kind >= CALL_DIR_STAT) {
+        handle_dir_reply(user, reply);
+        return;
+    }
     if (call->kind == CALL_PUBLISH && !user->held && !reply->error) {
         user->held = call->id = reply->attr.id;
         submit(user, &(struct kv_request){
@@ -494,7 +582,10 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
         apply_reply(user, call, reply);
     if (!reply->error && user->holds)
         user->held = reply->uint;
-    if (call->kind < CALL_LIST)
+    cluster.result.counts.pinned += reply->error == -EBUSY;
+    if (call->kind == CALL_MSET)
+        record_mset(*call);
+    else if (call->kind < CALL_LIST && reply->error != -EBUSY)
         record_call(call);
     else if (cluster.traces)
         cluster_trace("%s", describe(call));
@@ -518,13 +609,14 @@ void user_cache_reply(struct shard_backend *link, const struct kv_request *reque
 
 void user_invalidate(struct shard_backend *link, const struct kv_invalidation *invalidation)
 {
+    dirs_invalidate(link->user, invalidation ? invalidation->id : 0);
     for (unsigned path = 0; path < TOP_PATHS; path++) {
         struct cached *cached = &link->user->cache[path];
-        bool is_meant = !invalidation                 ? cached->from == link
-                        : invalidation->id != ROOT_ID ? invalidation->id == cached->stat.id
-                                                      : invalidation->kind == KV_INVAL_ALL ||
-                                                            (kv_invalidation_has_name(invalidation) &&
-                                                             bytes_equal(invalidation->name, bytes_of(paths[path])));
+        bool is_meant = !invalidation                   ? cached->from == link
+                        : invalidation->id != base_id() ? invalidation->id == cached->stat.id
+                                                        : invalidation->kind == KV_INVAL_ALL ||
+                                                              (kv_invalidation_has_name(invalidation) &&
+                                                               bytes_equal(invalidation->name, bytes_of(paths[path])));
         if (is_meant)
             cached->from = NULL;
     }
@@ -572,6 +664,8 @@ static unsigned any_path(void) { return sim_below(sim_below(2) ? TOP_PATHS : PAT
 static uint64_t id_to_lock(void)
 {
     uint64_t id = cluster.users[sim_below(SIM_USERS)].locked;
+    if (!id && cluster.spreads && sim_below(4) == 0)
+        return cluster.dirs[sim_below(1 + DIRS)].id;
     return id ? id : known_id();
 }
 
@@ -605,6 +699,11 @@ static struct call choose(struct actor *user)
         call.path = TOP_PATHS + sim_below(2 * DIRS);
     } else if (call.kind == CALL_INCR) {
         call.path = sim_below(COUNTERS);
+        cluster.increments[call.path].started++;
+    } else if (call.kind == CALL_MSET && (call.hidden | call.read_only) & (1u << call.path | 1u << call.other)) {
+        call.kind = CALL_SET;
+    } else if (call.kind >= CALL_DIR_STAT) {
+        dirs_choose(user, &call);
     } else if (call.kind == CALL_CHMOD) {
         call.number = 0600 + sim_below(0100);
     } else if (call.kind == CALL_EXPIRE) {
@@ -619,6 +718,7 @@ static void on_next_action(void *subject, uint64_t number, struct bytes bytes)
     (void)number, (void)bytes;
     if (!cluster.is_working && !user->locked)
         return;
+    dirs_begin_call(user);
     user->call = choose(user);
     if (user->call.kind == CALL_STAT && user->call.path < TOP_PATHS && user->cache[user->call.path].from) {
         read_cache(user, &user->call);
@@ -626,8 +726,11 @@ static void on_next_action(void *subject, uint64_t number, struct bytes bytes)
     }
     bool unlocks = user->call.kind == CALL_UNLOCK;
     const struct kv_request request = unlocks ? probe_of(user->locked) : request_for(user, &user->call);
-    if (kv_op_info(request.op)->flags & KV_OP_W) /* a session's own writes cause no recall */
+    if (kv_op_info(request.op)->flags & KV_OP_W) { /* a session's own writes cause no recall */
         memset(user->cache, 0, sizeof user->cache);
+        for (unsigned i = 0; i < SIM_DIRS; i++)
+            user->dirs[i].attr.leased = false;
+    }
     user->is_busy = true;
     user->holds = request.options & KV_OPT_HOLD;
     user->pending = (struct kv_call){.on_reply = unlocks ? on_last_probe : on_reply};

@@ -1,9 +1,10 @@
 /* Runs many cluster simulations (cluster_sim.h) on all cores, and prints statistics.
  *
- *      simulate_cluster [SEEDS [FIRST_SEED]]    prints each violation with its seed; exits with 1 if there was any
- *      simulate_cluster --seed SEED [BUG]       prints the history of one run, optionally with an injected bug
- *      simulate_cluster --bugs [SEEDS [BUG]]    prints how often each bug is detected, and a seed for CLUSTER_BUG_LIST
- *      simulate_cluster --costs                 prints messages and memory for 3 to 300 shards
+ *    simulate_cluster [SEEDS [FIRST_SEED]]       prints each violation with its seed; exits with 1 if there was any
+ *    simulate_cluster --seconds N [FIRST_SEED]   the same, for as many seeds as fit in that time
+ *    simulate_cluster --seed SEED [BUG]          prints the history of one run, optionally with an injected bug
+ *    simulate_cluster --bugs [SEEDS [BUG]]       prints how often each bug is detected, and a seed for CLUSTER_BUG_LIST
+ *    simulate_cluster --costs                    prints messages and memory for 3 to 300 shards
  *
  * Each run has its own process, so that a crash counts as one violation.
  */
@@ -16,6 +17,7 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/wait.h>
+#include <time.h>
 #include <unistd.h>
 
 enum { RUN_TIMEOUT_S = 120 };
@@ -25,10 +27,11 @@ struct sums {
 #define X(field, text) _Atomic uint64_t field;
     CLUSTER_COUNT_LIST(X)
 #undef X
-    _Atomic uint64_t violations, first_seed;
+    _Atomic uint64_t runs, violations, first_seed;
 };
 
 static struct sums *sums;
+static time_t deadline; /* no run starts after it; 0 for none */
 
 static void record_violation(uint64_t seed, enum cluster_bug bug, const char *violation)
 {
@@ -43,6 +46,7 @@ static void run_one(uint64_t seed, enum cluster_bug bug)
 {
     struct cluster_result result;
     int status = 0;
+    sums->runs++;
     pid_t child = fork();
     if (child == 0) {
         alarm(RUN_TIMEOUT_S);
@@ -64,7 +68,8 @@ static void run_all(uint64_t seeds, uint64_t first, enum cluster_bug bug)
     memset(sums, 0, sizeof *sums);
     for (uint64_t core = 0; core < cores; core++) {
         pid_t worker = fork();
-        for (uint64_t seed = first + core; worker <= 0 && seed < first + seeds; seed += cores)
+        for (uint64_t seed = first + core; worker <= 0 && seed - first < seeds && (!deadline || time(NULL) < deadline);
+             seed += cores)
             run_one(seed, bug);
         if (worker == 0)
             _exit(0);
@@ -73,9 +78,9 @@ static void run_all(uint64_t seeds, uint64_t first, enum cluster_bug bug)
         continue;
 }
 
-static int report(uint64_t seeds)
+static int report(void)
 {
-    printf("%12" PRIu64 " clusters\n", seeds);
+    printf("%12" PRIu64 " clusters\n", (uint64_t)sums->runs);
 #define X(field, text) printf("%12" PRIu64 " %s\n", (uint64_t)sums->field, text);
     CLUSTER_COUNT_LIST(X)
     X(violations, "violations")
@@ -124,7 +129,7 @@ static enum cluster_bug bug_named(const char *symbol)
 int main(int argc, char **argv)
 {
     struct cluster_result result;
-    enum cluster_bug named = argc > 3 ? bug_named(argv[3]) : CLUSTER_NO_BUG;
+    enum cluster_bug named = argc > 3 && strcmp(argv[1], "--seconds") != 0 ? bug_named(argv[3]) : CLUSTER_NO_BUG;
     setvbuf(stdout, NULL, _IOLBF, 0);
     sums = mmap(NULL, sizeof *sums, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (sums == MAP_FAILED)
@@ -137,7 +142,10 @@ int main(int argc, char **argv)
         return find_seeds(argc > 2 ? strtoull(argv[2], NULL, 0) : 100, named);
     if (argc > 1 && strcmp(argv[1], "--costs") == 0)
         return print_costs();
-    uint64_t seeds = argc > 1 ? strtoull(argv[1], NULL, 0) : 1000;
-    run_all(seeds, argc > 2 ? strtoull(argv[2], NULL, 0) : 1, CLUSTER_NO_BUG);
-    return report(seeds);
+    bool is_timed = argc > 2 && strcmp(argv[1], "--seconds") == 0;
+    uint64_t amount = argc > 1 ? strtoull(argv[1 + is_timed], NULL, 0) : 1000;
+    deadline = is_timed ? time(NULL) + (time_t)amount : 0;
+    run_all(is_timed ? UINT64_MAX : amount, argc > 2 + is_timed ? strtoull(argv[2 + is_timed], NULL, 0) : 1,
+            CLUSTER_NO_BUG);
+    return report();
 }

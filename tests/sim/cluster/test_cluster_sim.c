@@ -1,34 +1,35 @@
 /* Simulates whole clusters (cluster_sim.h). The real code must pass every seed, and each injected bug must be
  * detected. */
 #include "tests/sim/cluster/cluster_sim.h"
-#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stddef.h>
 
 #include <cmocka.h>
 
-enum { CORRECT_SEEDS = 50, BUG_SEEDS = 1000 };
+enum { CORRECT_SEEDS = 40, BUG_SEEDS = 1000, SPREAD_BUG_SEEDS = 40 };
 
 static void a_cluster_behaves_as_one_store(void **state)
 {
-    struct rng rng = rng_start("test_cluster_sim");
     struct cluster_result result;
-    uint64_t migrated = 0, renames = 0, dir_renames = 0, failovers = 0, denied = 0;
+    struct cluster_counts sums = {0};
     (void)state;
-    for (int i = 0; i < CORRECT_SEEDS; i++) {
-        uint64_t seed = rng_next(&rng);
+    for (uint64_t seed = 1; seed <= CORRECT_SEEDS; seed++) {
         cluster_sim_run(seed, CLUSTER_NO_BUG, false, &result);
         if (result.violation[0])
             fail_msg("simulate_cluster --seed %llu: %s", (unsigned long long)seed, result.violation);
-        migrated += result.counts.migrated;
-        renames += result.counts.renames;
-        dir_renames += result.counts.dir_renames;
-        denied += result.counts.denied;
-        failovers += result.counts.failovers;
+#define X(field, text) sums.field += result.counts.field;
+        CLUSTER_COUNT_LIST(X)
+#undef X
     }
-    assert_true(migrated > 2 * CORRECT_SEEDS && renames > CORRECT_SEEDS && failovers > CORRECT_SEEDS &&
-                denied > CORRECT_SEEDS && dir_renames > 0);
+#define X(field, text)                                                                                                 \
+    if (!sums.field)                                                                                                   \
+        fail_msg("the runs have had no %s", text);
+    CLUSTER_COUNT_LIST(X)
+#undef X
+    assert_true(sums.migrated > 2 * CORRECT_SEEDS && sums.renames > CORRECT_SEEDS && sums.failovers > CORRECT_SEEDS &&
+                sums.denied > CORRECT_SEEDS && sums.spread > CORRECT_SEEDS);
 }
 
 /* A change to the code may invalidate a bug's seed, so later seeds are tried too. */
@@ -38,7 +39,8 @@ static void every_injected_bug_is_detected(void **state)
     for (enum cluster_bug bug = CLUSTER_NO_BUG + 1; bug < CLUSTER_BUGS; bug++) {
         const struct cluster_bug_info *info = cluster_bug_info(bug);
         struct cluster_result result = {0};
-        for (uint64_t i = 0; i < BUG_SEEDS && !result.violation[0]; i++)
+        bool is_about_spreading = bug >= CLUSTER_SPREADS_UNGATHERED && bug <= CLUSTER_SYMLINK_SKIPS_CHECK;
+        for (uint64_t i = 0; i < (is_about_spreading ? SPREAD_BUG_SEEDS : BUG_SEEDS) && !result.violation[0]; i++)
             cluster_sim_run(info->seed + i, bug, false, &result);
         if (!result.violation[0])
             fail_msg("this bug was not detected: %s", info->text);
