@@ -211,6 +211,16 @@ static void client_without_the_entry_never_gets_a_part(void **state)
     }
 }
 
+static void older_mount_gets_an_error_instead_of_a_redirect(void **state)
+{
+    struct pair *pair = *state;
+    divide(pair);
+    strcpy(pair->sides[0].session.client, "kvfs");
+    assert_int_equal(run_at(pair->sides, on_key(KV_OP_LS, "d")), -EPROTO);
+    assert_int_equal(run_at(pair->sides, (struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")}), 0);
+    assert_int_equal(run_at(pair->sides, on_key(KV_OP_LS, "d")), KV_MOVED);
+}
+
 static void symlink_is_checked_in_every_spread_directory(void **state)
 {
     struct pair *pair = *state;
@@ -458,11 +468,13 @@ static void fill_cache(struct pair *pair, const char *format)
 static void emptied_copy_is_not_evicted(void **state)
 {
     struct pair *pair = *state;
+    put(pair, "d/" NEAR "/f", "x"); /* an empty directory is evicted only if it was created implicitly */
     divide(pair);
     migrate_key(pair, "far");
     fill_cache(pair, "{far}%d");
     assert_null(inode_at(&pair->sides[1], "d/" FAR));
     assert_non_null(inode_at(&pair->sides[1], "d"));
+    assert_true(evict_protected_bytes(&pair->sides[1].store.evict) > 0);
 }
 
 static void entries_are_the_units_where_a_spread_directory_would_be_one(void **state)
@@ -486,6 +498,7 @@ int main(void)
         PAIR_TEST(snapshot_metadata_keeps_pins_and_entries),
         PAIR_TEST(each_shard_serves_only_its_names),
         PAIR_TEST(client_without_the_entry_never_gets_a_part),
+        PAIR_TEST(older_mount_gets_an_error_instead_of_a_redirect),
         PAIR_TEST(symlink_is_checked_in_every_spread_directory),
         PAIR_TEST(multi_key_request_checks_each_name_behind_a_symlink),
         PAIR_TEST(new_ids_have_a_slot_of_their_shard),
