@@ -179,8 +179,8 @@ def a_seek_to_the_end_reflects_the_last_write():
 
 
 def the_directory_shows_a_completed_chmod_and_mkdir():
-    changes = call(1, 2, "chmod_dir", "", mode=0o711), call(3, 4, "mkdir", "c")
-    expect_valid(*changes, call(0, 5, "stat_dir", "", result=Directory(0o755, 0, 0)))
+    changes = call(2, 3, "chmod_dir", "", mode=0o711), call(3, 4, "mkdir", "c")
+    expect_valid(*changes, call(1, 5, "stat_dir", "", result=Directory(0o755, 0, 0)))
     expect_valid(*changes, call(5, 6, "stat_dir", "", result=Directory(0o711, 1, 0)))
     expect_violation(*changes, call(5, 6, "stat_dir", "", result=Directory(0o755, 1, 0)))
     expect_violation(*changes, call(5, 6, "stat_dir", "", result=Directory(0o711, 0, 0)))
