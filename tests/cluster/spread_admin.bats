@@ -36,7 +36,7 @@ check_lacks() { kv cluster check >"$T/check.out" && ! grep -E "$1" "$T/check.out
 # on_one_copy NODE OPERATION ARGUMENT...: sends a request to one node, bypassing the router. Arguments are JSON, in
 # which MAP stands for the node's version of the slot map.
 on_one_copy() {
-    PYTHONPATH=$BATS_TEST_DIRNAME/../lib /usr/bin/python3 - "$(address_of "$1")" "${@:2}" <<'PYTHON'
+    /usr/bin/python3 - "$(address_of "$1")" "${@:2}" <<'PYTHON'
 import json, socket, sys, msgpack
 host, port = sys.argv[1].split(":")
 sock, unpacker = socket.create_connection((host, int(port))), msgpack.Unpacker()
@@ -189,6 +189,10 @@ PYTHON
     move_key cache/k1 2
     exits 0 "'cache' is spread unevenly: \`kv cluster spread cache\`" kv cluster check
     kv cluster spread -q cache
+    kv mkdir 'a b'
+    kv cluster spread -q 'a b'
+    move_slots "$(range_of 'a b')" 2
+    exits 0 "\`kv cluster spread 'a b'\`" kv cluster check
     on_one_copy n2a setattr '"cache"' '{"mode": 448, "map": MAP}'
     on_one_copy n2a setxattr '"cache"' '"user.stray"' '"1"' '{"map": MAP}'
     exits 1 "fault +the mode, owner or xattrs of 'cache' on shard 2 differ" kv cluster check
@@ -275,7 +279,7 @@ PYTHON
     kv export -q app/tree "$T/copy"
     diff -r "$T/tree" "$T/copy"
     is "$(stat -c %Y "$T/tree")" stat -c %Y "$T/copy"
-    kv top --json | is_json 'len(v["shards"]) == 3'
+    kv top --json -n 1 -i 100ms | is_json 'len(v["shards"]) == 3'
 }
 
 @test "programs of the last release are found before they could fail" {

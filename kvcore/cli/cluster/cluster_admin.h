@@ -47,6 +47,7 @@ struct cluster_admin {
     struct progress progress;
     json_t *steps; /* messages of the completed steps, for --json */
     unsigned moved_slots;
+    bool has_explained_spread; /* the user has been told what changes in a spread directory */
     /* Private to cluster_calls.c. */
     struct peers peers;
     struct peers anonymous_peers; /* connections that send no password */

@@ -6,6 +6,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/address_match.h"
+#include "kvcore/cli/common/output.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/member_address.h"
 
@@ -56,7 +57,7 @@ void cluster_report(struct cluster_admin *admin, const char *format, ...)
     va_start(args, format);
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
-    json_array_append_new(admin->steps, json_string(text));
+    json_array_append_new(admin->steps, output_json_bytes(bytes_of(text)));
     if (admin->cli->json || admin->quiet)
         return;
     progress_clear(&admin->progress);

@@ -240,26 +240,46 @@ static bool is_range_migrating(const struct slot_map *map, const struct spread_d
     return false;
 }
 
-static void check_range(struct check_state *state, const struct spread_dir *dir)
+/* Returns the key as the operand of a shell command. The caller frees it. */
+static char *format_operand(struct bytes key)
+{
+    char *text;
+    size_t len;
+    FILE *out = open_memstream(&text, &len);
+    CHECK(out);
+    fputs(key.data[0] == '-' ? "-- " : "", out);
+    output_name(out, key, true);
+    CHECK(fclose(out) == 0);
+    return text;
+}
+
+static void report_uneven(struct check_state *state, const struct spread_dir *dir, const char *operand)
 {
     const struct slot_map *map = state->admin->map;
     const char *key = dir->key.data;
-    if (dir->count == 1 && !spread_has_nested(&map->spreads, dir))
-        add_finding(state, "warning",
-                    "'%s' cannot be renamed or removed, although nothing in it is spread any more: `kv cluster spread "
-                    "--undo %s` releases it",
-                    key, key);
-    if (dir->count == 1 || range_is_even(map, dir) || is_range_migrating(map, dir))
-        return;
     if (cluster_is_range_tied(state->admin, dir))
         add_finding(state, "warning", "'%s' is spread unevenly, " TIED_RANGE_ADVICE, key);
     else if (range_slots_of(map, dir, map->owners[dir->first]) == dir->count)
         add_finding(state, "warning",
                     "'%s' is spread, but all its names are on shard %u, as after an interrupted command: `kv cluster "
                     "spread %s` distributes them, and with --undo makes it an ordinary directory",
-                    key, map->owners[dir->first], key);
+                    key, map->owners[dir->first], operand);
     else
-        add_finding(state, "warning", "'%s' is spread unevenly: `kv cluster spread %s` evens it out", key, key);
+        add_finding(state, "warning", "'%s' is spread unevenly: `kv cluster spread %s` evens it out", key, operand);
+}
+
+static void check_range(struct check_state *state, const struct spread_dir *dir)
+{
+    const struct slot_map *map = state->admin->map;
+    char *operand = format_operand(dir->key);
+    if (dir->count == 1 && !spread_has_nested(&map->spreads, dir))
+        add_finding(state, "warning",
+                    "'%s' cannot be renamed or removed, although nothing in it is spread any more: `kv cluster spread "
+                    "--undo %s` releases it",
+                    dir->key.data, operand);
+    if (dir->count > 1 && !range_is_even(map, dir) && !is_range_migrating(map, dir))
+        report_uneven(state, dir, operand);
+    free(operand);
 }
 
 static void run_checks(struct check_state *state)

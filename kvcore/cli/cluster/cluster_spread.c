@@ -145,8 +145,13 @@ static int gather_or_declare(struct spread_run *run)
     const struct spread_dir *dir = spread_by_key(&admin->map->spreads, run->step.key);
     cluster_report(admin, "the names in '%s' now have the slots %u-%u", run->key, dir->first,
                    dir->first + dir->count - 1);
-    cluster_report(admin, "an mset of keys below different names there now needs --split and is not atomic, and a hard "
-                          "link between them fails with EXDEV, unless the names have the same {tag}");
+    if (admin->has_explained_spread)
+        return 0;
+    admin->has_explained_spread = true;
+    cluster_report(
+        admin,
+        "an mset of keys below different names in a spread directory needs --split and is not atomic, and a hard "
+        "link between them fails with EXDEV, unless the names have the same {tag}");
     return 0;
 }
 

@@ -197,6 +197,13 @@ static void format_ranges(struct buf *out, const json_t *value, const json_t *ro
         CHECK(slots_text(out, &slots, RANGES_SHOWN) == 0);
 }
 
+static void format_key(struct buf *out, const json_t *value, const json_t *row)
+{
+    (void)row;
+    if (!json_is_string(value))
+        CHECK(buf_printf(out, "(not-UTF-8)") == 0);
+}
+
 /* Formats each shard's number of slots, as "1:86,2:85,3:85". */
 static void format_shares(struct buf *out, const json_t *value, const json_t *row)
 {
@@ -277,7 +284,7 @@ static void print_status(const struct cluster_admin *admin, const json_t *status
         {0},
     };
     static const struct column spread_columns[] = {
-        {"spread_directory", "key", NULL},
+        {"spread_directory", "key", format_key},
         {"range", "slots", NULL},
         {"even", "even", NULL},
         {"slots_by_shard", "shards", format_shares},
