@@ -88,16 +88,17 @@ static bool is_importing(const struct exec *exec, int slot)
 static bool is_importing_name(const struct exec *exec, uint64_t dir_id, struct bytes name)
 {
     const struct inode *dir = tree_find(exec->tree, dir_id);
-    return dir && inode_is_dir(dir) && is_importing(exec, tree_entry_slot(exec->tree, dir, name));
+    return dir && inode_is_dir(dir) && is_importing(exec, tree_entry_slot(exec->tree, dir, name)) &&
+           !spread_by_name(&exec->store->state.ownership.map->spreads, dir_id, name);
 }
 
 static bool is_importing_inode(const struct exec *exec, uint64_t id)
 {
     const struct inode *inode = tree_find(exec->tree, id);
-    return inode && is_importing(exec, tree_inode_slot(exec->tree, inode));
+    return inode && !tree_spread_of(exec->tree, inode) && is_importing(exec, tree_inode_slot(exec->tree, inode));
 }
 
-/* Returns whether the effect changes only the slots being imported. */
+/* Returns whether the effect changes only the slots being imported. A spread directory also holds other slots. */
 static bool stays_inside(const struct exec *exec, const struct effect *effect)
 {
     switch (effect->kind) {

@@ -1,6 +1,7 @@
 /* Tests spread directories on two shards, one rule at a time. Most tests spread "d" over two slots, and give shard 2
  * the one of the name FAR. */
 #include "kvcore/containers/xattr.h"
+#include "kvcore/store/state/inode_stream.h"
 #include "kvcore/tree/dir_policy.h"
 #include "tests/support/rng.h"
 #include "tests/support/two_shards.h"
@@ -360,6 +361,30 @@ static void full_target_cancels_and_drops_its_copy(void **state)
     assert_int_equal(attr_of(pair, key).size, sizeof large - 1);
 }
 
+static void detach_the_directory_instead(struct side *to, struct buf *message)
+{
+    const struct effect detach = {.kind = EFFECT_DETACH, .dir = ROOT_ID, .name = bytes_of("d")};
+    struct migrate_request request;
+    struct buf effects = {0}, other = {0};
+    (void)to;
+    assert_int_equal(migrate_request_decode(buf_bytes(message), &request), 0);
+    assert_int_equal(inode_stream_put(&effects, &detach), 0);
+    request.effects = buf_bytes(&effects);
+    assert_int_equal(migrate_request_encode(&other, &request), 0);
+    buf_close(&effects);
+    buf_close(message);
+    *message = other;
+}
+
+static void stream_that_removes_a_copy_is_rejected(void **state)
+{
+    struct pair *pair = *state;
+    divide(pair);
+    pair->on_message = detach_the_directory_instead;
+    migrate_key(pair, "d");
+    expect_contents(pair, "d/" FAR "/f", "far");
+}
+
 static void hard_link_between_two_names_ties_their_slots(void **state)
 {
     struct pair *pair = *state;
@@ -507,6 +532,7 @@ int main(void)
         PAIR_TEST(nested_range_brings_and_takes_the_copies_of_its_ancestors),
         PAIR_TEST(only_a_new_copy_takes_the_attributes_of_the_source),
         PAIR_TEST(full_target_cancels_and_drops_its_copy),
+        PAIR_TEST(stream_that_removes_a_copy_is_rejected),
         PAIR_TEST(hard_link_between_two_names_ties_their_slots),
         PAIR_TEST(shard_that_gets_slots_without_a_migration_creates_its_copies),
         PAIR_TEST(du_counts_each_key_and_directory_once),
