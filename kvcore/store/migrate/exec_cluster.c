@@ -56,7 +56,7 @@ static int create_copy(struct exec *exec, const struct spread_dir *dir)
     return rc < 0 ? rc : exec_apply(exec, &create);
 }
 
-/* Migrations bring the copies of spread directories, but the replacement for a lost shard gets its slots without one. */
+/* Migrations bring the copies of spread directories, but a lost shard's replacement gets its slots without one. */
 static int create_missing_copies(struct exec *exec)
 {
     const struct spread_table *table = exec->tree->spreads;

@@ -45,7 +45,8 @@ void export_restore(struct exporter *exporter, uint64_t id);
 /* Continues the walk until the stream has `bytes` unacknowledged bytes, or for a fraction of a millisecond. Returns
  * whether the work list is empty. */
 bool export_walk(struct exporter *exporter, size_t bytes);
-/* Ends the stream with the times of the spread directories and the source's id sequence. Call this once the slots are frozen. */
+/* Ends the stream with the times of the spread directories and the source's id sequence. Call this once the slots
+ * are frozen. */
 void export_finish(struct exporter *exporter);
 
 /* Returns about `bytes` of whole effects, from the first unacknowledged byte. The result is valid until the next

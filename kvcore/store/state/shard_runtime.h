@@ -11,8 +11,8 @@
  *   purge.h            removes the slots that have migrated away
  *
  * The target of a migration builds the slots in its own tree, and the source removes its copy incrementally after the
- * migration. Requests cannot reach an inode below a name whose slot is not open, so opening or closing slots takes the
- * same time for one key as for a million.
+ * migration. Requests cannot reach an inode whose key has a slot that is not open, so opening or closing slots takes
+ * the same time for one key as for a million.
  */
 #ifndef KV_STORE_STATE_SHARD_RUNTIME_H
 #define KV_STORE_STATE_SHARD_RUNTIME_H
