@@ -586,9 +586,6 @@ static void handle_reply(struct route *route, const struct kv_reply *reply)
         record_reply(route, reply);
     if (route->is_rerouting && reply->error == KV_MOVED && !has_version) {
         finish_reroute(route);
-    } else if (route->is_written && reply->error == -ENODATA) { /* repeated after the copies became one */
-        route_finish(route,
-                     &(struct kv_reply){.has_post_op = kv_op_has_post_op(route->request.op, route->request.options)});
     } else if (route->overdue_shard && reply->error == -ETIMEDOUT) {
         fail_as_overdue(route);
     } else if (route->pinned || (!route->call && !route->parent)) {

@@ -11,14 +11,20 @@
  * shard with a slower clock, and an unresponsive shard may have changed as well. In both cases the router adds a
  * nanosecond to the mtime.
  *
- * Writes to the attributes go to the home, which checks their conditions, and then to all other copies.
+ * Writes to the attributes go to the home, which checks their conditions, and then to all other copies. The writes of
+ * two clients may reach a copy in the opposite order, and new files there would inherit the wrong group, ACL or cache
+ * settings. So the router then reads the value back from the home of a spread directory, and corrects the copies if it
+ * has changed.
  */
 #include "kvcore/client/route/merge.h"
 #include "kvcore/client/route/router_internal.h"
 
 #include <stdlib.h>
 
-enum { STAT_WAIT_MS = 300 }; /* how long a mount waits for one shard's part of the attributes */
+enum {
+    STAT_WAIT_MS = 300, /* how long a mount waits for one shard's part of the attributes */
+    READ_BACKS_MAX = 16,
+};
 
 /* --- the table of directories --- */
 
@@ -354,11 +360,76 @@ static struct kv_request write_request(const struct route *route)
     return request;
 }
 
-static void on_written_all(struct route *parent, struct route *sub)
+static void on_written_all(struct route *parent, struct route *sub);
+
+/* Sends the write to all copies except the one at `home`. */
+static void write_copies(struct route *parent, const struct kv_request *request, const struct router_shard *home)
+{
+    const struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
+    struct router_shard *shard;
+    TAILQ_FOREACH(shard, &parent->router->shards, list)
+        if (dir && dir_part_at(dir, shard)->has_copy && shard != home &&
+            !route_dir_add_subrequest(parent, request, shard))
+            return;
+    route_await_subrequests(parent, on_written_all, parent->outstanding ? 0 : 1);
+}
+
+static void finish_write(struct route *parent)
 {
     struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     struct kv_reply reply = {.kind = kv_op_info(parent->request.op)->reply,
                              .has_post_op = kv_op_has_post_op(parent->request.op, parent->request.options)};
+    if (reply.kind == KV_REPLY_ATTR && !(dir && merge_parts(parent->router, dir, false, &reply.attr))) {
+        reply.attr = TAILQ_FIRST(&parent->subrequests)->result.reply.attr;
+        reply.attr.leased = reply.attr.no_xattrs = false;
+    }
+    route_finish(parent, &reply);
+}
+
+/* Changes a write so that it sets the values that were read from the home. Returns false if it sets them already. */
+static bool adopt_values(struct kv_request *write, const struct kv_reply *home)
+{
+    const struct kv_request before = *write;
+    if (write->op != KV_OP_SETATTR) {
+        write->op = home->error ? KV_OP_REMOVEXATTR : KV_OP_SETXATTR;
+        write->value = home->error ? (struct bytes){0} : kv_reply_bytes(home);
+        write->options &= kv_op_info(write->op)->options | KV_WRITE_OPTIONS;
+        return write->op != before.op || !bytes_equal(write->value, before.value);
+    }
+    write->options &= KV_OWNER_OPTIONS | KV_OPT_MAP | KV_OPT_LEASE | KV_WRITE_OPTIONS;
+    write->mode = write->options & KV_OPT_MODE ? home->attr.mode & ~(uint32_t)S_IFMT : write->mode;
+    write->uid = write->options & KV_OPT_UID ? home->attr.uid : write->uid;
+    write->gid = write->options & KV_OPT_GID ? home->attr.gid : write->gid;
+    return write->mode != before.mode || write->uid != before.uid || write->gid != before.gid;
+}
+
+/* The write has succeeded, so a failed read does not fail it. */
+static void on_read_back(struct route *parent, struct route *sub)
+{
+    const struct kv_reply *home = &sub->result.reply;
+    struct kv_request write = TAILQ_PREV(sub, route_list, sibling)->request;
+    if ((!home->error || home->error == -ENODATA) && adopt_values(&write, home))
+        write_copies(parent, &write, sub->pinned);
+    else
+        finish_write(parent);
+}
+
+static void read_back(struct route *parent, const struct merged_dir *dir)
+{
+    bool is_xattr = parent->request.op != KV_OP_SETATTR;
+    const struct kv_request read = {.op = is_xattr ? KV_OP_GETXATTR : KV_OP_STAT,
+                                    .options = is_xattr ? 0 : KV_OPT_MAP,
+                                    .inode = kv_ref_id(parent->dir_id),
+                                    .name = parent->request.name,
+                                    .map_version = parent->router->map->version};
+    if (route_add_subrequest(parent, &read, dir->home))
+        route_await_subrequests(parent, on_read_back, 0);
+}
+
+static void on_written_all(struct route *parent, struct route *sub)
+{
+    const struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
+    const struct kv_request *request = &parent->request;
     if (parent->outstanding)
         return;
     TAILQ_FOREACH(sub, &parent->subrequests, sibling) {
@@ -372,40 +443,39 @@ static void on_written_all(struct route *parent, struct route *sub)
             return;
         }
     }
-    if (reply.kind == KV_REPLY_ATTR && !(dir && merge_parts(parent->router, dir, false, &reply.attr))) {
-        reply.attr = TAILQ_FIRST(&parent->subrequests)->result.reply.attr;
-        reply.attr.leased = reply.attr.no_xattrs = false;
-    }
-    route_finish(parent, &reply);
+    bool is_inherited = request->op != KV_OP_SETATTR || request->options & KV_OWNER_OPTIONS;
+    if (dir && dir->index && is_inherited && parent->read_backs++ < READ_BACKS_MAX)
+        read_back(parent, dir);
+    else
+        finish_write(parent);
 }
 
-/* The home has checked the write's conditions. The other shards apply it unconditionally, and so does the home if the
- * write has to be repeated under a newer map. */
+/* The home has checked the write's conditions. The other shards apply it unconditionally. */
 static void on_written_first(struct route *parent, struct route *sub)
 {
     const struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     uint64_t map_version = sub->request.map_version;
-    struct router_shard *shard;
-    if (!(parent->is_written && sub->result.reply.error == -ENODATA) && !route_dir_all_succeeded(parent, sub))
+    if (!(parent->written_at && sub->result.reply.error == -ENODATA) && !route_dir_all_succeeded(parent, sub))
         return;
-    parent->is_written = true;
+    parent->written_at = sub->pinned;
     parent->request.options &= ~(KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER);
     if (dir && dir->index && map_version != parent->router->map->version) {
         route_retry(parent); /* the home may have changed */
         return;
     }
     const struct kv_request request = write_request(parent);
-    TAILQ_FOREACH(shard, &parent->router->shards, list)
-        if (dir && dir_part_at(dir, shard)->has_copy && shard != sub->pinned &&
-            !route_dir_add_subrequest(parent, &request, shard))
-            return;
-    route_await_subrequests(parent, on_written_all, parent->outstanding ? 0 : 1);
+    write_copies(parent, &request, sub->pinned);
 }
 
-static void write_begin(struct route *route, const struct merged_dir *dir)
+/* A write that is repeated under a newer map only reads at the home that has applied it, or watchers would get a second
+ * event. A new home may lack the write, because a copy that is in use takes no attributes from a migration. */
+static void write_begin(struct route *route, struct router_shard *home)
 {
-    const struct kv_request request = write_request(route);
-    if (route_dir_add_subrequest(route, &request, dir->home))
+    struct kv_request request = write_request(route);
+    if (home == route->written_at)
+        request = (struct kv_request){
+            .op = KV_OP_STAT, .options = KV_OPT_MAP, .inode = request.inode, .map_version = request.map_version};
+    if (route_add_subrequest(route, &request, home))
         route_await_subrequests(route, on_written_first, 0);
 }
 
@@ -417,13 +487,18 @@ bool route_dir_begin(struct route *route)
     bool lists = op == KV_OP_LS || op == KV_OP_READDIR;
     bool writes = op == KV_OP_SETATTR || op == KV_OP_SETXATTR || op == KV_OP_REMOVEXATTR;
     const struct merged_dir *dir = lists || writes || op == KV_OP_STAT ? route_dir_by_ref(route->router, inode) : NULL;
+    if (!dir && route->written_at) { /* the copies have become one; an ordinary directory's id may not lead to it */
+        bool has_slot = ref_slot(&route->router->map->spreads, inode) >= 0;
+        write_begin(route, has_slot ? route_destination(route) : route->written_at);
+        return true;
+    }
     if (!dir || (dir->index && request->options & KV_OPT_PARENT))
         return false;
     route->dir_id = dir->entry->id;
     if (lists)
         route_listing_begin(route, dir);
     else if (writes)
-        write_begin(route, dir);
+        write_begin(route, dir->home);
     else
         stat_begin(route, dir);
     return true;

@@ -69,7 +69,7 @@ struct route {
     uint64_t invalidations; /* router->invalidations when the route or its subrequests were sent */
     int64_t due_ms;         /* BLOCKED: earliest retry; PARENT: when to call on_subrequest, or 0 */
     int64_t deadline_ms;    /* 0 if none */
-    unsigned redirects, symlinks;
+    unsigned redirects, symlinks, read_backs;
     int cancel_code;        /* error that the route was cancelled with, or 0 */
     bool withdrawn;         /* the caller has withdrawn the request */
     bool is_rerouting;      /* the router has cancelled the attempt in order to retry at another shard */
@@ -79,13 +79,13 @@ struct route {
     uint32_t overdue_shard; /* shard whose root_wait_ms timeout cancelled the route, or 0 */
     bool split_each_key;    /* each key needs its own subrequest */
     bool continued;         /* in a listing: a later subrequest fetches this shard's next page */
-    bool is_written;        /* the home of a divided directory has applied this write */
     struct order_queue_set queues;
     /* Fields of a parent. */
     route_on_subrequest *on_subrequest;
     struct route_list subrequests;
-    size_t outstanding; /* number of subrequests without a reply */
-    uint64_t dir_id;    /* the divided directory that the subrequests are about, or 0 */
+    size_t outstanding;              /* number of subrequests without a reply */
+    uint64_t dir_id;                 /* the divided directory that the subrequests are about, or 0 */
+    struct router_shard *written_at; /* the home of that directory that has applied this write, or NULL */
     struct {
         bool target;      /* the search is for the request's target, not its first inode */
         unsigned round;   /* starts at 1 */

@@ -55,6 +55,8 @@ child_of() { key_of "$2" "$1/c"; }
         exits 0 '^user:9:rw' getfacl -n "$M/$key"
     done
     kv policy --default-ttl inherit a
+    start_proxy q "$KV_STORE"
+    run_case races a/b "kv://$(address_of p)" "kv://$(address_of q)"
     exits 4 'different shards' kv mset "${keys[0]}" 1 "${keys[1]}" 2
     on p mset --split "${keys[0]}" 1 "${keys[1]}" 2 "${keys[2]}" 3
     is $'3\nold\n1\n2' kv mget "${keys[2]}" a/b/old/f "${keys[0]}" "${keys[1]}"

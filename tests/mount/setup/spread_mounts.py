@@ -108,6 +108,17 @@ def costs(mount, proxy, *addresses):
     raise AssertionError("the costs differ")
 
 
+def races(key, *proxies):
+    """Clients change the same attributes at once. All copies must end up equal."""
+    clients = [RawClient(proxy) for proxy in proxies]
+    for step in range(10):
+        for number, client in enumerate(clients):
+            client.send(b"".join(client.request("setattr", key, {"gid": 2 * step + number}) +
+                                 client.request("setxattr", key, f"user.{step}-{i}", str(number)) for i in range(20)))
+        assert not any(client.receive()[2] for client in clients for _ in range(40))
+    kv("cluster", "check")
+
+
 def watch(proxy, key, position, last):
     """Returns the events below `key` up to the removal of `last`."""
     client, events = RawClient(proxy), []
@@ -125,8 +136,9 @@ def continuity(proxy, key, path):
 
     def count():
         """Pipelines increments, and expects them to execute in order."""
-        pipeline, done = RawClient(proxy), 0
-        while not stop.wait(0.005):
+        pipeline, done, is_last = RawClient(proxy), 0, False
+        while not is_last:
+            is_last = stop.wait(0.005)
             first = pipeline.id + 1
             pipeline.send(b"".join(pipeline.request("incr", counter) for counter in counters * 5))
             replies = {reply[1] - first: reply[2:] for reply in (pipeline.receive() for _ in counters * 5)}
@@ -166,8 +178,10 @@ def continuity(proxy, key, path):
         increments, changes = counter.result(), lister.result()
         for watched, future in watches.items():
             expected = {("change", each): increments for each in counters if each.startswith(watched)}
-            expected |= {("remove", counters[0]): 1} | ({} if watched in counters else {("attr", key): changes})
-            assert collections.Counter(future.result()) == expected, (collections.Counter(future.result()), expected)
+            events = collections.Counter(future.result())
+            # A chmod that overlaps the migration of the directory's own name may be applied at both of its owners.
+            assert watched in counters or changes <= events.pop(("attr", key)) <= changes + 1, (events, changes)
+            assert events == expected | {("remove", counters[0]): 1}, (events, expected)
         late = collections.Counter(late_watch.result())
         assert all(late["change", each] for each in counters), late
 

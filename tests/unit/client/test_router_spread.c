@@ -223,11 +223,27 @@ static void write_is_repeated_for_a_copy_that_a_migration_has_made(void **state)
     spread_over(1, 3);
     sim.map->version++;
     send_reply(2, KV_OP_REMOVEXATTR, MOVED);
-    send_reply(1, KV_OP_REMOVEXATTR, (struct kv_reply){.error = -ENODATA});
+    reply_with_part(1, KV_OP_STAT);
     assert_int_equal(next_at(3, KV_OP_REMOVEXATTR)->request.options, KV_OPT_MAP);
     assert_false(remove->done);
     send_reply(3, KV_OP_REMOVEXATTR, OK);
+    send_reply(1, KV_OP_GETXATTR, (struct kv_reply){.error = -ENODATA});
     expect_result(remove, 0);
+}
+
+static void copies_get_the_value_of_a_write_that_has_overtaken_this_one(void **state)
+{
+    (void)state;
+    start_spread(false, 1, 2);
+    struct result *chmod =
+        submit((struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_MODE, .mode = 0700, .inode = DIR_KEY});
+    reply_with_part(1, KV_OP_SETATTR);
+    reply_with_part(2, KV_OP_SETATTR);
+    reply_with_part(1, KV_OP_STAT);
+    assert_int_equal(next_at(2, KV_OP_SETATTR)->request.mode, HOME);
+    reply_with_part(2, KV_OP_SETATTR);
+    reply_with_part(1, KV_OP_STAT);
+    expect_result(chmod, 0);
 }
 
 static void shard_of_a_nested_range_gets_writes_but_no_listing(void **state)
@@ -317,6 +333,7 @@ int main(void)
         TEST(stat_through_a_symlink_is_merged),
         TEST(error_of_the_home_wins_over_an_unknown_id),
         TEST(write_is_repeated_for_a_copy_that_a_migration_has_made),
+        TEST(copies_get_the_value_of_a_write_that_has_overtaken_this_one),
         TEST(shard_of_a_nested_range_gets_writes_but_no_listing),
         TEST(listing_continues_after_the_directory_has_become_ordinary),
         TEST(writes_stay_in_order_when_their_key_gets_another_slot),
