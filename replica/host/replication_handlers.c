@@ -33,6 +33,18 @@ void replication_complete_address(const struct conn *conn, char address[MEMBER_A
         format_endpoint(conn, true, atoi(address + 1), address);
 }
 
+/* Returns why a replica that predates spread directories and directory renames cannot join now, or NULL. */
+static const char *old_replica_blocker(const struct store *store)
+{
+    const struct slot_ownership *ownership = &store->state.ownership;
+    if (ownership->pin_count || (ownership->map && ownership->map->spreads.count))
+        return "the cluster has spread directories, which the replica's release cannot load; upgrade the replica";
+    if (store->runtime.has_sent_tree && !store->is_replica)
+        return "a directory is being renamed to another shard, which the replica's release could not complete after a "
+               "failover; it joins after that rename";
+    return NULL;
+}
+
 static void on_follow(struct replication *replication, struct conn *conn, const struct message *message)
 {
     struct sync_request replica;
@@ -72,6 +84,11 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     }
     if (suspension_is_polled_by_primary(&replication->suspension)) {
         replication_reject(conn, message->id, -EBUSY, "its primary reports: %s", replication->suspension.reason);
+        return;
+    }
+    const char *blocker = replica.renames_trees ? NULL : old_replica_blocker(&replication->engine->store);
+    if (blocker) {
+        replication_reject(conn, message->id, -EBUSY, "%s", blocker);
         return;
     }
     replication_local_address(replication, conn, own);

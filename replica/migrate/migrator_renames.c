@@ -159,6 +159,7 @@ static uint64_t send_file(struct migrator *migrator, const struct rename_intent 
         else
             migrator_wake_in(migrator, MIGRATOR_RETRY_MS);
         rename->probes |= !rename->rpc.tag;
+        migrator->store->runtime.has_sent_tree |= request.is_tree;
     }
     buf_close(&bytes);
     return encoded;
@@ -181,6 +182,8 @@ void renames_step(struct migrator *migrator)
     uint64_t encoded = 0;
     if (!ownership->intent_count)
         migrator->store->runtime.rename_error[0] = '\0';
+    if (!store_sends_dir_below(migrator->store, migrator->store->state.tree->root))
+        migrator->store->runtime.has_sent_tree = false;
     for (uint32_t i = ownership->intent_count; i-- > 0;) {
         const struct rename_intent *intent = &ownership->intents[i];
         struct rename_state *rename = find_or_begin(migrator, intent);

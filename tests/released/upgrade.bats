@@ -188,3 +188,33 @@ switch_over() {
     is 'value one two' kv get "$two/sub/file"
     is "$two" ls "$T/mnt"
 }
+
+# Starts a node of the last release as a replica of shard 1.
+start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of n1a)"; }
+
+@test "a replica of the last release joins only after a directory in transit has arrived" {
+    KV_BIN=$NEW_BIN PATH=$NEW_BIN:$PATH
+    start_cluster 3
+    wait_until cluster_check_passes
+    one=$(key_of 1) two=$(key_of 2)
+    kv set "$one/sub/file" value
+    kill_node n2a
+    kv mv "$one" "$two" 3>&- &
+    local mover=$!
+    wait_until grep -q 'rename to shard 2 is stalled' "$T/n1a.log"
+    start_old_replica
+    wait_until grep -q 'being renamed to another shard' "$T/n1b.log"
+    start_node n2a
+    wait "$mover" || true # it may have timed out, but the rename still completes
+    wait_until in_sync n1a n1b
+    is value kv get "$two/sub/file"
+}
+
+@test "a replica of the last release is told why it cannot join a cluster with a spread directory" {
+    KV_BIN=$NEW_BIN PATH=$NEW_BIN:$PATH
+    CLUSTER_OPTIONS=--empty start_cluster 3
+    kv set cache/key value
+    kv cluster spread --quiet cache
+    start_old_replica
+    wait_until grep -q 'has spread directories.*upgrade' "$T/n1b.log"
+}

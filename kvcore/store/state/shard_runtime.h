@@ -32,6 +32,7 @@ struct shard_runtime {
     /* a client has named a shard that is newer than the slot map; the migrator must reload the map */
     bool map_is_stale;
     bool has_old_replica; /* a replica could not complete the rename of a directory after a failover */
+    bool has_sent_tree;   /* a directory may have reached another shard, and its rename is not finished here */
     bool is_parking_full; /* set by the server when it cannot park more requests */
     struct {
         uint64_t migration, attempt; /* the migration and attempt whose stream is being received; 0 if none */
