@@ -101,9 +101,11 @@ struct lookup_result {
     char path[2 * KEY_BYTES_MAX + 2]; /* buffer for `name` and `rest` after a symlink was followed */
 };
 
-static inline bool lookup_followed_symlink(const struct lookup_result *lookup)
+/* Returns whether the walk of `key` followed no symlink. After one, `name` is in `path`, or in a dentry if the target
+ * ends in "." or "..". */
+static inline bool lookup_is_direct(const struct lookup_result *lookup, struct bytes key)
 {
-    return lookup->name.data >= lookup->path && lookup->name.data < lookup->path + sizeof lookup->path;
+    return !key.len || (uintptr_t)lookup->name.data - (uintptr_t)key.data < key.len;
 }
 
 /* Resolves a key, which must be valid (key_check) or empty. Inodes that have expired by now_ns count as missing.

@@ -137,16 +137,12 @@ int exec_reject_pinned(struct exec *exec, const struct inode *dir)
 {
     char key[KEY_BYTES_MAX];
     int len = tree_key_of(dir, key);
-    if (!exec->request || !exec->reply)
+    if (len < 0 || !exec->request || !exec->reply)
         return -EBUSY;
     return kv_reply_fail(exec->reply, -EBUSY,
                          "%s: '%.*s' is a spread directory or above one, so it cannot be renamed, removed or expire; "
                          "see `kv cluster spread --undo`",
-                         kv_op_info(exec->request->op)->name,
-                         len < 0    ? 0
-                         : len < 80 ? len
-                                    : 80,
-                         key);
+                         kv_op_info(exec->request->op)->name, len < 80 ? len : 80, key);
 }
 
 int exec_apply(struct exec *exec, struct effect *effect)

@@ -14,6 +14,8 @@
 
 static_assert(CROSS_RENAME_NAMES_MAX == 1024 && CROSS_RENAME_PIECE_BYTES == 512 << 10, "the messages quote the limits");
 
+enum { PATH_STEPS_MAX = 256 };
+
 /* --- at the source --- */
 
 size_t rename_tree_count(const struct inode *top)
@@ -81,26 +83,45 @@ const char *rename_tree_blocker(const struct exec *exec, const struct inode *top
     return exec->store->runtime.has_old_replica ? RENAME_TREE_OLD_REPLICA : NULL;
 }
 
-/* Returns whether the shard is sending any directory. */
-static bool has_tree_intent(const struct exec *exec)
+/* Follows a walk, to see whether it enters a subtree that is being sent. */
+struct path_check {
+    struct tree_walk_hook hook; /* must be first */
+    const struct slot_ownership *ownership;
+    const struct inode *before, *at; /* `before` is the directory of `at` after a step down */
+    unsigned steps;
+};
+
+static int on_step(struct tree_walk_hook *hook, enum tree_step step, struct bytes name)
+{
+    struct path_check *check = (struct path_check *)hook;
+    const struct inode *from = check->at;
+    if (step == TREE_STEP_DOWN)
+        check->at = tree_lookup(from, name);
+    else
+        check->at = step == TREE_STEP_UP ? inode_dir_dentry(from)->dir : check->before;
+    check->before = from;
+    bool is_sent = check->at && inode_is_dir(check->at) && slot_ownership_intent_for(check->ownership, check->at->id);
+    return is_sent || ++check->steps > PATH_STEPS_MAX ? -EBUSY : 0;
+}
+
+/* This walk has no cache, and a request may have many keys. A very long path is therefore assumed to enter. */
+static bool may_enter_subtree(const struct exec *exec, struct bytes key)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
-    for (uint32_t i = 0; i < ownership->intent_count; i++) {
-        const struct inode *inode = tree_find(exec->tree, ownership->intents[i].id);
-        if (inode && inode_is_dir(inode))
-            return true;
-    }
-    return false;
+    struct path_check check = {.hook = {on_step}, .ownership = ownership, .at = exec->tree->root};
+    struct lookup_result lookup;
+    return key_check(key, NULL) == 0 && tree_walk_hooked(exec->tree, &ownership->open, &check.hook, key, true,
+                                                         exec->expiry_now_ns, &lookup) == -EBUSY;
 }
 
 bool rename_tree_covers(const struct exec *exec, const struct kv_ref *ref, int rc, const struct lookup_result *lookup)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
-    if (!has_tree_intent(exec))
+    if (!store_sends_dir_below(exec->store, exec->tree->root))
         return false;
-    /* A failed walk, or one through a symlink, may have passed through the subtree. */
-    if (ref->kind == KV_REF_KEY && ref->name.len && (rc < 0 || lookup_followed_symlink(lookup) || !lookup->dir))
-        return true;
+    /* The result of a failed walk, or of one through a symlink, does not show which directories it has passed. */
+    if (ref->kind == KV_REF_KEY && (rc < 0 || !lookup_is_direct(lookup, ref->name)))
+        return may_enter_subtree(exec, ref->name);
     const struct inode *inode = ref->kind == KV_REF_KEY ? NULL : tree_find(exec->tree, ref->id);
     if (rc == 0)
         inode = lookup->inode ? lookup->inode : lookup->dir;

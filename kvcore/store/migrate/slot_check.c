@@ -174,7 +174,7 @@ static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
     int rc = exec_lookup(exec, ref, follows, &lookup);
     exec->reply->error = 0;
     const struct inode *inode = rc < 0 ? NULL : lookup.inode ? lookup.inode : lookup.expired;
-    bool is_indirect = ref->kind == KV_REF_KEY && (rc < 0 || lookup_followed_symlink(&lookup));
+    bool is_indirect = ref->kind == KV_REF_KEY && (rc < 0 || !lookup_is_direct(&lookup, ref->name));
     if (rename_tree_covers(exec, ref, rc, &lookup))
         return true;
     if (inode && may_set_expiry(exec->request) && store_sends_dir_below(exec->store, inode))
@@ -193,7 +193,7 @@ static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
         if (name && op == KV_OP_RENAME && inode_is_within(name->dir, inode)) /* the file's old key must not change */
             return true;
         /* the path may have led through the file */
-        if (name && is_indirect && (S_ISLNK(file->mode) || rc == -ENOTDIR))
+        if (name && is_indirect && !inode_is_dir(file) && (S_ISLNK(file->mode) || rc == -ENOTDIR))
             return true;
     }
     return false;

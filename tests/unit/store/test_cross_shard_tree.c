@@ -142,6 +142,27 @@ static void requests_that_depend_on_the_directory_wait(void **state)
     assert_int_not_equal(pair->reply.routing_version, 0);
 }
 
+static void only_a_path_through_the_directory_waits(void **state)
+{
+    struct pair *pair = *state;
+    struct side *source = pair->sides;
+    struct kv_request stat_parent = on_key(KV_OP_STAT, "m/t/up");
+    stat_parent.options = KV_OPT_FOLLOW;
+    put(pair, "m/other", "x");
+    make_symlink(pair, "m/beside", "other");
+    make_symlink(pair, "m/loop", "loop");
+    make_symlink(pair, "m/through", "t/../other");
+    make_symlink(pair, "m/t/up", "..");
+    run_at(source, on_keys(KV_OP_RENAME, "m/t", "far"));
+    assert_true(parks(source, on_key(KV_OP_GET, "m/through")));
+    assert_true(parks(source, stat_parent));
+    assert_int_equal(run_as(source, &source->peer, on_key(KV_OP_GET, "m/beside")), 0);
+    assert_int_equal(run_as(source, &source->peer, on_key(KV_OP_GET, "m/other/below")), -ENOTDIR);
+    assert_int_equal(run_as(source, &source->peer, on_key(KV_OP_GET, "m/loop")), -ELOOP);
+    assert_int_equal(run_as(source, &source->peer, on_key(KV_OP_GET, "m//invalid")), -EINVAL);
+    pair_run_until_idle(pair);
+}
+
 static void opposite_renames_do_not_nest_two_directories(void **state)
 {
     struct pair *pair = *state;
@@ -257,6 +278,7 @@ int main(void)
         TREE_TEST(only_a_small_directory_moves),
         TREE_TEST(exdev_names_what_holds_the_directory_back),
         TREE_TEST(requests_that_depend_on_the_directory_wait),
+        TREE_TEST(only_a_path_through_the_directory_waits),
         TREE_TEST(opposite_renames_do_not_nest_two_directories),
         TREE_TEST(full_target_leaves_the_directory_at_the_source),
         TREE_TEST(failed_installation_leaves_the_target_unchanged),
