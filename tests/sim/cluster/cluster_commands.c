@@ -167,6 +167,8 @@ static void take_step(struct command *command)
     else
         CHECK(spread_plan_next(cluster.map, bytes_of(command->key), step) == 0);
     bugs_change_step(step, command->undoes);
+    if ((step->kind == SPREAD_DECLARE || step->kind == SPREAD_REMOVE) && sim_fault_occurs(8))
+        faults_fail_over_soon(cluster.shards[step->shard]);
     if (step->kind == SPREAD_DECLARE)
         declare(command);
     else if (step->kind == SPREAD_REMOVE)

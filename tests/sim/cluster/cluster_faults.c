@@ -32,6 +32,8 @@ static void on_fail_over(void *subject, uint64_t number, struct bytes bytes)
         sim_shard_fail_over(shard);
 }
 
+void faults_fail_over_soon(struct sim_shard *shard) { sim_later(sim_below(10), on_fail_over, shard); }
+
 static void stall(struct sim_shard *shard, unsigned length_ms)
 {
     shard->stalled_until_ms = cluster.now_ms + length_ms;

@@ -289,6 +289,8 @@ bool bugs_change_map(struct slot_map *next, const struct spread_step *step);
 /* --- cluster_faults.c --- */
 
 void faults_start(void);
+/* Makes the primary fail within a few milliseconds. */
+void faults_fail_over_soon(struct sim_shard *shard);
 
 /* --- cluster_snapshots.c --- */
 
