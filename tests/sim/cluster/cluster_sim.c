@@ -86,9 +86,9 @@ void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cl
     sim_run(RECOVERY_MS);
     cluster.is_working = false;
     sim_await(users_are_idle, "a call never gets a reply");
-    sim_await(checks_is_purged, "an inode or a lock is left over");
     sim_await(watcher_has_all_events, "the watcher misses an event");
     sim_await(are_deposed_dead, "a deposed primary is still running");
+    sim_await(checks_is_purged, "an inode or a lock is left over");
     if (!sim_has_failed())
         checks_probe(true);
     if (!sim_has_failed())

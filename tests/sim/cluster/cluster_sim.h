@@ -41,21 +41,21 @@
     X(PEER_REPLIES_EARLY, 1, "another shard gets its reply before the record is committed")                            \
     X(ALWAYS_SAFE, 8, "the migrator treats a freeze or an intent as committed immediately")                            \
     X(LOSES_RECORD, 1, "a new primary lacks committed records")                                                        \
-    X(SWAPS_ANY_VERSION, 2, "the register accepts a swap that expects an older version")                               \
+    X(SWAPS_ANY_VERSION, 3, "the register accepts a swap that expects an older version")                               \
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
     X(REPEATS_AS_NEW, 1, "a write without a reply is resent under a new id")                                           \
-    X(NO_LOCK_RECLAIM, 6, "a mount does not reclaim its lock at a new primary")                                        \
+    X(NO_LOCK_RECLAIM, 1, "a mount does not reclaim its lock at a new primary")                                        \
     X(NO_ROUTING_VERSION, 2, "ESTALE lacks the routing version, so the router does not search")                        \
     X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
     X(RENAME_OMITS_USER, 5, "the target of a cross-shard rename does not receive the user")                            \
     X(TREE_OMITS_LOCKS, 24, "a directory reaches another shard without the locks in it")                               \
     X(TREE_OMITS_FILES, 16, "a directory reaches another shard without its contents")                                  \
-    X(SPREADS_UNGATHERED, 2, "a directory is spread over a range that other shards own")                               \
+    X(SPREADS_UNGATHERED, 3, "a directory is spread over a range that other shards own")                               \
     X(UNDOES_UNGATHERED, 2, "a spread directory leaves the map while other shards have its names")                     \
     X(SHOWS_ONE_PART, 2, "a mount gets a lease on the attributes of one copy of a spread directory")                   \
     X(PURGES_BY_ROOT_NAME, 2, "the purge judges a spread directory's contents by the slot of its name")                \
     X(EXPORTS_BY_ROOT_NAME, 2, "a migration enters a spread directory only if its name migrates")                      \
-    X(SYMLINK_SKIPS_CHECK, 2, "after a symlink, the slot is checked only in the root")                                 \
+    X(SYMLINK_SKIPS_CHECK, 3, "after a symlink, the slot is checked only in the root")                                 \
     X(FORGETS_USER, 1, "a new primary gives a user all permissions")
 
 enum cluster_bug {
