@@ -4,6 +4,7 @@
 #include "fsd/locks/lock_release.h"
 #include "fsd/ops/caller.h"
 #include "fsd/ops/setattr.h"
+#include "fsd/request/control_files.h"
 #include "fsd/request/recalls.h"
 #include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
@@ -190,14 +191,14 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
         fuse_reply_err(call->req, error_to_errno(reply->error));
         return NULL;
     }
-    uint64_t free_blocks = kv_reply_number(reply, "bytes_free") / STATFS_BLOCK_BYTES;
+    uint64_t free_bytes = kv_reply_number(reply, "bytes_free");
     uint64_t free_inodes = kv_reply_number(reply, "nodes_free");
     struct statvfs stat = {
         .f_bsize = STATFS_BLOCK_BYTES,
         .f_frsize = STATFS_BLOCK_BYTES,
         .f_blocks = kv_reply_number(reply, "bytes_total") / STATFS_BLOCK_BYTES,
-        .f_bfree = free_blocks,
-        .f_bavail = free_blocks,
+        .f_bfree = free_bytes / STATFS_BLOCK_BYTES,
+        .f_bavail = (free_bytes - kv_reply_number(reply, "bytes_unusable")) / STATFS_BLOCK_BYTES,
         .f_files = kv_reply_number(reply, "nodes_total"),
         .f_ffree = free_inodes,
         .f_favail = free_inodes,
@@ -216,7 +217,6 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
 void op_statfs(fuse_req_t req, fuse_ino_t ino)
 {
     static const struct statvfs none;
-    (void)ino;
     if (lock_release_is_worker(fs_of(req)->lock_release, req)) {
         fuse_reply_statfs(req, &none);
         return;
@@ -224,7 +224,9 @@ void op_statfs(fuse_req_t req, fuse_ino_t ino)
     struct fs_call *call = fs_call(req, finish_statfs);
     if (!call)
         return;
-    struct kv_request request = {.op = KV_OP_STATFS};
+    /* Only the router reads the inode, to select the shards. */
+    struct kv_request request = {.op = KV_OP_STATFS,
+                                 .inode = kv_ref_id(control_files_has_ino(ino) ? ROOT_ID : id_of_ino(ino))};
     if (fs_submit(call, &request))
         fs_set_deadline(call, -ETIMEDOUT);
 }

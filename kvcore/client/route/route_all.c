@@ -1,12 +1,8 @@
-/* Sends requests about the whole store (info, statfs, clients, sync and so on) to every shard, and merges the
- * replies.
- */
+/* Sends requests about the whole store (info, clients, sync and so on) to every shard, and merges the replies. */
 #include "kvcore/client/route/merge.h"
 #include "kvcore/client/route/router_internal.h"
 
 #include <stdlib.h>
-
-enum { STATFS_WAIT_MS = 700 }; /* a mount waits this long, once, for an unresponsive shard's statfs */
 
 /* A row of a reply. */
 struct row {
@@ -15,12 +11,6 @@ struct row {
     uint32_t shard;
     uint64_t order;
 };
-
-static bool is_in_map(const struct route *parent, const struct router_shard *shard)
-{
-    (void)parent;
-    return shard->in_map;
-}
 
 /* Fields that have no total are those of the first shard. */
 static void finish_info(struct route *parent)
@@ -33,40 +23,6 @@ static void finish_info(struct route *parent)
         route_fail(parent, rc, "out of memory for the reply");
     else
         route_finish(parent, &first->result.reply);
-}
-
-static void cache_statfs(struct route *route, const struct kv_reply *reply)
-{
-    if (!reply->error)
-        reply_copy_set(&route->pinned->statfs, reply);
-}
-
-void all_prefetch_statfs(struct router_shard *shard)
-{
-    static const struct kv_request statfs = {.op = KV_OP_STATFS};
-    route_send_internal(shard, &statfs, cache_statfs, router_now_ms(shard->router) + 1);
-}
-
-/* A shard that does not reply counts with its last result, so that a brief delay does not shrink the store. */
-static void on_statfs(struct route *parent, struct route *sub)
-{
-    const struct router_shard *shard;
-    struct reply_copy whole = {0};
-    if (sub)
-        cache_statfs(sub, &sub->result.reply);
-    if (!partial_is_complete(parent, sub, false))
-        return;
-    TAILQ_FOREACH(shard, &parent->router->shards, list) {
-        if (!shard->in_map || !shard->statfs.items || whole.reply.error)
-            continue;
-        if (!whole.items)
-            reply_copy_set(&whole, &shard->statfs.reply);
-        else if (merge_metrics(&whole, &shard->statfs.reply) < 0)
-            kv_reply_fail(&whole.reply, -ENOMEM, "out of memory for the reply");
-    }
-    whole.reply.kind = KV_REPLY_MAP;
-    route_finish(parent, &whole.reply);
-    reply_copy_close(&whole);
 }
 
 static int compare_rows(const void *a, const void *b)
@@ -224,8 +180,7 @@ bool all_begin(struct route *route)
         return false;
     switch (route->request.op) {
     case KV_OP_STATFS:
-        if (partial_add_subrequests(route, &route->request, is_in_map))
-            route_await_subrequests(route, on_statfs, router_now_ms(router) + STATFS_WAIT_MS);
+        statfs_begin(route);
         return true;
     case KV_OP_SYNC:
         if (!(dir = route_dir_by_ref(router, &route->request.inode)))

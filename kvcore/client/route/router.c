@@ -127,7 +127,7 @@ void router_shard_up(struct router_shard *shard)
     shard->abandon_ms = 0;
     shard->connects++;
     if (shard->router->options.for_mount && shard->number != ROUTER_NO_SHARD && !shard->statfs.items)
-        all_prefetch_statfs(shard);
+        statfs_prefetch(shard);
 }
 
 void router_shard_down(struct router_shard *shard)

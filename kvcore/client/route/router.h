@@ -10,6 +10,7 @@
  *    writes to its attributes                   the owner of its name (slot 0 for the root), then all other copies
  *    statfs, info, clients, locks, snapshot,    all shards; merged
  *    sync of the root
+ *    statfs with an inode other than the root   the shards that can store data there; merged
  *    any other request without an inode         one shard, the same one while it is responsive
  *
  * The router follows redirects (errors that carry a routing version), so callers never see them. Deadlines, cancel and

@@ -8,6 +8,7 @@
  *    route_dir.c      the attributes of divided directories: the root, and spread directories on several shards
  *    route_listing.c  their listings
  *    route_partial.c  results and timeouts for a mount while a shard is unresponsive
+ *    route_statfs.c   statfs, for the shards that hold an inode
  *    route_all.c      other requests for all shards
  *
  * A struct route is a routed request, with its own copy of the request. It is either sent to one shard at a time, or is
@@ -344,7 +345,11 @@ bool partial_is_complete(struct route *parent, const struct route *sub, bool has
 /* --- route_all.c --- */
 
 bool all_begin(struct route *route);
+
+/* --- route_statfs.c --- */
+
+void statfs_begin(struct route *route);
 /* Requests the shard's statfs in a later tick, and caches the reply. */
-void all_prefetch_statfs(struct router_shard *shard);
+void statfs_prefetch(struct router_shard *shard);
 
 #endif
