@@ -1,9 +1,10 @@
-"""Cluster benchmarks: kvproxy against nutcracker, a shard against a single node, and slot migration against Redis
-Cluster.
+"""Cluster benchmarks: kvproxy against nutcracker, a shard against a single node, slot migration against Redis
+Cluster, and a spread directory against an ordinary one.
 
 The kvcored nodes write a log to the file system of KV_BENCH_DISK. The peers write none.
 """
 import binascii
+import functools
 import itertools
 import os
 import shutil
@@ -29,6 +30,8 @@ from stores import PER_DIRECTORY, VALUE, fill, key_of
 SHARDS = 3
 MOVED_KEYS, MOVE_ROUNDS_MAX, LOAD_SECONDS = 100000, 3, 3
 USERS_RATE = 1000  # writes per second to the migrating slot
+SPREAD_KEYS, SPREAD_FILES, SPREAD_LOAD_SECONDS = 100000, 3000, 5
+SPREAD_RATE_BAR, SPREAD_TRIPS_BAR, LISTING_BAR, SHARE_BAR_PERCENT = 0.95, 0.99, 0.8, 10
 PROXY_BAR, TRIPS_BAR, TIME_BAR, MOVE_BAR, IDLE_BAR, PAUSE_BAR_MS = 0.8, 1.001, 1.05, 3, 0.5, 100
 CASES = [Case(test, pipeline, None) for pipeline in (1, 16) for test in ("set", "get")]
 
@@ -98,25 +101,34 @@ class Cluster:
         rows = kv(self.runner, self.address, "cluster", "locate", *(f"{prefix}{n}" for n in range(100))).splitlines()
         return next(row.split()[5] for row in rows if row.split()[3] == str(shard))
 
-    def requests(self) -> int:
-        """Returns the total number of requests that the shards have received."""
-        total = 0
+    def info(self, section: bytes, field: bytes) -> list[int]:
+        """Returns a field of each shard's `info`. It sends raw requests, because kv may sum over all shards."""
+        values = []
         for address in self.addresses:
             with socket.create_connection(durable.host_port(address)) as sock:
-                sock.sendall(b"\x94\x00\x01\xa4info\x91\xa5stats")  # a raw request, because kv may sum over all shards
-                total += number_after(b"requests", sock.recv(4096))
-        return total
+                sock.sendall(b"\x94\x00\x01\xa4info\x91" + bytes([0xa0 + len(section)]) + section)
+                values.append(number_after(field, sock.recv(4096)))
+        return values
+
+    def requests(self) -> int:
+        """Returns the total number of requests that the shards have received."""
+        return sum(self.info(b"stats", b"requests"))
+
+    def spread(self, name: str) -> None:
+        kv(self.runner, self.address, "cluster", "spread", "--quiet", name)
 
     def move(self, name: str, shard: int) -> None:
         kv(self.runner, self.address, "cluster", "move", "--quiet", "--to", str(shard), "--key", name)
 
 
-def round_trips(runner: Runner, cluster: Cluster) -> float:
-    """Returns the round trips per request through a proxy, which has the slot map. The keys are spread over all
-    slots."""
+def round_trips(runner: Runner, cluster: Cluster, prefix: str = "spread", test: str = "set",
+                count: int = 100000) -> float:
+    """Returns the round trips per request through a proxy, which has the slot map. By default the keys are in
+    many top-level directories."""
     address, proxy = kvproxy(runner, cluster.address)
     before = cluster.requests()
-    sent = keyload.run(runner, keyload.kvcored(address, [proxy]), "set", "-P16", "-kspread").requests
+    sent = keyload.run(runner, keyload.kvcored(address, [proxy]), test, "-P16", f"-k{prefix}",
+                       f"-n{count}").requests
     trips = (cluster.requests() - before) / sent
     stop(runner, proxy)
     return trips
@@ -144,9 +156,9 @@ def requests(runner: Runner, disk: Disk, cluster: Cluster, options: Namespace, r
 
 # --- slot migration ---
 
-def kvcored_mset(prefix: bytes, numbers: Iterable[int]) -> bytes:
+def kvcored_mset(prefix: bytes, numbers: Iterable[int], name_of: Callable[[int], bytes] = key_of) -> bytes:
     """[0, 1, "mset", [key, value, ...]]: a fixarray of 4, a fixstr, an array 16 of bin 8."""
-    args = [word for number in numbers for word in (prefix + key_of(number), VALUE)]
+    args = [word for number in numbers for word in (prefix + name_of(number), VALUE)]
     return (b"\x94\x00\x01\xa4mset\xdc" + struct.pack(">H", len(args)) +
             b"".join(bytes([0xc4, len(word)]) + word for word in args))
 
@@ -156,9 +168,9 @@ def redis_command(*args: bytes) -> bytes:
 
 
 def under_load(runner: Runner, address: str, loads: list[tuple[str, int]],
-               action: Callable[[], None]) -> tuple[float, list[float]]:
+               action: Callable[[], None], seconds: int = LOAD_SECONDS) -> tuple[float, list[float]]:
     """Returns the action's duration, and each load's longest wait in ms. A load is (directory, writes per second)."""
-    running = [runner.start(harness.tool("followload"), address, str(rate), str(LOAD_SECONDS), where) for where, rate in loads]
+    running = [runner.start(harness.tool("followload"), address, str(rate), str(seconds), where) for where, rate in loads]
     if any(load.stdout.readline() != "running\n" for load in running):
         raise SystemExit(f"bench: followload does not run against {address}")
     start = time.monotonic()
@@ -166,7 +178,7 @@ def under_load(runner: Runner, address: str, loads: list[tuple[str, int]],
     took = time.monotonic() - start
     results = [load.stdout.readline().split() for load in running]
     stop_all(runner, running)
-    if took > LOAD_SECONDS - 1:
+    if took > seconds - 1:
         print(f"The move took {took:.1f} s and outlasted its load")
     if any(row[1:3] != ["0", "0"] for row in results):
         raise SystemExit(f"bench: a move has cost errors, or changes were lost or made twice: {results}")
@@ -257,6 +269,138 @@ def migrations(runner: Runner, disk: Disk, cluster: Cluster, options: Namespace,
     stop_all(runner, peer.processes)
 
 
+# --- spread directories ---
+
+def fill_flat(address: str, directory: str, keys: int) -> None:
+    host, port = durable.host_port(address)
+    fill(host, port,
+         lambda numbers: kvcored_mset(directory.encode() + b"/", numbers, lambda number: b"file%06d" % number), keys)
+
+
+def spreading(runner: Runner, cluster: Cluster, keys: int, options: Namespace, report: Report) -> str:
+    """Spreads directories while a client writes to a thousand names in each. Returns the last one. The cluster
+    must be empty, because other keys in the slots that move would count too."""
+    deviations, pauses, times = [], [], []
+    for number in range(min(options.rounds, MOVE_ROUNDS_MAX)):
+        progress(f"cluster: {keys} keys are spread")
+        name = cluster.name_at(1, f"flat{number}.")
+        before = cluster.info(b"keyspace", b"nodes")
+        fill_flat(cluster.address, name, keys)
+        took, (pause,) = under_load(runner, cluster.address, [(name, USERS_RATE)],
+                                    functools.partial(cluster.spread, name), SPREAD_LOAD_SECONDS)
+        wait_until(lambda: not any(cluster.info(b"cluster", b"sweeping")), "the source does not purge its slots")
+        shares = [now - then for now, then in zip(cluster.info(b"keyspace", b"nodes"), before)]
+        deviations.append(max(abs(share * SHARDS / sum(shares) - 1) for share in shares) * 100)
+        pauses.append(pause)
+        times.append(took)
+    report.at_most("largest deviation of a shard from a third, %", max(deviations), SHARE_BAR_PERCENT,
+                   note="keys: " + ", ".join(f"{share:,}" for share in shares))
+    report.at_most("longest pause of a client in the directory, ms", max(pauses), PAUSE_BAR_MS,
+                   note=f"kv cluster spread takes {statistics.median(times):.2f} s")
+    return name
+
+
+def alternate(options: Namespace, subjects: tuple[str, str],
+              measure: Callable[[str], float]) -> tuple[list[float], list[float]]:
+    """Returns each subject's result in each round. The order is reversed in every other round."""
+    results: dict[str, list[float]] = {subject: [] for subject in subjects}
+    for number in range(options.rounds):
+        for subject in list(results)[::-1 if number % 2 else 1]:
+            results[subject].append(measure(subject))
+    return results[subjects[0]], results[subjects[1]]
+
+
+def fsload(runner: Runner, *args: str) -> float:
+    return float(runner.run(runner.build(os.path.join(harness.TOP, "tests/bench/fsload.c")), *args))
+
+
+def mount(runner: Runner, address: str) -> harness.Subject:
+    return runner.mount(f"spread.{time.monotonic_ns()}", os.path.join(harness.BIN, "kvfs"), "-f", address)
+
+
+def listings(runner: Runner, addresses: tuple[str, str], name: str, options: Namespace, report: Report) -> None:
+    def with_kv(address: str) -> float:
+        start = time.monotonic()
+        kv(runner, address, "ls", name)
+        return (time.monotonic() - start) * 1000
+
+    def with_new_mount(address: str) -> float:
+        subject = mount(runner, address)
+        took_us = fsload(runner, os.path.join(subject.path, name), "list", "0")
+        runner.unmount(subject)
+        return took_us
+
+    progress("cluster: listing a spread directory")
+    report.add("kv ls, ms: three shards / one node", *alternate(options, addresses, with_kv), LISTING_BAR)
+    if os.geteuid() == 0:
+        report.add("readdir, us per name: three shards / one node", *alternate(options, addresses, with_new_mount),
+                   LISTING_BAR)
+
+
+def spread_requests(runner: Runner, cluster: Cluster, options: Namespace, report: Report) -> None:
+    """Three shards get smaller batches than one, so the note compares with keys in the root, which also use three."""
+    address, proxy = kvproxy(runner, cluster.address)
+    prefixes = "divided/", "ordinary/", "top"
+    servers = [keyload.kvcored(address, [proxy, *cluster.processes], f"-k{prefix}") for prefix in prefixes]
+    for server in servers:
+        keyload.fill(runner, server)
+    for case in CASES[:2]:
+        progress(f"cluster: {case.test} in a spread directory")
+        spread, ordinary, in_root = ([result.rate for result in rounds]
+                                     for rounds in keyload.measure(runner, options, servers, case))
+        report.add(f"{case.test} through kvproxy, per second: spread / ordinary", spread, ordinary, SPREAD_RATE_BAR,
+                   better="more", digits=0, note=f"spread / root: {ratio_of(in_root, spread):.2f}")
+        spread, ordinary = ([round_trips(runner, cluster, prefix, case.test, 20000)] for prefix in prefixes[:2])
+        report.add(f"{case.test}, round trips: spread / ordinary", spread, ordinary, SPREAD_TRIPS_BAR)
+    stop(runner, proxy)
+
+
+def spread_files(runner: Runner, cluster: Cluster, options: Namespace, report: Report) -> None:
+    subject, files = mount(runner, cluster.address), max(100, int(SPREAD_FILES * options.scale))
+    paths = os.path.join(subject.path, "divided"), os.path.join(subject.path, "ordinary")
+    trips: dict[tuple[str, str], list[float]] = {}
+
+    def measure(load: str, path: str) -> float:
+        if load == "stat":
+            fsload(runner, path, "create", str(files))
+            fsload(runner, path, "stat", str(files))
+        before = cluster.requests()
+        took_us = statistics.median(fsload(runner, path, load, str(files)) for _ in range(5 if load == "stat" else 1))
+        trips.setdefault((load, path), []).append((cluster.requests() - before) / files)
+        fsload(runner, path, "unlink", str(files))
+        return took_us
+
+    for load, title in ("create", "create"), ("stat", "warm stat"):
+        progress(f"cluster: {title} in a spread directory")
+        report.add(f"{title} on a mount, us: spread / ordinary",
+                   *alternate(options, paths, functools.partial(measure, load)), SPREAD_RATE_BAR)
+        spread, ordinary = (round(statistics.median(trips[load, path]), 1) for path in paths)
+        report.beside(f"{title}, round trips: spread / ordinary", spread, ordinary, ordinary, digits=1)
+    runner.unmount(subject)
+
+
+def spread_directories(runner: Runner, options: Namespace, report: Report) -> None:
+    first, disk = len(report.rows), Disk()
+    keys = max(1, int(SPREAD_KEYS * min(1, options.scale)) // PER_DIRECTORY) * PER_DIRECTORY
+    try:
+        cluster = Cluster(runner, disk)
+        name = spreading(runner, cluster, keys, options, report)
+        address, single = kvcored(runner, disk.workdir("single"), "--save", "")
+        fill_flat(address, name, keys)
+        under_load(runner, address, [(name, USERS_RATE)], lambda: None, 2)  # adds the same thousand names
+        listings(runner, (cluster.address, address), name, options, report)
+        kv(runner, cluster.address, "mkdir", "divided", "ordinary")
+        cluster.spread("divided")
+        spread_requests(runner, cluster, options, report)
+        if os.geteuid() == 0:
+            spread_files(runner, cluster, options, report)
+        progress("")
+        report.table(f"A spread directory on {SHARDS} shards; {keys:,} keys", first)
+        stop_all(runner, [single, *cluster.processes])
+    finally:
+        disk.close()
+
+
 def run(runner: Runner, options: Namespace, report: Report) -> None:
     disk = Disk()
     try:
@@ -268,3 +412,5 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
         stop_all(runner, cluster.processes)
     finally:
         disk.close()
+    if not runner.pinned:
+        spread_directories(runner, options, report)
