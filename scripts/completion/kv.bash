@@ -80,6 +80,7 @@ _kv_cluster() {
         _kv_keys
         return
         ;;
+    rebalance:--by) candidates='slots memory' ;;
     remove:* | cancel:* | move:--to) candidates=$(_kv_shards) ;;
     esac
     mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")

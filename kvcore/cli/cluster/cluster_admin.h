@@ -7,6 +7,8 @@
  *   cluster_check.c     check                            cluster_fence.c      fences a lost shard's members
  *   cluster_plan.c      plans migrations, without I/O    cluster_takeover.c   reassigns a lost shard's slots
  *   cluster_spread.c    spread                           spread_plan.c        its next step, without I/O
+ *   cluster_memory.c    measures memory by slot          memory_plan.c        balances it, without I/O
+ *   memory_advice.c     names the cause of an imbalance, without I/O
  *   cluster_support.c   finds programs that predate spread directories
  *
  * The authoritative slot map is stored in a compare-and-swap register on the sentinels; nodes hold copies.
@@ -20,7 +22,7 @@
 #ifndef KV_CLI_CLUSTER_CLUSTER_ADMIN_H
 #define KV_CLI_CLUSTER_CLUSTER_ADMIN_H
 
-#include "kvcore/cli/cluster/cluster_plan.h"
+#include "kvcore/cli/cluster/memory_plan.h"
 #include "kvcore/cli/common/cli.h"
 #include "kvcore/client/link/peers.h"
 #include "kvcore/rpc/reply_copy.h"
@@ -39,7 +41,7 @@ enum {
 
 struct cluster_admin {
     struct cli *cli;
-    bool quiet, force;
+    bool quiet, force, is_dry_run;
     struct sentinel_group sentinel_group; /* the sentinels that store the map's register */
     struct slot_map *map;                 /* the latest known map, or NULL */
     uint64_t version;                     /* version of the register at the last read */
@@ -147,13 +149,14 @@ struct slot_map *cluster_next_map(const struct cluster_admin *admin);
 /* --- cluster_migrate.c --- */
 
 struct migration_goal {
-    enum { GOAL_REBALANCE, GOAL_DRAIN, GOAL_MOVE, GOAL_DISTRIBUTE } kind;
-    uint32_t shard;        /* the shard to drain, or the target of GOAL_MOVE */
-    struct slot_set slots; /* the slots of GOAL_MOVE */
-    struct bytes key;      /* the spread directory whose range GOAL_DISTRIBUTE evens out */
+    enum { GOAL_REBALANCE, GOAL_DRAIN, GOAL_MOVE, GOAL_DISTRIBUTE, GOAL_PLAN } kind;
+    uint32_t shard;          /* the shard to drain, or the target of GOAL_MOVE */
+    struct slot_set slots;   /* the slots of GOAL_MOVE */
+    struct bytes key;        /* the spread directory whose range GOAL_DISTRIBUTE evens out */
+    const struct plan *plan; /* what GOAL_PLAN carries out */
 };
 
-/* Migrates slots until the goal is reached. */
+/* Migrates slots until the goal is reached. A dry run only reports the plan. */
 int cluster_migrate(struct cluster_admin *admin, const struct migration_goal *goal);
 /* Waits until the shard's current migration, if it has one, has ended. */
 int cluster_await_migration(struct cluster_admin *admin, uint32_t shard);
@@ -162,6 +165,15 @@ int cluster_cancel(struct cluster_admin *admin, uint32_t shard);
 /* Adds a primary's hard-link groups to `links`. If `keys` is not NULL, appends [slot, key] to it for each file that
  * links slots. */
 int cluster_read_link_groups(struct cluster_admin *admin, const char *address, struct link_groups *links, json_t *keys);
+
+/* --- cluster_memory.c --- */
+
+/* Migrates slots until the shards are equally full, and reports what prevents that. */
+int cluster_rebalance_memory(struct cluster_admin *admin);
+/* Adds a member to its shard's memory, which starts zeroed. The primary comes first. */
+void cluster_count_member(struct shard_memory *shard, const struct node_view *member);
+/* If one shard is far fuller than the others, returns a warning that the caller frees; otherwise NULL. */
+char *cluster_explain_imbalance(struct cluster_admin *admin, const struct shard_memory *shards);
 
 /* --- cluster_sentinels.c --- */
 

@@ -52,17 +52,18 @@ int cluster_fail(struct cluster_admin *admin, int code, const char *format, ...)
 
 void cluster_report(struct cluster_admin *admin, const char *format, ...)
 {
-    char text[CLUSTER_ERROR_BYTES];
+    char *text;
     va_list args;
     va_start(args, format);
-    vsnprintf(text, sizeof text, format, args);
+    CHECK(vasprintf(&text, format, args) >= 0);
     va_end(args);
     json_array_append_new(admin->steps, output_json_bytes(bytes_of(text)));
-    if (admin->cli->json || admin->quiet)
-        return;
-    progress_clear(&admin->progress);
-    puts(text);
-    fflush(stdout);
+    if (!admin->cli->json && !admin->quiet) {
+        progress_clear(&admin->progress);
+        puts(text);
+        fflush(stdout);
+    }
+    free(text);
 }
 
 /* --- time --- */

@@ -30,6 +30,8 @@ struct check_state {
     uint8_t owner_counts[SLOTS]; /* number of primaries that claim each slot */
     struct slot_set unreachable; /* slots of unreachable shards */
     struct node_view first;      /* the first primary that replied */
+    struct shard_memory memory[SHARDS_MAX];
+    uint32_t steady_shards; /* those that replied, and neither migrate nor purge slots */
 };
 
 __attribute__((format(printf, 3, 4))) static void add_finding(struct check_state *state, const char *level,
@@ -142,6 +144,11 @@ static void check_users(struct check_state *state, const struct node_view *node)
                     first->address, node->address, (unsigned)first->users, (unsigned)node->users);
 }
 
+static struct shard_memory *memory_of(struct check_state *state, const struct map_shard *shard)
+{
+    return &state->memory[shard - state->admin->map->shards];
+}
+
 /* A failover between two queries also shows two primaries, so this fault may be transient. */
 static void check_members(struct check_state *state, const struct map_shard *shard, const struct node_view *primary)
 {
@@ -151,6 +158,7 @@ static void check_members(struct check_state *state, const struct map_shard *sha
         if (member_address_equal(address, primary->address) || cluster_query_node(state->admin, address, &view) < 0)
             continue;
         check_users(state, &view);
+        cluster_count_member(memory_of(state, shard), &view);
         if (state->admin->map->spreads.count && cluster_check_support(state->admin, address) == -ENOTSUP)
             add_finding(state, "fault", "%s", state->admin->last_error);
         if (!view.is_serving || view.node_id == primary->node_id || view.cluster != primary->cluster ||
@@ -191,6 +199,8 @@ static void check_shard(struct check_state *state, const struct map_shard *shard
     check_node_map(state, &view, node_map);
     slot_map_free(node_map);
     check_users(state, &view);
+    cluster_count_member(memory_of(state, shard), &view);
+    state->steady_shards += !migration && !view.purging;
     check_members(state, shard, &view);
     if (view.pins)
         add_finding(
@@ -264,7 +274,7 @@ static void report_uneven(struct check_state *state, const struct spread_dir *di
                     "'%s' is spread, but all its names are on shard %u, as after an interrupted command: `kv cluster "
                     "spread %s` distributes them, and with --undo makes it an ordinary directory",
                     key, map->owners[dir->first], operand);
-    else
+    else if (state->steady_shards < map->shard_count || !memory_explains_range(map, state->memory, dir))
         add_finding(state, "warning", "'%s' is spread unevenly: `kv cluster spread %s` evens it out", key, operand);
 }
 
@@ -280,6 +290,16 @@ static void check_range(struct check_state *state, const struct spread_dir *dir)
     if (dir->count > 1 && !range_is_even(map, dir) && !is_range_migrating(map, dir))
         report_uneven(state, dir, operand);
     free(operand);
+}
+
+static void check_balance(struct check_state *state)
+{
+    if (state->steady_shards < state->admin->map->shard_count)
+        return;
+    char *warning = cluster_explain_imbalance(state->admin, state->memory);
+    if (warning)
+        add_finding(state, "warning", "%s", warning);
+    free(warning);
 }
 
 static void run_checks(struct check_state *state)
@@ -368,6 +388,7 @@ int cluster_check(struct cluster_admin *admin, const char *read_error)
                     read_error);
     if (!state.has_fault)
         add_finding(&state, "ok", "each of the %d slots has one owner, which serves it", SLOTS);
+    check_balance(&state);
     add_sentinel_findings(&state, false);
     return print_findings(&state);
 }

@@ -91,6 +91,8 @@ static void compute_plan(struct migration_run *run)
         plan_drain(map, &run->links, goal->shard, &run->plan);
     else if (goal->kind == GOAL_MOVE)
         plan_move(map, &run->links, &goal->slots, goal->shard, &run->plan);
+    else if (goal->kind == GOAL_PLAN)
+        run->plan = *goal->plan;
     else
         plan_distribute(map, &run->links, spread_by_key(&map->spreads, goal->key), &run->plan);
 }
@@ -337,9 +339,9 @@ static int execute_plan(struct migration_run *run)
     return rc;
 }
 
-static void report_moved(struct migration_run *run)
+static void report_moved(struct migration_run *run, const uint16_t owners[SLOTS])
 {
-    const uint16_t *owners = run->admin->map->owners;
+    bool is_dry_run = run->admin->is_dry_run;
     for (unsigned first = 0; first < SLOTS; first++) {
         uint16_t from = run->initial_owners[first], to = owners[first];
         unsigned count = 0;
@@ -349,19 +351,34 @@ static void report_moved(struct migration_run *run)
             run->initial_owners[slot] = to;
             count++;
         }
-        run->admin->moved_slots += count;
+        run->admin->moved_slots += is_dry_run ? 0 : count;
         if (count)
-            cluster_report(run->admin, "moved %u slot%s from shard %u to shard %u", count, count == 1 ? "" : "s", from,
-                           to);
+            cluster_report(run->admin, "%s %u slot%s from shard %u to shard %u", is_dry_run ? "would move" : "moved",
+                           count, count == 1 ? "" : "s", from, to);
     }
+}
+
+static int report_plan(struct cluster_admin *admin, const struct migration_goal *goal)
+{
+    struct migration_run *run = run_new(admin, goal, "planning");
+    uint16_t owners[SLOTS];
+    int rc = make_plan(run);
+    for (unsigned slot = 0; slot < SLOTS; slot++)
+        owners[slot] = run->plan.targets[slot] ? run->plan.targets[slot] : run->initial_owners[slot];
+    if (rc == 0)
+        report_moved(run, owners);
+    free(run);
+    return rc;
 }
 
 int cluster_migrate(struct cluster_admin *admin, const struct migration_goal *goal)
 {
+    if (admin->is_dry_run)
+        return report_plan(admin, goal);
     struct migration_run *run = run_new(admin, goal, "moving slots");
     int rc = execute_plan(run);
     progress_clear(&admin->progress);
-    report_moved(run);
+    report_moved(run, admin->map->owners);
     free(run);
     for (uint32_t i = 0; rc == 0 && i < admin->map->shard_count; i++)
         cluster_push_map(admin, admin->map->shards[i].number);

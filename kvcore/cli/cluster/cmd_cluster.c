@@ -22,6 +22,8 @@ enum {
     WITH_TO = 16,
     WITH_KEY = 32,
     WITH_UNDO = 64,
+    WITH_BY = 128,
+    WITH_DRY_RUN = 256,
 };
 
 /* The parsed command line, without the verb. */
@@ -32,6 +34,7 @@ struct cluster_args {
     unsigned options; /* WITH_* */
     struct sentinel_list sentinels;
     const char *to;
+    bool by_memory;
     const char **keys; /* those given with --key */
     int key_count;
 };
@@ -267,9 +270,13 @@ static int verb_move(struct cluster_admin *admin, const struct cluster_args *cmd
 static int verb_rebalance(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
     int rc = open_cluster(admin);
-    if (rc == 0)
+    if (rc == 0 && !admin->is_dry_run)
         rc = cluster_repair(admin);
-    return rc < 0 ? rc : finish_growing(admin, cmdline);
+    if (rc < 0)
+        return rc;
+    if (cmdline->by_memory)
+        return cluster_rebalance_memory(admin);
+    return admin->is_dry_run ? rebalance_unless_empty(admin, cmdline) : finish_growing(admin, cmdline);
 }
 
 static int verb_spread(struct cluster_admin *admin, const struct cluster_args *cmdline)
@@ -398,7 +405,7 @@ static const struct verb {
     {"add", verb_add, 1, -1, WITH_QUIET | WITH_EMPTY | WITH_FORCE},
     {"remove", verb_remove, 1, 1, WITH_QUIET | WITH_FORCE},
     {"move", verb_move, 0, -1, WITH_QUIET | WITH_TO | WITH_KEY},
-    {"rebalance", verb_rebalance, 0, 0, WITH_QUIET},
+    {"rebalance", verb_rebalance, 0, 0, WITH_QUIET | WITH_BY | WITH_DRY_RUN},
     {"spread", verb_spread, 1, -1, WITH_QUIET | WITH_FORCE | WITH_UNDO},
     {"cancel", verb_cancel, 0, 1, WITH_QUIET},
     {"dissolve", verb_dissolve, 0, 0, WITH_QUIET},
@@ -413,7 +420,16 @@ static const struct option options[] = {{"quiet", no_argument, NULL, OPTION_FIRS
                                         {"to", required_argument, NULL, OPTION_FIRST + WITH_TO},
                                         {"key", required_argument, NULL, OPTION_FIRST + WITH_KEY},
                                         {"undo", no_argument, NULL, OPTION_FIRST + WITH_UNDO},
+                                        {"by", required_argument, NULL, OPTION_FIRST + WITH_BY},
+                                        {"dry-run", no_argument, NULL, OPTION_FIRST + WITH_DRY_RUN},
                                         ARGS_COMMON};
+
+static void parse_measure(struct cluster_args *cmdline, const char *measure)
+{
+    cmdline->by_memory = strcmp(measure, "memory") == 0;
+    if (!cmdline->by_memory && strcmp(measure, "slots") != 0)
+        args_fail(&cmdline->args, "--by takes slots or memory, not '%s'", measure);
+}
 
 static void parse_options(struct cluster_args *cmdline)
 {
@@ -422,6 +438,8 @@ static void parse_options(struct cluster_args *cmdline)
         cmdline->options |= with;
         if (with == WITH_SENTINELS)
             parse_sentinels(cmdline, optarg);
+        else if (with == WITH_BY)
+            parse_measure(cmdline, optarg);
         else if (with == WITH_TO)
             cmdline->to = optarg;
         else if (with == WITH_KEY)
@@ -494,6 +512,7 @@ int run_cluster(struct cli *cli, int argc, char **argv)
     const struct verb *verb = parse_verb(&cmdline);
     cluster_init(&admin, cli);
     admin.quiet = cmdline.options & WITH_QUIET;
+    admin.is_dry_run = cmdline.options & WITH_DRY_RUN;
     admin.force = cmdline.options & WITH_FORCE;
     int rc = verb->run(&admin, &cmdline);
     progress_clear(&admin.progress);
