@@ -209,7 +209,20 @@ static bool was_limit_raised(const json_t *member, const json_t *previous)
     return false;
 }
 
-static void check_memory(json_t *findings, const json_t *shard, const json_t *member)
+/* Returns a sentence that starts the remedy for a full shard if another one is at most half as full, or else "". */
+static const char *imbalance_hint(const json_t *status, const json_t *member)
+{
+    const json_t *shards = json_object_get(status, "shards");
+    double fill = row_number(member, "used_bytes") / row_number(member, "max_bytes");
+    for (size_t i = 0; row_is(status, "kind", "cluster") && i < json_array_size(shards); i++) {
+        const json_t *primary = row_find(json_object_get(json_array_get(shards, i), "members"), "role", "primary");
+        if (row_number(primary, "used_bytes") / row_number(primary, "max_bytes") <= fill / 2)
+            return "Other shards have room: `kv cluster check` names the cause, and the command that uses them. ";
+    }
+    return "";
+}
+
+static void check_memory(json_t *findings, const json_t *shard, const json_t *member, const char *hint)
 {
     const char *address = row_text(member, "address");
     struct title title = title_of(shard, member);
@@ -220,19 +233,19 @@ static void check_memory(json_t *findings, const json_t *shard, const json_t *me
     if (evictions > 0 && lookups >= LOOKUPS_MIN_PER_S && hit_percent < HIT_RATIO_LOW_PERCENT)
         add(findings, (struct finding){"warning", "cache-too-small", address, 0},
             "The cache on %s is too small: at its limit of %s it evicts %.*f keys/s, and only %.0f%% of reads hit.\n"
-            "Raise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
-            address, size_of(member, "max_bytes").text, evictions < 1 ? 2 : 0, evictions, hit_percent);
+            "%sRaise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
+            address, size_of(member, "max_bytes").text, evictions < 1 ? 2 : 0, evictions, hit_percent, hint);
     if (row_number(member, "rejected_per_s") > 0)
         add(findings, (struct finding){"danger", "store-full", address, 0},
-            "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.\nRaise the limit with `kv config "
-            "set maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
+            "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.\n"
+            "%sRaise the limit with `kv config set maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
             title.text, size_of(member, "used_bytes").text, size_of(member, "max_bytes").text,
-            row_text(member, "policy"), evicts ? "finds nothing to evict" : "evicts nothing");
+            row_text(member, "policy"), evicts ? "finds nothing to evict" : "evicts nothing", hint);
     else if (!evicts && isfinite(percent) && percent >= ALMOST_FULL_PERCENT && row_is(member, "role", "primary"))
         add(findings, (struct finding){"warning", "store-full", address, 0},
-            "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.\nRaise the limit with `kv config "
-            "set maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
-            title.text, percent, size_of(member, "used_bytes").text, size_of(member, "max_bytes").text);
+            "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.\n"
+            "%sRaise the limit with `kv config set maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
+            title.text, percent, size_of(member, "used_bytes").text, size_of(member, "max_bytes").text, hint);
 }
 
 static void check_disk(json_t *findings, const json_t *shard, const json_t *member)
@@ -339,7 +352,7 @@ void findings_add(json_t *status, const json_t *previous)
             check_reachability(findings, shard, member);
             check_disk(findings, shard, member);
             if (!was_limit_raised(member, previous))
-                check_memory(findings, shard, member);
+                check_memory(findings, shard, member, imbalance_hint(status, member));
             check_lag(findings, shard, member);
             add_idle_mounts(findings, mounts, member);
         }
