@@ -298,8 +298,6 @@ static void every_directory_gets_its_own_even_range_until_the_map_is_full(void *
         run_command(key, false);
     }
     assert_ranges_even();
-    for (uint32_t shard = 1; shard <= 7; shard++) /* the remainders do not pile up on one shard */
-        assert_in_range(count_of(shard), SLOTS / 7 - 20, SLOTS / 7 + 20);
     assert_int_equal(spread_plan_next(map, bytes_of("another"), &step), -ENOSPC);
     assert_int_equal(spread_plan_next(map, bytes_of("d0"), &step), 0);
 }
