@@ -36,6 +36,7 @@ several_keys() {
     is 4 kv del "$ONE" "$TWO" '{tag}a' '{tag}b'
 
     kv set "$ONE/sub/file" x
+    kv expire "$ONE" 1h # a directory that can expire stays on its shard
     exits 4 'kv export FROM DIR' kv mv "$ONE" "$TWO"
     exits 4 'kv ln -s' kv ln "$ONE/sub/file" "$TWO"
     kv ln -s "$ONE/sub" "$TWO"
