@@ -71,6 +71,9 @@ has_size() { [ "$(df_mib size "$2")" -eq "$1" ]; }
     for name in "${names[@]}"; do fill "$name" 100; done
     ln "$M/${names[0]}/k0" "$M/${names[15]}/link"
     wait_until warns_of "\`kv cluster rebalance --by memory\` moves"
+    on n1a config --node set maxmemory 7mb
+    [[ $(kv top --json -n 1 | jq -r '.findings[].remedy') == *"Other shards have room"* ]]
+    on n1a config --node set maxmemory 16mb
     map=$(cluster_status .map)
     [[ $(kv cluster rebalance --by memory --dry-run) == *"shard 3 would go"*"would move"* ]]
     [ "$(cluster_status .map)" -eq "$map" ]
