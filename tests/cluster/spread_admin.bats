@@ -282,6 +282,24 @@ PYTHON
     kv top --json -n 1 -i 100ms | is_json 'len(v["shards"]) == 3'
 }
 
+@test "load warns if a shard evicts, and its advice restores everything" {
+    is_long
+    start_quickly 2
+    fill cache 300 "$(printf 'x%.0s' {1..20000})"
+    kv dump -q "$T/dump"
+    kv rm -r cache
+    move_key cache 2
+    for node in n1a n2a; do
+        on $node config set maxmemory 5mb
+        on $node config set maxmemory-policy allkeys-lru
+    done
+    exits 0 'warning: a shard was full and evicted [0-9]+ files.*--merge' kv load "$T/dump"
+    kv cluster spread -q cache
+    kv load --merge "$T/dump" 2>"$T/err"
+    [ ! -s "$T/err" ]
+    kv du --json cache | is_json 'v["keys"] == 300'
+}
+
 @test "programs of the last release are found before they could fail" {
     is_long
     old=$("$BATS_TEST_DIRNAME/../released/programs" 8e19f6d 3>&-) || skip "$old"

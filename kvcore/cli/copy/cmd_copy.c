@@ -237,6 +237,35 @@ static int verify(struct cli *cli, const char *file, bool quiet, bool only_check
     return rc < 0 ? EXIT_FAILED : EXIT_OK;
 }
 
+/* Returns how many files all shards have evicted so far, or -1 if the store does not report that to this user.
+ * `map` may be NULL. */
+static int64_t count_evictions(struct cli *cli, const struct slot_map *map)
+{
+    const struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("keyspace")};
+    bool is_routed = map && cli->client && client_is_routed(cli->client);
+    int64_t count = 0;
+    for (uint32_t i = 0; count >= 0 && i < (is_routed ? map->shard_count : 1); i++) {
+        cli->shard = is_routed ? map->shards[i].number : 0;
+        const struct kv_reply *info = cli_call(cli, &request);
+        count = info->error ? -1 : count + (int64_t)kv_reply_number(info, "keyspace.evicted");
+    }
+    cli->shard = 0;
+    return count;
+}
+
+/* A full store with an eviction policy accepts every write, so the totals of a load do not show what was lost. */
+static void warn_of_evictions(struct cli *cli, const struct slot_map *map, int64_t before)
+{
+    int64_t evicted = before < 0 ? 0 : count_evictions(cli, map) - before;
+    if (evicted <= 0)
+        return;
+    fflush(stdout);
+    cli_error(cli, "warning: %s was full and evicted %" PRId64 " file%s, so parts of the dump may be missing; %s",
+              cli_in_cluster(cli) ? "a shard" : "the store", evicted, evicted == 1 ? "" : "s",
+              cli_in_cluster(cli) ? "follow the advice of `kv cluster check` or raise maxmemory, and load with --merge"
+                                  : "raise maxmemory, and load with --merge");
+}
+
 int run_load(struct cli *cli, int argc, char **argv)
 {
     struct args args;
@@ -268,9 +297,12 @@ int run_load(struct cli *cli, int argc, char **argv)
     struct slot_map *map;
     int exit_code = shards_fetch_map(cli, &map);
     if (exit_code == EXIT_OK) {
+        int64_t evictions = count_evictions(cli, map);
         struct item_source *source = source_archive_new(cli, file);
         exit_code =
             source ? copy_all(&copy, source, sink_store_new(cli, map, "", !has_keys, false), stdout) : EXIT_FAILED;
+        if (exit_code == EXIT_OK)
+            warn_of_evictions(cli, map, evictions);
     }
     slot_map_free(map);
     return exit_code;
