@@ -89,6 +89,9 @@ PYTHON
     exits 2 'the key' kv cluster spread dir/../x
     exits 2 'at most 1023 bytes' kv cluster spread "$(printf 'a/%.0s' {1..512})a"
     exits 4 'at most 64 spread directories' kv cluster spread "$(printf 'a/%.0s' {1..64})a"
+    exits 2 'without the path of a mount' kv cluster spread /mnt/dir
+    exits 1 "no directory 'mnt'.*without the path of a mount" kv cluster spread mnt/dir
+    exits 1 "there is no directory 'dri'" kv cluster spread --undo dri
     exits 0 "'dir' is not spread" kv cluster spread --undo dir
     stop_node n2a
     exits 3 'shard 2 has no primary|sentinels' kv --timeout 300ms cluster spread dir
@@ -187,7 +190,7 @@ PYTHON
     move_slots "$(range_of cache)" 1
     exits 0 "all its names are on shard 1.*\`kv cluster spread cache\`" kv cluster check
     move_key cache/k1 2
-    exits 0 "'cache' is spread unevenly: \`kv cluster spread cache\`" kv cluster check
+    exits 0 "'cache' is spread unevenly: \`kv cluster spread cache\`.*repeat that command" kv cluster check
     kv cluster spread -q cache
     kv mkdir 'a b'
     kv cluster spread -q 'a b'

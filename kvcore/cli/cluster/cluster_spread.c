@@ -78,7 +78,8 @@ static int change_map(struct spread_run *run)
 static int explain_pin_error(struct cluster_admin *admin, struct bytes key, int rc)
 {
     if (rc == -ENOENT)
-        return cluster_fail(admin, rc, "there is no directory '%.*s'; create it first, with `kv mkdir -p`",
+        return cluster_fail(admin, rc,
+                            "there is no directory '%.*s'; " SPREAD_KEY_ADVICE ", or create it with `kv mkdir -p`",
                             (int)key.len, key.data);
     if (rc == -ENOTDIR || rc == KV_DETOUR || rc == -ELOOP)
         return cluster_fail(admin, rc, "'%.*s' is a file or a symlink; name a directory, by a key without symlinks",
@@ -267,6 +268,16 @@ static int check_room(struct cluster_admin *admin, const struct spread_step *ste
                         progress_size(target.used_bytes).text, progress_size(target.max_bytes).text);
 }
 
+/* Explains why there is nothing to undo. A mistyped key fails, because the intended directory would stay spread. */
+static int report_not_spread(struct cluster_admin *admin, const char *key)
+{
+    struct kv_attr attr;
+    if (cli_stat(admin->cli, key, 0, &attr) == -ENOENT)
+        return cluster_fail(admin, -ENOENT, "there is no directory '%s'; " SPREAD_KEY_ADVICE, key);
+    cluster_report(admin, "'%s' is not spread", key);
+    return 0;
+}
+
 int cluster_unspread(struct cluster_admin *admin, const char *key)
 {
     struct spread_run run = {.admin = admin, .key = key, .deadline_ms = cluster_deadline(admin)};
@@ -286,9 +297,12 @@ int cluster_unspread(struct cluster_admin *admin, const char *key)
                             admin->last_error, key);
     if (rc < 0)
         return rc;
-    cluster_report(admin, "'%s' is %s spread%s", key, was_spread ? "no longer" : "not",
-                   range_length(admin->map, bytes_of(key))
-                       ? "; while a directory below it is, it cannot be renamed or removed"
-                       : "");
+    if (!was_spread && !range_length(admin->map, bytes_of(key)))
+        return report_not_spread(admin, key);
+    cluster_report(
+        admin, "'%s' is %s spread%s", key, was_spread ? "no longer" : "not",
+        range_length(admin->map, bytes_of(key))
+            ? "; while a directory below it is, it cannot be renamed or removed: `kv cluster status` lists those"
+            : "");
     return 0;
 }

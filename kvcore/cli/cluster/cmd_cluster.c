@@ -93,7 +93,7 @@ static void parse_directory(const struct args *args, char *operand)
     if (!operand[strspn(operand, "/")] || strcmp(operand, ".") == 0)
         args_fail(args, "the root is always spread over all shards; name a directory below it");
     if (key_check(key, &reason) < 0)
-        args_fail(args, "the key '%s' %s", operand, reason);
+        args_fail(args, "the key '%s' %s; " SPREAD_KEY_ADVICE, operand, reason);
     if (key.len > SPREAD_KEY_BYTES_MAX)
         args_fail(args, "the key of a spread directory has at most %d bytes", SPREAD_KEY_BYTES_MAX);
     operand[key.len] = '\0';
