@@ -28,7 +28,7 @@ import joblib
 from joblib._store_backends import FileSystemStoreBackend
 
 import registry
-from topology import BIN, PASSWORD, connect
+from topology import BIN, CACHE, PASSWORD, connect
 
 ZIPF_EXPONENT = 0.9
 COMMAND_TIMEOUT_S = 120
@@ -44,7 +44,7 @@ class Settings(NamedTuple):
     seed: int
     data_bytes: int  # total size of this program's entries
     pace: float  # a factor on STEPS_PER_S
-    mount: str
+    cache: str  # the path of CACHE on this host
     scratch: str  # a local directory, shared by the hosts
     store: str
     proxy: str
@@ -60,7 +60,8 @@ def payload(label, entry, mean_bytes):
 class Program:
     ENTRY_BYTES = 0  # mean size
     STEPS_PER_S = 0.0
-    DIRECTORIES = ()  # the program's top-level directories, whose slots are migrated
+    DIRECTORIES = ()  # the program's directories in CACHE, whose slots are migrated
+    SPREAD = ()  # those of them that are spread too
 
     def __init__(self, settings):
         self.settings, self.errors = settings, []
@@ -131,7 +132,7 @@ class Joblib(Program):
     """joblib.Memory makes a directory with two files for each entry."""
 
     ENTRY_BYTES, STEPS_PER_S = 8 << 10, 100
-    DIRECTORIES = tuple(f"joblib-{number}" for number in range(4))
+    DIRECTORIES = tuple(f"joblib-{number}" for number in range(24))
     computed = 0
 
     def __init__(self, settings):
@@ -140,7 +141,7 @@ class Joblib(Program):
         warnings.filterwarnings("ignore", "Persisting input arguments took")  # during a failover
         ReportingBackend.errors = self.errors
         joblib.register_store_backend("reporting", ReportingBackend)
-        self.functions = [joblib.Memory(f"{settings.mount}/{name}", backend="reporting", verbose=0).cache(compute)
+        self.functions = [joblib.Memory(f"{settings.cache}/{name}", backend="reporting", verbose=0).cache(compute)
                           for name in self.DIRECTORIES]
 
     def step(self):
@@ -157,7 +158,7 @@ class Ccache(Program):
     """Each source file defines one array, which the object file must contain."""
 
     ENTRY_BYTES, STEPS_PER_S = 64 << 10, 5
-    DIRECTORIES = ("ccache",)
+    DIRECTORIES = SPREAD = ("ccache",)
     RESULTS = {"direct_cache_hit": True, "preprocessed_cache_hit": True, "cache_miss": False}
 
     def __init__(self, settings):
@@ -176,7 +177,7 @@ class Ccache(Program):
         log.write_text("")
         counters.write_text("")
         done = self.run("ccache", "gcc", "-c", f"{self.sources}/{entry}.c", "-o", output.name,
-                        CCACHE_DIR=f"{self.settings.mount}/ccache", CCACHE_LOGFILE=str(log), CCACHE_STATSLOG=str(counters))
+                        CCACHE_DIR=f"{self.settings.cache}/ccache", CCACHE_LOGFILE=str(log), CCACHE_STATSLOG=str(counters))
         logged = [line.partition("] ")[2] for line in log.read_text(errors="replace").splitlines()]
         self.errors += [line for line in logged if IO_ERRORS.search(line)]
         results = [self.RESULTS[name] for name in counters.read_text().split() if name in self.RESULTS]
@@ -208,7 +209,7 @@ class Npm(Program):
         locked = {f"node_modules/soak-{number}": registry.lock_entry(self.settings.registry, number) for number in numbers}
         (self.home / "package.json").write_text(json.dumps(manifest))
         (self.home / "package-lock.json").write_text(json.dumps({"lockfileVersion": 3, "packages": {"": manifest, **locked}}))
-        done = self.run("npm", "ci", f"--cache={self.settings.mount}/npm",
+        done = self.run("npm", "ci", f"--cache={self.settings.cache}/npm",
                         f"--registry={self.settings.registry}", f"--globalconfig={self.home}/npmrc", "--no-audit", "--no-fund",
                         "--no-update-notifier", "--ignore-scripts", "--loglevel=verbose")
         lines = done.stderr.decode().splitlines()
@@ -227,7 +228,7 @@ class Npm(Program):
 
 
 class Keys(Program):
-    """Each key has a top-level directory of its own, so keys spread over all slots. One in four has a time to live.
+    """Each key has a directory of its own, so keys spread over all slots of CACHE. One in four has a time to live.
 
     Host 0 runs `kv` for each request. Host 1 keeps a connection to kvproxy, and sometimes writes ten keys with one mset.
     """
@@ -244,7 +245,7 @@ class Keys(Program):
 
     def step(self):
         entry = self.choose_entry()
-        key, value = f"user:{entry}/profile", payload("keys", entry, self.ENTRY_BYTES)
+        key, value = f"{CACHE}/user:{entry}/profile", payload("keys", entry, self.ENTRY_BYTES)
         found = self.request("get", key) if self.proxy else self.kv("get", key)
         has_ttl = entry % 4 == 3
         if found is not None:
@@ -252,7 +253,8 @@ class Keys(Program):
         elif not self.proxy:
             self.kv("set", *["--ttl", f"{self.TTL_S}s"] * has_ttl, key, stdin=value)
         elif entry % 16 == 0:
-            extras = [item for number in range(1, self.MSET_KEYS) for item in (f"user:{entry}/flags/{number}", b"1")]
+            extras = [item for number in range(1, self.MSET_KEYS)
+                      for item in (f"{CACHE}/user:{entry}/flags/{number}", b"1")]
             self.request("mset", key, value, *extras)
         else:
             self.request("set", key, value, *[{"ttl": self.TTL_S * 1000}] * has_ttl)

@@ -1,9 +1,11 @@
 """make soak: real programs use a full cache from two mounts, during snapshots, failovers and slot migrations.
 
-The store is one fifth the size of the programs' data, with allkeys-lru and default settings otherwise. The run fails if
+All data is in one spread directory. The store is one fifth the size of the data, with allkeys-lru and default settings
+otherwise. The run fails if
   - an error or wrong contents reach a program (programs.py),
   - a snapshot, failover or migration fails, or a daemon exits (topology.py),
   - the resident memory, disk use or descriptors of a daemon do not level off (growth.py),
+  - the directory does not hold about as much as all shards together in the last third,
   - nothing was evicted, an event never ran, or a program had no hit in the last third.
 """
 import argparse
@@ -26,10 +28,11 @@ from pathlib import Path
 from growth import measure_growth
 from programs import COMMAND_TIMEOUT_S, PROGRAMS, Settings
 from registry import start_registry
-from topology import CacheCluster, Events
+from topology import CACHE, SHARDS, CacheCluster, Events
 
 MIB = 1 << 20
 DATA_PER_STORE_BYTE = 5
+FULL_SHARE = 0.8  # of the shards' limits that the cache must reach; a migration leaves its source partly empty
 SAMPLE_S = 0.5
 ROWS = 30
 PRINTED_CHARACTERS = 400  # of an error message; the log has all of it
@@ -114,8 +117,9 @@ def start_workers(options, cluster, results, cleanup):
     data_bytes = options.store_mib * MIB * DATA_PER_STORE_BYTE // len(options.programs)
     workers = []
     for program, (host, mount) in itertools.product(options.programs, enumerate(cluster.mounts)):
-        workers.append(Worker(Settings(program, host, options.seed, data_bytes, options.pace, mount.path, cluster.workdir,
-                                       cluster.direct(), cluster.proxy_address, registry), results))
+        workers.append(Worker(Settings(program, host, options.seed, data_bytes, options.pace,
+                                       f"{mount.path}/{CACHE}", cluster.workdir, cluster.direct(),
+                                       cluster.proxy_address, registry), results))
         cleanup.callback(workers[-1].kill)
         workers[-1].has_stepped.wait(COMMAND_TIMEOUT_S)
     return workers
@@ -149,6 +153,7 @@ class Monitor:
         self.options, self.cluster, self.results = options, cluster, results
         self.series = collections.defaultdict(list)  # by (daemon, resource)
         self.has_evicted, self.counts_at_row, self.counts_at_last_third = False, collections.Counter(), None
+        self.cache_peak_bytes = 0  # in the last third
 
     def run(self):
         print("Hit ratio and slowest step of each interval. Store: of the primaries. Memory, disk, descriptors: of all daemons.")
@@ -173,6 +178,8 @@ class Monitor:
     def print_row(self, at_s, values):
         infos, counts = self.cluster.primary_infos(), self.results.copy_counts()
         self.has_evicted |= any(info["keyspace"]["evicted"] for info in infos)
+        if self.counts_at_last_third is not None:
+            self.cache_peak_bytes = max(self.cache_peak_bytes, self.cluster.cache_bytes())
         with self.results.lock:
             errors, slowest_s, self.results.slowest_s = sum(self.results.failures.values()), self.results.slowest_s, 0.0
         totals = collections.Counter()
@@ -208,6 +215,12 @@ class Monitor:
         for daemon, message in growing:
             self.results.fail(daemon, message)
 
+    def check_capacity(self):
+        factor = self.cache_peak_bytes / self.cluster.shard_bytes
+        print(f"{CACHE}/ held {self.cache_peak_bytes / MIB:.1f} MiB, {factor:.2f} times the limit of one shard")
+        if factor < FULL_SHARE * SHARDS:
+            self.results.fail("store", f"{CACHE}/ does not fill all {SHARDS} shards")
+
     def check_coverage(self):
         if not self.has_evicted:
             self.results.fail("store", "nothing was evicted: the run is too short for a store of this size")
@@ -226,7 +239,9 @@ class Monitor:
 
 
 def soak(options, results):
-    with CacheCluster(options.store_mib * MIB, "keys" in options.programs) as cluster, contextlib.ExitStack() as cleanup:
+    nested_dirs = [name for program in options.programs for name in PROGRAMS[program].SPREAD]
+    with CacheCluster(options.store_mib * MIB, "keys" in options.programs, nested_dirs) as cluster, \
+            contextlib.ExitStack() as cleanup:
         monitor, stopping = Monitor(options, cluster, results), threading.Event()
         cleanup.callback(shutil.copy, cluster.log.name, options.logs / "daemons.log")
         cleanup.callback(monitor.save_samples, options.logs / "samples.csv")
@@ -248,6 +263,7 @@ def soak(options, results):
         if (checked := cluster.kv("cluster", "check")).returncode:
             results.fail("kv cluster check", checked.stdout)
         monitor.check_growth()
+        monitor.check_capacity()
         monitor.check_coverage()
 
 
@@ -255,7 +271,7 @@ def parse_options():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=FULL_RUN_S, help="duration (%(default)s)")
     parser.add_argument("--programs", nargs="+", choices=PROGRAMS, default=list(PROGRAMS), help="(all)")
-    parser.add_argument("--store-mib", type=int, default=32, help="maxmemory of both shards together (32)")
+    parser.add_argument("--store-mib", type=int, default=48, help="maxmemory of all shards together (48)")
     parser.add_argument("--pace", type=float, default=1, help="a factor on the programs' request rates (1)")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the reads and the moves")
     parser.add_argument("--logs", type=Path, required=True, help="directory for events.log, daemons.log and samples.csv")

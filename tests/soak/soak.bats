@@ -9,9 +9,9 @@ python() { /usr/bin/python3 -B "$KV_TOP/tests/soak/$1" "${@:2}"; }
     python test_growth.py
 }
 
-@test "joblib gets no error from a full cache during snapshots, failovers and slot migrations" {
+@test "joblib gets no error from a full, spread cache during snapshots, failovers and slot migrations" {
     local missing
     missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
-    python run.py --seconds 60 --programs joblib --store-mib 4 --pace 0.4 --logs "$T/logs" \
+    python run.py --seconds 60 --programs joblib --store-mib 6 --pace 0.4 --logs "$T/logs" \
         ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} || { tail -n 60 "$T/logs/events.log" "$T/logs/daemons.log" && return 1; }
 }

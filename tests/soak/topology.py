@@ -1,10 +1,11 @@
-"""The cluster under the soak test: two shards with a replica each, two mounts, and the events that disturb them.
+"""The cluster under the soak test: three shards with a replica each, two mounts, and the events that disturb them.
 
 The nodes of shard 1 are never restarted, since a restart would hide a leak; they fail over by switchover and by SIGSTOP. The
 nodes of shard 2 are killed and replaced.
 """
 import contextlib
 import itertools
+import json
 import os
 import random
 import shutil
@@ -19,11 +20,13 @@ from harness import BIN, PASSWORD, wait_until
 from shards import ClusterHarness
 from raw_client import RawClient
 
-__all__ = ["BIN", "PASSWORD", "CacheCluster", "Events", "connect"]
+__all__ = ["BIN", "CACHE", "PASSWORD", "SHARDS", "CacheCluster", "Events", "connect"]
 
-SHARDS, MOUNTS = 2, 2
+SHARDS, MOUNTS = 3, 2
+CACHE = "cache"  # the spread directory that has all data
 DEFAULT_LEASE_S = 10
-SLOTS, RANGE_SLOTS = 16384, 1024
+UNUSED_BYTES = 4096
+MOVED_SLOTS = 16  # of the 256 that CACHE has
 INFO_TIMEOUT_S = 0.5
 
 
@@ -34,9 +37,10 @@ def connect(address, timeout_s):
 
 
 class CacheCluster(ClusterHarness):
-    def __init__(self, store_bytes, with_proxy):
+    def __init__(self, store_bytes, with_proxy, nested_dirs):
         super().__init__(types.SimpleNamespace(mounts=MOUNTS, lease=DEFAULT_LEASE_S, replicas=1, shards=SHARDS, proxy=False))
         self.shard_bytes, self.with_proxy = store_bytes // SHARDS, with_proxy
+        self.spread_dirs = [CACHE, *(f"{CACHE}/{name}" for name in nested_dirs)]
         self.node_options = ["--maxmemory", str(self.shard_bytes), "--maxmemory-policy", "allkeys-lru"]
 
     def users_option(self):
@@ -45,10 +49,20 @@ class CacheCluster(ClusterHarness):
 
     def start_nodes(self):
         super().start_nodes()
+        self.kv_checked("mkdir", *self.spread_dirs)
+        self.kv_checked("cluster", "spread", *self.spread_dirs)
+        self.fill()
         if self.with_proxy:
             node_options, self.node_options = self.node_options, []
             self.start_proxy()
             self.node_options = node_options
+
+    def fill(self):
+        """Fills the cache with keys that no program reads, so that it is full however slowly the programs write."""
+        path = Path(self.workdir, "unused")
+        count = SHARDS * self.shard_bytes * 5 // 4 // UNUSED_BYTES
+        path.write_text("".join(f"unused:{number}\t{'x' * UNUSED_BYTES}\n" for number in range(count)), encoding="ascii")
+        self.kv_checked("import", "--lines", str(path), CACHE)
 
     def address_for(self, namespace):
         """Only key-value clients use the proxy."""
@@ -89,6 +103,11 @@ class CacheCluster(ClusterHarness):
                         infos[number] = info
         return list(infos.values())
 
+    def cache_bytes(self):
+        """Returns the memory that the keys in CACHE use, or 0 if a shard is failing over."""
+        done = self.kv("--json", "--timeout", "2s", "du", CACHE)
+        return 0 if done.returncode else json.loads(done.stdout[done.stdout.index("{"):])["bytes"]
+
     def exited_daemons(self):
         processes = self.processes() + [mount.process for mount in self.mounts]
         return [f"{os.path.basename(each.args[0])} exited with status {each.returncode}" for each in processes
@@ -106,7 +125,7 @@ def disk_bytes(directory):
 
 class Move(NamedTuple):
     name: str
-    slots: str
+    slots: list
     source: int
     target: int
 
@@ -118,25 +137,21 @@ def other_shard(shard):
 class Events:
     """Each event returns a description once the cluster is healthy again, or raises SystemExit.
 
-    The programs' directories start evenly spread, and every move is reversed within its cycle. So each shard has the same
-    load in each third of a run, and its memory and disk use are comparable.
+    Every move is reversed within its cycle. So each shard has the same load in each third of a run, and its memory and
+    disk use are comparable.
     """
 
     def __init__(self, cluster, directories, seed):
         self.cluster, self.random, self.faults = cluster, random.Random(f"{seed} events"), Faults(cluster, (), seed)
         self.cycle = (self.snapshot, self.move_directory, self.switch_over, self.move_back, self.kill_primary,
-                      self.snapshot, self.move_range, self.pause_primary, self.move_back, self.replace_replica)
-        self.range_starts = set(range(0, SLOTS, RANGE_SLOTS))  # of the ranges that contain none of the directories
+                      self.snapshot, self.move_slots, self.pause_primary, self.move_back, self.replace_replica)
         self.last_move = None
-        moves = []
-        for number, name in enumerate(directories):
-            _, slot, _, shard, *_ = cluster.kv_checked("cluster", "locate", name).split()
-            owner = 1 + number % SHARDS
-            if int(shard) != owner:
-                self.move(Move(name, slot, int(shard), owner))
-            moves.append(Move(name, slot, owner, other_shard(owner)))
-            self.range_starts.discard(int(slot) // RANGE_SLOTS * RANGE_SLOTS)
-        self.directory_moves = itertools.cycle(self.random.sample(moves, len(moves)))
+        self.directories = itertools.cycle(self.random.sample(directories, len(directories)))
+
+    def locate(self, names):
+        """Returns the slot and the shard of each of these names in CACHE."""
+        rows = json.loads(self.cluster.kv_checked("--json", "cluster", "locate", *(f"{CACHE}/{name}" for name in names)))
+        return [(str(row["slot"]), row["shard"]) for row in rows]
 
     def select_shard(self, number):
         self.cluster.nodes = self.cluster.shards[number - 1]
@@ -153,16 +168,18 @@ class Events:
 
     def move(self, move):
         self.last_move = move
-        self.cluster.kv_checked("cluster", "move", "--to", str(move.target), move.slots)
+        self.cluster.kv_checked("cluster", "move", "--to", str(move.target), *move.slots)
         return f"move of {move.name} to shard {move.target}"
 
     def move_directory(self):
-        return self.move(next(self.directory_moves))
+        name = next(self.directories)
+        (slot, source), = self.locate([name])
+        return self.move(Move(name, [slot], source, other_shard(source)))
 
-    def move_range(self):
-        first = self.random.choice(sorted(self.range_starts))
-        slots, source = f"{first}-{first + RANGE_SLOTS - 1}", 1 + first * SHARDS // SLOTS
-        return self.move(Move(f"slots {slots}", slots, source, other_shard(source)))
+    def move_slots(self):
+        source = self.random.randint(1, SHARDS)
+        owned = sorted({slot for slot, shard in self.locate(range(256)) if shard == source})
+        return self.move(Move(f"{MOVED_SLOTS} slots", self.random.sample(owned, MOVED_SLOTS), source, other_shard(source)))
 
     def move_back(self):
         return self.move(self.last_move._replace(source=self.last_move.target, target=self.last_move.source))
@@ -184,7 +201,7 @@ class Events:
         return "failover of shard 2 after SIGKILL"
 
     def replace_replica(self):
-        """An empty node joins the full shard by a full sync. It replaces the one node that runs no sentinel."""
+        """An empty node joins the full shard by a full sync. It replaces a node that runs no sentinel."""
         self.select_shard(2)
         primary, replica = self.cluster.nodes
         if self.cluster.primary() is replica:
