@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# kill -9 of a shard's primary, a sentinel or the command itself at a step of `kv cluster spread`, while a client writes.
-# The test chooses steps at random. KV_SPREAD_STEPS="$(seq 14)" tries each kind of step with each victim.
+# kill -9 of a shard's primary, a sentinel or the command itself at a step of `kv cluster spread`, while a client
+# writes. The test chooses steps at random. KV_SPREAD_STEPS="$(seq 14)" tries each kind of step with each victim.
 
 load ../lib/common
 load ../lib/expect

@@ -2,9 +2,9 @@
 
     stop_at_step.py NUMBER COMMAND...
 
-A step is a request that changes something: a pin, a compare-and-swap of the slot map, or a map given to a shard. At step
-NUMBER, counted from 1, the script prints the command's pid and the request, and holds the command until the script
-receives SIGUSR1. The script prints nothing if the command has fewer steps, and exits as the command does.
+A step is a request that changes something: a pin, a compare-and-swap of the slot map, or a map given to a shard. At
+step NUMBER, counted from 1, the script prints the command's pid and the request, and holds the command until the
+script receives SIGUSR1. The script prints nothing if the command has fewer steps, and exits as the command does.
 """
 import contextlib
 import os
@@ -25,8 +25,8 @@ def step_of(line):
 
 def main():
     left, (reader, writer) = int(sys.argv[1]), os.pipe()
-    tracer = subprocess.Popen(["strace", "-o", f"/dev/fd/{writer}", "-e", "trace=write", "-e", "inject=write:signal=STOP",
-                               *sys.argv[2:]], pass_fds=[writer], stdout=sys.stderr)
+    tracer = subprocess.Popen(["strace", "-o", f"/dev/fd/{writer}", "-e", "trace=write",
+                               "-e", "inject=write:signal=STOP", *sys.argv[2:]], pass_fds=[writer], stdout=sys.stderr)
     os.close(writer)
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
     step = pid = None

@@ -1,7 +1,7 @@
 """Checks that the mtime of a round's directory advances with every change of its entries.
 
-A kernel reuses a cached listing while the mtime is unchanged, and the mtime of a spread directory is merged from several
-shards. The check compares mtimes only with each other, and relies on all nodes having the same clock.
+A kernel reuses a cached listing while the mtime is unchanged, and the mtime of a spread directory is merged from
+several shards. The check compares mtimes only with each other, and relies on all nodes having the same clock.
 """
 import bisect
 import itertools

@@ -208,7 +208,8 @@ def main():
                 longest[where] = max(longest.get(where, 0), call.end - call.start)
         if options.shards:
             harness.check()
-            print(f"{harness.summary()}; between shards {across[None]} renames were done, and {across['EXDEV']} refused")
+            print(f"{harness.summary()}; between shards {across[None]} renames were done, "
+                  f"and {across['EXDEV']} refused")
     print(f"{count} calls are all explained, in {done} rounds; the longest took " +
           ", ".join(f"{took / 1e6:.0f} ms ({where})" for where, took in sorted(longest.items())))
     if undecided:

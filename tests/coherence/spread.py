@@ -5,9 +5,9 @@
     top1/mid/r7    below two of them
     top1/r7-       no directory: the names are r7-a, r7-b, ... in top1, of which a user sees only a part
 
-Most rounds start in a directory that is already spread. The fault `spread` spreads it or one of its ancestors, or undoes
-that, while the workers run. Each round also has the directory VIA, with a symlink to each of the round's names and one
-to their parent, so that a path may lead from one shard to another without passing the root.
+Most rounds start in a directory that is already spread. The fault `spread` spreads it or one of its ancestors, or
+undoes that, while the workers run. Each round also has the directory VIA, with a symlink to each of the round's names
+and one to their parent, so that a path may lead from one shard to another without passing the root.
 """
 import collections
 import os

@@ -177,7 +177,8 @@ class Ccache(Program):
         log.write_text("")
         counters.write_text("")
         done = self.run("ccache", "gcc", "-c", f"{self.sources}/{entry}.c", "-o", output.name,
-                        CCACHE_DIR=f"{self.settings.cache}/ccache", CCACHE_LOGFILE=str(log), CCACHE_STATSLOG=str(counters))
+                        CCACHE_DIR=f"{self.settings.cache}/ccache", CCACHE_LOGFILE=str(log),
+                        CCACHE_STATSLOG=str(counters))
         logged = [line.partition("] ")[2] for line in log.read_text(errors="replace").splitlines()]
         self.errors += [line for line in logged if IO_ERRORS.search(line)]
         results = [self.RESULTS[name] for name in counters.read_text().split() if name in self.RESULTS]

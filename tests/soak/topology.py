@@ -61,7 +61,8 @@ class CacheCluster(ClusterHarness):
         """Fills the cache with keys that no program reads, so that it is full however slowly the programs write."""
         path = Path(self.workdir, "unused")
         count = SHARDS * self.shard_bytes * 5 // 4 // UNUSED_BYTES
-        path.write_text("".join(f"unused:{number}\t{'x' * UNUSED_BYTES}\n" for number in range(count)), encoding="ascii")
+        lines = (f"unused:{number}\t{'x' * UNUSED_BYTES}\n" for number in range(count))
+        path.write_text("".join(lines), encoding="ascii")
         self.kv_checked("import", "--lines", str(path), CACHE)
 
     def address_for(self, namespace):
@@ -150,7 +151,8 @@ class Events:
 
     def locate(self, names):
         """Returns the slot and the shard of each of these names in CACHE."""
-        rows = json.loads(self.cluster.kv_checked("--json", "cluster", "locate", *(f"{CACHE}/{name}" for name in names)))
+        keys = (f"{CACHE}/{name}" for name in names)
+        rows = json.loads(self.cluster.kv_checked("--json", "cluster", "locate", *keys))
         return [(str(row["slot"]), row["shard"]) for row in rows]
 
     def select_shard(self, number):
@@ -179,7 +181,8 @@ class Events:
     def move_slots(self):
         source = self.random.randint(1, SHARDS)
         owned = sorted({slot for slot, shard in self.locate(range(256)) if shard == source})
-        return self.move(Move(f"{MOVED_SLOTS} slots", self.random.sample(owned, MOVED_SLOTS), source, other_shard(source)))
+        slots = self.random.sample(owned, MOVED_SLOTS)
+        return self.move(Move(f"{MOVED_SLOTS} slots", slots, source, other_shard(source)))
 
     def move_back(self):
         return self.move(self.last_move._replace(source=self.last_move.target, target=self.last_move.source))

@@ -35,7 +35,8 @@ ccache_compile() {
 
 # cargo creates its target directory under a temporary name, and renames it.
 cargo_build() {
-    [ "$1" != 1 ] || printf '[package]\nname = "step"\nversion = "1.0.0"\n[[bin]]\nname = "step"\npath = "main.rs"\n' >Cargo.toml
+    [ "$1" != 1 ] ||
+        printf '[package]\nname = "step"\nversion = "1.0.0"\n[[bin]]\nname = "step"\npath = "main.rs"\n' >Cargo.toml
     echo "fn main() { print!(\"$1\") }" >main.rs
     [ "$(CARGO_HOME=$T/cargo cargo run --quiet --offline --target-dir "target-$1")" = "$1" ]
     rm -rf "target-$(($1 - 1))"
