@@ -303,6 +303,16 @@ PYTHON
     kv du --json cache | is_json 'v["keys"] == 300'
 }
 
+@test "du counts a spread directory once while all its names are on one shard" {
+    is_long
+    start_quickly 2
+    fill app/cache 30
+    kv cluster spread -q app/cache
+    move_slots "$(range_of app/cache)" 1
+    kv du --json app/cache | is_json 'v["keys"] == 30'
+    kv du --json app | is_json 'v["keys"] == 30'
+}
+
 @test "programs of the last release are found before they could fail" {
     is_long
     old=$("$BATS_TEST_DIRNAME/../released/programs" 8e19f6d 3>&-) || skip "$old"

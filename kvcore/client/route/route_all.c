@@ -135,7 +135,7 @@ static void send_sync_of_dir(struct route *route, const struct merged_dir *dir)
     route_await_subrequests(route, on_copy_replied, 0);
 }
 
-/* The cursor of `du` is valid for one shard, so the client walks a divided directory once for each. */
+/* The cursor of `du` is valid for one shard, so the client walks a spread directory once for each. */
 static void send_du_of_dir(struct route *route, const struct merged_dir *dir)
 {
     static const struct kv_field nothing[] = {
@@ -202,9 +202,11 @@ bool all_begin(struct route *route)
         send_to_all(route);
         return true;
     case KV_OP_DU:
-        if ((dir = route_dir_by_ref(router, &route->request.inode)))
-            send_du_of_dir(route, dir);
-        return dir;
+        dir = route_dir_of_entry(router, ref_spread_dir(&router->map->spreads, &route->request.inode));
+        if (!dir || !(dir->is_divided || route->request.options & KV_OPT_SHARD))
+            return false;
+        send_du_of_dir(route, dir);
+        return true;
     case KV_OP_KILL:
         route_fail(route, -ENOTSUP,
                    "kill: session numbers are per shard; send the request to the node that has this session");

@@ -28,24 +28,27 @@ enum {
 
 /* --- the table of directories --- */
 
-static struct merged_dir *dir_of_entry(struct router *router, const struct spread_dir *entry)
+struct merged_dir *route_dir_of_entry(struct router *router, const struct spread_dir *entry)
 {
-    if (!entry)
-        return NULL;
-    struct merged_dir *dir = &router->dirs[entry == &spread_root ? 0 : entry - router->map->spreads.dirs + 1];
-    return dir->is_divided ? dir : NULL;
+    return entry ? &router->dirs[entry == &spread_root ? 0 : entry - router->map->spreads.dirs + 1] : NULL;
+}
+
+static struct merged_dir *divided_dir(struct router *router, const struct spread_dir *entry)
+{
+    struct merged_dir *dir = route_dir_of_entry(router, entry);
+    return dir && dir->is_divided ? dir : NULL;
 }
 
 struct merged_dir *route_dir_by_id(struct router *router, uint64_t id)
 {
     if (id == ROOT_ID)
         return &router->dirs[0];
-    return router->map ? dir_of_entry(router, spread_by_id(&router->map->spreads, id)) : NULL;
+    return router->map ? divided_dir(router, spread_by_id(&router->map->spreads, id)) : NULL;
 }
 
 struct merged_dir *route_dir_by_ref(struct router *router, const struct kv_ref *ref)
 {
-    return dir_of_entry(router, ref_spread_dir(&router->map->spreads, ref));
+    return divided_dir(router, ref_spread_dir(&router->map->spreads, ref));
 }
 
 static void invalidate_part(struct router *router, struct dir_part *part)

@@ -296,10 +296,12 @@ void locate_start(struct route *route);
 /* --- route_dir.c --- */
 
 bool route_dir_begin(struct route *route);
-/* Return the directory if it is divided, and otherwise NULL. The result is valid until the map changes. dir_by_ref
- * requires a map. */
+/* Return the directory if it is divided, and otherwise NULL. The result is valid until the map changes.
+ * route_dir_by_ref requires a map. */
 struct merged_dir *route_dir_by_id(struct router *router, uint64_t id);
 struct merged_dir *route_dir_by_ref(struct router *router, const struct kv_ref *ref);
+/* Returns the directory for an entry of the map, whether or not it is divided. Returns NULL if `entry` is NULL. */
+struct merged_dir *route_dir_of_entry(struct router *router, const struct spread_dir *entry);
 
 static inline struct dir_part *dir_part_at(const struct merged_dir *dir, const struct router_shard *shard)
 {
