@@ -382,6 +382,8 @@ static void finish_write(struct route *parent)
     struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     struct kv_reply reply = {.kind = kv_op_info(parent->request.op)->reply,
                              .has_post_op = kv_op_has_post_op(parent->request.op, parent->request.options)};
+    if (dir && parent->request.op == KV_OP_SETATTR && parent->request.options & KV_OPT_MTIME)
+        dir->mtime.newest_ns = INT64_MIN; /* adds no nanosecond, even if the caller has set the previous mtime */
     if (reply.kind == KV_REPLY_ATTR && !(dir && merge_parts(parent->router, dir, false, &reply.attr))) {
         reply.attr = TAILQ_FIRST(&parent->subrequests)->result.reply.attr;
         reply.attr.leased = reply.attr.no_xattrs = false;

@@ -61,6 +61,9 @@ child_of() { key_of "$2" "$1/c"; }
     on p mset --split "${keys[0]}" 1 "${keys[1]}" 2 "${keys[2]}" 3
     is $'3\nold\n1\n2' kv mget "${keys[2]}" a/b/old/f "${keys[0]}" "${keys[1]}"
     is 3 kv del "${keys[@]}"
+    touch -r "$M/a/b" "$T/times"
+    touch -r "$T/times" "$M/a/b"
+    is "$(stat -c %y "$T/times")" stat -c %y "$M/a/b"
 
     kv set "${keys[1]}/f" far
     kv mkdir "${keys[0]}"
