@@ -313,6 +313,27 @@ PYTHON
     kv du --json app | is_json 'v["keys"] == 30'
 }
 
+@test "import follows a symlink to a spread directory, and leaves no temporary file" {
+    is_long
+    start_quickly 2
+    kv mkdir -p app/cache
+    kv ln -s app link
+    kv ln -s cache app/current
+    kv cluster spread -q app/cache
+    fill app/current 300
+    has_all app/cache 300
+    name=$(basename "$(key_of 2 app/cache/large)")
+    mkdir "$T/tree"
+    random_file "$T/tree/$name" 3000000
+    kv import -q "$T/tree" link/cache
+    kv get "app/cache/$name" | cmp - "$T/tree/$name"
+    far=$(key_of 2 app/cache/far)
+    kv mkdir "$far"
+    kv ln -s "${far#app/}" app/far
+    exits 4 'a symlink in the path leads to another shard' kv import -q "$T/tree" app/far/below
+    is '' kv ls "$far/below"
+}
+
 @test "programs of the last release are found before they could fail" {
     is_long
     old=$("$BATS_TEST_DIRNAME/../released/programs" 8e19f6d 3>&-) || skip "$old"

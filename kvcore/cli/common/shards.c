@@ -1,8 +1,11 @@
 #include "kvcore/cli/common/shards.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/id.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 
 int shards_fetch_map(struct cli *cli, struct slot_map **ret_map)
 {
@@ -14,6 +17,23 @@ int shards_fetch_map(struct cli *cli, struct slot_map **ret_map)
     if (rc < 0)
         cli_error(cli, "cannot decode the slot map: %s", error_text(rc));
     return rc < 0 ? EXIT_FAILED : EXIT_OK;
+}
+
+char *shards_resolve_key(struct cli *cli, const struct slot_map *map, const char *key, bool follow)
+{
+    char *prefix = strdup(key), *resolved;
+    CHECK(prefix);
+    const struct spread_dir *dir = NULL;
+    for (char *end = strchr(prefix, '\0'); map && map->spreads.count && end && !dir; end = strrchr(prefix, '/')) {
+        struct kv_attr attr;
+        *end = '\0';
+        if (*prefix && cli_stat(cli, prefix, follow || key[end - prefix] ? KV_OPT_FOLLOW : 0, &attr) == 0 &&
+            attr.id != ROOT_ID)
+            dir = spread_by_id(&map->spreads, attr.id);
+    }
+    CHECK(asprintf(&resolved, "%s%s", dir ? dir->key.data : "", dir ? key + strlen(prefix) : key) >= 0);
+    free(prefix);
+    return resolved;
 }
 
 int shards_begin(struct shards *shards, struct cli *cli)

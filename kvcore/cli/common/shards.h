@@ -26,6 +26,10 @@ static inline unsigned shards_key_slot(const struct slot_map *map, struct bytes 
 {
     return map ? slot_map_key_slot(map, key) : key_slot(key);
 }
+/* If symlinks lead a key into a spread directory, returns the key by way of that directory's own key, because a rename
+ * or an mset cannot follow a symlink to another shard. Otherwise returns a copy. `follow` applies to the last
+ * component. `map` may be NULL. The caller frees the result. */
+char *shards_resolve_key(struct cli *cli, const struct slot_map *map, const char *key, bool follow);
 
 /* Reconnects to the whole store. Returns an exit code; after an error the iteration is empty. */
 int shards_begin(struct shards *shards, struct cli *cli);

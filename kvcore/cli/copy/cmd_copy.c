@@ -126,9 +126,12 @@ int run_import(struct cli *cli, int argc, char **argv)
         return EXIT_UNREACHABLE;
     struct slot_map *map;
     int exit_code = shards_fetch_map(cli, &map);
-    if (exit_code == EXIT_OK)
-        exit_code = copy_all(&copy, source_disk_new(cli, args.operands[0], key),
-                             sink_store_new(cli, map, key, false, true), stdout);
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    char *resolved = shards_resolve_key(cli, map, key, false);
+    exit_code = copy_all(&copy, source_disk_new(cli, args.operands[0], resolved),
+                         sink_store_new(cli, map, resolved, false, true), stdout);
+    free(resolved);
     slot_map_free(map);
     return exit_code;
 }

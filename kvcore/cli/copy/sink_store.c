@@ -421,10 +421,12 @@ static int end_temporary(struct sink_store *store, const struct copy_item *item)
     if (rc < 0)
         return rc;
     wait_for(store, 0, 0);
-    if (!store->has_failed)
-        return put(store, item->path, &rename, 0);
-    store->copy->items--; /* the caller counts the item, which has failed */
-    return put_unlink(store, item, store->temp_key);
+    if (store->has_failed)
+        store->copy->items--; /* the caller counts the item, which has failed */
+    else if ((rc = put(store, item->path, &rename, 0)) < 0)
+        return rc;
+    wait_for(store, 0, 0);
+    return store->has_failed ? put_unlink(store, item, store->temp_key) : 0;
 }
 
 static int store_end(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc)

@@ -186,8 +186,8 @@ static int import_rows(struct import *import)
     import->refs = calloc(count, sizeof *import->refs);
     import->values = calloc(count, sizeof *import->values);
     CHECK(import->refs && import->values && batch_init(&import->batch, import->copy->cli, REQUESTS_MAX) == 0);
-    int exit_code = shards_fetch_map(import->copy->cli, &import->map);
     qsort_r(rows, count, sizeof *rows, compare_slots, import->map);
+    int exit_code = EXIT_OK;
     for (size_t i = 0; i < count && exit_code == EXIT_OK; i++) {
         import->refs[i] = kv_ref_key(rows[i].key);
         import->values[i] = rows[i].value;
@@ -200,7 +200,6 @@ static int import_rows(struct import *import)
     if (exit_code == EXIT_OK)
         exit_code = set_all(import);
     batch_close(&import->batch);
-    slot_map_free(import->map);
     free(import->refs);
     free(import->values);
     return exit_code;
@@ -214,15 +213,19 @@ int text_format_import(struct copy *copy, enum text_format format, const char *f
     int exit_code = EXIT_FAILED, rc = read_file(file, &table.text);
     if (rc == 0)
         rc = text_format_parse(&table, format, &errmsg);
-    if (rc == 0)
-        rc = text_table_prepare(&table, bytes_of(directory), &errmsg);
+    if (rc == 0 && (exit_code = shards_fetch_map(copy->cli, &import.map)) == EXIT_OK) {
+        char *resolved = shards_resolve_key(copy->cli, import.map, directory, true);
+        rc = text_table_prepare(&table, bytes_of(resolved), &errmsg);
+        free(resolved);
+    }
     if (rc < 0)
         cli_error(copy->cli, "%s: %s%s", import.file, errmsg.text[0] ? errmsg.text : error_text(rc),
                   errmsg.text[0] ? "; nothing was changed" : "");
-    else
-        exit_code = text_table_count(&table) ? import_rows(&import) : EXIT_OK;
+    else if (exit_code == EXIT_OK && text_table_count(&table))
+        exit_code = import_rows(&import);
+    slot_map_free(import.map);
     text_table_close(&table);
-    return exit_code;
+    return rc < 0 ? EXIT_FAILED : exit_code;
 }
 
 /* --- export --- */
