@@ -1,10 +1,9 @@
 /* kv cluster check: compares the map in the register with the maps that the primaries use, and reports problems.
  *
  * A fault is something that is wrong now. A warning means that the cluster would not survive a further failure, or that
- * a spread directory is not where it should be. The
- * nodes are queried one by one while slots may be migrating, so a difference counts only if it persists for
- * CONVERGE_MS. A migration may stall for one lease duration longer, because its source waits for the leases of an
- * unresponsive mount to expire.
+ * data is distributed unevenly. The nodes are queried one by one while slots may be migrating, so a difference counts
+ * only if it persists for CONVERGE_MS. A migration may stall for one lease duration longer, because its source waits
+ * for the leases of an unresponsive mount to expire.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
