@@ -5,9 +5,16 @@
 
 enum quoting { QUOTE_NONE, QUOTE_PLAIN, QUOTE_ESCAPED };
 
+/* A shell expands {a,b} and {1..3}, but leaves a hash tag such as {user} alone. */
+static bool may_expand_braces(struct bytes name)
+{
+    return memchr(name.data, '{', name.len) &&
+           (memchr(name.data, ',', name.len) || memmem(name.data, name.len, "..", 2));
+}
+
 static enum quoting quoting_of(struct bytes name)
 {
-    enum quoting quoting = name.len ? QUOTE_NONE : QUOTE_PLAIN;
+    enum quoting quoting = name.len && !may_expand_braces(name) ? QUOTE_NONE : QUOTE_PLAIN;
     for (size_t at = 0, len; at < name.len; at += len) {
         len = utf8_len(name, at);
         if (len == 0 || utf8_is_control(name, at))

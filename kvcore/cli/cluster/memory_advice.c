@@ -120,7 +120,7 @@ static void write_command(FILE *out, const struct advice *advice)
     for (size_t i = 0; i < advice->dir_count; i++) {
         struct bytes key = advice->dirs[i]->key;
         fputc(' ', out);
-        if (quote_needed(key) || memchr(key.data, '{', key.len)) /* a shell expands {a,b} */
+        if (quote_needed(key))
             quote_name(out, key);
         else
             fwrite(key.data, 1, key.len, out);

@@ -31,6 +31,8 @@ static void plain_names_are_unchanged(void **state)
 static void shell_metacharacters_are_quoted(void **state)
 {
     (void)state;
+    expect_name(bytes_of("{a,b}"), true, "'{a,b}'");
+    expect_name(bytes_of("{tag}a"), true, "{tag}a");
     expect_name(bytes_of("two words"), true, "'two words'");
     expect_name(bytes_of("it's"), true, "'it'\\''s'");
     expect_name(bytes_of("$HOME"), true, "'$HOME'");
