@@ -377,6 +377,15 @@ static void write_copies(struct route *parent, const struct kv_request *request,
     route_await_subrequests(parent, on_written_all, parent->outstanding ? 0 : 1);
 }
 
+/* Caches the parts in the replies again, without leases, if a new map has emptied the cache during the write. */
+static void restore_parts(const struct route *parent, const struct merged_dir *dir)
+{
+    const struct route *sub;
+    TAILQ_FOREACH(sub, &parent->subrequests, sibling)
+        if (!sub->result.reply.error && !dir_part_at(dir, sub->pinned)->attr.id)
+            cache_part(dir_part_at(dir, sub->pinned), sub, &sub->result.reply.attr);
+}
+
 static void finish_write(struct route *parent)
 {
     struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
@@ -384,6 +393,8 @@ static void finish_write(struct route *parent)
                              .has_post_op = kv_op_has_post_op(parent->request.op, parent->request.options)};
     if (dir && parent->request.op == KV_OP_SETATTR && parent->request.options & KV_OPT_MTIME)
         dir->mtime.newest_ns = INT64_MIN; /* adds no nanosecond, even if the caller has set the previous mtime */
+    if (reply.kind == KV_REPLY_ATTR && dir)
+        restore_parts(parent, dir);
     if (reply.kind == KV_REPLY_ATTR && !(dir && merge_parts(parent->router, dir, false, &reply.attr))) {
         reply.attr = TAILQ_FIRST(&parent->subrequests)->result.reply.attr;
         reply.attr.leased = reply.attr.no_xattrs = false;

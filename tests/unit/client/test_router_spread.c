@@ -136,6 +136,19 @@ static void first_stat_waits_while_all_copies_are_down(void **state)
     assert_false(expect_result(stat, 0)->attr.leased);
 }
 
+static void reply_to_a_write_has_all_parts_although_the_map_has_changed(void **state)
+{
+    (void)state;
+    start_spread(false, 1, 2);
+    struct result *chmod = submit((struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_ATIME, .inode = DIR_KEY});
+    reply_with_part(1, KV_OP_SETATTR);
+    assert_int_equal(spread_table_put(&sim.map->spreads, &(struct spread_dir){bytes_of("e"), NESTED_ID, 0, 1}), 0);
+    sim.map->version++;
+    router_set_map(sim.router, slot_map_next(sim.map));
+    reply_with_part(2, KV_OP_SETATTR);
+    expect_whole(&expect_result(chmod, 0)->attr, false);
+}
+
 static struct kv_attr create_at(int shard, struct kv_ref name, struct kv_attr post_op)
 {
     struct result *create = submit((struct kv_request){.op = KV_OP_CREATE, .options = KV_OPT_LEASE, .inode = name});
@@ -326,6 +339,7 @@ int main(void)
         TEST(names_go_to_the_owner_of_their_slot),
         TEST(lookup_asks_only_the_home_while_the_parts_are_leased),
         TEST(lookup_without_the_home_has_no_lease),
+        TEST(reply_to_a_write_has_all_parts_although_the_map_has_changed),
         TEST(first_stat_waits_while_all_copies_are_down),
         TEST(post_op_attributes_are_merged_or_have_no_lease),
         TEST(post_op_attributes_have_no_lease_while_the_map_is_being_read),
