@@ -118,9 +118,10 @@ static bool take_call(struct call_meter *meter, uint64_t unique, struct metered_
         meter->current = (struct metered_call){0};
         return true;
     }
-    struct metered_call **at = bucket_of(meter, unique), *call;
-    while ((call = *at) && call->unique != unique)
-        at = &call->next;
+    struct metered_call **at = bucket_of(meter, unique);
+    while (*at && (*at)->unique != unique)
+        at = &(*at)->next;
+    struct metered_call *call = *at;
     if (!call)
         return false;
     *ret_call = *call;

@@ -95,15 +95,17 @@ static bool attr_of(struct fs *fs, fuse_ino_t ino, struct kv_attr *ret_attr)
     ret_attr->nlink = 1;
     if (snapshot) {
         ret_attr->id = id_of_ino(snapshot->file);
+        ret_attr->mtime_ns = snapshot->time_ns;
         ret_attr->size = snapshot->file == INO_TRACE ? TRACE_LINK_BYTES : snapshot->len;
         if (snapshot->file == INO_TRACE)
             ret_attr->mode = S_IFLNK | 0777;
     } else if (ino >= CONTROL_INO_WATCH && control_watch_get(fs, ino - CONTROL_INO_WATCH, &watch)) {
         ret_attr->size = watch.size;
+        ret_attr->mtime_ns = watch.time_ns;
     } else {
         return false;
     }
-    ret_attr->mtime_ns = ret_attr->ctime_ns = snapshot ? snapshot->time_ns : watch.time_ns;
+    ret_attr->ctime_ns = ret_attr->mtime_ns;
     return true;
 }
 

@@ -111,7 +111,7 @@ static bool names_main_user(const struct http_options *options, struct bytes nam
 
 static void start_login(struct http_request *request)
 {
-    struct http_credentials given;
+    struct http_credentials given = {0};
     if (!http_access_parse_basic(exchange_header(request, "Authorization"), &given))
         request_login(request, "a login is required: the user `default` with the main password, or a user who may "
                                "monitor the store\n");

@@ -44,7 +44,7 @@ json_t *row_string(struct bytes text)
 
 void row_set_integer(json_t *row, const char *field, double value)
 {
-    json_object_set_new(row, field, value > -0x1p63 && value < 0x1p63 ? json_integer((json_int_t)value) : json_null());
+    json_object_set_new(row, field, fabs(value) < 0x1p63 ? json_integer((json_int_t)value) : json_null());
 }
 
 void row_set_real(json_t *row, const char *field, double value)

@@ -73,7 +73,7 @@ static void add_permission(struct buf *text, const char *permission, const char 
 
 static void add_permissions(struct buf *text, unsigned path, const char *permission)
 {
-    add_permission(text, permission, path < DEEP_PATH ? paths[path] : subtrees[path]);
+    add_permission(text, permission, subtrees[path] ? subtrees[path] : paths[path]);
     if (path >= TOP_PATHS && path < DEEP_PATH)
         add_permission(text, permission, dirs[path]);
 }

@@ -53,7 +53,7 @@ static void another_host_needs_a_login_or_a_certificate_for_all_but_probes(void 
 static void basic_credentials_split_at_the_first_colon(void **state)
 {
     (void)state;
-    struct http_credentials given;
+    struct http_credentials given = {0};
     char too_long[4096] = "Basic ";
     memset(too_long + 6, 'A', 4000);
     assert_true(http_access_parse_basic("basic YTpiOmM=", &given));
