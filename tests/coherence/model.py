@@ -400,7 +400,7 @@ def stat_dir(state, call):
     """Checks the mode and the link count. The count may be too high, because both shards of a migration count a
     subdirectory until the source has purged it. spread.py checks that it becomes exact."""
     least = sum({"none", "file"}.isdisjoint(kinds_of(state, call, (ROOT, name))) for name in NAMES)
-    return least <= call.result.subdirs and any(
+    return (call.result.subdirs is None or least <= call.result.subdirs) and any(
         before.mode == call.result.mode for before in state.seen(ROOT, call.start))
 
 

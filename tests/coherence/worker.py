@@ -42,8 +42,9 @@ def attributes_of(inode, mode, links, size):
 
 
 def directory_of(mode, links, mtime_ns):
-    """The link count includes the directory's name, "." and VIA."""
-    return Directory(stat.S_IMODE(mode), links - 3, mtime_ns)
+    """The link count includes the directory's name, "." and VIA. A mount reports 1, for unknown, while it cannot
+    reach a shard."""
+    return Directory(stat.S_IMODE(mode), None if links == 1 else links - 3, mtime_ns)
 
 
 def key_of(round_name, call):

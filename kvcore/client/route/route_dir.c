@@ -172,14 +172,17 @@ bool route_dir_all_succeeded(struct route *parent, struct route *sub)
 
 /* --- attributes ------------------------------------------------------------------------------------------------- */
 
-/* Merges the cached parts. `is_partial` means that some may be stale. Returns false if none are cached. */
+/* Merges the cached parts. Returns false if there are none. `is_partial` means that those without a lease may be stale.
+ * The mode and owner then come from a leased part, and the link count is 1, which find(1) takes as unknown. */
 static bool merge_parts(struct router *router, struct merged_dir *dir, bool is_partial, struct kv_attr *ret_attr)
 {
     const struct router_shard *shard;
     const struct dir_part *first = dir_part_at(dir, dir->home);
-    TAILQ_FOREACH(shard, &router->shards, list)
-        if (!first->attr.id && dir_part_at(dir, shard)->is_merged)
-            first = dir_part_at(dir, shard);
+    TAILQ_FOREACH(shard, &router->shards, list) {
+        const struct dir_part *part = dir_part_at(dir, shard);
+        if (part->is_merged && (!first->attr.id || (is_partial && !first->attr.leased && part->attr.leased)))
+            first = part;
+    }
     if (!first->attr.id)
         return false;
     struct kv_attr whole = first->attr;
@@ -190,6 +193,8 @@ static bool merge_parts(struct router *router, struct merged_dir *dir, bool is_p
             merge_dir_attr(&whole, &part->attr);
         sum += part->is_merged ? (uint64_t)part->attr.mtime_ns : 0;
     }
+    if (is_partial)
+        whole.nlink = 1;
     if (whole.mtime_ns != dir->mtime.newest_ns)
         dir->mtime.added_ns = 0;
     else if (is_partial || sum != dir->mtime.sum)

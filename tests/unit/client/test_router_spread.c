@@ -136,6 +136,25 @@ static void first_stat_waits_while_all_copies_are_down(void **state)
     assert_false(expect_result(stat, 0)->attr.leased);
 }
 
+static void stat_shows_no_stale_mode_or_link_count_while_the_home_is_down(void **state)
+{
+    (void)state;
+    start_spread(true, 1, 2);
+    struct result *stat = stat_of(kv_ref_id(DIR_ID));
+    struct kv_attr home = part_at(HOME, 1000);
+    home.leased = false;
+    send_reply(HOME, KV_OP_STAT, (struct kv_reply){.attr = home});
+    reply_with_part(2, KV_OP_STAT);
+    expect_whole(&expect_result(stat, 0)->attr, false);
+    take_down(HOME);
+    stat = stat_of(kv_ref_id(DIR_ID));
+    advance(500);
+    const struct kv_attr *attr = &expect_result(stat, 0)->attr;
+    assert_int_equal(attr->mode, S_IFDIR | 2);
+    assert_int_equal(attr->nlink, 1);
+    assert_false(attr->leased);
+}
+
 static void reply_to_a_write_has_all_parts_although_the_map_has_changed(void **state)
 {
     (void)state;
@@ -341,6 +360,7 @@ int main(void)
         TEST(lookup_without_the_home_has_no_lease),
         TEST(reply_to_a_write_has_all_parts_although_the_map_has_changed),
         TEST(first_stat_waits_while_all_copies_are_down),
+        TEST(stat_shows_no_stale_mode_or_link_count_while_the_home_is_down),
         TEST(post_op_attributes_are_merged_or_have_no_lease),
         TEST(post_op_attributes_have_no_lease_while_the_map_is_being_read),
         TEST(listing_of_the_parent_has_the_merged_attributes),
