@@ -173,14 +173,16 @@ bool route_dir_all_succeeded(struct route *parent, struct route *sub)
 /* --- attributes ------------------------------------------------------------------------------------------------- */
 
 /* Merges the cached parts. Returns false if there are none. `is_partial` means that those without a lease may be stale.
- * The mode and owner then come from a leased part, and the link count is 1, which find(1) takes as unknown. */
+ * The root then shows its last known attributes. A spread directory takes its mode and owner from a leased part, and
+ * has the link count 1, which find(1) takes as unknown. */
 static bool merge_parts(struct router *router, struct merged_dir *dir, bool is_partial, struct kv_attr *ret_attr)
 {
     const struct router_shard *shard;
     const struct dir_part *first = dir_part_at(dir, dir->home);
+    bool avoids_stale = is_partial && dir->index;
     TAILQ_FOREACH(shard, &router->shards, list) {
         const struct dir_part *part = dir_part_at(dir, shard);
-        if (part->is_merged && (!first->attr.id || (is_partial && !first->attr.leased && part->attr.leased)))
+        if (part->is_merged && (!first->attr.id || (avoids_stale && !first->attr.leased && part->attr.leased)))
             first = part;
     }
     if (!first->attr.id)
@@ -193,7 +195,7 @@ static bool merge_parts(struct router *router, struct merged_dir *dir, bool is_p
             merge_dir_attr(&whole, &part->attr);
         sum += part->is_merged ? (uint64_t)part->attr.mtime_ns : 0;
     }
-    if (is_partial)
+    if (avoids_stale)
         whole.nlink = 1;
     if (whole.mtime_ns != dir->mtime.newest_ns)
         dir->mtime.added_ns = 0;
