@@ -192,7 +192,15 @@ class ByMount:
         os.link(self.path(call.path), self.path(call.other))
 
     def rename(self, call):
-        os.rename(self.path(call.path), self.path(call.other))
+        """Linux fails with ESTALE, before it sends the rename, if another host has moved the directory while a call of
+        another worker still uses its old name (see kvfs(8)). That ends with the other call."""
+        source, deadline = self.path(call.path), time.monotonic() + 2
+        while True:
+            try:
+                return os.rename(source, self.path(call.other))
+            except OSError as error:
+                if error.errno != errno.ESTALE or time.monotonic() > deadline or not os.path.isdir(source):
+                    raise
 
     def lock(self, call):
         file = os.open(f"{self.top}/{FILE}", os.O_CREAT | os.O_RDWR, MODE)
