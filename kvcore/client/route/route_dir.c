@@ -179,7 +179,7 @@ static bool merge_parts(struct router *router, struct merged_dir *dir, bool is_p
 {
     const struct router_shard *shard;
     const struct dir_part *first = dir_part_at(dir, dir->home);
-    bool avoids_stale = is_partial && dir->index;
+    bool avoids_stale = is_partial && dir->index && router->options.for_mount;
     TAILQ_FOREACH(shard, &router->shards, list) {
         const struct dir_part *part = dir_part_at(dir, shard);
         if (part->is_merged && (!first->attr.id || (avoids_stale && !first->attr.leased && part->attr.leased)))
@@ -195,7 +195,7 @@ static bool merge_parts(struct router *router, struct merged_dir *dir, bool is_p
             merge_dir_attr(&whole, &part->attr);
         sum += part->is_merged ? (uint64_t)part->attr.mtime_ns : 0;
     }
-    if (avoids_stale)
+    if (avoids_stale && !whole.leased)
         whole.nlink = 1;
     if (whole.mtime_ns != dir->mtime.newest_ns)
         dir->mtime.added_ns = 0;
