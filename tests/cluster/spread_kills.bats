@@ -56,8 +56,9 @@ kill_at_step() {
     rm -f "$T/end" "$T/stopped"
     write_keys "w$WRITERS" 3>&- &
     WRITER=$!
-    /usr/bin/python3 "$BATS_TEST_DIRNAME/stop_at_step.py" "$step" kv cluster spread -q "$@" app/cache \
-        >"$T/stopped" 3>&- &
+    # LeakSanitizer does not work in a traced process.
+    ASAN_OPTIONS=${ASAN_OPTIONS:-}:detect_leaks=0 /usr/bin/python3 "$BATS_TEST_DIRNAME/stop_at_step.py" "$step" \
+        kv cluster spread -q "$@" app/cache >"$T/stopped" 3>&- &
     TRACER=$!
     WAIT_S=120 wait_until has_stopped_or_ended "$TRACER"
     read -r STOPPED request <"$T/stopped"

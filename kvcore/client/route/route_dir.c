@@ -146,13 +146,18 @@ static bool is_redirect(const struct route *sub)
            (sub->result.reply.error == KV_MOVED || sub->result.reply.error == KV_DETOUR);
 }
 
-/* A shard that has no copy may know a newer map, in which the directory is no longer spread. */
+/* A shard that has no copy may know a newer map, in which the directory is no longer spread. If the directory has then
+ * left the shard that applied a write, the write is repeated as for an ordinary inode, which includes the search. */
 static void fail_or_recheck(struct route *parent, const struct kv_reply *error)
 {
-    if (error->error == -ESTALE && error->routing_version && !parent->rechecked)
+    if (error->error == -ESTALE && error->routing_version && !parent->rechecked) {
         route_recheck(parent, error);
-    else
+    } else if (error->error == -ESTALE && parent->written_at && !route_dir_by_id(parent->router, parent->dir_id)) {
+        parent->written_at = NULL;
+        route_retry(parent);
+    } else {
         route_finish(parent, error);
+    }
 }
 
 /* -ESTALE waits for the other replies, because the home may have a better error, such as -EACCES. */
@@ -224,14 +229,16 @@ static void cache_part(struct dir_part *part, const struct route *route, const s
 }
 
 /* Replaces a directory's post-op attributes with the merged ones. While the map is stale, any directory may be
- * divided. */
+ * divided. A reply that a recall has overtaken may date from a time when the directory still was divided. */
 static void merge_post_op(struct router_shard *shard, const struct route *route, struct kv_attr *attr)
 {
     struct router *router = shard->router;
     struct merged_dir *dir = route_dir_by_id(router, attr->id);
     if (dir)
         cache_part(dir_part_at(dir, shard), route, attr);
-    if (dir ? router->map && merge_parts(router, dir, false, attr) && attr->leased : !router_map_is_stale(router))
+    bool may_be_part = router_map_is_stale(router) || (router->map && route->invalidations != router->invalidations &&
+                                                       spread_by_id(&router->map->spreads, attr->id));
+    if (dir ? router->map && merge_parts(router, dir, false, attr) && attr->leased : !may_be_part)
         return;
     attr->leased = attr->no_xattrs = false;
     attr->version = UINT64_MAX; /* newer than any version that the caller has cached */

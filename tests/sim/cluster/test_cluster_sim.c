@@ -32,6 +32,18 @@ static void a_cluster_behaves_as_one_store(void **state)
                 sums.denied > CORRECT_SEEDS && sums.spread > CORRECT_SEEDS);
 }
 
+/* These seeds once showed a directory that stopped being divided while a write was in flight. */
+static void writes_survive_the_end_of_a_division(void **state)
+{
+    static const uint64_t seeds[] = {30615, 30686};
+    (void)state;
+    for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
+        struct cluster_result result = {0};
+        cluster_sim_run(seeds[i], CLUSTER_NO_BUG, false, &result);
+        assert_string_equal(result.violation, "");
+    }
+}
+
 /* A change to the code may invalidate a bug's seed, so later seeds are tried too. */
 static void every_injected_bug_is_detected(void **state)
 {
@@ -62,6 +74,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_cluster_behaves_as_one_store),
+        cmocka_unit_test(writes_survive_the_end_of_a_division),
         cmocka_unit_test(every_injected_bug_is_detected),
         cmocka_unit_test(messages_do_not_grow_with_the_cluster),
     };
