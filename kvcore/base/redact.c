@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* A URL ends at a space. Its password may contain '@' and '/', because whoever mistypes a URL may not have escaped
+/* A URL ends at a space. Its password may contain '@' and '/', because a user who mistypes a URL may not have escaped
  * them. Two things stay: kv://HOST:PORT/DIRECTORY@2, and the placeholder in a message that explains the syntax. */
 void redact_message(char *message)
 {

@@ -10,7 +10,7 @@
 
 /* Who may use a route. */
 enum http_audience {
-    HTTP_MONITORS, /* whoever may monitor the store; for replies that can contain keys or client names */
+    HTTP_MONITORS, /* users who may monitor the store; for replies that can contain keys or client names */
     HTTP_LOCAL,    /* the same, and everybody on loopback */
     HTTP_ANYONE,
 };
