@@ -293,6 +293,32 @@ int rename_source_finish(struct store *store, uint64_t number, int error, struct
     return 0;
 }
 
+static void hide_lease(const struct store *store, struct kv_attr *attr)
+{
+    const struct slot_ownership *ownership = &store->state.ownership;
+    for (uint32_t i = 0; attr->leased && S_ISDIR(attr->mode) && i < ownership->intent_count; i++) {
+        const struct inode *inode = tree_find(store->state.tree, ownership->intents[i].id);
+        const struct dentry *name = inode ? inode_first_dentry(inode) : NULL;
+        if (name && name->dir->id == attr->id && !rename_source_is_readable(store, &ownership->intents[i]))
+            attr->leased = false;
+    }
+}
+
+void rename_source_hide_leases(const struct store *store, struct kv_reply *reply)
+{
+    /* Both arrays are in the store's memory, which is writable. */
+    struct kv_attr *post_op_attrs = (struct kv_attr *)(uintptr_t)reply->post_op_attrs;
+    struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries;
+    if (reply->error)
+        return;
+    for (size_t i = 0; reply->has_post_op && post_op_attrs && i < reply->post_op_count; i++)
+        hide_lease(store, &post_op_attrs[i]);
+    if (reply->kind == KV_REPLY_ATTR)
+        hide_lease(store, &reply->attr);
+    for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME && i < reply->count; i++)
+        hide_lease(store, &entries[i].attr);
+}
+
 static bool is_same_ref(const struct kv_ref *a, const struct kv_ref *b)
 {
     return a->kind == b->kind && a->id == b->id && bytes_equal(a->name, b->name);

@@ -72,4 +72,8 @@ void rename_source_block_reads(struct store *store, uint64_t number);
  * open. */
 int rename_source_finish(struct store *store, uint64_t number, int error, struct bytes text);
 
+/* Clears the reply's leases on directories from which a rename is about to remove a name. Their leases have been
+ * recalled already, and the rename's reply does not wait for a second recall. */
+void rename_source_hide_leases(const struct store *store, struct kv_reply *reply);
+
 #endif

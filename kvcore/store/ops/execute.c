@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
+#include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/handlers.h"
@@ -351,6 +352,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         coherence_await_visible(store->coherence);
     if (store->coherence)
         outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
+    if (store->state.ownership.intent_count)
+        rename_source_hide_leases(store, reply);
     session->has_pending_recalls = outcome.yields && (session->has_pending_recalls || outcome.recalls);
     if (store->coherence && store->coherence->grants.any)
         store_scope_add_leases(store, session->resumable, request, reply, &outcome.commit_wait);

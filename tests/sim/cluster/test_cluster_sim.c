@@ -32,10 +32,11 @@ static void a_cluster_behaves_as_one_store(void **state)
                 sums.denied > CORRECT_SEEDS && sums.spread > CORRECT_SEEDS);
 }
 
-/* These seeds once showed a directory that stopped being divided while a write was in flight. */
-static void writes_survive_the_end_of_a_division(void **state)
+/* With the first two seeds, a directory stops being divided during a write. With the third, a mount reads the source's
+ * directory during a cross-shard rename. */
+static void seeds_of_rare_races_pass(void **state)
 {
-    static const uint64_t seeds[] = {30615, 30686};
+    static const uint64_t seeds[] = {30615, 30686, 37184};
     (void)state;
     for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
         struct cluster_result result = {0};
@@ -74,7 +75,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_cluster_behaves_as_one_store),
-        cmocka_unit_test(writes_survive_the_end_of_a_division),
+        cmocka_unit_test(seeds_of_rare_races_pass),
         cmocka_unit_test(every_injected_bug_is_detected),
         cmocka_unit_test(messages_do_not_grow_with_the_cluster),
     };
