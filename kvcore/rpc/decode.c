@@ -139,6 +139,10 @@ static const char *argument_name(char letter)
         return "delta";
     case 'k':
         return "ticket";
+    case 'D':
+        return "database";
+    case 'F':
+        return "flags";
     default:
         return "milliseconds";
     }
@@ -160,6 +164,8 @@ static const char *argument_kind(char letter)
     case 'l':
     case 'c':
     case 'k':
+    case 'D':
+    case 'F':
         return "a non-negative integer";
     default:
         return "a 64-bit integer";
@@ -251,6 +257,10 @@ static bool read_argument(struct kv_request *request, char letter, const msgpack
         return object_int(object, &request->delta);
     case 'k':
         return object_uint(object, &request->ticket);
+    case 'D':
+        return object_uint(object, &request->database);
+    case 'F':
+        return object_uint(object, &request->resp_flags);
     default: /* 'm' */
         return object_int(object, &request->ttl_ms);
     }

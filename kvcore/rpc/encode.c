@@ -81,6 +81,12 @@ static void write_argument(struct writer *writer, const struct kv_request *reque
     case 'k':
         writer_uint64(writer, request->ticket);
         return;
+    case 'D':
+        writer_uint64(writer, request->database);
+        return;
+    case 'F':
+        writer_uint64(writer, request->resp_flags);
+        return;
     default: /* 'm' */
         writer_int64(writer, request->ttl_ms);
         return;

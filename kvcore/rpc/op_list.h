@@ -11,6 +11,7 @@
  *      v value      str or bin
  *      x name       str or bin, such as the name of an xattr or a section of info
  *      o offset, p target offset, l length, c cookie, k ticket (uint);  b first, e last, d delta, m milliseconds (int)
+ *      D database, F flags (uint)
  *
  * Options are a map after the arguments, such as {"nx": true, "ttl": 5000}. An option that the operation does not list
  * is rejected.
@@ -97,6 +98,9 @@
     X(EXPIRE, "expire", "nm", 0, KV_OP_W | KV_OP_F, BOOL)                                                              \
     X(TTL, "ttl", "n", 0, KV_OP_I | KV_OP_F, INT)                                                                      \
     X(PERSIST, "persist", "n", 0, KV_OP_W | KV_OP_F, BOOL)                                                             \
+    /* Redis commands: see struct kv_request */                                                                        \
+    X(RESP, "resp", "vDFx?N", KV_OPT_MAP, KV_OP_W | KV_OP_F, BYTES)                                                    \
+    X(RESP_READ, "resp_read", "vDFx?N", KV_OPT_MAP, KV_OP_I | KV_OP_F, BYTES)                                          \
     /* names */                                                                                                        \
     X(STAT, "stat", "n",                                                                                               \
       KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE | KV_OPT_LOCKED | KV_OPT_VALUE,      \

@@ -60,6 +60,30 @@ struct kv_ref {
     struct bytes name;
 };
 
+/* The operations `resp` and `resp_read` carry Redis commands. `resp_read` is for those that cannot write.
+ *
+ *   value       the commands, each a RESP array of bulk strings; exactly one unless KV_RESP_EXEC is set
+ *   database    the selected database
+ *   resp_flags  a mask of enum kv_resp_flag
+ *   name        for EXEC, the watch token of each watched key; otherwise empty
+ *   inodes      the paths (KV_REF_KEY) of the watched keys, then of each command's keys in the order of its arguments
+ *
+ * The reply is the RESP-encoded reply, possibly in several pieces. The reply to WATCH is a bulk string with one watch
+ * token for each key. A token records the key's state, and only the store interprets it. */
+enum kv_resp_flag {
+    KV_RESP_3 = 1,    /* reply in RESP3 */
+    KV_RESP_EXEC = 2, /* the commands are a transaction; the reply is that of EXEC */
+};
+
+enum { KV_WATCH_TOKEN_BYTES = 24 };
+
+/* A command that its sender has already decoded and looked up in the table of commands. */
+struct kv_command {
+    const struct resp_command *info;
+    const struct bytes *argv; /* argv[0] is the command's name */
+    size_t argc;
+};
+
 struct kv_request {
     enum kv_op op;
     uint64_t options; /* mask of enum kv_option: the options that are present */
@@ -68,11 +92,14 @@ struct kv_request {
     const struct kv_ref *inodes; /* the arguments N and P of op_list.h */
     const struct bytes *values;  /* for P, one value per inode */
     size_t inode_count;
+    /* Optional, and not sent: the single command in `value`, which saves a store in this process from decoding it. */
+    const struct kv_command *command;
     struct bytes value;
     struct bytes name;
     union {
         uint64_t offset;
         uint64_t cookie;
+        uint64_t database;
         int64_t first; /* getrange: inclusive; a negative value counts from the end */
         int64_t delta;
         uint64_t ticket;  /* recalled: the recall sequence number; cancel: a message id; kill: a session id */
@@ -81,6 +108,7 @@ struct kv_request {
     };
     union {
         uint64_t length;
+        uint64_t resp_flags;
         int64_t last; /* getrange: inclusive */
     };
     uint64_t target_offset;
@@ -226,6 +254,8 @@ const struct kv_op_info *kv_op_info(enum kv_op op);
 
 /* Returns KV_OP_COUNT if there is no such operation. */
 enum kv_op kv_op_from_name(struct bytes name);
+
+static inline bool kv_op_is_resp(enum kv_op op) { return op == KV_OP_RESP || op == KV_OP_RESP_READ; }
 
 /* Returns whether the reply to this request includes post-op attributes. */
 static inline bool kv_op_has_post_op(enum kv_op op, uint64_t options)

@@ -95,12 +95,14 @@ static inline void random_argument(struct random_message *random, char letter, s
     case 'o':
     case 'c':
     case 'k':
+    case 'D':
         request->offset = random_uint(random);
         return;
     case 'p':
         request->target_offset = random_uint(random);
         return;
     case 'l':
+    case 'F':
         request->length = random_uint(random);
         return;
     case 'e':

@@ -68,6 +68,7 @@ void route_request_copy(struct kv_request *request, struct kv_ref *refs, struct 
         copy_bytes(&at, &refs[i].name);
         copy_bytes(&at, &values[i]);
     }
+    request->command = NULL;
     request->inodes = request->inode_count ? refs : NULL;
     request->values = request->inode_count && request->values ? values : NULL;
 }

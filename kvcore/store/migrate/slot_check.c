@@ -473,6 +473,8 @@ static int check_request(struct exec *exec)
     case KV_OP_EXISTS:
     case KV_OP_MGET:
     case KV_OP_MSET:
+    case KV_OP_RESP:
+    case KV_OP_RESP_READ:
         return check_many(exec);
     case KV_OP_RENAME:
     case KV_OP_LINK:

@@ -91,6 +91,9 @@ static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_RMDIR] = {.node = PERM_WRITE, .flags = BY_NAME},
     [KV_OP_RENAME] = {.node = PERM_WRITE, .target = PERM_WRITE, .flags = BY_NAME},
 
+    [KV_OP_RESP] = {.node = PERM_READ}, /* the handler checks the keys that a command writes */
+    [KV_OP_RESP_READ] = {.node = PERM_READ},
+
     [KV_OP_LOCKS] = {.node = PERM_ADMIN},
 };
 
