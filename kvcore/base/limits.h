@@ -54,6 +54,11 @@
 #define COPY_UNALIGNED_MAX (16u << 20)                  /* one copy request whose ranges cannot share chunks */
 #define ERROR_TEXT_BYTES   320
 
+/* The Redis protocol (kvcore/resp); MESSAGE_BYTES_MAX and MESSAGE_ITEMS_MAX also apply to a command */
+#define RESP_DATABASES         16
+#define RESP_INLINE_BYTES_MAX  65536 /* one inline command */
+#define RESP_PATTERN_BYTES_MAX 1024  /* a glob pattern, from its first wildcard on */
+
 /* Write-ahead log */
 #define RECORD_BYTES_MAX    (512u << 20) /* one record, which holds the effects of one request */
 #define SEGMENT_BYTES_MIN   4096         /* minimum size at which a log segment is rotated */
