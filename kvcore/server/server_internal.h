@@ -1,4 +1,4 @@
-/* State shared by server.c (connections and requests) and replies.c (replies and recalls). */
+/* State shared by server.c (setup and shutdown), clients.c (connections), requests.c and replies.c. */
 #ifndef KV_SERVER_SERVER_INTERNAL_H
 #define KV_SERVER_SERVER_INTERNAL_H
 
@@ -61,6 +61,43 @@ struct server {
 };
 
 static inline int64_t server_now_ns(const struct server *server) { return clock_mono_ns(server->store->options.clock); }
+
+/* --- server.c --- */
+
+/* Makes the loop run postponed work. `user` is the server. */
+void server_schedule_late_work(void *user);
+
+/* Frees a closing server once its last handle has closed. */
+void server_finish_if_closed(struct server *server);
+
+/* --- clients.c --- */
+
+/* Callback of struct listeners. */
+int clients_on_connection(struct listeners *listeners, int fd, bool unix_socket);
+
+void clients_start_session_timer(struct server *server);
+
+/* Frees the closed connections whose queued notifications have run, or all if the server is closing. */
+void clients_free_lingering(struct server *server);
+
+/* --- requests.c --- */
+
+/* Callbacks of struct conn_handler. */
+void requests_on_lookahead(struct conn *conn, const struct message *messages, size_t count);
+void requests_on_message(struct conn *conn, const struct message *message);
+void requests_on_batch_end(struct conn *conn);
+
+/* Runs the waiting requests that can continue, oldest first, for one time slice. */
+void requests_resume(struct server *server);
+
+/* Runs the next request that has yielded. Returns whether more can continue immediately. */
+bool requests_retry_yielded(struct server *server);
+
+/* Drops the client's requests that wait for the lease. */
+void requests_drop_queued(struct client_conn *client);
+
+/* Reports the size of the queue of parked requests to the store. */
+void requests_count_parked(struct server *server);
 
 /* --- replies.c --- */
 

@@ -1,0 +1,179 @@
+/* Accepts and closes a server's connections, and ends the sessions that have expired. */
+#include "kvcore/server/server_internal.h"
+
+#include "kvcore/base/container_of.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
+#include "kvcore/store/session/exec_scope.h"
+#include "kvcore/store/session/exec_session.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+enum {
+    SESSION_CHECK_MS = 1000, /* interval of the check for expired sessions if no leases are granted */
+};
+
+/* Ends expired sessions immediately, so that no write waits for them. Their connections close later in the loop, which
+ * notifies the clients. */
+static void on_session_timer(uv_timer_t *timer)
+{
+    struct server *server = timer->data;
+    struct session *session;
+    while ((session = store_next_session_to_close(server->store)))
+        if (session->connection)
+            conn_close(&((struct client_conn *)session->connection)->conn, -ETIMEDOUT);
+    store_review_scopes(server->store);
+    open_inodes_refresh(server->store);
+    replies_send_recalls(server);
+    if (!server->store->coherence && !server->store->holder &&
+        !sessions_any_disconnected(&server->store->state.sessions))
+        uv_timer_stop(timer);
+}
+
+void clients_start_session_timer(struct server *server)
+{
+    const struct coherence *coherence = server->store->coherence;
+    uint64_t period_ms = coherence ? (uint64_t)coherence_period_ms(coherence) : SESSION_CHECK_MS;
+    if (!server->closing && !uv_is_active((uv_handle_t *)&server->session_timer))
+        uv_timer_start(&server->session_timer, on_session_timer, period_ms, period_ms);
+}
+
+static void log_closed(const struct session *session, int error)
+{
+    if (error && error != -ECONNRESET && error != -EPIPE && error != KV_BUSY && error != KV_TLS && error != KV_NOAUTH)
+        log_warning("connection of session %llu%s%s closed: %s (%s)", (unsigned long long)session->id,
+                    session->client[0] ? " " : "", session->client, error_text(error), error_name(error));
+}
+
+/* Drops the connection's waiting replies and requests, and detaches it from the store. */
+static void detach_client(struct client_conn *client)
+{
+    latency_detach(client);
+    outbox_close(&client->outbox);
+    requests_drop_queued(client);
+    time_slice_drop(&client->server->slices, &client->slice);
+    parked_drop(&client->server->parked, client);
+    requests_count_parked(client->server);
+    store_session_disconnect(client->server->store, client->session);
+    wait_disown_all(&client->waits);
+    client->session = NULL;
+}
+
+/* Call this after detaching one or more clients. */
+static void after_detach(struct server *server)
+{
+    replies_send_recalls(server);
+    if (sessions_any_disconnected(&server->store->state.sessions))
+        clients_start_session_timer(server);
+}
+
+void server_close_clients(struct server *server)
+{
+    for (struct client_conn *client = server->clients; client; client = client->next)
+        if (client->session && !client->conn.internal) {
+            conn_close(&client->conn, -ECANCELED); /* with an error, so that nothing more is flushed */
+            detach_client(client);
+        }
+    after_detach(server);
+}
+
+static void free_client(struct client_conn *client)
+{
+    struct server *server = client->server;
+    if (client->session) {
+        detach_client(client);
+        after_detach(server);
+    }
+    if (client->previous)
+        client->previous->next = client->next;
+    else
+        server->clients = client->next;
+    if (client->next)
+        client->next->previous = client->previous;
+    buf_close(&client->conn.out); /* late replies to a lingering client */
+    free(client);
+    server->open_handles--;
+}
+
+void clients_free_lingering(struct server *server)
+{
+    for (struct client_conn *client = server->clients, *next; client && server->lingering_count; client = next) {
+        next = client->next;
+        if (client->is_lingering && (!client->waiter.count || server->closing)) {
+            client->is_lingering = false;
+            server->lingering_count--;
+            free_client(client);
+        }
+    }
+}
+
+/* A client with leases must not linger, because writes would wait for it to acknowledge recalls. */
+static bool may_linger(const struct client_conn *client)
+{
+    const struct server *server = client->server;
+    return client->conn.is_closed_by_peer && client->session && !client->session->lease_client.joined &&
+           !server->closing && server->lingering_count < server->options.connections_max;
+}
+
+static void on_client_closed(struct conn *conn, int error)
+{
+    struct client_conn *client = conn->owner;
+    struct server *server = client->server;
+    if (server->service)
+        server->service->on_close(server->service, conn);
+    auth_conn_close(&client->auth, error);
+    if (client->session && client->auth.is_authenticated)
+        log_closed(client->session, error);
+    server->client_count--;
+    lease_queue_drop_calls(&server->lease_queue, &client->waiter);
+    client->is_lingering = client->waiter.count && may_linger(client);
+    if (client->is_lingering)
+        server->lingering_count++;
+    else
+        free_client(client);
+    server_finish_if_closed(server);
+}
+
+static const struct conn_handler client_handler = {.on_message = requests_on_message,
+                                                   .on_lookahead = requests_on_lookahead,
+                                                   .on_batch_end = requests_on_batch_end,
+                                                   .on_close = on_client_closed};
+
+static struct client_conn *new_client(struct server *server, bool unix_socket)
+{
+    struct client_conn *client = calloc(1, sizeof *client);
+    if (!client)
+        return NULL;
+    if (conn_init(&client->conn, &server->group, unix_socket, &client_handler, client) < 0) {
+        free(client);
+        return NULL;
+    }
+    client->server = server;
+    client->waiter.conn = client->slice.conn = &client->conn;
+    outbox_init(&client->outbox, &server->outboxes, &client->conn);
+    store_session_begin(server->store, &client->own_session);
+    client->session = &client->own_session;
+    client->own_session.connection = client;
+    client->next = server->clients;
+    if (client->next)
+        client->next->previous = client;
+    server->clients = client;
+    server->client_count++;
+    server->open_handles++;
+    return client;
+}
+
+int clients_on_connection(struct listeners *listeners, int fd, bool unix_socket)
+{
+    struct server *server = container_of(listeners, struct server, listeners);
+    struct client_conn *client = new_client(server, unix_socket);
+    if (!client)
+        return -ENOMEM;
+    if (auth_accept(server->auth, &client->auth, &client->conn, fd, server->client_count,
+                    server->options.connections_max)) {
+        server->accepted += !auth_is_limited(&client->auth);
+        snprintf(client->own_session.address, sizeof client->own_session.address, "%.47s", client->auth.peer);
+    }
+    return 0;
+}

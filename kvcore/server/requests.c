@@ -1,0 +1,342 @@
+/* Executes a client's requests, or queues them while they cannot run: without the primary's lease (lease_queue.h),
+ * during a migration (parked.h), or between time slices (time_slice.h). */
+#include "kvcore/server/server_internal.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
+#include "kvcore/store/session/session_auth.h"
+
+static_assert((int)CONN_LOOKAHEAD <= WALK_BATCH_MAX, "the keys of one lookahead are resolved together");
+
+/* Delays all replies until the log is written. Even if a request asks for less durability, no client may see a change
+ * before it is written. In a replicated shard this is unnecessary, because each reply waits for the changes that it
+ * reveals. */
+static void batch_until_flushed(struct server *server)
+{
+    const struct aof_writer *writer = server->outboxes.writer;
+    if (writer && !server->store->is_replicated && aof_writer_has_unwritten(writer))
+        server->group.batching = true;
+}
+
+void requests_drop_queued(struct client_conn *client)
+{
+    lease_queue_drop(&client->server->lease_queue, &client->waiter);
+    if (client->is_lingering)
+        server_schedule_late_work(client->server);
+}
+
+/* Attaches a resumable session to the connection. If the session still has another connection, the client has abandoned
+ * that one, so it is closed and none of its remaining requests is executed. */
+static void attach_session(struct client_conn *client, struct resumable_session *resumable)
+{
+    struct store *store = client->server->store;
+    struct client_conn *previous = resumable->session.connection;
+    store_session_end(store, &client->own_session);
+    if (previous) {
+        store_session_begin(store, &previous->own_session);
+        previous->session = &previous->own_session;
+        requests_drop_queued(previous);
+        conn_close(&previous->conn, 0);
+    }
+    client->session = &resumable->session;
+    client->session->connection = client;
+    memcpy(client->session->address, client->own_session.address, sizeof client->own_session.address);
+}
+
+/* Performs a request's side effects on connections and sessions. */
+static void apply_outcome(struct client_conn *client, const struct store_outcome *outcome)
+{
+    batch_until_flushed(client->server);
+    if (outcome->session)
+        attach_session(client, outcome->session);
+    if (outcome->killed)
+        conn_close(&((struct client_conn *)outcome->killed)->conn, 0);
+}
+
+/* Returns whether the message is a shard membership operation for the service. */
+static bool is_for_service(const struct client_conn *client, const struct message *message)
+{
+    return client->server->service && message->error == 0 && kv_op_info(message->request.op)->flags & KV_OP_M &&
+           store_allows(client->session, &message->request);
+}
+
+/* The service may mark the connection as internal, whose output waits for no log write. Earlier replies from the store
+ * must therefore be made ready to send first. */
+static void forward_to_service(struct client_conn *client, const struct message *message)
+{
+    struct server *server = client->server;
+    if (!client->conn.internal && client->conn.out.len)
+        latency_flush_log(server);
+    server->service->on_message(server->service, &client->conn, message);
+}
+
+/* Returns whether the reply reveals store contents. */
+static bool reveals_data(const struct message *message, const struct store_outcome *outcome)
+{
+    return !(kv_op_info(message->request.op)->flags & KV_OP_L) || outcome->commit_wait.index;
+}
+
+/* Returns the number that identifies a request within its session (sessions.h), or 0 if it has none. */
+static uint64_t request_number(const struct message *message)
+{
+    uint64_t round = message->request.options & KV_OPT_ROUND ? message->request.round : 0;
+    return message->type == MESSAGE_REQUEST && message->id ? round << 32 | message->id : 0;
+}
+
+void requests_count_parked(struct server *server)
+{
+    server->store->runtime.parked = server->parked.count;
+    server->store->runtime.is_parking_full = server->parked.bytes >= PARKED_BYTES_MAX;
+}
+
+/* The request must wait: an error reply could be wrong, because a rename may be in progress. */
+static void park(struct client_conn *client, const struct message *message, const struct request_times *times)
+{
+    int rc = parked_add(&client->server->parked, client, message, times);
+    requests_count_parked(client->server);
+    client->parked_count += rc == 0;
+    if (rc < 0)
+        conn_close(&client->conn, rc);
+}
+
+static void cancel_parked(struct client_conn *client, uint32_t id)
+{
+    struct kv_reply reply = {0};
+    if (parked_cancel(&client->server->parked, client, id))
+        client->parked_count--;
+    else if (!lease_queue_cancel(&client->server->lease_queue, &client->waiter, id))
+        return;
+    kv_reply_fail(&reply, -EINTR, "cancelled before it completed");
+    replies_send(client, id, &reply, (struct bytes){0}, &(struct durability_wait){0});
+}
+
+/* A shard that has left its cluster is an empty standalone store. Its clients are disconnected, so that they do not
+ * mistake it for the cluster. */
+static void close_others(struct client_conn *client)
+{
+    for (struct client_conn *other = client->server->clients; other; other = other->next)
+        if (other != client && !other->conn.internal) {
+            requests_drop_queued(other);
+            conn_close(&other->conn, 0);
+        }
+}
+
+/* Runs a request from times->mark_ns on. Returns whether it has yielded, which requires `may_yield`. */
+static bool execute(struct client_conn *client, const struct message *message, bool may_yield,
+                    struct request_times *times)
+{
+    struct server *server = client->server;
+    const struct slot_ownership *ownership = &server->store->state.ownership;
+    bool is_one_of_many = ownership->map && !ownership->is_only_shard;
+    if (message->error) {
+        server->reply.leased = false;
+        kv_reply_fail(&server->reply, message->error, "%s", message->text);
+        if (message->type == MESSAGE_REQUEST)
+            replies_send(client, message->id, &server->reply, (struct bytes){0}, &(struct durability_wait){0});
+        return false;
+    }
+    client->session->message = request_number(message);
+    client->session->may_yield = may_yield;
+    struct store_outcome outcome = store_execute(server->store, client->session, &message->request, &server->reply);
+    apply_outcome(client, &outcome);
+    /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
+    if ((message->request.op == KV_OP_LOCK || client->session->locker.count) && !client->session->lease_client.joined)
+        conn_set_peer_timeout(&client->conn);
+    if (client->conn.internal && reveals_data(message, &outcome))
+        client->conn.internal = false;
+    if (is_one_of_many && !ownership->map)
+        close_others(client);
+    if (message->request.op == KV_OP_HELLO) /* only other nodes expect these notifications (peers.h) */
+        client->conn.pings_while_receiving = strcmp(client->session->client, "kvcored") == 0;
+    if (message->request.op == KV_OP_CANCEL)
+        cancel_parked(client, (uint32_t)message->request.ticket);
+    if (!outcome.parks && !outcome.yields) {
+        replies_complete(client, message, &outcome, times);
+        return false;
+    }
+    request_times_end_phase(times, PHASE_RUN, server_now_ns(server));
+    if (outcome.parks)
+        park(client, message, times);
+    else
+        client->yielded_times = *times;
+    return !outcome.parks;
+}
+
+static void run_parked(void *owner, const struct message *message, struct request_times *times)
+{
+    struct client_conn *client = owner;
+    request_times_end_phase(times, PHASE_MIGRATION, server_now_ns(client->server));
+    client->parked_count--;
+    client->server->store->runtime.is_parking_full = false; /* this request was already admitted to the queue */
+    if (client->conn.closing)                               /* its session may have resumed on another connection */
+        return;
+    if (message)
+        execute(client, message, false, times);
+    else
+        conn_close(&client->conn, -ENOMEM);
+    conn_flush_soon(&client->conn);
+}
+
+static bool has_lease(struct server *server) { return outbox_has_lease(&server->outboxes, &server->group); }
+
+/* Bypasses the cached result, for requests that have waited: the lease may have expired or been renewed since. */
+static bool has_lease_now(struct server *server)
+{
+    server->outboxes.checked_reads = UINT64_MAX;
+    return has_lease(server);
+}
+
+static bool has_parked_to_run(const struct server *server)
+{
+    return server->parked_generation != server->store->state.ownership.generation || parked_is_running(&server->parked);
+}
+
+static void run_next_parked(struct server *server)
+{
+    if (!parked_is_running(&server->parked)) {
+        server->parked_generation = server->store->state.ownership.generation;
+        parked_start_run(&server->parked);
+    }
+    if (parked_is_running(&server->parked))
+        parked_run_next(&server->parked, run_parked);
+    requests_count_parked(server);
+    if (!parked_is_running(&server->parked))
+        store_finish_unparking(server->store);
+}
+
+/* `is_behind` means that earlier requests of this connection still await replay. */
+static void execute_or_queue(struct client_conn *client, const struct message *message, bool is_behind, bool may_yield,
+                             struct request_times *times)
+{
+    struct server *server = client->server;
+    bool waits = (is_behind || !has_lease(server)) && !message->error &&
+                 (store_needs_lease(server->store, client->session, &message->request) ||
+                  (is_behind && message->request.op == KV_OP_BYE));
+    if (waits)
+        lease_queue_add(&server->lease_queue, &client->waiter, message, times);
+    else if (execute(client, message, may_yield, times))
+        time_slice_yield(&server->slices, &client->slice, message);
+}
+
+static void run_queued(void *owner, const struct message *message, struct request_times *times)
+{
+    struct lease_waiter *waiter = owner;
+    struct client_conn *client = waiter->conn->owner;
+    lease_waiter_dequeued(waiter);
+    request_times_end_phase(times, PHASE_REPLICA, server_now_ns(client->server));
+    if (!message)
+        conn_close(&client->conn, -ENOMEM);
+    else if (!client->conn.closing || (client->conn.is_closed_by_peer && message->type == MESSAGE_NOTIFICATION))
+        execute(client, message, false, times);
+    conn_flush_soon(&client->conn);
+    if (client->is_lingering)
+        server_schedule_late_work(client->server);
+}
+
+static bool can_replay(const struct server *server)
+{
+    return (has_parked_to_run(server) || server->lease_queue.requests.count) && !server->group.paused;
+}
+
+void requests_resume(struct server *server)
+{
+    const struct store *store = server->store;
+    if (!can_replay(server) || server->is_replay_paused || !has_lease_now(server))
+        return;
+    /* If a slot has opened since the last slice, the rest of the run must not overtake requests that parked again. */
+    if (parked_is_running(&server->parked) && server->slice_generation != store->state.ownership.generation)
+        parked_start_run(&server->parked);
+    int64_t end_ms = clock_mono_ms(store->options.clock) + TIME_SLICE_MS;
+    do {
+        if (has_parked_to_run(server))
+            run_next_parked(server);
+        else
+            lease_queue_run_next(&server->lease_queue, run_queued);
+    } while (can_replay(server) && clock_mono_ms(store->options.clock) < end_ms);
+    server->slice_generation = store->state.ownership.generation;
+    server->is_replay_paused = can_replay(server);
+    if (server->is_replay_paused)
+        server_schedule_late_work(server);
+}
+
+/* Records that the client is alive, and renews its leases. */
+static void record_activity(struct client_conn *client, int64_t now_ms)
+{
+    struct store *store = client->server->store;
+    if (client->session->lease_client.joined)
+        coherence_renew(store->coherence, &client->session->lease_client);
+    client->session->last_recv_ms = now_ms;
+}
+
+static bool execute_again(struct conn *conn, const struct message *message)
+{
+    struct client_conn *client = conn->owner;
+    client->yielded_times.mark_ns = server_now_ns(client->server);
+    record_activity(client, client->yielded_times.mark_ns / 1000000);
+    conn_flush_soon(conn);
+    return execute(client, message, true, &client->yielded_times);
+}
+
+bool requests_retry_yielded(struct server *server)
+{
+    return !TAILQ_EMPTY(&server->slices.yielded) && !has_parked_to_run(server) && !server->group.paused &&
+           has_lease_now(server) && time_slices_retry(&server->slices, execute_again);
+}
+
+void requests_on_message(struct conn *conn, const struct message *message)
+{
+    struct client_conn *client = conn->owner;
+    struct server *server = client->server;
+    if (!message_has_request(message)) {
+        conn_close(conn, -EPROTO);
+        return;
+    }
+    int64_t now_ns = server->latency.now_ns ? server->latency.now_ns : latency_begin_batch(client);
+    int64_t now_ms = (int64_t)((uint64_t)now_ns / 1000000);
+    server->latency.now_ns = 0;
+    record_activity(client, now_ms);
+    if (!auth_filter(&client->auth, message))
+        return;
+    if (is_for_service(client, message)) {
+        forward_to_service(client, message);
+        return;
+    }
+    struct batch_time *time = &server->store->batch_time;
+    bool is_time_current = !can_replay(server);
+    if (!is_time_current) {
+        requests_resume(server);
+        now_ns = server_now_ns(server);
+    }
+    struct request_times times = {.start_ns = client->latency.read_ns, .mark_ns = now_ns};
+    *time = (struct batch_time){is_time_current, now_ms, time->mono_ms == now_ms ? time->real_ns : 0};
+    bool is_behind = client->waiter.count || (client->parked_count && has_parked_to_run(server));
+    if (!conn->closing)
+        execute_or_queue(client, message, is_behind, !is_behind && !conn->paused_by_owner, &times);
+    time->is_current = false;
+    if (time_slice_check(&server->slices, &client->slice, now_ms))
+        server_schedule_late_work(server);
+}
+
+void requests_on_batch_end(struct conn *conn)
+{
+    struct server *server = ((struct client_conn *)conn->owner)->server;
+    walk_batch_clear(&server->store->state.tree->batch); /* the keys are in the input buffer, which is reused */
+    server->store->batch_time.real_ns = 0;
+    replies_send_recalls(server);
+    latency_end_batch(conn->owner);
+    server->outboxes.checked_reads = UINT64_MAX; /* a paused connection starts its next batch without a read */
+}
+
+void requests_on_lookahead(struct conn *conn, const struct message *messages, size_t count)
+{
+    const struct client_conn *client = conn->owner;
+    struct bytes keys[CONN_LOOKAHEAD];
+    size_t key_count = 0;
+    if (!client->auth.is_authenticated)
+        return;
+    for (const struct message *message = messages; message < messages + count; message++)
+        if (message_has_request(message) && message->error == 0 && message->request.inode.kind == KV_REF_KEY)
+            keys[key_count++] = message->request.inode.name;
+    walk_batch_run(client->server->store->state.tree, keys, key_count);
+}
