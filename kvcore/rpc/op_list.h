@@ -99,8 +99,8 @@
     X(TTL, "ttl", "n", 0, KV_OP_I | KV_OP_F, INT)                                                                      \
     X(PERSIST, "persist", "n", 0, KV_OP_W | KV_OP_F, BOOL)                                                             \
     /* Redis commands: see struct kv_request */                                                                        \
-    X(RESP, "resp", "vDFx?N", KV_OPT_MAP, KV_OP_W | KV_OP_F, BYTES)                                                    \
-    X(RESP_READ, "resp_read", "vDFx?N", KV_OPT_MAP, KV_OP_I | KV_OP_F, BYTES)                                          \
+    X(RESP, "resp", "vDFx?N", KV_OPT_MAP | KV_OPT_CURSOR | KV_OPT_SPLIT, KV_OP_W | KV_OP_F, BYTES)                     \
+    X(RESP_READ, "resp_read", "vDFx?N", KV_OPT_MAP | KV_OPT_CURSOR | KV_OPT_SPLIT, KV_OP_I | KV_OP_F, BYTES)           \
     /* names */                                                                                                        \
     X(STAT, "stat", "n",                                                                                               \
       KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE | KV_OPT_LOCKED | KV_OPT_VALUE,      \
@@ -114,8 +114,8 @@
     X(LINK, "link", "nt", KV_OPT_LEASE | KV_OPT_SHARD, KV_OP_W, ATTR)                                                  \
     X(UNLINK, "unlink", "n", KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                                                \
     X(RMDIR, "rmdir", "n", KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                                                  \
-    X(RENAME, "rename", "nt", KV_OPT_HOLD | KV_OPT_NOREPLACE | KV_OPT_EXCHANGE | KV_OPT_LEASE | KV_OPT_SHARD, KV_OP_W, \
-      UINT)                                                                                                            \
+    X(RENAME, "rename", "nt",                                                                                          \
+      KV_OPT_HOLD | KV_OPT_NOREPLACE | KV_OPT_EXCHANGE | KV_OPT_KIND | KV_OPT_LEASE | KV_OPT_SHARD, KV_OP_W, UINT)     \
     X(READDIR, "readdir", "nc", KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG | KV_OPT_SHORT | KV_OPT_MAP, KV_OP_I,        \
       ENTRIES)                                                                                                         \
     /* inodes */                                                                                                       \

@@ -101,6 +101,9 @@ uint64_t exec_parent_cost(const struct lookup_result *lookup, size_t name_len);
 /* Returns -ENOENT if the lookup has found a parent directory missing, otherwise 0. */
 int exec_check_parent(const struct lookup_result *lookup);
 
+/* Checks the source of a rename against the option `kind`. Returns -EISDIR or -EINVAL on failure. */
+int exec_check_kind(struct exec *exec, const struct inode *source);
+
 /* Checks that the looked-up name may be created. Returns -EPERM if it is reserved for a mount's control files
  * (CONTROL_DIR_NAME), or -ENAMETOOLONG if the resulting key would be too long. Names that are created by directory id
  * can add up to a longer key than a client could send. */

@@ -253,6 +253,15 @@ int exec_find_file(struct exec *exec, const struct kv_ref *ref, struct inode **r
     return inode_is_file(*ret_inode) ? 0 : -EINVAL;
 }
 
+int exec_check_kind(struct exec *exec, const struct inode *source)
+{
+    if (!(exec->request->options & KV_OPT_KIND))
+        return 0;
+    if (!bytes_equal(exec->request->name, bytes_of("file")))
+        return kv_reply_fail(exec->reply, -EINVAL, "rename: the option kind must be \"file\"");
+    return inode_is_dir(source) ? -EISDIR : 0;
+}
+
 int exec_check_parent(const struct lookup_result *lookup) { return lookup->rest.len ? -ENOENT : 0; }
 
 int exec_check_key(struct exec *exec, const struct lookup_result *lookup)

@@ -55,6 +55,9 @@ static int check_source(struct exec *exec, const struct lookup_result *from)
         return is_link ? -EEXIST : -EINVAL;
     if (inode_is_dir(inode) && is_link)
         return -EPERM;
+    int rc = exec_check_kind(exec, inode);
+    if (rc < 0)
+        return rc;
     if (store_is_pinned(exec->store, inode))
         return exec_reject_pinned(exec, inode);
     if (request->options & KV_OPT_EXCHANGE)

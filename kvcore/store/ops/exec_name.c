@@ -263,7 +263,9 @@ int exec_RENAME(struct exec *exec)
         return -ENOENT;
     if (!from.dir || !to.dir) /* the root, or a reference by id, has no name that could change */
         return from.inode->id == ROOT_ID || (to.inode && to.inode->id == ROOT_ID) ? -EBUSY : -EINVAL;
-    rc = exec_check_parent(&to);
+    rc = exec_check_kind(exec, from.inode);
+    if (rc == 0)
+        rc = exec_check_parent(&to);
     if (rc == 0)
         rc = exec_check_key(exec, &to);
     if (rc < 0)
