@@ -10,6 +10,7 @@
 #include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/topology/readiness.h"
 
@@ -26,13 +27,19 @@ enum {
 
 static void on_expiry_timer(uv_timer_t *timer);
 
+static bool has_empty_transient_dirs(const struct engine *engine)
+{
+    return engine->store.state.tree->empty_transient.count;
+}
+
 /* Like engine_schedule_expiry, but the timer fires no sooner than `min_ms` from now. The delay never exceeds
  * EXPIRY_PERIOD_MS, because libuv's timers stop during suspend and a key that expired then should be removed soon after
  * the resume. */
 static void set_expiry_timer(struct engine *engine, uint64_t min_ms)
 {
     uint64_t next_ms = store_expires_in_ms(&engine->store);
-    if (engine->closing || engine->store.is_replica || (next_ms == UINT64_MAX && !store_is_reaping(&engine->store))) {
+    bool has_work = next_ms != UINT64_MAX || store_is_reaping(&engine->store) || has_empty_transient_dirs(engine);
+    if (engine->closing || engine->store.is_replica || !has_work) {
         uv_timer_stop(&engine->expiry_timer);
         return;
     }
@@ -68,7 +75,8 @@ static void on_expiry_timer(uv_timer_t *timer)
         return;
     }
     do
-        removed = store_expire(store, EXPIRY_SLICE) + store_reap(store, EXPIRY_SLICE);
+        removed = store_expire(store, EXPIRY_SLICE) + store_reap(store, EXPIRY_SLICE) +
+                  transient_dirs_sweep(store, EXPIRY_SLICE);
     while (removed >= EXPIRY_SLICE && uv_hrtime() - start < EXPIRY_BUDGET_NS);
     if (removed >= EXPIRY_SLICE)
         set_expiry_timer(engine, EXPIRY_BUDGET_NS / 1000000);
@@ -88,7 +96,8 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
     /* so that a promoted replica evicts the oldest first */
     if (effect->kind == EFFECT_CREATE && engine->store.is_replica)
         evict_record_create(&engine->store.evict, engine->store.state.tree, effect->ret_inode);
-    if (effect->kind == EFFECT_DETACH && effect->flags & EFFECT_EVICTED)
+    if ((effect->kind == EFFECT_DETACH || has_empty_transient_dirs(engine)) &&
+        !uv_is_active((uv_handle_t *)&engine->expiry_timer))
         set_expiry_timer(engine, 0);
     if (effect->kind != EFFECT_EXPIRE || effect->expires_ns == INT64_MAX || engine->store.is_replica)
         return;

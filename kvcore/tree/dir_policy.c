@@ -1,5 +1,6 @@
 #include "kvcore/tree/dir_policy.h"
 
+#include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/text/duration.h"
 
@@ -69,6 +70,13 @@ void dir_policy_index(struct tree *tree, const struct inode *inode)
     tree->has_settings |= dir_policy_has_setting(inode);
     if (dir_policy_flags(inode) & DIR_EMPTIED)
         (void)radix_set(&tree->emptied, &tree->mem, inode->id, tree);
+    dir_policy_index_transient(tree, inode);
+}
+
+void dir_policy_index_transient(struct tree *tree, const struct inode *dir)
+{
+    if (inode_ext(dir)->xattrs && !dir_count(inode_dir(dir)) && dir_policy_flags(dir) & DIR_TRANSIENT)
+        (void)radix_set(&tree->empty_transient, &tree->mem, dir->id, tree);
 }
 
 /* A spread directory cannot be evicted, so where it would be a unit, its entries are the units. */

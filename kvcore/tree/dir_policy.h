@@ -17,8 +17,9 @@
 #define XATTR_DIR_FLAGS "user.kv.marks"
 
 enum dir_flag {
-    DIR_IMPLICIT = 1, /* created as a missing parent by a key operation */
-    DIR_EMPTIED = 2,  /* emptied by expiry or eviction at least once */
+    DIR_IMPLICIT = 1,  /* created as a missing parent by a key operation */
+    DIR_EMPTIED = 2,   /* emptied by expiry or eviction at least once */
+    DIR_TRANSIENT = 4, /* created as a missing parent by a Redis command, and removed when it is empty */
 };
 
 /* How user.kv.evict applies to an inode. For a file with several links, the highest value applies. */
@@ -40,9 +41,11 @@ unsigned dir_policy_flags(const struct inode *dir);
 /* Returns whether the inode has any xattr other than XATTR_DIR_FLAGS. */
 bool dir_policy_has_other_xattrs(const struct inode *inode);
 
-/* Updates tree->has_settings and tree->emptied. Must be called after an xattr is set on an inode, and when a directory
- * with DIR_EMPTIED becomes empty again. If out of memory, omits the directory from tree->emptied. */
+/* Updates tree->has_settings, tree->emptied and tree->empty_transient. Must be called after an xattr is set on an inode,
+ * and when a directory with DIR_EMPTIED becomes empty again. If out of memory, omits the directory from the index. */
 void dir_policy_index(struct tree *tree, const struct inode *inode);
+/* Updates only tree->empty_transient. Must be called when a directory has lost an entry. */
+void dir_policy_index_transient(struct tree *tree, const struct inode *dir);
 
 /* Returns the inode's eviction scope. Sets *ret_unit to the enclosing unit for SCOPE_UNIT and SCOPE_UNIT_MEMBER, and to
  * `inode` otherwise. */

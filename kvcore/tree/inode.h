@@ -62,6 +62,12 @@ struct inode_link {
     struct dentry dentry;    /* must be last */
 };
 
+/* See file_counts.h. */
+struct file_counts {
+    uint64_t files;
+    uint64_t expiring; /* those of the files that have a TTL of their own */
+};
+
 struct inode_ext {
     int64_t ctime_ns;
     int64_t atime_ns;
@@ -73,8 +79,11 @@ struct inode_ext {
     struct xattrs *xattrs;
     union {
         struct rope rope; /* files and symlinks with INODE_ROPE */
-        struct dir *dir;  /* directories */
-        uint64_t rdev;    /* devices */
+        struct {          /* directories */
+            struct dir *dir;
+            struct file_counts below;
+        };
+        uint64_t rdev; /* devices */
     };
 };
 

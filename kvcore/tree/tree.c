@@ -75,6 +75,7 @@ void tree_free(struct tree *tree)
     }
     id_map_close(tree);
     radix_close(&tree->emptied, &tree->mem);
+    radix_close(&tree->empty_transient, &tree->mem);
     mem_free(&tree->mem, tree->expiry.files.entries);
     mem_free(&tree->mem, tree->expiry.dirs.entries);
     bulk_free(tree);

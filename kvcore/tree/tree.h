@@ -14,6 +14,7 @@
  * - Every inode except the root is in the id map under its own id.
  * - Every dentry in a directory refers to an inode that has this dentry among its names.
  * - nlink is the number of names. For a directory it is 2 plus the number of subdirectories, or 0 if unlinked.
+ * - A directory's file counts are the sum over its entries (file_counts.h).
  * - An unlinked inode has a hold and no expiry time.
  * - The expiry heaps contain exactly the inodes with INODE_EXPIRES.
  */
@@ -45,6 +46,7 @@ struct tree {
     struct expiry expiry;
     bool has_settings;                  /* some directory has, or once had, a policy setting (dir_policy.h) */
     struct radix emptied;               /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
+    struct radix empty_transient;       /* ids of empty directories with DIR_TRANSIENT; the values are the store's */
     struct bulk *bulk;                  /* NULL unless a bulk load is in progress */
     struct cow_hook *cow_hook;          /* NULL unless a snapshot is in progress (cow_hook.h) */
     struct dir_path *path;              /* a cache, which read-only functions also update */

@@ -1,7 +1,7 @@
 /* Implements tree_verify, which asserts the invariants listed in tree.h. */
 #include "kvcore/base/check.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/tree/tree.h"
+#include "kvcore/tree/file_counts.h"
 
 enum { PAGE = 64 };
 
@@ -11,6 +11,7 @@ static uint32_t verify_dir(const struct tree *tree, const struct inode *dir)
 {
     struct dentry *page[PAGE];
     uint32_t subdirs = 0;
+    struct file_counts sum = {0};
     size_t seen = 0, count;
     for (struct bytes after = {0}; (count = dir_list(inode_dir(dir), after, page, PAGE));) {
         for (size_t i = 0; i < count; i++) {
@@ -22,11 +23,15 @@ static uint32_t verify_dir(const struct tree *tree, const struct inode *dir)
             CHECK(tree_find(tree, inode->id) == inode);
             CHECK(((inode->flags & INODE_LINKED) != 0) == (page[i]->kind == DENTRY_LINK));
             subdirs += inode_is_dir(inode);
+            sum.files += file_counts_of(inode).files;
+            sum.expiring += file_counts_of(inode).expiring;
             after = name;
         }
         seen += count;
     }
     CHECK(seen == dir_count(inode_dir(dir)));
+    CHECK(sum.files == file_counts_of(dir).files && sum.expiring == file_counts_of(dir).expiring);
+    CHECK(seen == 0 || !radix_find(&tree->empty_transient, dir->id));
     struct dir_scan_entry found[PAGE];
     for (uint64_t after = 0; (count = dir_scan(inode_dir(dir), after, found, PAGE)); seen -= count)
         after = found[count - 1].cookie;

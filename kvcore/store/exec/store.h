@@ -124,12 +124,14 @@ struct store_hooks {
     bool (*purge_slots)(struct store *store, size_t max);                    /* store_purge_slots */
 };
 
-/* The background removal of detached directories and orphans (exec_detach.c). */
+/* The background removal of detached directories and orphans (exec_detach.c), and of transient directories. */
 struct store_reaper {
     struct radix detached; /* ids of detached directories that await store_reap */
     uint64_t dir;          /* the directory where store_reap continues */
     unsigned orphan_slot;  /* with orphan_sequence: where store_release_orphans continues */
     uint64_t orphan_sequence;
+    uint64_t next_transient;   /* the id at which transient_dirs_sweep continues */
+    int64_t transient_pass_ms; /* the earliest start of its next pass */
 };
 
 /* The locks that sessions have lost (fencing.h). */

@@ -8,6 +8,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/file_counts.h"
 #include "kvcore/tree/mutate/cow_hook.h"
 #include "kvcore/tree/mutate/names.h"
 #include "kvcore/tree/mutate/value.h"
@@ -483,11 +484,15 @@ static int apply_expire(struct tree *tree, struct effect *effect)
     cow_hook_notify(tree, inode);
     if (inode_is_dir(inode))
         walk_batch_clear(&tree->batch);
+    int change = (effect->expires_ns != INT64_MAX) - ((inode->flags & INODE_EXPIRES) != 0);
     int rc = effect->expires_ns == INT64_MAX ? 0 : value_extend(tree, &inode);
     if (rc == 0)
         rc = expiry_set(tree, inode, effect->expires_ns);
     if (rc < 0)
         return rc;
+    if (change && inode_is_file(inode))
+        for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name))
+            file_counts_add(name->dir, (struct file_counts){.expiring = 1}, change);
     if (!preserves_times(tree, effect, inode))
         inode->version = effect->version;
     effect->ret_inode = inode;

@@ -4,6 +4,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/bulk.h"
+#include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/file_counts.h"
 #include "kvcore/tree/id_map.h"
 #include "kvcore/tree/mutate/value.h"
 
@@ -63,12 +65,23 @@ static struct inode *commit_staged(struct tree *tree, struct dentry *old, const 
 static int insert_dentry(struct tree *tree, struct inode *dir, struct dentry *dentry)
 {
     bulk_before_insert(tree, dir);
-    return dir_insert(inode_dir(dir), &tree->mem, dentry);
+    int rc = dir_insert(inode_dir(dir), &tree->mem, dentry);
+    if (rc == 0 && tree->empty_transient.count)
+        radix_remove(&tree->empty_transient, &tree->mem, dir->id);
+    return rc;
 }
 
-/* Updates the directory's nlink if `child` is a subdirectory. An unlinked directory keeps an nlink of 0. */
-static void adjust_parent_nlink(struct inode *dir, const struct inode *child, int change)
+static void remove_dentry(struct tree *tree, struct inode *dir, struct dentry *dentry)
 {
+    dir_remove(inode_dir(dir), &tree->mem, dentry);
+    dir_policy_index_transient(tree, dir);
+}
+
+/* Updates the file counts and the nlink of a directory that gains or loses a name of `child`. An unlinked directory
+ * keeps an nlink of 0. */
+static void adjust_parent(struct inode *dir, const struct inode *child, int change)
+{
+    file_counts_add(dir, file_counts_of(child), change);
     if (inode_is_dir(child) && inode_ext(dir)->nlink)
         inode_ext(dir)->nlink += (uint32_t)change;
 }
@@ -107,7 +120,7 @@ int names_insert(struct tree *tree, struct inode *inode, struct inode *dir, stru
     if (link)
         push_link(inode, link);
     count_new(tree, inode->id);
-    adjust_parent_nlink(dir, inode, 1);
+    adjust_parent(dir, inode, 1);
     return 0;
 
 err_id:
@@ -166,6 +179,7 @@ int names_link(struct tree *tree, struct inode **inode, struct inode *dir, struc
         return rc;
     }
     push_link(*inode, link);
+    adjust_parent(dir, *inode, 1);
     inode_ext(*inode)->nlink++;
     (*inode)->flags &= (uint8_t)~INODE_TMPFILE;
     return 0;
@@ -175,8 +189,10 @@ static void free_inode(struct tree *tree, struct inode *inode)
 {
     if (inode->flags & INODE_EXPIRES)
         expiry_set(tree, inode, INT64_MAX);
-    if (inode_is_dir(inode))
+    if (inode_is_dir(inode)) {
         radix_remove(&tree->emptied, &tree->mem, inode->id);
+        radix_remove(&tree->empty_transient, &tree->mem, inode->id);
+    }
     if (tree->path->dir == inode)
         dir_path_invalidate(tree);
     CHECK(id_map_remove(tree, inode->id) == inode);
@@ -226,8 +242,8 @@ int names_remove(struct tree *tree, struct dentry *dentry, bool hold)
     if (rc < 0)
         return rc;
     struct inode *dir = dentry->dir;
-    adjust_parent_nlink(dir, dentry_inode(dentry), -1);
-    dir_remove(inode_dir(dir), &tree->mem, dentry);
+    adjust_parent(dir, dentry_inode(dentry), -1);
+    remove_dentry(tree, dir, dentry);
     drop_dentry(tree, dentry, hold);
     return 0;
 }
@@ -243,7 +259,7 @@ int names_move(struct tree *tree, struct dentry *source, struct inode *to_dir, s
     if (rc < 0)
         return rc;
     if (target) {
-        adjust_parent_nlink(to_dir, dentry_inode(target), -1);
+        adjust_parent(to_dir, dentry_inode(target), -1);
         dir_replace(inode_dir(to_dir), target, staged.dentry);
         drop_dentry(tree, target, hold);
     } else {
@@ -253,10 +269,10 @@ int names_move(struct tree *tree, struct dentry *source, struct inode *to_dir, s
             return rc;
         }
     }
-    dir_remove(inode_dir(from_dir), &tree->mem, source);
-    adjust_parent_nlink(from_dir, dentry_inode(source), -1);
+    remove_dentry(tree, from_dir, source);
+    adjust_parent(from_dir, dentry_inode(source), -1);
     *ret_inode = commit_staged(tree, source, &staged);
-    adjust_parent_nlink(to_dir, *ret_inode, 1);
+    adjust_parent(to_dir, *ret_inode, 1);
     return 0;
 }
 
@@ -274,10 +290,10 @@ int names_exchange(struct tree *tree, struct dentry *a, struct dentry *b)
     }
     dir_replace(inode_dir(dir_b), b, for_a.dentry);
     dir_replace(inode_dir(dir_a), a, for_b.dentry);
-    adjust_parent_nlink(dir_a, dentry_inode(a), -1);
-    adjust_parent_nlink(dir_b, dentry_inode(b), -1);
-    adjust_parent_nlink(dir_b, commit_staged(tree, a, &for_a), 1);
-    adjust_parent_nlink(dir_a, commit_staged(tree, b, &for_b), 1);
+    adjust_parent(dir_a, dentry_inode(a), -1);
+    adjust_parent(dir_b, dentry_inode(b), -1);
+    adjust_parent(dir_b, commit_staged(tree, a, &for_a), 1);
+    adjust_parent(dir_a, commit_staged(tree, b, &for_b), 1);
     return 0;
 }
 

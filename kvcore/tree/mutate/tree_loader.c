@@ -15,6 +15,7 @@
 #include "kvcore/containers/xattr.h"
 #include "kvcore/tree/bulk.h"
 #include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/file_counts.h"
 #include "kvcore/tree/id_map.h"
 
 enum { DIR_LOADED, DIR_PLACEHOLDER, DIR_CONNECTED };
@@ -51,6 +52,11 @@ static int insert_dentry(struct tree_loader *loader, struct dentry *dentry)
     struct dir *dir = inode_dir(dentry->dir);
     if (dir_find(dir, dentry_name(dentry)))
         return fail_corrupt(loader, "duplicate name in a directory");
+    if (inode_is_file(dentry_inode(dentry))) { /* the ancestors may not be loaded yet: see sum_file_counts */
+        struct file_counts *below = &inode_ext(dentry->dir)->below;
+        below->files++;
+        below->expiring += file_counts_of(dentry_inode(dentry)).expiring;
+    }
     bulk_before_insert(loader->tree, dentry->dir);
     return dir_insert(dir, mem_of(loader), dentry);
 }
@@ -356,6 +362,21 @@ static int check_connected(struct tree_loader *loader)
     return 0;
 }
 
+/* Adds the files directly in each directory to the counts of its ancestors. */
+static int sum_file_counts(struct tree_loader *loader)
+{
+    struct file_counts *direct = mem_alloc(mem_of(loader), loader->dir_count * sizeof *direct);
+    if (!direct)
+        return -ENOMEM;
+    for (size_t i = 0; i < loader->dir_count; i++)
+        direct[i] = file_counts_of(loader->dirs[i]);
+    for (size_t i = 0; i < loader->dir_count; i++)
+        if (inode_dir_dentry(loader->dirs[i]))
+            file_counts_add(inode_dir_dentry(loader->dirs[i])->dir, direct[i], 1);
+    mem_free(mem_of(loader), direct);
+    return 0;
+}
+
 /* Resets the borrowed LRU/LFU counters. An unlinked directory may have entries (EFFECT_DETACH), but its nlink is 0. */
 static void finalize_dirs(struct tree_loader *loader)
 {
@@ -364,6 +385,8 @@ static void finalize_dirs(struct tree_loader *loader)
         dir->dentry.lrulfu = 0;
         if (!inode_dir_dentry(dir) && dir->id != ROOT_ID)
             inode_ext(dir)->nlink = 0;
+        if (dir_count(inode_dir(dir))) /* its flags may have been loaded before its entries */
+            radix_remove(&loader->tree->empty_transient, mem_of(loader), dir->id);
     }
 }
 
@@ -376,6 +399,8 @@ int tree_loader_end(struct tree_loader *loader)
         rc = fail_corrupt(loader, "a directory that has entries is missing");
     if (rc == 0)
         rc = check_connected(loader);
+    if (rc == 0)
+        rc = sum_file_counts(loader);
     if (rc < 0)
         return rc;
     finalize_dirs(loader);

@@ -1,0 +1,87 @@
+/* The sweep makes passes over tree->empty_transient. The first pass that finds a directory marks its entry and queries
+ * the mounts, and the next pass removes the directory. A directory that gets an entry leaves the index, and so loses
+ * the mark.
+ */
+#include "kvcore/store/exec/transient_dirs.h"
+
+#include "kvcore/containers/dir.h"
+#include "kvcore/tree/dir_policy.h"
+
+enum { PASS_INTERVAL_MS = 500 };
+
+static bool is_permanent(struct exec *exec, const struct inode *dir)
+{
+    return !(dir_policy_flags(dir) & DIR_TRANSIENT) || dir_policy_has_setting(dir) || store_is_pinned(exec->store, dir);
+}
+
+static bool is_in_use(const struct store *store, const struct inode *dir)
+{
+    return locks_has(&store->locks, dir->id) || open_inodes_has(store, dir->id) || !store_may_remove(store, dir);
+}
+
+/* Removes the directory if possible, and then each ancestor that this empties, up to `max` in all. Returns their
+ * number. */
+static size_t remove_chain(struct exec *exec, struct inode *dir, size_t max)
+{
+    struct session *session = exec->session;
+    size_t removed = 0;
+    exec->session = NULL; /* as in exec_drop */
+    while (removed < max && !dir_count(inode_dir(dir)) && !is_permanent(exec, dir) && !is_in_use(exec->store, dir)) {
+        const struct dentry *name = inode_dir_dentry(dir);
+        dir = name->dir;
+        if (exec_remove_name(exec, name, EFFECT_RMDIR, 0) < 0)
+            break;
+        removed++;
+        exec->last_parent = (struct last_parent){0};
+        exec->walk_generation = 0;
+    }
+    exec->session = session;
+    return removed;
+}
+
+void transient_dirs_prune(struct exec *exec, struct inode *dir)
+{
+    enum { CHAIN_MAX = 8 }; /* fits in the log space that the key was admitted with; the sweep removes the rest */
+    const struct store *store = exec->store;
+    if (LIST_EMPTY(&store->open_inodes.reports) && !store->holder &&
+        !(store->coherence && store->coherence->inuse_queries.client_count))
+        remove_chain(exec, dir, CHAIN_MAX);
+}
+
+/* Returns the number of directories that were removed. */
+static size_t visit(struct exec *exec, uint64_t id, bool is_marked, size_t max)
+{
+    struct tree *tree = exec->tree;
+    struct inode *dir = tree_find(tree, id);
+    if (is_permanent(exec, dir) || !inode_dir_dentry(dir))
+        radix_remove(&tree->empty_transient, &tree->mem, id);
+    else if (!is_marked)
+        (void)radix_set(&tree->empty_transient, &tree->mem, id, exec->store);
+    else if (tree_inode_slot(tree, dir) >= 0) /* otherwise it is being reaped or imported */
+        return remove_chain(exec, dir, max);
+    return 0;
+}
+
+size_t transient_dirs_sweep(struct store *store, size_t max)
+{
+    struct store_reaper *reaper = &store->reaper;
+    const struct radix *index = &store->state.tree->empty_transient;
+    if (!index->count || clock_mono_ms(store->options.clock) < reaper->transient_pass_ms ||
+        !store_has_log_space(store, 2 * max * RECORD_NAME_BYTES))
+        return 0;
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_set_time(&exec);
+    size_t steps = 0;
+    uint64_t id;
+    const void *mark;
+    for (; steps < max && (mark = radix_next(index, reaper->next_transient, &id)); reaper->next_transient = id + 1)
+        steps += 1 + visit(&exec, id, mark == store, max - steps);
+    exec_end(&exec);
+    if (steps >= max)
+        return steps;
+    reaper->next_transient = 0;
+    reaper->transient_pass_ms = clock_mono_ms(store->options.clock) + PASS_INTERVAL_MS;
+    if (index->count)
+        open_inodes_query(store);
+    return steps;
+}

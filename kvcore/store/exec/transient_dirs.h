@@ -1,0 +1,22 @@
+/* Removes empty transient directories (DIR_TRANSIENT in dir_policy.h). A Redis client does not know that its keys
+ * create directories, and so never removes them.
+ *
+ * A Redis command that empties such a directory removes it at once if the store has no mounts. In all other cases the
+ * expiry timer does, half a second to a second later. The delay lets the mounts report whether a program has the
+ * directory open or as its working directory (open_inodes.h), and lets `rm -r` remove the directory itself.
+ *
+ * A directory stays while it is in use, locked or migrating. It stays permanently if it is spread or has a setting.
+ */
+#ifndef KV_STORE_EXEC_TRANSIENT_DIRS_H
+#define KV_STORE_EXEC_TRANSIENT_DIRS_H
+
+#include "kvcore/store/exec/exec.h"
+
+/* Call this when a Redis command has removed an entry of `dir`. May free `dir` and its ancestors. */
+void transient_dirs_prune(struct exec *exec, struct inode *dir);
+
+/* Examines up to about `max` empty transient directories, and returns their number. Call this periodically while
+ * tree->empty_transient has entries. */
+size_t transient_dirs_sweep(struct store *store, size_t max);
+
+#endif
