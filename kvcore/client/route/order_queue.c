@@ -18,7 +18,9 @@ void order_queue_assign(struct order_queue_set *set, const struct spread_table *
     if (!inode || route_may_block(request) || request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE)
         return;
     for (size_t i = 0; i < request->inode_count; i++)
-        set->indexes[set->count++] = index_of(spreads, &request->inodes[i]);
+        set->indexes[set->count++] = kv_op_is_resp(request->op)
+                                         ? (uint16_t)spread_value_slot(spreads, request->inodes[i].name)
+                                         : index_of(spreads, &request->inodes[i]);
     if (request->inode_count || ref_is_root(inode))
         return;
     set->indexes[set->count++] = index_of(spreads, inode);

@@ -520,6 +520,7 @@ static void handle_moved(struct route *route, const struct kv_reply *reply)
     const struct kv_ref *inode = route_inode(&route->request);
     bool is_known = router->map && reply->routing_version <= router->map->version;
     order_queue_serialize(route->router->queues, &route->queues, true);
+    route->has_crossslot |= reply->error == KV_CROSSSLOT;
     if (inode && ref_has_id(inode))
         id_shard_map_remove(&router->locations, id_shard_map_find(&router->locations, inode->id));
     if (is_known && route->request.op == KV_OP_MSET && !(route->request.options & KV_OPT_SPLIT) &&

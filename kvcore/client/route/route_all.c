@@ -207,6 +207,9 @@ bool all_begin(struct route *route)
             return false;
         send_du_of_dir(route, dir);
         return true;
+    case KV_OP_RESP:
+    case KV_OP_RESP_READ:
+        return route_resp_begin(route);
     case KV_OP_KILL:
         route_fail(route, -ENOTSUP,
                    "kill: session numbers are per shard; send the request to the node that has this session");

@@ -124,6 +124,8 @@ bool keys_begin(struct route *route)
 {
     const struct kv_request *request = &route->request;
     enum kv_op op = request->op;
+    if (kv_op_is_resp(op))
+        return route_resp_split_begin(route);
     if (request->inode_count < 2 || request->options & KV_OPT_IF_VERSION ||
         (op != KV_OP_MGET && op != KV_OP_EXISTS && op != KV_OP_DEL && op != KV_OP_MSET))
         return false;

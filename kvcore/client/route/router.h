@@ -11,6 +11,7 @@
  *    statfs, info, clients, locks, snapshot,    all shards; merged
  *    sync of the root
  *    statfs with an inode other than the root   the shards that can store data there; merged
+ *    resp, resp_read                            the owner of each key, or all shards for SCAN and the like; merged
  *    any other request without an inode         one shard, the same one while it is responsive
  *
  * The router follows redirects (errors that carry a routing version), so callers never see them. Deadlines, cancel and

@@ -10,6 +10,7 @@
  *    route_partial.c  results and timeouts for a mount while a shard is unresponsive
  *    route_statfs.c   statfs, for the shards that hold an inode
  *    route_all.c      other requests for all shards
+ *    route_resp*.c    Redis commands that need several shards
  *
  * A struct route is a routed request, with its own copy of the request. It is either sent to one shard at a time, or is
  * the parent of other routes, its subrequests.
@@ -79,6 +80,7 @@ struct route {
     bool is_final;          /* READY: the router generated the reply, which bypasses handle_reply */
     uint32_t overdue_shard; /* shard whose root_wait_ms timeout cancelled the route, or 0 */
     bool split_each_key;    /* each key needs its own subrequest */
+    bool has_crossslot;     /* a shard has rejected the request with KV_CROSSSLOT */
     bool continued;         /* in a listing: a later subrequest fetches this shard's next page */
     struct order_queue_set queues;
     /* Fields of a parent. */
@@ -93,10 +95,15 @@ struct route {
         unsigned retries; /* searches that found the inodes at the expected shards */
         uint64_t versions_hash;
     } locate;
+    struct {
+        uint16_t command;  /* an enum resp_id */
+        uint16_t attempts; /* of a rename */
+        uint64_t total;    /* the sum of the pages' integers or array lengths */
+    } resp;
     uint32_t *positions;      /* in a multi-key subrequest: the index of each key in the parent */
     uint64_t generation;      /* in a request for the map: router->fetch.generation */
     struct reply_copy result; /* READY, DONE: the reply; otherwise only the message of the last redirect */
-    struct buf rewritten;     /* storage for a symlink's target key, or the name that a listing continues after */
+    struct buf rewritten; /* a symlink's target key, the name that a listing continues after, or see route_resp*.c */
     size_t bytes;
     TAILQ_ENTRY(route) by_state; /* in the router's `blocked`, `ready` or `timed`, or in its shard's `in_flight` */
     TAILQ_ENTRY(route) sibling;  /* in its parent's `subrequests`, or in the router's `routes` */
@@ -347,6 +354,22 @@ bool partial_is_complete(struct route *parent, const struct route *sub, bool has
 /* --- route_all.c --- */
 
 bool all_begin(struct route *route);
+
+/* --- route_resp.c --- */
+
+/* Splits or rejects a `resp` with keys on several shards. Like keys_begin, this precedes the check of the order. */
+bool route_resp_split_begin(struct route *route);
+/* Takes over a rename between shards, and commands about all keys. */
+bool route_resp_begin(struct route *route);
+/* Finish the route in the next tick: with a copy of this Redis reply, or with the error `rc` if that is negative.
+ * route_resp_finish_merged closes the buffer. */
+void route_resp_finish(struct route *route, struct bytes encoded);
+void route_resp_finish_merged(struct route *route, int rc, struct buf *merged);
+
+/* --- route_resp_rename.c, route_resp_keyspace.c: both require route->resp.command --- */
+
+void route_resp_rename(struct route *route);
+void route_resp_keyspace(struct route *route);
 
 /* --- route_statfs.c --- */
 

@@ -1,0 +1,215 @@
+/* Executes the Redis commands that cover all keys on every shard, and merges the replies.
+ *
+ * Each subrequest carries the version of the slot map, and a shard whose slots have changed since then redirects it.
+ * The command then starts over, so a migrating key is seen on exactly one shard.
+ *
+ * SCAN: a cursor is an inode id, and inodes keep their ids when they migrate, so one cursor serves all shards and stays
+ * valid under any map. Every shard scans from it, and the reply has the keys below the smallest next cursor.
+ *
+ * KEYS, DBSIZE, FLUSHDB and FLUSHALL: a shard replies in pages, which are requested one at a time, shard after shard.
+ * route->rewritten collects the keys.
+ */
+#include "kvcore/client/route/resp_split.h"
+#include "kvcore/client/route/router_internal.h"
+#include "kvcore/resp/reply.h"
+
+#include <endian.h>
+
+static bool add_subrequest(struct route *route, struct router_shard *shard, struct bytes cursor)
+{
+    struct kv_request request = route->request;
+    request.options |= KV_OPT_MAP | (route->resp.command == RESP_CMD_RANDOMKEY ? 0 : KV_OPT_CURSOR);
+    request.map_version = route->router->map->version;
+    request.after = cursor;
+    return route_add_subrequest(route, &request, shard);
+}
+
+/* Returns the first shard with slots whose number is above `number`, or NULL. */
+static struct router_shard *shard_after(const struct router *router, uint32_t number)
+{
+    struct router_shard *shard;
+    while (++number < router->number_count)
+        if ((shard = router_shard(router, number)) && shard->slots)
+            return shard;
+    return NULL;
+}
+
+/* Returns false after retrying the route, or finishing it with the subrequest's error. */
+static bool has_succeeded(struct route *route, struct route *sub)
+{
+    const struct kv_reply *reply = &sub->result.reply;
+    struct bytes encoded = reply->error ? (struct bytes){0} : kv_reply_bytes(reply);
+    if (reply->error == KV_MOVED && reply->routing_version)
+        route_retry_later(route, sub->pinned, reply);
+    else if (!encoded.len || encoded.data[0] == '-')
+        route_finish(route, reply);
+    else
+        return true;
+    return false;
+}
+
+static bool read_item(struct bytes *input, enum resp_type type, struct resp_item *ret_item)
+{
+    return resp_reply_next(input, ret_item) && ret_item->type == type;
+}
+
+/* --- RANDOMKEY --- */
+
+/* Chooses among the shards that have a key. The router has no source of randomness, so it hashes a counter. */
+static void finish_random(struct route *route)
+{
+    const struct route *sub, *chosen = TAILQ_FIRST(&route->subrequests);
+    uint64_t seen = 0, random = route->sequence * 0x9e3779b97f4a7c15ull >> 24;
+    struct resp_item item;
+    TAILQ_FOREACH(sub, &route->subrequests, sibling) {
+        struct bytes reply = kv_reply_bytes(&sub->result.reply);
+        if (read_item(&reply, RESP_TYPE_BULK, &item) && random % ++seen == 0)
+            chosen = sub;
+    }
+    route_finish(route, &chosen->result.reply);
+}
+
+/* --- SCAN --- */
+
+struct scan_page {
+    uint64_t next; /* UINT64_MAX if the shard has no further keys */
+    size_t count;
+    struct bytes keys; /* encoded */
+    const char *ids;   /* of the keys, as 64-bit little-endian integers */
+};
+
+static bool read_scan_page(const struct route *sub, struct scan_page *ret_page)
+{
+    struct bytes reply = kv_reply_bytes(&sub->result.reply), keys;
+    struct resp_item item, cursor, ids;
+    int64_t next;
+    if (!read_item(&reply, RESP_TYPE_ARRAY, &item) || !read_item(&reply, RESP_TYPE_BULK, &cursor) ||
+        !resp_parse_int(cursor.text, &next) || !resp_reply_take(&reply, &keys) ||
+        !read_item(&keys, RESP_TYPE_ARRAY, &item) || !read_item(&reply, RESP_TYPE_BULK, &ids) ||
+        ids.text.len != item.count * sizeof(uint64_t))
+        return false;
+    *ret_page = (struct scan_page){next > 0 ? (uint64_t)next : UINT64_MAX, item.count, keys, ids.text.data};
+    return true;
+}
+
+/* Appends the page's keys whose ids are below `end`, and returns their number. */
+static size_t write_keys_below(struct resp_writer *writer, struct scan_page page, uint64_t end)
+{
+    size_t count = 0;
+    struct bytes key;
+    for (size_t i = 0; i < page.count && resp_reply_take(&page.keys, &key); i++) {
+        uint64_t id;
+        memcpy(&id, page.ids + i * sizeof id, sizeof id);
+        if (le64toh(id) < end) {
+            resp_write_raw(writer, key);
+            count++;
+        }
+    }
+    return count;
+}
+
+static int merge_scan(struct route *route, struct buf *out)
+{
+    struct resp_writer writer = {.out = &route->rewritten};
+    const struct route *sub;
+    struct scan_page page;
+    uint64_t next = UINT64_MAX;
+    size_t count = 0;
+    TAILQ_FOREACH(sub, &route->subrequests, sibling) {
+        if (!read_scan_page(sub, &page))
+            return -EPROTO;
+        next = page.next < next ? page.next : next;
+    }
+    TAILQ_FOREACH(sub, &route->subrequests, sibling)
+        if (read_scan_page(sub, &page))
+            count += write_keys_below(&writer, page, next);
+    writer.out = out;
+    resp_write_array(&writer, 2);
+    resp_write_bulk_int(&writer, next == UINT64_MAX ? 0 : (int64_t)next);
+    resp_write_array(&writer, count);
+    resp_write_raw(&writer, buf_bytes(&route->rewritten));
+    return writer.failed ? -ENOMEM : 0;
+}
+
+static void on_shard_reply(struct route *route, struct route *sub)
+{
+    struct buf merged = {0};
+    if (!has_succeeded(route, sub) || route->outstanding)
+        return;
+    if (route->resp.command == RESP_CMD_RANDOMKEY)
+        finish_random(route);
+    else
+        route_resp_finish_merged(route, merge_scan(route, &merged), &merged);
+}
+
+/* --- paged commands --- */
+
+/* A caller that requests pages gets a single one. */
+static void finish_pages(struct route *route)
+{
+    struct buf merged = {0};
+    struct resp_writer writer = {.out = &merged};
+    if (route->request.options & KV_OPT_CURSOR) {
+        resp_write_array(&writer, 2);
+        resp_write_text(&writer, "");
+    }
+    if (route->resp.command == RESP_CMD_KEYS) {
+        resp_write_array(&writer, route->resp.total);
+        resp_write_raw(&writer, buf_bytes(&route->rewritten));
+    } else if (route->resp.command == RESP_CMD_DBSIZE) {
+        resp_write_int(&writer, (int64_t)route->resp.total);
+    } else {
+        resp_write_ok(&writer);
+    }
+    route_resp_finish_merged(route, writer.failed ? -ENOMEM : 0, &merged);
+}
+
+/* Adds a page to the result, and copies the cursor of the next one. */
+static int add_page(struct route *route, struct bytes page, struct buf *cursor)
+{
+    struct resp_item item, next;
+    if (!read_item(&page, RESP_TYPE_ARRAY, &item) || !read_item(&page, RESP_TYPE_BULK, &next) ||
+        !resp_reply_next(&page, &item))
+        return -EPROTO;
+    route->resp.total += item.type == RESP_TYPE_INT ? (uint64_t)item.integer : item.count;
+    int rc = buf_append(&route->rewritten, page.data, page.len);
+    return rc < 0 ? rc : buf_append(cursor, next.text.data, next.text.len);
+}
+
+static void on_page(struct route *route, struct route *sub)
+{
+    struct buf cursor = {0};
+    if (!has_succeeded(route, sub))
+        return;
+    int rc = add_page(route, kv_reply_bytes(&sub->result.reply), &cursor);
+    struct router_shard *shard = cursor.len ? sub->pinned : shard_after(route->router, sub->pinned->number);
+    if (rc < 0) {
+        route_resp_finish_merged(route, rc, &cursor);
+    } else if (route->rewritten.len > READ_BYTES_MAX) {
+        route_fail(route, -E2BIG, "the keys exceed the maximum size of a reply; use SCAN");
+    } else if (sub->request.map_version != route->router->map->version) {
+        route_retry(route);
+    } else if (!shard) {
+        finish_pages(route);
+    } else {
+        route_drop_subrequests(route);
+        if (add_subrequest(route, shard, buf_bytes(&cursor)))
+            route_await_subrequests(route, on_page, 0);
+    }
+    buf_close(&cursor);
+}
+
+void route_resp_keyspace(struct route *route)
+{
+    bool is_paged = route->resp.command != RESP_CMD_SCAN && route->resp.command != RESP_CMD_RANDOMKEY;
+    struct router_shard *shard = shard_after(route->router, 0);
+    route->rewritten.len = route->resp.total = 0;
+    if (route->request.after.len) {
+        route_fail(route, KV_BUSY, "the store has got a second shard during the command; try again");
+        return;
+    }
+    for (; shard; shard = is_paged ? NULL : shard_after(route->router, shard->number))
+        if (!add_subrequest(route, shard, (struct bytes){0}))
+            return;
+    route_await_subrequests(route, is_paged ? on_page : on_shard_reply, 0);
+}

@@ -1,0 +1,167 @@
+/* Executes RENAME and RENAMENX between two shards with the operation `rename`, which is atomic.
+ *
+ *    stat both paths ──> rename ──> remove the temporary key, if any ──> reply
+ *          ^               │ the new name has no parent directory
+ *          └─ set a temporary key
+ *
+ * `rename` needs the names of files, and a key whose path is a directory is the file "@value" in it. `rename` also
+ * creates no directories. Setting a temporary key next to the new one creates them just as SET would, and removing it
+ * removes them again if the rename has failed. That key expires, in case this process dies.
+ */
+#include "kvcore/client/route/resp_split.h"
+#include "kvcore/client/route/router_internal.h"
+#include "kvcore/resp/keymap.h"
+
+#include <stdio.h>
+
+enum { ATTEMPTS_MAX = 8 }; /* a further attempt follows only if another client has changed one of the paths */
+
+#define TEMPORARY_TTL_S "60"
+
+static bool is_missing(int error) { return error == -ENOENT || error == -ENOTDIR; }
+
+/* Sends SET or DEL for the temporary key, which is the new key with the suffix in route->rewritten. */
+static void send_temporary(struct route *route, bool sets, route_on_subrequest *on_reply)
+{
+    struct resp_commands commands;
+    struct buf key = {0}, value = {0};
+    struct resp_writer writer = {.out = &value};
+    char space[KEY_BYTES_MAX];
+    struct kv_ref path = {.kind = KV_REF_KEY};
+    resp_commands_init(&commands, &route->request);
+    int rc = resp_commands_next(&commands) ? 0 : -ENOMEM;
+    if (rc == 0)
+        rc = buf_append(&key, commands.command.args[2].data, commands.command.args[2].len);
+    if (rc == 0)
+        rc = buf_append(&key, route->rewritten.data, route->rewritten.len);
+    if (rc == 0)
+        rc = resp_key_to_path(buf_bytes(&key), (unsigned)route->request.database, space, &path.name);
+    const struct bytes args[] = {bytes_of(sets ? "set" : "del"), buf_bytes(&key), bytes_of(""), bytes_of("ex"),
+                                 bytes_of(TEMPORARY_TTL_S)};
+    resp_write_command(&writer, args, sets ? 5 : 2);
+    const struct kv_request request = {.op = KV_OP_RESP,
+                                       .value = buf_bytes(&value),
+                                       .database = route->request.database,
+                                       .inodes = &path,
+                                       .inode_count = 1};
+    route_drop_subrequests(route);
+    if (rc == -ENAMETOOLONG)
+        route_fail(route, rc, "key too long for a rename to another shard");
+    else if (rc < 0 || writer.failed)
+        route_fail(route, -ENOMEM, "out of memory for the request");
+    else if (route_add_subrequest(route, &request, NULL))
+        route_await_subrequests(route, on_reply, 0);
+    resp_commands_close(&commands);
+    buf_close(&key);
+    buf_close(&value);
+}
+
+/* Finishes the route with the outcome in route->result. */
+static void send_reply(struct route *route, struct route *sub)
+{
+    const struct kv_reply outcome = route->result.reply;
+    bool is_nx = route->resp.command == RESP_CMD_RENAMENX;
+    (void)sub;
+    if (!outcome.error)
+        route_resp_finish(route, bytes_of(is_nx ? ":1\r\n" : "+OK\r\n"));
+    else if (outcome.error == -EEXIST && is_nx)
+        route_resp_finish(route, bytes_of(":0\r\n"));
+    else if (is_missing(outcome.error))
+        route_resp_finish(route, bytes_of("-ERR no such key\r\n"));
+    else
+        route_fail(route, outcome.error == -EXDEV ? KV_CROSSSLOT : outcome.error, "%s", outcome.text);
+}
+
+static void conclude(struct route *route, int error, const char *text)
+{
+    route->result.reply.error = error;
+    snprintf(route->result.reply.text, sizeof route->result.reply.text, "%s", text);
+    if (route->rewritten.len)
+        send_temporary(route, false, send_reply);
+    else
+        send_reply(route, NULL);
+}
+
+static void on_temporary_set(struct route *route, struct route *sub)
+{
+    const struct kv_reply *reply = &sub->result.reply;
+    if (reply->error || !bytes_equal(kv_reply_bytes(reply), bytes_of("+OK\r\n")))
+        route_finish(route, reply);
+    else
+        route_resp_rename(route);
+}
+
+/* The suffix differs between requests, because concurrent renames must not remove each other's directories. */
+static void set_temporary(struct route *route)
+{
+    if (buf_printf(&route->rewritten, ".renaming-%llx-%llx", (unsigned long long)router_now_ms(route->router),
+                   (unsigned long long)route->sequence) < 0)
+        route_fail(route, -ENOMEM, "out of memory for the request");
+    else
+        send_temporary(route, true, on_temporary_set);
+}
+
+static void on_renamed(struct route *route, struct route *sub)
+{
+    const struct kv_reply *reply = &sub->result.reply;
+    if (is_missing(reply->error) && !route->rewritten.len)
+        set_temporary(route);
+    else if (!is_missing(reply->error) && reply->error != -EISDIR)
+        conclude(route, reply->error, reply->text);
+    else if (++route->resp.attempts < ATTEMPTS_MAX)
+        route_resp_rename(route);
+    else
+        conclude(route, reply->error == -EISDIR ? -EISDIR : KV_BUSY, "the paths of the two keys keep changing");
+}
+
+/* Returns the path of the source (0) or the target (1), or that of the file "@value" below it. */
+static struct kv_ref file_of(const struct route *route, int index, bool is_below, char space[KEY_BYTES_MAX])
+{
+    static const char suffix[] = "/" RESP_VALUE_NAME;
+    struct bytes path = route->request.inodes[index].name;
+    if (!is_below || path.len > RESP_PATH_BYTES_MAX)
+        return kv_ref_key(path);
+    memcpy(mempcpy(space, path.data, path.len), suffix, sizeof suffix - 1);
+    return kv_ref_key(bytes_make(space, path.len + sizeof suffix - 1));
+}
+
+/* The subrequests are the stats of the source, its "@value", the target, and its "@value". */
+static void on_stat(struct route *route, struct route *sub)
+{
+    char spaces[2][KEY_BYTES_MAX];
+    struct kv_ref files[2];
+    if (route->outstanding)
+        return;
+    sub = TAILQ_FIRST(&route->subrequests);
+    for (int i = 0; i < 2; i++) {
+        const struct route *below = TAILQ_NEXT(sub, sibling);
+        bool is_dir = !sub->result.reply.error && S_ISDIR(sub->result.reply.attr.mode);
+        const struct kv_reply *reply = is_dir ? &below->result.reply : &sub->result.reply;
+        if (reply->error && (i == 0 || !is_missing(reply->error))) {
+            conclude(route, reply->error, reply->text);
+            return;
+        }
+        files[i] = file_of(route, i, is_dir, spaces[i]);
+        sub = TAILQ_NEXT(below, sibling);
+    }
+    const struct kv_request rename = {.op = KV_OP_RENAME,
+                                      .options = KV_OPT_KIND |
+                                                 (route->resp.command == RESP_CMD_RENAMENX ? KV_OPT_NOREPLACE : 0),
+                                      .inode = files[0],
+                                      .target = files[1],
+                                      .name = bytes_of("file")};
+    route_drop_subrequests(route);
+    if (route_add_subrequest(route, &rename, NULL))
+        route_await_subrequests(route, on_renamed, 0);
+}
+
+void route_resp_rename(struct route *route)
+{
+    char space[KEY_BYTES_MAX];
+    route_drop_subrequests(route);
+    for (int i = 0; i < 4; i++)
+        if (!route_add_subrequest(
+                route, &(struct kv_request){.op = KV_OP_STAT, .inode = file_of(route, i / 2, i % 2, space)}, NULL))
+            return;
+    route_await_subrequests(route, on_stat, 0);
+}
