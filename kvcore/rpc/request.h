@@ -79,7 +79,7 @@ enum { KV_WATCH_TOKEN_BYTES = 24 };
 
 /* A command that its sender has already decoded and looked up in the table of commands. */
 struct kv_command {
-    const struct resp_command *info;
+    const struct resp_spec *info;
     const struct bytes *argv; /* argv[0] is the command's name */
     size_t argc;
 };

@@ -146,15 +146,29 @@ static uint64_t shared_bytes(const struct store *store, const struct kv_request 
     return bytes < request->length ? bytes : request->length;
 }
 
+static int admit_need(struct store_storage *storage, const struct storage_need *need, enum kv_op op,
+                      struct kv_reply *reply)
+{
+    int rc = storage->admit(storage, need, reply);
+    if (rc < 0 && reply->error == 0)
+        kv_reply_fail(reply, rc, "%s: %s", kv_op_info(op)->name, error_text(rc));
+    return rc;
+}
+
 int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply)
 {
-    struct store_storage *storage = store->storage;
-    if (!storage)
+    if (!store->storage || request->op == KV_OP_RESP) /* its handler calls exec_admit_record */
         return 0;
     uint64_t record = record_bytes(request);
     struct storage_need need = {record, record + shared_bytes(store, request), shrinks(request)};
-    int rc = storage->admit(storage, &need, reply);
-    if (rc < 0 && reply->error == 0)
-        kv_reply_fail(reply, rc, "%s: %s", kv_op_info(request->op)->name, error_text(rc));
-    return rc;
+    return admit_need(store->storage, &need, request->op, reply);
+}
+
+int exec_admit_record(struct exec *exec, struct storage_need more)
+{
+    if (!exec->store->storage)
+        return 0;
+    more.record_bytes += record_bytes(exec->request);
+    more.data_bytes += more.record_bytes;
+    return admit_need(exec->store->storage, &more, exec->request->op, exec->reply);
 }

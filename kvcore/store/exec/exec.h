@@ -155,6 +155,8 @@ int exec_reject_full(struct exec *exec, int cause);
 /* Checks that the disk has space for the request's record. On failure returns a negative error and sets a message in
  * the reply. */
 int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply);
+/* The same for `resp`, whose need only its handler knows. `more` is what the request's size does not show. */
+int exec_admit_record(struct exec *exec, struct storage_need more);
 
 /* Returns whether the current request's reply can be cached, and replayed if the client resends the request. */
 static inline bool exec_can_replay(const struct session *session) { return session->resumable && session->message; }

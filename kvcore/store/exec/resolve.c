@@ -165,7 +165,7 @@ static int redirect_symlink(struct exec *exec, const struct lookup_result *looku
     const char *op_name = kv_op_info(request->op)->name;
     struct buf *key = &exec->store->scratch[1];
     if (strchr(kv_op_info(request->op)->args, 't') || (request->op == KV_OP_MSET && request->inode_count > 1) ||
-        !write_redirect_key(exec->tree, key, lookup))
+        kv_op_is_resp(request->op) || !write_redirect_key(exec->tree, key, lookup))
         return kv_reply_fail(exec->reply, -EXDEV,
                              "%s: a symlink in the path leads to another shard; use the key that it points to",
                              op_name);

@@ -235,7 +235,7 @@ struct store {
     struct session_entry session_entry; /* for the current request's record; cleared when the request ends */
     struct store_stats stats;
     struct walk_cache walk_cache;
-    struct buf scratch[2]; /* memory that replies point to: rows (pieces, entries, fields), and text */
+    struct buf scratch[3]; /* memory that replies point to: rows (pieces, entries, fields), text, and RESP */
     struct store_activity activity;
 };
 

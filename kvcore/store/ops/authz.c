@@ -303,6 +303,16 @@ static bool sets_expiry(const struct kv_request *request)
            (request->op == KV_OP_SETXATTR && bytes_equal(request->name, bytes_of(XATTR_TTL)));
 }
 
+int authz_check_expiry(struct exec *exec, const struct inode *file)
+{
+    if (!exec->user || effective_perm_on_all_names(exec->user, file, PERM_WRITE))
+        return 0;
+    return kv_reply_fail(
+        exec->reply, -EACCES,
+        "%s: the file has another name, for which user %s lacks the permission 'write'; remove this name instead",
+        kv_op_info(exec->request->op)->name, exec->user->name);
+}
+
 static bool has_perm(const struct ref_check *check, enum permission perm, unsigned flags)
 {
     if (check->perm >= perm)
@@ -331,11 +341,8 @@ static int check_resolved(const struct ref_check *check, const struct kv_ref *re
         return 0;
     if (grants_privilege(request, flags, check->inode) && !has_perm(check, PERM_ADMIN, 0))
         return deny(check, ref, PERM_ADMIN);
-    if (check->inode && sets_expiry(request) && !effective_perm_on_all_names(check->user, check->inode, PERM_WRITE))
-        return kv_reply_fail(
-            check->exec->reply, -EACCES,
-            "%s: the file has another name, for which user %s lacks the permission 'write'; remove this name instead",
-            kv_op_info(request->op)->name, check->user->name);
+    if (check->inode && sets_expiry(request) && authz_check_expiry(check->exec, check->inode) < 0)
+        return -EACCES;
     /* If the file expires or is evicted before the handler runs, the permission from its other name no longer
      * applies. */
     authz->needs_recheck |= check->perm < perm || grants_privilege(request, flags, NULL);
@@ -374,6 +381,27 @@ int authz_check_new_name(struct exec *exec, const struct user *user, const struc
     if (rc == IS_UNKNOWN)
         return -ESTALE;
     return rc == IS_HARMLESS || check.perm >= PERM_WRITE ? 0 : deny(&check, ref, PERM_WRITE);
+}
+
+int authz_check_redis_key(struct exec *exec, const struct kv_ref *path, enum permission perm)
+{
+    if (perm < PERM_WRITE)
+        return check_ref(exec, path, perm, 0);
+    struct ref_check check;
+    check.exec = exec;
+    check.user = exec->user;
+    if (follow_ref(&check, path, false) == IS_HARMLESS)
+        return 0;
+    int rc = check_resolved(&check, path, perm, BY_NAME);
+    return rc == 0 && check.inode && S_ISLNK(check.inode->mode) ? check_ref(exec, path, perm, BY_NAME) : rc;
+}
+
+int authz_check_rewrite(struct exec *exec, const struct kv_ref *path, const struct inode *file)
+{
+    if (!exec->user || !stays_privileged(exec->request, file) ||
+        effective_perm_of_inode(exec->user, file, PERM_ADMIN) >= PERM_ADMIN)
+        return 0;
+    return permission_deny(exec->reply, exec->request->op, exec->user, PERM_ADMIN, path->name);
 }
 
 struct lock_search {

@@ -25,4 +25,12 @@ int authz_check(struct exec *exec);
  * the old name. */
 int authz_check_new_name(struct exec *exec, const struct user *user, const struct kv_ref *ref);
 
+/* Checks one key of a Redis command. A write needs the permission for the key's own name, which it may remove, and for
+ * the file to which a symlink of that name leads. */
+int authz_check_redis_key(struct exec *exec, const struct kv_ref *path, enum permission perm);
+/* Checks what the permission for a key does not cover: replacing the contents of a privileged file, and giving an
+ * expiry to a file that has other names. Both accept an admin's request, whose exec->user is NULL. */
+int authz_check_rewrite(struct exec *exec, const struct kv_ref *path, const struct inode *file);
+int authz_check_expiry(struct exec *exec, const struct inode *file);
+
 #endif

@@ -35,8 +35,8 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_
     return rc < 0 ? rc : exec_create(exec, &lookup, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
 }
 
-static int write_value(struct exec *exec, enum effect_kind kind, struct inode *inode, uint64_t offset,
-                       struct bytes value, struct inode **ret_inode)
+int exec_write_value(struct exec *exec, enum effect_kind kind, struct inode *inode, uint64_t offset, struct bytes value,
+                     struct inode **ret_inode)
 {
     struct effect effect;
     exec_effect_init(&effect, exec, kind);
@@ -97,7 +97,7 @@ int exec_set_at(struct exec *exec, struct lookup_result *lookup, struct bytes va
     if (!inode_is_file(lookup->inode))
         return inode_is_dir(lookup->inode) ? -EISDIR : -EINVAL;
     int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(lookup->inode, value.len));
-    return rc < 0 ? rc : write_value(exec, EFFECT_SET, lookup->inode, 0, value, ret_inode);
+    return rc < 0 ? rc : exec_write_value(exec, EFFECT_SET, lookup->inode, 0, value, ret_inode);
 }
 
 int exec_replace_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns)
@@ -135,7 +135,7 @@ int exec_APPEND(struct exec *exec)
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
     if (rc == 0 && exec->request->value.len)
-        rc = write_value(exec, EFFECT_WRITE, inode, inode_size(inode), exec->request->value, &inode);
+        rc = exec_write_value(exec, EFFECT_WRITE, inode, inode_size(inode), exec->request->value, &inode);
     if (rc < 0)
         return rc;
     exec_reply_uint(exec, inode_size(inode));
@@ -201,7 +201,7 @@ int exec_SETRANGE(struct exec *exec)
     struct inode *inode;
     int rc = request->offset == AT_END ? -EFBIG : file_to_write(exec, request->offset, &inode);
     if (rc == 0 && request->value.len)
-        rc = write_value(exec, EFFECT_WRITE, inode, request->offset, request->value, &inode);
+        rc = exec_write_value(exec, EFFECT_WRITE, inode, request->offset, request->value, &inode);
     if (rc < 0)
         return rc;
     exec_reply_uint(exec, inode_size(inode));

@@ -12,11 +12,29 @@ int exec_check_version(struct exec *exec, const struct inode *inode);
  * -EINVAL if the inode is not a regular file. */
 int exec_set_at(struct exec *exec, struct lookup_result *lookup, struct bytes value, struct inode **ret_inode);
 
+/* Applies an EFFECT_SET or EFFECT_WRITE that has been admitted. The file may move in memory. */
+int exec_write_value(struct exec *exec, enum effect_kind kind, struct inode *inode, uint64_t offset, struct bytes value,
+                     struct inode **ret_inode);
+
 /* Sets the expiry after a `set`. INT64_MAX means that the request has no time to live: the file then gets its
  * directory's default or, as in Redis, loses its old expiry. */
 int exec_replace_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns);
 /* Makes the inode expire in `ttl_ms`. A value of 0 or less removes it immediately. Returns -EINVAL if the value is out
  * of range. */
 int exec_set_ttl(struct exec *exec, struct inode *inode, int64_t ttl_ms);
+
+/* One key of a request that sets many (exec_many.c). */
+struct planned_key {
+    struct bytes key;     /* must be first; empty if the reference is not a key */
+    size_t missing_from;  /* offset of the first missing parent in the key; the key's length if there is none */
+    uint64_t parent_cost; /* minimum memory for one missing parent */
+    const struct planned_key *prefix; /* after sorting: the longest other key that is a prefix of this one */
+    const struct dir *growing;        /* the existing directory that gets a new name, or NULL */
+};
+
+struct planned_key exec_plan_key(struct bytes key, const struct lookup_result *lookup);
+/* Returns the memory that the keys need together, given the sum of what each needs alone: shared parents are created
+ * once, and directories may build their name order. Overwrites the keys. */
+uint64_t exec_planned_cost(struct planned_key *keys, size_t count, uint64_t sum_bytes);
 
 #endif

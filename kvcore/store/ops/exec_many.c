@@ -122,14 +122,16 @@ int exec_MGET(struct exec *exec)
     return 0;
 }
 
-/* One key of an mset. */
-struct planned_key {
-    struct bytes key;     /* must be first; empty if the reference is not a key */
-    size_t missing_from;  /* offset of the first missing parent in the key; the key's length if there is none */
-    uint64_t parent_cost; /* minimum memory for one missing parent */
-    const struct planned_key *prefix; /* after sorting: the longest other key that is a prefix of this one */
-    const struct dir *growing;        /* the existing directory that gets a new name, or NULL */
-};
+struct planned_key exec_plan_key(struct bytes key, const struct lookup_result *lookup)
+{
+    struct planned_key planned = {.key = key, .missing_from = key.len};
+    planned.growing = lookup->inode ? NULL : inode_dir(lookup->dir);
+    if (lookup->rest.len && lookup->name.data >= key.data && lookup->name.data < key.data + key.len) { /* no symlink */
+        planned.missing_from = (size_t)(lookup->name.data - key.data);
+        planned.parent_cost = exec_parent_cost(lookup, 0);
+    }
+    return planned;
+}
 
 /* The missing parents of the last key that had any. */
 struct missing_parents {
@@ -169,14 +171,10 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
     uint64_t cost =
         lookup.inode ? tree_set_cost(lookup.inode, value.len) : exec_create_cost(exec, &lookup, S_IFREG, value.len);
     *bytes += cost;
-    *ret_planned = (struct planned_key){.key = key, .missing_from = key.len};
-    ret_planned->growing = lookup.inode ? NULL : inode_dir(lookup.dir);
-    if (lookup.rest.len && lookup.name.data >= key.data && lookup.name.data < key.data + key.len) { /* no symlink */
-        ret_planned->missing_from = (size_t)(lookup.name.data - key.data);
-        ret_planned->parent_cost = exec_parent_cost(&lookup, 0);
+    *ret_planned = exec_plan_key(key, &lookup);
+    if (ret_planned->parent_cost)
         *missing = (struct missing_parents){parent, lookup.dir, cost - file_cost(exec, lookup.dir, name, value.len),
                                             *ret_planned};
-    }
     return 0;
 }
 
@@ -243,6 +241,20 @@ static uint64_t name_orders_cost(struct planned_key *keys, size_t count)
     return bytes;
 }
 
+static uint64_t sorted_keys_cost(struct planned_key *keys, size_t count, uint64_t sum_bytes)
+{
+    sum_bytes -= repeated_parents_cost(keys, count);
+    return sum_bytes + name_orders_cost(keys, count);
+}
+
+uint64_t exec_planned_cost(struct planned_key *keys, size_t count, uint64_t sum_bytes)
+{
+    if (count == 0)
+        return sum_bytes;
+    qsort(keys, count, sizeof *keys, compare_keys);
+    return sorted_keys_cost(keys, count, sum_bytes);
+}
+
 static int admit_mset(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -258,10 +270,7 @@ static int admit_mset(struct exec *exec)
         return rc;
     qsort(keys, request->inode_count, sizeof *keys, compare_keys);
     rc = check_no_nesting(exec, keys, request->inode_count);
-    if (rc < 0)
-        return rc;
-    bytes -= repeated_parents_cost(keys, request->inode_count);
-    return exec_admit(exec, bytes + name_orders_cost(keys, request->inode_count));
+    return rc < 0 ? rc : exec_admit(exec, sorted_keys_cost(keys, request->inode_count, bytes));
 }
 
 /* Checks everything in advance, so that either all keys change or none. One conflict is found only while setting: two

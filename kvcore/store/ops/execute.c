@@ -123,12 +123,26 @@ static void replay(struct store *store, const struct cached_reply *cached, enum 
         outcome->recalls = coherence_end_replay(store->coherence, &cached->write_set);
 }
 
+/* A cached reply is also written to the log and to snapshots, so a long one, as to GETDEL of a large value, is not
+ * kept. A retransmission then gets an error, and still has no second effect. */
+static int encode_cached_reply(struct buf *out, uint32_t id, const struct kv_request *request,
+                               const struct kv_reply *reply)
+{
+    if (request->op != KV_OP_RESP || reply->bytes <= CACHED_REPLY_BYTES_MAX)
+        return encode_reply(out, id, reply);
+    struct bytes error =
+        bytes_of("-ERR the command was executed, but its reply was lost with a connection to the node, "
+                 "and was too long to be kept\r\n");
+    return encode_reply(out, id,
+                        &(struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = &error, .count = 1, .bytes = error.len});
+}
+
 /* Caches the reply for a retransmission. If memory runs out, the write behaves like one without a resumable session. */
 static void cache_reply(struct exec *exec)
 {
     struct session *session = exec->session;
     struct cached_reply *cached = session_reply_slot(session->resumable, session->message);
-    if (encode_reply(&cached->encoded, (uint32_t)session->message, exec->reply) < 0)
+    if (encode_cached_reply(&cached->encoded, (uint32_t)session->message, exec->request, exec->reply) < 0)
         return;
     cached->message = session->message;
     cached->index = exec->index;

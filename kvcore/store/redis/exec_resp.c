@@ -1,5 +1,316 @@
-#include "kvcore/base/error.h"
+/* Executes the operations `resp` and `resp_read` (request.h).
+ *
+ *   check each command ──> check the watched keys ──> admit the record and the memory ──> run each command
+ *
+ * Nothing changes before the last step, so a request that fails earlier, or that must wait for an eviction, has done
+ * nothing. Once a command of a transaction has run, any error is that command's reply, and the other commands still
+ * run, as in Redis.
+ *
+ * Handlers use the paths in the request and never map keys again, so they reach only what the authorization and the
+ * slot check have seen, even if the sender has mapped the keys wrongly.
+ */
+#include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/redis/handlers.h"
+#include "kvcore/store/redis/plan.h"
+#include "kvcore/store/redis/watch.h"
 
-int exec_RESP(struct exec *exec) { return kv_reply_fail(exec->reply, -ENOSYS, "resp: unknown command"); }
+enum {
+    SHORT_REPLY_BYTES = ERROR_TEXT_BYTES + 16, /* fits any error, status or integer */
+    COMMANDS_MAX = REFS_MAX,
+    /* what a message can hold besides a short reply to each command and a header for each value */
+    TRANSACTION_BYTES_MAX = READ_BYTES_MAX - (COMMANDS_MAX + REFS_MAX / 8) * SHORT_REPLY_BYTES,
+    VALUE_HEADER_BYTES = 16,
+};
+
+static redis_handler *const handlers[RESP_CMD_COUNT] = {
+#define X(command, handler) [RESP_CMD_##command] = redis_##handler,
+    REDIS_HANDLER_LIST(X)
+#undef X
+};
+
+/* --- reading the commands --- */
+
+/* A position in a request's commands and in their paths. */
+struct command_reader {
+    struct bytes input;
+    size_t next_path;
+    bool is_open; /* `command` must be closed */
+    struct resp_command command;
+};
+
+static void reader_init(struct command_reader *reader, const struct kv_request *request)
+{
+    reader->input = request->value;
+    reader->next_path = request->name.len / KV_WATCH_TOKEN_BYTES;
+    reader->is_open = false;
+}
+
+static void reader_close(struct command_reader *reader)
+{
+    if (reader->is_open)
+        resp_command_close(&reader->command);
+    reader->is_open = false;
+}
+
+static int reject(struct exec *exec, const char *reason)
+{
+    return kv_reply_fail(exec->reply, -EINVAL, "%s: %s", kv_op_info(exec->request->op)->name, reason);
+}
+
+/* Makes `command` the call's command, with the paths from *next_path on. */
+static int select_command(struct redis_call *call, const struct kv_command *command, size_t *next_path)
+{
+    const struct kv_request *request = call->exec->request;
+    if (!command->info || !handlers[command->info->id])
+        return reject(call->exec, "the store has no such command, or its number of arguments is wrong");
+    if (command->info->flags & RESP_WRITE && request->op != KV_OP_RESP)
+        return reject(call->exec, "a command that writes needs the operation resp");
+    call->spec = command->info;
+    call->argv = command->argv;
+    call->argc = command->argc;
+    call->path_count = resp_spec_key_count(call->spec, call->argc);
+    if (call->path_count > request->inode_count - *next_path)
+        return reject(call->exec, "there must be one path for each key");
+    call->paths = call->path_count ? request->inodes + *next_path : NULL;
+    *next_path += call->path_count;
+    return 0;
+}
+
+/* Makes the next command the call's command. Its arguments are valid until the reader is used again. */
+static int reader_next(struct command_reader *reader, struct redis_call *call)
+{
+    struct resp_decoder decoder = {0};
+    struct resp_command *decoded = &reader->command;
+    reader_close(reader);
+    ssize_t len = resp_decode(&decoder, reader->input, MESSAGE_BYTES_MAX, decoded);
+    reader->is_open = len > 0;
+    if (len <= 0 || decoded->count == 0 || reader->input.data[0] != '*')
+        return len == -ENOMEM ? -ENOMEM : reject(call->exec, "a command must be a RESP array of bulk strings");
+    reader->input = bytes_make(reader->input.data + len, reader->input.len - (size_t)len);
+    const struct resp_spec *spec = resp_spec_resolve(decoded->args, decoded->count, false, NULL);
+    return select_command(call, &(struct kv_command){spec, decoded->args, decoded->count}, &reader->next_path);
+}
+
+static int check_envelope(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    size_t watched_max = request->resp_flags & KV_RESP_EXEC ? request->inode_count : 0;
+    if (request->resp_flags & ~(uint64_t)(KV_RESP_3 | KV_RESP_EXEC) || request->database >= RESP_DATABASES)
+        return reject(exec, "unknown flags or database");
+    if (request->name.len % KV_WATCH_TOKEN_BYTES || request->name.len / KV_WATCH_TOKEN_BYTES > watched_max)
+        return reject(exec, "watch tokens need a transaction, and one path for each");
+    if (request->resp_flags & KV_RESP_EXEC && request->options & KV_OPT_CURSOR)
+        return reject(exec, "a transaction takes no cursor");
+    for (size_t i = 0; i < request->inode_count; i++)
+        if (request->inodes[i].kind != KV_REF_KEY || request->inodes[i].name.len == 0)
+            return reject(exec, "a path must be a str or bin, and not empty");
+    return 0;
+}
+
+/* --- running the commands --- */
+
+/* authz_check has verified that the user may read every key, which suffices until the tree changes. */
+static int authorize(struct redis_call *call)
+{
+    int rc = 0;
+    for (size_t i = 0; rc == 0 && i < call->path_count; i++) {
+        bool writes = call->spec->flags & RESP_WRITE && !(call->spec->id == RESP_CMD_COPY && i == 0);
+        if (writes || call->exec->changed)
+            rc = authz_check_redis_key(call->exec, &call->paths[i], writes ? PERM_WRITE : PERM_READ);
+    }
+    return rc;
+}
+
+/* `grows` is false if the commands only remove keys or change their expiry, which a nearly full disk still allows. */
+static int admit_record(struct redis_call *call, bool grows, uint64_t copied_bytes)
+{
+    struct exec *exec = call->exec;
+    uint64_t reply_bytes = exec_can_replay(exec->session) ? CACHED_REPLY_BYTES_MAX : 0;
+    return exec_admit_record(exec, (struct storage_need){reply_bytes, copied_bytes, !grows});
+}
+
+/* Replaces what a failed command has appended after `start` by its error. */
+static void reply_error(struct redis_call *call, size_t start, int error)
+{
+    struct kv_reply *reply = call->exec->reply;
+    const char *text = reply->error ? reply->text : error_text(error);
+    const char *prefix = error == REDIS_ERROR ? "" : error == -EACCES ? "NOPERM " : error == -ENOMEM ? "OOM " : "ERR ";
+    size_t op_len = strlen(kv_op_info(call->exec->request->op)->name);
+    if (strncmp(text, kv_op_info(call->exec->request->op)->name, op_len) == 0 && text[op_len] == ':')
+        text += op_len + 2;
+    call->out.out->len = start;
+    call->out.failed = false;
+    resp_write_error(&call->out, "%s%s", prefix, text);
+    reply->error = 0;
+    reply->text[0] = '\0';
+}
+
+/* Returns whether an error is the client's to handle, by retrying elsewhere or later, or the store's, by evicting. */
+static bool fails_request(int error)
+{
+    return error == -ENOSPC || error == -EDQUOT || error == -EIO || error == -EINPROGRESS || error == -EACCES ||
+           error == KV_MOVED || error == KV_CROSSSLOT || error == KV_BUSY || error == KV_READONLY;
+}
+
+/* Reserves the space for a short reply first, so that a write is not left without one. */
+static int run_command(struct redis_call *call)
+{
+    struct buf *out = call->out.out;
+    int rc = out->capacity - out->len < SHORT_REPLY_BYTES ? buf_reserve(out, SHORT_REPLY_BYTES) : 0;
+    if (rc == 0)
+        rc = handlers[call->spec->id](call);
+    return rc == 0 && call->out.failed ? -ENOMEM : rc;
+}
+
+static int run_single(struct redis_call *call, struct command_reader *reader)
+{
+    struct exec *exec = call->exec;
+    const struct kv_request *request = exec->request;
+    int rc = request->command ? select_command(call, request->command, &reader->next_path) : reader_next(reader, call);
+    if (rc == 0 && ((!request->command && reader->input.len) || reader->next_path != request->inode_count))
+        rc = reject(exec, "there must be one command, and one path for each key");
+    if (rc == 0 && exec->user)
+        rc = authorize(call);
+    if (rc == 0 && call->spec->flags & RESP_WRITE && exec->store->storage)
+        rc = admit_record(call, call->spec->flags & RESP_GROWS, 0);
+    if (rc < 0)
+        return rc;
+    call->value_bytes_left = READ_BYTES_MAX - call->path_count * VALUE_HEADER_BYTES;
+    rc = run_command(call);
+    if (rc == 0 || (!exec->changed && fails_request(rc)))
+        return rc;
+    call->tail.file = NULL;
+    reply_error(call, 0, rc);
+    return 0;
+}
+
+/* What a transaction needs as a whole. */
+struct transaction {
+    size_t commands;
+    bool writes, grows;
+    struct redis_plan plan;
+};
+
+static int check_transaction(struct redis_call *call, struct command_reader *reader, struct transaction *transaction)
+{
+    struct exec *exec = call->exec;
+    while (reader->input.len) {
+        if (++transaction->commands > COMMANDS_MAX)
+            return kv_reply_fail(exec->reply, -E2BIG, "resp: a transaction has at most %d commands", COMMANDS_MAX);
+        int rc = reader_next(reader, call);
+        if (rc == 0 && exec->user)
+            rc = authorize(call);
+        if (rc == 0)
+            rc = redis_plan_command(&transaction->plan);
+        if (rc < 0)
+            return rc;
+        transaction->writes |= call->spec->flags & RESP_WRITE;
+        transaction->grows |= call->spec->flags & RESP_GROWS;
+    }
+    return reader->next_path == exec->request->inode_count ? 0 : reject(exec, "there must be one path for each key");
+}
+
+static void run_in_transaction(struct redis_call *call)
+{
+    struct exec *exec = call->exec;
+    struct buf *out = call->out.out;
+    size_t start = out->len;
+    uint64_t left = call->value_bytes_left;
+    int rc = exec->user && exec->changed ? authorize(call) : 0;
+    if (rc == 0)
+        rc = run_command(call);
+    size_t appended = out->len - start;
+    if (rc == 0 && left == call->value_bytes_left && appended > SHORT_REPLY_BYTES) { /* a list of keys */
+        if (appended > left)
+            rc = redis_fail(call, "ERR the replies of the transaction are too long; send fewer commands at a time");
+        call->value_bytes_left -= appended < left ? appended : left;
+    }
+    if (rc < 0)
+        reply_error(call, start, rc);
+    if (call->spec->flags & RESP_WRITE) { /* the command may have removed a directory that lookups remember */
+        exec->last_parent = (struct last_parent){0};
+        exec->walk_generation = 0;
+    }
+}
+
+static int run_transaction(struct redis_call *call, struct command_reader *reader)
+{
+    const struct kv_request *request = call->exec->request;
+    struct transaction transaction = {.plan = redis_plan_begin(call)};
+    call->in_transaction = true;
+    call->value_bytes_left = TRANSACTION_BYTES_MAX;
+    int rc = check_transaction(call, reader, &transaction);
+    if (rc < 0)
+        return rc;
+    exec_record_read_all(call->exec);
+    if (request->name.len && !redis_watch_holds(call, request->name, request->inodes)) {
+        resp_write_null_array(&call->out);
+        return 0;
+    }
+    if (transaction.writes && ((rc = admit_record(call, transaction.grows, transaction.plan.copied_bytes)) < 0 ||
+                               (rc = redis_plan_admit(&transaction.plan)) < 0))
+        return rc;
+    reader_close(reader);
+    reader_init(reader, request);
+    resp_write_array(&call->out, transaction.commands);
+    while (reader->input.len && !call->out.failed) {
+        if ((rc = reader_next(reader, call)) == 0)
+            run_in_transaction(call);
+        else
+            return rc;
+    }
+    return 0;
+}
+
+/* --- the reply --- */
+
+/* Returns the number of pieces that the call's tail may need, with the CRLF after it. */
+static size_t tail_pieces_max(const struct redis_call *call) { return 2 * (call->tail.length / CHUNK_BYTES + 2) + 1; }
+
+static int finish_reply(struct redis_call *call)
+{
+    struct kv_reply *reply = call->exec->reply;
+    struct buf *rows = &call->exec->store->scratch[0];
+    size_t max = call->tail.file ? 1 + tail_pieces_max(call) : 1;
+    rows->len = 0;
+    if (call->out.failed ||
+        (rows->capacity < max * sizeof(struct bytes) && buf_reserve(rows, max * sizeof(struct bytes)) < 0))
+        return -ENOMEM;
+    struct bytes *pieces = (struct bytes *)rows->data;
+    pieces[0] = buf_bytes(call->out.out);
+    reply->kind = KV_REPLY_BYTES;
+    reply->pieces = pieces;
+    reply->count = 1;
+    reply->bytes = pieces[0].len;
+    if (call->tail.file) {
+        uint64_t bytes;
+        reply->count += tree_value(call->tail.file, call->tail.offset, call->tail.length, pieces + 1, max - 2, &bytes);
+        pieces[reply->count++] = bytes_of("\r\n");
+        reply->bytes += bytes + 2;
+    }
+    return 0;
+}
+
+int exec_RESP(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct store *store = exec->store;
+    struct redis_call call = {.exec = exec,
+                              .database = request->database,
+                              .out = {.out = &store->scratch[2], .version = request->resp_flags & KV_RESP_3 ? 3 : 2}};
+    struct command_reader reader;
+    reader_init(&reader, request);
+    call.out.out->len = 0;
+    int rc = check_envelope(exec);
+    if (rc == 0)
+        rc = request->resp_flags & KV_RESP_EXEC ? run_transaction(&call, &reader) : run_single(&call, &reader);
+    reader_close(&reader);
+    if (rc < 0)
+        return rc;
+    store->stats.hits += call.hits;
+    store->stats.misses += call.misses;
+    return finish_reply(&call);
+}
+
 int exec_RESP_READ(struct exec *exec) { return exec_RESP(exec); }

@@ -278,6 +278,8 @@ static int slots_grow(struct sessions *sessions, struct resumable_session *resum
     return 0;
 }
 
+enum { KEPT_REPLY_BYTES_MAX = 2048 }; /* a larger buffer is not reused for the next reply */
+
 int session_reserve_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message)
 {
     uint32_t slot = message & SLOT_MASK;
@@ -290,6 +292,8 @@ int session_reserve_reply(struct sessions *sessions, struct resumable_session *r
         cached = resumable->slots[slot] = calloc(1, sizeof *cached);
     if (!cached)
         return -ENOMEM;
+    if (cached->encoded.capacity > KEPT_REPLY_BYTES_MAX)
+        buf_close(&cached->encoded);
     cached->encoded.len = 0;
     cached->held = 0;
     cached->write_set = (struct write_set){0};

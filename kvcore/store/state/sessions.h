@@ -47,6 +47,8 @@
 
 #include <sys/queue.h>
 
+enum { CACHED_REPLY_BYTES_MAX = 65536 }; /* in place of a longer reply to `resp`, an error is cached */
+
 /* A session's last report of its open inodes (open_inodes.h). Zeroed if the session has sent none. */
 struct open_report {
     bool received;

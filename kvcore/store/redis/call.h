@@ -1,0 +1,59 @@
+/* One Redis command in execution, and the functions with which its handler replies. Internal to the store.
+ *
+ * A handler appends exactly one reply and returns 0, or returns a negative error. After an error exec_resp.c discards
+ * what the handler has appended, and reports the error instead. A handler that needs memory calls exec_admit before its
+ * first effect, and runs again after an eviction. In a transaction the memory of all commands is admitted beforehand.
+ *
+ * The number of arguments and the user's permission for each key have been checked when a handler runs.
+ */
+#ifndef KV_STORE_REDIS_CALL_H
+#define KV_STORE_REDIS_CALL_H
+
+#include "kvcore/base/error.h"
+#include "kvcore/resp/command.h"
+#include "kvcore/resp/spec.h"
+#include "kvcore/store/exec/exec.h"
+
+struct redis_call {
+    struct exec *exec;
+    const struct resp_spec *spec;
+    const struct bytes *argv; /* argv[0] is the command's name */
+    size_t argc;
+    const struct kv_ref *paths; /* the path of each key, in the order of the arguments */
+    size_t path_count;
+    uint64_t database;
+    bool in_transaction;
+    struct resp_writer out;    /* appends to store->scratch[2]; a handler may use the other scratch buffers */
+    uint64_t value_bytes_left; /* how many more bytes of values the request may copy into its reply */
+    /* A long value that ends the reply. It is sent from the tree, without a copy. */
+    struct {
+        const struct inode *file;
+        uint64_t offset, length;
+    } tail;
+    uint64_t hits, misses; /* added to the store's counters when the request has succeeded */
+};
+
+typedef int redis_handler(struct redis_call *call);
+
+/* The error of a handler whose message is a complete Redis error. */
+enum { REDIS_ERROR = -EDOM };
+
+/* Fails the command with a Redis error, such as "ERR syntax error". Returns REDIS_ERROR. */
+#define redis_fail(call, ...) kv_reply_fail((call)->exec->reply, REDIS_ERROR, __VA_ARGS__)
+int redis_fail_syntax(struct redis_call *call);
+
+/* Parses a 64-bit integer in canonical decimal form, or fails the command as Redis does. */
+int redis_parse_integer(struct redis_call *call, struct bytes text, int64_t *ret_number);
+
+/* Appends a range of a file's value as a bulk string, or null if `file` is NULL. The range is clipped to the value.
+ * Fails the command if the reply would not fit in a message, or if memory runs out. */
+int redis_reply_range(struct redis_call *call, const struct inode *file, uint64_t offset, uint64_t length);
+static inline int redis_reply_value(struct redis_call *call, const struct inode *file)
+{
+    return redis_reply_range(call, file, 0, UINT64_MAX);
+}
+
+/* Copies bytes that are within the file's value. */
+void redis_copy_range(const struct inode *file, uint64_t offset, uint64_t length, char *out);
+
+#endif

@@ -1,0 +1,100 @@
+#include "kvcore/store/redis/plan.h"
+
+#include "kvcore/store/ops/authz.h"
+#include "kvcore/store/ops/exec_key.h"
+#include "kvcore/store/ops/integer.h"
+#include "kvcore/store/redis/value.h"
+
+struct redis_plan redis_plan_begin(struct redis_call *call)
+{
+    struct buf *new_keys = &call->exec->store->scratch[0];
+    new_keys->len = 0;
+    return (struct redis_plan){.call = call, .new_keys = new_keys};
+}
+
+static int add(struct redis_plan *plan, const struct redis_key *key, uint64_t bytes)
+{
+    int rc = key->inode ? authz_check_rewrite(plan->call->exec, key->path, key->inode)
+                        : redis_key_check_create(plan->call, key);
+    if (rc < 0)
+        return rc;
+    plan->bytes += bytes;
+    if (key->inode || !key->lookup.dir)
+        return 0;
+    struct planned_key planned = exec_plan_key(key->path->name, &key->lookup);
+    return buf_append(plan->new_keys, &planned, sizeof planned);
+}
+
+int redis_plan_set(struct redis_plan *plan, const struct redis_key *key, uint64_t value_len)
+{
+    plan->longest_bytes = value_len > plan->longest_bytes ? value_len : plan->longest_bytes;
+    return add(plan, key,
+               key->inode ? tree_set_cost(key->inode, value_len) : redis_key_create_cost(plan->call, key, value_len));
+}
+
+/* An earlier command may have filled the space that the file has now, so a write costs at least its length. */
+static int add_write(struct redis_plan *plan, const struct redis_key *key, uint64_t offset, uint64_t length)
+{
+    uint64_t bytes = redis_value_write_cost(plan->call, key, offset, length);
+    plan->longest_bytes += length;
+    return add(plan, key, bytes > length ? bytes : length);
+}
+
+static int add_key(struct redis_plan *plan, size_t index, const struct redis_key *key)
+{
+    const struct bytes *argv = plan->call->argv;
+    int64_t offset;
+    switch (plan->call->spec->id) {
+    case RESP_CMD_SET:
+    case RESP_CMD_SETNX:
+    case RESP_CMD_GETSET:
+        return redis_plan_set(plan, key, argv[2].len);
+    case RESP_CMD_SETEX:
+    case RESP_CMD_PSETEX:
+        return redis_plan_set(plan, key, argv[3].len);
+    case RESP_CMD_MSET:
+    case RESP_CMD_MSETNX:
+        return plan->call->argc % 2 ? redis_plan_set(plan, key, argv[2 + 2 * index].len) : 0;
+    case RESP_CMD_APPEND:
+        return add_write(plan, key, key->inode ? inode_size(key->inode) : 0, argv[2].len);
+    case RESP_CMD_SETRANGE:
+        if (!resp_parse_int(argv[2], &offset) || offset < 0 || offset > REDIS_STRING_BYTES_MAX)
+            return 0;
+        return add_write(plan, key, (uint64_t)offset, argv[3].len);
+    case RESP_CMD_INCRBYFLOAT:
+        return redis_plan_set(plan, key, REDIS_FLOAT_BYTES_MAX);
+    case RESP_CMD_COPY:
+        if (index == 0) {
+            uint64_t bytes = key->inode ? inode_stored_bytes(key->inode) : 0;
+            plan->longest_bytes = bytes > plan->longest_bytes ? bytes : plan->longest_bytes;
+            return 0;
+        }
+        plan->copied_bytes += plan->longest_bytes;
+        return redis_plan_set(plan, key, plan->longest_bytes);
+    default: /* INCR and its variants */
+        return redis_plan_set(plan, key, INTEGER_BYTES);
+    }
+}
+
+int redis_plan_command(struct redis_plan *plan)
+{
+    struct redis_call *call = plan->call;
+    struct redis_key key;
+    for (size_t i = 0; call->spec->flags & RESP_GROWS && i < call->path_count; i++) {
+        int rc = redis_key_find(call, &call->paths[i], &key);
+        if (rc == 0)
+            rc = add_key(plan, i, &key);
+        call->exec->reply->error = 0;
+        if (rc == -ENOMEM)
+            return rc;
+    }
+    return 0;
+}
+
+int redis_plan_admit(struct redis_plan *plan)
+{
+    struct exec *exec = plan->call->exec;
+    struct planned_key *keys = (struct planned_key *)plan->new_keys->data;
+    size_t count = plan->new_keys->len / sizeof *keys;
+    return exec_admit(exec, exec->is_admitted ? 0 : exec_planned_cost(keys, count, plan->bytes));
+}

@@ -1,0 +1,99 @@
+#include "kvcore/store/redis/value.h"
+
+#include "kvcore/containers/dir.h"
+#include "kvcore/store/ops/authz.h"
+#include "kvcore/store/ops/exec_key.h"
+
+bool redis_value_equals(const struct inode *file, struct bytes value)
+{
+    if (!file || inode_size(file) != value.len)
+        return false;
+    struct bytes piece;
+    for (uint64_t at = 0, bytes; at < value.len; at += bytes) {
+        tree_value(file, at, UINT64_MAX, &piece, 1, &bytes);
+        if (memcmp(piece.data, value.data + at, piece.len) != 0)
+            return false;
+    }
+    return true;
+}
+
+static int admit_create(struct redis_call *call, const struct redis_key *key, uint64_t bytes)
+{
+    int rc = redis_key_check_create(call, key);
+    const struct inode *dir = key->lookup.dir;
+    return rc < 0 ? rc : exec_admit(call->exec, bytes + (dir ? dir_order_cost(inode_dir(dir), 1) : 0));
+}
+
+/* Removes a key that was created for a command whose next step has failed. Returns `error`. */
+static int undo_create(struct redis_call *call, struct redis_key *key, int error)
+{
+    if (redis_key_find(call, key->path, key) == 0 && key->inode)
+        (void)redis_key_remove(call, key);
+    return error;
+}
+
+/* A key must not stay without its time to live: if it is a lock, nothing would release it. */
+static int create_expiring(struct redis_call *call, struct redis_key *key, struct bytes value, int64_t expires_ns)
+{
+    uint64_t expiry_bytes = inode_cost(S_IFREG, 0, 0, true) - inode_cost(S_IFREG, 0, 0, false);
+    int rc = admit_create(call, key, redis_key_create_cost(call, key, value.len) + expiry_bytes);
+    if (rc == 0)
+        rc = redis_key_create(call, key, value);
+    if (rc < 0)
+        return rc;
+    rc = exec_set_expiry(call->exec, &key->inode, expires_ns);
+    return rc < 0 ? undo_create(call, key, rc) : 0;
+}
+
+int redis_value_set(struct redis_call *call, struct redis_key *key, struct bytes value, int64_t expires_ns)
+{
+    struct exec *exec = call->exec;
+    bool expires = expires_ns != REDIS_NO_EXPIRY && expires_ns != REDIS_KEEP_EXPIRY;
+    if (expires && expires_ns <= exec->expiry_now_ns)
+        return key->inode ? redis_key_remove(call, key) : 0;
+    if (value.len > INLINE_BYTES_MAX) /* only an argument is this long, or a number, which the log copies anyway */
+        exec->store->request_value = value;
+    if (!key->inode)
+        return expires ? create_expiring(call, key, value, expires_ns) : redis_key_create(call, key, value);
+    if (exec->user &&
+        (authz_check_rewrite(exec, key->path, key->inode) < 0 || (expires && authz_check_expiry(exec, key->inode) < 0)))
+        return -EACCES;
+    int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(key->inode, value.len));
+    if (rc == 0)
+        rc = exec_write_value(exec, EFFECT_SET, key->inode, 0, value, &key->inode);
+    return rc < 0 || expires_ns == REDIS_KEEP_EXPIRY ? rc : exec_replace_expiry(exec, &key->inode, expires_ns);
+}
+
+uint64_t redis_value_write_cost(const struct redis_call *call, const struct redis_key *key, uint64_t offset,
+                                uint64_t length)
+{
+    if (key->inode)
+        return tree_write_cost(key->inode, offset, length);
+    return redis_key_create_cost(call, key, offset % CHUNK_BYTES + length);
+}
+
+int redis_value_write(struct redis_call *call, struct redis_key *key, uint64_t offset, struct bytes value)
+{
+    struct exec *exec = call->exec;
+    if (!key->inode && offset == 0)
+        return redis_key_create(call, key, value);
+    bool is_new = !key->inode;
+    uint64_t cost = redis_value_write_cost(call, key, offset, value.len);
+    int rc = is_new ? admit_create(call, key, cost) : authz_check_rewrite(exec, key->path, key->inode);
+    if (rc == 0)
+        rc = is_new ? redis_key_create(call, key, bytes_of("")) : exec_admit_growth(exec, key->inode, cost);
+    if (rc < 0)
+        return rc;
+    rc = exec_write_value(exec, EFFECT_WRITE, key->inode, offset, value, &key->inode);
+    return rc < 0 && is_new ? undo_create(call, key, rc) : rc;
+}
+
+int redis_value_expire(struct redis_call *call, struct redis_key *key, int64_t expires_ns)
+{
+    if (expires_ns <= call->exec->expiry_now_ns)
+        return redis_key_remove(call, key);
+    if (expires_ns == REDIS_NO_EXPIRY && !(key->inode->flags & INODE_EXPIRES))
+        return 0;
+    int rc = expires_ns == REDIS_NO_EXPIRY ? 0 : authz_check_expiry(call->exec, key->inode);
+    return rc < 0 ? rc : exec_set_expiry(call->exec, &key->inode, expires_ns);
+}
