@@ -20,6 +20,10 @@ enum {
     EVICT_SCAN_MAX = 256, /* unauthenticated connections examined for one eviction */
 };
 
+/* Replaces the user of a connection that is closing or has logged out. It has no permissions, whereas NULL would mean
+ * full access. */
+static const struct user removed_user = {.name = "(removed)"};
+
 /* --- error replies and logging --- */
 
 void auth_reply_error(struct auth_conn *client, uint32_t id, int code, const char *text)
@@ -85,13 +89,17 @@ static void remove_from_list(struct auth_conn *client)
     --*address_count(client);
 }
 
+static void count_dropped(struct auth_conn *client, const char *reason)
+{
+    client->auth->dropped++;
+    auth_log_failure(client, reason);
+}
+
 /* Closes the connection after sending its pending replies. */
 static void drop_client(struct auth_conn *client, const char *reason)
 {
-    if (!client->conn->closing) {
-        client->auth->dropped++;
-        auth_log_failure(client, reason);
-    }
+    if (!client->conn->closing)
+        count_dropped(client, reason);
     remove_from_list(client);
     conn_close(client->conn, 0);
 }
@@ -181,13 +189,10 @@ struct auth_requirements auth_requirements_of(const struct auth_conn *client)
 
 bool auth_has_tls(const struct auth *auth) { return auth->tls; }
 
-void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *conn)
+static void await_authentication(struct auth_conn *client)
 {
-    attach(auth, client, conn);
-    if (!auth->has_password && !client->needs_tls) {
-        auth_admit(client, NULL, NULL);
-        return;
-    }
+    struct auth *auth = client->auth;
+    struct conn *conn = client->conn;
     conn->message_bytes_max = UNAUTH_BYTES_MAX;
     conn->tls_lifts_limit = !auth->has_password;
     client->deadline_ms = uv_now(auth->loop) + UNAUTH_TIMEOUT_MS;
@@ -196,6 +201,15 @@ void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *co
     auth->unauthenticated_count++;
     ++*address_count(client);
     auth_update_timer(auth);
+}
+
+void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *conn)
+{
+    attach(auth, client, conn);
+    if (!auth->has_password && !client->needs_tls)
+        auth_admit(client, NULL, NULL);
+    else
+        await_authentication(client);
 }
 
 bool auth_accept(struct auth *auth, struct auth_conn *client, struct conn *conn, int fd, uint64_t open_count,
@@ -237,9 +251,8 @@ void auth_conn_close(struct auth_conn *client, int error)
         client->auth->tls_failures++;
         auth_log_failure(client, conn_error_text(client->conn, error));
     } else if (!client->is_authenticated && (error == -EPROTO || error == -E2BIG)) {
-        client->auth->dropped++;
-        auth_log_failure(client, error == -E2BIG ? "message too long before authentication"
-                                                 : "protocol error: not MessagePack-RPC");
+        count_dropped(client, error == -E2BIG ? "message too long before authentication"
+                                              : "protocol error: not MessagePack-RPC");
     }
     if (client->check)
         auth_check_cancel(client->check);
@@ -309,6 +322,39 @@ bool auth_filter_slow(struct auth_conn *client, const struct message *message)
     return authenticate(client, message) && auth_limit_filter(client, message);
 }
 
+/* --- Redis clients --- */
+
+int auth_filter_command_slow(struct auth_conn *client)
+{
+    if (auth_is_limited(client)) { /* the reserve is for daemons and kv, which use the native protocol */
+        auth_limit_reject(client);
+        return KV_BUSY;
+    }
+    if (client->needs_tls && !conn_is_secure(client->conn)) {
+        count_dropped(client, "plaintext connection rejected (tls-plaintext)");
+        return KV_TLS;
+    }
+    if (!client->auth->has_password) {
+        auth_admit(client, NULL, NULL);
+        return 0;
+    }
+    if (client->messages++ < UNAUTH_MESSAGES_MAX)
+        return KV_NOAUTH;
+    count_dropped(client, "too many messages before authentication");
+    return -E2BIG;
+}
+
+void auth_logout(struct auth_conn *client)
+{
+    if (!client->auth->has_password || !client->is_authenticated)
+        return;
+    remove_from_list(client);
+    client->is_authenticated = false;
+    client->user = &removed_user;
+    client->messages = 0;
+    await_authentication(client);
+}
+
 /* --- users --- */
 
 /* Returns a value that is equal for tables with the same names and permissions. Password hashes are excluded, because
@@ -329,9 +375,6 @@ static uint64_t fingerprint_users(const struct users *users)
     }
     return (uint32_t)fingerprint;
 }
-
-/* Replaces the user of a connection that is closing. It has no permissions, whereas NULL would mean full access. */
-static const struct user removed_user = {.name = "(removed)"};
 
 static void on_users(void *owner, const struct users *users)
 {

@@ -150,6 +150,28 @@ typedef void auth_on_checked(struct auth_conn *client, int rc, const struct user
 void auth_check_password(struct auth_conn *client, struct bytes name, struct bytes password,
                          auth_on_checked *on_checked);
 
+/* --- Redis clients, which are accepted with auth_accept --- */
+
+/* The out-of-line part of auth_filter_command. */
+int auth_filter_command_slow(struct auth_conn *client);
+
+/* Call this for each command. Returns 0 if the client is authenticated, and otherwise KV_NOAUTH. After any other result
+ * the caller must send an error and close the connection: KV_TLS if TLS is required, KV_BUSY at the connection limit,
+ * or -E2BIG after too many commands without authentication. */
+static inline int auth_filter_command(struct auth_conn *client)
+{
+    return client->is_authenticated && !auth_is_limited(client) ? 0 : auth_filter_command_slow(client);
+}
+
+/* Like auth_check_password, but a correct password authenticates the connection before on_checked fires, even if it was
+ * authenticated as another user. */
+void auth_login(struct auth_conn *client, struct bytes name, struct bytes password, auth_on_checked *on_checked);
+
+/* Makes the connection unauthenticated again, if the server has a password. */
+void auth_logout(struct auth_conn *client);
+
+/* --- status --- */
+
 bool auth_has_tls(const struct auth *auth);
 
 /* Returns whether the connection's descriptor is among those that are reserved below RLIMIT_NOFILE. */

@@ -48,6 +48,7 @@ struct password_check {
     uint64_t until_ms;           /* end of the failure delay; before that, of the wait for the throttle */
     struct buf hello;            /* the encoded request; empty while the original is still being handled */
     auth_on_checked *on_checked; /* replaces `hello` for auth_check_password */
+    bool admits;                 /* for auth_login */
     uv_work_t work;
     int result; /* result of password_hash_check */
 };
@@ -249,6 +250,12 @@ static void finish_external(struct password_check *check)
     auth_on_checked *on_checked = check->on_checked;
     int rc = take_result(check);
     const struct user *user = rc == 0 ? user_of(check) : NULL;
+    if (rc == 0 && check->admits)
+        auth_admit(client, user,
+                   &(struct kv_request){.op = KV_OP_HELLO,
+                                        .options = KV_OPT_PASSWORD | (user ? KV_OPT_USER : 0),
+                                        .user = bytes_of(check->name),
+                                        .value = bytes_of(check->password)});
     check_free(check);
     on_checked(client, rc, user);
 }
@@ -386,8 +393,8 @@ static void continue_later(struct password_check *check)
     auth_update_timer(check->auth);
 }
 
-void auth_check_password(struct auth_conn *client, struct bytes name, struct bytes password,
-                         auth_on_checked *on_checked)
+static void start_external(struct auth_conn *client, struct bytes name, struct bytes password, bool admits,
+                           auth_on_checked *on_checked)
 {
     struct password_check *check = check_new(client, name, password);
     if (!check) {
@@ -395,11 +402,23 @@ void auth_check_password(struct auth_conn *client, struct bytes name, struct byt
         return;
     }
     check->on_checked = on_checked;
+    check->admits = admits;
     try_immediately(check);
     if (is_finished(check))
         finish_external(check);
     else
         continue_later(check);
+}
+
+void auth_check_password(struct auth_conn *client, struct bytes name, struct bytes password,
+                         auth_on_checked *on_checked)
+{
+    start_external(client, name, password, false, on_checked);
+}
+
+void auth_login(struct auth_conn *client, struct bytes name, struct bytes password, auth_on_checked *on_checked)
+{
+    start_external(client, name, password, true, on_checked);
 }
 
 bool auth_check_start(struct auth_conn *client, const struct message *hello)

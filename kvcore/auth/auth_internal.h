@@ -80,6 +80,9 @@ void auth_limit_accept(struct auth_conn *client, uint64_t open_count, uint32_t c
 /* Returns whether this authenticated connection may send the message. If not, the connection is rejected and closed. */
 bool auth_limit_filter(struct auth_conn *client, const struct message *message);
 
+/* Counts a connection beyond the limit as rejected. The caller closes it. */
+void auth_limit_reject(struct auth_conn *client);
+
 /* Closes the pending connections that have timed out. */
 void auth_limit_expire(struct auth *auth);
 

@@ -110,11 +110,16 @@ static void set_class(struct auth_conn *client, enum conn_class class)
     client->class = class;
 }
 
-/* Closes the connection after sending its pending replies. */
-static void reject(struct auth_conn *client)
+void auth_limit_reject(struct auth_conn *client)
 {
     count_rejected(client);
     set_class(client, CONN_REJECTED);
+}
+
+/* Closes the connection after sending its pending replies. */
+static void reject(struct auth_conn *client)
+{
+    auth_limit_reject(client);
     conn_close(client->conn, 0);
 }
 

@@ -170,6 +170,10 @@
 #define LEASE_QUEUE_BYTES_MAX       (64u << 20)  /* total for all connections; exceeding either pauses a connection */
 #define PARKED_BYTES_MAX            (256u << 20) /* all requests blocked by a migration or a cross-shard rename */
 
+/* Redis clients (kvcore/redis/redis_conn.h) */
+#define REDIS_MULTI_COMMANDS_MAX 65536 /* a transaction is one request, so REFS_MAX and MESSAGE_BYTES_MAX apply too */
+#define REDIS_NAME_BYTES_MAX     1024  /* name of a connection */
+
 /* kvproxy */
 #define PROXY_WINDOW_BYTES       (4u << 20)   /* in-flight requests and expected replies of one connection */
 #define PROXY_REQUEST_BYTES_MAX  (1ull << 30) /* in-flight requests of all connections */
@@ -190,6 +194,7 @@
 #define CONNECTIONS_DEFAULT        16384
 #define CONN_READ_BYTES            65536        /* the loop's shared read buffer */
 #define CONN_OUTPUT_PAUSE_BYTES    (1u << 20)   /* reading pauses while a connection has more unsent output */
+#define CONN_BACKLOG_BYTES_MAX     (256u << 20) /* unhandled input of a Redis client that is not reading replies */
 #define INPUT_TOTAL_BYTES_DEFAULT  (1ull << 30) /* incomplete requests of all connections */
 #define OUTPUT_TOTAL_BYTES_DEFAULT (1ull << 30) /* unsent replies of all connections */
 #define CLIENT_INFLIGHT_MAX        4096         /* outstanding requests on one client connection */

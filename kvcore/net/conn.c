@@ -191,6 +191,8 @@ static void dirty_add(struct conn *conn)
 {
     struct conn_group *group = conn->group;
     struct conn **list = conn->internal ? &group->dirty_internal : &group->dirty;
+    if (conn->dirty_link) /* before_flush may have added it during its flush */
+        return;
     if (!*list)
         uv_idle_start(group->flusher, on_flusher);
     conn->dirty_next = *list;
@@ -224,7 +226,8 @@ bool conn_can_send_together(const struct conn *conn)
 
 static bool must_pause(const struct conn *conn)
 {
-    return conn->paused_by_owner || (conn->group->paused && !conn->internal && !conn->never_pauses);
+    return conn->paused_by_owner || conn->paused_by_reader ||
+           (conn->group->paused && !conn->internal && !conn->never_pauses);
 }
 
 static bool can_resume(const struct conn *conn)
@@ -281,15 +284,21 @@ static void on_flusher(uv_idle_t *flusher)
         end_batching(group);
         flush_all(group, &group->dirty);
     }
-    if (!group->dirty_internal && (!group->dirty || group->corked))
+    if (!group->dirty_internal && ((!group->dirty && !group->batching) || group->corked))
         uv_idle_stop(flusher);
 }
 
 void conn_group_cork(struct conn_group *group, bool corked)
 {
     group->corked = corked;
-    if (!corked && group->dirty)
+    if (!corked && (group->dirty || group->batching))
         uv_idle_start(group->flusher, on_flusher);
+}
+
+void conn_group_start_batching(struct conn_group *group)
+{
+    group->batching = true;
+    uv_idle_start(group->flusher, on_flusher);
 }
 
 void conn_recycle(struct buf *spare, struct buf *buf)
@@ -448,6 +457,16 @@ static void account_output(struct conn *conn)
     conn->accounted_bytes = pending;
 }
 
+/* A Redis client may be blocked in sending a pipeline, and would then never read the replies that pause it. */
+static void pause_input(struct conn *conn)
+{
+    conn->paused = true;
+    if (conn_is_redis(conn) && conn->writing && conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES)
+        conn_read_backlog(conn);
+    else
+        conn_read_stop(conn);
+}
+
 static void flush(struct conn *conn, bool may_wait)
 {
     dirty_remove(conn);
@@ -466,11 +485,14 @@ static void flush(struct conn *conn, bool may_wait)
         conn_close(conn, rc);
         return;
     }
-    if (!conn->never_pauses &&
-        (is_corked(conn) || must_pause(conn) || conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES)) {
-        conn->paused = true;
-        conn_read_stop(conn);
+    if (conn->closes_when_sent && !conn_has_output(conn)) {
+        conn->closes_when_sent = false;
+        conn_close(conn, conn->error);
+        return;
     }
+    if (!conn->never_pauses &&
+        (is_corked(conn) || must_pause(conn) || conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES))
+        pause_input(conn);
     if ((can_resume(conn) || (conn->paused && is_corked(conn))) && !conn->dirty_link)
         dirty_add(conn);
 }
@@ -479,18 +501,38 @@ void conn_flush(struct conn *conn) { flush(conn, false); }
 
 void conn_flush_batch(struct conn *conn) { flush(conn, true); }
 
+static void apply_pause(struct conn *conn, bool paused)
+{
+    if (paused)
+        pause_input(conn);
+    else
+        conn_flush_soon(conn);
+}
+
 void conn_pause(struct conn *conn, bool paused)
 {
     conn->paused_by_owner = paused;
-    if (paused) {
-        conn->paused = true;
-        conn_read_stop(conn);
-    } else {
-        conn_flush_soon(conn);
-    }
+    apply_pause(conn, paused);
 }
 
+void conn_pause_reader(struct conn *conn, bool paused)
+{
+    conn->paused_by_reader = paused;
+    apply_pause(conn, paused);
+}
+
+void conn_yield(struct conn *conn) { pause_input(conn); }
+
 /* --- closing --- */
+
+void conn_close_when_sent(struct conn *conn, int error)
+{
+    if (conn->closing)
+        return;
+    conn->error = error;
+    conn->closes_when_sent = true;
+    conn_flush_soon(conn);
+}
 
 static int dup_socket(const struct conn *conn, struct conn *successor)
 {

@@ -33,6 +33,11 @@
  * TLS sits between these buffers and the socket (conn_tls.c), and `out` is held until the handshake completes. A server
  * detects TLS from the client's first byte, so one port serves both TLS and plaintext.
  *
+ * Redis clients: if a server connection has a `reader` and the client's first byte is text, the reader decodes all
+ * input. Such a client may close its sending side and still expect its replies, and may write a whole pipeline before
+ * it reads any reply. The end of its input therefore does not close the connection, and while its output is blocked,
+ * up to CONN_BACKLOG_BYTES_MAX of input are read without being handled.
+ *
  * Lifecycle: conn_init -> conn_start -> on_message* -> on_close exactly once, after which the owner may free the
  * connection.
  */
@@ -99,6 +104,9 @@ int conn_group_init(struct conn_group *group, uv_loop_t *loop);
  */
 void conn_group_cork(struct conn_group *group, bool corked);
 
+/* Sets `batching`, and makes sure that before_flush runs even if no connection has output. */
+void conn_group_start_batching(struct conn_group *group);
+
 /* Adds the section `net` of `info`. */
 struct kv_fields;
 void conn_group_add_info(const struct conn_group *group, struct kv_fields *fields);
@@ -113,8 +121,8 @@ struct conn_handler {
     void (*on_bytes)(struct conn *conn, struct bytes bytes);
     /* Called when output that was waiting for the socket or the handshake has been sent completely. May be NULL. */
     void (*on_drained)(struct conn *conn);
-    /* Previews the next 2 to CONN_LOOKAHEAD messages. The bytes of their keys stay valid until on_batch_end. Must have
-     * no visible effects. May be NULL. */
+    /* Previews up to CONN_LOOKAHEAD of the next messages. The bytes of their keys stay valid until the next call or
+     * on_batch_end. Must have no visible effects. May be NULL. */
     void (*on_lookahead)(struct conn *conn, const struct message *messages, size_t count);
     /* Called after each batch of messages and before its replies are flushed, even if a message closed the connection
      * or was invalid. May be NULL. */
@@ -123,6 +131,15 @@ struct conn_handler {
      * failure (-ECONNRESET, -EPROTO, -E2BIG, ...), or 0 if the peer closed the connection. */
     void (*on_close)(struct conn *conn, int error);
 };
+
+/* Decodes the input of a Redis client. */
+struct conn_reader {
+    /* Handles complete commands from the start of `input` while conn_is_active, and returns their length. Also called,
+     * possibly with no input, when the connection resumes and when has_eof becomes true. */
+    size_t (*on_input)(struct conn_reader *reader, struct bytes input);
+};
+
+enum conn_protocol { CONN_NATIVE, CONN_UNDECIDED, CONN_REDIS };
 
 struct conn {
     struct conn_group *group;
@@ -150,12 +167,16 @@ struct conn {
     bool tls_lifts_limit;    /* a completed TLS handshake resets message_bytes_max to 0 */
     bool waives_certificate; /* a TLS client may omit its certificate; the owner checks conn_has_peer_certificate */
     bool is_closed_by_peer;  /* the peer has closed the connection cleanly */
+    bool has_eof;            /* the peer will send nothing after the input that has not been handled yet */
     /* The fields below are private. */
+    enum conn_protocol protocol;
+    struct conn_reader *reader;
     struct tls_link *link;  /* NULL for plaintext */
     struct tls *server_tls; /* used while detecting_tls is set; if NULL, TLS clients are rejected */
     struct buf plaintext;   /* output released for sending, of which encrypted_bytes have been encrypted */
     size_t encrypted_bytes;
-    struct buf in; /* a partial message; while paused, also complete messages */
+    struct buf in;           /* a partial message; while paused, also complete messages */
+    size_t in_handled_bytes; /* the start of a long backlog in `in` that has been handled; 0 unless paused */
     struct frame_scan scan;
     struct buf sending; /* the bytes that uv_write is sending */
     uv_write_t write;
@@ -165,7 +186,7 @@ struct conn {
     int error;
     bool started, reading, paused, paused_by_owner, writing, closing, in_batch;
     bool detecting_tls; /* the first byte has not arrived yet */
-    bool has_tls_eof;   /* the peer closed the TLS session after sending the data in `in` */
+    bool paused_by_reader, closes_when_sent;
     bool has_peer_timeout;
 };
 
@@ -186,6 +207,15 @@ static inline void conn_offer_tls(struct conn *conn, struct tls *tls)
     conn->detecting_tls = true;
     conn->server_tls = tls;
 }
+
+/* Lets the client of a server connection use Redis's protocol. Call this before conn_start. Borrows `reader`. */
+static inline void conn_offer_redis(struct conn *conn, struct conn_reader *reader)
+{
+    conn->protocol = CONN_UNDECIDED;
+    conn->reader = reader;
+}
+
+static inline bool conn_is_redis(const struct conn *conn) { return conn->protocol == CONN_REDIS; }
 
 /* Returns whether a TLS handshake has completed. */
 static inline bool conn_is_secure(const struct conn *conn) { return conn->link && conn->link->established; }
@@ -236,6 +266,29 @@ void conn_flush_soon(struct conn *conn);
 
 /* Pauses or resumes the handling of this connection's messages. Output is still sent. */
 void conn_pause(struct conn *conn, bool paused);
+
+/* --- for a reader --- */
+
+/* Returns whether the next command may be handled. */
+static inline bool conn_is_active(const struct conn *conn) { return !conn->closing && !conn->paused; }
+
+/* Reports the minimum length of the incomplete command that follows the handled ones. */
+static inline void conn_expect(struct conn *conn, uint64_t bytes) { conn->scan.need = bytes; }
+
+/* Call this after each command. Sends the output if there is much, which pauses the connection if the socket is
+ * full. */
+void conn_limit_output(struct conn *conn);
+
+/* Like conn_pause, but independent of it. */
+void conn_pause_reader(struct conn *conn, bool paused);
+
+/* Ends the batch. The connection resumes in the next loop iteration. */
+void conn_yield(struct conn *conn);
+
+/* Closes the connection with `error` as soon as all its output has been sent. */
+void conn_close_when_sent(struct conn *conn, int error);
+
+/* --- other operations --- */
 
 /* Handles a message that the owner had deferred, as a batch of its own. Do not call this while another message is being
  * handled. */

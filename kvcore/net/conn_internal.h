@@ -53,6 +53,9 @@ void conn_tls_shutdown(struct conn *conn, int error);
 int conn_read_start(struct conn *conn);
 void conn_read_stop(struct conn *conn);
 
+/* Keeps reading although the connection is paused. The input is appended to `in`. */
+void conn_read_backlog(struct conn *conn);
+
 /* Ends a pause: handles the buffered messages, then resumes reading. */
 void conn_resume(struct conn *conn);
 

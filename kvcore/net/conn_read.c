@@ -41,7 +41,7 @@ void conn_input_release(struct conn *conn)
     else
         free(conn->in.data);
     input_resize(conn, NULL, 0);
-    conn->in.len = 0;
+    conn->in.len = conn->in_handled_bytes = 0;
 }
 
 /* Like realloc for the data of `in`. */
@@ -87,6 +87,13 @@ static int input_append(struct conn *conn, const char *data, size_t len)
     return 0;
 }
 
+/* Stores input that was read while the connection is paused. */
+static int backlog_append(struct conn *conn, const char *data, size_t len)
+{
+    return conn->in.len - conn->in_handled_bytes + len > CONN_BACKLOG_BYTES_MAX ? -ENOBUFS
+                                                                                : input_append(conn, data, len);
+}
+
 static bool reads_in_place(const struct conn *conn) { return conn->in.len > COPY_BACK_BYTES_MAX; }
 
 /* Returns the capacity that `in` needs for the next read of a partial message. It allows at least one normal read,
@@ -120,7 +127,9 @@ static int save_remainder(struct conn *conn, const char *data, size_t len, size_
         return 0;
     }
     if (data == conn->in.data) {
-        if (consumed > 0)
+        /* moving a long backlog at every pause would take quadratic time */
+        conn->in_handled_bytes = conn_is_redis(conn) && conn->paused && consumed < len / 2 ? consumed : 0;
+        if (consumed > conn->in_handled_bytes)
             buf_consume(&conn->in, consumed);
     } else {
         conn->in.len = 0;
@@ -150,13 +159,16 @@ static int64_t decode_one(struct conn *conn, struct decoder *decoder, const char
     return rc < 0 ? rc : (int64_t)frame_bytes;
 }
 
-static bool is_active(const struct conn *conn) { return !conn->closing && !conn->paused; }
+void conn_limit_output(struct conn *conn)
+{
+    if (conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES)
+        conn_flush(conn);
+}
 
 static void handle(struct conn *conn, const struct message *message)
 {
     conn->handler->on_message(conn, message);
-    if (conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES)
-        conn_flush(conn); /* pauses the connection if the socket is full */
+    conn_limit_output(conn);
 }
 
 /* Handles the complete messages in `data` and returns their total length. Sets *ret_error if the connection must be
@@ -165,7 +177,7 @@ static size_t handle_singly(struct conn *conn, const char *data, size_t len, int
 {
     struct message message;
     size_t consumed = 0;
-    while (consumed < len && is_active(conn)) {
+    while (consumed < len && conn_is_active(conn)) {
         int64_t rc = decode_one(conn, conn->group->decoder, data + consumed, len - consumed, &message);
         if (rc > 0) {
             consumed += (size_t)rc;
@@ -186,7 +198,7 @@ static size_t handle_with_lookahead(struct conn *conn, const char *data, size_t 
     struct conn_lookahead *ahead = conn->group->lookahead;
     size_t consumed = 0;
     int64_t rc = 1;
-    while (rc > 0 && consumed < len && is_active(conn)) {
+    while (rc > 0 && consumed < len && conn_is_active(conn)) {
         size_t count = 0, handled = 0;
         for (size_t seen = consumed; count < CONN_LOOKAHEAD && seen < len; seen += (size_t)rc) {
             rc = decode_one(conn, ahead->decoder, data + seen, len - seen, &ahead->messages[count]);
@@ -196,7 +208,7 @@ static size_t handle_with_lookahead(struct conn *conn, const char *data, size_t 
         }
         if (count > 1)
             conn->handler->on_lookahead(conn, ahead->messages, count);
-        for (; handled < count && is_active(conn); handled++) {
+        for (; handled < count && conn_is_active(conn); handled++) {
             consumed += ahead->frame_bytes[handled];
             handle(conn, &ahead->messages[handled]);
         }
@@ -217,16 +229,25 @@ static void fail_input(struct conn *conn, int error)
     conn_close(conn, error);
 }
 
+/* Like handle_singly, for a Redis client. */
+static size_t handle_with_reader(struct conn *conn, const char *data, size_t len)
+{
+    size_t handled = conn->in_handled_bytes;
+    conn->scan.need = 0;
+    return handled + conn->reader->on_input(conn->reader, bytes_make(data + handled, len - handled));
+}
+
 /* Handles the complete messages in `data`, then flushes the replies. Returns the number of bytes consumed. */
 static size_t handle_batch(struct conn *conn, const char *data, size_t len)
 {
     int error = 0;
     conn->in_batch = true;
     conn_reuse_buffer(conn);
-    size_t consumed = conn->handler->on_lookahead ? handle_with_lookahead(conn, data, len, &error)
-                                                  : handle_singly(conn, data, len, &error);
+    size_t consumed = conn_is_redis(conn)           ? handle_with_reader(conn, data, len)
+                      : conn->handler->on_lookahead ? handle_with_lookahead(conn, data, len, &error)
+                                                    : handle_singly(conn, data, len, &error);
     conn->in_batch = false;
-    if (consumed > 0 && conn->handler->on_batch_end)
+    if ((consumed > 0 || conn_is_redis(conn)) && conn->handler->on_batch_end)
         conn->handler->on_batch_end(conn);
     conn_flush_batch(conn);
     if (error < 0)
@@ -251,8 +272,16 @@ static void send_progress_ping(struct conn *conn)
     conn_notify_if_idle(conn, &(struct kv_request){.op = KV_OP_PING});
 }
 
+/* A MessagePack-RPC message starts with an array, whose first byte is not ASCII. */
+static enum conn_protocol detect_protocol(char first)
+{
+    return (first >= ' ' && first <= '~') || first == '\r' || first == '\n' || first == '\t' ? CONN_REDIS : CONN_NATIVE;
+}
+
 static void process_input(struct conn *conn, const char *data, size_t len)
 {
+    if (conn->protocol == CONN_UNDECIDED)
+        conn->protocol = detect_protocol(data[0]);
     if (conn->handler->on_bytes) {
         conn->handler->on_bytes(conn, bytes_make(data, len));
         conn_input_release(conn);
@@ -291,6 +320,26 @@ static void input_end(struct conn *conn, size_t count)
     }
 }
 
+/* Handles the input in `in`. A reader also runs without input, because it may have postponed work. */
+static void process_stored(struct conn *conn)
+{
+    if (conn->in.len || conn_is_redis(conn))
+        process_input(conn, conn->in.len ? conn->in.data : "", conn->in.len);
+}
+
+/* Handles the end of the peer's input. */
+static void process_eof(struct conn *conn)
+{
+    conn->is_closed_by_peer = conn->has_eof = true;
+    conn_read_stop(conn);
+    if (conn->paused)
+        return;
+    if (conn_is_redis(conn))
+        process_stored(conn);
+    else
+        conn_close(conn, 0);
+}
+
 /* --- TLS --- */
 
 /* Decrypts until `target` is full. Returns the number of bytes; *ret_status is the result of the last read. */
@@ -309,7 +358,7 @@ static void process_encrypted(struct conn *conn, struct bytes wire)
     bool was_established = link->established;
     int status = 1;
     link->received = wire;
-    while (status > 0 && is_active(conn)) {
+    while (status > 0 && conn_is_active(conn)) {
         size_t count = decrypt(link, input_begin(conn), &status);
         if (link->established && conn->tls_lifts_limit)
             conn->message_bytes_max = 0;
@@ -318,16 +367,17 @@ static void process_encrypted(struct conn *conn, struct bytes wire)
     }
     while (status > 0 && !conn->closing) {
         size_t count = decrypt(link, uv_buf_init(conn->group->read_buffer, CONN_READ_BYTES), &status);
-        int rc = count ? input_append(conn, conn->group->read_buffer, count) : 0;
+        int rc = count ? backlog_append(conn, conn->group->read_buffer, count) : 0;
         status = rc < 0 ? rc : status;
     }
     link->received = (struct bytes){0};
-    conn->is_closed_by_peer |= status == -EPIPE && !conn->closing;
-    if (status == -EPIPE && conn->paused)
-        conn->has_tls_eof = true;
+    if (conn->closing)
+        return;
+    if (status == -EPIPE)
+        process_eof(conn);
     else if (status < 0)
-        conn_close(conn, status == -EPIPE ? 0 : status);
-    else if (!conn->closing)
+        conn_close(conn, status);
+    else
         conn_tls_after_read(conn, link->established && !was_established);
 }
 
@@ -367,10 +417,18 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *ret_buf)
 {
     (void)suggested;
     struct conn *conn = handle->data;
-    *ret_buf =
-        conn->link || conn->detecting_tls ? uv_buf_init(conn->group->wire_buffer, CONN_READ_BYTES) : input_begin(conn);
+    *ret_buf = conn->link || conn->detecting_tls || conn->paused
+                   ? uv_buf_init(conn->group->wire_buffer, CONN_READ_BYTES)
+                   : input_begin(conn);
     if (conn->message_bytes_max && ret_buf->len > conn->message_bytes_max)
         ret_buf->len = conn->message_bytes_max;
+}
+
+static void process_backlog(struct conn *conn, struct bytes input)
+{
+    int rc = backlog_append(conn, input.data, input.len);
+    if (rc < 0)
+        conn_close(conn, rc);
 }
 
 static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
@@ -379,8 +437,10 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
     if (count == 0) /* EAGAIN */
         return;
     if (count < 0) {
-        conn->is_closed_by_peer = count == UV_EOF;
-        conn_close(conn, count == UV_EOF ? 0 : (int)count);
+        if (count == UV_EOF)
+            process_eof(conn);
+        else
+            conn_close(conn, (int)count);
         return;
     }
     conn->group->reads++;
@@ -391,17 +451,28 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
         process_encrypted(conn, bytes_make(buf->base, (size_t)count));
     else if (conn->detecting_tls)
         process_first_bytes(conn, bytes_make(buf->base, (size_t)count));
+    else if (conn->paused)
+        process_backlog(conn, bytes_make(buf->base, (size_t)count));
     else
         input_end(conn, (size_t)count);
 }
 
-int conn_read_start(struct conn *conn)
+static int start_reading(struct conn *conn)
 {
-    if (conn->reading || conn->paused || conn->closing)
+    if (conn->reading || conn->closing || conn->has_eof)
         return 0;
     int rc = uv_read_start(&conn->stream, on_alloc, on_read);
     conn->reading = rc == 0;
     return rc;
+}
+
+int conn_read_start(struct conn *conn) { return conn->paused ? 0 : start_reading(conn); }
+
+void conn_read_backlog(struct conn *conn)
+{
+    int rc = start_reading(conn);
+    if (rc < 0)
+        conn_close(conn, rc);
 }
 
 void conn_read_stop(struct conn *conn)
@@ -414,9 +485,8 @@ void conn_read_stop(struct conn *conn)
 void conn_resume(struct conn *conn)
 {
     conn->paused = false;
-    if (conn->in.len)
-        process_input(conn, conn->in.data, conn->in.len);
+    process_stored(conn);
     int rc = conn_read_start(conn);
-    if (rc < 0 || (conn->has_tls_eof && !conn->paused))
+    if (rc < 0 || (conn->has_eof && !conn->paused && !conn_is_redis(conn)))
         conn_close(conn, rc);
 }

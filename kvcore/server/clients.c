@@ -41,7 +41,8 @@ void clients_start_session_timer(struct server *server)
 
 static void log_closed(const struct session *session, int error)
 {
-    if (error && error != -ECONNRESET && error != -EPIPE && error != KV_BUSY && error != KV_TLS && error != KV_NOAUTH)
+    if (error && error != -ECONNRESET && error != -EPIPE && error != KV_BUSY && error != KV_TLS && error != KV_NOAUTH &&
+        error != -ENOBUFS)
         log_warning("connection of session %llu%s%s closed: %s (%s)", (unsigned long long)session->id,
                     session->client[0] ? " " : "", session->client, error_text(error), error_name(error));
 }
@@ -123,6 +124,7 @@ static void on_client_closed(struct conn *conn, int error)
     if (server->service)
         server->service->on_close(server->service, conn);
     auth_conn_close(&client->auth, error);
+    redis_conn_close(&client->redis);
     if (client->session && client->auth.is_authenticated)
         log_closed(client->session, error);
     server->client_count--;
@@ -134,6 +136,44 @@ static void on_client_closed(struct conn *conn, int error)
         free_client(client);
     server_finish_if_closed(server);
 }
+
+/* --- Redis clients --- */
+
+static struct client_conn *client_of(struct redis_conn *redis) { return redis->conn->owner; }
+
+static void set_session_name(struct redis_conn *redis)
+{
+    struct session *session = client_of(redis)->session;
+    snprintf(session->client, sizeof session->client, "redis%s%s", redis->name ? ":" : "",
+             redis->name ? redis->name : "");
+}
+
+/* A replica serves the reads of Redis clients, as in Redis. */
+static void on_redis_start(struct redis_conn *redis)
+{
+    client_of(redis)->session->reads_replica = true;
+    set_session_name(redis);
+}
+
+static uint64_t session_id(struct redis_conn *redis) { return client_of(redis)->session->id; }
+
+static void describe_node(struct redis_conn *redis, const char **ret_mode, const char **ret_role)
+{
+    const struct store *store = client_of(redis)->server->store;
+    *ret_mode = store->state.ownership.map ? "cluster" : "standalone";
+    *ret_role = store->is_replica ? "replica" : "master";
+}
+
+static bool is_loading(struct redis_conn *redis) { return client_of(redis)->server->store->loading; }
+
+static const struct redis_host redis_host = {.kind = REDIS_HOST_NODE,
+                                             .client_id = session_id,
+                                             .describe = describe_node,
+                                             .is_loading = is_loading,
+                                             .on_start = on_redis_start,
+                                             .on_name = set_session_name};
+
+/* --- accepting --- */
 
 static const struct conn_handler client_handler = {.on_message = requests_on_message,
                                                    .on_lookahead = requests_on_lookahead,
@@ -151,7 +191,8 @@ static struct client_conn *new_client(struct server *server, bool unix_socket)
     }
     client->server = server;
     client->waiter.conn = client->slice.conn = &client->conn;
-    outbox_init(&client->outbox, &server->outboxes, &client->conn);
+    outbox_init(&client->outbox, &server->outboxes, &client->conn, &client->redis);
+    redis_conn_init(&client->redis, &redis_host, &client->conn, &client->auth);
     store_session_begin(server->store, &client->own_session);
     client->session = &client->own_session;
     client->own_session.connection = client;

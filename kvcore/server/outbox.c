@@ -20,13 +20,15 @@ struct outbox_queue {
     struct reply_queue replies;
 };
 
-void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *conn)
+void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *conn, struct redis_conn *redis)
 {
-    *outbox = (struct outbox){.outboxes = outboxes, .conn = conn};
+    *outbox = (struct outbox){.outboxes = outboxes, .conn = conn, .redis = redis};
 }
 
-int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply)
+int outbox_encode(struct outbox *outbox, struct buf *out, uint32_t id, struct kv_reply *reply)
 {
+    if (conn_is_redis(outbox->conn))
+        return redis_conn_encode(outbox->redis, out, id, reply);
     int rc = encode_reply(out, id, reply);
     if (rc != -E2BIG)
         return rc;
@@ -36,13 +38,32 @@ int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply)
 }
 
 /* Encodes the error that replaces a reply whose change could not be logged. */
-static int encode_failure(struct buf *out, uint32_t id, int error)
+static int encode_failure(const struct outbox *outbox, struct buf *out, uint32_t id, int error)
 {
     struct kv_reply reply = {0};
     char text[ERROR_TEXT_BYTES];
     aof_writer_format_error(error, text, sizeof text);
+    if (conn_is_redis(outbox->conn))
+        return redis_encode_error(out, -EIO, text);
     kv_reply_fail(&reply, error == -ENOSPC || error == -EDQUOT ? error : -EIO, "%s", text);
     return encode_reply(out, id, &reply);
+}
+
+/* Sends an encoded reply that waits for nothing any more. */
+static int send_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded)
+{
+    return conn_is_redis(outbox->conn) ? redis_conn_send(outbox->redis, id, encoded)
+                                       : buf_append(&outbox->conn->out, encoded.data, encoded.len);
+}
+
+static int send_failure(struct outbox *outbox, uint32_t id, int error)
+{
+    struct buf encoded = {0};
+    int rc = encode_failure(outbox, &encoded, id, error);
+    if (rc == 0)
+        rc = send_encoded(outbox, id, buf_bytes(&encoded));
+    buf_close(&encoded);
+    return rc;
 }
 
 /* --- replies that wait for the log write --- */
@@ -57,6 +78,18 @@ static void unlist(struct outbox *outbox)
     outbox->link = NULL;
 }
 
+static void enlist(struct outbox *outbox)
+{
+    if (outbox->link)
+        return;
+    struct outboxes *outboxes = outbox->outboxes;
+    outbox->next = outboxes->unflushed;
+    outbox->link = &outboxes->unflushed;
+    if (outbox->next)
+        outbox->next->link = &outbox->next;
+    outboxes->unflushed = outbox;
+}
+
 static int add_unflushed(struct outbox *outbox, uint32_t id, size_t start)
 {
     struct unflushed_reply entry = {start, outbox->conn->out.len, id};
@@ -64,14 +97,7 @@ static int add_unflushed(struct outbox *outbox, uint32_t id, size_t start)
     if (rc < 0)
         return rc;
     outbox->conn->group->batching = true;
-    if (outbox->link)
-        return 0;
-    struct outboxes *outboxes = outbox->outboxes;
-    outbox->next = outboxes->unflushed;
-    outbox->link = &outboxes->unflushed;
-    if (outbox->next)
-        outbox->next->link = &outbox->next;
-    outboxes->unflushed = outbox;
+    enlist(outbox);
     return 0;
 }
 
@@ -86,7 +112,7 @@ static int fail_unflushed(struct outbox *outbox, int error)
     for (size_t i = 0; rc == 0 && i < count; at = entries[i++].end) {
         rc = buf_append(&rewritten, out->data + at, entries[i].start - at);
         if (rc == 0)
-            rc = encode_failure(&rewritten, entries[i].id, error);
+            rc = encode_failure(outbox, &rewritten, entries[i].id, error);
     }
     if (rc == 0)
         rc = buf_append(&rewritten, out->data + at, out->len - at);
@@ -99,6 +125,8 @@ static int fail_unflushed(struct outbox *outbox, int error)
     return 0;
 }
 
+static int release_written(struct outbox_queue *queue, int error);
+
 int outbox_flush_log(struct outboxes *outboxes)
 {
     int error = outboxes->writer ? aof_writer_flush(outboxes->writer) : 0;
@@ -107,6 +135,8 @@ int outbox_flush_log(struct outboxes *outboxes)
         int rc = error < 0 ? fail_unflushed(outbox, error) : 0;
         outbox->unflushed.len = 0;
         unlist(outbox);
+        if (rc == 0 && outbox->queues[OUTBOX_WRITTEN])
+            rc = release_written(outbox->queues[OUTBOX_WRITTEN], error);
         if (rc < 0)
             conn_close(outbox->conn, rc);
     }
@@ -141,11 +171,27 @@ static void wait_for_first(struct outbox_queue *queue)
     aof_writer_enqueue(queue->outbox->outboxes->writer, &first, &queue->wait);
 }
 
+/* Like reply_queue_release, for a Redis client. */
+static int64_t release_in_order(struct outbox_queue *queue, uint64_t index)
+{
+    const struct reply_queue_entry *entries = reply_queue_entries(&queue->replies);
+    size_t count = reply_queue_count(&queue->replies), done = 0, bytes = 0;
+    for (; done < count && entries[done].index <= index; bytes += entries[done++].len) {
+        int rc = redis_conn_send(queue->outbox->redis, entries[done].id,
+                                 bytes_make(queue->replies.bytes.data + bytes, entries[done].len));
+        if (rc < 0)
+            return rc;
+    }
+    reply_queue_drop(&queue->replies, done, bytes);
+    return (int64_t)bytes;
+}
+
 static int release_replies(struct outbox_queue *queue, uint64_t index)
 {
     struct conn *conn = queue->outbox->conn;
     size_t count = reply_queue_count(&queue->replies);
-    int64_t bytes = reply_queue_release(&queue->replies, index, &conn->out);
+    int64_t bytes =
+        conn_is_redis(conn) ? release_in_order(queue, index) : reply_queue_release(&queue->replies, index, &conn->out);
     if (bytes < 0)
         return (int)bytes;
     conn->parked_bytes -= (uint64_t)bytes;
@@ -174,6 +220,20 @@ static struct reply_queue take_all(struct outbox_queue *queue)
     return all;
 }
 
+/* Sends the replies that waited for a log write outside the output buffer, or errors instead. */
+static int release_written(struct outbox_queue *queue, int error)
+{
+    struct reply_queue all = take_all(queue);
+    const struct reply_queue_entry *entries = reply_queue_entries(&all);
+    int rc = 0;
+    for (size_t i = 0, at = 0; rc == 0 && i < reply_queue_count(&all); at += entries[i++].len)
+        rc = error < 0 ? send_failure(queue->outbox, entries[i].id, error)
+                       : send_encoded(queue->outbox, entries[i].id, bytes_make(all.bytes.data + at, entries[i].len));
+    reply_queue_close(&all);
+    conn_flush_soon(queue->outbox->conn);
+    return rc;
+}
+
 static int resolve_after_failure(struct outbox_queue *queue, const struct reply_queue_entry *entry,
                                  struct bytes encoded, int error)
 {
@@ -183,9 +243,9 @@ static int resolve_after_failure(struct outbox_queue *queue, const struct reply_
     int rc = 0;
     switch (aof_writer_failure_action(outbox->outboxes->writer, &wait)) {
     case LOG_FAILURE_SEND_ERROR:
-        return encode_failure(&outbox->conn->out, entry->id, error);
+        return send_failure(outbox, entry->id, error);
     case LOG_FAILURE_SEND_REPLY:
-        return buf_append(&outbox->conn->out, encoded.data, encoded.len);
+        return send_encoded(outbox, entry->id, encoded);
     case LOG_FAILURE_KEEP_WAITING:
         rc = buf_append(&queue->replies.bytes, encoded.data, encoded.len);
         break;
@@ -255,10 +315,11 @@ struct outbox_target {
     size_t start;
 };
 
-static int target_begin(struct outbox *outbox, const struct durability_wait *wait, struct outbox_target *ret_target)
+static int target_begin(struct outbox *outbox, enum outbox_reason reason, bool is_queued,
+                        struct outbox_target *ret_target)
 {
-    *ret_target = (struct outbox_target){outbox_reason_of(outbox, wait), &outbox->conn->out, 0};
-    if (ret_target->reason < OUTBOX_WRITTEN) {
+    *ret_target = (struct outbox_target){reason, &outbox->conn->out, 0};
+    if (is_queued) {
         struct outbox_queue *queue = queue_of(outbox, ret_target->reason);
         if (!queue)
             return -ENOMEM;
@@ -283,21 +344,56 @@ static int target_end(struct outbox *outbox, uint32_t id, const struct durabilit
     return rc < 0 ? rc : (int)target->reason;
 }
 
+/* Adds `reply` or, if that is NULL, `encoded`. */
+static int add_for_redis(struct outbox *outbox, uint32_t id, const struct kv_reply *reply, struct bytes encoded,
+                         const struct durability_wait *wait)
+{
+    struct redis_conn *redis = outbox->redis;
+    struct outbox_target target;
+    enum outbox_reason reason = outbox_reason_of(outbox, wait);
+    bool is_direct = reason >= OUTBOX_WRITTEN && redis_conn_is_next(redis, id);
+    int rc;
+    if (reason == OUTBOX_NOTHING && !is_direct) {
+        rc = reply ? redis_conn_add_reply(redis, id, reply) : redis_conn_send(redis, id, encoded);
+        return rc < 0 ? rc : OUTBOX_NOTHING;
+    }
+    rc = target_begin(outbox, reason, !is_direct, &target);
+    if (rc == 0)
+        rc =
+            reply ? redis_conn_encode(redis, target.out, id, reply) : buf_append(target.out, encoded.data, encoded.len);
+    if (rc == 0 && reason == OUTBOX_WRITTEN && !is_direct) {
+        conn_group_start_batching(outbox->conn->group);
+        enlist(outbox);
+        rc = add(outbox->queues[reason], id, target.start, wait);
+    } else if (rc == 0) {
+        rc = target_end(outbox, id, wait, &target);
+    }
+    if (rc >= 0 && is_direct)
+        rc = redis_conn_sent(redis);
+    return rc < 0 ? rc : (int)reason;
+}
+
 int outbox_add_reply(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct durability_wait *wait)
 {
+    if (conn_is_redis(outbox->conn))
+        return add_for_redis(outbox, id, reply, (struct bytes){0}, wait);
     struct outbox_target target;
-    int rc = target_begin(outbox, wait, &target);
+    enum outbox_reason reason = outbox_reason_of(outbox, wait);
+    int rc = target_begin(outbox, reason, reason < OUTBOX_WRITTEN, &target);
     if (rc == 0 && wait->is_read && target.reason < OUTBOX_WRITTEN)
         coherence_hide_leases(reply);
     if (rc == 0)
-        rc = outbox_encode(target.out, id, reply);
+        rc = outbox_encode(outbox, target.out, id, reply);
     return rc < 0 ? rc : target_end(outbox, id, wait, &target);
 }
 
 int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded, const struct durability_wait *wait)
 {
+    if (conn_is_redis(outbox->conn))
+        return add_for_redis(outbox, id, NULL, encoded, wait);
     struct outbox_target target;
-    int rc = target_begin(outbox, wait, &target);
+    enum outbox_reason reason = outbox_reason_of(outbox, wait);
+    int rc = target_begin(outbox, reason, reason < OUTBOX_WRITTEN, &target);
     if (rc == 0)
         rc = buf_append(target.out, encoded.data, encoded.len);
     return rc < 0 ? rc : target_end(outbox, id, wait, &target);
@@ -324,7 +420,7 @@ void outbox_resume(struct outbox *outbox)
 
 void outbox_close(struct outbox *outbox)
 {
-    for (int i = 0; i < OUTBOX_WRITTEN; i++) {
+    for (int i = 0; i < OUTBOX_NOTHING; i++) {
         struct outbox_queue *queue = outbox->queues[i];
         if (!queue)
             continue;

@@ -9,13 +9,16 @@
  *    the lease    A primary without a lease must not reply, because it may have been replaced. Replies stay in a
  *                 separate queue until the lease is renewed, and then wait for their durability level.
  *
- * Replies in different queues can overtake each other.
+ * Replies in different queues can overtake each other. Those to a Redis client leave the queues through redis_conn_send,
+ * which restores their order. If such a reply waits for the log write but is not the next in order, it cannot be placed
+ * in the output buffer, and waits in a further queue.
  */
 #ifndef KV_SERVER_OUTBOX_H
 #define KV_SERVER_OUTBOX_H
 
 #include "kvcore/engine/writer/aof_writer.h"
 #include "kvcore/net/conn.h"
+#include "kvcore/redis/redis_conn.h"
 
 struct outbox;
 struct outbox_queue;
@@ -39,13 +42,14 @@ struct outboxes {
 struct outbox {
     struct outboxes *outboxes;
     struct conn *conn;
+    struct redis_conn *redis;                    /* used if conn_is_redis */
     struct buf unflushed;                        /* array of struct unflushed_reply */
     struct outbox *next, **link;                 /* list outboxes->unflushed; `link` is NULL while not in it */
-    struct outbox_queue *queues[OUTBOX_WRITTEN]; /* allocated on first use */
+    struct outbox_queue *queues[OUTBOX_NOTHING]; /* allocated on first use */
 };
 
 /* Allocates nothing. The connection's before_flush callback must call outbox_flush_log. */
-void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *conn);
+void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *conn, struct redis_conn *redis);
 /* Drops all waiting replies. */
 void outbox_close(struct outbox *outbox);
 
@@ -55,7 +59,7 @@ int outbox_add_reply(struct outbox *outbox, uint32_t id, struct kv_reply *reply,
 
 /* outbox_add_reply in two steps, for a reply that first waits for something else: outbox_encode writes the reply to
  * `out`, and outbox_add_encoded later copies it into the outbox. */
-int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply);
+int outbox_encode(struct outbox *outbox, struct buf *out, uint32_t id, struct kv_reply *reply);
 int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded, const struct durability_wait *wait);
 
 /* Returns what a reply that is added now would wait for. */

@@ -26,8 +26,8 @@ static void send_when_recalled(struct client_conn *client, uint32_t id, struct k
     wait->id = id;
     wait->safe = *commit_wait;
     wait_set_owner(wait, client, &client->waits);
-    int rc =
-        replayed.len ? buf_append(&wait->reply, replayed.data, replayed.len) : outbox_encode(&wait->reply, id, reply);
+    int rc = replayed.len ? buf_append(&wait->reply, replayed.data, replayed.len)
+                          : outbox_encode(&client->outbox, &wait->reply, id, reply);
     if (rc < 0)
         conn_close(&client->conn, rc);
     wait->output_bytes = client->session->lease_client.joined ? 0 : wait->reply.len + REPLY_OVERHEAD_BYTES;

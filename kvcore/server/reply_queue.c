@@ -27,6 +27,16 @@ int reply_queue_add_last(struct reply_queue *queue, uint32_t id, size_t start, c
     return rc;
 }
 
+void reply_queue_drop(struct reply_queue *queue, size_t count, size_t bytes)
+{
+    if (count == reply_queue_count(queue)) {
+        reply_queue_close(queue);
+        return;
+    }
+    buf_consume(&queue->bytes, bytes);
+    buf_consume(&queue->entries, count * sizeof(struct reply_queue_entry));
+}
+
 /* In the common case, all replies are released and `out` is empty. The buffer then becomes the output without a
  * copy. */
 static int move(struct reply_queue *queue, size_t bytes, struct buf *out)

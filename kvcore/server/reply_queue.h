@@ -41,6 +41,9 @@ static inline struct durability_wait reply_queue_entry_wait(const struct reply_q
     return (struct durability_wait){entry->index, (enum durability)entry->level, entry->reads};
 }
 
+/* Removes the first `count` replies, whose length is `bytes`. */
+void reply_queue_drop(struct reply_queue *queue, size_t count, size_t bytes);
+
 /* Moves replies from the front to `out`, stopping at the first that waits for a log index above `index`. Returns the
  * number of bytes moved, or -ENOMEM. */
 int64_t reply_queue_release(struct reply_queue *queue, uint64_t index, struct buf *out);

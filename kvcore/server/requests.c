@@ -90,12 +90,20 @@ void requests_count_parked(struct server *server)
     server->store->runtime.is_parking_full = server->parked.bytes >= PARKED_BYTES_MAX;
 }
 
+/* A Redis client's commands must execute in order, so none is read while an earlier one is queued. */
+static void set_queued(struct client_conn *client, bool is_queued)
+{
+    if (conn_is_redis(&client->conn))
+        redis_conn_block(&client->redis, is_queued);
+}
+
 /* The request must wait: an error reply could be wrong, because a rename may be in progress. */
 static void park(struct client_conn *client, const struct message *message, const struct request_times *times)
 {
     int rc = parked_add(&client->server->parked, client, message, times);
     requests_count_parked(client->server);
     client->parked_count += rc == 0;
+    set_queued(client, true);
     if (rc < 0)
         conn_close(&client->conn, rc);
 }
@@ -168,6 +176,7 @@ static void run_parked(void *owner, const struct message *message, struct reques
     struct client_conn *client = owner;
     request_times_end_phase(times, PHASE_MIGRATION, server_now_ns(client->server));
     client->parked_count--;
+    set_queued(client, false);
     client->server->store->runtime.is_parking_full = false; /* this request was already admitted to the queue */
     if (client->conn.closing)                               /* its session may have resumed on another connection */
         return;
@@ -213,10 +222,12 @@ static void execute_or_queue(struct client_conn *client, const struct message *m
     bool waits = (is_behind || !has_lease(server)) && !message->error &&
                  (store_needs_lease(server->store, client->session, &message->request) ||
                   (is_behind && message->request.op == KV_OP_BYE));
-    if (waits)
+    if (waits) {
         lease_queue_add(&server->lease_queue, &client->waiter, message, times);
-    else if (execute(client, message, may_yield, times))
+        set_queued(client, true);
+    } else if (execute(client, message, may_yield, times)) {
         time_slice_yield(&server->slices, &client->slice, message);
+    }
 }
 
 static void run_queued(void *owner, const struct message *message, struct request_times *times)
@@ -224,6 +235,7 @@ static void run_queued(void *owner, const struct message *message, struct reques
     struct lease_waiter *waiter = owner;
     struct client_conn *client = waiter->conn->owner;
     lease_waiter_dequeued(waiter);
+    set_queued(client, false);
     request_times_end_phase(times, PHASE_REPLICA, server_now_ns(client->server));
     if (!message)
         conn_close(&client->conn, -ENOMEM);
@@ -335,8 +347,14 @@ void requests_on_lookahead(struct conn *conn, const struct message *messages, si
     size_t key_count = 0;
     if (!client->auth.is_authenticated)
         return;
-    for (const struct message *message = messages; message < messages + count; message++)
-        if (message_has_request(message) && message->error == 0 && message->request.inode.kind == KV_REF_KEY)
-            keys[key_count++] = message->request.inode.name;
+    for (const struct message *message = messages; message < messages + count; message++) {
+        if (!message_has_request(message) || message->error)
+            continue;
+        const struct kv_request *request = &message->request;
+        const struct kv_ref *ref =
+            kv_op_is_resp(request->op) && request->inode_count == 1 ? request->inodes : &request->inode;
+        if (ref->kind == KV_REF_KEY)
+            keys[key_count++] = ref->name;
+    }
     walk_batch_run(client->server->store->state.tree, keys, key_count);
 }

@@ -15,6 +15,7 @@
 struct client_conn {
     struct conn conn;
     struct auth_conn auth;
+    struct redis_conn redis;
     struct session *session; /* own_session or a resumable session; NULL once detached from the store */
     struct session own_session;
     struct outbox outbox;

@@ -188,7 +188,7 @@ static void requests_received_before_eof_are_handled_after_a_pause(void **state)
     conn_close(&f.client.conn, 0);
     loop_until(&f.loop, f.server.messages == 1);
     assert_false(f.server.conn.closing);
-    assert_true(f.server.conn.has_tls_eof);
+    assert_true(f.server.conn.has_eof);
     f.pause_one_in = 0;
     f.server.conn.out.len = 0;
     conn_group_cork(&f.server.group, false);

@@ -1,0 +1,225 @@
+/* Checks a command in the order in which Redis does, and then queues it, passes it to the store, or executes it. */
+#include "kvcore/redis/redis_internal.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/resp/describe.h"
+
+/* --- commands that need no store --- */
+
+bool redis_parse_database(struct bytes text, struct resp_writer *errors, uint32_t *ret_database)
+{
+    int64_t number;
+    const char *error = NULL;
+    if (!resp_parse_int(text, &number))
+        error = "value is not an integer or out of range";
+    else if (number < INT32_MIN || number > INT32_MAX)
+        error = "value is out of range, value must between -2147483648 and 2147483647";
+    else if (number < 0 || number >= RESP_DATABASES)
+        error = "DB index is out of range";
+    else
+        *ret_database = (uint32_t)number;
+    if (error && errors)
+        resp_write_error(errors, "ERR %s", error);
+    return !error;
+}
+
+static void ping(const struct redis_command *command)
+{
+    if (command->count > 2)
+        resp_write_arity_error(command->writer, command->spec);
+    else if (command->count == 2)
+        resp_write_bulk(command->writer, command->args[1]);
+    else
+        resp_write_simple(command->writer, "PONG");
+}
+
+static void reset(const struct redis_command *command)
+{
+    struct redis_conn *redis = command->redis;
+    transaction_reset(redis);
+    redis_conn_set_name(redis, (struct bytes){0});
+    redis->database = 0;
+    redis->is_resp3 = false;
+    auth_logout(redis->auth);
+    resp_write_simple(command->writer, "RESET");
+}
+
+static void execute_local(const struct redis_command *command)
+{
+    struct redis_conn *redis = command->redis;
+    struct resp_writer *writer = command->writer;
+    switch (command->spec->id) {
+    case RESP_CMD_PING:
+        ping(command);
+        return;
+    case RESP_CMD_ECHO:
+        resp_write_bulk(writer, command->args[1]);
+        return;
+    case RESP_CMD_SELECT:
+        if (redis_parse_database(command->args[1], writer, &redis->database))
+            resp_write_ok(writer);
+        return;
+    case RESP_CMD_AUTH:
+        redis_auth(command);
+        return;
+    case RESP_CMD_HELLO:
+        redis_hello(command);
+        return;
+    case RESP_CMD_RESET:
+        reset(command);
+        return;
+    case RESP_CMD_QUIT:
+        resp_write_ok(writer);
+        redis_finish(redis, 0);
+        return;
+    case RESP_CMD_MULTI:
+        redis_multi(command);
+        return;
+    case RESP_CMD_EXEC:
+        redis_exec(command);
+        return;
+    case RESP_CMD_DISCARD:
+        redis_discard(command);
+        return;
+    case RESP_CMD_WATCH:
+        redis_watch(command);
+        return;
+    case RESP_CMD_UNWATCH:
+        if (!redis->state->transaction.is_replying) /* EXEC drops the watched keys anyway */
+            transaction_reset(redis);
+        resp_write_ok(writer);
+        return;
+    default:
+        if (!resp_describe(writer, command->spec, command->args, command->count,
+                           redis->host->kind == REDIS_HOST_SENTINEL))
+            resp_write_unknown_command(writer, command->args, command->count);
+    }
+}
+
+/* --- commands for the store --- */
+
+static void submit_to_store(const struct redis_command *command, struct bytes encoded)
+{
+    struct redis_conn *redis = command->redis;
+    struct redis_paths paths = {0};
+    struct buf array = {0};
+    if (!encoded.len) {
+        struct resp_writer encoder = {.out = &array};
+        resp_write_command(&encoder, command->args, command->count);
+        command->writer->failed |= encoder.failed;
+        encoded = buf_bytes(&array);
+    }
+    if (!command->writer->failed && redis_paths_add(&paths, command->spec, command->args, command->count,
+                                                    redis->database, encoded.len, command->writer)) {
+        struct kv_request request =
+            redis_request(command->spec->flags & RESP_WRITE, encoded, redis->database, redis->is_resp3);
+        request.inodes = redis_paths_refs(&paths);
+        request.inode_count = redis_paths_count(&paths);
+        request.command = &(struct kv_command){command->spec, command->args, command->count};
+        redis_submit(redis, &request);
+    }
+    redis_paths_close(&paths);
+    buf_close(&array);
+}
+
+/* --- checks --- */
+
+/* Replies to a result of auth_filter_command that ends the connection. */
+static void reject_client(const struct redis_command *command, int error)
+{
+    if (error == KV_BUSY)
+        resp_write_error(command->writer, "ERR max number of clients reached");
+    else if (error == KV_TLS)
+        resp_write_error(command->writer, "ERR this server accepts only connections with TLS: use rediss:// or --tls");
+    else
+        resp_write_error(command->writer, "NOAUTH Authentication required.");
+    redis_finish(command->redis, 0);
+}
+
+/* Replies to an unknown command, or one with a wrong number of arguments. */
+static void reject_invalid(const struct redis_command *command)
+{
+    struct redis_conn *redis = command->redis;
+    bool is_sentinel = redis->host->kind == REDIS_HOST_SENTINEL;
+    if (!is_sentinel && resp_arg_is(command->args[0], "exec")) {
+        resp_write_error(command->writer,
+                         "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command");
+        transaction_reset(redis);
+        return;
+    }
+    resp_spec_resolve(command->args, command->count, is_sentinel, command->writer);
+    transaction_fail(redis);
+}
+
+/* Returns whether the host has taken the command. */
+static bool offer_to_host(const struct redis_command *command)
+{
+    struct redis_conn *redis = command->redis;
+    if (!redis->host->on_command || (command->spec && command->spec->first_key))
+        return false;
+    int rc = redis->host->on_command(redis, command->args, command->count, command->writer->out);
+    command->writer->failed |= rc < 0;
+    return rc != 0;
+}
+
+static bool is_queued(const struct redis_conn *redis, const struct resp_spec *spec)
+{
+    return redis->state->transaction.is_open && spec->id != RESP_CMD_MULTI && spec->id != RESP_CMD_EXEC &&
+           spec->id != RESP_CMD_DISCARD && spec->id != RESP_CMD_WATCH && spec->id != RESP_CMD_QUIT &&
+           spec->id != RESP_CMD_RESET;
+}
+
+/* Store commands get this error from the store. Scripts poll with PING until the data is loaded. */
+static bool is_unavailable(struct redis_conn *redis, const struct resp_spec *spec)
+{
+    return spec->executor != RESP_BY_STORE && !(spec->flags & RESP_LOADING) && redis->host->is_loading &&
+           redis->host->is_loading(redis);
+}
+
+static void check_and_execute(const struct redis_command *command, struct bytes encoded)
+{
+    struct redis_conn *redis = command->redis;
+    const struct resp_spec *spec = command->spec;
+    int rc = auth_filter_command(redis->auth);
+    if (rc < 0 && rc != KV_NOAUTH)
+        reject_client(command, rc);
+    else if (rc == 0 && !redis->state->transaction.is_open && offer_to_host(command))
+        return;
+    else if (!spec)
+        reject_invalid(command);
+    else if (rc < 0 && !(spec->flags & RESP_NO_AUTH))
+        resp_write_error(command->writer, "NOAUTH Authentication required.");
+    else if (is_queued(redis, spec))
+        transaction_queue(command);
+    else if (is_unavailable(redis, spec))
+        resp_write_error(command->writer, "LOADING Redis is loading the dataset in memory");
+    else if (spec->executor == RESP_BY_STORE)
+        submit_to_store(command, encoded);
+    else
+        execute_local(command);
+}
+
+/* A proxy forwards requests as the connection's user, so the user must not change while any is in flight. */
+static bool may_change_user(const struct resp_spec *spec)
+{
+    return spec && (spec->id == RESP_CMD_AUTH || spec->id == RESP_CMD_HELLO || spec->id == RESP_CMD_RESET);
+}
+
+bool redis_dispatch(struct redis_conn *redis, const struct resp_command *command, struct bytes encoded)
+{
+    struct redis_state *state = redis->state;
+    const struct resp_spec *spec =
+        resp_spec_resolve(command->args, command->count, redis->host->kind == REDIS_HOST_SENTINEL, NULL);
+    if (may_change_user(spec) && redis->sent_id != redis->last_id) {
+        state->waits_for_replies = true;
+        redis_update_pause(redis);
+        return false;
+    }
+    uint32_t id = ++redis->last_id;
+    struct resp_writer writer = redis_writer(redis, redis_reply_begin(redis, id));
+    state->is_reply_postponed = false;
+    check_and_execute(&(struct redis_command){redis, spec, command->args, command->count, &writer}, encoded);
+    if (writer.failed || (!state->is_reply_postponed && redis_reply_end(redis, id, writer.out) < 0))
+        conn_close(redis->conn, -ENOMEM);
+    return true;
+}

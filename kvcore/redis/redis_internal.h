@@ -1,0 +1,141 @@
+/* State and interfaces shared by the files of kvcore/redis. */
+#ifndef KV_REDIS_REDIS_INTERNAL_H
+#define KV_REDIS_REDIS_INTERNAL_H
+
+#include "kvcore/redis/paths.h"
+#include "kvcore/redis/redis_conn.h"
+#include "kvcore/resp/command.h"
+#include "kvcore/resp/spec.h"
+
+#define REDIS_VERSION "7.2.4" /* what clients are told; they choose their commands by it */
+
+/* Replies that are complete, but must wait for an earlier one. A ring, indexed by message id. */
+struct held_replies {
+    struct held_reply *slots;
+    uint32_t capacity; /* 0 or a power of two */
+    uint32_t count;
+};
+
+/* An AUTH or HELLO whose password is being checked. */
+struct redis_login {
+    bool is_pending;
+    uint32_t id;
+    int hello_version; /* 0 for AUTH */
+    bool sets_name;
+    struct buf name;
+};
+
+/* The watched keys and the commands since MULTI (transaction.c). */
+struct redis_transaction {
+    struct redis_task task;    /* of a WATCH, or of an EXEC with commands that the store does not execute */
+    bool is_open;              /* between MULTI and EXEC */
+    bool has_failed;           /* a command could not be queued */
+    bool has_write;            /* a queued command may write */
+    bool is_replying;          /* the elements of EXEC's reply are being sent */
+    uint32_t database;         /* after the queued commands */
+    struct redis_paths paths;  /* of the watched keys, then of the queued commands' keys */
+    struct buf tokens;         /* one for each watched key */
+    struct buf executors;      /* one enum executor for each queued command, as a byte */
+    struct buf store_commands; /* RESP arrays; while is_replying, the store's reply instead */
+    struct buf local_commands;
+    size_t replied, store_offset, local_offset; /* while is_replying: the positions in these three buffers */
+    uint64_t counted_bytes;                     /* share of the group's input_bytes */
+};
+
+struct redis_state {
+    struct resp_decoder decoder;
+    struct held_replies held;
+    struct buf scratch; /* a reply that is being encoded out of order */
+    struct redis_task *task;
+    bool has_task_request; /* task_request is yet to be submitted */
+    struct kv_request task_request;
+    struct buf task_reply;
+    struct buf pushes; /* messages that follow the task's reply */
+    struct redis_login login;
+    struct redis_transaction transaction;
+    bool is_reply_postponed; /* the command that is being executed has not written its reply */
+    bool is_blocked;         /* by redis_conn_block */
+    bool waits_for_replies;  /* the next command needs a connection without requests in flight */
+    bool is_finishing;       /* input is discarded, and the connection closes after the last reply */
+    int close_error;         /* if is_finishing: the argument of on_close */
+};
+
+/* A command that the store does not execute. */
+struct redis_command {
+    struct redis_conn *redis;
+    const struct resp_spec *spec;
+    const struct bytes *args; /* args[0] is the name */
+    size_t count;
+    struct resp_writer *writer; /* for the reply */
+};
+
+static inline struct resp_writer redis_writer(const struct redis_conn *redis, struct buf *out)
+{
+    return (struct resp_writer){.out = out, .version = redis->is_resp3 ? 3 : 2};
+}
+
+/* --- redis_conn.c --- */
+
+/* Pauses or resumes the input, after one of the reasons for a pause has changed. */
+void redis_update_pause(struct redis_conn *redis);
+
+/* Discards all further input, and closes the connection with `error` after the replies to the commands so far. */
+void redis_finish(struct redis_conn *redis, int error);
+
+/* Called when all commands so far have their replies. */
+void redis_on_idle(struct redis_conn *redis);
+
+/* Calls the task's `step`. Returns 0 or -ENOMEM. */
+int redis_step_task(struct redis_conn *redis, const struct kv_reply *reply, struct buf *out);
+
+/* Passes a request to the host, whose reply to it becomes the reply to the command that is being executed. */
+void redis_submit(struct redis_conn *redis, const struct kv_request *request);
+
+/* --- commands.c --- */
+
+/* Executes a command, or queues it in a transaction. `encoded` is the command as a RESP array, or empty if that is not
+ * at hand. Returns false if the command must be offered again when the connection resumes. */
+bool redis_dispatch(struct redis_conn *redis, const struct resp_command *command, struct bytes encoded);
+
+/* Parses the number of a database. Writes Redis's error reply to `errors` unless that is NULL. */
+bool redis_parse_database(struct bytes text, struct resp_writer *errors, uint32_t *ret_database);
+
+/* --- login.c --- */
+
+void redis_auth(const struct redis_command *command);
+void redis_hello(const struct redis_command *command);
+
+/* --- replies.c --- */
+
+/* Returns the buffer to encode the reply to `id` into. redis_reply_end sends it, and returns 0 or -ENOMEM. */
+struct buf *redis_reply_begin(struct redis_conn *redis, uint32_t id);
+int redis_reply_end(struct redis_conn *redis, uint32_t id, struct buf *out);
+
+/* Appends the reply to a `resp` request: its bytes, or its error in Redis's form. Returns 0 or -ENOMEM. */
+int redis_encode_store_reply(struct buf *out, const struct kv_reply *reply);
+
+void redis_drop_held(struct redis_conn *redis);
+
+/* --- transaction.c --- */
+
+void redis_multi(const struct redis_command *command);
+void redis_exec(const struct redis_command *command);
+void redis_discard(const struct redis_command *command);
+void redis_watch(const struct redis_command *command);
+
+/* Queues a command of an open transaction, and replies. */
+void transaction_queue(const struct redis_command *command);
+
+/* Takes the reply of the transaction's task, which has ended. Returns 0 or -ENOMEM. */
+int transaction_end_task(struct redis_conn *redis, struct buf *reply);
+
+/* Sends the next element of EXEC's reply. Call this while is_replying. Returns 0 or -ENOMEM. */
+int transaction_reply_next(struct redis_conn *redis);
+
+/* Makes EXEC fail, if a transaction is open. */
+void transaction_fail(struct redis_conn *redis);
+
+/* Drops the queued commands and the watched keys. */
+void transaction_reset(struct redis_conn *redis);
+
+#endif
