@@ -43,7 +43,7 @@
     X(SETRANGE, "setrange", 4, W | G, 1, 1, 1, STORE, "string", "key offset value",                                    \
       "Overwrites bytes from an offset on.")                                                                           \
     X(LCS, "lcs", -3, R, 1, 2, 1, STORE, "string", "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",        \
-      "Finds the longest common subsequence of two values.")                                                           \
+      "Finds the longest common subsequence. The product of the two sizes is at most 2^20.")                           \
     X(INCR, "incr", 2, W | G | F, 1, 1, 1, STORE, "string", "key", "Adds 1 to a counter.")                             \
     X(DECR, "decr", 2, W | G | F, 1, 1, 1, STORE, "string", "key", "Subtracts 1 from a counter.")                      \
     X(INCRBY, "incrby", 3, W | G | F, 1, 1, 1, STORE, "string", "key amount", "Adds an integer to a counter.")         \

@@ -25,6 +25,8 @@
     X(SUBSTR, GETRANGE)                                                                                                \
     X(APPEND, APPEND)                                                                                                  \
     X(SETRANGE, SETRANGE)                                                                                              \
+    /* lcs.c */                                                                                                        \
+    X(LCS, LCS)                                                                                                        \
     /* counters.c */                                                                                                   \
     X(INCR, INCR)                                                                                                      \
     X(DECR, INCR)                                                                                                      \
