@@ -4,6 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/proxy/classify.h"
+#include "kvcore/proxy/redis_order.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -38,6 +39,8 @@ size_t downstream_reply(struct reply_target target, const struct kv_reply *reply
         op_stats_count_error(&target.downstream->proxy->ops, target.op, reply->error);
     if (!target.wants_reply || target.downstream->closed)
         return 0;
+    if (conn_is_redis(conn))
+        return redis_conn_reply(&target.downstream->redis, target.id, reply);
     size_t before = conn->out.len;
     int rc = conn->out.data ? 0 : buf_reserve(&conn->out, FIRST_OUTPUT_BYTES);
     if (rc == 0)
@@ -89,6 +92,8 @@ struct client *downstream_client(struct downstream *downstream)
 void downstream_on_login(struct auth_conn *auth, const struct kv_request *hello)
 {
     struct downstream *downstream = container_of(auth, struct downstream, auth);
+    pool_leave(downstream->pool); /* a Redis client may authenticate again */
+    downstream->pool = NULL;
     if (auth->user && !(downstream->pool = pool_join(downstream->proxy, auth->user->name, hello->value)))
         conn_close(&downstream->conn, -ENOMEM);
 }
@@ -184,12 +189,45 @@ static bool is_heartbeat_in_transfer(struct reply_target target, const struct kv
     return client && client_is_transferring(client);
 }
 
+/* Returns the result of redis_order_shard. Until the client has connected, the store may have any number of shards. */
+static uint32_t redis_shard_of(struct downstream *downstream, const struct kv_request *request)
+{
+    struct client *client = downstream_client(downstream);
+    const struct slot_map *map = client ? client_map(client) : NULL;
+    if (!client || (!map && (client_in_cluster(client) || !backend_connected(client_backend(client)))))
+        return REDIS_ORDER_ALONE;
+    return redis_order_shard(map, request, downstream->proxy->settings->splits_pipelines);
+}
+
+static void dispatch_redis(struct reply_target target, const struct message *message)
+{
+    struct downstream *downstream = target.downstream;
+    const struct kv_request *request = &message->request;
+    if (!downstream->redis_order && !(downstream->redis_order = calloc(1, sizeof *downstream->redis_order))) {
+        downstream_reject(target, -ENOMEM, "the proxy is out of memory");
+        return;
+    }
+    uint32_t shard = redis_shard_of(downstream, request);
+    if (!redis_order_allows(downstream->redis_order, request, shard) && defer_if_busy(downstream, message))
+        return;
+    redis_order_add(downstream->redis_order, request, shard, LIST_EMPTY(&downstream->forwards));
+    struct kv_request split;
+    if (request->resp_flags & KV_RESP_EXEC && downstream->proxy->settings->splits_transactions) {
+        split = *request;
+        split.options |= KV_OPT_SPLIT;
+        request = &split;
+    }
+    forward_begin(target, request);
+}
+
 static void dispatch(struct reply_target target, const struct message *message)
 {
     const struct kv_request *request = &message->request;
     enum request_class class = classify_request(request);
     if (request->op == KV_OP_HELLO)
         dispatch_hello(target, message);
+    else if (kv_op_is_resp(request->op) && conn_is_redis(&target.downstream->conn))
+        dispatch_redis(target, message);
     else if (is_heartbeat_in_transfer(target, request))
         local_ops_pong(target);
     else if (class == CLASS_FORWARD)
@@ -260,6 +298,7 @@ static void downstream_free(struct downstream *downstream)
     pool_leave(downstream->pool);
     LIST_REMOVE(downstream, list);
     buf_close(&downstream->deferred);
+    free(downstream->redis_order);
     free(downstream);
     proxy_finish_close(proxy);
 }
@@ -284,6 +323,7 @@ static void on_close(struct conn *conn, int error)
 {
     struct downstream *downstream = conn->owner;
     auth_conn_close(&downstream->auth, error);
+    redis_conn_close(&downstream->redis);
     if (error && error != -ECONNRESET && error != -EPIPE && error != KV_TLS && error != KV_NOAUTH &&
         downstream->number && downstream->auth.is_authenticated)
         log_warning("connection %llu (%s) closed: %s (%s)", (unsigned long long)downstream->number,
@@ -298,6 +338,10 @@ static void on_close(struct conn *conn, int error)
 static const struct conn_handler downstream_handler = {
     .on_message = on_message, .on_batch_end = on_batch_end, .on_close = on_close};
 
+static uint64_t client_id(struct redis_conn *redis) { return container_of(redis, struct downstream, redis)->number; }
+
+static const struct redis_host redis_host = {.kind = REDIS_HOST_PROXY, .client_id = client_id};
+
 struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)
 {
     struct downstream *downstream = calloc(1, sizeof *downstream);
@@ -305,6 +349,7 @@ struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)
         free(downstream);
         return NULL;
     }
+    redis_conn_init(&downstream->redis, &redis_host, &downstream->conn, &downstream->auth);
     downstream->proxy = proxy;
     downstream->reply_estimate_bytes = FIRST_REPLY_ESTIMATE_BYTES;
     LIST_INSERT_HEAD(&proxy->downstreams, downstream, list);

@@ -11,6 +11,9 @@
  * report that to a thin client. The proxy therefore closes a downstream that has requested a lock or holds an unlinked
  * inode, just as a direct connection to the node would have closed.
  *
+ * Redis clients: kvcore/redis turns their commands into requests, and puts the replies in order. A request that must not
+ * overtake earlier ones (redis_order.h) is deferred in the same way.
+ *
  * Back-pressure: the proxy stops reading from a downstream while its requests in flight fill PROXY_WINDOW_BYTES. Each
  * request counts with its own size plus that of the largest recent reply, so a client that fetches large values without
  * reading them has few requests in flight. Blocking requests do not count, because the client must be able to cancel
@@ -20,6 +23,7 @@
 #define KV_PROXY_DOWNSTREAM_H
 
 #include "kvcore/proxy/proxy.h"
+#include "kvcore/redis/redis_conn.h"
 
 /* A store client for one user, shared by that user's downstreams. */
 struct pool {
@@ -33,6 +37,8 @@ struct pool {
 struct downstream {
     struct conn conn;
     struct auth_conn auth;
+    struct redis_conn redis;
+    struct redis_order *redis_order; /* NULL until a Redis client's first request */
     struct proxy *proxy;
     LIST_ENTRY(downstream) list;
     uint64_t number;

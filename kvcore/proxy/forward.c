@@ -62,6 +62,9 @@ static void relay_reply(const struct forward *forward, const struct kv_reply *re
     uint64_t bytes = 0, remembered = downstream->reply_estimate_bytes - downstream->reply_estimate_bytes / 16;
     if (forward->target.op == KV_OP_SLOT_MAP && primary_trackers_is_single_reply(reply))
         reply_single_map(forward->target);
+    else if (reply->error == -ENOSYS && kv_op_is_resp(forward->target.op))
+        downstream_reject(forward->target, -ENOSYS,
+                          "a node behind this proxy is too old to execute Redis commands; upgrade kvcored");
     else if (reply->error)
         downstream_reject(forward->target, reply->error, "%s", reply->text);
     else

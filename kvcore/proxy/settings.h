@@ -23,6 +23,7 @@ struct proxy_settings {
     uint32_t connections_max;
     uint32_t timeout_ms;
     bool ejects;
+    bool splits_transactions, splits_pipelines; /* of Redis clients, by shard */
     enum log_level log_level;
 };
 

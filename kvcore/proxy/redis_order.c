@@ -1,0 +1,56 @@
+#include "kvcore/proxy/redis_order.h"
+
+#include "kvcore/base/crc32c.h"
+
+uint32_t redis_order_shard(const struct slot_map *map, const struct kv_request *request, bool splits_pipelines)
+{
+    uint32_t shard = REDIS_ORDER_ANY_SHARD;
+    if (!kv_op_is_resp(request->op) || !request->inode_count)
+        return REDIS_ORDER_ALONE;
+    for (size_t i = 0; map && !splits_pipelines && i < request->inode_count; i++) {
+        uint32_t owner = map->owners[spread_value_slot(&map->spreads, request->inodes[i].name)];
+        if (i > 0 && owner != shard)
+            return REDIS_ORDER_ALONE;
+        shard = owner;
+    }
+    return shard;
+}
+
+static uint32_t bit_of(const struct kv_ref *key) { return crc32c(0, key->name.data, key->name.len) % REDIS_ORDER_BITS; }
+
+bool redis_order_allows(const struct redis_order *order, const struct kv_request *request, uint32_t shard)
+{
+    const uint64_t *delays = request->op == KV_OP_RESP ? order->delays_writes : order->delays_reads;
+    if (shard == REDIS_ORDER_ALONE || shard != order->shard)
+        return false;
+    for (size_t i = 0; order->has_keys && i < request->inode_count; i++) {
+        uint32_t bit = bit_of(&request->inodes[i]);
+        if (delays[bit / 64] >> bit % 64 & 1)
+            return false;
+    }
+    return true;
+}
+
+static bool has_several_keys(const struct kv_request *request)
+{
+    for (size_t i = 1; i < request->inode_count; i++)
+        if (!bytes_equal(request->inodes[i].name, request->inodes[0].name))
+            return true;
+    return false;
+}
+
+void redis_order_add(struct redis_order *order, const struct kv_request *request, uint32_t shard, bool is_first)
+{
+    bool writes = request->op == KV_OP_RESP;
+    if (is_first && order->has_keys)
+        memset(order, 0, sizeof *order);
+    order->shard = shard;
+    if (shard == REDIS_ORDER_ALONE || (writes && !has_several_keys(request)))
+        return;
+    order->has_keys = true;
+    for (size_t i = 0; i < request->inode_count; i++) {
+        uint32_t bit = bit_of(&request->inodes[i]);
+        order->delays_writes[bit / 64] |= 1ull << bit % 64;
+        order->delays_reads[bit / 64] |= (uint64_t)writes << bit % 64;
+    }
+}

@@ -1,0 +1,39 @@
+/* Decides when a Redis client's next command may be forwarded while earlier ones are in flight. No I/O.
+ *
+ * A Redis client expects its commands to take effect in order. The store client keeps the order of single-key writes
+ * to one key, and a shard executes a pipeline in order. The next command waits for all replies in the remaining cases:
+ *
+ *   it is for another shard, unless that is allowed    shards do not wait for each other
+ *   it or an earlier one has no keys, like KEYS        that one runs in several steps
+ *   it writes a key that an earlier one reads          after a failover the read is repeated, and would see the write
+ *   it shares a key with an earlier multi-key one,     a redirect for another of the keys would repeat that one later
+ *   and one of the two writes
+ *
+ * Keys are compared by a hash, so a command sometimes waits needlessly.
+ */
+#ifndef KV_PROXY_REDIS_ORDER_H
+#define KV_PROXY_REDIS_ORDER_H
+
+#include "kvcore/rpc/request.h"
+#include "kvcore/topology/slot_map.h"
+
+enum { REDIS_ORDER_BITS = 4096, REDIS_ORDER_ANY_SHARD = 0, REDIS_ORDER_ALONE = SHARD_NUMBER_MAX + 1 };
+
+/* The commands since the connection last had none in flight. A zeroed struct has none. */
+struct redis_order {
+    uint32_t shard; /* of the last command */
+    bool has_keys;  /* the bitmaps may have bits set */
+    uint64_t delays_writes[REDIS_ORDER_BITS / 64], delays_reads[REDIS_ORDER_BITS / 64];
+};
+
+/* Returns the shard that has all of a request's keys, or REDIS_ORDER_ALONE if there is none. `map` is NULL for a store
+ * of one shard. With `splits_pipelines`, returns REDIS_ORDER_ANY_SHARD for every request that has keys. */
+uint32_t redis_order_shard(const struct slot_map *map, const struct kv_request *request, bool splits_pipelines);
+
+/* Returns whether the request, for the shard from redis_order_shard, may follow the commands in flight. */
+bool redis_order_allows(const struct redis_order *order, const struct kv_request *request, uint32_t shard);
+
+/* Records a request that is being forwarded. `is_first` means that no other is in flight. */
+void redis_order_add(struct redis_order *order, const struct kv_request *request, uint32_t shard, bool is_first);
+
+#endif

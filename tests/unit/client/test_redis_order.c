@@ -1,0 +1,81 @@
+/* Tests when the proxy forwards a Redis command while earlier ones are in flight. */
+#include "kvcore/proxy/redis_order.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+
+#include <cmocka.h>
+
+/* A command is 'r' or 'w', and then one letter for each key. */
+static struct kv_request request_of(const char *command, struct kv_ref *keys)
+{
+    struct kv_request request = {.op = command[0] == 'w' ? KV_OP_RESP : KV_OP_RESP_READ, .inodes = keys};
+    while (*++command)
+        keys[request.inode_count++] = kv_ref_key(bytes_make(command, 1));
+    return request;
+}
+
+static void add(struct redis_order *order, const char *command, bool is_first)
+{
+    struct kv_ref keys[4];
+    const struct kv_request request = request_of(command, keys);
+    redis_order_add(order, &request, redis_order_shard(NULL, &request, false), is_first);
+}
+
+static bool allows(const struct redis_order *order, const char *command)
+{
+    struct kv_ref keys[4];
+    const struct kv_request request = request_of(command, keys);
+    return redis_order_allows(order, &request, redis_order_shard(NULL, &request, false));
+}
+
+static bool may_follow(const char *first, const char *second)
+{
+    struct redis_order order = {0};
+    add(&order, first, true);
+    return allows(&order, second);
+}
+
+static void independent_commands_are_pipelined(void **state)
+{
+    (void)state;
+    assert_true(may_follow("wa", "wa") && may_follow("wa", "ra") && may_follow("waa", "wa"));
+    assert_true(may_follow("ra", "ra") && may_follow("ra", "wb"));
+    assert_true(may_follow("rab", "rab") && may_follow("wab", "wcd"));
+}
+
+static void command_waits_if_a_retry_could_reorder_it(void **state)
+{
+    (void)state;
+    assert_false(may_follow("ra", "wa") || may_follow("rab", "wcb"));
+    assert_false(may_follow("wab", "rb") || may_follow("wab", "wa"));
+}
+
+static void command_without_keys_runs_alone(void **state)
+{
+    (void)state;
+    assert_false(may_follow("r", "ra") || may_follow("ra", "r") || may_follow("r", "r"));
+}
+
+static void keys_are_forgotten_when_no_command_is_in_flight(void **state)
+{
+    struct redis_order order = {0};
+    (void)state;
+    add(&order, "ra", true);
+    add(&order, "wb", false);
+    assert_false(allows(&order, "wa"));
+    add(&order, "wb", true);
+    assert_true(allows(&order, "wa"));
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(independent_commands_are_pipelined),
+        cmocka_unit_test(command_waits_if_a_retry_could_reorder_it),
+        cmocka_unit_test(command_without_keys_runs_alone),
+        cmocka_unit_test(keys_are_forgotten_when_no_command_is_in_flight),
+    };
+    return cmocka_run_group_tests_name("redis_order", tests, NULL, NULL);
+}
