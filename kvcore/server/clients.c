@@ -175,7 +175,7 @@ static const struct redis_host redis_host = {.kind = REDIS_HOST_NODE,
 
 /* --- accepting --- */
 
-static const struct conn_handler client_handler = {.on_message = requests_on_message,
+static const struct conn_handler client_handler = {.on_message = server_on_message,
                                                    .on_lookahead = requests_on_lookahead,
                                                    .on_batch_end = requests_on_batch_end,
                                                    .on_close = on_client_closed};

@@ -296,7 +296,7 @@ bool requests_retry_yielded(struct server *server)
            has_lease_now(server) && time_slices_retry(&server->slices, execute_again);
 }
 
-void requests_on_message(struct conn *conn, const struct message *message)
+void server_on_message(struct conn *conn, const struct message *message)
 {
     struct client_conn *client = conn->owner;
     struct server *server = client->server;

@@ -85,7 +85,7 @@ void clients_free_lingering(struct server *server);
 
 /* Callbacks of struct conn_handler. */
 void requests_on_lookahead(struct conn *conn, const struct message *messages, size_t count);
-void requests_on_message(struct conn *conn, const struct message *message);
+void server_on_message(struct conn *conn, const struct message *message);
 void requests_on_batch_end(struct conn *conn);
 
 /* Runs the waiting requests that can continue, oldest first, for one time slice. */
