@@ -21,11 +21,18 @@ static inline void request_times_end_phase(struct request_times *times, enum tim
     times->mark_ns = now_ns;
 }
 
+/* What a request is counted as. A Redis command counts as the operation of the same meaning, if there is one. */
+struct request_label {
+    enum kv_op op;
+    const char *command; /* the static name of the Redis command, or NULL */
+};
+
 /* The times of executed requests, with what the slow log needs to know once the requests themselves are gone. */
 struct request_timing {
     struct request_times times;
     uint32_t count; /* consecutive pipelined requests of one operation that share this record; 0 if it is unused */
     enum kv_op op;
+    const char *command; /* as in struct request_label */
     uint64_t session;
     uint64_t holder; /* the session whose acknowledgement ended PHASE_RECALL, or 0 */
     /* The first inode of the first request, as in struct kv_ref. `name` holds only the start of a longer name. */
@@ -42,12 +49,13 @@ static inline const struct kv_ref *request_first_inode(const struct kv_request *
 }
 
 static inline void request_timing_init(struct request_timing *timing, const struct request_times *times,
-                                       const struct kv_request *request, uint64_t session)
+                                       const struct kv_request *request, struct request_label label, uint64_t session)
 {
     const struct kv_ref *ref = request_first_inode(request);
     timing->times = *times;
     timing->count = 1;
-    timing->op = request->op;
+    timing->op = label.op;
+    timing->command = label.command;
     timing->session = session;
     timing->holder = 0;
     timing->id = ref->id;

@@ -195,7 +195,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     struct request_timing timing;
     int64_t start_ns = clock_now_ns();
     request_timing_init(&timing, &(struct request_times){.start_ns = start_ns, .mark_ns = start_ns}, request,
-                        embedded->session.id);
+                        (struct request_label){request->op, NULL}, embedded->session.id);
     prefix_counts_advance(&store->activity.prefixes, start_ns / 1000000);
     struct store_outcome outcome = store_execute(store, &embedded->session, request, &embedded->reply);
     request_times_end_phase(&timing.times, PHASE_RUN, clock_now_ns());

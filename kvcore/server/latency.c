@@ -111,7 +111,8 @@ __attribute__((noinline)) static void add_first(struct client_conn *client, cons
     struct latency_record *record = add_record(client, reason, wait);
     if (!record)
         return;
-    request_timing_init(&record->timing, times, request, client->session->id);
+    request_timing_init(&record->timing, times, request, activity_label(client->server->store, request),
+                        client->session->id);
     request_times_end_phase(&record->timing.times, PHASE_RUN, now_ns);
     finish_unsent_if_released(client->server, now_ns);
 }
@@ -122,12 +123,14 @@ void latency_add(struct client_conn *client, const struct kv_request *request, c
     struct server *server = client->server;
     struct latency *latency = &server->latency;
     struct latency_record *last = latency->last;
-    bool follows_last = last && last->timing.op == request->op && last->timing.times.mark_ns == times->mark_ns &&
-                        last->client == client && last->reason == reason;
+    struct request_label label = activity_label(server->store, request);
+    bool follows_last = last && last->timing.op == label.op && last->timing.command == label.command &&
+                        last->timing.times.mark_ns == times->mark_ns && last->client == client &&
+                        last->reason == reason;
     int64_t run_ns = follows_last ? last->timing.times.phase_ns[PHASE_RUN] : 0, now_ns = times->mark_ns;
     int64_t threshold_ns = server->store->activity.slowlog.threshold_ns;
     follows_last = follows_last && run_ns * SHARED_RUN_DIVISOR < threshold_ns;
-    if (follows_last && request->op == KV_OP_GET && last->timing.count % GETS_PER_READING && latency->in_batch &&
+    if (follows_last && label.op == KV_OP_GET && last->timing.count % GETS_PER_READING && latency->in_batch &&
         (server->reply.error || server->reply.bytes <= SHORT_VALUE_BYTES)) {
         latency->now_ns = now_ns;
         latency->is_now_old = true;
@@ -150,7 +153,8 @@ void latency_add(struct client_conn *client, const struct kv_request *request, c
 void latency_begin_recalls(struct client_conn *client, const struct kv_request *request,
                            const struct request_times *times, struct wait *wait)
 {
-    request_timing_init(&wait->timing, times, request, client->session->id);
+    request_timing_init(&wait->timing, times, request, activity_label(client->server->store, request),
+                        client->session->id);
     request_times_end_phase(&wait->timing.times, PHASE_RUN, read_clock(client->server));
 }
 

@@ -87,6 +87,7 @@ void activity_log_slow(struct store *store, const struct session *session, const
     entry->duration_ns = duration_ns;
     memcpy(entry->phase_ns, timing->times.phase_ns, sizeof entry->phase_ns);
     entry->op = timing->op;
+    entry->command = timing->command;
     entry->count = timing->count;
     set_key(store, timing, entry);
     if (session)

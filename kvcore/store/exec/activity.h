@@ -12,13 +12,19 @@ void activity_sample(struct store *store, const struct kv_request *request);
 void activity_log_slow(struct store *store, const struct session *session, const struct request_timing *timing,
                        int64_t duration_ns);
 
+/* `request` must be the last that the store has executed. */
+static inline struct request_label activity_label(const struct store *store, const struct kv_request *request)
+{
+    return kv_op_is_resp(request->op) ? store->activity.redis_label : (struct request_label){request->op, NULL};
+}
+
 /* Counts a request after its final execution. `error` is that of its reply. */
 static inline void activity_count(struct store *store, struct session *session, const struct kv_request *request,
                                   int error)
 {
     session->requests++;
     if (error)
-        op_stats_count_error(&store->activity.ops, request->op, error);
+        op_stats_count_error(&store->activity.ops, activity_label(store, request).op, error);
     if (prefix_counts_wants_sample(&store->activity.prefixes))
         activity_sample(store, request);
 }

@@ -156,6 +156,7 @@ enum { ACTIVITY_LABELS = 64 };
 
 /* See activity.h. */
 struct store_activity {
+    struct request_label redis_label; /* of the last `resp` or `resp_read` */
     struct slowlog slowlog;
     struct op_stats ops;
     struct histogram recall_waits;

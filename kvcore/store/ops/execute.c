@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
+#include "kvcore/store/exec/activity.h"
 #include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/authz.h"
@@ -304,7 +305,7 @@ static void run_handler(struct exec *exec, enum durability level)
     if (rc == -EINPROGRESS) {
         exec->outcome->yields = true;
         store->stats.requests--; /* only the final run of the request counts */
-        store->stats.op_counts[request->op]--;
+        store->stats.op_counts[activity_label(store, request).op]--;
     }
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
@@ -325,6 +326,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     clear_reply(reply);
     store->stats.requests++;
     store->stats.op_counts[request->op]++;
+    if (kv_op_is_resp(request->op))
+        store->activity.redis_label = (struct request_label){request->op, NULL}; /* until the handler knows better */
     enum durability level = DURABILITY_MEMORY;
     eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews the reservation */
     if (check_request(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)

@@ -29,6 +29,34 @@ static redis_handler *const handlers[RESP_CMD_COUNT] = {
 #undef X
 };
 
+/* The operation as which `info` and `kv top` count a command. The other commands count as `resp` or `resp_read`. */
+static const uint8_t counted_as[RESP_CMD_COUNT] = {
+    [RESP_CMD_GET] = KV_OP_GET,           [RESP_CMD_MGET] = KV_OP_MGET,         [RESP_CMD_SET] = KV_OP_SET,
+    [RESP_CMD_SETNX] = KV_OP_SET,         [RESP_CMD_SETEX] = KV_OP_SET,         [RESP_CMD_PSETEX] = KV_OP_SET,
+    [RESP_CMD_GETSET] = KV_OP_SET,        [RESP_CMD_MSET] = KV_OP_MSET,         [RESP_CMD_MSETNX] = KV_OP_MSET,
+    [RESP_CMD_APPEND] = KV_OP_APPEND,     [RESP_CMD_GETRANGE] = KV_OP_GETRANGE, [RESP_CMD_SUBSTR] = KV_OP_GETRANGE,
+    [RESP_CMD_SETRANGE] = KV_OP_SETRANGE, [RESP_CMD_INCR] = KV_OP_INCR,         [RESP_CMD_DECR] = KV_OP_INCR,
+    [RESP_CMD_INCRBY] = KV_OP_INCR,       [RESP_CMD_DECRBY] = KV_OP_INCR,       [RESP_CMD_INCRBYFLOAT] = KV_OP_INCR,
+    [RESP_CMD_DEL] = KV_OP_DEL,           [RESP_CMD_UNLINK] = KV_OP_DEL,        [RESP_CMD_GETDEL] = KV_OP_DEL,
+    [RESP_CMD_DELIFEQ] = KV_OP_DEL,       [RESP_CMD_EXISTS] = KV_OP_EXISTS,     [RESP_CMD_TOUCH] = KV_OP_EXISTS,
+    [RESP_CMD_EXPIRE] = KV_OP_EXPIRE,     [RESP_CMD_PEXPIRE] = KV_OP_EXPIRE,    [RESP_CMD_EXPIREAT] = KV_OP_EXPIRE,
+    [RESP_CMD_PEXPIREAT] = KV_OP_EXPIRE,  [RESP_CMD_PERSIST] = KV_OP_PERSIST,   [RESP_CMD_TTL] = KV_OP_TTL,
+    [RESP_CMD_PTTL] = KV_OP_TTL,          [RESP_CMD_RENAME] = KV_OP_RENAME,     [RESP_CMD_RENAMENX] = KV_OP_RENAME,
+};
+
+/* Moves the request's count to the command's operation. Does nothing when the handler runs again. */
+static void label_request(struct exec *exec, const struct resp_spec *spec)
+{
+    struct store *store = exec->store;
+    struct request_label *label = &store->activity.redis_label;
+    label->command = spec->name;
+    if (!counted_as[spec->id])
+        return;
+    store->stats.op_counts[label->op]--;
+    label->op = counted_as[spec->id];
+    store->stats.op_counts[label->op]++;
+}
+
 /* --- reading the commands --- */
 
 /* A position in a request's commands and in their paths. */
@@ -170,7 +198,10 @@ static int run_single(struct redis_call *call, struct command_reader *reader)
     int rc = request->command ? select_command(call, request->command, &reader->next_path) : reader_next(reader, call);
     if (rc == 0 && ((!request->command && reader->input.len) || reader->next_path != request->inode_count))
         rc = reject(exec, "there must be one command, and one path for each key");
-    if (rc == 0 && exec->user)
+    if (rc < 0)
+        return rc;
+    label_request(exec, call->spec);
+    if (exec->user)
         rc = authorize(call);
     if (rc == 0 && call->spec->flags & RESP_WRITE && exec->store->storage)
         rc = admit_record(call, call->spec->flags & RESP_GROWS, 0);
@@ -180,6 +211,7 @@ static int run_single(struct redis_call *call, struct command_reader *reader)
     rc = run_command(call);
     if (rc == 0 || (!exec->changed && fails_request(rc)))
         return rc;
+    exec->store->activity.ops.errors[exec->store->activity.redis_label.op]++;
     call->tail.file = NULL;
     reply_error(call, 0, rc);
     return 0;
@@ -238,6 +270,7 @@ static int run_transaction(struct redis_call *call, struct command_reader *reade
 {
     const struct kv_request *request = call->exec->request;
     struct transaction transaction = {.plan = redis_plan_begin(call)};
+    label_request(call->exec, &resp_specs[RESP_CMD_EXEC]);
     call->in_transaction = true;
     call->value_bytes_left = TRANSACTION_BYTES_MAX;
     int rc = check_transaction(call, reader, &transaction);

@@ -1,5 +1,6 @@
 #include "kvcore/store/state/slowlog.h"
 
+#include <ctype.h>
 #include <errno.h>
 #include <stdlib.h>
 
@@ -67,6 +68,16 @@ static void add_phases(const struct slowlog_entry *entry, struct kv_fields *fiel
         fields_number(fields, phases[phase].field, (uint64_t)entry->phase_ns[phase] / 1000);
 }
 
+/* A Redis command is in upper case, which tells it from the operation of the same name. */
+static void add_operation(const struct slowlog_entry *entry, struct kv_fields *fields)
+{
+    char name[32];
+    size_t len = 0;
+    for (; entry->command && entry->command[len] && len < sizeof name; len++)
+        name[len] = (char)toupper(entry->command[len]);
+    fields_bytes(fields, "operation", len ? bytes_make(name, len) : bytes_of(kv_op_info(entry->op)->name));
+}
+
 static void add_row(const struct slowlog_entry *entry, struct kv_fields *fields)
 {
     const struct session_label *client = &entry->client, *holder = &entry->holder;
@@ -74,7 +85,7 @@ static void add_row(const struct slowlog_entry *entry, struct kv_fields *fields)
     fields_number(fields, "id", entry->id);
     fields_number(fields, "time_ms", (uint64_t)entry->time_ms);
     fields_number(fields, "duration_us", (uint64_t)entry->duration_ns / 1000);
-    fields_bytes(fields, "operation", bytes_of(kv_op_info(entry->op)->name));
+    add_operation(entry, fields);
     fields_bytes(fields, "key", bytes_make(entry->key, entry->key_len));
     fields_number(fields, "requests", entry->count);
     fields_number(fields, "session", client->id);

@@ -16,6 +16,7 @@ struct slowlog_entry {
     int64_t time_ms; /* Unix time at which the reply was released */
     int64_t duration_ns, phase_ns[PHASE_COUNT];
     enum kv_op op;
+    const char *command; /* as in struct request_label */
     uint32_t count;
     char key[2 * TIMING_KEY_BYTES];
     uint32_t key_len;
