@@ -46,6 +46,8 @@ static const struct setting rows[] = {
      .help = "requests that take this long enter the slow log; 0 logs all"},
     {"slowlog-max-len", SETTING_NUMBER, FIELD(slowlog_entries), .max = SLOWLOG_ENTRIES_MAX,
      .initial = SLOWLOG_ENTRIES_DEFAULT, .flags = SETTING_LIVE, .help = "number of entries that the slow log keeps"},
+    {"redis-allow-flush", SETTING_BOOL, FIELD(allows_flush), .flags = SETTING_LIVE,
+     .help = "let Redis clients remove every file with FLUSHALL, or with FLUSHDB in database 0"},
     {0},
 };
 

@@ -193,6 +193,8 @@ static void check_and_execute(const struct redis_command *command, struct bytes 
         transaction_queue(command);
     else if (is_unavailable(redis, spec))
         resp_write_error(command->writer, "LOADING Redis is loading the dataset in memory");
+    else if (redis_is_paged(spec))
+        redis_start_paging(command);
     else if (spec->executor == RESP_BY_STORE)
         submit_to_store(command, encoded);
     else

@@ -134,6 +134,8 @@ static void submit_task_request(struct redis_conn *redis)
     redis->is_awaiting = true;
     redis_submit(redis, &redis->state->task_request);
     redis_update_pause(redis);
+    if (conn_is_active(redis->conn) && redis->state->has_task_request) /* serve other connections before the next one */
+        conn_yield(redis->conn);
 }
 
 /* Continues the command that has not completed, if any. Returns whether the next command may be handled. */

@@ -105,6 +105,12 @@ bool redis_parse_database(struct bytes text, struct resp_writer *errors, uint32_
 void redis_auth(const struct redis_command *command);
 void redis_hello(const struct redis_command *command);
 
+/* --- paging.c --- */
+
+/* Returns whether the store executes this command in pages, unless it is in a transaction. */
+bool redis_is_paged(const struct resp_spec *spec);
+void redis_start_paging(const struct redis_command *command);
+
 /* --- replies.c --- */
 
 /* Returns the buffer to encode the reply to `id` into. redis_reply_end sends it, and returns 0 or -ENOMEM. */

@@ -69,7 +69,10 @@ struct kv_ref {
  *   inodes      the paths (KV_REF_KEY) of the watched keys, then of each command's keys in the order of its arguments
  *
  * The reply is the RESP-encoded reply, possibly in several pieces. The reply to WATCH is a bulk string with one watch
- * token for each key. A token records the key's state, and only the store interprets it. */
+ * token for each key. A token records the key's state, and only the store interprets it.
+ *
+ * With the option `cursor`, which is empty at first, KEYS, DBSIZE, FLUSHDB and FLUSHALL do one page of their work. The
+ * reply is an array of the next cursor, which is empty at the end, and the command's reply for that page. */
 enum kv_resp_flag {
     KV_RESP_3 = 1,    /* reply in RESP3 */
     KV_RESP_EXEC = 2, /* the commands are a transaction; the reply is that of EXEC */

@@ -174,7 +174,7 @@ int exec_apply(struct exec *exec, struct effect *effect)
     if (exec->store->coherence)
         coherence_recall_effect(exec->store->coherence, exec->tree, exec->session ? &exec->session->lease_client : NULL,
                                 effect);
-    if (exec->store->users)
+    if (exec->store->users && !exec->keeps_access)
         exec->store->hooks.revoke_access(exec->store, effect);
     for (struct store_sink *sink = exec->store->sinks; sink; sink = sink->next)
         if (sink->on_effect)

@@ -44,7 +44,9 @@ struct exec {
     struct write_set write_set;
     struct memory_need need; /* what eviction must free if exec_admit fails */
     uint64_t granted_bytes;  /* memory that eviction has freed for this request */
+    int64_t keyspace_work;   /* done by the request's Redis commands on a whole database (redis/keyspace.c) */
     bool is_admitted;        /* exec_admit has succeeded */
+    bool keeps_access;       /* a file passes through a temporary name, which must not revoke any user's access */
     bool changed;
     bool has_effects;         /* the request has changed the tree, not only sessions */
     bool wants_post_op_attrs; /* changed inodes are collected in store->post_op_attrs */
@@ -194,6 +196,9 @@ int exec_reject_pinned(struct exec *exec, const struct inode *dir);
  * the request's options, or otherwise from the parent. */
 int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, uint32_t default_mode,
                 struct bytes value, uint64_t rdev, struct inode **ret_inode);
+
+/* Creates the first missing parent of a lookup, and advances the lookup into it. */
+int exec_make_parent(struct exec *exec, struct lookup_result *lookup);
 
 /* Creates an unlinked file, held by the session, as if in `dir`. Owner and mode are as in exec_create. */
 int exec_create_unnamed(struct exec *exec, struct inode *dir, struct inode **ret_inode);

@@ -306,34 +306,29 @@ uint64_t exec_create_cost(const struct exec *exec, const struct lookup_result *l
     return bytes + inode_cost(type, name.len, value_len, expires);
 }
 
-/* Creates the missing parent directories, like mkdir -p. */
-static int make_parents(struct exec *exec, struct lookup_result *lookup)
+int exec_make_parent(struct exec *exec, struct lookup_result *lookup)
 {
-    while (lookup->rest.len) {
-        CHECK(!lookup->inode);
-        struct inode *dir;
-        struct effect effect = exec_effect(exec, EFFECT_CREATE);
-        effect.dir = lookup->dir->id;
-        effect.name = lookup->name;
-        effect.id = tree_next_id(exec->tree, lookup->dir, lookup->name);
-        effect.mode = S_IFDIR | 0755 | (lookup->dir->mode & S_ISGID);
-        effect.uid = lookup->dir->uid;
-        effect.gid = lookup->dir->gid;
-        int rc = exec_admit(exec, 0);
-        if (rc == 0 && exec_inherits_acl(lookup->dir, S_IFDIR))
-            rc = exec_create_inheriting(exec, lookup->dir, &effect, &dir);
-        else if (rc == 0 && (rc = exec_apply(exec, &effect)) == 0)
-            dir = effect.ret_inode;
-        if (rc < 0)
-            return rc;
-        if (exec->request->op != KV_OP_MKDIR)
-            exec_add_dir_flags(exec, dir, DIR_IMPLICIT);
-        lookup->dir = dir;
-        key_next(&lookup->rest, &lookup->name);
-        if ((rc = exec_check_key(exec, lookup)) < 0)
-            return rc;
-    }
-    return 0;
+    CHECK(!lookup->inode);
+    struct inode *dir;
+    struct effect effect = exec_effect(exec, EFFECT_CREATE);
+    effect.dir = lookup->dir->id;
+    effect.name = lookup->name;
+    effect.id = tree_next_id(exec->tree, lookup->dir, lookup->name);
+    effect.mode = S_IFDIR | 0755 | (lookup->dir->mode & S_ISGID);
+    effect.uid = lookup->dir->uid;
+    effect.gid = lookup->dir->gid;
+    int rc = exec_admit(exec, 0);
+    if (rc == 0 && exec_inherits_acl(lookup->dir, S_IFDIR))
+        rc = exec_create_inheriting(exec, lookup->dir, &effect, &dir);
+    else if (rc == 0 && (rc = exec_apply(exec, &effect)) == 0)
+        dir = effect.ret_inode;
+    if (rc < 0)
+        return rc;
+    if (exec->request->op != KV_OP_MKDIR)
+        exec_add_dir_flags(exec, dir, DIR_IMPLICIT | (exec->request->op == KV_OP_RESP ? DIR_TRANSIENT : 0));
+    lookup->dir = dir;
+    key_next(&lookup->rest, &lookup->name);
+    return exec_check_key(exec, lookup);
 }
 
 /* Returns the effect that creates an inode in this directory. Owner and mode come from the request or the directory;
@@ -388,8 +383,8 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
         rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, lookup, type, value.len) + order_bytes);
     if (rc == 0)
         rc = exec_remove_expired(exec, lookup);
-    if (rc == 0)
-        rc = make_parents(exec, lookup);
+    while (rc == 0 && lookup->rest.len)
+        rc = exec_make_parent(exec, lookup);
     if (rc < 0)
         return rc;
     struct effect effect = create_effect(exec, lookup->dir, lookup->name, type, default_mode);

@@ -109,6 +109,7 @@ TAILQ_HEAD(lock_requests, lock_request);
 struct store_options {
     uint64_t memory_bytes_max;  /* beyond this, writes that need memory fail with ENOSPC */
     enum evict_policy eviction; /* selects files to evict before a write fails */
+    bool allows_flush;          /* Redis clients may send FLUSHALL, and FLUSHDB in database 0 */
     bool needs_login;           /* a session may do nothing until store_session_login */
     uint64_t hash_seed;
     uint32_t root_uid, root_gid, root_mode;

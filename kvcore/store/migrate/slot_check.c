@@ -62,6 +62,16 @@ enum slot_access slot_check_ref(const struct store *store, const struct kv_ref *
     return access;
 }
 
+/* Like slot_check_ref, but for a Redis key, checks the slot of its value. */
+static enum slot_access check_request_ref(const struct exec *exec, const struct kv_ref *ref, int *ret_slot)
+{
+    const struct slot_ownership *ownership = ownership_of(exec);
+    if (!kv_op_is_resp(exec->request->op) || ref->kind != KV_REF_KEY)
+        return slot_check_ref(exec->store, ref, ret_slot);
+    *ret_slot = (int)spread_value_slot(&ownership->map->spreads, ref->name);
+    return check_slot(ownership, (unsigned)*ret_slot);
+}
+
 static bool is_changing_owner(const struct slot_ownership *ownership)
 {
     return ownership->stage == STAGE_FROZEN || ownership->stage == STAGE_IMPORTED;
@@ -168,7 +178,9 @@ static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
     const struct slot_ownership *ownership = ownership_of(exec);
     enum kv_op op = exec->request->op;
     bool follows = kv_op_info(op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
-    bool sees_entries = op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_RMDIR || op == KV_OP_RENAME;
+    /* The value of a Redis key may be an entry of the directory at its path. */
+    bool sees_entries =
+        op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_RMDIR || op == KV_OP_RENAME || kv_op_is_resp(op);
     bool only_reads = !(kv_op_info(op)->flags & KV_OP_W) && op != KV_OP_LOCK && op != KV_OP_UNLOCK;
     struct lookup_result lookup;
     int rc = exec_lookup(exec, ref, follows, &lookup);
@@ -202,7 +214,7 @@ static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
 static int check_one(struct exec *exec, const struct kv_ref *ref)
 {
     int slot;
-    enum slot_access access = slot_check_ref(exec->store, ref, &slot);
+    enum slot_access access = check_request_ref(exec, ref, &slot);
     if (access == SLOT_REMOTE && slot >= 0 && ref->kind != KV_REF_KEY && ref->id != ROOT_ID)
         exec->store->runtime.map_is_stale = true; /* the client may know that the directory is no longer spread */
     if (access == SLOT_REMOTE)
@@ -214,18 +226,19 @@ static int check_one(struct exec *exec, const struct kv_ref *ref)
     return is_lock_reclaim(exec) ? PASSES : PARKS;
 }
 
-static uint32_t mapped_owner(const struct slot_map *map, const struct kv_ref *ref)
+static uint32_t mapped_owner(const struct exec *exec, const struct kv_ref *ref)
 {
-    int slot = mapped_slot(map, ref);
+    const struct slot_map *map = ownership_of(exec)->map;
+    int slot =
+        kv_op_is_resp(exec->request->op) ? (int)spread_value_slot(&map->spreads, ref->name) : mapped_slot(map, ref);
     return map->owners[slot < 0 ? key_slot(ref->name) : (unsigned)slot];
 }
 
 static bool has_one_owner(const struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    const struct slot_map *map = ownership_of(exec)->map;
     for (size_t i = 1; i < request->inode_count; i++)
-        if (mapped_owner(map, &request->inodes[i]) != mapped_owner(map, &request->inodes[0]))
+        if (mapped_owner(exec, &request->inodes[i]) != mapped_owner(exec, &request->inodes[0]))
             return false;
     return true;
 }
@@ -334,6 +347,15 @@ static int check_listing(struct exec *exec)
     if (is_changing_owner(ownership_of(exec)))
         return PARKS;
     return has_current_map(exec) ? PASSES : reject_partial_view(exec);
+}
+
+/* Checks Redis commands without keys, such as SCAN and FLUSHDB, which apply to the slots that the shard owns. */
+static int check_keyspace(struct exec *exec)
+{
+    const struct slot_ownership *ownership = ownership_of(exec);
+    if (is_changing_owner(ownership) || (ownership->intent_count && exec->request->op == KV_OP_RESP))
+        return PARKS;
+    return exec->request->options & KV_OPT_MAP && !has_current_map(exec) ? reject_partial_view(exec) : PASSES;
 }
 
 static int check_watch(struct exec *exec)
@@ -473,9 +495,10 @@ static int check_request(struct exec *exec)
     case KV_OP_EXISTS:
     case KV_OP_MGET:
     case KV_OP_MSET:
+        return check_many(exec);
     case KV_OP_RESP:
     case KV_OP_RESP_READ:
-        return check_many(exec);
+        return request->inode_count ? check_many(exec) : check_keyspace(exec);
     case KV_OP_RENAME:
     case KV_OP_LINK:
     case KV_OP_COPY:

@@ -53,6 +53,18 @@
     X(OBJECT_REFCOUNT, OBJECT_REFCOUNT)                                                                                \
     X(MEMORY_USAGE, MEMORY_USAGE)                                                                                      \
     X(SELECT, SELECT)                                                                                                  \
+    /* rename.c */                                                                                                     \
+    X(RENAME, RENAME)                                                                                                  \
+    X(RENAMENX, RENAMENX)                                                                                              \
+    X(MOVE, MOVE)                                                                                                      \
+    X(COPY, COPY)                                                                                                      \
+    /* keyspace.c */                                                                                                   \
+    X(KEYS, KEYS)                                                                                                      \
+    X(SCAN, SCAN)                                                                                                      \
+    X(RANDOMKEY, RANDOMKEY)                                                                                            \
+    X(DBSIZE, DBSIZE)                                                                                                  \
+    X(FLUSHDB, FLUSHDB)                                                                                                \
+    X(FLUSHALL, FLUSHALL)                                                                                              \
     /* watch.c */                                                                                                      \
     X(WATCH, WATCH)
 

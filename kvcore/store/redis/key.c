@@ -1,49 +1,196 @@
+/* Redis allows the keys `a` and `a/b` together, and a file system does not. So if a key's path is a directory, its value
+ * is the file "@value" in that directory. Creating `a/b` below the file `a` moves that file there, in the same record:
+ *
+ *   rename a -> @moving-N      mkdir a      rename @moving-N -> a/@value
+ *
+ * The file keeps its id, version, time to live, locks and other names, and stays open wherever it is open. It does not
+ * move back when it is the last entry of its directory.
+ */
 #include "kvcore/store/redis/key.h"
+
+#include "kvcore/containers/key.h"
+#include "kvcore/resp/keymap.h"
+#include "kvcore/store/exec/transient_dirs.h"
+#include "kvcore/store/state/effective_perm.h"
+
+#include <stdio.h>
+
+/* --- looking up --- */
+
+/* After a lookup has failed with -ENOTDIR, describes the path as if the regular file in its way were a missing
+ * directory. Leaves lookup.dir NULL if something else is in the way. */
+static void find_blocker(const struct exec *exec, struct redis_key *key)
+{
+    struct lookup_result *lookup = &key->lookup;
+    struct inode *dir = exec->tree->root, *inode = dir;
+    struct bytes path = key->path->name, rest = path, name = {0};
+    bool is_link = false;
+    key->is_direct = true;
+    while (inode && inode_is_dir(inode) && key_next(&rest, &name)) {
+        dir = inode;
+        inode = tree_lookup(dir, name);
+        struct bytes prefix = bytes_make(path.data, (size_t)(name.data + name.len - path.data));
+        if ((is_link = inode && S_ISLNK(inode->mode)))
+            inode = tree_walk(exec->tree, prefix, true, exec->expiry_now_ns, lookup) == 0 ? lookup->inode : NULL;
+        key->is_direct &= !is_link;
+    }
+    key->is_blocked = inode && inode_is_file(inode) && !is_link && rest.len;
+    lookup->inode = lookup->expired = NULL;
+    lookup->dir = key->is_blocked ? dir : NULL;
+    lookup->name = name;
+    lookup->rest = rest;
+}
+
+/* Continues a lookup that has found a directory. A symlink may have led to the root, which has no value file, or to a
+ * spread directory whose value file is on another shard. */
+static int find_value_file(struct exec *exec, struct redis_key *key)
+{
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    const struct inode *dir = key->lookup.inode;
+    const struct kv_ref ref = {.kind = KV_REF_NAME, .id = dir->id, .name = bytes_of(RESP_VALUE_NAME)};
+    if (dir->id == ROOT_ID || (ownership->map && tree_is_outside(exec->tree, &ownership->open, dir, ref.name)))
+        return 0;
+    return exec_lookup(exec, &ref, false, &key->lookup);
+}
 
 int redis_key_find(struct redis_call *call, const struct kv_ref *path, struct redis_key *ret_key)
 {
-    int rc = exec_lookup(call->exec, path, true, &ret_key->lookup);
+    struct lookup_result *lookup = &ret_key->lookup;
+    int rc = exec_lookup(call->exec, path, true, lookup);
     ret_key->path = path;
     ret_key->inode = NULL;
+    ret_key->is_blocked = false;
     if (rc == -ENOTDIR || rc == -ENOENT) {
-        ret_key->lookup.dir = ret_key->lookup.inode = NULL;
+        find_blocker(call->exec, ret_key);
         return 0;
     }
-    if (rc == 0 && ret_key->lookup.inode && inode_is_file(ret_key->lookup.inode))
-        ret_key->inode = ret_key->lookup.inode;
-    return rc;
+    if (rc < 0)
+        return rc;
+    ret_key->is_direct = lookup_is_direct(lookup, path->name);
+    if (lookup->inode && inode_is_dir(lookup->inode) && (rc = find_value_file(call->exec, ret_key)) < 0)
+        return rc;
+    if (lookup->inode && inode_is_file(lookup->inode))
+        ret_key->inode = lookup->inode;
+    return 0;
 }
+
+int redis_key_find_name(struct redis_call *call, struct redis_key *key)
+{
+    if (key->is_direct)
+        return 0;
+    int rc = exec_lookup(call->exec, key->path, false, &key->lookup);
+    return rc == 0 && key->lookup.inode && inode_is_dir(key->lookup.inode) ? find_value_file(call->exec, key) : rc;
+}
+
+/* --- creating --- */
 
 int redis_key_check_create(struct redis_call *call, const struct redis_key *key)
 {
-    if (key->lookup.inode || !key->lookup.dir)
+    const struct lookup_result *lookup = &key->lookup;
+    const struct user *user = call->exec->user;
+    if (lookup->inode || !lookup->dir)
         return redis_fail(call, "WRONGTYPE Operation against a key holding the wrong kind of value");
-    return exec_check_key(call->exec, &key->lookup);
+    if (key->is_blocked && user && effective_perm_of_name(user, lookup->dir, lookup->name) < PERM_WRITE)
+        return redis_fail(call, "NOPERM the key is below another key, which user %s may not write", user->name);
+    return exec_check_key(call->exec, lookup);
 }
 
 uint64_t redis_key_create_cost(const struct redis_call *call, const struct redis_key *key, uint64_t value_len)
 {
-    return key->lookup.dir ? exec_create_cost(call->exec, &key->lookup, S_IFREG, value_len) : 0;
+    if (!key->lookup.dir)
+        return 0;
+    uint64_t move_bytes = key->is_blocked ? inode_ext_cost(NULL) + inode_link_cost(sizeof RESP_VALUE_NAME) : 0;
+    return exec_create_cost(call->exec, &key->lookup, S_IFREG, value_len) + move_bytes;
+}
+
+bool redis_key_crosses_migration(const struct exec *exec, const struct inode *dir, struct bytes name,
+                                 const struct inode *to_dir, struct bytes to_name)
+{
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    if (!ownership->migration || ownership->migration->from != ownership->number)
+        return false;
+    return slot_set_has(&ownership->migration->slots, (unsigned)tree_entry_slot(exec->tree, dir, name)) !=
+           slot_set_has(&ownership->migration->slots, (unsigned)tree_entry_slot(exec->tree, to_dir, to_name));
+}
+
+/* Returns an unused name beside `name`. During a slot migration both are on the same side of it, because the file may
+ * have hard links, and may be too large to be sent again. */
+static struct bytes choose_temporary_name(const struct exec *exec, const struct inode *dir, struct bytes name,
+                                          char space[32])
+{
+    for (unsigned number = 0;; number++) {
+        struct bytes chosen = bytes_make(space, (size_t)snprintf(space, 32, "@moving-%u", number));
+        if (!tree_lookup(dir, chosen) && !redis_key_crosses_migration(exec, dir, name, dir, chosen))
+            return chosen;
+    }
+}
+
+static int rename_file(struct exec *exec, uint64_t dir, struct bytes name, uint64_t to_dir, struct bytes to_name)
+{
+    struct effect effect = exec_effect(exec, EFFECT_RENAME);
+    effect.flags = EFFECT_NOREPLACE | EFFECT_QUIET;
+    effect.dir = dir;
+    effect.name = name;
+    effect.to_dir = to_dir;
+    effect.to_name = to_name;
+    return exec_apply(exec, &effect);
+}
+
+/* Replaces the file in the way with a directory that has it as its value file, and advances the lookup into that
+ * directory. Every user keeps access, because a path never has fewer permissions than its directory. */
+static int move_blocker(struct exec *exec, struct lookup_result *lookup)
+{
+    char space[32];
+    struct inode *parent = lookup->dir;
+    struct bytes name = lookup->name, temporary = choose_temporary_name(exec, parent, name, space);
+    exec->last_parent = (struct last_parent){0};
+    exec->walk_generation = 0;
+    exec->keeps_access = true;
+    int rc = rename_file(exec, parent->id, name, parent->id, temporary);
+    if (rc == 0) {
+        rc = exec_make_parent(exec, lookup);
+        int moved = lookup->dir == parent
+                        ? rename_file(exec, parent->id, temporary, parent->id, name)
+                        : rename_file(exec, parent->id, temporary, lookup->dir->id, bytes_of(RESP_VALUE_NAME));
+        rc = rc < 0 ? rc : moved;
+    }
+    exec->keeps_access = false;
+    return rc;
+}
+
+int redis_key_make_parents(struct redis_call *call, struct redis_key *key)
+{
+    int rc = key->is_blocked ? move_blocker(call->exec, &key->lookup) : exec_remove_expired(call->exec, &key->lookup);
+    key->is_blocked = false;
+    while (rc == 0 && key->lookup.rest.len)
+        rc = exec_make_parent(call->exec, &key->lookup);
+    return rc;
 }
 
 int redis_key_create(struct redis_call *call, struct redis_key *key, struct bytes value)
 {
     int rc = redis_key_check_create(call, key);
+    if (rc == 0 && key->is_blocked && (rc = exec_admit(call->exec, redis_key_create_cost(call, key, value.len))) == 0)
+        rc = redis_key_make_parents(call, key);
     return rc < 0 ? rc : exec_create(call->exec, &key->lookup, S_IFREG, 0644, value, 0, &key->inode);
 }
+
+/* --- removing --- */
 
 int redis_key_remove(struct redis_call *call, struct redis_key *key)
 {
     struct exec *exec = call->exec;
-    if (!lookup_is_direct(&key->lookup, key->path->name)) {
-        int rc = exec_lookup(exec, key->path, false, &key->lookup);
-        if (rc < 0)
-            return rc;
-        exec->last_parent = (struct last_parent){0};
-    }
+    int rc = redis_key_find_name(call, key);
+    if (rc < 0)
+        return rc;
     struct effect effect = exec_effect(exec, EFFECT_UNLINK);
     effect.dir = key->lookup.dir->id;
     effect.name = key->lookup.name;
     key->inode = NULL;
-    return exec_remove(exec, &effect);
+    if (!key->is_direct)
+        exec->last_parent = (struct last_parent){0};
+    rc = exec_remove(exec, &effect);
+    if (rc == 0)
+        transient_dirs_prune(exec, key->lookup.dir);
+    return rc;
 }

@@ -89,7 +89,7 @@ static bool was_always_missing(struct store *store, const struct redis_key *key,
         return false;
     if (since == store_version(store))
         return true;
-    if (lookup->dir && !lookup_is_direct(lookup, key->path->name)) /* events name the target of the symlink */
+    if (lookup->dir && !key->is_direct) /* events name the target of the symlink */
         return false;
     bool is_absent = lookup->dir && !lookup->inode && !lookup->expired;
     if (is_absent && lookup->dir->version <= since && store->state.names_index <= since)

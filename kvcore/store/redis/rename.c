@@ -1,0 +1,218 @@
+/* The Redis commands with a source key and a target key: RENAME, RENAMENX, MOVE and COPY.
+ *
+ * A rename moves the file itself, as rename(2) does, and never the keys below it. A copy shares the source's chunks.
+ */
+#include "kvcore/containers/dir.h"
+#include "kvcore/resp/keymap.h"
+#include "kvcore/store/exec/transient_dirs.h"
+#include "kvcore/store/ops/authz.h"
+#include "kvcore/store/redis/handlers.h"
+#include "kvcore/store/redis/value.h"
+
+struct key_pair {
+    struct redis_key from, to;
+};
+
+static int find_pair(struct redis_call *call, const struct kv_ref *target, struct key_pair *ret_pair)
+{
+    int rc = redis_key_find(call, &call->paths[0], &ret_pair->from);
+    return rc < 0 ? rc : redis_key_find(call, target, &ret_pair->to);
+}
+
+static int reply_integer(struct redis_call *call, int rc, int64_t number)
+{
+    if (rc == 0)
+        resp_write_int(&call->out, number);
+    return rc;
+}
+
+static int fail_same_key(struct redis_call *call)
+{
+    return redis_fail(call, "ERR source and destination objects are the same");
+}
+
+/* --- a target in another database --- */
+
+struct target {
+    struct kv_ref path;
+    char space[KEY_BYTES_MAX];
+};
+
+static int parse_database(struct redis_call *call, struct bytes text, unsigned *ret_database)
+{
+    int64_t number;
+    int rc = redis_parse_integer(call, text, &number);
+    if (rc < 0)
+        return rc;
+    if (number < INT32_MIN || number > INT32_MAX)
+        return redis_fail(call, "ERR value is out of range, value must between -2147483648 and 2147483647");
+    if (number < 0 || number >= RESP_DATABASES)
+        return redis_fail(call, "ERR DB index is out of range");
+    *ret_database = (unsigned)number;
+    return 0;
+}
+
+/* Maps a key of another database. Its path is not among those of the request, so its permission and its slot have not
+ * been checked yet. */
+static int map_target(struct redis_call *call, struct bytes key, unsigned database, struct target *ret_target)
+{
+    struct exec *exec = call->exec;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    ret_target->path = (struct kv_ref){.kind = KV_REF_KEY};
+    if (resp_key_to_path(key, database, ret_target->space, &ret_target->path.name) < 0)
+        return redis_fail(call, "ERR key too long");
+    int rc = exec->user ? authz_check_redis_key(exec, &ret_target->path, PERM_WRITE) : 0;
+    if (rc < 0 || !ownership->map)
+        return rc;
+    unsigned slot = spread_value_slot(&ownership->map->spreads, ret_target->path.name);
+    if (!slot_set_has(&ownership->owned, slot))
+        return redis_fail(call, "CROSSSLOT the key's place in database %u is on another shard", database);
+    if (!slot_set_has(&ownership->open, slot) || ownership->intent_count)
+        return redis_fail(call, "TRYAGAIN some keys are migrating to another shard");
+    return 0;
+}
+
+/* --- renaming --- */
+
+/* Prepares the name that the source will get. */
+static int prepare_target(struct redis_call *call, struct key_pair *pair)
+{
+    struct redis_key *to = &pair->to;
+    if (to->inode)
+        return redis_key_find_name(call, to);
+    bool may_move_source = to->is_blocked || to->lookup.expired;
+    int rc = redis_key_check_create(call, to);
+    if (rc == 0 && to->lookup.rest.len)
+        rc = exec_admit(call->exec, redis_key_create_cost(call, to, 0));
+    if (rc == 0)
+        rc = redis_key_make_parents(call, to);
+    return rc == 0 && may_move_source ? redis_key_find(call, pair->from.path, &pair->from) : rc;
+}
+
+/* The source must exist. If its path names a symlink, the symlink is renamed. */
+static int rename_key(struct redis_call *call, struct key_pair *pair)
+{
+    struct exec *exec = call->exec;
+    const struct lookup_result *from = &pair->from.lookup, *to = &pair->to.lookup;
+    int rc = prepare_target(call, pair);
+    if (rc == 0)
+        rc = pair->from.inode ? redis_key_find_name(call, &pair->from) : -ENOENT;
+    if (rc < 0 || (from->dir == to->dir && bytes_equal(from->name, to->name)))
+        return rc;
+    if (from->inode == to->inode) /* for two hard links of one file, rename(2) would keep both */
+        return redis_key_remove(call, &pair->from);
+    if (inode_nlink(from->inode) > 1 && redis_key_crosses_migration(exec, from->dir, from->name, to->dir, to->name))
+        return redis_fail(call,
+                          "TRYAGAIN the key has hard links, and one of the two names is migrating to another shard");
+    struct effect effect = exec_effect(exec, EFFECT_RENAME);
+    effect.dir = from->dir->id;
+    effect.name = from->name;
+    effect.to_dir = to->dir->id;
+    effect.to_name = to->name;
+    exec->last_parent = (struct last_parent){0};
+    exec->walk_generation = 0;
+    if ((rc = exec_remove(exec, &effect)) < 0)
+        return rc;
+    exec_inherit_ttl(exec, &effect.ret_inode, to->inode ? NULL : from->dir);
+    transient_dirs_prune(exec, from->dir);
+    return 0;
+}
+
+static int find_for_rename(struct redis_call *call, struct key_pair *ret_pair)
+{
+    int rc = find_pair(call, &call->paths[1], ret_pair);
+    return rc == 0 && !ret_pair->from.inode ? redis_fail(call, "ERR no such key") : rc;
+}
+
+int redis_RENAME(struct redis_call *call)
+{
+    struct key_pair pair;
+    int rc = find_for_rename(call, &pair);
+    if (rc == 0 && (rc = rename_key(call, &pair)) == 0)
+        resp_write_ok(&call->out);
+    return rc;
+}
+
+int redis_RENAMENX(struct redis_call *call)
+{
+    struct key_pair pair;
+    int rc = find_for_rename(call, &pair);
+    if (rc < 0 || pair.to.inode)
+        return reply_integer(call, rc, 0);
+    return reply_integer(call, rename_key(call, &pair), 1);
+}
+
+int redis_MOVE(struct redis_call *call)
+{
+    struct key_pair pair;
+    struct target target;
+    unsigned database = 0;
+    int rc = parse_database(call, call->argv[2], &database);
+    if (rc == 0)
+        rc = database == call->database ? fail_same_key(call) : map_target(call, call->argv[1], database, &target);
+    if (rc == 0)
+        rc = find_pair(call, &target.path, &pair);
+    if (rc < 0 || !pair.from.inode || pair.to.inode)
+        return reply_integer(call, rc, 0);
+    return reply_integer(call, rename_key(call, &pair), 1);
+}
+
+/* --- copying --- */
+
+/* Checks that there is memory for the copy, and disk space for it in a snapshot, which shares no chunks. */
+static int admit_copy(struct redis_call *call, const struct key_pair *pair)
+{
+    uint64_t size = inode_size(pair->from.inode);
+    uint64_t bytes = (size < CHUNK_BYTES ? size : 2 * CHUNK_BYTES) + size / CHUNK_BYTES * 2 * sizeof(void *);
+    if (size > COPY_BYTES_MAX)
+        return redis_fail(call, "ERR the value is too large to copy in one command; use cp on a mount");
+    int rc = pair->to.inode ? 0 : redis_key_check_create(call, &pair->to);
+    if (rc == 0 && !call->in_transaction)
+        rc = exec_admit_record(call->exec, (struct storage_need){.data_bytes = inode_stored_bytes(pair->from.inode)});
+    return rc < 0 ? rc
+                  : exec_admit(call->exec, bytes + (pair->to.inode ? inode_ext_cost(pair->to.inode)
+                                                                   : redis_key_create_cost(call, &pair->to, 0)));
+}
+
+/* Like SET, writes into an existing target. */
+static int copy_key(struct redis_call *call, struct key_pair *pair)
+{
+    struct exec *exec = call->exec;
+    int64_t expires_ns = exec_expires_ns(exec, pair->from.inode);
+    struct effect effect = exec_effect(exec, EFFECT_COPY);
+    effect.source = pair->from.inode->id;
+    effect.length = inode_size(pair->from.inode);
+    int rc = admit_copy(call, pair);
+    if (rc == 0)
+        rc = redis_value_set(call, &pair->to, bytes_of(""), expires_ns);
+    if (rc < 0 || !effect.length || !pair->to.inode)
+        return rc;
+    effect.id = pair->to.inode->id;
+    return exec_apply(exec, &effect);
+}
+
+int redis_COPY(struct redis_call *call)
+{
+    struct key_pair pair;
+    struct target target;
+    unsigned database = (unsigned)call->database;
+    bool replaces = false;
+    int rc = 0;
+    for (size_t i = 3; rc == 0 && i < call->argc; i++) {
+        if (resp_arg_is(call->argv[i], "replace"))
+            replaces = true;
+        else if (resp_arg_is(call->argv[i], "db") && ++i < call->argc)
+            rc = parse_database(call, call->argv[i], &database);
+        else
+            rc = redis_fail_syntax(call);
+    }
+    target.path = call->paths[1];
+    if (rc == 0 && database != call->database)
+        rc = map_target(call, call->argv[2], database, &target);
+    if (rc == 0)
+        rc = bytes_equal(target.path.name, call->paths[0].name) ? fail_same_key(call)
+                                                                : find_pair(call, &target.path, &pair);
+    if (rc < 0 || !pair.from.inode || (pair.to.inode && !replaces))
+        return reply_integer(call, rc, 0);
+    return reply_integer(call, pair.from.inode == pair.to.inode ? 0 : copy_key(call, &pair), 1);
+}
