@@ -83,9 +83,12 @@ void resp_write_error(struct resp_writer *writer, const char *format, ...)
     va_start(args, format);
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
+    size_t len = strlen(text);
+    while (len > 0 && (text[len - 1] == '\r' || text[len - 1] == '\n'))
+        len--;
     for (char *p = text; (p = strpbrk(p, "\r\n"));)
         *p = ' ';
-    write_line(writer, '-', text, strlen(text));
+    write_line(writer, '-', text, len);
 }
 
 void resp_write_int(struct resp_writer *writer, int64_t value) { write_header(writer, ':', value); }

@@ -50,6 +50,7 @@ struct expire_conditions {
     bool nx, xx, gt, lt;
 };
 
+/* Returns 1 if it has replied to an unknown option; redis_fail would escape the bytes that Redis echoes. */
 static int parse_conditions(struct redis_call *call, struct expire_conditions *conditions)
 {
     for (const struct bytes *arg = call->argv + 3; arg < call->argv + call->argc; arg++) {
@@ -58,8 +59,10 @@ static int parse_conditions(struct redis_call *call, struct expire_conditions *c
                           : resp_arg_is(*arg, "gt") ? &conditions->gt
                           : resp_arg_is(*arg, "lt") ? &conditions->lt
                                                     : NULL;
-        if (!condition)
-            return redis_fail(call, "ERR Unsupported option %.*s", (int)arg->len, arg->data);
+        if (!condition) {
+            resp_write_error(&call->out, "ERR Unsupported option %.*s", (int)arg->len, arg->data);
+            return 1;
+        }
         *condition = true;
     }
     if (conditions->nx && (conditions->xx || conditions->gt || conditions->lt))
@@ -85,6 +88,8 @@ int redis_EXPIRE(struct redis_call *call)
     struct redis_key key;
     int64_t expires_ns = 0;
     int rc = parse_conditions(call, &conditions);
+    if (rc > 0)
+        return 0;
     if (rc == 0)
         rc = redis_parse_expiry(call, call->argv[2], time_flags_of(call->spec->id), &expires_ns);
     if (rc == 0)
