@@ -1,0 +1,55 @@
+#!/usr/bin/env bats
+# kvfs replies to Redis commands as Redis does; see differential.py. KV_REDIS_ROUNDS and KV_TEST_SEED select the rounds.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/proxy
+load ../lib/redis
+
+setup() { setup_nodes; }
+
+teardown() {
+    stop_real_redis
+    teardown_nodes
+}
+
+# compare ADDRESS ROUNDS
+compare() {
+    /usr/bin/python3 -B "$BATS_TEST_DIRNAME/differential.py" --rounds "${KV_REDIS_ROUNDS:-$2}" \
+        ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} "$1" "$REAL_REDIS"
+}
+
+@test "every listed command is implemented with Redis's arity and keys, and random commands get Redis's replies" {
+    start_real_redis
+    start_server --redis-allow-flush yes
+    /usr/bin/python3 -B "$BATS_TEST_DIRNAME/command_table.py" "$T/s.sock" "$REAL_REDIS"
+    compare "$T/s.sock" 3
+}
+
+@test "many random commands get Redis's replies, and a restart restores the resulting keys" {
+    is_long
+    start_real_redis
+    start_node a --redis-allow-flush yes
+    compare "$(address_of a)" 40
+    kill_node a
+    start_node a
+    /usr/bin/python3 -B "$BATS_TEST_DIRNAME/differential.py" --keys-only "$(address_of a)" "$REAL_REDIS"
+}
+
+@test "random commands get Redis's replies through kvproxy" {
+    is_long
+    start_real_redis
+    start_server --redis-allow-flush yes --listen 127.0.0.1:0
+    start_proxy p "$(tcp_address)"
+    /usr/bin/python3 -B "$BATS_TEST_DIRNAME/command_table.py" "$(address_of p)" "$REAL_REDIS"
+    compare "$(address_of p)" 30
+}
+
+@test "random commands, with SET IFEQ and DELIFEQ, get Valkey's replies" {
+    [ -n "${VALKEY:-}" ] || skip "VALKEY names no valkey-server"
+    ln -s "$VALKEY" "$T/bin/redis-server"
+    start_real_redis
+    start_server --redis-allow-flush yes
+    compare "$T/s.sock" 30
+}
