@@ -109,6 +109,12 @@ static void deadline_stop(struct route *route)
     route->deadline_ms = 0;
 }
 
+void route_restart_deadline(struct route *route)
+{
+    deadline_stop(route);
+    deadline_start(route, 0);
+}
+
 /* The route must not be in any list. */
 static void route_free(struct route *route)
 {

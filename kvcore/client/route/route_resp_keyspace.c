@@ -7,7 +7,7 @@
  * valid under any map. Every shard scans from it, and the reply has the keys below the smallest next cursor.
  *
  * KEYS, DBSIZE, FLUSHDB and FLUSHALL: a shard replies in pages, which are requested one at a time, shard after shard.
- * route->rewritten collects the keys.
+ * The timeout applies to each page. route->rewritten collects the keys.
  */
 #include "kvcore/client/route/resp_split.h"
 #include "kvcore/client/route/router_internal.h"
@@ -193,6 +193,7 @@ static void on_page(struct route *route, struct route *sub)
         finish_pages(route);
     } else {
         route_drop_subrequests(route);
+        route_restart_deadline(route);
         if (add_subrequest(route, shard, buf_bytes(&cursor)))
             route_await_subrequests(route, on_page, 0);
     }

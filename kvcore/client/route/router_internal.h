@@ -254,6 +254,8 @@ void route_retry(struct route *route);
 void route_retry_later(struct route *route, struct router_shard *shard, const struct kv_reply *reply);
 /* Like route_retry_later, after an error that an outdated map would explain. Sets `rechecked`. */
 void route_recheck(struct route *route, const struct kv_reply *reply);
+/* Gives a route that has made progress the full timeout again. */
+void route_restart_deadline(struct route *route);
 /* Cancels the route with `code`, like backend_cancel. */
 void route_cancel(struct route *route, int code);
 void route_withdraw(struct route *route);
