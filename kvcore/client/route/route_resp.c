@@ -168,7 +168,7 @@ static bool is_cross_shard_rename(const struct route *route)
 {
     const struct kv_request *request = &route->request;
     if (request->inode_count != 2 || request->resp_flags & KV_RESP_EXEC || request->op != KV_OP_RESP ||
-        !router_in_cluster(route->router) || !spans_shards(route))
+        request->database >= RESP_DATABASES || !router_in_cluster(route->router) || !spans_shards(route))
         return false;
     const struct resp_spec *spec = resp_first_spec(request);
     return spec && (spec->id == RESP_CMD_RENAME || spec->id == RESP_CMD_RENAMENX);
