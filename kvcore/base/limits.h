@@ -57,6 +57,9 @@
 /* The Redis protocol (kvcore/resp); MESSAGE_BYTES_MAX and MESSAGE_ITEMS_MAX also apply to a command */
 #define RESP_DATABASES         16
 #define RESP_INLINE_BYTES_MAX  65536 /* one inline command */
+#define RESP_ADMIN_ARGS_MAX    64    /* the patterns of CONFIG GET, the sections of INFO, the ids of CLIENT LIST */
+#define RESP_SUBSCRIPTIONS_MAX 64    /* the channels and patterns of one connection to a sentinel */
+#define RESP_CHANNEL_BYTES_MAX 126   /* one of those */
 #define RESP_PATTERN_BYTES_MAX 1024  /* a glob pattern, from its first wildcard on */
 
 /* Write-ahead log */

@@ -24,14 +24,19 @@ static struct bytes hash_tag(struct bytes component)
     return close && close > tag ? bytes_make(tag, (size_t)(close - tag)) : component;
 }
 
-static unsigned tagged_slot(struct bytes key)
+unsigned redis_key_slot(struct bytes key)
 {
-    const char *slash = memchr(key.data, '/', key.len);
-    struct bytes tag = hash_tag(bytes_make(key.data, slash ? (size_t)(slash - key.data) : key.len));
+    struct bytes tag = hash_tag(key);
     uint16_t crc = 0;
     for (size_t i = 0; i < tag.len; i++)
         crc = crc_add(crc, tag.data[i]);
     return crc % SLOTS;
+}
+
+static unsigned tagged_slot(struct bytes key)
+{
+    const char *slash = memchr(key.data, '/', key.len);
+    return redis_key_slot(bytes_make(key.data, slash ? (size_t)(slash - key.data) : key.len));
 }
 
 /* In a cluster this runs for every request on both client and server, so a name without a brace takes a single pass. */

@@ -10,6 +10,9 @@
  * In a cluster, use slot_map_key_slot, which also knows the spread directories. */
 unsigned key_slot(struct bytes key);
 
+/* Returns the slot that a Redis Cluster client computes. It hashes the whole key, and not only the first component. */
+unsigned redis_key_slot(struct bytes key);
+
 /* A bitmap of slots. A zeroed struct is the empty set. */
 struct slot_set {
     uint64_t words[(SLOTS + 63) / 64];

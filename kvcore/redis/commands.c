@@ -2,6 +2,7 @@
 #include "kvcore/redis/redis_internal.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/redis/admin.h"
 #include "kvcore/resp/describe.h"
 
 /* --- commands that need no store --- */
@@ -39,7 +40,7 @@ static void reset(const struct redis_command *command)
     transaction_reset(redis);
     redis_conn_set_name(redis, (struct bytes){0});
     redis->database = 0;
-    redis->is_resp3 = false;
+    redis->is_resp3 = redis->accepts_replica = false;
     auth_logout(redis->auth);
     resp_write_simple(command->writer, "RESET");
 }
@@ -90,7 +91,8 @@ static void execute_local(const struct redis_command *command)
         resp_write_ok(writer);
         return;
     default:
-        if (!resp_describe(writer, command->spec, command->args, command->count,
+        if (!redis_admin_execute(redis, command->spec, command->args, command->count, writer) &&
+            !resp_describe(writer, command->spec, command->args, command->count,
                            redis->host->kind == REDIS_HOST_SENTINEL))
             resp_write_unknown_command(writer, command->args, command->count);
     }

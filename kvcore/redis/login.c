@@ -4,6 +4,7 @@
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/redis/topology.h"
 
 #include <stdlib.h>
 
@@ -43,11 +44,8 @@ static void complete_hello(struct redis_conn *redis, struct resp_writer *writer)
 {
     const struct redis_login *login = &redis->state->login;
     bool is_sentinel = redis->host->kind == REDIS_HOST_SENTINEL;
-    const char *mode = is_sentinel ? "sentinel" : "standalone", *role = "master";
     if (login->sets_name)
         writer->failed |= redis_conn_set_name(redis, buf_bytes(&login->name)) < 0;
-    if (redis->host->describe)
-        redis->host->describe(redis, &mode, &role);
     redis->is_resp3 = login->hello_version == 3;
     writer->version = login->hello_version;
     resp_write_map(writer, is_sentinel ? 6 : 7);
@@ -57,9 +55,9 @@ static void complete_hello(struct redis_conn *redis, struct resp_writer *writer)
     resp_write_int(writer, login->hello_version);
     resp_write_text(writer, "id");
     resp_write_int(writer, (int64_t)redis->host->client_id(redis));
-    write_field(writer, "mode", mode);
+    write_field(writer, "mode", redis_mode_of(redis));
     if (!is_sentinel)
-        write_field(writer, "role", role);
+        write_field(writer, "role", redis_topology_of(redis).is_replica ? "replica" : "master");
     resp_write_text(writer, "modules");
     resp_write_array(writer, 0);
 }

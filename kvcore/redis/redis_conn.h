@@ -23,6 +23,7 @@
 
 struct redis_conn;
 struct redis_state;
+struct redis_topology;
 
 enum redis_host_kind { REDIS_HOST_NODE, REDIS_HOST_PROXY, REDIS_HOST_SENTINEL };
 
@@ -31,8 +32,11 @@ struct redis_host {
     enum redis_host_kind kind;
     /* Returns the number that identifies the connection to operators. */
     uint64_t (*client_id)(struct redis_conn *redis);
-    /* Returns HELLO's fields `mode` and `role` as static strings. If NULL, they are "standalone" and "master". */
-    void (*describe)(struct redis_conn *redis, const char **ret_mode, const char **ret_role);
+    /* Fills in a node's place in its shard and cluster (topology.h). NULL for the other hosts. */
+    void (*get_topology)(struct redis_conn *redis, struct redis_topology *topology);
+    /* Makes a node read the slot map again soon. Clients request the map when they have lost a node, and would
+     * otherwise learn of another shard's failover only seconds later. Required with get_topology. */
+    void (*refresh_map)(struct redis_conn *redis);
     /* Returns whether the host is still loading its data. May be NULL. */
     bool (*is_loading)(struct redis_conn *redis);
     /* Called when the client has chosen RESP. May be NULL. */
@@ -63,7 +67,9 @@ struct redis_conn {
     struct auth_conn *auth;
     bool is_resp3;
     uint32_t database;
-    char *name; /* NULL unless the client has set one */
+    char *name;                            /* NULL unless the client has set one */
+    bool accepts_replica;                  /* the client has sent READONLY */
+    char library[47], library_version[24]; /* from CLIENT SETINFO, truncated */
     /* The fields below are private. */
     uint32_t last_id;          /* of the newest command */
     uint32_t sent_id;          /* the replies up to this id are in conn->out or have been sent */

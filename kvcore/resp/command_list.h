@@ -115,8 +115,10 @@
     X(CLIENT_SETINFO, "client|setinfo", 4, L | S, 0, 0, 0, CONNECTION, "connection",                                   \
       "(LIB-NAME name|LIB-VER version)", "Records the client library's name or version.")                              \
     X(CLIENT_INFO, "client|info", 2, L | S, 0, 0, 0, HOST, "connection", "", "Describes this connection.")             \
-    X(CLIENT_LIST, "client|list", -2, A | L | S, 0, 0, 0, HOST, "connection", "[TYPE type] [ID id...]",                \
+    X(CLIENT_LIST, "client|list", -2, A | L, 0, 0, 0, HOST, "connection", "[TYPE type] [ID id...]",                    \
       "Describes the connections.")                                                                                    \
+    X(CLIENT_KILL, "client|kill", -3, A | L, 0, 0, 0, HOST, "connection",                                              \
+      "[address] [ID id] [ADDR address] [USER user] [TYPE type] [SKIPME (YES|NO)]", "Closes connections.")             \
     X(CLIENT_HELP, "client|help", 2, L | S, 0, 0, 0, CONNECTION, "connection", "", "Lists the subcommands.")           \
     X(DBSIZE, "dbsize", 1, R, 0, 0, 0, STORE, "server", "", "Counts the keys of the database.")                        \
     X(FLUSHDB, "flushdb", -1, W, 0, 0, 0, STORE, "server", "[ASYNC|SYNC]", "Removes all keys of the database.")        \

@@ -4,6 +4,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/redis/admin.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 
@@ -157,18 +158,19 @@ static void on_redis_start(struct redis_conn *redis)
 
 static uint64_t session_id(struct redis_conn *redis) { return client_of(redis)->session->id; }
 
-static void describe_node(struct redis_conn *redis, const char **ret_mode, const char **ret_role)
+void clients_describe_session(const struct session *session, struct kv_fields *fields)
 {
-    const struct store *store = client_of(redis)->server->store;
-    *ret_mode = store->state.ownership.map ? "cluster" : "standalone";
-    *ret_role = store->is_replica ? "replica" : "master";
+    const struct client_conn *client = session->connection;
+    if (client && conn_is_redis(&client->conn))
+        redis_add_client_fields(&client->redis, fields);
 }
 
 static bool is_loading(struct redis_conn *redis) { return client_of(redis)->server->store->loading; }
 
 static const struct redis_host redis_host = {.kind = REDIS_HOST_NODE,
                                              .client_id = session_id,
-                                             .describe = describe_node,
+                                             .get_topology = redis_routing_get_topology,
+                                             .refresh_map = redis_routing_refresh_map,
                                              .is_loading = is_loading,
                                              .on_start = on_redis_start,
                                              .on_name = set_session_name};

@@ -144,6 +144,10 @@ static bool execute(struct client_conn *client, const struct message *message, b
             replies_send(client, message->id, &server->reply, (struct bytes){0}, &(struct durability_wait){0});
         return false;
     }
+    if (server->store->is_replica && conn_is_redis(&client->conn) && !redis_routing_admit(client, &message->request)) {
+        conn_close(&client->conn, 0);
+        return false;
+    }
     client->session->message = request_number(message);
     client->session->may_yield = may_yield;
     struct store_outcome outcome = store_execute(server->store, client->session, &message->request, &server->reply);
@@ -160,6 +164,8 @@ static bool execute(struct client_conn *client, const struct message *message, b
     if (message->request.op == KV_OP_CANCEL)
         cancel_parked(client, (uint32_t)message->request.ticket);
     if (!outcome.parks && !outcome.yields) {
+        if (server->reply.error && conn_is_redis(&client->conn))
+            redis_routing_redirect(client, &message->request);
         replies_complete(client, message, &outcome, times);
         return false;
     }

@@ -120,6 +120,7 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
         log_info("io_uring is unavailable (%s); sending replies separately", error_text(rc));
     server->outboxes.on_release = latency_on_release;
     server->info.add = add_info;
+    server->info.describe_session = clients_describe_session;
     uv_timer_init(loop, &server->session_timer);
     uv_timer_init(loop, &server->inuse_timer);
     uv_idle_init(loop, &server->late_work);
@@ -156,6 +157,7 @@ void server_finish_if_closed(struct server *server)
     store_remove_sink(server->store, &server->sink);
     parked_close(&server->parked);
     buf_close(&server->latency.unsent);
+    buf_close(&server->redirect);
     time_slices_close(&server->slices);
     cleanup_set_callback(server->store, NULL, NULL);
     lease_queue_close(&server->lease_queue);

@@ -52,6 +52,8 @@ struct server {
     uint64_t accepted;
     struct store_info_source info;
     struct kv_reply reply; /* scratch space; each reply is encoded immediately */
+    struct buf redirect;   /* the bytes of `reply` after redis_routing_redirect */
+    struct bytes redirect_piece;
     uint32_t open_handles; /* number of connections and loop handles that have not closed yet */
     bool closing;
     uv_timer_t session_timer; /* expires sessions and queries mounts for their open inodes; stopped when not needed */
@@ -77,6 +79,7 @@ void server_finish_if_closed(struct server *server);
 int clients_on_connection(struct listeners *listeners, int fd, bool unix_socket);
 
 void clients_start_session_timer(struct server *server);
+void clients_describe_session(const struct session *session, struct kv_fields *fields);
 
 /* Frees the closed connections whose queued notifications have run, or all if the server is closing. */
 void clients_free_lingering(struct server *server);
@@ -117,5 +120,15 @@ bool replies_send_deferred(struct server *server, bool is_bulk);
 /* Sends pending recalls, and the replies whose recalls have been acknowledged. Also releases unlinked inodes that no
  * mount uses, and schedules in-use queries for the others. */
 void replies_send_recalls(struct server *server);
+
+/* --- redis_routing.c --- */
+
+/* The hooks of struct redis_host. */
+void redis_routing_get_topology(struct redis_conn *redis, struct redis_topology *topology);
+void redis_routing_refresh_map(struct redis_conn *redis);
+/* Call this before a replica executes a Redis client's request. Returns false if the connection must be closed. */
+bool redis_routing_admit(struct client_conn *client, const struct kv_request *request);
+/* If server->reply is an error that another node of the cluster would not give, turns it into MOVED or ASK. */
+void redis_routing_redirect(struct client_conn *client, const struct kv_request *request);
 
 #endif

@@ -11,7 +11,10 @@
 #include <stdio.h>
 #include <sys/stat.h>
 
-enum { TICKS_PER_SECOND = 1000 / SHARD_TICK_MS };
+enum {
+    TICKS_PER_SECOND = 1000 / SHARD_TICK_MS,
+    SENTINEL_STALE_MS = 2000, /* a sentinel probes the primary at least once a second, with a timeout of one second */
+};
 
 /* --- state of this node --- */
 
@@ -34,6 +37,7 @@ void replication_publish_addresses(struct replication *replication)
                    : (size_t)snprintf(replication->members + len, sizeof replication->members - len, "%s%s",
                                       len ? " " : "", membership->addresses[i]);
     replication->engine->store.members = replication->members;
+    replication->engine->store.address = membership_address(membership, replication->member.file.node);
     replication->engine->store.shard_id = membership->shard;
     replication->engine->store.shard_epoch = membership->config.epoch;
     if (replication->engine->store.is_replica)
@@ -73,6 +77,13 @@ static bool has_lease(void *user)
     return is_valid;
 }
 
+static void expect_misdirected_clients(struct replication *replication)
+{
+    struct store *store = &replication->engine->store;
+    if (member_is_monitored(&replication->member))
+        store->misdirected_until_ms = clock_mono_ms(store->options.clock) + SENTINEL_STALE_MS;
+}
+
 static void step_down(struct member_host *host)
 {
     struct replication *replication = replication_of(host);
@@ -81,6 +92,7 @@ static void step_down(struct member_host *host)
     /* first: only the new primary may log the end of the sessions closed below */
     engine_demote(replication->engine, primary);
     replication->server.close_clients(replication->server.user);
+    expect_misdirected_clients(replication);
     aof_writer_set_replicated(replication_aof_writer(replication), false);
     replication->server.set_lease_check(replication->server.user, NULL, NULL);
 }
@@ -406,6 +418,8 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
         /* an earlier run may have exited before recording the loss */
         log.is_complete &= !replication->engine->loading.conf.lost_writes;
         member_start(&replication->member, &log, is_copy, clock_now_ms());
+        if (replication->member.file.membership.config.primary == replication->member.file.node)
+            expect_misdirected_clients(replication);
         replication_finish_step(replication);
         return 0;
     }

@@ -97,6 +97,10 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
     add_promotions(replication->member.promotions, fields);
     if (member_is_primary(&replication->member))
         add_replicas(replication, fields);
+    else
+        fields_gauge(fields, "replication.following",
+                     replication->primary_link && replication->primary_link->state == PRIMARY_LINK_STREAMING,
+                     "1 while this replica receives the primary's writes.");
     if (!member_is_monitored(&replication->member))
         return;
     char sentinels[sizeof membership->group.sentinels.addresses + 2 * SENTINELS_MAX];

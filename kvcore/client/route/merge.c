@@ -93,6 +93,7 @@ static enum merge_rule rule_of(const char *name)
                  {"memory.used_bytes", SUM},
                  {"memory.max_bytes", SUM},
                  {"keyspace.", SUM},
+                 {"databases.", SUM},
                  {"stats.", SUM},
                  {"sessions.", SUM},
                  {"locks.", SUM},

@@ -93,6 +93,8 @@ struct store_info_source {
     struct store_info_source *next;
     /* Fills in what the source knows about the store's readiness. May be NULL. */
     void (*describe)(struct store_info_source *source, struct node_condition *condition);
+    /* Adds fields to a session's row in the reply to `clients`. May be NULL. */
+    void (*describe_session)(const struct session *session, struct kv_fields *fields);
 };
 
 /* The part of a log record that concerns a resumable session: the reply to its request, or a session event. */
@@ -206,6 +208,8 @@ struct store {
     const char *blocked_reason;      /* why the shard serves no clients and what to do, or NULL if unknown; borrowed */
     char primary[STORE_PRIMARY_BYTES]; /* on a replica: HOST:PORT of the primary, or "" if unknown */
     const char *members;               /* space-separated HOST:PORT of the shard's members, or NULL; borrowed */
+    const char *address;               /* this node's element of `members`; valid if `members` is set; borrowed */
+    int64_t misdirected_until_ms;      /* until then, a sentinel may still name this former primary to its clients */
     uint64_t shard_id;                 /* valid if `members` is set */
     uint64_t shard_epoch;              /* valid if `members` is set; from the newest known membership */
     uint64_t node_id;                  /* id of the data directory; 0 if there is none or it is not known yet */

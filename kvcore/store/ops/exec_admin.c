@@ -8,6 +8,9 @@
 #include "kvcore/store/ops/status.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/topology/readiness.h"
+#include "kvcore/tree/file_counts.h"
+
+#include <stdio.h>
 
 int exec_PING(struct exec *exec)
 {
@@ -37,8 +40,8 @@ int exec_CANCEL(struct exec *exec)
 
 static bool is_public_field(const char *name)
 {
-    static const char *const names[] = {"server.version", "server.mode", "replication.role", "replication.primary",
-                                        "replication.behind_ms"};
+    static const char *const names[] = {"server.version",      "server.mode",           "replication.role",
+                                        "replication.primary", "replication.behind_ms", "replication.in_sync"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
         if (strcmp(name, names[i]) == 0)
             return true;
@@ -59,6 +62,21 @@ static int finish_info(struct exec *exec, struct kv_fields *fields)
     exec->reply->count = count;
     return count ? 0
                  : kv_reply_fail(exec->reply, -EACCES, "info: that section needs the permission monitor or admin=/");
+}
+
+static void add_databases(const struct store *store, struct kv_fields *fields)
+{
+    for (unsigned database = 0; database < RESP_DATABASES; database++) {
+        const struct file_counts counts = file_counts_of_database(store->state.tree, database);
+        char name[12];
+        if (database && !counts.files)
+            continue;
+        snprintf(name, sizeof name, "%u", database);
+        fields_label(fields, "database", bytes_of(name));
+        fields_gauge(fields, "databases.keys", counts.files, "Regular files, which Redis clients see as keys.");
+        fields_gauge(fields, "databases.expiring", counts.expiring, "Regular files with an expiry time.");
+        fields_label_end(fields);
+    }
 }
 
 void store_add_info(struct store *store, struct kv_fields *fields)
@@ -84,6 +102,7 @@ void store_add_info(struct store *store, struct kv_fields *fields)
     fields_counter(fields, "keyspace.evicted_dirs", store->stats.evicted_dirs,
                    "Directories evicted because the store was full.");
     fields_counter(fields, "keyspace.refused", store->stats.rejected, "Writes rejected because the store was full.");
+    add_databases(store, fields);
     fields_gauge(fields, "stats.sessions", store->session_count, "Open sessions.");
     fields_counter(fields, "stats.requests", store->stats.requests, "Requests received.");
     fields_export_as(fields, "requests");

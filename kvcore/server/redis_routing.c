@@ -1,0 +1,52 @@
+/* Decides which commands of Redis clients a replica serves, and redirects clients within a cluster. */
+#include "kvcore/server/server_internal.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/redis/topology.h"
+
+void redis_routing_get_topology(struct redis_conn *redis, struct redis_topology *topology)
+{
+    const struct store *store = ((struct client_conn *)redis->conn->owner)->server->store;
+    topology->is_replica = store->is_replica;
+    topology->primary = store->primary;
+    topology->map = store->state.ownership.map;
+    topology->shard = store->state.ownership.number;
+    if (store->members) {
+        topology->address = store->address;
+        topology->members = store->members;
+    }
+}
+
+void redis_routing_refresh_map(struct redis_conn *redis)
+{
+    ((struct client_conn *)redis->conn->owner)->server->store->runtime.map_is_stale = true;
+}
+
+bool redis_routing_admit(struct client_conn *client, const struct kv_request *request)
+{
+    const struct store *store = client->server->store;
+    bool expects_primary = kv_op_is_resp(request->op) && !client->redis.accepts_replica;
+    client->session->reads_replica = !(expects_primary && store->state.ownership.map && request->inode_count);
+    /* A write gets READONLY, but nothing would tell a reader that a sentinel has sent it to the old primary. Redis
+     * Sentinel disconnects such clients, too. */
+    return !(expects_primary && request->op == KV_OP_RESP_READ && !store->state.ownership.map &&
+             client->session->started_ms < store->misdirected_until_ms);
+}
+
+void redis_routing_redirect(struct client_conn *client, const struct kv_request *request)
+{
+    struct server *server = client->server;
+    struct kv_reply *reply = &server->reply;
+    const struct redis_topology topology = redis_topology_of(&client->redis);
+    bool is_misdirected = reply->error == KV_MOVED || (reply->error == KV_READONLY && topology.is_replica);
+    if (!topology.map || !is_misdirected || !kv_op_is_resp(request->op) || !request->inode_count)
+        return;
+    struct resp_writer writer = {.out = &server->redirect};
+    server->redirect.len = 0;
+    redis_write_redirect(&writer, &topology, request->inodes[0].name);
+    if (writer.failed)
+        return;
+    server->redirect_piece = buf_bytes(&server->redirect);
+    *reply = (struct kv_reply){
+        .kind = KV_REPLY_BYTES, .pieces = &server->redirect_piece, .count = 1, .bytes = server->redirect.len};
+}
