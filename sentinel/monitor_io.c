@@ -124,6 +124,7 @@ static void on_timer(uv_timer_t *timer)
     struct monitor_actions actions;
     int64_t now_ms = clock_now_ms();
     monitor_step(&io->monitor, registers->id, &registers->sentinels, now_ms, &actions);
+    redis_commands_publish_changes(io);
     uv_update_time(timer->loop);
     uv_timer_start(timer, on_timer, (uint64_t)(actions.wake_ms - now_ms), 0);
     for (uint32_t i = 0; i < io->monitor.node_count; i++)

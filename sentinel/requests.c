@@ -23,6 +23,10 @@ static const char no_replication[] = "this is a sentinel; `replica-of` needs the
 
 static void send_reply(struct sentinel_conn *client, uint32_t id, const struct kv_reply *reply)
 {
+    if (conn_is_redis(&client->conn)) {
+        redis_conn_reply(&client->redis, id, reply);
+        return;
+    }
     int rc = encode_reply(&client->conn.out, id, reply);
     if (rc < 0)
         conn_close(&client->conn, rc);

@@ -111,6 +111,8 @@ static void on_client_closed(struct conn *conn, int error)
     struct sentinel *sentinel = client->sentinel;
     struct pending_reply *pending;
     auth_conn_close(&client->auth, error);
+    redis_conn_close(&client->redis);
+    buf_close(&client->subscriptions);
     LIST_FOREACH(pending, &client->pending_replies, list)
         pending->client = NULL;
     LIST_REMOVE(client, list);
@@ -130,6 +132,8 @@ static int on_connection(struct listeners *listeners, int fd, bool unix_socket)
         return -ENOMEM;
     }
     client->sentinel = sentinel;
+    client->id = ++sentinel->last_client_id;
+    redis_conn_init(&client->redis, &sentinel_redis_host, &client->conn, &client->auth);
     LIST_INSERT_HEAD(&sentinel->clients, client, list);
     sentinel->open++;
     sentinel->client_count++;

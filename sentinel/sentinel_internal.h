@@ -7,6 +7,7 @@
 #include "kvcore/net/listeners.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/page/page.h"
+#include "kvcore/redis/redis_conn.h"
 #include "kvcore/topology/slot_map.h"
 #include "sentinel/core/event_log.h"
 #include "sentinel/core/health_check.h"
@@ -21,6 +22,9 @@ struct monitor_io {
     struct failover_counts counts;
     bool is_retired; /* the shard has left the slot map, so the monitor is stopped and hidden */
     bool is_in_map;  /* scratch flag for discovery.c */
+    /* What subscribers were last told about the primary: */
+    char published_primary[MEMBER_ADDRESS_BYTES];
+    bool is_published_down;
 };
 
 /* The sentinel's view of its cluster's slot map. */
@@ -46,6 +50,9 @@ struct sentinel_conn {
     struct conn conn;
     struct sentinel *sentinel;
     struct auth_conn auth;
+    uint64_t id; /* counts the connections from 1 */
+    struct redis_conn redis;
+    struct buf subscriptions; /* private to redis_commands.c */
     LIST_HEAD(, pending_reply) pending_replies;
     LIST_ENTRY(sentinel_conn) list;
 };
@@ -67,6 +74,7 @@ struct sentinel {
     struct conn_group conns;
     LIST_HEAD(, sentinel_conn) clients;
     uint32_t client_count;
+    uint64_t last_client_id;
     struct sentinel_peers peer_table;
     uv_timer_t ping_timer;
     char logged_error[ERROR_TEXT_BYTES]; /* the registers' error that was last logged */
@@ -121,6 +129,12 @@ void sentinel_peers_build_reply(struct sentinel *sentinel, const struct vote_req
 /* --- requests.c --- */
 
 void requests_on_message(struct conn *conn, const struct message *message);
+
+/* --- redis_commands.c --- */
+
+extern const struct redis_host sentinel_redis_host;
+/* Notifies Redis subscribers if the shard's primary has failed, recovered or changed since the last call. */
+void redis_commands_publish_changes(struct monitor_io *io);
 
 /* --- status.c --- */
 
