@@ -27,6 +27,9 @@
 #define RESP_VALUE_NAME     "@value"
 #define RESP_PATH_BYTES_MAX (KEY_BYTES_MAX - sizeof RESP_VALUE_NAME) /* leaves space for "/@value" */
 
+/* A virtual xattr: "1" on a directory that a Redis command has created, and that is removed when it is empty. */
+#define XATTR_TRANSIENT "user.kv.transient"
+
 /* Maps a key of database `db` to its path. *ret_path is `key` itself if the two are equal, and otherwise points into
  * `space`. Returns -ENAMETOOLONG if the path would exceed RESP_PATH_BYTES_MAX. */
 int resp_key_to_path(struct bytes key, unsigned db, char space[KEY_BYTES_MAX], struct bytes *ret_path);

@@ -41,8 +41,8 @@ unsigned dir_policy_flags(const struct inode *dir);
 /* Returns whether the inode has any xattr other than XATTR_DIR_FLAGS. */
 bool dir_policy_has_other_xattrs(const struct inode *inode);
 
-/* Updates tree->has_settings, tree->emptied and tree->empty_transient. Must be called after an xattr is set on an inode,
- * and when a directory with DIR_EMPTIED becomes empty again. If out of memory, omits the directory from the index. */
+/* Updates tree->has_settings, tree->emptied and tree->empty_transient. Must be called after an xattr is set on an
+ * inode, and when a directory with DIR_EMPTIED becomes empty again. If out of memory, omits the directory. */
 void dir_policy_index(struct tree *tree, const struct inode *inode);
 /* Updates only tree->empty_transient. Must be called when a directory has lost an entry. */
 void dir_policy_index_transient(struct tree *tree, const struct inode *dir);

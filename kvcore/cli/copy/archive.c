@@ -26,9 +26,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define ENTRY_FIRST   CONTROL_DIR_NAME "/dump"
-#define ENTRY_LAST    CONTROL_DIR_NAME "/end"
-#define XATTR_EXPIRES "user.kv.expires"
+#define ENTRY_FIRST    CONTROL_DIR_NAME "/dump"
+#define ENTRY_LAST     CONTROL_DIR_NAME "/end"
+#define FLAG_TRANSIENT "transient" /* a file flag, because an older `kv load` would try to set an xattr, and fail */
+#define XATTR_EXPIRES  "user.kv.expires"
 
 enum { FORMAT_VERSION = 1, BLOCK_BYTES = 65536, META_TEXT_BYTES = 128 };
 
@@ -121,6 +122,8 @@ static int archive_make(struct item_sink *sink, struct copy *copy, const struct 
         archive_entry_set_hardlink(entry, item->hard_link);
     else if (item->target)
         archive_entry_set_symlink(entry, item->target);
+    if (item->is_transient)
+        archive_entry_copy_fflags_text(entry, FLAG_TRANSIENT);
     set_xattrs(entry, item);
     set_holes(entry, item);
     int rc = is_error(archive_write_header(to->archive, entry)) ? write_failed(to) : 0;
@@ -344,7 +347,7 @@ static int parse_xattrs(struct source_archive *from, struct copy_item *item)
 static int parse_entry(struct source_archive *from, struct copy_item *item)
 {
     struct archive_entry *entry = from->entry;
-    const char *link = archive_entry_hardlink(entry);
+    const char *link = archive_entry_hardlink(entry), *flags = archive_entry_fflags_text(entry);
     *item = (struct copy_item){
         .path = normalize_path(from->name, archive_entry_pathname(entry)),
         .mode = archive_entry_mode(entry),
@@ -356,6 +359,7 @@ static int parse_entry(struct source_archive *from, struct copy_item *item)
         .mtime_ns = archive_entry_mtime(entry) * 1000000000 + archive_entry_mtime_nsec(entry),
         .target = archive_entry_symlink(entry),
         .hard_link = link ? normalize_path(from->link, link) : NULL,
+        .is_transient = flags && strcmp(flags, FLAG_TRANSIENT) == 0,
     };
     if (!item->path || (link && !item->hard_link))
         return read_failed(from, "a path exceeds the maximum key length");

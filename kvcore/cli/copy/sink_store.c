@@ -23,6 +23,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/id_paths.h"
+#include "kvcore/resp/keymap.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -250,6 +251,11 @@ static int put_attributes(struct sink_store *store, const struct copy_item *item
     }
     if (rc == 0)
         rc = put(store, item->path, &request, 0);
+    if (rc == 0 && item->is_transient) { /* an older node fails this with EPERM, and has no such directories */
+        struct kv_request set = {
+            .op = KV_OP_SETXATTR, .inode = cli_ref(key), .name = bytes_of(XATTR_TRANSIENT), .value = bytes_of("1")};
+        rc = put(store, item->path, &set, -EPERM);
+    }
     if (rc == 0 && item->expires_ns) {
         struct kv_request expire = {.op = KV_OP_EXPIRE, .inode = cli_ref(key), .ttl_ms = left_ms(item->expires_ns)};
         rc = put(store, item->path, &expire, 0);

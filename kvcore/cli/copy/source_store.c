@@ -13,6 +13,7 @@
 #include "kvcore/cli/common/listing.h"
 #include "kvcore/cli/copy/id_paths.h"
 #include "kvcore/cli/copy/self_copy.h"
+#include "kvcore/resp/keymap.h"
 
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -28,7 +29,7 @@ enum {
 struct dir_level {
     struct dir_level *parent;
     struct listing listing;
-    struct batch batch; /* for each entry: its value or symlink target, and its xattr names */
+    struct batch batch; /* for each entry: its value, symlink target or XATTR_TRANSIENT, and its xattr names */
     size_t count;       /* number of entries in the page */
     size_t index;       /* position in the page */
     bool in_dir_pass;   /* only the directories of the page are left */
@@ -99,7 +100,10 @@ static void prefetch_page(struct dir_level *level)
         struct kv_request names = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(attr->id)};
         if (S_ISLNK(attr->mode))
             value.op = KV_OP_READLINK;
-        if (S_ISLNK(attr->mode) || (S_ISREG(attr->mode) && attr->size && attr->size <= PAGE_VALUE_BYTES))
+        if (S_ISDIR(attr->mode))
+            value = (struct kv_request){.op = KV_OP_GETXATTR, .inode = value.inode, .name = bytes_of(XATTR_TRANSIENT)};
+        if (S_ISLNK(attr->mode) || S_ISDIR(attr->mode) ||
+            (S_ISREG(attr->mode) && attr->size && attr->size <= PAGE_VALUE_BYTES))
             batch_submit(&level->batch, i * SLOTS_PER_ENTRY + SLOT_VALUE, &value);
         batch_submit(&level->batch, i * SLOTS_PER_ENTRY + SLOT_NAMES, &names);
     }
@@ -405,6 +409,7 @@ static int store_open(struct item_source *source, struct copy *copy, struct copy
     int rc = find_xattrs(store);
     if (rc == 0 && S_ISREG(item->mode))
         rc = find_extents(store);
+    item->is_transient = S_ISDIR(item->mode) && store->value && store->value->error == 0;
     item->xattrs = store->xattrs;
     item->xattr_count = store->xattr_count;
     item->extents = store->extents;

@@ -11,7 +11,8 @@ enum { PASS_INTERVAL_MS = 500 };
 
 static bool is_permanent(struct exec *exec, const struct inode *dir)
 {
-    return !(dir_policy_flags(dir) & DIR_TRANSIENT) || dir_policy_has_setting(dir) || store_is_pinned(exec->store, dir);
+    return !(dir_policy_flags(dir) & DIR_TRANSIENT) || !inode_dir_dentry(dir) || dir_policy_has_setting(dir) ||
+           store_is_pinned(exec->store, dir);
 }
 
 static bool is_in_use(const struct store *store, const struct inode *dir)
@@ -53,7 +54,7 @@ static size_t visit(struct exec *exec, uint64_t id, bool is_marked, size_t max)
 {
     struct tree *tree = exec->tree;
     struct inode *dir = tree_find(tree, id);
-    if (is_permanent(exec, dir) || !inode_dir_dentry(dir))
+    if (is_permanent(exec, dir))
         radix_remove(&tree->empty_transient, &tree->mem, id);
     else if (!is_marked)
         (void)radix_set(&tree->empty_transient, &tree->mem, id, exec->store);

@@ -1,6 +1,7 @@
 /* Handlers of the operations on attributes and extended attributes. */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/xattr.h"
+#include "kvcore/resp/keymap.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/integer.h"
@@ -74,6 +75,8 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
         return reply_number(exec, inode->version);
     if (bytes_equal(name, bytes_of(XATTR_SLOT)))
         return reply_number(exec, tree_slot_of(exec->tree, inode));
+    if (bytes_equal(name, bytes_of(XATTR_TRANSIENT)))
+        return inode_is_dir(inode) && dir_policy_flags(inode) & DIR_TRANSIENT ? reply_number(exec, 1) : -ENODATA;
     int64_t expires_ns = bytes_equal(name, bytes_of(XATTR_TTL)) ? exec_expires_ns(exec, inode) : INT64_MAX;
     if (expires_ns == INT64_MAX)
         return -ENODATA;
@@ -86,9 +89,20 @@ static bool is_virtual(struct bytes name)
            !dir_policy_is_setting(name);
 }
 
-/* Sets the time to live from a decimal number of seconds. No other virtual xattr is writable. */
+static int set_transient(struct exec *exec, struct inode *inode, struct bytes value)
+{
+    if (!inode_is_dir(inode) || inode->id == ROOT_ID || !bytes_equal(value, bytes_of("1")))
+        return kv_reply_fail(exec->reply, -EINVAL,
+                             "setxattr: " XATTR_TRANSIENT " takes 1, on a directory below the root");
+    exec_add_dir_flags(exec, inode, DIR_IMPLICIT | DIR_TRANSIENT);
+    return dir_policy_flags(inode) & DIR_TRANSIENT ? 0 : -ENOMEM;
+}
+
+/* Only XATTR_TTL, which takes a decimal number of seconds, and XATTR_TRANSIENT are writable. */
 static int set_virtual(struct exec *exec, struct inode *inode, struct bytes name, struct bytes value)
 {
+    if (bytes_equal(name, bytes_of(XATTR_TRANSIENT)))
+        return set_transient(exec, inode, value);
     if (!bytes_equal(name, bytes_of(XATTR_TTL)))
         return kv_reply_fail(exec->reply, -EPERM, "setxattr: '%.*s' cannot be set", (int)name.len, name.data);
     int64_t seconds;

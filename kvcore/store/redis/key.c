@@ -1,5 +1,5 @@
-/* Redis allows the keys `a` and `a/b` together, and a file system does not. So if a key's path is a directory, its value
- * is the file "@value" in that directory. Creating `a/b` below the file `a` moves that file there, in the same record:
+/* Redis allows the keys `a` and `a/b` together, and a file system does not. So if a key's path is a directory, its
+ * value is the file "@value" in it. Creating `a/b` below the file `a` moves that file there, in the same record:
  *
  *   rename a -> @moving-N      mkdir a      rename @moving-N -> a/@value
  *

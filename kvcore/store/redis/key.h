@@ -16,10 +16,10 @@ struct redis_key {
     struct lookup_result lookup;
 };
 
-/* Looks up a key. If the path is a directory, the key is that directory's value file, "@value". A special file, or a file
- * in the way of the path, makes the key missing, and is no error. */
+/* Looks up a key. If the path is a directory, the key is that directory's value file, "@value". A special file, or a
+ * file in the way of the path, makes the key missing, and is no error. */
 int redis_key_find(struct redis_call *call, const struct kv_ref *path, struct redis_key *ret_key);
-/* Makes key->lookup describe the name that removing the existing key removes: its file's, or that of a final symlink. */
+/* Makes key->lookup describe the name that DEL removes: that of the key's file, or of a final symlink. */
 int redis_key_find_name(struct redis_call *call, struct redis_key *key);
 
 /* Fails the command if the missing key cannot be created, for example because a FIFO has its name. */

@@ -1,0 +1,175 @@
+#!/usr/bin/env bats
+# Redis keys as a tree: a key beside the keys below it, transient directories, and the commands on a whole database.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/redis
+
+start() {
+    start_server "$@"
+    use_redis_at "$T/s.sock"
+}
+
+# replies COMMAND...: sends the commands on one connection, and prints the replies on one line.
+replies() { printf '%s\n' "$@" | rcli | grep . | paste -sd' '; }
+
+# keys [ARGUMENT...] PATTERN and scan [ARGUMENT...] print sorted keys on one line.
+keys() { rcli "${@:1:$#-1}" keys "${*: -1}" | sort | paste -sd' '; }
+
+scan() { rcli "$@" --scan | sort | paste -sd' '; }
+
+# fill FORMAT COUNT [ARGUMENT...]: sets the keys that `seq -f` prints.
+fill() { seq -f "set $1 v" "$2" | rcli "${@:3}" --pipe >/dev/null; }
+
+# prints EXPECTED FUNCTION...: like `is`, which cannot run a shell function.
+prints() { diff <(echo "$1") <("${@:2}"); }
+
+is_gone() { ! kv stat "$1" >/dev/null 2>&1; }
+
+@test "a key and the keys below it exist together, and their directories go with them" {
+    start
+    prints 'OK OK OK 1 2 3' replies 'set a 1 ex 1000' 'set a/b/c 3' 'set a/b 2' 'get a' 'get a/b' 'get a/b/c'
+    [ "$(rcli ttl a)" -gt 0 ]
+    is 1 kv get a/@value
+    prints 'a a/b a/b/c' keys '*'
+    prints 'a a/b a/b/c' scan
+    prints 'a/b a/b/c' keys 'a/*'
+    prints 'OK 1 0 1 2' replies 'rename a/b/c a/b/c/d' 'copy a/b x/y' 'renamenx a x/y' 'move a 3' 'get x/y'
+    prints 'a/b a/b/c/d x/y' keys '*'
+    kv mkdir made
+    prints 'OK 4 OK 1' replies 'set made/d/k v' 'del a/b a/b/c/d x/y made/d/k' 'select 3' 'del a'
+    is '' kv ls made
+    is_gone a
+    is_gone x
+    is_gone @db3
+}
+
+@test "only a setting allows a flush of the root" {
+    start
+    fill 'k%g' 3 -n 2
+    kv set d/file v
+    rcli flushall | grep -q 'redis-allow-flush'
+    rcli flushdb | grep -q 'redis-allow-flush'
+    prints 'OK 3 OK 0 OK' replies 'select 2' dbsize flushdb dbsize 'set k v'
+    kv config set redis-allow-flush yes
+    prints '1 OK 0 OK 1 OK 0' replies dbsize flushdb dbsize 'select 2' dbsize flushall dbsize
+    is '' kv ls
+}
+
+@test "a file that moves to @value keeps its links, its open descriptors and its watchers" {
+    is_long
+    start
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    printf one >"$T/mnt/a"
+    ln "$T/mnt/a" "$T/mnt/link"
+    exec 7>>"$T/mnt/a"
+    /usr/bin/python3 - <<'END'
+import os, redis
+watcher, other = (redis.Redis(unix_socket_path=os.environ["REDIS_SOCKET"]) for _ in range(2))
+with watcher.pipeline() as pipe:
+    pipe.watch("a")
+    other.set("a/b", "2")
+    pipe.multi()
+    assert pipe.get("a").execute() == [b"one"]
+END
+    printf two >&7
+    exec 7>&-
+    is onetwo rcli get a
+    is onetwo cat "$T/mnt/a/@value"
+    is '@value b' echo "$(cd "$T/mnt/a" && echo *)"
+    prints 'a a/b link' scan
+    prints '3 OK 2' replies dbsize 'rename link a' dbsize
+    kv config set redis-allow-flush yes
+    is OK rcli flushall
+    [ ! -e "$T/mnt/a/b" ]
+    is '' ls "$T/mnt"
+}
+
+@test "a transient directory goes however it is emptied, unless it is in use" {
+    is_long
+    start
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    prints 'OK OK OK OK OK OK' replies 'set used/k v' 'set a/b/k v' 'set rm/k v' 'set mv/k v' 'set tree/d/k v' 'set old/k v px 1'
+    is '' getfattr -d -m - "$T/mnt/a"
+    exec 7<"$T/mnt/used"
+    is 1 rcli del used/k
+    kv del a/b/k
+    rm "$T/mnt/rm/k"
+    mv "$T/mnt/mv/k" "$T/mnt/k"
+    rm -r "$T/mnt/tree"
+    local dir
+    for dir in a rm mv old; do wait_until is_gone "$dir"; done
+    [ -d "$T/mnt/used" ]
+    exec 7<&-
+    wait_until test ! -e "$T/mnt/used"
+}
+
+@test "directories stay transient, and keys stay counted, after a restart and a dump" {
+    is_long
+    start --dir "$T/data"
+    prints 'OK OK' replies 'set snapshot/d/k v' 'set dump/d/k v'
+    kv snapshot
+    is OK rcli set log/d/k v
+    kv mkdir made
+    kill_server
+    start_server --dir "$T/data"
+    prints '3 2' replies dbsize 'del snapshot/d/k log/d/k'
+    is_gone snapshot
+    is_gone log
+    kv dump -q "$T/dump"
+    stop_server
+    start_server
+    kv load -q "$T/dump"
+    prints 'OK 2' replies 'set made/k v' 'del dump/d/k made/k'
+    is_gone dump
+    kv stat made
+}
+
+@test "large databases are listed, counted and flushed in pages" {
+    is_long
+    start --redis-allow-flush=yes
+    fill 'k%g' 30000
+    fill 'd/%g/k' 30000
+    fill 'other%g' 2000 -n 1
+    prints '60000 d/77/k' replies dbsize 'keys d/77/*'
+    { seq -f 'k%g' 30000 && seq -f 'd/%g/k' 30000; } | sort >"$T/expected"
+    rcli keys '*' | sort | cmp - "$T/expected"
+    grep -qxF "$(rcli randomkey)" "$T/expected"
+    is 2000 wc -w < <(scan -n 1)
+    [ "$(rcli scan 0 match nothing count 1000000 | head -1)" != 0 ]
+    [[ $(replies multi 'keys *' exec multi flushdb exec dbsize) == *'outside MULTI'*'outside MULTI 60000' ]]
+    /usr/bin/python3 - "$T/expected" <<'END'
+import os, redis, sys
+client = redis.Redis(unix_socket_path=os.environ["REDIS_SOCKET"], decode_responses=True)
+cursor, seen, number = None, [], 0
+while cursor != 0:
+    cursor, page = client.scan(cursor or 0, count=500)
+    assert cursor < 2**53
+    seen += page
+    client.mset({f"k{number + i}/below": "v" for i in range(1, 20)})
+    number += 20
+assert sorted(key for key in seen if not key.endswith("below")) == sorted(open(sys.argv[1]).read().split())
+listed, _, flushed, left = client.pipeline(transaction=False).keys("k7").delete("k7").flushdb().dbsize().execute()
+assert (listed, flushed, left) == (["k7"], True, 0)
+END
+    is 2000 rcli -n 1 dbsize
+}
+
+@test "a user sees, moves and flushes only what the permissions allow" {
+    is_long
+    echo secret >"$T/password"
+    echo word | kv passwd alice write=app/own read=app/shared write=app/shared/sub write=@db1 >"$T/users"
+    chmod 600 "$T/password" "$T/users"
+    start --password-file "$T/password" --users "$T/users" --redis-allow-flush=yes
+    prints 'OK OK' replies 'auth secret' 'mset app/own 1 app/shared 2 app/hidden 3 top 4'
+    fill 'hidden%g' 20 --pass secret --no-auth-warning # too many for SCAN to walk the tree instead
+    local alice=(--user alice --pass word --no-auth-warning)
+    prints 'OK OK 1 3' replies 'auth alice word' 'set app/own/k v' 'get app/own' dbsize
+    prints 'app/own app/own/k app/shared' keys "${alice[@]}" '*'
+    prints 'app/own app/own/k app/shared' scan "${alice[@]}"
+    local command
+    for command in 'set app/shared/sub v' flushdb flushall 'move app/own 2' 'copy app/own x db 2' 'rename app/own top'; do
+        [[ $(replies 'auth alice word' "$command") == 'OK NOPERM'* ]]
+    done
+    prints 'OK 1 OK OK 0' replies 'auth alice word' 'move app/own 1' 'select 1' flushdb dbsize
+}

@@ -1,0 +1,83 @@
+#!/usr/bin/env bats
+# The Redis keyspace across a failover, a slot migration and a spread directory.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/cluster
+load ../lib/redis
+
+setup() {
+    setup_nodes
+    export KV_STORE
+}
+
+teardown() { teardown_nodes; }
+
+# at NODE ARGUMENT...: runs redis-cli against the node.
+at() {
+    local address
+    address=$(address_of "$1")
+    redis-cli -h "${address%:*}" -p "${address##*:}" "${@:2}"
+}
+
+# prints EXPECTED FUNCTION...: like `is`, which cannot run a shell function.
+prints() { diff <(echo "$1") <("${@:2}"); }
+
+is_gone() { ! kv stat "$1" >/dev/null 2>&1; }
+
+@test "a SCAN continues on the new primary, which also removes transient directories" {
+    is_long
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    use_redis_at "$(address_of a)"
+    seq -f 'set k%g v' 200 | rcli --pipe >/dev/null
+    is OK rcli mset k1/below v d/e/k v
+    rcli scan 0 count 100 match 'k*' >"$T/page"
+    on a failover
+    wait_until is_primary b
+    local cursor
+    tail -n +2 "$T/page" >"$T/seen"
+    while cursor=$(head -1 "$T/page") && [ "$cursor" != 0 ]; do
+        at b scan "$cursor" count 100 match 'k*' >"$T/page"
+        tail -n +2 "$T/page" >>"$T/seen"
+    done
+    diff <(grep . "$T/seen" | sort) <({ seq -f 'k%g' 200 && echo k1/below; } | sort)
+    prints 202 at b dbsize
+    prints 1 at b del d/e/k
+    KV_STORE=kv://$(address_of b) wait_until is_gone d
+}
+
+# has_only_own_keys COUNT: each key is on exactly one shard, by KEYS, SCAN and DBSIZE.
+has_only_own_keys() {
+    is "$1" wc -l < <({ at n1a keys '*' && at n2a keys '*'; } | grep .)
+    is "$1" wc -l < <({ at n1a --scan && at n2a --scan; } | grep .)
+    is "$1" echo $(($(at n1a dbsize) + $(at n2a dbsize)))
+}
+
+@test "the key of a spread directory stays reachable, and each shard lists and flushes its own keys" {
+    is_long
+    CLUSTER_OPTIONS=--empty start_cluster 2 0 --redis-allow-flush=yes
+    use_redis_at "$(address_of n1a)"
+    { echo 'set d value' && seq -f 'set d/k%g v' 100 && echo 'set moved/e/k v'; } | rcli --pipe >/dev/null
+    move_key moved 2
+    kv cluster spread -q d
+    has_only_own_keys 102
+    local shard
+    for shard in 1 2; do
+        move_key d/@value "$shard"
+        move_key d $((3 - shard))
+        prints value at "n${shard}a" get d
+        at "n$((3 - shard))a" get d | grep -qF "$(address_of "n${shard}a")" # a redirect
+    done
+    has_only_own_keys 102
+    prints 1 at n2a del moved/e/k
+    wait_until is_gone moved
+    prints OK at n1a flushall
+    prints 0 at n1a dbsize
+    prints value at n2a get d
+    prints OK at n2a flushall
+    is '' kv ls d
+    wait_until cluster_check_passes
+}
