@@ -162,7 +162,7 @@ static void print_cpu(const struct admin_call *call, struct buf *text)
                     (long)usage.ru_utime.tv_usec);
 }
 
-/* Requests are counted by native operation, so all Redis commands appear as resp and resp_read. */
+/* A Redis command is counted as the equivalent native operation, or else as resp or resp_read. */
 static void print_operations(const struct admin_call *call, struct buf *text)
 {
     for (enum kv_op op = 0; op < KV_OP_COUNT; op++) {
