@@ -1,12 +1,10 @@
 #include "kvcore/tree/file_counts.h"
 
-#include <stdio.h>
+#include "kvcore/resp/keymap.h"
 
 static const struct inode *find_database(const struct tree *tree, unsigned database)
 {
-    char name[16];
-    snprintf(name, sizeof name, "@db%u", database);
-    return tree_lookup(tree->root, bytes_of(name));
+    return tree_lookup(tree->root, resp_db_name(database));
 }
 
 struct file_counts file_counts_of_database(const struct tree *tree, unsigned database)

@@ -45,6 +45,7 @@ is_gone() { ! kv stat "$1" >/dev/null 2>&1; }
 }
 
 @test "only a setting allows a flush of the root" {
+    is_long
     start
     fill 'k%g' 3 -n 2
     kv set d/file v
@@ -172,4 +173,38 @@ END
         [[ $(replies 'auth alice word' "$command") == 'OK NOPERM'* ]]
     done
     prints 'OK 1 OK OK 0' replies 'auth alice word' 'move app/own 1' 'select 1' flushdb dbsize
+}
+
+@test "eviction leaves no transient directories, and a full store can be flushed" {
+    is_long
+    start --maxmemory 4mb --maxmemory-policy allkeys-lru
+    fill 'page/%g/body' 15000 -n 1
+    [ "$(rcli -n 1 dbsize)" -lt 15000 ]
+    has_no_empty_page() { [ "$(kv ls @db1/page | wc -l)" = "$(rcli -n 1 dbsize)" ]; }
+    wait_until has_no_empty_page
+    kv config set maxmemory-policy noeviction
+    fill 'more/%g/body' 2000 -n 1 2>/dev/null || true
+    [[ $(rcli -n 1 set x/y/z "$(printf '%9000s' v)") == OOM* ]]
+    prints 'OK OK 0' replies 'select 1' flushdb dbsize
+    accepts_writes() { [ "$(rcli -n 1 set x/y/z v)" = OK ]; }
+    wait_until accepts_writes
+}
+
+@test "an embedded mount sees moves to @value, removed directories and flushes" {
+    is_long
+    mount_kvfs "$T/data" "$T/mnt" -o redis-allow-flush=yes
+    export KV_STORE=$T/data
+    use_redis_at "$(find "$T/data" -type s)"
+    echo one >"$T/mnt/a"
+    prints 'OK OK OK' replies 'set a/b v' 'set used/k v' 'set gone/k v'
+    is one cat "$T/mnt/a/@value"
+    exec 7<"$T/mnt/used"
+    is 2 rcli del used/k gone/k
+    wait_until test ! -e "$T/mnt/gone"
+    [ -d "$T/mnt/used" ]
+    exec 7<"$T/mnt/a/b"
+    is OK rcli flushall
+    [ ! -e "$T/mnt/a/b" ]
+    is v cat <&7
+    exec 7<&-
 }

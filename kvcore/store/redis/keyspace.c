@@ -23,14 +23,14 @@
 #include <stdlib.h>
 
 enum {
-    /* A unit of work is about one name, and takes 0.1 to 0.3 microseconds. */
-    PAGE_WORK = 4096,
+    /* A unit of work is about one name, which takes up to a microsecond in a large store. */
+    PAGE_WORK = 2048,
     UNPAGED_WORK = 65536, /* for all commands of one request */
     REMOVAL_WORK = 4,
     SLOTS_PER_WORK = 16,
     KEY_BYTES_PER_WORK = 16,
     SCAN_COUNT_DEFAULT = 10,
-    SCAN_WORK_MAX = 4 * PAGE_WORK,
+    SCAN_WORK_MAX = 2 * PAGE_WORK,
     SCAN_AT_ONCE_MAX = 1024, /* a directory with up to this many keys is returned by the first call */
 };
 
@@ -242,7 +242,7 @@ static bool scan_at_once(struct redis_call *call, struct listing *listing, size_
     if (tree_walk(call->exec->tree, listing->top, false, call->exec->expiry_now_ns, &top) == 0 && top.inode &&
         (listing->top.len ? file_counts_of(top.inode) : file_counts_of_database(call->exec->tree, 0)).files > max)
         return false;
-    if (run_walk(call, &listing->walk, listing->top, (struct bytes){0}, PAGE_WORK) == 1)
+    if (run_walk(call, &listing->walk, listing->top, (struct bytes){0}, SCAN_WORK_MAX) == 1)
         return true;
     clear_listing(listing);
     return false;
