@@ -44,7 +44,7 @@ static const uint8_t counted_as[RESP_CMD_COUNT] = {
     [RESP_CMD_PTTL] = KV_OP_TTL,          [RESP_CMD_RENAME] = KV_OP_RENAME,     [RESP_CMD_RENAMENX] = KV_OP_RENAME,
 };
 
-/* Moves the request's count to the command's operation. Does nothing when the handler runs again. */
+/* Moves the request's count to the command's operation. May be repeated when the request runs again. */
 static void label_request(struct exec *exec, const struct resp_spec *spec)
 {
     struct store *store = exec->store;

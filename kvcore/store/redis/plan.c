@@ -48,9 +48,11 @@ static int add_key(struct redis_plan *plan, size_t index, const struct redis_key
     case RESP_CMD_SET:
     case RESP_CMD_SETNX:
     case RESP_CMD_GETSET:
+        plan->bytes += plan->call->argc > 4 ? redis_value_expiry_cost(key) : 0;
         return redis_plan_set(plan, key, argv[2].len);
     case RESP_CMD_SETEX:
     case RESP_CMD_PSETEX:
+        plan->bytes += redis_value_expiry_cost(key);
         return redis_plan_set(plan, key, argv[3].len);
     case RESP_CMD_MSET:
     case RESP_CMD_MSETNX:
@@ -70,7 +72,8 @@ static int add_key(struct redis_plan *plan, size_t index, const struct redis_key
             return 0;
         }
         plan->copied_bytes += plan->longest_bytes;
-        return redis_plan_set(plan, key, plan->longest_bytes);
+        plan->bytes += inode_cost(S_IFREG, NAME_BYTES_MAX, plan->longest_bytes, true); /* maybe in another database */
+        return redis_plan_set(plan, key, 0);
     default: /* INCR and its variants */
         return redis_plan_set(plan, key, INTEGER_BYTES);
     }

@@ -32,11 +32,17 @@ static int undo_create(struct redis_call *call, struct redis_key *key, int error
     return error;
 }
 
+uint64_t redis_value_expiry_cost(const struct redis_key *key)
+{
+    if (key->inode && key->inode->flags & INODE_EXPIRES)
+        return 0;
+    return inode_cost(S_IFREG, 0, 0, true) - inode_cost(S_IFREG, 0, 0, false);
+}
+
 /* A key must not stay without its time to live: if it is a lock, nothing would release it. */
 static int create_expiring(struct redis_call *call, struct redis_key *key, struct bytes value, int64_t expires_ns)
 {
-    uint64_t expiry_bytes = inode_cost(S_IFREG, 0, 0, true) - inode_cost(S_IFREG, 0, 0, false);
-    int rc = admit_create(call, key, redis_key_create_cost(call, key, value.len) + expiry_bytes);
+    int rc = admit_create(call, key, redis_key_create_cost(call, key, value.len) + redis_value_expiry_cost(key));
     if (rc == 0)
         rc = redis_key_create(call, key, value);
     if (rc < 0)
@@ -51,7 +57,7 @@ int redis_value_set(struct redis_call *call, struct redis_key *key, struct bytes
     bool expires = expires_ns != REDIS_NO_EXPIRY && expires_ns != REDIS_KEEP_EXPIRY;
     if (expires && expires_ns <= exec->expiry_now_ns)
         return key->inode ? redis_key_remove(call, key) : 0;
-    if (value.len > INLINE_BYTES_MAX) /* only an argument is this long, or a number, which the log copies anyway */
+    if (value.len > REDIS_FLOAT_BYTES_MAX) /* it is an argument, which stays valid, so the log need not copy it */
         exec->store->request_value = value;
     if (!key->inode)
         return expires ? create_expiring(call, key, value, expires_ns) : redis_key_create(call, key, value);

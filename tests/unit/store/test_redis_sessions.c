@@ -83,6 +83,12 @@ static void a_missing_key_that_came_and_went_aborts(void **state)
     EXPECT("EXEC;SET d/k v;DEL d/k", "*2 +OK :1");
     EXPECT("EXEC d/k", "*-1");
 
+    watch("WATCH d"); /* a directory, whose value would be d/@value */
+    EXPECT("SET d/k3 v", "+OK");
+    EXPECT("EXEC d", "*0");
+    EXPECT("EXEC;SET d v;DEL d", "*2 +OK :1");
+    EXPECT("EXEC d", "*-1");
+
     watch("WATCH e/k");
     DO(RENAME, "d/sub", .target = key_ref("e"));
     DO(RENAME, "e", .target = key_ref("f"));
