@@ -11,8 +11,8 @@
  * report that to a thin client. The proxy therefore closes a downstream that has requested a lock or holds an unlinked
  * inode, just as a direct connection to the node would have closed.
  *
- * Redis clients: kvcore/redis turns their commands into requests, and puts the replies in order. A request that must not
- * overtake earlier ones (redis_order.h) is deferred in the same way.
+ * Redis clients: kvcore/redis turns their commands into requests, and puts the replies in order. A request that must
+ * not overtake earlier ones (redis_order.h) is deferred in the same way.
  *
  * Back-pressure: the proxy stops reading from a downstream while its requests in flight fill PROXY_WINDOW_BYTES. Each
  * request counts with its own size plus that of the largest recent reply, so a client that fetches large values without

@@ -1,0 +1,154 @@
+#!/usr/bin/env bats
+# Redis clients behind kvproxy. Most checks are in proxy_checks.py.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/proxy
+load ../lib/cluster
+load ../lib/redis
+
+setup() { setup_nodes; }
+
+teardown() {
+    stop_real_redis
+    teardown_nodes || return
+    ! grep 'work left over' "$T"/*.log
+}
+
+# check NAME [ARGUMENT...]: runs the check against the proxy p.
+check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/proxy_checks.py" "$(address_of p)" "$@"; }
+
+start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
+
+@test "a proxy splits and merges commands for a ring of independent nodes" {
+    start_node a && start_node b
+    start_redis_proxy "$(hash_of a b)"
+    # shellcheck disable=SC2046
+    is OK rcli mset $(printf 'k%d %d ' {1..40}{,})
+    [ -n "$(on a ls)" ]
+    [ -n "$(on b ls)" ]
+    is "$(seq 40)" rcli mget k{1..40}
+    is 40 rcli dbsize
+    [ "$(rcli --scan | sort -V)" = "$(printf 'k%d\n' {1..40})" ]
+    rcli info keyspace | grep -q '^db0:keys=40,'
+    rcli rename "$(on a ls | head -1)" "$(on b ls | head -1)" | grep -q '^CROSSSLOT .*give them one {tag}'
+    is 40 rcli del k{0..40}
+}
+
+@test "a Redis client authenticates at the proxy over TLS, and the node checks its permissions" {
+    is_long
+    cd "$T"
+    openssl req -x509 -newkey ec -pkeyopt group:P-256 -noenc -keyout tls.key -out tls.pem -subj /CN=node \
+        -addext subjectAltName=IP:127.0.0.1 2>/dev/null
+    echo secret >password
+    echo apple | kv passwd alice write=a >users
+    local both=(--password-file password --users-file users --tls-cert-file tls.pem --tls-key-file tls.key
+        --tls-ca-cert-file tls.pem)
+    local tls=(--tls --cacert tls.pem --cert tls.pem --key tls.key)
+    start_node a "${both[@]}"
+    start_redis_proxy "${both[@]}" "kvs://$(address_of a)"
+    printf '%s\n' 'set a/x 1' 'auth wrong' 'auth alice apple' 'set a/x 2' 'set b 3' 'auth secret' 'set b 4' reset 'get b' |
+        rcli "${tls[@]}" | awk 'NF { print $1 }' | paste -sd' ' >replies
+    file_is replies 'NOAUTH WRONGPASS OK OK NOPERM OK OK RESET NOAUTH'
+}
+
+@test "a cluster behind a proxy replies like one Redis, also in a spread directory" {
+    is_long
+    start_real_redis
+    start_cluster 3 0 --redis-allow-flush yes
+    kv mkdir spread
+    kv cluster spread --quiet spread
+    start_redis_proxy --split-transactions "$KV_STORE"
+    check like_redis "$REAL_REDIS" 20
+    on p config set split-pipelines yes
+    rcli flushall && redis-cli -s "$REAL_REDIS" flushall
+    check like_redis "$REAL_REDIS" 20
+    rcli flushall
+    is 0 rcli dbsize
+}
+
+@test "across shards, RENAME checks permissions and leaves no directory, and a symlink is a clear error" {
+    is_long
+    echo secret >"$T/password"
+    echo apple | kv passwd alice write=k* >"$T/users"
+    export KV_PASSWORD=secret
+    local logins=(--password-file "$T/password" --users-file "$T/users") one two forbidden
+    start_cluster 2 0 "${logins[@]}"
+    start_redis_proxy "${logins[@]}" "$KV_STORE"
+    one=$(key_of 1) two=$(key_of 2) forbidden=$(key_of 2 other)
+    export REDISCLI_AUTH=apple
+    is OK rcli --user alice set "$one/a/b" 5
+    rcli --user alice rename "$one/a/b" "$forbidden/c" | grep -q ^NOPERM
+    rcli --user alice rename "$one/a/b" "$forbidden" | grep -q ^NOPERM
+    is OK rcli --user alice rename "$one/a/b" "$two/c/d"
+    wait_until is "$two" kv ls
+    is d kv ls "$two/c"
+    kv ln -s "$two/c/d" "$one"
+    rcli --user alice incr "$one" | grep -q '^ERR a symlink in the path leads to another shard'
+}
+
+@test "transactions and pipelines span shards only if the settings allow it" {
+    is_long
+    start_cluster 3
+    start_redis_proxy "$KV_STORE"
+    local one two
+    one=$(key_of 1) two=$(key_of 2)
+    check transactions "$one" "$(key_of 1 other)" "$two"
+    check cluster_client
+    check order "$one" "$two" "${NODE_PID[n1a]}" no
+    on p config set split-pipelines yes
+    check order "$one" "$two" "${NODE_PID[n1a]}" yes
+}
+
+@test "migrations and a failover behind the proxy cause no error, and no key is lost or counted twice" {
+    is_long
+    start_cluster 3 1
+    start_redis_proxy --split-pipelines "$KV_STORE"
+    check load 'kv cluster move --quiet --to 2 0-4000' 'kv cluster move --quiet --to 1 8000-14000' \
+        "kv -s kv://$(address_of n3a) failover" "kill -KILL ${NODE_PID[n2a]}"
+    kill_node n2a
+}
+
+@test "a failover of a single shard is a pause" {
+    is_long
+    start_node a && start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    start_redis_proxy "kv://$(address_of a),$(address_of b)"
+    check load "kv -s kv://$(address_of a) failover"
+}
+
+@test "a client that reads no replies takes a bounded amount of the proxy's memory" {
+    is_long
+    start_node a
+    start_redis_proxy "kv://$(address_of a)"
+    check slow_reader "${NODE_PID[p]}"
+}
+
+@test "a node of the last release behind the proxy yields a clear error, and its proxy serves a current node" {
+    is_long
+    local old status=0
+    old=$("$KV_TOP/tests/released/programs" 8e19f6d 3>&-) || status=$?
+    [ $status -ne 77 ] || skip "$old"
+    KV_BIN=$old start_node a
+    start_redis_proxy "kv://$(address_of a)"
+    rcli set k 1 | grep -q '^ERR .*too old to execute Redis commands; upgrade kvcored'
+    rcli get k | grep -q '^ERR .*too old'
+    on p set k 1
+    start_node b
+    KV_BIN=$old start_proxy q "kv://$(address_of b)"
+    on q set k 2
+    is 2 on q get k
+}
+
+@test "with --eject, commands for all keys omit a node that is down" {
+    is_long
+    start_node a && start_node b
+    start_redis_proxy --eject "$(hash_of a b)"
+    # shellcheck disable=SC2046
+    is OK rcli mset $(printf 'k%d %d ' {1..40}{,})
+    kill_node a
+    wait_until info_field_is p proxy ejected 1
+    is "$(on b ls | wc -l)" rcli dbsize
+    [ "$(rcli --scan | sort)" = "$(on b ls | sort)" ]
+}
