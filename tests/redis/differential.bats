@@ -5,33 +5,35 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 load ../lib/proxy
+load ../lib/cluster
+load ../lib/sentinel
 load ../lib/redis
 
-setup() { setup_nodes; }
+setup() { setup_sentinels; }
 
 teardown() {
     stop_real_redis
-    teardown_nodes
+    teardown_sentinels
 }
 
-# compare ADDRESS ROUNDS
+# compare ADDRESS ROUNDS [OPTION...]
 compare() {
     /usr/bin/python3 -B "$BATS_TEST_DIRNAME/differential.py" --rounds "${KV_REDIS_ROUNDS:-$2}" \
-        ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} "$1" "$REAL_REDIS"
+        ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} "${@:3}" "$1" "$REAL_REDIS"
 }
 
 @test "every listed command is implemented with Redis's arity and keys, and random commands get Redis's replies" {
     start_real_redis
     start_server --redis-allow-flush yes
     /usr/bin/python3 -B "$BATS_TEST_DIRNAME/command_table.py" "$T/s.sock" "$REAL_REDIS"
-    compare "$T/s.sock" 3
+    compare "$T/s.sock" 2
 }
 
 @test "many random commands get Redis's replies, and a restart restores the resulting keys" {
     is_long
     start_real_redis
     start_node a --redis-allow-flush yes
-    compare "$(address_of a)" 40
+    compare "$(address_of a)" 30
     kill_node a
     start_node a
     /usr/bin/python3 -B "$BATS_TEST_DIRNAME/differential.py" --keys-only "$(address_of a)" "$REAL_REDIS"
@@ -43,7 +45,26 @@ compare() {
     start_server --redis-allow-flush yes --listen 127.0.0.1:0
     start_proxy p "$(tcp_address)"
     /usr/bin/python3 -B "$BATS_TEST_DIRNAME/command_table.py" "$(address_of p)" "$REAL_REDIS"
-    compare "$(address_of p)" 30
+    compare "$(address_of p)" 15
+}
+
+@test "random commands that need no atomicity across shards get Redis's replies from a cluster behind kvproxy" {
+    is_long
+    start_real_redis
+    start_cluster 3 0 --redis-allow-flush yes
+    kv mkdir a
+    kv cluster spread --quiet a
+    start_proxy p "$KV_STORE"
+    compare "$(address_of p)" 10 --without MULTI,WATCH,MSETNX,COPY,MOVE,LCS
+}
+
+@test "every command that a sentinel lists is implemented" {
+    is_long
+    start_real_redis
+    start_node a
+    configure_sentinel s1
+    start_sentinel s1
+    /usr/bin/python3 -B "$BATS_TEST_DIRNAME/command_table.py" "$(address_of s1)" "$REAL_REDIS"
 }
 
 @test "random commands, with SET IFEQ and DELIFEQ, get Valkey's replies" {

@@ -218,6 +218,7 @@ def main():
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the first round")
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--failures", type=int, default=1, help="stop after this many failed rounds")
+    parser.add_argument("--without", default="", metavar="COMMAND,...", help="commands to leave out")
     parser.add_argument("--keys-only", action="store_true", help="only compare the keys that the servers have now")
     parser.add_argument("addresses", nargs=2, metavar="ADDRESS")
     args = parser.parse_args()
@@ -227,7 +228,7 @@ def main():
     is_valkey = b"valkey_version" in Connection(args.addresses[1]).call(b"INFO", b"server").raw
     total = failures = 0
     for seed in range(args.seed, args.seed + args.rounds):
-        generator = Generator(seed, is_valkey)
+        generator = Generator(seed, is_valkey, args.without.split(","))
         steps, patterns = generator.steps(), [generator.pattern() for _ in range(2)]
         total += sum(len(commands) for _, _, commands in steps)
         if difference := run_round(args.addresses, steps, patterns):

@@ -82,7 +82,7 @@ TEMPLATES = [
     (0.5, "PING value"),
     (0.5, "ECHO value"),
     (0.2, "TIME"),
-    (0.3, "CLIENT SETNAME value"),
+    (0.3, "CLIENT SETNAME client_name"),
     (0.3, "CLIENT GETNAME"),
     (0.3, "COMMAND GETKEYS MSET pairs"),
     (0.3, "NOSUCHCOMMAND key value"),
@@ -97,9 +97,10 @@ def has_past_time(command):
 
 
 class Generator:
-    def __init__(self, seed, is_valkey):
+    def __init__(self, seed, is_valkey, omitted):
         self.random = random.Random(seed)
-        self.weights, self.templates = zip(*TEMPLATES + VALKEY_TEMPLATES * is_valkey)
+        templates = TEMPLATES + VALKEY_TEMPLATES * is_valkey
+        self.weights, self.templates = zip(*(entry for entry in templates if entry[1].split()[0] not in omitted))
         self.ttl_hours = self.random.sample(range(100, 100_000), 5000)
         self.is_valkey = is_valkey
         self.error_rate = 0 if is_valkey else self.random.choice([0, 0.02, 0.15])
@@ -148,6 +149,8 @@ class Generator:
         position = self.random.randint(1, len(command))
         other = self.random.choice([self.random.choice(KEYWORDS), self.integer(), self.key()])
         command[position : position + self.random.randint(0, 2)] = [other] * self.random.randint(0, 1)
+        if command[0].upper() == b"SCAN":  # Redis ignores the rest of a cursor after a NUL
+            command[:] = [argument.replace(b"\0", b"x") for argument in command]
 
     def make_deterministic(self, command):
         """Replaces each valid relative expiry with a distant one, also where `damage` has put a number."""
@@ -195,6 +198,9 @@ class Generator:
 
     def value(self):
         return self.random.choice(self.value_pool)
+
+    def client_name(self):
+        return self.random.choice([b"", b"app", b"a:1", b"a b", b"a\n", b"\xff"])
 
     def number(self, choices):
         return self.random.choice(NOT_INTEGERS) if self.chance(0.05) else b"%d" % self.random.choice(choices)
