@@ -3,6 +3,7 @@
  */
 #include "kvcore/base/container_of.h"
 #include "kvcore/redis/admin_internal.h"
+#include "kvcore/redis/redis_internal.h"
 #include "kvcore/resp/command.h"
 #include "kvcore/rpc/fields.h"
 
@@ -29,6 +30,8 @@ struct session_scan {
     uint64_t last_id;   /* of the last page */
     struct buf found;   /* the lines of LIST, or the ids of the sessions that are still to be killed */
     int64_t killed;
+    uint64_t own_id; /* the session of this connection; 0 on a proxy, where it has none */
+    bool kills_self; /* done last, and without `kill`, which would discard the reply */
 };
 
 void redis_add_client_fields(const struct redis_conn *redis, struct kv_fields *fields)
@@ -120,9 +123,14 @@ static int add_page(struct session_scan *scan, const struct kv_reply *page)
     int rc = 0;
     for (size_t at = 0; rc == 0 && admin_next_row(page, &at, &row); count++) {
         scan->last_id = kv_reply_number(&row, "session");
-        if (matches(&scan->filter, &row))
-            rc = scan->kills ? buf_append(&scan->found, &scan->last_id, sizeof scan->last_id)
-                             : print_line(&scan->found, &row);
+        if (!matches(&scan->filter, &row))
+            continue;
+        if (!scan->kills)
+            rc = print_line(&scan->found, &row);
+        else if (scan->last_id == scan->own_id)
+            scan->kills_self = true;
+        else
+            rc = buf_append(&scan->found, &scan->last_id, sizeof scan->last_id);
     }
     scan->is_listed = count < PAGE_ROWS;
     return rc;
@@ -162,7 +170,10 @@ static int step_scan(struct redis_task *task, struct redis_conn *redis, const st
         memcpy(&ret_request->ticket, scan->found.data + scan->found.len, sizeof ret_request->ticket);
         return 1;
     }
+    scan->killed += scan->kills_self;
     write_result(scan, &writer);
+    if (scan->kills_self)
+        redis_finish(redis, 0);
     return writer.failed ? -ENOMEM : 0;
 }
 
@@ -266,6 +277,8 @@ static void start_scan(const struct admin_call *call)
                                   .filter = filter,
                                   .kills = kills,
                                   .is_short_form = call->count == 3};
+    if (call->redis->host->kind == REDIS_HOST_NODE)
+        scan->own_id = call->redis->host->client_id(call->redis);
     redis_conn_start_task(call->redis, &scan->task);
 }
 

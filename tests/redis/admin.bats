@@ -94,7 +94,25 @@ try:
 finally:
     watcher.kill()
     watcher.wait()
+assert admin.client_kill_filter(_id=admin.client_id(), skipme=False) == 1
+assert admin.connection._sock.recv(1) == b""
 EOF
+}
+
+only_kv_is_connected() { [ "$(kv --json clients | jq length)" = 1 ]; }
+
+@test "a client that disconnects during these commands leaves no session" {
+    is_long
+    start_redis_node
+    python_redis <<'EOF'
+import random, socket
+commands = [b"info", b"client list", b"config get *", b"role", b"client kill skipme no", b"slowlog get -1", b"hello 3",
+            b"multi\r\ninfo\r\nset a 1\r\nclient list\r\nexec", b"multi\r\nclient kill skipme no\r\nrole\r\nexec"]
+for seed in range(200):
+    with socket.create_connection((os.environ["REDIS_HOST"], int(os.environ["REDIS_PORT"]))) as connection:
+        connection.sendall(b"\r\n".join(random.Random(seed).choices(commands, k=8)) + b"\r\n")
+EOF
+    wait_until only_kv_is_connected
 }
 
 @test "bad arguments get the errors that Redis gives" {
@@ -149,7 +167,14 @@ EOF
     done
     exits 0 db0:keys=1 rcli --user eye info
     exits 0 'user=eye$' rcli --user eye client list
-    exits 0 '^NOPERM' rcli --user eye client kill user eye skipme no
+    python_redis <<'EOF'
+other = connect(password="secret", single_connection_client=True)
+try:
+    connect(username="eye", password="secret").client_kill_filter(_id=other.client_id())
+    sys.exit("monitor must not allow CLIENT KILL")
+except redis.exceptions.NoPermissionError:
+    pass
+EOF
 }
 
 @test "ROLE, WAIT and INFO describe a primary and its replica" {

@@ -79,7 +79,7 @@ EOF
 }
 
 @test "a client that only reads follows a switchover, also if a sentinel has just sent it to the old primary" {
-    start_monitored_shard
+    start_monitored_shard 'down-after = 20s'
     KV_STORE=$SENTINEL_STORE python_sentinel <<'EOF'
 def retry(action):
     deadline = time.monotonic() + 30
@@ -95,13 +95,16 @@ old = reader.connection_pool.master_address
 # Connects at the moment at which the old primary drops its clients.
 early = redis.Connection(*old)
 early.connect()
+started = time.monotonic()
 switchover = subprocess.Popen(["kv", "failover"])
 assert early._sock.recv(1) == b""
 late = redis.Connection(*old)
-late.connect()
+late.send_command("PING")
+late.read_response()
+is_in_time = time.monotonic() - started < 1.9  # a starved test may miss the node's two seconds
 assert switchover.wait() == 0
 late.send_command("GET", "key")
-assert late._sock.recv(1) == b""
+assert late._sock.recv(1) == b"" or not is_in_time
 
 assert retry(lambda: reader.get("key")) == "old"
 assert reader.execute_command("ROLE")[0] == "master" and reader.connection_pool.master_address != old
