@@ -214,6 +214,17 @@
 #define CLIENT_DEAD_PEER_MS        10000  /* a peer whose host acknowledges nothing for this long is dead */
 #define CONN_KEEPALIVE_MS          120000 /* a server's equivalent for an idle client that holds no lock */
 
+/* The client for an existing Redis (kvcore/redis_client) */
+#define REDIS_ARGUMENT_BYTES_MAX (512u << 20) /* the default of the server's proto-max-bulk-len */
+#define REDIS_REPLY_BYTES_MAX    (1u << 30)   /* all replies to one request */
+#define REDIS_REQUEST_BYTES_MAX  (768u << 20) /* one encoded request */
+#define REDIS_HELD_BYTES_MAX     (2ull << 30) /* encoded requests retained by one client */
+#define REDIS_COMMANDS_MAX       16           /* in one request */
+#define REDIS_NODES_MAX          4096         /* primaries and replicas of a cluster */
+#define REDIS_CONNECT_MS         5000         /* one connection attempt: resolve, connect, handshake */
+#define REDIS_POLL_MS            1000         /* how often the primaries are checked */
+#define REDIS_RESENDS_MAX        5            /* broken connections after which a request is taken to be their cause */
+
 /* The status that `kv top` and the status page show (kvcore/status) */
 #define STATUS_TARGETS_MAX 1024  /* daemons that are polled */
 #define STATUS_CLIENTS_MAX 2000  /* clients that are read from each node */
