@@ -50,6 +50,15 @@ bool open_inodes_has(const struct store *store, uint64_t id)
     return inode && inode_is_dir(inode);
 }
 
+bool open_inodes_are_newer(const struct store *store, int64_t since_ms)
+{
+    const struct open_report *report;
+    LIST_FOREACH(report, &store->open_inodes.reports, list)
+        if (report->received_ms <= since_ms)
+            return false;
+    return true;
+}
+
 static void set_awaited(struct open_inodes *open, struct open_report *report, bool awaited)
 {
     open->awaited = open->awaited - report->awaited + awaited;
@@ -145,6 +154,7 @@ int exec_INUSE(struct exec *exec)
     if (!report->received)
         LIST_INSERT_HEAD(&open->reports, report, list);
     report->received = true;
+    report->received_ms = clock_mono_ms(store->options.clock);
     set_awaited(open, report, false);
     clear_ids(open, report);
     for (size_t i = 0; i < request->inode_count && open->total < OPEN_INODES_TOTAL_MAX; i++) {

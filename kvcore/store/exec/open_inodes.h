@@ -46,6 +46,9 @@ void open_inodes_refresh(struct store *store);
  * for writing. Cheap enough to call for each eviction candidate. */
 bool open_inodes_has(const struct store *store, uint64_t id);
 
+/* Returns whether every mount that sends reports has sent one after this time. */
+bool open_inodes_are_newer(const struct store *store, int64_t since_ms);
+
 /* Records that a report is awaited from a session that had leases before a restart or failover. */
 void open_inodes_await(struct store *store, struct session *session);
 

@@ -134,7 +134,7 @@ struct store_reaper {
     unsigned orphan_slot;  /* with orphan_sequence: where store_release_orphans continues */
     uint64_t orphan_sequence;
     uint64_t next_transient;   /* the id at which transient_dirs_sweep continues */
-    int64_t transient_pass_ms; /* the earliest start of its next pass */
+    int64_t transient_pass_ms; /* when its last pass ended */
 };
 
 /* The locks that sessions have lost (fencing.h). */

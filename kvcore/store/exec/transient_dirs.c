@@ -1,13 +1,16 @@
-/* The sweep makes passes over tree->empty_transient. The first pass that finds a directory marks its entry and queries
- * the mounts, and the next pass removes the directory. A directory that gets an entry leaves the index, and so loses
- * the mark.
+/* The sweep makes passes over tree->empty_transient. The first pass that finds a directory marks its entry, and the next
+ * pass removes the directory. Between two passes every mount reports its open directories. A directory that gets an
+ * entry leaves the index, and so loses the mark.
  */
 #include "kvcore/store/exec/transient_dirs.h"
 
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
 
-enum { PASS_INTERVAL_MS = 500 };
+enum {
+    PASS_INTERVAL_MS = 500,
+    REPORT_TIMEOUT_MS = 10000, /* after this, the previous report of an unresponsive mount applies */
+};
 
 static bool is_permanent(struct exec *exec, const struct inode *dir)
 {
@@ -63,12 +66,21 @@ static size_t visit(struct exec *exec, uint64_t id, bool is_marked, size_t max)
     return 0;
 }
 
+/* Returns whether a pass may start or continue. Queries the mounts while it is waiting for them. */
+static bool is_pass_due(struct store *store)
+{
+    int64_t ended_ms = store->reaper.transient_pass_ms, waited_ms = clock_mono_ms(store->options.clock) - ended_ms;
+    if (waited_ms >= REPORT_TIMEOUT_MS || open_inodes_are_newer(store, ended_ms))
+        return waited_ms >= PASS_INTERVAL_MS;
+    open_inodes_query(store);
+    return false;
+}
+
 size_t transient_dirs_sweep(struct store *store, size_t max)
 {
     struct store_reaper *reaper = &store->reaper;
     const struct radix *index = &store->state.tree->empty_transient;
-    if (!index->count || clock_mono_ms(store->options.clock) < reaper->transient_pass_ms ||
-        !store_has_log_space(store, 2 * max * RECORD_NAME_BYTES))
+    if (!index->count || !is_pass_due(store) || !store_has_log_space(store, 2 * max * RECORD_NAME_BYTES))
         return 0;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_set_time(&exec);
@@ -81,8 +93,6 @@ size_t transient_dirs_sweep(struct store *store, size_t max)
     if (steps >= max)
         return steps;
     reaper->next_transient = 0;
-    reaper->transient_pass_ms = clock_mono_ms(store->options.clock) + PASS_INTERVAL_MS;
-    if (index->count)
-        open_inodes_query(store);
+    reaper->transient_pass_ms = clock_mono_ms(store->options.clock);
     return steps;
 }

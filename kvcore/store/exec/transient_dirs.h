@@ -2,7 +2,7 @@
  * create directories, and so never removes them.
  *
  * A Redis command that empties such a directory removes it at once if the store has no mounts. In all other cases the
- * expiry timer does, half a second to a second later. The delay lets the mounts report whether a program has the
+ * expiry timer does, usually within a second. The delay lets the mounts report whether a program has the
  * directory open or as its working directory (open_inodes.h), and lets `rm -r` remove the directory itself.
  *
  * A directory stays while it is in use, locked or migrating. It stays permanently if it is spread or has a setting.

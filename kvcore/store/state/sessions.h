@@ -55,6 +55,7 @@ struct open_report {
     bool awaited;   /* the session is from before a restart or failover, and has not reported since */
     struct buf ids; /* one uint64_t for each inode */
     size_t local;   /* number of these inodes that this store had when the report arrived */
+    int64_t received_ms;
     LIST_ENTRY(open_report) list;
 };
 
