@@ -14,6 +14,8 @@ enum {
     SHORT_BYTES_MAX = 65536, /* a longer copy reports liveness */
 };
 
+#define STORE_FULL_TEXT "the store is full" /* in the message of exec_reject_full */
+
 struct held_reply {
     char *data; /* NULL if the slot is empty */
     size_t len;
@@ -25,11 +27,10 @@ struct held_reply {
 static const char *error_prefix(int code)
 {
     switch (code) {
-    case -ENOSPC:
-    case -EDQUOT:
-        return "OOM command not allowed:";
     case -EACCES:
         return "NOPERM";
+    case -ENOSPC:
+    case -EDQUOT:
     case -EIO:
         return "MISCONF";
     case KV_READONLY:
@@ -61,7 +62,11 @@ static const char *skip_operation(const char *text)
 int redis_encode_error(struct buf *out, int code, const char *text)
 {
     struct resp_writer writer = {.out = out};
-    resp_write_error(&writer, "%s %s", error_prefix(code), text[0] ? skip_operation(text) : error_text(code));
+    /* For a full disk and for maxmemory the code is the same. Some clients match Redis's whole sentence. */
+    if (code == -ENOSPC && strstr(text, STORE_FULL_TEXT))
+        resp_write_error(&writer, "OOM command not allowed when used memory > 'maxmemory'. (%s)", skip_operation(text));
+    else
+        resp_write_error(&writer, "%s %s", error_prefix(code), text[0] ? skip_operation(text) : error_text(code));
     return writer.failed ? -ENOMEM : 0;
 }
 

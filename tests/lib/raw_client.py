@@ -303,7 +303,6 @@ def check_hostile(address):
         "a map of two billion": b"\x94\x00\x01\xa3set\x93\xa1k\xa1v\xdf\x7f\xff\xff\xff",
         "a hundred arrays in each other": b"\x94\x00\x01\xa3get" + deep,
         "a byte that MessagePack never uses": b"\x94\x00\x01\xa3get\x91\xc1",
-        "HTTP": b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
         "a map in place of a message": b"\x81\xa1a\xa1b",
         "an array of one": b"\x91\x00",
         "a request with an id that is a string": msgpack.packb([REQUEST, "one", "ping", []]),

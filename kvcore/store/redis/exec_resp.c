@@ -207,7 +207,7 @@ static int run_single(struct redis_call *call, struct command_reader *reader)
         rc = admit_record(call, call->spec->flags & RESP_GROWS, 0);
     if (rc < 0)
         return rc;
-    call->value_bytes_left = READ_BYTES_MAX - call->path_count * VALUE_HEADER_BYTES;
+    call->value_bytes_left = READ_BYTES_MAX - (call->path_count > 1 ? call->path_count * VALUE_HEADER_BYTES : 0);
     rc = run_command(call);
     if (rc == 0 || (!exec->changed && fails_request(rc)))
         return rc;
