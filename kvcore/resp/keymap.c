@@ -126,11 +126,29 @@ static void put_part(struct output *out, struct bytes part, char separator, bool
     }
 }
 
+/* Returns whether a key of at least 8 bytes has neither '/' nor NUL. Tests 8 bytes at a time. */
+static inline bool is_one_part(struct bytes key)
+{
+    const uint64_t ones = 0x0101010101010101, highs = 0x80 * ones;
+    for (size_t at = 0;; at += sizeof(uint64_t)) {
+        uint64_t word;
+        size_t last = key.len - sizeof word;
+        memcpy(&word, key.data + (at < last ? at : last), sizeof word);
+        uint64_t slashes = word ^ ('/' * ones);
+        if ((((word - ones) & ~word) | ((slashes - ones) & ~slashes)) & highs)
+            return false;
+        if (at >= last)
+            return true;
+    }
+}
+
 /* The fast path: returns true for most keys that are their own paths, and for no other key. */
 static inline bool is_plain(struct bytes key)
 {
     if (key.len == 0 || key.len > NAME_BYTES_MAX)
         return false;
+    if (key.len >= sizeof(uint64_t) && is_one_part(key))
+        return key.data[0] != '.' && key.data[0] != '@' && key.data[0] != '%';
     char previous = '/';
     for (size_t i = 0; i < key.len; previous = key.data[i++]) {
         char c = key.data[i];

@@ -25,16 +25,20 @@ void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *
     *outbox = (struct outbox){.outboxes = outboxes, .conn = conn, .redis = redis};
 }
 
-int outbox_encode(struct outbox *outbox, struct buf *out, uint32_t id, struct kv_reply *reply)
+static inline int encode_native(struct buf *out, uint32_t id, struct kv_reply *reply)
 {
-    if (conn_is_redis(outbox->conn))
-        return redis_conn_encode(outbox->redis, out, id, reply);
     int rc = encode_reply(out, id, reply);
     if (rc != -E2BIG)
         return rc;
     kv_reply_fail(reply, -E2BIG, "the reply is longer than a message may be (%u bytes); request less at a time",
                   MESSAGE_BYTES_MAX);
     return encode_reply(out, id, reply);
+}
+
+int outbox_encode(struct outbox *outbox, struct buf *out, uint32_t id, struct kv_reply *reply)
+{
+    return conn_is_redis(outbox->conn) ? redis_conn_encode(outbox->redis, out, id, reply)
+                                       : encode_native(out, id, reply);
 }
 
 /* Encodes the error that replaces a reply whose change could not be logged. */
@@ -315,8 +319,8 @@ struct outbox_target {
     size_t start;
 };
 
-static int target_begin(struct outbox *outbox, enum outbox_reason reason, bool is_queued,
-                        struct outbox_target *ret_target)
+static inline int target_begin(struct outbox *outbox, enum outbox_reason reason, bool is_queued,
+                               struct outbox_target *ret_target)
 {
     *ret_target = (struct outbox_target){reason, &outbox->conn->out, 0};
     if (is_queued) {
@@ -329,8 +333,8 @@ static int target_begin(struct outbox *outbox, enum outbox_reason reason, bool i
     return 0;
 }
 
-static int target_end(struct outbox *outbox, uint32_t id, const struct durability_wait *wait,
-                      const struct outbox_target *target)
+static inline int target_end(struct outbox *outbox, uint32_t id, const struct durability_wait *wait,
+                             const struct outbox_target *target)
 {
     if (target->reason == OUTBOX_NOTHING)
         return OUTBOX_NOTHING;
@@ -383,7 +387,7 @@ int outbox_add_reply(struct outbox *outbox, uint32_t id, struct kv_reply *reply,
     if (rc == 0 && wait->is_read && target.reason < OUTBOX_WRITTEN)
         coherence_hide_leases(reply);
     if (rc == 0)
-        rc = outbox_encode(outbox, target.out, id, reply);
+        rc = encode_native(target.out, id, reply);
     return rc < 0 ? rc : target_end(outbox, id, wait, &target);
 }
 

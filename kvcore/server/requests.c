@@ -358,7 +358,7 @@ void requests_on_lookahead(struct conn *conn, const struct message *messages, si
             continue;
         const struct kv_request *request = &message->request;
         const struct kv_ref *ref =
-            kv_op_is_resp(request->op) && request->inode_count == 1 ? request->inodes : &request->inode;
+            request->inode_count == 1 && kv_op_is_resp(request->op) ? request->inodes : &request->inode;
         if (ref->kind == KV_REF_KEY)
             keys[key_count++] = ref->name;
     }

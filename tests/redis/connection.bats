@@ -33,6 +33,7 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/connection.py" "$1
 }
 
 @test "SELECT, MULTI, WATCH and RESET reply as in Redis" {
+    is_long
     start_node a
     start_real_redis
     check like_redis a "$REAL_REDIS"

@@ -179,8 +179,10 @@ static int redirect_symlink(struct exec *exec, const struct lookup_result *looku
 static int lookup_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_lookup)
 {
     const char *reason;
-    if (exec->request->inode_count > 1 ? lookup_in_last_parent(exec, key, follow, ret_lookup)
-                                       : walk_batch_find(&exec->tree->batch, key, exec->expiry_now_ns, ret_lookup)) {
+    bool has_many = exec->request->inode_count > 1;
+    if (((!has_many || kv_op_is_resp(exec->request->op)) &&
+         walk_batch_find(&exec->tree->batch, key, exec->expiry_now_ns, ret_lookup)) ||
+        (has_many && lookup_in_last_parent(exec, key, follow, ret_lookup))) {
         record_lookup(exec, ret_lookup);
         return 0;
     }

@@ -181,13 +181,26 @@ static bool fails_request(int error)
            error == KV_MOVED || error == KV_CROSSSLOT || error == KV_BUSY || error == KV_READONLY;
 }
 
+/* Resolves the keys of a command such as MSET together, so that their cache misses overlap. */
+static int run_with_batch(struct redis_call *call)
+{
+    struct bytes keys[WALK_BATCH_MAX];
+    for (size_t i = 0; i < call->path_count; i++)
+        keys[i] = call->paths[i].name;
+    walk_batch_run(call->exec->tree, keys, call->path_count);
+    int rc = handlers[call->spec->id](call);
+    walk_batch_clear(&call->exec->tree->batch); /* it borrows the paths */
+    return rc;
+}
+
 /* Reserves the space for a short reply first, so that a write is not left without one. */
 static int run_command(struct redis_call *call)
 {
     struct buf *out = call->out.out;
     int rc = out->capacity - out->len < SHORT_REPLY_BYTES ? buf_reserve(out, SHORT_REPLY_BYTES) : 0;
     if (rc == 0)
-        rc = handlers[call->spec->id](call);
+        rc = call->path_count > 2 && call->path_count <= WALK_BATCH_MAX ? run_with_batch(call)
+                                                                        : handlers[call->spec->id](call);
     return rc == 0 && call->out.failed ? -ENOMEM : rc;
 }
 

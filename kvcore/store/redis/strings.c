@@ -214,6 +214,7 @@ int redis_MSET(struct redis_call *call)
     }
     if (rc == 0)
         rc = redis_plan_admit(&plan);
+    call->exec->tree->batch.next = 0; /* the keys are looked up a second time */
     for (size_t i = 0; rc == 0 && i < call->path_count; i++) {
         rc = redis_key_find(call, &call->paths[i], &key);
         if (rc == 0)
