@@ -11,6 +11,10 @@
 
 setup_sentinels() {
     setup_nodes
+    setup_sentinel_addresses
+}
+
+setup_sentinel_addresses() {
     # Sentinels need each other's ports before they start. A random loopback address keeps other tests from taking those
     # ports in the meantime.
     SENTINEL_HOST=127.$((RANDOM % 254 + 1)).$((RANDOM % 256)).$((RANDOM % 254 + 1))
