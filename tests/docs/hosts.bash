@@ -1,4 +1,4 @@
-# Runs the transcripts of docs/tutorial.md and docs/recipes.md on the simulated hosts "server" and "client". Needs root.
+# Runs the transcripts of the manual, such as docs/tutorial.md, on the simulated hosts "server" and "client". Needs root.
 #
 # A host is one long-running shell with its own network, mount and PID namespaces, and with private overlays on /etc,
 # /usr/sbin and /var/lib. Commands therefore run unchanged, with their real paths and ports and the real mount(8).
