@@ -1,6 +1,6 @@
-/* The sweep makes passes over tree->empty_transient. The first pass that finds a directory marks its entry, and the next
- * pass removes the directory. Between two passes every mount reports its open directories. A directory that gets an
- * entry leaves the index, and so loses the mark.
+/* The sweep makes passes over tree->empty_transient. The first pass that finds a directory marks its entry, and the
+ * next pass removes the directory. Between two passes every mount reports its open directories. A directory that gets
+ * an entry leaves the index, and so loses the mark.
  */
 #include "kvcore/store/exec/transient_dirs.h"
 
