@@ -34,14 +34,23 @@ unsigned resp_db_of_name(struct bytes name)
     return 0;
 }
 
+static const struct bytes slash = {"/", 1};
+
+static const char *find_separator(const char *text, size_t len, struct bytes separator)
+{
+    if (separator.len == 1)
+        return memchr(text, separator.data[0], len);
+    return separator.len ? memmem(text, len, separator.data, separator.len) : NULL;
+}
+
 /* Returns the part of `text` from *offset to the next separator, and advances *offset past that separator. After the
  * last part, *offset exceeds text.len. */
-static struct bytes next_part(struct bytes text, char separator, size_t *offset)
+static struct bytes next_part(struct bytes text, struct bytes separator, size_t *offset)
 {
     size_t rest = text.len - *offset;
-    const char *start = rest ? text.data + *offset : "", *end = memchr(start, separator, rest);
+    const char *start = rest ? text.data + *offset : "", *end = find_separator(start, rest, separator);
     size_t len = end ? (size_t)(end - start) : rest;
-    *offset += len + 1;
+    *offset += len + (end ? separator.len : 1);
     return bytes_make(start, len);
 }
 
@@ -82,14 +91,14 @@ static bool is_reserved(struct bytes part, bool is_root)
 }
 
 /* A part of at most NAME_BYTES_MAX needs escaping if it is reserved, or is the escaped form of a part that needs it. */
-static bool needs_escape(struct bytes part, char separator, bool is_root)
+static bool needs_escape(struct bytes part, struct bytes separator, bool is_root)
 {
     char inner[NAME_BYTES_MAX];
     while (!is_reserved(part, is_root)) {
         if (part.data[0] != '%' || !unescape(bytes_make(part.data + 1, part.len - 1), inner, &part.len))
             return false;
         part.data = inner;
-        if (memchr(inner, separator, part.len))
+        if (find_separator(inner, part.len, separator))
             return false;
     }
     return true;
@@ -102,7 +111,7 @@ static void put(struct output *out, const char *data, size_t len)
     out->len += len;
 }
 
-static void put_part(struct output *out, struct bytes part, char separator, bool is_root)
+static void put_part(struct output *out, struct bytes part, struct bytes separator, bool is_root)
 {
     if (part.len <= NAME_BYTES_MAX && !needs_escape(part, separator, is_root)) {
         put(out, part.data, part.len);
@@ -158,7 +167,7 @@ static inline bool is_plain(struct bytes key)
     return previous != '/';
 }
 
-static int encode(struct bytes key, unsigned db, char separator, char *space, struct bytes *ret_path)
+static int encode(struct bytes key, unsigned db, struct bytes separator, char *space, struct bytes *ret_path)
 {
     if (key.len > RESP_PATH_BYTES_MAX)
         return -ENAMETOOLONG;
@@ -180,26 +189,32 @@ static int encode(struct bytes key, unsigned db, char separator, char *space, st
 int resp_key_to_path(struct bytes key, unsigned db, char space[KEY_BYTES_MAX], struct bytes *ret_path)
 {
     if (db > 0 || !is_plain(key))
-        return encode(key, db, '/', space, ret_path);
+        return encode(key, db, slash, space, ret_path);
     *ret_path = key;
     return 0;
 }
 
-int resp_key_to_path_split(struct bytes key, char separator, char space[KEY_BYTES_MAX], struct bytes *ret_path)
+bool resp_separator_is_valid(struct bytes separator)
 {
-    CHECK(separator != '\0' && separator != '%');
+    return !separator.len ||
+           !(memchr(separator.data, '\0', separator.len) || memchr(separator.data, '%', separator.len));
+}
+
+int resp_key_to_path_split(struct bytes key, struct bytes separator, char space[KEY_BYTES_MAX], struct bytes *ret_path)
+{
+    CHECK(resp_separator_is_valid(separator));
     return encode(key, 0, separator, space, ret_path);
 }
 
 /* Decodes the part that starts at *offset into `out`, and advances *offset past its names. */
-static bool decode_part(struct bytes path, size_t *offset, char separator, char *out, size_t *ret_len)
+static bool decode_part(struct bytes path, size_t *offset, struct bytes separator, char *out, size_t *ret_len)
 {
     bool is_root = *offset == 0;
-    struct bytes name = next_part(path, '/', offset);
+    struct bytes name = next_part(path, slash, offset);
     if (name.len == 0 || name.len > NAME_BYTES_MAX)
         return false;
     if (is_continued(name)) {
-        for (size_t len = 0; name.len >= 2; name = next_part(path, '/', offset)) {
+        for (size_t len = 0; name.len >= 2; name = next_part(path, slash, offset)) {
             memcpy(out + len, name.data + 2, name.len - 2);
             len += name.len - 2;
             if (!is_continued(name) || *offset > path.len)
@@ -214,7 +229,7 @@ static bool decode_part(struct bytes path, size_t *offset, char separator, char 
     return true;
 }
 
-static bool decode(struct bytes path, unsigned db, char separator, char *space, struct bytes *ret_key)
+static bool decode(struct bytes path, unsigned db, struct bytes separator, char *space, struct bytes *ret_key)
 {
     const size_t suffix = sizeof RESP_VALUE_NAME;
     if (path.len > suffix && memcmp(path.data + path.len - suffix, "/" RESP_VALUE_NAME, suffix) == 0)
@@ -222,15 +237,22 @@ static bool decode(struct bytes path, unsigned db, char separator, char *space, 
     size_t offset = db ? resp_db_name(db).len + 1 : 0, len = 0;
     if (path.len > RESP_PATH_BYTES_MAX || offset >= path.len)
         return false;
-    while (offset <= path.len) {
+    char part[KEY_BYTES_MAX];
+    for (;;) {
         size_t part_len;
-        if (!decode_part(path, &offset, separator, space + len, &part_len))
+        if (!decode_part(path, &offset, separator, part, &part_len) || len + part_len > RESP_PATH_BYTES_MAX)
             return false;
+        memcpy(space + len, part, part_len);
         len += part_len;
-        space[len++] = separator;
+        if (offset > path.len)
+            break;
+        if (!separator.len || len + separator.len > RESP_PATH_BYTES_MAX)
+            return false;
+        memcpy(space + len, separator.data, separator.len);
+        len += separator.len;
     }
     char check_space[KEY_BYTES_MAX];
-    struct bytes key = bytes_make(space, len - 1), check;
+    struct bytes key = bytes_make(space, len), check;
     if (encode(key, db, separator, check_space, &check) < 0 || !bytes_equal(check, path))
         return false;
     *ret_key = key;
@@ -243,16 +265,16 @@ bool resp_path_to_key(struct bytes path, char space[KEY_BYTES_MAX], unsigned *re
     if (is_plain(path)) {
         *ret_key = path;
     } else {
-        db = resp_db_of_name(next_part(path, '/', &(size_t){0}));
-        if (!decode(path, db, '/', space, ret_key))
+        db = resp_db_of_name(next_part(path, slash, &(size_t){0}));
+        if (!decode(path, db, slash, space, ret_key))
             return false;
     }
     *ret_db = db;
     return true;
 }
 
-bool resp_path_to_key_split(struct bytes path, char separator, char space[KEY_BYTES_MAX], struct bytes *ret_key)
+bool resp_path_to_key_split(struct bytes path, struct bytes separator, char space[KEY_BYTES_MAX], struct bytes *ret_key)
 {
-    CHECK(separator != '\0' && separator != '%');
+    CHECK(resp_separator_is_valid(separator));
     return decode(path, 0, separator, space, ret_key);
 }

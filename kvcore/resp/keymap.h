@@ -38,9 +38,13 @@ int resp_key_to_path(struct bytes key, unsigned db, char space[KEY_BYTES_MAX], s
  * `space`. */
 bool resp_path_to_key(struct bytes path, char space[KEY_BYTES_MAX], unsigned *ret_db, struct bytes *ret_key);
 
-/* The same for a view of one database whose keys are split at `separator`, which must not be NUL or '%'. */
-int resp_key_to_path_split(struct bytes key, char separator, char space[KEY_BYTES_MAX], struct bytes *ret_path);
-bool resp_path_to_key_split(struct bytes path, char separator, char space[KEY_BYTES_MAX], struct bytes *ret_key);
+/* Returns whether a separator is free of NUL and '%'. It may have any length; an empty one splits nothing. */
+bool resp_separator_is_valid(struct bytes separator);
+
+/* The same mapping for a view of one database whose keys are split at a valid `separator`, from left to right. */
+int resp_key_to_path_split(struct bytes key, struct bytes separator, char space[KEY_BYTES_MAX], struct bytes *ret_path);
+bool resp_path_to_key_split(struct bytes path, struct bytes separator, char space[KEY_BYTES_MAX],
+                            struct bytes *ret_key);
 
 /* Returns the name of a database's directory in the root: "@db1" to "@db15", or no bytes for database 0. */
 struct bytes resp_db_name(unsigned db);

@@ -28,9 +28,10 @@ static inline void keymap_check_key(struct bytes text, unsigned db)
     char path_space[KEY_BYTES_MAX], key_space[KEY_BYTES_MAX], inner[KEY_BYTES_MAX];
     struct bytes path, key;
     unsigned found_db;
-    if (resp_key_to_path_split(text, ':', path_space, &path) == 0) {
+    struct bytes separator = bytes_of(text.len % 2 ? ":" : "::");
+    if (resp_key_to_path_split(text, separator, path_space, &path) == 0) {
         keymap_check_legal(path);
-        CHECK(resp_path_to_key_split(path, ':', key_space, &key) && bytes_equal(key, text));
+        CHECK(resp_path_to_key_split(path, separator, key_space, &key) && bytes_equal(key, text));
     }
     int rc = resp_key_to_path(text, db, path_space, &path);
     if (rc < 0) {

@@ -79,9 +79,29 @@ static void another_separator_escapes_slashes(void **state)
     (void)state;
     char space[KEY_BYTES_MAX];
     struct bytes path;
-    assert_int_equal(resp_key_to_path_split(BYTES(":1:a/b:c"), ':', space, &path), 0);
+    assert_int_equal(resp_key_to_path_split(BYTES(":1:a/b:c"), BYTES(":"), space, &path), 0);
     assert_true(bytes_equal(path, BYTES("%/1/%a%2Fb/c")));
-    assert_false(resp_path_to_key_split(BYTES("a:b"), ':', space, &path));
+    assert_false(resp_path_to_key_split(BYTES("a:b"), BYTES(":"), space, &path));
+}
+
+static void a_separator_has_any_length(void **state)
+{
+    (void)state;
+    char space[KEY_BYTES_MAX], key_space[KEY_BYTES_MAX], deep[KEY_BYTES_MAX / 2 + 1];
+    struct bytes path, key;
+    assert_int_equal(resp_key_to_path_split(BYTES("a:b:::c::"), BYTES("::"), space, &path), 0);
+    assert_true(bytes_equal(path, BYTES("a:b/:c/%")));
+    assert_true(resp_path_to_key_split(path, BYTES("::"), key_space, &key));
+    assert_true(bytes_equal(key, BYTES("a:b:::c::")));
+    assert_false(resp_path_to_key_split(BYTES("a:/b"), BYTES("::"), key_space, &key));
+
+    assert_int_equal(resp_key_to_path_split(BYTES("a/b"), BYTES(""), space, &path), 0);
+    assert_true(bytes_equal(path, BYTES("%a%2Fb")));
+    assert_false(resp_path_to_key_split(BYTES("a/b"), BYTES(""), key_space, &key));
+
+    for (size_t i = 0; i < sizeof deep; i++)
+        deep[i] = i % 2 ? '/' : 'a';
+    assert_false(resp_path_to_key_split(bytes_make(deep, sizeof deep), BYTES("--------"), key_space, &key));
 }
 
 static void random_keys_and_paths_map_back(void **state)
@@ -114,6 +134,7 @@ int main(void)
         cmocka_unit_test(a_long_part_becomes_directories),
         cmocka_unit_test(paths_that_the_mapping_never_produces_are_not_keys),
         cmocka_unit_test(another_separator_escapes_slashes),
+        cmocka_unit_test(a_separator_has_any_length),
         cmocka_unit_test(random_keys_and_paths_map_back),
     };
     return cmocka_run_group_tests_name("resp_keymap", tests, NULL, NULL);
