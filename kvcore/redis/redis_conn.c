@@ -1,7 +1,7 @@
 /* The input of a Redis connection: decodes commands, passes requests to the host, and runs tasks.
  *
- * Consecutive store commands with keys take a short path. Up to CONN_LOOKAHEAD of them are decoded together, so that the
- * host can prefetch their keys, and their requests point into the input without any allocation. Every other command
+ * Consecutive store commands with keys take a short path. Up to CONN_LOOKAHEAD of them are decoded together, so that
+ * the host can prefetch their keys, and their requests point into the input without any allocation. Every other command
  * goes through redis_dispatch.
  */
 #include "kvcore/redis/redis_internal.h"

@@ -91,8 +91,9 @@ size_t redis_conn_reply(struct redis_conn *redis, uint32_t id, const struct kv_r
 /* Like redis_conn_reply, but neither flushes nor closes the connection. Returns 0 or -ENOMEM. */
 int redis_conn_add_reply(struct redis_conn *redis, uint32_t id, const struct kv_reply *reply);
 
-/* redis_conn_add_reply in two steps, for a host that delays encoded replies: redis_conn_encode appends the reply to `out`,
- * and redis_conn_send later sends those bytes, or an error from redis_encode_error instead. Both return 0 or -ENOMEM. */
+/* redis_conn_add_reply in two steps, for a host that delays encoded replies: redis_conn_encode appends the reply to
+ * `out`, and redis_conn_send later sends those bytes, or an error from redis_encode_error instead. Both return 0 or
+ * -ENOMEM. */
 int redis_conn_encode(struct redis_conn *redis, struct buf *out, uint32_t id, const struct kv_reply *reply);
 int redis_conn_send(struct redis_conn *redis, uint32_t id, struct bytes encoded);
 

@@ -9,9 +9,9 @@
  *    the lease    A primary without a lease must not reply, because it may have been replaced. Replies stay in a
  *                 separate queue until the lease is renewed, and then wait for their durability level.
  *
- * Replies in different queues can overtake each other. Those to a Redis client leave the queues through redis_conn_send,
- * which restores their order. If such a reply waits for the log write but is not the next in order, it cannot be placed
- * in the output buffer, and waits in a further queue.
+ * Replies in different queues can overtake each other. Those to a Redis client leave the queues through
+ * redis_conn_send, which restores their order. If such a reply waits for the log write but is not the next in order, it
+ * cannot be placed in the output buffer, and waits in a further queue.
  */
 #ifndef KV_SERVER_OUTBOX_H
 #define KV_SERVER_OUTBOX_H

@@ -24,7 +24,8 @@ def encode(*commands):
     """Encodes commands, each a list of arguments or a string of words."""
     parts = []
     for command in commands:
-        args = [a if isinstance(a, bytes) else a.encode() for a in (command.split() if isinstance(command, str) else command)]
+        words = command.split() if isinstance(command, str) else command
+        args = [word if isinstance(word, bytes) else word.encode() for word in words]
         parts += [b"*%d\r\n" % len(args)] + [b"$%d\r\n%s\r\n" % (len(arg), arg) for arg in args]
     return b"".join(parts)
 
@@ -144,7 +145,7 @@ def check_pieces(address):
     client = Client(address)
     client.run("SELECT 3", *(f"SET {i:02} {i}" for i in range(40)))
     expect(client.run(*(f"GET {i:02}" for i in range(17))), [str(i) for i in range(17)])
-    expect(client.run("GET 01", "GET 02", "PING", "GET 03", "PING", "get 04"), ["1", "2", "PONG", "3", "PONG", "4"])
+    expect(client.run("GET 01", "MGET 02 03", "PING", "get 04"), ["1", ["2", "3"], "PONG", "4"])
     client.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     other = Client(address)
     for byte in encode("GET 05", "MGET 06 07"):
@@ -195,7 +196,8 @@ def check_failed_log(address, pid, is_recalling):
     if cache:
         cache.await_recall()
         cache.acknowledge()
-    expect(prefixes(client.replies(9)), ["-MISCONF", "PONG", "-MISCONF", "1", "OK", "QUEUED", "QUEUED", "-MISCONF", "end"])
+    failed = "-MISCONF"
+    expect(prefixes(client.replies(9)), [failed, "PONG", failed, "1", "OK", "QUEUED", "QUEUED", failed, "end"])
     subprocess.run(["prlimit", "--pid", pid, "--fsize=unlimited"], check=True)
 
 
@@ -219,7 +221,8 @@ def check_replicated(address, replica, replica_pid):
 def check_appends_wait(address, key, stopped_pid):
     """Sends a pipeline that the node cannot execute until the stopped process continues."""
     client = Client(address)
-    client.send("PING", *(command for i in range(300) for command in (f"APPEND {key} {i % 10}", f"ECHO {i}")), f"GET {key}")
+    commands = [command for i in range(300) for command in (f"APPEND {key} {i % 10}", f"ECHO {i}")]
+    client.send("PING", *commands, f"GET {key}")
     expect(client.receive(), "PONG")
     native(address).call("ping")
     assert not client.has_input()
@@ -229,19 +232,27 @@ def check_appends_wait(address, key, stopped_pid):
 
 def check_parked(address, near, far, target_pid):
     mover, other = native(address), native(address)
-    mover.call("set", near, "1")
+    mover.call("mset", near + "/a", "1", near + "/b", "1")
     os.kill(int(target_pid), signal.SIGSTOP)
-    mover.send(mover.request("rename", near, far))
+    mover.send(mover.request("rename", near + "/a", far))
     wait_until(lambda: other.call("info", "cluster")["cluster"]["parked"] == 1)
-    check_appends_wait(address, near, target_pid)
+    client = Client(address)
+    client.send("PING", f"DEL {near}/c {near}/a", f"SET {near}/b 2")
+    expect(client.receive(), "PONG")
+    expect(other.call("get", near + "/b"), b"1")
+    check_appends_wait(address, near + "/a", target_pid)
+    expect(client.replies(2), ["0", "OK"])
 
 
 def check_passwords(address):
-    noauth, wrong = "-NOAUTH Authentication required.", "-WRONGPASS invalid username-password pair or user is disabled."
+    noauth = "-NOAUTH Authentication required."
+    wrong = "-WRONGPASS invalid username-password pair or user is disabled."
     client = Client(address)
-    expect(client.run("SET k 1", "MULTI", "AUTH wrong", "GET k", "AUTH secret", "GET k"), [noauth, noauth, wrong, noauth, "OK", None])
+    replies = client.run("SET k 1", "MULTI", "AUTH wrong", "GET k", "AUTH secret", "GET k")
+    expect(replies, [noauth, noauth, wrong, noauth, "OK", None])
     # The hash of alice's password is checked in another thread, with these commands waiting behind it.
-    replies = client.run("SET k 1", "AUTH alice hers", "SET jobs/1 a", "GET k", "AUTH default secret", "GET k", "RESET", "GET k")
+    replies = client.run("SET k 1", "AUTH alice hers", "SET jobs/1 a", "GET k")
+    replies += client.run("AUTH default secret", "GET k", "RESET", "GET k")
     expect(prefixes(replies), ["OK", "OK", "OK", "-NOPERM", "OK", "1", "RESET", "-NOAUTH"])
     expect(prefixes(client.run("HELLO 3", ["AUTH", "", "secret"])), ["-NOAUTH", "-WRONGPASS"])
     client.send("HELLO 3 AUTH alice hers SETNAME app", ["SET", "jobs/2", "v" * 100000], "GET jobs/3", "QUIT")
@@ -260,7 +271,8 @@ def check_changed_password(address, users):
     client = Client(address)
     expect(client.run("AUTH alice hers"), ["OK"])
     with open(users + ".new", "w") as file:
-        file.write("alice " + subprocess.check_output(["openssl", "passwd", "-6", "new"], text=True).strip() + " read=/\n")
+        digest = subprocess.check_output(["openssl", "passwd", "-6", "new"], text=True).strip()
+        file.write(f"alice {digest} read=/\n")
     os.rename(users + ".new", users)
     expect(client.rest(), b"")
     expect(Client(address).run("AUTH alice new"), ["OK"])
