@@ -26,10 +26,12 @@ run_checker() {
 }
 
 @test "the history is consistent when a host is paused, or its mount is killed and restarted" {
+    is_long
     run_checker --seconds 4 --lease 0.5 --faults stop mount
 }
 
 @test "the history is consistent across switchovers and manual failovers of a killed or paused primary" {
+    is_long
     run_checker --seconds 8 --lease 0.5 --replicas 2 --faults handover primary pause replica host
 }
 

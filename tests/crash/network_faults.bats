@@ -164,6 +164,7 @@ full_syncs() { cat "$T"/?.log | grep -c "starting a full sync of $1:7400"; }
 }
 
 @test "unplugging a replica pauses writes for at most half a second, and it returns without a full sync" {
+    is_long
     local pauses=()
     start_shard
     for _ in 1 2 3; do
@@ -201,6 +202,7 @@ full_syncs() { cat "$T"/?.log | grep -c "starting a full sync of $1:7400"; }
 }
 
 @test "with 10% packet loss no write is lost, no read is stale, and the shard recovers" {
+    is_long
     start_shard
     start_writer
     start_reader clients kv -s "$STORE" get number
@@ -218,6 +220,7 @@ full_syncs() { cat "$T"/?.log | grep -c "starting a full sync of $1:7400"; }
 }
 
 @test "a replica with a one-way link does not block writes, and catches up afterwards" {
+    is_long
     local direction
     start_shard --min-in-sync 2
     start_writer
@@ -235,6 +238,7 @@ full_syncs() { cat "$T"/?.log | grep -c "starting a full sync of $1:7400"; }
 }
 
 @test "a primary with a one-way link is replaced, serves no stale data, and returns as a replica" {
+    is_long
     start_shard --min-in-sync 2
     mount_on a "$T/there"
     start_writer

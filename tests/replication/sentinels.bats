@@ -59,6 +59,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "the replica with the best priority takes over, and one with priority 0 is never elected" {
+    is_long
     start_node a
     start_node b --replica-of "$(address_of a)" --priority 0
     start_node c --replica-of "$(address_of a)" --priority 200
@@ -99,6 +100,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "without a majority of sentinels the shard works until a member fails, and then names the sentinels to start" {
+    is_long
     start_monitored_shard
     kill_node s2
     kill_node s3
@@ -211,6 +213,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "a shard whose sentinels are permanently lost can be released, and new sentinels adopt it" {
+    is_long
     start_monitored_shard
     store set key v
     exits 4 'still monitor this shard' kv -s "kv://$(address_of a)" sentinel release
@@ -245,6 +248,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "replicas that restart at other addresses take over from a dead primary" {
+    is_long
     start_monitored_shard
     store set key v
     for name in a b c; do pause $name; done

@@ -10,6 +10,7 @@ python() { /usr/bin/python3 -B "$KV_TOP/tests/soak/$1" "${@:2}"; }
 }
 
 @test "joblib gets no error from a full, spread cache during snapshots, failovers and slot migrations" {
+    is_long
     local missing
     missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
     python run.py --seconds 60 --programs joblib --store-mib 6 --pace 0.4 --logs "$T/logs" \

@@ -117,6 +117,7 @@ except KeyboardInterrupt:
 }
 
 @test "ignored signals do not interrupt a wait, although they stay pending under strace" {
+    is_long
     mount_and_stop_server
     # The child sends SIGUSR1 and exits, which also raises SIGCHLD.
     strace -f -qq -o "$T/calls" perl -e '$SIG{USR1} = "IGNORE"; my $parent = $$;
@@ -262,6 +263,7 @@ kvfs_pid() {
 }
 
 @test "with soft,timeo= calls fail while there is no server, and succeed once it starts" {
+    is_long
     M=$T/mnt
     mount_kvfs "kv+unix://$T/s.sock" "$M" -o soft,timeo=1
     exits 2 'timed out|refused' ls -A "$M"
