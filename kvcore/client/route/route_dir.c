@@ -117,6 +117,8 @@ void route_dir_adopt_map(struct router *router, bool has_new_entries)
     const struct spread_table *table = &router->map->spreads;
     struct router_shard *shard;
     router->dir_count = 1 + table->count;
+    if (has_new_entries)
+        router->spreads_version = router->map->version;
     for (uint32_t i = 1; has_new_entries && i < router->dir_count; i++) {
         router->dirs[i] = (struct merged_dir){.index = i};
         TAILQ_FOREACH(shard, &router->shards, list)
@@ -391,13 +393,12 @@ static void write_copies(struct route *parent, const struct kv_request *request,
     route_await_subrequests(parent, on_written_all, parent->outstanding ? 0 : 1);
 }
 
-/* Caches the parts in the replies again, without leases, if a new map has emptied the cache during the write. */
-static void restore_parts(const struct route *parent, const struct merged_dir *dir)
+/* A migration during the write has moved names between the copies, so the parts in the replies no longer add up to the
+ * directory's attributes. */
+static bool has_outdated_parts(const struct route *parent)
 {
-    const struct route *sub;
-    TAILQ_FOREACH(sub, &parent->subrequests, sibling)
-        if (!sub->result.reply.error && !dir_part_at(dir, sub->pinned)->attr.id)
-            cache_part(dir_part_at(dir, sub->pinned), sub, &sub->result.reply.attr);
+    return parent->dir_id != ROOT_ID && parent->request.op == KV_OP_SETATTR &&
+           TAILQ_FIRST(&parent->subrequests)->request.map_version != parent->router->map->version;
 }
 
 static void finish_write(struct route *parent)
@@ -405,10 +406,12 @@ static void finish_write(struct route *parent)
     struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     struct kv_reply reply = {.kind = kv_op_info(parent->request.op)->reply,
                              .has_post_op = kv_op_has_post_op(parent->request.op, parent->request.options)};
+    if (has_outdated_parts(parent)) {
+        route_retry(parent);
+        return;
+    }
     if (dir && parent->request.op == KV_OP_SETATTR && parent->request.options & KV_OPT_MTIME)
         dir->mtime.newest_ns = INT64_MIN; /* adds no nanosecond, even if the caller has set the previous mtime */
-    if (reply.kind == KV_REPLY_ATTR && dir)
-        restore_parts(parent, dir);
     if (reply.kind == KV_REPLY_ATTR && !(dir && merge_parts(parent->router, dir, false, &reply.attr))) {
         reply.attr = TAILQ_FIRST(&parent->subrequests)->result.reply.attr;
         reply.attr.leased = reply.attr.no_xattrs = false;
@@ -438,7 +441,9 @@ static void on_read_back(struct route *parent, struct route *sub)
 {
     const struct kv_reply *home = &sub->result.reply;
     struct kv_request write = TAILQ_PREV(sub, route_list, sibling)->request;
-    if ((!home->error || home->error == -ENODATA) && adopt_values(&write, home))
+    if (is_redirect(sub))
+        route_retry_later(parent, sub->pinned, home);
+    else if ((!home->error || home->error == -ENODATA) && adopt_values(&write, home))
         write_copies(parent, &write, sub->pinned);
     else
         finish_write(parent);

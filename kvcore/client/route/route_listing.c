@@ -92,13 +92,20 @@ static const struct route *find_stat(const struct route *parent, uint64_t id)
 }
 
 /* Gives each divided directory among the entries its merged attributes. Returns false if the parent has failed, or
- * must wait for some of them. */
+ * must wait for some of them. If the page is older than the map, any spread directory may have been divided then. */
 static bool merge_entry_attrs(struct route *parent, struct kv_entry *entries, size_t count)
 {
-    if (!parent->router->map->spreads.count || !has_attrs(&parent->request))
+    struct router *router = parent->router;
+    uint64_t page_version = TAILQ_FIRST(&parent->subrequests)->request.map_version;
+    if (has_attrs(&parent->request) && page_version < router->spreads_version) {
+        route_retry(parent);
+        return false;
+    }
+    if (!router->map->spreads.count || !has_attrs(&parent->request))
         return true;
     for (struct kv_entry *entry = entries; entry < entries + count; entry++) {
-        if (!S_ISDIR(entry->attr.mode) || !route_dir_by_id(parent->router, entry->attr.id))
+        if (!S_ISDIR(entry->attr.mode) || !spread_by_id(&router->map->spreads, entry->attr.id) ||
+            (page_version == router->map->version && !route_dir_by_id(router, entry->attr.id)))
             continue;
         const struct route *sub = find_stat(parent, entry->attr.id);
         const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_id(entry->attr.id)};

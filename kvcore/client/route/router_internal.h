@@ -172,6 +172,7 @@ struct router {
     struct kv_reply error_reply;
     struct merged_dir dirs[1 + SPREAD_DIRS_MAX]; /* the root, then the map's spread directories in their order */
     uint32_t dir_count;
+    uint64_t spreads_version; /* the version of the last map that changed the spread directories */
     /* Reading the map. */
     struct {
         uint64_t version;          /* newest version known to exist */
