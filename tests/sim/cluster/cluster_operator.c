@@ -212,6 +212,10 @@ static void cancel_migration(void)
 
 static void add_shard(void)
 {
+    if (cluster.shards[cluster.map->next_number]) {
+        cluster_violation("the map assigns the number %u to a second shard", cluster.map->next_number);
+        return;
+    }
     struct slot_map *map = operator_next_map();
     struct sim_shard *shard = sim_shard_new(add_to(map));
     cluster.result.counts.added++;
