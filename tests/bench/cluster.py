@@ -338,7 +338,8 @@ def listings(runner: Runner, addresses: tuple[str, str], name: str, options: Nam
 
 
 def spread_requests(runner: Runner, cluster: Cluster, options: Namespace, report: Report) -> None:
-    """Three shards get smaller batches than one, so the note compares with keys in the root, which also use three."""
+    """Three shards get smaller batches than one, and compete for the cores. The control therefore has the same
+    subdirectories in the root, where they are ordinary directories on three shards."""
     address, proxy = kvproxy(runner, cluster.address)
     prefixes = "divided/", "ordinary/", "top"
     servers = [keyload.kvcored(address, [proxy, *cluster.processes], f"-k{prefix}") for prefix in prefixes]
@@ -349,7 +350,9 @@ def spread_requests(runner: Runner, cluster: Cluster, options: Namespace, report
         spread, ordinary, in_root = ([result.rate for result in rounds]
                                      for rounds in keyload.measure(runner, options, servers, case))
         report.add(f"{case.test} through kvproxy, per second: spread / ordinary", spread, ordinary, SPREAD_RATE_BAR,
-                   better="more", digits=0, note=f"spread / root: {ratio_of(in_root, spread):.2f}")
+                   better="more", digits=0)
+        report.add(f"{case.test} through kvproxy: spread / ordinary on three shards", spread, in_root, SPREAD_RATE_BAR,
+                   better="more", digits=0)
         spread, ordinary = ([round_trips(runner, cluster, prefix, case.test, 20000)] for prefix in prefixes[:2])
         report.add(f"{case.test}, round trips: spread / ordinary", spread, ordinary, SPREAD_TRIPS_BAR)
     stop(runner, proxy)
