@@ -302,6 +302,15 @@ static size_t page_size(const struct kv_request *request, size_t least)
     return limit < LISTING_MAX ? limit : LISTING_MAX;
 }
 
+/* Returns false if the inode's name is certain to have an open slot, which saves hashing the name. After the purge,
+ * only the copies of spread directories have names of other shards. */
+static bool may_be_foreign(const struct store *store, const struct inode *inode)
+{
+    const struct slot_ownership *ownership = &store->state.ownership;
+    return ownership->map &&
+           (inode_is_dir(inode) || ownership->migration || !store->runtime.is_purged || store->is_replica);
+}
+
 /* Adds an entry to the reply, unless its inode has expired. `with_attrs` includes all attributes, which reads memory
  * outside the inode. Otherwise the entry has only the immutable id and type. Such a reply depends only on the
  * directory, so it need not wait until a changed inode is on disk. */
@@ -309,8 +318,8 @@ static void add_entry(struct exec *exec, struct dentry *dentry, uint64_t cookie,
                       struct kv_entry *entries, size_t *filled)
 {
     const struct inode *inode = dentry_inode(dentry);
-    const struct slot_ownership *ownership = &exec->store->state.ownership;
-    if (ownership->map && tree_is_outside(exec->tree, &ownership->open, dentry->dir, dentry_name(dentry)))
+    const struct slot_set *open = &exec->store->state.ownership.open;
+    if (may_be_foreign(exec->store, inode) && tree_is_outside(exec->tree, open, dentry->dir, dentry_name(dentry)))
         return; /* the slot is migrating, or has migrated away */
     if (inode_has_expired(inode, exec->expiry_now_ns)) {
         exec_record_read(exec, inode->version); /* the omission depends on this version */
@@ -339,6 +348,19 @@ static void *alloc_page(struct exec *exec, size_t max, size_t one_bytes)
     return buf_reserve(buf, max * one_bytes) == 0 ? buf->data : NULL;
 }
 
+/* Prefetches later entries into the CPU cache: first the dentry, then its inode and the end of its name. Inodes are not
+ * allocated in the order of their names, least of all by a migration. */
+static void prefetch_dentries(struct dentry *const *found, size_t i, size_t count)
+{
+    if (i + 2 * PREFETCH_DISTANCE < count)
+        prefetch_line(found[i + 2 * PREFETCH_DISTANCE]);
+    if (i + PREFETCH_DISTANCE < count) {
+        struct dentry *dentry = found[i + PREFETCH_DISTANCE];
+        prefetch_line(dentry_inode(dentry));
+        prefetch_line(dentry->name + dentry->name_len);
+    }
+}
+
 int exec_LS(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -360,8 +382,10 @@ int exec_LS(struct exec *exec)
     for (size_t count = 1; count && !filled;) { /* an empty page would mean the end of the listing */
         count = exec->authz.is_traverse_only ? dir_filter_list(exec, dir, after, found, max)
                                              : dir_list(inode_dir(dir), after, found, max);
-        for (size_t i = 0; i < count; i++)
+        for (size_t i = 0; i < count; i++) {
+            prefetch_dentries(found, i, count);
             add_entry(exec, found[i], 0, shape == KV_ENTRY_ATTR, entries, &filled);
+        }
         if (count)
             after = dentry_name(found[count - 1]);
     }
