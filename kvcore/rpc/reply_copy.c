@@ -53,10 +53,10 @@ static void copy_pieces(struct reply_copy *copy, const struct kv_reply *reply)
 static void copy_entries(struct reply_copy *copy, const struct kv_reply *reply)
 {
     struct kv_entry *entries = copy->items;
-    for (size_t i = 0; i < reply->count; i++) {
-        entries[i] = reply->entries[i];
-        entries[i].name = append_bytes(&copy->bytes, reply->entries[i].name);
-    }
+    if (reply->count)
+        memcpy(entries, reply->entries, reply->count * sizeof *entries);
+    for (size_t i = 0; i < reply->count; i++)
+        entries[i].name = append_bytes(&copy->bytes, entries[i].name);
     copy->reply.entries = entries;
 }
 
@@ -80,7 +80,7 @@ static int copy_reserve(struct reply_copy *copy, const struct kv_reply *reply)
     bool entries = reply->kind == KV_REPLY_ENTRIES || reply->kind == KV_REPLY_VALUES;
     size_t item_bytes = fields ? sizeof(struct kv_field) : entries ? sizeof(struct kv_entry) : 0;
     if (item_bytes && reply->count) {
-        copy->items = calloc(reply->count, item_bytes);
+        copy->items = reallocarray(NULL, reply->count, item_bytes);
         if (!copy->items)
             return -ENOMEM;
     }

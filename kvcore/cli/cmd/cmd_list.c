@@ -30,6 +30,9 @@ static void print_target(struct cli *cli, const struct kv_attr *attr, bool quote
 
 /* --- ls --- */
 
+/* Each page costs a round trip to every shard of a spread directory. Still larger pages exceed the CPU cache. */
+enum { LATER_PAGE_ENTRIES = 4000 };
+
 struct ls {
     struct cli *cli;
     bool long_form;
@@ -141,6 +144,7 @@ static int ls_directory(struct ls *ls, const char *key)
     while ((rc = listing_peek(&listing, &entry)) > 0 && !output_failed()) {
         print_page(ls, &listing.page.reply);
         listing_skip_page(&listing);
+        listing.limit = LATER_PAGE_ENTRIES;
     }
     if (rc == -ENOTDIR && !ls->after)
         rc = ls_file(ls, key);

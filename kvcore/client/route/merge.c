@@ -11,7 +11,7 @@ struct page_run {
     const void *user; /* for `belongs` */
 };
 
-static int compare(const struct merged_page *page, const struct kv_entry *a, const struct kv_entry *b)
+static inline int compare(const struct merged_page *page, const struct kv_entry *a, const struct kv_entry *b)
 {
     return page->by_cookie ? (a->cookie > b->cookie) - (a->cookie < b->cookie) : bytes_compare(a->name, b->name);
 }
@@ -21,9 +21,8 @@ int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool 
     if (!part->count)
         return 0;
     const struct page_run run = {part->entries, part->entries + part->count, user};
-    if (!continued && (!page->has_end || compare(page, run.end - 1, &page->end) < 0))
-        page->end = run.end[-1];
-    page->has_end = page->has_end || !continued;
+    if (!continued && (!page->end || compare(page, run.end - 1, page->end) < 0))
+        page->end = run.end - 1;
     return buf_append(&page->runs, &run, sizeof run);
 }
 
@@ -37,23 +36,36 @@ static struct page_run *next_run(const struct merged_page *page)
     return best;
 }
 
+static size_t count_entries(const struct merged_page *page)
+{
+    const struct page_run *runs = (const struct page_run *)(const void *)page->runs.data;
+    size_t count = 0;
+    for (size_t i = 0; i < page->runs.len / sizeof *runs; i++)
+        count += (size_t)(runs[i].end - runs[i].next);
+    return count;
+}
+
 int merged_page_finish(struct merged_page *page, size_t limit)
 {
     const struct kv_entry *last = NULL;
     struct page_run *run;
+    bool is_at_end = false;
+    if (buf_reserve(&page->entries, count_entries(page) * sizeof *last) < 0)
+        return -ENOMEM;
+    struct kv_entry *entries = (struct kv_entry *)(void *)page->entries.data;
     while ((run = next_run(page))) {
         const struct kv_entry *entry = run->next++;
-        if (page->has_end && compare(page, entry, &page->end) > 0)
+        if (is_at_end && compare(page, entry, page->end) > 0)
             break;
         if (last && page->count >= limit && compare(page, entry, last) != 0)
             break;
+        is_at_end = is_at_end || entry == page->end;
         if (page->belongs && !page->belongs(run->user, entry->name))
             continue;
-        if (buf_append(&page->entries, entry, sizeof *entry) < 0)
-            return -ENOMEM;
-        page->count++;
+        entries[page->count++] = *entry;
         last = entry;
     }
+    page->entries.len = page->count * sizeof *entries;
     return 0;
 }
 

@@ -14,10 +14,10 @@ struct merged_page {
     bool by_cookie;                                       /* sort by cookie (readdir) instead of by name */
     bool (*belongs)(const void *user, struct bytes name); /* selects the entries; NULL for all */
     struct buf runs;                                      /* struct page_run (merge.c) */
-    struct buf entries;  /* struct kv_entry; the names are borrowed from the shards' pages */
-    size_t count;        /* number of entries */
-    bool has_end;        /* at least one shard's last page was not empty */
-    struct kv_entry end; /* the smallest last entry of those pages; that shard may have more entries after it */
+    struct buf entries; /* struct kv_entry; the names are borrowed from the shards' pages */
+    size_t count;       /* number of entries */
+    /* The smallest last entry of the shards' last pages, or NULL if those are empty. Its shard may have more. */
+    const struct kv_entry *end;
 };
 
 /* Adds and borrows a shard's page. Set `continued` if the shard's next page is added as well. `user` is passed to
@@ -25,7 +25,7 @@ struct merged_page {
 int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool continued, const void *user);
 
 /* Collects the entries up to `end`: at most `limit`, plus any that share the last entry's cookie. If there are none
- * although has_end is set, the listing continues after `end`. Returns -ENOMEM on failure. */
+ * although `end` is set, the listing continues after `end`. Returns -ENOMEM on failure. */
 int merged_page_finish(struct merged_page *page, size_t limit);
 void merged_page_close(struct merged_page *page);
 

@@ -490,7 +490,10 @@ static void record_reply(struct route *route, const struct kv_reply *reply)
         route->request.op == KV_OP_LINK ? router_shard(route->router, route->target_shard) : NULL;
     if (reply->kind == KV_REPLY_ATTR)
         route_record_location(linked ? linked : shard, reply->attr.id);
-    for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME && i < reply->count; i++)
+    /* After a short listing, a caller looks a name up before it uses the id. */
+    bool lists_inodes =
+        reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME && !(route->request.options & KV_OPT_SHORT);
+    for (size_t i = 0; lists_inodes && i < reply->count; i++)
         route_record_location(shard, reply->entries[i].attr.id);
     for (size_t i = 0; reply->post_op_attrs && i < reply->post_op_count; i++)
         if (reply->post_op_attrs[i].mode)

@@ -135,10 +135,10 @@ static void finish_page(struct route *parent, struct merged_page *page)
                              .entries = entries};
     for (size_t i = 0; i < reply.count && parent->invalidations != parent->router->invalidations; i++)
         entries[i].attr.leased = entries[i].attr.no_xattrs = false;
-    if (!reply.count && page->has_end)
-        list_after(parent, &page->end);
-    else if (fills_pages(parent) && page->has_end && reply.count < limit_of(&parent->request))
-        list_more(parent, &page->end);
+    if (!reply.count && page->end)
+        list_after(parent, page->end);
+    else if (fills_pages(parent) && page->end && reply.count < limit_of(&parent->request))
+        list_more(parent, page->end);
     else if (merge_entry_attrs(parent, entries, reply.count))
         route_finish(parent, &reply);
 }
