@@ -14,7 +14,7 @@ enum { ORDER_QUEUES = 2 * SLOTS };
 
 struct order_queue {
     uint32_t blocked, in_flight;
-    uint16_t shard; /* destination of the routes in flight; 0 if a new map has joined queues of several shards */
+    uint16_t shard; /* destination of the routes in flight; 0 if they have several, so that no other may be sent */
     /* Send one route at a time until a shard has executed one. Otherwise a new owner that does not have the new map yet
      * could reject the first of two writes and accept the second. */
     bool serialized;

@@ -120,8 +120,7 @@ static void route_free(struct route *route)
     free(route);
 }
 
-/* Removes the route from its ordering queues, which may unblock other routes. */
-static void leave_queues(struct route *route)
+void route_leave_queues(struct route *route)
 {
     struct router *router = route->router;
     if (route->queues.state != ORDER_NONE && order_queue_has_blocked(router->queues, &route->queues))
@@ -142,7 +141,7 @@ void route_drop_subrequests(struct route *parent)
             continue;
         }
         dequeue(sub);
-        leave_queues(sub);
+        route_leave_queues(sub);
         route_free(sub);
     }
     parent->outstanding = 0;
@@ -167,7 +166,7 @@ void route_finish(struct route *route, const struct kv_reply *reply)
 {
     struct router *router = route->router;
     dequeue(route);
-    leave_queues(route);
+    route_leave_queues(route);
     if (route->parent) {
         finish_subrequest(route, reply);
         return;
@@ -510,7 +509,7 @@ static void follow_symlink(struct route *route, const struct kv_reply *reply)
     } else if (buf_append(&route->rewritten, reply->primary.data, reply->primary.len) < 0) {
         route_fail(route, -ENOMEM, "out of memory for the request");
     } else {
-        leave_queues(route);
+        route_leave_queues(route);
         *inode = kv_ref_key(buf_bytes(&route->rewritten));
         assign_queues(route);
         route_retry(route);
@@ -574,7 +573,7 @@ static void merge_result(struct route *route, const struct kv_reply *reply)
     *request = (struct kv_request){.op = KV_OP_STAT,
                                    .inode = is_lookup ? request->inode : kv_ref_id(reply->attr.id),
                                    .options = request->options & KV_OPT_LEASE};
-    leave_queues(route);
+    route_leave_queues(route);
     assign_queues(route);
     route_retry(route);
 }

@@ -499,17 +499,24 @@ static void on_written_first(struct route *parent, struct route *sub)
         return;
     }
     const struct kv_request request = write_request(parent);
+    route_leave_queues(parent);
     write_copies(parent, &request, sub->pinned);
 }
 
 /* A write that is repeated under a newer map only reads at the home that has applied it, or watchers would get a second
- * event. A new home may lack the write, because a copy that is in use takes no attributes from a migration. */
+ * event. A new home may lack the write, because a copy that is in use takes no attributes from a migration.
+ *
+ * Later requests for the directory wait for the home's reply, or a stat could return cached parts. A mount's kernel
+ * orders its calls itself, and its path lookups must not wait for an unresponsive home. */
 static void write_begin(struct route *route, struct router_shard *home)
 {
     struct kv_request request = write_request(route);
     if (home == route->written_at)
         request = (struct kv_request){
             .op = KV_OP_STAT, .options = KV_OPT_MAP, .inode = request.inode, .map_version = request.map_version};
+    route->shard = NULL;
+    if (!route->router->options.for_mount)
+        order_queue_set_state(route->router->queues, &route->queues, ORDER_IN_FLIGHT, 0);
     if (route_add_subrequest(route, &request, home))
         route_await_subrequests(route, on_written_first, 0);
 }

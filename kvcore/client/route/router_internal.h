@@ -242,6 +242,8 @@ void route_finish(struct route *route, const struct kv_reply *reply);
 void route_fail(struct route *route, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
 /* Finishes the route with a copy of `reply` in the next tick. Safe in any context. */
 void route_finish_soon(struct route *route, const struct kv_reply *reply);
+/* Removes the route from its ordering queues, which may unblock other routes. */
+void route_leave_queues(struct route *route);
 /* Drops the route's subrequests, and readmits it at its original position in the order. */
 void route_retry(struct route *route);
 /* Like route_retry, after a redirect from `shard`: waits for a new map or a short backoff. */

@@ -278,6 +278,24 @@ static void copies_get_the_value_of_a_write_that_has_overtaken_this_one(void **s
     expect_result(chmod, 0);
 }
 
+static void stat_waits_until_the_home_has_applied_an_earlier_chmod(void **state)
+{
+    (void)state;
+    start_spread(false, 1, 2);
+    look_up_dir();
+    submit((struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_MODE, .mode = 0700, .inode = DIR_KEY});
+    struct result *stat = stat_of(DIR_KEY);
+    advance(1);
+    assert_false(stat->done);
+    assert_queues(1, 0, 0);
+    struct kv_attr changed = part_at(1, 3000);
+    changed.mode = S_IFDIR | 0700;
+    send_reply(1, KV_OP_SETATTR, (struct kv_reply){.attr = changed});
+    advance(1);
+    send_reply(1, KV_OP_STAT, (struct kv_reply){.attr = changed});
+    assert_int_equal(expect_result(stat, 0)->attr.mode, changed.mode);
+}
+
 static void shard_of_a_nested_range_gets_writes_but_no_listing(void **state)
 {
     (void)state;
@@ -368,6 +386,7 @@ int main(void)
         TEST(error_of_the_home_wins_over_an_unknown_id),
         TEST(write_is_repeated_for_a_copy_that_a_migration_has_made),
         TEST(copies_get_the_value_of_a_write_that_has_overtaken_this_one),
+        TEST(stat_waits_until_the_home_has_applied_an_earlier_chmod),
         TEST(shard_of_a_nested_range_gets_writes_but_no_listing),
         TEST(listing_continues_after_the_directory_has_become_ordinary),
         TEST(writes_stay_in_order_when_their_key_gets_another_slot),
