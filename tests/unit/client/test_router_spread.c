@@ -165,7 +165,10 @@ static void reply_to_a_write_has_all_parts_although_the_map_has_changed(void **s
     sim.map->version++;
     router_set_map(sim.router, slot_map_next(sim.map));
     reply_with_part(2, KV_OP_SETATTR);
-    expect_whole(&expect_result(chmod, 0)->attr, false);
+    assert_false(chmod->done);
+    reply_with_part(1, KV_OP_STAT);
+    reply_with_part(2, KV_OP_SETATTR);
+    expect_whole(&expect_result(chmod, 0)->attr, true);
 }
 
 static struct kv_attr create_at(int shard, struct kv_ref name, struct kv_attr post_op)
