@@ -126,8 +126,7 @@ static void route_free(struct route *route)
     free(route);
 }
 
-/* Removes the route from its ordering queues, which may unblock other routes. */
-static void leave_queues(struct route *route)
+void route_leave_queues(struct route *route)
 {
     struct router *router = route->router;
     if (route->queues.state != ORDER_NONE && order_queue_has_blocked(router->queues, &route->queues))
@@ -148,7 +147,7 @@ void route_drop_subrequests(struct route *parent)
             continue;
         }
         dequeue(sub);
-        leave_queues(sub);
+        route_leave_queues(sub);
         route_free(sub);
     }
     parent->outstanding = 0;
@@ -173,7 +172,7 @@ void route_finish(struct route *route, const struct kv_reply *reply)
 {
     struct router *router = route->router;
     dequeue(route);
-    leave_queues(route);
+    route_leave_queues(route);
     if (route->parent) {
         finish_subrequest(route, reply);
         return;
@@ -496,7 +495,10 @@ static void record_reply(struct route *route, const struct kv_reply *reply)
         route->request.op == KV_OP_LINK ? router_shard(route->router, route->target_shard) : NULL;
     if (reply->kind == KV_REPLY_ATTR)
         route_record_location(linked ? linked : shard, reply->attr.id);
-    for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME && i < reply->count; i++)
+    /* After a short listing, a caller looks a name up before it uses the id. */
+    bool lists_inodes =
+        reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME && !(route->request.options & KV_OPT_SHORT);
+    for (size_t i = 0; lists_inodes && i < reply->count; i++)
         route_record_location(shard, reply->entries[i].attr.id);
     for (size_t i = 0; reply->post_op_attrs && i < reply->post_op_count; i++)
         if (reply->post_op_attrs[i].mode)
@@ -513,7 +515,7 @@ static void follow_symlink(struct route *route, const struct kv_reply *reply)
     } else if (buf_append(&route->rewritten, reply->primary.data, reply->primary.len) < 0) {
         route_fail(route, -ENOMEM, "out of memory for the request");
     } else {
-        leave_queues(route);
+        route_leave_queues(route);
         *inode = kv_ref_key(buf_bytes(&route->rewritten));
         assign_queues(route);
         route_retry(route);
@@ -578,7 +580,7 @@ static void merge_result(struct route *route, const struct kv_reply *reply)
     *request = (struct kv_request){.op = KV_OP_STAT,
                                    .inode = is_lookup ? request->inode : kv_ref_id(reply->attr.id),
                                    .options = request->options & KV_OPT_LEASE};
-    leave_queues(route);
+    route_leave_queues(route);
     assign_queues(route);
     route_retry(route);
 }
