@@ -85,6 +85,18 @@ static void a_transaction_is_one_record_and_sees_its_own_writes(void **state)
     EXPECT("EXEC", "*0");
 }
 
+/* The keys of one command are resolved together, and each of these writes moves or frees an inode. */
+static void many_keys_may_repeat_and_nest(void **state)
+{
+    (void)state;
+    EXPECT("MSET a 1 b 2 c/d 3 e 4", "+OK");
+    EXPECT("MSET a #100 a #300 b/x 5 b 6 a 7 c/d 8", "+OK");
+    EXPECT("EXEC;MGET a b b/x c/d;DEL c/d e;MGET a c/d e e", "*3 *4 $1 7 $1 6 $1 5 $1 8 :2 *4 $1 7 $-1 $-1 $-1");
+    EXPECT(repeated("MSET", " k? v", 40), "+OK");
+    EXPECT(repeated("MSET", " k? w", 38), "+OK");
+    EXPECT("MGET k0 k17 k37 k38", "*4 $1 w $1 w $1 w $1 v");
+}
+
 static void a_long_value_is_sent_from_the_tree(void **state)
 {
     (void)state;
@@ -332,6 +344,7 @@ int main(void)
         TEST(a_key_is_the_file_of_its_path),
         TEST(a_read_writes_no_record),
         TEST(a_transaction_is_one_record_and_sees_its_own_writes),
+        TEST(many_keys_may_repeat_and_nest),
         TEST(a_long_value_is_sent_from_the_tree),
         TEST(a_value_that_fits_no_reply_is_an_error_and_stays),
         TEST(expiry_times_follow_the_clock),
