@@ -6,7 +6,6 @@
  * The exit status is 0 after an unmount, 1 if startup or the device failed, and 2 for a usage error. When kvfs
  * daemonizes, status 0 of the command means that the mount is usable.
  */
-#include "fsd/device.h"
 #include "fsd/host/busy_datadir.h"
 #include "fsd/host/daemonize.h"
 #include "fsd/host/kernel.h"
@@ -17,13 +16,13 @@
 #include "fsd/request/mount_stats.h"
 #include "fsd/request/subdir.h"
 #include "fsd/request/writeback.h"
+#include "fsd/store_driver.h"
 #include "fsd/store_events.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
 #include "kvcore/engine/datadir.h"
-#include "kvcore/os/signal_state.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/page/page.h"
 #include "kvcore/server/embedded.h"
@@ -40,8 +39,7 @@
 #include <syslog.h>
 #include <unistd.h>
 
-static const int shutdown_signals[] = {SIGTERM, SIGINT, SIGHUP};
-enum { SHUTDOWN_SIGNALS = sizeof shutdown_signals / sizeof shutdown_signals[0], FIRST_ATTEMPT_MS = 1000 };
+enum { FIRST_ATTEMPT_MS = 1000 };
 
 struct kvfs {
     struct options options;
@@ -49,7 +47,6 @@ struct kvfs {
     char label[HOST_NAME_MAX + 1 + PATH_MAX]; /* HOST:MOUNTPOINT */
     struct daemonize_state daemonize;
     uv_loop_t loop;
-    uv_signal_t signals[SHUTDOWN_SIGNALS];
     struct embedded *embedded; /* NULL with a server */
     struct client *client;     /* NULL with an embedded store */
     struct fs fs;
@@ -308,8 +305,6 @@ static void on_events_stopped(void *user)
     store_events_close(&kvfs->events);
     if (kvfs->fs.lock_release)
         lock_release_close(&kvfs->lock_release);
-    for (int i = 0; i < SHUTDOWN_SIGNALS; i++)
-        uv_close((uv_handle_t *)&kvfs->signals[i], NULL);
     inuse_replies_reset(&kvfs->fs.inuse); /* no more inodes will be held */
     if (kvfs->embedded)
         embedded_close(kvfs->embedded, on_embedded_closed, kvfs);
@@ -329,20 +324,12 @@ static void on_written_back(void *user)
 static void on_end(struct device *device, int error)
 {
     struct kvfs *kvfs = device->user;
-    if (error)
-        log_error("%s: FUSE device error: %s", kvfs->fs.mountpoint, error_text(error));
     kvfs->exit_code = error ? 1 : 0;
     kvfs->is_stopping = true;
     writeback_stop(&kvfs->fs, kvfs->options.timeo_ms, on_written_back, kvfs);
 }
 
-static void on_signal(uv_signal_t *signal, int number)
-{
-    (void)number;
-    struct kvfs *kvfs = signal->data;
-    writeback_send_all(&kvfs->fs);
-    device_unmount(&kvfs->device);
-}
+static void on_signal(struct device *device) { writeback_send_all(&((struct kvfs *)device->user)->fs); }
 
 /* --- startup --- */
 
@@ -532,18 +519,12 @@ static int mount_store(struct kvfs *kvfs)
     kvfs->device.on_ready = on_ready;
     kvfs->device.on_batch = kvfs->client ? on_batch : NULL;
     kvfs->device.on_end = on_end;
+    kvfs->device.on_signal = on_signal;
     kvfs->device.user = kvfs;
-    rc = device_mount(&kvfs->device, &kvfs->loop, &kvfs->fs, options->mountpoint, options->store.text,
-                      options->mount_options.data ? options->mount_options.data : "", options->debug, &errmsg);
+    rc = store_driver_mount(&kvfs->device, &kvfs->loop, &kvfs->fs, options, &errmsg);
     if (rc < 0) {
         fail(1, "%s", errmsg.text);
         goto err_fs;
-    }
-    for (int i = 0; i < SHUTDOWN_SIGNALS; i++) {
-        uv_signal_init(&kvfs->loop, &kvfs->signals[i]);
-        kvfs->signals[i].data = kvfs;
-        if (!signal_is_ignored(shutdown_signals[i]))
-            uv_signal_start(&kvfs->signals[i], on_signal, shutdown_signals[i]);
     }
     return 0;
 

@@ -144,7 +144,7 @@ static void unlinked_inode_is_released_when_the_kernel_forgets_it(void **state)
     assert_int_equal(store.released[0], 42);
 }
 
-/* Sends a FUSE_TMPFILE in the form to which device.c converts it. */
+/* Sends a FUSE_TMPFILE in the form to which store_driver.c converts it. */
 static void create_tmpfile(uint64_t id)
 {
     struct kv_reply made = attr_of(id, S_IFREG | 0600);

@@ -1,0 +1,12 @@
+/* Connects the mount of a kvfs store to the FUSE device. Negotiates the FUSE features, and meters each request. */
+#ifndef KV_FSD_STORE_DRIVER_H
+#define KV_FSD_STORE_DRIVER_H
+
+#include "fsd/device.h"
+#include "fsd/request/fs.h"
+
+/* Like device_mount. */
+int store_driver_mount(struct device *device, uv_loop_t *loop, struct fs *fs, const struct options *options,
+                       struct errmsg *errmsg);
+
+#endif
