@@ -340,9 +340,9 @@ static void pages_list_each_unchanged_name_once(void **state)
             after = query.entries[i].cookie;
         }
         count = query.count;
-        /* So many deleted names that whole pages consist of them. */
-        for (int end = added ? added + 10 : 30 * COUNT; added < end && query.count; added++)
-            if (added < 10 || name_tree_cookie(&tree, numbered("x%d", added)) > INT64_MAX / 8 * 7)
+        /* So many deleted names near the end that whole pages consist of them. */
+        for (int end = added ? added + 10 : 100 * COUNT; added < end && query.count; added++)
+            if (name_tree_cookie(&tree, numbered("x%d", added)) > INT64_MAX / 32 * 31)
                 assert_int_equal(name_tree_add_changed(&tree, numbered("x%d", added), 2), 0);
     }
     for (int i = 0; i < COUNT; i++)
@@ -403,6 +403,47 @@ static void without_tracking_a_late_scan_reply_does_not_restore_a_deleted_key(vo
     name_tree_close(&tree);
 }
 
+static void a_type_from_before_a_flush_does_not_save_its_key(void **state)
+{
+    (void)state;
+    struct name_tree tree;
+    assert_int_equal(name_tree_init(&tree, 7, 1), 0);
+    scan_numbered(&tree, "%d", 1);
+    uint64_t sent_stamp = tree.stamp;
+    name_tree_reset(&tree, 2);
+    name_tree_begin_scan(&tree);
+    assert_int_equal(name_tree_record_type(&tree, bytes_of("0"), KEY_TYPE_STRING, sent_stamp), 0);
+    name_tree_end_scan(&tree, true);
+    assert_true(name_tree_blocks_queries(&tree));
+    name_tree_sweep(&tree, 100);
+    assert_false(name_tree_blocks_queries(&tree));
+    assert_int_equal(tree.key_count, 0);
+    name_tree_close(&tree);
+}
+
+static void a_directory_stays_while_its_only_key_is_renamed(void **state)
+{
+    (void)state;
+    struct name_tree tree;
+    struct name_query query;
+    size_t check;
+    assert_int_equal(name_tree_init(&tree, 7, 1), 0);
+    assert_int_equal(name_tree_add_changed(&tree, bytes_of("dir/old"), 2), 0);
+    assert_int_equal(name_query_init(&query, &tree, bytes_of("dir"), 0, 0), 0);
+    for (bool is_renamed = false; !query.is_done;) {
+        if (is_renamed && query.needs_barrier)
+            assert_int_equal(name_tree_add_changed(&tree, bytes_of("dir/new"), 3), 0);
+        for (struct bytes path; name_query_next_check(&query, &check, &path);) {
+            is_renamed |= bytes_equal(path, bytes_of("dir/old"));
+            name_query_record(&query, check, bytes_equal(path, bytes_of("dir/new")) ? KEY_TYPE_STRING : KEY_TYPE_NONE);
+        }
+        assert_int_equal(name_query_step(&query), 0);
+    }
+    assert_true(query.info.has_children);
+    name_query_close(&query);
+    name_tree_close(&tree);
+}
+
 static void a_failed_allocation_leaves_no_empty_directory(void **state)
 {
     (void)state;
@@ -440,6 +481,8 @@ int main(void)
         cmocka_unit_test(one_key_proves_a_directory_and_all_disprove_it),
         cmocka_unit_test(a_sweep_removes_the_keys_that_a_scan_has_not_found),
         cmocka_unit_test(without_tracking_a_late_scan_reply_does_not_restore_a_deleted_key),
+        cmocka_unit_test(a_type_from_before_a_flush_does_not_save_its_key),
+        cmocka_unit_test(a_directory_stays_while_its_only_key_is_renamed),
         cmocka_unit_test(a_failed_allocation_leaves_no_empty_directory),
         cmocka_unit_test(a_view_removes_and_restores_the_prefix),
     };
