@@ -236,9 +236,24 @@ int redis_index_lookup(struct redis_index *index, struct bytes path, redis_index
     return redis_index_list(index, path, 0, 0, on_result, user, ret_query);
 }
 
+static bool is_current(const struct redis_index *index)
+{
+    return !index->is_closing && redis_tracker_is_current(index->tracker) && !name_tree_blocks_queries(&index->tree) &&
+           !index->lacks_names;
+}
+
 struct name_info redis_index_peek(const struct redis_index *index, struct bytes path)
 {
-    return name_tree_info(&index->tree, name_tree_find(&index->tree, path));
+    struct name_info info = name_tree_info(&index->tree, name_tree_find(&index->tree, path));
+    if (!is_current(index) || !redis_tracker_is_tracking(index->tracker))
+        info.type = KEY_TYPE_UNKNOWN;
+    return info;
+}
+
+bool redis_index_surely_has_children(const struct redis_index *index, struct bytes path)
+{
+    const struct name_node *node = name_tree_find(&index->tree, path);
+    return is_current(index) && node && name_node_has_certain_child(node);
 }
 
 uint64_t redis_index_cookie(const struct redis_index *index, struct bytes name)

@@ -59,9 +59,12 @@ int redis_index_list(struct redis_index *index, struct bytes path, uint64_t afte
 void redis_index_cancel(struct redis_index_query *query);
 
 /* Returns what the index has now, without a round trip, so it may be out of date. A key that has changed since it was
- * last checked has KEY_TYPE_UNKNOWN, and counts as a child even if it has been deleted. Use it to walk through the
- * directories of a path, whose last name is then checked at the server. */
+ * last checked has KEY_TYPE_UNKNOWN, and counts as a child even if it has been deleted. Without tracking, and while
+ * queries wait for a scan, every path has that type. */
 struct name_info redis_index_peek(const struct redis_index *index, struct bytes path);
+
+/* Returns true if a key below the path is known to have existed since the last lookup began. False means unknown. */
+bool redis_index_surely_has_children(const struct redis_index *index, struct bytes path);
 
 /* Returns the cookie that a name has in any directory, for merging other entries into a listing. */
 uint64_t redis_index_cookie(const struct redis_index *index, struct bytes name);

@@ -709,6 +709,8 @@ void redis_tracker_free(struct redis_tracker *tracker)
 
 bool redis_tracker_is_tracking(const struct redis_tracker *tracker) { return tracker->is_tracking; }
 
+bool redis_tracker_is_current(const struct redis_tracker *tracker) { return !tracker->is_stale; }
+
 void redis_tracker_pause(struct redis_tracker *tracker, bool is_paused)
 {
     if (tracker->is_paused && !is_paused)

@@ -59,6 +59,9 @@ void redis_tracker_free(struct redis_tracker *tracker);
 /* Returns whether every primary reports its changes. Valid from the first on_scan_begin. */
 bool redis_tracker_is_tracking(const struct redis_tracker *tracker);
 
+/* Returns false before the first scan has ended, and from on_reset until the end of the scan that follows it. */
+bool redis_tracker_is_current(const struct redis_tracker *tracker);
+
 /* While paused, the tracker begins no scan and sends no SCAN; those in flight still deliver about 1000 keys each.
  * Changes are still reported. */
 void redis_tracker_pause(struct redis_tracker *tracker, bool is_paused);
