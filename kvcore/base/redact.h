@@ -6,7 +6,8 @@
 
 #include <stdio.h>
 
-/* Replaces the password in each SCHEME://[USER]:PASSWORD@HOST with "*", in place. */
+/* Replaces the password in each SCHEME://[USER]:PASSWORD@HOST, redis://PASSWORD@HOST and URL?password=PASSWORD with
+ * "*", in place. */
 void redact_message(char *message);
 
 /* Between these calls, each line written to `stderr` is redacted. This is for argp, which repeats an unknown option in

@@ -52,7 +52,7 @@ struct redis_credentials;
 struct redis_link_group; /* the links of one client */
 struct tls;
 
-/* Borrowed until redis_link_open returns, except for `login` and `tls`, which must outlive the link. */
+/* Borrowed until redis_link_open returns, except for `tls`, which must outlive the link. */
 struct redis_link_target {
     const char *name; /* for messages */
     const char *path; /* a Unix socket, or NULL */

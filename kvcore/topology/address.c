@@ -96,8 +96,7 @@ static int parse_host_port(const char *text, int default_port, struct address *a
     return port ? parse_port(port, &address->port, errmsg) : 0;
 }
 
-/* Copies `len` bytes as a string and decodes each %XX. Returns false if the result does not fit or contains a NUL. */
-static bool copy_decoded(char *to, size_t capacity, const char *from, size_t len)
+bool address_decode(char *to, size_t capacity, const char *from, size_t len)
 {
     for (const char *end = from + len; from < end; from++, to++, capacity--) {
         int high = *from == '%' && end - from > 2 ? hex_digit(from[1]) : -1;
@@ -127,7 +126,7 @@ static int parse_directory(const char *text, struct address *address, struct err
         len--;
     for (; len && *text == '/'; len--)
         text++;
-    if (!copy_decoded(address->path, sizeof address->path, text, len))
+    if (!address_decode(address->path, sizeof address->path, text, len))
         return errmsg_set(errmsg, -EINVAL, "the directory contains a NUL byte, or is longer than %zu bytes",
                           sizeof address->path - 1);
     return 0;
@@ -254,10 +253,10 @@ static int parse_login(const char **text, struct login *login, struct errmsg *er
     if (!at)
         return 0;
     colon = colon < at ? colon : at;
-    if (!copy_decoded(login->user, sizeof login->user, start, (size_t)(colon - start)))
+    if (!address_decode(login->user, sizeof login->user, start, (size_t)(colon - start)))
         return errmsg_set(errmsg, -EINVAL, "the user name contains a NUL byte, or is longer than %zu bytes",
                           sizeof login->user - 1);
-    if (colon < at && !copy_decoded(login->password, sizeof login->password, colon + 1, (size_t)(at - colon - 1)))
+    if (colon < at && !address_decode(login->password, sizeof login->password, colon + 1, (size_t)(at - colon - 1)))
         return errmsg_set(errmsg, -EINVAL, "the password contains a NUL byte, or is longer than %zu bytes",
                           sizeof login->password - 1);
     *text = at + 1;

@@ -93,6 +93,9 @@ int address_parse_host_port(const char *text, struct address *ret_address, struc
 /* Like address_parse_host_port, with another default port. */
 int address_parse_with_port(const char *text, int default_port, struct address *ret_address, struct errmsg *errmsg);
 
+/* Copies `len` bytes as a string and decodes each %XX. Returns false if the result does not fit or contains a NUL. */
+bool address_decode(char *to, size_t capacity, const char *from, size_t len);
+
 /* Returns whether this host name or IP address is a loopback address (127.0.0.0/8, ::1, localhost). */
 bool address_is_loopback(const char *host);
 
