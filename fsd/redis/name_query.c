@@ -12,6 +12,9 @@ enum {
     /* A writer in another database can keep reporting names that never exist in this one. A directory counts as absent
      * once all keys below it were missing this many times. */
     EMPTY_PASSES_MAX = 4,
+    /* Names can also be reported faster than they are checked. After this many checks, a directory in which that goes
+     * on counts as existing. */
+    BUSY_PROBES_MAX = 65536,
 };
 
 /* A part of one of the query's buffers, which move when they grow. */
@@ -26,6 +29,7 @@ struct item {
     uint64_t cookie;
     struct name_info info;
     bool knows_type, knows_children;
+    bool is_busy;       /* changes below it were reported during the query */
     size_t probe_count; /* how many keys below it the next round checks */
     unsigned empty_passes;
 };
@@ -83,7 +87,6 @@ int name_query_init(struct name_query *query, struct name_tree *tree, struct byt
 {
     *query = (struct name_query){.tree = tree, .after = after, .max = max, .has_page = max == 0};
     query->has_self = query->needs_barrier = after == 0;
-    query->probe_budget = SIZE_MAX;
     int rc = buf_append(&query->path, path.data, path.len);
     if (rc < 0 || !query->has_self || (rc = add_item(query, NULL)) < 0)
         return rc;
@@ -181,7 +184,7 @@ static int plan_probe(struct name_query *query, size_t index, const struct name_
     item->empty_passes += !key;
     if (count && item->probe_count < ROUND_CHECKS_MAX)
         item->probe_count *= PROBE_GROWTH;
-    query->probe_budget -= count < query->probe_budget ? count : query->probe_budget;
+    query->probe_total += count;
     return 0;
 }
 
@@ -192,9 +195,11 @@ static int plan_item(struct name_query *query, size_t index)
         return 0;
     const struct name_node *node = name_tree_find(query->tree, bytes_at(&query->item_paths, item->path));
     struct name_info info = name_tree_info(query->tree, node);
+    item->is_busy |= item->info.changed_ns && item->info.changed_ns != info.changed_ns;
     item->info.changed_ns = info.changed_ns;
     if (!item->knows_children) {
-        if (!info.has_children || name_node_has_certain_child(node) || !query->probe_budget) {
+        if (!info.has_children || name_node_has_certain_child(node) ||
+            (item->is_busy && query->probe_total >= BUSY_PROBES_MAX)) {
             item->knows_children = true;
             item->info.has_children = info.has_children;
         } else if (item->empty_passes == EMPTY_PASSES_MAX) {
@@ -255,10 +260,6 @@ int name_query_step(struct name_query *query)
     query->has_barrier_after_checks = query->needs_barrier;
     if (query->needs_barrier)
         return 0;
-    /* If names are reported faster than they can be checked, the budget runs out, and their directory counts as
-     * existing. */
-    if (query->probe_budget == SIZE_MAX)
-        query->probe_budget = EMPTY_PASSES_MAX * query->tree->key_count + ROUND_CHECKS_MAX;
     int rc = apply_checks(query);
     if (rc == 0 && !query->has_page)
         rc = fill_page(query);

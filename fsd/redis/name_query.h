@@ -24,7 +24,7 @@ struct name_query {
     struct name_tree *tree;
     struct buf path, item_paths, items, check_paths, checks;
     uint64_t after;
-    size_t max, next_check, probe_budget;
+    size_t max, next_check, probe_total;
     bool has_self, has_page, has_barrier_after_checks;
 };
 

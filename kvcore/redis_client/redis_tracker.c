@@ -24,6 +24,7 @@ enum {
     PAUSE_FACTOR = 19,  /* a background scan pauses this many times as long as it has occupied the server */
     STALLED_MS = 30000, /* a connection without a reply for this long is replaced */
     NS_PER_MS = 1000000,
+    SCAN_COST_NS = NS_PER_MS, /* the estimate of a SCAN's time may rise to this at once */
 };
 
 /* The connection to one primary. */
@@ -41,7 +42,7 @@ struct source {
         bool has_scan_sent; /* a SCAN is in flight; if is_scan_obsolete, for a scan that was abandoned */
         bool is_scan_obsolete;
         char cursor[24];
-        uint64_t scan_sent_ns, ping_sent_ns, round_trip_ns;
+        uint64_t scan_sent_ns, ping_sent_ns, round_trip_ns, scan_cost_ns;
         uint64_t scan_at_ms;   /* after an error, no SCAN before this time */
         uint64_t pause_end_ms; /* no background SCAN before this time */
         uint64_t poll_at_ms;
@@ -447,6 +448,21 @@ static void reject_scan(struct source *source, int error, const char *reason)
         fail_waiting(tracker, error, message);
 }
 
+/* Estimates the server's time for a SCAN. The shortest PING is the network's share of the elapsed time, up to half of
+ * it. The estimate rises only slowly, because most delays are waits for other clients, and a scan that paused for those
+ * would hardly advance beside a busy writer. */
+static void pause_scan(struct source *source)
+{
+    struct source_link *conn = &source->conn;
+    uint64_t cost_ns = uv_hrtime() - conn->scan_sent_ns;
+    uint64_t limit_ns = conn->scan_cost_ns + conn->scan_cost_ns / 16;
+    cost_ns -= conn->round_trip_ns < cost_ns / 2 ? conn->round_trip_ns : cost_ns / 2;
+    if (limit_ns < SCAN_COST_NS)
+        limit_ns = SCAN_COST_NS;
+    conn->scan_cost_ns = cost_ns < limit_ns ? cost_ns : limit_ns;
+    conn->pause_end_ms = now_ms(source->tracker) + conn->scan_cost_ns * PAUSE_FACTOR / NS_PER_MS + 1;
+}
+
 static void on_scan_reply(void *user, const struct redis_reply *reply)
 {
     struct source *source = user;
@@ -455,11 +471,7 @@ static void on_scan_reply(void *user, const struct redis_reply *reply)
     struct bytes cursor, keys;
     if (is_lost(reply))
         return;
-    /* The shortest PING is the network's share. Half of the time is always charged, in case that estimate is high. */
-    uint64_t elapsed_ns = uv_hrtime() - conn->scan_sent_ns;
-    uint64_t cost_ns = elapsed_ns - (conn->round_trip_ns < elapsed_ns / 2 ? conn->round_trip_ns : elapsed_ns / 2);
-    uint64_t pause_ms = cost_ns * PAUSE_FACTOR / NS_PER_MS + 1;
-    conn->pause_end_ms = now_ms(tracker) + (pause_ms < STALLED_MS ? pause_ms : STALLED_MS);
+    pause_scan(source);
     conn->has_scan_sent = false;
 
     if (conn->is_scan_obsolete) {

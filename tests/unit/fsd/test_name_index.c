@@ -371,6 +371,26 @@ static void one_key_proves_a_directory_and_all_disprove_it(void **state)
     name_tree_close(&tree);
 }
 
+static void a_lookup_ends_although_names_are_reported_faster_than_checked(void **state)
+{
+    (void)state;
+    struct name_tree tree;
+    struct name_query query;
+    size_t check, count = 0;
+    assert_int_equal(name_tree_init(&tree, 7, 1), 0);
+    assert_int_equal(name_query_init(&query, &tree, bytes_of("job"), 0, 0), 0);
+    for (int added = 0; !query.is_done;) {
+        for (struct bytes path; name_query_next_check(&query, &check, &path); count++)
+            name_query_record(&query, check, KEY_TYPE_NONE);
+        for (; (size_t)added < count + 20000; added++)
+            assert_int_equal(name_tree_add_changed(&tree, numbered("job/%d", added), 2 + count), 0);
+        assert_int_equal(name_query_step(&query), 0);
+        assert_true(count < 100000);
+    }
+    name_query_close(&query);
+    name_tree_close(&tree);
+}
+
 static void a_sweep_removes_the_keys_that_a_scan_has_not_found(void **state)
 {
     (void)state;
@@ -479,6 +499,7 @@ int main(void)
         cmocka_unit_test(results_were_true_at_some_time_during_the_query),
         cmocka_unit_test(pages_list_each_unchanged_name_once),
         cmocka_unit_test(one_key_proves_a_directory_and_all_disprove_it),
+        cmocka_unit_test(a_lookup_ends_although_names_are_reported_faster_than_checked),
         cmocka_unit_test(a_sweep_removes_the_keys_that_a_scan_has_not_found),
         cmocka_unit_test(without_tracking_a_late_scan_reply_does_not_restore_a_deleted_key),
         cmocka_unit_test(a_type_from_before_a_flush_does_not_save_its_key),
