@@ -118,13 +118,22 @@ static const struct command commands[] = {
      "  -s, --symbolic    create a symbolic link\n",
      run_ln},
     {"readlink", "KEY", "Print the target of a symbolic link", NULL, run_readlink},
-    {"import", "[-q] DIR [KEY] | --lines|--json|--csv [FILE [KEY]]",
-     "Copy a local directory, or a table of keys and values, into the store",
+    {"import", "[-q] DIR [KEY] | --lines|--json|--csv [FILE [KEY]] | [-f] redis://HOST:PORT[/DB] [KEY]",
+     "Copy a local directory, a table of keys and values, or a Redis into the store",
      "The contents of DIR are copied into the directory KEY, or into the root, with owners, modes, times, xattrs,\n"
      "ACLs, symbolic and hard links, special files and holes. Existing files with the same type, size and\n"
      "modification time are skipped, so repeating an interrupted import resumes it. Nothing is removed.\n\n"
      "A table lists keys and values as text, in FILE or on standard input. The whole table is checked before\n"
      "anything is written, and errors name the line.\n\n"
+     "From a Redis, strings become files and hashes become directories, with their times to live. Without KEY,\n"
+     "Redis clients find each string in the same database. Keys of other types are named, and the exit status is 1.\n"
+     "The URL may also be rediss://, redis+sentinel://HOST,.../NAME, redis+unix:///PATH, or a node of a cluster.\n\n"
+     "  -f, --follow   keep copying changes from Redis; SIGINT or SIGTERM copies the last ones and exits\n"
+     "  --prefix TEXT  only the Redis keys that start with TEXT\n"
+     "  --redis-password-file FILE\n"
+     "                 the password for Redis; default: the URL's, or $REDISCLI_AUTH\n"
+     "  --redis-ca-cert-file FILE, --redis-cert-file FILE, --redis-key-file FILE\n"
+     "                 the CA, and a client certificate with its key, for TLS to Redis\n"
      "  --lines        KEY, a tab or space, VALUE\n"
      "  --json         {\"KEY\": \"VALUE\", ...}\n"
      "  --csv          KEY,VALUE as written by spreadsheets\n" QUIET_HELP,

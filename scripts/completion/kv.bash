@@ -119,9 +119,9 @@ _kv() {
         compopt -o nospace
         ;;
     --durability) mapfile -t COMPREPLY < <(compgen -W 'written replicated synced' -- "$cur") ;;
-    --password-file | --tls-*-file | --file | --repair) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
+    --password-file | --tls-*-file | --redis-*-file | --file | --repair) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
     --user | --tls-protocols | --timeout | --ttl | --limit | --after | --depth | --if-version | \
-        --mode | -m | --since | --interval | --count) ;;
+        --prefix | --mode | -m | --since | --interval | --count) ;;
     *)
         if [[ $cur == -* ]]; then
             candidates=$(command kv help $command 2>/dev/null | grep -oE -- '--[a-z][a-z-]*')
@@ -131,7 +131,13 @@ _kv() {
             mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")
         else
             case $command in
-            import | export) mapfile -t COMPREPLY < <(compgen -f -- "$cur") && _kv_keys ;;
+            import | export)
+                mapfile -t COMPREPLY < <(compgen -f -- "$cur") && _kv_keys
+                if [[ $command == import && $cur == redis* && ${#COMPREPLY[@]} -eq 0 ]]; then
+                    mapfile -t COMPREPLY < <(compgen -W 'redis:// rediss:// redis+sentinel:// redis+unix://' -- "$cur")
+                    compopt -o nospace
+                fi
+                ;;
             dump | load | check) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
             replicaof) mapfile -t COMPREPLY < <(compgen -W none -- "$cur") ;;
             failover | forget) mapfile -t COMPREPLY < <(compgen -W "$(_kv_replicas)" -- "$cur") ;;

@@ -8,6 +8,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/copy.h"
+#include "kvcore/cli/copy/redis_import.h"
 
 #include <inttypes.h>
 #include <limits.h>
@@ -17,14 +18,47 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-/* Options of import and export, which copy either a directory tree or a table of keys and values. */
+/* Options of export, which copies either a directory tree or a table of keys and values. */
 static const struct option tree_options[] = {
     {"quiet", no_argument, NULL, 'q'}, {"lines", no_argument, NULL, 'l'}, {"csv", no_argument, NULL, 'c'}, ARGS_COMMON};
 
-static enum text_format parse_tree(struct args *args, struct cli *cli, int argc, char **argv, bool *ret_quiet)
+enum { OPTION_PREFIX = 256, OPTION_PASSWORD_FILE, OPTION_CA, OPTION_CERT, OPTION_KEY };
+
+/* import also copies from a Redis. */
+static const struct option import_options[] = {{"quiet", no_argument, NULL, 'q'},
+                                               {"lines", no_argument, NULL, 'l'},
+                                               {"csv", no_argument, NULL, 'c'},
+                                               {"follow", no_argument, NULL, 'f'},
+                                               {"prefix", required_argument, NULL, OPTION_PREFIX},
+                                               {"redis-password-file", required_argument, NULL, OPTION_PASSWORD_FILE},
+                                               {"redis-ca-cert-file", required_argument, NULL, OPTION_CA},
+                                               {"redis-cert-file", required_argument, NULL, OPTION_CERT},
+                                               {"redis-key-file", required_argument, NULL, OPTION_KEY},
+                                               ARGS_COMMON};
+
+static void parse_redis_option(struct args *args, int option, struct redis_import_options *redis)
+{
+    struct tls_settings *tls = &redis->connection.tls;
+    char *path = option == OPTION_CA ? tls->ca : option == OPTION_CERT ? tls->cert : tls->key;
+    if (option == 'f')
+        redis->follows = true;
+    else if (option == OPTION_PREFIX)
+        redis->prefix = optarg;
+    else if (option == OPTION_PASSWORD_FILE)
+        redis->connection.password_file = optarg;
+    else if (!*optarg || snprintf(path, PATH_MAX, "%s", optarg) >= PATH_MAX)
+        args_fail(args, "the name of a certificate or key file is empty or too long");
+    else
+        redis->connection.wants_tls = true;
+}
+
+/* `redis` is NULL for export. */
+static enum text_format parse_tree(struct args *args, struct cli *cli, int argc, char **argv, bool *ret_quiet,
+                                   struct redis_import_options *redis)
 {
     enum text_format format = TEXT_FORMAT_NONE;
-    args_begin(args, cli, argc, argv, "q", tree_options);
+    bool needs_redis = false;
+    args_begin(args, cli, argc, argv, redis ? "qf" : "q", redis ? import_options : tree_options);
     for (int option; (option = args_next(args)) != ARGS_END;) {
         enum text_format requested = option == 'l'   ? TEXT_FORMAT_LINES
                                      : option == 'c' ? TEXT_FORMAT_CSV
@@ -33,8 +67,17 @@ static enum text_format parse_tree(struct args *args, struct cli *cli, int argc,
             args_fail(args, "--lines and --csv are mutually exclusive");
         *ret_quiet |= option == 'q';
         format = requested ? requested : format;
+        if (redis && !requested && option != 'q') {
+            parse_redis_option(args, option, redis);
+            needs_redis = true;
+        }
     }
     args_expect(args, 0, 2);
+    bool has_url = redis && args->count && redis_url_has_scheme(args->operands[0]);
+    if (needs_redis && !has_url)
+        args_fail(args, "--follow, --prefix and --redis-* need a source such as redis://HOST:PORT");
+    if (format && has_url)
+        args_fail(args, "--lines and --csv read a file, not a Redis");
     return format;
 }
 
@@ -105,17 +148,84 @@ static int store_has_keys(struct cli *cli)
     return reply->count > 0;
 }
 
+/* Returns how many files all shards have evicted so far, or -1 if the store does not report that to this user.
+ * `map` may be NULL. */
+static int64_t count_evictions(struct cli *cli, const struct slot_map *map)
+{
+    const struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("keyspace")};
+    bool is_routed = map && cli->client && client_is_routed(cli->client);
+    int64_t count = 0;
+    for (uint32_t i = 0; count >= 0 && i < (is_routed ? map->shard_count : 1); i++) {
+        cli->shard = is_routed ? map->shards[i].number : 0;
+        const struct kv_reply *info = cli_call(cli, &request);
+        count = info->error ? -1 : count + (int64_t)kv_reply_number(info, "keyspace.evicted");
+    }
+    cli->shard = 0;
+    return count;
+}
+
+/* A full store with an eviction policy accepts every write, so the totals of a copy do not show what was lost. */
+static void warn_of_evictions(struct cli *cli, const struct slot_map *map, int64_t before, const char *source,
+                              const char *next_step)
+{
+    int64_t evicted = before < 0 ? 0 : count_evictions(cli, map) - before;
+    if (evicted <= 0)
+        return;
+    fflush(stdout);
+    cli_error(cli, "warning: %s was full and evicted %" PRId64 " file%s, so parts of the %s may be missing; %s, and %s",
+              cli_in_cluster(cli) ? "a shard" : "the store", evicted, evicted == 1 ? "" : "s", source,
+              cli_in_cluster(cli) ? "follow the advice of `kv cluster check` or raise maxmemory" : "raise maxmemory",
+              next_step);
+}
+
+static int import_redis(struct copy *copy, struct args *args, struct redis_import_options *options)
+{
+    struct cli *cli = copy->cli;
+    struct errmsg errmsg;
+    if (redis_url_parse(args->operands[0], &options->url, &errmsg) < 0)
+        args_fail(args, "%s", errmsg.text);
+    redis_url_hide_passwords(args->operands[0]);
+    const char *directory = args->count > 1 ? args->operands[1] : NULL;
+    if (!directory && options->url.db >= RESP_DATABASES)
+        args_fail(args, "the store has only the databases 0 to %d: name a target directory", RESP_DATABASES - 1);
+    const struct kv_request target = {
+        .op = KV_OP_STAT, .options = KV_OPT_FOLLOW, .inode = cli_ref(directory ? directory : "")};
+    const struct kv_reply *reply = cli_call(cli, &target);
+    if (reply->error && reply->error != -ENOENT)
+        return cli_check(cli, directory, reply);
+    if (!reply->error && !S_ISDIR(reply->attr.mode)) {
+        cli_error(cli, "%s: the target exists and is not a directory", directory);
+        return EXIT_FAILED;
+    }
+    struct slot_map *map;
+    int exit_code = shards_fetch_map(cli, &map);
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    int64_t evictions = count_evictions(cli, map);
+    options->directory = directory && *directory == '/' ? directory + 1 : directory;
+    exit_code = redis_import_run(copy, options);
+    if (exit_code <= EXIT_NO || copy->items)
+        print_summary(copy, stdout);
+    if (exit_code <= EXIT_NO)
+        warn_of_evictions(cli, map, evictions, "copy", "import again");
+    slot_map_free(map);
+    return exit_code;
+}
+
 int run_import(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct copy copy = {.cli = cli};
     bool quiet = false;
-    enum text_format format = parse_tree(&args, cli, argc, argv, &quiet);
+    struct redis_import_options redis = {.prefix = ""};
+    enum text_format format = parse_tree(&args, cli, argc, argv, &quiet, &redis);
     char *key = args.count > 1 ? args_directory(args.operands[1]) : "";
+    progress_begin(&copy.progress, "import", quiet);
+    if (args.count && redis_url_has_scheme(args.operands[0]))
+        return import_redis(&copy, &args, &redis);
     if (!format && cli->json && (args.count == 0 || !is_directory(args.operands[0])))
         format = TEXT_FORMAT_JSON; /* for a directory, --json affects only the summary */
     args_expect(&args, format ? 0 : 1, 2);
-    progress_begin(&copy.progress, "import", quiet);
     if (format) {
         int exit_code = text_format_import(&copy, format, args.count ? args.operands[0] : "-", key);
         if (exit_code == EXIT_OK)
@@ -141,7 +251,7 @@ int run_export(struct cli *cli, int argc, char **argv)
     struct args args;
     struct copy copy = {.cli = cli};
     bool quiet = false;
-    enum text_format format = parse_tree(&args, cli, argc, argv, &quiet);
+    enum text_format format = parse_tree(&args, cli, argc, argv, &quiet, NULL);
     bool to_stdout = args.count == 0 || strcmp(args.operands[args.count - 1], "-") == 0;
     char *key = args.count > 1 ? args_directory(args.operands[0]) : "";
     if (!format && cli->json && to_stdout)
@@ -240,35 +350,6 @@ static int verify(struct cli *cli, const char *file, bool quiet, bool only_check
     return rc < 0 ? EXIT_FAILED : EXIT_OK;
 }
 
-/* Returns how many files all shards have evicted so far, or -1 if the store does not report that to this user.
- * `map` may be NULL. */
-static int64_t count_evictions(struct cli *cli, const struct slot_map *map)
-{
-    const struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("keyspace")};
-    bool is_routed = map && cli->client && client_is_routed(cli->client);
-    int64_t count = 0;
-    for (uint32_t i = 0; count >= 0 && i < (is_routed ? map->shard_count : 1); i++) {
-        cli->shard = is_routed ? map->shards[i].number : 0;
-        const struct kv_reply *info = cli_call(cli, &request);
-        count = info->error ? -1 : count + (int64_t)kv_reply_number(info, "keyspace.evicted");
-    }
-    cli->shard = 0;
-    return count;
-}
-
-/* A full store with an eviction policy accepts every write, so the totals of a load do not show what was lost. */
-static void warn_of_evictions(struct cli *cli, const struct slot_map *map, int64_t before)
-{
-    int64_t evicted = before < 0 ? 0 : count_evictions(cli, map) - before;
-    if (evicted <= 0)
-        return;
-    fflush(stdout);
-    cli_error(cli, "warning: %s was full and evicted %" PRId64 " file%s, so parts of the dump may be missing; %s",
-              cli_in_cluster(cli) ? "a shard" : "the store", evicted, evicted == 1 ? "" : "s",
-              cli_in_cluster(cli) ? "follow the advice of `kv cluster check` or raise maxmemory, and load with --merge"
-                                  : "raise maxmemory, and load with --merge");
-}
-
 int run_load(struct cli *cli, int argc, char **argv)
 {
     struct args args;
@@ -305,7 +386,7 @@ int run_load(struct cli *cli, int argc, char **argv)
         exit_code =
             source ? copy_all(&copy, source, sink_store_new(cli, map, "", !has_keys, false), stdout) : EXIT_FAILED;
         if (exit_code == EXIT_OK)
-            warn_of_evictions(cli, map, evictions);
+            warn_of_evictions(cli, map, evictions, "dump", "load with --merge");
     }
     slot_map_free(map);
     return exit_code;

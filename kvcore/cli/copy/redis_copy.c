@@ -1,0 +1,430 @@
+/* Copies one round of keys from Redis to the store. Each step is pipelined for many keys:
+ *
+ *   1. TYPE and STRLEN, which bound the memory of the next step
+ *   2. for about IMPORT_GROUP_BYTES at a time: GET or HSCAN, in a transaction with PTTL
+ *   3. remove what the key had in the store and no longer has, then set its value or fields
+ *   4. give the directory of a hash its time to live
+ *
+ * A hash `h` is the directory `h`. If there are also keys below `h/`, they could collide with its fields or expire with
+ * the directory. The hash is then *nested*: its fields are in `h/@value`, as on a mount of the Redis. A key that
+ * appears below a hash that is already stored waits until the hash has been moved there.
+ */
+#include "kvcore/base/check.h"
+#include "kvcore/cli/common/output.h"
+#include "kvcore/cli/copy/redis_internal.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/resp/keymap.h"
+#include "kvcore/resp/writer.h"
+
+#include <stdlib.h>
+
+enum { HASH_PAGE_BYTES = 32 << 10 }; /* assumed for one page of HSCAN, whose size cannot be known in advance */
+
+#define TTL_MS_MAX (200ll * 366 * 86400 * 1000) /* longer ones would exceed the store's last year */
+
+void redis_job_skip(struct import_job *job, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    if (!job->problem[0])
+        vsnprintf(job->problem, sizeof job->problem, format, args);
+    va_end(args);
+}
+
+static bool is_hash(enum imported_type type) { return type == IMPORTED_HASH || type == IMPORTED_NESTED_HASH; }
+
+/* --- paths --- */
+
+struct path {
+    char text[KEY_BYTES_MAX];
+    size_t len;
+};
+
+static bool path_append(struct path *path, struct bytes name)
+{
+    if (path->len + 1 + name.len > RESP_PATH_BYTES_MAX)
+        return false;
+    if (path->len)
+        path->text[path->len++] = '/';
+    memcpy(path->text + path->len, name.data, name.len);
+    path->len += name.len;
+    return true;
+}
+
+/* Builds the path of a key that is stored as `type`, or of its field. Returns false if the path is too long. */
+static bool path_of(const struct import_job *job, enum imported_type type, const struct bytes *field, struct path *path)
+{
+    const struct redis_import_options *options = job->import->options;
+    const char *directory = options->directory;
+    /* Some names are reserved only in the root. Below a directory, keys are therefore mapped as in database 1. */
+    unsigned db = directory ? *directory != '\0' : (unsigned)options->url.db;
+    size_t skipped = directory && db ? resp_db_name(db).len + 1 : 0;
+    char space[KEY_BYTES_MAX];
+    struct bytes mapped;
+    path->len = 0;
+    if ((skipped && !path_append(path, bytes_of(directory))) ||
+        resp_key_to_path(import_key_name(job->key), db, space, &mapped) < 0 ||
+        !path_append(path, bytes_make(mapped.data + skipped, mapped.len - skipped)) ||
+        (type == IMPORTED_NESTED_HASH && !path_append(path, bytes_of(RESP_VALUE_NAME))))
+        return false;
+    return !field || (resp_key_to_path_split(*field, bytes_of(""), space, &mapped) == 0 && path_append(path, mapped));
+}
+
+/* Queues a write without a value. A path that is too long has never been stored. */
+static void apply(struct import_job *job, enum import_op op, enum imported_type type, const struct bytes *field)
+{
+    struct path path;
+    if (path_of(job, type, field, &path))
+        redis_sink_add(job, op, bytes_make(path.text, path.len), bytes_of(""));
+}
+
+/* --- reading --- */
+
+static void retry_later(struct import_job *job)
+{
+    job->is_dropped = true;
+    import_keys_push_front(&job->import->keys, job->key);
+}
+
+/* Returns whether a reply has the expected type. If not, the key is read again or skipped, or the import ends. */
+static bool check_reply(struct import_job *job, const struct redis_reply *reply, enum resp_type type)
+{
+    struct redis_import *import = job->import;
+    int error = reply->error;
+    if (!error && reply->item.type == type)
+        return true;
+    bool is_outage = error == -ETIMEDOUT || error == -ECONNRESET || error == KV_BUSY || error == KV_LOADING;
+    if (error == -ESTALE || (is_outage && redis_import_retries(import))) /* -ESTALE: the key's type has changed */
+        retry_later(job);
+    else if (error == -EMSGSIZE || redis_reply_is_error(reply, "NOPERM"))
+        redis_job_skip(job, "%s", reply->message);
+    else
+        redis_import_fail(import, is_outage ? EXIT_UNREACHABLE : EXIT_FAILED, "%s; the copy is incomplete",
+                          error ? reply->message : "a reply from Redis has an unexpected type");
+    return false;
+}
+
+static struct import_job *end_read(void *user)
+{
+    struct import_job *job = user;
+    if (--job->import->reads == 0)
+        cli_wake(job->import->copy->cli);
+    return job;
+}
+
+static void begin_read(struct import_job *job, struct redis_args first, const char *second, bool is_atomic,
+                       redis_on_reply *on_reply)
+{
+    struct redis_import *import = job->import;
+    struct bytes name = import_key_name(job->key);
+    const struct redis_args commands[] = {first, REDIS_ARGS(bytes_of(second), name)};
+    const struct redis_request request = {.commands = commands,
+                                          .count = 2,
+                                          .key = name,
+                                          .is_atomic = is_atomic,
+                                          .is_idempotent = true,
+                                          .timeout_ms = import->copy->cli->timeout_ms};
+    int rc = redis_client_submit(import->client, &request, on_reply, job, NULL);
+    if (rc < 0)
+        redis_import_fail(import, EXIT_FAILED, "cannot send a command to Redis: %s", error_text(rc));
+    else
+        import->reads++;
+}
+
+static void await_reads(struct redis_import *import)
+{
+    while (import->reads)
+        cli_wait(import->copy->cli);
+}
+
+static bool check_size(struct import_job *job, uint64_t bytes)
+{
+    if (bytes > IMPORT_VALUE_BYTES_MAX)
+        redis_job_skip(job, "it has a value of %s, and the store accepts less than %u MiB", progress_size(bytes).text,
+                       MESSAGE_BYTES_MAX >> 20);
+    return bytes <= IMPORT_VALUE_BYTES_MAX;
+}
+
+static void on_type(void *user, const struct redis_reply *replies)
+{
+    struct import_job *job = end_read(user);
+    struct bytes type = replies[0].item.text;
+    struct path path;
+    if (!check_reply(job, &replies[0], RESP_TYPE_SIMPLE) || bytes_equal(type, bytes_of("none")))
+        return;
+    if (!path_of(job, IMPORTED_STRING, NULL, &path)) {
+        redis_job_skip(job, "the key is too long: its path may have %zu bytes", RESP_PATH_BYTES_MAX);
+    } else if (bytes_equal(type, bytes_of("hash"))) {
+        job->type = IMPORTED_HASH;
+        job->size = HASH_PAGE_BYTES;
+    } else if (!bytes_equal(type, bytes_of("string"))) {
+        redis_job_skip(job, "its type is %.*s; only strings and hashes can be imported", (int)type.len, type.data);
+    } else if (check_reply(job, &replies[1], RESP_TYPE_INT) && check_size(job, (uint64_t)replies[1].item.integer)) {
+        job->type = IMPORTED_STRING;
+        job->size = (uint64_t)replies[1].item.integer;
+    }
+}
+
+/* Saves the cursor of a reply to HSCAN, and returns its encoded fields and values. */
+static bool parse_page(struct import_job *job, struct bytes elements, struct bytes *ret_pairs)
+{
+    struct resp_item cursor, page;
+    if (!resp_reply_next(&elements, &cursor) || !cursor.text.len || cursor.text.len >= sizeof job->cursor ||
+        !resp_reply_next(&elements, &page) || page.type != RESP_TYPE_ARRAY) {
+        redis_import_fail(job->import, EXIT_FAILED, "the reply to HSCAN is malformed; the copy is incomplete");
+        return false;
+    }
+    snprintf(job->cursor, sizeof job->cursor, "%.*s", (int)cursor.text.len, cursor.text.data);
+    *ret_pairs = elements;
+    return true;
+}
+
+/* Receives a value or a page of fields. A key that is gone or unreadable gets the type IMPORTED_NOTHING. */
+static void on_data(void *user, const struct redis_reply *replies)
+{
+    struct import_job *job = end_read(user);
+    struct bytes data = replies[0].item.text;
+    int64_t ttl_ms = replies[1].item.integer;
+    bool is_valid = check_reply(job, &replies[1], RESP_TYPE_INT) && ttl_ms != -2 &&
+                    (replies[0].error || replies[0].item.type != RESP_TYPE_NULL);
+    if (is_hash(job->type))
+        is_valid =
+            is_valid && check_reply(job, &replies[0], RESP_TYPE_ARRAY) && parse_page(job, replies[0].elements, &data);
+    else
+        is_valid = is_valid && check_reply(job, &replies[0], RESP_TYPE_BULK) && check_size(job, data.len);
+    job->data.len = 0;
+    if (is_valid) {
+        job->expires_ms = ttl_ms < 0 ? 0 : clock_now_ms() + (ttl_ms < TTL_MS_MAX ? ttl_ms : TTL_MS_MAX);
+        CHECK(buf_append(&job->data, data.data, data.len) == 0);
+    } else if (job->is_cleared) { /* some pages are stored, and the next round for this key removes them */
+        strcpy(job->cursor, "0");
+        if (!job->problem[0])
+            retry_later(job);
+    } else {
+        job->type = IMPORTED_NOTHING;
+    }
+}
+
+static void read_data(struct import_job *job)
+{
+    struct bytes name = import_key_name(job->key);
+    if (is_hash(job->type))
+        begin_read(job, REDIS_ARGS(bytes_of("HSCAN"), name, bytes_of(job->cursor), bytes_of("COUNT"), bytes_of("512")),
+                   "PTTL", true, on_data);
+    else if (job->type == IMPORTED_STRING)
+        begin_read(job, REDIS_ARGS(bytes_of("GET"), name), "PTTL", true, on_data);
+}
+
+/* --- writing --- */
+
+static bool next_text(struct bytes *encoded, struct bytes *ret_text)
+{
+    struct resp_item item;
+    if (!resp_reply_next(encoded, &item))
+        return false;
+    *ret_text = item.text;
+    return true;
+}
+
+static int compare_names(const void *a, const void *b)
+{
+    return bytes_compare(*(const struct bytes *)a, *(const struct bytes *)b);
+}
+
+/* Removes the stored fields of a hash, except for those in `kept`. Both are encoded as RESP bulk strings. */
+static void remove_fields(struct import_job *job, struct bytes kept)
+{
+    struct bytes field, stored = job->key->fields ? buf_bytes(job->key->fields) : bytes_of("");
+    struct buf names = {0};
+    while (stored.len && next_text(&kept, &field))
+        CHECK(buf_append(&names, &field, sizeof field) == 0);
+    size_t count = names.len / sizeof field;
+    if (count)
+        qsort(names.data, count, sizeof field, compare_names);
+    while (next_text(&stored, &field))
+        if (!count || !bsearch(&field, names.data, count, sizeof field, compare_names))
+            apply(job, IMPORT_DEL, job->key->stored, &field);
+    buf_close(&names);
+}
+
+/* Removes what the key has stored as another type. Also keeps a hash's directory from expiring while it is written. */
+static void clear_old_state(struct import_job *job)
+{
+    struct import_key *key = job->key;
+    if (is_hash(job->type) || is_hash(key->stored))
+        apply(job, IMPORT_PERSIST, IMPORTED_HASH, NULL);
+    if (job->type == IMPORTED_NESTED_HASH || key->stored == IMPORTED_NESTED_HASH)
+        apply(job, IMPORT_PERSIST, IMPORTED_NESTED_HASH, NULL);
+    if (key->stored == IMPORTED_STRING && job->type != IMPORTED_STRING)
+        apply(job, IMPORT_DEL, IMPORTED_STRING, NULL);
+    if (is_hash(key->stored) && job->type != key->stored) {
+        remove_fields(job, bytes_of(""));
+        import_key_set_fields(key, NULL);
+    }
+    job->is_cleared = true;
+}
+
+static void store_value(struct import_job *job, const struct bytes *field, struct bytes value)
+{
+    struct path path;
+    if (!path_of(job, job->type, field, &path)) {
+        redis_job_skip(job, "a field is too long: its path may have %zu bytes", RESP_PATH_BYTES_MAX);
+    } else if (check_size(job, value.len)) {
+        redis_sink_add(job, IMPORT_SET, bytes_make(path.text, path.len), value);
+        job->stored_bytes += value.len;
+        job->field_count++;
+        struct resp_writer writer = {.out = &job->fields};
+        if (field && job->import->options->follows)
+            resp_write_bulk(&writer, *field);
+        CHECK(!writer.failed);
+    }
+}
+
+static void store_hash(struct import_job *job)
+{
+    struct redis_import *import = job->import;
+    struct bytes field, value;
+    /* A one-time import has not kept the names of the fields that it now moves, and takes the current ones for them. */
+    bool is_moving = !import->options->follows && job->type == IMPORTED_NESTED_HASH &&
+                     import_keys_has_fields(&import->keys, import_key_name(job->key));
+    while (true) {
+        for (struct bytes page = buf_bytes(&job->data); next_text(&page, &field) && next_text(&page, &value);) {
+            if (is_moving)
+                apply(job, IMPORT_DEL, IMPORTED_HASH, &field);
+            store_value(job, &field, value);
+        }
+        if (strcmp(job->cursor, "0") == 0 || import->exit_code != EXIT_OK)
+            break;
+        read_data(job);
+        await_reads(import);
+    }
+    if (!job->is_dropped) {
+        remove_fields(job, buf_bytes(&job->fields));
+    } else if (job->key->fields) { /* the fields that have not been read stay until the next attempt */
+        CHECK(buf_append(&job->fields, job->key->fields->data, job->key->fields->len) == 0);
+    }
+    import_key_set_fields(job->key, &job->fields);
+}
+
+/* A directory expires with everything in it, so it gets a time to live only if it holds nothing but the fields. */
+static void expire_directories(struct redis_import *import, struct import_job *jobs, size_t count)
+{
+    for (struct import_job *job = jobs; job < jobs + count; job++)
+        if (is_hash(job->type) && job->expires_ms && !job->is_dropped)
+            apply(job, IMPORT_COUNT_ENTRIES, job->type, NULL);
+    redis_sink_flush(import);
+    for (struct import_job *job = jobs; job < jobs + count; job++)
+        if (job->entry_count && job->entry_count <= job->field_count)
+            apply(job, IMPORT_EXPIRE, job->type, NULL);
+    redis_sink_flush(import);
+}
+
+static void copy_group(struct redis_import *import, struct import_job *jobs, size_t count)
+{
+    for (struct import_job *job = jobs; job < jobs + count; job++)
+        if (!job->is_dropped)
+            read_data(job);
+    await_reads(import);
+    for (struct import_job *job = jobs; job < jobs + count; job++)
+        if (!job->is_dropped)
+            clear_old_state(job);
+    redis_sink_flush(import);
+    for (struct import_job *job = jobs; job < jobs + count; job++) {
+        if (job->is_cleared && job->type == IMPORTED_STRING)
+            store_value(job, NULL, buf_bytes(&job->data));
+        else if (job->is_cleared && is_hash(job->type))
+            store_hash(job);
+        buf_close(&job->data);
+        buf_close(&job->fields);
+    }
+    redis_sink_flush(import);
+    expire_directories(import, jobs, count);
+}
+
+/* --- the round --- */
+
+/* Decides which hashes are nested, and defers each key whose path may still hold the field of a hash. */
+static void place_keys(struct redis_import *import, size_t count)
+{
+    struct import_keys *keys = &import->keys;
+    struct bytes hash;
+    for (struct import_job *job = import->jobs; job < import->jobs + count; job++)
+        if (job->type != IMPORTED_NOTHING)
+            import_keys_count(keys, job->key, true);
+    for (struct import_job *job = import->jobs; job < import->jobs + count; job++) {
+        struct bytes name = import_key_name(job->key);
+        if (job->type != IMPORTED_NOTHING && import_keys_find_hash_above(keys, name, &hash)) {
+            retry_later(job);
+            /* A one-time import knows only the keys that are queued or in this round. */
+            const struct import_key *known = import_keys_find(keys, hash);
+            if (!known || known->is_queued || import->options->follows)
+                import_keys_push_front(keys, import_keys_get(keys, hash));
+        } else if (job->type == IMPORTED_HASH && import_keys_has_keys_below(keys, name)) {
+            job->type = IMPORTED_NESTED_HASH;
+        }
+    }
+}
+
+static void report_skipped(struct import_job *job)
+{
+    enum { SHOWN_BYTES = 200 };
+    struct import_key *key = job->key;
+    progress_clear(&job->import->copy->progress);
+    char *name = NULL;
+    size_t len;
+    FILE *out = open_memstream(&name, &len);
+    CHECK(out);
+    output_quoted(out, bytes_make(key->name, key->len < SHOWN_BYTES ? key->len : SHOWN_BYTES));
+    CHECK(fclose(out) == 0);
+    cli_error(job->import->copy->cli, "%s%s is not copied: %s", name, key->len > SHOWN_BYTES ? "..." : "",
+              job->problem);
+    free(name);
+}
+
+/* Records what the round has stored for a key. The totals count keys, however often each is copied. */
+static void finish_job(struct import_job *job)
+{
+    struct redis_import *import = job->import;
+    struct copy *copy = import->copy;
+    struct import_key *key = job->key;
+    struct bytes name = import_key_name(key);
+    if (job->is_cleared) {
+        bool is_known =
+            import->options->follows ? key->stored != IMPORTED_NOTHING : import_keys_has_fields(&import->keys, name);
+        bool was_copied = is_known && !key->is_skipped, is_skipped = job->problem[0];
+        if (is_skipped && !key->is_skipped)
+            report_skipped(job);
+        copy->items = copy->items - (was_copied && copy->items) + (job->type != IMPORTED_NOTHING && !is_skipped);
+        copy->failed = copy->failed - key->is_skipped + is_skipped;
+        copy->bytes += job->stored_bytes;
+        key->is_skipped = is_skipped;
+        key->stored = (uint8_t)job->type;
+        import_keys_set_has_fields(&import->keys, name, job->type == IMPORTED_HASH);
+    }
+    if (key->is_queued)
+        return;
+    if (key->stored == IMPORTED_NOTHING)
+        import_keys_count(&import->keys, key, false);
+    if (!import->options->follows || (key->stored == IMPORTED_NOTHING && !key->is_skipped))
+        import_keys_forget(&import->keys, key);
+}
+
+void redis_copy_round(struct redis_import *import)
+{
+    size_t count = 0;
+    uv_update_time(import->copy->cli->loop);
+    for (struct import_key *key; count < IMPORT_ROUND_KEYS && (key = import_keys_pop(&import->keys)); count++) {
+        import->jobs[count] = (struct import_job){.import = import, .key = key, .cursor = "0"};
+        begin_read(&import->jobs[count], REDIS_ARGS(bytes_of("TYPE"), import_key_name(key)), "STRLEN", false, on_type);
+    }
+    await_reads(import);
+    place_keys(import, count);
+    for (size_t from = 0, to = 0; from < count && import->exit_code == EXIT_OK; from = to) {
+        uint64_t bytes = import->jobs[to++].size;
+        while (to < count && (bytes += import->jobs[to].size) <= IMPORT_GROUP_BYTES)
+            to++;
+        copy_group(import, import->jobs + from, to - from);
+    }
+    for (size_t i = 0; i < count && import->exit_code == EXIT_OK; i++)
+        finish_job(&import->jobs[i]);
+}

@@ -1,0 +1,328 @@
+/* The main loop of an import from Redis.
+ *
+ * The copy has *caught up* when a complete scan has ended since the last lost report, a barrier has then delivered all
+ * acknowledged changes, and every key queued by then has been copied. A signal asks for one more such point, and the
+ * import ends there.
+ *
+ * Reports are lost in a flush, a reconnection or a failover. The epoch then advances, and the next scan queues every
+ * key again. After the scan, so is every stored key that it has not found: reading such a key shows that it is gone.
+ */
+#include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
+#include "kvcore/base/log.h"
+#include "kvcore/cli/common/output.h"
+#include "kvcore/cli/copy/redis_internal.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/redis_client/redis_tracker.h"
+#include "kvcore/tls/tls.h"
+
+#include <inttypes.h>
+#include <signal.h>
+#include <stdlib.h>
+
+enum {
+    SCAN_AHEAD_KEYS = 4 * IMPORT_ROUND_KEYS, /* a longer queue pauses the scan */
+    QUEUE_KEYS_MAX = 1 << 20,                /* beyond this, reports of new keys are replaced by a scan */
+    TICK_MS = 100,
+    SECOND_SIGNAL_MS = 1000, /* timeout(1) and some supervisors deliver one signal twice */
+};
+
+struct import_run {
+    struct redis_import import;
+    struct redis_tracker *tracker;
+    struct redis_barrier barrier;
+    uv_timer_t timer;
+    uv_signal_t signals[2];
+    int64_t signal_ms, next_barrier_ms;
+    uint64_t total_keys; /* for the progress bar; 0 if unknown */
+    uint64_t mark;       /* if has_mark, the sequence number of the last key that must be copied to catch up */
+    uint32_t scan_epoch; /* in which the current scan began */
+    bool has_mark, needs_scan, awaits_barrier, is_caught_up, is_scan_incomplete;
+};
+
+static void wake(struct import_run *run) { cli_wake(run->import.copy->cli); }
+
+void redis_import_fail(struct redis_import *import, int exit_code, const char *format, ...)
+{
+    if (import->exit_code != EXIT_OK)
+        return;
+    import->exit_code = exit_code;
+    progress_clear(&import->copy->progress);
+    va_list args;
+    va_start(args, format);
+    fputs("kv: import: ", stderr);
+    output_message(stderr, format, args);
+    va_end(args);
+    cli_wake(import->copy->cli);
+}
+
+/* --- events --- */
+
+static void fail_source(struct import_run *run, int error, const char *message)
+{
+    bool is_rejected = redis_error_is_permanent(error) || error == -EACCES || error == -EOPNOTSUPP || error == -EPROTO;
+    redis_import_fail(&run->import, is_rejected ? EXIT_FAILED : EXIT_UNREACHABLE, "%s", message);
+}
+
+static void on_start(void *user, int error, const char *message)
+{
+    if (error)
+        fail_source(user, error, message);
+}
+
+static void on_size(void *user, const struct redis_reply *reply)
+{
+    struct import_run *run = user;
+    if (!reply->error && reply->item.integer > 0)
+        run->total_keys += (uint64_t)reply->item.integer;
+}
+
+static void on_scan_start(void *user, int error, const char *message)
+{
+    struct import_run *run = user;
+    const struct redis_primary *primaries;
+    size_t count = redis_client_primaries(run->import.client, &primaries);
+    on_start(run, error, message);
+    for (size_t i = 0; i < count && run->import.copy->progress.enabled && !*run->import.options->prefix; i++) {
+        struct redis_request size = {
+            .commands = &REDIS_ARGS(bytes_of("DBSIZE")), .count = 1, .primary = primaries[i].id};
+        (void)redis_client_submit(run->import.client, &size, on_size, run, NULL);
+    }
+}
+
+static void require_scan(struct import_run *run)
+{
+    run->import.keys.epoch++;
+    run->needs_scan = true;
+    run->has_mark = run->is_caught_up = false;
+}
+
+static void on_reset(void *user)
+{
+    struct import_run *run = user;
+    struct copy *copy = run->import.copy;
+    progress_clear(&copy->progress);
+    if (run->is_caught_up)
+        cli_error(copy->cli, "changes may have been missed, so all keys are copied again");
+    if (!run->import.options->follows)
+        copy->items = copy->failed = copy->bytes = 0;
+    require_scan(run);
+}
+
+static void on_scan_begin(void *user)
+{
+    struct import_run *run = user;
+    if (!redis_tracker_is_tracking(run->tracker))
+        run->import.keys.epoch++;
+    run->scan_epoch = run->import.keys.epoch;
+}
+
+static void queue_key(struct import_run *run, struct bytes name)
+{
+    import_keys_push(&run->import.keys, import_keys_get(&run->import.keys, name));
+    if (run->import.keys.queued >= SCAN_AHEAD_KEYS)
+        redis_tracker_pause(run->tracker, true);
+    wake(run);
+}
+
+static void on_key(void *user, struct bytes name)
+{
+    struct import_run *run = user;
+    const struct import_key *key = import_keys_find(&run->import.keys, name);
+    if (!key || key->epoch != run->import.keys.epoch)
+        queue_key(run, name);
+}
+
+static void on_change(void *user, struct bytes name)
+{
+    struct import_run *run = user;
+    if (run->import.keys.queued < QUEUE_KEYS_MAX || import_keys_find(&run->import.keys, name)) {
+        queue_key(run, name);
+    } else if (run->scan_epoch == run->import.keys.epoch) { /* otherwise a scan is about to begin */
+        on_reset(run);
+        redis_tracker_rescan(run->tracker);
+    }
+}
+
+static void on_scan_end(void *user, bool is_complete)
+{
+    struct import_run *run = user;
+    struct import_keys *keys = &run->import.keys;
+    run->is_scan_incomplete = !is_complete;
+    if (!run->import.options->follows) {
+        run->needs_scan = false;
+    } else if (is_complete && run->scan_epoch == keys->epoch) {
+        import_keys_push_stale(keys);
+        run->needs_scan = false;
+    }
+    run->next_barrier_ms = 0;
+    wake(run);
+}
+
+/* While a scan is still needed, a barrier serves only to detect that the source is down. */
+static void on_barrier(struct redis_barrier *barrier, int error, const char *message)
+{
+    struct import_run *run = container_of(barrier, struct import_run, barrier);
+    run->awaits_barrier = false;
+    run->next_barrier_ms = clock_now_ms() + TICK_MS;
+    run->has_mark = !error && !run->needs_scan;
+    run->mark = run->import.keys.sequence;
+    bool may_be_paused = error == -ETIMEDOUT && run->import.keys.queued;
+    if (error && !may_be_paused && (!redis_import_retries(&run->import) || redis_error_is_permanent(error))) {
+        char text[ERROR_TEXT_BYTES + 32];
+        snprintf(text, sizeof text, "%s; the copy is incomplete", message);
+        fail_source(run, error, text);
+    }
+    wake(run);
+}
+
+static void on_signal(uv_signal_t *handle, int number)
+{
+    struct import_run *run = handle->data;
+    struct copy *copy = run->import.copy;
+    progress_clear(&copy->progress);
+    if (run->import.is_stopping) {
+        if (clock_now_ms() - run->signal_ms < SECOND_SIGNAL_MS)
+            return;
+        cli_error(copy->cli, "interrupted; the copy is incomplete");
+        signal(number, SIG_DFL);
+        raise(number);
+    }
+    cli_error(copy->cli, "copying the remaining changes; a second signal aborts");
+    run->import.is_stopping = true;
+    run->signal_ms = clock_now_ms();
+    redis_barrier_cancel(&run->barrier);
+    run->awaits_barrier = run->has_mark = run->is_caught_up = false;
+    if (!redis_tracker_is_tracking(run->tracker) && run->scan_epoch == run->import.keys.epoch) {
+        require_scan(run);
+        redis_tracker_rescan(run->tracker);
+    }
+    wake(run);
+}
+
+static void on_tick(uv_timer_t *timer) { wake(timer->data); }
+
+/* --- the loop --- */
+
+static void show_progress(struct import_run *run)
+{
+    struct copy *copy = run->import.copy;
+    double done = (double)(copy->items + copy->failed);
+    bool has_bar = !run->is_caught_up && done > 0 && done < (double)run->total_keys;
+    progress_show(&copy->progress, copy->items, copy->bytes,
+                  has_bar ? (uint64_t)((double)copy->bytes * (double)run->total_keys / done) : 0);
+}
+
+static void copy_keys(struct import_run *run)
+{
+    struct redis_import *import = &run->import;
+    struct copy *copy = import->copy;
+    while (import->exit_code == EXIT_OK) {
+        const struct import_key *first = TAILQ_FIRST(&import->keys.queue);
+        if (!import->options->follows && !run->needs_scan && !first)
+            return;
+        if (run->has_mark && (!first || first->sequence > run->mark)) {
+            if (!redis_import_retries(import))
+                return;
+            progress_clear(&copy->progress);
+            cli_error(copy->cli, "caught up with %s (%" PRIu64 " keys); following changes until SIGINT or SIGTERM",
+                      import->options->url.text, copy->items);
+            run->has_mark = false;
+            run->is_caught_up = true;
+        }
+        if (!run->is_caught_up && !run->has_mark && !run->awaits_barrier && clock_now_ms() >= run->next_barrier_ms &&
+            (import->options->follows || run->needs_scan)) {
+            run->awaits_barrier = true;
+            redis_tracker_barrier(run->tracker, &run->barrier);
+        }
+        redis_tracker_pause(run->tracker, import->keys.queued >= SCAN_AHEAD_KEYS);
+        if (first)
+            redis_copy_round(import);
+        else
+            cli_wait(copy->cli);
+        if (first)
+            show_progress(run);
+    }
+}
+
+/* SIGINT is caught even if it was inherited as ignored: a script that starts the import with & ends it that way. */
+static void start_handles(struct import_run *run, uv_loop_t *loop)
+{
+    uv_timer_init(loop, &run->timer);
+    run->timer.data = run;
+    uv_timer_start(&run->timer, on_tick, TICK_MS, TICK_MS);
+    for (int i = 0; i < 2; i++) {
+        CHECK(uv_signal_init(loop, &run->signals[i]) == 0);
+        run->signals[i].data = run;
+        if (run->import.options->follows)
+            uv_signal_start(&run->signals[i], on_signal, i ? SIGTERM : SIGINT);
+    }
+}
+
+static void close_handles(struct import_run *run, uv_loop_t *loop)
+{
+    uv_close((uv_handle_t *)&run->timer, NULL);
+    for (int i = 0; i < 2; i++)
+        uv_close((uv_handle_t *)&run->signals[i], NULL);
+    uv_run(loop, UV_RUN_NOWAIT);
+}
+
+static int run_with_source(struct import_run *run, struct tls *tls)
+{
+    static const struct redis_tracker_handler handler = {.on_start = on_scan_start,
+                                                         .on_scan_begin = on_scan_begin,
+                                                         .on_key = on_key,
+                                                         .on_scan_end = on_scan_end,
+                                                         .on_change = on_change,
+                                                         .on_reset = on_reset};
+    struct redis_import *import = &run->import;
+    struct cli *cli = import->copy->cli;
+    const struct redis_client_options client = {
+        .url = &import->options->url, .tls = tls, .name = "kv-import", .on_start = on_start, .user = run};
+    const struct redis_tracker_options tracker = {.prefix = bytes_of(import->options->prefix),
+                                                  .scans_once = !import->options->follows,
+                                                  .timeout_ms = cli->timeout_ms};
+    start_handles(run, cli->loop);
+    int rc = batch_init(&import->batch, cli, IMPORT_ROUND_KEYS);
+    if (rc == 0)
+        rc = redis_client_new(cli->loop, &client, &import->client);
+    if (rc == 0)
+        rc = redis_tracker_new(cli->loop, import->client, &tracker, &handler, run, &run->tracker);
+    if (rc < 0)
+        redis_import_fail(import, EXIT_FAILED, "cannot connect to Redis: %s", error_text(rc));
+    copy_keys(run);
+    if (!import->options->follows && run->is_scan_incomplete)
+        redis_import_fail(
+            import, EXIT_FAILED,
+            "slots have moved during the scan, so keys may be missing; repeat the import, or use --follow");
+    progress_clear(&import->copy->progress);
+    redis_tracker_free(run->tracker);
+    redis_client_free(import->client);
+    redis_sink_close(import);
+    close_handles(run, cli->loop);
+    return import->exit_code == EXIT_OK && import->copy->failed ? EXIT_NO : import->exit_code;
+}
+
+int redis_import_run(struct copy *copy, struct redis_import_options *options)
+{
+    struct errmsg errmsg;
+    struct tls *tls = NULL;
+    if (redis_url_resolve(&options->url, &options->connection, &errmsg) < 0 ||
+        (options->url.is_secure && tls_new(&options->connection.tls, TLS_CLIENT, &tls, &errmsg) < 0)) {
+        cli_error(copy->cli, "%s", errmsg.text);
+        return EXIT_FAILED;
+    }
+    log_open("kv", LOG_LEVEL_WARNING);
+    struct import_run *run = calloc(1, sizeof *run);
+    CHECK(run);
+    run->import.copy = copy;
+    run->import.options = options;
+    run->barrier.on_done = on_barrier;
+    run->needs_scan = true;
+    import_keys_init(&run->import.keys);
+    int exit_code = run_with_source(run, tls);
+    import_keys_close(&run->import.keys);
+    free(run);
+    tls_free(tls);
+    return exit_code;
+}

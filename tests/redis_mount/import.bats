@@ -1,0 +1,280 @@
+#!/usr/bin/env bats
+# kv import redis://..., from real servers.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/cluster
+load ../lib/redis
+load ../lib/redis_servers
+load application
+
+setup() { setup_nodes; }
+
+teardown() {
+    local name
+    stop_applications
+    [ -z "${FOLLOWER:-}" ] || { kill -KILL "$FOLLOWER" && cat "$T/follow.log"; } || true
+    for name in "${!REDIS_PID[@]}"; do kill_redis "$name"; done
+    teardown_nodes
+}
+
+start_store() {
+    start_server "$@"
+    use_redis_at "$T/s.sock"
+}
+
+ttl_is_about() { (($(kv ttl "$1") > $2 - 300 && $(kv ttl "$1") <= $2)); }
+
+store_has() { [ "$(kv get "$1" 2>/dev/null)" = "$2" ]; }
+
+store_lacks() { ! kv stat "$1" &>/dev/null; }
+
+has_caught_up() { [ "$(grep -c 'caught up with' "$T/follow.log")" -ge "$1" ]; }
+
+start_following() {
+    kv import --follow "$@" >"$T/follow.log" 2>&1 3>&- &
+    FOLLOWER=$!
+    wait_until has_caught_up 1
+}
+
+# stop_following SIGNAL [STATUS]
+stop_following() {
+    local status=0
+    kill "-$1" "$FOLLOWER"
+    wait_until process_ended "$FOLLOWER"
+    wait "$FOLLOWER" || status=$?
+    FOLLOWER=
+    cat "$T/follow.log"
+    [ $status -eq "${2:-0}" ]
+}
+
+copy_equals() {
+    rm -rf "$T/export"
+    kv export -q "$T/export"
+    "$BATS_TEST_DIRNAME/application.py" compare "$T" "$@"
+}
+
+@test "a Redis client finds every string under its old key, with its time to live" {
+    local key keys=(a a/b a/b/c '' / 'view//users' .. .kvfs @db1 x/@value % 'two words' "$(printf %0700d 1)")
+    start_redis a
+    start_store
+    for key in "${keys[@]}"; do echo "set '$key' 'of $key'"; done | redis_at a
+    redis_at a <<<'set "nul\x00" "\x00\r\n\xff"
+        set empty ""
+        set session x ex 1000
+        select 3
+        set a third'
+    exits 0 '^16 copied' kv import "$REDIS_URL"
+    is "$(redis_at a --no-raw mget "${keys[@]}" empty)" rcli --no-raw mget "${keys[@]}" empty
+    [ "$(rcli --no-raw <<<'get "nul\x00"')" = '"\x00\r\n\xff"' ]
+    is 16 rcli dbsize
+    is -1 rcli ttl a
+    ttl_is_about session 1000
+    kv --json import "redis+unix://$T/a.sock?db=3" | is_json 'v["copied"] == 1 and v["failed"] == 0'
+    is third rcli -n 3 get a
+}
+
+@test "a hash becomes a directory with its time to live, and other types are named" {
+    start_redis a
+    start_store
+    kv set shared/mine 1
+    redis_at a <<<'hset user name ann a/b slash
+        expire user 1000
+        hset shared field 1
+        expire shared 1000
+        rpush queue 1
+        sadd "a set" 1'
+    redis_at a set "$(printf %09000d 1)" long
+    exits 1 '2 copied .*, 3 failed' kv import "$REDIS_URL"
+    grep "'queue' is not copied: its type is list" "$T/last.out"
+    grep "'a set' is not copied: its type is set" "$T/last.out"
+    grep "0'... is not copied: the key is too long" "$T/last.out"
+    is $'%a%2Fb\nname' kv ls user
+    is ann kv get user/name
+    ttl_is_about user 1000
+    ttl_is_about shared/field 1000
+    fails ttl_is_about shared 1000 # the directory would take shared/mine with it
+}
+
+@test "a target directory and a prefix" {
+    is_long
+    start_redis a
+    start_store
+    redis_at a -n 2 mset 'app*:1' one app:2 two .kvfs three
+    exits 0 '^1 copied' kv import --prefix 'app*' "$REDIS_URL/2" old/cache/
+    is 'app*:1' kv ls old/cache
+    exits 0 '^3 copied' kv import "$REDIS_URL/2" @db5
+    is three rcli -n 5 get .kvfs
+    exits 0 '^3 copied' kv import "$REDIS_URL/2" /
+    is three rcli get .kvfs
+    exits 4 'not a directory' kv import "$REDIS_URL" app:2
+    exits 2 'name a target directory' kv import "$REDIS_URL/16"
+    exits 2 'need a source' kv import --follow "$T"
+    exits 2 'not a Redis' kv import --csv "$REDIS_URL"
+}
+
+@test "the fields of a hash never replace the keys below its name, in any order of the scan" {
+    is_long
+    start_redis a
+    start_store
+    fill_redis a 5000
+    for i in {1..200}; do printf '%s\n' "hset h$i f field g field" "expire h$i 1000" "set h$i/f string"; done |
+        redis_at a >/dev/null
+    seq 12000 | sed 's/.*/hset large & &\r/' | redis_at a --pipe
+    redis_at a expire large 1000
+    exits 0 '^5401 copied' kv import "$REDIS_URL"
+    copy_equals a
+    is string kv get h1/f
+    is field kv get h1/@value/f
+    ttl_is_about large 1000
+    for i in {1..20}; do fails ttl_is_about "h$i" 1000; done
+}
+
+@test "a value that is too large is named, and a full store ends the import" {
+    is_long
+    start_redis a
+    start_store --maxmemory 40mb
+    redis_at a setrange huge 500000000 x
+    redis_at a setrange large 20000000 x
+    exits 1 "'huge' is not copied: it has a value of 476.8 MiB" kv import "$REDIS_URL"
+    is 20000001 rcli strlen large
+    redis_at a del huge
+    fill_redis a 5000 k 8000
+    exits 4 'the store is full, so the copy is incomplete' kv import "$REDIS_URL"
+    kv config set maxmemory-policy allkeys-lru
+    exits 0 'warning: the store was full and evicted' kv import "$REDIS_URL"
+}
+
+@test "a source that is down, a wrong password, and an ACL" {
+    is_long
+    start_redis a --requirepass secret --user part on '>pw' '~k1' +@all --user blind on '>pw' '~*' +@all -scan
+    start_store
+    REDISCLI_AUTH=secret redis_at a mset k1 1 k2 2
+    exits 4 'password' kv import "$REDIS_URL"
+    exits 4 'password' kv import "redis://:wrong@$(redis_address a)"
+    (umask 077 && echo secret >"$T/password")
+    exits 0 '^2 copied' kv import --redis-password-file "$T/password" "$REDIS_URL"
+    exits 1 "'k2' is not copied: .*NOPERM" kv import "redis://part:pw@$(redis_address a)"
+    exits 4 'NOPERM' kv import "redis://blind:pw@$(redis_address a)"
+    kill_redis a
+    exits 3 'refused' kv import "$REDIS_URL"
+    exits 3 'refused' kv import --follow "$REDIS_URL"
+}
+
+@test "a source with TLS and client certificates" {
+    is_long
+    reserve_redis_port tls
+    openssl req -x509 -newkey ed25519 -noenc -days 1 -keyout "$T/key" -out "$T/cert" -subj /CN=redis \
+        -addext "subjectAltName=IP:$REDIS_IP" 2>/dev/null
+    start_redis a --tls-port "${REDIS_PORTS[tls]}" --tls-cert-file "$T/cert" --tls-key-file "$T/key" \
+        --tls-ca-cert-file "$T/cert"
+    start_store
+    redis_at a set k v
+    exits 4 'certificate' kv import "rediss://$(redis_address tls)"
+    exits 0 '^1 copied' kv import --redis-ca-cert-file "$T/cert" --redis-cert-file "$T/cert" \
+        --redis-key-file "$T/key" "rediss://$(redis_address tls)"
+}
+
+@test "--follow copies changes, and removes only what it has imported" {
+    is_long
+    start_redis a
+    start_store
+    kv mset mine 1 h/mine 1
+    redis_at a <<<$'mset s 1 gone 1\nhset h a 1 b 2'
+    start_following "$REDIS_URL"
+    redis_at a <<<$'del gone s\nhset s f 1\nhdel h a\nexpire s 1000\nselect 1\nset mine other\ndel mine'
+    wait_until ttl_is_about s 1000
+    wait_until store_lacks h/a
+    store_lacks gone
+    is 1 kv get s/f
+    redis_at a <<<$'set s again\ndel h\nrpush h 1'
+    wait_until store_has s again
+    wait_until grep "'h' is not copied" "$T/follow.log"
+    is -1 rcli ttl s
+    is mine kv ls h
+    redis_at a flushall
+    wait_until has_caught_up 2
+    is $'h/mine\nmine' sh -c 'rcli keys \* | sort'
+    redis_at a set last 1
+    stop_following INT
+    is 1 kv get last
+    grep '^1 copied' "$T/follow.log"
+}
+
+@test "--follow beside a writer survives broken connections, a flush, and a restart of the store" {
+    is_long
+    start_redis a
+    start_store --dir "$T/data"
+    fill_redis a 10000
+    start_application write a
+    start_following "$REDIS_URL"
+    redis_at a <<<$'multi\nclient kill type pubsub\nclient kill type normal\ndel k1\nexec'
+    wait_until has_caught_up 2
+    store_lacks k1
+    redis_at a flushall
+    stop_server
+    application_proceeds write
+    start_store --dir "$T/data"
+    application_proceeds write
+    stop_applications
+    stop_following TERM
+    copy_equals a
+    sends_only_safe_commands a
+}
+
+@test "--follow without tracking scans again before it ends, and fails if the source is gone" {
+    is_long
+    start_redis a --user default on nopass '~*' '&*' +@all '-client|tracking'
+    start_store
+    redis_at a mset a 1 b 2
+    start_following "$REDIS_URL"
+    redis_at a <<<$'del a\nset b 3\nset c 4'
+    stop_following TERM
+    copy_equals a
+    kv --timeout 1s import --follow "$REDIS_URL" >"$T/follow.log" 2>&1 3>&- &
+    FOLLOWER=$!
+    wait_until has_caught_up 1
+    kill_redis a
+    stop_following TERM 3
+    is 3 kv get b
+}
+
+@test "--follow through a Sentinel failover" {
+    is_long
+    start_redis_sentinels
+    start_store
+    start_application write a b
+    start_following "$REDIS_URL"
+    kill_redis a
+    wait_until redis_is_primary b
+    application_proceeds write
+    stop_applications
+    wait_until has_caught_up 2
+    stop_following INT
+    copy_equals b
+}
+
+@test "from a cluster to a cluster, through a resharding and a failover" {
+    is_long
+    start_redis_cluster
+    start_cluster 3
+    kv mkdir w
+    kv cluster spread --quiet w
+    start_application write a b c a2
+    stop_applications
+    kv import "$REDIS_URL" once
+    kv export -q once "$T/export"
+    "$BATS_TEST_DIRNAME/application.py" compare "$T" a b c
+    kv rm -r once
+    start_application write a b c a2
+    start_following "$REDIS_URL"
+    move_keys b c w/{a..f}/{a..c}
+    kill_redis a
+    wait_until redis_is_primary a2
+    wait_until redis_replies b cluster_state:ok cluster info
+    application_proceeds write
+    stop_applications
+    stop_following TERM
+    copy_equals a2 b c
+}
