@@ -93,6 +93,7 @@ SHARED := $(filter-out $(call objects,$(call tests_named,test_% simulate% fuzz_%
 UNIT_TESTS := $(call test_programs,test_%)
 FUZZERS := $(call test_programs,fuzz_%)
 COHERENCE_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/coherence/*.c))
+REDIS_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/redis_mount/*.c))
 BENCH_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/bench/*.c))
 
 # --- targets -----------------------------------------------------------------------------------------
@@ -139,7 +140,7 @@ cluster: all
 stop:
 	@scripts/stop
 
-check: all $(UNIT_TESTS) $(COHERENCE_TOOLS)
+check: all $(UNIT_TESTS) $(COHERENCE_TOOLS) $(REDIS_TOOLS)
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_MOUNT_OPTIONS='$(OPTIONS)' tests/run $(TESTS)
 
 # Runs at least one round. The timeout allows for the last round and for a busy machine.

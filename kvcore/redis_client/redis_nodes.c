@@ -268,7 +268,7 @@ static void choose_primary(struct redis_client *client)
         reports[count++].is_recent = is_responsive(node);
     }
     const struct address_node *chosen = redis_routing_choose_primary(reports, count, current ? &current->address : NULL,
-                                                                     current && redis_node_is_ready(current));
+                                                                     current && is_responsive(current));
     if (chosen)
         set_only_primary(client, find_or_add_node(client, chosen));
 }

@@ -123,6 +123,10 @@ void redis_routing_decide(const struct redis_framing *framing, const struct redi
         ret_outcome->step = step_after(framing, &results[i], &ret_outcome->target);
         ret_outcome->reason = results[i].message;
     }
+    /* The target of ASK would report the keys that have not migrated yet as missing. */
+    for (size_t i = 0; i < framing->count && ret_outcome->step == REDIS_STEP_ASK; i++)
+        if (results[i].error != KV_MOVED && results[i].error != -EACCES)
+            ret_outcome->step = REDIS_STEP_RETRY;
 }
 
 uint64_t redis_routing_backoff_ms(unsigned failures)
