@@ -134,8 +134,14 @@ static void dedicated_close(struct downstream *downstream)
 
 /* --- messages --- */
 
+static void count_deferred(struct downstream *downstream, uint64_t bytes)
+{
+    downstream->proxy->group.input_bytes += bytes - downstream->deferred_bytes;
+    downstream->deferred_bytes = bytes;
+}
+
 /* Defers the message until the requests in flight have completed. Returns false if there are none, so that the message
- * can be handled now. */
+ * can be handled now. A deferred message counts toward the proxy's input limit. */
 static bool defer_if_busy(struct downstream *downstream, const struct message *message)
 {
     if (LIST_EMPTY(&downstream->forwards))
@@ -144,6 +150,7 @@ static bool defer_if_busy(struct downstream *downstream, const struct message *m
                                               : encode_notification(&downstream->deferred, &message->request);
     if (rc < 0)
         conn_close(&downstream->conn, rc);
+    count_deferred(downstream, downstream->deferred.len);
     conn_pause(&downstream->conn, true);
     return true;
 }
@@ -281,6 +288,7 @@ static void dispatch_deferred(struct downstream *downstream)
     struct buf deferred = downstream->deferred;
     struct message message;
     downstream->deferred = (struct buf){0};
+    count_deferred(downstream, 0);
     int rc = message_decode(downstream->proxy->group.decoder, buf_bytes(&deferred), &message);
     if (rc < 0 || message.error)
         conn_close(&downstream->conn, rc < 0 ? rc : message.error);
@@ -297,6 +305,7 @@ static void downstream_free(struct downstream *downstream)
     dedicated_close(downstream);
     pool_leave(downstream->pool);
     LIST_REMOVE(downstream, list);
+    count_deferred(downstream, 0);
     buf_close(&downstream->deferred);
     free(downstream->redis_order);
     free(downstream);

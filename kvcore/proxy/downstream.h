@@ -48,6 +48,7 @@ struct downstream {
     uint64_t window_bytes;         /* their share of PROXY_WINDOW_BYTES */
     uint64_t reply_estimate_bytes; /* expected size of the next reply */
     struct buf deferred;           /* the deferred message, encoded; for a pending tunnel, the hello for the node */
+    uint64_t deferred_bytes;       /* its share of the group's input_bytes */
     int64_t read_ns;               /* when the last batch of requests was read */
     bool in_batch;
     bool has_session_state; /* has requested a lock or a hold on an unlinked inode */

@@ -5,6 +5,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/redis/admin_internal.h"
+#include "kvcore/redis/redis_internal.h"
 #include "kvcore/redis/topology.h"
 #include "kvcore/resp/command.h"
 #include "kvcore/resp/glob.h"
@@ -76,6 +77,7 @@ void admin_query(const struct admin_call *call, const struct kv_request *request
         query->args[i] = bytes_make(memcpy(space, call->args[i].data, call->args[i].len), call->args[i].len);
         space += call->args[i].len;
     }
+    redis_count_task_input(call->redis, size);
     redis_conn_start_task(call->redis, &query->task);
 }
 
@@ -262,11 +264,12 @@ static void get_slowlog(const struct admin_call *call)
 
 /* --- WAIT and TIME --- */
 
-/* On a proxy, `info` describes the first shard. */
+/* On a proxy, `info` describes the first shard. An embedded store has no such section, which is -EINVAL. */
 static void format_wait(const struct admin_call *call)
 {
     const struct kv_field *members = admin_field(call, "replication.in_sync");
-    if (!admin_forward_error(call->writer, &call->replies[0].reply))
+    const struct kv_reply *reply = &call->replies[0].reply;
+    if (reply->error == -EINVAL || !admin_forward_error(call->writer, reply))
         resp_write_int(call->writer, members && members->number ? (int64_t)members->number - 1 : 0);
 }
 

@@ -1,6 +1,8 @@
 /* KEYS, DBSIZE, FLUSHDB and FLUSHALL may visit every key, so the store executes them one page at a time (request.h).
  * This task requests the pages and joins their results. Other clients are served in between, also those that share
  * kvproxy's connection to the node.
+ *
+ * The keys that have been collected count as unsent output of the server.
  */
 #include "kvcore/redis/redis_internal.h"
 
@@ -12,6 +14,7 @@
 struct paging {
     struct redis_task task; /* must be first */
     const struct resp_spec *spec;
+    struct conn_group *group;
     struct buf command;
     struct buf page; /* the last reply, which the next request's cursor points into */
     struct buf keys; /* bulk strings */
@@ -21,6 +24,7 @@ struct paging {
 static void free_paging(struct redis_task *task)
 {
     struct paging *paging = (struct paging *)task;
+    paging->group->output_bytes -= paging->keys.len;
     buf_close(&paging->command);
     buf_close(&paging->page);
     buf_close(&paging->keys);
@@ -39,6 +43,14 @@ static void write_result(const struct paging *paging, struct resp_writer *writer
     }
 }
 
+/* Leaves half of the server's output limit to other replies, because exceeding it closes connections. A short result is
+ * always allowed, like any connection's output below CONN_OUTPUT_PAUSE_BYTES. */
+static bool has_room(const struct paging *paging, size_t bytes)
+{
+    return paging->keys.len + bytes <= CONN_OUTPUT_PAUSE_BYTES ||
+           paging->group->output_bytes + bytes <= paging->group->output_bytes_max / 2;
+}
+
 /* Adds the result in paging->page. Returns the next cursor, or no bytes after writing the command's reply. */
 static struct bytes add_page(struct paging *paging, struct resp_writer *writer)
 {
@@ -53,10 +65,17 @@ static struct bytes add_page(struct paging *paging, struct resp_writer *writer)
         resp_write_error(writer, "ERR the matching keys exceed %u MiB; use SCAN", MESSAGE_BYTES_MAX >> 20);
         return (struct bytes){0};
     }
+    if (!has_room(paging, rest.len)) {
+        resp_write_error(writer, "TRYAGAIN the server holds too much output for its clients; try again, or use SCAN");
+        return (struct bytes){0};
+    }
     paging->count += result.type == RESP_TYPE_INT     ? (uint64_t)result.integer
                      : result.type == RESP_TYPE_ARRAY ? result.count
                                                       : 0;
-    writer->failed |= buf_append(&paging->keys, rest.data, rest.len) < 0;
+    if (buf_append(&paging->keys, rest.data, rest.len) < 0)
+        writer->failed = true;
+    else
+        paging->group->output_bytes += rest.len;
     if (!cursor.text.len)
         write_result(paging, writer);
     return cursor.text;
@@ -99,10 +118,13 @@ void redis_start_paging(const struct redis_command *command)
     struct resp_writer encoder = {.out = &paging->command};
     paging->task = (struct redis_task){step, free_paging};
     paging->spec = command->spec;
+    paging->group = command->redis->conn->group;
     resp_write_command(&encoder, command->args, command->count);
     command->writer->failed |= encoder.failed;
-    if (encoder.failed)
+    if (encoder.failed) {
         free_paging(&paging->task);
-    else
-        redis_conn_start_task(command->redis, &paging->task);
+        return;
+    }
+    redis_count_task_input(command->redis, paging->command.len);
+    redis_conn_start_task(command->redis, &paging->task);
 }

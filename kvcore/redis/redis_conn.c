@@ -9,6 +9,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/resp/keymap.h"
 
 #include <stdlib.h>
@@ -16,7 +17,7 @@
 enum {
     BATCH_KEYS_MAX = 256,
     BATCH_COMMAND_BYTES_MAX = MESSAGE_BYTES_MAX / 2, /* a longer command needs the check in redis_paths_add */
-    SLICE_BYTES = 256 << 10,                         /* input after which the other connections get their turn */
+    SLICE_MS = 2,
 };
 
 /* Store commands that have been decoded but not yet submitted. */
@@ -46,6 +47,21 @@ void redis_conn_block(struct redis_conn *redis, bool is_blocked)
         return;
     redis->state->is_blocked = is_blocked;
     redis_update_pause(redis);
+}
+
+/* Gives the other connections their turn after SLICE_MS of one loop iteration. A node's own time slices cover only
+ * the commands that become requests. */
+static void yield_if_slice_is_used(struct redis_conn *redis)
+{
+    struct redis_state *state = redis->state;
+    uint64_t loop_ms = uv_now(redis->conn->group->loop);
+    int64_t now_ms = clock_now_ms();
+    if (state->slice_loop_ms != loop_ms) {
+        state->slice_loop_ms = loop_ms;
+        state->slice_start_ms = now_ms;
+    }
+    if (now_ms - state->slice_start_ms >= SLICE_MS && conn_is_active(redis->conn))
+        conn_yield(redis->conn);
 }
 
 void redis_on_idle(struct redis_conn *redis)
@@ -113,6 +129,12 @@ void redis_conn_start_task(struct redis_conn *redis, struct redis_task *task)
         conn_close(redis->conn, rc);
 }
 
+void redis_count_task_input(struct redis_conn *redis, uint64_t bytes)
+{
+    redis->conn->group->input_bytes += bytes - redis->state->task_input_bytes;
+    redis->state->task_input_bytes = bytes;
+}
+
 static int end_task(struct redis_conn *redis)
 {
     struct redis_state *state = redis->state;
@@ -121,6 +143,7 @@ static int end_task(struct redis_conn *redis)
     int rc = task == &state->transaction.task ? transaction_end_task(redis, &state->task_reply)
                                               : redis_conn_send(redis, redis->last_id, buf_bytes(&state->task_reply));
     task->free(task);
+    redis_count_task_input(redis, 0);
     if (rc == 0 && state->pushes.len)
         redis_conn_push(redis, buf_bytes(&state->pushes));
     buf_close(&state->task_reply);
@@ -151,6 +174,7 @@ static bool complete_command(struct redis_conn *redis)
         if (rc < 0)
             conn_close(redis->conn, rc);
         conn_limit_output(redis->conn);
+        yield_if_slice_is_used(redis);
     }
     return conn_is_active(redis->conn);
 }
@@ -273,12 +297,12 @@ static size_t on_input(struct conn_reader *reader, struct bytes input)
         return 0;
     batch.has_previewed_space = false;
     while (complete_command(redis) && rest.len && !redis->state->is_finishing) {
-        if (input.len - rest.len >= SLICE_BYTES) {
-            conn_yield(conn);
-        } else if (!handle_commands(redis, &batch, &rest)) {
+        if (!handle_commands(redis, &batch, &rest)) {
             conn_expect(conn, redis->state->decoder.needed);
             break;
         }
+        if (rest.len)
+            yield_if_slice_is_used(redis);
     }
     if (conn->has_eof && conn_is_active(conn) && !redis->state->is_finishing)
         redis_finish(redis, 0);
@@ -304,6 +328,7 @@ void redis_conn_close(struct redis_conn *redis)
                     redis->auth->peer, CONN_BACKLOG_BYTES_MAX >> 20);
     if (state->task)
         state->task->free(state->task);
+    redis_count_task_input(redis, 0);
     transaction_reset(redis);
     redis_drop_held(redis);
     buf_close(&state->scratch);

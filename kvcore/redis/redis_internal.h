@@ -50,9 +50,12 @@ struct redis_state {
     bool has_task_request; /* task_request is yet to be submitted */
     struct kv_request task_request;
     struct buf task_reply;
-    struct buf pushes; /* messages that follow the task's reply */
+    uint64_t task_input_bytes; /* the task's share of the group's input_bytes */
+    struct buf pushes;         /* messages that follow the task's reply */
     struct redis_login login;
     struct redis_transaction transaction;
+    uint64_t slice_loop_ms; /* identifies the loop iteration of the current time slice */
+    int64_t slice_start_ms;
     bool is_reply_postponed; /* the command that is being executed has not written its reply */
     bool is_blocked;         /* by redis_conn_block */
     bool waits_for_replies;  /* the next command needs a connection without requests in flight */
@@ -87,6 +90,9 @@ void redis_on_idle(struct redis_conn *redis);
 
 /* Calls the task's `step`. Returns 0 or -ENOMEM. */
 int redis_step_task(struct redis_conn *redis, const struct kv_reply *reply, struct buf *out);
+
+/* Counts the task's copy of its command toward the server's input limit, until the task ends. */
+void redis_count_task_input(struct redis_conn *redis, uint64_t bytes);
 
 /* Passes a request to the host, whose reply to it becomes the reply to the command that is being executed. */
 void redis_submit(struct redis_conn *redis, const struct kv_request *request);

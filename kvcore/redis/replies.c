@@ -4,6 +4,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
+#include "kvcore/rpc/store_full.h"
 
 #include <stdlib.h>
 
@@ -13,8 +14,6 @@ enum {
     SCRATCH_KEPT_BYTES_MAX = 4096,
     SHORT_BYTES_MAX = 65536, /* a longer copy reports liveness */
 };
-
-#define STORE_FULL_TEXT "the store is full" /* in the message of exec_reject_full */
 
 struct held_reply {
     char *data; /* NULL if the slot is empty */
@@ -62,7 +61,7 @@ static const char *skip_operation(const char *text)
 int redis_encode_error(struct buf *out, int code, const char *text)
 {
     struct resp_writer writer = {.out = out};
-    /* For a full disk and for maxmemory the code is the same. Some clients match Redis's whole sentence. */
+    /* Some clients match Redis's whole sentence. */
     if (code == -ENOSPC && strstr(text, STORE_FULL_TEXT))
         resp_write_error(&writer, "OOM command not allowed when used memory > 'maxmemory'. (%s)", skip_operation(text));
     else

@@ -4,6 +4,7 @@
 load ../lib/common
 load ../lib/expect
 load ../lib/shard
+load ../lib/proxy
 load ../lib/cluster
 load ../lib/sentinel
 load ../lib/redis
@@ -124,6 +125,28 @@ has_no_lease() { on a ready 2>&1 | grep -q 'has no lease'; }
     grep 'without reading its replies' "$T/a.log"
 }
 
+@test "a pipeline of commands that need no store does not stall other clients" {
+    is_long
+    start_node a --persistence none
+    check fairness a "${NODE_PID[a]}"
+}
+
+@test "results of KEYS, and commands that wait in a proxy, count toward the limits on memory" {
+    is_long
+    start_node a --persistence none
+    start_proxy p "kv://$(address_of a)"
+    check keys_memory a
+    check waiting_input p "${NODE_PID[a]}"
+}
+
+@test "a proxy relays RESP3, and the error for a full store" {
+    is_long
+    start_node a --maxmemory 1mb
+    start_proxy p "kv://$(address_of a)"
+    check like_node p "$(address_of a)"
+    check full_store p
+}
+
 @test "an embedded store serves Redis clients on its socket" {
     is_long
     mkdir "$T/data"
@@ -134,5 +157,13 @@ has_no_lease() { on a ready 2>&1 | grep -q 'has no lease'; }
     is OK rcli set a/b again
     file_is "$T/mnt/a/b" again
     printf 'MULTI\nSET a/b last\nPING\nEXEC\n' | rcli | tail -n 1 | grep -x PONG
+    file_is "$T/mnt/a/b" last
+    rcli info | grep '^db0:keys=1,'
+    rcli role | grep -x master
+    rcli config get maxmemory | grep -x maxmemory
+    rcli client list | grep ' resp=2 '
+    is 0 rcli wait 1 0
+    is OK rcli slowlog reset
+    is 1 rcli client kill type normal skipme no
     file_is "$T/mnt/a/b" last
 }

@@ -50,13 +50,17 @@ class Client:
 
     def receive(self):
         line = self.input.readline()
-        assert line, "the connection is closed"
+        if not line.endswith(b"\n"):
+            raise EOFError("the connection is closed")
         kind, text = line[:1], line[1:-2].decode("latin1")
         if kind == b"_" or (kind in b"$*" and text == "-1"):
             return None
         if kind in b"$=":
-            return self.input.read(int(text) + 2)[:-2].decode("latin1")
-        if kind in b"*%":
+            data = self.input.read(int(text) + 2)
+            if len(data) < int(text) + 2:
+                raise EOFError("the connection is closed")
+            return data[:-2].decode("latin1")
+        if kind in b"*%~":
             return [self.receive() for _ in range(int(text) * (2 if kind == b"%" else 1))]
         return "-" + text if kind == b"-" else text
 
@@ -94,6 +98,20 @@ def wait_until(condition):
     while not condition():
         assert time.monotonic() < deadline, "the condition did not become true"
         time.sleep(0.01)
+
+
+@contextlib.contextmanager
+def stopped(pid):
+    def state():
+        with open(f"/proc/{pid}/stat") as file:
+            return file.read().rpartition(")")[2].split()[0]
+
+    os.kill(int(pid), signal.SIGSTOP)
+    try:
+        wait_until(lambda: state() == "T")
+        yield
+    finally:
+        os.kill(int(pid), signal.SIGCONT)
 
 
 def exchange(address, data):
@@ -342,6 +360,64 @@ def check_never_reads(address):
         raise AssertionError("the server has not closed the connection")
     except (BrokenPipeError, ConnectionResetError):
         wait_until(lambda: other.call("info", "net")["net"]["input_bytes"] == 0)
+
+
+def check_fairness(address, pid):
+    """Commands that need no store take turns with other clients, in a pipeline and in a transaction."""
+    client, other = Client(address), Client(address)
+    slow = "COMMAND LIST FILTERBY PATTERN *z*z"
+    for queued, pipelined in ([], [slow] * 1500), (["MULTI"] + [slow] * 1500, ["EXEC"]):
+        other.run("DEL done")
+        client.run("PING", *queued)
+        with stopped(pid):
+            client.socket.sendall("\n".join(pipelined + ["SET done 1\n"]).encode())
+            other.send("GET done")
+        expect(other.receive(), None)
+        expect(client.replies(len(pipelined) + 1)[-1], "OK")
+
+
+def check_keys_memory(address):
+    """A long result of KEYS is refused while half of the server's output limit is used."""
+    client, other = Client(address), native(address)
+    client.run(["SET", "large", "v" * (60 << 20)], *(f"SET {i:0250} v" for i in range(5000)))
+    readers = [Client(address) for _ in range(10)]
+    for reader in readers:
+        reader.send("GET large")
+    wait_until(lambda: other.call("info", "net")["net"]["output_bytes"] > 512 << 20)
+    long, short = client.run("KEYS 0*", "KEYS l*")
+    expect((long[:9], short), ("-TRYAGAIN", ["large"]))
+    for reader in readers:
+        reader.input.close()
+        reader.socket.close()
+    wait_until(lambda: other.call("info", "net")["net"]["output_bytes"] == 0)
+    expect(len(client.run("KEYS 0*")[0]), 5000)
+    wait_until(lambda: other.call("info", "net")["net"]["output_bytes"] == 0)
+
+
+def check_waiting_input(address, node_pid):
+    """Commands that wait in a proxy count toward its input limit."""
+    other, large = native(address), "v" * (4 << 20)
+
+    def net():
+        return other.call("info", "net")["net"]
+
+    for commands in ["GET k", ["SET", "k", large]], [["INFO", large]], [["KEYS", large]]:
+        client = Client(address)
+        client.run("DEL k")
+        with stopped(node_pid):
+            received = net()["bytes_in"]
+            client.send(*commands)
+            wait_until(lambda: net()["bytes_in"] > received + len(large) + 200 and net()["input_bytes"] >= len(large))
+        client.replies(len(commands))
+        expect(net()["input_bytes"], 0)
+
+
+def check_like_node(address, node):
+    """A proxy relays RESP3."""
+    data = encode(*"HELLO 3;DEL f;GET f;MGET f g;WATCH f;SET f 1;MULTI;EXEC;MULTI;GET g;PING;EXEC;KEYS f".split(";"))
+    replies = exchange(address, data).partition(b"modules")[2]
+    assert b"*2\r\n_\r\n+PONG" in replies, replies
+    expect(replies[10:], exchange(node, data).partition(b"modules")[2][10:])
 
 
 def check_tls_half_close(address, ca):

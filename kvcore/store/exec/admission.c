@@ -3,6 +3,7 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
+#include "kvcore/rpc/store_full.h"
 #include "kvcore/store/exec/exec.h"
 
 enum {
@@ -62,12 +63,12 @@ int exec_reject_full(struct exec *exec, int cause)
     struct store *store = exec->store;
     store->stats.rejected++;
     store->stats.rejected_advice = advice(store, cause);
-    return kv_reply_fail(
-        exec->reply, -ENOSPC,
-        "%s: the store is full: it uses %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
-        kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
-        (unsigned long long)store->options.memory_bytes_max, (unsigned long long)exec->need.bytes,
-        store->stats.rejected_advice);
+    return kv_reply_fail(exec->reply, -ENOSPC,
+                         "%s: " STORE_FULL_TEXT
+                         ": it uses %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
+                         kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
+                         (unsigned long long)store->options.memory_bytes_max, (unsigned long long)exec->need.bytes,
+                         store->stats.rejected_advice);
 }
 
 int exec_evict(struct exec *exec)
