@@ -76,7 +76,7 @@ bool resp_parse_int(struct bytes text, int64_t *ret_value)
     return true;
 }
 
-static int fail(struct resp_decoder *decoder, int code, const char *reason)
+__attribute__((cold)) static int fail(struct resp_decoder *decoder, int code, const char *reason)
 {
     snprintf(decoder->error, sizeof decoder->error, "Protocol error: %s", reason);
     return code;
@@ -106,7 +106,8 @@ static inline int parse_header(const char *data, size_t len, int64_t *ret_value)
 }
 
 /* Checks decoder->remaining arguments from decoder->offset on, and stores them in `args` unless it is NULL. */
-static ssize_t scan_args(struct resp_decoder *decoder, struct bytes input, size_t bytes_max, struct bytes *args)
+static inline __attribute__((always_inline)) ssize_t scan_args(struct resp_decoder *decoder, struct bytes input,
+                                                               size_t bytes_max, struct bytes *args)
 {
     size_t offset = decoder->offset, remaining = decoder->remaining, needed = input.len + 1;
     for (; remaining > 0 && offset < input.len; remaining--) {

@@ -135,36 +135,37 @@ static void put_part(struct output *out, struct bytes part, struct bytes separat
     }
 }
 
-/* Returns whether a key of at least 8 bytes has neither '/' nor NUL. Tests 8 bytes at a time. */
-static inline bool is_one_part(struct bytes key)
+typedef char byte_vector __attribute__((vector_size(8)));
+
+/* Returns whether one of the 8 bytes after text[0] is NUL, or starts a part that may need escaping. */
+static inline bool has_special_byte(const char *text)
 {
-    const uint64_t ones = 0x0101010101010101, highs = 0x80 * ones;
-    for (size_t at = 0;; at += sizeof(uint64_t)) {
-        uint64_t word;
-        size_t last = key.len - sizeof word;
-        memcpy(&word, key.data + (at < last ? at : last), sizeof word);
-        uint64_t slashes = word ^ ('/' * ones);
-        if ((((word - ones) & ~word) | ((slashes - ones) & ~slashes)) & highs)
-            return false;
-        if (at >= last)
-            return true;
-    }
+    byte_vector previous, bytes;
+    memcpy(&previous, text, sizeof previous);
+    memcpy(&bytes, text + 1, sizeof bytes);
+    return (uint64_t)((bytes == 0) |
+                      ((previous == '/') & ((bytes == '/') | (bytes == '.') | (bytes == '@') | (bytes == '%'))));
 }
 
 /* The fast path: returns true for most keys that are their own paths, and for no other key. */
 static inline bool is_plain(struct bytes key)
 {
+    enum { STEP = sizeof(byte_vector) };
     if (key.len == 0 || key.len > NAME_BYTES_MAX)
         return false;
-    if (key.len >= sizeof(uint64_t) && is_one_part(key))
-        return key.data[0] != '.' && key.data[0] != '@' && key.data[0] != '%';
-    char previous = '/';
-    for (size_t i = 0; i < key.len; previous = key.data[i++]) {
-        char c = key.data[i];
-        if (c == '\0' || (previous == '/' && (c == '/' || c == '.' || c == '@' || c == '%')))
-            return false;
+    char first = key.data[0];
+    if (first == '\0' || first == '/' || first == '.' || first == '@' || first == '%' || key.data[key.len - 1] == '/')
+        return false;
+    if (key.len <= STEP) {
+        char padded[] = "xxxxxxxxx";
+        memcpy(padded, key.data, key.len);
+        return !has_special_byte(padded);
     }
-    return previous != '/';
+    size_t last = key.len - 1 - STEP;
+    for (size_t at = 0; at < last; at += STEP)
+        if (has_special_byte(key.data + at))
+            return false;
+    return !has_special_byte(key.data + last);
 }
 
 static int encode(struct bytes key, unsigned db, struct bytes separator, char *space, struct bytes *ret_path)

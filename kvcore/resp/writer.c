@@ -24,6 +24,12 @@ static inline char *reserve(struct resp_writer *writer, size_t bytes)
 
 static inline char *put_int(char *p, int64_t value)
 {
+    if (value >= 0 && value < 100) { /* nearly all counts, and many lengths */
+        *p = (char)('0' + value / 10);
+        p += value >= 10;
+        *p = (char)('0' + value % 10);
+        return p + 1;
+    }
     uint64_t magnitude = value < 0 ? 0 - (uint64_t)value : (uint64_t)value;
     if (value < 0)
         *p++ = '-';

@@ -44,6 +44,25 @@ static void reserved_parts_and_their_escaped_forms_are_escaped(void **state)
     expect_path(BYTES(".kvfs"), 15, "@db15/.kvfs");
 }
 
+/* The test for plain keys examines several bytes at a time. */
+static void a_reserved_part_is_found_at_any_offset(void **state)
+{
+    (void)state;
+    const struct bytes parts[] = {BYTES(""), BYTES("."), BYTES("@value"), BYTES("%"), BYTES("a\0")};
+    for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++)
+        for (size_t before = 1; before < 20; before++)
+            for (size_t after = 0; after < 20; after++) {
+                char key[64], space[KEY_BYTES_MAX];
+                struct bytes path;
+                memset(key, 'x', sizeof key);
+                key[before] = '/';
+                *(char *)mempcpy(key + before + 1, parts[i].data, parts[i].len) = '/';
+                size_t len = before + 1 + parts[i].len + (after ? 1 + after : 0);
+                assert_int_equal(resp_key_to_path(bytes_make(key, len), 0, space, &path), 0);
+                assert_true(path.len > len && path.data[before + 1] == '%');
+            }
+}
+
 static void a_long_part_becomes_directories(void **state)
 {
     (void)state;
@@ -131,6 +150,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(legal_paths_are_their_own_keys),
         cmocka_unit_test(reserved_parts_and_their_escaped_forms_are_escaped),
+        cmocka_unit_test(a_reserved_part_is_found_at_any_offset),
         cmocka_unit_test(a_long_part_becomes_directories),
         cmocka_unit_test(paths_that_the_mapping_never_produces_are_not_keys),
         cmocka_unit_test(another_separator_escapes_slashes),
