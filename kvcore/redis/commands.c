@@ -113,8 +113,8 @@ static void submit_to_store(const struct redis_command *command, struct bytes en
     }
     if (!command->writer->failed && redis_paths_add(&paths, command->spec, command->args, command->count,
                                                     redis->database, encoded.len, command->writer)) {
-        struct kv_request request =
-            redis_request(command->spec->flags & RESP_WRITE, encoded, redis->database, redis->is_resp3);
+        struct kv_request request;
+        redis_request_init(&request, command->spec->flags & RESP_WRITE, encoded, redis->database, redis->is_resp3);
         request.inodes = redis_paths_refs(&paths);
         request.inode_count = redis_paths_count(&paths);
         request.command = &(struct kv_command){command->spec, command->args, command->count};

@@ -95,8 +95,8 @@ static int step(struct redis_task *task, struct redis_conn *redis, const struct 
         if (writer.failed || !cursor.len)
             return writer.failed ? -ENOMEM : 0;
     }
-    *ret_request =
-        redis_request(paging->spec->flags & RESP_WRITE, buf_bytes(&paging->command), redis->database, redis->is_resp3);
+    redis_request_init(ret_request, paging->spec->flags & RESP_WRITE, buf_bytes(&paging->command), redis->database,
+                       redis->is_resp3);
     ret_request->options |= KV_OPT_CURSOR;
     ret_request->after = cursor;
     return 1;

@@ -2,6 +2,7 @@
 #ifndef KV_REDIS_PATHS_H
 #define KV_REDIS_PATHS_H
 
+#include "kvcore/base/zero.h"
 #include "kvcore/resp/spec.h"
 #include "kvcore/rpc/request.h"
 
@@ -30,13 +31,15 @@ void redis_paths_truncate(struct redis_paths *paths, size_t count);
 /* Returns the paths, which are valid until the list changes. */
 const struct kv_ref *redis_paths_refs(struct redis_paths *paths);
 
-/* Returns a request for encoded commands, without its paths. */
-static inline struct kv_request redis_request(bool may_write, struct bytes commands, uint32_t database, bool is_resp3)
+/* Initializes a request for encoded commands, without its paths. */
+static inline void redis_request_init(struct kv_request *request, bool may_write, struct bytes commands,
+                                      uint32_t database, bool is_resp3)
 {
-    return (struct kv_request){.op = may_write ? KV_OP_RESP : KV_OP_RESP_READ,
-                               .value = commands,
-                               .database = database,
-                               .resp_flags = is_resp3 ? KV_RESP_3 : 0};
+    zero_struct(request, sizeof *request);
+    request->op = may_write ? KV_OP_RESP : KV_OP_RESP_READ;
+    request->value = commands;
+    request->database = database;
+    request->resp_flags = is_resp3 ? KV_RESP_3 : 0;
 }
 
 #endif

@@ -181,16 +181,27 @@ static bool complete_command(struct redis_conn *redis)
 
 /* --- batches of store commands --- */
 
+/* A pipeline usually repeats one command, which is then looked up only once. A subcommand never matches, because
+ * its name in the table is longer than its first argument. */
+static const struct resp_spec *batch_resolve(const struct batch *batch, const struct resp_command *command)
+{
+    const struct kv_command *previous = batch->count ? &batch->decoded[batch->count - 1] : NULL;
+    if (previous && previous->argc == command->count && previous->argv[0].len == command->args[0].len &&
+        resp_spec_is_named(previous->info, command->args[0]))
+        return previous->info;
+    return resp_spec_resolve(command->args, command->count, false, NULL);
+}
+
 /* Adds the command that was just decoded. Returns false if it must go through redis_dispatch. */
 static bool batch_add(struct batch *batch, const struct redis_conn *redis, struct bytes encoded)
 {
     const struct resp_command *command = &batch->commands[batch->count];
     if (command->count < 2 || encoded.data[0] != '*' || encoded.len > BATCH_COMMAND_BYTES_MAX)
         return false;
-    const struct resp_spec *spec = resp_spec_resolve(command->args, command->count, false, NULL);
+    const struct resp_spec *spec = batch_resolve(batch, command);
     if (!spec || spec->executor != RESP_BY_STORE || !spec->first_key)
         return false;
-    size_t key_count = spec->last_key == spec->first_key ? 1 : resp_spec_key_count(spec, command->count);
+    size_t key_count = resp_spec_key_count(spec, command->count);
     if (key_count > BATCH_KEYS_MAX - batch->key_count)
         return false;
     struct kv_ref *keys = &batch->keys[batch->key_count];
@@ -205,7 +216,7 @@ static bool batch_add(struct batch *batch, const struct redis_conn *redis, struc
     struct message *message = &batch->messages[batch->count];
     batch->decoded[batch->count] = (struct kv_command){spec, command->args, command->count};
     init_message(message);
-    message->request = redis_request(spec->flags & RESP_WRITE, encoded, redis->database, redis->is_resp3);
+    redis_request_init(&message->request, spec->flags & RESP_WRITE, encoded, redis->database, redis->is_resp3);
     message->request.inodes = keys;
     message->request.inode_count = key_count;
     message->request.command = &batch->decoded[batch->count];

@@ -12,7 +12,6 @@ enum {
     HELD_SLOTS_MIN = 64,
     HELD_OVERHEAD_BYTES = 48, /* the slot and the allocator's header */
     SCRATCH_KEPT_BYTES_MAX = 4096,
-    SHORT_BYTES_MAX = 65536, /* a longer copy reports liveness */
 };
 
 struct held_reply {
@@ -69,7 +68,8 @@ int redis_encode_error(struct buf *out, int code, const char *text)
     return writer.failed ? -ENOMEM : 0;
 }
 
-int redis_encode_store_reply(struct buf *out, const struct kv_reply *reply)
+/* Kept out of redis_encode_store_reply, whose common path then needs fewer registers. */
+__attribute__((noinline)) static int encode_any_reply(struct buf *out, const struct kv_reply *reply)
 {
     if (reply->error)
         return redis_encode_error(out, reply->error, reply->text);
@@ -79,12 +79,19 @@ int redis_encode_store_reply(struct buf *out, const struct kv_reply *reply)
         return -ENOMEM;
     for (const struct bytes *piece = reply->pieces; piece < reply->pieces + reply->count; piece++) {
         CHECK(piece->len <= out->capacity - out->len);
-        if (reply->bytes > SHORT_BYTES_MAX)
-            liveness_copy(out->data + out->len, piece->data, piece->len);
-        else
-            memcpy(out->data + out->len, piece->data, piece->len);
+        liveness_copy(out->data + out->len, piece->data, piece->len);
         out->len += piece->len;
     }
+    return 0;
+}
+
+int redis_encode_store_reply(struct buf *out, const struct kv_reply *reply)
+{
+    if (reply->error || reply->count != 1 || reply->bytes > MESSAGE_BYTES_MAX ||
+        reply->pieces->len >= out->capacity - out->len)
+        return encode_any_reply(out, reply);
+    liveness_copy(out->data + out->len, reply->pieces->data, reply->pieces->len);
+    out->len += reply->pieces->len;
     return 0;
 }
 

@@ -76,7 +76,7 @@ static int step_watch(struct redis_task *task, struct redis_conn *redis, const s
     (void)task;
     if (reply)
         return redis_encode_store_reply(out, reply);
-    *ret_request = redis_request(false, buf_bytes(&transaction->store_commands), redis->database, redis->is_resp3);
+    redis_request_init(ret_request, false, buf_bytes(&transaction->store_commands), redis->database, redis->is_resp3);
     ret_request->inodes = redis_paths_refs(&transaction->paths) + watched;
     ret_request->inode_count = redis_paths_count(&transaction->paths) - watched;
     return 1;
@@ -197,8 +197,9 @@ void transaction_queue(const struct redis_command *command)
 static struct kv_request exec_request(struct redis_conn *redis)
 {
     struct redis_transaction *transaction = transaction_of(redis);
-    struct kv_request request = redis_request(transaction->has_write, buf_bytes(&transaction->store_commands),
-                                              redis->database, redis->is_resp3);
+    struct kv_request request;
+    redis_request_init(&request, transaction->has_write, buf_bytes(&transaction->store_commands), redis->database,
+                       redis->is_resp3);
     request.resp_flags |= KV_RESP_EXEC;
     request.name = buf_bytes(&transaction->tokens);
     request.inodes = redis_paths_refs(&transaction->paths);

@@ -1,5 +1,6 @@
 #include "kvcore/resp/spec.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/resp/command.h"
 
 #include <assert.h>
@@ -44,7 +45,9 @@ static inline size_t bucket_of(struct bytes name)
 __attribute__((constructor)) static void fill_buckets(void)
 {
     for (size_t id = 0; id < RESP_CMD_COUNT; id += 1 + resp_spec_subcommands(&resp_specs[id])) {
-        size_t bucket = bucket_of(bytes_of(resp_specs[id].name));
+        const char *name = resp_specs[id].name;
+        CHECK(!name[strspn(name, "abcdefghijklmnopqrstuvwxyz")]); /* for resp_spec_is_named */
+        size_t bucket = bucket_of(bytes_of(name));
         while (buckets[bucket])
             bucket = (bucket + 1) % BUCKETS;
         buckets[bucket] = (uint8_t)(id + 1);
@@ -56,7 +59,7 @@ const struct resp_spec *resp_spec_find(struct bytes name)
     if (name.len == 0)
         return NULL;
     for (size_t bucket = bucket_of(name); buckets[bucket]; bucket = (bucket + 1) % BUCKETS)
-        if (resp_arg_is(name, resp_specs[buckets[bucket] - 1].name))
+        if (resp_spec_is_named(&resp_specs[buckets[bucket] - 1], name))
             return &resp_specs[buckets[bucket] - 1];
     return NULL;
 }

@@ -54,6 +54,15 @@ const struct resp_spec *resp_spec_resolve(const struct bytes *args, size_t count
 const struct resp_spec *resp_spec_find(struct bytes name);
 const struct resp_spec *resp_spec_find_subcommand(const struct resp_spec *container, struct bytes name);
 
+/* Returns whether `name` is that of a top-level command, ignoring case. Relies on such names having only letters. */
+static inline bool resp_spec_is_named(const struct resp_spec *spec, struct bytes name)
+{
+    for (size_t i = 0; i < name.len; i++)
+        if ((name.data[i] | 0x20) != spec->name[i])
+            return false;
+    return !spec->name[name.len];
+}
+
 /* Returns the number of a command's subcommands, whose rows follow its own. */
 size_t resp_spec_subcommands(const struct resp_spec *spec);
 
@@ -66,8 +75,8 @@ static inline bool resp_spec_is_served(const struct resp_spec *spec, bool is_sen
 /* Returns the number of keys in a resolved command of `count` arguments. Key i is args[first_key + i * key_step]. */
 static inline size_t resp_spec_key_count(const struct resp_spec *spec, size_t count)
 {
-    if (spec->first_key == 0)
-        return 0;
+    if (spec->first_key == spec->last_key) /* avoids the division */
+        return spec->first_key != 0;
     size_t last = spec->last_key < 0 ? count - 1 : (size_t)spec->last_key;
     return (last - spec->first_key) / spec->key_step + 1;
 }

@@ -164,6 +164,8 @@ def check_pieces(address):
     client.run("SELECT 3", *(f"SET {i:02} {i}" for i in range(40)))
     expect(client.run(*(f"GET {i:02}" for i in range(17))), [str(i) for i in range(17)])
     expect(client.run("GET 01", "MGET 02 03", "PING", "get 04"), ["1", ["2", "3"], "PONG", "4"])
+    similar = "GET 01;GET 01 02;GET 01;GE 01;GET 01;GETS 01;OBJECT REFCOUNT 01;object|refcount x 01".split(";")
+    expect(prefixes(client.run(*similar)), ["1", "-ERR"] * 4)
     client.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     other = Client(address)
     for byte in encode("GET 05", "MGET 06 07"):

@@ -9,6 +9,7 @@
  * Handlers use the paths in the request and never map keys again, so they reach only what the authorization and the
  * slot check have seen, even if the sender has mapped the keys wrongly.
  */
+#include "kvcore/base/zero.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/redis/handlers.h"
@@ -45,7 +46,7 @@ static const uint8_t counted_as[RESP_CMD_COUNT] = {
 };
 
 /* Moves the request's count to the command's operation. May be repeated when the request runs again. */
-static void label_request(struct exec *exec, const struct resp_spec *spec)
+static inline void label_request(struct exec *exec, const struct resp_spec *spec)
 {
     struct store *store = exec->store;
     struct request_label *label = &store->activity.redis_label;
@@ -81,13 +82,13 @@ static void reader_close(struct command_reader *reader)
     reader->is_open = false;
 }
 
-static int reject(struct exec *exec, const char *reason)
+__attribute__((cold)) static int reject(struct exec *exec, const char *reason)
 {
     return kv_reply_fail(exec->reply, -EINVAL, "%s: %s", kv_op_info(exec->request->op)->name, reason);
 }
 
 /* Makes `command` the call's command, with the paths from *next_path on. */
-static int select_command(struct redis_call *call, const struct kv_command *command, size_t *next_path)
+static inline int select_command(struct redis_call *call, const struct kv_command *command, size_t *next_path)
 {
     const struct kv_request *request = call->exec->request;
     if (!command->info || !handlers[command->info->id])
@@ -182,7 +183,7 @@ static bool fails_request(int error)
 }
 
 /* Resolves the keys of a command such as MSET together, so that their cache misses overlap. */
-static int run_with_batch(struct redis_call *call)
+__attribute__((noinline)) static int run_with_batch(struct redis_call *call)
 {
     struct bytes keys[WALK_BATCH_MAX];
     for (size_t i = 0; i < call->path_count; i++)
@@ -194,7 +195,7 @@ static int run_with_batch(struct redis_call *call)
 }
 
 /* Reserves the space for a short reply first, so that a write is not left without one. */
-static int run_command(struct redis_call *call)
+static inline int run_command(struct redis_call *call)
 {
     struct buf *out = call->out.out;
     int rc = out->capacity - out->len < SHORT_REPLY_BYTES ? buf_reserve(out, SHORT_REPLY_BYTES) : 0;
@@ -279,7 +280,8 @@ static void run_in_transaction(struct redis_call *call)
     }
 }
 
-static int run_transaction(struct redis_call *call, struct command_reader *reader)
+/* Kept out of exec_RESP, whose common path then needs fewer registers. */
+__attribute__((noinline)) static int run_transaction(struct redis_call *call, struct command_reader *reader)
 {
     const struct kv_request *request = call->exec->request;
     struct transaction transaction = {.plan = redis_plan_begin(call)};
@@ -342,13 +344,16 @@ int exec_RESP(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct store *store = exec->store;
-    struct redis_call call = {.exec = exec,
-                              .database = request->database,
-                              .out = {.out = &store->scratch[2], .version = request->resp_flags & KV_RESP_3 ? 3 : 2}};
+    struct redis_call call;
+    zero_struct(&call, sizeof call);
+    call.exec = exec;
+    call.database = request->database;
+    call.out.out = &store->scratch[2];
+    call.out.version = request->resp_flags & KV_RESP_3 ? 3 : 2;
     struct command_reader reader;
     reader_init(&reader, request);
     call.out.out->len = 0;
-    int rc = check_envelope(exec);
+    int rc = request->command ? 0 : check_envelope(exec); /* a decoded command comes from this process */
     if (rc == 0)
         rc = request->resp_flags & KV_RESP_EXEC ? run_transaction(&call, &reader) : run_single(&call, &reader);
     reader_close(&reader);

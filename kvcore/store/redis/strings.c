@@ -174,7 +174,7 @@ static int set(struct redis_call *call, struct bytes value, const struct set_opt
 int redis_SET(struct redis_call *call)
 {
     struct set_options options = {0};
-    int rc = parse_options(call, &options);
+    int rc = call->argc > 3 ? parse_options(call, &options) : 0;
     return rc < 0 ? rc : set(call, call->argv[2], &options);
 }
 
