@@ -128,8 +128,7 @@ static int restore_reply(struct sessions *sessions, struct resumable_session *se
         return rc == KV_BUSY ? 0 : rc;
     struct cached_reply *cached = session_reply_slot(session, message);
     rc = buf_append(&cached->encoded, reply.data, reply.len);
-    cached->message = rc == 0 ? message : 0;
-    cached->index = index;
+    sessions_set_cached(sessions, cached, rc == 0 ? message : 0, index);
     cached->held = unlinked;
     if (changed)
         cached->write_set = *changed;

@@ -12,7 +12,7 @@ enum {
     LOG_INTERVAL_MS = 60000,
     RECHECK_DIVISOR = 8, /* this fraction of the remaining space may be used before the next check */
     ROUNDED_BYTES = 8192,
-    CACHED_REPLY_BYTES = 256, /* estimated size of a session's cached reply (session_log.h) */
+    CACHED_REPLY_BYTES = 256, /* estimated size of a short cached reply (session_log.h) */
 };
 
 uint64_t snapshots_overhead_max(const struct snapshots *snapshots)
@@ -25,7 +25,7 @@ uint64_t snapshots_bytes_max(const struct snapshots *snapshots)
 {
     const struct store_state *state = &snapshots->store->state;
     return snapshot_bytes_max(state->tree) + state->sessions.mem.used +
-           state->sessions.reply_slots * CACHED_REPLY_BYTES;
+           state->sessions.reply_slots * CACHED_REPLY_BYTES + state->sessions.long_reply_bytes;
 }
 
 /* Returns the size of the older snapshots, and of the segments that the newest snapshot makes obsolete. */

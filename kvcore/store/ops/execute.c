@@ -126,11 +126,11 @@ static void replay(struct store *store, const struct cached_reply *cached, enum 
 
 /* A cached reply is also written to the log and to snapshots, so a long one, as to GETDEL of a large value, is not
  * kept. A retransmission then gets an error, and still has no second effect. */
-static int encode_cached_reply(struct buf *out, uint32_t id, const struct kv_request *request,
-                               const struct kv_reply *reply)
+static int encode_cached_reply(const struct exec *exec, struct buf *out)
 {
-    if (request->op != KV_OP_RESP || reply->bytes <= CACHED_REPLY_BYTES_MAX)
-        return encode_reply(out, id, reply);
+    uint32_t id = (uint32_t)exec->session->message;
+    if (exec->request->op != KV_OP_RESP || sessions_may_cache(&exec->store->state.sessions, exec->reply->bytes))
+        return encode_reply(out, id, exec->reply);
     struct bytes error =
         bytes_of("-ERR the command was executed, but its reply was lost with a connection to the node, "
                  "and was too long to be kept\r\n");
@@ -143,10 +143,9 @@ static void cache_reply(struct exec *exec)
 {
     struct session *session = exec->session;
     struct cached_reply *cached = session_reply_slot(session->resumable, session->message);
-    if (encode_cached_reply(&cached->encoded, (uint32_t)session->message, exec->request, exec->reply) < 0)
+    if (encode_cached_reply(exec, &cached->encoded) < 0)
         return;
-    cached->message = session->message;
-    cached->index = exec->index;
+    sessions_set_cached(&exec->store->state.sessions, cached, session->message, exec->index);
     cached->held = exec->held;
     cached->write_set = exec->write_set;
     exec->store->session_entry.result = buf_bytes(&cached->encoded);

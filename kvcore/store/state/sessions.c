@@ -77,6 +77,7 @@ void sessions_move(struct sessions *sessions, struct sessions *from)
     sessions->by_key = from->by_key;
     sessions->by_id = from->by_id;
     sessions->reply_slots = from->reply_slots;
+    sessions->long_reply_bytes = from->long_reply_bytes;
     TAILQ_CONCAT(&sessions->disconnected, &from->disconnected, list);
     sessions_init(from);
 }
@@ -124,6 +125,16 @@ void sessions_resume(struct sessions *sessions, struct resumable_session *resuma
     set_disconnected(sessions, resumable, false, now_ms);
 }
 
+/* A long reply's buffer is not kept for the next reply. */
+static void forget_reply(struct sessions *sessions, struct cached_reply *cached)
+{
+    if (cached->message && cached->encoded.len > CACHED_REPLY_BYTES) {
+        sessions->long_reply_bytes -= cached->encoded.len;
+        buf_close(&cached->encoded);
+    }
+    cached->message = 0;
+}
+
 void sessions_remove(struct sessions *sessions, struct resumable_session *resumable)
 {
     CHECK(!resumable->session.lease_client.joined && !resumable->session.held.count);
@@ -131,6 +142,7 @@ void sessions_remove(struct sessions *sessions, struct resumable_session *resuma
     sessions_end_reclaim(sessions, resumable);
     for (uint32_t i = 0; i < resumable->slot_count; i++)
         if (resumable->slots[i]) {
+            forget_reply(sessions, resumable->slots[i]);
             buf_close(&resumable->slots[i]->encoded);
             free(resumable->slots[i]);
         }
@@ -256,7 +268,20 @@ void session_clear_reply(struct sessions *sessions, struct resumable_session *re
     if (!cached || cached->message == 0)
         return;
     sessions_before_change(sessions, resumable);
-    cached->message = 0;
+    forget_reply(sessions, cached);
+}
+
+bool sessions_may_cache(const struct sessions *sessions, size_t bytes)
+{
+    return bytes <= CACHED_REPLY_BYTES ||
+           (bytes <= CACHED_REPLY_BYTES_MAX && sessions->long_reply_bytes + bytes <= LONG_REPLIES_BYTES_MAX);
+}
+
+void sessions_set_cached(struct sessions *sessions, struct cached_reply *cached, uint64_t message, uint64_t index)
+{
+    cached->message = message;
+    cached->index = index;
+    sessions->long_reply_bytes += message && cached->encoded.len > CACHED_REPLY_BYTES ? cached->encoded.len : 0;
 }
 
 /* The limit applies to the table sizes rather than to the cached replies, because one request can use any reply
@@ -278,8 +303,6 @@ static int slots_grow(struct sessions *sessions, struct resumable_session *resum
     return 0;
 }
 
-enum { KEPT_REPLY_BYTES_MAX = 2048 }; /* a larger buffer is not reused for the next reply */
-
 int session_reserve_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message)
 {
     uint32_t slot = message & SLOT_MASK;
@@ -292,8 +315,7 @@ int session_reserve_reply(struct sessions *sessions, struct resumable_session *r
         cached = resumable->slots[slot] = calloc(1, sizeof *cached);
     if (!cached)
         return -ENOMEM;
-    if (cached->encoded.capacity > KEPT_REPLY_BYTES_MAX)
-        buf_close(&cached->encoded);
+    forget_reply(sessions, cached);
     cached->encoded.len = 0;
     cached->held = 0;
     cached->write_set = (struct write_set){0};

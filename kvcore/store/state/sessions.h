@@ -47,7 +47,11 @@
 
 #include <sys/queue.h>
 
-enum { CACHED_REPLY_BYTES_MAX = 65536 }; /* in place of a longer reply to `resp`, an error is cached */
+/* Only `resp` has long replies. In place of one that exceeds either limit, an error is cached. */
+enum {
+    CACHED_REPLY_BYTES_MAX = 65536,
+    LONG_REPLIES_BYTES_MAX = 64 << 20, /* total for all sessions */
+};
 
 /* A session's last report of its open inodes (open_inodes.h). Zeroed if the session has sent none. */
 struct open_report {
@@ -166,6 +170,7 @@ struct sessions {
     size_t awaiting_reclaim; /* number of sessions that are awaiting reclaim */
     int64_t grace_start_ms;
     size_t reply_slots;                  /* total number of reply slots */
+    size_t long_reply_bytes;             /* total size of the long cached replies */
     uint64_t resumed, replayed, expired; /* counters: resumed sessions, replayed replies, expired sessions */
 };
 
@@ -233,6 +238,10 @@ const struct cached_reply *session_find_reply(struct sessions *sessions, struct 
 bool session_has_later_reply(struct resumable_session *resumable, uint64_t message);
 /* Reserves memory for the reply before a write runs. Returns -ENOMEM, or KV_BUSY at CACHED_REPLIES_MAX. */
 int session_reserve_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message);
+/* Returns whether the limits allow caching a reply of this size. */
+bool sessions_may_cache(const struct sessions *sessions, size_t bytes);
+/* Call this when the reply has been encoded into its reply slot. */
+void sessions_set_cached(struct sessions *sessions, struct cached_reply *cached, uint64_t message, uint64_t index);
 /* Clears the reply slot of a request that writes nothing. */
 void session_clear_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message);
 /* Returns the reply slot in which to cache the reply to this write. Its buffer is empty. */

@@ -205,6 +205,22 @@ static void a_retransmission_has_no_second_effect(void **state)
     EXPECT("MGET n long", "*2 $2 42 $-1");
 }
 
+static void long_cached_replies_are_limited_in_total(void **state)
+{
+    (void)state;
+    struct session *proxy = env_mount(&env, NULL, 0);
+    uint64_t message = 0;
+    EXPECT("SET long #60000", "+OK");
+    do
+        resend(proxy, ++message, "GETEX long EX 100");
+    while (message < 2000 && !replay_contains("-ERR the command was executed"));
+    assert_in_range(message, 1000, 1200);
+    resend(proxy, message + 1, "INCRBY n 41");
+    assert_true(replay_contains(":41\r\n"));
+    resend(proxy, 1 + (1 << 16), "GETEX long EX 100"); /* replaces the first reply */
+    assert_true(replay_contains("$60000\r\n"));
+}
+
 /* --- shards --- */
 
 static const char *redis_at(struct side *side, const char *text)
@@ -245,15 +261,11 @@ static void a_request_runs_on_one_shard_or_not_at_all(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(any_change_of_a_watched_key_aborts),
-        TEST(the_expiry_of_a_watched_key_aborts),
-        TEST(a_missing_key_that_came_and_went_aborts),
-        TEST(a_watch_that_cannot_be_verified_aborts),
-        TEST(every_key_needs_its_permission),
-        TEST(links_and_modes_give_no_further_permission),
-        TEST(a_write_waits_for_the_recall_of_a_mount),
-        TEST(a_retransmission_has_no_second_effect),
-        PAIR_TEST(a_request_runs_on_one_shard_or_not_at_all),
+        TEST(any_change_of_a_watched_key_aborts),       TEST(the_expiry_of_a_watched_key_aborts),
+        TEST(a_missing_key_that_came_and_went_aborts),  TEST(a_watch_that_cannot_be_verified_aborts),
+        TEST(every_key_needs_its_permission),           TEST(links_and_modes_give_no_further_permission),
+        TEST(a_write_waits_for_the_recall_of_a_mount),  TEST(a_retransmission_has_no_second_effect),
+        TEST(long_cached_replies_are_limited_in_total), PAIR_TEST(a_request_runs_on_one_shard_or_not_at_all),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
