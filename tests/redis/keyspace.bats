@@ -57,13 +57,14 @@ is_gone() { ! kv stat "$1" >/dev/null 2>&1; }
     is '' kv ls
 }
 
-@test "a file that moves to @value keeps its links, its open descriptors and its watchers" {
+@test "a file that moves to @value keeps its links, its open descriptors, its locks and its watchers" {
     is_long
     start
     mount_kvfs "$KV_STORE" "$T/mnt"
     printf one >"$T/mnt/a"
     ln "$T/mnt/a" "$T/mnt/link"
     exec 7>>"$T/mnt/a"
+    flock 7
     /usr/bin/python3 - <<'END'
 import os, redis
 watcher, other = (redis.Redis(unix_socket_path=os.environ["REDIS_SOCKET"]) for _ in range(2))
@@ -73,6 +74,7 @@ with watcher.pipeline() as pipe:
     pipe.multi()
     assert pipe.get("a").execute() == [b"one"]
 END
+    fails flock -n "$T/mnt/a/@value" true
     printf two >&7
     exec 7>&-
     is onetwo rcli get a

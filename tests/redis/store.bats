@@ -78,6 +78,20 @@ PYTHON
     wait $client
 }
 
+@test "a replica serves the reads of Redis clients, and rejects their writes" {
+    is_long
+    start_node a && start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    use_redis_at "$(address_of a)"
+    is OK rcli mset a 1 a/b 2
+    wait_until node_has b a/b 2
+    use_redis_at "$(address_of b)"
+    is '1 2 a/b 2 1' paste -sd' ' <(printf '%s\n' 'mget a a/b' 'keys a/*' dbsize 'exists a' | rcli)
+    rcli getex a ex 1 | grep -q '^READONLY '
+    printf '%s\n' multi 'del a' exec | rcli | grep -q 'READONLY '
+    is 1 rcli get a
+}
+
 @test "a replica of the last release follows the writes of Redis clients" {
     is_long
     local old status=0
