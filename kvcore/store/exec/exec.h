@@ -44,7 +44,7 @@ struct exec {
     struct write_set write_set;
     struct memory_need need; /* what eviction must free if exec_admit fails */
     uint64_t granted_bytes;  /* memory that eviction has freed for this request */
-    int64_t keyspace_work;   /* done by the request's Redis commands on a whole database (redis/keyspace.c) */
+    int64_t redis_work;      /* done by the request's slow Redis commands (redis/call.h) */
     bool is_admitted;        /* exec_admit has succeeded */
     bool keeps_access;       /* a file passes through a temporary name, which must not revoke any user's access */
     bool changed;
@@ -252,6 +252,8 @@ int exec_check_setting(struct exec *exec, const struct inode *inode, struct byte
 /* Adds flags (dir_policy.h) to a directory. If there is no memory for them, eviction treats the directory as clutter
  * (evict.h). */
 void exec_add_dir_flags(struct exec *exec, struct inode *dir, unsigned flags);
+/* Clears DIR_TRANSIENT. Call this before setting a mode, owner or xattr, which would go with the directory. */
+int exec_make_permanent(struct exec *exec, struct inode *inode);
 /* Call this when expiry or eviction has removed an entry of the directory. */
 void exec_flag_if_emptied(struct exec *exec, struct inode *dir);
 

@@ -39,16 +39,27 @@ int exec_check_setting(struct exec *exec, const struct inode *inode, struct byte
 
 /* --- flags --- */
 
-void exec_add_dir_flags(struct exec *exec, struct inode *dir, unsigned flags)
+static int set_dir_flags(struct exec *exec, struct inode *dir, unsigned flags)
 {
-    const char all = (char)(dir_policy_flags(dir) | flags);
+    const char all = (char)flags;
     struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
     effect.flags = EFFECT_QUIET;
     effect.id = dir->id;
     effect.cached_inode = dir;
     effect.name = bytes_of(XATTR_DIR_FLAGS);
     effect.value = bytes_make(&all, 1);
-    (void)exec_apply(exec, &effect);
+    return exec_apply(exec, &effect);
+}
+
+void exec_add_dir_flags(struct exec *exec, struct inode *dir, unsigned flags)
+{
+    (void)set_dir_flags(exec, dir, dir_policy_flags(dir) | flags);
+}
+
+int exec_make_permanent(struct exec *exec, struct inode *inode)
+{
+    unsigned flags = inode_is_dir(inode) ? dir_policy_flags(inode) : 0;
+    return flags & DIR_TRANSIENT ? set_dir_flags(exec, inode, flags & ~DIR_TRANSIENT) : 0;
 }
 
 void exec_flag_if_emptied(struct exec *exec, struct inode *dir)

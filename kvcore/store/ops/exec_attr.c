@@ -29,6 +29,8 @@ int exec_SETATTR(struct exec *exec)
     int rc = exec_find_inode(exec, &request->inode, &inode);
     if (rc == 0 && request->options & KV_OPT_SIZE)
         rc = exec_admit(exec, tree_truncate_cost(inode, request->size));
+    if (rc == 0 && request->options & KV_OWNER_OPTIONS)
+        rc = exec_make_permanent(exec, inode);
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
     if (rc == 0 && request->options & KV_OPT_SIZE)
@@ -168,6 +170,8 @@ int exec_SETXATTR(struct exec *exec)
     if (request->options & KV_OPT_XX && !exists)
         return -ENODATA;
     rc = exec_admit(exec, inode_ext_cost(inode) + request->name.len + value.len);
+    if (rc == 0)
+        rc = exec_make_permanent(exec, inode);
     if (rc < 0)
         return rc;
     if (exec_is_acl(request->name))

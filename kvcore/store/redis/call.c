@@ -8,6 +8,16 @@ enum { TAIL_BYTES_MIN = 16384 }; /* a shorter value is cheaper to copy than to s
 
 int redis_fail_syntax(struct redis_call *call) { return redis_fail(call, "ERR syntax error"); }
 
+int redis_charge(struct redis_call *call, uint64_t work)
+{
+    if (!call->in_transaction || work == 0)
+        return 0;
+    if (call->exec->redis_work >= REDIS_WORK_MAX)
+        return redis_fail(call, "ERR the transaction would stall other clients; send this command outside MULTI");
+    call->exec->redis_work += (int64_t)work;
+    return 0;
+}
+
 int redis_parse_integer(struct redis_call *call, struct bytes text, int64_t *ret_number)
 {
     return resp_parse_int(text, ret_number) ? 0 : redis_fail(call, "ERR value is not an integer or out of range");

@@ -42,6 +42,13 @@ enum { REDIS_ERROR = -EDOM };
 #define redis_fail(call, ...) kv_reply_fail((call)->exec->reply, REDIS_ERROR, __VA_ARGS__)
 int redis_fail_syntax(struct redis_call *call);
 
+/* The most work that the slow commands of one request may do together. A unit takes about a microsecond. */
+enum { REDIS_WORK_MAX = 65536 };
+
+/* Charges the request for work that is not proportional to its size. Fails the command if earlier commands of the
+ * transaction have used up the budget. */
+int redis_charge(struct redis_call *call, uint64_t work);
+
 /* Parses a 64-bit integer in canonical decimal form, or fails the command as Redis does. */
 int redis_parse_integer(struct redis_call *call, struct bytes text, int64_t *ret_number);
 

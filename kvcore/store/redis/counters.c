@@ -5,6 +5,7 @@
 #include "kvcore/store/redis/value.h"
 
 #include <ctype.h>
+#include <float.h>
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -88,6 +89,13 @@ static struct bytes format_float(long double number, char space[REDIS_FLOAT_BYTE
     return bytes_equal(text, bytes_of("-0")) ? bytes_of("0") : text;
 }
 
+/* Converting between a float and its text takes quadratic time, which is milliseconds for the longest. */
+static int charge_digits(struct redis_call *call, size_t digits)
+{
+    enum { SQUARED_DIGITS_PER_WORK = 8192 };
+    return redis_charge(call, digits * digits / SQUARED_DIGITS_PER_WORK);
+}
+
 int redis_INCRBYFLOAT(struct redis_call *call)
 {
     struct redis_key key;
@@ -96,10 +104,15 @@ int redis_INCRBYFLOAT(struct redis_call *call)
     int rc = redis_key_find(call, call->paths, &key);
     if (rc < 0)
         return rc;
-    if (!parse_float(number_text(key.inode, space, sizeof space), &number) || !parse_float(call->argv[2], &delta))
+    struct bytes stored = number_text(key.inode, space, sizeof space);
+    if ((rc = charge_digits(call, stored.len + call->argv[2].len)) < 0)
+        return rc;
+    if (!parse_float(stored, &number) || !parse_float(call->argv[2], &delta))
         return redis_fail(call, "ERR value is not a valid float");
     if (!isfinite(number + delta))
         return redis_fail(call, "ERR increment would produce NaN or Infinity");
+    if (fabsl(number + delta) > DBL_MAX && (rc = charge_digits(call, REDIS_FLOAT_BYTES_MAX)) < 0)
+        return rc;
     struct bytes text = format_float(number + delta, space);
     resp_write_bulk(&call->out, text);
     return call->out.failed ? -ENOMEM : redis_value_set(call, &key, text, REDIS_KEEP_EXPIRY);

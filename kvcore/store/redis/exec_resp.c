@@ -14,6 +14,7 @@
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/redis/handlers.h"
 #include "kvcore/store/redis/plan.h"
+#include "kvcore/store/redis/rename.h"
 #include "kvcore/store/redis/watch.h"
 
 enum {
@@ -151,6 +152,9 @@ static int authorize(struct redis_call *call)
     return rc;
 }
 
+/* Unlike in Redis, a rename may need space, for the target's directories. */
+static bool may_grow(const struct resp_spec *spec) { return spec->flags & RESP_GROWS || redis_is_rename(spec); }
+
 /* `grows` is false if the commands only remove keys or change their expiry, which a nearly full disk still allows. */
 static int admit_record(struct redis_call *call, bool grows, uint64_t copied_bytes)
 {
@@ -218,7 +222,7 @@ static int run_single(struct redis_call *call, struct command_reader *reader)
     if (exec->user)
         rc = authorize(call);
     if (rc == 0 && call->spec->flags & RESP_WRITE && exec->store->storage)
-        rc = admit_record(call, call->spec->flags & RESP_GROWS, 0);
+        rc = admit_record(call, may_grow(call->spec), 0);
     if (rc < 0)
         return rc;
     call->value_bytes_left = READ_BYTES_MAX - (call->path_count > 1 ? call->path_count * VALUE_HEADER_BYTES : 0);
@@ -252,7 +256,7 @@ static int check_transaction(struct redis_call *call, struct command_reader *rea
         if (rc < 0)
             return rc;
         transaction->writes |= call->spec->flags & RESP_WRITE;
-        transaction->grows |= call->spec->flags & RESP_GROWS;
+        transaction->grows |= may_grow(call->spec);
     }
     return reader->next_path == exec->request->inode_count ? 0 : reject(exec, "there must be one path for each key");
 }
@@ -301,6 +305,7 @@ __attribute__((noinline)) static int run_transaction(struct redis_call *call, st
         return rc;
     reader_close(reader);
     reader_init(reader, request);
+    call->database = request->database;
     resp_write_array(&call->out, transaction.commands);
     while (reader->input.len && !call->out.failed) {
         if ((rc = reader_next(reader, call)) == 0)

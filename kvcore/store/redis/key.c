@@ -34,7 +34,8 @@ static void find_blocker(const struct exec *exec, struct redis_key *key)
             inode = tree_walk(exec->tree, prefix, true, exec->expiry_now_ns, lookup) == 0 ? lookup->inode : NULL;
         key->is_direct &= !is_link;
     }
-    key->is_blocked = inode && inode_is_file(inode) && !is_link && rest.len;
+    bool is_database = dir->id == ROOT_ID && resp_db_of_name(name); /* such a file is no key, so it must not move */
+    key->is_blocked = inode && inode_is_file(inode) && !is_link && !is_database && rest.len;
     lookup->inode = lookup->expired = NULL;
     lookup->dir = key->is_blocked ? dir : NULL;
     lookup->name = name;

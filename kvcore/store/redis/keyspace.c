@@ -3,7 +3,7 @@
  * Paging: with the option `cursor`, KEYS, DBSIZE and the flushes do one page of their work, and reply with an array of
  * the next cursor, which is empty at the end, and the page's result. The sender repeats the request and joins the
  * results, so other requests run between the pages. Without the option, as in a transaction, a command that exceeds
- * UNPAGED_WORK fails.
+ * REDIS_WORK_MAX fails.
  *
  * SCAN's cursor must be a number, so it cannot be a path. It is the next inode id to examine. Ids are the same on all
  * members and survive a slot migration, and a file keeps its id when it moves to "@value".
@@ -25,7 +25,6 @@
 enum {
     /* A unit of work is about one name, which takes up to a microsecond in a large store. */
     PAGE_WORK = 2048,
-    UNPAGED_WORK = 65536, /* for all commands of one request */
     REMOVAL_WORK = 4,
     SLOTS_PER_WORK = 16,
     KEY_BYTES_PER_WORK = 16,
@@ -46,13 +45,13 @@ static int fail_unpaged(struct redis_call *call)
 /* Walks with a budget of at most `work`, and charges the request for it. Returns like key_walk_run. */
 static int run_walk(struct redis_call *call, struct key_walk *walk, struct bytes top, struct bytes from, int64_t work)
 {
-    int64_t left = UNPAGED_WORK - call->exec->keyspace_work;
+    int64_t left = REDIS_WORK_MAX - call->exec->redis_work;
     if (left <= 0)
         return fail_unpaged(call);
     walk->exec = call->exec;
     walk->work = work = work < left ? work : left;
     int rc = key_walk_run(walk, top, from);
-    call->exec->keyspace_work += work - walk->work;
+    call->exec->redis_work += work - walk->work;
     return rc == -EINVAL ? redis_fail(call, "ERR invalid cursor") : rc;
 }
 
@@ -69,7 +68,7 @@ static void begin_page(struct redis_call *call, struct bytes cursor)
 static int walk_page(struct redis_call *call, struct key_walk *walk, struct bytes top)
 {
     int rc = is_paged(call) ? run_walk(call, walk, top, call->exec->request->after, PAGE_WORK)
-                            : run_walk(call, walk, top, (struct bytes){0}, UNPAGED_WORK);
+                            : run_walk(call, walk, top, (struct bytes){0}, REDIS_WORK_MAX);
     if (rc == 0 && !is_paged(call))
         return fail_unpaged(call);
     if (rc >= 0)
@@ -169,7 +168,7 @@ int redis_RANDOMKEY(struct redis_call *call)
     const struct exec *exec = call->exec;
     int rc = init_listing(call, &listing, bytes_of("*"));
     listing.count_max = 1;
-    listing.walk.random = exec->store->stats.requests * UNPAGED_WORK + (uint64_t)exec->keyspace_work + 1;
+    listing.walk.random = exec->store->stats.requests * REDIS_WORK_MAX + (uint64_t)exec->redis_work + 1;
     if (rc == 0)
         rc = run_walk(call, &listing.walk, listing.top, (struct bytes){0}, SCAN_WORK_MAX);
     if (rc < 0)
@@ -230,7 +229,7 @@ static uint64_t scan_ids(struct exec *exec, struct listing *listing, uint64_t id
             add_names(exec, listing, inode);
         id++;
     } while (id && listing->count < count && listing->walk.work > 0);
-    exec->keyspace_work += work - listing->walk.work;
+    exec->redis_work += work - listing->walk.work;
     return id;
 }
 
@@ -301,7 +300,7 @@ int redis_SCAN(struct redis_call *call)
     int rc = parse_scan_options(call, &options);
     if (rc == 0)
         rc = init_listing(call, &listing, options.pattern);
-    if (rc < 0 || call->exec->keyspace_work >= UNPAGED_WORK)
+    if (rc < 0 || call->exec->redis_work >= REDIS_WORK_MAX)
         return rc < 0 ? rc : fail_unpaged(call);
     if (!options.wants_strings || (cursor == 0 && scan_at_once(call, &listing, (size_t)options.count)))
         cursor = 0;
@@ -362,9 +361,9 @@ int redis_DBSIZE(struct redis_call *call)
 static bool is_kept(const struct exec *exec, const struct dentry *name)
 {
     const struct inode *dir = dentry_inode(name);
-    return inode_is_dir(dir) && (store_is_pinned(exec->store, dir) ||
-                                 (name->dir->id == ROOT_ID && resp_db_of_name(dentry_name(name)) &&
-                                  (!(dir_policy_flags(dir) & DIR_TRANSIENT) || dir_policy_has_other_xattrs(dir))));
+    return inode_is_dir(dir) &&
+           (store_is_pinned(exec->store, dir) || (name->dir->id == ROOT_ID && resp_db_of_name(dentry_name(name)) &&
+                                                  !(dir_policy_flags(dir) & DIR_TRANSIENT)));
 }
 
 /* A directory is detached with one effect, and freed in the background. */
@@ -420,11 +419,11 @@ static int check_flush(struct redis_call *call, const char *command, struct byte
 static int flush_entries(struct redis_call *call, struct bytes top, bool is_all)
 {
     struct key_walk walk = {.visit = visit_trial, .enters_databases = is_all};
-    int64_t spent = call->exec->keyspace_work;
+    int64_t spent = call->exec->redis_work;
     int rc = is_paged(call) ? 0 : walk_page(call, &walk, top);
     if (rc < 0)
         return rc;
-    call->exec->keyspace_work = spent;
+    call->exec->redis_work = spent;
     walk.visit = visit_flushed;
     return walk_page(call, &walk, top);
 }
@@ -436,7 +435,9 @@ static int flush(struct redis_call *call, const char *command, struct bytes top,
         return rc;
     const struct dentry *name = top.len ? dir_find(inode_dir(call->exec->tree->root), top) : NULL;
     const struct slot_ownership *ownership = &call->exec->store->state.ownership;
-    if (name && inode_is_dir(dentry_inode(name)) && !is_kept(call->exec, name) &&
+    if (name && !inode_is_dir(dentry_inode(name)))
+        return redis_fail(call, "ERR %.*s is not a directory; rename it to use this database", (int)top.len, top.data);
+    if (name && !is_kept(call->exec, name) &&
         !(ownership->map && tree_is_outside(call->exec->tree, &ownership->owned, name->dir, top))) {
         rc = flush_name(call->exec, name);
         begin_page(call, bytes_of(""));

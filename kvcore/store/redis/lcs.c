@@ -1,15 +1,17 @@
 /* LCS, the longest common subsequence of two values.
  *
  * The usual dynamic program fills a table with one cell for each pair of prefixes, so its time is quadratic. The table
- * is therefore limited to what takes a few milliseconds, and its size counts against the request's limit for values,
- * which bounds a transaction too.
+ * is therefore limited to what takes a few milliseconds.
  */
 #include "kvcore/store/redis/handlers.h"
 #include "kvcore/store/redis/value.h"
 
 #include <stdlib.h>
 
-enum { CELLS_MAX = 1 << 20 }; /* the product of the two sizes, as the table of commands says */
+enum {
+    CELLS_MAX = 1 << 20, /* the product of the two sizes, as the table of commands says */
+    CELLS_PER_WORK = 256,
+};
 
 struct lcs_options {
     bool wants_length, wants_ranges, wants_range_lengths;
@@ -58,9 +60,9 @@ static int fill_table(struct redis_call *call, const struct inode *a, const stru
         return redis_fail(call, "ERR the values are too long for LCS: the product of their sizes must not exceed %d",
                           CELLS_MAX);
     size_t cells = (a_len + 1) * (b_len + 1), bytes = cells * sizeof *table->cells + a_len + b_len;
-    if (bytes > call->value_bytes_left)
-        return redis_fail(call, "ERR the transaction has read too much for this LCS; run it separately");
-    call->value_bytes_left -= bytes;
+    int rc = redis_charge(call, cells / CELLS_PER_WORK);
+    if (rc < 0)
+        return rc;
     if (!(table->cells = calloc(1, bytes)))
         return -ENOMEM;
     table->a = (char *)(table->cells + cells);

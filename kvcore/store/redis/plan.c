@@ -1,8 +1,10 @@
 #include "kvcore/store/redis/plan.h"
 
+#include "kvcore/resp/keymap.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/integer.h"
+#include "kvcore/store/redis/rename.h"
 #include "kvcore/store/redis/value.h"
 
 struct redis_plan redis_plan_begin(struct redis_call *call)
@@ -28,6 +30,8 @@ static int add(struct redis_plan *plan, const struct redis_key *key, uint64_t by
 int redis_plan_set(struct redis_plan *plan, const struct redis_key *key, uint64_t value_len)
 {
     plan->longest_bytes = value_len > plan->longest_bytes ? value_len : plan->longest_bytes;
+    if (key->inode && plan->has_renames) /* the file may have another name by then, and keep its memory */
+        return add(plan, key, inode_cost(S_IFREG, key->lookup.name.len, value_len, false));
     return add(plan, key,
                key->inode ? tree_set_cost(key->inode, value_len) : redis_key_create_cost(plan->call, key, value_len));
 }
@@ -65,33 +69,69 @@ static int add_key(struct redis_plan *plan, size_t index, const struct redis_key
         return add_write(plan, key, (uint64_t)offset, argv[3].len);
     case RESP_CMD_INCRBYFLOAT:
         return redis_plan_set(plan, key, REDIS_FLOAT_BYTES_MAX);
-    case RESP_CMD_COPY:
-        if (index == 0) {
-            uint64_t bytes = key->inode ? inode_stored_bytes(key->inode) : 0;
-            plan->longest_bytes = bytes > plan->longest_bytes ? bytes : plan->longest_bytes;
-            return 0;
-        }
-        plan->copied_bytes += plan->longest_bytes;
-        plan->bytes += inode_cost(S_IFREG, NAME_BYTES_MAX, plan->longest_bytes, true); /* maybe in another database */
-        return redis_plan_set(plan, key, 0);
     default: /* INCR and its variants */
         return redis_plan_set(plan, key, INTEGER_BYTES);
     }
 }
 
-int redis_plan_command(struct redis_plan *plan)
+static int add_keys(struct redis_plan *plan)
 {
     struct redis_call *call = plan->call;
     struct redis_key key;
-    for (size_t i = 0; call->spec->flags & RESP_GROWS && i < call->path_count; i++) {
+    for (size_t i = 0; i < call->path_count; i++) {
         int rc = redis_key_find(call, &call->paths[i], &key);
         if (rc == 0)
             rc = add_key(plan, i, &key);
-        call->exec->reply->error = 0;
         if (rc == -ENOMEM)
             return rc;
     }
     return 0;
+}
+
+static void add_copied_value(struct redis_plan *plan)
+{
+    struct redis_key source;
+    bool exists = redis_key_find(plan->call, plan->call->paths, &source) == 0 && source.inode;
+    uint64_t bytes = exists ? inode_stored_bytes(source.inode) : 0;
+    plan->longest_bytes = bytes > plan->longest_bytes ? bytes : plan->longest_bytes;
+    plan->copied_bytes += plan->longest_bytes;
+    plan->bytes += inode_cost(S_IFREG, NAME_BYTES_MAX, plan->longest_bytes, true);
+}
+
+/* Adds the target of a rename or a copy, if it has missing parents. */
+static int add_target(struct redis_plan *plan)
+{
+    struct redis_call *call = plan->call;
+    struct redis_target target;
+    struct redis_key key;
+    int rc = redis_parse_target(call, &target);
+    if (rc < 0 || (rc = redis_key_find(call, &target.path, &key)) < 0 || key.inode || !key.lookup.rest.len)
+        return rc;
+    if (target.path.name.data != target.space)
+        return redis_plan_set(plan, &key, 0);
+    plan->bytes += redis_key_create_cost(call, &key, 0); /* plan->new_keys cannot borrow this path */
+    return 0;
+}
+
+int redis_plan_command(struct redis_plan *plan)
+{
+    struct redis_call *call = plan->call;
+    int64_t database;
+    int rc = 0;
+    if (call->spec->id == RESP_CMD_SELECT) {
+        if (resp_parse_int(call->argv[1], &database) && database >= 0 && database < RESP_DATABASES)
+            call->database = (uint64_t)database;
+    } else if (redis_is_rename(call->spec)) {
+        rc = add_target(plan);
+        plan->has_renames = true;
+    } else if (call->spec->id == RESP_CMD_COPY) {
+        add_copied_value(plan);
+        rc = add_target(plan);
+    } else if (call->spec->flags & RESP_GROWS) {
+        rc = add_keys(plan);
+    }
+    call->exec->reply->error = 0;
+    return rc == -ENOMEM ? rc : 0;
 }
 
 int redis_plan_admit(struct redis_plan *plan)

@@ -11,6 +11,7 @@ struct redis_plan {
     uint64_t bytes;
     uint64_t longest_bytes; /* the longest value so far, which a later COPY may duplicate */
     uint64_t copied_bytes;  /* the values that COPY duplicates, which the request's size does not show */
+    bool has_renames;
 };
 
 struct redis_plan redis_plan_begin(struct redis_call *call);
@@ -18,7 +19,8 @@ struct redis_plan redis_plan_begin(struct redis_call *call);
 /* Adds the replacement of a value. Fails the command if that would fail for another reason than memory. */
 int redis_plan_set(struct redis_plan *plan, const struct redis_key *key, uint64_t value_len);
 
-/* Adds the current command of a transaction. A command that is going to fail adds nothing. Returns 0 or -ENOMEM. */
+/* Adds the current command of a transaction. A command that is going to fail adds nothing, and SELECT changes
+ * call->database. Returns 0 or -ENOMEM. */
 int redis_plan_command(struct redis_plan *plan);
 
 /* Returns the result of exec_admit. */

@@ -2,6 +2,8 @@
  *
  * A rename moves the file itself, as rename(2) does, and never the keys below it. A copy shares the source's chunks.
  */
+#include "kvcore/store/redis/rename.h"
+
 #include "kvcore/containers/dir.h"
 #include "kvcore/resp/keymap.h"
 #include "kvcore/store/exec/transient_dirs.h"
@@ -31,12 +33,7 @@ static int fail_same_key(struct redis_call *call)
     return redis_fail(call, "ERR source and destination objects are the same");
 }
 
-/* --- a target in another database --- */
-
-struct target {
-    struct kv_ref path;
-    char space[KEY_BYTES_MAX];
-};
+/* --- the target --- */
 
 static int parse_database(struct redis_call *call, struct bytes text, unsigned *ret_database)
 {
@@ -54,7 +51,7 @@ static int parse_database(struct redis_call *call, struct bytes text, unsigned *
 
 /* Maps a key of another database. Its path is not among those of the request, so its permission and its slot have not
  * been checked yet. */
-static int map_target(struct redis_call *call, struct bytes key, unsigned database, struct target *ret_target)
+static int map_target(struct redis_call *call, struct bytes key, unsigned database, struct redis_target *ret_target)
 {
     struct exec *exec = call->exec;
     const struct slot_ownership *ownership = &exec->store->state.ownership;
@@ -70,6 +67,33 @@ static int map_target(struct redis_call *call, struct bytes key, unsigned databa
     if (!slot_set_has(&ownership->open, slot) || ownership->intent_count)
         return redis_fail(call, "TRYAGAIN some keys are migrating to another shard");
     return 0;
+}
+
+static int parse_copy_options(struct redis_call *call, unsigned *database, bool *replaces)
+{
+    int rc = 0;
+    for (size_t i = 3; rc == 0 && i < call->argc; i++) {
+        if (resp_arg_is(call->argv[i], "replace"))
+            *replaces = true;
+        else if (resp_arg_is(call->argv[i], "db") && ++i < call->argc)
+            rc = parse_database(call, call->argv[i], database);
+        else
+            rc = redis_fail_syntax(call);
+    }
+    return rc;
+}
+
+int redis_parse_target(struct redis_call *call, struct redis_target *ret_target)
+{
+    size_t last = call->path_count - 1; /* MOVE has only one key */
+    unsigned database = (unsigned)call->database;
+    ret_target->path = call->paths[last];
+    ret_target->replaces = false;
+    int rc = call->spec->id == RESP_CMD_MOVE ? parse_database(call, call->argv[2], &database)
+                                             : parse_copy_options(call, &database, &ret_target->replaces);
+    if (rc == 0 && database != call->database)
+        rc = map_target(call, call->argv[1 + last], database, ret_target);
+    return rc == 0 && bytes_equal(ret_target->path.name, call->paths[0].name) ? fail_same_key(call) : rc;
 }
 
 /* --- renaming --- */
@@ -145,11 +169,8 @@ int redis_RENAMENX(struct redis_call *call)
 int redis_MOVE(struct redis_call *call)
 {
     struct key_pair pair;
-    struct target target;
-    unsigned database = 0;
-    int rc = parse_database(call, call->argv[2], &database);
-    if (rc == 0)
-        rc = database == call->database ? fail_same_key(call) : map_target(call, call->argv[1], database, &target);
+    struct redis_target target;
+    int rc = redis_parse_target(call, &target);
     if (rc == 0)
         rc = find_pair(call, &target.path, &pair);
     if (rc < 0 || !pair.from.inode || pair.to.inode)
@@ -166,7 +187,9 @@ static int admit_copy(struct redis_call *call, const struct key_pair *pair)
     uint64_t bytes = (size < CHUNK_BYTES ? size : 2 * CHUNK_BYTES) + size / CHUNK_BYTES * 2 * sizeof(void *);
     if (size > COPY_BYTES_MAX)
         return redis_fail(call, "ERR the value is too large to copy in one command; use cp on a mount");
-    int rc = pair->to.inode ? 0 : redis_key_check_create(call, &pair->to);
+    int rc = redis_charge(call, size / CHUNK_BYTES);
+    if (rc == 0 && !pair->to.inode)
+        rc = redis_key_check_create(call, &pair->to);
     if (rc == 0 && !call->in_transaction)
         rc = exec_admit_record(call->exec, (struct storage_need){.data_bytes = inode_stored_bytes(pair->from.inode)});
     return rc < 0 ? rc
@@ -194,25 +217,11 @@ static int copy_key(struct redis_call *call, struct key_pair *pair)
 int redis_COPY(struct redis_call *call)
 {
     struct key_pair pair;
-    struct target target;
-    unsigned database = (unsigned)call->database;
-    bool replaces = false;
-    int rc = 0;
-    for (size_t i = 3; rc == 0 && i < call->argc; i++) {
-        if (resp_arg_is(call->argv[i], "replace"))
-            replaces = true;
-        else if (resp_arg_is(call->argv[i], "db") && ++i < call->argc)
-            rc = parse_database(call, call->argv[i], &database);
-        else
-            rc = redis_fail_syntax(call);
-    }
-    target.path = call->paths[1];
-    if (rc == 0 && database != call->database)
-        rc = map_target(call, call->argv[2], database, &target);
+    struct redis_target target;
+    int rc = redis_parse_target(call, &target);
     if (rc == 0)
-        rc = bytes_equal(target.path.name, call->paths[0].name) ? fail_same_key(call)
-                                                                : find_pair(call, &target.path, &pair);
-    if (rc < 0 || !pair.from.inode || (pair.to.inode && !replaces))
+        rc = find_pair(call, &target.path, &pair);
+    if (rc < 0 || !pair.from.inode || (pair.to.inode && !target.replaces))
         return reply_integer(call, rc, 0);
     return reply_integer(call, pair.from.inode == pair.to.inode ? 0 : copy_key(call, &pair), 1);
 }

@@ -187,6 +187,42 @@ static void hard_links_share_a_value_but_are_removed_singly(void **state)
     EXPECT("EXEC;INCR b;DEL a;EXPIRE b 0;MGET a b c", "*4 :2 :1 :1 *3 $-1 $-1 $1 2");
 }
 
+static void a_configured_directory_outlives_its_keys(void **state)
+{
+    (void)state;
+    EXPECT("MSET mode/k v owner/k v xattr/k v times/k v", "+OK");
+    DO(SETATTR, key("mode"), .options = KV_OPT_MODE, .mode = 0700);
+    DO(SETATTR, key("owner"), .options = KV_OPT_UID, .uid = 7);
+    DO(SETXATTR, key("xattr"), .name = bytes_of("user.note"), .value = bytes_of("mine"));
+    DO(SETATTR, key("times"), .options = KV_OPT_MTIME_NOW);
+    EXPECT("DEL mode/k owner/k xattr/k times/k", ":4");
+    assert_true(exists(key("mode")) && exists(key("owner")) && exists(key("xattr")));
+    assert_false(exists(key("times")));
+}
+
+static void a_file_with_the_name_of_a_database_is_left_alone(void **state)
+{
+    (void)state;
+    DO(SET, key("@db1"), .value = bytes_of("mine"));
+    DO(SYMLINK, key("@db2"), .value = bytes_of("d"));
+    EXPECT("SET d/k v", "+OK");
+    EXPECT("MOVE d/k 1", WRONGTYPE);
+    assert_non_null(strstr(redis("EXEC;SELECT 1;FLUSHDB"), "-ERR @db1 is not a directory"));
+    assert_non_null(strstr(redis("EXEC;SELECT 2;FLUSHDB"), "-ERR @db2 is not a directory"));
+    DO(GET, key("@db1"));
+}
+
+static void the_slow_commands_of_a_transaction_are_limited(void **state)
+{
+    (void)state;
+    static const char *const commands[] = {";COPY sparse c?", ";INCRBYFLOAT huge ?", ";LCS a a LEN MINMATCHLEN ?"};
+    EXPECT("EXEC;SETRANGE sparse 500000000 x;SET huge 1e4000;SET a #1000", "*3 :500000001 +OK +OK");
+    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++) {
+        assert_null(strchr(redis(repeated("EXEC", commands[i], 2)), '-'));
+        assert_non_null(strstr(redis(repeated("EXEC", commands[i], 30)), "send this command outside MULTI"));
+    }
+}
+
 /* --- a full store --- */
 
 static void fill_up(void)
@@ -211,6 +247,19 @@ static void a_full_store_does_nothing_by_halves(void **state)
     EXPECT("EXEC;GET n;EXPIRE n 100;DEL fill/0 fill/1", "*3 $1 1 :1 :2");
     EXPECT("DEL fill/2 fill/3", ":2");
     EXPECT("MSET n 2 new #5000", "+OK");
+}
+
+static void the_renames_of_a_transaction_are_admitted(void **state)
+{
+    (void)state;
+    EXPECT("MSET a #3000 b 2 x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/k 3", "+OK");
+    fill_up();
+    uint64_t index = cache.store.state.index;
+    EXPECT("EXEC;RENAME b y/y/y/y/y/y/y/y/y/y/y/y/y/y/y/y/k", "ENOSPC");
+    EXPECT("EXEC;MOVE x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/k 1", "ENOSPC");
+    EXPECT("EXEC;RENAME a old;SET a #3000", "ENOSPC");
+    assert_int_equal(cache.store.state.index, index);
+    EXPECT("EXEC;RENAME a old;RENAME b old", "*2 +OK +OK");
 }
 
 static void a_cache_evicts_for_a_whole_transaction(void **state)
@@ -248,6 +297,7 @@ static void a_full_disk_allows_reads_and_deletes(void **state)
     cache.store.storage = &disk;
     EXPECT("SET a 2", "EDQUOT");
     EXPECT("EXEC;DEL a;INCR b", "EDQUOT");
+    EXPECT("RENAME a d/a", "EDQUOT");
     EXPECT("GETDEL a", "$1 1");
     EXPECT("EXEC;GET b;DEL b;EXPIRE c 5", "*3 $1 2 :1 :1");
     cache.store.storage = NULL;
@@ -352,7 +402,11 @@ int main(void)
         TEST(only_a_regular_file_is_a_key),
         TEST(a_symlink_is_followed_but_removed_itself),
         TEST(hard_links_share_a_value_but_are_removed_singly),
+        TEST(a_configured_directory_outlives_its_keys),
+        TEST(a_file_with_the_name_of_a_database_is_left_alone),
+        TEST(the_slow_commands_of_a_transaction_are_limited),
         TEST(a_full_store_does_nothing_by_halves),
+        TEST(the_renames_of_a_transaction_are_admitted),
         cmocka_unit_test_setup_teardown(a_cache_evicts_for_a_whole_transaction, setup_lru, teardown),
         TEST(a_full_disk_allows_reads_and_deletes),
         TEST(a_failed_allocation_leaves_no_incomplete_key),
