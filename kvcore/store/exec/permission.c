@@ -27,6 +27,12 @@ int permission_deny(struct kv_reply *reply, enum kv_op op, const struct user *us
     if (!key.len)
         return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the permission '%s' there", kv_op_info(op)->name,
                              user->name, name);
+    int shown = key.len < 128 ? (int)key.len : 128;
+    const char *ellipsis = key.len > 128 ? "..." : "";
+    /* All keys of a Redis command are checked for `read` first, although the command may need `write`. */
+    if (op == KV_OP_RESP && perm <= PERM_READ)
+        return kv_reply_fail(reply, -EACCES, "%s: user %s has no permission for '%.*s%s'", kv_op_info(op)->name,
+                             user->name, shown, key.data, ellipsis);
     return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the permission '%s' for '%.*s%s'", kv_op_info(op)->name,
-                         user->name, name, key.len < 128 ? (int)key.len : 128, key.data, key.len > 128 ? "..." : "");
+                         user->name, name, shown, key.data, ellipsis);
 }
