@@ -13,6 +13,7 @@
 
 enum {
     TICKS_PER_SECOND = 1000 / SHARD_TICK_MS,
+    COMMIT_PUSH_MS = 2,       /* with timers in whole milliseconds, a delay of 1 could end at once */
     SENTINEL_STALE_MS = 2000, /* a sentinel probes the primary at least once a second, with a timeout of one second */
 };
 
@@ -223,6 +224,25 @@ static void release_replies(struct replication *replication)
     aof_writer_set_committed(replication_aof_writer(replication), committed, synced < committed ? synced : committed);
 }
 
+static void on_commit_timer(uv_timer_t *timer)
+{
+    struct replication *replication = timer->data;
+    if (member_is_primary(&replication->member))
+        replication_push(replication, true);
+}
+
+/* A replica applies a record only when a later message says that it is committed. Under load, the next record is that
+ * message, and each commit postpones the timer. After the last write the timer sends a heartbeat early, so that readers
+ * of a replica do not wait for the periodic one. */
+static void schedule_commit_push(struct replication *replication)
+{
+    uint64_t committed = replication->member.shard.committed;
+    if (!replication->senders.first || committed == replication->scheduled_commit)
+        return;
+    replication->scheduled_commit = committed;
+    uv_timer_start(&replication->commit_timer, on_commit_timer, COMMIT_PUSH_MS, 0);
+}
+
 void replication_finish_step(struct replication *replication)
 {
     if (!replication->member.in_shard)
@@ -234,8 +254,10 @@ void replication_finish_step(struct replication *replication)
     }
     replication->engine->store.blocked_reason =
         replication->member.blocked_reason[0] ? replication->member.blocked_reason : NULL;
-    if (member_is_primary(&replication->member))
+    if (member_is_primary(&replication->member)) {
+        schedule_commit_push(replication);
         return;
+    }
     senders_disconnect_all(&replication->senders, false);
     const struct primary_link *link = replication->primary_link;
     if (link && link->state != PRIMARY_LINK_LOADING && replication->link_incarnation &&
@@ -374,6 +396,9 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
     uv_timer_init(loop, &replication->tick);
     uv_unref((uv_handle_t *)&replication->tick);
     replication->tick.data = replication;
+    uv_timer_init(loop, &replication->commit_timer);
+    uv_unref((uv_handle_t *)&replication->commit_timer);
+    replication->commit_timer.data = replication;
     return 0;
 }
 
@@ -426,13 +451,13 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
     return replica_of && replica_of[0] ? replication_join_seeds(replication, errmsg) : 0;
 }
 
-static void on_tick_closed(uv_handle_t *handle) { replication_on_part_closed(handle->data); }
+static void on_timer_closed(uv_handle_t *handle) { replication_on_part_closed(handle->data); }
 
 void replication_close(struct replication *replication, void (*on_closed)(void *user), void *user)
 {
     replication->on_closed = on_closed;
     replication->user = user;
-    replication->closing += 3;
+    replication->closing += 4;
     replication_identify_expire(replication, INT64_MAX);
     if (replication->member.identity.committed_is_unsaved)
         save_committed(&replication->host);
@@ -440,7 +465,8 @@ void replication_close(struct replication *replication, void (*on_closed)(void *
     liveness_observe((struct liveness_observer){0});
     store_remove_info_source(&replication->engine->store, &replication->info);
     replication_close_link(replication);
-    uv_close((uv_handle_t *)&replication->tick, on_tick_closed);
+    uv_close((uv_handle_t *)&replication->tick, on_timer_closed);
+    uv_close((uv_handle_t *)&replication->commit_timer, on_timer_closed);
     senders_close(&replication->senders, replication_on_part_closed);
     peers_close(&replication->peers, replication_on_part_closed, replication);
 }

@@ -90,6 +90,8 @@ struct replication {
     /* The fields below are private to replica/host. */
     uv_timer_t tick;
     unsigned ticks;
+    uv_timer_t commit_timer;   /* sends the commit index to the replicas when writes pause */
+    uint64_t scheduled_commit; /* the commit index for which `commit_timer` was last started */
     bool lease_expired;
     /* the error for writes while fewer than min_in_sync members are in sync */
     char min_in_sync_error[ERROR_TEXT_BYTES];

@@ -160,6 +160,7 @@ EOF
     fails grep -E 'db0|used_|connected_clients|cmdstat' "$T/info"
     is $'master\n0' rcli --user app role
     is 0 rcli --user app wait 0 0
+    exits 0 "^NOPERM user app has no permission for 'jobs:1'" rcli --user app set jobs:1 v
     exits 0 'user=app$' rcli --user app client info
     for command in 'client list' 'client kill id 1' 'config get save' 'slowlog get' 'slowlog reset'; do
         # shellcheck disable=SC2086
@@ -175,6 +176,27 @@ try:
 except redis.exceptions.NoPermissionError:
     pass
 EOF
+}
+
+# If only the periodic heartbeat carried the commit index, 20 rounds would take at least 19 intervals of 60 ms.
+replica_outpaces_heartbeats() {
+    python_redis <<EOF
+primary, replica = connect(), redis.Redis("127.0.0.1", ${NODE_PORT[b]})
+deadline = time.monotonic() + 0.9
+for _ in range(20):
+    count = primary.incr("count")
+    while int(replica.get("count") or 0) != count:
+        if time.monotonic() > deadline:
+            sys.exit(1)
+EOF
+}
+
+@test "a replica shows the last write without waiting for the periodic heartbeat" {
+    is_long
+    start_redis_node
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    wait_until replica_outpaces_heartbeats
 }
 
 @test "ROLE, WAIT and INFO describe a primary and its replica" {
