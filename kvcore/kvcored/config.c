@@ -101,6 +101,8 @@ static const struct setting rows[] = {
 
 static const struct setting_table table = {.rows = rows};
 
+static const char hint_listen[] = "write listen = {\"HOST:PORT\"}";
+
 /* For users who know Redis. */
 static const struct config_hint hints[] = {
     {"tls-port", "TLS has no separate port: with tls-cert-file, every listen address accepts TLS"},
@@ -108,6 +110,17 @@ static const struct config_hint hints[] = {
     {"aclfile", "write users-file = FILE; kv passwd generates its lines"},
     {"replica-of", "write replica-of = \"HOST:PORT,HOST:PORT\" for several nodes"},
     {"requirepass", "write password-file = FILE"},
+    {"port", hint_listen},
+    {"bind", hint_listen},
+    {"unixsocket", "write unix = PATH"},
+    {"maxclients", "write max-connections = NUMBER"},
+    {"appendonly", "a node with dir = DIRECTORY logs every write; the setting persistence changes that"},
+    {"appendfsync", "write durability = synced to sync every write before its reply"},
+    {"replicaof", "write replica-of = \"HOST:PORT\""},
+    {"min-replicas-to-write", "write min-in-sync = NUMBER, which counts the primary too"},
+    {"cluster-enabled", "a node needs no setting to join a cluster: run kv cluster create"},
+    {"loglevel", "write log-level = info"},
+    {"slowlog-log-slower-than", "write slowlog-threshold = 10ms"},
     {"masterauth", "all members of a shard have the same password: write password-file = FILE"},
     {0},
 };

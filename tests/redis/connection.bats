@@ -115,6 +115,7 @@ has_no_lease() { on a ready 2>&1 | grep -q 'has no lease'; }
     start_node a --persistence none
     check transaction_limits a
     check largest_value a
+    wait_until grep -q "closed: a message exceeds the size limit" "$T/a.log"
 }
 
 @test "a client may write a long pipeline before it reads, but not an endless one" {

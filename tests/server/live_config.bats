@@ -165,6 +165,13 @@ fill() {
     exits 4 'no configuration file' kv config reload
 }
 
+@test "a line of redis.conf is rejected with the setting that replaces it" {
+    echo 'port 7401' >"$T/conf"
+    exits 1 "unknown setting 'port': write listen = " kvcored --check-config --config "$T/conf"
+    echo 'appendonly yes' >"$T/conf"
+    exits 1 "unknown setting 'appendonly': .* persistence" kvcored --check-config --config "$T/conf"
+}
+
 @test "--check-config finds what a start would, and disturbs no running node" {
     start_server --dir "$T/data"
     exits 0 'configuration is valid' kvcored --check-config --dir "$T/data" --unix "$T/s.sock"
