@@ -13,6 +13,7 @@
 #include "fsd/host/mountpoint.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/options.h"
+#include "fsd/redis_mount.h"
 #include "fsd/request/mount_stats.h"
 #include "fsd/request/subdir.h"
 #include "fsd/request/writeback.h"
@@ -73,6 +74,8 @@ static const char usage[] =
     "kv+hash://HOST,HOST,...[/DIRECTORY] for independent nodes, kv+unix://PATH,\n"
     "or the data directory of an embedded store, which runs inside kvfs\n"
     "(default: $KV_STORE, or else $XDG_DATA_HOME/kvfs or ~/.local/share/kvfs).\n"
+    "It can also be an existing Redis or Valkey: redis://HOST[:PORT][/DB] for a server or a cluster,\n"
+    "rediss:// with TLS, redis+sentinel://HOST,HOST,HOST/NAME[/DB], or redis+unix:///PATH.\n"
     "\n"
     "  -f                 stay in the foreground and log to stderr\n"
     "  -d                 like -f, and log every FUSE request\n"
@@ -89,6 +92,8 @@ static const char usage[] =
     "                     read the password from the first line of FILE\n"
     "  -o user=NAME       log in as this user; the mount gets the user's permissions\n"
     "  -o tls             connect with TLS, like kvs:// instead of kv://; implied by each tls-* option\n"
+    "  -o sep=TEXT        for Redis: split keys into directories at TEXT, such as : (default /)\n"
+    "  -o prefix=TEXT     for Redis: show only the keys that start with TEXT, and without it\n"
     "  -o uid=N, gid=N    show all files with this owner or group\n"
     "  -o umask=OCTAL     show all files with mode 0777 minus these bits\n"
     "  -o allow_other     allow access by other users (default for root; others need user_allow_other\n"
@@ -260,11 +265,8 @@ static void on_opened(uv_work_t *opener, int status)
     struct kvfs *kvfs = opener->data;
     (void)status;
     warn_of_other_owners(kvfs);
-    if (kvfs->options.foreground)
-        return;
-    daemonize_ready(&kvfs->daemonize);
-    log_open("kvfs", LOG_LEVEL_INFO);
-    log_to_syslog();
+    if (!kvfs->options.foreground)
+        daemonize_ready(&kvfs->daemonize);
 }
 
 /* Opens a file before any other program uses the mount. The reply to the first OPEN disables further ones (op_open),
@@ -543,7 +545,10 @@ static int run(struct kvfs *kvfs)
     int rc = uv_loop_init(&kvfs->loop);
     if (rc < 0)
         return fail(1, "cannot create the event loop: %s", error_text(rc));
-    kvfs->exit_code = mount_store(kvfs) < 0;
+    if (kvfs->options.is_redis)
+        kvfs->exit_code = redis_mount_run(&kvfs->loop, &kvfs->options, &kvfs->daemonize);
+    else
+        kvfs->exit_code = mount_store(kvfs) < 0;
     uv_run(&kvfs->loop, UV_RUN_DEFAULT);
     device_free(&kvfs->device);
     tls_free(kvfs->options.store.login.tls);
@@ -555,7 +560,7 @@ static int run(struct kvfs *kvfs)
 static bool hides_data_directory(const struct options *options)
 {
     struct stat dir, mountpoint;
-    return options->store.kind == ADDRESS_DIRECTORY && stat(options->store.path, &dir) == 0 &&
+    return !options->is_redis && options->store.kind == ADDRESS_DIRECTORY && stat(options->store.path, &dir) == 0 &&
            stat(options->mountpoint, &mountpoint) == 0 && dir.st_dev == mountpoint.st_dev &&
            dir.st_ino == mountpoint.st_ino;
 }
@@ -565,7 +570,8 @@ static void warn_of_another_mount(const struct options *options)
 {
     const char *store = options->store.text;
     char path[PATH_MAX];
-    if (options->store.kind == ADDRESS_DIRECTORY || !mountinfo_current_store(store, path, sizeof path))
+    if (options->is_redis || options->store.kind == ADDRESS_DIRECTORY ||
+        !mountinfo_current_store(store, path, sizeof path))
         return;
     if (options->store.login.user[0])
         log_warning("%s is already mounted at %s, wholly or in part: cp and mv of a file that both show can lose it",
@@ -584,7 +590,7 @@ static void warn_of_another_mount(const struct options *options)
 static void warn_of_request_timeout(const struct options *options)
 {
     unsigned limit_s = kernel_request_timeout("max_request_timeout");
-    if (limit_s && options->store.kind != ADDRESS_DIRECTORY)
+    if (limit_s && (options->is_redis || options->store.kind != ADDRESS_DIRECTORY))
         log_warning("the kernel aborts this mount if a request takes longer than %u s, for example while the server is "
                     "down or a program waits for a lock; to prevent that, run: sysctl fs.fuse.max_request_timeout=0",
                     limit_s);
@@ -641,6 +647,9 @@ int main(int argc, char **argv)
         return fail(1, "out of memory");
     kvfs->daemonize.ready_fd = -1;
     int rc = options_parse(argc, argv, geteuid() == 0, &store_config_table, &kvfs->options, &errmsg);
+    for (int i = 1; i < argc; i++)
+        if (redis_url_has_scheme(argv[i]))
+            redis_url_hide_passwords(argv[i]);
     int exit_code = 2;
     if (rc < 0)
         fail(2, "%s", errmsg.text);

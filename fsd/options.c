@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/client/connect_options.h"
+#include "kvcore/resp/keymap.h"
 #include "kvcore/text/size.h"
 
 #include <limits.h>
@@ -27,6 +28,8 @@ struct parse {
     char password_file[PATH_MAX];   /* empty if not given */
     char user[USER_NAME_BYTES];     /* empty if not given */
     struct connect_options connect; /* points to the two fields above */
+    const char *redis_option;       /* the name of a given option that applies only to Redis, or NULL */
+    bool has_cache_size;
     const char *operands[2];
     int operand_count;
     struct errmsg *errmsg;
@@ -49,6 +52,8 @@ enum action {
     SET_PASSWORD_FILE,
     SET_USER,
     SET_TLS,
+    SET_PREFIX,
+    SET_SEPARATOR,
 };
 
 struct option_rule {
@@ -87,6 +92,8 @@ static const struct option_rule mount_rules[] = {
     {"password-file=", SET_PASSWORD_FILE, 0},
     {"user=", SET_USER, 0},
     {"tls", SET_TLS, 0},
+    {"prefix=", SET_PREFIX, 0},
+    {"sep=", SET_SEPARATOR, 0},
     {"remount", SET_FLAG, offsetof(struct options, remount)},
     {"soft", SET_SOFT, 1},
     {"hard", SET_SOFT, 0},
@@ -206,6 +213,16 @@ static const struct option_rule *find_misused_rule(const struct option_rule *rul
     return find_rule(rules, other);
 }
 
+/* Copies the value of the option prefix or sep. */
+static int parse_redis_text(struct parse *parse, const char *name, const char *option, char *ret_text,
+                            size_t text_bytes)
+{
+    parse->redis_option = name;
+    if ((size_t)snprintf(ret_text, text_bytes, "%s", strchr(option, '=') + 1) >= text_bytes)
+        return errmsg_set(parse->errmsg, -EINVAL, "option %s: longer than %zu bytes", name, text_bytes - 1);
+    return 0;
+}
+
 static int parse_option(struct parse *parse, const struct option_rule *rules, const char *option)
 {
     struct options *options = parse->options;
@@ -245,6 +262,7 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
                               TIMEO_MAX_S);
         return 0;
     case SET_CACHE_SIZE:
+        parse->has_cache_size = true;
         return size_parse(strchr(option, '=') + 1, &options->cache_bytes)
                    ? 0
                    : errmsg_set(parse->errmsg, -EINVAL, "option %s: not a size, such as 64M or 0", option);
@@ -262,6 +280,10 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
     case SET_TLS:
         parse->connect.wants_tls = true;
         return 0;
+    case SET_PREFIX:
+        return parse_redis_text(parse, "prefix", option, options->redis.prefix, sizeof options->redis.prefix);
+    case SET_SEPARATOR:
+        return parse_redis_text(parse, "sep", option, options->redis.separator, sizeof options->redis.separator);
     case SET_PASSWORD_FILE: {
         int len = snprintf(parse->password_file, sizeof parse->password_file, "%s", strchr(option, '=') + 1);
         return len > 0 && (size_t)len < sizeof parse->password_file
@@ -375,9 +397,6 @@ static void remember_password_file(const char *path, struct options *options)
 static int resolve_credentials(struct parse *parse, struct address *store)
 {
     struct connect_options *connect = &parse->connect;
-    connect->user = parse->user[0] ? parse->user : NULL;
-    connect->password_file = parse->password_file[0] ? parse->password_file : NULL;
-    connect->user_needs_password = true;
     if (connect->password_file && store->kind == ADDRESS_DIRECTORY && !parse->options->http.listen_count)
         return errmsg_set(parse->errmsg, -EINVAL, "option password-file: an embedded store has no password");
     int rc = connect_options_resolve_tls(connect, store, parse->errmsg);
@@ -393,6 +412,43 @@ static int resolve_credentials(struct parse *parse, struct address *store)
     return rc;
 }
 
+/* Returns the first given option that has no meaning for Redis, with the reason, or NULL. */
+static const char *find_option_unfit_for_redis(const struct parse *parse)
+{
+    const struct options *options = parse->options;
+    if (parse->has_cache_size)
+        return "cache-size: a mount of Redis caches no values";
+    if (options->writeback)
+        return "writeback: a mount of Redis always stores a file when it is closed";
+    if (options->mount_flags & (MS_SYNCHRONOUS | MS_DIRSYNC))
+        return "sync or dirsync: the configuration of Redis decides when data reaches its disk";
+    if (options->from_replica)
+        return "replica: a mount of Redis always uses the primary";
+    if (options->submounts)
+        return "submounts: a directory of Redis vanishes with its last key, and a mount on it would vanish too";
+    return options->http.listen_count ? "http: a mount of Redis has no metrics or status page" : NULL;
+}
+
+static int resolve_redis(struct parse *parse, const char *url)
+{
+    struct options *options = parse->options;
+    const char *unfit = find_option_unfit_for_redis(parse);
+    options->is_redis = true;
+    if (unfit)
+        return errmsg_set(parse->errmsg, -EINVAL, "option %s; omit the option", unfit);
+    if (options->store_options.len)
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "option %s: applies only to an embedded store; configure Redis instead",
+                          options->store_options.data);
+    if (!resp_separator_is_valid(bytes_of(options->redis.separator)))
+        return errmsg_set(parse->errmsg, -EINVAL, "option sep: must not contain %%, which starts an escape in a name");
+    int rc = redis_url_parse(url, &options->redis.url, parse->errmsg);
+    if (rc == 0)
+        rc = redis_url_resolve(&options->redis.url, &parse->connect, parse->errmsg);
+    options->tls = parse->connect.tls;
+    return rc;
+}
+
 static int resolve_store(struct parse *parse)
 {
     struct address *store = &parse->options->store;
@@ -400,7 +456,16 @@ static int resolve_store(struct parse *parse)
     int rc = parse->operand_count == 2 ? 0 : default_store(parse, text, sizeof text);
     if (rc < 0)
         return rc;
-    rc = address_parse(parse->operand_count == 2 ? parse->operands[0] : text, store, parse->errmsg);
+    const char *name = parse->operand_count == 2 ? parse->operands[0] : text;
+    parse->connect.user = parse->user[0] ? parse->user : NULL;
+    parse->connect.password_file = parse->password_file[0] ? parse->password_file : NULL;
+    parse->connect.user_needs_password = true;
+    if (redis_url_has_scheme(name))
+        return resolve_redis(parse, name);
+    if (parse->redis_option)
+        return errmsg_set(parse->errmsg, -EINVAL, "option %s: applies only to a mount of Redis (redis://HOST)",
+                          parse->redis_option);
+    rc = address_parse(name, store, parse->errmsg);
     if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->options->store_options.len)
         return errmsg_set(parse->errmsg, -EINVAL, "option %s: applies only to an embedded store; set it on kvcored",
                           parse->options->store_options.data);
@@ -458,6 +523,7 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
 {
     struct options options = {
         .cache_bytes = CACHE_DEFAULT_BYTES,
+        .redis.separator = "/",
         .allow_other = is_root,
         .mount_flags = MS_NOSUID | MS_NODEV, /* FUSE's default */
     };

@@ -13,10 +13,20 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/http/settings.h"
+#include "kvcore/redis_client/redis_url.h"
 #include "kvcore/tls/settings.h"
 #include "kvcore/topology/address.h"
 
+/* The options for a mount of an existing Redis. */
+struct redis_options {
+    struct redis_url url;
+    char prefix[1024];
+    char separator[32];
+};
+
 struct options {
+    bool is_redis; /* `redis` is set instead of `store` */
+    struct redis_options redis;
     struct address store; /* main.c adds the TLS context */
     struct tls_settings tls;
     struct http_settings http;

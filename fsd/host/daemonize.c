@@ -1,5 +1,7 @@
 #include "fsd/host/daemonize.h"
 
+#include "kvcore/base/log.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <sys/wait.h>
@@ -60,4 +62,6 @@ void daemonize_ready(struct daemonize_state *state)
         continue;
     close(state->ready_fd);
     state->ready_fd = -1;
+    log_open("kvfs", LOG_LEVEL_INFO);
+    log_to_syslog();
 }

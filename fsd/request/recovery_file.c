@@ -10,14 +10,19 @@
 #include <unistd.h>
 
 /* A relative TMPDIR is ignored, because a mount in the background has changed its working directory. */
-static int create(struct recovery_file *file)
+int recovery_file_create(char ret_path[PATH_MAX])
 {
     const char *directory = secure_getenv("TMPDIR");
-    snprintf(file->path, sizeof file->path, "%s/kvfs-unwritten-XXXXXX",
-             directory && directory[0] == '/' ? directory : "/var/tmp");
-    int fd = mkostemp(file->path, O_CLOEXEC);
+    snprintf(ret_path, PATH_MAX, "%s/kvfs-unwritten-XXXXXX", directory && directory[0] == '/' ? directory : "/var/tmp");
+    int fd = mkostemp(ret_path, O_CLOEXEC);
+    return fd < 0 ? -errno : fd;
+}
+
+static int create(struct recovery_file *file)
+{
+    int fd = recovery_file_create(file->path);
     if (fd < 0)
-        return -errno;
+        return fd;
     file->stream = fdopen(fd, "w");
     if (!file->stream)
         close(fd);

@@ -16,6 +16,9 @@ struct recovery_file {
     int error; /* the first failure, after which nothing is appended */
 };
 
+/* Creates an empty file with a new name. Returns its descriptor, or -errno. */
+int recovery_file_create(char ret_path[PATH_MAX]);
+
 /* A failure is logged, and recorded in file->error. */
 void recovery_file_append(struct recovery_file *file, uint32_t number, const struct kv_request *request);
 /* Syncs and closes the file, if there is one. */

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/utf8.h"
 #include "kvcore/text/hex.h"
+#include "kvcore/text/text.h"
 
 enum quoting { QUOTE_NONE, QUOTE_PLAIN, QUOTE_ESCAPED };
 
@@ -113,4 +114,19 @@ void quote_name(FILE *out, struct bytes name)
         quote_escaped(out, name);
     else
         quote_plain(out, name);
+}
+
+/* Leading and trailing white space is easily lost: the shell's `read` skips it, and editors remove it. */
+static bool has_outer_space(struct bytes text)
+{
+    return text.len && (text_space_len(text.data) || text.data[text.len - 1] == ' ');
+}
+
+void quote_field(FILE *out, struct bytes text)
+{
+    /* has_outer_space needs valid UTF-8, so that a multibyte space cannot extend past the text. */
+    if (quote_needs_escapes(text) || quote_is_escaped(text) || has_outer_space(text))
+        quote_escaped(out, text);
+    else
+        fwrite(text.data, 1, text.len, out);
 }

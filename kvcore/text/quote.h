@@ -19,6 +19,9 @@ void quote_name(FILE *out, struct bytes name);
 void quote_escaped(FILE *out, struct bytes name);
 bool quote_unescape(char *text, size_t *len);
 
+/* Writes one field of a tab-separated line: as it is, or like quote_escaped if it could not be read back. */
+void quote_field(FILE *out, struct bytes text);
+
 /* Returns whether the text starts like the output of quote_escaped. */
 bool quote_is_escaped(struct bytes text);
 

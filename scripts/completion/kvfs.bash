@@ -8,7 +8,7 @@ _kvfs() {
         slowlog-threshold= slowlog-max-len= redis-allow-flush=yes
         snapshot-at-exit=no maxmemory= maxmemory-policy=noeviction maxmemory-policy=allkeys-lru
         maxmemory-policy=allkeys-lfu maxmemory-policy=volatile-ttl user= tls tls-ca-cert-file=
-        tls-cert-file= tls-key-file= tls-protocols= http='
+        tls-cert-file= tls-key-file= tls-protocols= http= sep= prefix='
     if [[ $prev == -o ]]; then
         prefix=${cur%"${cur##*,}"}
         mapfile -t COMPREPLY < <(compgen -P "$prefix" -W "$options" -- "${cur##*,}")
@@ -16,7 +16,8 @@ _kvfs() {
     elif [[ $cur == -* ]]; then
         mapfile -t COMPREPLY < <(compgen -W '-o -f -d -h --help -V --version' -- "$cur")
     else
-        mapfile -t COMPREPLY < <(compgen -d -- "$cur" && compgen -W 'kv:// kvs:// kv+sentinel:// kv+unix://' -- "$cur")
+        mapfile -t COMPREPLY < <(compgen -d -- "$cur" &&
+            compgen -W 'kv:// kvs:// kv+sentinel:// kv+unix:// redis:// rediss:// redis+sentinel://' -- "$cur")
         compopt -o filenames
     fi
 }

@@ -59,26 +59,10 @@ int text_format_read_lines(struct text_reader *reader)
     return rc;
 }
 
-/* Leading and trailing white space is easily lost: split_at_space and text_format_parse skip it, and editors remove
- * it. */
-static bool has_outer_space(struct bytes text)
-{
-    return text.len && (text_space_len(text.data) || text.data[text.len - 1] == ' ');
-}
-
-static void write_text(FILE *out, struct bytes text)
-{
-    /* has_outer_space needs valid UTF-8, so that a multibyte space cannot extend past the text. */
-    if (quote_needs_escapes(text) || quote_is_escaped(text) || has_outer_space(text))
-        quote_escaped(out, text);
-    else
-        fwrite(text.data, 1, text.len, out);
-}
-
 void text_format_write_line(FILE *out, struct bytes key, struct bytes value)
 {
-    write_text(out, key);
+    quote_field(out, key);
     fputc('\t', out);
-    write_text(out, value);
+    quote_field(out, value);
     fputc('\n', out);
 }

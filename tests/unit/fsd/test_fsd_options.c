@@ -45,6 +45,41 @@ static int close_options(void **state)
 
 static const char *fuse_options(void) { return options.mount_options.data ? options.mount_options.data : ""; }
 
+static void redis_address_takes_its_own_options(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("mount.kvfs redis://:secret@cache/2 /mnt -o rw,sep=::,prefix=app::,soft,user=me"), 0);
+    assert_true(options.is_redis);
+    assert_string_equal(options.redis.separator, "::");
+    assert_string_equal(options.redis.prefix, "app::");
+    assert_string_equal(options.redis.url.login.user, "me");
+    assert_int_equal(options.redis.url.db, 2);
+    assert_int_equal(parse("kvfs redis://cache /mnt"), 0);
+    assert_string_equal(options.redis.separator, "/");
+}
+
+static void options_of_the_other_kind_of_store_are_rejected(void **state)
+{
+    (void)state;
+    static const char *const cases[][2] = {
+        {"kvfs kv://store /mnt -o sep=:", "option sep: applies only to a mount of Redis"},
+        {"kvfs /data /mnt -o prefix=a", "option prefix: applies only to a mount of Redis"},
+        {"kvfs redis://cache /mnt -o sep=%", "option sep: must not contain %"},
+        {"kvfs redis://cache /mnt -o sep=0123456789012345678901234567890123", "option sep: longer than 31"},
+        {"kvfs redis://cache /mnt -o writeback", "option writeback: "},
+        {"kvfs redis://cache /mnt -o cache-size=64M", "option cache-size: "},
+        {"kvfs redis://cache /mnt -o replica", "option replica: "},
+        {"kvfs redis://cache /mnt -o submounts", "option submounts: "},
+        {"kvfs redis://cache /mnt -o sync", "option sync or dirsync: "},
+        {"kvfs redis://cache /mnt -o http=127.0.0.1:0", "option http: "},
+        {"kvfs redis://cache /mnt -o maxmemory=1G", "configure Redis instead"},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        assert_int_equal(parse(cases[i][0]), -EINVAL);
+        assert_non_null(strstr(errmsg.text, cases[i][1]));
+    }
+}
+
 static void two_operands_are_store_and_mount_point(void **state)
 {
     (void)state;
@@ -442,6 +477,8 @@ int main(void)
         cmocka_unit_test(submounts_with_soft_is_rejected_for_a_server),
         cmocka_unit_test(cache_size_takes_a_size),
         cmocka_unit_test(unknown_option_is_rejected_by_name),
+        cmocka_unit_test(redis_address_takes_its_own_options),
+        cmocka_unit_test(options_of_the_other_kind_of_store_are_rejected),
         cmocka_unit_test(invalid_numbers_are_rejected),
         cmocka_unit_test(wrong_number_of_operands_is_rejected),
         cmocka_unit_test(missing_empty_or_swapped_operand_is_diagnosed),

@@ -1,0 +1,168 @@
+/* Shows a list, set, sorted set or stream as lines. It is read in pages, so that no command stalls the server. The
+ * result is therefore no snapshot if the key has more than one page and changes meanwhile.
+ *
+ *   list         the elements, from the head
+ *   set          the members, in no order
+ *   sorted set   the members, by score
+ *   stream       the id, fields and values of each entry, separated by tabs
+ */
+#include "fsd/redis/ops.h"
+
+#include "kvcore/base/hash_set.h"
+#include "kvcore/text/quote.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+
+enum { PAGE_ELEMENTS = 512 };
+
+bool redis_type_is_collection(enum key_type type)
+{
+    return type == KEY_TYPE_LIST || type == KEY_TYPE_SET || type == KEY_TYPE_ZSET || type == KEY_TYPE_STREAM;
+}
+
+static bool take(struct bytes *input, enum resp_type type, struct resp_item *ret_item)
+{
+    return resp_reply_next(input, ret_item) && ret_item->type == type;
+}
+
+bool redis_scan_parse(const struct redis_reply *reply, uint64_t *ret_cursor, struct bytes *ret_elements)
+{
+    struct bytes input = reply->elements;
+    struct resp_item cursor, elements;
+    if (reply->item.count != 2 || !take(&input, RESP_TYPE_BULK, &cursor) || !take(&input, RESP_TYPE_ARRAY, &elements))
+        return false;
+    uint64_t number = 0;
+    for (size_t i = 0; i < cursor.text.len; i++) {
+        unsigned digit = (unsigned)(cursor.text.data[i] - '0');
+        if (digit > 9)
+            return false;
+        number = number * 10 + digit;
+    }
+    *ret_cursor = number;
+    *ret_elements = input;
+    return true;
+}
+
+/* Formats one stream entry, and makes the next page start after it. */
+static int format_entry(struct mount_call *call, struct bytes *input, FILE *out)
+{
+    struct resp_item entry, id, fields, text;
+    if (!take(input, RESP_TYPE_ARRAY, &entry) || entry.count != 2 || !take(input, RESP_TYPE_BULK, &id) ||
+        id.text.len > sizeof call->page.cursor - 2 || !take(input, RESP_TYPE_ARRAY, &fields))
+        return -EPROTO;
+    snprintf(call->page.cursor, sizeof call->page.cursor, "(%.*s", (int)id.text.len, id.text.data);
+    quote_field(out, id.text);
+    for (size_t i = 0; i < fields.count; i++) {
+        if (!take(input, RESP_TYPE_BULK, &text))
+            return -EPROTO;
+        fputc('\t', out);
+        quote_field(out, text.text);
+    }
+    fputc('\n', out);
+    return 0;
+}
+
+static int format_element(struct mount_call *call, struct bytes *input, FILE *out)
+{
+    struct resp_item element;
+    if (!take(input, RESP_TYPE_BULK, &element))
+        return -EPROTO;
+    if (call->attr.type == KEY_TYPE_SET) { /* SSCAN may return a member twice */
+        uint64_t digest = redis_digest(0, element.text);
+        if (hash_set_has(call->page.members, digest))
+            return 0;
+        if (!hash_set_add(&call->page.members, digest))
+            return -ENOMEM;
+    }
+    quote_field(out, element.text);
+    fputc('\n', out);
+    return 0;
+}
+
+static int add_page(struct mount_call *call, const struct redis_reply *reply)
+{
+    struct bytes input = reply->elements;
+    call->page.is_complete = reply->item.count < PAGE_ELEMENTS;
+    if (call->attr.type == KEY_TYPE_SET) {
+        uint64_t cursor;
+        if (!redis_scan_parse(reply, &cursor, &input))
+            return -EPROTO;
+        snprintf(call->page.cursor, sizeof call->page.cursor, "%" PRIu64, cursor);
+        call->page.is_complete = cursor == 0;
+    }
+    char *text = NULL;
+    size_t len = 0;
+    FILE *out = open_memstream(&text, &len);
+    if (!out)
+        return -ENOMEM;
+    int rc = 0;
+    for (; rc == 0 && input.len; call->page.count++)
+        rc = (call->attr.type == KEY_TYPE_STREAM ? format_entry : format_element)(call, &input, out);
+    bool has_failed = ferror(out);
+    if ((fclose(out) != 0 || has_failed) && rc == 0)
+        rc = -ENOMEM;
+    if (rc == 0)
+        rc = contents_append(&call->value, bytes_make(text, len));
+    free(text);
+    return rc;
+}
+
+static void request_page(struct mount_call *call);
+
+/* A key that cannot be read still has a name, with size 0. */
+static void finish_sample(struct mount_call *call, const struct redis_reply *replies)
+{
+    if (!replies[0].error && add_page(call, replies) == 0) {
+        uint64_t total = replies[1].item.integer > 0 ? (uint64_t)replies[1].item.integer : 0;
+        double scale = call->page.is_complete || !call->page.count ? 1 : (double)total / (double)call->page.count;
+        double size = (double)call->value->buf.len * scale;
+        call->attr.size = size < (double)INT64_MAX ? (uint64_t)size : 0;
+    }
+    call->then(call);
+}
+
+static void on_page(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, RESP_TYPE_ARRAY))
+        return;
+    int rc = add_page(call, reply);
+    if (rc < 0) {
+        mount_call_fail(call, rc, rc == -EPROTO ? "the server sent a malformed page of a collection" : NULL);
+    } else if (!call->page.is_complete) {
+        request_page(call);
+    } else {
+        call->is_missing = call->page.count == 0 && call->attr.type != KEY_TYPE_STREAM; /* only a stream can be empty */
+        call->then(call);
+    }
+}
+
+static void request_page(struct mount_call *call)
+{
+    struct redis_number first = redis_number((int64_t)call->page.count),
+                        last = redis_number((int64_t)call->page.count + PAGE_ELEMENTS - 1),
+                        count = redis_number(PAGE_ELEMENTS);
+    struct bytes key = mount_call_key(call), cursor = bytes_of(call->page.cursor);
+    const struct redis_args commands[][2] = {
+        [KEY_TYPE_LIST] = {COMMAND("LRANGE", key, bytes_of(first.text), bytes_of(last.text)), COMMAND("LLEN", key)},
+        [KEY_TYPE_SET] = {COMMAND("SSCAN", key, cursor, bytes_of("COUNT"), bytes_of(count.text)),
+                          COMMAND("SCARD", key)},
+        [KEY_TYPE_ZSET] = {COMMAND("ZRANGE", key, bytes_of(first.text), bytes_of(last.text)), COMMAND("ZCARD", key)},
+        [KEY_TYPE_STREAM] = {COMMAND("XRANGE", key, cursor, bytes_of("+"), bytes_of("COUNT"), bytes_of(count.text)),
+                             COMMAND("XLEN", key)},
+    };
+    bool is_sample = call->page.is_sample;
+    mount_call_send_all(call, commands[call->attr.type], is_sample ? 2 : 1, 0, is_sample ? finish_sample : on_page);
+}
+
+void mount_call_read_collection(struct mount_call *call, bool is_sample, redis_step *then)
+{
+    call->then = then;
+    call->page.is_sample = is_sample;
+    strcpy(call->page.cursor, call->attr.type == KEY_TYPE_STREAM ? "-" : "0");
+    call->value = contents_new(&call->fs->budget);
+    if (call->value)
+        request_page(call);
+    else
+        mount_call_fail(call, -ENOMEM, NULL);
+}

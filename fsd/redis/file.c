@@ -1,0 +1,271 @@
+/* Open files, and storing their contents.
+ *
+ * Each descriptor has its own value, so two writers cannot mix their data: the last to store wins. A value that has yet
+ * to be stored is the file's *draft*. It makes the inode local, so that stat and ls on this mount show it.
+ */
+#include "fsd/redis/ops.h"
+
+#include "fsd/request/recovery_file.h"
+#include "kvcore/base/hash_set.h"
+#include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/text/quote.h"
+
+#include <fcntl.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+struct redis_file *redis_file_new(struct redis_fs *fs, struct redis_inode *inode)
+{
+    struct redis_file *file = malloc(sizeof *file);
+    if (!file)
+        return NULL;
+    *file = (struct redis_file){.inode = redis_inode_ref(inode),
+                                .next = inode->files,
+                                .next_open = fs->files,
+                                .open_link = &fs->files,
+                                .changed_ns = inode->attr.changed_ns};
+    if (fs->files)
+        fs->files->open_link = &file->next_open;
+    inode->files = fs->files = file;
+    return file;
+}
+
+static void remove_from_inode(struct redis_file *file)
+{
+    struct redis_file **link = &file->inode->files;
+    while (*link != file)
+        link = &(*link)->next;
+    *link = file->next;
+}
+
+void redis_file_free(struct redis_fs *fs, struct redis_file *file)
+{
+    redis_file_set_dirty(fs, file, false);
+    remove_from_inode(file);
+    *file->open_link = file->next_open;
+    if (file->next_open)
+        file->next_open->open_link = file->open_link;
+    redis_inodes_unref(&fs->inodes, file->inode, 1);
+    contents_unref(file->value);
+    hash_set_free(&file->listing.names);
+    free(file);
+}
+
+struct redis_file *redis_inode_draft(const struct redis_inode *inode)
+{
+    struct redis_file *file = inode->files;
+    while (file && !file->is_dirty)
+        file = file->next;
+    return file;
+}
+
+void redis_file_set_dirty(struct redis_fs *fs, struct redis_file *file, bool is_dirty)
+{
+    struct redis_inode *inode = file->inode;
+    if (!is_dirty && !file->is_dirty)
+        return;
+    file->is_dirty = is_dirty;
+    file->is_new = false;
+    if (is_dirty) {
+        file->edits++;
+        file->is_flushed = false;
+        file->changed_ns = clock_real_ns(clock_system());
+        remove_from_inode(file);
+        file->next = inode->files;
+        inode->files = file;
+    } else {
+        file->is_written = false;
+    }
+    redis_inodes_set_local(&fs->inodes, inode, redis_inode_draft(inode) != NULL);
+}
+
+/* --- storing --- */
+
+struct description {
+    char text[1024];
+};
+
+static struct description describe(struct redis_fs *fs, struct redis_inode *inode)
+{
+    struct description result = {""};
+    struct redis_location at = {0};
+    FILE *out = redis_fs_locate(fs, inode, "", &at) == 0 ? fmemopen(result.text, sizeof result.text - 1, "w") : NULL;
+    if (out) {
+        if (at.is_field) {
+            fputs("field ", out);
+            quote_name(out, buf_bytes(&at.field));
+            fputs(" of ", out);
+        }
+        fputs("key ", out);
+        quote_name(out, buf_bytes(&at.key));
+        fclose(out);
+    }
+    redis_location_close(&at);
+    return result;
+}
+
+/* A program that was told of a failure does not expect the value to be stored later, so the draft is dropped. After a
+ * signal it is kept, and stored at the last close. */
+static void on_store_failure(struct mount_call *call, int error, const char *message)
+{
+    struct redis_file *file = call->store.file;
+    if (error != -EINTR && error != -ECANCELED && file->is_dirty) {
+        log_error("cannot store %s (%zu bytes): %s", describe(call->fs, call->inode).text, file->value->buf.len,
+                  message);
+        file->error = error;
+        redis_file_set_dirty(call->fs, file, false);
+    }
+    if (!call->req)
+        redis_file_free(call->fs, file);
+    mount_call_reply(call, error);
+}
+
+static void finish_store(struct mount_call *call)
+{
+    call->on_failure = NULL;
+    call->store.file = NULL;
+    call->store.then(call);
+}
+
+void mount_call_note_store(struct mount_call *call)
+{
+    redis_index_note_write(call->fs->index, mount_call_key(call));
+    for (struct redis_inode *dir = call->inode->parent; dir; dir = dir->parent)
+        redis_inodes_set_local(&call->fs->inodes, dir, false);
+}
+
+static void on_stored(struct mount_call *call, const struct redis_reply *reply)
+{
+    struct redis_file *file = call->store.file;
+    if (reply->error) {
+        mount_call_fail(call, reply->error, reply->message);
+        return;
+    }
+    mount_call_note_store(call);
+    if (file->edits == call->store.edits) {
+        struct redis_attr *attr = &call->inode->attr;
+        attr->size = file->value->buf.len;
+        attr->changed_ns = file->changed_ns;
+        attr->digest = call->at.is_field ? redis_field_digest(buf_bytes(&file->value->buf)) : 0;
+        file->error = 0;
+        redis_file_set_dirty(call->fs, file, false);
+    }
+    finish_store(call);
+}
+
+static void send_value(struct mount_call *call)
+{
+    const struct redis_file *file = call->store.file;
+    struct bytes key = mount_call_key(call), value = buf_bytes(&file->value->buf);
+    call->store.edits = file->edits;
+    if (call->at.is_field)
+        mount_call_send(call, COMMAND(file->is_new ? "HSETNX" : "HSET", key, mount_call_field(call), value), 0,
+                        on_stored);
+    else
+        mount_call_send(call, COMMAND("SET", key, value, bytes_of(file->is_new ? "NX" : "KEEPTTL")), 0, on_stored);
+}
+
+static void on_type(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, RESP_TYPE_SIMPLE))
+        return;
+    enum key_type type = key_type_parse(reply->item.text);
+    if (type == KEY_TYPE_STRING || type == KEY_TYPE_NONE)
+        send_value(call);
+    else
+        mount_call_fail(call, -ESTALE, "the key has changed its type since the file was opened");
+}
+
+static void on_store_locked(struct mount_call *call)
+{
+    const struct redis_file *file = call->store.file;
+    if (!file->is_dirty || call->inode->is_unlinked)
+        finish_store(call);
+    else if (call->at.is_field || file->is_new)
+        send_value(call);
+    else /* SET would replace a hash or a list without an error */
+        mount_call_send(call, COMMAND("TYPE", mount_call_key(call)), 0, on_type);
+}
+
+/* `file` stays valid, because freeing a file that was ever modified takes the inode's lock. */
+void mount_call_store(struct mount_call *call, struct redis_file *file, redis_step *then)
+{
+    if (!file) {
+        then(call);
+        return;
+    }
+    call->store.file = file;
+    call->store.then = then;
+    call->on_failure = on_store_failure;
+    mount_call_lock(call, call->inode, on_store_locked);
+}
+
+/* --- the last close --- */
+
+static void finish_release(struct mount_call *call)
+{
+    redis_file_free(call->fs, call->file);
+    mount_call_end(call);
+}
+
+void redis_file_release(struct redis_fs *fs, struct redis_file *file)
+{
+    file->is_released = true;
+    if (!file->edits) {
+        redis_file_free(fs, file);
+        return;
+    }
+    struct mount_call *call = mount_call_new(fs, file->inode);
+    if (!call) {
+        log_error("cannot store %s: out of memory", describe(fs, file->inode).text);
+        return; /* redis_fs_save_unstored will find it */
+    }
+    call->file = file;
+    mount_call_store(call, file, finish_release);
+}
+
+void redis_fs_release_closed(struct redis_fs *fs)
+{
+    for (struct redis_file *file = fs->files, *next; file; file = next) {
+        next = file->next_open;
+        if (file->is_dirty && file->is_flushed && !file->is_released)
+            redis_file_release(fs, file);
+    }
+}
+
+/* Returns -errno on failure. */
+static int save(struct bytes data, char path[PATH_MAX])
+{
+    int fd = recovery_file_create(path);
+    if (fd < 0)
+        return fd;
+    FILE *out = fdopen(fd, "w");
+    int rc = out && (!data.len || fwrite(data.data, data.len, 1, out) == 1) && fflush(out) == 0 && fsync(fd) == 0
+                 ? 0
+                 : -errno;
+    if (out)
+        fclose(out);
+    else
+        close(fd);
+    return rc;
+}
+
+size_t redis_fs_save_unstored(struct redis_fs *fs)
+{
+    size_t count = 0;
+    for (struct redis_file *file = fs->files; file; file = file->next_open) {
+        char path[PATH_MAX];
+        if (!file->is_dirty || file->inode->is_unlinked)
+            continue;
+        int rc = save(buf_bytes(&file->value->buf), path);
+        if (rc < 0)
+            log_error("%s was not stored before the unmount, and cannot be saved in %s: %s",
+                      describe(fs, file->inode).text, path, error_text(rc));
+        else
+            log_error("%s was not stored before the unmount; its contents are in %s", describe(fs, file->inode).text,
+                      path);
+        count++;
+    }
+    return count;
+}

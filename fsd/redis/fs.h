@@ -1,0 +1,207 @@
+/* The file system of a mount of Redis, and the calls that execute its FUSE requests.
+ *
+ * A call is a chain of steps. Each step either ends the call, or starts something to wait for and names the next step:
+ *
+ *   op_X -> mount_call_begin -> [mount_call_lock] -> mount_call_send or _lookup -> step -> ... -> mount_call_reply
+ *
+ * A function that takes a step ends the call itself if it fails, so the caller must not use the call afterwards.
+ *
+ * A waiting call fails with EINTR if a signal is about to terminate its process, as on the mount of a kvfs store. On a
+ * soft mount it also fails when one step has waited for the timeout.
+ */
+#ifndef KV_FSD_REDIS_FS_H
+#define KV_FSD_REDIS_FS_H
+
+#include "fsd/cache/attr.h"
+#include "fsd/redis/contents.h"
+#include "fsd/redis/inodes.h"
+#include "fsd/redis/redis_index.h"
+
+#ifndef FUSE_USE_VERSION
+#define FUSE_USE_VERSION 312
+#endif
+#include <fuse_lowlevel.h>
+#include <sys/statvfs.h>
+
+enum {
+    REDIS_FS_GRACE_MS = 1000,   /* how long a call waits before a signal ends it, and statfs before it gives up */
+    REDIS_FS_CALLS_MAX = 65536, /* further calls fail with EAGAIN */
+    REDIS_FS_LOCAL_MAX = 65536, /* local inodes (inodes.h), beyond which mkdir fails with ENOSPC */
+    REDIS_FS_WALKS = 1024,
+};
+#define REDIS_FS_OPEN_BYTES_MAX (2ull << 30) /* the contents of all open files and directories */
+
+/* The last request of a thread, if that was a successful LOOKUP. See ops_lookup.c. */
+struct redis_walk {
+    pid_t thread;
+    const struct redis_inode *inode; /* only compared, because it may have been freed */
+    uint64_t checked_ms;             /* when the walk last heard from the server */
+};
+
+/* An open file or directory. */
+struct redis_file {
+    struct redis_inode *inode;
+    struct redis_file *next;       /* of the same inode */
+    struct redis_file *next_open;  /* of the mount */
+    struct redis_file **open_link; /* the pointer to this file in that list */
+    struct contents *value;        /* NULL for a descriptor that only appends */
+    int64_t changed_ns;
+    pid_t thread, process; /* that opened it; `process` is known only for a writer */
+    uint64_t edits;        /* counts modifications of `value` */
+    int error;             /* why the last store failed, or the listing is incomplete */
+    bool is_append;        /* O_APPEND */
+    bool sends_appends;    /* each write is an APPEND */
+    bool is_dirty;         /* `value` has yet to be stored */
+    bool is_new;      /* the only modification is the creation, so storing must not overwrite another client's key */
+    bool is_written;  /* there was a write since the last store */
+    bool is_flushed;  /* a descriptor was closed since the last modification */
+    bool is_released; /* the last descriptor was closed */
+    struct {
+        uint64_t cursor; /* the index's cookie, or the cursor of HSCAN */
+        struct hash_set *names;
+        bool is_started, is_complete;
+    } listing; /* for a directory, `value` has the entries in the kernel's format */
+};
+
+struct redis_fs {
+    uv_loop_t *loop;
+    struct redis_client *client; /* borrowed */
+    struct redis_index *index;   /* borrowed */
+    struct key_view view;
+    struct attr_view owner; /* uid and gid are always set */
+    uint64_t timeout_ms;    /* 0 for a hard mount */
+    struct redis_inodes inodes;
+    struct contents_budget budget;
+    struct redis_file *files;
+    struct mount_call *calls, *runnable;
+    size_t call_count;
+    bool is_resuming;
+    uv_timer_t timer; /* checks the waiting calls */
+    struct redis_walk walks[REDIS_FS_WALKS];
+    struct statvfs statfs; /* the last known usage */
+};
+
+typedef void redis_step(struct mount_call *call);
+/* `replies` has one reply for each command. */
+typedef void redis_reply_step(struct mount_call *call, const struct redis_reply *replies);
+typedef void redis_index_step(struct mount_call *call, const struct redis_index_result *result);
+
+/* Where a file is stored. */
+struct redis_location {
+    struct buf path; /* of the key, for the index */
+    struct buf key, field;
+    bool has_key;  /* false for the root, and for a path that no key maps to */
+    bool is_field; /* the path is inside a hash */
+    bool has_field;
+};
+
+struct mount_call {
+    struct redis_fs *fs;
+    fuse_req_t req; /* NULL for a store after the last close */
+    pid_t thread;
+    struct redis_walk walk; /* the thread's previous request; its inode is NULL if that was no LOOKUP */
+    struct mount_call *next, *previous;
+    uint64_t started_ms, deadline_ms; /* on uv_now; 0 means no deadline */
+    /* If set, replaces the error reply when the call fails. Must end the call. */
+    void (*on_failure)(struct mount_call *call, int error, const char *message);
+
+    /* What the call waits for. A request and a query may be pending together. */
+    struct redis_pending *pending;
+    redis_reply_step *on_reply;
+    bool is_idempotent;
+    struct redis_index_query *query;
+    redis_index_step *on_result;
+    struct redis_inode *awaited, *locked[2];
+    struct mount_call *next_waiter;
+    redis_step *on_locked;
+
+    /* Arguments and intermediate results. The call has a reference to each inode. */
+    struct redis_inode *inode, *parent, *target, *target_parent;
+    char name[NAME_BYTES_MAX + 1]; /* for rename, the new name */
+    struct redis_location at, to;
+    struct redis_attr attr;
+    struct redis_file *file;
+    struct contents *value; /* owned */
+    struct fuse_file_info info;
+    uint64_t size, offset, number;
+    int64_t ttl_ms;
+    unsigned flags;
+    redis_step *then; /* the step after a chain that several operations share */
+    bool is_missing;  /* a read has found no key or field */
+    bool has_size;    /* attr.size is that of a string */
+    struct {
+        char cursor[48];
+        uint64_t count; /* elements */
+        bool is_sample, is_complete;
+        struct hash_set *members;
+    } page;
+    struct {
+        struct redis_file *file;
+        uint64_t edits;
+        redis_step *then;
+    } store;
+    struct {
+        size_t primaries;
+        uint64_t total_bytes, free_bytes;
+    } usage;
+};
+
+/* Set the members up to `timeout_ms` first. */
+void redis_fs_init(struct redis_fs *fs);
+/* Fails all calls. Call it before the index and the client are freed, and run the loop afterwards. */
+void redis_fs_close(struct redis_fs *fs);
+
+static inline struct redis_fs *redis_fs_of(fuse_req_t req) { return fuse_req_userdata(req); }
+struct redis_inode *redis_fs_inode(struct redis_fs *fs, fuse_ino_t ino);
+struct stat redis_fs_stat(const struct redis_fs *fs, const struct redis_inode *inode, const struct redis_attr *attr);
+
+/* Finds the key and field of a name in `inode`, or of `inode` itself if `name` is empty. Returns -ENAMETOOLONG or
+ * -ENOMEM on failure. */
+int redis_fs_locate(const struct redis_fs *fs, struct redis_inode *inode, const char *name, struct redis_location *at);
+void redis_location_close(struct redis_location *at);
+
+/* Starts a call with call->inode set to `ino`, if the caller has the permissions in `access` (R_OK, W_OK, X_OK) for it.
+ * Otherwise replies with an error and returns NULL. */
+struct mount_call *mount_call_begin(fuse_req_t req, fuse_ino_t ino, int access);
+/* The same for a name in a directory. Sets call->parent, call->name and call->at, and call->inode if there is one. */
+struct mount_call *mount_call_begin_name(fuse_req_t req, fuse_ino_t parent, const char *name, int access);
+/* Starts a call without a FUSE request. Returns NULL if out of memory. */
+struct mount_call *mount_call_new(struct redis_fs *fs, struct redis_inode *inode);
+bool mount_call_may_access(const struct mount_call *call, const struct redis_inode *inode, int access);
+
+/* Ends a call whose reply has been sent. */
+void mount_call_end(struct mount_call *call);
+/* Replies with 0 or a negative error, and ends the call. */
+void mount_call_reply(struct mount_call *call, int error);
+void mount_call_succeed(struct mount_call *call);
+/* Ends the call through call->on_failure, if set. `message` may be NULL. */
+void mount_call_fail(struct mount_call *call, int error, const char *message);
+/* Returns whether the reply is of this type. Otherwise fails the call. */
+bool mount_call_expect(struct mount_call *call, const struct redis_reply *reply, enum resp_type type);
+
+/* Waits until the call has the inode's lock, which it keeps until it ends. The lock orders the commands that modify
+ * one file, and keeps its key from changing. A NULL inode needs no lock. Updates call->at if `inode` is call->inode. */
+void mount_call_lock(struct mount_call *call, struct redis_inode *inode, redis_step *next);
+
+enum redis_send_flags {
+    REDIS_SEND_ONCE = 1,   /* not idempotent */
+    REDIS_SEND_ATOMIC = 2, /* in MULTI and EXEC */
+};
+
+/* Sends commands, the first of which has a key as its first argument. Returns false if the call has ended. */
+bool mount_call_send_all(struct mount_call *call, const struct redis_args *commands, size_t count, unsigned flags,
+                         redis_reply_step *next);
+bool mount_call_send(struct mount_call *call, struct redis_args command, unsigned flags, redis_reply_step *next);
+bool mount_call_submit(struct mount_call *call, const struct redis_request *request, redis_reply_step *next);
+
+/* Query the index for at->path. `next` runs only on success. */
+void mount_call_lookup(struct mount_call *call, const struct redis_location *at, redis_index_step *next);
+void mount_call_list(struct mount_call *call, uint64_t after, redis_index_step *next);
+
+/* An integer in decimal, as an argument of a command. */
+struct redis_number {
+    char text[24];
+};
+struct redis_number redis_number(int64_t number);
+
+#endif

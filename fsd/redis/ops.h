@@ -1,0 +1,95 @@
+/* The FUSE operations of a mount of Redis, and the chains of steps (fs.h) that they share. */
+#ifndef KV_FSD_REDIS_OPS_H
+#define KV_FSD_REDIS_OPS_H
+
+#include "fsd/redis/fs.h"
+
+extern const struct fuse_lowlevel_ops redis_ops;
+
+/* COMMAND("GET", key); valid until the end of the enclosing block. */
+#define COMMAND(name, ...) REDIS_ARGS(bytes_of(name), __VA_ARGS__)
+
+static inline struct bytes mount_call_key(const struct mount_call *call) { return buf_bytes(&call->at.key); }
+static inline struct bytes mount_call_field(const struct mount_call *call) { return buf_bytes(&call->at.field); }
+static inline struct redis_file *redis_file_of(const struct fuse_file_info *info)
+{
+    return (struct redis_file *)(uintptr_t)info->fh;
+}
+
+/* ops_lookup.c */
+void redis_op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name);
+void redis_op_forget(fuse_req_t req, fuse_ino_t ino, uint64_t count);
+void redis_op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
+void redis_op_access(fuse_req_t req, fuse_ino_t ino, int access);
+/* Sets call->inode to the inode of this kind for call->name. Returns false if the call has failed. */
+bool mount_call_get_inode(struct mount_call *call, enum redis_kind kind);
+/* Replies with call->inode, and for a create also with `info`, without ending the call. Returns false if the kernel
+ * did not get the reply. */
+bool mount_call_send_entry(struct mount_call *call, const struct fuse_file_info *info);
+/* Replies with the attributes of call->inode as call->file sees them, if that is set. */
+void mount_call_reply_attr(struct mount_call *call);
+/* Returns the digest for struct redis_attr. */
+uint64_t redis_field_digest(struct bytes value);
+/* Returns whether the name is a piece of a longer name, and must therefore be a directory (keymap.h). */
+bool redis_name_is_continued(const char *name);
+
+/* file.c */
+/* Returns NULL if out of memory. */
+struct redis_file *redis_file_new(struct redis_fs *fs, struct redis_inode *inode);
+void redis_file_free(struct redis_fs *fs, struct redis_file *file);
+void redis_file_set_dirty(struct redis_fs *fs, struct redis_file *file, bool is_dirty);
+/* Returns the descriptor with the latest unstored contents of the file, or NULL. */
+struct redis_file *redis_inode_draft(const struct redis_inode *inode);
+/* Stores `file`, which belongs to call->inode, unless it is NULL or clean. Logs a failure. */
+void mount_call_store(struct mount_call *call, struct redis_file *file, redis_step *then);
+/* Records that the key of call->inode was written. */
+void mount_call_note_store(struct mount_call *call);
+/* Stores the file if necessary, and then frees it. */
+void redis_file_release(struct redis_fs *fs, struct redis_file *file);
+/* Call this after an unmount, which discards the kernel's queued RELEASE requests. */
+void redis_fs_release_closed(struct redis_fs *fs);
+/* Saves the contents that are still unstored in files, and logs their names. Returns their number. */
+size_t redis_fs_save_unstored(struct redis_fs *fs);
+
+/* ops_file.c */
+void redis_op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
+void redis_op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, struct fuse_file_info *info);
+void redis_op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *info);
+void redis_op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset,
+                    struct fuse_file_info *info);
+void redis_op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
+void redis_op_fsync(fuse_req_t req, fuse_ino_t ino, int is_data_only, struct fuse_file_info *info);
+void redis_op_release(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
+void redis_op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *stat, int to_set, struct fuse_file_info *info);
+
+/* collection.c */
+bool redis_type_is_collection(enum key_type type);
+/* Reads the key call->at, of type call->attr.type, as lines into call->value. A sample reads only the first page,
+ * and estimates call->attr.size from it. */
+void mount_call_read_collection(struct mount_call *call, bool is_sample, redis_step *then);
+/* Splits the reply to HSCAN or SSCAN. Returns false if it is malformed. */
+bool redis_scan_parse(const struct redis_reply *reply, uint64_t *ret_cursor, struct bytes *ret_elements);
+
+/* ops_dir.c */
+void redis_op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
+void redis_op_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *info);
+
+/* ops_name.c */
+void redis_op_mkdir(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode);
+void redis_op_rmdir(fuse_req_t req, fuse_ino_t parent, const char *name);
+void redis_op_unlink(fuse_req_t req, fuse_ino_t parent, const char *name);
+void redis_op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t new_parent, const char *new_name,
+                     unsigned flags);
+/* Returns a negative error unless a file or directory with this name and location may be created. */
+int redis_check_name(const struct redis_fs *fs, const struct redis_location *at, const char *name, bool is_dir);
+
+/* ops_xattr.c */
+void redis_op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size);
+void redis_op_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const char *value, size_t size, int flags);
+void redis_op_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size);
+void redis_op_removexattr(fuse_req_t req, fuse_ino_t ino, const char *name);
+
+/* ops_statfs.c */
+void redis_op_statfs(fuse_req_t req, fuse_ino_t ino);
+
+#endif

@@ -1,0 +1,443 @@
+/* Opening, reading and writing files. A descriptor gets the whole value at open, and reads and writes only that copy.
+ * A modified copy is stored by one command, so that other clients never see it empty or half written:
+ *
+ *   at fsync
+ *   at a close by the process that opened the file, if there was a write
+ *   otherwise after the last close
+ *
+ * A shell closes the descriptor that it has just redirected, and each program in `{ a; b; } > f` closes its own, so
+ * storing at every close would expose partial values. Storing only after the last close would be too late, because
+ * close(2) does not wait for RELEASE.
+ *
+ * With O_APPEND each write is one APPEND. Redis cannot append to a field, so a field is always stored whole.
+ */
+#include "fsd/redis/ops.h"
+
+#include "fsd/host/proc_status.h"
+#include "kvcore/os/clock.h"
+
+#include <fcntl.h>
+#include <unistd.h>
+
+enum { FMODE_EXEC = 0x20 }; /* in the flags of an open by execve(2) */
+
+static bool is_writer(const struct mount_call *call) { return (call->info.flags & (O_ACCMODE | O_TRUNC)) != O_RDONLY; }
+
+static pid_t process_of(pid_t thread)
+{
+    struct proc_status status;
+    return proc_status_read(thread, &status, NULL) == 0 ? status.process : thread;
+}
+
+/* --- reading a value into call->value --- */
+
+static bool set_value(struct mount_call *call, struct bytes data)
+{
+    call->value = contents_new(&call->fs->budget);
+    int rc = call->value ? contents_append(&call->value, data) : -ENOMEM;
+    if (rc < 0)
+        mount_call_fail(call, rc, NULL);
+    return rc == 0;
+}
+
+/* If the key has changed its type since the lookup, the error is ESTALE, and the kernel looks it up again. */
+static void on_value(struct mount_call *call, const struct redis_reply *reply)
+{
+    struct redis_attr *attr = &call->inode->attr;
+    call->is_missing = !reply->error && reply->item.type == RESP_TYPE_NULL;
+    if (!call->is_missing && !mount_call_expect(call, reply, RESP_TYPE_BULK))
+        return;
+    if (!set_value(call, reply->item.text))
+        return;
+    attr->digest = call->at.is_field ? redis_field_digest(reply->item.text) : 0;
+    call->then(call);
+}
+
+static void read_value(struct mount_call *call, redis_step *then)
+{
+    call->then = then;
+    if (call->at.is_field)
+        mount_call_send(call, COMMAND("HGET", mount_call_key(call), mount_call_field(call)), 0, on_value);
+    else
+        mount_call_send(call, COMMAND("GET", mount_call_key(call)), 0, on_value);
+}
+
+/* --- OPEN and CREATE --- */
+
+static bool sends_appends(const struct mount_call *call)
+{
+    return call->info.flags & O_APPEND && !(call->info.flags & O_TRUNC) && !call->at.is_field;
+}
+
+static void reply_open(struct mount_call *call)
+{
+    struct redis_fs *fs = call->fs;
+    if (call->is_missing && !is_writer(call) && !call->parent) {
+        mount_call_reply(call, -ENOENT);
+        return;
+    }
+    struct redis_file *file = call->file = redis_file_new(fs, call->inode);
+    if (!file) {
+        mount_call_reply(call, -ENOMEM);
+        return;
+    }
+    file->value = call->value;
+    call->value = NULL;
+    file->thread = call->thread;
+    file->process = is_writer(call) ? process_of(call->thread) : 0;
+    file->is_append = call->info.flags & O_APPEND;
+    file->sends_appends = sends_appends(call);
+    bool truncates = call->info.flags & O_TRUNC && !(call->info.flags & O_EXCL && call->parent);
+    if (truncates || call->is_missing) {
+        redis_file_set_dirty(fs, file, true);
+        file->is_new = !truncates;
+    }
+    call->info.fh = (uintptr_t)file;
+    call->info.direct_io = 1; /* the page cache is shared, and would mix the values of several descriptors */
+    call->info.noflush = !is_writer(call);
+    if (call->parent ? !mount_call_send_entry(call, &call->info) : fuse_reply_open(call->req, &call->info) != 0)
+        redis_file_free(fs, file);
+    mount_call_end(call);
+}
+
+/* A new descriptor starts with the draft, unless a writer has only truncated the file and is about to fill it. */
+static const struct redis_file *visible_draft(const struct redis_inode *inode)
+{
+    for (const struct redis_file *file = inode->files; file; file = file->next)
+        if (file->is_dirty && (file->is_written || file->is_released))
+            return file;
+    return NULL;
+}
+
+/* A file that this mount has created is empty until it is stored. */
+static void on_open_read(struct mount_call *call)
+{
+    if (!is_writer(call) && redis_inode_draft(call->inode))
+        call->is_missing = false;
+    reply_open(call);
+}
+
+static void read_for_open(struct mount_call *call)
+{
+    const struct redis_file *draft = visible_draft(call->inode);
+    bool only_appends = sends_appends(call) && (call->info.flags & O_ACCMODE) == O_WRONLY;
+    if (call->info.flags & O_TRUNC || (only_appends && call->parent)) {
+        call->is_missing = only_appends;
+        if (set_value(call, bytes_of("")))
+            reply_open(call);
+    } else if (only_appends) {
+        reply_open(call);
+    } else if (draft) {
+        call->value = contents_ref(draft->value);
+        reply_open(call);
+    } else if (call->inode->is_unlinked) { /* opened through /proc/PID/fd */
+        const struct redis_file *other = call->inode->files;
+        if (other && other->value)
+            call->value = contents_ref(other->value);
+        if (call->value || set_value(call, bytes_of("")))
+            reply_open(call);
+    } else {
+        read_value(call, on_open_read);
+    }
+}
+
+static void on_probe(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (reply->error && !redis_reply_is_error(reply, "ERR wrong number of arguments"))
+        mount_call_fail(call, reply->error, reply->message);
+    else
+        read_for_open(call);
+}
+
+/* A shell ignores errors of close(2), so an open for writing sends a command that changes nothing, but is rejected like
+ * a write if the server is full or an ACL forbids it. For a hash that is HSET with a field but no value. */
+static void probe(struct mount_call *call)
+{
+    struct bytes key = mount_call_key(call), field = mount_call_field(call), empty = bytes_of("");
+    if (call->at.is_field)
+        mount_call_send(call, COMMAND("HSET", key, field, empty, field), 0, on_probe);
+    else
+        mount_call_send(call, COMMAND("SETRANGE", key, bytes_of("0"), empty), 0, on_probe);
+}
+
+static int access_of(int flags)
+{
+    int access = (flags & O_ACCMODE) == O_RDONLY ? R_OK : (flags & O_ACCMODE) == O_WRONLY ? W_OK : R_OK | W_OK;
+    return flags & FMODE_EXEC ? X_OK : access | (flags & O_TRUNC ? W_OK : 0);
+}
+
+void redis_op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
+{
+    struct mount_call *call = mount_call_begin(req, ino, access_of(info->flags));
+    if (!call)
+        return;
+    call->info = *info;
+    call->attr = call->inode->attr;
+    int rc = redis_fs_locate(call->fs, call->inode, "", &call->at);
+    bool is_collection = redis_type_is_collection(call->attr.type);
+    if (rc < 0)
+        mount_call_reply(call, rc);
+    else if (call->attr.type == KEY_TYPE_OTHER)
+        mount_call_reply(call, -EOPNOTSUPP);
+    else if (is_collection && is_writer(call))
+        mount_call_reply(call, -EACCES);
+    else if (is_collection)
+        mount_call_read_collection(call, false, reply_open);
+    else if (is_writer(call))
+        probe(call);
+    else
+        read_for_open(call);
+}
+
+static void on_created(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (reply->error) {
+        mount_call_fail(call, reply->error, reply->message);
+    } else if (reply->item.type != RESP_TYPE_SIMPLE && reply->item.integer == 0) {
+        mount_call_reply(call, -EEXIST);
+    } else if (set_value(call, bytes_of(""))) {
+        mount_call_note_store(call);
+        reply_open(call);
+    }
+}
+
+static void create_exclusively(struct mount_call *call)
+{
+    struct bytes key = mount_call_key(call), empty = bytes_of("");
+    if (call->at.is_field)
+        mount_call_send(call, COMMAND("HSETNX", key, mount_call_field(call), empty), REDIS_SEND_ONCE, on_created);
+    else
+        mount_call_send(call, COMMAND("SET", key, empty, bytes_of("NX")), REDIS_SEND_ONCE, on_created);
+}
+
+void redis_op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, struct fuse_file_info *info)
+{
+    (void)mode;
+    struct mount_call *call = mount_call_begin_name(req, parent, name, W_OK | X_OK);
+    if (!call)
+        return;
+    call->info = *info;
+    int rc = redis_check_name(call->fs, &call->at, name, false);
+    if (rc < 0) {
+        mount_call_reply(call, rc);
+        return;
+    }
+    enum redis_kind kind = call->at.is_field ? REDIS_KIND_FIELD : REDIS_KIND_KEY;
+    if (!mount_call_get_inode(call, kind))
+        return;
+    call->inode->attr = (struct redis_attr){.kind = kind,
+                                            .type = call->at.is_field ? KEY_TYPE_HASH : KEY_TYPE_STRING,
+                                            .changed_ns = clock_real_ns(clock_system())};
+    if (info->flags & O_EXCL)
+        create_exclusively(call);
+    else
+        probe(call);
+}
+
+/* --- READ and WRITE --- */
+
+void redis_op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *info)
+{
+    (void)ino;
+    const struct contents *value = redis_file_of(info)->value;
+    size_t rest = value && (uint64_t)offset < value->buf.len ? value->buf.len - (size_t)offset : 0;
+    fuse_reply_buf(req, rest ? value->buf.data + offset : NULL, rest < size ? rest : size);
+}
+
+/* Returns `size`, or a negative error. */
+static ssize_t write_to_value(struct redis_fs *fs, struct redis_file *file, uint64_t offset, struct bytes data)
+{
+    if (!file->value && !(file->value = contents_new(&fs->budget)))
+        return -ENOMEM;
+    int rc = file->is_append ? contents_append(&file->value, data) : contents_write(&file->value, offset, data);
+    if (rc < 0)
+        return rc;
+    redis_file_set_dirty(fs, file, true);
+    file->is_written = true;
+    return (ssize_t)data.len;
+}
+
+static void reply_write(fuse_req_t req, ssize_t result)
+{
+    if (result < 0)
+        fuse_reply_err(req, (int)-result);
+    else
+        fuse_reply_write(req, (size_t)result);
+}
+
+static void on_appended(struct mount_call *call, const struct redis_reply *reply)
+{
+    struct redis_file *file = call->file;
+    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
+        return;
+    mount_call_note_store(call);
+    redis_file_set_dirty(call->fs, file, false);
+    call->inode->attr.size = (uint64_t)reply->item.integer;
+    file->changed_ns = clock_real_ns(clock_system());
+    if (file->value && (call->info.flags & O_ACCMODE) == O_WRONLY) {
+        contents_unref(file->value);
+        file->value = NULL;
+    } else if (file->value) {
+        (void)contents_append(&file->value, buf_bytes(&call->value->buf)); /* on failure it is only out of date */
+    }
+    reply_write(call->req, (ssize_t)call->value->buf.len);
+    mount_call_end(call);
+}
+
+static void append(struct mount_call *call)
+{
+    struct bytes data = buf_bytes(&call->value->buf);
+    if (!call->inode->is_unlinked) {
+        mount_call_send(call, COMMAND("APPEND", mount_call_key(call), data), REDIS_SEND_ONCE, on_appended);
+        return;
+    }
+    reply_write(call->req, write_to_value(call->fs, call->file, 0, data));
+    mount_call_end(call);
+}
+
+void redis_op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset,
+                    struct fuse_file_info *info)
+{
+    struct redis_file *file = redis_file_of(info);
+    if (!file->sends_appends) {
+        reply_write(req, write_to_value(redis_fs_of(req), file, (uint64_t)offset, bytes_make(data, size)));
+        return;
+    }
+    struct mount_call *call = mount_call_begin(req, ino, 0);
+    if (!call || !set_value(call, bytes_make(data, size)))
+        return;
+    call->file = file;
+    call->info = *info;
+    mount_call_lock(call, call->inode, append);
+}
+
+/* --- FLUSH, FSYNC and RELEASE --- */
+
+static void store(fuse_req_t req, fuse_ino_t ino, struct redis_file *file)
+{
+    struct mount_call *call = mount_call_begin(req, ino, 0);
+    if (call)
+        mount_call_store(call, file, mount_call_succeed);
+}
+
+void redis_op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
+{
+    struct redis_file *file = redis_file_of(info);
+    pid_t thread = fuse_req_ctx(req)->pid;
+    file->is_flushed = true;
+    if (file->is_written && (thread == file->thread || process_of(thread) == file->process))
+        store(req, ino, file);
+    else
+        fuse_reply_err(req, file->error ? error_to_errno(file->error) : 0);
+}
+
+void redis_op_fsync(fuse_req_t req, fuse_ino_t ino, int is_data_only, struct fuse_file_info *info)
+{
+    (void)is_data_only;
+    struct redis_file *file = redis_file_of(info);
+    if (file->is_dirty)
+        store(req, ino, file);
+    else
+        fuse_reply_err(req, file->error ? error_to_errno(file->error) : 0);
+}
+
+void redis_op_release(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
+{
+    (void)ino;
+    redis_file_release(redis_fs_of(req), redis_file_of(info));
+    fuse_reply_err(req, 0);
+}
+
+/* --- SETATTR --- */
+
+static void on_truncated(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (reply->error) {
+        mount_call_fail(call, reply->error, reply->message);
+        return;
+    }
+    mount_call_note_store(call);
+    call->inode->attr.size = call->size;
+    if (call->file && call->file->value) {
+        contents_unref(call->file->value);
+        call->file->value = contents_ref(call->value);
+    }
+    mount_call_reply_attr(call);
+}
+
+static void store_truncated(struct mount_call *call)
+{
+    int rc = call->is_missing ? -ENOENT : contents_resize(&call->value, call->size);
+    struct bytes key = mount_call_key(call), value = buf_bytes(&call->value->buf);
+    if (rc < 0)
+        mount_call_reply(call, rc);
+    else if (call->at.is_field)
+        mount_call_send(call, COMMAND("HSET", key, mount_call_field(call), value), 0, on_truncated);
+    else
+        mount_call_send(call, COMMAND("SET", key, value, bytes_of("KEEPTTL")), 0, on_truncated);
+}
+
+static int truncate_value(struct mount_call *call, struct redis_file *file)
+{
+    if (!file->value && !(file->value = contents_new(&call->fs->budget)))
+        return -ENOMEM;
+    int rc = contents_resize(&file->value, call->size);
+    if (rc == 0)
+        redis_file_set_dirty(call->fs, file, true);
+    return rc;
+}
+
+/* Without a descriptor that has a copy to modify, there is no close to wait for, so the value is stored at once. */
+static void truncate_key(struct mount_call *call)
+{
+    struct redis_file *draft = redis_inode_draft(call->inode);
+    int rc = draft ? truncate_value(call, draft) : call->inode->is_unlinked ? -ENOENT : 0;
+    if (rc < 0)
+        mount_call_reply(call, rc);
+    else if (draft)
+        mount_call_store(call, draft, mount_call_reply_attr);
+    else
+        read_value(call, store_truncated);
+}
+
+static void truncate_file(struct mount_call *call)
+{
+    enum key_type type = call->inode->attr.type;
+    if (type != KEY_TYPE_STRING && type != KEY_TYPE_HASH) {
+        mount_call_reply(call, -EACCES);
+    } else if (!call->file || (call->file->sends_appends && !call->inode->is_unlinked)) {
+        mount_call_lock(call, call->inode, truncate_key);
+    } else {
+        int rc = truncate_value(call, call->file);
+        if (rc < 0)
+            mount_call_reply(call, rc);
+        else
+            mount_call_reply_attr(call);
+    }
+}
+
+static void store_new_file(struct mount_call *call)
+{
+    struct redis_file *draft = redis_inode_draft(call->inode);
+    mount_call_store(call, draft && draft->is_new ? draft : NULL, mount_call_reply_attr);
+}
+
+/* Redis has no modes, owners or times. Setting them succeeds without effect, because cp -p, install and editors would
+ * otherwise fail. touch(1) sets the times of a new file, which is then stored, so that the key exists when it exits. */
+void redis_op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *stat, int to_set, struct fuse_file_info *info)
+{
+    bool sets_size = to_set & FUSE_SET_ATTR_SIZE;
+    struct mount_call *call = mount_call_begin(req, ino, sets_size && !info ? W_OK : 0);
+    if (!call)
+        return;
+    const struct redis_file *draft = redis_inode_draft(call->inode);
+    if (sets_size) {
+        call->file = info ? redis_file_of(info) : NULL;
+        call->size = (uint64_t)stat->st_size;
+        truncate_file(call);
+    } else if (to_set & FUSE_SET_ATTR_MTIME && draft && draft->is_new) {
+        mount_call_lock(call, call->inode, store_new_file);
+    } else {
+        mount_call_reply_attr(call);
+    }
+}

@@ -1,0 +1,389 @@
+/* Creating, removing and renaming names.
+ *
+ * Redis has no empty directories, so they are local inodes. A directory becomes one by mkdir, or when this mount
+ * removes its last entry: `rm -r` removes the directory next, and a script may create the next file in it.
+ *
+ * What a rename does depends on the source:
+ *
+ *   a key                RENAME; between hash slots DUMP, RESTORE and UNLINK
+ *   a field              HGET, HSET and HDEL within its hash
+ *   an empty directory   moves the local inodes
+ *   anything else        fails with EXDEV, so that mv(1) copies
+ *
+ * The target is always replaced atomically. A key without an expiry inherits that of the target, or `sed -i` and rsync
+ * would make a cache entry permanent.
+ */
+#include "fsd/redis/ops.h"
+
+#include "kvcore/base/slot.h"
+#include "kvcore/os/clock.h"
+
+#include <stdio.h>
+#include <unistd.h>
+
+int redis_check_name(const struct redis_fs *fs, const struct redis_location *at, const char *name, bool is_dir)
+{
+    if (is_dir && at->is_field)
+        return -EPERM;
+    if (is_dir && strcmp(name, RESP_VALUE_NAME) == 0)
+        return -EINVAL;
+    if (at->is_field ? at->has_field : at->has_key || (is_dir && redis_name_is_continued(name)))
+        return 0;
+    return at->path.len + fs->view.prefix.len > RESP_PATH_BYTES_MAX ? -ENAMETOOLONG : -EINVAL;
+}
+
+void redis_op_mkdir(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode)
+{
+    (void)mode;
+    struct mount_call *call = mount_call_begin_name(req, parent, name, W_OK | X_OK);
+    if (!call)
+        return;
+    int rc = redis_check_name(call->fs, &call->at, name, true);
+    if (rc == 0 && call->fs->inodes.root.local_count >= REDIS_FS_LOCAL_MAX)
+        rc = -ENOSPC;
+    if (rc < 0) {
+        mount_call_reply(call, rc);
+    } else if (mount_call_get_inode(call, REDIS_KIND_DIR)) {
+        call->inode->attr.changed_ns = clock_real_ns(clock_system());
+        redis_inodes_set_local(&call->fs->inodes, call->inode, true);
+        mount_call_send_entry(call, NULL);
+        mount_call_end(call);
+    }
+}
+
+/* --- keeping the directory from which a name was removed --- */
+
+static bool has_entries(const struct redis_inode *dir, const struct name_info *info)
+{
+    return info->type != KEY_TYPE_NONE || (dir->attr.kind == REDIS_KIND_DIR && info->has_children);
+}
+
+static struct redis_inode *dir_to_keep(const struct mount_call *call)
+{
+    struct redis_inode *hash = redis_inode_hash(call->parent);
+    return hash ? hash : call->parent;
+}
+
+static void on_parent_found(struct mount_call *call, const struct redis_index_result *result)
+{
+    struct redis_inode *dir = dir_to_keep(call);
+    if (dir->attr.kind == REDIS_KIND_DIR ? result->info.has_children : has_entries(dir, &result->info))
+        redis_inodes_set_local(&call->fs->inodes, dir, false);
+    mount_call_succeed(call);
+}
+
+static void ignore_failure(struct mount_call *call, int error, const char *message)
+{
+    (void)error, (void)message;
+    mount_call_succeed(call);
+}
+
+/* Makes the directory local before the name is removed, so that it never seems to be missing. Deletes must work when
+ * mkdir no longer does, so they have a higher limit. */
+static void keep_parent(struct mount_call *call)
+{
+    if (call->fs->inodes.root.local_count < 2 * REDIS_FS_LOCAL_MAX)
+        redis_inodes_set_local(&call->fs->inodes, dir_to_keep(call), true);
+}
+
+/* Ends a call that has removed a name. The directory stays local only if no key is left in it. */
+static void finish_removal(struct mount_call *call)
+{
+    struct redis_inode *dir = dir_to_keep(call);
+    call->on_failure = ignore_failure;
+    if (dir->parent && redis_fs_locate(call->fs, dir, "", &call->at) == 0)
+        mount_call_lookup(call, &call->at, on_parent_found);
+    else
+        mount_call_succeed(call);
+}
+
+static void remove_inode(struct mount_call *call)
+{
+    call->inode->is_unlinked = true;
+    redis_inodes_detach(&call->fs->inodes, call->inode);
+    finish_removal(call);
+}
+
+/* Like mount_call_begin_name, for a name that the kernel has just looked up. */
+static struct mount_call *begin_removal(fuse_req_t req, fuse_ino_t parent, const char *name)
+{
+    struct mount_call *call = mount_call_begin_name(req, parent, name, W_OK | X_OK);
+    if (!call || call->inode)
+        return call;
+    mount_call_reply(call, -ESTALE);
+    return NULL;
+}
+
+/* --- UNLINK and RMDIR --- */
+
+static void on_unlinked(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
+        return;
+    redis_index_note_write(call->fs->index, mount_call_key(call));
+    if (reply->item.integer == 0 && !redis_inode_draft(call->inode))
+        mount_call_reply(call, -ENOENT);
+    else
+        remove_inode(call);
+}
+
+static void unlink_file(struct mount_call *call)
+{
+    keep_parent(call);
+    if (call->at.is_field)
+        mount_call_send(call, COMMAND("HDEL", mount_call_key(call), mount_call_field(call)), 0, on_unlinked);
+    else
+        mount_call_send(call, COMMAND("UNLINK", mount_call_key(call)), 0, on_unlinked);
+}
+
+void redis_op_unlink(fuse_req_t req, fuse_ino_t parent, const char *name)
+{
+    struct mount_call *call = begin_removal(req, parent, name);
+    if (call && !redis_kind_is_file(call->inode->attr.kind))
+        mount_call_reply(call, -EISDIR);
+    else if (call)
+        mount_call_lock(call, call->inode, unlink_file);
+}
+
+static bool has_local_entries(const struct redis_inode *dir) { return dir->local_count > dir->is_local; }
+
+static void on_dir_found(struct mount_call *call, const struct redis_index_result *result)
+{
+    if (has_local_entries(call->inode) || has_entries(call->inode, &result->info)) {
+        mount_call_reply(call, -ENOTEMPTY);
+        return;
+    }
+    keep_parent(call);
+    remove_inode(call);
+}
+
+void redis_op_rmdir(fuse_req_t req, fuse_ino_t parent, const char *name)
+{
+    struct mount_call *call = begin_removal(req, parent, name);
+    if (!call)
+        return;
+    if (redis_kind_is_file(call->inode->attr.kind))
+        mount_call_reply(call, -ENOTDIR);
+    else if (call->inode->attr.kind == REDIS_KIND_FIELD_DIR) /* it is listed as long as it has a field */
+        mount_call_succeed(call);
+    else
+        mount_call_lookup(call, &call->at, on_dir_found);
+}
+
+/* --- RENAME --- */
+
+static struct bytes target_key(const struct mount_call *call) { return buf_bytes(&call->to.key); }
+
+static bool may_replace(const struct mount_call *call) { return !(call->flags & RENAME_NOREPLACE); }
+
+static int move_inode(struct mount_call *call)
+{
+    return redis_inodes_move(&call->fs->inodes, call->inode, call->target_parent, bytes_of(call->name));
+}
+
+static void finish_rename(struct mount_call *call)
+{
+    int rc = move_inode(call);
+    redis_index_note_write(call->fs->index, target_key(call));
+    mount_call_note_store(call);
+    if (rc < 0)
+        mount_call_reply(call, rc);
+    else
+        finish_removal(call);
+}
+
+static void on_source_removed(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (mount_call_expect(call, reply, RESP_TYPE_INT))
+        finish_rename(call);
+}
+
+static void on_field_copied(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
+        return;
+    if (!may_replace(call) && reply->item.integer == 0)
+        mount_call_reply(call, -EEXIST);
+    else
+        mount_call_send(call, COMMAND("HDEL", mount_call_key(call), mount_call_field(call)), 0, on_source_removed);
+}
+
+/* Returns whether the reply has the source's value. Otherwise fails the call. */
+static bool expect_source(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (reply->error || reply->item.type != RESP_TYPE_NULL)
+        return mount_call_expect(call, reply, RESP_TYPE_BULK);
+    mount_call_reply(call, -ENOENT);
+    return false;
+}
+
+static void on_field_read(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (expect_source(call, reply))
+        mount_call_send(call,
+                        COMMAND(may_replace(call) ? "HSET" : "HSETNX", target_key(call), buf_bytes(&call->to.field),
+                                reply->item.text),
+                        REDIS_SEND_ONCE, on_field_copied);
+}
+
+static void on_restored(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, RESP_TYPE_SIMPLE))
+        return;
+    redis_index_note_write(call->fs->index, target_key(call));
+    mount_call_send(call, COMMAND("UNLINK", mount_call_key(call)), 0, on_source_removed);
+}
+
+/* Converts the reply to PTTL. Returns 0 if the key has no expiry. */
+static int64_t ttl_of(const struct redis_reply *reply)
+{
+    return reply->item.integer < 0 ? 0 : reply->item.integer > 0 ? reply->item.integer : 1;
+}
+
+static void on_dumped(struct mount_call *call, const struct redis_reply *replies)
+{
+    if (!mount_call_expect(call, &replies[0], RESP_TYPE_INT) || !expect_source(call, &replies[1]))
+        return;
+    struct redis_number ttl = redis_number(ttl_of(replies) ? ttl_of(replies) : call->ttl_ms);
+    struct redis_args restore =
+        COMMAND("RESTORE", target_key(call), bytes_of(ttl.text), replies[1].item.text, bytes_of("REPLACE"));
+    restore.count -= !may_replace(call);
+    mount_call_send(call, restore, REDIS_SEND_ONCE, on_restored);
+}
+
+static void on_renamed(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, may_replace(call) ? RESP_TYPE_SIMPLE : RESP_TYPE_INT))
+        return;
+    if (!may_replace(call) && reply->item.integer == 0)
+        mount_call_reply(call, -EEXIST);
+    else
+        finish_rename(call);
+}
+
+/* If RENAME fails, PEXPIRE only sets the expiry that the target already has. */
+static void send_rename(struct mount_call *call)
+{
+    struct redis_number ttl = redis_number(call->ttl_ms);
+    const struct redis_args commands[] = {
+        COMMAND(may_replace(call) ? "RENAME" : "RENAMENX", mount_call_key(call), target_key(call)),
+        COMMAND("PEXPIRE", target_key(call), bytes_of(ttl.text))};
+    mount_call_send_all(call, commands, call->ttl_ms ? 2 : 1, REDIS_SEND_ONCE | (call->ttl_ms ? REDIS_SEND_ATOMIC : 0),
+                        on_renamed);
+}
+
+static void on_source_ttl(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
+        return;
+    if (ttl_of(reply))
+        call->ttl_ms = 0;
+    send_rename(call);
+}
+
+static void on_target_ttl(struct mount_call *call, const struct redis_reply *reply)
+{
+    struct bytes key = mount_call_key(call);
+    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
+        return;
+    call->ttl_ms = may_replace(call) ? ttl_of(reply) : 0;
+    const struct redis_args dump[] = {COMMAND("PTTL", key), COMMAND("DUMP", key)};
+    if (redis_client_is_cluster(call->fs->client) && redis_key_slot(key) != redis_key_slot(target_key(call)))
+        mount_call_send_all(call, dump, 2, 0, on_dumped);
+    else if (call->ttl_ms)
+        mount_call_send(call, COMMAND("PTTL", key), 0, on_source_ttl);
+    else
+        send_rename(call);
+}
+
+static void rename_stored(struct mount_call *call)
+{
+    keep_parent(call);
+    if (call->at.is_field)
+        mount_call_send(call, COMMAND("HGET", mount_call_key(call), mount_call_field(call)), 0, on_field_read);
+    else
+        mount_call_send(call, COMMAND("PTTL", target_key(call)), 0, on_target_ttl);
+}
+
+/* A file that is being written may have no key yet. */
+static void store_source(struct mount_call *call)
+{
+    mount_call_store(call, redis_inode_draft(call->inode), rename_stored);
+}
+
+static void lock_target(struct mount_call *call) { mount_call_lock(call, call->target, store_source); }
+
+static bool has_only_dirs(const struct redis_inode *dir)
+{
+    for (const struct redis_inode *child = dir->children; child; child = child->next)
+        if (child->local_count && !has_only_dirs(child))
+            return false;
+    return !redis_kind_is_file(dir->attr.kind);
+}
+
+static void on_source_dir_found(struct mount_call *call, const struct redis_index_result *result)
+{
+    bool has_keys = has_entries(call->inode, &result->info);
+    if (!has_only_dirs(call->inode) || (has_keys && call->inode->attr.kind == REDIS_KIND_DIR)) {
+        mount_call_reply(call, -EXDEV);
+    } else if (has_keys) { /* a hash, whose copy would be a directory of strings */
+        rename_stored(call);
+    } else {
+        keep_parent(call);
+        int rc = move_inode(call);
+        if (rc < 0)
+            mount_call_reply(call, rc);
+        else
+            finish_removal(call);
+    }
+}
+
+static void on_target_dir_found(struct mount_call *call, const struct redis_index_result *result)
+{
+    bool is_value_name = strcmp(call->name, RESP_VALUE_NAME) == 0;
+    if (result->info.type != KEY_TYPE_NONE || (result->info.has_children && !is_value_name) ||
+        (call->target && has_local_entries(call->target)))
+        mount_call_reply(call, -ENOTEMPTY);
+    else
+        mount_call_lookup(call, &call->at, on_source_dir_found);
+}
+
+static int check_rename(struct mount_call *call)
+{
+    enum redis_kind kind = call->inode->attr.kind;
+    if (call->flags & ~(unsigned)RENAME_NOREPLACE)
+        return -EINVAL;
+    if (!mount_call_may_access(call, call->target_parent, W_OK | X_OK))
+        return -EACCES;
+    int rc = redis_fs_locate(call->fs, call->target_parent, call->name, &call->to);
+    if (rc < 0)
+        return rc;
+    if (kind == REDIS_KIND_FIELD_DIR || call->at.is_field != call->to.is_field ||
+        (call->at.is_field && !bytes_equal(mount_call_key(call), target_key(call))))
+        return -EXDEV;
+    /* A hash can have two paths, and a field that is renamed to itself must not be deleted. */
+    if (call->at.is_field && bytes_equal(mount_call_field(call), buf_bytes(&call->to.field)))
+        return -EINVAL;
+    return redis_check_name(call->fs, &call->to, call->name, kind == REDIS_KIND_DIR);
+}
+
+void redis_op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t new_parent, const char *new_name,
+                     unsigned flags)
+{
+    struct mount_call *call = begin_removal(req, parent, name);
+    if (!call)
+        return;
+    call->flags = flags;
+    snprintf(call->name, sizeof call->name, "%s", new_name); /* its lookup has checked the length */
+    call->target_parent = redis_inode_ref(redis_fs_inode(call->fs, new_parent));
+    call->target = redis_inodes_find(&call->fs->inodes, call->target_parent, bytes_of(new_name));
+    if (call->target)
+        redis_inode_ref(call->target);
+    int rc = check_rename(call);
+    if (rc < 0)
+        mount_call_reply(call, rc);
+    else if (redis_kind_is_file(call->inode->attr.kind))
+        mount_call_lock(call, call->inode, lock_target);
+    else
+        mount_call_lookup(call, &call->to, on_target_dir_found);
+}

@@ -1,0 +1,378 @@
+#!/usr/bin/env bats
+# The file system operations of a mount of Redis.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/redis_servers
+
+# mount_redis [OPTIONS]: mounts the server `a` at $M, and changes to that directory.
+mount_redis() {
+    M=$T/mnt
+    [ -n "${REDIS_URL:-}" ] || start_redis a
+    mount_kvfs "$REDIS_URL" "$M" -o "${1:-rw}"
+    cd "$M" || return
+}
+
+# Like mount_redis, but in the foreground, so that the log is in $T/mount.log. Sets MOUNT_PID.
+mount_with_log() {
+    mount_redis
+    cd / && umount_kvfs "$M"
+    TMPDIR=$T "$KV_BIN/kvfs" -f "$REDIS_URL" "$M" -o "${1:-rw}" >"$T/mount.log" 2>&1 3>&- &
+    MOUNT_PID=$!
+    wait_until is_mounted "$M"
+    ls "$M"
+}
+
+# Runs the commands on standard input.
+seed() { redis_at a >"$T/seed.out"; }
+
+# Runs the Python program on standard input. redis(...) returns the output of redis-cli, and error_of(...) the name of
+# the errno with which a function fails.
+python_here() {
+    timeout 60 /usr/bin/python3 -S -c "import errno, os, subprocess, sys
+def redis(*args):
+    return subprocess.check_output(['redis_at', 'a', *args]).decode().removesuffix('\n')
+def error_of(function, *args):
+    try:
+        function(*args)
+    except OSError as error:
+        return errno.errorcode[error.errno]
+exec(sys.stdin.read())"
+}
+
+calls_of() { redis_at a info commandstats | sed -n "s/^cmdstat_$1:calls=\([0-9]*\).*/\1/p"; }
+
+@test "keys are listed, read, written and removed" {
+    start_redis a
+    seed <<<$'set app:user:1:name Ann\nset app:top 12345 ex 1000\nset other x\nhset app:h f v\nrpush app:l a b'
+    mount_redis sep=:,prefix=app:
+    is $'h\nl\ntop\nuser' ls
+    is Anna$'\n'b cat user/1/name l
+    is '5 644 2' stat -c '%s %a %h' top
+    echo new >top
+    echo field >h/g
+    is new redis_at a get app:top
+    is field redis_at a hget app:h g
+    (($(redis_at a ttl app:top) > 0))
+    exits 1 'Invalid argument' touch a:b
+    rm -r ./*
+    is other redis_at a keys '*'
+}
+
+@test "a file is stored once, and never empty or in part" {
+    is_long
+    mount_redis
+    seed <<<'set f old'
+    exec 5>f
+    is old redis_at a get f
+    is old cat f
+    /bin/echo one >&5
+    is old redis_at a get f
+    is 4 stat -c %s f
+    is one cat f
+    /bin/echo two >&5
+    exec 5>&-
+    is $'one\ntwo' redis_at a get f
+    echo x >f
+    is x redis_at a get f
+    is 3 echo "$(calls_of set)"
+
+    : >f
+    is '' cat f
+    wait_until redis_replies a '^0$' strlen f
+    touch touched
+    is 1 redis_at a exists touched
+    : >>empty
+    wait_until redis_replies a '^1$' exists empty
+    seed <<<'set t abcdef ex 1000'
+    truncate -s 2 t
+    wait_until redis_replies a '^ab$' get t
+    python_here <<'END'
+os.truncate('t', 4)
+assert redis('get', 't') == 'ab\0\0' and int(redis('ttl', 't')) > 0
+fd = os.open('t', os.O_RDWR)
+os.pwrite(fd, b'X', 1)
+assert redis('get', 't') == 'ab\0\0'
+os.fsync(fd)
+assert redis('get', 't') == 'aX\0\0'
+assert error_of(os.pwrite, fd, b'x', 512 << 20) == 'EFBIG'
+END
+}
+
+@test "each descriptor has its own value, also after a rename or unlink" {
+    is_long
+    mount_redis
+    python_here <<'END'
+import mmap, threading
+redis('set', 'f', 'first')
+reader = os.open('f', os.O_RDONLY)
+redis('set', 'f', 'the second')
+assert (os.stat('f').st_size, os.fstat(reader).st_size, os.read(reader, 99)) == (10, 5, b'first')
+assert error_of(mmap.mmap, reader, 5, mmap.MAP_SHARED, mmap.PROT_READ) == 'ENODEV'
+
+create = lambda name: os.open(name, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
+one, two = create('f'), create('f')
+os.write(one, b'a long value'), os.write(two, b'short')
+os.close(one)
+assert redis('get', 'f') == 'a long value'
+closer = threading.Thread(target=os.close, args=[two])
+closer.start(), closer.join()
+assert redis('get', 'f') == 'short'
+
+fd = create('new')
+os.write(fd, b'12')
+assert sorted(os.listdir()) == ['f', 'new'] and redis('exists', 'new') == '0'
+os.rename('new', 'renamed')
+os.write(fd, b'34'), os.close(fd)
+assert redis('get', 'renamed') == '1234' and redis('exists', 'new') == '0'
+
+for remove in os.unlink, lambda name: os.rename('renamed', name):
+    fd = create('lost')
+    os.write(fd, b'12')
+    remove('lost')
+    os.write(fd, b'34'), os.fsync(fd)
+    assert os.pread(fd, 9, 0) == b'1234' and os.fstat(fd).st_nlink == 0
+    os.close(fd)
+    assert redis('get', 'lost') == ('' if remove == os.unlink else '1234')
+    redis('set', 'renamed', '1234')
+END
+}
+
+@test "appends interleave with those of other clients, and O_EXCL and locks exclude" {
+    is_long
+    mount_redis
+    python_here <<'END'
+fd = os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+os.write(fd, b'1'), redis('append', 'log', '2'), os.write(fd, b'3')
+assert redis('get', 'log') == '123' and os.fstat(fd).st_size == 3
+os.ftruncate(fd, 1), os.write(fd, b'4'), os.close(fd)
+assert redis('get', 'log') == '14'
+fd = os.open('lock', os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+assert redis('setnx', 'lock', 'x') == '0'
+assert error_of(os.open, 'lock', os.O_WRONLY | os.O_CREAT | os.O_EXCL) == 'EEXIST'
+assert error_of(os.symlink, 'log', 'x') == error_of(os.link, 'log', 'x') == error_of(os.mkfifo, 'x') == 'EPERM'
+END
+    exits 7 '' flock log flock -n -E 7 log true
+}
+
+@test "directories exist while they have keys, or were made or emptied here" {
+    is_long
+    mount_redis
+    seed <<<$'set a 1\nset a/b 2\nset p/q/r 3\nset p/s 4\nset "x//y" 5'
+    is $'@value\nb' env LC_ALL=C ls a
+    is 15 cat a/@value x/%/y
+    local number
+    number=$(stat -c %i p/s)
+    python_here <<'END'
+for _ in range(20):
+    redis('set', 'p/q/r', '3'), os.stat('p/q/r'), redis('del', 'p/q/r')
+    assert error_of(os.stat, 'p/q') == 'ENOENT'
+os.makedirs('empty/inner')
+os.rename('empty', 'moved')
+assert os.listdir('moved') == ['inner']
+assert error_of(os.rmdir, 'moved') == error_of(os.rmdir, 'p') == error_of(os.rename, 'moved', 'p') == 'ENOTEMPTY'
+assert error_of(os.rename, 'p', 'q') == 'EXDEV'
+assert error_of(os.mkdir, 'a/@value') == 'EEXIST' and error_of(os.mkdir, 'p/@value') == 'EINVAL'
+END
+    rm p/s
+    is '' ls p
+    echo 4 >p/s
+    is "$number" stat -c %i p/s
+    mv p moved/inner/
+    is 4 redis_at a get moved/inner/p/s
+    rm -r a moved x
+    is '' ls
+    is 0 redis_at a dbsize
+}
+
+@test "a listing shows each lasting name once while others come and go" {
+    is_long
+    start_redis a
+    seq 3000 | sed 's,.*,set d/& v\nhset h & v,' | seed
+    mount_redis
+    python_here <<'END'
+for dir in 'd', 'h':
+    seen = []
+    for entry in os.scandir(dir):
+        seen.append(entry.name)
+        if len(seen) % 10 == 0 and entry.name.isdigit():
+            os.unlink(entry.path)
+            with open(f'{dir}/new{len(seen)}', 'w') as file:
+                file.write('v')
+    assert len(seen) == len(set(seen)) and set(map(str, range(1, 3001))) <= set(seen)
+END
+}
+
+@test "a hash is a writable directory" {
+    is_long
+    mount_redis
+    local long time
+    long=$(printf %0300d 7)
+    seed <<<"hset h name Ann a/b slash '' empty $long long"$'\nexpire h 1000\nhset u:1 f v\nset u:1/x y'
+    is slashemptylongv cat h/%a%2Fb h/% h/%+*/%-* u:1/@value/f
+    time=$(cat h/name >/dev/null && stat -c %y h/name)
+    echo 1 >h/other
+    is "$time" stat -c %y h/name
+    seed <<<'hset h name Amy'
+    [ "$(stat -c %y h/name)" != "$time" ]
+    sed -i s/Amy/Bob/ h/name
+    echo by >>h/name
+    is Bobby redis_at a hget h name
+    exits 1 'not permitted' mkdir h/dir
+    mv h renamed
+    is 5 redis_at a hlen renamed
+    (($(redis_at a ttl renamed) > 0))
+    mv renamed/name moved
+    is Bobby redis_at a get moved
+    rm -r renamed/*
+    is 0 redis_at a exists renamed
+    echo again >renamed/f
+    is again redis_at a hget renamed f
+    rm -r ./*
+    is 0 redis_at a dbsize
+}
+
+@test "lists, sets, sorted sets and streams are read-only lines" {
+    is_long
+    start_redis a
+    seq 1100 | sed 's/.*/rpush list &\nsadd set m&\nzadd zset -& &\nxadd stream &-1 f &/' | seed
+    seed <<<'rpush odd "two\nlines" " x" plain'
+    mount_redis
+    is "$(seq 1100)" cat list
+    is "$(seq 1100 | sed s/^/m/ | sort)" sort set
+    is "$(seq 1100 | tac)" cat zset
+    is "$(seq 1100 | sed 's/.*/&-1\tf\t&/')" cat stream
+    is "\$'two\\nlines'"$'\n'"\$' x'"$'\n'plain cat odd
+    is '26 444' stat -c '%s %a' odd
+    is "$(seq 1100)" sh -c 'tar c list | tar xO'
+    exits 1 'Permission denied' tee list
+    mv list moved
+    is 1100 redis_at a llen moved
+}
+
+@test "a rename keeps the target's expiry, also between slots" {
+    is_long
+    REDIS_REPLICAS=no start_redis_cluster
+    mount_redis
+    local source
+    for source in '{target}.tmp' other; do
+        is OK redis_at a -c set target old ex 1000
+        echo "$source" >"$source"
+        mv "$source" target
+        is "$source" redis_at a -c get target
+        (($(redis_at a -c ttl target) > 500))
+        is OK redis_at a -c set "$source" new ex 100
+        mv "$source" target
+        (($(redis_at a -c ttl target) <= 100))
+        is target ls
+    done
+}
+
+@test "extended attributes show the expiry, type and key, and df the memory" {
+    is_long
+    start_redis a --maxmemory 64mb
+    seed <<<$'set p:a:b v\nhset p:h f v'
+    mount_redis sep=:,prefix=p:
+    python_here <<'END'
+ttl = 'user.kv.ttl'
+assert os.getxattr('a/b', 'user.kv.key') == b'p:a:b' and os.getxattr('h', 'user.kv.type') == b'hash'
+assert error_of(os.getxattr, 'a/b', ttl) == error_of(os.getxattr, 'a', 'user.kv.key') == 'ENODATA'
+os.setxattr('a/b', ttl, b'1000')
+assert 500 < int(os.getxattr('a/b', ttl)) <= 1000 and int(redis('ttl', 'p:a:b')) > 500
+os.removexattr('a/b', ttl)
+assert redis('ttl', 'p:a:b') == '-1' and os.listxattr('a/b') == []
+assert error_of(os.setxattr, 'a/b', ttl, b'soon') == 'EINVAL' and error_of(os.setxattr, 'h/f', ttl, b'1') == 'EPERM'
+with open('new', 'w') as file:
+    os.setxattr(file.fileno(), ttl, b'1000')
+    file.write('v')
+assert redis('get', 'p:new') == 'v' and int(redis('ttl', 'p:new')) > 500
+usage = os.statvfs('.')
+assert usage.f_blocks * usage.f_frsize == 64 << 20 and 0 < usage.f_bavail < usage.f_blocks
+END
+}
+
+@test "the options uid, gid, umask and ro limit access" {
+    is_long
+    [ "$(id -u)" = 0 ] || skip "needs root"
+    mount_redis uid=1001,gid=2001,umask=027
+    seed <<<'set f v'
+    is '1001 2001 750' stat -c '%u %g %a' f
+    setpriv --reuid 1001 --regid 1 --clear-groups sh -c 'echo w >f && echo w >g && rm g'
+    is w setpriv --reuid 1002 --regid 1 --groups 2001 cat f
+    local command
+    for command in 'tee f' 'rm -f f' 'mkdir d' 'mv f g' 'touch g' 'truncate -s 0 f'; do
+        # shellcheck disable=SC2086
+        exits 1 'Permission denied' setpriv --reuid 1002 --regid 2001 --clear-groups $command
+    done
+    exits 1 'Permission denied' setpriv --reuid 1002 --regid 1 --clear-groups cat f
+    exits 2 'Permission denied' setpriv --reuid 1002 --regid 1 --clear-groups ls
+    cd / && umount_kvfs "$M"
+    mount_redis ro
+    exits 1 'Read-only' rm f
+}
+
+# Two connections send in parallel, so this counts commands: a PING for `a`, a PING beside STRLEN for the file, and GET.
+# A walk that is delayed checks again, so the test repeats until one is not.
+cat_takes_three_round_trips() {
+    is OK redis_at a config resetstat
+    is v cat a/b/c/d/f
+    [ "$(calls_of ping) $(calls_of strlen) $(calls_of get)" = '2 1 1' ]
+}
+
+@test "cat of a deep key takes three round trips" {
+    is_long
+    start_redis a
+    seed <<<'set a/b/c/d/f v'
+    mount_redis
+    wait_until cat_takes_three_round_trips
+}
+
+@test "a failed store fails the close, and is logged with its key" {
+    is_long
+    mount_with_log
+    cd "$M"
+    python_here <<'END'
+full, changed = (os.open(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) for name in ('full', 'changed'))
+os.write(full, b'v'), os.write(changed, b'v')
+redis('rpush', 'changed', 'kept')
+assert error_of(os.close, changed) == 'ESTALE' and redis('lpop', 'changed') == 'kept'
+redis('hset', 'h', 'f', 'v'), redis('config', 'set', 'maxmemory', '1')
+assert error_of(os.close, full) == error_of(open, 'other', 'w') == error_of(open, 'h/f', 'w') == 'ENOSPC'
+assert os.listdir() == ['h']
+END
+    exits 0 "cannot store key 'full' \(1 bytes\)" cat "$T/mount.log"
+    exits 0 "cannot store key 'changed' .*type" cat "$T/mount.log"
+}
+
+@test "a value that is unstored at the unmount is saved in a file" {
+    is_long
+    mount_with_log timeo=1
+    sh -c "exec >'$M/f'; echo ready >&2; read -r _; exec cat '$T/value'" <"$(mkfifo "$T/go" && echo "$T/go")" \
+        2>"$T/ready" 3>&- &
+    local writer=$! status=0
+    echo precious >"$T/value"
+    exec 5>"$T/go"
+    wait_until test -s "$T/ready"
+    freeze_redis a
+    echo >&5
+    exec 5>&-
+    wait_until grep -qs precious "$M/f"
+    kill -TERM "$MOUNT_PID"
+    wait "$MOUNT_PID" || status=$?
+    wait "$writer" || true
+    [ $status = 1 ]
+    exits 0 "key 'f' was not stored before the unmount" cat "$T/mount.log"
+    is precious cat "$T"/kvfs-unwritten-*
+}
+
+@test "a mount waits for a server that is down at the start" {
+    is_long
+    start_redis a
+    kill_redis a
+    mount_redis soft,timeo=1
+    exits 0 'warning: .*requests fail until it is reachable' cat "$T/kvfs.log"
+    exits 2 'timed out' ls
+    start_redis a
+    seed <<<'set f v'
+    wait_until grep -qs v f
+}
