@@ -3,6 +3,6 @@
 #ifndef KV_RPC_STORE_FULL_H
 #define KV_RPC_STORE_FULL_H
 
-#define STORE_FULL_TEXT "the store is full"
+#define STORE_FULL_TEXT "the store is full: it uses"
 
 #endif
