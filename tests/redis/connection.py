@@ -312,6 +312,7 @@ def check_full_store(address):
     replies = Client(address).run(large, "MULTI", "SET small 1", large, "EXEC", "GET small")
     for reply in replies[0], replies[4]:
         assert reply.startswith("-OOM command not allowed when used memory > 'maxmemory'."), reply
+        assert "(the store is full: it uses " in reply and reply.count("it uses") == 1, reply
     expect(replies[5], None)
 
 

@@ -64,8 +64,7 @@ int exec_reject_full(struct exec *exec, int cause)
     store->stats.rejected++;
     store->stats.rejected_advice = advice(store, cause);
     return kv_reply_fail(exec->reply, -ENOSPC,
-                         "%s: " STORE_FULL_TEXT
-                         ": it uses %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
+                         "%s: " STORE_FULL_TEXT " %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
                          kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
                          (unsigned long long)store->options.memory_bytes_max, (unsigned long long)exec->need.bytes,
                          store->stats.rejected_advice);
