@@ -50,8 +50,7 @@ void exec_set_time(struct exec *exec)
 void exec_refresh(struct exec *exec)
 {
     exec->index = exec->store->state.index + 1;
-    exec->last_parent = (struct last_parent){0};
-    exec->walk_generation = 0;
+    exec_forget_lookups(exec);
     exec->store->batch_time.is_current = false;
     exec_set_time(exec);
 }

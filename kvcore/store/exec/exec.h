@@ -100,6 +100,13 @@ uint64_t exec_create_cost(const struct exec *exec, const struct lookup_result *l
                           uint64_t value_len);
 uint64_t exec_parent_cost(const struct lookup_result *lookup, size_t name_len);
 
+/* Call this if a directory that the request's earlier lookups have found may have been moved or removed. */
+static inline void exec_forget_lookups(struct exec *exec)
+{
+    exec->last_parent = (struct last_parent){0};
+    exec->walk_generation = 0;
+}
+
 /* Returns -ENOENT if the lookup has found a parent directory missing, otherwise 0. */
 int exec_check_parent(const struct lookup_result *lookup);
 

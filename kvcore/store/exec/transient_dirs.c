@@ -36,8 +36,7 @@ static size_t remove_chain(struct exec *exec, struct inode *dir, size_t max)
         if (exec_remove_name(exec, name, EFFECT_RMDIR, 0) < 0)
             break;
         removed++;
-        exec->last_parent = (struct last_parent){0};
-        exec->walk_generation = 0;
+        exec_forget_lookups(exec);
     }
     exec->session = session;
     return removed;

@@ -278,10 +278,8 @@ static void run_in_transaction(struct redis_call *call)
     }
     if (rc < 0)
         reply_error(call, start, rc);
-    if (call->spec->flags & RESP_WRITE) { /* the command may have removed a directory that lookups remember */
-        exec->last_parent = (struct last_parent){0};
-        exec->walk_generation = 0;
-    }
+    if (call->spec->flags & RESP_WRITE) /* the command may have removed a directory that lookups remember */
+        exec_forget_lookups(exec);
 }
 
 /* Kept out of exec_RESP, whose common path then needs fewer registers. */

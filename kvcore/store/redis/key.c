@@ -144,8 +144,7 @@ static int move_blocker(struct exec *exec, struct lookup_result *lookup)
     char space[32];
     struct inode *parent = lookup->dir;
     struct bytes name = lookup->name, temporary = choose_temporary_name(exec, parent, name, space);
-    exec->last_parent = (struct last_parent){0};
-    exec->walk_generation = 0;
+    exec_forget_lookups(exec);
     exec->keeps_access = true;
     int rc = rename_file(exec, parent->id, name, parent->id, temporary);
     if (rc == 0) {

@@ -375,8 +375,7 @@ static int flush_name(struct exec *exec, const struct dentry *name)
     if (!store_has_log_space(exec->store, exec->effect_bytes + 2 * RECORD_NAME_BYTES))
         return kv_reply_fail(exec->reply, REDIS_ERROR,
                              "ERR the disk has no space to log the flush; free some and try again");
-    exec->last_parent = (struct last_parent){0};
-    exec->walk_generation = 0;
+    exec_forget_lookups(exec);
     if (inode_is_dir(inode) && dir_count(inode_dir(inode)))
         return exec_detach(exec, inode, 0);
     return exec_remove_name(exec, name, inode_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK, 0);

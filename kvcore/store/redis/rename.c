@@ -133,8 +133,7 @@ static int rename_key(struct redis_call *call, struct key_pair *pair)
     effect.name = from->name;
     effect.to_dir = to->dir->id;
     effect.to_name = to->name;
-    exec->last_parent = (struct last_parent){0};
-    exec->walk_generation = 0;
+    exec_forget_lookups(exec);
     if ((rc = exec_remove(exec, &effect)) < 0)
         return rc;
     exec_inherit_ttl(exec, &effect.ret_inode, to->inode ? NULL : from->dir);
