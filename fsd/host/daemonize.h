@@ -20,7 +20,7 @@ struct daemonize_state {
  * and the caller then remains in the foreground. */
 int daemonize_begin(struct daemonize_state *state);
 
-/* Starts a new session, detaches from the terminal, logs to syslog from then on, and lets the parent exit with status 0. */
+/* Starts a new session, detaches from the terminal, switches to syslog, and lets the parent exit with status 0. */
 void daemonize_ready(struct daemonize_state *state);
 
 #endif

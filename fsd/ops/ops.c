@@ -1,5 +1,6 @@
 /* The table of FUSE operations. The kernel itself handles access checks (default_permissions), and the locks of an
- * embedded store (store_driver.c). It never sends releasedir, and sends release only with the option writeback (op_open).
+ * embedded store (store_driver.c). It never sends releasedir, and sends release only with the option writeback
+ * (op_open).
  */
 #include "fsd/ops/ops.h"
 

@@ -120,7 +120,7 @@ struct fs_call {
     struct writeback_waiter *waiter;    /* set while the call waits for buffered changes */
 };
 
-/* Properties of the current FUSE request that libfuse does not pass on. store_driver.c sets them from the raw message. */
+/* Properties of the current FUSE request that libfuse does not pass on. store_driver.c sets them. */
 struct fs_request_flags {
     bool wants_btime; /* a getattr that also wants the creation time (statx.h) */
     bool drops_setid; /* the request clears the file's set-id bits, if any (kernel.h) */

@@ -1,8 +1,8 @@
 /* Encodes the reply to FUSE_STATX (Linux 6.6), a getattr that includes the creation time.
  *
  * libfuse 3.14 does not support this request, and the installed kernel headers may predate it. The request starts like
- * FUSE_GETATTR, so store_driver.c passes it to libfuse as one and sets `wants_btime`. The reply is sent as raw bytes in the
- * layout of struct fuse_statx_out in linux/fuse.h.
+ * FUSE_GETATTR, so store_driver.c passes it to libfuse as one and sets `wants_btime`. The reply is sent as raw bytes in
+ * the layout of struct fuse_statx_out in linux/fuse.h.
  */
 #ifndef KV_FSD_REQUEST_STATX_H
 #define KV_FSD_REQUEST_STATX_H
