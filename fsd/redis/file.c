@@ -182,6 +182,8 @@ static void on_store_locked(struct mount_call *call)
     const struct redis_file *file = call->store.file;
     if (!file->is_dirty || call->inode->is_unlinked)
         finish_store(call);
+    else if (file->write_error)
+        mount_call_fail(call, file->write_error, NULL);
     else if (call->at.is_field || file->is_new)
         send_value(call);
     else /* SET would replace a hash or a list without an error */

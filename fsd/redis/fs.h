@@ -49,11 +49,12 @@ struct redis_file {
     pid_t thread, process; /* that opened it; `process` is known only for a writer */
     uint64_t edits;        /* counts modifications of `value` */
     int error;             /* why the last store failed, or the listing is incomplete */
+    int write_error;       /* a write has failed, so `value` is incomplete and must not replace the key */
     bool is_append;        /* O_APPEND */
     bool sends_appends;    /* each write is an APPEND */
     bool is_dirty;         /* `value` has yet to be stored */
     bool is_new;      /* the only modification is the creation, so storing must not overwrite another client's key */
-    bool is_written;  /* there was a write since the last store */
+    bool is_written;  /* there was a write or truncate since the last store */
     bool is_flushed;  /* a descriptor was closed since the last modification */
     bool is_released; /* the last descriptor was closed */
     struct {

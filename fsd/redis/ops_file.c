@@ -2,7 +2,7 @@
  * A modified copy is stored by one command, so that other clients never see it empty or half written:
  *
  *   at fsync
- *   at a close by the process that opened the file, if there was a write
+ *   at a close by the process that opened the file, if there was a write or an ftruncate(2)
  *   otherwise after the last close
  *
  * A shell closes the descriptor that it has just redirected, and each program in `{ a; b; } > f` closes its own, so
@@ -244,14 +244,16 @@ void redis_op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, st
     fuse_reply_buf(req, rest ? value->buf.data + offset : NULL, rest < size ? rest : size);
 }
 
-/* Returns `size`, or a negative error. */
+/* Returns the number of bytes written, or a negative error. */
 static ssize_t write_to_value(struct redis_fs *fs, struct redis_file *file, uint64_t offset, struct bytes data)
 {
     if (!file->value && !(file->value = contents_new(&fs->budget)))
         return -ENOMEM;
     int rc = file->is_append ? contents_append(&file->value, data) : contents_write(&file->value, offset, data);
-    if (rc < 0)
+    if (rc < 0) {
+        file->write_error = rc;
         return rc;
+    }
     redis_file_set_dirty(fs, file, true);
     file->is_written = true;
     return (ssize_t)data.len;
@@ -382,9 +384,11 @@ static int truncate_value(struct mount_call *call, struct redis_file *file)
     if (!file->value && !(file->value = contents_new(&call->fs->budget)))
         return -ENOMEM;
     int rc = contents_resize(&file->value, call->size);
-    if (rc == 0)
-        redis_file_set_dirty(call->fs, file, true);
-    return rc;
+    if (rc < 0)
+        return rc;
+    redis_file_set_dirty(call->fs, file, true);
+    file->is_written = true;
+    return 0;
 }
 
 /* Without a descriptor that has a copy to modify, there is no close to wait for, so the value is stored at once. */

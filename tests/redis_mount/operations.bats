@@ -86,7 +86,7 @@ calls_of() { redis_at a info commandstats | sed -n "s/^cmdstat_$1:calls=\([0-9]*
     wait_until redis_replies a '^1$' exists empty
     seed <<<'set t abcdef ex 1000'
     truncate -s 2 t
-    wait_until redis_replies a '^ab$' get t
+    is ab redis_at a get t
     python_here <<'END'
 os.truncate('t', 4)
 assert redis('get', 't') == 'ab\0\0' and int(redis('ttl', 't')) > 0
@@ -95,7 +95,9 @@ os.pwrite(fd, b'X', 1)
 assert redis('get', 't') == 'ab\0\0'
 os.fsync(fd)
 assert redis('get', 't') == 'aX\0\0'
-assert error_of(os.pwrite, fd, b'x', 512 << 20) == 'EFBIG'
+os.pwrite(fd, b'Y', 1)
+assert error_of(os.pwrite, fd, b'x', 512 << 20) == error_of(os.close, fd) == 'EFBIG'
+assert redis('get', 't') == 'aX\0\0'
 END
 }
 
@@ -347,19 +349,19 @@ END
 @test "a value that is unstored at the unmount is saved in a file" {
     is_long
     mount_with_log timeo=1
-    sh -c "exec >'$M/f'; echo ready >&2; read -r _; exec cat '$T/value'" <"$(mkfifo "$T/go" && echo "$T/go")" \
-        2>"$T/ready" 3>&- &
-    local writer=$! status=0
-    echo precious >"$T/value"
-    exec 5>"$T/go"
-    wait_until test -s "$T/ready"
-    freeze_redis a
-    echo >&5
-    exec 5>&-
-    wait_until grep -qs precious "$M/f"
-    kill -TERM "$MOUNT_PID"
+    local status=0
+    # The process that opens the file never closes it after the write, so the store follows the last close.
+    python_here <<END
+import signal
+fd = os.open('$M/f', os.O_WRONLY | os.O_CREAT)
+os.kill(${REDIS_PID[a]}, signal.SIGSTOP)
+gate, opener = os.pipe()
+child = subprocess.Popen(['sh', '-c', 'read -r _; echo precious'], stdin=gate, stdout=fd)
+os.close(fd), os.close(opener), child.wait()
+END
+    is precious cat "$M/f"
+    fusermount3 -u "$M"
     wait "$MOUNT_PID" || status=$?
-    wait "$writer" || true
     [ $status = 1 ]
     exits 0 "key 'f' was not stored before the unmount" cat "$T/mount.log"
     is precious cat "$T"/kvfs-unwritten-*
