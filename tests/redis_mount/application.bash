@@ -42,10 +42,11 @@ move_keys() {
 }
 
 # sends_only_safe_commands SERVER...: asserts that no server has received KEYS, CONFIG or a script.
+# Send CONFIG RESETSTAT first, because Valkey runs CONFIG GET at its start. CONFIG REWRITE comes from the sentinels.
 sends_only_safe_commands() {
     local name
     for name; do
-        redis_at "$name" info commandstats >"$T/commandstats"
+        redis_at "$name" info commandstats | grep -vE 'config.(resetstat|rewrite)' >"$T/commandstats"
         grep -q cmdstat_scan "$T/commandstats"
         fails grep -E 'cmdstat_(keys|config|eval|script|function|fcall|debug|monitor)' "$T/commandstats"
     done

@@ -12,9 +12,11 @@ import collections
 import os
 import random
 import sys
+import time
 
 import redis
 
+PAUSE_S = 0.0002  # leaves CPU time for the programs under test
 MODE, DIR = sys.argv[1:3]
 SERVERS = [redis.Redis(unix_socket_path=f"{DIR}/{name}.sock") for name in sys.argv[3:]]
 
@@ -33,6 +35,7 @@ def repeat(step):
     with open(f"{DIR}/{MODE}", "ab", buffering=0) as counter:
         while not os.path.exists(f"{DIR}/stop") and os.path.exists(DIR):
             step(count)
+            time.sleep(PAUSE_S)
             count += 1
             if count % 100 == 0:
                 counter.write(b".")

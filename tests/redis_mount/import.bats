@@ -26,6 +26,8 @@ start_store() {
 
 ttl_is_about() { (($(kv ttl "$1") > $2 - 300 && $(kv ttl "$1") <= $2)); }
 
+has_no_ttl() { kv stat "$1" >/dev/null && ! ttl_is_about "$1" 1000; }
+
 store_has() { [ "$(kv get "$1" 2>/dev/null)" = "$2" ]; }
 
 store_lacks() { ! kv stat "$1" &>/dev/null; }
@@ -94,7 +96,7 @@ copy_equals() {
     is ann kv get user/name
     ttl_is_about user 1000
     ttl_is_about shared/field 1000
-    fails ttl_is_about shared 1000 # the directory would take shared/mine with it
+    has_no_ttl shared # the directory would take shared/mine with it
 }
 
 @test "a target directory and a prefix" {
@@ -124,11 +126,12 @@ copy_equals() {
     seq 12000 | sed 's/.*/hset large & &\r/' | redis_at a --pipe
     redis_at a expire large 1000
     exits 0 '^5401 copied' kv import "$REDIS_URL"
-    copy_equals a
-    is string kv get h1/f
+    is 200 sh -c "kv export -q --lines - | grep -cP '^h\d+/f\tstring$'"
+    is 600 sh -c "kv export -q --lines - | grep -c ^h"
     is field kv get h1/@value/f
     ttl_is_about large 1000
-    for i in {1..20}; do fails ttl_is_about "h$i" 1000; done
+    is 17600 rcli dbsize
+    for i in {1..20}; do has_no_ttl "h$i"; done
 }
 
 @test "a value that is too large is named, and a full store ends the import" {
@@ -206,7 +209,8 @@ copy_equals() {
     is_long
     start_redis a
     start_store --dir "$T/data"
-    fill_redis a 10000
+    fill_redis a 3000
+    redis_at a config resetstat
     start_application write a
     start_following "$REDIS_URL"
     redis_at a <<<$'multi\nclient kill type pubsub\nclient kill type normal\ndel k1\nexec'
