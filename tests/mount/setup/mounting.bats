@@ -320,7 +320,7 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     exits 2 'the store comes first' kvfs "$M" kv://localhost
     exits 2 "mount point's name is empty" kvfs "$T/data" ''
     exits 2 'unknown option: -f' kvfs "$T/data" "$M" -o -f
-    exits 2 'redis://' kvfs redis://localhost "$M"
+    exits 2 'memcached://' kvfs memcached://localhost "$M"
     exits 2 'port' kvfs kv://localhost:99999 "$M"
     [ -z "$(mounts_below "$T")" ]
 }
