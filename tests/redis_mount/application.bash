@@ -1,6 +1,22 @@
 # Runs application.py: `load application`, after ../lib/redis_servers. A teardown must call stop_applications.
 
 APPLICATIONS=()
+# A busy machine must not cause a failover. The two functions below start one when the test wants it.
+# shellcheck disable=SC2034
+REDIS_DOWN_MS=120000
+
+# Kills the primary a, and lets the sentinels notice that.
+fail_over_by_sentinels() {
+    local name
+    kill_redis a
+    for name in s1 s2 s3; do is OK redis_at $name sentinel set cache down-after-milliseconds 1000; done
+}
+
+# Kills the cluster's primary a, and promotes its replica.
+fail_over_in_cluster() {
+    kill_redis a
+    is OK redis_at a2 cluster failover takeover
+}
 
 # start_application write|read SERVER...
 start_application() {

@@ -48,7 +48,7 @@ teardown() {
     redis_at a set d/key 1
     mount_kvfs "$REDIS_URL" "$M" -o soft,timeo=1
     mount_kvfs "$REDIS_URL" "$T/patient"
-    is key ls "$M/d"
+    wait_until ls "$M/d/key"
     freeze_redis a
     exits 2 'timed out|Input/output' ls "$M/d"
     exits 1 'timed out|Input/output' cat "$M/d/key"

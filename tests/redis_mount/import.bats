@@ -236,7 +236,7 @@ copy_equals() {
     redis_at a <<<$'del a\nset b 3\nset c 4'
     stop_following TERM
     copy_equals a
-    kv --timeout 1s import --follow "$REDIS_URL" >"$T/follow.log" 2>&1 3>&- &
+    kv --timeout 4s import --follow "$REDIS_URL" >"$T/follow.log" 2>&1 3>&- &
     FOLLOWER=$!
     wait_until has_caught_up 1
     kill_redis a
@@ -250,7 +250,7 @@ copy_equals() {
     start_store
     start_application write a b
     start_following "$REDIS_URL"
-    kill_redis a
+    fail_over_by_sentinels
     wait_until redis_is_primary b
     application_proceeds write
     stop_applications
@@ -274,9 +274,7 @@ copy_equals() {
     start_application write a b c a2
     start_following "$REDIS_URL"
     move_keys b c w/{a..f}/{a..c}
-    kill_redis a
-    wait_until redis_is_primary a2
-    wait_until redis_replies b cluster_state:ok cluster info
+    fail_over_in_cluster
     application_proceeds write
     stop_applications
     stop_following TERM

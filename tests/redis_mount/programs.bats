@@ -113,7 +113,7 @@ start_all() {
     use_programs
     is OK redis_at a set hot $'begin replicated end\n'
     wait_until redis_replies b replicated get hot
-    kill_redis a
+    fail_over_by_sentinels
     is 'begin replicated end' cat "$M/hot" # waits for the failover
     VIA=b
     use_programs
@@ -134,10 +134,9 @@ start_all() {
     end_slot_migration "$slot" b c
     # The failover must not bring back removed keys. The key b is on server a.
     [ "$(redis_at a <<<$'set b 1\ndel b\nwait 1 30000')" = $'OK\n1\n1' ]
-    kill_redis a
+    fail_over_in_cluster
     is $'hot\nw' ls "$M" # waits for the failover
-    wait_until redis_is_primary a2
-    for name in a2 b c; do wait_until redis_replies $name cluster_state:ok cluster info; done
+    for name in b c; do wait_until redis_replies $name "$(redis_node_id a2) [^ ]+ master" cluster nodes; done
     use_programs
     mount_equals a2 b c
 }
