@@ -78,7 +78,7 @@ static void set_failure(struct redis_link *link, int error, const char *reason)
 {
     link->has_failed = true;
     link->error = error;
-    snprintf(link->message, sizeof link->message, "%s %.100s: %s",
+    snprintf(link->message, sizeof link->message, "%s %.100s: %.190s",
              link->is_ready ? "lost the connection to" : "cannot connect to", link->name, reason);
 }
 
