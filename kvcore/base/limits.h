@@ -11,8 +11,9 @@
 
 /* Names (docs/reference/protocol.md, "Names and values") */
 #define NAME_BYTES_MAX    255
-#define KEY_BYTES_MAX     8191    /* a PATH_MAX path relative to a directory whose own path is PATH_MAX */
-#define CONTROL_DIR_NAME  ".kvfs" /* reserved in the root directory for a mount's control files */
+#define KEY_BYTES_MAX     8191     /* a PATH_MAX path relative to a directory whose own path is PATH_MAX */
+#define CONTROL_DIR_NAME  ".kvfs"  /* reserved in the root directory for a mount's control files */
+#define RESP_VALUE_NAME   "@value" /* holds the value of the Redis key whose path is the directory */
 #define SYMLINK_BYTES_MAX 4095
 #define SYMLINK_DEPTH_MAX 40          /* symlinks followed in one path lookup, as on Linux */
 #define LINKS_MAX         4294967294u /* hard links to one inode */
@@ -195,6 +196,7 @@
 #define RESOLVER_ADDRESSES_MAX     16   /* addresses of one host name that are used */
 #define RESOLVER_LOOKUPS_MAX       1024 /* concurrent host name lookups per process, one thread each */
 #define CONNECTIONS_DEFAULT        16384
+#define TIME_SLICE_MS              2            /* one connection's share of a loop iteration */
 #define CONN_READ_BYTES            65536        /* the loop's shared read buffer */
 #define CONN_OUTPUT_PAUSE_BYTES    (1u << 20)   /* reading pauses while a connection has more unsent output */
 #define CONN_BACKLOG_BYTES_MAX     (256u << 20) /* unhandled input of a Redis client that is not reading replies */

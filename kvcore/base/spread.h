@@ -10,6 +10,7 @@
 #ifndef KV_BASE_SPREAD_H
 #define KV_BASE_SPREAD_H
 
+#include "kvcore/base/limits.h"
 #include "kvcore/base/slot.h"
 
 struct spread_dir {
@@ -66,15 +67,12 @@ static inline unsigned spread_key_slot(const struct spread_table *table, struct 
     return spread_name_slot(dir, key);
 }
 
-/* The name under which a directory stores the value of the Redis key that has the directory's own path. */
-#define VALUE_FILE_NAME "@value"
-
 /* Returns the slot of the Redis key with this path. It differs from the slot of the path only for a spread directory,
  * whose value file has a slot like any other of its names. */
 static inline unsigned spread_value_slot(const struct spread_table *table, struct bytes path)
 {
     const struct spread_dir *dir = table->count && path.len ? spread_by_key(table, path) : NULL;
-    return dir ? spread_name_slot(dir, bytes_of(VALUE_FILE_NAME)) : spread_key_slot(table, path);
+    return dir ? spread_name_slot(dir, bytes_of(RESP_VALUE_NAME)) : spread_key_slot(table, path);
 }
 
 /* Collects the slots of the directory's own name and of all keys below it, nested ranges included. A shard has a copy

@@ -17,7 +17,6 @@
 enum {
     BATCH_KEYS_MAX = 256,
     BATCH_COMMAND_BYTES_MAX = MESSAGE_BYTES_MAX / 2, /* a longer command needs the check in redis_paths_add */
-    SLICE_MS = 2,
 };
 
 /* Store commands that have been decoded but not yet submitted. */
@@ -49,8 +48,8 @@ void redis_conn_block(struct redis_conn *redis, bool is_blocked)
     redis_update_pause(redis);
 }
 
-/* Gives the other connections their turn after SLICE_MS of one loop iteration. A node's own time slices cover only
- * the commands that become requests. */
+/* Gives the other connections their turn after TIME_SLICE_MS of one loop iteration. A node's own time slices cover
+ * only the commands that become requests. */
 static void yield_if_slice_is_used(struct redis_conn *redis)
 {
     struct redis_state *state = redis->state;
@@ -60,7 +59,7 @@ static void yield_if_slice_is_used(struct redis_conn *redis)
         state->slice_loop_ms = loop_ms;
         state->slice_start_ms = now_ms;
     }
-    if (now_ms - state->slice_start_ms >= SLICE_MS && conn_is_active(redis->conn))
+    if (now_ms - state->slice_start_ms >= TIME_SLICE_MS && conn_is_active(redis->conn))
         conn_yield(redis->conn);
 }
 

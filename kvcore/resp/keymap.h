@@ -24,7 +24,6 @@
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/limits.h"
 
-#define RESP_VALUE_NAME     "@value"
 #define RESP_PATH_BYTES_MAX (KEY_BYTES_MAX - sizeof RESP_VALUE_NAME) /* leaves space for "/@value" */
 
 /* A virtual xattr: "1" on a directory that a Redis command has created, and that is removed when it is empty. */

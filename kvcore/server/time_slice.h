@@ -13,8 +13,6 @@
 
 #include <sys/queue.h>
 
-enum { TIME_SLICE_MS = 2 };
-
 /* One connection's state. Initialize to zero, except for `conn`. */
 struct time_slice {
     struct conn *conn;
