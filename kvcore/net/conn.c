@@ -457,11 +457,10 @@ static void account_output(struct conn *conn)
     conn->accounted_bytes = pending;
 }
 
-/* A Redis client may be blocked in sending a pipeline, and would then never read the replies that pause it. */
 static void pause_input(struct conn *conn)
 {
     conn->paused = true;
-    if (conn_is_redis(conn) && conn->writing && conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES)
+    if (conn_wants_backlog(conn))
         conn_read_backlog(conn);
     else
         conn_read_stop(conn);

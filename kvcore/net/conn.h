@@ -168,6 +168,9 @@ struct conn {
     bool waives_certificate; /* a TLS client may omit its certificate; the owner checks conn_has_peer_certificate */
     bool is_closed_by_peer;  /* the peer has closed the connection cleanly */
     bool has_eof;            /* the peer will send nothing after the input that has not been handled yet */
+    /* Set this before a pause. Up to LEASE_WAITER_BYTES_MAX of input are then still read, and the end of the input
+     * closes the connection. */
+    bool closes_at_eof;
     /* The fields below are private. */
     enum conn_protocol protocol;
     struct conn_reader *reader;

@@ -20,6 +20,14 @@ static inline uint64_t conn_output_bytes(const struct conn *conn)
     return conn->link ? bytes + conn->plaintext.len - conn->encrypted_bytes + conn->link->wire.len : bytes;
 }
 
+/* Returns whether a paused connection is read. A Redis client may be blocked in sending a pipeline, and would then
+ * never read the replies that pause it. */
+static inline bool conn_wants_backlog(const struct conn *conn)
+{
+    return (conn_is_redis(conn) && conn->writing && conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES) ||
+           (conn->closes_at_eof && conn->in.len < LEASE_WAITER_BYTES_MAX);
+}
+
 /* Sends the buffer. After a short write, takes ownership of the buffer, sets conn->writing and lets libuv send the
  * rest. Returns 0 or a libuv error. */
 int conn_send(struct conn *conn, struct buf *bytes);

@@ -332,9 +332,9 @@ static void process_eof(struct conn *conn)
 {
     conn->is_closed_by_peer = conn->has_eof = true;
     conn_read_stop(conn);
-    if (conn->paused)
+    if (conn->paused && !conn->closes_at_eof)
         return;
-    if (conn_is_redis(conn))
+    if (conn_is_redis(conn) && !conn->closes_at_eof)
         process_stored(conn);
     else
         conn_close(conn, 0);
@@ -455,6 +455,8 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
         process_backlog(conn, bytes_make(buf->base, (size_t)count));
     else
         input_end(conn, (size_t)count);
+    if (conn->closes_at_eof && !conn_wants_backlog(conn))
+        conn_read_stop(conn);
 }
 
 static int start_reading(struct conn *conn)

@@ -90,11 +90,19 @@ void requests_count_parked(struct server *server)
     server->store->runtime.is_parking_full = server->parked.bytes >= PARKED_BYTES_MAX;
 }
 
-/* A Redis client's commands must execute in order, so none is read while an earlier one is queued. */
+/* A Redis client's commands must execute in order, so none is decoded while an earlier one is queued. */
 static void set_queued(struct client_conn *client, bool is_queued)
 {
     if (conn_is_redis(&client->conn))
         redis_conn_block(&client->redis, is_queued);
+}
+
+/* The wait for the lease has no time limit. A Redis client that ends its input meanwhile has most likely timed out, so
+ * its connection is closed and its commands are dropped, although a half-close looks the same. */
+static void set_waiting_for_lease(struct client_conn *client, bool is_waiting)
+{
+    client->conn.closes_at_eof = is_waiting && conn_is_redis(&client->conn);
+    set_queued(client, is_waiting);
 }
 
 /* The request must wait: an error reply could be wrong, because a rename may be in progress. */
@@ -230,7 +238,7 @@ static void execute_or_queue(struct client_conn *client, const struct message *m
                   (is_behind && message->request.op == KV_OP_BYE));
     if (waits) {
         lease_queue_add(&server->lease_queue, &client->waiter, message, times);
-        set_queued(client, true);
+        set_waiting_for_lease(client, true);
     } else if (execute(client, message, may_yield, times)) {
         time_slice_yield(&server->slices, &client->slice, message);
     }
@@ -241,7 +249,7 @@ static void run_queued(void *owner, const struct message *message, struct reques
     struct lease_waiter *waiter = owner;
     struct client_conn *client = waiter->conn->owner;
     lease_waiter_dequeued(waiter);
-    set_queued(client, false);
+    set_waiting_for_lease(client, false);
     request_times_end_phase(times, PHASE_REPLICA, server_now_ns(client->server));
     if (!message)
         conn_close(&client->conn, -ENOMEM);

@@ -67,7 +67,7 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/connection.py" "$1
 
 has_no_lease() { on a ready 2>&1 | grep -q 'has no lease'; }
 
-@test "commands execute in order after they have waited for the primary's lease" {
+@test "commands execute in order, unless their client has left, after they have waited for the primary's lease" {
     is_long
     start_node a
     start_node b --replica-of "$(address_of a)"
@@ -78,6 +78,7 @@ has_no_lease() { on a ready 2>&1 | grep -q 'has no lease'; }
     for name in s1 s2 s3; do kill_node $name; done
     kill -STOP "${NODE_PID[b]}"
     wait_until has_no_lease
+    check abandoned a key
     check appends_wait a key "${NODE_PID[b]}"
 }
 

@@ -250,6 +250,24 @@ def check_appends_wait(address, key, stopped_pid):
     expect(client.replies(601), [reply for i in range(300) for reply in (str(i + 1), str(i))] + ["0123456789" * 30])
 
 
+def check_abandoned(address, key):
+    """The node closes a connection whose client leaves while its commands wait for the lease."""
+    other = native(address)
+    before = other.call("info", "net")["net"]["input_bytes"]
+    client = Client(address)
+    client.send("PING", f"APPEND {key} x", f"APPEND {key} y")
+    expect(client.receive(), "PONG")
+    client.send(f"APPEND {key} z")
+    client.socket.shutdown(socket.SHUT_WR)
+    expect(client.rest(), b"")
+    # A client that keeps sending is no longer read.
+    client = Client(address)
+    client.socket.settimeout(0.5)
+    with contextlib.suppress(TimeoutError):
+        client.socket.sendall(encode("SET flood " + "v" * 10000) * 5000)
+    assert other.call("info", "net")["net"]["input_bytes"] < before + (8 << 20)
+
+
 def check_parked(address, near, far, target_pid):
     mover, other = native(address), native(address)
     mover.call("mset", near + "/a", "1", near + "/b", "1")
