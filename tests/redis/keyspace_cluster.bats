@@ -49,6 +49,18 @@ is_gone() { ! kv stat "$1" >/dev/null 2>&1; }
     KV_STORE=kv://$(address_of b) wait_until is_gone d
 }
 
+@test "a directory that a user has renamed to another shard is no longer transient" {
+    is_long
+    start_cluster 2
+    local old new
+    old=$(key_of 1) new=$(key_of 2)
+    prints OK at n1a -c set "$old/below/k" v
+    kv mv "$old" "$new"
+    prints 1 at n2a -c del "$new/below/k"
+    is_gone "$new/below"
+    kv stat "$new"
+}
+
 # has_only_own_keys COUNT: each key is on exactly one shard, by KEYS, SCAN and DBSIZE.
 has_only_own_keys() {
     is "$1" wc -l < <({ at n1a keys '*' && at n2a keys '*'; } | grep .)

@@ -259,7 +259,7 @@ int exec_check_setting(struct exec *exec, const struct inode *inode, struct byte
 /* Adds flags (dir_policy.h) to a directory. If there is no memory for them, eviction treats the directory as clutter
  * (evict.h). */
 void exec_add_dir_flags(struct exec *exec, struct inode *dir, unsigned flags);
-/* Clears DIR_TRANSIENT. Call this before setting a mode, owner or xattr, which would go with the directory. */
+/* Clears DIR_TRANSIENT. Call this when a client renames the inode or sets its mode, its owner or an xattr. */
 int exec_make_permanent(struct exec *exec, struct inode *inode);
 /* Call this when expiry or eviction has removed an entry of the directory. */
 void exec_flag_if_emptied(struct exec *exec, struct inode *dir);

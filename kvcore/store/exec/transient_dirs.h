@@ -6,7 +6,7 @@
  * directory open or as its working directory (open_inodes.h), and lets `rm -r` remove the directory itself.
  *
  * A directory stays while it is in use, locked or migrating. It stays permanently if it is spread, or once a client
- * has set its mode, its owner or an xattr (exec_make_permanent).
+ * has renamed it or set its mode, its owner or an xattr (exec_make_permanent).
  */
 #ifndef KV_STORE_EXEC_TRANSIENT_DIRS_H
 #define KV_STORE_EXEC_TRANSIENT_DIRS_H

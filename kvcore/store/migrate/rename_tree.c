@@ -285,7 +285,9 @@ int rename_tree_install(struct exec *exec, const struct migrate_request *msg, st
     if (rc == 0)
         rc = publish(exec, msg, lookup, temporary);
     exec->session = session;
-    const struct inode *top = tree_find(exec->tree, msg->id);
+    struct inode *top = tree_find(exec->tree, msg->id);
+    if (rc == 0)
+        (void)exec_make_permanent(exec, top);
     if (rc < 0 && top && rename_tree_discard_contents(exec, top) == 0)
         (void)exec_discard_inode(exec, top->id, inode_dir_dentry(top), EFFECT_MIGRATING | EFFECT_QUIET);
     if (rc == 0 && exec->store->users) /* a lock's holder may have no permission under the new key */

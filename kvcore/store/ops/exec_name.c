@@ -288,9 +288,11 @@ int exec_RENAME(struct exec *exec)
     if (rc < 0)
         return rc;
     exec_inherit_ttl(exec, &effect.ret_inode, to.inode ? NULL : from.dir);
+    (void)exec_make_permanent(exec, effect.ret_inode);
     if (effect.flags & EFFECT_EXCHANGE && effect.ret_other) {
         struct inode *other = tree_find(exec->tree, effect.ret_other);
         exec_inherit_ttl(exec, &other, NULL);
+        (void)exec_make_permanent(exec, other);
     }
     return reply_held(exec, effect.ret_held);
 }
