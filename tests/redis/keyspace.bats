@@ -88,6 +88,21 @@ END
     is '' ls "$T/mnt"
 }
 
+@test "a directory that a user has renamed is no longer transient" {
+    start
+    is OK rcli set old/below/k v
+    kv mv old new
+    is 1 rcli del new/below/k
+    is_gone new/below
+    kv stat new
+}
+
+@test "a database's directory does not count toward the depth of a prefix" {
+    start
+    prints 'OK OK OK OK' replies 'set @other/a/k v' 'select 1' 'set a/b/k v' 'set c/k v'
+    kv --json prefixes | is_json 'sorted(row["prefix"] for row in v) == ["@db1/a/", "@db1/c/", "@other/"]'
+}
+
 @test "a transient directory goes however it is emptied, unless it is in use" {
     is_long
     start

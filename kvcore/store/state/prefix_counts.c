@@ -1,6 +1,7 @@
 #include "kvcore/store/state/prefix_counts.h"
 
 #include "kvcore/base/crc32c.h"
+#include "kvcore/resp/keymap.h"
 
 #include <stdlib.h>
 
@@ -75,13 +76,21 @@ static void count_prefix(struct prefix_table *table, struct bytes prefix, bool i
 
 static uint32_t mean_distance(uint32_t samples) { return samples < EXACT_SAMPLES ? 1 : samples / SAMPLES_PER_STEP; }
 
+/* Returns the length of a leading "@dbN/", or 0. */
+static size_t database_len(struct bytes key)
+{
+    const char *slash = key.len && key.data[0] == '@' ? memchr(key.data, '/', key.len) : NULL;
+    return slash && resp_db_of_name(bytes_make(key.data, (size_t)(slash - key.data))) ? (size_t)(slash + 1 - key.data)
+                                                                                      : 0;
+}
+
 void prefix_counts_add(struct prefix_counts *counts, struct bytes key, bool is_write)
 {
     uint32_t weight = mean_distance(counts->samples++);
     /* A fixed distance could always hit the same step of a client's loop. */
     counts->random = counts->random * 6364136223846793005ull + 1442695040888963407ull;
     counts->skip = (uint32_t)(counts->random >> 32) % (2 * mean_distance(counts->samples) - 1);
-    size_t len = key.len < TIMING_KEY_BYTES ? key.len : TIMING_KEY_BYTES, end = 0;
+    size_t len = key.len < TIMING_KEY_BYTES ? key.len : TIMING_KEY_BYTES, end = database_len(key);
     for (size_t depth = 0; len && depth < PREFIX_DEPTH_MAX; depth++) {
         const char *slash = memchr(key.data + end, '/', len - end);
         end = slash ? (size_t)(slash + 1 - key.data) : len;

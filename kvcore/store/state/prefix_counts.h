@@ -1,9 +1,10 @@
 /* Finds the key prefixes that receive the most requests, in constant memory and at a negligible cost. Does no I/O.
  *
- * The prefix of depth N is a key up to its Nth slash, or the whole key if it has fewer. Each depth has a table in which
- * a new prefix replaces the least busy one and inherits its rank (Space-Saving: Metwally, Agrawal and El Abbadi, 2005).
- * A prefix with more than 1/PREFIX_ENTRIES of the requests therefore stays in the table. The inherited rank is never
- * reported, so keys that are used once do not appear busy.
+ * The prefix of depth N is a key up to its Nth slash, or the whole key if it has fewer. The directory of a Redis
+ * database does not count toward the depth. Each depth has a table in which a new prefix replaces the least busy one
+ * and inherits its rank (Space-Saving: Metwally, Agrawal and El Abbadi, 2005). A prefix with more than 1/PREFIX_ENTRIES
+ * of the requests therefore stays in the table. The inherited rank is never reported, so keys that are used once do
+ * not appear busy.
  *
  * The first requests of each second are all counted. After that, requests are sampled at random and ever more rarely,
  * and each sample is weighted accordingly: about 2000 samples are taken of a million requests.
