@@ -165,6 +165,8 @@ static void offer_settings(const struct admin_call *call, struct config_matches 
     struct kv_reply row;
     for (size_t at = 0; admin_next_row(&call->replies[0].reply, &at, &row);)
         offer_own_setting(call, matches, kv_reply_text(&row, "name"), kv_reply_text(&row, "value"));
+    if (call->redis->host->kind == REDIS_HOST_PROXY) /* it takes no snapshots, but redis-benchmark expects the name */
+        offer_setting(matches, bytes_of("save"), bytes_of(""));
     if ((field = admin_field(call, "memory.max_bytes")))
         offer_number(matches, "maxmemory", field->number);
     if ((field = admin_field(call, "memory.policy")))

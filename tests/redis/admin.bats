@@ -224,6 +224,7 @@ EOF
     for i in {1..20}; do echo "set k$i v"; done | rcli
     info_has '' "process_id:${NODE_PID[p]}" db0:keys=20,expires=0 maxmemory:134217728 role:master loading:0
     is $'maxmemory\n134217728' rcli config get maxmemory
+    rcli --json config get save | is_json 'v == {"save": ""}'
     is 0 rcli wait 0 0
     rcli --json cluster slots | is_json "len(v) == 1 and v[0][:2] == [0, 16383] and v[0][2][:2] == ['127.0.0.1', $REDIS_PORT]"
     exits 0 "^$(rcli cluster myid) 127.0.0.1:$REDIS_PORT@[0-9]+ myself,master .* 0-16383$" rcli cluster nodes
