@@ -88,6 +88,28 @@ EOF
 
 names_primary() { rcli --json cluster slots | jq -e "any(.[2][1] == ${NODE_PORT[$1]})"; }
 
+@test "a client that is writing when a primary is killed loses no acknowledged write" {
+    start_cluster 3 1
+    wait_until cluster_check_passes
+    use_redis_at "$(address_of n1a)"
+    VICTIM=${NODE_PID[n2a]} python_cluster <<'EOF'
+import threading
+keys = [pattern % i for i in range(200) for pattern in ("plain%d", "d%d/asked")]
+deadline = time.monotonic() + 60
+for number, key in enumerate(keys):
+    if number == 100:
+        threading.Thread(target=os.kill, args=(int(os.environ["VICTIM"]), 9)).start()
+    while True:
+        try:
+            assert cluster.set(key, number)
+            break
+        except (redis.RedisError, redis.exceptions.RedisClusterException):
+            assert time.monotonic() < deadline
+assert [cluster.get(key) for key in keys] == [str(number) for number in range(len(keys))]
+EOF
+    is_primary n2b
+}
+
 @test "a replica redirects unless the client has sent READONLY, and clients follow a failover" {
     start_cluster 3 1
     key=$(key_of 2)
