@@ -141,6 +141,19 @@ has_no_lease() { on a ready 2>&1 | grep -q 'has no lease'; }
     check waiting_input p "${NODE_PID[a]}"
 }
 
+@test "results of KEYS that a proxy collects from several shards share a limit" {
+    is_long
+    start_node a --persistence none && start_node b --persistence none
+    start_proxy p "$(hash_of a b)"
+    check concurrent_keys p "${NODE_PID[p]}"
+}
+
+@test "MSET and a transaction create a bounded number of directories" {
+    is_long
+    start_node a --persistence none
+    check deep_keys a
+}
+
 @test "a proxy relays RESP3, and the error for a full store" {
     is_long
     start_node a --maxmemory 1mb

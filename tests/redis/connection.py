@@ -415,6 +415,34 @@ def check_keys_memory(address):
     wait_until(lambda: other.call("info", "net")["net"]["output_bytes"] == 0)
 
 
+def check_concurrent_keys(address, proxy_pid):
+    """The results of KEYS that a proxy is collecting from several shards share a limit."""
+    client, readers = Client(address), [Client(address) for _ in range(20)]
+    client.run(*(f"SET {i:08000} v" for i in range(2000)))
+    for reader in readers:
+        reader.run("PING")
+    with stopped(proxy_pid):
+        for reader in readers:
+            reader.send("KEYS *")
+    replies = (reader.receive() for reader in readers)
+    expect({len(reply) if isinstance(reply, list) else reply[:9] for reply in replies}, {2000, "-TRYAGAIN"})
+    expect(len(client.run("KEYS *")[0]), 2000)
+
+
+def check_deep_keys(address):
+    """One request may create only so many directories. A parent that several keys share counts once."""
+    client, chain = Client(address), "/d" * 3999
+    error = "the keys need more than 262144 new directories; set fewer keys at a time"
+    keys = [f"{i}{chain}/k" for i in range(66)]
+    pairs = [word for key in keys for word in (key, "v")]
+    assert error in client.run(["MSET", *pairs])[0]
+    assert error in client.run("MULTI", *(f"SET {key} v" for key in keys), "EXEC")[-1]
+    assert error in client.run("MULTI", *(f"COPY source {key} DB 1" for key in keys), "EXEC")[-1]
+    result = subprocess.run(["kv", "mset", *pairs], env={**os.environ, "KV_STORE": "kv://" + address}, capture_output=True)
+    assert error in result.stderr.decode(), result.stderr
+    expect(client.run("DBSIZE", "MSET " + " ".join(f"0{chain}/{i} v" for i in range(66)), "DBSIZE"), ["0", "OK", "66"])
+
+
 def check_waiting_input(address, node_pid):
     """Commands that wait in a proxy count toward its input limit."""
     other, large = native(address), "v" * (4 << 20)

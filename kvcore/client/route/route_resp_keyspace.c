@@ -7,7 +7,7 @@
  * valid under any map. Every shard scans from it, and the reply has the keys below the smallest next cursor.
  *
  * KEYS, DBSIZE, FLUSHDB and FLUSHALL: a shard replies in pages, which are requested one at a time, shard after shard.
- * The timeout applies to each page. route->rewritten collects the keys.
+ * The timeout applies to each page. route->rewritten collects the keys, and counts toward the router's limit on memory.
  */
 #include "kvcore/client/route/resp_split.h"
 #include "kvcore/client/route/router_internal.h"
@@ -172,8 +172,18 @@ static int add_page(struct route *route, struct bytes page, struct buf *cursor)
         !resp_reply_next(&page, &item))
         return -EPROTO;
     route->resp.total += item.type == RESP_TYPE_INT ? (uint64_t)item.integer : item.count;
+    size_t old_capacity = route->rewritten.capacity;
     int rc = buf_append(&route->rewritten, page.data, page.len);
+    route->bytes += route->rewritten.capacity - old_capacity;
+    route->router->request_bytes += route->rewritten.capacity - old_capacity;
     return rc < 0 ? rc : buf_append(cursor, next.text.data, next.text.len);
+}
+
+/* Long results share half of the router's limit, because at the limit the router rejects every request. */
+static bool exceeds_shared_limit(const struct route *route)
+{
+    return route->rewritten.len > CONN_OUTPUT_PAUSE_BYTES &&
+           route->router->request_bytes - route->bytes + route->rewritten.len > CLIENT_HELD_BYTES_MAX / 2;
 }
 
 static void on_page(struct route *route, struct route *sub)
@@ -187,6 +197,8 @@ static void on_page(struct route *route, struct route *sub)
         route_resp_finish_merged(route, rc, &cursor);
     } else if (route->rewritten.len > READ_BYTES_MAX) {
         route_fail(route, -E2BIG, "the keys exceed the maximum size of a reply; use SCAN");
+    } else if (exceeds_shared_limit(route)) {
+        route_fail(route, KV_BUSY, "the results of concurrent KEYS commands are too large; try again, or use SCAN");
     } else if (sub->request.map_version != route->router->map->version) {
         route_retry(route);
     } else if (!shard) {

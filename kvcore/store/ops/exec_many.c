@@ -126,6 +126,8 @@ struct planned_key exec_plan_key(struct bytes key, const struct lookup_result *l
 {
     struct planned_key planned = {.key = key, .missing_from = key.len};
     planned.growing = lookup->inode ? NULL : inode_dir(lookup->dir);
+    for (struct bytes rest = lookup->rest, name; rest.len; key_next(&rest, &name))
+        planned.parent_count++;
     if (lookup->rest.len && lookup->name.data >= key.data && lookup->name.data < key.data + key.len) { /* no symlink */
         planned.missing_from = (size_t)(lookup->name.data - key.data);
         planned.parent_cost = exec_parent_cost(lookup, 0);
@@ -202,18 +204,16 @@ static int check_no_nesting(struct exec *exec, struct planned_key *keys, size_t 
     return 0;
 }
 
-/* Returns the memory of missing parents that plan_set has counted for more than one of the sorted keys. */
-static uint64_t repeated_parents_cost(const struct planned_key *keys, size_t count)
+/* Returns how many of the key's missing parents it shares with `before`, which precedes it in sorted order. */
+static size_t count_shared_parents(const struct planned_key *planned, struct bytes before)
 {
-    uint64_t bytes = 0;
-    for (size_t i = 1; i < count; i++) {
-        struct bytes key = keys[i].key, before = keys[i - 1].key;
-        liveness_report(key.len);
-        for (size_t at = 0; keys[i].parent_cost && at < key.len && at < before.len && key.data[at] == before.data[at];
-             at++)
-            bytes += key.data[at] == '/' && at > keys[i].missing_from ? keys[i].parent_cost : 0;
-    }
-    return bytes;
+    struct bytes key = planned->key;
+    size_t count = 0;
+    liveness_report(key.len);
+    for (size_t at = 0; planned->parent_cost && at < key.len && at < before.len && key.data[at] == before.data[at];
+         at++)
+        count += key.data[at] == '/' && at > planned->missing_from;
+    return count;
 }
 
 static int compare_growing(const void *a, const void *b)
@@ -241,18 +241,29 @@ static uint64_t name_orders_cost(struct planned_key *keys, size_t count)
     return bytes;
 }
 
-static uint64_t sorted_keys_cost(struct planned_key *keys, size_t count, uint64_t sum_bytes)
+/* A parent takes two bytes of a key but as long to create as a file, so the size of the request does not limit the time
+ * for which it stalls other clients. */
+static int admit_sorted(struct exec *exec, struct planned_key *keys, size_t count, uint64_t sum_bytes)
 {
-    sum_bytes -= repeated_parents_cost(keys, count);
-    return sum_bytes + name_orders_cost(keys, count);
+    size_t parents = 0;
+    for (size_t i = 0; i < count; i++) {
+        size_t shared = i ? count_shared_parents(&keys[i], keys[i - 1].key) : 0;
+        parents += keys[i].parent_count - shared;
+        sum_bytes -= shared * keys[i].parent_cost;
+    }
+    if (parents > NEW_PARENTS_MAX)
+        return kv_reply_fail(exec->reply, -E2BIG,
+                             "%s: the keys need more than %d new directories; set fewer keys at a time",
+                             kv_op_info(exec->request->op)->name, NEW_PARENTS_MAX);
+    return exec_admit(exec, sum_bytes + name_orders_cost(keys, count));
 }
 
-uint64_t exec_planned_cost(struct planned_key *keys, size_t count, uint64_t sum_bytes)
+int exec_admit_planned(struct exec *exec, struct planned_key *keys, size_t count, uint64_t sum_bytes)
 {
     if (count == 0)
-        return sum_bytes;
+        return exec_admit(exec, sum_bytes);
     qsort(keys, count, sizeof *keys, compare_keys);
-    return sorted_keys_cost(keys, count, sum_bytes);
+    return admit_sorted(exec, keys, count, sum_bytes);
 }
 
 static int admit_mset(struct exec *exec)
@@ -270,7 +281,7 @@ static int admit_mset(struct exec *exec)
         return rc;
     qsort(keys, request->inode_count, sizeof *keys, compare_keys);
     rc = check_no_nesting(exec, keys, request->inode_count);
-    return rc < 0 ? rc : exec_admit(exec, sorted_keys_cost(keys, request->inode_count, bytes));
+    return rc < 0 ? rc : admit_sorted(exec, keys, request->inode_count, bytes);
 }
 
 /* Checks everything in advance, so that either all keys change or none. One conflict is found only while setting: two

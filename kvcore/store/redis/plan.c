@@ -109,8 +109,11 @@ static int add_target(struct redis_plan *plan)
         return rc;
     if (target.path.name.data != target.space)
         return redis_plan_set(plan, &key, 0);
-    plan->bytes += redis_key_create_cost(call, &key, 0); /* plan->new_keys cannot borrow this path */
-    return 0;
+    plan->bytes += redis_key_create_cost(call, &key, 0);
+    if (!key.lookup.dir)
+        return 0;
+    struct planned_key planned = exec_plan_key(bytes_of(""), &key.lookup); /* plan->new_keys cannot borrow this path */
+    return buf_append(plan->new_keys, &planned, sizeof planned);
 }
 
 int redis_plan_command(struct redis_plan *plan)
@@ -139,5 +142,5 @@ int redis_plan_admit(struct redis_plan *plan)
     struct exec *exec = plan->call->exec;
     struct planned_key *keys = (struct planned_key *)plan->new_keys->data;
     size_t count = plan->new_keys->len / sizeof *keys;
-    return exec_admit(exec, exec->is_admitted ? 0 : exec_planned_cost(keys, count, plan->bytes));
+    return exec->is_admitted ? exec_admit(exec, 0) : exec_admit_planned(exec, keys, count, plan->bytes);
 }

@@ -23,7 +23,7 @@ int redis_plan_set(struct redis_plan *plan, const struct redis_key *key, uint64_
  * call->database. Returns 0 or -ENOMEM. */
 int redis_plan_command(struct redis_plan *plan);
 
-/* Returns the result of exec_admit. */
+/* Returns the result of exec_admit_planned. */
 int redis_plan_admit(struct redis_plan *plan);
 
 #endif
