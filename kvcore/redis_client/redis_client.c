@@ -12,6 +12,7 @@
 #include "kvcore/redis_client/redis_client_internal.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/log.h"
 #include "kvcore/base/slot.h"
 #include "kvcore/resp/writer.h"
 
@@ -171,6 +172,16 @@ static void handle_broken_link(struct redis_pending *pending, struct redis_reply
     fail(pending, &failure);
 }
 
+static void check_multi(const struct redis_node *node, const struct redis_reply *reply)
+{
+    if (!reply->error || node->client->has_logged_multi)
+        return;
+    node->client->has_logged_multi = true;
+    log_warning("%s does not allow MULTI, so a key that changes meanwhile can get the wrong time to live: %s. "
+                "Transactions need the ACL rules +multi +exec",
+                node->name, reply->message);
+}
+
 static void on_replies(void *user, const struct redis_reply *replies)
 {
     struct redis_pending *pending = user;
@@ -189,6 +200,10 @@ static void on_replies(void *user, const struct redis_reply *replies)
     }
     redis_routing_decide(&framing, replies, &outcome);
     if (outcome.step == REDIS_STEP_FINISH) {
+        if (framing.is_atomic)
+            check_multi(node, &replies[framing.is_asking]);
+        for (size_t i = 0; i < framing.count; i++)
+            outcome.results[i].connection = node->connection;
         finish(pending, outcome.results);
         return;
     }

@@ -16,7 +16,7 @@
  *
  * Once a second the client checks the primary's role and asks the sentinels, or reads a cluster's slot map. It logs
  * lost and restored connections after on_start. On its own it sends only AUTH, HELLO, SELECT, CLIENT SETNAME, CLIENT
- * NO-TOUCH, PING, ROLE, CLUSTER SLOTS, SENTINEL, ASKING, MULTI and EXEC.
+ * NO-TOUCH, PING, ROLE, CLUSTER SLOTS, CLUSTER NODES, SENTINEL, ASKING, MULTI and EXEC.
  *
  * No callback fires inside the call that submits it, and a callback may call any function of this header.
  */
@@ -54,7 +54,8 @@ struct redis_request {
     struct bytes key; /* selects the primary in a cluster; all keys of the commands must be in its slot */
     uint64_t primary; /* if not 0, the id of the primary to send to; `key` is ignored, and redirects are errors */
     /* Encloses the commands in MULTI and EXEC. If the server rejects one before EXEC, all get that error. If an ACL
-     * forbids MULTI, the server executes them one by one, and the replies say what each has done. */
+     * forbids MULTI, the server executes them one by one, the replies say what each has done, and the client
+     * logs one warning. */
     bool is_atomic;
     bool is_idempotent;  /* may be sent again if it is unknown whether it was executed */
     uint64_t timeout_ms; /* 0 waits for ever */
@@ -80,7 +81,7 @@ struct redis_primary {
 };
 
 /* Returns the primaries, reachable or not: none until the deployment has been discovered, and at least one from then
- * on. The array is valid until control returns to the loop. */
+ * on. They include a node that is importing its first slot. The array is valid until control returns to the loop. */
 size_t redis_client_primaries(const struct redis_client *client, const struct redis_primary **ret_primaries);
 
 /* Returns the id of the primary that owns the key, or 0 if none is known. */

@@ -16,12 +16,16 @@ struct redis_node {
     uint64_t id; /* replaced when the node stops being a primary */
     struct address_node address;
     struct redis_link *link; /* NULL while disconnected */
+    uint64_t connection;     /* identifies the last link that became ready */
+    uint64_t importing_from; /* if it has no slots, the id of a primary that is migrating one to it, or 0 */
     bool is_seed;            /* listed in the URL */
     bool is_sentinel;
     bool is_primary, was_primary;
     bool is_listed;        /* in the cluster's slot map, as a primary or a replica */
     bool is_replica;       /* by its own last report */
     bool is_polling;       /* a poll is in flight */
+    bool knows_migrations; /* CLUSTER NODES has been answered on this link */
+    bool reads_migrations; /* CLUSTER NODES is in flight */
     bool uses_url_host;    /* its certificate is checked against the URL's host name instead of its IP address */
     uint64_t wanted_ms;    /* a redirect keeps it connected until this time */
     uint64_t reconnect_ms; /* the earliest time of the next attempt */
@@ -45,7 +49,7 @@ struct redis_client {
     void *start_user;
     void (*on_change)(void *user);
     void *change_user;
-    bool has_started, is_freed;
+    bool has_started, is_freed, has_logged_multi, has_logged_migrations;
 
     enum redis_deployment deployment;
     TAILQ_HEAD(, redis_node) nodes;

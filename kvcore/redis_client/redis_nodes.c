@@ -4,7 +4,8 @@
  *                    points the host name at the new primary.
  *    Sentinel        the primary's role, and the primary's address from every sentinel
  *    cluster         CLUSTER SLOTS from the primaries in turn. If none of them replies, from the replicas and the
- *                    nodes of the URL.
+ *                    nodes of the URL. The map omits a node that is importing its first slot, although that node
+ *                    has keys. So a primary also gets CLUSTER NODES, which shows where it is migrating slots to.
  *
  * A server that is merely slow keeps its link, because closing it would make the outcome of its writes unknown. The
  * link is closed once another server has replaced it. The kernel detects a dead host (conn_set_peer_timeout).
@@ -144,7 +145,7 @@ static void set_owner(struct redis_client *client, unsigned slot, struct redis_n
     client->owners[slot] = node;
 }
 
-/* Derives the list of primaries from the owners of the slots. */
+/* Derives the list of primaries from the owners of the slots and the targets of their migrations. */
 static void update_primaries(struct redis_client *client)
 {
     struct redis_node *node;
@@ -157,6 +158,9 @@ static void update_primaries(struct redis_client *client)
             client->owners[slot]->is_primary = true;
     client->primary_count = 0;
     TAILQ_FOREACH(node, &client->nodes, list) {
+        const struct redis_node *source = node->importing_from ? redis_nodes_find(client, node->importing_from) : NULL;
+        node->is_primary |= source && source->is_primary;
+        client->has_changed |= node->is_primary != node->was_primary;
         if (node->is_primary)
             client->primaries[client->primary_count++] = (struct redis_primary){node->id, node->name};
         if (node->is_primary != node->was_primary && client->has_started)
@@ -202,18 +206,20 @@ void redis_client_watch_primaries(struct redis_client *client, void (*on_change)
     client->change_user = user;
 }
 
-void redis_nodes_notify(struct redis_client *client)
+/* Returns whether a primary of a cluster has yet to report its migrations, and is expected to. */
+static bool awaits_migrations(const struct redis_node *node)
+{
+    return node->client->deployment == REDIS_CLUSTER && node->is_primary && !node->knows_migrations &&
+           is_responsive(node);
+}
+
+static void notify_start(struct redis_client *client)
 {
     struct redis_node *node;
-    bool has_changed = client->has_changed;
-    client->has_changed = false;
-    if (has_changed && client->on_change)
-        client->on_change(client->change_user);
-    if (client->has_started || client->is_freed)
-        return;
     const struct redis_node *failed = client->primary_count ? NULL : redis_nodes_failed_seed(client);
     bool is_complete = client->primary_count > 0;
     TAILQ_FOREACH(node, &client->nodes, list) {
+        is_complete &= !awaits_migrations(node);
         if (!node->is_primary || redis_node_is_ready(node))
             continue;
         is_complete = false;
@@ -223,6 +229,18 @@ void redis_nodes_notify(struct redis_client *client)
     client->has_started = is_complete || failed;
     if (client->has_started && client->on_start)
         client->on_start(client->start_user, failed ? failed->error : 0, failed ? failed->message : "");
+}
+
+/* on_change waits for on_start, so that the first scan does not begin with an incomplete list of primaries. */
+void redis_nodes_notify(struct redis_client *client)
+{
+    if (!client->has_started)
+        notify_start(client);
+    if (!client->has_started || !client->has_changed || client->is_freed)
+        return;
+    client->has_changed = false;
+    if (client->on_change)
+        client->on_change(client->change_user);
 }
 
 /* --- polls --- */
@@ -370,6 +388,40 @@ static void on_slots(void *user, const struct redis_reply *reply)
     free(map.nodes);
 }
 
+static void on_migrations(void *user, const struct redis_reply *reply)
+{
+    struct redis_node *source = user, *node;
+    struct redis_client *client = source->client;
+    struct address_node address;
+    source->reads_migrations = false;
+    source->knows_migrations = true;
+    redis_client_wake(client);
+    if (reply->error == -EACCES && !client->has_logged_migrations) {
+        client->has_logged_migrations = true;
+        log_warning("the user lacks +cluster|nodes, so the keys of a node that is importing its first slot are "
+                    "missed until that slot has moved");
+    }
+    if (reply->item.type != RESP_TYPE_BULK)
+        return;
+    TAILQ_FOREACH(node, &client->nodes, list)
+        if (node->importing_from == source->id)
+            node->importing_from = 0;
+    struct bytes rest = reply->item.text;
+    while (redis_routing_next_importer(reply->item.text, &rest, source->address.host, &address))
+        if ((node = find_or_add_node(client, &address)))
+            node->importing_from = source->id;
+    update_primaries(client);
+}
+
+/* Once the command has been forbidden, it is sent only on new links, because the server logs each attempt. */
+static void poll_migrations(struct redis_node *node)
+{
+    if (node->reads_migrations || (node->knows_migrations && node->client->has_logged_migrations))
+        return;
+    node->reads_migrations =
+        redis_link_send(node->link, REDIS_ARGS(bytes_of("CLUSTER"), bytes_of("NODES")), on_migrations, node) == 0;
+}
+
 static bool polls_slots(const struct redis_client *client)
 {
     return client->deployment == REDIS_CLUSTER || client->deployment == REDIS_UNDISCOVERED;
@@ -390,6 +442,8 @@ static void poll_node(struct redis_node *node)
         rc = redis_link_send(node->link, REDIS_ARGS(bytes_of("ROLE")), on_role, node);
     node->is_polling = rc == 0;
     node->last_poll_ms = uv_now(node->client->loop);
+    if (node->client->deployment == REDIS_CLUSTER && node->is_primary)
+        poll_migrations(node);
 }
 
 /* --- links --- */
@@ -425,6 +479,8 @@ static void on_link_ready(void *user)
     struct redis_client *client = node->client;
     const struct redis_server_info *info = redis_link_info(node->link);
     node->is_replica = info->is_replica;
+    node->connection = ++client->last_id;
+    node->knows_migrations = false;
     if (client->deployment == REDIS_UNDISCOVERED && info->mode == REDIS_SERVER_STANDALONE) {
         adopt_single_server(node);
         return;
@@ -523,6 +579,8 @@ bool redis_nodes_tick(struct redis_client *client)
         responsive += node->is_primary && is_responsive(node);
     for (struct redis_node *next = TAILQ_FIRST(&client->nodes); (node = next);) {
         next = TAILQ_NEXT(node, list);
+        if (awaits_migrations(node))
+            poll_migrations(node);
         bool is_fallback = node->is_seed || node->is_listed;
         if (node->is_primary || node->is_sentinel || node->wanted_ms > now_ms || (is_fallback && !responsive))
             open_link(node);

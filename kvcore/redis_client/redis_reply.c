@@ -76,6 +76,7 @@ void redis_reply_decode(struct redis_reply *reply, struct bytes encoded)
     CHECK(resp_reply_next(&encoded, &reply->item));
     reply->elements = encoded;
     reply->error = 0;
+    reply->connection = 0;
     reply->message[0] = '\0';
     if (reply->item.type == RESP_TYPE_ERROR)
         describe_error(reply);

@@ -42,6 +42,7 @@ struct redis_reply {
     int error;                      /* 0, the code of an error reply, or the reason why there is no reply */
     struct resp_item item;          /* the reply, or its header if it is an aggregate; a null if there is no reply */
     struct bytes elements;          /* the encoded elements of an aggregate; read them with resp_reply_next */
+    uint64_t connection;            /* from redis_client_submit: differs if another connection carried the reply */
     char message[ERROR_TEXT_BYTES]; /* if `error` is set: what failed and what to do */
 };
 

@@ -1,7 +1,9 @@
 #include "kvcore/redis_client/redis_routing.h"
 
+#include "kvcore/redis_client/redis_text.h"
 #include "kvcore/resp/command.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 
 static bool is_text(struct bytes bytes, const char *text) { return bytes_equal(bytes, bytes_of(text)); }
@@ -38,6 +40,15 @@ static bool set_address(struct address_node *address, struct bytes host, int64_t
     address->host[host.len] = '\0';
     address->port = (int)port;
     return true;
+}
+
+/* Parses "HOST:PORT". The host of an IPv6 address has no brackets. */
+static bool read_endpoint(struct bytes text, struct address_node *ret_address)
+{
+    const char *colon = text.len ? memrchr(text.data, ':', text.len) : NULL;
+    int64_t port;
+    return colon && resp_parse_int(bytes_make(colon + 1, (size_t)(text.data + text.len - colon - 1)), &port) &&
+           set_address(ret_address, bytes_make(text.data, (size_t)(colon - text.data)), port);
 }
 
 /* --- requests --- */
@@ -78,15 +89,12 @@ static bool read_transaction(const struct redis_reply *queued, size_t count, str
     return !exec->error;
 }
 
-/* Parses "MOVED SLOT HOST:PORT". The host of an IPv6 address has no brackets. */
+/* Parses "MOVED SLOT HOST:PORT". */
 static bool read_redirect(struct bytes text, struct address_node *ret_target)
 {
-    const char *host = memrchr(text.data, ' ', text.len), *colon = memrchr(text.data, ':', text.len);
-    int64_t port;
-    return colon && colon > host &&
-           resp_parse_int(bytes_make(colon + 1, (size_t)(text.data + text.len - colon - 1)), &port) &&
-           set_address(ret_target, bytes_make(host + 1, (size_t)(colon - host - 1)), port) &&
-           strcmp(ret_target->host, "?") != 0;
+    redis_take_until(&text, ' ');
+    redis_take_until(&text, ' ');
+    return read_endpoint(text, ret_target) && strcmp(ret_target->host, "?") != 0;
 }
 
 static enum redis_next_step step_after(const struct redis_framing *framing, const struct redis_reply *reply,
@@ -228,6 +236,52 @@ int redis_routing_read_slots(const struct redis_reply *reply, const char *replyi
     while (rc == 0 && take_element(&ranges, &range, &fields))
         rc = read_slot_range(fields, replying_host, map);
     return rc;
+}
+
+/* A line of CLUSTER NODES is "ID IP:PORT@BUS[,HOSTNAME...] FLAGS PRIMARY PING PONG EPOCH LINK [SLOT...]". Only the
+ * replying node's own line has its migrations, as "[SLOT->-ID]". */
+struct cluster_line {
+    struct bytes id, endpoint, hostname, flags, link, slots;
+};
+
+static struct cluster_line take_cluster_line(struct bytes *text)
+{
+    struct cluster_line line = {.slots = redis_take_until(text, '\n')};
+    line.id = redis_take_until(&line.slots, ' ');
+    struct bytes address = redis_take_until(&line.slots, ' ');
+    line.endpoint = redis_take_until(&address, '@');
+    redis_take_until(&address, ',');
+    line.hostname = redis_take_until(&address, ',');
+    line.flags = redis_take_until(&line.slots, ' ');
+    for (int i = 0; i < 5; i++)
+        line.link = redis_take_until(&line.slots, ' ');
+    return line;
+}
+
+static bool contains(struct bytes text, const char *part)
+{
+    return text.len && memmem(text.data, text.len, part, strlen(part));
+}
+
+bool redis_routing_next_importer(struct bytes text, struct bytes *rest, const char *replying_host,
+                                 struct address_node *ret_address)
+{
+    struct cluster_line own = {0};
+    while (text.len && !contains(own.flags, "myself"))
+        own = take_cluster_line(&text);
+    while (rest->len) {
+        struct cluster_line line = take_cluster_line(rest);
+        char migration[64];
+        snprintf(migration, sizeof migration, "->-%.*s]", (int)line.id.len, line.id.data);
+        if (line.slots.len || !is_text(line.link, "connected") || contains(line.flags, ",fail") ||
+            !contains(own.slots, migration) || !read_endpoint(line.endpoint, ret_address) || !ret_address->host[0])
+            continue;
+        /* Where the slot map has host names, a certificate may be valid only for the name. */
+        if (!line.hostname.len || !is_text(own.hostname, replying_host) ||
+            set_address(ret_address, line.hostname, ret_address->port))
+            return true;
+    }
+    return false;
 }
 
 /* --- sentinels --- */

@@ -67,6 +67,11 @@ struct redis_cluster_map {
  * case. */
 int redis_routing_read_slots(const struct redis_reply *reply, const char *replying_host, struct redis_cluster_map *map);
 
+/* Finds the next node without slots to which the replying node is migrating one, in the text of CLUSTER NODES. Set
+ * *rest to `text` first. A failed node is omitted, because it would make every listing wait. */
+bool redis_routing_next_importer(struct bytes text, struct bytes *rest, const char *replying_host,
+                                 struct address_node *ret_address);
+
 /* --- sentinels --- */
 
 /* What one sentinel has last reported. */

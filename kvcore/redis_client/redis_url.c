@@ -1,6 +1,7 @@
 #include "kvcore/redis_client/redis_url.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/redis_client/redis_text.h"
 #include "kvcore/resp/command.h"
 #include "kvcore/topology/password.h"
 
@@ -21,15 +22,6 @@ struct url_parts {
 static struct bytes bytes_between(const char *start, const char *end)
 {
     return bytes_make(start, (size_t)(end - start));
-}
-
-/* Removes and returns the text before the first separator, or all of it. */
-static struct bytes take_until(struct bytes *text, char separator)
-{
-    const char *end = text->data + text->len, *found = memchr(text->data, separator, text->len);
-    struct bytes first = bytes_between(text->data, found ? found : end);
-    *text = bytes_between(found ? found + 1 : end, end);
-    return first;
 }
 
 static int parameter_at(const char *text)
@@ -80,7 +72,7 @@ static int decode_credential(struct bytes text, char ret_text[PASSWORD_BYTES], s
 static int parse_login(struct bytes login, struct redis_url *url, struct errmsg *errmsg)
 {
     url->has_bare_login = login.len && !memchr(login.data, ':', login.len);
-    int rc = url->has_bare_login ? 0 : decode_credential(take_until(&login, ':'), url->login.user, errmsg);
+    int rc = url->has_bare_login ? 0 : decode_credential(redis_take_until(&login, ':'), url->login.user, errmsg);
     return rc < 0 ? rc : decode_credential(login, url->login.password, errmsg);
 }
 
@@ -115,14 +107,14 @@ static int parse_node(struct bytes text, int default_port, struct redis_url *url
 static int parse_tcp(struct bytes location, bool by_sentinels, struct redis_url *url, struct errmsg *errmsg)
 {
     int rc, port = by_sentinels ? SENTINEL_PORT_DEFAULT : PORT_DEFAULT;
-    struct bytes nodes = take_until(&location, '/');
+    struct bytes nodes = redis_take_until(&location, '/');
     do
-        rc = parse_node(take_until(&nodes, ','), port, url, errmsg);
+        rc = parse_node(redis_take_until(&nodes, ','), port, url, errmsg);
     while (rc == 0 && nodes.len);
     if (rc < 0)
         return rc;
     if (by_sentinels) {
-        struct bytes name = take_until(&location, '/');
+        struct bytes name = redis_take_until(&location, '/');
         if (!name.len || !address_decode(url->monitor, sizeof url->monitor, name.data, name.len))
             return errmsg_set(errmsg, -EINVAL,
                               "the primary's name is missing or invalid: write /NAME after the sentinels; "
@@ -155,13 +147,13 @@ static int parse_query(struct bytes query, struct redis_url *url, struct errmsg 
                                            url->sentinel_login.password};
     int rc = 0;
     while (rc == 0 && query.len) {
-        struct bytes value = take_until(&query, '&');
+        struct bytes value = redis_take_until(&query, '&');
         int parameter = parameter_at(value.data);
         if (parameter < 0) /* not quoted, because it may be the rest of a password */
             return errmsg_set(errmsg, -EINVAL,
                               "the URL has an unknown parameter: use db, username, password, sentinel_username or "
                               "sentinel_password, and write '&' in a password as %%26");
-        take_until(&value, '=');
+        redis_take_until(&value, '=');
         if (fields[parameter] == url->login.password)
             use_bare_login_as_user(url);
         rc = parameter == PARAMETER_DB ? parse_db(value, url, errmsg)
@@ -253,10 +245,10 @@ void redis_url_hide_passwords(char *text)
     struct url_parts parts = split_url(text);
     memset(text + (parts.login.data - text), '*', parts.login.len);
     while (parts.query.len) {
-        struct bytes value = take_until(&parts.query, '&');
+        struct bytes value = redis_take_until(&parts.query, '&');
         int parameter = parameter_at(value.data);
         if (parameter >= 0)
-            take_until(&value, '=');
+            redis_take_until(&value, '=');
         if (parameter != PARAMETER_DB)
             memset(text + (value.data - text), '*', value.len);
     }

@@ -136,7 +136,7 @@ start_redis_sentinels() {
     REDIS_URL=redis+sentinel://$(redis_address s1),$(redis_address s2),$(redis_address s3)/cache
 }
 
-# redis_node_id NAME: prints the cluster node id of a, b, c, a2, b2 or c2, which is the name padded with zeros.
+# redis_node_id NAME: prints the cluster node id of a, b, c, d, a2, b2 or c2, which is the name padded with zeros.
 redis_node_id() {
     local padded
     printf -v padded %40s "$1"
@@ -144,9 +144,10 @@ redis_node_id() {
 }
 
 # start_redis_cluster [ARGUMENT...]: a has the slots 0-5460, b 5461-10922 and c 10923-16383. REDIS_REPLICAS=no omits the
-# replicas. A node is failed over after REDIS_DOWN_MS (default 1000). Writing each nodes.conf saves seconds of gossip.
+# replicas, and REDIS_EMPTY=d adds a primary without slots. A node is failed over after REDIS_DOWN_MS (default 1000).
+# Writing each nodes.conf saves seconds of gossip.
 start_redis_cluster() {
-    local name other myself names=(a b c) lines=() epoch=0
+    local name other myself names=(a b c ${REDIS_EMPTY:+"$REDIS_EMPTY"}) lines=() epoch=0
     local -A slots=([a]=0-5460 [b]=5461-10922 [c]=10923-16383)
     [ "${REDIS_REPLICAS:-}" = no ] || names+=(a2 b2 c2)
     for name in "${names[@]}"; do
@@ -156,13 +157,13 @@ start_redis_cluster() {
         if [[ $name == ?2 ]]; then
             lines+=("$other =$name=slave $(redis_node_id "${name%2}") 0 0 0 connected")
         else
-            lines+=("$other =$name=master - 0 0 $((++epoch)) connected ${slots[$name]}")
+            lines+=("$other =$name=master - 0 0 $((++epoch)) connected${slots[$name]:+ ${slots[$name]}}")
         fi
     done
     for name in "${names[@]}"; do
         mkdir -p "$T/$name"
         myself=("${lines[@]/=$name=/myself,}")
-        printf '%s\n' "${myself[@]/=*=/}" "vars currentEpoch 3 lastVoteEpoch 0" >"$T/$name/nodes.conf"
+        printf '%s\n' "${myself[@]/=*=/}" "vars currentEpoch $epoch lastVoteEpoch 0" >"$T/$name/nodes.conf"
         launch_redis "$name" --cluster-enabled yes --cluster-port "${REDIS_PORTS[$name-bus]}" \
             --cluster-node-timeout "${REDIS_DOWN_MS:-1000}" --cluster-replica-validity-factor 0 \
             --cluster-allow-replica-migration no --repl-ping-replica-period 1 "$@"

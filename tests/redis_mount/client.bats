@@ -106,6 +106,7 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
     is OK redis_at a acl setuser narrow on '>pw' '~ok*' +get +set
     open_shell "redis+unix://narrow:pw@$T/a.sock"
     request '@atomic SET ok 1 ; GET ok' 'OK; 1'
+    has_event 'does not allow MULTI'
     request 'GET secret' 'EACCES: *NOPERM*'
 }
 
@@ -258,4 +259,31 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
     receive 3
     has_primary a2
     has_event "$(redis_address a) is no longer a primary"
+}
+
+@test "a write waits for a server that is loading, and runs once" {
+    is_long
+    start_redis a --key-load-delay 1000 --loading-process-events-interval-bytes 1024 --enable-debug-command yes
+    redis_at a debug populate 500
+    open_shell "$REDIS_URL"
+    redis_at a debug reload >/dev/null 3>&- &
+    wait_until redis_replies a 'loading:1|keys_loaded:500' info persistence
+    request 'INCR n' 1
+    request '@atomic INCR n ; GET n' '2; 2'
+}
+
+@test "a write waits while a cluster is down, and runs once after the automatic failover" {
+    is_long
+    start_redis_cluster
+    open_shell "$REDIS_URL"
+    is OK redis_at c cluster delslots 12182
+    wait_until redis_replies c CLUSTERDOWN get '{foo}'
+    send '@atomic INCR {a}n' # slot 15495, on c
+    wait_until redis_replies c 'errorstat_CLUSTERDOWN:count=([3-9]|[0-9]{2})' info errorstats
+    is OK redis_at c cluster addslots 12182
+    receive 1
+    kill_redis a
+    wait_until has_event "to $(redis_address a):"
+    request 'INCR bar' 1 # slot 5061, on a
+    is 1 redis_at a2 get bar
 }

@@ -14,7 +14,7 @@ setup() { setup_nodes; }
 teardown() {
     local name
     stop_applications
-    [ -z "${FOLLOWER:-}" ] || { kill -KILL "$FOLLOWER" && cat "$T/follow.log"; } || true
+    [ -z "${FOLLOWER:-}" ] || { kill -KILL "$FOLLOWER" || true; cat "$T/follow.log"; } || true
     for name in "${!REDIS_PID[@]}"; do kill_redis "$name"; done
     teardown_nodes
 }
@@ -31,6 +31,8 @@ has_no_ttl() { kv stat "$1" >/dev/null && ! ttl_is_about "$1" 1000; }
 store_has() { [ "$(kv get "$1" 2>/dev/null)" = "$2" ]; }
 
 store_lacks() { ! kv stat "$1" &>/dev/null; }
+
+has_lines() { [ "$(wc -l <"$2")" -ge "$1" ]; }
 
 has_caught_up() { [ "$(grep -c 'caught up with' "$T/follow.log")" -ge "$1" ]; }
 
@@ -279,4 +281,59 @@ copy_equals() {
     stop_applications
     stop_following TERM
     copy_equals a2 b c
+}
+
+@test "--follow copies a key again that it has read while tracking was interrupted" {
+    is_long
+    start_redis a
+    start_store
+    redis_at a hset h f old
+    start_following "$REDIS_URL"
+    # A stopped import receives the report and loses the connection at once. It reads h again, because of h/below.
+    kill -STOP "$FOLLOWER"
+    {
+        printf '%s\n' 'config set maxclients 1' 'set h/below 1' ping 'client kill type pubsub'
+        wait_until has_lines 4 "$T/replies" >&2
+        kill -CONT "$FOLLOWER"
+        wait_until store_has h/below 1 >&2
+        printf '%s\n' 'hset h f new' 'config set maxclients 100'
+    } | redis_at a >"$T/replies"
+    stop_following TERM
+    is new kv get h/@value/f
+}
+
+@test "a hash is read from its start again after a restart of the source" {
+    is_long
+    start_redis a
+    start_store
+    seq 30000 | sed 's/.*/hset large & &\r/' | redis_at a --pipe
+    is OK redis_at a save
+    kv import "$REDIS_URL" >"$T/follow.log" 2>&1 3>&- &
+    FOLLOWER=$!
+    wait_until redis_replies a 'hscan:calls=([4-9]|[0-9]{2})' info commandstats
+    kill -STOP "$FOLLOWER" || true # it may have finished
+    kill_redis a
+    start_redis a
+    kill -CONT "$FOLLOWER" || true
+    wait "$FOLLOWER"
+    FOLLOWER=
+    is 30000 rcli dbsize
+}
+
+@test "the keys of a node that is importing its first slot are copied" {
+    is_long
+    REDIS_REPLICAS=no REDIS_DOWN_MS=60000 REDIS_EMPTY=d start_redis_cluster
+    start_store
+    is OK redis_at c mset foo 1 '{foo}2' 2 # slot 12182
+    start_following "$REDIS_URL" followed
+    begin_slot_migration 12182 c d
+    is OK redis_at c -c set '{foo}new' 3
+    wait_until store_has 'followed/{foo}new' 3
+    is OK redis_at c migrate "$REDIS_IP" "${REDIS_PORTS[d]}" foo 0 10000
+    exits 0 '^3 copied' kv import "$REDIS_URL" once
+    migrate_slot_keys 12182 c d
+    end_slot_migration 12182 c d
+    is 1 redis_at c -c del foo
+    stop_following TERM
+    is $'{foo}2\n{foo}new' kv ls followed
 }

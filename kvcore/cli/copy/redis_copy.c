@@ -165,10 +165,15 @@ static void on_type(void *user, const struct redis_reply *replies)
     }
 }
 
-/* Saves the cursor of a reply to HSCAN, and returns its encoded fields and values. */
-static bool parse_page(struct import_job *job, struct bytes elements, struct bytes *ret_pairs)
+/* Saves the cursor of a reply to HSCAN, and returns its encoded fields and values. Each server process orders fields
+ * differently, so a cursor would skip some after a restart, a failover or a migration. */
+static bool parse_page(struct import_job *job, const struct redis_reply *reply, struct bytes *ret_pairs)
 {
+    struct bytes elements = reply->elements;
     struct resp_item cursor, page;
+    if (job->is_cleared && job->connection != reply->connection)
+        return false;
+    job->connection = reply->connection;
     if (!resp_reply_next(&elements, &cursor) || !cursor.text.len || cursor.text.len >= sizeof job->cursor ||
         !resp_reply_next(&elements, &page) || page.type != RESP_TYPE_ARRAY) {
         redis_import_fail(job->import, EXIT_FAILED, "the reply to HSCAN is malformed; the copy is incomplete");
@@ -188,8 +193,7 @@ static void on_data(void *user, const struct redis_reply *replies)
     bool is_valid = check_reply(job, &replies[1], RESP_TYPE_INT) && ttl_ms != -2 &&
                     (replies[0].error || replies[0].item.type != RESP_TYPE_NULL);
     if (is_hash(job->type))
-        is_valid =
-            is_valid && check_reply(job, &replies[0], RESP_TYPE_ARRAY) && parse_page(job, replies[0].elements, &data);
+        is_valid = is_valid && check_reply(job, &replies[0], RESP_TYPE_ARRAY) && parse_page(job, &replies[0], &data);
     else
         is_valid = is_valid && check_reply(job, &replies[0], RESP_TYPE_BULK) && check_size(job, data.len);
     job->data.len = 0;

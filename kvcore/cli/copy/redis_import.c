@@ -24,6 +24,8 @@ enum {
     SCAN_AHEAD_KEYS = 4 * IMPORT_ROUND_KEYS, /* a longer queue pauses the scan */
     QUEUE_KEYS_MAX = 1 << 20,                /* beyond this, reports of new keys are replaced by a scan */
     TICK_MS = 100,
+    PAUSE_FACTOR = 9, /* once caught up, the pause after a round is this many times as long as the round */
+    PAUSE_MS_MAX = 5000,
     SECOND_SIGNAL_MS = 1000, /* timeout(1) and some supervisors deliver one signal twice */
 };
 
@@ -33,7 +35,7 @@ struct import_run {
     struct redis_barrier barrier;
     uv_timer_t timer;
     uv_signal_t signals[2];
-    int64_t signal_ms, next_barrier_ms;
+    int64_t signal_ms, next_barrier_ms, pause_end_ms;
     uint64_t total_keys; /* for the progress bar; 0 if unknown */
     uint64_t mark;       /* if has_mark, the sequence number of the last key that must be copied to catch up */
     uint32_t scan_epoch; /* in which the current scan began */
@@ -109,10 +111,11 @@ static void on_reset(void *user)
     require_scan(run);
 }
 
+/* A key that was read between a reset and this scan may have changed without a report, so the epoch advances again. */
 static void on_scan_begin(void *user)
 {
     struct import_run *run = user;
-    if (!redis_tracker_is_tracking(run->tracker))
+    if (!redis_tracker_is_tracking(run->tracker) || run->scan_epoch != run->import.keys.epoch)
         run->import.keys.epoch++;
     run->scan_epoch = run->import.keys.epoch;
 }
@@ -213,6 +216,22 @@ static void show_progress(struct import_run *run)
                   has_bar ? (uint64_t)((double)copy->bytes * (double)run->total_keys / done) : 0);
 }
 
+/* A key is read as a whole after each change. Without pauses, one large key that changes often would keep the source
+ * and the network busy. A full round does not wait, so the import keeps up with any number of changed keys. */
+static void copy_or_wait(struct import_run *run)
+{
+    size_t queued = run->import.keys.queued;
+    int64_t begin_ms = clock_now_ms();
+    if (!queued || (run->is_caught_up && queued < IMPORT_ROUND_KEYS && begin_ms < run->pause_end_ms)) {
+        cli_wait(run->import.copy->cli);
+        return;
+    }
+    redis_copy_round(&run->import);
+    int64_t end_ms = clock_now_ms(), pause_ms = (end_ms - begin_ms) * PAUSE_FACTOR;
+    run->pause_end_ms = end_ms + (pause_ms < PAUSE_MS_MAX ? pause_ms : PAUSE_MS_MAX);
+    show_progress(run);
+}
+
 static void copy_keys(struct import_run *run)
 {
     struct redis_import *import = &run->import;
@@ -236,12 +255,7 @@ static void copy_keys(struct import_run *run)
             redis_tracker_barrier(run->tracker, &run->barrier);
         }
         redis_tracker_pause(run->tracker, import->keys.queued >= SCAN_AHEAD_KEYS);
-        if (first)
-            redis_copy_round(import);
-        else
-            cli_wait(copy->cli);
-        if (first)
-            show_progress(run);
+        copy_or_wait(run);
     }
 }
 

@@ -22,10 +22,11 @@ struct import_job {
     enum imported_type type; /* what is to be stored */
     uint64_t size;           /* an estimate of the bytes that reading the key returns */
     uint64_t stored_bytes;
-    int64_t expires_ms; /* on clock_now_ms; 0 means never */
-    struct buf data;    /* the value, or one encoded page of fields and values */
-    char cursor[24];    /* of HSCAN */
-    struct buf fields;  /* the fields that have been sent to the store, as RESP bulk strings */
+    int64_t expires_ms;  /* on clock_now_ms; 0 means never */
+    struct buf data;     /* the value, or one encoded page of fields and values */
+    char cursor[24];     /* of HSCAN */
+    uint64_t connection; /* that has returned the cursor */
+    struct buf fields;   /* the fields that have been sent to the store, as RESP bulk strings */
     uint64_t field_count;
     uint64_t entry_count;           /* of the hash's directory in the store */
     char problem[ERROR_TEXT_BYTES]; /* why the key is not copied, or "" */

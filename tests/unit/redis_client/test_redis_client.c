@@ -140,6 +140,28 @@ static void executed_request_is_repeated_only_if_idempotent(void **state)
     assert_int_equal(outcome.results[1].error, -EPROTO);
 }
 
+static void only_a_working_target_without_slots_is_an_importer(void **state)
+{
+    struct bytes text = bytes_of("owner 10.0.0.2:2@12 master - 0 0 2 connected 9\n"
+                                 "idle 10.0.0.3:3@13 master - 0 0 3 connected\n"
+                                 "dead 10.0.0.4:4@14 master,fail? - 0 0 4 connected\n"
+                                 "new ::5:5@15,five,shard-id=x master,nofailover - 0 0 5 connected\n"
+                                 "me :1@11,one myself,master - 0 0 1 connected 0-8 [1->-owner] [2->-dead] [3->-new]\n");
+    struct bytes rest = text;
+    struct address_node address;
+    (void)state;
+    assert_true(redis_routing_next_importer(text, &rest, "10.0.0.1", &address));
+    assert_true(redis_routing_same_address(&address, &(struct address_node){"::5", 5}));
+    assert_false(redis_routing_next_importer(text, &rest, "10.0.0.1", &address));
+    rest = text;
+    assert_true(redis_routing_next_importer(text, &rest, "one", &address));
+    assert_string_equal(address.host, "five");
+    for (text.len -= 2; text.len; text.len--) {
+        rest = text;
+        assert_false(redis_routing_next_importer(text, &rest, "one", &address));
+    }
+}
+
 static int read_slots(const char *text)
 {
     free(map.nodes);
@@ -189,6 +211,7 @@ int main(void)
         cmocka_unit_test(error_replies_have_codes),
         cmocka_unit_test(redirects_are_followed_only_in_a_cluster),
         cmocka_unit_test(executed_request_is_repeated_only_if_idempotent),
+        cmocka_unit_test(only_a_working_target_without_slots_is_an_importer),
         cmocka_unit_test(slot_map_completes_hosts_and_rejects_invalid_ranges),
         cmocka_unit_test(sentinel_with_the_highest_epoch_names_the_primary),
     };

@@ -1,0 +1,17 @@
+/* Splits URLs and the text of replies. */
+#ifndef KV_REDIS_CLIENT_REDIS_TEXT_H
+#define KV_REDIS_CLIENT_REDIS_TEXT_H
+
+#include "kvcore/base/bytes.h"
+
+/* Removes and returns the text before the first separator, or all of it. */
+static inline struct bytes redis_take_until(struct bytes *text, char separator)
+{
+    const char *found = memchr(text->data, separator, text->len);
+    struct bytes first = bytes_make(text->data, found ? (size_t)(found - text->data) : text->len);
+    size_t removed = first.len + (found != NULL);
+    *text = bytes_make(text->data + removed, text->len - removed);
+    return first;
+}
+
+#endif
