@@ -307,10 +307,22 @@ static int check_spread(struct exec *exec, const struct spread_dir *dir)
     return ownership->intent_count && touches_renamed_file(exec, &request->inode) ? PARKS : PASSES;
 }
 
+bool slot_check_is_for_former_copy(const struct store *store, const struct kv_request *request)
+{
+    enum kv_op op = request->op;
+    bool goes_to_copies =
+        op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_SETATTR || op == KV_OP_SETXATTR || op == KV_OP_REMOVEXATTR;
+    if (!goes_to_copies || !(request->options & KV_OPT_MAP) || request->inode.kind != KV_REF_ID)
+        return false;
+    return request->map_version < store->state.ownership.map->version && slot_check_is_remote(store, &request->inode);
+}
+
 /* Checks an operation that goes to every copy of a spread directory. */
 static int check_copies(struct exec *exec)
 {
     const struct spread_dir *dir = spread_of_ref(exec->store, &exec->request->inode);
+    if (slot_check_is_for_former_copy(exec->store, exec->request))
+        return reject_partial_view(exec);
     if (dir)
         return check_spread(exec, dir);
     int rc = check_one(exec, &exec->request->inode);

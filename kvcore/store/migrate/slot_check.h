@@ -30,6 +30,10 @@ bool slot_check_is_remote(const struct store *store, const struct kv_ref *ref);
 /* Fails the request with KV_MOVED, which makes the client read the slot map and retry. */
 int slot_check_reject_map(struct exec *exec, const char *reason);
 
+/* Returns whether a client with an older map addresses a copy of a spread directory that this shard no longer has. The
+ * reply is then KV_MOVED, because -ESTALE would not tell the client which map it needs. The store must have a map. */
+bool slot_check_is_for_former_copy(const struct store *store, const struct kv_request *request);
+
 /* Returns the routing version to send with -ESTALE, or 0 if no other shard can have the inode. */
 uint64_t slot_check_stale_version(const struct store *store);
 

@@ -403,6 +403,8 @@ static bool is_left_to_slot_check(const struct exec *exec)
     const struct slot_map *map = exec->store->state.ownership.map;
     if (!map || exec->authz.is_recheck)
         return false;
+    if (slot_check_is_for_former_copy(exec->store, request))
+        return true;
     if (request->op == KV_OP_STAT)
         return request->options & KV_OPT_MAP && request->map_version < map->version;
     return (request->op == KV_OP_RENAME || request->op == KV_OP_LINK) &&

@@ -33,10 +33,10 @@ static void a_cluster_behaves_as_one_store(void **state)
 }
 
 /* With the first two seeds, a directory stops being divided during a write. With the third, a mount reads the source's
- * directory during a cross-shard rename. With the others, a migration ends during a chmod or a listing. */
+ * directory during a cross-shard rename. With the others, a migration or an undo ends during a chmod or a listing. */
 static void seeds_of_rare_races_pass(void **state)
 {
-    static const uint64_t seeds[] = {30615, 30686, 37184, 66154, 69182, 69862};
+    static const uint64_t seeds[] = {30615, 30686, 37184, 66154, 69182, 69862, 101562, 102219};
     (void)state;
     for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
         struct cluster_result result = {0};
