@@ -105,16 +105,56 @@ static struct description describe(struct redis_fs *fs, struct redis_inode *inod
     return result;
 }
 
-/* A program that was told of a failure does not expect the value to be stored later, so the draft is dropped. After a
- * signal it is kept, and stored at the last close. */
+/* Returns -errno on failure. */
+static int save(struct bytes data, char path[PATH_MAX])
+{
+    int fd = recovery_file_create(path);
+    if (fd < 0)
+        return fd;
+    FILE *out = fdopen(fd, "w");
+    int rc = out && (!data.len || fwrite(data.data, data.len, 1, out) == 1) && fflush(out) == 0 && fsync(fd) == 0
+                 ? 0
+                 : -errno;
+    if (out)
+        fclose(out);
+    else
+        close(fd);
+    return rc;
+}
+
+/* Saves a value that will never be stored, and logs why. */
+static void save_and_log(struct redis_fs *fs, const struct redis_file *file, const char *reason)
+{
+    char path[PATH_MAX];
+    struct description key = describe(fs, file->inode);
+    size_t len = file->value->buf.len;
+    int rc = save(buf_bytes(&file->value->buf), path);
+    if (rc < 0)
+        log_error("cannot store %s (%zu bytes): %s; cannot save the value in %s either: %s", key.text, len, reason,
+                  path, error_text(rc));
+    else
+        log_error("cannot store %s (%zu bytes): %s; the value is in %s", key.text, len, reason, path);
+    fs->saved_files++;
+    fs->saved_bytes += len;
+}
+
+/* A program that was told of a failure does not expect the value to be stored later, so the draft is dropped. It is
+ * saved first, because a shell ignores the error. After a signal it is kept, and stored at the last close. */
 static void on_store_failure(struct mount_call *call, int error, const char *message)
 {
+    struct redis_fs *fs = call->fs;
     struct redis_file *file = call->store.file;
     if (error != -EINTR && error != -ECANCELED && file->is_dirty) {
-        log_error("cannot store %s (%zu bytes): %s", describe(call->fs, call->inode).text, file->value->buf.len,
-                  message);
+        size_t len = file->value->buf.len;
+        bool has_room = fs->saved_files < REDIS_FS_SAVED_FILES_MAX && fs->saved_bytes + len <= REDIS_FS_SAVED_BYTES_MAX;
+        if (has_room && !file->write_error)
+            save_and_log(fs, file, message);
+        else
+            log_error("cannot store %s (%zu bytes): %s; the value is discarded, because %s",
+                      describe(fs, call->inode).text, len, message,
+                      file->write_error ? "it is incomplete" : "this mount has saved too many");
         file->error = error;
-        redis_file_set_dirty(call->fs, file, false);
+        redis_file_set_dirty(fs, file, false);
     }
     if (!call->req)
         redis_file_free(call->fs, file);
@@ -131,8 +171,9 @@ static void finish_store(struct mount_call *call)
 void mount_call_note_store(struct mount_call *call)
 {
     redis_index_note_write(call->fs->index, mount_call_key(call));
-    for (struct redis_inode *dir = call->inode->parent; dir; dir = dir->parent)
-        redis_inodes_set_local(&call->fs->inodes, dir, false);
+    for (struct redis_inode *inode = call->inode; inode->parent; inode = inode->parent)
+        if (!bytes_equal(inode->name, bytes_of(RESP_VALUE_NAME))) /* by itself, that key would be a file */
+            redis_inodes_set_local(&call->fs->inodes, inode->parent, false);
 }
 
 static void on_stored(struct mount_call *call, const struct redis_reply *reply)
@@ -236,37 +277,13 @@ void redis_fs_release_closed(struct redis_fs *fs)
     }
 }
 
-/* Returns -errno on failure. */
-static int save(struct bytes data, char path[PATH_MAX])
-{
-    int fd = recovery_file_create(path);
-    if (fd < 0)
-        return fd;
-    FILE *out = fdopen(fd, "w");
-    int rc = out && (!data.len || fwrite(data.data, data.len, 1, out) == 1) && fflush(out) == 0 && fsync(fd) == 0
-                 ? 0
-                 : -errno;
-    if (out)
-        fclose(out);
-    else
-        close(fd);
-    return rc;
-}
-
 size_t redis_fs_save_unstored(struct redis_fs *fs)
 {
     size_t count = 0;
     for (struct redis_file *file = fs->files; file; file = file->next_open) {
-        char path[PATH_MAX];
         if (!file->is_dirty || file->inode->is_unlinked)
             continue;
-        int rc = save(buf_bytes(&file->value->buf), path);
-        if (rc < 0)
-            log_error("%s was not stored before the unmount, and cannot be saved in %s: %s",
-                      describe(fs, file->inode).text, path, error_text(rc));
-        else
-            log_error("%s was not stored before the unmount; its contents are in %s", describe(fs, file->inode).text,
-                      path);
+        save_and_log(fs, file, "the file system was unmounted");
         count++;
     }
     return count;

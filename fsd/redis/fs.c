@@ -157,13 +157,31 @@ static void time_out(struct mount_call *call)
     mount_call_fail(call, is_uncertain ? KV_UNCERTAIN : -ETIMEDOUT, NULL);
 }
 
+static bool is_below_lock(const struct mount_call *call)
+{
+    for (const struct redis_inode *dir = call->awaited->parent; dir; dir = dir->parent)
+        if (dir->lock_owner && dir->lock_owner != call)
+            return true;
+    return false;
+}
+
+static struct mount_call *take_runnable(struct redis_fs *fs)
+{
+    struct mount_call **link = &fs->runnable;
+    while (*link && is_below_lock(*link))
+        link = &(*link)->next_waiter;
+    struct mount_call *call = *link;
+    if (call)
+        *link = call->next_waiter;
+    return call;
+}
+
 static void resume_calls(struct redis_fs *fs)
 {
     if (fs->is_resuming)
         return;
     fs->is_resuming = true;
-    for (struct mount_call *call; (call = fs->runnable);) {
-        fs->runnable = call->next_waiter;
+    for (struct mount_call *call; (call = take_runnable(fs));) {
         struct redis_inode *inode = call->awaited;
         call->awaited = NULL;
         int rc = inode == call->inode ? redis_fs_locate(fs, inode, "", &call->at) : 0;
@@ -286,11 +304,15 @@ void mount_call_end(struct mount_call *call)
     stop_waiting(call);
     for (int i = 0; i < 2 && call->locked[i]; i++)
         unlock(call->locked[i]);
+    if (call->kept)
+        redis_inodes_set_local(&fs->inodes, call->kept, false);
     struct redis_inode *inodes[] = {call->inode, call->parent, call->target, call->target_parent};
     for (size_t i = 0; i < sizeof inodes / sizeof inodes[0]; i++)
         redis_inodes_unref(&fs->inodes, inodes[i], 1);
     redis_location_close(&call->at);
     redis_location_close(&call->to);
+    buf_close(&call->move.from);
+    buf_close(&call->move.to);
     contents_unref(call->value);
     hash_set_free(&call->page.members);
     *(call->previous ? &call->previous->next : &fs->calls) = call->next;
@@ -412,12 +434,11 @@ void mount_call_lookup(struct mount_call *call, const struct redis_location *at,
         mount_call_fail(call, rc, NULL);
 }
 
-void mount_call_list(struct mount_call *call, uint64_t after, redis_index_step *next)
+void mount_call_list(struct mount_call *call, uint64_t after, size_t max, redis_index_step *next)
 {
     renew_deadline(call);
     call->on_result = next;
-    int rc = redis_index_list(call->fs->index, buf_bytes(&call->at.path), after, NAME_PAGE_MAX, on_result, call,
-                              &call->query);
+    int rc = redis_index_list(call->fs->index, buf_bytes(&call->at.path), after, max, on_result, call, &call->query);
     if (rc < 0)
         mount_call_fail(call, rc, NULL);
 }

@@ -28,6 +28,8 @@ enum {
     REDIS_FS_CALLS_MAX = 65536, /* further calls fail with EAGAIN */
     REDIS_FS_LOCAL_MAX = 65536, /* local inodes (inodes.h), beyond which mkdir fails with ENOSPC */
     REDIS_FS_WALKS = 1024,
+    REDIS_FS_SAVED_FILES_MAX = 1024, /* values that are saved after a failed store */
+    REDIS_FS_SAVED_BYTES_MAX = 1 << 30,
 };
 #define REDIS_FS_OPEN_BYTES_MAX (2ull << 30) /* the contents of all open files and directories */
 
@@ -51,17 +53,17 @@ struct redis_file {
     int error;             /* why the last store failed, or the listing is incomplete */
     int write_error;       /* a write has failed, so `value` is incomplete and must not replace the key */
     bool is_append;        /* O_APPEND */
-    bool sends_appends;    /* each write is an APPEND */
+    bool sends_appends;    /* each write is sent at once */
     bool is_dirty;         /* `value` has yet to be stored */
     bool is_new;      /* the only modification is the creation, so storing must not overwrite another client's key */
     bool is_written;  /* there was a write or truncate since the last store */
     bool is_flushed;  /* a descriptor was closed since the last modification */
     bool is_released; /* the last descriptor was closed */
     struct {
-        uint64_t cursor; /* the index's cookie, or the cursor of HSCAN */
+        uint64_t cursor; /* of HSCAN */
         struct hash_set *names;
         bool is_started, is_complete;
-    } listing; /* for a directory, `value` has the entries in the kernel's format */
+    } listing; /* for a directory, `value` has the buffered entries (ops_dir.c) */
 };
 
 struct redis_fs {
@@ -79,6 +81,7 @@ struct redis_fs {
     bool is_resuming;
     uv_timer_t timer; /* checks the waiting calls */
     struct redis_walk walks[REDIS_FS_WALKS];
+    size_t saved_files, saved_bytes;
     struct statvfs statfs; /* the last known usage */
 };
 
@@ -118,6 +121,7 @@ struct mount_call {
 
     /* Arguments and intermediate results. The call has a reference to each inode. */
     struct redis_inode *inode, *parent, *target, *target_parent;
+    struct redis_inode *kept;      /* `parent` or its hash, if it is local only until the call ends */
     char name[NAME_BYTES_MAX + 1]; /* for rename, the new name */
     struct redis_location at, to;
     struct redis_attr attr;
@@ -141,6 +145,10 @@ struct mount_call {
         uint64_t edits;
         redis_step *then;
     } store;
+    struct {
+        struct buf from, to; /* the paths of the directory */
+        size_t next;         /* an offset in `value`, which lists the names below it */
+    } move;
     struct {
         size_t primaries;
         uint64_t total_bytes, free_bytes;
@@ -181,7 +189,8 @@ void mount_call_fail(struct mount_call *call, int error, const char *message);
 bool mount_call_expect(struct mount_call *call, const struct redis_reply *reply, enum resp_type type);
 
 /* Waits until the call has the inode's lock, which it keeps until it ends. The lock orders the commands that modify
- * one file, and keeps its key from changing. A NULL inode needs no lock. Updates call->at if `inode` is call->inode. */
+ * one file, and keeps its key from changing. A NULL inode needs no lock. Updates call->at if `inode` is call->inode.
+ * The call also waits while another has the lock of a directory above the inode. */
 void mount_call_lock(struct mount_call *call, struct redis_inode *inode, redis_step *next);
 
 enum redis_send_flags {
@@ -197,7 +206,7 @@ bool mount_call_submit(struct mount_call *call, const struct redis_request *requ
 
 /* Query the index for at->path. `next` runs only on success. */
 void mount_call_lookup(struct mount_call *call, const struct redis_location *at, redis_index_step *next);
-void mount_call_list(struct mount_call *call, uint64_t after, redis_index_step *next);
+void mount_call_list(struct mount_call *call, uint64_t after, size_t max, redis_index_step *next);
 
 /* An integer in decimal, as an argument of a command. */
 struct redis_number {

@@ -27,8 +27,8 @@ struct name_info {
     uint64_t changed_ns;
 };
 
-/* Smaller cookies are free for ".", ".." and "@value". */
-enum { NAME_COOKIE_FIRST = 16, NAME_PAGE_MIN = 64, NAME_PAGE_MAX = 1024 };
+/* Smaller cookies are free for the entries that the index does not have. */
+enum { NAME_COOKIE_FIRST = 1 << 30, NAME_PAGE_MIN = 64, NAME_PAGE_MAX = 1024 };
 
 struct name_entry {
     struct bytes name;

@@ -47,7 +47,7 @@ static bool is_certain(const struct name_node *node)
 static uint64_t hash_name(uint64_t seed, struct bytes name)
 {
     uint64_t hash = XXH3_64bits_withSeed(name.data, name.len, seed);
-    return hash < 2 * NAME_COOKIE_FIRST ? 2 * NAME_COOKIE_FIRST : hash;
+    return hash < 2ull * NAME_COOKIE_FIRST ? 2ull * NAME_COOKIE_FIRST : hash;
 }
 
 uint64_t name_tree_cookie(const struct name_tree *tree, struct bytes name) { return hash_name(tree->seed, name) >> 1; }

@@ -1,6 +1,8 @@
-/* Listing a directory. The open directory collects its entries page by page as the kernel asks for them, and an offset
- * is a position in that buffer. Local inodes come first, then the pages of the index or of HSCAN. A name that exists
- * for the whole listing appears exactly once, whatever else changes.
+/* Listing a directory. A name that exists for the whole listing appears exactly once, whatever else changes.
+ *
+ * The open directory buffers the entries that have no stable position: ".", "..", local inodes, "@value", and the pages
+ * of HSCAN. Their offset is a position in that buffer. The entries of the index follow, and are not kept, because their
+ * offset is their cookie.
  */
 #include "fsd/redis/ops.h"
 
@@ -8,9 +10,12 @@
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <unistd.h>
 
 #define HSCAN_COUNT "256" /* small, because each field comes with its value */
+enum { ENTRY_BYTES_MIN = 32 };
+static_assert((uint64_t)REDIS_ARGUMENT_BYTES_MAX < NAME_COOKIE_FIRST, "a position in the buffer is no cookie");
 
 void redis_op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
 {
@@ -28,26 +33,32 @@ void redis_op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *inf
     mount_call_end(call);
 }
 
-/* `type` is the S_IFMT part of a mode, or 0 if it is unknown. */
-static int append_entry(struct mount_call *call, struct bytes name, uint64_t number, mode_t type)
+/* Returns the size of the entry, and writes it only if it fits. `type` is the S_IFMT part of a mode, or 0 if unknown. */
+static size_t format_entry(struct mount_call *call, char *out, size_t room, struct bytes name, uint64_t number,
+                           mode_t type, uint64_t next_offset)
 {
     char text[NAME_BYTES_MAX + 1];
-    uint64_t entry[(NAME_BYTES_MAX + 64) / sizeof(uint64_t)];
     snprintf(text, sizeof text, "%.*s", (int)name.len, name.data);
-    size_t len = fuse_add_direntry(call->req, NULL, 0, text, NULL, 0);
-    fuse_add_direntry(call->req, (char *)entry, sizeof entry, text, &(struct stat){.st_ino = number, .st_mode = type},
-                      (off_t)(call->file->value->buf.len + len));
+    return fuse_add_direntry(call->req, out, room, text, &(struct stat){.st_ino = number, .st_mode = type},
+                             (off_t)next_offset);
+}
+
+static int append_entry(struct mount_call *call, struct bytes name, uint64_t number, mode_t type)
+{
+    uint64_t entry[(NAME_BYTES_MAX + 64) / sizeof(uint64_t)];
+    size_t len = format_entry(call, NULL, 0, name, number, type, 0);
+    format_entry(call, (char *)entry, sizeof entry, name, number, type, call->file->value->buf.len + len);
     return contents_append(&call->file->value, bytes_make(entry, len));
 }
 
-/* Adds a name unless it is among those that were added with `may_recur`. call->number is the directory's st_ino. */
-static int add_entry(struct mount_call *call, struct bytes name, mode_t type, bool may_recur)
+/* Buffers a name unless it has been buffered before. call->number is the directory's st_ino. */
+static int add_entry(struct mount_call *call, struct bytes name, mode_t type)
 {
     struct hash_set **names = &call->file->listing.names;
     uint64_t number = redis_digest(call->number, name);
     if (hash_set_has(*names, number))
         return 0;
-    return may_recur && !hash_set_add(names, number) ? -ENOMEM : append_entry(call, name, number, type);
+    return hash_set_add(names, number) ? append_entry(call, name, number, type) : -ENOMEM;
 }
 
 static int start_listing(struct mount_call *call)
@@ -67,7 +78,7 @@ static int start_listing(struct mount_call *call)
         return rc;
     for (const struct redis_inode *child = call->inode->children; child && rc == 0; child = child->next)
         if (child->local_count)
-            rc = add_entry(call, child->name, redis_kind_is_file(child->attr.kind) ? S_IFREG : S_IFDIR, true);
+            rc = add_entry(call, child->name, redis_kind_is_file(child->attr.kind) ? S_IFREG : S_IFDIR);
     return rc;
 }
 
@@ -78,20 +89,48 @@ static mode_t type_of(enum key_type type, bool has_children)
     return has_children || type == KEY_TYPE_HASH ? S_IFDIR : type == KEY_TYPE_UNKNOWN ? 0 : S_IFREG;
 }
 
+/* Returns the buffered entries from call->offset on. The kernel ignores an incomplete entry at the end of a reply. */
+static struct bytes buffered_entries(const struct mount_call *call)
+{
+    const struct buf *buf = &call->file->value->buf;
+    size_t rest = call->offset < buf->len ? buf->len - call->offset : 0;
+    return rest ? bytes_make(buf->data + call->offset, rest < call->size ? rest : call->size) : bytes_of("");
+}
+
+/* Replies with the rest of the buffer, and with as much of the page as fits. */
 static void on_names(struct mount_call *call, const struct redis_index_result *result)
 {
     struct redis_file *dir = call->file;
     int rc = 0;
-    if (!dir->listing.is_started && result->info.type != KEY_TYPE_NONE)
-        rc = add_entry(call, bytes_of(RESP_VALUE_NAME), type_of(result->info.type, false), false);
-    for (size_t i = 0; i < result->count && rc == 0; i++) {
-        const struct name_entry *entry = &result->entries[i];
-        rc = add_entry(call, entry->name, type_of(entry->info.type, entry->info.has_children), false);
-        dir->listing.cursor = entry->cookie;
-    }
+    if (!dir->listing.is_started && call->offset < NAME_COOKIE_FIRST && result->info.type != KEY_TYPE_NONE)
+        rc = add_entry(call, bytes_of(RESP_VALUE_NAME), type_of(result->info.type, false));
     dir->listing.is_started = true;
-    dir->listing.is_complete = result->count == 0;
-    continue_listing(call, rc);
+    char *reply = rc < 0 ? NULL : malloc(call->size);
+    if (!reply) {
+        continue_listing(call, -ENOMEM);
+        return;
+    }
+    struct bytes buffered = buffered_entries(call);
+    size_t len = buffered.len;
+    memcpy(reply, buffered.data, len);
+    for (const struct name_entry *entry = result->entries; entry && entry < result->entries + result->count; entry++) {
+        uint64_t number = redis_digest(call->number, entry->name);
+        call->offset = entry->cookie;
+        if (hash_set_has(dir->listing.names, number))
+            continue;
+        size_t entry_len = format_entry(call, reply + len, call->size - len, entry->name, number,
+                                        type_of(entry->info.type, entry->info.has_children), entry->cookie);
+        if (entry_len > call->size - len)
+            break;
+        len += entry_len;
+    }
+    if (len || !result->count) {
+        fuse_reply_buf(call->req, reply, len);
+        mount_call_end(call);
+    } else {
+        continue_listing(call, 0);
+    }
+    free(reply);
 }
 
 /* Adds the name that a field has in this directory, if any. call->to.path is the directory's path within the hash. */
@@ -109,7 +148,7 @@ static int add_field(struct mount_call *call, struct bytes field)
     const char *slash = memchr(path.data, '/', path.len);
     if (slash)
         path.len = (size_t)(slash - path.data);
-    return add_entry(call, path, slash ? S_IFDIR : S_IFREG, true);
+    return add_entry(call, path, slash ? S_IFDIR : S_IFREG);
 }
 
 static void on_fields(struct mount_call *call, const struct redis_reply *reply)
@@ -132,7 +171,6 @@ static void on_fields(struct mount_call *call, const struct redis_reply *reply)
     continue_listing(call, rc);
 }
 
-/* The kernel ignores an incomplete entry at the end of a reply. */
 static void continue_listing(struct mount_call *call, int rc)
 {
     struct redis_file *dir = call->file;
@@ -141,13 +179,14 @@ static void continue_listing(struct mount_call *call, int rc)
         mount_call_reply(call, rc);
         return;
     }
-    size_t rest = call->offset < dir->value->buf.len ? dir->value->buf.len - call->offset : 0;
-    if (dir->listing.is_complete || (rest && dir->listing.is_started)) {
-        fuse_reply_buf(call->req, rest ? dir->value->buf.data + call->offset : NULL,
-                       rest < call->size ? rest : call->size);
+    struct bytes buffered = buffered_entries(call);
+    if (dir->listing.is_complete || (buffered.len && dir->listing.is_started)) {
+        fuse_reply_buf(call->req, buffered.data, buffered.len);
         mount_call_end(call);
     } else if (call->inode->attr.kind == REDIS_KIND_DIR) {
-        mount_call_list(call, dir->listing.cursor, on_names);
+        size_t max = NAME_PAGE_MIN + call->size / ENTRY_BYTES_MIN / 2; /* about what fits */
+        mount_call_list(call, call->offset < NAME_COOKIE_FIRST ? 0 : call->offset,
+                        max < NAME_PAGE_MAX ? max : NAME_PAGE_MAX, on_names);
     } else {
         char cursor[24];
         snprintf(cursor, sizeof cursor, "%" PRIu64, dir->listing.cursor);

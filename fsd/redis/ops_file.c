@@ -2,17 +2,18 @@
  * A modified copy is stored by one command, so that other clients never see it empty or half written:
  *
  *   at fsync
- *   at a close by the process that opened the file, if there was a write or an ftruncate(2)
+ *   when the process that opened the file closes its last descriptor of it, if there was a write or an ftruncate(2)
  *   otherwise after the last close
  *
  * A shell closes the descriptor that it has just redirected, and each program in `{ a; b; } > f` closes its own, so
  * storing at every close would expose partial values. Storing only after the last close would be too late, because
  * close(2) does not wait for RELEASE.
  *
- * With O_APPEND each write is one APPEND. Redis cannot append to a field, so a field is always stored whole.
+ * With O_APPEND each write is one APPEND. Redis cannot append to a field, so that is HGET and HSET under the lock.
  */
 #include "fsd/redis/ops.h"
 
+#include "fsd/host/proc_fds.h"
 #include "fsd/host/proc_status.h"
 #include "kvcore/os/clock.h"
 
@@ -66,7 +67,7 @@ static void read_value(struct mount_call *call, redis_step *then)
 
 static bool sends_appends(const struct mount_call *call)
 {
-    return call->info.flags & O_APPEND && !(call->info.flags & O_TRUNC) && !call->at.is_field;
+    return call->info.flags & O_APPEND && !(call->info.flags & O_TRUNC);
 }
 
 static void reply_open(struct mount_call *call)
@@ -274,7 +275,7 @@ static void on_appended(struct mount_call *call, const struct redis_reply *reply
         return;
     mount_call_note_store(call);
     redis_file_set_dirty(call->fs, file, false);
-    call->inode->attr.size = (uint64_t)reply->item.integer;
+    call->inode->attr.size = call->at.is_field ? call->size : (uint64_t)reply->item.integer;
     file->changed_ns = clock_real_ns(clock_system());
     if (file->value && (call->info.flags & O_ACCMODE) == O_WRONLY) {
         contents_unref(file->value);
@@ -286,15 +287,34 @@ static void on_appended(struct mount_call *call, const struct redis_reply *reply
     mount_call_end(call);
 }
 
+static void append_to_field(struct mount_call *call, const struct redis_reply *reply)
+{
+    struct buf value = {0};
+    if ((reply->error || reply->item.type != RESP_TYPE_NULL) && !mount_call_expect(call, reply, RESP_TYPE_BULK))
+        return;
+    call->size = reply->item.text.len + call->value->buf.len;
+    if (call->size > REDIS_ARGUMENT_BYTES_MAX)
+        mount_call_reply(call, -EFBIG);
+    else if (buf_append(&value, reply->item.text.data, reply->item.text.len) < 0 ||
+             buf_append(&value, call->value->buf.data, call->value->buf.len) < 0)
+        mount_call_reply(call, -ENOMEM);
+    else
+        mount_call_send(call, COMMAND("HSET", mount_call_key(call), mount_call_field(call), buf_bytes(&value)),
+                        REDIS_SEND_ONCE, on_appended);
+    buf_close(&value);
+}
+
 static void append(struct mount_call *call)
 {
-    struct bytes data = buf_bytes(&call->value->buf);
-    if (!call->inode->is_unlinked) {
-        mount_call_send(call, COMMAND("APPEND", mount_call_key(call), data), REDIS_SEND_ONCE, on_appended);
-        return;
+    struct bytes key = mount_call_key(call), data = buf_bytes(&call->value->buf);
+    if (call->inode->is_unlinked) {
+        reply_write(call->req, write_to_value(call->fs, call->file, 0, data));
+        mount_call_end(call);
+    } else if (call->at.is_field) {
+        mount_call_send(call, COMMAND("HGET", key, mount_call_field(call)), 0, append_to_field);
+    } else {
+        mount_call_send(call, COMMAND("APPEND", key, data), REDIS_SEND_ONCE, on_appended);
     }
-    reply_write(call->req, write_to_value(call->fs, call->file, 0, data));
-    mount_call_end(call);
 }
 
 void redis_op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset,
@@ -322,12 +342,23 @@ static void store(fuse_req_t req, fuse_ino_t ino, struct redis_file *file)
         mount_call_store(call, file, mount_call_succeed);
 }
 
+/* A shell runs `echo >&2` by closing its standard output, of which it keeps a duplicate. If the file is open for
+ * writing twice, a duplicate cannot be told from the other descriptor. */
+static bool has_duplicate(const struct redis_file *file, pid_t thread)
+{
+    for (const struct redis_file *other = file->inode->files; other; other = other->next)
+        if (other != file && other->process && !other->is_released)
+            return false;
+    return proc_fds_has_writer(thread, redis_inode_number(file->inode, bytes_of("")));
+}
+
 void redis_op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
 {
     struct redis_file *file = redis_file_of(info);
     pid_t thread = fuse_req_ctx(req)->pid;
     file->is_flushed = true;
-    if (file->is_written && (thread == file->thread || process_of(thread) == file->process))
+    if (file->is_written && (thread == file->thread || process_of(thread) == file->process) &&
+        !has_duplicate(file, thread))
         store(req, ino, file);
     else
         fuse_reply_err(req, file->error ? error_to_errno(file->error) : 0);

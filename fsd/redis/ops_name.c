@@ -7,14 +7,17 @@
  *
  *   a key                RENAME; between hash slots DUMP, RESTORE and UNLINK
  *   a field              HGET, HSET and HDEL within its hash
- *   an empty directory   moves the local inodes
- *   anything else        fails with EXDEV, so that mv(1) copies
+ *   a directory          renames each key below it, which is not atomic, and moves the inodes
+ *   a field elsewhere    fails with EXDEV, so that mv(1) copies; so does a string that moves into a hash
+ *
+ * A copy is always a string without an expiry, so no other type gets EXDEV, and no string replaces another type.
  *
  * The target is always replaced atomically. A key without an expiry inherits that of the target, or `sed -i` and rsync
  * would make a cache entry permanent.
  */
 #include "fsd/redis/ops.h"
 
+#include "kvcore/base/log.h"
 #include "kvcore/base/slot.h"
 #include "kvcore/os/clock.h"
 
@@ -82,14 +85,18 @@ static void ignore_failure(struct mount_call *call, int error, const char *messa
  * mkdir no longer does, so they have a higher limit. */
 static void keep_parent(struct mount_call *call)
 {
-    if (call->fs->inodes.root.local_count < 2 * REDIS_FS_LOCAL_MAX)
-        redis_inodes_set_local(&call->fs->inodes, dir_to_keep(call), true);
+    struct redis_inode *dir = dir_to_keep(call);
+    if (dir->is_local || call->fs->inodes.root.local_count >= 2 * REDIS_FS_LOCAL_MAX)
+        return;
+    redis_inodes_set_local(&call->fs->inodes, dir, true);
+    call->kept = dir;
 }
 
 /* Ends a call that has removed a name. The directory stays local only if no key is left in it. */
 static void finish_removal(struct mount_call *call)
 {
     struct redis_inode *dir = dir_to_keep(call);
+    call->kept = NULL;
     call->on_failure = ignore_failure;
     if (dir->parent && redis_fs_locate(call->fs, dir, "", &call->at) == 0)
         mount_call_lookup(call, &call->at, on_parent_found);
@@ -184,8 +191,10 @@ static int move_inode(struct mount_call *call)
 static void finish_rename(struct mount_call *call)
 {
     int rc = move_inode(call);
-    redis_index_note_write(call->fs->index, target_key(call));
-    mount_call_note_store(call);
+    if (call->at.has_key) {
+        redis_index_note_write(call->fs->index, target_key(call));
+        mount_call_note_store(call);
+    }
     if (rc < 0)
         mount_call_reply(call, rc);
     else
@@ -195,7 +204,7 @@ static void finish_rename(struct mount_call *call)
 static void on_source_removed(struct mount_call *call, const struct redis_reply *reply)
 {
     if (mount_call_expect(call, reply, RESP_TYPE_INT))
-        finish_rename(call);
+        call->then(call);
 }
 
 static void on_field_copied(struct mount_call *call, const struct redis_reply *reply)
@@ -213,7 +222,7 @@ static bool expect_source(struct mount_call *call, const struct redis_reply *rep
 {
     if (reply->error || reply->item.type != RESP_TYPE_NULL)
         return mount_call_expect(call, reply, RESP_TYPE_BULK);
-    mount_call_reply(call, -ENOENT);
+    mount_call_fail(call, -ENOENT, NULL);
     return false;
 }
 
@@ -258,7 +267,7 @@ static void on_renamed(struct mount_call *call, const struct redis_reply *reply)
     if (!may_replace(call) && reply->item.integer == 0)
         mount_call_reply(call, -EEXIST);
     else
-        finish_rename(call);
+        call->then(call);
 }
 
 /* If RENAME fails, PEXPIRE only sets the expiry that the target already has. */
@@ -296,13 +305,30 @@ static void on_target_ttl(struct mount_call *call, const struct redis_reply *rep
         send_rename(call);
 }
 
-static void rename_stored(struct mount_call *call)
+/* Renames call->at to call->to. */
+static void rename_key(struct mount_call *call, redis_step *then)
 {
-    keep_parent(call);
+    call->then = then;
     if (call->at.is_field)
         mount_call_send(call, COMMAND("HGET", mount_call_key(call), mount_call_field(call)), 0, on_field_read);
     else
         mount_call_send(call, COMMAND("PTTL", target_key(call)), 0, on_target_ttl);
+}
+
+/* The target's directory may have been renamed while the call waited for a lock. */
+static int begin_rename(struct mount_call *call)
+{
+    keep_parent(call);
+    return redis_fs_locate(call->fs, call->target_parent, call->name, &call->to);
+}
+
+static void rename_stored(struct mount_call *call)
+{
+    int rc = begin_rename(call);
+    if (rc < 0)
+        mount_call_reply(call, rc);
+    else
+        rename_key(call, finish_rename);
 }
 
 /* A file that is being written may have no key yet. */
@@ -313,30 +339,148 @@ static void store_source(struct mount_call *call)
 
 static void lock_target(struct mount_call *call) { mount_call_lock(call, call->target, store_source); }
 
-static bool has_only_dirs(const struct redis_inode *dir)
+/* --- RENAME of a directory ---
+ *
+ * The names below it are collected first, so nothing moves if one of them does not fit at the target. The keys then
+ * move one by one, and never replace a key. The directory's lock delays stores below it until their path is the new one.
+ *
+ * call->value has a record for each name: a letter, the path relative to the directory, and a NUL. */
+
+enum { RECORD_DIR = 'd', RECORD_KEY = 'k' };
+
+static int locate_record(struct mount_call *call, const struct buf *dir, const char *record, struct redis_location *at)
 {
-    for (const struct redis_inode *child = dir->children; child; child = child->next)
-        if (child->local_count && !has_only_dirs(child))
-            return false;
-    return !redis_kind_is_file(dir->attr.kind);
+    char space[KEY_BYTES_MAX];
+    struct bytes key;
+    at->path.len = at->key.len = 0;
+    if (buf_printf(&at->path, "%.*s%s", (int)dir->len, dir->data, record + 1) < 0)
+        return -ENOMEM;
+    at->has_key = record[0] == RECORD_KEY;
+    if (!at->has_key)
+        return 0;
+    if (!key_view_to_key(&call->fs->view, buf_bytes(&at->path), space, &key))
+        return at->path.len + call->fs->view.prefix.len > RESP_PATH_BYTES_MAX ? -ENAMETOOLONG : -EINVAL;
+    return buf_append(&at->key, key.data, key.len);
 }
 
-static void on_source_dir_found(struct mount_call *call, const struct redis_index_result *result)
+/* Sets call->at and call->to for the next record of this kind. Returns 1, 0 after the last, or a negative error. */
+static int next_record(struct mount_call *call, char kind)
 {
-    bool has_keys = has_entries(call->inode, &result->info);
-    if (!has_only_dirs(call->inode) || (has_keys && call->inode->attr.kind == REDIS_KIND_DIR)) {
-        mount_call_reply(call, -EXDEV);
-    } else if (has_keys) { /* a hash, whose copy would be a directory of strings */
-        rename_stored(call);
+    while (call->move.next < call->value->buf.len) {
+        const char *record = call->value->buf.data + call->move.next;
+        call->move.next += strlen(record) + 1;
+        if (record[0] != kind)
+            continue;
+        int rc = locate_record(call, &call->move.from, record, &call->at);
+        if (rc == 0)
+            rc = locate_record(call, &call->move.to, record, &call->to);
+        return rc < 0 ? rc : 1;
+    }
+    call->move.next = 0;
+    return 0;
+}
+
+/* Adds a record for a name in call->at, or for call->at itself if the name is empty. */
+static int add_record(struct mount_call *call, char kind, struct bytes name)
+{
+    struct buf record = {0};
+    size_t skip = call->move.from.len;
+    int rc = buf_printf(&record, "%c%.*s%s%.*s%c", kind, (int)(call->at.path.len - skip), call->at.path.data + skip,
+                        name.len ? "/" : "", (int)name.len, name.data, '\0');
+    if (rc == 0)
+        rc = locate_record(call, &call->move.to, record.data, &call->to);
+    if (rc == 0)
+        rc = contents_append(&call->value, buf_bytes(&record));
+    buf_close(&record);
+    return rc;
+}
+
+static void move_next_key(struct mount_call *call)
+{
+    if (call->at.has_key) {
+        redis_index_note_write(call->fs->index, mount_call_key(call));
+        redis_index_note_write(call->fs->index, target_key(call));
+    }
+    int rc = next_record(call, RECORD_KEY);
+    if (rc < 0)
+        mount_call_reply(call, rc);
+    else if (rc > 0)
+        rename_key(call, move_next_key);
+    else
+        finish_rename(call);
+}
+
+static void on_move_failure(struct mount_call *call, int error, const char *message)
+{
+    if (error == -ENOENT) { /* the key has expired or was deleted */
+        move_next_key(call);
+        return;
+    }
+    log_warning("the rename of a directory has stopped, and its keys may be under both names: %s", message);
+    mount_call_reply(call, error);
+}
+
+static void list_next_dir(struct mount_call *call);
+
+/* call->offset is the cookie after which the page starts. */
+static void on_names_to_move(struct mount_call *call, const struct redis_index_result *result)
+{
+    int rc = !call->offset && result->info.type != KEY_TYPE_NONE ? add_record(call, RECORD_KEY, bytes_of("")) : 0;
+    for (size_t i = 0; i < result->count && rc == 0; i++) {
+        const struct name_entry *entry = &result->entries[i];
+        rc = add_record(call, entry->info.has_children ? RECORD_DIR : RECORD_KEY, entry->name);
+        call->offset = entry->cookie;
+    }
+    if (rc < 0)
+        mount_call_reply(call, rc);
+    else if (result->count)
+        mount_call_list(call, call->offset, NAME_PAGE_MAX, on_names_to_move);
+    else
+        list_next_dir(call);
+}
+
+static void list_next_dir(struct mount_call *call)
+{
+    int rc = next_record(call, RECORD_DIR);
+    call->offset = 0;
+    if (rc < 0) {
+        mount_call_reply(call, rc);
+    } else if (rc > 0) {
+        mount_call_list(call, 0, NAME_PAGE_MAX, on_names_to_move);
     } else {
-        keep_parent(call);
-        int rc = move_inode(call);
-        if (rc < 0)
-            mount_call_reply(call, rc);
-        else
-            finish_removal(call);
+        call->flags = RENAME_NOREPLACE;
+        call->on_failure = on_move_failure;
+        move_next_key(call);
     }
 }
+
+static void rename_dir(struct mount_call *call)
+{
+    int rc = begin_rename(call);
+    if (rc == 0)
+        rc = buf_append(&call->move.from, call->at.path.data, call->at.path.len);
+    if (rc == 0)
+        rc = buf_append(&call->move.to, call->to.path.data, call->to.path.len);
+    if (rc == 0)
+        rc = (call->value = contents_new(&call->fs->budget)) ? add_record(call, RECORD_DIR, bytes_of("")) : -ENOMEM;
+    if (rc < 0)
+        mount_call_reply(call, rc);
+    else
+        list_next_dir(call);
+}
+
+/* A hash without a key is a local inode. */
+static void on_hash_found(struct mount_call *call, const struct redis_index_result *result)
+{
+    call->at.has_key = result->info.type != KEY_TYPE_NONE;
+    keep_parent(call);
+    if (call->at.has_key)
+        rename_stored(call);
+    else
+        finish_rename(call);
+}
+
+static void rename_hash(struct mount_call *call) { mount_call_lookup(call, &call->at, on_hash_found); }
 
 static void on_target_dir_found(struct mount_call *call, const struct redis_index_result *result)
 {
@@ -345,7 +489,7 @@ static void on_target_dir_found(struct mount_call *call, const struct redis_inde
         (call->target && has_local_entries(call->target)))
         mount_call_reply(call, -ENOTEMPTY);
     else
-        mount_call_lookup(call, &call->at, on_source_dir_found);
+        mount_call_lock(call, call->inode, call->inode->attr.kind == REDIS_KIND_DIR ? rename_dir : rename_hash);
 }
 
 static int check_rename(struct mount_call *call)
@@ -358,6 +502,10 @@ static int check_rename(struct mount_call *call)
     int rc = redis_fs_locate(call->fs, call->target_parent, call->name, &call->to);
     if (rc < 0)
         return rc;
+    bool is_string = call->at.is_field || (kind == REDIS_KIND_KEY && call->inode->attr.type == KEY_TYPE_STRING);
+    const struct redis_attr *target = call->target ? &call->target->attr : NULL;
+    if (is_string ? target && target->kind == REDIS_KIND_KEY && target->type > KEY_TYPE_STRING : call->to.is_field)
+        return -EPERM;
     if (kind == REDIS_KIND_FIELD_DIR || call->at.is_field != call->to.is_field ||
         (call->at.is_field && !bytes_equal(mount_call_key(call), target_key(call))))
         return -EXDEV;

@@ -256,11 +256,6 @@ bool redis_index_surely_has_children(const struct redis_index *index, struct byt
     return is_current(index) && node && name_node_has_certain_child(node);
 }
 
-uint64_t redis_index_cookie(const struct redis_index *index, struct bytes name)
-{
-    return name_tree_cookie(&index->tree, name);
-}
-
 /* --- the tracker's events --- */
 
 static void finish_sweep(struct redis_index *index)

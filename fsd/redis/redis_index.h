@@ -66,9 +66,6 @@ struct name_info redis_index_peek(const struct redis_index *index, struct bytes 
 /* Returns true if a key below the path is known to have existed since the last lookup began. False means unknown. */
 bool redis_index_surely_has_children(const struct redis_index *index, struct bytes path);
 
-/* Returns the cookie that a name has in any directory, for merging other entries into a listing. */
-uint64_t redis_index_cookie(const struct redis_index *index, struct bytes name);
-
 /* Call this after each reply to a command that may have changed the key, so that the mount sees its own changes even
  * without tracking. */
 void redis_index_note_write(struct redis_index *index, struct bytes key);

@@ -62,6 +62,7 @@ calls_of() { redis_at a info commandstats | sed -n "s/^cmdstat_$1:calls=\([0-9]*
 @test "a file is stored once, and never empty or in part" {
     is_long
     mount_redis
+    local shell
     seed <<<'set f old'
     exec 5>f
     is old redis_at a get f
@@ -76,6 +77,13 @@ calls_of() { redis_at a info commandstats | sed -n "s/^cmdstat_$1:calls=\([0-9]*
     echo x >f
     is x redis_at a get f
     is 3 echo "$(calls_of set)"
+
+    for shell in bash dash; do
+        is x $shell -c '{ echo a; echo log >/dev/null; redis_at a get f >&3; echo b; } 3>&1 >f; cat f >g; echo x >f'
+        is $'a\nb' redis_at a get g
+    done
+    python_here <<<"os.write(os.open('g', os.O_WRONLY | os.O_TRUNC), b'exec'), os.execlp('true', 'true')"
+    is exec redis_at a get g
 
     : >f
     is '' cat f
@@ -149,6 +157,10 @@ os.write(fd, b'1'), redis('append', 'log', '2'), os.write(fd, b'3')
 assert redis('get', 'log') == '123' and os.fstat(fd).st_size == 3
 os.ftruncate(fd, 1), os.write(fd, b'4'), os.close(fd)
 assert redis('get', 'log') == '14'
+redis('hset', 'h', 'other', '')
+one, two = (os.open('h/log', os.O_WRONLY | os.O_CREAT | os.O_APPEND) for _ in range(2))
+os.write(one, b'1'), os.write(two, b'2'), os.write(one, b'3'), os.close(one), os.close(two)
+assert redis('hget', 'h', 'log') == '123'
 fd = os.open('lock', os.O_WRONLY | os.O_CREAT | os.O_EXCL)
 assert redis('setnx', 'lock', 'x') == '0'
 assert error_of(os.open, 'lock', os.O_WRONLY | os.O_CREAT | os.O_EXCL) == 'EEXIST'
@@ -173,9 +185,13 @@ os.makedirs('empty/inner')
 os.rename('empty', 'moved')
 assert os.listdir('moved') == ['inner']
 assert error_of(os.rmdir, 'moved') == error_of(os.rmdir, 'p') == error_of(os.rename, 'moved', 'p') == 'ENOTEMPTY'
-assert error_of(os.rename, 'p', 'q') == 'EXDEV'
 assert error_of(os.mkdir, 'a/@value') == 'EEXIST' and error_of(os.mkdir, 'p/@value') == 'EINVAL'
 END
+    mkdir copy
+    cp a/@value copy
+    cp a/b copy
+    is 12 cat copy/@value copy/b
+    rm -r copy
     rm p/s
     is '' ls p
     echo 4 >p/s
@@ -270,6 +286,80 @@ END
     done
 }
 
+@test "a renamed directory keeps the types and expiries of its keys" {
+    is_long
+    REDIS_REPLICAS=no start_redis_cluster
+    redis_at a -c >"$T/seed.out" <<<$'set d own\nset d:s v ex 1000\nhset d:x:h f v\nrpush d:x:y:l a b\nsadd d:x m\nset dd v'
+    mount_redis sep=:
+    mkdir d/empty
+    mv d e
+    is $'dd\ne' ls
+    is $'@value\nempty\ns\nx' env LC_ALL=C ls e
+    is own redis_at a -c get e
+    is hash redis_at a -c type e:x:h
+    is list redis_at a -c type e:x:y:l
+    is set redis_at a -c type e:x
+    (($(redis_at a -c ttl e:s) > 500))
+}
+
+@test "files that are open follow the rename of their directory or hash" {
+    is_long
+    start_redis a
+    seq 300 | sed 's,.*,set d/& v,' | seed
+    seed <<<$'hset h f v\nexpire h 1000'
+    mount_redis
+    python_here <<'END'
+import threading
+draft, field = (os.open(name, os.O_WRONLY | os.O_CREAT) for name in ('d/draft', 'h/draft'))
+log = os.open('d/log', os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+count = os.write(log, b'x')
+os.write(draft, b'1'), os.write(field, b'2'), os.rename('h', 'g')
+mover = threading.Thread(target=os.rename, args=['d', 'e'])
+mover.start()
+while mover.is_alive():
+    count += os.write(log, b'x')
+os.close(draft), os.close(field)
+assert sorted(os.listdir()) == ['e', 'g'] and redis('dbsize') == '303' and redis('strlen', 'e/log') == str(count)
+assert redis('get', 'e/draft') + redis('hget', 'g', 'draft') == '12' and int(redis('ttl', 'g')) > 500
+END
+}
+
+@test "a rename never turns another type into a string, and a failed removal leaves no directory" {
+    is_long
+    start_redis a
+    seed <<<$'rpush list a\nhset h f v\nhset g f v\nset d/f v'
+    mount_redis
+    exits 4 'not permitted' sed -i s/a/b/ list
+    exits 1 'not permitted' mv list h/
+    exits 1 'not permitted' mv g h/
+    is list redis_at a type list
+    seed <<<'acl setuser default -unlink -rename -renamenx'
+    exits 1 'Permission denied' rm d/f
+    exits 1 'Permission denied' mv d/f f
+    exits 1 'Permission denied' mv d e
+    seed <<<'del d/f'
+    is $'g\nh\nlist' ls
+}
+
+@test "a position in a listing stays valid, and an open directory keeps no names" {
+    is_long
+    start_redis a --enable-debug-command yes
+    seed <<<"debug populate 20000 d/$(printf %0100d 0)"$'\nset d own'
+    ASAN_OPTIONS=${ASAN_OPTIONS:-}:quarantine_size_mb=0 mount_with_log
+    cd "$M"
+    mkdir d/local{1..300}
+    python_here <<END
+resident_mb = lambda: int(open('/proc/$MOUNT_PID/statm').read().split()[1]) * os.sysconf('SC_PAGESIZE') >> 20
+before = resident_mb()
+listings = [os.scandir('d') for _ in range(6)]
+assert all(len({next(listing).name for _ in range(20301)}) == 20301 for listing in listings)
+assert resident_mb() - before < 8 and all(next(listing, None) is None for listing in listings)
+END
+    # shellcheck disable=SC2016
+    perl -e 'opendir D, "d"; my @read = map { scalar readdir D } 1 .. 900; my $at = telldir D; my @rest = readdir D;
+        unlink "d/$read[-1]" or die; seekdir D, $at; my @again = readdir D; "@again" eq "@rest" or die'
+}
+
 @test "extended attributes show the expiry, type and key, and df the memory" {
     is_long
     start_redis a --maxmemory 64mb
@@ -329,13 +419,13 @@ cat_takes_three_round_trips() {
     wait_until cat_takes_three_round_trips
 }
 
-@test "a failed store fails the close, and is logged with its key" {
+@test "a failed store fails the close, and its value is saved in a file" {
     is_long
     mount_with_log
     cd "$M"
     python_here <<'END'
 full, changed = (os.open(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) for name in ('full', 'changed'))
-os.write(full, b'v'), os.write(changed, b'v')
+os.write(full, b'1'), os.write(changed, b'2')
 redis('rpush', 'changed', 'kept')
 assert error_of(os.close, changed) == 'ESTALE' and redis('lpop', 'changed') == 'kept'
 redis('hset', 'h', 'f', 'v'), redis('config', 'set', 'maxmemory', '1')
@@ -343,7 +433,8 @@ assert error_of(os.close, full) == error_of(open, 'other', 'w') == error_of(open
 assert os.listdir() == ['h']
 END
     exits 0 "cannot store key 'full' \(1 bytes\)" cat "$T/mount.log"
-    exits 0 "cannot store key 'changed' .*type" cat "$T/mount.log"
+    exits 0 "cannot store key 'changed' .*type.*kvfs-unwritten-" cat "$T/mount.log"
+    is $'1\n2' sort "$T"/kvfs-unwritten-*
 }
 
 @test "a value that is unstored at the unmount is saved in a file" {
@@ -363,7 +454,7 @@ END
     fusermount3 -u "$M"
     wait "$MOUNT_PID" || status=$?
     [ $status = 1 ]
-    exits 0 "key 'f' was not stored before the unmount" cat "$T/mount.log"
+    exits 0 "cannot store key 'f' .*unmounted" cat "$T/mount.log"
     is precious cat "$T"/kvfs-unwritten-*
 }
 
