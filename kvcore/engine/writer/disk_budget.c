@@ -46,6 +46,12 @@ bool disk_budget_should_reclaim(const struct disk_budget *budget)
     return budget->reclaimable && spare < budget->data + DISK_BUDGET_LOG_BYTES_MIN;
 }
 
+bool disk_budget_should_release(const struct disk_budget *budget)
+{
+    return disk_budget_spare(budget) == 0 &&
+           budget->free + budget->reclaimable + budget->preallocated >= budget->reserved;
+}
+
 uint64_t disk_budget_for_data(const struct disk_budget *budget)
 {
     uint64_t all = total(budget);

@@ -53,6 +53,8 @@ uint64_t disk_budget_for_log(const struct disk_budget *budget);
 bool disk_budget_is_short(const struct disk_budget *budget);
 /* Returns whether obsolete files occupy space that the log needs. */
 bool disk_budget_should_reclaim(const struct disk_budget *budget);
+/* Returns whether the log's preallocated space is needed for the next snapshot, and is enough for it. */
+bool disk_budget_should_release(const struct disk_budget *budget);
 /* Returns by how many bytes the data may still grow. */
 uint64_t disk_budget_for_data(const struct disk_budget *budget);
 

@@ -55,9 +55,12 @@ static void on_removed(uv_work_t *work, int status)
         log_warning("cannot remove old snapshots and log segments: %s; retrying after the next snapshot",
                     error_text(snapshots->work_rc));
     }
-    if (snapshots->on_closed)
+    if (snapshots->on_closed) {
         finish_close(snapshots);
-    else if (snapshots->writer)
+        return;
+    }
+    snapshots_reserve_space(snapshots);
+    if (snapshots->writer)
         aof_writer_notify_synced(snapshots->writer);
 }
 
@@ -271,7 +274,7 @@ static void on_timer(uv_timer_t *timer)
     struct snapshots *snapshots = timer->data;
     if (snapshots->store->loading) /* a replica is about to reload its data */
         return;
-    snapshots_update_budget(snapshots);
+    snapshots_reserve_space(snapshots);
     if (snapshots->current || snapshots->working || reclaim_if_short(snapshots))
         return;
     enum snapshot_reason reason = snapshots_due(&snapshots->policy, current_state(snapshots), now_ms(snapshots));

@@ -65,6 +65,16 @@ void snapshots_update_budget(struct snapshots *snapshots)
         aof_set_min_free(writer->aof, budget->reserved + snapshots->allowed_bytes);
 }
 
+void snapshots_reserve_space(struct snapshots *snapshots)
+{
+    snapshots_update_budget(snapshots);
+    if (!snapshots->writer || snapshots->current || snapshots->working ||
+        !disk_budget_should_release(&snapshots->budget))
+        return;
+    aof_release_space(snapshots->writer->aof, AOF_WRITER_RESERVE_BYTES);
+    snapshots_update_budget(snapshots);
+}
+
 /* --- throttling --- */
 
 /* Waits until the snapshot's writer thread has reduced the overhead enough, and aborts the snapshot if that takes

@@ -234,6 +234,7 @@ int aof_reserve(struct aof *aof, uint64_t bytes)
 void aof_release_space(struct aof *aof, uint64_t kept_bytes)
 {
     uint64_t end = atomic_load(&aof->end);
+    kept_bytes += aof->pending.len;
     if (aof_preallocated_bytes(aof) <= kept_bytes || disk_truncate(aof->current->file, end) < 0)
         return;
     int rc = disk_allocate(aof->current->file, end, kept_bytes);

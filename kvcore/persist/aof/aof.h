@@ -79,7 +79,7 @@ int aof_sync(struct aof *aof, uint64_t *ret_index);
  * regardless. */
 void aof_set_min_free(struct aof *aof, uint64_t bytes);
 
-/* Releases all preallocated space except `kept_bytes`. */
+/* Releases all preallocated space except `kept_bytes` and the space of records that are not yet written. */
 void aof_release_space(struct aof *aof, uint64_t kept_bytes);
 
 /* Preallocates disk space, and creates the next segment's file when the current segment is half full. For the

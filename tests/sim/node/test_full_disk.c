@@ -131,6 +131,31 @@ static void expect_writable(struct fixture *fixture)
     }
 }
 
+/* Runs a random workload on a disk of random size, then restarts the node. Returns the number of snapshots taken. */
+static uint64_t run_workload(uint64_t seed, bool has_replica)
+{
+    static struct fixture fixture;
+    fixture = (struct fixture){.rng = {seed}, .has_replica = has_replica};
+    fixture.disk_bytes = (12 + rng_below(&fixture.rng, 30)) * MB;
+    node_sim_init(&fixture.node, rng_next(&fixture.rng));
+    disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);
+    start(&fixture);
+    for (int step = 0; step < STEPS; step++)
+        run_random_step(&fixture);
+    expect_writable(&fixture);
+    uint64_t taken = fixture.node.engine.snapshots.taken;
+    assert_int_equal(fixture.node.engine.writer.errors, 0);
+    node_sim_kill(&fixture.node, false);
+    client_sim_close(&fixture.client);
+    start(&fixture);
+    expect_all(&fixture);
+    expect_writable(&fixture);
+    node_sim_stop(&fixture.node);
+    client_sim_close(&fixture.client);
+    node_sim_free(&fixture.node);
+    return taken;
+}
+
 static void a_snapshot_always_fits_and_the_store_stays_writable(void **state)
 {
     (void)state;
@@ -138,28 +163,18 @@ static void a_snapshot_always_fits_and_the_store_stays_writable(void **state)
     struct rng rng = rng_start(__func__);
     uint64_t taken = 0;
     loop_sim_begin();
-    for (unsigned i = 0; i < seeds; i++) {
-        static struct fixture fixture;
-        fixture = (struct fixture){.rng = {rng_next(&rng)}, .has_replica = i % 2};
-        fixture.disk_bytes = (12 + rng_below(&fixture.rng, 30)) * MB;
-        node_sim_init(&fixture.node, rng_next(&fixture.rng));
-        disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);
-        start(&fixture);
-        for (int step = 0; step < STEPS; step++)
-            run_random_step(&fixture);
-        expect_writable(&fixture);
-        taken += fixture.node.engine.snapshots.taken;
-        assert_int_equal(fixture.node.engine.writer.errors, 0);
-        node_sim_kill(&fixture.node, false);
-        client_sim_close(&fixture.client);
-        start(&fixture);
-        expect_all(&fixture);
-        expect_writable(&fixture);
-        node_sim_stop(&fixture.node);
-        client_sim_close(&fixture.client);
-        node_sim_free(&fixture.node);
-    }
+    for (unsigned i = 0; i < seeds; i++)
+        taken += run_workload(rng_next(&rng), i % 2);
     assert_true(taken > seeds);
+}
+
+/* With these seeds, the log preallocates space during a snapshot, and the data grows by more than remains free. */
+static void the_log_releases_space_that_the_next_snapshot_needs(void **state)
+{
+    (void)state;
+    loop_sim_begin();
+    run_workload(6025377235905504751u, false);
+    run_workload(10494023127839664544u, false);
 }
 
 /* Another program fills the disk completely, and then the node is started. */
@@ -227,6 +242,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_snapshot_always_fits_and_the_store_stays_writable),
+        cmocka_unit_test(the_log_releases_space_that_the_next_snapshot_needs),
         cmocka_unit_test(a_slow_sync_of_a_snapshot_does_not_stop_the_store),
         cmocka_unit_test(a_node_starts_on_a_full_disk_and_recovers),
     };
