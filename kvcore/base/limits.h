@@ -47,7 +47,7 @@
 #define MESSAGE_DEPTH_MAX  8            /* nested arrays and maps in one message */
 #define MESSAGE_ITEMS_MAX  (1u << 20)   /* objects of any kind in one message */
 #define REFS_MAX           65536        /* keys in one mget, mset, del or exists */
-#define NEW_PARENTS_MAX    262144       /* missing parent directories that one mset or transaction may create */
+#define NEW_PARENTS_MAX    262144       /* missing parent directories that a Redis MSET or transaction may create */
 #define DU_DEPTH_MAX       64           /* levels that `du` can report */
 #define LISTING_MAX        10000        /* entries in one page of a listing */
 #define LISTING_DEFAULT    1000

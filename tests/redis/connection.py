@@ -430,7 +430,7 @@ def check_concurrent_keys(address, proxy_pid):
 
 
 def check_deep_keys(address):
-    """One request may create only so many directories. A parent that several keys share counts once."""
+    """A Redis request may create only so many directories, unlike `kv mset`. A shared parent counts once."""
     client, chain = Client(address), "/d" * 3999
     error = "the keys need more than 262144 new directories; set fewer keys at a time"
     keys = [f"{i}{chain}/k" for i in range(66)]
@@ -438,9 +438,8 @@ def check_deep_keys(address):
     assert error in client.run(["MSET", *pairs])[0]
     assert error in client.run("MULTI", *(f"SET {key} v" for key in keys), "EXEC")[-1]
     assert error in client.run("MULTI", *(f"COPY source {key} DB 1" for key in keys), "EXEC")[-1]
-    result = subprocess.run(["kv", "mset", *pairs], env={**os.environ, "KV_STORE": "kv://" + address}, capture_output=True)
-    assert error in result.stderr.decode(), result.stderr
     expect(client.run("DBSIZE", "MSET " + " ".join(f"0{chain}/{i} v" for i in range(66)), "DBSIZE"), ["0", "OK", "66"])
+    subprocess.run(["kv", "mset", *pairs], env={**os.environ, "KV_STORE": "kv://" + address}, check=True)
 
 
 def check_waiting_input(address, node_pid):

@@ -242,7 +242,7 @@ static uint64_t name_orders_cost(struct planned_key *keys, size_t count)
 }
 
 /* A parent takes two bytes of a key but as long to create as a file, so the size of the request does not limit the time
- * for which it stalls other clients. */
+ * for which it stalls other clients. The operation mset has no such limit, because existing clients may exceed it. */
 static int admit_sorted(struct exec *exec, struct planned_key *keys, size_t count, uint64_t sum_bytes)
 {
     size_t parents = 0;
@@ -251,10 +251,9 @@ static int admit_sorted(struct exec *exec, struct planned_key *keys, size_t coun
         parents += keys[i].parent_count - shared;
         sum_bytes -= shared * keys[i].parent_cost;
     }
-    if (parents > NEW_PARENTS_MAX)
+    if (parents > NEW_PARENTS_MAX && exec->request->op != KV_OP_MSET)
         return kv_reply_fail(exec->reply, -E2BIG,
-                             "%s: the keys need more than %d new directories; set fewer keys at a time",
-                             kv_op_info(exec->request->op)->name, NEW_PARENTS_MAX);
+                             "the keys need more than %d new directories; set fewer keys at a time", NEW_PARENTS_MAX);
     return exec_admit(exec, sum_bytes + name_orders_cost(keys, count));
 }
 
