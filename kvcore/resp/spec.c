@@ -85,7 +85,7 @@ static int quoted_len(struct bytes arg, size_t bytes_max) { return (int)(arg.len
 static void write_unknown_subcommand(struct resp_writer *writer, const struct resp_spec *container, struct bytes name)
 {
     char upper[32] = "";
-    for (size_t i = 0; container->name[i] && i < sizeof upper - 1; i++)
+    for (size_t i = 0; i < sizeof upper - 1 && container->name[i]; i++)
         upper[i] = (char)toupper(container->name[i]);
     resp_write_error(writer, "ERR unknown subcommand '%.*s'. Try %s HELP.", quoted_len(name, QUOTED_BYTES_MAX),
                      name.data, upper);

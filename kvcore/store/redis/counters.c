@@ -25,14 +25,14 @@ static struct bytes number_text(const struct inode *file, char *space, size_t sp
 /* Several times as fast as snprintf, which would be the largest part of an INCR. */
 static struct bytes format_integer(int64_t number, char space[INTEGER_BYTES])
 {
-    char *end = space + INTEGER_BYTES, *at = end;
+    size_t at = INTEGER_BYTES;
     uint64_t rest = number < 0 ? -(uint64_t)number : (uint64_t)number;
     do
-        *--at = (char)('0' + rest % 10);
+        space[--at] = (char)('0' + rest % 10);
     while (rest /= 10);
     if (number < 0)
-        *--at = '-';
-    return bytes_make(at, (size_t)(end - at));
+        space[--at] = '-';
+    return bytes_make(space + at, INTEGER_BYTES - at);
 }
 
 static int parse_delta(struct redis_call *call, int64_t *ret_delta)

@@ -170,8 +170,9 @@ int redis_MOVE(struct redis_call *call)
     struct key_pair pair;
     struct redis_target target;
     int rc = redis_parse_target(call, &target);
-    if (rc == 0)
-        rc = find_pair(call, &target.path, &pair);
+    if (rc != 0)
+        return rc;
+    rc = find_pair(call, &target.path, &pair);
     if (rc < 0 || !pair.from.inode || pair.to.inode)
         return reply_integer(call, rc, 0);
     return reply_integer(call, rename_key(call, &pair), 1);
@@ -218,8 +219,9 @@ int redis_COPY(struct redis_call *call)
     struct key_pair pair;
     struct redis_target target;
     int rc = redis_parse_target(call, &target);
-    if (rc == 0)
-        rc = find_pair(call, &target.path, &pair);
+    if (rc != 0)
+        return rc;
+    rc = find_pair(call, &target.path, &pair);
     if (rc < 0 || !pair.from.inode || (pair.to.inode && !target.replaces))
         return reply_integer(call, rc, 0);
     return reply_integer(call, pair.from.inode == pair.to.inode ? 0 : copy_key(call, &pair), 1);

@@ -131,8 +131,9 @@ int redis_GETEX(struct redis_call *call)
     struct redis_key key;
     int64_t expires_ns;
     int rc = parse_options(call, &options);
-    if (rc == 0)
-        rc = redis_value_find(call, 0, &key);
+    if (rc != 0)
+        return rc;
+    rc = redis_value_find(call, 0, &key);
     if (rc == 0)
         rc = redis_reply_value(call, key.inode);
     if (rc < 0 || !key.inode || options.expiry == EXPIRY_NONE)
