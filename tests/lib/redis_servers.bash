@@ -12,6 +12,8 @@
 # $T/NAME.log. VALKEY=PATH names a valkey-server to run instead of redis-server.
 
 declare -gA REDIS_PID=() REDIS_PORTS=()
+# The failure timeout of sentinels and clusters. A busy machine must not cause a failover, so a test starts its own.
+REDIS_DOWN_MS=120000
 
 teardown() { teardown_redis; }
 
@@ -110,8 +112,8 @@ redis_is_primary() { redis_replies "$1" role:master info replication; }
 
 redis_is_in_sync() { redis_replies "$1" master_link_status:up info replication; }
 
-# start_redis_sentinels [LINE...]: the lines go into the configuration of each sentinel. The sentinels fail over after
-# REDIS_DOWN_MS (default 1000). They are told of each other and of the replica, which they would take seconds to find.
+# start_redis_sentinels [LINE...]: the lines go into the configuration of each sentinel. The sentinels are told of each
+# other and of the replica, which they would take seconds to find.
 start_redis_sentinels() {
     local name other
     start_redis a
@@ -123,7 +125,7 @@ start_redis_sentinels() {
         {
             printf '%s\n' "sentinel myid $(printf %040d "${name#s}")" \
                 "sentinel monitor cache $REDIS_IP ${REDIS_PORTS[a]} 2" "sentinel announce-ip $REDIS_IP" \
-                "sentinel down-after-milliseconds cache ${REDIS_DOWN_MS:-1000}" "sentinel failover-timeout cache 3000" \
+                "sentinel down-after-milliseconds cache $REDIS_DOWN_MS" "sentinel failover-timeout cache 3000" \
                 "sentinel known-replica cache $REDIS_IP ${REDIS_PORTS[b]}" "$@"
             for other in s1 s2 s3; do
                 [ $other = $name ] ||
@@ -144,8 +146,7 @@ redis_node_id() {
 }
 
 # start_redis_cluster [ARGUMENT...]: a has the slots 0-5460, b 5461-10922 and c 10923-16383. REDIS_REPLICAS=no omits the
-# replicas, and REDIS_EMPTY=d adds a primary without slots. A node is failed over after REDIS_DOWN_MS (default 1000).
-# Writing each nodes.conf saves seconds of gossip.
+# replicas, and REDIS_EMPTY=d adds a primary without slots. Writing each nodes.conf saves seconds of gossip.
 start_redis_cluster() {
     local name other myself names=(a b c ${REDIS_EMPTY:+"$REDIS_EMPTY"}) lines=() epoch=0
     local -A slots=([a]=0-5460 [b]=5461-10922 [c]=10923-16383)
@@ -165,7 +166,7 @@ start_redis_cluster() {
         myself=("${lines[@]/=$name=/myself,}")
         printf '%s\n' "${myself[@]/=*=/}" "vars currentEpoch $epoch lastVoteEpoch 0" >"$T/$name/nodes.conf"
         launch_redis "$name" --cluster-enabled yes --cluster-port "${REDIS_PORTS[$name-bus]}" \
-            --cluster-node-timeout "${REDIS_DOWN_MS:-1000}" --cluster-replica-validity-factor 0 \
+            --cluster-node-timeout "$REDIS_DOWN_MS" --cluster-replica-validity-factor 0 \
             --cluster-allow-replica-migration no --repl-ping-replica-period 1 "$@"
     done
     await_redis "${names[@]}"

@@ -1,9 +1,6 @@
 # Runs application.py: `load application`, after ../lib/redis_servers. A teardown must call stop_applications.
 
 APPLICATIONS=()
-# A busy machine must not cause a failover. The two functions below start one when the test wants it.
-# shellcheck disable=SC2034
-REDIS_DOWN_MS=120000
 
 # Kills the primary a, and lets the sentinels notice that.
 fail_over_by_sentinels() {

@@ -201,7 +201,7 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
 
 @test "under Sentinel the client leaves a deposed primary that still replies, and a frozen one" {
     is_long
-    REDIS_DOWN_MS=60000 start_redis_sentinels 'requirepass watch'
+    start_redis_sentinels 'requirepass watch'
     open_shell "$REDIS_URL" 'NOAUTH .*sentinel_password'
     export KV_SENTINEL_PASSWORD=watch
     open_shell "${REDIS_URL%cache}other" "ENXIO .*no primary named 'other'"
@@ -231,7 +231,7 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
 
 @test "in a cluster the client follows a slot's migration and a failover" {
     is_long
-    REDIS_DOWN_MS=60000 start_redis_cluster --cluster-preferred-endpoint-type unknown-endpoint
+    start_redis_cluster --cluster-preferred-endpoint-type unknown-endpoint
     is OK redis_at b acl setuser narrow on '>pw' '~*' +@all -cluster
     open_shell "redis://narrow:pw@$(redis_address b)" 'EACCES .*cluster.slots'
     open_shell "redis://$(redis_address b2)"
@@ -284,6 +284,9 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
     receive 1
     kill_redis a
     wait_until has_event "to $(redis_address a):"
-    request 'INCR bar' 1 # slot 5061, on a
-    is 1 redis_at a2 get bar
+    send 'INCR bar' # slot 5061, on a
+    local name
+    for name in a2 b c; do is OK redis_at $name config set cluster-node-timeout 2000; done
+    receive 1
+    wait_until redis_replies a2 '^1$' get bar
 }

@@ -322,7 +322,7 @@ copy_equals() {
 
 @test "the keys of a node that is importing its first slot are copied" {
     is_long
-    REDIS_REPLICAS=no REDIS_DOWN_MS=60000 REDIS_EMPTY=d start_redis_cluster
+    REDIS_REPLICAS=no REDIS_EMPTY=d start_redis_cluster
     start_store
     is OK redis_at c mset foo 1 '{foo}2' 2 # slot 12182
     start_following "$REDIS_URL" followed

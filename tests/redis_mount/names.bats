@@ -180,8 +180,10 @@ mount_logged() {
     is 1 redis_at b del '{b}/2'
     names_are 'a b c {b}/ {b}/3'
 
-    wait_until redis_replies b2 '^3$' dbsize
-    is OK redis_at b2 cluster failover
+    # A failover with an election would be abandoned if it took five seconds.
+    [ "$(redis_at b <<<$'set c 1\nwait 1 30000')" = $'OK\n1' ]
+    wait_until redis_replies b2 "$(redis_node_id b) [^"$'\n'"]* 3300 " cluster nodes
+    is OK redis_at b2 cluster failover takeover
     wait_until redis_is_primary b2
     wait_until redis_replies b role:slave info replication
     is OK redis_at b2 set '{b}/4' 1
