@@ -80,6 +80,17 @@ void redis_file_set_dirty(struct redis_fs *fs, struct redis_file *file, bool is_
     redis_inodes_set_local(&fs->inodes, inode, redis_inode_draft(inode) != NULL);
 }
 
+/* In `prog -o /dev/stdout > f` the shell's descriptor has only truncated the file, and is closed last. Its empty value
+ * must not replace what was written after the truncation. */
+void redis_file_note_write(struct redis_fs *fs, struct redis_file *file)
+{
+    redis_file_set_dirty(fs, file, true);
+    file->is_written = true;
+    for (struct redis_file *other = file->next; other; other = other->next)
+        if (!other->is_written)
+            redis_file_set_dirty(fs, other, false);
+}
+
 /* --- storing --- */
 
 struct description {
@@ -88,7 +99,7 @@ struct description {
 
 static struct description describe(struct redis_fs *fs, struct redis_inode *inode)
 {
-    struct description result = {""};
+    struct description result = {"a file whose path is not a key"};
     struct redis_location at = {0};
     FILE *out = redis_fs_locate(fs, inode, "", &at) == 0 ? fmemopen(result.text, sizeof result.text - 1, "w") : NULL;
     if (out) {
@@ -272,7 +283,7 @@ void redis_fs_release_closed(struct redis_fs *fs)
 {
     for (struct redis_file *file = fs->files, *next; file; file = next) {
         next = file->next_open;
-        if (file->is_dirty && file->is_flushed && !file->is_released)
+        if (file->is_dirty && file->is_flushed && file->is_closed_by_opener && !file->is_released)
             redis_file_release(fs, file);
     }
 }

@@ -99,6 +99,8 @@ int redis_fs_locate(const struct redis_fs *fs, struct redis_inode *inode, const 
     if (rc < 0)
         return rc;
     at->has_key = key_view_to_key(&fs->view, buf_bytes(&at->path), space, &key);
+    if (!at->has_key && (hash || redis_kind_is_file(inode->attr.kind)))
+        return -EINVAL;
     struct bytes last = hash ? hash->name : name[0] ? bytes_of(name) : inode->name;
     if (at->has_key && bytes_equal(last, bytes_of(RESP_VALUE_NAME)))
         at->path.len -= sizeof RESP_VALUE_NAME;
@@ -182,9 +184,8 @@ static void resume_calls(struct redis_fs *fs)
         return;
     fs->is_resuming = true;
     for (struct mount_call *call; (call = take_runnable(fs));) {
-        struct redis_inode *inode = call->awaited;
         call->awaited = NULL;
-        int rc = inode == call->inode ? redis_fs_locate(fs, inode, "", &call->at) : 0;
+        int rc = redis_fs_locate(fs, call->inode, "", &call->at);
         if (rc < 0)
             mount_call_fail(call, rc, NULL);
         else

@@ -59,6 +59,7 @@ struct redis_file {
     bool is_written;  /* there was a write or truncate since the last store */
     bool is_flushed;  /* a descriptor was closed since the last modification */
     bool is_released; /* the last descriptor was closed */
+    bool is_closed_by_opener; /* `process` has closed its last descriptor */
     struct {
         uint64_t cursor; /* of HSCAN */
         struct hash_set *names;
@@ -165,7 +166,7 @@ struct redis_inode *redis_fs_inode(struct redis_fs *fs, fuse_ino_t ino);
 struct stat redis_fs_stat(const struct redis_fs *fs, const struct redis_inode *inode, const struct redis_attr *attr);
 
 /* Finds the key and field of a name in `inode`, or of `inode` itself if `name` is empty. Returns -ENAMETOOLONG or
- * -ENOMEM on failure. */
+ * -ENOMEM on failure, or -EINVAL if the rename of a directory has given a file or hash a path that is not a key. */
 int redis_fs_locate(const struct redis_fs *fs, struct redis_inode *inode, const char *name, struct redis_location *at);
 void redis_location_close(struct redis_location *at);
 
@@ -189,7 +190,7 @@ void mount_call_fail(struct mount_call *call, int error, const char *message);
 bool mount_call_expect(struct mount_call *call, const struct redis_reply *reply, enum resp_type type);
 
 /* Waits until the call has the inode's lock, which it keeps until it ends. The lock orders the commands that modify
- * one file, and keeps its key from changing. A NULL inode needs no lock. Updates call->at if `inode` is call->inode.
+ * one file, and keeps its key from changing. A NULL inode needs no lock. Updates call->at.
  * The call also waits while another has the lock of a directory above the inode. */
 void mount_call_lock(struct mount_call *call, struct redis_inode *inode, redis_step *next);
 

@@ -38,6 +38,8 @@ bool redis_name_is_continued(const char *name);
 struct redis_file *redis_file_new(struct redis_fs *fs, struct redis_inode *inode);
 void redis_file_free(struct redis_fs *fs, struct redis_file *file);
 void redis_file_set_dirty(struct redis_fs *fs, struct redis_file *file, bool is_dirty);
+/* Records a write or an ftruncate(2) of file->value. */
+void redis_file_note_write(struct redis_fs *fs, struct redis_file *file);
 /* Returns the descriptor with the latest unstored contents of the file, or NULL. */
 struct redis_file *redis_inode_draft(const struct redis_inode *inode);
 /* Stores `file`, which belongs to call->inode, unless it is NULL or clean. Logs a failure. */
@@ -46,7 +48,8 @@ void mount_call_store(struct mount_call *call, struct redis_file *file, redis_st
 void mount_call_note_store(struct mount_call *call);
 /* Stores the file if necessary, and then frees it. */
 void redis_file_release(struct redis_fs *fs, struct redis_file *file);
-/* Call this after an unmount, which discards the kernel's queued RELEASE requests. */
+/* Releases the files that seem closed. An unmount discards the kernel's queued RELEASE requests, but after `umount -f`
+ * other files may still be open and incomplete. */
 void redis_fs_release_closed(struct redis_fs *fs);
 /* Saves the contents that are still unstored in files, and logs their names. Returns their number. */
 size_t redis_fs_save_unstored(struct redis_fs *fs);

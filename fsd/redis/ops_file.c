@@ -10,6 +10,7 @@
  * close(2) does not wait for RELEASE.
  *
  * With O_APPEND each write is one APPEND. Redis cannot append to a field, so that is HGET and HSET under the lock.
+ * While the file has a draft (file.c), a write with O_APPEND extends the draft instead, whose store would undo an APPEND.
  */
 #include "fsd/redis/ops.h"
 
@@ -101,11 +102,11 @@ static void reply_open(struct mount_call *call)
     mount_call_end(call);
 }
 
-/* A new descriptor starts with the draft, unless a writer has only truncated the file and is about to fill it. */
-static const struct redis_file *visible_draft(const struct redis_inode *inode)
+/* A new descriptor starts with the draft. A reader ignores a draft that is only truncated, and about to be filled. */
+static const struct redis_file *visible_draft(const struct mount_call *call)
 {
-    for (const struct redis_file *file = inode->files; file; file = file->next)
-        if (file->is_dirty && (file->is_written || file->is_released))
+    for (const struct redis_file *file = call->inode->files; file; file = file->next)
+        if (file->is_dirty && !file->is_new && (file->is_written || file->is_released || is_writer(call)))
             return file;
     return NULL;
 }
@@ -120,7 +121,7 @@ static void on_open_read(struct mount_call *call)
 
 static void read_for_open(struct mount_call *call)
 {
-    const struct redis_file *draft = visible_draft(call->inode);
+    const struct redis_file *draft = visible_draft(call);
     bool only_appends = sends_appends(call) && (call->info.flags & O_ACCMODE) == O_WRONLY;
     if (call->info.flags & O_TRUNC || (only_appends && call->parent)) {
         call->is_missing = only_appends;
@@ -255,8 +256,7 @@ static ssize_t write_to_value(struct redis_fs *fs, struct redis_file *file, uint
         file->write_error = rc;
         return rc;
     }
-    redis_file_set_dirty(fs, file, true);
-    file->is_written = true;
+    redis_file_note_write(fs, file);
     return (ssize_t)data.len;
 }
 
@@ -268,14 +268,11 @@ static void reply_write(fuse_req_t req, ssize_t result)
         fuse_reply_write(req, (size_t)result);
 }
 
-static void on_appended(struct mount_call *call, const struct redis_reply *reply)
+/* Updates the descriptor after its data has been appended to the key, or to the draft of another descriptor. */
+static void finish_append(struct mount_call *call)
 {
     struct redis_file *file = call->file;
-    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
-        return;
-    mount_call_note_store(call);
     redis_file_set_dirty(call->fs, file, false);
-    call->inode->attr.size = call->at.is_field ? call->size : (uint64_t)reply->item.integer;
     file->changed_ns = clock_real_ns(clock_system());
     if (file->value && (call->info.flags & O_ACCMODE) == O_WRONLY) {
         contents_unref(file->value);
@@ -285,6 +282,15 @@ static void on_appended(struct mount_call *call, const struct redis_reply *reply
     }
     reply_write(call->req, (ssize_t)call->value->buf.len);
     mount_call_end(call);
+}
+
+static void on_appended(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
+        return;
+    mount_call_note_store(call);
+    call->inode->attr.size = call->at.is_field ? call->size : (uint64_t)reply->item.integer;
+    finish_append(call);
 }
 
 static void append_to_field(struct mount_call *call, const struct redis_reply *reply)
@@ -307,8 +313,14 @@ static void append_to_field(struct mount_call *call, const struct redis_reply *r
 static void append(struct mount_call *call)
 {
     struct bytes key = mount_call_key(call), data = buf_bytes(&call->value->buf);
-    if (call->inode->is_unlinked) {
-        reply_write(call->req, write_to_value(call->fs, call->file, 0, data));
+    struct redis_file *draft = call->inode->is_unlinked ? call->file : redis_inode_draft(call->inode);
+    if (call->inode->is_unlinked || (draft && !draft->is_new)) {
+        ssize_t result = write_to_value(call->fs, draft, draft->value ? draft->value->buf.len : 0, data);
+        if (result >= 0 && draft != call->file) {
+            finish_append(call);
+            return;
+        }
+        reply_write(call->req, result);
         mount_call_end(call);
     } else if (call->at.is_field) {
         mount_call_send(call, COMMAND("HGET", key, mount_call_field(call)), 0, append_to_field);
@@ -356,22 +368,34 @@ void redis_op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
 {
     struct redis_file *file = redis_file_of(info);
     pid_t thread = fuse_req_ctx(req)->pid;
+    bool is_openers_last =
+        file->value && (thread == file->thread || process_of(thread) == file->process) && !has_duplicate(file, thread);
     file->is_flushed = true;
-    if (file->is_written && (thread == file->thread || process_of(thread) == file->process) &&
-        !has_duplicate(file, thread))
+    file->is_closed_by_opener |= is_openers_last;
+    if (is_openers_last && file->is_written)
         store(req, ino, file);
     else
         fuse_reply_err(req, file->error ? error_to_errno(file->error) : 0);
+}
+
+static void store_draft(struct mount_call *call)
+{
+    mount_call_store(call, redis_inode_draft(call->inode), mount_call_succeed);
 }
 
 void redis_op_fsync(fuse_req_t req, fuse_ino_t ino, int is_data_only, struct fuse_file_info *info)
 {
     (void)is_data_only;
     struct redis_file *file = redis_file_of(info);
-    if (file->is_dirty)
+    if (file->is_dirty) {
         store(req, ino, file);
-    else
+    } else if (file->sends_appends && redis_inode_draft(file->inode)) {
+        struct mount_call *call = mount_call_begin(req, ino, 0);
+        if (call)
+            mount_call_lock(call, call->inode, store_draft);
+    } else {
         fuse_reply_err(req, file->error ? error_to_errno(file->error) : 0);
+    }
 }
 
 void redis_op_release(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
@@ -415,11 +439,9 @@ static int truncate_value(struct mount_call *call, struct redis_file *file)
     if (!file->value && !(file->value = contents_new(&call->fs->budget)))
         return -ENOMEM;
     int rc = contents_resize(&file->value, call->size);
-    if (rc < 0)
-        return rc;
-    redis_file_set_dirty(call->fs, file, true);
-    file->is_written = true;
-    return 0;
+    if (rc == 0)
+        redis_file_note_write(call->fs, file);
+    return rc;
 }
 
 /* Without a descriptor that has a copy to modify, there is no close to wait for, so the value is stored at once. */
@@ -444,10 +466,12 @@ static void truncate_file(struct mount_call *call)
         mount_call_lock(call, call->inode, truncate_key);
     } else {
         int rc = truncate_value(call, call->file);
-        if (rc < 0)
+        if (rc < 0) {
+            call->file->write_error = rc;
             mount_call_reply(call, rc);
-        else
+        } else {
             mount_call_reply_attr(call);
+        }
     }
 }
 

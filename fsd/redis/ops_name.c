@@ -260,8 +260,18 @@ static void on_dumped(struct mount_call *call, const struct redis_reply *replies
     mount_call_send(call, restore, REDIS_SEND_ONCE, on_restored);
 }
 
+static void rename_between_slots(struct mount_call *call)
+{
+    const struct redis_args commands[] = {COMMAND("PTTL", mount_call_key(call)), COMMAND("DUMP", mount_call_key(call))};
+    mount_call_send_all(call, commands, 2, 0, on_dumped);
+}
+
 static void on_renamed(struct mount_call *call, const struct redis_reply *reply)
 {
+    if (reply->error == KV_CROSSSLOT) { /* a proxy hides the cluster */
+        rename_between_slots(call);
+        return;
+    }
     if (!mount_call_expect(call, reply, may_replace(call) ? RESP_TYPE_SIMPLE : RESP_TYPE_INT))
         return;
     if (!may_replace(call) && reply->item.integer == 0)
@@ -290,19 +300,24 @@ static void on_source_ttl(struct mount_call *call, const struct redis_reply *rep
     send_rename(call);
 }
 
-static void on_target_ttl(struct mount_call *call, const struct redis_reply *reply)
+/* call->ttl_ms is the time to live of the key that is replaced, or 0. */
+static void move_key(struct mount_call *call)
 {
     struct bytes key = mount_call_key(call);
-    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
-        return;
-    call->ttl_ms = may_replace(call) ? ttl_of(reply) : 0;
-    const struct redis_args dump[] = {COMMAND("PTTL", key), COMMAND("DUMP", key)};
     if (redis_client_is_cluster(call->fs->client) && redis_key_slot(key) != redis_key_slot(target_key(call)))
-        mount_call_send_all(call, dump, 2, 0, on_dumped);
+        rename_between_slots(call);
     else if (call->ttl_ms)
         mount_call_send(call, COMMAND("PTTL", key), 0, on_source_ttl);
     else
         send_rename(call);
+}
+
+static void on_target_ttl(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
+        return;
+    call->ttl_ms = ttl_of(reply);
+    move_key(call);
 }
 
 /* Renames call->at to call->to. */
@@ -311,15 +326,18 @@ static void rename_key(struct mount_call *call, redis_step *then)
     call->then = then;
     if (call->at.is_field)
         mount_call_send(call, COMMAND("HGET", mount_call_key(call), mount_call_field(call)), 0, on_field_read);
-    else
+    else if (may_replace(call))
         mount_call_send(call, COMMAND("PTTL", target_key(call)), 0, on_target_ttl);
+    else
+        move_key(call);
 }
 
 /* The target's directory may have been renamed while the call waited for a lock. */
 static int begin_rename(struct mount_call *call)
 {
     keep_parent(call);
-    return redis_fs_locate(call->fs, call->target_parent, call->name, &call->to);
+    int rc = redis_fs_locate(call->fs, call->target_parent, call->name, &call->to);
+    return rc < 0 ? rc : redis_check_name(call->fs, &call->to, call->name, call->inode->attr.kind == REDIS_KIND_DIR);
 }
 
 static void rename_stored(struct mount_call *call)

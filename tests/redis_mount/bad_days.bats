@@ -149,15 +149,15 @@ documented_acl() {
     is list redis_at a type key
 }
 
-# The relay replaces the value MALFORMED by an invalid reply, and the value MISTYPED by a valid reply of another type.
-@test "a malformed reply fails one call, and the mount recovers" {
-    start_redis a
-    redis_at a mset malformed MALFORMED mistyped MISTYPED good 1
-    /usr/bin/python3 - "$T/relay.sock" "$T/a.sock" 3>&- <<'END' &
+# mount_through_relay OLD NEW...: mounts the server `a` through a relay that replaces these texts in its replies.
+mount_through_relay() {
+    /usr/bin/python3 - "$T/relay.sock" "$T/a.sock" "$@" 3>&- <<'END' &
 import socket, sys, threading
 def forward(source, target):
     while data := source.recv(65536):
-        target.sendall(data.replace(b"$9\r\nMALFORMED", b"$-7\r\n\0").replace(b"$8\r\nMISTYPED", b"*1\r\n:1"))
+        for old, new in zip(sys.argv[3::2], sys.argv[4::2]):
+            data = data.replace(old.encode(), new.encode())
+        target.sendall(data)
     target.shutdown(socket.SHUT_RDWR)
 listener = socket.create_server(sys.argv[1], family=socket.AF_UNIX)
 while True:
@@ -169,8 +169,29 @@ END
     RELAY=$!
     wait_until redis_replies relay PONG ping
     mount_kvfs "redis+unix://$T/relay.sock" "$M"
+}
+
+@test "a malformed reply, or one of the wrong type, fails one call, and the mount recovers" {
+    start_redis a
+    redis_at a mset malformed MALFORMED mistyped MISTYPED good 1
+    mount_through_relay $'$9\r\nMALFORMED' $'$-7\r\n?' $'$8\r\nMISTYPED' $'*1\r\n:1'
     exits 1 'Protocol error|Input/output' cat "$M/malformed"
     exits 1 'Protocol error|Input/output' cat "$M/mistyped"
     is 1 cat "$M/good"
     is $'good\nmalformed\nmistyped' ls "$M"
+}
+
+@test "a rename keeps the type and the expiry behind a proxy that hides a cluster" {
+    reserve_redis_port a
+    reserve_redis_port bus
+    start_redis a --cluster-enabled yes --cluster-port "${REDIS_PORTS[bus]}"
+    is OK redis_at a cluster addslotsrange 0 16383
+    wait_until redis_replies a cluster_state:ok cluster info
+    redis_at a <<<$'rpush list 1\nset key old ex 1000'
+    mount_through_relay $'$7\r\ncluster' $'$10\r\nstandalone'
+    mv "$M/list" "$M/moved"
+    is list redis_at a type moved
+    sed -i s/old/new/ "$M/key"
+    is new redis_at a get key
+    (($(redis_at a ttl key) > 500))
 }

@@ -107,6 +107,30 @@ os.pwrite(fd, b'Y', 1)
 assert error_of(os.pwrite, fd, b'x', 512 << 20) == error_of(os.close, fd) == 'EFBIG'
 assert redis('get', 't') == 'aX\0\0'
 END
+    truncate -s 600M "$T/sparse"
+    exits 1 'too large' cp "$T/sparse" t
+    is 4 stat -c %s t
+}
+
+@test "a redirection does not undo what another descriptor has written" {
+    is_long
+    mount_redis
+    local command
+    for command in 'echo new >/dev/stdout' 'echo new >>/dev/stdout' 'echo new | dd of=f conv=notrunc status=none' \
+        'printf n; printf e >>f; echo w >>f' 'echo new 2>f'; do
+        seed <<<'set f "the old value"'
+        bash -c "{ $command; } >f"
+        mv f final # waits for the store that follows the last close
+        is new redis_at a get final
+    done
+    python_here <<'END'
+redis('set', 'f', 'old')
+writer, appender = os.open('f', os.O_WRONLY | os.O_TRUNC), os.open('f', os.O_WRONLY | os.O_APPEND)
+os.write(writer, b'1'), os.write(appender, b'2')
+assert redis('get', 'f') == 'old'
+os.fsync(appender)
+assert redis('get', 'f') == '12'
+END
 }
 
 @test "each descriptor has its own value, also after a rename or unlink" {
@@ -324,6 +348,19 @@ assert redis('get', 'e/draft') + redis('hget', 'g', 'draft') == '12' and int(red
 END
 }
 
+@test "an open file whose new path is no key is not stored under another key" {
+    is_long
+    mount_with_log prefix=app:
+    cd "$M"
+    python_here <<'END'
+os.mkdir('d')
+fd = os.open('d/f', os.O_WRONLY | os.O_CREAT)
+os.write(fd, b'value'), os.rename('d', '%+' + 'x' * 253)
+assert error_of(os.close, fd) == 'EINVAL' and redis('dbsize') == '0'
+END
+    is value cat "$T"/kvfs-unwritten-*
+}
+
 @test "a rename never turns another type into a string, and a failed removal leaves no directory" {
     is_long
     start_redis a
@@ -456,6 +493,20 @@ END
     [ $status = 1 ]
     exits 0 "cannot store key 'f' .*unmounted" cat "$T/mount.log"
     is precious cat "$T"/kvfs-unwritten-*
+}
+
+@test "a forced unmount does not store a file that is still being written" {
+    is_long
+    [ "$(id -u)" = 0 ] || skip "needs root"
+    mount_with_log
+    seed <<<'mset empty old half old'
+    exec 5>"$M/empty" 6>"$M/half"
+    /bin/echo part >&6
+    umount -f "$M" || true # it aborts the connection, and then finds the mount busy
+    wait "$MOUNT_PID" || true
+    exec 5>&- 6>&- || true
+    is $'old\nold' redis_at a mget empty half
+    is part cat "$T"/kvfs-unwritten-*
 }
 
 @test "a mount waits for a server that is down at the start" {
