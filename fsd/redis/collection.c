@@ -14,7 +14,13 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-enum { PAGE_ELEMENTS = 512 };
+enum { FIRST_PAGE_ELEMENTS = 8, PAGE_ELEMENTS_MAX = 512, PAGE_BYTES = 1 << 20 };
+
+uint64_t redis_page_elements(uint64_t count, uint64_t bytes)
+{
+    uint64_t elements = count ? 1 + PAGE_BYTES / (1 + bytes / count) : FIRST_PAGE_ELEMENTS;
+    return elements < PAGE_ELEMENTS_MAX ? elements : PAGE_ELEMENTS_MAX;
+}
 
 bool redis_type_is_collection(enum key_type type)
 {
@@ -83,7 +89,7 @@ static int format_element(struct mount_call *call, struct bytes *input, FILE *ou
 static int add_page(struct mount_call *call, const struct redis_reply *reply)
 {
     struct bytes input = reply->elements;
-    call->page.is_complete = reply->item.count < PAGE_ELEMENTS;
+    call->page.is_complete = reply->item.count < call->page.limit;
     if (call->attr.type == KEY_TYPE_SET) {
         uint64_t cursor;
         if (!redis_scan_parse(reply, &cursor, &input))
@@ -111,9 +117,13 @@ static int add_page(struct mount_call *call, const struct redis_reply *reply)
 static void request_page(struct mount_call *call);
 
 /* A key that cannot be read still has a name, with size 0. */
-static void finish_sample(struct mount_call *call, const struct redis_reply *replies)
+static void on_sample(struct mount_call *call, const struct redis_reply *replies)
 {
     if (!replies[0].error && add_page(call, replies) == 0) {
+        if (!call->page.is_complete && call->page.count < PAGE_ELEMENTS_MAX && call->value->buf.len < PAGE_BYTES / 2) {
+            request_page(call);
+            return;
+        }
         uint64_t total = replies[1].item.integer > 0 ? (uint64_t)replies[1].item.integer : 0;
         double scale = call->page.is_complete || !call->page.count ? 1 : (double)total / (double)call->page.count;
         double size = (double)call->value->buf.len * scale;
@@ -139,9 +149,11 @@ static void on_page(struct mount_call *call, const struct redis_reply *reply)
 
 static void request_page(struct mount_call *call)
 {
+    bool is_small = !call->page.is_sample && !call->page.count && call->attr.size < PAGE_BYTES; /* by the lookup */
+    call->page.limit = is_small ? PAGE_ELEMENTS_MAX : redis_page_elements(call->page.count, call->value->buf.len);
     struct redis_number first = redis_number((int64_t)call->page.count),
-                        last = redis_number((int64_t)call->page.count + PAGE_ELEMENTS - 1),
-                        count = redis_number(PAGE_ELEMENTS);
+                        last = redis_number((int64_t)(call->page.count + call->page.limit - 1)),
+                        count = redis_number((int64_t)call->page.limit);
     struct bytes key = mount_call_key(call), cursor = bytes_of(call->page.cursor);
     const struct redis_args commands[][2] = {
         [KEY_TYPE_LIST] = {COMMAND("LRANGE", key, bytes_of(first.text), bytes_of(last.text)), COMMAND("LLEN", key)},
@@ -152,7 +164,7 @@ static void request_page(struct mount_call *call)
                              COMMAND("XLEN", key)},
     };
     bool is_sample = call->page.is_sample;
-    mount_call_send_all(call, commands[call->attr.type], is_sample ? 2 : 1, 0, is_sample ? finish_sample : on_page);
+    mount_call_send_all(call, commands[call->attr.type], is_sample ? 2 : 1, 0, is_sample ? on_sample : on_page);
 }
 
 void mount_call_read_collection(struct mount_call *call, bool is_sample, redis_step *then)

@@ -61,7 +61,8 @@ struct redis_file {
     bool is_released; /* the last descriptor was closed */
     bool is_closed_by_opener; /* `process` has closed its last descriptor */
     struct {
-        uint64_t cursor; /* of HSCAN */
+        uint64_t cursor;        /* of HSCAN */
+        uint64_t fields, bytes; /* that HSCAN has returned, with their values */
         struct hash_set *names;
         bool is_started, is_complete;
     } listing; /* for a directory, `value` has the buffered entries (ops_dir.c) */
@@ -137,7 +138,7 @@ struct mount_call {
     bool has_size;    /* attr.size is that of a string */
     struct {
         char cursor[48];
-        uint64_t count; /* elements */
+        uint64_t count, limit; /* elements: read so far, and requested last */
         bool is_sample, is_complete;
         struct hash_set *members;
     } page;

@@ -67,9 +67,11 @@ void redis_op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *stat, int to_
 
 /* collection.c */
 bool redis_type_is_collection(enum key_type type);
-/* Reads the key call->at, of type call->attr.type, as lines into call->value. A sample reads only the first page,
- * and estimates call->attr.size from it. */
+/* Reads the key call->at, of type call->attr.type, as lines into call->value. A sample reads only the first elements,
+ * and estimates call->attr.size from them. */
 void mount_call_read_collection(struct mount_call *call, bool is_sample, redis_step *then);
+/* Returns how many elements to request for a page of about 1 MiB, given the number and size of those read so far. */
+uint64_t redis_page_elements(uint64_t count, uint64_t bytes);
 /* Splits the reply to HSCAN or SSCAN. Returns false if it is malformed. */
 bool redis_scan_parse(const struct redis_reply *reply, uint64_t *ret_cursor, struct bytes *ret_elements);
 

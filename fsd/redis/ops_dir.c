@@ -13,7 +13,6 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#define HSCAN_COUNT "256" /* small, because each field comes with its value */
 enum { ENTRY_BYTES_MIN = 32 };
 static_assert((uint64_t)REDIS_ARGUMENT_BYTES_MAX < NAME_COOKIE_FIRST, "a position in the buffer is no cookie");
 
@@ -161,7 +160,8 @@ static void on_fields(struct mount_call *call, const struct redis_reply *reply)
     int rc = redis_inode_path(redis_inode_hash(call->inode), call->inode, bytes_of(""), &call->to.path);
     if (rc == 0 && !redis_scan_parse(reply, &dir->listing.cursor, &input))
         rc = -EPROTO;
-    while (rc == 0 && input.len) {
+    dir->listing.bytes += reply->elements.len;
+    for (; rc == 0 && input.len; dir->listing.fields++) {
         bool is_valid = resp_reply_next(&input, &field) && field.type == RESP_TYPE_BULK &&
                         resp_reply_next(&input, &value) && value.type == RESP_TYPE_BULK;
         rc = is_valid ? add_field(call, field.text) : -EPROTO;
@@ -190,8 +190,9 @@ static void continue_listing(struct mount_call *call, int rc)
     } else {
         char cursor[24];
         snprintf(cursor, sizeof cursor, "%" PRIu64, dir->listing.cursor);
+        struct redis_number count = redis_number((int64_t)redis_page_elements(dir->listing.fields, dir->listing.bytes));
         mount_call_send(
-            call, COMMAND("HSCAN", mount_call_key(call), bytes_of(cursor), bytes_of("COUNT"), bytes_of(HSCAN_COUNT)), 0,
+            call, COMMAND("HSCAN", mount_call_key(call), bytes_of(cursor), bytes_of("COUNT"), bytes_of(count.text)), 0,
             on_fields);
     }
 }

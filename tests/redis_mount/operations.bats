@@ -292,6 +292,25 @@ END
     is 1100 redis_at a llen moved
 }
 
+sent_bytes() { redis_at a info stats | sed -n 's/^total_net_output_bytes:\([0-9]*\).*/\1/p'; }
+
+@test "large elements are read in small pages, and stat reads only a few" {
+    is_long
+    start_redis a --client-output-buffer-limit 'normal 12mb 0 0'
+    is OK redis_at a eval 'for i = 1, 200 do
+            local text = string.format("%03d", i) .. string.rep("x", 99996)
+            redis.call("rpush", "list", text) redis.call("sadd", "set", text) redis.call("hset", "hash", i, text)
+        end return "OK"' 0
+    mount_redis
+    local before
+    before=$(sent_bytes)
+    is 20000000 stat -c %s list
+    (($(sent_bytes) - before < 2000000))
+    is "$(seq -w 200)" cut -c -3 list
+    is "$(seq -w 200)" sh -c 'cut -c -3 set | sort'
+    is "$(seq 200)" sh -c 'ls hash | sort -n'
+}
+
 @test "a rename keeps the target's expiry, also between slots" {
     is_long
     REDIS_REPLICAS=no start_redis_cluster
