@@ -116,9 +116,13 @@ static int add_page(struct mount_call *call, const struct redis_reply *reply)
 
 static void request_page(struct mount_call *call);
 
-/* A key that cannot be read still has a name, with size 0. */
+/* A key that the server refuses to read still has a name, with size 0. */
 static void on_sample(struct mount_call *call, const struct redis_reply *replies)
 {
+    if (replies[0].error && replies[0].item.type != RESP_TYPE_ERROR) {
+        mount_call_fail(call, replies[0].error, replies[0].message);
+        return;
+    }
     if (!replies[0].error && add_page(call, replies) == 0) {
         if (!call->page.is_complete && call->page.count < PAGE_ELEMENTS_MAX && call->value->buf.len < PAGE_BYTES / 2) {
             request_page(call);

@@ -47,6 +47,9 @@ static mode_t mode_of(const struct redis_fs *fs, const struct redis_attr *attr)
     mode_t mode = fs->owner.has_umask ? 0777 & ~fs->owner.umask : is_file ? 0644 : 0755;
     if (attr->kind == REDIS_KIND_KEY && attr->type != KEY_TYPE_STRING)
         mode &= ~(mode_t)0222;
+    /* The size of these is 0, and tar(1) archives an empty file that everyone may read without opening it. */
+    if (attr->kind == REDIS_KIND_KEY && (attr->type == KEY_TYPE_FORBIDDEN || attr->type == KEY_TYPE_OTHER))
+        mode &= S_IRUSR;
     return mode | (is_file ? S_IFREG : S_IFDIR);
 }
 

@@ -80,6 +80,7 @@ teardown() {
     mount_kvfs "redis://part:pw@$(redis_address a)" "$M"
     is 12 cat "$M/open/key" "$M/shown/key"
     exits 1 'Permission denied' cat "$M/secret/key"
+    exits 2 'Permission denied' tar -C "$M" -cf "$T/secret.tar" secret
     exits 1 'Permission denied' bash -c "echo new >'$M/shown/key'"
     exits 1 'Permission denied' rm -f "$M/shown/key"
     exits 1 'Permission denied' mv "$M/open/key" "$M/open/moved"
@@ -174,11 +175,13 @@ END
 @test "a malformed reply, or one of the wrong type, fails one call, and the mount recovers" {
     start_redis a
     redis_at a mset malformed MALFORMED mistyped MISTYPED good 1
+    redis_at a rpush list MALFORMED
     mount_through_relay $'$9\r\nMALFORMED' $'$-7\r\n?' $'$8\r\nMISTYPED' $'*1\r\n:1'
     exits 1 'Protocol error|Input/output' cat "$M/malformed"
     exits 1 'Protocol error|Input/output' cat "$M/mistyped"
+    exits 1 'Protocol error|Input/output' stat "$M/list"
     is 1 cat "$M/good"
-    is $'good\nmalformed\nmistyped' ls "$M"
+    is $'good\nlist\nmalformed\nmistyped' ls "$M"
 }
 
 @test "a rename keeps the type and the expiry behind a proxy that hides a cluster" {
