@@ -151,11 +151,8 @@ static int send_check(struct redis_index_query *query, size_t check, struct byte
     if (!request)
         return -ENOMEM;
     *request = (struct type_request){.query = query, .check = check};
-    struct redis_request command = {.commands = &REDIS_ARGS(bytes_of("TYPE"), key),
-                                    .count = 1,
-                                    .key = key,
-                                    .is_idempotent = true,
-                                    .timeout_ms = index->options.timeout_ms};
+    struct redis_request command = {
+        .commands = &REDIS_ARGS(bytes_of("TYPE"), key), .count = 1, .key = key, .is_idempotent = true};
     int rc = redis_client_submit(index->client, &command, on_type_reply, request, &request->pending);
     if (rc < 0) {
         free(request);
@@ -225,8 +222,7 @@ int redis_index_list(struct redis_index *index, struct bytes path, uint64_t afte
         return rc;
     }
     move_query(query, &index->runnable);
-    if (ret_query)
-        *ret_query = query;
+    *ret_query = query;
     return 0;
 }
 
@@ -310,8 +306,7 @@ void redis_index_note_write(struct redis_index *index, struct bytes key)
 static void on_start(void *user, int error, const char *message)
 {
     const struct redis_index_options *options = &((struct redis_index *)user)->options;
-    if (options->on_start)
-        options->on_start(options->user, error, message);
+    options->on_start(options->user, error, message);
 }
 
 static void on_scan_begin(void *user)
@@ -346,8 +341,7 @@ int redis_index_new(uv_loop_t *loop, struct redis_client *client, const struct r
 {
     static const struct redis_tracker_handler handler = {on_start,    on_scan_begin, on_key,
                                                          on_scan_end, on_change,     on_reset};
-    struct redis_tracker_options tracker_options = {
-        .prefix = options->view.prefix, .rescan_ms = RESCAN_MS, .timeout_ms = options->timeout_ms};
+    struct redis_tracker_options tracker_options = {.prefix = options->view.prefix, .rescan_ms = RESCAN_MS};
     struct redis_index *index = malloc(sizeof *index);
     if (!index)
         return -ENOMEM;

@@ -20,8 +20,7 @@ struct redis_index_query; /* until its callback fires */
 
 struct redis_index_options {
     struct key_view view; /* its bytes are borrowed until the index is freed */
-    uint64_t timeout_ms;  /* how long a query waits for an unreachable server; 0 waits for ever */
-    /* Fires once: with 0 when the first scan has started, or with the error if SCAN is rejected. May be NULL. */
+    /* Fires once: with 0 when the first scan has started, or with the error if SCAN is rejected. */
     void (*on_start)(void *user, int error, const char *message);
     void *user;
 };
@@ -45,7 +44,7 @@ struct redis_index_result {
 
 typedef void redis_index_on_result(void *user, const struct redis_index_result *result);
 
-/* Looks up a path, usually in one round trip. `ret_query` may be NULL. Returns -ENOMEM, or -ECANCELED during
+/* Looks up a path, usually in one round trip. Returns -ENOMEM, or -ECANCELED during
  * redis_index_free, and on_result then does not fire. */
 int redis_index_lookup(struct redis_index *index, struct bytes path, redis_index_on_result *on_result, void *user,
                        struct redis_index_query **ret_query);
