@@ -32,7 +32,7 @@ void redis_op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *inf
     mount_call_end(call);
 }
 
-/* Returns the size of the entry, and writes it only if it fits. `type` is the S_IFMT part of a mode, or 0 if unknown. */
+/* Returns the size of the entry, and writes it only if it fits. `type` is the S_IFMT bits, or 0 if unknown. */
 static size_t format_entry(struct mount_call *call, char *out, size_t room, struct bytes name, uint64_t number,
                            mode_t type, uint64_t next_offset)
 {

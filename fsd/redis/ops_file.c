@@ -10,7 +10,7 @@
  * close(2) does not wait for RELEASE.
  *
  * With O_APPEND each write is one APPEND. Redis cannot append to a field, so that is HGET and HSET under the lock.
- * While the file has a draft (file.c), a write with O_APPEND extends the draft instead, whose store would undo an APPEND.
+ * While the file has a draft (file.c), such a write extends the draft, whose store would undo an APPEND.
  */
 #include "fsd/redis/ops.h"
 

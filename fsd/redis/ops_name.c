@@ -360,7 +360,7 @@ static void lock_target(struct mount_call *call) { mount_call_lock(call, call->t
 /* --- RENAME of a directory ---
  *
  * The names below it are collected first, so nothing moves if one of them does not fit at the target. The keys then
- * move one by one, and never replace a key. The directory's lock delays stores below it until their path is the new one.
+ * move one by one, and never replace a key. The directory's lock delays stores below it until it has moved.
  *
  * call->value has a record for each name: a letter, the path relative to the directory, and a NUL. */
 
