@@ -56,6 +56,8 @@ static ssize_t write_init(const struct device *device, int fd, struct iovec *iov
         return writev(fd, iov, count); /* an error reply */
     memcpy(&reply, iov[1].iov_base, iov[1].iov_len);
     kernel_complete_init(&device->kernel, &reply, kernel_request_timeout("default_request_timeout"));
+    if (device->driver->has_parallel_dirops)
+        reply.flags |= FUSE_PARALLEL_DIROPS; /* libfuse 3.14 accepts FUSE_CAP_PARALLEL_DIROPS, but does not send it */
     struct iovec patched[2] = {iov[0], {&reply, iov[1].iov_len}};
     return writev(fd, patched, 2);
 }

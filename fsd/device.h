@@ -36,6 +36,8 @@ enum {
 struct device_driver {
     const struct fuse_lowlevel_ops *ops;
     bool checks_permissions; /* otherwise the kernel does (default_permissions) */
+    /* Otherwise the kernel serializes the lookups and listings of a directory, and no signal ends that wait. */
+    bool has_parallel_dirops;
     /* Negotiates the FUSE features. Must call device_set_limits. */
     void (*init)(void *fs, struct fuse_conn_info *conn);
     /* Sends a reply or a notification with device_write. */

@@ -38,7 +38,7 @@ static void on_init(void *fs, struct fuse_conn_info *conn)
 {
     (void)fs;
     device_set_limits(conn);
-    conn->want = conn->capable & (FUSE_CAP_ATOMIC_O_TRUNC | FUSE_CAP_PARALLEL_DIROPS);
+    conn->want = conn->capable & FUSE_CAP_ATOMIC_O_TRUNC;
 }
 
 static ssize_t on_writev(int fd, struct iovec *iov, int count, void *fs)
@@ -114,7 +114,9 @@ static void on_start_timeout(uv_timer_t *timer)
 {
     struct redis_mount *mount = timer->data;
     struct errmsg errmsg;
-    errmsg_set(&errmsg, 0, "%s does not reply", mount->options->redis.url.text);
+    const struct redis_url *url = &mount->options->redis.url;
+    errmsg_set(&errmsg, 0, "%s does not reply%s", url->text,
+               url->is_secure ? " (if it does not use TLS, use redis://)" : "");
     end_first_attempt(mount, -ETIMEDOUT, false, errmsg.text);
 }
 
@@ -145,8 +147,11 @@ static int connect_server(struct redis_mount *mount)
 
 static int start(struct redis_mount *mount, uv_loop_t *loop)
 {
-    static const struct device_driver driver = {
-        .ops = &redis_ops, .checks_permissions = true, .init = on_init, .writev = on_writev};
+    static const struct device_driver driver = {.ops = &redis_ops,
+                                                .checks_permissions = true,
+                                                .has_parallel_dirops = true,
+                                                .init = on_init,
+                                                .writev = on_writev};
     const struct options *options = mount->options;
     struct redis_fs *fs = &mount->fs;
     fs->loop = loop;

@@ -133,8 +133,11 @@ static void on_conn_closed(struct conn *conn, int error)
 {
     struct redis_link *link = conn->owner;
     const char *reason = conn_error_text(conn, error);
-    if (!link->is_ready && !link->is_secure && (!error || error == -ECONNRESET || error == -EPIPE))
-        reason = "the server closed the connection; if it requires TLS, use rediss://";
+    /* A server that rejects a client's certificate resets the connection, which can discard its TLS alert. */
+    if (!link->is_ready && (!error || error == -ECONNRESET || error == -EPIPE))
+        reason = link->is_secure ? "the server closed the connection; it may require a client certificate from its CA "
+                                   "(tls-auth-clients)"
+                                 : "the server closed the connection; if it requires TLS, use rediss://";
     if (!link->has_failed)
         set_failure(link, error ? error : -ECONNRESET, reason ? reason : "the server closed it");
     uv_close((uv_handle_t *)&link->timer, on_timer_closed);

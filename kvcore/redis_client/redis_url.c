@@ -46,15 +46,25 @@ static struct url_parts split_url(const char *text)
                               bytes_between(location, query), bytes_between(*query ? query + 1 : end, end)};
 }
 
+/* Returns the length of a leading "redis" or "valkey", or 0. */
+static size_t product_len(const char *text)
+{
+    return strncasecmp(text, "redis", 5) == 0 ? 5 : strncasecmp(text, "valkey", 6) == 0 ? 6 : 0;
+}
+
 bool redis_url_has_scheme(const char *text)
 {
-    if (strncasecmp(text, "redis", 5) != 0)
+    size_t len = product_len(text);
+    if (!len)
         return false;
-    text += 5 + (text[5] == 's' || text[5] == 'S');
+    text += len + (text[len] == 's' || text[len] == 'S');
     if (*text == '+')
         text += strcspn(text, ":/");
-    return strncmp(text, "://", 3) == 0;
+    return strncmp(text, ":/", 2) == 0;
 }
+
+/* The text must have a scheme. */
+static bool has_two_slashes(const char *text) { return strchr(text, ':')[2] == '/'; }
 
 static bool is_scheme(struct bytes scheme, const char *name)
 {
@@ -170,14 +180,17 @@ int redis_url_parse(const char *text, struct redis_url *ret_url, struct errmsg *
     struct redis_url url = {0};
     if (!redis_url_has_scheme(text))
         return errmsg_set(errmsg, -EINVAL, "not the URL of a Redis server: %s", schemes);
+    if (!has_two_slashes(text))
+        return errmsg_set(errmsg, -EINVAL, "the URL needs two slashes after its scheme, as in redis://HOST:PORT");
     struct url_parts parts = split_url(text);
     if (parts.location.len > sizeof url.text - 64)
         return errmsg_set(errmsg, -EINVAL, "the URL is longer than %zu bytes", sizeof url.text - 64);
-    bool by_sentinels = is_scheme(parts.scheme, "redis+sentinel") || is_scheme(parts.scheme, "rediss+sentinel");
-    bool is_unix = is_scheme(parts.scheme, "redis+unix");
-    if (!by_sentinels && !is_unix && !is_scheme(parts.scheme, "redis") && !is_scheme(parts.scheme, "rediss"))
+    const char *suffix = text + product_len(text);
+    url.is_secure = *suffix == 's' || *suffix == 'S';
+    struct bytes variant = bytes_between(suffix + url.is_secure, text + parts.scheme.len);
+    bool by_sentinels = is_scheme(variant, "+sentinel"), is_unix = !url.is_secure && is_scheme(variant, "+unix");
+    if (variant.len && !by_sentinels && !is_unix)
         return errmsg_set(errmsg, -EINVAL, "unknown scheme '%.*s://': %s", (int)parts.scheme.len, text, schemes);
-    url.is_secure = text[5] == 's' || text[5] == 'S';
 
     int rc = parse_login(parts.login, &url, errmsg);
     if (rc == 0)
@@ -206,9 +219,13 @@ static int resolve_tls(struct redis_url *url, struct connect_options *options, s
     int rc = connect_options_resolve_tls(options, &address, errmsg);
     if (rc == 0 && address.is_secure && !url->is_secure) {
         url->is_secure = true;
-        memmove(url->text + 6, url->text + 5, strlen(url->text + 5) + 1);
-        url->text[5] = 's';
+        char *suffix = url->text + product_len(url->text);
+        memmove(suffix + 1, suffix, strlen(suffix) + 1);
+        *suffix = 's';
     }
+    /* Redis clients accept TLS 1.2 by default, and some managed services offer nothing newer. */
+    if (!options->tls.has_protocols)
+        options->tls.allows_1_2 = true;
     return rc;
 }
 
@@ -240,7 +257,7 @@ int redis_url_resolve(struct redis_url *url, struct connect_options *options, st
 
 void redis_url_hide_passwords(char *text)
 {
-    if (!redis_url_has_scheme(text))
+    if (!redis_url_has_scheme(text) || !has_two_slashes(text))
         return;
     struct url_parts parts = split_url(text);
     memset(text + (parts.login.data - text), '*', parts.login.len);

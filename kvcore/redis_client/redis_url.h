@@ -33,7 +33,8 @@ struct redis_url {
     char text[4096]; /* the URL without users and passwords, for messages and the mount table */
 };
 
-/* Returns whether the text begins with "redis" or "rediss", an optional "+WORD", and "://". */
+/* Returns whether the text begins with "redis" or "valkey", an optional "s", an optional "+WORD", and ":/". One slash
+ * suffices, so that this typo is rejected by redis_url_parse instead of being taken for a directory. */
 bool redis_url_has_scheme(const char *text);
 
 /* Returns 0, or -EINVAL and sets `errmsg`, which never quotes a password. */
@@ -44,7 +45,7 @@ int redis_url_parse(const char *text, struct redis_url *ret_url, struct errmsg *
  *    user                   options->user
  *    password               options->password_file, $REDISCLI_AUTH
  *    sentinels' password    $KV_SENTINEL_PASSWORD
- *    TLS                    as in connect_options.h; completes options->tls
+ *    TLS                    as in connect_options.h; completes options->tls, by default also with TLS 1.2
  *
  * $KV_USER and $KV_PASSWORD belong to a kvfs store, and are not used. If url->is_secure is then set, create the context
  * with tls_new(&options->tls, TLS_CLIENT, ...). */

@@ -47,6 +47,7 @@ static int parse_protocols(const struct setting_input *input, struct errmsg *err
     if (has_other || (!has_1_2 && !has_1_3))
         return errmsg_set(errmsg, -EINVAL, "%s takes TLSv1.3, TLSv1.2 or TLSv1.2+TLSv1.3, not '%s'",
                           input->setting->name, input->text);
+    settings->has_protocols = true;
     settings->allows_1_2 = has_1_2;
     settings->disables_1_3 = !has_1_3;
     return 0;

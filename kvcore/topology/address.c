@@ -350,7 +350,7 @@ static int parse(const char *text, struct address *address, struct errmsg *errms
         return parse_path(ADDRESS_UNIX, rest, text, address, errmsg);
     return errmsg_set(errmsg, -EINVAL,
                       "unknown scheme '%.*s://': use kv://, kv+sentinel://, kv+hash://, kv+unix:// or a directory; "
-                      "with TLS the first three begin with kvs",
+                      "with TLS the first three begin with kvs; only kvfs and kv import also take redis://",
                       scheme_len < 32 ? scheme_len : 32, text);
 }
 

@@ -61,6 +61,35 @@ teardown() {
     wait_until no_kvfs_runs
 }
 
+@test "a waiting call does not keep other programs in its directory from being killed" {
+    start_redis a
+    mount_kvfs "$REDIS_URL" "$M"
+    ls "$M"
+    freeze_redis a
+    cat "$M/first" 3>&- &
+    local first=$!
+    wait_until waits_for_mount $first
+    cat "$M/second" 3>&- &
+    wait_until waits_for_mount $!
+    kill $!
+    wait_until process_ended $!
+    kill $first
+    wait_until process_ended $first
+}
+
+@test "a mistyped scheme mounts nothing, and valkey:// is the same as redis://" {
+    start_redis a
+    redis_at a set key 1
+    cd "$T"
+    exits 2 'two slashes.* redis://HOST' kvfs "redis:/:secret@$(redis_address a)" "$M"
+    [ ! -e redis: ]
+    exits 2 'unknown scheme.* redis://' kvfs "reddis://$(redis_address a)" "$M"
+    mount_kvfs "valkey://$(redis_address a)" "$M"
+    is key ls "$M"
+    mount_kvfs "valkey://$(redis_address a)" "$T/secure" -o tls
+    exits 0 'valkeys://.* does not reply.* TLS' cat "$T/kvfs.log"
+}
+
 @test "a full server rejects writes, keeps the old value, and allows rm" {
     start_redis a
     redis_at a mset key old other 1

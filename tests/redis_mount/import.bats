@@ -176,9 +176,22 @@ copy_equals() {
         --tls-ca-cert-file "$T/cert"
     start_store
     redis_at a set k v
-    exits 4 'certificate' kv import "rediss://$(redis_address tls)"
+    exits 4 'certificate.*--redis-ca-cert-file' kv import "rediss://$(redis_address tls)"
+    # Redis sends an alert and resets the connection, so the alert may be lost.
+    exits 0 'client.* certificate' sh -c '! "$@"' - kv import --redis-ca-cert-file "$T/cert" \
+        "rediss://$(redis_address tls)"
+    redis_at a config set tls-protocols TLSv1.2
     exits 0 '^1 copied' kv import --redis-ca-cert-file "$T/cert" --redis-cert-file "$T/cert" \
         --redis-key-file "$T/key" "rediss://$(redis_address tls)"
+}
+
+@test "a mistyped URL is not taken for a directory" {
+    is_long
+    start_redis a
+    start_store
+    exits 2 'two slashes' kv import "redis:/$(redis_address a)"
+    exits 2 'not the URL of a Redis' kv import --follow "reddis://$(redis_address a)"
+    exits 2 'kv import.* redis://' kv -s "$REDIS_URL" get key
 }
 
 @test "--follow copies changes, and removes only what it has imported" {

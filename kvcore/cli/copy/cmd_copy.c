@@ -52,6 +52,12 @@ static void parse_redis_option(struct args *args, int option, struct redis_impor
         redis->connection.wants_tls = true;
 }
 
+/* Also true for a mistyped scheme, so that the error lists the valid ones and does not repeat a password. */
+static bool is_url(const char *source)
+{
+    return redis_url_has_scheme(source) || (strstr(source, "://") && access(source, F_OK) < 0);
+}
+
 /* `redis` is NULL for export. */
 static enum text_format parse_tree(struct args *args, struct cli *cli, int argc, char **argv, bool *ret_quiet,
                                    struct redis_import_options *redis)
@@ -73,7 +79,7 @@ static enum text_format parse_tree(struct args *args, struct cli *cli, int argc,
         }
     }
     args_expect(args, 0, 2);
-    bool has_url = redis && args->count && redis_url_has_scheme(args->operands[0]);
+    bool has_url = redis && args->count && is_url(args->operands[0]);
     if (needs_redis && !has_url)
         args_fail(args, "--follow, --prefix and --redis-* need a source such as redis://HOST:PORT");
     if (format && has_url)
@@ -221,7 +227,7 @@ int run_import(struct cli *cli, int argc, char **argv)
     enum text_format format = parse_tree(&args, cli, argc, argv, &quiet, &redis);
     char *key = args.count > 1 ? args_directory(args.operands[1]) : "";
     progress_begin(&copy.progress, "import", quiet);
-    if (args.count && redis_url_has_scheme(args.operands[0]))
+    if (args.count && is_url(args.operands[0]))
         return import_redis(&copy, &args, &redis);
     if (!format && cli->json && (args.count == 0 || !is_directory(args.operands[0])))
         format = TEXT_FORMAT_JSON; /* for a directory, --json affects only the summary */

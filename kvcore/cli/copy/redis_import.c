@@ -68,6 +68,12 @@ static void fail_source(struct import_run *run, int error, const char *message)
 
 static void on_start(void *user, int error, const char *message)
 {
+    struct errmsg errmsg;
+    if (error == KV_TLS) { /* the message names the options of the store's connection */
+        errmsg_set(&errmsg, error, "%s (for Redis, use --redis-ca-cert-file, --redis-cert-file and --redis-key-file)",
+                   message);
+        message = errmsg.text;
+    }
     if (error)
         fail_source(user, error, message);
 }

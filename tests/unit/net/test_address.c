@@ -165,9 +165,11 @@ static void invalid_address_is_rejected_with_a_reason(void **state)
         {"kv://user:p/w@host", "a '/' in a user's password is written %2F"},
         {"kvs:host", "a server is written kvs://host"},
         {"redis://host", "unknown scheme 'redis://': use kv://, kv+sentinel://, kv+hash://, "
-                         "kv+unix:// or a directory; with TLS the first three begin with kvs"},
+                         "kv+unix:// or a directory; with TLS the first three begin with kvs; "
+                         "only kvfs and kv import also take redis://"},
         {"kv+other://h", "unknown scheme 'kv+other://': use kv://, kv+sentinel://, kv+hash://, "
-                         "kv+unix:// or a directory; with TLS the first three begin with kvs"},
+                         "kv+unix:// or a directory; with TLS the first three begin with kvs; "
+                         "only kvfs and kv import also take redis://"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         memset(&address, 'x', sizeof address);
