@@ -182,6 +182,18 @@ static void check_multi(const struct redis_node *node, const struct redis_reply 
                 node->name, reply->message);
 }
 
+/* A full server rejects every command in a transaction, even a read, because queuing it takes memory. */
+static void retry_without_multi(struct redis_pending *pending, const struct redis_node *node)
+{
+    if (!node->client->has_logged_full)
+        log_warning("%s is full and rejects transactions, so a key that changes meanwhile can get the wrong time to "
+                    "live",
+                    node->name);
+    node->client->has_logged_full = true;
+    pending->framing.is_atomic = false;
+    retry(pending, 0);
+}
+
 static void on_replies(void *user, const struct redis_reply *replies)
 {
     struct redis_pending *pending = user;
@@ -199,6 +211,10 @@ static void on_replies(void *user, const struct redis_reply *replies)
         return;
     }
     redis_routing_decide(&framing, replies, &outcome);
+    if (framing.is_atomic && framing.is_idempotent && outcome.results[0].error == -ENOSPC) {
+        retry_without_multi(pending, node);
+        return;
+    }
     if (outcome.step == REDIS_STEP_FINISH) {
         if (framing.is_atomic)
             check_multi(node, &replies[framing.is_asking]);

@@ -55,7 +55,7 @@ struct redis_request {
     uint64_t primary; /* if not 0, the id of the primary to send to; `key` is ignored, and redirects are errors */
     /* Encloses the commands in MULTI and EXEC. If the server rejects one before EXEC, all get that error. If an ACL
      * forbids MULTI, the server executes them one by one, the replies say what each has done, and the client
-     * logs one warning. */
+     * logs one warning. The same holds for an idempotent request that a full server has rejected. */
     bool is_atomic;
     bool is_idempotent;  /* may be sent again if it is unknown whether it was executed */
     uint64_t timeout_ms; /* 0 waits for ever */

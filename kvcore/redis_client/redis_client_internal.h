@@ -49,7 +49,7 @@ struct redis_client {
     void *start_user;
     void (*on_change)(void *user);
     void *change_user;
-    bool has_started, is_freed, has_logged_multi, has_logged_migrations;
+    bool has_started, is_freed, has_logged_multi, has_logged_full, has_logged_migrations;
 
     enum redis_deployment deployment;
     TAILQ_HEAD(, redis_node) nodes;

@@ -185,6 +185,17 @@ copy_equals() {
         --redis-key-file "$T/key" "rediss://$(redis_address tls)"
 }
 
+@test "a full Redis, which rejects every transaction, is still copied" {
+    is_long
+    start_redis a
+    start_store
+    redis_at a <<<$'set s v ex 1000\nhset h f w\nconfig set maxmemory 1'
+    exits 0 'is full and rejects transactions' kv import "$REDIS_URL"
+    is v kv get s
+    is w kv get h/f
+    ttl_is_about s 1000
+}
+
 @test "a mistyped URL is not taken for a directory" {
     is_long
     start_redis a
