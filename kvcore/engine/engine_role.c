@@ -345,6 +345,8 @@ static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch
     struct buf bytes = {0};
     struct record record;
     const struct log_end end = {epoch, start->index};
+    if (start->sequence > ID_SEQUENCE_MAX) /* no node could apply the record */
+        return -EOVERFLOW;
     int rc =
         epoch_encode_record(&bytes, epoch, start->index, state->last_time_ns, state->index, start->sequence, flags);
     if (rc == 0)

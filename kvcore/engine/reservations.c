@@ -40,10 +40,7 @@ static int save(struct reservations *reservations, const struct reservation_targ
  * unclean shutdown stay proportional to those used. */
 static struct reservation_target next_target(const struct reservations *reservations, uint64_t inodes)
 {
-    uint64_t issued = reservations->sequence > reservations->first_sequence
-                          ? reservations->sequence - reservations->first_sequence
-                          : 0;
-    return (struct reservation_target){reservations->sequence + inodes + 4 * issued + EPOCH_SEQUENCES,
+    return (struct reservation_target){reservations->sequence + inodes + 4 * reservations->issued + EPOCH_SEQUENCES,
                                        reservations->store->state.index + 2ull * EPOCH_INDEXES};
 }
 
@@ -166,7 +163,7 @@ int reservations_open(struct reservations *reservations, uv_loop_t *loop, struct
 {
     *reservations =
         (struct reservations){.loop = loop, .disk = disk, .store = store, .conf = *conf, .work.data = reservations};
-    reservations->sequence = reservations->first_sequence = conf->sequence_limit - EPOCH_SEQUENCES;
+    reservations->sequence = conf->sequence_limit - EPOCH_SEQUENCES;
     pthread_mutex_init(&reservations->lock, NULL);
     uv_timer_init(loop, &reservations->timer);
     uv_unref((uv_handle_t *)&reservations->timer);

@@ -32,7 +32,8 @@ struct reservations {
     struct disk *disk; /* NULL if the store is not persistent, and then there is no limit */
     uv_loop_t *loop;
     const struct store *store;
-    uint64_t first_sequence, sequence_due, index_due;
+    uint64_t issued; /* how often `sequence` has risen, so skipped numbers do not count */
+    uint64_t sequence_due, index_due;
     uint64_t sequence_limit, index_limit; /* the limits that are known to be on disk */
     /* the log has lost data, so it no longer proves that the store is complete */
     atomic_bool is_unclean;
@@ -62,8 +63,7 @@ static inline void reservations_track(struct reservations *reservations, const s
                                                        : 0;
     if (sequence <= reservations->sequence)
         return;
-    if (effect->flags & EFFECT_MIGRATING) /* another shard has issued these ids */
-        reservations->first_sequence += sequence - reservations->sequence;
+    reservations->issued++;
     reservations->sequence = sequence;
 }
 

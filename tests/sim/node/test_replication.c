@@ -1,6 +1,7 @@
 /* Tests that the members of a shard have identical stores, across role changes, restarts, truncations and full
  * syncs. */
 #include "kvcore/base/error.h"
+#include "kvcore/persist/aof/epoch.h"
 #include "tests/sim/node/members.h"
 #include "tests/support/loop_sim.h"
 
@@ -195,6 +196,34 @@ static void members_converge_after_random_events(void **state)
     compare_all();
 }
 
+static uint64_t next_sequence(void) { return tree_next_sequence(members_engine(&f, f.primary)->store.state.tree); }
+
+/* A primary that has lost writes skips its reserved ids. The other members must not count those as issued, or each
+ * reservation would be a multiple of the previous one. */
+static void power_failures_skip_a_bounded_number_of_ids(void **state)
+{
+    (void)state;
+    enum { ROUNDS = 8 };
+    members_begin(&f, rng_next(&seeds), 0);
+    for (unsigned round = 0; round < ROUNDS; round++) {
+        uint64_t before = next_sequence();
+        for (int requests = 0; requests < 100; requests++)
+            members_random_step(&f);
+        compare_all();
+        members_switch_over(&f, (f.primary + 1) % MEMBERS);
+        node_sim_run_until_idle(members_primary(&f));
+        unsigned crashed = f.primary;
+        members_crash(&f, true);
+        members_start(&f, crashed);
+        members_fail_over(&f, crashed);
+        for (unsigned i = 0; i < MEMBERS; i++)
+            if (i != f.primary)
+                members_rejoin(&f, i);
+        if (round >= MEMBERS) /* each member's first reservation starts at a random id */
+            assert_in_range(next_sequence() - before, 1, 2 * EPOCH_SEQUENCES);
+    }
+}
+
 int main(void)
 {
     seeds = rng_start("replication");
@@ -205,6 +234,7 @@ int main(void)
         cmocka_unit_test_teardown(records_that_the_new_primary_lacks_are_truncated, clean),
         cmocka_unit_test_teardown(a_full_sync_replaces_a_replicas_store, clean),
         cmocka_unit_test_teardown(members_converge_after_random_events, clean),
+        cmocka_unit_test_teardown(power_failures_skip_a_bounded_number_of_ids, clean),
     };
     return cmocka_run_group_tests_name("replication", tests, node_sim_setup_logging, NULL);
 }
