@@ -22,19 +22,20 @@ static struct bytes records[SAMPLE_LOG_RECORDS + 1]; /* indexed by log index */
 
 static void make_records(void)
 {
-    struct rng rng = rng_start(__func__);
+    struct rng fixed = {1}, seeded = rng_start(__func__);
     const struct model_params params = {.names_max = 60, .long_value_period = 400};
     static struct model model;
     struct tree *tree = fresh_tree();
     model_init(&model, tree);
     for (uint64_t index = 1; index <= SAMPLE_LOG_RECORDS; index++) {
+        struct rng *rng = index <= SAMPLE_LOG_FIXED_RECORDS ? &fixed : &seeded;
         struct record_header head = {.epoch = 1, .index = index, .time_ns = (int64_t)(2000 + index)};
         struct buf out = {0};
         size_t start;
         assert_int_equal(record_begin(&out, &head, &start), 0);
-        for (uint64_t left = 1 + rng_below(&rng, 3); left;) {
+        for (uint64_t left = 1 + rng_below(rng, 3); left;) {
             struct effect effect;
-            model_random_effect(&model, tree, &rng, &params, &effect);
+            model_random_effect(&model, tree, rng, &params, &effect);
             int rc = tree_apply(tree, &effect);
             model_check_effect(&model, tree, &effect, rc);
             if (rc < 0)

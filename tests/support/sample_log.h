@@ -5,7 +5,8 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/persist/recovery/recovery.h"
 
-enum { SAMPLE_LOG_RECORDS = 400 };
+/* The first records are the same in every run, so a test can rely on where a segment or a failed write ends in them. */
+enum { SAMPLE_LOG_RECORDS = 400, SAMPLE_LOG_FIXED_RECORDS = 30 };
 
 /* Group setup and teardown for cmocka_run_group_tests. */
 int sample_log_setup(void **state);
