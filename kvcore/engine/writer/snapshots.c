@@ -125,9 +125,12 @@ static void finish(struct snapshots *snapshots, int rc)
     else
         finish_succeeded(snapshots);
     end_current(snapshots);
-    if (rc < 0 || snapshots->on_closed)
+    if (snapshots->on_closed)
         return;
-    start_remove(snapshots, snapshots->policy.keep);
+    if (rc < 0)
+        snapshots_reserve_space(snapshots);
+    else
+        start_remove(snapshots, snapshots->policy.keep);
 }
 
 static void work_write(uv_work_t *work)
@@ -274,7 +277,7 @@ static void on_timer(uv_timer_t *timer)
     struct snapshots *snapshots = timer->data;
     if (snapshots->store->loading) /* a replica is about to reload its data */
         return;
-    snapshots_reserve_space(snapshots);
+    snapshots_update_budget(snapshots);
     if (snapshots->current || snapshots->working || reclaim_if_short(snapshots))
         return;
     enum snapshot_reason reason = snapshots_due(&snapshots->policy, current_state(snapshots), now_ms(snapshots));

@@ -161,8 +161,8 @@ uint64_t snapshots_overhead_max(const struct snapshots *snapshots);
 /* Queries the file system, and updates snapshots->budget. */
 void snapshots_update_budget(struct snapshots *snapshots);
 
-/* Updates the budget, and takes space for the next snapshot back from the log if necessary. While a snapshot runs, the
- * data may grow and the log may preallocate all space that this snapshot does not need. */
+/* Call this when a snapshot has ended. Takes space for the next one back from the log if necessary: the data may have
+ * grown meanwhile, and the log may have preallocated all space that the last snapshot did not need. */
 void snapshots_reserve_space(struct snapshots *snapshots);
 /* Returns an upper bound on the size of a snapshot of the current state, including the sessions. */
 uint64_t snapshots_bytes_max(const struct snapshots *snapshots);

@@ -68,8 +68,7 @@ void snapshots_update_budget(struct snapshots *snapshots)
 void snapshots_reserve_space(struct snapshots *snapshots)
 {
     snapshots_update_budget(snapshots);
-    if (!snapshots->writer || snapshots->current || snapshots->working ||
-        !disk_budget_should_release(&snapshots->budget))
+    if (!snapshots->writer || !disk_budget_should_release(&snapshots->budget))
         return;
     aof_release_space(snapshots->writer->aof, AOF_WRITER_RESERVE_BYTES);
     snapshots_update_budget(snapshots);
