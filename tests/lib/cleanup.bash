@@ -7,6 +7,7 @@
 # space as \040, because accessing the mount itself could hang.
 mounts_below() {
     local at i lines
+    [[ $1 == /?* ]] || { echo "mounts_below: '$1' is not a test's directory" >&2 && return 1; }
     mapfile -t lines </proc/self/mounts
     for ((i = ${#lines[@]} - 1; i >= 0; i--)); do
         at=${lines[i]#* }

@@ -21,6 +21,9 @@ KV_TOP=$(cd "${BASH_SOURCE[0]%/*}/../.." && pwd)
 export PYTHONPATH=$KV_TOP/tests/lib PYTHONDONTWRITEBYTECODE=1
 export KV_BIN=${KV_BIN:-$KV_TOP/build/bin}
 
+# Set here as well, because a test that is skipped before setup_kvfs still runs its teardown.
+T=${BATS_TEST_TMPDIR:-/nonexistent}
+
 setup() { setup_kvfs; }
 
 teardown() { teardown_kvfs; }
