@@ -230,6 +230,7 @@ interrupt() {
 }
 
 @test "a replica that returns after its shard was abandoned does not serve" {
+    is_long
     start_cluster 3 1
     key=$(key_of 2) other=$(key_of 1)
     kv set "$key" old
@@ -408,6 +409,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
 }
 
 @test "a 68 MiB file is renamed between shards intact, also while their primaries are killed" {
+    is_long
     start_cluster 3 1
     keys=("$(key_of 1)" "$(key_of 2)")
     for _ in {1..17}; do head -c 4M /dev/urandom | tee -a "$T/long" | kv append "${keys[0]}" >/dev/null; done

@@ -154,6 +154,7 @@ release_lock() { rm "$T/held" && wait "$HOLDER"; }
 holder_is_at() { on "$1" --json clients | jq -e 'any(.locks == 1 and .state == "connected")' >/dev/null; }
 
 @test "a lock holder connects to a shard that is added after the lock's first shard was removed" {
+    is_long
     start_cluster 2
     start_shard 3
     start_proxy p "kv://$(address_of n2a)"
@@ -171,6 +172,7 @@ holder_is_at() { on "$1" --json clients | jq -e 'any(.locks == 1 and .state == "
 }
 
 @test "a lock holder connects to all shards when its node grows into a cluster" {
+    is_long
     start_shard 1
     start_shard 2
     start_proxy p "kv://$(address_of n1a)"

@@ -127,6 +127,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 }
 
 @test "kv suggests the next step when the primary is unresponsive or dead" {
+    is_long
     start_shard a b
     kill -STOP "${NODE_PID[a]}"
     exits 3 'restart it, or .* promote' on b --timeout 1s get key
@@ -179,6 +180,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 }
 
 @test "with min-in-sync 2 a primary serves no writes or reads until its replica returns" {
+    is_long
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -279,6 +281,7 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
 # --- rejected operations ------------------------------------------------------------------------------------------
 
 @test "clients do not use a primary that restarts with an empty disk" {
+    is_long
     start_shard a b
     kill_node a
     rm -r "$T/a"

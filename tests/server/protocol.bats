@@ -127,6 +127,7 @@ PY
 }
 
 @test "10,000 simultaneous connections are served" {
+    is_long
     [ "$(ulimit -Hn)" -ge 11400 ] || skip "only $(ulimit -Hn) files may be open here"
     start_tcp_server
     check connections 10000

@@ -235,6 +235,7 @@ installed() {
 }
 
 @test "the installed configuration stores its data in systemd's state directory" {
+    is_long
     installed /usr
     grep -qx 'dir = "/var/lib/kvfs"' "$T/root/etc/kvfs/kvcored.conf"
     grep -qx 'StateDirectory=kvfs' "$T/root/usr/lib/systemd/system/kvcored.service"
@@ -421,6 +422,7 @@ assert all(b"max-connections" in s.recv(1000) and s.recv(1) == b"" for s in held
 resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")" -lt "$1" ]; }
 
 @test "above half of maxmemory, freed memory is returned to the system immediately" {
+    is_long
     [ -z "$SAN" ] || skip "a sanitizer has an allocator of its own"
     start_server --maxmemory 100mb
     head -c 1000000 /dev/zero | tr '\0' x >"$T/value"

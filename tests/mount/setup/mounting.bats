@@ -152,6 +152,7 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
 }
 
 @test "on SIGTERM, kvfs unmounts its own mount even if it has moved, and never a mount that replaced it" {
+    is_long
     local pid
     mkdir "$T/above" "$T/above/mnt"
     mount_kvfs "$T/data" "$T/above/mnt"
@@ -599,6 +600,7 @@ c.recv(1)' >"$T/port" 3>&- &
 }
 
 @test "the FUSE session outlives a thread that refreshes an inode during the unmount" {
+    is_long
     local pid
     need_root
     [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"

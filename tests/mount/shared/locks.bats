@@ -118,6 +118,7 @@ holds_lock() { [ "$(kv locks | awk '$2 == "held" { print $9 }')" = "$1" ]; }
 }
 
 @test "the locks of a killed or terminated mount are released" {
+    is_long
     local holder signal
     for signal in KILL TERM; do
         flock -F "$A/probe" sleep 30 3>&- &

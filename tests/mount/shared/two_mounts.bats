@@ -180,6 +180,7 @@ setup() {
 }
 
 @test "a chown on one mount preserves a mode set concurrently on the other" {
+    is_long
     [ "$(id -u)" -eq 0 ] || skip "needs root, to change owners"
     touch "$A/file"
     chmod 4755 "$A/file"
