@@ -120,6 +120,7 @@ int cluster_fetch_map(struct cluster_admin *admin, const char *address, struct s
 int cluster_join(struct cluster_admin *admin, const char *address, const struct slot_map *map, uint32_t shard);
 /* Sends the map to a shard if its primary is reachable now. This only saves time: primaries also poll the register. */
 void cluster_push_map(struct cluster_admin *admin, uint32_t shard);
+void cluster_push_map_to_all(struct cluster_admin *admin);
 
 /* Appends the TCP addresses of -s as a space-separated, NUL-terminated list. */
 void cluster_format_addresses(const struct address *address, struct buf *out);

@@ -342,6 +342,12 @@ void cluster_push_map(struct cluster_admin *admin, uint32_t shard)
         (void)cluster_join(admin, view.address, admin->map, 0);
 }
 
+void cluster_push_map_to_all(struct cluster_admin *admin)
+{
+    for (uint32_t i = 0; i < admin->map->shard_count; i++)
+        cluster_push_map(admin, admin->map->shards[i].number);
+}
+
 /* --- the register --- */
 
 void cluster_format_addresses(const struct address *address, struct buf *out)

@@ -380,7 +380,7 @@ int cluster_migrate(struct cluster_admin *admin, const struct migration_goal *go
     progress_clear(&admin->progress);
     report_moved(run, admin->map->owners);
     free(run);
-    for (uint32_t i = 0; rc == 0 && i < admin->map->shard_count; i++)
-        cluster_push_map(admin, admin->map->shards[i].number);
+    if (rc == 0)
+        cluster_push_map_to_all(admin);
     return rc;
 }

@@ -214,8 +214,8 @@ static int publish_list(struct cluster_admin *admin)
         next->group.sentinels = admin->sentinel_group.sentinels = list;
         rc = cluster_cas_map(admin, next);
     }
-    for (uint32_t i = 0; rc == 0 && i < admin->map->shard_count; i++)
-        cluster_push_map(admin, admin->map->shards[i].number);
+    if (rc == 0)
+        cluster_push_map_to_all(admin);
     return rc;
 }
 

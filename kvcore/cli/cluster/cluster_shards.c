@@ -446,8 +446,8 @@ static int add_shards(struct cluster_admin *admin, const struct map_shard *shard
         rc = add_shard(admin, &shards[i], creates && i == 0, &numbers[i]);
     for (uint32_t i = 0; rc == 0 && i < count; i++)
         rc = await_monitoring(admin, numbers[i]);
-    for (uint32_t i = 0; rc == 0 && i < admin->map->shard_count; i++)
-        cluster_push_map(admin, admin->map->shards[i].number);
+    if (rc == 0)
+        cluster_push_map_to_all(admin);
     return rc;
 }
 
@@ -640,8 +640,7 @@ int cluster_remove(struct cluster_admin *admin, uint32_t shard)
     }
     if (rc < 0)
         return rc;
-    for (uint32_t i = 0; i < admin->map->shard_count; i++)
-        cluster_push_map(admin, admin->map->shards[i].number);
+    cluster_push_map_to_all(admin);
     if (cluster_find_serving(admin, addresses, 0, &view) == 0 && view.cluster == admin->map->cluster) {
         (void)cluster_join(admin, view.address, admin->map, 0);
         rc = cluster_unmonitor(admin, addresses);

@@ -67,8 +67,7 @@ static int change_map(struct spread_run *run)
     if (range_length(admin->map, run->step.key) == before)
         return retry(run, cluster_fail(admin, -EBUSY, "other commands keep changing the slot map"));
     cluster_push_map(admin, run->step.shard);
-    for (uint32_t i = 0; i < admin->map->shard_count; i++)
-        cluster_push_map(admin, admin->map->shards[i].number);
+    cluster_push_map_to_all(admin);
     return 0;
 }
 
@@ -297,6 +296,7 @@ int cluster_unspread(struct cluster_admin *admin, const char *key)
                             admin->last_error, key);
     if (rc < 0)
         return rc;
+    cluster_push_map_to_all(admin); /* an earlier command may have been killed right after it changed the map */
     if (!was_spread && !range_length(admin->map, bytes_of(key)))
         return report_not_spread(admin, key);
     cluster_report(
