@@ -190,7 +190,9 @@ run_libraries() {
     is_long
     start_one_node
     kv mkdir w
-    kv watch --since "$(kv watch --index w)" w >"$T/events" 3>&- &
+    local since
+    since=$(kv watch --index w)
+    kv watch --since "$since" w >"$T/events" 3>&- &
     local watcher=$!
     # reported EVENT: succeeds if that is the watcher's last line.
     reported() { [[ $(tail -n 1 "$T/events") == *" $1" ]]; }
