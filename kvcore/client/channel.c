@@ -280,13 +280,13 @@ static void on_up(struct primary_conn *link)
         channel->options.on_restart(channel->options.user);
     if (link->restarted)
         finish_reclaim(channel);
-    if (!primary_conn_is_up(link))
-        return; /* the reclaim ran out of memory, which broke the connection */
-    channel_lease_up(channel);
     if (channel->options.mount) /* not an option of hello, which older servers would reject */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_MOUNTED, .name = bytes_of(channel->options.mount)});
     if (link->supports_spread && !channel->options.fail_fast) /* short-lived commands save the message */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")});
+    if (!primary_conn_is_up(link))
+        return; /* a notification ran out of memory, which broke the connection */
+    channel_lease_up(channel); /* its ping also sends the waiting requests, which must follow `supports` */
     send_waiting(channel);
     if (channel->options.on_connect)
         channel->options.on_connect(channel->options.user);

@@ -136,3 +136,26 @@ child_of() { key_of "$2" "$1/c"; }
     start_node "n${home}a"
     wait_until is "${near#*/}" ls "$M/users"
 }
+
+@test "a call that has waited for a shard follows its redirect" {
+    local home daemon caller status=0
+    start_cluster 3 0 --lease 1s
+    kv mkdir users other
+    kv cluster spread -q users
+    home=$(shard_of users)
+    mount_kvfs "$KV_STORE" "$M"
+    daemon=$(daemon_of "$M")
+    exec 8<"$M/users"
+    kill_node "n${home}a"
+    /usr/bin/python3 -c 'import os; os.fchmod(8, 0o750)' 3>&- &
+    caller=$!
+    exec 8<&-
+    wait_until waits_for_mount $caller
+    # The map changes before the mount can reconnect, so its first request on the new connection is outdated.
+    kill -STOP "$daemon"
+    start_node "n${home}a" && kv cluster spread -q other || status=$?
+    kill -CONT "$daemon"
+    [ $status -eq 0 ]
+    wait $caller
+    is 750 stat -c %a "$M/users"
+}
