@@ -286,7 +286,8 @@ static void on_up(struct primary_conn *link)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")});
     if (!primary_conn_is_up(link))
         return; /* a notification ran out of memory, which broke the connection */
-    channel_lease_up(channel); /* its ping also sends the waiting requests, which must follow `supports` */
+    /* The lease's ping also sends the waiting requests, which must follow `supports`. */
+    channel_lease_up(channel);
     send_waiting(channel);
     if (channel->options.on_connect)
         channel->options.on_connect(channel->options.user);
