@@ -181,7 +181,8 @@ bool route_dir_all_succeeded(struct route *parent, struct route *sub)
 
 /* Merges the cached parts. Returns false if there are none. `is_partial` means that those without a lease may be stale.
  * The root then shows its last known attributes. A spread directory takes its mode and owner from a leased part, and
- * has the link count 1, which find(1) takes as unknown. */
+ * has the link count 1, which find(1) takes as unknown. A mount also gets that count while the map is stale: a
+ * migration recalls no lease, so a subdirectory that has migrated may be in none of the cached parts. */
 static bool merge_parts(struct router *router, struct merged_dir *dir, bool is_partial, struct kv_attr *ret_attr)
 {
     const struct router_shard *shard;
@@ -202,7 +203,7 @@ static bool merge_parts(struct router *router, struct merged_dir *dir, bool is_p
             merge_dir_attr(&whole, &part->attr);
         sum += part->is_merged ? (uint64_t)part->attr.mtime_ns : 0;
     }
-    if (avoids_stale && !whole.leased)
+    if ((avoids_stale && !whole.leased) || (dir->index && router->options.for_mount && router_map_is_stale(router)))
         whole.nlink = 1;
     if (whole.mtime_ns != dir->mtime.newest_ns)
         dir->mtime.added_ns = 0;

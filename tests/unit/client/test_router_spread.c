@@ -206,6 +206,17 @@ static void post_op_attributes_have_no_lease_while_the_map_is_being_read(void **
     assert_true(create->done && !create->post_op_attr.leased);
 }
 
+/* A migration recalls no lease. The target's part may lack a subdirectory that the source's part no longer has. */
+static void link_count_is_unknown_while_the_map_is_being_read(void **state)
+{
+    (void)state;
+    start_spread(true, 1, 2);
+    look_up_dir();
+    router_refresh(sim.router, ++sim.map->version);
+    const struct kv_attr *attr = &expect_result(stat_of(kv_ref_id(DIR_ID)), 0)->attr;
+    assert_true(attr->nlink == 1 && !attr->leased);
+}
+
 static void listing_of_the_parent_has_the_merged_attributes(void **state)
 {
     const struct kv_entry entry = {.name = bytes_of("d"), .cookie = 9, .attr = part_at(1, 1000)};
@@ -384,6 +395,7 @@ int main(void)
         TEST(stat_shows_no_stale_mode_or_link_count_while_the_home_is_down),
         TEST(post_op_attributes_are_merged_or_have_no_lease),
         TEST(post_op_attributes_have_no_lease_while_the_map_is_being_read),
+        TEST(link_count_is_unknown_while_the_map_is_being_read),
         TEST(listing_of_the_parent_has_the_merged_attributes),
         TEST(stat_through_a_symlink_is_merged),
         TEST(error_of_the_home_wins_over_an_unknown_id),
