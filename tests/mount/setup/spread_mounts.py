@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+import time
 
 from raw_client import RawClient
 
@@ -38,7 +39,9 @@ def coherence(proxy, key, *paths):
     def check(mode, changed_after_ns):
         for path in paths * 2:  # the second pass is served from the caches
             os.listdir(os.path.dirname(path))
-            status = os.stat(path)
+            deadline = time.monotonic() + 30
+            while (status := os.stat(path)).st_nlink == 1:  # unknown until the mount has read a new slot map
+                assert time.monotonic() < deadline, (path, status)
             assert (status.st_nlink, status.st_mode & 0o777) == (2 + len(names), mode), (path, status, len(names))
             assert status.st_mtime_ns >= changed_after_ns, (path, status, changed_after_ns)
             assert os.path.ismount(path) or status.st_ino == inode, path
