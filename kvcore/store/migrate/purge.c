@@ -5,6 +5,7 @@
 #include "kvcore/store/migrate/purge.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/coherence/coherence.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 
@@ -39,14 +40,26 @@ static bool is_unowned(const struct exec *exec, const struct spread_dir *dir, co
            !(is_importing && slot_set_has(&ownership->migration->slots, slot));
 }
 
+/* The effects of a purge recall nothing, but a mount may have cached a link count that included the subdirectory. As
+ * with an eviction, no key changes its meaning for the request that may be running. */
+static void recall_link_count(struct exec *exec, const struct inode *dir)
+{
+    const struct effect change = {.kind = EFFECT_ATTR, .id = dir->id, .flags = EFFECT_EVICTED};
+    if (exec->store->coherence && tree_spread_of(exec->tree, dir))
+        coherence_recall_effect(exec->store->coherence, exec->tree, NULL, &change);
+}
+
 /* Removes the entry, or descends into it if it is a non-empty directory. */
 static int remove_or_enter(struct exec *exec, const struct dentry *dentry)
 {
     const struct inode *inode = dentry_inode(dentry);
-    if (!inode_is_dir(inode) || dir_count(inode_dir(inode)) == 0)
-        return exec_discard_inode(exec, inode->id, dentry, EFFECT_MIGRATING | EFFECT_QUIET);
-    exec->store->runtime.purge.dir = inode->id;
-    return 0;
+    if (inode_is_dir(inode) && dir_count(inode_dir(inode))) {
+        exec->store->runtime.purge.dir = inode->id;
+        return 0;
+    }
+    if (inode_is_dir(inode))
+        recall_link_count(exec, dentry->dir);
+    return exec_discard_inode(exec, inode->id, dentry, EFFECT_MIGRATING | EFFECT_QUIET);
 }
 
 /* Returns the root for 0, then the spread directories, and then NULL. */

@@ -159,3 +159,21 @@ child_of() { key_of "$2" "$1/c"; }
     wait $caller
     is 750 stat -c %a "$M/users"
 }
+
+@test "a spread directory's link count is exact when the source of a migration has purged" {
+    local key poller
+    start_cluster 2
+    kv mkdir users
+    kv cluster spread -q users
+    key=$(child_of users 1)
+    seq 100000 | sed 's/$/ v/' | kv import -q --lines - "$key" >/dev/null
+    mount_kvfs "$KV_STORE" "$M"
+    /usr/bin/python3 -c 'import os, sys
+while not os.path.exists(sys.argv[2]):
+    os.stat(sys.argv[1])' "$M/users" "$T/stop" 3>&- &
+    poller=$!
+    move_key "$key" 2
+    touch "$T/stop"
+    wait $poller
+    wait_until is 3 stat -c %h "$M/users"
+}
