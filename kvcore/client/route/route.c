@@ -293,6 +293,7 @@ static void mark_sent(struct route *route, struct router_shard *shard)
     route->state = ROUTE_SENT;
     route->shard = shard;
     route->invalidations = route->router->invalidations;
+    route->parts_cached = route->router->parts_cached;
     route->is_rerouting = false;
     if (!shard)
         return;

@@ -220,11 +220,13 @@ static bool merge_parts(struct router *router, struct merged_dir *dir, bool is_p
     return true;
 }
 
-/* Caches a shard's part. A recall or a later reply may have overtaken this reply while it was delayed at the shard. */
+/* Caches a shard's part. A recall or a later reply may have overtaken this reply while it was delayed at the shard.
+ * A lower version is accepted only for a request that was sent later, because a shard can lose writes or its copy. */
 static void cache_part(struct dir_part *part, const struct route *route, const struct kv_attr *attr)
 {
-    if (part->attr.leased && attr->version < part->attr.version)
+    if (attr->version < part->attr.version && (part->attr.leased || part->cached_at > route->parts_cached))
         return;
+    part->cached_at = ++route->router->parts_cached;
     bool was_plain = part->attr.no_xattrs && attr->version == part->attr.version;
     part->attr = *attr;
     part->attr.leased = attr->leased && part->invalidated_at <= route->invalidations;

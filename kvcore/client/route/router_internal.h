@@ -69,6 +69,7 @@ struct route {
     uint32_t target_shard;  /* shard at which the last attempt expected the request's target */
     uint32_t connects;      /* shard->connects at submit if it was disconnected; otherwise UINT32_MAX */
     uint64_t invalidations; /* router->invalidations when the route or its subrequests were sent */
+    uint64_t parts_cached;  /* router->parts_cached when the route was sent */
     int64_t due_ms;         /* BLOCKED: earliest retry; PARENT: when to call on_subrequest, or 0 */
     int64_t deadline_ms;    /* 0 if none */
     unsigned redirects, symlinks, read_backs;
@@ -117,6 +118,7 @@ struct dir_part {
     bool has_copy;           /* also true if the shard only owns slots of a nested spread directory */
     struct kv_attr attr;     /* the shard's last attributes; id 0 if none, current if `leased` */
     uint64_t invalidated_at; /* router->invalidations when the lease on `attr` last ended */
+    uint64_t cached_at;      /* router->parts_cached when `attr` was stored */
 };
 
 /* The root or a spread directory. */
@@ -192,6 +194,7 @@ struct router {
     } fetch;
     /* Leases. */
     uint64_t invalidations; /* number of recalls and lease expirations so far */
+    uint64_t parts_cached;  /* number of times that a dir_part has got attributes */
     struct session_mux sessions;
 };
 

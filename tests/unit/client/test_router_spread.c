@@ -192,6 +192,22 @@ static void post_op_attributes_are_merged_or_have_no_lease(void **state)
     assert_queues(0, 0, 0);
 }
 
+/* The reply to a write can wait for recalls at its shard, while a later stat is answered at once. */
+static void delayed_reply_does_not_replace_a_newer_part(void **state)
+{
+    struct kv_attr older = part_at(1, 900), newer = part_at(1, 1000);
+    (void)state;
+    start_spread(true, 1, 2);
+    older.nlink = 2;
+    older.leased = newer.leased = false;
+    submit((struct kv_request){.op = KV_OP_CREATE, .inode = child_name_in(0)});
+    struct result *stat = stat_of(kv_ref_id(DIR_ID));
+    deliver(&sim.fakes[1], 1, &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr = newer});
+    send_reply(1, KV_OP_CREATE, (struct kv_reply){.has_post_op = true, .post_op_attrs = &older, .post_op_count = 1});
+    reply_with_part(2, KV_OP_STAT);
+    assert_int_equal(expect_result(stat, 0)->attr.nlink, 4);
+}
+
 /* The recall of the root announces a map in which the directory may be divided. */
 static void post_op_attributes_have_no_lease_while_the_map_is_being_read(void **state)
 {
@@ -396,6 +412,7 @@ int main(void)
         TEST(post_op_attributes_are_merged_or_have_no_lease),
         TEST(post_op_attributes_have_no_lease_while_the_map_is_being_read),
         TEST(link_count_is_unknown_while_the_map_is_being_read),
+        TEST(delayed_reply_does_not_replace_a_newer_part),
         TEST(listing_of_the_parent_has_the_merged_attributes),
         TEST(stat_through_a_symlink_is_merged),
         TEST(error_of_the_home_wins_over_an_unknown_id),
