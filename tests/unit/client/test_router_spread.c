@@ -192,7 +192,7 @@ static void post_op_attributes_are_merged_or_have_no_lease(void **state)
     assert_queues(0, 0, 0);
 }
 
-/* The reply to a write can wait for recalls at its shard, while a later stat is answered at once. */
+/* The reply to a write can wait for recalls at its shard, while that to a later stat is sent at once. */
 static void delayed_reply_does_not_replace_a_newer_part(void **state)
 {
     struct kv_attr older = part_at(1, 900), newer = part_at(1, 1000);
