@@ -605,9 +605,12 @@ int member_join(struct member *member, const struct membership *membership, cons
     member->now_ms = now_ms;
     member->file.membership = *membership;
     int rc = member_save(member);
-    if (rc == 0)
-        restart_shard(member, log);
-    return rc;
+    if (rc < 0)
+        return rc;
+    restart_shard(member, log);
+    if (membership->group.registers_id)
+        log_sentinel_group(member);
+    return 0;
 }
 
 void member_leave(struct member *member)

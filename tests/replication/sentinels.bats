@@ -34,6 +34,13 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     for name in s1 s2 s3; do sentinel_reports $name events '"failover".*nothing is lost'; done
 }
 
+@test "a replica that joins a monitored shard logs its sentinels" {
+    start_monitored_shard
+    start_node d --replica-of "$(address_of a)"
+    wait_until in_sync a d
+    [ "$(grep -c 'watch this shard' "$T/d.log")" = 1 ]
+}
+
 @test "a paused primary is replaced, and serves no stale data when it resumes" {
     start_monitored_shard
     store set key old
