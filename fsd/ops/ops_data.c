@@ -104,7 +104,7 @@ void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct f
     fs_submit(call, &request);
 }
 
-static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *reply_to_write(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error) {
         fs_drop_unwritten(call->fs, call->id, call->offset, call->size);
@@ -115,27 +115,39 @@ static const struct kv_request *finish_write(struct fs_call *call, const struct 
     return NULL;
 }
 
+static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
+{
+    fs_record_write(call, reply);
+    return reply_to_write(call, reply);
+}
+
 static const struct kv_request *finish_notified_write(struct fs_call *call, const struct kv_reply *reply)
 {
     direct_io_on_notified(&call->fs->direct_io);
-    return finish_write(call, reply);
+    return reply_to_write(call, reply);
 }
 
 static const struct kv_request *finish_direct_write(struct fs_call *call, const struct kv_reply *reply)
 {
+    fs_record_write(call, reply);
     if (reply->error || !direct_io_on_written(call->fs, call->id, call->offset, call->size))
-        return finish_write(call, reply);
+        return reply_to_write(call, reply);
     call->finish = finish_notified_write;
     fs_await_kernel(call, false);
     return NULL;
 }
 
 /* The kernel has cached the data at the offset where it assumed the file to end. If the file ended elsewhere, the pages
- * must be invalidated. With a server, the kernel detects that itself (FUSE_CAP_AUTO_INVAL_DATA). */
+ * and the size are wrong. With a server, the next getattr corrects them (attr_barrier.h). */
 static const struct kv_request *finish_append(struct fs_call *call, const struct kv_reply *reply)
 {
-    const struct fs *fs = call->fs;
-    if (!reply->error && reply->uint != call->offset + call->size && fs->notifier && !fs->backend->shared)
+    struct fs *fs = call->fs;
+    if (reply->error || reply->uint == call->offset + call->size)
+        return finish_write(call, reply);
+    struct attr_state *state = fs->backend->shared ? lookup_counts_attr(&fs->inodes, call->id) : NULL;
+    if (state)
+        attr_state_on_wrong_pages(state);
+    else if (fs->notifier)
         notifier_inode(fs->notifier, call->id, true);
     return finish_write(call, reply);
 }
@@ -223,6 +235,12 @@ static void drop_unseen_setid(fuse_req_t req, struct kv_request *request, uint64
         drop_setid(req, request, id);
 }
 
+static const struct kv_request *finish_fallocate(struct fs_call *call, const struct kv_reply *reply)
+{
+    fs_record_write(call, reply);
+    return finish_none(call, reply);
+}
+
 /* The kernel updates its cached file size itself. */
 void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t length, struct fuse_file_info *file)
 {
@@ -251,7 +269,7 @@ void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t 
         return;
     }
     drop_unseen_setid(req, &request, id_of_ino(ino));
-    fs_run(req, finish_none, id_of_ino(ino), &request);
+    fs_run(req, finish_fallocate, id_of_ino(ino), &request);
 }
 
 /* Replies to lseek. The kernel sends only SEEK_DATA and SEEK_HOLE. */
@@ -297,6 +315,7 @@ void op_lseek(fuse_req_t req, fuse_ino_t ino, off_t offset, int whence, struct f
 
 static const struct kv_request *finish_copy(struct fs_call *call, const struct kv_reply *reply)
 {
+    fs_record_write(call, reply);
     if (reply->error)
         fuse_reply_err(call->req, fs_errno(call, reply->error));
     else

@@ -26,7 +26,9 @@ struct deferred_getattr {
     fuse_req_t req;
     struct kv_attr attr;
     struct fs_getattr_args getattr;
+    bool is_inspected;  /* may_hold_lock is known */
     bool may_hold_lock; /* the program may hold the inode's lock */
+    uint64_t number;    /* counts the deferred replies */
     uint64_t until_ms;  /* the latest time at which the reply is sent */
     struct deferred_getattr *next;
 };
@@ -77,6 +79,12 @@ static bool is_same(const struct statx *replied, const struct statx *cached)
            replied->stx_mtime.tv_nsec == cached->stx_mtime.tv_nsec;
 }
 
+static void drop_pages(const struct attr_worker *worker)
+{
+    if (worker->drops_pages)
+        fuse_lowlevel_notify_inval_inode(worker->barrier->fs->session, ino_of_id(worker->id), 0, 0);
+}
+
 /* Waits until the kernel has applied all replies to write requests for the inode. Their callers hold the inode's lock
  * until then, and removing an xattr takes the same lock. op_removexattr rejects the removal. A read-only mount rejects
  * it before taking the lock, but has no writes to wait for. */
@@ -84,7 +92,8 @@ static void await_unchecked_replies(struct attr_worker *worker, int fd)
 {
     char path[sizeof "/proc/self/fd/" + 12];
     snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
-    worker->is_fetching = true; /* the permission check may send a getattr */
+    drop_pages(worker); /* the permission check may send a getattr */
+    worker->is_fetching = true;
     CHECK(removexattr(path, "user.kvfs.none") != 0);
     worker->is_fetching = false;
 }
@@ -97,8 +106,7 @@ static int refresh_inode(struct attr_worker *worker, int fd)
         await_unchecked_replies(worker, fd);
     for (int tries = 0; tries < TRIES_MAX; tries++) {
         struct statx replied, cached;
-        if (worker->drops_pages)
-            fuse_lowlevel_notify_inval_inode(worker->barrier->fs->session, ino_of_id(worker->id), 0, 0);
+        drop_pages(worker);
         worker->is_fetching = true;
         int rc = statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_BASIC_STATS, &replied);
         worker->is_fetching = false;
@@ -131,7 +139,7 @@ static void on_work(uv_work_t *work)
 
 static void send_reply(struct deferred_getattr *deferred)
 {
-    fs_reply_stat(deferred->req, false, &deferred->attr, 0);
+    fs_send_getattr_reply(deferred->req, &deferred->attr, &deferred->getattr, 0);
     free(deferred);
 }
 
@@ -149,13 +157,13 @@ static void retry_getattr(struct deferred_getattr *deferred)
     free(deferred);
 }
 
-/* Calls `act` for the deferred replies for inode `id` up to `version`, or for all replies if `id` is 0. */
-static void complete_deferred(struct attr_barrier *barrier, uint64_t id, uint64_t version,
+/* Calls `act` for the deferred replies for inode `id` up to `version` and `number`, or for all replies if `id` is 0. */
+static void complete_deferred(struct attr_barrier *barrier, uint64_t id, uint64_t version, uint64_t number,
                               void (*act)(struct deferred_getattr *deferred))
 {
     struct deferred_getattr **at = &barrier->first, *deferred;
     while ((deferred = *at)) {
-        if (id && (deferred->attr.id != id || deferred->attr.version > version)) {
+        if (id && (deferred->attr.id != id || deferred->attr.version > version || deferred->number > number)) {
             at = &deferred->next;
             continue;
         }
@@ -209,29 +217,45 @@ static void on_timeout(uv_timer_t *timer)
         uv_timer_start(timer, on_timeout, deferred->until_ms - uv_now(timer->loop), 0);
 }
 
+/* Finds out whether the program may hold the inode's lock, once a worker may have to wait for that lock. */
+static void inspect_program(const struct attr_barrier *barrier, const struct attr_state *state,
+                            struct deferred_getattr *deferred)
+{
+    bool needs_lock = state && state->unchecked_reply;
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        needs_lock |= barrier->workers[i].id == deferred->attr.id && barrier->workers[i].unchecked_reply;
+    if (!needs_lock || deferred->is_inspected)
+        return;
+    deferred->is_inspected = true;
+    deferred->may_hold_lock = proc_syscall_may_lock(fuse_req_ctx(deferred->req)->pid);
+}
+
 static void on_done(uv_work_t *work, int status);
 
 /* Starts a worker for each inode with deferred replies, while idle workers are left. */
 static void start_workers(struct attr_barrier *barrier)
 {
     struct attr_worker *worker;
-    for (const struct deferred_getattr *at = barrier->first; at && (worker = find_idle_worker(barrier));
-         at = at->next) {
+    for (struct deferred_getattr *at = barrier->first; at && (worker = find_idle_worker(barrier)); at = at->next) {
         uint64_t id = at->attr.id;
+        struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, id);
+        inspect_program(barrier, state, at);
         if (has_worker(barrier, at))
             continue;
+        worker->stale_pages = state && attr_barrier_has_stale_pages(barrier, id, state);
         worker->id = id;
+        worker->deferred_before = barrier->deferred_count;
         worker->replied.id = 0;
         worker->awaits_server = false;
-        struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, id);
         worker->leased = worker->listed = false;
-        worker->unleased_pages = state && state->unleased_pages;
         /* no unchecked reply is pending while the program holds the lock */
         worker->unchecked_reply = state && state->unchecked_reply && !at->may_hold_lock;
-        worker->drops_pages = S_ISREG(at->attr.mode) && (worker->unleased_pages || barrier->fs->has_stale_pages);
+        worker->drops_pages = S_ISREG(at->attr.mode) && (worker->stale_pages || barrier->fs->has_stale_pages);
         if (state) { /* this worker does not cover later reads or later write replies */
-            state->unleased_pages = false;
+            state->stale_pages = false;
             state->unchecked_reply &= !worker->unchecked_reply;
+            if (worker->drops_pages)
+                attr_state_on_pages_dropped(state);
         }
         CHECK(uv_queue_work(barrier->timer.loop, &worker->work, on_work, on_done) == 0);
     }
@@ -250,13 +274,16 @@ static void on_done(uv_work_t *work, int status)
         attr_state_on_verified(state, &worker->replied, worker->leased);
     else if (state) {
         state->listed |= worker->listed;
-        state->unleased_pages |= worker->unleased_pages;
+        state->stale_pages |= worker->drops_pages;
         state->unchecked_reply |= worker->unchecked_reply;
         state->perms_differ = true;
     }
     if (worker->error == -EPERM)
         attr_barrier_stop(barrier);
+    /* A reply that was deferred while the worker ran must not expose pages that became stale in that time. */
+    bool needs_another = succeeded && state && attr_barrier_has_stale_pages(barrier, id, state);
     complete_deferred(barrier, id, succeeded ? worker->replied.version : UINT64_MAX,
+                      needs_another ? worker->deferred_before : UINT64_MAX,
                       worker->error == -ETIMEDOUT && worker->awaits_server ? retry_getattr : send_reply);
     start_workers(barrier);
 }
@@ -277,7 +304,7 @@ void attr_barrier_init(struct attr_barrier *barrier, uv_loop_t *loop, struct fs 
 void attr_barrier_stop(struct attr_barrier *barrier)
 {
     barrier->is_stopped = true;
-    complete_deferred(barrier, 0, 0, send_reply);
+    complete_deferred(barrier, 0, 0, 0, send_reply);
 }
 
 void attr_barrier_close(struct attr_barrier *barrier)
@@ -286,27 +313,18 @@ void attr_barrier_close(struct attr_barrier *barrier)
     uv_close((uv_handle_t *)&barrier->timer, NULL);
 }
 
-/* Returns whether a worker may have to wait for the inode's lock. */
-static bool may_need_lock(const struct attr_barrier *barrier, const struct attr_state *state, uint64_t id)
-{
-    bool needs_lock = state->unchecked_reply;
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
-        needs_lock |= barrier->workers[i].id == id && barrier->workers[i].unchecked_reply;
-    return needs_lock;
-}
-
 bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const struct kv_attr *attr,
                         const struct fs_getattr_args *getattr)
 {
     const struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, attr->id);
-    if (barrier->is_stopped || !state || attr_state_can_reply(state, attr, getattr->is_open_file))
+    if (barrier->is_stopped || !state || attr_state_can_reply(state, S_ISDIR(attr->mode), getattr->is_open_file))
         return false;
     struct deferred_getattr *deferred = malloc(sizeof *deferred);
     if (!deferred)
         return false;
     *deferred = (struct deferred_getattr){
         .req = req, .attr = *attr, .getattr = *getattr, .until_ms = uv_now(barrier->timer.loop) + FS_GRACE_MS};
-    deferred->may_hold_lock = may_need_lock(barrier, state, attr->id) && proc_syscall_may_lock(fuse_req_ctx(req)->pid);
+    deferred->number = ++barrier->deferred_count;
     fuse_req_interrupt_func(req, NULL, NULL); /* no server request is left to interrupt */
     *barrier->last = deferred;
     barrier->last = &deferred->next;
@@ -314,6 +332,14 @@ bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const stru
         uv_timer_start(&barrier->timer, on_timeout, FS_GRACE_MS, 0);
     start_workers(barrier);
     return true;
+}
+
+bool attr_barrier_has_stale_pages(const struct attr_barrier *barrier, uint64_t id, const struct attr_state *state)
+{
+    bool is_stale = state->stale_pages;
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        is_stale |= barrier->workers[i].id == id && barrier->workers[i].stale_pages;
+    return is_stale;
 }
 
 struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, fuse_req_t req)

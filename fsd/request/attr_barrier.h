@@ -34,6 +34,7 @@
 
 enum { ATTR_BARRIER_THREADS = 3 }; /* out of the four threads in libuv's pool */
 
+struct attr_state;
 struct fs;
 struct fs_getattr_args;
 struct deferred_getattr;
@@ -42,11 +43,12 @@ struct deferred_getattr;
 struct attr_worker {
     struct attr_barrier *barrier;
     uv_work_t work;
-    uint64_t id; /* the inode, or 0 if the worker is idle */
+    uint64_t id;              /* the inode, or 0 if the worker is idle */
+    uint64_t deferred_before; /* the barrier's deferred_count when the worker started */
     /* the last reply that the worker received; its id is 0 before the first */
     struct kv_attr replied;
-    bool leased;                                  /* that reply was leased, and the inode has not been recalled since */
-    bool listed, unleased_pages, unchecked_reply; /* flags of the inode's attr_state, restored if the worker fails */
+    bool leased;                               /* that reply was leased, and the inode has not been recalled since */
+    bool listed, stale_pages, unchecked_reply; /* flags of the inode's attr_state, restored if the worker fails */
     /* the worker must invalidate cached pages, because there was no recall or its notification is stuck */
     bool drops_pages;
     bool awaits_server;      /* the server has not replied to the worker's last getattr yet */
@@ -59,6 +61,7 @@ struct attr_barrier {
     struct fs *fs;
     struct attr_worker workers[ATTR_BARRIER_THREADS];
     struct deferred_getattr *first, **last; /* the deferred replies, oldest first */
+    uint64_t deferred_count;                /* the total number of deferred replies */
     uv_timer_t timer;                       /* fires when the oldest deferred reply is due */
     /* replies are no longer deferred, because the user lacks the privilege or the mount is ending */
     bool is_stopped;
@@ -74,6 +77,9 @@ void attr_barrier_close(struct attr_barrier *barrier);
 /* Defers the reply to a getattr if necessary. Returns false if the caller must send the reply itself. */
 bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const struct kv_attr *attr,
                         const struct fs_getattr_args *deferred);
+
+/* Returns whether the inode with this state may have stale pages, including those that a worker is about to drop. */
+bool attr_barrier_has_stale_pages(const struct attr_barrier *barrier, uint64_t id, const struct attr_state *state);
 
 /* Returns the worker that sent this request, or NULL if another program sent it. */
 struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, fuse_req_t req);

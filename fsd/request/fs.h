@@ -243,6 +243,9 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_setattr(fuse_req_t req, const struct kv_attr *attr, bool leased);
 /* Replies to a getattr with attributes from the mount's cache. */
 void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
+/* Replies to a getattr without deferring the reply (attr_barrier.h). */
+void fs_send_getattr_reply(fuse_req_t req, const struct kv_attr *attr, const struct fs_getattr_args *getattr,
+                           double timeout_s);
 /* Replies to a getattr, including the creation time if `wants_btime` is true. */
 void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr, double timeout_s);
 /* Replies to a getattr of the root with its last known attributes, which the kernel may not cache. */
@@ -261,6 +264,8 @@ bool fs_may_cache(const struct fs_call *call, bool leased);
 /* Invalidates the data of a failed write, which the kernel put into its page cache before sending it. A size of 0 means
  * the rest of the file. */
 void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
+/* Records the reply to a request that has written data to the inode `call->id`. */
+void fs_record_write(const struct fs_call *call, const struct kv_reply *reply);
 /* Increments the inode's lookup count and fills *ret_entry for the reply. Returns -ENOMEM on failure. */
 int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry_param *ret_entry);
 /* Decrements the lookup count, after a FORGET or when a reply did not reach the kernel. */

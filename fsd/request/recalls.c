@@ -186,6 +186,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
         must_notify = true;
         needs_epoch |= change->kind == KV_INVAL_ALL;
         bool fits = queue_notification(recalls, change);
+        if (fits && change->kind == KV_INVAL_DATA)
+            attr_state_on_pages_dropped(lookup_counts_attr(&recalls->fs->inodes, change->id));
         queued |= fits;
         missed += !fits;
     }

@@ -54,11 +54,30 @@ void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t siz
 {
     struct attr_state *state = fs->backend->shared ? lookup_counts_attr(&fs->inodes, id) : NULL;
     if (state)
-        attr_state_on_failed_write(state);
+        attr_state_on_wrong_pages(state);
     /* attributes only, so this cannot block */
     fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0);
     if (fs->notifier && lookup_counts_paged(&fs->inodes, id))
         notifier_range(fs->notifier, id, offset, size);
+}
+
+void fs_record_write(const struct fs_call *call, const struct kv_reply *reply)
+{
+    struct attr_state *state = reply->error ? NULL : attr_state_of(call->fs, call->id);
+    if (!state)
+        return;
+    if (!reply->has_post_op || !reply->post_op_attrs)
+        attr_state_on_data_write(state, 0);
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
+        if (reply->post_op_attrs[i].id == call->id)
+            attr_state_on_data_write(state, reply->post_op_attrs[i].version);
+}
+
+/* While the kernel has valid attributes, it serves read(2) from its pages without a getattr. */
+static bool has_stale_pages(struct fs *fs, uint64_t id)
+{
+    const struct attr_state *state = attr_state_of(fs, id);
+    return state && attr_barrier_has_stale_pages(&fs->barrier, id, state);
 }
 
 int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct fuse_entry_param *ret_entry)
@@ -79,7 +98,7 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct fuse_ent
         .ino = ino_of_id(attr->id),
         .attr = attr_to_stat(attr, &fs->view),
         .attr_timeout =
-            is_dirty || is_unchecked(call) || (state && state->unleased_pages) || fence_forbids_caching(fs, attr->id)
+            is_dirty || is_unchecked(call) || has_stale_pages(fs, attr->id) || fence_forbids_caching(fs, attr->id)
                 ? 0
                 : timeout,
         .entry_timeout = fs->caches_entries || fs->from_replica || !fs->backend->shared ? timeout : 0,
@@ -157,6 +176,21 @@ void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
         fs_record_dentry(call->fs, call->target.dir ? &call->target : &call->dentry, attr->id);
 }
 
+/* If no worker has dropped the stale pages of an open file, a wrong mtime makes the kernel drop them. Programs do not
+ * see that mtime: stat(2) refers to no open file, and fetches the attributes again. */
+void fs_send_getattr_reply(fuse_req_t req, const struct kv_attr *stored, const struct fs_getattr_args *getattr,
+                           double timeout_s)
+{
+    struct fs *fs = fs_of(req);
+    struct kv_attr attr = *stored;
+    bool is_stale = has_stale_pages(fs, attr.id);
+    if (is_stale && getattr->is_open_file && !getattr->wants_btime) {
+        attr.mtime_ns ^= (int64_t)(1 + attr.version % 1024) << 10; /* differs between versions with the same mtime */
+        attr_state_of(fs, attr.id)->stale_pages &= !fs->barrier.is_stopped;
+    }
+    fs_reply_stat(req, getattr->wants_btime, &attr, is_stale ? 0 : timeout_s);
+}
+
 /* Replies to a getattr, or defers the reply until the kernel's inode is current. */
 static void reply_getattr(fuse_req_t req, const struct kv_attr *stored, const struct fs_getattr_args *getattr,
                           bool leased, double timeout_s)
@@ -167,13 +201,14 @@ static void reply_getattr(fuse_req_t req, const struct kv_attr *stored, const st
         timeout_s = 0;
     struct attr_worker *worker = attr_barrier_find_worker(&fs->barrier, req);
     struct attr_state *state = attr_state_of(fs, attr->id);
-    if (worker)
-        attr_barrier_on_reply(worker, attr, leased);
-    else if (state && !getattr->wants_btime && attr_barrier_defer(&fs->barrier, req, attr, getattr))
-        return;
-    else if (state)
+    if (state)
         attr_state_on_reply(state, attr, leased);
-    fs_reply_stat(req, getattr->wants_btime, attr, timeout_s);
+    if (worker) { /* the worker has dropped the pages that were stale at its start */
+        attr_barrier_on_reply(worker, attr, leased);
+        fs_reply_stat(req, getattr->wants_btime, attr, state && state->stale_pages ? 0 : timeout_s);
+    } else if (!state || getattr->wants_btime || !attr_barrier_defer(&fs->barrier, req, attr, getattr)) {
+        fs_send_getattr_reply(req, attr, getattr, timeout_s);
+    }
 }
 
 void fs_reply_setattr(fuse_req_t req, const struct kv_attr *stored, bool leased)

@@ -122,6 +122,69 @@ with open(there, "r+b", buffering=0) as file:
 PY
 }
 
+# cache_on_b: writes $A/file with a fixed mtime, and makes B cache its pages under a lease.
+cache_on_b() {
+    echo old >"$A/file"
+    touch -d 2020-01-01 "$A/file"
+    is_cached() { [ "$(cat "$B/file")" = old ] && [ "$(cost_of "$B" cat "$B/file")" -eq 0 ]; }
+    wait_until is_cached
+}
+
+# Changes the data but neither size nor mtime, as `rsync --inplace --times` may.
+rewrite_on_a() {
+    echo new 1<>"$A/file"
+    touch -d 2020-01-01 "$A/file"
+}
+
+@test "a rewrite that keeps size and mtime is visible after a change of attributes has ended the lease" {
+    two_mounts
+    local change
+    mkdir "$A/links"
+    for change in "chmod 600" "ln -t $A/links" "setfattr -n user.a -v b"; do
+        cache_on_b
+        $change "$A/file"
+        rewrite_on_a
+        is new cat "$B/file"
+    done
+}
+
+@test "a rewrite that keeps size and mtime is visible on a mount without root's capabilities" {
+    [ "$(id -u)" -eq 0 ] || skip "needs root, to drop a capability"
+    two_mounts
+    B=$T/unprivileged
+    mkdir "$B"
+    setpriv --bounding-set -dac_read_search "$KV_BIN/kvfs" "$KV_STORE" "$B" </dev/null >"$T/kvfs.log" 2>&1 3>&-
+    for mode in 600 640; do
+        cache_on_b
+        chmod $mode "$A/file"
+        rewrite_on_a
+        is new cat "$B/file"
+        is "$(stat -c %y "$A/file")" stat -c %y "$B/file"
+    done
+}
+
+@test "after the loss of its leases, a mount keeps the pages of unchanged files only" {
+    two_mounts 1s
+    local daemon changed unchanged shown reads
+    echo same >"$A/unchanged"
+    is same cat "$B/unchanged"
+    cache_on_b
+    exec {changed}<"$B/file" {unchanged}<"$B/unchanged" # keeps the inodes in the kernel
+    daemon=$(daemon_of "$B")
+    kill -STOP "$daemon"
+    chmod 600 "$A/file" # returns when B's leases have expired
+    rewrite_on_a
+    kill -CONT "$daemon"
+    shown=$(cat "$B/file")
+    reads=$(
+        calls() { sed -n 's/^calls.read: //p' "$1/.kvfs/stats"; }
+        cost_of "$B" cat "$B/unchanged"
+    )
+    exec {changed}<&- {unchanged}<&-
+    [ "$shown" = new ]
+    [ "$reads" -eq 0 ]
+}
+
 @test "a mapping shows another mount's writes" {
     two_mounts
     printf '%8192s' old >"$A/file"
