@@ -5,8 +5,9 @@ names, and some order of all mutations must explain every result.
 
 The script starts and stops its own servers and mounts. The workers run in rounds, each in a new directory below varying
 top-level names. While one round runs, search.py checks the previous round's history against the rules in model.py. On a
-violation, the script prints the few calls that prove it and exits with status 1. A seed reproduces the calls but not
-their timing, so a race may take several runs to recur. faults.py lists the faults that can be injected.
+violation, the script prints the few calls that prove it, saves the round's history and exits with status 1. A seed
+reproduces the calls but not their timing, so a race may take several runs to recur. faults.py lists the faults that can
+be injected.
 
 With --shards, two of three rounds put their names directly in the root, so that the names belong to different shards.
 The same applies with --users (users.py), where no user sees the whole root. With the fault `spread`, all rounds are
@@ -19,6 +20,7 @@ import os
 import random
 import signal
 import sys
+import tempfile
 import time
 
 import exclusion
@@ -95,6 +97,14 @@ def check_exdev(harness, name, fault, calls):
             raise SystemExit(f"\nround {name}{fault and f' ({fault})'}: EXDEV within one shard: {call}")
 
 
+def save_history(calls):
+    """Writes the calls to a new temporary file, in the order of their start. Returns its path."""
+    calls = sorted(calls, key=lambda call: call.start)
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="kvfs-history.", delete=False) as file:
+        file.writelines(search.line_of(call, calls[0].start) + "\n" for call in calls)
+    return file.name
+
+
 def check(name, fault, calls, options):
     """Checks one round. Returns False if the search was inconclusive.
 
@@ -122,6 +132,7 @@ def check(name, fault, calls, options):
     except search.Violation as violation:
         print(f"\nround {name}{fault and f' ({fault})'}: no order of the calls explains the last:")
         print("\n".join("  " + line for line in search.excerpt(calls, violation.call)))
+        print(f"\nAll calls of the round are in {save_history(calls)}")
         again = f' FAULTS="{" ".join(options.faults)}"' if options.faults else ""
         again += f" REPLICAS={options.replicas}" * bool(options.replicas) + " SENTINELS=yes" * options.sentinels
         again += f" SHARDS={options.shards}" * bool(options.shards) + " PROXY=yes" * options.proxy

@@ -87,7 +87,8 @@ def mask_local_writes(calls):
     """Masks the tokens of a read that may come from a concurrent write on the same host instead of from the store.
 
     Linux exposes written bytes before the store has them. It shows appended bytes at the end of file that this host has
-    cached, preceded by zeros if another host has just truncated the file.
+    cached, preceded by zeros if another host has just truncated the file. After such a truncation, a write at offset 0
+    also extends the cached size to one token, which is that of the write or a hole.
     """
     busy = {}
     for call in calls:
@@ -103,7 +104,9 @@ def mask_local_writes(calls):
                 while shown and result[shown - 1] in (ANY, HOLE):
                     shown -= 1
                 result = result if shown == len(result) else result[:shown] + (OVER,)
-            if result and tokens.get(result[0]) == "write":
+            if len(result) == 1 and "write" in tokens.values() and (result[0] == HOLE or result[0] in tokens):
+                result = (OVER,)
+            elif result and tokens.get(result[0]) == "write":
                 result = (ANY,) + result[1:]
             call = call._replace(result=result)
         yield call

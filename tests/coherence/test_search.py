@@ -210,6 +210,14 @@ def a_read_may_see_a_local_write_before_the_store_has_it():
     expect_violation(*made, call(3, 4, "read", "a", who="B.1", value="y"), last)
 
 
+def a_local_write_may_extend_the_cached_size_after_a_truncation():
+    made = (call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y"),
+            call(4, 9, "write", "a", who="A.1", value="z"), call(5, 6, "truncate", "a"), call(10, 11, "read", "a", value=""))
+    expect_valid(*made, call(7, 8, "read", "a", who="A.2", value="0"))
+    expect_violation(*made[:-1], call(7, 8, "read", "a", who="B.1", value="0"), made[-1])
+    expect_violation(*made, call(12, 13, "read", "a", who="A.2", value="0"))
+
+
 def a_read_may_see_a_local_append_at_the_old_end_of_file():
     made = call(0, 1, "create", "a"), call(2, 9, "append", "a", who="A.1", value="y"), call(3, 4, "set", "a", value="x")
     expect_valid(*made, call(5, 6, "read", "a", who="A.2", value="y"), call(10, 11, "read", "a", value="xy"))
