@@ -5,38 +5,47 @@
 static uint64_t hash_perms(const struct kv_attr *attr)
 {
     const uint32_t perms[] = {attr->mode, attr->uid, attr->gid};
-    uint64_t hash = XXH3_64bits(perms, sizeof perms) >> (64 - ATTR_STATE_HASH_BITS);
+    uint64_t hash = XXH3_64bits(perms, sizeof perms) >> (64 - ATTR_STATE_PERM_BITS);
     return hash ? hash : 1;
 }
 
-/* Records that the inode has changed. Without a lease, another client may have changed the data. */
-static void set_version(struct attr_state *state, uint64_t version)
+static uint64_t hash_size_and_mtime(const struct kv_attr *attr)
 {
-    state->stale_pages |= state->has_pages && !state->leased;
-    state->version = version;
+    const uint64_t fields[] = {attr->size, (uint64_t)attr->mtime_ns};
+    return XXH3_64bits(fields, sizeof fields) >> (64 - ATTR_STATE_DATA_BITS);
 }
+
+static bool has_unleased_pages(const struct attr_state *state) { return state->has_pages && !state->leased; }
 
 void attr_state_on_reply(struct attr_state *state, const struct kv_attr *attr, bool leased)
 {
-    uint64_t perm_hash = hash_perms(attr);
+    uint64_t perm_hash = hash_perms(attr), data_hash = hash_size_and_mtime(attr);
+    bool looks_unchanged = data_hash == state->data_hash;
     if (attr->version != state->version) {
-        set_version(state, attr->version);
+        state->hidden_change |= has_unleased_pages(state);
+        /* the kernel checks a listing's mtime before each use */
+        state->stale_pages |= has_unleased_pages(state) && (looks_unchanged || !S_ISDIR(attr->mode));
         state->unchecked_reply |= state->wrote_last;
         state->wrote_last = false;
     }
+    state->hidden_change &= looks_unchanged;
+    state->is_repeated = looks_unchanged && perm_hash == state->perm_hash;
     state->perms_differ |= state->perm_hash && state->perm_hash != perm_hash;
+    state->version = attr->version;
     state->perm_hash = perm_hash;
+    state->data_hash = data_hash;
     state->leased = leased;
     state->maybe_stale |= !leased;
 }
 
 void attr_state_on_data_write(struct attr_state *state, uint64_t version)
 {
-    if (version > state->version) {
-        set_version(state, version);
-        state->wrote_last = true;
-    } else {
+    if (version < state->version) {
         state->unchecked_reply = state->stale_pages = state->maybe_stale = true;
+    } else {
+        state->stale_pages |= version > state->version && has_unleased_pages(state);
+        state->version = version;
+        state->wrote_last = true;
     }
     state->has_pages = true;
 }
@@ -57,7 +66,7 @@ void attr_state_on_recall(struct attr_state *state)
 void attr_state_on_read(struct attr_state *state, bool directory)
 {
     state->listed |= directory;
-    state->has_pages |= !directory;
+    state->has_pages = true;
 }
 
 bool attr_state_can_reply(const struct attr_state *state, bool directory, bool is_open_file)

@@ -19,26 +19,30 @@
 
 #include "kvcore/rpc/request.h"
 
-enum { ATTR_STATE_HASH_BITS = 56 };
+enum { ATTR_STATE_PERM_BITS = 28, ATTR_STATE_DATA_BITS = 26 };
 
 /* A zeroed struct means that the kernel will create the inode from the next reply. */
 struct attr_state {
     uint64_t version; /* the inode's version in the last reply */
     /* a hash of mode, owner and group in the last reply, or 0 before the first */
-    uint64_t perm_hash : ATTR_STATE_HASH_BITS;
+    uint64_t perm_hash : ATTR_STATE_PERM_BITS;
+    /* a hash of size and mtime in the last reply */
+    uint64_t data_hash : ATTR_STATE_DATA_BITS;
+    uint64_t is_repeated : 1;     /* both hashes are the same as in the reply before */
     uint64_t perms_differ : 1;    /* mode, owner or group differed between replies */
     uint64_t maybe_stale : 1;     /* another client may have changed the inode since it was verified */
     uint64_t leased : 1;          /* a change by another client would cause a recall */
     uint64_t listed : 1;          /* the kernel may have cached a listing of this directory */
-    uint64_t has_pages : 1;       /* the kernel may have cached pages of this file */
+    uint64_t has_pages : 1;       /* the kernel may have cached pages of the file or of its listing */
     uint64_t stale_pages : 1;     /* those pages may be stale */
+    uint64_t hidden_change : 1;   /* those pages may be stale although size and mtime are unchanged */
     uint64_t wrote_last : 1;      /* `version` results from this mount's write of data */
-    uint64_t unchecked_reply : 1; /* the kernel may still apply the reply to a write request */
+    uint64_t unchecked_reply : 1; /* the kernel may still apply the reply to a setattr, link or write */
 };
 
 /* Records a reply that the kernel may apply to the inode. */
 void attr_state_on_reply(struct attr_state *state, const struct kv_attr *attr, bool leased);
-/* Records that the reply belongs to a write request, such as setattr. The kernel applies such a reply when the calling
+/* Records that the reply belongs to a setattr or link. The kernel applies such a reply when the calling
  * program resumes, without checking whether the inode has newer attributes by then (fuse_do_setattr in fs/fuse). */
 static inline void attr_state_on_write_reply(struct attr_state *state) { state->unchecked_reply = true; }
 /* Records the reply to a write of data, which has given the inode this version; 0 means unknown. When the program
@@ -50,7 +54,7 @@ void attr_state_on_data_write(struct attr_state *state, uint64_t version);
 void attr_state_on_verified(struct attr_state *state, const struct kv_attr *attr, bool leased);
 /* Records that the lease has ended because another client is changing the inode. */
 void attr_state_on_recall(struct attr_state *state);
-/* Records that the kernel drops the file's pages. */
+/* Records that the kernel has been asked to drop the inode's pages. */
 static inline void attr_state_on_pages_dropped(struct attr_state *state) { state->has_pages = false; }
 /* Records that the kernel may have cached the data of a write that failed, or that went to another offset. */
 static inline void attr_state_on_wrong_pages(struct attr_state *state)

@@ -28,7 +28,7 @@ struct deferred_getattr {
     struct fs_getattr_args getattr;
     bool is_inspected;  /* may_hold_lock is known */
     bool may_hold_lock; /* the program may hold the inode's lock */
-    uint64_t number;    /* counts the deferred replies */
+    uint64_t number;    /* a sequence number */
     uint64_t until_ms;  /* the latest time at which the reply is sent */
     struct deferred_getattr *next;
 };
@@ -92,25 +92,35 @@ static void await_unchecked_replies(struct attr_worker *worker, int fd)
 {
     char path[sizeof "/proc/self/fd/" + 12];
     snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
-    drop_pages(worker); /* the permission check may send a getattr */
-    worker->is_fetching = true;
+    worker->is_fetching = true; /* the permission check may send a getattr */
     CHECK(removexattr(path, "user.kvfs.none") != 0);
     worker->is_fetching = false;
 }
 
-/* Fetches the attributes until the kernel's inode has them. The first statx(2) returns the mount's reply, and the
- * second returns the inode's cached attributes. */
+static int fetch_attrs(struct attr_worker *worker, int fd, struct statx *ret_replied)
+{
+    drop_pages(worker);
+    worker->is_fetching = true;
+    int rc = statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_BASIC_STATS, ret_replied);
+    worker->is_fetching = false;
+    return rc;
+}
+
+/* Fetches the attributes until the kernel's inode has them.
+ *
+ * One fetch precedes the wait for the inode's lock, which a slow write may hold. The kernel then discards the deferred
+ * replies; a program that applied one would block on the page that the write has locked. */
 static int refresh_inode(struct attr_worker *worker, int fd)
 {
-    if (worker->unchecked_reply)
+    struct statx replied, cached;
+    if (worker->unchecked_reply) {
+        if (fetch_attrs(worker, fd, &replied) != 0)
+            return -errno;
         await_unchecked_replies(worker, fd);
+    }
     for (int tries = 0; tries < TRIES_MAX; tries++) {
-        struct statx replied, cached;
-        drop_pages(worker);
-        worker->is_fetching = true;
-        int rc = statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_BASIC_STATS, &replied);
-        worker->is_fetching = false;
-        if (rc != 0 || statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_BASIC_STATS, &cached) != 0)
+        if (fetch_attrs(worker, fd, &replied) != 0 ||
+            statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_BASIC_STATS, &cached) != 0)
             return -errno;
         if (is_same(&replied, &cached))
             return 0;
@@ -132,6 +142,8 @@ static void on_work(uv_work_t *work)
             close(fd);
         CHECK(chdir("/") == 0);
     }
+    if (worker->error && worker->drops_unverified)
+        drop_pages(worker);
     worker->thread = 0;
 }
 
@@ -139,7 +151,7 @@ static void on_work(uv_work_t *work)
 
 static void send_reply(struct deferred_getattr *deferred)
 {
-    fs_send_getattr_reply(deferred->req, &deferred->attr, &deferred->getattr, 0);
+    fs_reply_stat(deferred->req, deferred->getattr.wants_btime, &deferred->attr, 0);
     free(deferred);
 }
 
@@ -230,6 +242,13 @@ static void inspect_program(const struct attr_barrier *barrier, const struct att
     deferred->may_hold_lock = proc_syscall_may_lock(fuse_req_ctx(deferred->req)->pid);
 }
 
+/* Dropping pages makes the kernel discard the deferred reply. Returns whether that is safe without a worker's fetch,
+ * because the reply has nothing new for the system call. */
+static bool may_be_discarded(const struct attr_state *state, const struct fs_getattr_args *getattr)
+{
+    return state->is_repeated || (state->hidden_change && getattr->is_open_file);
+}
+
 static void on_done(uv_work_t *work, int status);
 
 /* Starts a worker for each inode with deferred replies, while idle workers are left. */
@@ -250,15 +269,30 @@ static void start_workers(struct attr_barrier *barrier)
         worker->leased = worker->listed = false;
         /* no unchecked reply is pending while the program holds the lock */
         worker->unchecked_reply = state && state->unchecked_reply && !at->may_hold_lock;
-        worker->drops_pages = S_ISREG(at->attr.mode) && (worker->stale_pages || barrier->fs->has_stale_pages);
+        worker->drops_pages = worker->stale_pages || (S_ISREG(at->attr.mode) && barrier->fs->has_stale_pages);
+        worker->hidden_change = state && state->hidden_change;
+        worker->drops_unverified = worker->hidden_change && may_be_discarded(state, &at->getattr);
         if (state) { /* this worker does not cover later reads or later write replies */
-            state->stale_pages = false;
+            state->stale_pages = state->hidden_change = false;
             state->unchecked_reply &= !worker->unchecked_reply;
             if (worker->drops_pages)
                 attr_state_on_pages_dropped(state);
         }
         CHECK(uv_queue_work(barrier->timer.loop, &worker->work, on_work, on_done) == 0);
     }
+}
+
+/* Restores the flags that a failed worker has cleared. */
+static void restore_state(struct attr_state *state, const struct attr_worker *worker)
+{
+    state->listed |= worker->listed;
+    state->unchecked_reply |= worker->unchecked_reply;
+    state->perms_differ = true;
+    if (worker->drops_unverified)
+        return;
+    state->has_pages |= worker->drops_pages;
+    state->stale_pages |= worker->stale_pages;
+    state->hidden_change |= worker->hidden_change;
 }
 
 static void on_done(uv_work_t *work, int status)
@@ -272,14 +306,9 @@ static void on_done(uv_work_t *work, int status)
     worker->id = 0;
     if (state && succeeded)
         attr_state_on_verified(state, &worker->replied, worker->leased);
-    else if (state) {
-        state->listed |= worker->listed;
-        state->stale_pages |= worker->drops_pages;
-        state->unchecked_reply |= worker->unchecked_reply;
-        state->perms_differ = true;
-    }
-    if (worker->error == -EPERM)
-        attr_barrier_stop(barrier);
+    else if (state)
+        restore_state(state, worker);
+    barrier->is_unprivileged |= worker->error == -EPERM;
     /* A reply that was deferred while the worker ran must not expose pages that became stale in that time. */
     bool needs_another = succeeded && state && attr_barrier_has_stale_pages(barrier, id, state);
     complete_deferred(barrier, id, succeeded ? worker->replied.version : UINT64_MAX,
@@ -313,11 +342,27 @@ void attr_barrier_close(struct attr_barrier *barrier)
     uv_close((uv_handle_t *)&barrier->timer, NULL);
 }
 
+static bool verifies_inodes(const struct attr_barrier *barrier)
+{
+    return !barrier->is_unprivileged && !barrier->fs->from_replica;
+}
+
+/* A statx that wants the creation time depends only on the reply, and waits only so that stale pages get dropped. */
+static bool must_defer(const struct attr_barrier *barrier, const struct attr_state *state, const struct kv_attr *attr,
+                       const struct fs_getattr_args *getattr)
+{
+    bool is_stale = attr_barrier_has_stale_pages(barrier, attr->id, state);
+    if (!verifies_inodes(barrier))
+        return is_stale && may_be_discarded(state, getattr);
+    return is_stale ||
+           (!getattr->wants_btime && !attr_state_can_reply(state, S_ISDIR(attr->mode), getattr->is_open_file));
+}
+
 bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const struct kv_attr *attr,
                         const struct fs_getattr_args *getattr)
 {
     const struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, attr->id);
-    if (barrier->is_stopped || !state || attr_state_can_reply(state, S_ISDIR(attr->mode), getattr->is_open_file))
+    if (barrier->is_stopped || !state || !must_defer(barrier, state, attr, getattr))
         return false;
     struct deferred_getattr *deferred = malloc(sizeof *deferred);
     if (!deferred)
@@ -336,7 +381,7 @@ bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const stru
 
 bool attr_barrier_has_stale_pages(const struct attr_barrier *barrier, uint64_t id, const struct attr_state *state)
 {
-    bool is_stale = state->stale_pages;
+    bool is_stale = verifies_inodes(barrier) ? state->stale_pages : state->hidden_change;
     for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
         is_stale |= barrier->workers[i].id == id && barrier->workers[i].stale_pages;
     return is_stale;

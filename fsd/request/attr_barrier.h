@@ -14,11 +14,13 @@
  * The worker's getattr is newer than the program's, so afterwards the kernel discards the program's reply and every
  * older reply that it has not applied yet. The client that made the change does not wait for any of this.
  *
- * The worker opens the inode with open_by_handle_at(2), which only root may use. On another user's mount, replies are
- * not deferred. A worker is inside the mount only while a program is waiting there, so it does not keep the mount busy.
- * All workers may block in the kernel on pages under write-back, so no reply is deferred for longer than FS_GRACE_MS.
- * If the worker is waiting for the server instead, the program's getattr is retried once. The second reply is sent
- * after at most FS_GRACE_MS in any case, because a server may be permanently slow.
+ * The worker opens the inode with open_by_handle_at(2), which only root may use. On another user's mount, and on that
+ * of a replica, a reply is deferred only to drop pages whose change the kernel cannot see (attr_state.hidden_change).
+ *
+ * A worker is inside the mount only while a program is waiting there, so it does not keep the mount busy. All workers
+ * may block in the kernel on pages under write-back, so no reply is deferred for longer than FS_GRACE_MS. If the worker
+ * is waiting for the server instead, the program's getattr is retried once. The second reply is sent after at most
+ * FS_GRACE_MS in any case, because a server may be permanently slow.
  */
 #ifndef KV_FSD_REQUEST_ATTR_BARRIER_H
 #define KV_FSD_REQUEST_ATTR_BARRIER_H
@@ -47,10 +49,12 @@ struct attr_worker {
     uint64_t deferred_before; /* the barrier's deferred_count when the worker started */
     /* the last reply that the worker received; its id is 0 before the first */
     struct kv_attr replied;
-    bool leased;                               /* that reply was leased, and the inode has not been recalled since */
-    bool listed, stale_pages, unchecked_reply; /* flags of the inode's attr_state, restored if the worker fails */
-    /* the worker must invalidate cached pages, because there was no recall or its notification is stuck */
+    bool leased; /* that reply was leased, and the inode has not been recalled since */
+    /* flags of the inode's attr_state, restored if the worker fails */
+    bool listed, stale_pages, hidden_change, unchecked_reply;
+    /* the worker must invalidate cached pages, because they may be stale or a notification is stuck */
     bool drops_pages;
+    bool drops_unverified;   /* it does so even if it cannot open the inode */
     bool awaits_server;      /* the server has not replied to the worker's last getattr yet */
     atomic_int thread;       /* the thread id while the worker is inside the mount */
     atomic_bool is_fetching; /* the worker has opened the inode and is fetching its attributes */
@@ -63,8 +67,8 @@ struct attr_barrier {
     struct deferred_getattr *first, **last; /* the deferred replies, oldest first */
     uint64_t deferred_count;                /* the total number of deferred replies */
     uv_timer_t timer;                       /* fires when the oldest deferred reply is due */
-    /* replies are no longer deferred, because the user lacks the privilege or the mount is ending */
-    bool is_stopped;
+    bool is_unprivileged;                   /* a worker was not permitted to open an inode */
+    bool is_stopped;                        /* replies are no longer deferred, because the mount is ending */
 };
 
 /* Borrows the loop and `fs`. */

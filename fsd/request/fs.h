@@ -243,9 +243,6 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_setattr(fuse_req_t req, const struct kv_attr *attr, bool leased);
 /* Replies to a getattr with attributes from the mount's cache. */
 void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
-/* Replies to a getattr without deferring the reply (attr_barrier.h). */
-void fs_send_getattr_reply(fuse_req_t req, const struct kv_attr *attr, const struct fs_getattr_args *getattr,
-                           double timeout_s);
 /* Replies to a getattr, including the creation time if `wants_btime` is true. */
 void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr, double timeout_s);
 /* Replies to a getattr of the root with its last known attributes, which the kernel may not cache. */

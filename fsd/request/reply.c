@@ -35,10 +35,10 @@ static double timeout_of(const struct fs_call *call, const struct kv_attr *attr)
     return from_replica && timeout_s > replica_s ? replica_s : timeout_s;
 }
 
-/* Returns the inode's attribute state, or NULL if it is not tracked. Tracking needs a server that sends recalls. */
+/* Returns the inode's attribute state, or NULL if it is not tracked, as with an embedded store. */
 static struct attr_state *attr_state_of(struct fs *fs, uint64_t id)
 {
-    return fs->backend->shared && !fs->from_replica ? lookup_counts_attr(&fs->inodes, id) : NULL;
+    return fs->backend->shared ? lookup_counts_attr(&fs->inodes, id) : NULL;
 }
 
 /* Returns whether the kernel applies this reply unchecked. For a getattr or lookup, the kernel checks whether something
@@ -52,7 +52,7 @@ static bool is_unchecked(const struct fs_call *call) { return call->fs->backend-
  * (attr_barrier.h). */
 void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
 {
-    struct attr_state *state = fs->backend->shared ? lookup_counts_attr(&fs->inodes, id) : NULL;
+    struct attr_state *state = attr_state_of(fs, id);
     if (state)
         attr_state_on_wrong_pages(state);
     /* attributes only, so this cannot block */
@@ -176,21 +176,6 @@ void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
         fs_record_dentry(call->fs, call->target.dir ? &call->target : &call->dentry, attr->id);
 }
 
-/* If no worker has dropped the stale pages of an open file, a wrong mtime makes the kernel drop them. Programs do not
- * see that mtime: stat(2) refers to no open file, and fetches the attributes again. */
-void fs_send_getattr_reply(fuse_req_t req, const struct kv_attr *stored, const struct fs_getattr_args *getattr,
-                           double timeout_s)
-{
-    struct fs *fs = fs_of(req);
-    struct kv_attr attr = *stored;
-    bool is_stale = has_stale_pages(fs, attr.id);
-    if (is_stale && getattr->is_open_file && !getattr->wants_btime) {
-        attr.mtime_ns ^= (int64_t)(1 + attr.version % 1024) << 10; /* differs between versions with the same mtime */
-        attr_state_of(fs, attr.id)->stale_pages &= !fs->barrier.is_stopped;
-    }
-    fs_reply_stat(req, getattr->wants_btime, &attr, is_stale ? 0 : timeout_s);
-}
-
 /* Replies to a getattr, or defers the reply until the kernel's inode is current. */
 static void reply_getattr(fuse_req_t req, const struct kv_attr *stored, const struct fs_getattr_args *getattr,
                           bool leased, double timeout_s)
@@ -206,8 +191,8 @@ static void reply_getattr(fuse_req_t req, const struct kv_attr *stored, const st
     if (worker) { /* the worker has dropped the pages that were stale at its start */
         attr_barrier_on_reply(worker, attr, leased);
         fs_reply_stat(req, getattr->wants_btime, attr, state && state->stale_pages ? 0 : timeout_s);
-    } else if (!state || getattr->wants_btime || !attr_barrier_defer(&fs->barrier, req, attr, getattr)) {
-        fs_send_getattr_reply(req, attr, getattr, timeout_s);
+    } else if (!state || !attr_barrier_defer(&fs->barrier, req, attr, getattr)) {
+        fs_reply_stat(req, getattr->wants_btime, attr, has_stale_pages(fs, attr->id) ? 0 : timeout_s);
     }
 }
 

@@ -212,7 +212,8 @@ def a_read_may_see_a_local_write_before_the_store_has_it():
 
 def a_local_write_may_extend_the_cached_size_after_a_truncation():
     made = (call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y"),
-            call(4, 9, "write", "a", who="A.1", value="z"), call(5, 6, "truncate", "a"), call(10, 11, "read", "a", value=""))
+            call(4, 9, "write", "a", who="A.1", value="z"), call(5, 6, "truncate", "a"),
+            call(10, 11, "read", "a", value=""))
     expect_valid(*made, call(7, 8, "read", "a", who="A.2", value="0"))
     expect_violation(*made[:-1], call(7, 8, "read", "a", who="B.1", value="0"), made[-1])
     expect_violation(*made, call(12, 13, "read", "a", who="A.2", value="0"))

@@ -87,6 +87,18 @@ PYTHON
     is new kv -s "$SECOND" get file
 }
 
+@test "a mount of the replica shows a rewrite that keeps size and mtime" {
+    mount_kvfs "$STORE" "$M" -o replica
+    mount_kvfs "$STORE" "$T/primary"
+    shows() { [ "$(cat "$M/file" 2>/dev/null)" = "$1" ] && [ "$(stat -c %Y "$M/file")" = 7 ]; }
+    echo old >"$T/primary/file"
+    touch -d @7 "$T/primary/file"
+    wait_until shows old
+    echo new 1<>"$T/primary/file"
+    touch -d @7 "$T/primary/file"
+    wait_until shows new
+}
+
 @test "a mount of the replica keeps serving reads while the primary is down, and rejects writes" {
     mount_kvfs "$STORE" "$M" -o replica
     kv -s "$STORE" set dir/key v

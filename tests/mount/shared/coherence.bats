@@ -154,13 +154,36 @@ rewrite_on_a() {
     B=$T/unprivileged
     mkdir "$B"
     setpriv --bounding-set -dac_read_search "$KV_BIN/kvfs" "$KV_STORE" "$B" </dev/null >"$T/kvfs.log" 2>&1 3>&-
-    for mode in 600 640; do
-        cache_on_b
-        chmod $mode "$A/file"
-        rewrite_on_a
-        is new cat "$B/file"
-        is "$(stat -c %y "$A/file")" stat -c %y "$B/file"
-    done
+    cache_on_b
+    chmod 600 "$A/file"
+    rewrite_on_a
+    is new cat "$B/file"
+    # Concurrent readers, whose replies the kernel may discard.
+    python3 - "$A/file" "$B/file" <<'PY'
+import concurrent.futures, os, sys
+there, here = os.open(sys.argv[1], os.O_RDWR), os.open(sys.argv[2], os.O_RDONLY)
+with concurrent.futures.ThreadPoolExecutor(3) as pool:
+    for number in range(100, 200):
+        os.fchmod(there, 0o600 + number % 8)
+        os.pwrite(there, b"%d" % number, 0)
+        os.utime(there, (0, 0))
+        assert set(pool.map(lambda _: os.pread(here, 3, 0), range(3))) == {b"%d" % number}, number
+PY
+    chmod 640 "$A/file"
+    is_stat_cached() { [ "$(cost_of "$B" stat "$B/file")" -eq 0 ]; }
+    wait_until is_stat_cached
+}
+
+@test "a new name is listed although the directory's mtime was restored after its lease had ended" {
+    two_mounts
+    mkdir "$A/dir"
+    touch "$A/dir/x"
+    touch -d 2020-01-01 "$A/dir"
+    is_cached() { [ "$(ls "$B/dir")" = x ] && [ "$(cost_of "$B" ls "$B/dir")" -eq 0 ]; }
+    wait_until is_cached
+    touch "$A/dir" "$A/dir/y"
+    touch -d 2020-01-01 "$A/dir"
+    is $'x\ny' ls "$B/dir"
 }
 
 @test "after the loss of its leases, a mount keeps the pages of unchanged files only" {

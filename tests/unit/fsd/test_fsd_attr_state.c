@@ -116,6 +116,23 @@ static void pages_that_outlive_their_lease_are_stale_once_the_version_changes(vo
     assert_true(attrs.stale_pages);
 }
 
+static void change_is_hidden_while_size_and_mtime_stay_the_same(void **state)
+{
+    (void)state;
+    struct attr_state attrs = state_with_pages(false);
+    struct kv_attr changed = file;
+    changed.version++;
+    changed.uid++;
+    attr_state_on_reply(&attrs, &changed, true);
+    assert_true(attrs.hidden_change && !attrs.is_repeated);
+    attr_state_on_reply(&attrs, &changed, true);
+    assert_true(attrs.hidden_change && attrs.is_repeated);
+    changed.version++;
+    changed.mtime_ns++;
+    attr_state_on_reply(&attrs, &changed, true);
+    assert_false(attrs.hidden_change);
+}
+
 static void own_write_does_not_revalidate_pages(void **state)
 {
     (void)state;
@@ -169,6 +186,7 @@ int main(void)
         cmocka_unit_test(reply_for_a_listed_directory_waits_after_a_recall),
         cmocka_unit_test(pages_without_a_lease_are_stale_once_the_version_changes),
         cmocka_unit_test(pages_that_outlive_their_lease_are_stale_once_the_version_changes),
+        cmocka_unit_test(change_is_hidden_while_size_and_mtime_stay_the_same),
         cmocka_unit_test(own_write_does_not_revalidate_pages),
         cmocka_unit_test(dropped_pages_cannot_become_stale),
         cmocka_unit_test(delayed_reply_to_a_write_undoes_the_verification),
