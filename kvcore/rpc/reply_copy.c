@@ -53,10 +53,10 @@ static void copy_pieces(struct reply_copy *copy, const struct kv_reply *reply)
 static void copy_entries(struct reply_copy *copy, const struct kv_reply *reply)
 {
     struct kv_entry *entries = copy->items;
-    if (reply->count)
-        memcpy(entries, reply->entries, reply->count * sizeof *entries);
-    for (size_t i = 0; i < reply->count; i++)
+    for (size_t i = 0; i < reply->count; i++) {
+        kv_entry_copy(&entries[i], &reply->entries[i], reply->shape);
         entries[i].name = append_bytes(&copy->bytes, entries[i].name);
+    }
     copy->reply.entries = entries;
 }
 

@@ -192,6 +192,16 @@ struct kv_entry {
 /* The data that each entry of a listing carries in addition to its name. */
 enum kv_entry_shape { KV_ENTRY_NAME, KV_ENTRY_ATTR, KV_ENTRY_COOKIE_ATTR };
 
+/* Copies an entry of this shape, without the attributes if it has none: they are most of its size. */
+static inline void kv_entry_copy(struct kv_entry *to, const struct kv_entry *from, enum kv_entry_shape shape)
+{
+    to->name = from->name;
+    to->present = from->present;
+    to->cookie = from->cookie;
+    if (shape != KV_ENTRY_NAME)
+        to->attr = from->attr;
+}
+
 enum kv_metric_type { KV_NO_METRIC, KV_COUNTER, KV_GAUGE, KV_HISTOGRAM, KV_STATE, KV_IDENTITY };
 
 /* What a field means to a monitoring system (fields.h). It is not sent, so only the process that built the reply has

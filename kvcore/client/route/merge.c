@@ -18,6 +18,7 @@ static inline int compare(const struct merged_page *page, const struct kv_entry 
 
 int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool continued, const void *user)
 {
+    page->shape = part->shape;
     if (!part->count)
         return 0;
     const struct page_run run = {part->entries, part->entries + part->count, user};
@@ -62,7 +63,7 @@ int merged_page_finish(struct merged_page *page, size_t limit)
         is_at_end = is_at_end || entry == page->end;
         if (page->belongs && !page->belongs(run->user, entry->name))
             continue;
-        entries[page->count++] = *entry;
+        kv_entry_copy(&entries[page->count++], entry, page->shape);
         last = entry;
     }
     page->entries.len = page->count * sizeof *entries;

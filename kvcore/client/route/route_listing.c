@@ -129,10 +129,7 @@ static bool merge_entry_attrs(struct route *parent, struct kv_entry *entries, si
 static void finish_page(struct route *parent, struct merged_page *page)
 {
     struct kv_entry *entries = (struct kv_entry *)(void *)page->entries.data;
-    struct kv_reply reply = {.kind = KV_REPLY_ENTRIES,
-                             .shape = TAILQ_FIRST(&parent->subrequests)->result.reply.shape,
-                             .count = page->count,
-                             .entries = entries};
+    struct kv_reply reply = {.kind = KV_REPLY_ENTRIES, .shape = page->shape, .count = page->count, .entries = entries};
     for (size_t i = 0; i < reply.count && parent->invalidations != parent->router->invalidations; i++)
         entries[i].attr.leased = entries[i].attr.no_xattrs = false;
     if (!reply.count && page->end)
