@@ -23,12 +23,12 @@ void attr_state_on_reply(struct attr_state *state, const struct kv_attr *attr, b
     bool looks_unchanged = data_hash == state->data_hash;
     if (attr->version != state->version) {
         state->hidden_change |= has_unleased_pages(state);
-        /* the kernel checks a listing's mtime before each use */
-        state->stale_pages |= has_unleased_pages(state) && (looks_unchanged || !S_ISDIR(attr->mode));
+        state->stale_pages |= has_unleased_pages(state);
         state->unchecked_reply |= state->wrote_last;
         state->wrote_last = false;
     }
-    state->hidden_change &= looks_unchanged;
+    /* A new mtime drops a file's pages at once, but a listing only if the directory still has it at the next readdir. */
+    state->hidden_change &= looks_unchanged || S_ISDIR(attr->mode);
     state->is_repeated = looks_unchanged && perm_hash == state->perm_hash;
     state->perms_differ |= state->perm_hash && state->perm_hash != perm_hash;
     state->version = attr->version;
@@ -63,10 +63,25 @@ void attr_state_on_recall(struct attr_state *state)
     state->maybe_stale = true;
 }
 
-void attr_state_on_read(struct attr_state *state, bool directory)
+/* The kernel uses only a complete listing, and never completes one whose first pages were dropped. */
+void attr_state_on_readdir(struct attr_state *state, bool is_first, bool is_last)
 {
-    state->listed |= directory;
-    state->has_pages = true;
+    state->listed = true;
+    if (is_first)
+        state->has_pages = state->stale_pages = state->hidden_change = false;
+    state->has_pages |= is_last;
+}
+
+void attr_state_on_dir_fetch(struct attr_state *state, uint32_t thread)
+{
+    state->fetcher = thread && (!state->fetcher || state->fetcher == thread) ? thread : UINT32_MAX;
+}
+
+bool attr_state_on_dir_change(struct attr_state *state, uint32_t thread)
+{
+    bool has_other_fetcher = state->fetcher && state->fetcher != thread;
+    state->fetcher = 0;
+    return has_other_fetcher;
 }
 
 bool attr_state_can_reply(const struct attr_state *state, bool directory, bool is_open_file)

@@ -33,11 +33,13 @@ struct attr_state {
     uint64_t maybe_stale : 1;     /* another client may have changed the inode since it was verified */
     uint64_t leased : 1;          /* a change by another client would cause a recall */
     uint64_t listed : 1;          /* the kernel may have cached a listing of this directory */
-    uint64_t has_pages : 1;       /* the kernel may have cached pages of the file or of its listing */
+    uint64_t has_pages : 1;       /* the kernel may have cached pages of the file, or a complete listing */
     uint64_t stale_pages : 1;     /* those pages may be stale */
-    uint64_t hidden_change : 1;   /* those pages may be stale although size and mtime are unchanged */
+    uint64_t hidden_change : 1;   /* those pages may be stale without the kernel noticing it */
     uint64_t wrote_last : 1;      /* `version` results from this mount's write of data */
     uint64_t unchecked_reply : 1; /* the kernel may still apply the reply to a setattr, link or write */
+    /* for a directory: the thread that may not have applied its reply yet; 0 for none, UINT32_MAX for several */
+    uint32_t fetcher;
 };
 
 /* Records a reply that the kernel may apply to the inode. */
@@ -61,8 +63,17 @@ static inline void attr_state_on_wrong_pages(struct attr_state *state)
 {
     state->stale_pages = state->maybe_stale = true;
 }
-/* Records that the kernel receives data of the file, or entries of the directory. */
-void attr_state_on_read(struct attr_state *state, bool directory);
+/* Records that the kernel receives data of the file. */
+static inline void attr_state_on_read(struct attr_state *state) { state->has_pages = true; }
+/* Records that the kernel receives a page of the directory's listing. */
+void attr_state_on_readdir(struct attr_state *state, bool is_first, bool is_last);
+
+/* Records that a thread receives the directory's attributes. A `thread` of 0 is unknown. */
+void attr_state_on_dir_fetch(struct attr_state *state, uint32_t thread);
+/* Records that a thread of this host has changed a name in the directory. Returns whether the caller must invalidate
+ * the directory's attributes. The kernel does so too, but then still applies an older reply whose thread has not
+ * resumed yet, and no recall follows the mount's own change. A notification makes the kernel discard such a reply. */
+bool attr_state_on_dir_change(struct attr_state *state, uint32_t thread);
 
 /* Returns whether the last reply may be sent to a getattr immediately, because it is safe even if the kernel does not
  * apply it. `is_open_file` is true if the getattr refers to an open file. */

@@ -10,7 +10,7 @@
  *            to invalidate that data (direct_io.h).
  *   attr     How current the attributes in the kernel's inode are (attr_state.h).
  *
- * This is a hash table (hash_table.h) with 32 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
+ * This is a hash table (hash_table.h) with 40 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
  * caches.
  */
 #ifndef KV_FSD_CACHE_LOOKUP_COUNTS_H

@@ -68,7 +68,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
 {
     struct attr_state *state = call->fs->backend->shared ? lookup_counts_attr(&call->fs->inodes, call->id) : NULL;
     if (state)
-        attr_state_on_read(state, false);
+        attr_state_on_read(state);
     if (reply->error) {
         fuse_reply_err(call->req, fs_errno(call, reply->error));
     } else if (reply->count <= 1) {

@@ -92,7 +92,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     struct fs *fs = call->fs;
     struct attr_state *state = lookup_counts_attr(&fs->inodes, call->id);
     if (state)
-        attr_state_on_read(state, true);
+        attr_state_on_readdir(state, call->offset == 0, !reply->error && !reply->count);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])

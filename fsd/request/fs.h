@@ -112,6 +112,7 @@ struct fs_call {
     int64_t deadline_ms;
     struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
     struct fs_call *next_awaiting;
+    uint64_t changed_dirs[2];        /* the directories whose names the request changes, or 0 */
     struct fs_dentry dentry, target; /* the `inode` and `target` of the first request */
     /* used with the option writeback */
     uint64_t handle;                    /* fuse_file_info.fh */

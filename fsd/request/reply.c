@@ -80,6 +80,13 @@ static bool has_stale_pages(struct fs *fs, uint64_t id)
     return state && attr_barrier_has_stale_pages(&fs->barrier, id, state);
 }
 
+static void record_dir_fetch(fuse_req_t req, const struct kv_attr *attr)
+{
+    struct attr_state *state = S_ISDIR(attr->mode) ? lookup_counts_attr(&fs_of(req)->inodes, attr->id) : NULL;
+    if (state)
+        attr_state_on_dir_fetch(state, (uint32_t)fuse_req_ctx(req)->pid);
+}
+
 int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct fuse_entry_param *ret_entry)
 {
     struct fs *fs = call->fs;
@@ -88,6 +95,7 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct fuse_ent
     int rc = lookup_counts_add(&fs->inodes, attr->id);
     if (rc < 0)
         return rc;
+    record_dir_fetch(call->req, attr);
     double timeout = timeout_of(call, attr);
     struct attr_state *state = attr_state_of(fs, attr->id);
     if (state && state->perm_hash && is_unchecked(call)) /* a new link to an existing kernel inode */
@@ -242,6 +250,7 @@ void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr,
     struct stat stat = attr_to_stat(attr, &fs_of(req)->view);
     if (fence_forbids_caching(fs_of(req), attr->id))
         timeout_s = 0;
+    record_dir_fetch(req, attr);
     if (!wants_btime) {
         fuse_reply_attr(req, &stat, timeout_s);
         return;

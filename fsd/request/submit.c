@@ -106,11 +106,25 @@ static const struct kv_reply *send_request(struct fs_call *call, const struct kv
     return fs->writeback->failure.error ? &fs->writeback->failure : send_now(call, request);
 }
 
+/* The notification covers only the attributes, so it cannot block. */
+static void invalidate_changed_dirs(struct fs_call *call)
+{
+    for (size_t i = 0; i < 2; i++) {
+        uint64_t id = call->changed_dirs[i];
+        struct attr_state *state = id ? lookup_counts_attr(&call->fs->inodes, id) : NULL;
+        if (state && attr_state_on_dir_change(state, (uint32_t)fuse_req_ctx(call->req)->pid))
+            fuse_lowlevel_notify_inval_inode(call->fs->session, ino_of_id(id), -1, 0);
+        call->changed_dirs[i] = 0;
+    }
+}
+
 /* Processes replies and follow-up requests until the operation completes or has to wait. Returns true if it waits. */
 static bool advance(struct fs_call *call, const struct kv_reply *reply)
 {
     while (reply) {
         const struct kv_request *next = fence_retry(call, reply);
+        if (!reply->error)
+            invalidate_changed_dirs(call);
         if (!next)
             next = call->finish(call, reply);
         if (call->awaits_kernel)
@@ -281,7 +295,7 @@ static struct fs_call *call_new(struct fs *fs, fuse_req_t req, fs_finish *finish
     call->finish = finish;
     call->id = 0;
     call->flags = 0;
-    call->dentry.id = call->target.id = 0;
+    call->dentry.id = call->target.id = call->changed_dirs[0] = call->changed_dirs[1] = 0;
     call->is_direct = call->waits = call->awaits_kernel = call->is_aborted = false;
     call->getattr = (struct fs_getattr_args){.wants_btime = fs->current.wants_btime};
     return call;
@@ -312,9 +326,20 @@ static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref 
         ret_dentry->id = dentries_find(&fs->dentries, ref->id, ref->name);
 }
 
+static void record_changed_dirs(struct fs_call *call, const struct kv_request *request)
+{
+    if (!(kv_op_info(request->op)->flags & KV_OP_W))
+        return;
+    if (request->inode.kind == KV_REF_NAME)
+        call->changed_dirs[0] = request->inode.id;
+    if (request->target.kind == KV_REF_NAME && request->target.id != call->changed_dirs[0])
+        call->changed_dirs[1] = request->target.id;
+}
+
 bool fs_submit(struct fs_call *call, const struct kv_request *request)
 {
     static const struct kv_reply rejected = {.error = -EPERM};
+    record_changed_dirs(call, request);
     copy_dentry(call->fs, request->op, &request->inode, &call->dentry);
     copy_dentry(call->fs, request->op, &request->target, &call->target);
     if (control_files_has_target(request))

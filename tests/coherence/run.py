@@ -121,6 +121,7 @@ def check(name, fault, calls, options):
     if stale := mtime.find_stale(calls):
         print(f"\nround {name}{fault and f' ({fault})'}: the directory's mtime does not show a completed change:")
         print("\n".join("  " + search.line_of(call, stale[0].start) for call in stale))
+        print(f"\nAll calls of the round are in {save_history(calls)}")
         raise SystemExit(1)
     if "writeback" in options.mount_options.split(","):
         calls = search.without_buffered_views(calls)

@@ -41,3 +41,5 @@ setup() { :; }
 @test "a renamed name disappears even if the file's mode changed just before" { check_stale moved; }
 
 @test "a listing is never stale while other clients modify the directory" { check_stale list; }
+
+@test "a directory shows the mount's own change while other threads fetch its attributes" { check_stale own-directory; }

@@ -13,6 +13,7 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <sched.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -137,6 +138,14 @@ static void write_here(int client, struct file *file, unsigned iteration)
         (void)!pwrite(file->fd, NEW, strlen(NEW), 0);
 }
 
+static void stat_directory(int client, struct file *file, unsigned iteration)
+{
+    struct stat status;
+    (void)client, (void)file, (void)iteration;
+    (void)!statx(mount_fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_MTIME, &(struct statx){0});
+    (void)!fstat(mount_fd, &status);
+}
+
 static void create_sibling(int client, struct file *file, unsigned iteration)
 {
     char key[64];
@@ -240,6 +249,25 @@ static bool move_and_list(int client, struct file *file)
     return found;
 }
 
+/* The mount's own changes cause no recall. */
+static bool change_here_and_stat(int client, struct file *file)
+{
+    enum { CHANGES = 100 };
+    bool is_current = true;
+    (void)client, (void)file;
+    for (int i = 0; i < CHANGES; i++) {
+        struct stat before, after;
+        if (fstat(mount_fd, &before) != 0 ||
+            (i & 1 ? unlinkat(mount_fd, "new", AT_REMOVEDIR) : mkdirat(mount_fd, "new", 0755)) != 0)
+            die(mount);
+        sched_yield();
+        if (fstat(mount_fd, &after) != 0)
+            die(mount);
+        is_current &= before.st_nlink != after.st_nlink;
+    }
+    return is_current;
+}
+
 static const struct kind {
     const char *name, *before;
     check_fn *check;
@@ -256,6 +284,7 @@ static const struct kind {
     {"access", "", chmod_and_open, {replace_data, replace_data}, false},
     {"moved", "", move_and_stat, {change_mode, read_here}, false},
     {"list", "", move_and_list, {create_sibling, read_here}, false},
+    {"own-directory", "", change_here_and_stat, {stat_directory, stat_directory}, true},
 };
 
 /* --- the main loop --- */

@@ -182,8 +182,19 @@ PY
     is_cached() { [ "$(ls "$B/dir")" = x ] && [ "$(cost_of "$B" ls "$B/dir")" -eq 0 ]; }
     wait_until is_cached
     touch "$A/dir" "$A/dir/y"
+    stat "$B/dir"
     touch -d 2020-01-01 "$A/dir"
     is $'x\ny' ls "$B/dir"
+}
+
+@test "a listing is cached again after the directory has changed during a partial listing" {
+    two_mounts
+    mkdir "$A/dir"
+    kv mset $(printf 'dir/a-rather-long-name-%d v ' {1..2000})
+    python3 -c 'import os, sys; next(os.scandir(sys.argv[1]))' "$B/dir"
+    chmod 700 "$A/dir"
+    is_cached() { [ "$(cost_of "$B" ls "$B/dir")" -eq 0 ]; }
+    wait_until is_cached
 }
 
 @test "after the loss of its leases, a mount keeps the pages of unchanged files only" {

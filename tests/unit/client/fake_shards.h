@@ -181,6 +181,8 @@ static inline void send_reply(int shard, enum kv_op op, struct kv_reply reply)
 {
     next_at(shard, op);
     reply.kind = kv_op_info(op)->reply;
+    if (op == KV_OP_READDIR)
+        reply.shape = KV_ENTRY_COOKIE_ATTR;
     deliver(&sim.fakes[shard], 0, &reply);
     advance(0);
 }

@@ -31,7 +31,7 @@ static struct attr_state state_with_pages(bool leased)
 {
     struct attr_state attrs = {0};
     attr_state_on_reply(&attrs, &file, leased);
-    attr_state_on_read(&attrs, false);
+    attr_state_on_read(&attrs);
     return attrs;
 }
 
@@ -90,7 +90,7 @@ static void reply_for_a_listed_directory_waits_after_a_recall(void **state)
     (void)state;
     struct attr_state attrs = recalled_state(&dir);
     assert_true(attr_state_can_reply(&attrs, true, false));
-    attr_state_on_read(&attrs, true);
+    attr_state_on_readdir(&attrs, true, false);
     assert_false(attr_state_can_reply(&attrs, true, false));
 }
 
@@ -176,6 +176,20 @@ static void reply_to_a_write_is_unchecked_once_a_later_version_is_known(void **s
     assert_true(attrs.unchecked_reply);
 }
 
+static void directory_is_invalidated_only_if_another_thread_has_fetched_it(void **state)
+{
+    (void)state;
+    struct attr_state attrs = {0};
+    attr_state_on_dir_fetch(&attrs, 5);
+    assert_false(attr_state_on_dir_change(&attrs, 5));
+    assert_false(attr_state_on_dir_change(&attrs, 6));
+    attr_state_on_dir_fetch(&attrs, 6);
+    attr_state_on_dir_fetch(&attrs, 5);
+    assert_true(attr_state_on_dir_change(&attrs, 5));
+    attr_state_on_dir_fetch(&attrs, 0);
+    assert_true(attr_state_on_dir_change(&attrs, 0));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -191,6 +205,7 @@ int main(void)
         cmocka_unit_test(dropped_pages_cannot_become_stale),
         cmocka_unit_test(delayed_reply_to_a_write_undoes_the_verification),
         cmocka_unit_test(reply_to_a_write_is_unchecked_once_a_later_version_is_known),
+        cmocka_unit_test(directory_is_invalidated_only_if_another_thread_has_fetched_it),
     };
     return cmocka_run_group_tests_name("fsd_attr_state", tests, NULL, NULL);
 }

@@ -32,7 +32,7 @@ static void entries_are_copied_with_names_and_attributes(void **state)
     char names[] = "ab";
     struct kv_entry entries[] = {{.name = {names, 1}, .present = true, .attr.size = 7},
                                  {.name = {names + 1, 1}, .present = false, .cookie = 9}};
-    struct kv_reply reply = {.kind = KV_REPLY_ENTRIES, .entries = entries, .count = 2};
+    struct kv_reply reply = {.kind = KV_REPLY_ENTRIES, .shape = KV_ENTRY_COOKIE_ATTR, .entries = entries, .count = 2};
     assert_int_equal(reply_copy_set(&copy, &reply), 0);
     memset(names, '?', sizeof names);
     memset(entries, 0, sizeof entries);
