@@ -27,7 +27,7 @@ void attr_state_on_reply(struct attr_state *state, const struct kv_attr *attr, b
         state->unchecked_reply |= state->wrote_last;
         state->wrote_last = false;
     }
-    /* A new mtime drops a file's pages at once, but a listing only if the directory still has it at the next readdir. */
+    /* A new mtime drops a file's pages at once, but a listing only if it lasts until the next readdir. */
     state->hidden_change &= looks_unchanged || S_ISDIR(attr->mode);
     state->is_repeated = looks_unchanged && perm_hash == state->perm_hash;
     state->perms_differ |= state->perm_hash && state->perm_hash != perm_hash;

@@ -190,7 +190,7 @@ PY
 @test "a listing is cached again after the directory has changed during a partial listing" {
     two_mounts
     mkdir "$A/dir"
-    kv mset $(printf 'dir/a-rather-long-name-%d v ' {1..2000})
+    printf 'dir/a-rather-long-name-%d v ' {1..2000} | xargs kv mset
     python3 -c 'import os, sys; next(os.scandir(sys.argv[1]))' "$B/dir"
     chmod 700 "$A/dir"
     is_cached() { [ "$(cost_of "$B" ls "$B/dir")" -eq 0 ]; }
