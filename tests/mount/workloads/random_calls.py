@@ -25,6 +25,7 @@ import calls
 from calls import Tree, User
 
 HISTORY = int(os.environ.get("KV_DIFFER_HISTORY", 25))  # number of calls to print after a mismatch
+MAY_CLEAR_SETID = ("write", "pwrite", "fallocate", "copy")
 HAS_WRITEBACK = "writeback" in os.environ.get("KV_MOUNT_OPTIONS", "").split(",")
 
 
@@ -74,6 +75,8 @@ def run_round(seed, directories, by, steps):
         if not by or results[0] != "EXDEV":  # from a directory open on one mount to a path on the other
             results.append(trees[1].call(name, arguments))
         users[0].enter()
+        if name in MAY_CLEAR_SETID and user.uid:
+            refresh_modes(trees[0])
         if by and HAS_WRITEBACK:
             write_back(trees[0], [directories[0], by])
         history.append(f"{step} as {user.uid} by {trees[0].top}: {name}{arguments} = {shorten(results[0])}")
@@ -84,6 +87,13 @@ def run_round(seed, directories, by, steps):
     for tree in trees:
         tree.end()
         shutil.rmtree(tree.top)
+
+
+def refresh_modes(tree):
+    """link(2) checks the kernel's cached mode, which keeps set-id bits that a write has cleared (LIMITS in kvfs(8))."""
+    for descriptor in tree.files.values():
+        with contextlib.suppress(OSError):
+            os.fstat(descriptor)
 
 
 def write_back(tree, mountpoints):
