@@ -1,5 +1,6 @@
 /* The source side of a slot migration. migrator.h has the state diagram. */
 #include "kvcore/base/error.h"
+#include "kvcore/store/migrate/attr_handoff.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/session/exec_lock.h"
@@ -80,7 +81,7 @@ static void send_batch(struct migrator *migrator)
                                       .number = migration->number,
                                       .attempt = migration->run,
                                       .position = progress.acknowledged};
-    struct buf handoff = {0};
+    struct buf handoff = {0}, attrs = {0};
     if (progress.acknowledged == progress.end && migration->phase != MIGRATION_DELIVERING) {
         migration->progress_ms = migrator->now_ms;
         return;
@@ -95,12 +96,16 @@ static void send_batch(struct migrator *migrator)
         request.kind = MIGRATE_LAST;
         rc = lock_handoff_encode(&handoff, migrator->store,
                                  &(struct migrating_set){.slots = &migrator_ownership(migrator)->migration->slots});
+        if (rc == 0)
+            rc = attr_handoff_encode(&attrs, migrator->store);
         request.handoff = buf_bytes(&handoff);
+        request.attrs = buf_bytes(&attrs);
     }
     migration->is_last = request.kind == MIGRATE_LAST;
     if (rc == 0)
         migrator_send(migrator, &migration->rpc, migration->to, &request, !migration->has_replied);
     buf_close(&handoff);
+    buf_close(&attrs);
     if (rc < 0)
         cancel(migrator, "the source is out of memory");
 }

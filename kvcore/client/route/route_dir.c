@@ -26,6 +26,8 @@ enum {
     READ_BACKS_MAX = 16,
 };
 
+#define TIME_OPTIONS (KV_OPT_ATIME | KV_OPT_MTIME | KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW)
+
 /* --- the table of directories --- */
 
 struct merged_dir *route_dir_of_entry(struct router *router, const struct spread_dir *entry)
@@ -148,18 +150,15 @@ static bool is_redirect(const struct route *sub)
            (sub->result.reply.error == KV_MOVED || sub->result.reply.error == KV_DETOUR);
 }
 
-/* A shard that has no copy may know a newer map, in which the directory is no longer spread. If the directory has then
- * left the shard that applied a write, the write is repeated as for an ordinary inode, which includes the search. */
+/* A shard that has no copy may know a newer map, in which the directory is no longer spread. */
 static void fail_or_recheck(struct route *parent, const struct kv_reply *error)
 {
-    if (error->error == -ESTALE && error->routing_version && !parent->rechecked) {
+    if (error->error == -ESTALE && error->routing_version && !parent->rechecked)
         route_recheck(parent, error);
-    } else if (error->error == -ESTALE && parent->written_at && !route_dir_by_id(parent->router, parent->dir_id)) {
-        parent->written_at = NULL;
+    else if (error->error == -ESTALE && parent->written_at && !route_dir_by_id(parent->router, parent->dir_id))
         route_retry(parent);
-    } else {
+    else
         route_finish(parent, error);
-    }
 }
 
 /* -ESTALE waits for the other replies, because the home may have a better error, such as -EACCES. */
@@ -404,15 +403,11 @@ static bool has_outdated_parts(const struct route *parent)
            TAILQ_FIRST(&parent->subrequests)->request.map_version != parent->router->map->version;
 }
 
-static void finish_write(struct route *parent)
+/* Without `dir`, the attributes are those in the reply to the first subrequest. */
+static void reply_to_write(struct route *parent, struct merged_dir *dir)
 {
-    struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     struct kv_reply reply = {.kind = kv_op_info(parent->request.op)->reply,
                              .has_post_op = kv_op_has_post_op(parent->request.op, parent->request.options)};
-    if (has_outdated_parts(parent)) {
-        route_retry(parent);
-        return;
-    }
     if (dir && parent->request.op == KV_OP_SETATTR && parent->request.options & KV_OPT_MTIME)
         dir->mtime.newest_ns = INT64_MIN; /* adds no nanosecond, even if the caller has set the previous mtime */
     if (reply.kind == KV_REPLY_ATTR && !(dir && merge_parts(parent->router, dir, false, &reply.attr))) {
@@ -420,6 +415,14 @@ static void finish_write(struct route *parent)
         reply.attr.leased = reply.attr.no_xattrs = false;
     }
     route_finish(parent, &reply);
+}
+
+static void finish_write(struct route *parent)
+{
+    if (has_outdated_parts(parent))
+        route_retry(parent);
+    else
+        reply_to_write(parent, route_dir_by_id(parent->router, parent->dir_id));
 }
 
 /* Changes a write so that it sets the values that were read from the home. Returns false if it sets them already. */
@@ -493,7 +496,7 @@ static void on_written_first(struct route *parent, struct route *sub)
 {
     const struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     uint64_t map_version = sub->request.map_version;
-    if (!(parent->written_at && sub->result.reply.error == -ENODATA) && !route_dir_all_succeeded(parent, sub))
+    if (!route_dir_all_succeeded(parent, sub))
         return;
     parent->written_at = sub->pinned;
     parent->request.options &= ~(KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER);
@@ -506,22 +509,47 @@ static void on_written_first(struct route *parent, struct route *sub)
     write_copies(parent, &request, sub->pinned);
 }
 
-/* A write that is repeated under a newer map only reads at the home that has applied it, or watchers would get a second
- * event. A new home may lack the write, because a copy that is in use takes no attributes from a migration.
- *
- * Later requests for the directory wait for the home's reply, or a stat could return cached parts. A mount's kernel
+/* A write that is repeated under a newer map only reads at the home, or it could overwrite a later write. A new home has
+ * received the mode, owner and xattrs with the migration, but takes only times that are later than its own. */
+static struct kv_request home_request(const struct route *route, const struct router_shard *home)
+{
+    struct kv_request request = write_request(route);
+    if (!route->written_at)
+        return request;
+    request.options &= ~KV_OWNER_OPTIONS;
+    if (home != route->written_at && request.op == KV_OP_SETATTR && request.options & TIME_OPTIONS)
+        return request;
+    return (struct kv_request){
+        .op = KV_OP_STAT, .options = KV_OPT_MAP, .inode = request.inode, .map_version = request.map_version};
+}
+
+/* Later requests for the directory wait for the home's reply, or a stat could return cached parts. A mount's kernel
  * orders its calls itself, and its path lookups must not wait for an unresponsive home. */
 static void write_begin(struct route *route, struct router_shard *home)
 {
-    struct kv_request request = write_request(route);
-    if (home == route->written_at)
-        request = (struct kv_request){
-            .op = KV_OP_STAT, .options = KV_OPT_MAP, .inode = request.inode, .map_version = request.map_version};
+    const struct kv_request request = home_request(route, home);
     route->shard = NULL;
     if (!route->router->options.for_mount)
         order_queue_set_state(route->router->queues, &route->queues, ORDER_IN_FLIGHT, 0);
     if (route_add_subrequest(route, &request, home))
         route_await_subrequests(route, on_written_first, 0);
+}
+
+static void on_read_undivided(struct route *parent, struct route *sub)
+{
+    if (sub->result.reply.error)
+        route_finish(parent, &sub->result.reply);
+    else
+        reply_to_write(parent, NULL);
+}
+
+/* The copies have become one, which has the write. The reply needs its attributes, from wherever it is by now. */
+static void read_undivided(struct route *route)
+{
+    route->shard = NULL;
+    route_leave_queues(route);
+    if (route_add_subrequest(route, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(route->dir_id)}, NULL))
+        route_await_subrequests(route, on_read_undivided, 0);
 }
 
 bool route_dir_begin(struct route *route)
@@ -532,9 +560,8 @@ bool route_dir_begin(struct route *route)
     bool lists = op == KV_OP_LS || op == KV_OP_READDIR;
     bool writes = op == KV_OP_SETATTR || op == KV_OP_SETXATTR || op == KV_OP_REMOVEXATTR;
     const struct merged_dir *dir = lists || writes || op == KV_OP_STAT ? route_dir_by_ref(route->router, inode) : NULL;
-    if (!dir && route->written_at) { /* the copies have become one; an ordinary directory's id may not lead to it */
-        bool has_slot = ref_slot(&route->router->map->spreads, inode) >= 0;
-        write_begin(route, has_slot ? route_destination(route) : route->written_at);
+    if (!dir && route->written_at) {
+        read_undivided(route);
         return true;
     }
     if (!dir || (dir->index && request->options & KV_OPT_PARENT))

@@ -17,6 +17,8 @@ int migrate_request_encode(struct buf *out, const struct migrate_request *msg)
         rc = peer_codec_put_bytes(out, msg->handoff);
     if (rc == 0)
         rc = peer_codec_put_bytes(out, msg->is_tree ? (struct bytes){0} : msg->effects);
+    if (rc == 0 && msg->attrs.len)
+        rc = peer_codec_put_bytes(out, msg->attrs);
     if (rc == 0 && (msg->user.len || msg->is_tree))
         rc = peer_codec_put_bytes(out, msg->user);
     /* An older target ignores these fields, and rejects the rename with -EPROTO because it finds no effects. */
@@ -46,6 +48,8 @@ int migrate_request_decode(struct bytes bytes, struct migrate_request *ret_msg)
     msg.map = decode_bytes(&decode);
     msg.handoff = decode_bytes(&decode);
     msg.effects = decode_bytes(&decode);
+    if (msg.kind == MIGRATE_LAST && peer_codec_has_more(&decode))
+        msg.attrs = decode_bytes(&decode);
     if (peer_codec_has_more(&decode))
         msg.user = decode_bytes(&decode);
     msg.is_tree = peer_codec_has_more(&decode);

@@ -28,7 +28,8 @@ struct migrate_request {
     uint64_t version;      /* the source's version, which the target's later versions must exceed */
     int64_t expiry_now_ns; /* the source's expiry clock, to which the expiry times refer */
     struct bytes effects;  /* see inode_stream.h */
-    struct bytes handoff;
+    struct bytes handoff;  /* see lock_handoff.h */
+    struct bytes attrs;    /* for MIGRATE_LAST: see attr_handoff.h; may be empty */
     /* For MIGRATE_FILE. A position is 0 before the inode is created, and afterwards the offset of the next data plus
      * 1. */
     uint64_t id;   /* 0 if the source only queries the result of the intent */

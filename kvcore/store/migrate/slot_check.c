@@ -299,6 +299,21 @@ static int reject_symlink_to_parts(struct exec *exec, const struct spread_dir *d
     return set_routing_version(exec);
 }
 
+/* The last message of a cancelled migration may arrive late, and its attributes (attr_handoff.h) must not replace a
+ * write that followed the cancellation. So the home makes the client use its own map, and the target applies the write
+ * only when it has that map too. */
+static int check_write_order(struct exec *exec, const struct spread_dir *dir)
+{
+    const struct slot_ownership *ownership = ownership_of(exec);
+    uint64_t version = exec->request->map_version;
+    if (slot_ownership_has_name(ownership, dir))
+        return version < ownership->map->version ? reject_partial_view(exec) : PASSES;
+    if (version <= ownership->map->version || !slot_ownership_migrates_name(ownership, dir))
+        return PASSES;
+    exec->store->runtime.map_is_stale = true;
+    return PARKS;
+}
+
 /* Checks a request for this shard's part of a spread directory. A client that does not know of the other parts must
  * neither take this one for the whole nor change it alone. */
 static int check_spread(struct exec *exec, const struct spread_dir *dir)
@@ -317,7 +332,9 @@ static int check_spread(struct exec *exec, const struct spread_dir *dir)
         return check_one(exec, &request->inode);
     if (!has_map && !(request->options & KV_OPT_SHARD) && !slot_ownership_part(ownership, dir).is_whole)
         return slot_check_reject_map(exec, "the directory is spread over several shards");
-    return ownership->intent_count && touches_renamed_file(exec, &request->inode) ? PARKS : PASSES;
+    if (ownership->intent_count && touches_renamed_file(exec, &request->inode))
+        return PARKS;
+    return has_map && kv_op_info(request->op)->flags & KV_OP_W ? check_write_order(exec, dir) : PASSES;
 }
 
 bool slot_check_is_for_former_copy(const struct store *store, const struct kv_request *request)

@@ -8,6 +8,7 @@
 #include "kvcore/store/ops/migrate_target.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/store/migrate/attr_handoff.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/migrate_msg.h"
@@ -139,8 +140,8 @@ static const struct spread_dir *copy_changed_by(const struct exec *exec, const s
 
 static int64_t later(int64_t a, int64_t b) { return a > b ? a : b; }
 
-/* A copy that is in use gets its attributes from clients, so it takes only times that are later than its own. Without
- * them the directory's mtime would go back when the source drops its copy. */
+/* A copy that is in use gets its attributes from clients or from attr_handoff.h. From the stream it takes only times
+ * that are later than its own. Without them the directory's mtime would go back when the source drops its copy. */
 static int merge_into_copy(struct exec *exec, struct effect *effect)
 {
     const struct inode *copy = tree_find(exec->tree, effect->id);
@@ -205,6 +206,8 @@ static int import_last(struct exec *exec, const struct migrate_request *msg, str
         return rc;
     if (store_is_reaping(store))
         return migrate_target_retry(reply, "the target is still removing an expired directory");
+    if ((rc = attr_handoff_receive(exec, msg->attrs)) < 0)
+        return rc;
     exec_end(exec);
     exec->changed = false;
     if (store->state.ownership.stage != STAGE_IMPORTED)

@@ -431,7 +431,6 @@ static void send_spread_dirs(struct exporter *exporter, bool only_times)
 
 struct exporter *export_new(const struct store_state *state, const struct slot_set *slots)
 {
-    const struct inode *root = state->tree->root;
     struct exporter *exporter = calloc(1, sizeof *exporter);
     if (!exporter)
         return NULL;
@@ -439,13 +438,7 @@ struct exporter *export_new(const struct store_state *state, const struct slot_s
     exporter->slots = *slots;
     put_alignment(exporter);
     /* A target without slots adopts the root's attributes, because new inodes inherit from them. */
-    put(exporter, &(struct effect){.kind = EFFECT_ATTR,
-                                   .id = ROOT_ID,
-                                   .mask = EFFECT_MODE | EFFECT_UID | EFFECT_GID,
-                                   .mode = root->mode,
-                                   .uid = root->uid,
-                                   .gid = root->gid});
-    check_result(exporter, inode_stream_put_xattrs(&exporter->stream, root));
+    check_result(exporter, inode_stream_put_attrs(&exporter->stream, state->tree->root));
     add_work(exporter, ROOT_ID, 0, 0);
     send_spread_dirs(exporter, false);
     return exporter;

@@ -14,7 +14,8 @@
  * slot_check.h rejects every other operation that crosses the boundary.
  *
  * The stream starts with the spread directories that have slots in the migration, ancestors first, and the walk enters
- * each of them, whichever shard owns its name. A target that already has a copy keeps it (migrate_target.c).
+ * each of them, whichever shard owns its name. A target that already has a copy keeps it (migrate_target.c,
+ * attr_handoff.h).
  *
  * Rejected: resending modified inodes in rounds, which never finishes for a large file that a client keeps appending
  * to.

@@ -37,7 +37,7 @@ int inode_stream_put_name(struct buf *out, const struct inode *inode, const stru
     return inode_stream_put(out, &link);
 }
 
-int inode_stream_put_xattrs(struct buf *out, const struct inode *inode)
+static int put_xattrs(struct buf *out, const struct inode *inode)
 {
     struct effect xattr = quiet_effect(EFFECT_SET_XATTR, inode);
     int rc = 0;
@@ -45,6 +45,17 @@ int inode_stream_put_xattrs(struct buf *out, const struct inode *inode)
          rc == 0 && inode_ext(inode) && xattrs_next(inode_ext(inode)->xattrs, &at, &xattr.name, &xattr.value);)
         rc = inode_stream_put(out, &xattr);
     return rc;
+}
+
+int inode_stream_put_attrs(struct buf *out, const struct inode *inode)
+{
+    int rc = inode_stream_put(out, &(struct effect){.kind = EFFECT_ATTR,
+                                                    .id = inode->id,
+                                                    .mask = EFFECT_MODE | EFFECT_UID | EFFECT_GID,
+                                                    .mode = inode->mode,
+                                                    .uid = inode->uid,
+                                                    .gid = inode->gid});
+    return rc < 0 ? rc : put_xattrs(out, inode);
 }
 
 /* Returns whether the value is a single piece of data without holes. */
@@ -77,7 +88,7 @@ int inode_stream_put_inode(struct buf *out, const struct inode *inode, const str
     if (rc == 0 && is_long)
         rc = inode_stream_put(out, &more);
     if (rc == 0)
-        rc = inode_stream_put_xattrs(out, inode);
+        rc = put_xattrs(out, inode);
     more.kind = EFFECT_EXPIRE;
     more.expires_ns = inode_expires_ns(inode);
     if (rc == 0 && name && more.expires_ns != INT64_MAX)

@@ -18,7 +18,8 @@ int inode_stream_put(struct buf *out, const struct effect *effect);
  * otherwise 0. */
 int inode_stream_put_inode(struct buf *out, const struct inode *inode, const struct dentry *name);
 int inode_stream_put_name(struct buf *out, const struct inode *inode, const struct dentry *name);
-int inode_stream_put_xattrs(struct buf *out, const struct inode *inode);
+/* Appends the mode, owner and xattrs. */
+int inode_stream_put_attrs(struct buf *out, const struct inode *inode);
 /* Sets the inode's current times and version. */
 int inode_stream_put_stamp(struct buf *out, const struct inode *inode);
 /* Encodes at most one chunk of data from *offset on, and advances *offset. Returns 1 if no data is left before

@@ -8,6 +8,7 @@
  *   rename_tree.h      cross-shard rename of a directory
  *   migrate_msg.h      messages between shards; migrate_target.c and rename_target.c receive them
  *   lock_handoff.h     sessions and locks that migrate with their inodes
+ *   attr_handoff.h     attributes of a spread directory that migrate with its name
  *   purge.h            removes the slots that have migrated away
  *
  * The target of a migration builds the slots in its own tree, and the source removes its copy incrementally after the
@@ -29,7 +30,7 @@ struct shard_runtime {
     /* the migrating slots are about to freeze, so no cross-shard rename may start from them */
     bool is_freezing;
     bool renames_paused; /* two cross-shard renames have conflicted, so new ones back off briefly */
-    /* a client has named a shard that is newer than the slot map; the migrator must reload the map */
+    /* a client knows a newer slot map; the migrator must reload the map */
     bool map_is_stale;
     bool has_old_replica; /* a replica could not complete the rename of a directory after a failover */
     bool has_sent_tree;   /* a directory may have reached another shard, and its rename is not finished here */

@@ -147,6 +147,13 @@ static inline bool slot_ownership_has_name(const struct slot_ownership *ownershi
     return slot_set_has(&ownership->owned, slot_map_key_slot(ownership->map, dir->key));
 }
 
+/* Returns whether the slot of the directory's own name is in the shard's migration, in either direction. */
+static inline bool slot_ownership_migrates_name(const struct slot_ownership *ownership, const struct spread_dir *dir)
+{
+    return ownership->migration &&
+           slot_set_has(&ownership->migration->slots, slot_map_key_slot(ownership->map, dir->key));
+}
+
 /* Returns whether the directory is the root, is spread, or has a pin. It must then keep its key. */
 bool slot_ownership_is_pinned(const struct slot_ownership *ownership, uint64_t id);
 

@@ -293,6 +293,50 @@ static void write_is_repeated_for_a_copy_that_a_migration_has_made(void **state)
     expect_result(remove, 0);
 }
 
+/* Applies the write at the home, and migrates the directory's name to shard 2 before that shard gets the write. */
+static struct result *write_while_the_name_migrates(uint64_t options)
+{
+    start_spread(false, 1, 2);
+    struct result *write = submit((struct kv_request){.op = KV_OP_SETATTR, .options = options, .inode = DIR_KEY});
+    reply_with_part(1, KV_OP_SETATTR);
+    migrate_key(DIR_KEY, 2);
+    send_reply(2, KV_OP_SETATTR, MOVED);
+    return write;
+}
+
+static void chmod_is_not_repeated_at_a_new_home(void **state)
+{
+    (void)state;
+    struct result *chmod = write_while_the_name_migrates(KV_OPT_MODE);
+    reply_with_part(2, KV_OP_STAT);
+    reply_with_part(1, KV_OP_SETATTR);
+    reply_with_part(2, KV_OP_STAT);
+    reply_with_part(1, KV_OP_SETATTR);
+    reply_with_part(2, KV_OP_STAT);
+    assert_int_equal(expect_result(chmod, 0)->attr.mode, S_IFDIR | 2);
+}
+
+static void only_the_times_are_repeated_at_a_new_home(void **state)
+{
+    (void)state;
+    write_while_the_name_migrates(KV_OPT_MODE | KV_OPT_MTIME);
+    assert_int_equal(next_at(2, KV_OP_SETATTR)->request.options, KV_OPT_MTIME | KV_OPT_MAP);
+}
+
+static void chmod_is_not_repeated_after_the_directory_has_become_ordinary_and_migrated(void **state)
+{
+    (void)state;
+    start_spread(false, 1, 2);
+    struct result *chmod = submit((struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_MODE, .inode = DIR_KEY});
+    reply_with_part(1, KV_OP_SETATTR);
+    spread_table_close(&sim.map->spreads);
+    sim.map->owners[id_slot(DIR_ID)] = 3;
+    migrate_key(DIR_KEY, 3);
+    send_reply(2, KV_OP_SETATTR, MOVED);
+    reply_with_part(3, KV_OP_STAT);
+    assert_int_equal(expect_result(chmod, 0)->attr.mode, S_IFDIR | 3);
+}
+
 static void copies_get_the_value_of_a_write_that_has_overtaken_this_one(void **state)
 {
     (void)state;
@@ -417,6 +461,9 @@ int main(void)
         TEST(stat_through_a_symlink_is_merged),
         TEST(error_of_the_home_wins_over_an_unknown_id),
         TEST(write_is_repeated_for_a_copy_that_a_migration_has_made),
+        TEST(chmod_is_not_repeated_at_a_new_home),
+        TEST(only_the_times_are_repeated_at_a_new_home),
+        TEST(chmod_is_not_repeated_after_the_directory_has_become_ordinary_and_migrated),
         TEST(copies_get_the_value_of_a_write_that_has_overtaken_this_one),
         TEST(stat_waits_until_the_home_has_applied_an_earlier_chmod),
         TEST(shard_of_a_nested_range_gets_writes_but_no_listing),

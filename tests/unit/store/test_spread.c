@@ -1,7 +1,9 @@
 /* Tests spread directories on two shards, one rule at a time. Most tests spread "d" over two slots, and give shard 2
  * the one of the name FAR. */
 #include "kvcore/containers/xattr.h"
+#include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/state/inode_stream.h"
+#include "kvcore/topology/peer_codec.h"
 #include "kvcore/tree/dir_policy.h"
 #include "tests/support/rng.h"
 #include "tests/support/two_shards.h"
@@ -341,6 +343,100 @@ static void only_a_new_copy_takes_the_attributes_of_the_source(void **state)
     assert_int_equal(inode_at(first, "d")->mtime_ns, mtime_ns);
 }
 
+static int chmod_at(struct side *side, const char *key, uint32_t mode)
+{
+    struct kv_request request = with_map(side->pair, on_key(KV_OP_SETATTR, key));
+    request.options |= KV_OPT_MODE | KV_OPT_UID;
+    request.mode = request.uid = mode;
+    return run_at(side, request);
+}
+
+static void attributes_migrate_with_the_name(void **state)
+{
+    struct pair *pair = *state;
+    struct side *first = pair->sides, *second = first + 1;
+    divide(pair);
+    set_xattr(second, "d", "user.removed", "x");
+    set_xattr(first, "d", XATTR_DEFAULT_TTL, "1h");
+    assert_int_equal(chmod_at(first, "d", 0700), 0);
+    uint64_t version = 0;
+    start_migration(pair, "d");
+    while (second->store.state.ownership.stage != STAGE_IMPORTED) {
+        assert_int_equal(chmod_at(second, "d", 0711), 0); /* a delayed write that the home had applied earlier */
+        version = inode_at(second, "d")->version;
+        pair_step(pair);
+    }
+    pair_run_until_idle(pair);
+    const struct inode *copy = inode_at(second, "d");
+    assert_true(copy->mode == (S_IFDIR | 0700) && copy->uid == 0700 && copy->version > version);
+    assert_false(has_xattr(second, "d", "user.removed"));
+    put(pair, "d/{" FAR "}2", "x");
+    assert_true(attr_of(pair, "d/{" FAR "}2").expires_ns > 0);
+    version = inode_at(first, "d")->version;
+    migrate_key(pair, "d");
+    assert_int_equal(inode_at(first, "d")->version, version); /* an equal copy stays unchanged */
+}
+
+static void cancelled_migration_cannot_overwrite_a_later_write(void **state)
+{
+    struct pair *pair = *state;
+    struct side *first = pair->sides, *second = first + 1;
+    struct migrate_request last = {0};
+    struct buf map = {0};
+    divide(pair);
+    start_migration(pair, "d");
+    for (; last.kind != MIGRATE_LAST; (void)migrate_request_decode(buf_bytes(&first->message), &last))
+        pair_step(pair);
+    struct kv_request stale = with_map(pair, on_key(KV_OP_SETATTR, "d"));
+    pair->map->version++;
+    slot_map_end_migration(pair->map, 1, false);
+    assert_int_equal(slot_map_encode(&map, pair->map), 0);
+    assert_int_equal(store_adopt_map(&first->store, buf_bytes(&map)), 0);
+    assert_int_equal(run_at(first, stale), KV_MOVED);
+    assert_int_equal(chmod_at(first, "d", 0700), 0);
+    assert_int_equal(chmod_at(second, "d", 0700), KV_BUSY);
+    assert_true(pair->outcome.parks && second->store.runtime.map_is_stale);
+    store_finish_unparking(&second->store);
+    pair_run_until_idle(pair); /* delivers the last message */
+    assert_int_equal(chmod_at(second, "d", 0700), 0);
+    buf_close(&map);
+}
+
+static struct bytes forged_attrs;
+
+static void forge_attrs(struct side *to, struct buf *message)
+{
+    struct migrate_request request;
+    struct buf other = {0};
+    (void)to;
+    assert_int_equal(migrate_request_decode(buf_bytes(message), &request), 0);
+    request.attrs = request.kind == MIGRATE_LAST ? forged_attrs : request.attrs;
+    assert_int_equal(migrate_request_encode(&other, &request), 0);
+    buf_close(message);
+    *message = other;
+}
+
+static void invalid_attributes_cancel_the_migration(void **state)
+{
+    struct pair *pair = *state;
+    uint64_t id = divide(pair);
+    const struct effect effects[] = {{.kind = EFFECT_ATTR, .id = ROOT_ID},
+                                     {.kind = EFFECT_ATTR, .id = attr_of(pair, "d/" FAR).id},
+                                     {.kind = EFFECT_EXPIRE, .id = id},
+                                     {.kind = EFFECT_ATTR, .id = id}};
+    pair->on_message = forge_attrs;
+    for (size_t i = 0; i < 4; i++) {
+        struct buf effect = {0}, attrs = {0};
+        assert_int_equal(inode_stream_put(&effect, &effects[i]), 0);
+        assert_int_equal(peer_codec_put_bytes(&attrs, buf_bytes(&effect)), 0);
+        forged_attrs = bytes_make(attrs.data, attrs.len - (i == 3)); /* the last is truncated */
+        migrate_key(pair, "d");
+        assert_ptr_equal(owner_of(pair, "d"), pair->sides);
+        buf_close(&effect);
+        buf_close(&attrs);
+    }
+}
+
 static void full_target_cancels_and_drops_its_copy(void **state)
 {
     struct pair *pair = *state;
@@ -531,6 +627,9 @@ int main(void)
         PAIR_TEST(names_stay_when_the_slot_of_the_directory_leaves),
         PAIR_TEST(nested_range_brings_and_takes_the_copies_of_its_ancestors),
         PAIR_TEST(only_a_new_copy_takes_the_attributes_of_the_source),
+        PAIR_TEST(attributes_migrate_with_the_name),
+        PAIR_TEST(cancelled_migration_cannot_overwrite_a_later_write),
+        PAIR_TEST(invalid_attributes_cancel_the_migration),
         PAIR_TEST(full_target_cancels_and_drops_its_copy),
         PAIR_TEST(stream_that_removes_a_copy_is_rejected),
         PAIR_TEST(hard_link_between_two_names_ties_their_slots),
