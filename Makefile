@@ -323,7 +323,7 @@ $(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_cli
 
 # tests/sim/cluster/cluster_bugs.c injects bugs into the code for spread directories by wrapping these functions.
 $(call test_programs,test_cluster_sim simulate_cluster): EXTRA_LIBS += \
-	$(foreach name,merge_dir_attr store_purge_slots export_new tree_walk_within,-Wl,--wrap=$(name))
+	$(foreach name,merge_dir_attr store_purge_slots export_new tree_walk_within attr_handoff_encode,-Wl,--wrap=$(name))
 
 # tests/sim/models/paxos_bugs.c injects bugs into Paxos by wrapping these functions.
 $(call test_programs,test_paxos_search test_paxos_faults): EXTRA_LIBS += \

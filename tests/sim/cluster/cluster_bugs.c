@@ -3,6 +3,7 @@
  */
 #include "kvcore/cli/cluster/spread_plan.h"
 #include "kvcore/client/route/merge.h"
+#include "kvcore/store/migrate/attr_handoff.h"
 #include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/state/export.h"
 #include "tests/sim/cluster/cluster_internal.h"
@@ -13,6 +14,7 @@ WRAPPED(merge_dir_attr);
 WRAPPED(store_purge_slots);
 WRAPPED(export_new);
 WRAPPED(tree_walk_within);
+WRAPPED(attr_handoff_encode);
 
 void bugs_change_step(struct spread_step *step, bool undoes)
 {
@@ -73,4 +75,9 @@ int __wrap_tree_walk_within(const struct tree *tree, const struct slot_set *slot
     int rc = __real_tree_walk_within(tree, slots, key, follow, now_ns, ret_result);
     writable->spreads = spreads;
     return rc;
+}
+
+int __wrap_attr_handoff_encode(struct buf *out, const struct store *store)
+{
+    return cluster.bug == CLUSTER_HOME_OMITS_ATTRS ? 0 : __real_attr_handoff_encode(out, store);
 }

@@ -265,7 +265,7 @@ static uint32_t digest_shared_attrs(const struct inode *inode)
     return crc32c(inode->mode ^ inode->uid << 16, value.data, value.len);
 }
 
-/* Returns whether the directory has had one writer at a time, and each write has been acknowledged. */
+/* Returns whether each write to the directory has been acknowledged. */
 static bool must_have_equal_copies(uint64_t id)
 {
     for (const struct sim_dir *dir = cluster.dirs; dir < cluster.dirs + SIM_DIRS; dir++)

@@ -2,8 +2,9 @@
  * their attributes from every reply that has a lease.
  *
  * A write to a spread directory reaches its copies one after the other, so it is not linearizable, and these calls are
- * checked outside the model. Each directory has one writer at a time, which writes increasing numbers. A reader must
- * see at least what had been acknowledged when its call started. The same holds for the mtime.
+ * checked outside the model. Writers write increasing numbers. A write starts when the previous one has been
+ * acknowledged or, with cluster.contends, has been read. A reader must see at least what had been acknowledged when its
+ * call started, and the same holds for the mtime. Without a cache, it must also see the owner that others had read.
  */
 #include "kvcore/containers/key.h"
 #include "tests/sim/cluster/cluster_internal.h"
@@ -15,6 +16,8 @@ static const struct {
     const char *key;
     uint32_t nlink;
 } layout[SIM_DIRS] = {{"", 2 + DIRS}, {"d0", 3}, {"d1", 3}, {"d2", 3}, {"d0/z", 3}, {"d0/z/y", 2}, {NULL, 3}};
+
+static void raise_to(uint64_t *number, uint64_t least) { *number = *number < least ? least : *number; }
 
 static uint32_t mode_for(uint64_t number) { return 0700 | (number & 077); }
 
@@ -68,6 +71,8 @@ static void take_attr(struct actor *user, const struct kv_attr *attr, bool is_po
         if (attr->id != cluster.dirs[i].id || attr->id == ROOT_ID || (!attr->leased && (user->is_mount || is_post_op)))
             continue;
         check_attr(user, i, attr);
+        raise_to(&cluster.dirs[i].applied, attr->uid);
+        raise_to(&cluster.dirs[i].read_uid, attr->uid);
         if (attr->leased && !cache->is_recalled)
             cache->attr = *attr;
     }
@@ -77,6 +82,8 @@ void dirs_begin_call(struct actor *user)
 {
     for (unsigned i = 0; i < SIM_DIRS; i++) {
         user->dirs[i].least = cluster.dirs[i].acked;
+        if (!user->is_mount)
+            raise_to(&user->dirs[i].least.uid, cluster.dirs[i].read_uid);
         user->dirs[i].is_recalled = false;
         if (user->dirs[i].attr.leased)
             check_attr(user, i, &user->dirs[i].attr);
@@ -119,8 +126,11 @@ void dirs_choose(const struct actor *user, struct call *call)
     do
         call->path = sim_below(is_restricted ? FIRST_HIDDEN : SIM_DIRS);
     while (cluster.dirs[call->path].id == ROOT_ID);
+    if (cluster.contends && sim_below(4))
+        call->path = BASE;
     struct sim_dir *dir = &cluster.dirs[call->path];
-    if (is_restricted || (is_write(call) && dir->writes.started != dir->writes.acked))
+    if (is_restricted ||
+        (is_write(call) && dir->writes.started != (cluster.contends ? dir->applied : dir->writes.acked)))
         call->kind = CALL_DIR_STAT;
     call->number = is_write(call) ? ++dir->writes.started : 1 + sim_below(40);
 }
@@ -193,16 +203,18 @@ bool dirs_next_page(struct actor *user, const struct kv_reply *reply, struct kv_
     return true;
 }
 
-static void check_xattr(const struct actor *user, const struct sim_dir *dir, const struct kv_reply *reply)
+/* A mount may read a copy other than the home, where concurrent writes can arrive in the wrong order. */
+static void check_xattr(const struct actor *user, struct sim_dir *dir, const struct kv_reply *reply)
 {
-    uint64_t number = 0;
+    uint64_t number = 0, least = cluster.contends && user->is_mount ? 0 : user->dirs[user->call.path].least.xattr;
     if (!reply->error && kv_reply_bytes(reply).len == sizeof number)
         memcpy(&number, kv_reply_bytes(reply).data, sizeof number);
-    if (number < user->dirs[user->call.path].least.xattr || number > dir->writes.started)
+    if (number < least || number > dir->writes.started)
         cluster_violation("user %u sees the stale xattr %" PRIu64 " of %s", user->number, number, dir->key);
+    raise_to(&dir->applied, number);
 }
 
-/* A write with an uncertain outcome is never acknowledged, so the directory gets no further writes. */
+/* A write with an uncertain outcome is never acknowledged, so the directory gets no further writes until it is read. */
 void dirs_end_call(struct actor *user, const struct kv_reply *reply)
 {
     const struct call *call = &user->call;
@@ -216,7 +228,9 @@ void dirs_end_call(struct actor *user, const struct kv_reply *reply)
             cluster_violation("user %u: %s of %s fails: %s: %s", user->number, call_name(call->kind), dir->key,
                               error_name(reply->error), reply->text);
     } else if (is_write(call)) {
-        *(call->kind == CALL_DIR_CHMOD ? &dir->acked.uid : &dir->acked.xattr) = ++dir->writes.acked;
+        dir->writes.acked++;
+        raise_to(&dir->applied, call->number);
+        raise_to(call->kind == CALL_DIR_CHMOD ? &dir->acked.uid : &dir->acked.xattr, call->number);
     } else if (call->kind == CALL_DIR_LIST && call->result != count_permanent(dir, NULL)) {
         cluster_violation("a listing of %s has %" PRIu64 " of its %u permanent names", dir->key, call->result,
                           count_permanent(dir, NULL));

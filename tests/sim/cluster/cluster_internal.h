@@ -120,6 +120,8 @@ struct sim_dir {
     char key[SIM_KEY_BYTES];
     uint64_t id, parent_id;
     struct write_counts writes; /* to its attributes and xattrs */
+    uint64_t applied;           /* the number of the last write that has been acknowledged or read */
+    uint64_t read_uid;          /* the highest owner that has been read */
     struct dir_state acked;
 };
 
@@ -166,6 +168,7 @@ extern struct cluster_sim {
     unsigned delay_ms, commit_ms, fault_ms, pause_ms, shards_max, skew_ms;
     unsigned weights[CALL_KINDS];
     bool spreads;     /* the operator spreads directories */
+    bool contends;    /* users write the base's attributes concurrently, and the slot of its name migrates often */
     const char *base; /* the directory that has the users' paths; "" for the root */
     /* in the recovery phase, the operator sends the map, so shards need not wait for their next poll */
     bool pushes_map;

@@ -198,6 +198,14 @@ static void start_migration(void)
     operator_start_migration(from, any_shard(), &slots);
 }
 
+static void migrate_name_of_base(void)
+{
+    unsigned slot = slot_map_key_slot(cluster.map, sim_key(""));
+    struct slot_set slots = {0};
+    slot_set_add(&slots, slot);
+    operator_start_migration(cluster.map->owners[slot], any_shard(), &slots);
+}
+
 static void cancel_migration(void)
 {
     struct map_migration migration = cluster.map->migrations[sim_below(cluster.map->migration_count)];
@@ -278,6 +286,9 @@ static void act(void)
         add_shard();
     else if (choice < 7 && cluster.map->shard_count > 2 && remove_shard())
         return;
+    else if (cluster.contends && !cluster.map->migration_count && spread_by_key(&cluster.map->spreads, sim_key("")) &&
+             sim_below(3))
+        migrate_name_of_base();
     else if (cluster.spreads && sim_below(3))
         commands_start_one();
     else if (choice >= 16 && cluster.map->migration_count)

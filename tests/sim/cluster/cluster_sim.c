@@ -35,6 +35,9 @@ static void choose_parameters(uint64_t seed)
     cluster.spreads = seed % 4 >= 2;
     cluster.base = cluster.spreads ? bases[sim_below(4)] : "";
     cluster.pause_ms /= cluster.spreads ? 2 : 1;
+    cluster.contends = seed % 16 == 2 && cluster.base[0];
+    for (unsigned kind = CALL_DIR_STAT; cluster.contends && kind < CALL_KINDS; kind++)
+        cluster.weights[kind] = 200;
 }
 
 /* A deposed primary that sees a migration in the map also drives it, and the target rejects the second stream. */
