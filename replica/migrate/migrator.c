@@ -13,7 +13,7 @@ enum {
     STALLED_POLL_MS = 1000,
     READ_MIGRATING_MS = 500,
     READ_IMPORTED_MS = 100, /* fallback in case the source fails before notifying the target */
-    READ_BEHIND_MS = 100,   /* while clients refer to a shard that the map lacks */
+    READ_BEHIND_MS = 100,   /* while clients know a newer map */
     HEDGE_MS = 150,         /* after this, a compare-and-swap goes to another sentinel as well */
     REGISTER_CALLS_MAX = 3,
     REGISTER_FAILED_MS = 50,

@@ -1,6 +1,5 @@
 #include "kvcore/store/migrate/attr_handoff.h"
 
-#include "kvcore/containers/xattr.h"
 #include "kvcore/store/state/inode_stream.h"
 #include "kvcore/topology/peer_codec.h"
 
@@ -27,56 +26,74 @@ int attr_handoff_encode(struct buf *out, const struct store *store)
     return rc;
 }
 
-static bool get_first_xattr(const struct inode *inode, struct bytes *ret_name)
+/* Returns the copy that the attributes are for, or NULL if they are invalid. Sets `ret_attr` to their first effect. */
+static const struct inode *check_attrs(const struct store *store, struct bytes attrs, struct effect *ret_attr)
 {
-    struct bytes value;
-    return inode_ext(inode) && xattrs_next(inode_ext(inode)->xattrs, &(size_t){0}, ret_name, &value);
+    struct effect xattr;
+    size_t at = 0;
+    if (!attrs.len || inode_stream_next(attrs, &at, ret_attr) < 0 || ret_attr->kind != EFFECT_ATTR)
+        return NULL;
+    while (at < attrs.len)
+        if (inode_stream_next(attrs, &at, &xattr) < 0 || xattr.kind != EFFECT_SET_XATTR)
+            return NULL;
+    return migrating_copy(store, ret_attr->id);
 }
 
-static int remove_xattrs(struct exec *exec, uint64_t id)
+/* Iterates over the xattrs in valid attributes, which are sorted by name. */
+static bool next_xattr(struct bytes attrs, size_t *at, struct effect *ret_xattr)
 {
-    char name[XATTR_NAME_BYTES_MAX]; /* the removal frees the stored name */
-    struct bytes first;
+    while (*at < attrs.len && inode_stream_next(attrs, at, ret_xattr) == 0)
+        if (ret_xattr->kind == EFFECT_SET_XATTR)
+            return true;
+    return false;
+}
+
+/* Sets or removes each xattr of `attrs` that `others` lacks, or has with another value. */
+static int apply_missing(struct exec *exec, enum effect_kind kind, uint64_t id, struct bytes attrs, struct bytes others)
+{
+    struct effect xattr, other;
+    size_t other_at = 0;
+    bool has_other = next_xattr(others, &other_at, &other);
     int rc = 0;
-    while (rc == 0 && get_first_xattr(tree_find(exec->tree, id), &first)) {
-        struct effect remove = exec_effect(exec, EFFECT_REMOVE_XATTR);
-        remove.id = id;
-        remove.name = bytes_make(memcpy(name, first.data, first.len), first.len);
-        rc = exec_apply(exec, &remove);
-    }
-    return rc;
-}
-
-static int replace_attrs(struct exec *exec, uint64_t id, struct bytes attrs)
-{
-    int rc = remove_xattrs(exec, id);
-    for (size_t at = 0; rc == 0 && at < attrs.len;) {
-        struct effect sent;
-        if (inode_stream_next(attrs, &at, &sent) < 0 || (sent.kind != EFFECT_ATTR && sent.kind != EFFECT_SET_XATTR))
-            return -EPROTO;
-        struct effect effect = exec_effect(exec, sent.kind);
+    for (size_t at = 0; rc == 0 && next_xattr(attrs, &at, &xattr);) {
+        while (has_other && bytes_compare(other.name, xattr.name) < 0)
+            has_other = next_xattr(others, &other_at, &other);
+        if (has_other && bytes_equal(other.name, xattr.name) && bytes_equal(other.value, xattr.value))
+            continue;
+        struct effect effect = exec_effect(exec, kind);
         effect.id = id;
-        effect.mask = sent.mask;
-        effect.mode = sent.mode;
-        effect.uid = sent.uid;
-        effect.gid = sent.gid;
-        effect.name = sent.name;
-        effect.value = sent.value;
+        effect.name = xattr.name;
+        effect.value = kind == EFFECT_SET_XATTR ? xattr.value : (struct bytes){0};
         rc = exec_apply(exec, &effect);
     }
     return rc;
 }
 
+static int apply_mode_and_owner(struct exec *exec, const struct effect *sent)
+{
+    struct effect effect = exec_effect(exec, EFFECT_ATTR);
+    effect.id = sent->id;
+    effect.mask = EFFECT_MODE | EFFECT_UID | EFFECT_GID;
+    effect.mode = sent->mode;
+    effect.uid = sent->uid;
+    effect.gid = sent->gid;
+    return exec_apply(exec, &effect);
+}
+
+/* Removes xattrs before it sets others, so that their total size stays within the limit. */
 static int receive_dir(struct exec *exec, struct bytes attrs)
 {
-    struct effect first;
+    struct effect sent;
     struct buf own = {0};
-    if (!attrs.len || inode_stream_next(attrs, &(size_t){0}, &first) < 0)
-        return -EPROTO;
-    const struct inode *copy = migrating_copy(exec->store, first.id);
+    const struct inode *copy = check_attrs(exec->store, attrs, &sent);
     int rc = copy ? inode_stream_put_attrs(&own, copy) : -EPROTO;
-    if (rc == 0 && !bytes_equal(buf_bytes(&own), attrs))
-        rc = replace_attrs(exec, first.id, attrs);
+    if (rc == 0 && !bytes_equal(buf_bytes(&own), attrs)) {
+        rc = apply_missing(exec, EFFECT_REMOVE_XATTR, sent.id, buf_bytes(&own), attrs);
+        if (rc == 0)
+            rc = apply_missing(exec, EFFECT_SET_XATTR, sent.id, attrs, buf_bytes(&own));
+        if (rc == 0)
+            rc = apply_mode_and_owner(exec, &sent);
+    }
     buf_close(&own);
     return rc;
 }

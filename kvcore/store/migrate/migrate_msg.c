@@ -17,7 +17,7 @@ int migrate_request_encode(struct buf *out, const struct migrate_request *msg)
         rc = peer_codec_put_bytes(out, msg->handoff);
     if (rc == 0)
         rc = peer_codec_put_bytes(out, msg->is_tree ? (struct bytes){0} : msg->effects);
-    if (rc == 0 && msg->attrs.len)
+    if (rc == 0 && msg->kind == MIGRATE_LAST && msg->attrs.len) /* this kind has none of the later fields */
         rc = peer_codec_put_bytes(out, msg->attrs);
     if (rc == 0 && (msg->user.len || msg->is_tree))
         rc = peer_codec_put_bytes(out, msg->user);

@@ -300,8 +300,8 @@ static int reject_symlink_to_parts(struct exec *exec, const struct spread_dir *d
 }
 
 /* The last message of a cancelled migration may arrive late, and its attributes (attr_handoff.h) must not replace a
- * write that followed the cancellation. So the home makes the client use its own map, and the target applies the write
- * only when it has that map too. */
+ * write that followed the cancellation. So the owner of the name rejects a map that is older than its own, and the
+ * target parks the write until it has the client's map. */
 static int check_write_order(struct exec *exec, const struct spread_dir *dir)
 {
     const struct slot_ownership *ownership = ownership_of(exec);

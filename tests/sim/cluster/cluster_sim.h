@@ -56,7 +56,7 @@
     X(PURGES_BY_ROOT_NAME, 2, "the purge judges a spread directory's contents by the slot of its name")                \
     X(EXPORTS_BY_ROOT_NAME, 2, "a migration enters a spread directory only if its name migrates")                      \
     X(SYMLINK_SKIPS_CHECK, 3, "after a symlink, the slot is checked only in the root")                                 \
-    X(HOME_OMITS_ATTRS, 34, "the name of a spread directory migrates without its attributes")                          \
+    X(HOME_OMITS_ATTRS, 258, "the name of a spread directory migrates without its attributes")                         \
     X(FORGETS_USER, 1, "a new primary gives a user all permissions")
 
 enum cluster_bug {

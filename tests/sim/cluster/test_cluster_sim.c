@@ -52,7 +52,7 @@ static void every_injected_bug_is_detected(void **state)
     for (enum cluster_bug bug = CLUSTER_NO_BUG + 1; bug < CLUSTER_BUGS; bug++) {
         const struct cluster_bug_info *info = cluster_bug_info(bug);
         struct cluster_result result = {0};
-        bool is_about_spreading = bug >= CLUSTER_SPREADS_UNGATHERED && bug <= CLUSTER_HOME_OMITS_ATTRS;
+        bool is_about_spreading = bug >= CLUSTER_SPREADS_UNGATHERED && bug <= CLUSTER_SYMLINK_SKIPS_CHECK;
         for (uint64_t i = 0; i < (is_about_spreading ? SPREAD_BUG_SEEDS : BUG_SEEDS) && !result.violation[0]; i++)
             cluster_sim_run(info->seed + i, bug, false, &result);
         if (!result.violation[0])

@@ -356,10 +356,15 @@ static void attributes_migrate_with_the_name(void **state)
     struct pair *pair = *state;
     struct side *first = pair->sides, *second = first + 1;
     divide(pair);
-    set_xattr(second, "d", "user.removed", "x");
+    set_xattr(second, "d", "user.a", "removed");
+    set_xattr(second, "d", "user.bb", "equal");
+    set_xattr(second, "d", "user.c", "old");
+    set_xattr(first, "d", "user.bb", "equal");
+    set_xattr(first, "d", "user.c", "new");
     set_xattr(first, "d", XATTR_DEFAULT_TTL, "1h");
     assert_int_equal(chmod_at(first, "d", 0700), 0);
     uint64_t version = 0;
+    struct bytes value;
     start_migration(pair, "d");
     while (second->store.state.ownership.stage != STAGE_IMPORTED) {
         assert_int_equal(chmod_at(second, "d", 0711), 0); /* a delayed write that the home had applied earlier */
@@ -369,7 +374,8 @@ static void attributes_migrate_with_the_name(void **state)
     pair_run_until_idle(pair);
     const struct inode *copy = inode_at(second, "d");
     assert_true(copy->mode == (S_IFDIR | 0700) && copy->uid == 0700 && copy->version > version);
-    assert_false(has_xattr(second, "d", "user.removed"));
+    assert_true(!has_xattr(second, "d", "user.a") && has_xattr(second, "d", "user.bb"));
+    assert_true(xattrs_get(inode_ext(copy)->xattrs, bytes_of("user.c"), &value) && bytes_equal(value, bytes_of("new")));
     put(pair, "d/{" FAR "}2", "x");
     assert_true(attr_of(pair, "d/{" FAR "}2").expires_ns > 0);
     version = inode_at(first, "d")->version;
@@ -424,6 +430,7 @@ static void invalid_attributes_cancel_the_migration(void **state)
                                      {.kind = EFFECT_ATTR, .id = attr_of(pair, "d/" FAR).id},
                                      {.kind = EFFECT_EXPIRE, .id = id},
                                      {.kind = EFFECT_ATTR, .id = id}};
+    set_xattr(&pair->sides[1], "d", "user.kept", "x");
     pair->on_message = forge_attrs;
     for (size_t i = 0; i < 4; i++) {
         struct buf effect = {0}, attrs = {0};
@@ -432,6 +439,7 @@ static void invalid_attributes_cancel_the_migration(void **state)
         forged_attrs = bytes_make(attrs.data, attrs.len - (i == 3)); /* the last is truncated */
         migrate_key(pair, "d");
         assert_ptr_equal(owner_of(pair, "d"), pair->sides);
+        assert_true(has_xattr(&pair->sides[1], "d", "user.kept"));
         buf_close(&effect);
         buf_close(&attrs);
     }
