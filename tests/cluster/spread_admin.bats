@@ -203,6 +203,18 @@ PYTHON
     check_lacks cache
 }
 
+@test "concurrent changes leave all copies of the root and of a spread directory equal" {
+    is_long
+    start_quickly 2
+    kv mkdir cache
+    kv cluster spread -q cache
+    for _ in {1..40}; do
+        printf '%s\n' '1d /' '2d /' '3d /' '4d /' '1d cache' '2d cache' '3d cache' '4d cache' |
+            xargs -P8 -L1 kv policy --default-ttl
+        check_lacks differ
+    done
+}
+
 @test "hard links that tie the range are reported" {
     is_long
     start_quickly 2

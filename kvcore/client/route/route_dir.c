@@ -13,8 +13,7 @@
  *
  * Writes to the attributes go to the home, which checks their conditions, and then to all other copies. The writes of
  * two clients may reach a copy in the opposite order, and new files there would inherit the wrong group, ACL or cache
- * settings. So the router then reads the value back from the home of a spread directory, and corrects the copies if it
- * has changed.
+ * settings. So the router then reads the value back from the home, and corrects the copies if it has changed.
  */
 #include "kvcore/client/route/merge.h"
 #include "kvcore/client/route/router_internal.h"
@@ -455,12 +454,13 @@ static void on_read_back(struct route *parent, struct route *sub)
         finish_write(parent);
 }
 
+/* A former home must reject the read, so it carries the map version or the key. */
 static void read_back(struct route *parent, const struct merged_dir *dir)
 {
     bool is_xattr = parent->request.op != KV_OP_SETATTR;
     const struct kv_request read = {.op = is_xattr ? KV_OP_GETXATTR : KV_OP_STAT,
-                                    .options = is_xattr ? 0 : KV_OPT_MAP,
-                                    .inode = kv_ref_id(parent->dir_id),
+                                    .options = is_xattr || !router_in_cluster(parent->router) ? 0 : KV_OPT_MAP,
+                                    .inode = is_xattr ? kv_ref_key(dir->entry->key) : kv_ref_id(parent->dir_id),
                                     .name = parent->request.name,
                                     .map_version = parent->router->map->version};
     if (route_add_subrequest(parent, &read, dir->home))
@@ -485,7 +485,7 @@ static void on_written_all(struct route *parent, struct route *sub)
         }
     }
     bool is_inherited = request->op != KV_OP_SETATTR || request->options & KV_OWNER_OPTIONS;
-    if (dir && dir->index && is_inherited && parent->read_backs++ < READ_BACKS_MAX)
+    if (dir && is_inherited && parent->read_backs++ < READ_BACKS_MAX)
         read_back(parent, dir);
     else
         finish_write(parent);
@@ -496,7 +496,7 @@ static void on_written_first(struct route *parent, struct route *sub)
 {
     const struct merged_dir *dir = route_dir_by_id(parent->router, parent->dir_id);
     uint64_t map_version = sub->request.map_version;
-    if (!route_dir_all_succeeded(parent, sub))
+    if (!(parent->written_at && sub->result.reply.error == -ENODATA) && !route_dir_all_succeeded(parent, sub))
         return;
     parent->written_at = sub->pinned;
     parent->request.options &= ~(KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER);
@@ -509,15 +509,16 @@ static void on_written_first(struct route *parent, struct route *sub)
     write_copies(parent, &request, sub->pinned);
 }
 
-/* A write that is repeated under a newer map only reads at the home, or it could overwrite a later write. A new home has
- * received the mode, owner and xattrs with the migration, but takes only times that are later than its own. */
+/* A write that is repeated under a newer map must not set the mode, owner or xattrs at the home again, where it could
+ * overwrite a later write; they migrate with the name. It does repeat the times, because a migration gives its target
+ * the later mtime of two copies. The root's attributes do not migrate, so a new home of the root gets the whole write. */
 static struct kv_request home_request(const struct route *route, const struct router_shard *home)
 {
     struct kv_request request = write_request(route);
-    if (!route->written_at)
+    if (!route->written_at || (route->dir_id == ROOT_ID && home != route->written_at))
         return request;
     request.options &= ~KV_OWNER_OPTIONS;
-    if (home != route->written_at && request.op == KV_OP_SETATTR && request.options & TIME_OPTIONS)
+    if (request.op == KV_OP_SETATTR && request.options & TIME_OPTIONS)
         return request;
     return (struct kv_request){
         .op = KV_OP_STAT, .options = KV_OPT_MAP, .inode = request.inode, .map_version = request.map_version};
@@ -535,21 +536,25 @@ static void write_begin(struct route *route, struct router_shard *home)
         route_await_subrequests(route, on_written_first, 0);
 }
 
-static void on_read_undivided(struct route *parent, struct route *sub)
+/* Only a setattr depends on the reply. */
+static void on_undivided(struct route *parent, struct route *sub)
 {
-    if (sub->result.reply.error)
+    if (sub->result.reply.error && parent->request.op == KV_OP_SETATTR)
         route_finish(parent, &sub->result.reply);
     else
         reply_to_write(parent, NULL);
 }
 
-/* The copies have become one, which has the write. The reply needs its attributes, from wherever it is by now. */
-static void read_undivided(struct route *route)
+/* Completes a write after the copies have become one, wherever the directory is by now. */
+static void finish_undivided(struct route *route)
 {
+    struct kv_request request = home_request(route, NULL);
+    request.options &= ~KV_OPT_MAP;
+    request.inode = kv_ref_id(route->dir_id);
     route->shard = NULL;
     route_leave_queues(route);
-    if (route_add_subrequest(route, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(route->dir_id)}, NULL))
-        route_await_subrequests(route, on_read_undivided, 0);
+    if (route_add_subrequest(route, &request, NULL))
+        route_await_subrequests(route, on_undivided, 0);
 }
 
 bool route_dir_begin(struct route *route)
@@ -561,7 +566,7 @@ bool route_dir_begin(struct route *route)
     bool writes = op == KV_OP_SETATTR || op == KV_OP_SETXATTR || op == KV_OP_REMOVEXATTR;
     const struct merged_dir *dir = lists || writes || op == KV_OP_STAT ? route_dir_by_ref(route->router, inode) : NULL;
     if (!dir && route->written_at) {
-        read_undivided(route);
+        finish_undivided(route);
         return true;
     }
     if (!dir || (dir->index && request->options & KV_OPT_PARENT))

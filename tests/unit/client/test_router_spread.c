@@ -166,7 +166,7 @@ static void reply_to_a_write_has_all_parts_although_the_map_has_changed(void **s
     router_set_map(sim.router, slot_map_next(sim.map));
     reply_with_part(2, KV_OP_SETATTR);
     assert_false(chmod->done);
-    reply_with_part(1, KV_OP_STAT);
+    reply_with_part(1, KV_OP_SETATTR);
     reply_with_part(2, KV_OP_SETATTR);
     expect_whole(&expect_result(chmod, 0)->attr, true);
 }
@@ -289,6 +289,7 @@ static void write_is_repeated_for_a_copy_that_a_migration_has_made(void **state)
     assert_int_equal(next_at(3, KV_OP_REMOVEXATTR)->request.options, KV_OPT_MAP);
     assert_false(remove->done);
     send_reply(3, KV_OP_REMOVEXATTR, OK);
+    assert_int_equal(next_at(1, KV_OP_GETXATTR)->request.inode.kind, KV_REF_KEY); /* any copy would reply to the id */
     send_reply(1, KV_OP_GETXATTR, (struct kv_reply){.error = -ENODATA});
     expect_result(remove, 0);
 }
@@ -323,18 +324,40 @@ static void only_the_times_are_repeated_at_a_new_home(void **state)
     assert_int_equal(next_at(2, KV_OP_SETATTR)->request.options, KV_OPT_MTIME | KV_OPT_MAP);
 }
 
-static void chmod_is_not_repeated_after_the_directory_has_become_ordinary_and_migrated(void **state)
+/* Applies the write at the home. Before shard 2 gets it, the directory becomes ordinary and migrates to shard 3. */
+static struct result *write_while_the_copies_become_one(enum kv_op op, uint64_t options)
 {
-    (void)state;
     start_spread(false, 1, 2);
-    struct result *chmod = submit((struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_MODE, .inode = DIR_KEY});
-    reply_with_part(1, KV_OP_SETATTR);
+    struct result *write = submit((struct kv_request){.op = op, .options = options, .inode = DIR_KEY});
+    send_reply(1, op, (struct kv_reply){.attr = part_at(1, 1000)});
     spread_table_close(&sim.map->spreads);
     sim.map->owners[id_slot(DIR_ID)] = 3;
     migrate_key(DIR_KEY, 3);
-    send_reply(2, KV_OP_SETATTR, MOVED);
+    send_reply(2, op, MOVED);
+    return write;
+}
+
+static void chmod_is_not_repeated_at_the_only_copy(void **state)
+{
+    (void)state;
+    struct result *chmod = write_while_the_copies_become_one(KV_OP_SETATTR, KV_OPT_MODE);
     reply_with_part(3, KV_OP_STAT);
     assert_int_equal(expect_result(chmod, 0)->attr.mode, S_IFDIR | 3);
+}
+
+static void only_the_times_are_repeated_at_the_only_copy(void **state)
+{
+    (void)state;
+    write_while_the_copies_become_one(KV_OP_SETATTR, KV_OPT_MODE | KV_OPT_MTIME);
+    assert_int_equal(next_at(3, KV_OP_SETATTR)->request.options, KV_OPT_MTIME);
+}
+
+static void setxattr_succeeds_although_the_only_copy_has_been_removed(void **state)
+{
+    (void)state;
+    struct result *set = write_while_the_copies_become_one(KV_OP_SETXATTR, 0);
+    send_reply(3, KV_OP_STAT, STALE(0));
+    expect_result(set, 0);
 }
 
 static void copies_get_the_value_of_a_write_that_has_overtaken_this_one(void **state)
@@ -350,6 +373,43 @@ static void copies_get_the_value_of_a_write_that_has_overtaken_this_one(void **s
     reply_with_part(2, KV_OP_SETATTR);
     reply_with_part(1, KV_OP_STAT);
     expect_result(chmod, 0);
+}
+
+static void reply_as_root(int shard, enum kv_op op, uint32_t mode)
+{
+    send_reply(shard, op, (struct kv_reply){.attr = {.id = ROOT_ID, .mode = S_IFDIR | mode}});
+}
+
+static struct result *chmod_root(void)
+{
+    start_router(7, false);
+    struct result *chmod = submit(
+        (struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_MODE, .mode = 0700, .inode = kv_ref_id(ROOT_ID)});
+    for (int shard = 1; shard <= SHARDS; shard++)
+        reply_as_root(shard, KV_OP_SETATTR, 0700);
+    return chmod;
+}
+
+static void roots_get_the_value_of_a_write_that_has_overtaken_this_one(void **state)
+{
+    (void)state;
+    struct result *chmod = chmod_root();
+    reply_as_root(1, KV_OP_STAT, 0711);
+    for (int shard = 2; shard <= SHARDS; shard++) {
+        assert_int_equal(next_at(shard, KV_OP_SETATTR)->request.mode, 0711);
+        reply_as_root(shard, KV_OP_SETATTR, 0711);
+    }
+    reply_as_root(1, KV_OP_STAT, 0711);
+    expect_result(chmod, 0);
+}
+
+static void new_home_of_the_root_gets_the_whole_write(void **state)
+{
+    (void)state;
+    chmod_root();
+    migrate_key(kv_ref_key(bytes_of("")), 2);
+    send_reply(1, KV_OP_STAT, MOVED);
+    assert_int_equal(next_at(2, KV_OP_SETATTR)->request.mode, 0700);
 }
 
 static void stat_waits_until_the_home_has_applied_an_earlier_chmod(void **state)
@@ -463,8 +523,12 @@ int main(void)
         TEST(write_is_repeated_for_a_copy_that_a_migration_has_made),
         TEST(chmod_is_not_repeated_at_a_new_home),
         TEST(only_the_times_are_repeated_at_a_new_home),
-        TEST(chmod_is_not_repeated_after_the_directory_has_become_ordinary_and_migrated),
+        TEST(chmod_is_not_repeated_at_the_only_copy),
+        TEST(only_the_times_are_repeated_at_the_only_copy),
+        TEST(setxattr_succeeds_although_the_only_copy_has_been_removed),
         TEST(copies_get_the_value_of_a_write_that_has_overtaken_this_one),
+        TEST(roots_get_the_value_of_a_write_that_has_overtaken_this_one),
+        TEST(new_home_of_the_root_gets_the_whole_write),
         TEST(stat_waits_until_the_home_has_applied_an_earlier_chmod),
         TEST(shard_of_a_nested_range_gets_writes_but_no_listing),
         TEST(listing_continues_after_the_directory_has_become_ordinary),
