@@ -86,6 +86,8 @@ static void process(void *user, const struct fuse_buf *request)
     struct fs *fs = user;
     struct fuse_in_header *header = request->mem;
     struct fuse_out_header no_reply = {.unique = header->unique};
+    if (moved_dirs_defer(fs, header))
+        return;
     begin_call(fs, header);
     translate(fs, header);
     fuse_session_process_buf(fs->session, request);

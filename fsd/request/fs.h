@@ -37,6 +37,7 @@
 #include "fsd/request/control_files.h"
 #include "fsd/request/direct_io.h"
 #include "fsd/request/fence.h"
+#include "fsd/request/moved_dirs.h"
 #include "fsd/request/prefetcher.h"
 #include "fsd/request/trace.h"
 #include "kvcore/base/buf.h"
@@ -177,6 +178,7 @@ struct fs {
     uint64_t setid_pending_id; /* an inode whose set-id bits the next write must clear (ops_inode.c) */
     struct lookup_counts inodes;
     struct dentries dentries;
+    struct moved_dirs moved_dirs;
     int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_mono_ms */
     struct attr_barrier barrier; /* used only with a server */
     struct releases releases;

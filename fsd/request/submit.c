@@ -207,6 +207,7 @@ void fs_on_notified(struct fs *fs)
     static const struct kv_reply nothing = {0};
     struct fs_call *call = fs->awaiting;
     fs->awaiting = NULL;
+    moved_dirs_on_notified(fs);
     while (call) {
         struct fs_call *next = call->next_awaiting;
         call->awaits_kernel = false;
@@ -390,6 +391,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
     fs->deadlines.timer.data = &fs->deadlines;
     busy_poll_init(&fs->busy, loop);
     trace_init(&fs->trace, loop);
+    moved_dirs_init(fs, loop);
     attr_barrier_init(&fs->barrier, loop, fs);
     int rc = releases_init(&fs->releases, loop, backend);
     return rc < 0 ? rc : uv_timer_init(loop, &fs->deadlines.timer);
@@ -416,6 +418,7 @@ void fs_close(struct fs *fs)
     attr_barrier_close(&fs->barrier);
     lookup_counts_close(&fs->inodes);
     dentries_close(&fs->dentries);
+    moved_dirs_close(fs);
     buf_close(&fs->scratch);
     buf_close(&fs->groups);
     uv_close((uv_handle_t *)&fs->deadlines.timer, NULL);

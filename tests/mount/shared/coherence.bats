@@ -334,6 +334,39 @@ expect_exit_on() {
     is inside cat "$T/listed"
 }
 
+@test "a directory that another mount has moved can be renamed while its old dentry is cached" {
+    two_mounts
+    mount_kvfs "$KV_STORE" "$T/c" -o submounts # gets no recall of the old name
+    /usr/bin/python3 - "$A" "$T/c" <<'PYTHON'
+import itertools, os, sys
+for case, (parent, replaces, uses_fds) in enumerate(itertools.product((".", "e"), (False, True), (False, True))):
+    there, here = (f"{mount}/{case}" for mount in sys.argv[1:])
+    for name in "old/sub", "e", "d/new" if replaces else "d":
+        os.makedirs(f"{there}/{name}")
+        os.stat(f"{here}/{name}")
+    source, target = (os.open(f"{here}/{name}", os.O_RDONLY) for name in ("d", parent))
+    os.rename(f"{there}/old", f"{there}/d/new")
+    if uses_fds:
+        os.rename("new", "last", src_dir_fd=source, dst_dir_fd=target)
+    else:
+        os.rename(f"{here}/d/new", f"{here}/{parent}/last")
+    assert os.listdir(f"{there}/{parent}/last") == ["sub"]
+PYTHON
+}
+
+@test "with the option submounts, a nested mount follows a directory that another mount has moved" {
+    [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
+    two_mounts
+    mount_kvfs "$KV_STORE" "$T/c" -o submounts
+    mkdir -p "$A/old/dir" "$A/d"
+    mount -t tmpfs none "$T/c/old/dir"
+    : >"$T/c/old/dir/inside"
+    mv "$A/old" "$A/d/new"
+    ls "$T/c/d/new/dir" >"$T/listed"
+    umount "$T/c/d/new/dir"
+    is inside cat "$T/listed"
+}
+
 @test "SIGTERM stops a mount whose invalidation is blocked in the kernel" {
     block_invalidation
     expect_exit_on TERM

@@ -1,0 +1,54 @@
+/* Lets rename(2) succeed on a directory that another host has moved, while the kernel still has its old dentry.
+ *
+ * A directory has a single dentry, so a lookup of the new name moves the old dentry. For that the kernel tries to take
+ * the locks of a rename between directories, and fails with ESTALE if they are held, also by the caller itself
+ * (__d_unalias in fs/dcache.c). The system call then releases its locks, and resolves its paths once more.
+ *
+ * The mount cannot see whether the dentry has moved. So when the thread's next lookup or getattr arrives, the mount
+ * invalidates the old name, and defers that request until the old name is gone. If the dentry has moved, the
+ * invalidation finds nothing. A dentry that is in use survives the invalidation, and the call still fails.
+ *
+ * Rejected: invalidating the old name before the reply to the lookup. The caller may hold the lock that this needs, and
+ * every such lookup would detach the mounts below the directory.
+ */
+#ifndef KV_FSD_REQUEST_MOVED_DIRS_H
+#define KV_FSD_REQUEST_MOVED_DIRS_H
+
+#include "kvcore/base/buf.h"
+#include "kvcore/base/limits.h"
+
+#include <linux/fuse.h>
+#include <uv.h>
+
+enum {
+    MOVED_DIRS_MAX = 16,      /* a further old name replaces the oldest */
+    MOVED_DIRS_WAIT_MS = 100, /* the deferred request may hold a lock for which the notifier waits */
+};
+
+struct fs;
+
+struct moved_dirs {
+    struct old_name {
+        uint64_t dir; /* 0 if the entry is unused */
+        uint64_t new_dir;
+        uint32_t thread; /* the thread that has looked up the new name */
+        uint8_t name_len;
+        char name[NAME_BYTES_MAX];
+    } names[MOVED_DIRS_MAX];
+    unsigned next;       /* the entry to use next */
+    struct buf deferred; /* FUSE messages, each padded to 8 bytes */
+    uv_timer_t timer;    /* resumes the deferred requests */
+};
+
+void moved_dirs_init(struct fs *fs, uv_loop_t *loop);
+/* The loop must run once more afterwards. */
+void moved_dirs_close(struct fs *fs);
+
+/* Call this before replying to a lookup in `dir` that has found the directory `id`. */
+void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t id);
+/* Returns true if the request has been copied, and will be passed to the device's driver again later. */
+bool moved_dirs_defer(struct fs *fs, const struct fuse_in_header *request);
+/* Call this when the notifier has drained its queue. */
+void moved_dirs_on_notified(struct fs *fs);
+
+#endif
