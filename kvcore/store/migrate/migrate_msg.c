@@ -4,6 +4,16 @@
 #include "kvcore/store/state/slot_ownership.h"
 #include "kvcore/topology/peer_codec.h"
 
+int64_t migrate_request_expiry(const struct migrate_request *msg, int64_t now_ns, int64_t expires_ns)
+{
+    int64_t ahead_ns, own_ns;
+    if (expires_ns == INT64_MAX || __builtin_sub_overflow(now_ns, msg->expiry_now_ns, &ahead_ns) ||
+        (ahead_ns > -MIGRATE_CLOCK_TOLERANCE_NS && ahead_ns < MIGRATE_CLOCK_TOLERANCE_NS) ||
+        __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
+        own_ns = expires_ns;
+    return expires_ns <= msg->expiry_now_ns && own_ns > now_ns ? now_ns : own_ns;
+}
+
 int migrate_request_encode(struct buf *out, const struct migrate_request *msg)
 {
     int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, msg->kind, msg->cluster, msg->from, msg->to, msg->map_version,

@@ -59,6 +59,14 @@ struct migrate_reply {
     struct bytes map;  /* the target's slot map, if it is newer than the sender's */
 };
 
+/* Expiry clocks that differ by less count as equal, so that expiry times stay exact. */
+enum { MIGRATE_CLOCK_TOLERANCE_NS = 100000000 };
+
+/* Converts an expiry time from the sender's expiry clock to the receiver's, which reads `now_ns`. The message's transit
+ * time counts as clock offset, so a delayed message extends its inodes' lifetimes. An inode that has expired at the
+ * sender is also expired at the receiver. */
+int64_t migrate_request_expiry(const struct migrate_request *msg, int64_t now_ns, int64_t expires_ns);
+
 /* These append to `out`, and return -ENOMEM on failure. */
 int migrate_request_encode(struct buf *out, const struct migrate_request *msg);
 int migrate_reply_encode(struct buf *out, const struct migrate_reply *reply);

@@ -72,8 +72,6 @@ const char *rename_tree_blocker(const struct exec *exec, const struct inode *top
         return "the directory, or one above it, has a time to live";
     for (const struct dentry *name = inode_dir_dentry(top); name; name = tree_next_in_subtree(top, name)) {
         const struct inode *inode = dentry_inode(name);
-        if (inode->flags & INODE_EXPIRES)
-            return "something in the directory has a time to live";
         bytes += name == inode_first_dentry(inode) ? content_bytes(inode) : 0;
         if (bytes > CROSS_RENAME_PIECE_BYTES)
             return "the directory holds more than 512 KiB";
@@ -229,6 +227,8 @@ static bool stays_inside(const struct tree *tree, const struct effect *effect, u
     case EFFECT_SET_XATTR:
     case EFFECT_RESTORE_TIMES:
         return is_in_subtree(tree, effect->id, top);
+    case EFFECT_EXPIRE:
+        return effect->id != top && is_in_subtree(tree, effect->id, top);
     default:
         return false;
     }
@@ -248,6 +248,7 @@ static int unpack(struct exec *exec, const struct migrate_request *msg, uint64_t
                            : stays_inside(exec->tree, &effect, msg->id);
         names += effect.kind == EFFECT_CREATE || effect.kind == EFFECT_LINK;
         effect.flags = EFFECT_MIGRATING | EFFECT_QUIET;
+        effect.expires_ns = migrate_request_expiry(msg, exec->expiry_now_ns, effect.expires_ns);
         effect.dir = is_top ? dir : effect.dir;
         effect.name = is_top ? name : effect.name;
         rc = fits && names <= CROSS_RENAME_NAMES_MAX ? exec_apply(exec, &effect) : -EPROTO;

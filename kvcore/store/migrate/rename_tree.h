@@ -3,7 +3,7 @@
  *
  * A subtree is sent in one message, and each shard adds or removes it in one record. It must therefore be small. Its
  * intent names only the top directory, and covers every inode below: requests for them wait, and their leases and locks
- * are treated like those of a renamed file.
+ * are treated like those of a renamed file. An inode that expires in transit is removed by the target.
  *
  * The target builds the subtree under a temporary name and renames it in the same record, so that the rules of
  * rename(2) are checked in their usual place, and a failure leaves the replaced directory untouched. All records

@@ -16,16 +16,6 @@
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/state/inode_stream.h"
 
-int64_t migrate_target_expiry(const struct exec *exec, const struct migrate_request *msg, int64_t expires_ns)
-{
-    int64_t ahead_ns, own_ns;
-    if (expires_ns == INT64_MAX || __builtin_sub_overflow(exec->expiry_now_ns, msg->expiry_now_ns, &ahead_ns) ||
-        (ahead_ns > -MIGRATE_CLOCK_TOLERANCE_NS && ahead_ns < MIGRATE_CLOCK_TOLERANCE_NS) ||
-        __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
-        own_ns = expires_ns;
-    return expires_ns <= msg->expiry_now_ns && own_ns > exec->expiry_now_ns ? exec->expiry_now_ns : own_ns;
-}
-
 uint64_t migrate_target_version_offset(const struct exec *exec, const struct migrate_request *msg)
 {
     uint64_t index = exec->store->state.index;
@@ -169,7 +159,7 @@ static int import_effect(struct exec *exec, const struct migrate_request *msg, s
     if (effect->kind == EFFECT_CREATE && tree_find(exec->tree, effect->id))
         return migrate_target_retry(reply, "the target still has a file that it has renamed to the source");
     effect->flags |= EFFECT_MIGRATING;
-    effect->expires_ns = migrate_target_expiry(exec, msg, effect->expires_ns);
+    effect->expires_ns = migrate_request_expiry(msg, exec->expiry_now_ns, effect->expires_ns);
     if (effect->kind != EFFECT_DETACH)
         return exec_apply(exec, effect);
     struct inode *dir = tree_lookup(tree_find(exec->tree, effect->dir), effect->name);

@@ -14,13 +14,6 @@ int migrate_target_retry(struct migrate_reply *reply, const char *reason);
 int migrate_target_admit(struct exec *exec, const struct migrate_request *msg);
 /* Returns the message for an error of the current request. */
 struct bytes migrate_target_reason(const struct exec *exec, int error);
-/* Expiry clocks that differ by less count as equal, so that expiry times stay exact. */
-enum { MIGRATE_CLOCK_TOLERANCE_NS = 100000000 };
-
-/* Converts an expiry time from the sender's expiry clock to this store's. The message's transit time counts as clock
- * offset, so a delayed message extends its inodes' lifetimes. An inode that has expired at the sender is also expired
- * here. */
-int64_t migrate_target_expiry(const struct exec *exec, const struct migrate_request *msg, int64_t expires_ns);
 /* Returns the smallest version offset with which this store's next versions exceed the sender's. */
 uint64_t migrate_target_version_offset(const struct exec *exec, const struct migrate_request *msg);
 /* Handles a MIGRATE_FILE request (rename_target.c). A negative result means that the rename is still undecided. */

@@ -173,7 +173,7 @@ static int install_file(struct exec *exec, const struct migrate_request *msg, ui
     if (rc == 0)
         exec_clear_creator(exec, inode);
     if (rc == 0 && msg->expires_ns != INT64_MAX)
-        (void)exec_set_expiry(exec, &inode, migrate_target_expiry(exec, msg, msg->expires_ns));
+        (void)exec_set_expiry(exec, &inode, migrate_request_expiry(msg, exec->expiry_now_ns, msg->expires_ns));
     if (rc == 0)
         exec_inherit_ttl(exec, &inode, NULL);
     if (rc < 0)

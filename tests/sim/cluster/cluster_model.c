@@ -21,7 +21,6 @@ struct state {
     uint64_t counters[COUNTERS];
     uint64_t dirs;                  /* a bit for each path */
     uint64_t no_parent, no_subtree; /* a bit for each deep path whose dN/s/t, or dN/s, does not exist */
-    uint64_t has_expired;           /* a deep file has expired; it prevents a MOVE_DIR until the store removes it */
 };
 
 const char *call_name(enum call_kind kind)
@@ -233,7 +232,6 @@ static bool apply(struct state *state, const struct call *call, struct file file
     case CALL_GETXATTR:
         return call->result == file.xattr;
     case CALL_EXPIRED:
-        state->has_expired |= file.names >> DEEP_PATH != 0;
         rename_file(state, file, file.names, 0);
         return true;
     case CALL_UNLINK:
@@ -290,7 +288,7 @@ static bool step(struct state *state, const struct call *call)
     if (call->outcome == CALL_DENIED)
         return true;
     if (call->outcome == CALL_EXDEV && call->kind == CALL_MOVE_DIR)
-        return __builtin_popcountll(file.names) > 1 || file.expiry || state->has_expired;
+        return __builtin_popcountll(file.names) > 1;
     if (call->outcome == CALL_EXDEV)
         return !must_work || call->overlaps_migration || __builtin_popcountll(file.names) > 1;
     if (call->outcome == CALL_UNCERTAIN) {

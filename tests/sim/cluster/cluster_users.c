@@ -754,8 +754,8 @@ static void extend_expiries(void)
     for (struct call *expiry = calls(); expiry < calls() + call_count(); expiry++) {
         int64_t due_ms = expiry->ended_ms;
         for (const struct call *call = calls(); expiry->kind == CALL_EXPIRED && call < calls() + call_count(); call++)
-            if ((call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE) && call->started_ms <= due_ms &&
-                call->ended_ms > expiry->ended_ms)
+            if ((call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE || call->kind == CALL_MOVE_DIR) &&
+                call->started_ms <= due_ms && call->ended_ms > expiry->ended_ms)
                 expiry->ended_ms = call->ended_ms;
     }
 }

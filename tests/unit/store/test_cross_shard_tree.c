@@ -39,6 +39,13 @@ static void make_symlink(struct pair *pair, const char *key, const char *target)
     assert_int_equal(run_routed(pair, link), 0);
 }
 
+static void expire_in(struct pair *pair, const char *key, int64_t ttl_ms)
+{
+    struct kv_request expire = on_key(KV_OP_EXPIRE, key);
+    expire.ttl_ms = ttl_ms;
+    assert_int_equal(run_routed(pair, expire), 0);
+}
+
 static bool parks(struct side *side, struct kv_request request)
 {
     run_as(side, &side->peer, request);
@@ -99,11 +106,9 @@ static void only_a_small_directory_moves(void **state)
 static void exdev_names_what_holds_the_directory_back(void **state)
 {
     struct pair *pair = *state;
-    static const char *const expiring[] = {"m", "m/t", "m/t/sub/b"};
+    static const char *const expiring[] = {"m", "m/t"};
     for (size_t i = 0; i < sizeof expiring / sizeof *expiring; i++) {
-        struct kv_request expire = on_key(KV_OP_EXPIRE, expiring[i]);
-        expire.ttl_ms = 1000000;
-        assert_int_equal(run_routed(pair, expire), 0);
+        expire_in(pair, expiring[i], 1000000);
         expect_exdev(pair, "time to live");
         assert_int_equal(run_routed(pair, on_key(KV_OP_PERSIST, expiring[i])), 0);
     }
@@ -115,6 +120,27 @@ static void exdev_names_what_holds_the_directory_back(void **state)
     pair->sides->store.runtime.has_old_replica = false;
     assert_int_equal(run_routed(pair, on_key(KV_OP_LOCK, "m/t/sub/b")), 0);
     expect_exdev(pair, "lock");
+}
+
+/* The target's clock is an hour ahead. */
+static void contents_keep_their_times_to_live(void **state)
+{
+    struct pair *pair = *state;
+    put(pair, "m/t/in transit", "x");
+    expire_in(pair, "m/t/in transit", 1);
+    expire_in(pair, "m/t/a", 5000);
+    expire_in(pair, "m/t/sub", 9000);
+    assert_int_equal(rename_key(pair, "m/t", "far"), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "far/in transit")), -ENOENT);
+    pair->now_ms += 4900;
+    expect_contents(pair, "far/a", "first");
+    pair->now_ms += 200;
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "far/a")), -ENOENT);
+    expect_contents(pair, "far/sub/b", "second");
+    pair->now_ms += 4000;
+    assert_int_equal(store_expire(&pair->sides[1].store, 10), 3);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "far/sub/b")), -ENOENT);
+    assert_true(pair->sides[0].store.state.tree->inode_count == 2 && !store_has_expired(&pair->sides[0].store));
 }
 
 static void requests_that_depend_on_the_directory_wait(void **state)
@@ -277,6 +303,7 @@ int main(void)
         TREE_TEST(only_an_empty_directory_is_replaced),
         TREE_TEST(only_a_small_directory_moves),
         TREE_TEST(exdev_names_what_holds_the_directory_back),
+        TREE_TEST(contents_keep_their_times_to_live),
         TREE_TEST(requests_that_depend_on_the_directory_wait),
         TREE_TEST(only_a_path_through_the_directory_waits),
         TREE_TEST(opposite_renames_do_not_nest_two_directories),
