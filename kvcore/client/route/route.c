@@ -171,6 +171,13 @@ static void finish_subrequest(struct route *sub, const struct kv_reply *reply)
 void route_finish(struct route *route, const struct kv_reply *reply)
 {
     struct router *router = route->router;
+    struct kv_reply partial;
+    if (reply->error && route->written_at) {
+        partial = (struct kv_reply){0};
+        kv_reply_fail(&partial, reply->error, "only some shards have the change, so repeat it: %s",
+                      reply->text[0] ? reply->text : error_text(reply->error));
+        reply = &partial;
+    }
     dequeue(route);
     route_leave_queues(route);
     if (route->parent) {

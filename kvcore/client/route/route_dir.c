@@ -524,15 +524,41 @@ static struct kv_request home_request(const struct route *route, const struct ro
         .op = KV_OP_STAT, .options = KV_OPT_MAP, .inode = request.inode, .map_version = request.map_version};
 }
 
+static void on_pinged(struct route *parent, struct route *sub)
+{
+    if (!route_dir_all_succeeded(parent, sub))
+        return;
+    parent->has_pinged = true;
+    route_retry(parent);
+}
+
+/* A write must not start at the home while another copy is down, or it would fail halfway. Returns false if the route
+ * has failed. */
+static bool ping_doubtful_copies(struct route *route, const struct merged_dir *dir)
+{
+    struct router_shard *shard;
+    TAILQ_FOREACH(shard, &route->router->shards, list) {
+        bool is_up = shard->backend && backend_connected(shard->backend) && shard_is_responsive(shard);
+        if (!is_up && dir_part_at(dir, shard)->has_copy && shard != dir->home &&
+            !route_add_subrequest(route, &(struct kv_request){.op = KV_OP_PING}, shard))
+            return false;
+    }
+    return true;
+}
+
 /* Later requests for the directory wait for the home's reply, or a stat could return cached parts. A mount's kernel
  * orders its calls itself, and its path lookups must not wait for an unresponsive home. */
-static void write_begin(struct route *route, struct router_shard *home)
+static void write_begin(struct route *route, const struct merged_dir *dir)
 {
-    const struct kv_request request = home_request(route, home);
+    const struct kv_request request = home_request(route, dir->home);
     route->shard = NULL;
     if (!route->router->options.for_mount)
         order_queue_set_state(route->router->queues, &route->queues, ORDER_IN_FLIGHT, 0);
-    if (route_add_subrequest(route, &request, home))
+    if (!route->has_pinged && !route->written_at && !ping_doubtful_copies(route, dir))
+        return;
+    if (route->outstanding)
+        route_await_subrequests(route, on_pinged, 0);
+    else if (route_add_subrequest(route, &request, dir->home))
         route_await_subrequests(route, on_written_first, 0);
 }
 
@@ -575,7 +601,7 @@ bool route_dir_begin(struct route *route)
     if (lists)
         route_listing_begin(route, dir);
     else if (writes)
-        write_begin(route, dir->home);
+        write_begin(route, dir);
     else
         stat_begin(route, dir);
     return true;

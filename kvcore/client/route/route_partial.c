@@ -89,6 +89,8 @@ static bool locks_divided_dir(const struct route *route)
 {
     const struct kv_request *request = &route->request;
     const struct kv_ref *inode = route_inode(request);
+    if (request->op == KV_OP_PING && route->parent)
+        return locks_divided_dir(route->parent);
     if (is_name_in_divided_dir(route->router, inode) || is_name_in_divided_dir(route->router, route_target(request)))
         return true;
     return inode && route_dir_by_ref(route->router, inode) &&

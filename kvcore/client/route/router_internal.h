@@ -78,6 +78,7 @@ struct route {
     bool is_rerouting;      /* the router has cancelled the attempt in order to retry at another shard */
     bool is_uncertain;      /* with is_rerouting: the request is a write that the shard may have received */
     bool rechecked;         /* route_recheck has read the map again */
+    bool has_pinged;        /* a write to a divided directory has found all copies reachable */
     bool is_final;          /* READY: the router generated the reply, which bypasses handle_reply */
     uint32_t overdue_shard; /* shard whose root_wait_ms timeout cancelled the route, or 0 */
     bool split_each_key;    /* each key needs its own subrequest */

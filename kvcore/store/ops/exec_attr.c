@@ -147,6 +147,14 @@ int exec_GETXATTR(struct exec *exec)
     return exec_reply_bytes(exec, value);
 }
 
+/* Returns whether the inode is a copy of the root or of a spread directory whose name another shard owns. */
+static bool is_secondary_copy(const struct exec *exec, const struct inode *inode)
+{
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    const struct spread_dir *dir = ownership->map ? tree_spread_of(exec->tree, inode) : NULL;
+    return dir && !slot_ownership_has_name(ownership, dir);
+}
+
 int exec_SETXATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -169,7 +177,9 @@ int exec_SETXATTR(struct exec *exec)
         return -EEXIST;
     if (request->options & KV_OPT_XX && !exists)
         return -ENODATA;
-    rc = exec_admit(exec, inode_ext_cost(inode) + request->name.len + value.len);
+    /* If a full shard rejected what the owner of the name has accepted, the copies would differ. Their number and size
+     * are limited. */
+    rc = is_secondary_copy(exec, inode) ? 0 : exec_admit(exec, inode_ext_cost(inode) + request->name.len + value.len);
     if (rc == 0)
         rc = exec_make_permanent(exec, inode);
     if (rc < 0)

@@ -131,12 +131,16 @@ static inline void deliver(struct fake_shard *fake, size_t at, const struct kv_r
     call->on_reply(call, reply);
 }
 
-/* Completes one cancelled request or one request for the slot map. Returns false if there is neither. */
+/* Completes one cancelled request, ping or request for the slot map. Returns false if there is none. */
 static inline bool serve_automatically(struct fake_shard *fake)
 {
     for (size_t i = 0; i < fake->count; i++) {
         if (fake->queue[i].cancelled) {
             deliver(fake, i, &(struct kv_reply){.error = fake->queue[i].cancelled});
+            return true;
+        }
+        if (fake->queue[i].request.op == KV_OP_PING && !fake->down) {
+            deliver(fake, i, &(struct kv_reply){0});
             return true;
         }
         if (fake->queue[i].request.op == KV_OP_SLOT_MAP && !fake->down) {
