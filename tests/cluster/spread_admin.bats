@@ -118,7 +118,7 @@ PYTHON
     for dir in a a/b/c d; do shares_are $dir '85 85 86'; done
     kv cluster remove -q 1
     for dir in a a/b/c d; do shares_are $dir '128 128'; done
-    exits 0 'while a directory below it is' kv cluster spread --undo a
+    exits 0 'while it contains a spread directory' kv cluster spread --undo a
     kv cluster spread -q --undo a/b/c
     kv mv a/b a/e
     kv cluster remove -q 3
@@ -190,7 +190,7 @@ PYTHON
     move_slots "$(range_of cache)" 1
     exits 0 "all its names are on shard 1.*\`kv cluster spread cache\`" kv cluster check
     move_key cache/k1 2
-    exits 0 "'cache' is spread unevenly: \`kv cluster spread cache\`.*repeat that command" kv cluster check
+    wait_until exits 0 "'cache' is spread unevenly: \`kv cluster spread cache\`.*repeat that command" kv cluster check
     kv cluster spread -q cache
     kv mkdir 'a b'
     kv cluster spread -q 'a b'
@@ -244,6 +244,35 @@ PYTHON
     exits 4 "'cache' does not fit on shard 1" kv cluster spread --undo cache
     shares_are cache '128 128'
     kv du --json cache | is_json 'v["keys"] == 1001'
+}
+
+@test "a change of settings reaches a full shard, and does not start while a shard is down" {
+    is_long
+    start_quickly 2
+    kv mkdir cache
+    kv cluster spread -q cache
+    move_key other 2
+    fill other 150 "$(printf '%010000d' 0)"
+    kv -s "kv://$(address_of n2a)" config --node set maxmemory 1M
+    exits 4 'the store is full.* on shard 2' kv set other/more x
+    kv policy --default-ttl 1h cache
+    kv policy --default-ttl 1h /
+    check_lacks differ
+    kill_node n2a
+    exits 3 'shard 2' kv --timeout 1s policy --default-ttl 2h cache
+    exits 3 'shard 2' kv --timeout 1s policy --default-ttl 2h /
+    start_node n2a
+    wait_until check_lacks differ
+    exits 0 'default-ttl: 1h' kv policy cache
+}
+
+@test "remove warns if the other shards will evict" {
+    is_long
+    start_quickly 2 0 --maxmemory 8M --maxmemory-policy allkeys-lru
+    kv mkdir cache
+    kv cluster spread -q cache
+    fill cache 1200 "$(printf '%010000d' 0)"
+    exits 0 'warning: shard 2 holds .* but the other shards have only .* free' kv cluster remove 2
 }
 
 @test "the replacement of a lost shard gets the directory's attributes" {

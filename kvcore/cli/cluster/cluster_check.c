@@ -273,7 +273,7 @@ static void report_uneven(struct check_state *state, const struct spread_dir *di
                     "'%s' is spread, but all its names are on shard %u, as after an interrupted command: `kv cluster "
                     "spread %s` distributes them, and with --undo makes it an ordinary directory",
                     key, map->owners[dir->first], operand);
-    else if (state->steady_shards < map->shard_count || !memory_explains_range(map, state->memory, dir))
+    else if (state->steady_shards == map->shard_count && !memory_explains_range(map, state->memory, dir))
         add_finding(state, "warning",
                     "'%s' is spread unevenly: `kv cluster spread %s` evens it out; if an `add`, `remove` or `--undo` "
                     "was interrupted, repeat that command instead",

@@ -629,11 +629,34 @@ static int drain_and_remove(struct cluster_admin *admin, uint32_t shard)
     return 0;
 }
 
+/* A target with an eviction policy would otherwise drop keys without a word. */
+static void warn_if_no_room(struct cluster_admin *admin, uint32_t leaving)
+{
+    uint64_t needed_bytes = 0, free_bytes = 0;
+    struct node_view view;
+    for (uint32_t i = 0; i < admin->map->shard_count; i++) {
+        uint32_t shard = admin->map->shards[i].number;
+        if (cluster_primary(admin, shard, 0, &view) < 0 || (shard != leaving && !view.max_bytes))
+            return;
+        if (shard == leaving)
+            needed_bytes = view.used_bytes;
+        else if (view.max_bytes > view.used_bytes)
+            free_bytes += view.max_bytes - view.used_bytes;
+    }
+    if (needed_bytes > free_bytes)
+        cli_error(admin->cli,
+                  "warning: shard %u holds %s, but the other shards have only %s free; they will evict keys if they "
+                  "have an eviction policy, and otherwise the command will fail",
+                  leaving, progress_size(needed_bytes).text, progress_size(free_bytes).text);
+}
+
 int cluster_remove(struct cluster_admin *admin, uint32_t shard)
 {
     char addresses[CLUSTER_ADDRESSES_BYTES] = "";
     struct node_view view;
     int rc = 0;
+    if (admin->map->shard_count > 1 && has_slots(admin->map, shard))
+        warn_if_no_room(admin, shard);
     for (const struct map_shard *found; rc == 0 && (found = slot_map_shard(admin->map, shard));) {
         snprintf(addresses, sizeof addresses, "%s", found->addresses);
         rc = drain_and_remove(admin, shard);

@@ -150,8 +150,8 @@ static int gather_or_declare(struct spread_run *run)
     admin->has_explained_spread = true;
     cluster_report(
         admin,
-        "an mset of keys below different names in a spread directory needs --split and is not atomic, and a hard "
-        "link between them fails with EXDEV, unless the names have the same {tag}");
+        "different names in a spread directory may be on different shards, unless they have the same {tag}; between "
+        "shards, mset needs --split and is not atomic, and hard links fail with EXDEV");
     return 0;
 }
 
@@ -178,9 +178,11 @@ static int distribute(struct cluster_admin *admin, const char *key)
         return cluster_fail(admin, -EBUSY, "another command has undone the spreading of '%s'", key);
     if (rc < 0)
         return cluster_fail(admin, rc, "%s. Until then '%s' is usable, but spread unevenly", admin->last_error, key);
-    if (range_is_even(admin->map, dir))
-        cluster_report(admin, "'%s' is spread evenly over %u shard%s", key, admin->map->shard_count,
-                       admin->map->shard_count == 1 ? "" : "s");
+    if (admin->map->shard_count == 1)
+        cluster_report(admin, "'%s' is spread; its names stay on the only shard until `kv cluster add` adds another",
+                       key);
+    else if (range_is_even(admin->map, dir))
+        cluster_report(admin, "'%s' is spread evenly over %u shards", key, admin->map->shard_count);
     else if (cluster_is_range_tied(admin, dir))
         cli_error(admin->cli, "warning: '%s' is spread unevenly, " TIED_RANGE_ADVICE, key);
     else
@@ -302,7 +304,7 @@ int cluster_unspread(struct cluster_admin *admin, const char *key)
     cluster_report(
         admin, "'%s' is %s spread%s", key, was_spread ? "no longer" : "not",
         range_length(admin->map, bytes_of(key))
-            ? "; while a directory below it is, it cannot be renamed or removed: `kv cluster status` lists those"
+            ? ", but cannot be renamed or removed while it contains a spread directory; `kv cluster status` lists those"
             : "");
     return 0;
 }

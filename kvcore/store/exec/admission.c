@@ -6,6 +6,8 @@
 #include "kvcore/rpc/store_full.h"
 #include "kvcore/store/exec/exec.h"
 
+#include <stdio.h>
+
 enum {
     /* Approximate upper bound on a record's size: a fixed part, plus a part for each byte of a key, because missing
      * parent directories may have to be created. */
@@ -63,11 +65,14 @@ int exec_reject_full(struct exec *exec, int cause)
     struct store *store = exec->store;
     store->stats.rejected++;
     store->stats.rejected_advice = advice(store, cause);
+    char shard[32] = "";
+    if (store->state.ownership.map)
+        snprintf(shard, sizeof shard, " on shard %u", store->state.ownership.number);
     return kv_reply_fail(exec->reply, -ENOSPC,
-                         "%s: " STORE_FULL_TEXT " %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
+                         "%s: " STORE_FULL_TEXT " %llu of %llu bytes (maxmemory)%s, and this needs up to %llu more; %s",
                          kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
-                         (unsigned long long)store->options.memory_bytes_max, (unsigned long long)exec->need.bytes,
-                         store->stats.rejected_advice);
+                         (unsigned long long)store->options.memory_bytes_max, shard,
+                         (unsigned long long)exec->need.bytes, store->stats.rejected_advice);
 }
 
 int exec_evict(struct exec *exec)

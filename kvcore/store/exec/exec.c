@@ -138,10 +138,11 @@ int exec_reject_pinned(struct exec *exec, const struct inode *dir)
     int len = tree_key_of(dir, key);
     if (len < 0 || !exec->request || !exec->reply)
         return -EBUSY;
-    return kv_reply_fail(exec->reply, -EBUSY,
-                         "%s: '%.*s' is a spread directory or above one, so it cannot be renamed, removed or expire; "
-                         "see `kv cluster spread --undo`",
-                         kv_op_info(exec->request->op)->name, len < 80 ? len : 80, key);
+    return kv_reply_fail(
+        exec->reply, -EBUSY,
+        "%s: '%.*s' is a spread directory or above one, so it cannot be renamed or removed, or "
+        "expire; `kv cluster status` lists the spread directories, and `kv cluster spread --undo` releases one",
+        kv_op_info(exec->request->op)->name, len < 80 ? len : 80, key);
 }
 
 int exec_apply(struct exec *exec, struct effect *effect)

@@ -34,7 +34,7 @@
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/migrate/migrate_msg.h"
 
-#define RENAME_EXDEV_FORMAT "the two names are on different shards, and %s; copy it, or give both names one {tag}"
+#define RENAME_EXDEV_FORMAT "the two names are on different shards, and %s; copy it, or keep both names on one shard"
 
 /* --- for slot_check.c --- */
 
