@@ -79,14 +79,4 @@ static inline unsigned spread_value_slot(const struct spread_table *table, struc
  * of the directory if it owns one of them. */
 void spread_subtree_slots(const struct spread_table *table, const struct spread_dir *dir, struct slot_set *ret_slots);
 
-/* Returns the mtime of a directory from those of two copies: the later one, unless only that was set to the future. The
- * other copy has then changed since, because times are set on all copies. */
-static inline int64_t spread_merge_mtime(int64_t mtime_ns, int64_t ctime_ns, int64_t other_mtime_ns,
-                                         int64_t other_ctime_ns)
-{
-    bool is_future = mtime_ns > ctime_ns, is_other_future = other_mtime_ns > other_ctime_ns;
-    bool takes_other = is_future == is_other_future ? other_mtime_ns > mtime_ns : is_future;
-    return takes_other ? other_mtime_ns : mtime_ns;
-}
-
 #endif

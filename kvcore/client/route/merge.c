@@ -1,6 +1,5 @@
 #include "kvcore/client/route/merge.h"
 
-#include "kvcore/base/spread.h"
 #include "kvcore/rpc/fields.h"
 
 #include <errno.h>
@@ -84,7 +83,7 @@ void merge_dir_attr(struct kv_attr *whole, const struct kv_attr *part)
 {
     whole->version += part->version;
     whole->nlink += part->nlink > 2 ? part->nlink - 2 : 0;
-    whole->mtime_ns = spread_merge_mtime(whole->mtime_ns, whole->ctime_ns, part->mtime_ns, part->ctime_ns);
+    whole->mtime_ns = later(whole->mtime_ns, part->mtime_ns);
     whole->ctime_ns = later(whole->ctime_ns, part->ctime_ns);
     whole->leased = whole->leased && part->leased;
     whole->no_xattrs = whole->no_xattrs && part->no_xattrs;

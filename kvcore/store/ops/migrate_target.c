@@ -141,7 +141,7 @@ static int merge_into_copy(struct exec *exec, struct effect *effect)
     effect->version = copy->version;
     effect->btime_ns = copy->btime_ns;
     effect->atime_ns = inode_atime_ns(copy);
-    effect->mtime_ns = spread_merge_mtime(effect->mtime_ns, effect->time_ns, copy->mtime_ns, inode_ctime_ns(copy));
+    effect->mtime_ns = later(effect->mtime_ns, copy->mtime_ns);
     effect->time_ns = later(effect->time_ns, inode_ctime_ns(copy));
     return exec_apply(exec, effect);
 }

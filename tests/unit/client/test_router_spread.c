@@ -400,22 +400,6 @@ static void mount_waits_only_briefly_for_a_copy_that_is_down(void **state)
     assert_queues(0, 0, 0);
 }
 
-static void change_at_one_copy_replaces_an_mtime_in_the_future(void **state)
-{
-    (void)state;
-    start_spread(false, 1, 2);
-    for (int changed = 0; changed <= 2; changed++) {
-        struct result *stat = stat_of(DIR_KEY);
-        for (int shard = 1; shard <= 2; shard++) {
-            struct kv_attr part = {.id = DIR_ID, .mode = S_IFDIR, .mtime_ns = 9000, .ctime_ns = 1000};
-            if (shard == changed)
-                part.mtime_ns = part.ctime_ns = 2000 + changed;
-            send_reply(shard, KV_OP_STAT, (struct kv_reply){.attr = part});
-        }
-        assert_int_equal(expect_result(stat, 0)->attr.mtime_ns, changed ? 2000 + changed : 9000);
-    }
-}
-
 static void reply_as_root(int shard, enum kv_op op, uint32_t mode)
 {
     send_reply(shard, op, (struct kv_reply){.attr = {.id = ROOT_ID, .mode = S_IFDIR | mode}});
@@ -570,7 +554,6 @@ int main(void)
         TEST(copies_get_the_value_of_a_write_that_has_overtaken_this_one),
         TEST(write_starts_when_a_copy_that_was_down_has_replied),
         TEST(mount_waits_only_briefly_for_a_copy_that_is_down),
-        TEST(change_at_one_copy_replaces_an_mtime_in_the_future),
         TEST(roots_get_the_value_of_a_write_that_has_overtaken_this_one),
         TEST(new_home_of_the_root_gets_the_whole_write),
         TEST(stat_waits_until_the_home_has_applied_an_earlier_chmod),
