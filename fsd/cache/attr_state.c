@@ -27,6 +27,8 @@ void attr_state_on_reply(struct attr_state *state, const struct kv_attr *attr, b
         state->unchecked_reply |= state->wrote_last;
         state->wrote_last = false;
     }
+    if (state->listings && (attr->version != state->version || !looks_unchanged))
+        state->suspect_listings = ATTR_STATE_SUSPECT_LISTINGS;
     /* A new mtime drops a file's pages at once, but a listing only if it lasts until the next readdir. */
     state->hidden_change &= looks_unchanged || S_ISDIR(attr->mode);
     state->is_repeated = looks_unchanged && perm_hash == state->perm_hash;
@@ -64,12 +66,19 @@ void attr_state_on_recall(struct attr_state *state)
 }
 
 /* The kernel uses only a complete listing, and never completes one whose first pages were dropped. */
-void attr_state_on_readdir(struct attr_state *state, bool is_first, bool is_last)
+bool attr_state_on_readdir(struct attr_state *state, bool is_first, bool is_last)
 {
     state->listed = true;
     if (is_first)
         state->has_pages = state->stale_pages = state->hidden_change = false;
     state->has_pages |= is_last;
+    state->listings -= is_last && state->listings;
+    if (!state->suspect_listings)
+        return false;
+    state->stale_pages = state->hidden_change = state->maybe_stale = true;
+    if (is_last && (!state->listings || --state->suspect_listings == 0))
+        state->listings = state->suspect_listings = 0;
+    return true;
 }
 
 void attr_state_on_dir_fetch(struct attr_state *state, uint32_t thread)

@@ -13,6 +13,10 @@
  * ended without a change of the data, as by a chmod or a failover. The kernel drops them when it sees a new mtime, but
  * that is not enough. A writer may have restored the mtime, and another program may read the pages between the two
  * steps. So pages count as stale if the inode's version has changed while the mount had no lease.
+ *
+ * The kernel notes a listing's mtime when any thread starts to read the directory, until the first page is in its cache
+ * (fuse_readdir_cached in fs/fuse). A page from before a change can thus be cached under the mtime from after it. So if
+ * the directory changes during a listing, the cached pages count as stale until all listings in progress have ended.
  */
 #ifndef KV_FSD_CACHE_ATTR_STATE_H
 #define KV_FSD_CACHE_ATTR_STATE_H
@@ -20,6 +24,8 @@
 #include "kvcore/rpc/request.h"
 
 enum { ATTR_STATE_PERM_BITS = 28, ATTR_STATE_DATA_BITS = 26 };
+/* A program may abandon a listing. The listings in progress count as ended once this many others have. */
+enum { ATTR_STATE_SUSPECT_LISTINGS = 8 };
 
 /* A zeroed struct means that the kernel will create the inode from the next reply. */
 struct attr_state {
@@ -40,6 +46,8 @@ struct attr_state {
     uint64_t unchecked_reply : 1; /* the kernel may still apply the reply to a setattr, link or write */
     /* for a directory: the thread that may not have applied its reply yet; 0 for none, UINT32_MAX for several */
     uint32_t fetcher;
+    uint16_t listings;         /* listings that have started and not ended */
+    uint16_t suspect_listings; /* at most this many more must end before a cached listing can be trusted */
 };
 
 /* Records a reply that the kernel may apply to the inode. */
@@ -65,8 +73,14 @@ static inline void attr_state_on_wrong_pages(struct attr_state *state)
 }
 /* Records that the kernel receives data of the file. */
 static inline void attr_state_on_read(struct attr_state *state) { state->has_pages = true; }
-/* Records that the kernel receives a page of the directory's listing. */
-void attr_state_on_readdir(struct attr_state *state, bool is_first, bool is_last);
+/* Records that the kernel requests the first page of the directory's listing. */
+static inline void attr_state_on_listing_start(struct attr_state *state)
+{
+    state->listings += state->listings < UINT16_MAX;
+}
+/* Records that the kernel receives a page of the listing; the last is empty or an error. Returns whether the caller must
+ * invalidate the directory's attributes, so that the next listing sends a getattr. */
+bool attr_state_on_readdir(struct attr_state *state, bool is_first, bool is_last);
 
 /* Records that a thread receives the directory's attributes. A `thread` of 0 is unknown. */
 void attr_state_on_dir_fetch(struct attr_state *state, uint32_t thread);

@@ -91,8 +91,9 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
 {
     struct fs *fs = call->fs;
     struct attr_state *state = lookup_counts_attr(&fs->inodes, call->id);
-    if (state)
-        attr_state_on_readdir(state, call->offset == 0, !reply->error && !reply->count);
+    bool is_last = reply->error || (!reply->count && call->offset >= COOKIE_DOT_DOT);
+    if (state && attr_state_on_readdir(state, call->offset == 0, is_last))
+        fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0); /* attributes only: cannot block */
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
@@ -130,6 +131,9 @@ static void run_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offse
     call->offset = (uint64_t)offset;
     call->size = size;
     call->flags = plus;
+    struct attr_state *state = offset ? NULL : lookup_counts_attr(&call->fs->inodes, call->id);
+    if (state)
+        attr_state_on_listing_start(state);
     size_t limit = size / (plus ? PLUS_BYTES_MIN : ENTRY_BYTES_MIN) + 1;
     if (limit < PAGE_ENTRIES_MIN)
         limit = PAGE_ENTRIES_MIN;

@@ -137,6 +137,30 @@ child_of() { key_of "$2" "$1/c"; }
     wait_until is "${near#*/}" ls "$M/users"
 }
 
+@test "a listing that a change has overtaken is not cached, although another listing starts meanwhile" {
+    local home near slow first second
+    start_cluster 2
+    kv mkdir -p users/{1..50} # the new name will probably not be the last in the listing
+    kv cluster spread -q users
+    home=$(shard_of users)
+    near=$(child_of users "$home") slow=${NODE_PID[n$((3 - home))a]}
+    mount_kvfs "$KV_STORE" "$M"
+    stat "$M/users"
+    kill -STOP "$slow"
+    is_listing() { waits_for_mount "$1" && read -r call _ <"/proc/$1/syscall" && [ "$call" = "$GETDENTS" ]; }
+    GETDENTS=$(printf '#include <sys/syscall.h>\nSYS_getdents64\n' | cpp -P | tail -n 1)
+    ls "$M/users" >/dev/null 3>&- &
+    first=$!
+    wait_until is_listing "$first"
+    kv set "$near" value
+    ls "$M/users" >/dev/null 3>&- &
+    second=$!
+    wait_until is_listing "$second"
+    kill -CONT "$slow"
+    wait "$first" "$second"
+    exits 0 "^${near#*/}$" ls "$M/users"
+}
+
 @test "a call that has waited for a shard follows its redirect" {
     local home daemon caller status=0
     start_cluster 3 0 --lease 1s

@@ -94,6 +94,43 @@ static void reply_for_a_listed_directory_waits_after_a_recall(void **state)
     assert_false(attr_state_can_reply(&attrs, true, false));
 }
 
+/* Returns whether the complete listing may stay cached. */
+static bool list(struct attr_state *attrs)
+{
+    attr_state_on_listing_start(attrs);
+    bool is_suspect = attr_state_on_readdir(attrs, true, false);
+    is_suspect |= attr_state_on_readdir(attrs, false, true);
+    assert_int_equal(attrs->stale_pages, is_suspect);
+    return !is_suspect;
+}
+
+static void listings_are_stale_until_the_one_that_a_change_has_overtaken_ends(void **state)
+{
+    (void)state;
+    struct attr_state attrs = {0};
+    reply_with_version(&attrs, 1, true);
+    attr_state_on_listing_start(&attrs);
+    reply_with_version(&attrs, 1, true);
+    assert_true(list(&attrs));
+    reply_with_version(&attrs, 2, true);
+    assert_false(list(&attrs));
+    assert_true(attr_state_on_readdir(&attrs, true, false));
+    assert_true(attr_state_on_readdir(&attrs, false, true));
+    assert_true(list(&attrs));
+}
+
+static void abandoned_listing_is_forgotten(void **state)
+{
+    (void)state;
+    struct attr_state attrs = {0};
+    attr_state_on_listing_start(&attrs);
+    reply_with_version(&attrs, 2, true);
+    for (int i = 0; i < ATTR_STATE_SUSPECT_LISTINGS; i++)
+        assert_false(list(&attrs));
+    reply_with_version(&attrs, 3, true);
+    assert_true(list(&attrs));
+}
+
 static void pages_without_a_lease_are_stale_once_the_version_changes(void **state)
 {
     (void)state;
@@ -198,6 +235,8 @@ int main(void)
         cmocka_unit_test(inode_is_not_trusted_while_a_write_reply_is_in_flight),
         cmocka_unit_test(reply_with_different_permissions_waits_after_a_recall),
         cmocka_unit_test(reply_for_a_listed_directory_waits_after_a_recall),
+        cmocka_unit_test(listings_are_stale_until_the_one_that_a_change_has_overtaken_ends),
+        cmocka_unit_test(abandoned_listing_is_forgotten),
         cmocka_unit_test(pages_without_a_lease_are_stale_once_the_version_changes),
         cmocka_unit_test(pages_that_outlive_their_lease_are_stale_once_the_version_changes),
         cmocka_unit_test(change_is_hidden_while_size_and_mtime_stay_the_same),
