@@ -65,12 +65,13 @@ void attr_state_on_recall(struct attr_state *state)
     state->maybe_stale = true;
 }
 
-/* The kernel uses only a complete listing, and never completes one whose first pages were dropped. */
+/* The kernel uses only a complete listing, and never completes one whose first pages were dropped. Stale pages
+ * stay so, because the request for a first page may have waited while another thread completed its listing. */
 bool attr_state_on_readdir(struct attr_state *state, bool is_first, bool is_last)
 {
     state->listed = true;
     if (is_first)
-        state->has_pages = state->stale_pages = state->hidden_change = false;
+        state->has_pages = false;
     state->has_pages |= is_last;
     state->listings -= is_last && state->listings;
     if (!state->suspect_listings)

@@ -97,6 +97,7 @@ static void reply_for_a_listed_directory_waits_after_a_recall(void **state)
 /* Returns whether the complete listing may stay cached. */
 static bool list(struct attr_state *attrs)
 {
+    attrs->stale_pages = false; /* as by the getattr that precedes a listing */
     attr_state_on_listing_start(attrs);
     bool is_suspect = attr_state_on_readdir(attrs, true, false);
     is_suspect |= attr_state_on_readdir(attrs, false, true);
@@ -116,6 +117,10 @@ static void listings_are_stale_until_the_one_that_a_change_has_overtaken_ends(vo
     assert_false(list(&attrs));
     assert_true(attr_state_on_readdir(&attrs, true, false));
     assert_true(attr_state_on_readdir(&attrs, false, true));
+    attr_state_on_listing_start(&attrs); /* its getattr came earlier */
+    attr_state_on_readdir(&attrs, true, false);
+    attr_state_on_readdir(&attrs, false, true);
+    assert_true(attrs.stale_pages);
     assert_true(list(&attrs));
 }
 
