@@ -96,6 +96,12 @@ static void process(void *user, const struct fuse_buf *request)
     call_meter_defer(&fs->meter);
 }
 
+static void resume(struct fs *fs, struct fuse_in_header *request)
+{
+    if (fs->device->polling)
+        process(fs, &(struct fuse_buf){.size = request->len, .mem = request});
+}
+
 static void end_batch(void *user)
 {
     struct fs *fs = user;
@@ -110,6 +116,7 @@ int store_driver_mount(struct device *device, uv_loop_t *loop, struct fs *fs, co
         .ops = &fs_ops, .init = on_init, .writev = on_writev, .process = process, .end_batch = end_batch};
     int rc = device_mount(device, loop, &driver, fs, options->store.text, options, errmsg);
     fs->device = device;
+    fs->moved_dirs.resume = resume;
     fs->session = device->session;
     snprintf(fs->mountpoint, sizeof fs->mountpoint, "%s", device->mountpoint);
     snprintf(fs->device_number, sizeof fs->device_number, "%s", device->device_number);

@@ -1,7 +1,9 @@
 #include "fsd/request/moved_dirs.h"
 
-#include "fsd/device.h"
+#include "fsd/host/mountinfo.h"
 #include "fsd/request/fs.h"
+
+#include <unistd.h>
 
 struct lookup {
     struct moved_dirs *moved;
@@ -36,6 +38,12 @@ static void add_old_name(void *user, uint64_t dir, struct bytes name)
     memcpy(old->name, name.data, name.len);
 }
 
+/* This notification cannot block. */
+static void invalidate_attrs(struct fs *fs, uint64_t id)
+{
+    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0);
+}
+
 void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t id)
 {
     struct moved_dirs *moved = &fs->moved_dirs;
@@ -43,21 +51,47 @@ void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t
     dentries_visit_aliases(&fs->dentries, id, add_old_name, &lookup);
     for (unsigned i = 0; i < lookup.old_names; i++, moved->next = (moved->next + 1) % MOVED_DIRS_MAX)
         dentries_set(&fs->dentries, moved->names[moved->next].dir, name_of(&moved->names[moved->next]), 0);
-    /* A path of one component causes no lookup before the locks are taken, but now a getattr. This cannot block. */
     if (lookup.old_names)
-        fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(dir), -1, 0);
+        invalidate_attrs(fs, dir);
 }
 
-/* Returns whether an invalidation was queued. A further lookup in the new directory may still belong to the first
- * attempt, which revalidates a cached dentry before it replaces it. An old name that has an inode again stays. */
+struct mount_search {
+    struct bytes name;
+    bool is_found;
+};
+
+static void match_component(void *user, const char *path)
+{
+    struct mount_search *search = user;
+    for (const char *at = path; *at; at = strchrnul(at + 1, '/'))
+        search->is_found |= bytes_equal(bytes_make(at + 1, strcspn(at + 1, "/")), search->name);
+}
+
+/* The directory's old path is unknown, so any mount whose path has that name counts. */
+static bool may_have_mount(const struct fs *fs, const struct old_name *old)
+{
+    struct mount_search search = {name_of(old), false};
+    mountinfo_visit_process_dirs(getpid(), fs->device_number, match_component, &search);
+    if (old->thread)
+        mountinfo_visit_process_dirs((pid_t)old->thread, fs->device_number, match_component, &search);
+    return search.is_found;
+}
+
+/* Returns whether an invalidation was queued. An old name that has an inode again stays. The reply to a lookup of the new
+ * parent would renew its attributes, and no getattr would follow. */
 static bool invalidate_old_names(struct fs *fs, const struct fuse_in_header *request)
 {
+    uint64_t id = id_of_ino(request->nodeid);
     bool is_queued = false;
     for (struct old_name *old = fs->moved_dirs.names; old < fs->moved_dirs.names + MOVED_DIRS_MAX; old++) {
-        if (!old->dir || old->thread != request->pid ||
-            (request->opcode == FUSE_LOOKUP && id_of_ino(request->nodeid) == old->new_dir))
+        if (!old->dir || old->thread != request->pid)
             continue;
-        if (!dentries_find(&fs->dentries, old->dir, name_of(old)))
+        if (request->opcode == FUSE_LOOKUP &&
+            dentries_find(&fs->dentries, id, bytes_of((const char *)(request + 1))) == old->new_dir)
+            invalidate_attrs(fs, old->new_dir);
+        if (request->opcode == FUSE_LOOKUP || id != old->new_dir)
+            continue;
+        if (!dentries_find(&fs->dentries, old->dir, name_of(old)) && !may_have_mount(fs, old))
             is_queued |= notifier_entry(fs->notifier, old->dir, name_of(old));
         old->dir = 0;
     }
@@ -71,10 +105,10 @@ static void on_timer(uv_timer_t *timer)
     struct fs *fs = timer->data;
     struct buf deferred = fs->moved_dirs.deferred;
     fs->moved_dirs.deferred = (struct buf){0};
-    for (size_t at = 0; at < deferred.len && fs->device->polling;) {
+    for (size_t at = 0; at < deferred.len;) {
         struct fuse_in_header *request = (void *)(deferred.data + at);
         at += padded(request->len);
-        fs->device->driver->process(fs, &(struct fuse_buf){.size = request->len, .mem = request});
+        fs->moved_dirs.resume(fs, request);
     }
     buf_close(&deferred);
 }
@@ -87,7 +121,7 @@ bool moved_dirs_defer(struct fs *fs, const struct fuse_in_header *request)
         return false;
     memcpy(moved->deferred.data + moved->deferred.len, request, request->len);
     moved->deferred.len += padded(request->len);
-    if (!uv_is_active((uv_handle_t *)&moved->timer))
+    if (!uv_is_active((uv_handle_t *)&moved->timer) || !uv_timer_get_due_in(&moved->timer))
         uv_timer_start(&moved->timer, on_timer, MOVED_DIRS_WAIT_MS, 0);
     return true;
 }

@@ -4,12 +4,13 @@
  * the locks of a rename between directories, and fails with ESTALE if they are held, also by the caller itself
  * (__d_unalias in fs/dcache.c). The system call then releases its locks, and resolves its paths once more.
  *
- * The mount cannot see whether the dentry has moved. So when the thread's next lookup or getattr arrives, the mount
- * invalidates the old name, and defers that request until the old name is gone. If the dentry has moved, the
- * invalidation finds nothing. A dentry that is in use survives the invalidation, and the call still fails.
+ * The mount cannot see whether the dentry has moved. It invalidates the attributes of the new parent, so that the
+ * second attempt sends a getattr before it takes any lock. When that arrives, the mount invalidates the old name, and
+ * defers the getattr until the name is gone. If the dentry has moved, the invalidation finds nothing. A dentry that is
+ * in use survives the invalidation, and the call still fails.
  *
- * Rejected: invalidating the old name before the reply to the lookup. The caller may hold the lock that this needs, and
- * every such lookup would detach the mounts below the directory.
+ * The invalidation would unmount whatever is mounted below the directory, so it is omitted if the caller or the daemon
+ * sees such a mount.
  */
 #ifndef KV_FSD_REQUEST_MOVED_DIRS_H
 #define KV_FSD_REQUEST_MOVED_DIRS_H
@@ -35,9 +36,10 @@ struct moved_dirs {
         uint8_t name_len;
         char name[NAME_BYTES_MAX];
     } names[MOVED_DIRS_MAX];
-    unsigned next;       /* the entry to use next */
-    struct buf deferred; /* FUSE messages, each padded to 8 bytes */
-    uv_timer_t timer;    /* resumes the deferred requests */
+    unsigned next;                                                 /* the entry to use next */
+    struct buf deferred;                                           /* FUSE messages, each padded to 8 bytes */
+    uv_timer_t timer;                                              /* resumes the deferred requests */
+    void (*resume)(struct fs *fs, struct fuse_in_header *request); /* set by the caller of moved_dirs_defer */
 };
 
 void moved_dirs_init(struct fs *fs, uv_loop_t *loop);
@@ -46,7 +48,7 @@ void moved_dirs_close(struct fs *fs);
 
 /* Call this before replying to a lookup in `dir` that has found the directory `id`. */
 void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t id);
-/* Returns true if the request has been copied, and will be passed to the device's driver again later. */
+/* Returns true if the request has been copied, and will be passed to `resume` later. */
 bool moved_dirs_defer(struct fs *fs, const struct fuse_in_header *request);
 /* Call this when the notifier has drained its queue. */
 void moved_dirs_on_notified(struct fs *fs);

@@ -339,18 +339,21 @@ expect_exit_on() {
     mount_kvfs "$KV_STORE" "$T/c" -o submounts # gets no recall of the old name
     /usr/bin/python3 - "$A" "$T/c" <<'PYTHON'
 import itertools, os, sys
-for case, (parent, replaces, uses_fds) in enumerate(itertools.product((".", "e"), (False, True), (False, True))):
-    there, here = (f"{mount}/{case}" for mount in sys.argv[1:])
+cases = itertools.product((".", "e"), (False, True), ("absolute", "relative", "descriptors"))
+for case, (parent, replaces, form) in enumerate(cases):
+    there, here = (f"{mount}/{case}/" for mount in sys.argv[1:])
     for name in "old/sub", "e", "d/new" if replaces else "d":
-        os.makedirs(f"{there}/{name}")
-        os.stat(f"{here}/{name}")
-    source, target = (os.open(f"{here}/{name}", os.O_RDONLY) for name in ("d", parent))
-    os.rename(f"{there}/old", f"{there}/d/new")
-    if uses_fds:
+        os.makedirs(there + name)
+        os.stat(here + name)
+    os.chdir(here)
+    source, target = (os.open(name, os.O_RDONLY) for name in ("d", parent))
+    os.rename(there + "old", there + "d/new")
+    if form == "descriptors":
         os.rename("new", "last", src_dir_fd=source, dst_dir_fd=target)
     else:
-        os.rename(f"{here}/d/new", f"{here}/{parent}/last")
-    assert os.listdir(f"{there}/{parent}/last") == ["sub"]
+        start = here if form == "absolute" else ""
+        os.rename(f"{start}d/new", f"{start}{parent}/last")
+    assert os.listdir(f"{there}{parent}/last") == ["sub"]
 PYTHON
 }
 
@@ -362,8 +365,9 @@ PYTHON
     mount -t tmpfs none "$T/c/old/dir"
     : >"$T/c/old/dir/inside"
     mv "$A/old" "$A/d/new"
-    ls "$T/c/d/new/dir" >"$T/listed"
-    umount "$T/c/d/new/dir"
+    mv "$T/c/d/new" "$T/c/last" || { stat "$T/c/d/new" && mv "$T/c/d/new" "$T/c/last"; }
+    ls "$T/c/last/dir" >"$T/listed"
+    umount "$T/c/last/dir"
     is inside cat "$T/listed"
 }
 
