@@ -629,8 +629,8 @@ static int drain_and_remove(struct cluster_admin *admin, uint32_t shard)
     return 0;
 }
 
-/* A target with an eviction policy would otherwise drop keys without a word. */
-static void warn_if_no_room(struct cluster_admin *admin, uint32_t leaving)
+/* A target with an eviction policy would otherwise evict keys silently. */
+static void warn_if_memory_is_short(struct cluster_admin *admin, uint32_t leaving)
 {
     uint64_t needed_bytes = 0, free_bytes = 0;
     struct node_view view;
@@ -656,7 +656,7 @@ int cluster_remove(struct cluster_admin *admin, uint32_t shard)
     struct node_view view;
     int rc = 0;
     if (admin->map->shard_count > 1 && has_slots(admin->map, shard))
-        warn_if_no_room(admin, shard);
+        warn_if_memory_is_short(admin, shard);
     for (const struct map_shard *found; rc == 0 && (found = slot_map_shard(admin->map, shard));) {
         snprintf(addresses, sizeof addresses, "%s", found->addresses);
         rc = drain_and_remove(admin, shard);

@@ -100,7 +100,10 @@ int run_policy(struct cli *cli, int argc, char **argv)
     const char *key = args_directory(args.operands[0]);
     if (!values[0] && !values[1])
         return show_settings(cli, key);
-    int exit_code = EXIT_OK;
+    /* A stat of the root needs every shard, so a change does not start while one is down. */
+    int exit_code =
+        *key ? EXIT_OK
+             : cli_check(cli, key, cli_call(cli, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref(key)}));
     for (size_t i = 0; exit_code == EXIT_OK && i < SETTINGS; i++)
         if (values[i])
             exit_code = change_setting(cli, key, settings[i].xattr, values[i]);

@@ -174,7 +174,7 @@ void route_finish(struct route *route, const struct kv_reply *reply)
     struct kv_reply partial;
     if (reply->error && route->written_at) {
         partial = (struct kv_reply){0};
-        kv_reply_fail(&partial, reply->error, "only some shards have the change, so repeat it: %s",
+        kv_reply_fail(&partial, reply->error, "some shards may lack the change, so repeat it: %s",
                       reply->text[0] ? reply->text : error_text(reply->error));
         reply = &partial;
     }

@@ -11,9 +11,10 @@
  * shard with a slower clock, and an unresponsive shard may have changed as well. In both cases the router adds a
  * nanosecond to the mtime.
  *
- * Writes to the attributes go to the home, which checks their conditions, and then to all other copies. The writes of
- * two clients may reach a copy in the opposite order, and new files there would inherit the wrong group, ACL or cache
- * settings. So the router then reads the value back from the home, and corrects the copies if it has changed.
+ * A write to the attributes first waits for the copies that may be down. It then goes to the home, which checks its
+ * conditions, and then to all other copies. The writes of two clients may reach a copy in the opposite order, and new
+ * files there would inherit the wrong group, ACL or cache settings. So the router finally reads the value back from the
+ * home, and corrects the copies if it has changed.
  */
 #include "kvcore/client/route/merge.h"
 #include "kvcore/client/route/router_internal.h"
@@ -511,7 +512,7 @@ static void on_written_first(struct route *parent, struct route *sub)
 
 /* A write that is repeated under a newer map must not set the mode, owner or xattrs at the home again, where it could
  * overwrite a later write; they migrate with the name. It does repeat the times, because a migration gives its target
- * the later mtime of two copies. The root's attributes do not migrate, so a new home of the root gets the whole write. */
+ * the later mtime of two copies. The root's attributes do not migrate, so its new home gets the whole write. */
 static struct kv_request home_request(const struct route *route, const struct router_shard *home)
 {
     struct kv_request request = write_request(route);
@@ -534,13 +535,18 @@ static void on_pinged(struct route *parent, struct route *sub)
 
 /* A write must not start at the home while another copy is down, or it would fail halfway. Returns false if the route
  * has failed. */
-static bool ping_doubtful_copies(struct route *route, const struct merged_dir *dir)
+static bool ping_suspect_copies(struct route *route, const struct merged_dir *dir)
 {
     struct router_shard *shard;
+    if (!dir->index && !route->router->options.for_mount)
+        return true; /* the root has no queue, so later requests would overtake the write */
     TAILQ_FOREACH(shard, &route->router->shards, list) {
         bool is_up = shard->backend && backend_connected(shard->backend) && shard_is_responsive(shard);
-        if (!is_up && dir_part_at(dir, shard)->has_copy && shard != dir->home &&
-            !route_add_subrequest(route, &(struct kv_request){.op = KV_OP_PING}, shard))
+        if (is_up || !dir_part_at(dir, shard)->has_copy || shard == dir->home)
+            continue;
+        if (shard->down)
+            router_refresh(route->router, 0); /* the shard may have been removed */
+        if (!route_add_subrequest(route, &(struct kv_request){.op = KV_OP_PING}, shard))
             return false;
     }
     return true;
@@ -554,7 +560,7 @@ static void write_begin(struct route *route, const struct merged_dir *dir)
     route->shard = NULL;
     if (!route->router->options.for_mount)
         order_queue_set_state(route->router->queues, &route->queues, ORDER_IN_FLIGHT, 0);
-    if (!route->has_pinged && !route->written_at && !ping_doubtful_copies(route, dir))
+    if (!route->has_pinged && !route->written_at && !ping_suspect_copies(route, dir))
         return;
     if (route->outstanding)
         route_await_subrequests(route, on_pinged, 0);

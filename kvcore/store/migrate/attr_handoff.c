@@ -49,7 +49,8 @@ static bool next_xattr(struct bytes attrs, size_t *at, struct effect *ret_xattr)
 }
 
 /* Sets or removes each xattr of `attrs` that `others` lacks, or has with another value. */
-static int apply_missing(struct exec *exec, enum effect_kind kind, uint64_t id, struct bytes attrs, struct bytes others)
+static int apply_differences(struct exec *exec, enum effect_kind kind, uint64_t id, struct bytes attrs,
+                             struct bytes others)
 {
     struct effect xattr, other;
     size_t other_at = 0;
@@ -88,9 +89,9 @@ static int receive_dir(struct exec *exec, struct bytes attrs)
     const struct inode *copy = check_attrs(exec->store, attrs, &sent);
     int rc = copy ? inode_stream_put_attrs(&own, copy) : -EPROTO;
     if (rc == 0 && !bytes_equal(buf_bytes(&own), attrs)) {
-        rc = apply_missing(exec, EFFECT_REMOVE_XATTR, sent.id, buf_bytes(&own), attrs);
+        rc = apply_differences(exec, EFFECT_REMOVE_XATTR, sent.id, buf_bytes(&own), attrs);
         if (rc == 0)
-            rc = apply_missing(exec, EFFECT_SET_XATTR, sent.id, attrs, buf_bytes(&own));
+            rc = apply_differences(exec, EFFECT_SET_XATTR, sent.id, attrs, buf_bytes(&own));
         if (rc == 0)
             rc = apply_mode_and_owner(exec, &sent);
     }

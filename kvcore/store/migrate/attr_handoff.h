@@ -1,9 +1,9 @@
 /* Migrates the mode, owner and xattrs of a spread directory together with the slot of its name.
  *
- * The copy at the owner of that slot, the directory's home, orders all writes to the attributes. Clients send each write
- * to the other copies afterwards, so the target's copy may lag. The source therefore sends its frozen attributes with
- * the last message of the migration. The target applies them in the step in which it starts to park the directory's
- * requests, so no delayed write of a client can follow.
+ * The copy at the owner of that slot, the directory's home, orders all writes to the attributes. Clients send each
+ * write to the other copies afterwards, so the target's copy may lag. The source therefore sends its frozen attributes
+ * with the last message of the migration. The target applies them in the step in which it starts to park the
+ * directory's requests, so no delayed write of a client can follow.
  *
  * The handoff has a byte string for each directory: an ATTR effect, then a SET_XATTR effect for each xattr.
  *

@@ -177,8 +177,8 @@ int exec_SETXATTR(struct exec *exec)
         return -EEXIST;
     if (request->options & KV_OPT_XX && !exists)
         return -ENODATA;
-    /* If a full shard rejected what the owner of the name has accepted, the copies would differ. Their number and size
-     * are limited. */
+    /* If a full shard rejected what the owner of the name has accepted, the copies would differ. The memory that this
+     * takes is limited by SPREAD_DIRS_MAX and XATTR_TOTAL_BYTES_MAX. */
     rc = is_secondary_copy(exec, inode) ? 0 : exec_admit(exec, inode_ext_cost(inode) + request->name.len + value.len);
     if (rc == 0)
         rc = exec_make_permanent(exec, inode);

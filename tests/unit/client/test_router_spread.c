@@ -386,7 +386,7 @@ static void write_starts_when_a_copy_that_was_down_has_replied(void **state)
     send_reply(2, KV_OP_PING, OK);
     reply_with_part(1, KV_OP_SETATTR);
     send_reply(2, KV_OP_SETATTR, (struct kv_reply){.error = -EIO, .text = "no disk"});
-    assert_string_equal(expect_result(chmod, -EIO)->text, "only some shards have the change, so repeat it: no disk");
+    assert_string_equal(expect_result(chmod, -EIO)->text, "some shards may lack the change, so repeat it: no disk");
 }
 
 static void mount_waits_only_briefly_for_a_copy_that_is_down(void **state)
@@ -398,6 +398,17 @@ static void mount_waits_only_briefly_for_a_copy_that_is_down(void **state)
     advance(ROOT_WAIT_MS + 1);
     expect_result(chmod, -ETIMEDOUT);
     assert_queues(0, 0, 0);
+}
+
+static void write_to_the_root_is_not_overtaken_while_a_copy_is_down(void **state)
+{
+    (void)state;
+    start_spread(false, 1, 2);
+    look_up_dir();
+    take_down(2);
+    submit((struct kv_request){.op = KV_OP_SETXATTR, .inode = kv_ref_id(ROOT_ID)});
+    submit((struct kv_request){.op = KV_OP_GETXATTR, .inode = kv_ref_id(ROOT_ID)});
+    next_at(1, KV_OP_SETXATTR);
 }
 
 static void reply_as_root(int shard, enum kv_op op, uint32_t mode)
@@ -554,6 +565,7 @@ int main(void)
         TEST(copies_get_the_value_of_a_write_that_has_overtaken_this_one),
         TEST(write_starts_when_a_copy_that_was_down_has_replied),
         TEST(mount_waits_only_briefly_for_a_copy_that_is_down),
+        TEST(write_to_the_root_is_not_overtaken_while_a_copy_is_down),
         TEST(roots_get_the_value_of_a_write_that_has_overtaken_this_one),
         TEST(new_home_of_the_root_gets_the_whole_write),
         TEST(stat_waits_until_the_home_has_applied_an_earlier_chmod),
