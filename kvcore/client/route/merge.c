@@ -9,6 +9,7 @@
 struct page_run {
     const struct kv_entry *next, *end;
     const void *user; /* for `belongs` */
+    uint64_t key;     /* see sort_key */
 };
 
 static inline int compare(const struct merged_page *page, const struct kv_entry *a, const struct kv_entry *b)
@@ -21,19 +22,45 @@ int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool 
     page->shape = part->shape;
     if (!part->count)
         return 0;
-    const struct page_run run = {part->entries, part->entries + part->count, user};
+    const struct page_run run = {part->entries, part->entries + part->count, user, 0};
     if (!continued && (!page->end || compare(page, run.end - 1, page->end) < 0))
         page->end = run.end - 1;
     return buf_append(&page->runs, &run, sizeof run);
 }
 
-/* Returns the run with the smallest next entry, or NULL if all are exhausted. */
-static struct page_run *next_run(const struct merged_page *page)
+/* Returns the length of the prefix that all names share. Each run is sorted, so its first and last name suffice. */
+static size_t shared_prefix(const struct page_run *runs, size_t count)
 {
-    struct page_run *runs = (struct page_run *)(void *)page->runs.data, *best = NULL;
-    for (size_t i = 0; i < page->runs.len / sizeof *runs; i++)
-        if (runs[i].next < runs[i].end && (!best || compare(page, runs[i].next, best->next) < 0))
-            best = &runs[i];
+    size_t shared = count ? runs->next->name.len : 0;
+    for (size_t i = 0; i < 2 * count; i++) {
+        struct bytes name = (i % 2 ? runs[i / 2].end - 1 : runs[i / 2].next)->name;
+        size_t len = 0;
+        while (len < shared && len < name.len && name.data[len] == runs->next->name.data[len])
+            len++;
+        shared = len;
+    }
+    return shared;
+}
+
+/* Returns a number that decides most comparisons: the cookie, or the name's 8 bytes after the shared prefix. */
+static uint64_t sort_key(const struct merged_page *page, const struct kv_entry *entry, size_t shared)
+{
+    uint64_t key = 0;
+    if (page->by_cookie)
+        return entry->cookie;
+    for (size_t i = 0; i < sizeof key && shared + i < entry->name.len; i++)
+        key |= (uint64_t)(unsigned char)entry->name.data[shared + i] << (56 - 8 * i);
+    return key;
+}
+
+/* Returns the run with the smallest next entry. No run may be exhausted. */
+static struct page_run *next_run(const struct merged_page *page, struct page_run *runs, size_t count)
+{
+    struct page_run *best = runs;
+    for (struct page_run *run = runs + 1; run < runs + count; run++) {
+        bool is_less = run->key == best->key ? compare(page, run->next, best->next) < 0 : run->key < best->key;
+        best = is_less ? run : best;
+    }
     return best;
 }
 
@@ -49,19 +76,28 @@ static size_t count_entries(const struct merged_page *page)
 int merged_page_finish(struct merged_page *page, size_t limit)
 {
     const struct kv_entry *last = NULL;
-    struct page_run *run;
+    struct page_run *runs = (struct page_run *)(void *)page->runs.data;
+    size_t count = page->runs.len / sizeof *runs, shared = shared_prefix(runs, count);
     bool is_at_end = false;
     if (buf_reserve(&page->entries, count_entries(page) * sizeof *last) < 0)
         return -ENOMEM;
     struct kv_entry *entries = (struct kv_entry *)(void *)page->entries.data;
-    while ((run = next_run(page))) {
+    for (size_t i = 0; i < count; i++)
+        runs[i].key = sort_key(page, runs[i].next, shared);
+    while (count) {
+        struct page_run *run = next_run(page, runs, count);
         const struct kv_entry *entry = run->next++;
+        const void *user = run->user;
+        if (run->next < run->end)
+            run->key = sort_key(page, run->next, shared);
+        else
+            memmove(run, run + 1, (size_t)(runs + --count - run) * sizeof *run);
         if (is_at_end && compare(page, entry, page->end) > 0)
             break;
         if (last && page->count >= limit && compare(page, entry, last) != 0)
             break;
         is_at_end = is_at_end || entry == page->end;
-        if (page->belongs && !page->belongs(run->user, entry->name))
+        if (page->belongs && !page->belongs(user, entry->name))
             continue;
         kv_entry_copy(&entries[page->count++], entry, page->shape);
         last = entry;

@@ -9,7 +9,7 @@
 #include "kvcore/client/route/merge.h"
 #include "kvcore/client/route/router_internal.h"
 
-enum { READDIR_LIMIT_MIN = 64, SHARE_MARGIN = 28 };
+enum { READDIR_LIMIT_MIN = 64 };
 
 static uint32_t limit_of(const struct kv_request *request)
 {
@@ -159,8 +159,15 @@ static void on_page(struct route *parent, struct route *sub)
     merged_page_close(&page);
 }
 
-/* Requests each shard's share of a page, plus a margin of at least three standard deviations, which usually fills the
- * page. */
+/* Returns a shard's share of a page plus three standard deviations, which usually fills the page. */
+static uint32_t share_of(uint32_t limit, uint32_t slots, uint32_t all_slots)
+{
+    uint32_t share = limit * slots / all_slots + 1, variance = share * (all_slots - slots) / all_slots + 1, margin = 0;
+    while (margin * margin < 9 * variance)
+        margin++;
+    return share + margin < limit ? share + margin : limit;
+}
+
 void route_listing_begin(struct route *route, const struct merged_dir *dir)
 {
     struct router *router = route->router;
@@ -171,9 +178,7 @@ void route_listing_begin(struct route *route, const struct merged_dir *dir)
     request.map_version = router->map->version;
     TAILQ_FOREACH(shard, &router->shards, list) {
         const struct dir_part *part = dir_part_at(dir, shard);
-        uint32_t share = limit * part->slots / dir->entry->count;
-        share += share / 12 + SHARE_MARGIN;
-        request.limit = share < limit ? share : limit;
+        request.limit = share_of(limit, part->slots, dir->entry->count);
         if (part->is_merged && !route_dir_add_subrequest(route, &request, shard))
             return;
     }
