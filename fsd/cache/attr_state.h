@@ -78,8 +78,8 @@ static inline void attr_state_on_listing_start(struct attr_state *state)
 {
     state->listings += state->listings < UINT16_MAX;
 }
-/* Records that the kernel receives a page of the listing; the last is empty or an error. Returns whether the caller must
- * invalidate the directory's attributes, so that the next listing sends a getattr. */
+/* Records that the kernel receives a page of the listing; the last is empty or an error. Returns whether the caller
+ * must invalidate the directory's attributes, so that the next listing sends a getattr. */
 bool attr_state_on_readdir(struct attr_state *state, bool is_first, bool is_last);
 
 /* Records that a thread receives the directory's attributes. A `thread` of 0 is unknown. */

@@ -77,8 +77,8 @@ static bool may_have_mount(const struct fs *fs, const struct old_name *old)
     return search.is_found;
 }
 
-/* Returns whether an invalidation was queued. An old name that has an inode again stays. The reply to a lookup of the new
- * parent would renew its attributes, and no getattr would follow. */
+/* Returns whether an invalidation was queued. An old name that has an inode again stays. The reply to a lookup of the
+ * new parent would renew its attributes, and no getattr would follow. */
 static bool invalidate_old_names(struct fs *fs, const struct fuse_in_header *request)
 {
     uint64_t id = id_of_ino(request->nodeid);
