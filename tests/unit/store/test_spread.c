@@ -546,7 +546,7 @@ static void writes_during_migrations_are_kept(void **state)
     static const char *const dirs[] = {"d", "d/n", "d/n/sub"};
     struct pair *pair = *state;
     struct rng rng = rng_start("spread");
-    char keys[KEYS][32], values[KEYS][16] = {0};
+    char keys[KEYS][32], values[KEYS][24] = {0};
     for (int i = 0; i < KEYS; i++)
         snprintf(keys[i], sizeof keys[i], "%s/k%d", dirs[i % 3], i);
     spread(pair, "d", RANGE, 4);
