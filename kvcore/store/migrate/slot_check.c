@@ -368,11 +368,15 @@ static int check_xattr_read(struct exec *exec)
     return dir && check_part(ownership_of(exec), dir) == SLOT_OPEN ? PASSES : check_one(exec, ref);
 }
 
+/* With the option `map`, the client merges this listing with those of other shards. That also holds for a directory
+ * that is no longer spread, whose names this shard has gained since. */
 static int check_listing(struct exec *exec)
 {
     int rc = check_copies(exec);
-    if (rc != PASSES || !is_root(&exec->request->inode))
+    if (rc != PASSES)
         return rc;
+    if (!is_root(&exec->request->inode))
+        return exec->request->options & KV_OPT_MAP && !has_current_map(exec) ? reject_partial_view(exec) : PASSES;
     if (is_changing_owner(ownership_of(exec)))
         return PARKS;
     return has_current_map(exec) ? PASSES : reject_partial_view(exec);

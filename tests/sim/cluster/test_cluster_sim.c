@@ -36,7 +36,7 @@ static void a_cluster_behaves_as_one_store(void **state)
  * directory during a cross-shard rename. With the others, a migration or an undo ends during a chmod or a listing. */
 static void seeds_of_rare_races_pass(void **state)
 {
-    static const uint64_t seeds[] = {30615, 30686, 37184, 66154, 69182, 69862, 101562, 102219};
+    static const uint64_t seeds[] = {30615, 30686, 37184, 66154, 69182, 69862, 101562, 102219, 313918};
     (void)state;
     for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
         struct cluster_result result = {0};

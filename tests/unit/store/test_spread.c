@@ -214,6 +214,22 @@ static void client_without_the_entry_never_gets_a_part(void **state)
     }
 }
 
+static void listing_of_a_part_is_rejected_after_the_undo(void **state)
+{
+    struct pair *pair = *state;
+    uint64_t id = divide(pair);
+    struct kv_request by_key = with_map(pair, on_key(KV_OP_LS, "d"));
+    struct kv_request by_id = with_map(pair, (struct kv_request){.op = KV_OP_READDIR, .inode = kv_ref_id(id)});
+    migrate_key(pair, "d/" FAR);
+    pair->map->version++;
+    assert_int_equal(slot_map_unspread(pair->map, bytes_of("d")), 0);
+    pair_publish_map(pair);
+    assert_int_equal(run_at(pair->sides, by_key), KV_MOVED);
+    assert_int_equal(run_at(pair->sides, by_id), KV_MOVED);
+    assert_int_equal(run_at(pair->sides, on_key(KV_OP_LS, "d")), 0);
+    assert_int_equal(pair->reply.count, 2);
+}
+
 static void older_mount_gets_an_error_instead_of_a_redirect(void **state)
 {
     struct pair *pair = *state;
@@ -627,6 +643,7 @@ int main(void)
         PAIR_TEST(snapshot_metadata_keeps_pins_and_entries),
         PAIR_TEST(each_shard_serves_only_its_names),
         PAIR_TEST(client_without_the_entry_never_gets_a_part),
+        PAIR_TEST(listing_of_a_part_is_rejected_after_the_undo),
         PAIR_TEST(older_mount_gets_an_error_instead_of_a_redirect),
         PAIR_TEST(symlink_is_checked_in_every_spread_directory),
         PAIR_TEST(multi_key_request_checks_each_name_behind_a_symlink),
