@@ -12,7 +12,8 @@
 # $T is the test's private directory. A file that defines its own setup or teardown must call setup_kvfs or
 # teardown_kvfs from it. Teardown always removes all mounts and processes. It fails the test if a file system cannot be
 # unmounted, a server ignores SIGTERM, or a sanitizer has written a report.
-# KV_BIN is the directory of the programs under test, and comes first in PATH.
+# KV_BIN is the directory of the programs under test, and comes first in PATH. Every random choice of a test
+# derives from KV_TEST_SEED, which is fixed unless the caller sets it.
 
 # shellcheck source=tests/lib/cleanup.bash
 . "${BASH_SOURCE[0]%/*}/cleanup.bash"
@@ -20,6 +21,7 @@
 KV_TOP=$(cd "${BASH_SOURCE[0]%/*}/../.." && pwd)
 export PYTHONPATH=$KV_TOP/tests/lib PYTHONDONTWRITEBYTECODE=1
 export KV_BIN=${KV_BIN:-$KV_TOP/build/bin}
+export KV_TEST_SEED=${KV_TEST_SEED:-1}
 
 # Set here as well, because a test that is skipped before setup_kvfs still runs its teardown.
 T=${BATS_TEST_TMPDIR:-/nonexistent}
@@ -38,6 +40,16 @@ setup_kvfs() {
 # is_long: skips the test unless LONG is set. Use it for a test that takes seconds, if a shorter test or a simulation
 # covers the same code.
 is_long() { [ -n "${LONG:-}" ] || skip "takes seconds: make check LONG=yes runs it"; }
+
+# needs_mount: skips the test if this machine cannot mount FUSE file systems.
+needs_mount() {
+    local missing
+    missing=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)} || true
+    [ -z "$missing" ] || skip "$missing"
+}
+
+# needs_root PURPOSE: skips the test for an ordinary user. PURPOSE completes the reason, as in "to switch users".
+needs_root() { [ "$EUID" -eq 0 ] || skip "needs root $1"; }
 
 # wait_until COMMAND...: retries COMMAND until it succeeds. Fails after WAIT_S seconds (default 30).
 wait_until() {
@@ -119,10 +131,9 @@ end_server() {
 # mount_kvfs STORE DIR [ARGUMENT...]: mounts the store; kvfs daemonizes once the mount is usable. Skips the test if this
 # machine cannot mount FUSE file systems. A mount of a server also gets the options in KV_MOUNT_OPTIONS.
 mount_kvfs() {
-    local store=$1 dir=$2 missing
+    local store=$1 dir=$2
     shift 2
-    missing=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)} || true
-    [ -z "$missing" ] || skip "$missing"
+    needs_mount
     [ -d "$dir" ] || mkdir -p "$dir"
     [[ -z ${KV_MOUNT_OPTIONS:-} || $store != kv*://* ]] || set -- -o "$KV_MOUNT_OPTIONS" "$@"
     if ! timeout 20 "$KV_BIN/kvfs" "$@" "$store" "$dir" >"$T/kvfs.log" 2>&1 </dev/null 3>&-; then
