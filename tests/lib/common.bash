@@ -17,11 +17,10 @@
 
 # shellcheck source=tests/lib/cleanup.bash
 . "${BASH_SOURCE[0]%/*}/cleanup.bash"
+# shellcheck source=tests/lib/environment.bash
+. "${BASH_SOURCE[0]%/*}/environment.bash"
 
-KV_TOP=$(cd "${BASH_SOURCE[0]%/*}/../.." && pwd)
-export PYTHONPATH=$KV_TOP/tests/lib PYTHONDONTWRITEBYTECODE=1
 export KV_BIN=${KV_BIN:-$KV_TOP/build/bin}
-export KV_TEST_SEED=${KV_TEST_SEED:-1}
 
 # Set here as well, because a test that is skipped before setup_kvfs still runs its teardown.
 T=${BATS_TEST_TMPDIR:-/nonexistent}
@@ -32,8 +31,8 @@ teardown() { teardown_kvfs; }
 
 setup_kvfs() {
     T=$BATS_TEST_TMPDIR
-    export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH
-    # Ignore any store that is configured in the user's environment.
+    export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH GIT_CONFIG_GLOBAL=$T/.gitconfig
+    # Ignore any store that setup_file has started.
     unset KV_STORE SERVER_PID KV_USER KV_TLS_CA_CERT_FILE KV_TLS_CERT_FILE KV_TLS_KEY_FILE
 }
 
