@@ -1,19 +1,20 @@
 # Assertions on the outcome of a command: `load ../lib/expect`, after `load ../lib/common`. Use these instead of `!
 # command`, whose failure bats ignores in the middle of a test.
 
-# fails COMMAND...: asserts that the command runs and reports a failure. A timeout, a crash or a missing program does not
-# count, and neither does a grep that cannot read its file. A function or builtin runs in this shell, without a timeout;
-# as in an `if`, only the status that it returns counts.
+# fails COMMAND...: asserts that the command runs and reports a failure. A timeout, a crash or a missing program does
+# not count, and neither does a grep that cannot read its file, unless its first option is -s. A function or builtin
+# runs in this shell, without a timeout; as in an `if`, only the status that it returns counts.
 fails() {
     local fails_status=0
     case $(type -t "$1") in
     function | builtin) "$@" || fails_status=$? ;;
     *) timeout 20 "$@" || fails_status=$? ;;
     esac
-    case $fails_status:$1 in
+    case $fails_status:$* in
     0:*) echo "this should have failed: $*" ;;
     124:*) echo "this timed out: $*" ;;
-    12[5-7]:* | 2:grep) echo "this could not run (status $fails_status): $*" ;;
+    '2:grep -s'*) return 0 ;;
+    12[5-7]:* | '2:grep '*) echo "this could not run (status $fails_status): $*" ;;
     13[2-69]:*) echo "this crashed with SIG$(kill -l $fails_status): $*" ;;
     *) return 0 ;;
     esac
