@@ -98,7 +98,7 @@ BENCH_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/bench/*.c))
 
 # --- targets -----------------------------------------------------------------------------------------
 
-.PHONY: all run cluster stop check crash failover cluster-faults simulate coherence differ stress soak bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
+.PHONY: all run cluster stop check crash failover cluster-faults simulate coherence differ stress soak bench lint fmt fuzz fuzz-run install uninstall deb check-kernel check-packages clean help packages
 
 all: $(PROGRAMS)
 
@@ -110,9 +110,10 @@ help:
 	@echo 'make deb             build Debian packages into build/deb'
 	@echo 'make clean           remove build/'
 	@echo
-	@echo 'make check           run the tests; LONG=yes adds the slow ones'
+	@echo 'make check           run the tests; LONG=yes adds the slow ones, and SEED= replaces the fixed seed'
 	@echo '                     TESTS="tests/cli/kv.bats build/tests/unit/tree/test_dir" selects some'
 	@echo '                     SAN=address,undefined or SAN=thread runs them under sanitizers'
+	@echo 'make check-kernel    run the tests of the mount on Debian kernels in qemu (KERNELS=, TESTS=)'
 	@echo 'make lint            check the style and the layering; make fmt formats the sources'
 	@echo 'make bench           run the benchmarks, also against other servers (ON="store large", VALKEY=)'
 	@echo
@@ -140,13 +141,21 @@ cluster: all
 stop:
 	@scripts/stop
 
+# Without SEED=, the checks use the tests' fixed seed, and each long run chooses and prints a fresh one.
+GIVEN_SEED = $(if $(SEED),KV_TEST_SEED='$(SEED)')
+print_seed = $(info make $@: SEED=$1 repeats this run)$1
+RUN_SEED = $(or $(SEED),$(KV_TEST_SEED),$(call print_seed,$(shell shuf -i 1-999999999 -n 1)))
+
 check: all $(UNIT_TESTS) $(COHERENCE_TOOLS) $(REDIS_TOOLS)
-	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_MOUNT_OPTIONS='$(OPTIONS)' tests/run $(TESTS)
+	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_MOUNT_OPTIONS='$(OPTIONS)' $(GIVEN_SEED) tests/run $(TESTS)
+
+check-kernel: all $(COHERENCE_TOOLS) $(REDIS_TOOLS)
+	@KV_BUILD='$(BUILD)' KERNELS='$(KERNELS)' $(GIVEN_SEED) tests/kernel/run $(TESTS)
 
 # Runs at least one round. The timeout allows for the last round and for a busy machine.
 differ: SECONDS ?= 60
 differ: all
-	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_DIFFER_SECONDS='$(SECONDS)' KV_TEST_SEED='$(SEED)' \
+	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_DIFFER_SECONDS='$(SECONDS)' KV_TEST_SEED='$(RUN_SEED)' \
 		KV_TEST_TIMEOUT_S=$$((2 * $(SECONDS) + 300)) KV_MOUNT_OPTIONS='$(OPTIONS)' tests/run \
 		tests/mount/workloads/random_calls$(if $(OPTIONS),_over_unix).bats \
 		tests/mount/workloads/random_calls_two_mounts_over_unix.bats && \
@@ -160,7 +169,7 @@ differ: all
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
-		$(if $(SEED),--seed '$(SEED)') $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
+		--seed '$(RUN_SEED)' $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
 		$(if $(LEASE),--lease $(LEASE)) $(if $(SHARDS),--shards $(SHARDS)) $(if $(PROXY),--proxy) \
 		$(if $(USERS),--users) $(if $(OPTIONS),--mount-options '$(OPTIONS)') $(if $(FAULTS),--faults $(FAULTS))
 
@@ -172,18 +181,18 @@ stress: all
 soak: SECONDS ?= 1800
 soak: all
 	@KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/run.py --seconds '$(SECONDS)' --logs '$(BUILD)/soak' \
-		$(if $(SEED),--seed '$(SEED)') $(if $(ON),--programs $(ON))
+		--seed '$(RUN_SEED)' $(if $(ON),--programs $(ON))
 
 # ROUNDS is the number of kills of each kind.
 ROUNDS ?= 100
 crash: all
-	@KV_BUILD='$(BUILD)' SAN='$(SAN)' ROUNDS='$(ROUNDS)' KV_TEST_SEED='$(SEED)' KV_TEST_TIMEOUT_S=86400 \
+	@KV_BUILD='$(BUILD)' SAN='$(SAN)' ROUNDS='$(ROUNDS)' KV_TEST_SEED='$(RUN_SEED)' KV_TEST_TIMEOUT_S=86400 \
 		tests/run tests/crash/crash.bats tests/crash/crash_mounted.bats
 
 # FAULTS="kill pause" selects faults from tests/failover/injection.py. rounds.log shows the progress.
 failover: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
-	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
+	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(RUN_SEED)' \
 		KV_FAILOVER_TLS='$(filter-out no,$(TLS))' KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' \
 		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats \
 		$(if $(filter-out no,$(TLS)),tests/failover/tls_rollout.bats) && \
@@ -192,7 +201,7 @@ failover: all
 # The same for a cluster on six hosts. The FAULTS are listed in tests/failover/sharded.py.
 cluster-faults: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
-	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
+	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(RUN_SEED)' \
 		KV_FAILOVER_TLS='$(filter-out no,$(TLS))' KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' \
 		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/sharded.bats && \
 		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
@@ -200,7 +209,7 @@ cluster-faults: all
 # Simulates shards under virtual time. SEED=n is the first seed.
 SEEDS ?= 10000
 simulate: $(call test_programs,simulate$(if $(filter cluster,$(KIND)),_cluster))
-	@$< $(if $(and $(filter cluster,$(KIND)),$(SECONDS)),--seconds '$(SECONDS)','$(SEEDS)') $(SEED)
+	@$< $(if $(and $(filter cluster,$(KIND)),$(SECONDS)),--seconds '$(SECONDS)','$(SEEDS)') '$(RUN_SEED)'
 
 # Not part of check, because it bootstraps whole Debian systems. RELEASES="trixie" selects some.
 check-packages: | packages
@@ -246,7 +255,7 @@ clean:
 packages:
 	@scripts/install build $(if $(filter check coherence differ failover cluster-faults,$(MAKECMDGOALS)),test) $(if $(filter lint fmt,$(MAKECMDGOALS)),lint) \
 		$(if $(filter fuzz%,$(MAKECMDGOALS)),fuzz) $(if $(filter bench,$(MAKECMDGOALS)),bench) $(if $(filter stress,$(MAKECMDGOALS)),test stress) \
-		$(if $(and $(LONG),$(filter check,$(MAKECMDGOALS))),long) \
+		$(if $(and $(LONG),$(filter check,$(MAKECMDGOALS))),long) $(if $(filter check-kernel,$(MAKECMDGOALS)),test kernel) \
 		$(if $(filter soak,$(MAKECMDGOALS)),test soak) $(if $(filter deb check-packages,$(MAKECMDGOALS)),packages)
 
 # --- build rules -------------------------------------------------------------------------------------
