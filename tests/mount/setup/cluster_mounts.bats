@@ -3,6 +3,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 load ../../lib/shard
 load ../../lib/cluster
 load ../../lib/proxy
@@ -61,6 +62,7 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
 
 @test "open files and locks survive a cross-shard rename and a slot migration" {
     mount_twice
+    needs_store_locks
     python3 "$BATS_TEST_DIRNAME/cluster_mounts.py" saves "$M" "$OTHER" "$K1" "$K3"
     mkdir "$M/$K2"
     mv "$M/$K3" "$M/$K2/f"
@@ -77,12 +79,12 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     kv set "$K2" two
     exec {far}<"$M/$K1/f" {near}<"$M/$K2"
     kill_node n1a
-    stat -L "/proc/$BASHPID/fd/$far" >"$T/far" 3>&- &
-    reader=$!
     exits 2 'Connection timed out' ls "$M"
     exits 1 'Connection timed out' cat "$M/$K1/f"
     # While a request waits for shard 1, the mount still replies to shard 2's in-use query.
-    waits_for_mount "$reader"
+    stat -L "/proc/$BASHPID/fd/$far" >"$T/far" 3>&- &
+    reader=$!
+    wait_until waits_for_mount "$reader"
     kv del "$K2"
     wait_until holds_some n2a
     is two cat "/proc/$BASHPID/fd/$near"

@@ -41,6 +41,8 @@ limit_is_at_least() { [ "$(memory max_bytes)" -ge $(($1 << 20)) ]; }
 @test "in a container of 150 MiB, writes fail with ENOSPC and the mount survives" {
     local i message
     [[ ! ${SAN:-} =~ address|thread ]] || skip "a sanitizer has an allocator of its own"
+    needs_mount
+    [ "$(stat -f -c %T "$T")" != tmpfs ] || skip "a data directory on tmpfs counts against the memory limit"
     make_group 150
     mkdir "$T/mnt"
     (inside "$KV_BIN/kvfs" "$T/data" "$T/mnt" >"$T/kvfs.log" 2>&1 </dev/null 3>&-)

@@ -8,6 +8,7 @@ load ../../lib/proxy
 
 setup() {
     setup_nodes
+    needs_mount
     start_node a --maxmemory 100m
     start_node b --maxmemory 100m
     start_node c --maxmemory 100m
@@ -43,7 +44,7 @@ teardown() {
     done
     chmod 700 "$M"
     is 700 stat -c %a "$M"
-    is 0 sh -c "for n in a b c; do on \$n --json stat '' | jq -r .mode; done | uniq | tail -n +2 | wc -l"
+    for name in a b c; do is 0700 jq -r .mode < <(on $name --json stat ''); done
 }
 
 @test "mv copies between nodes, and an open file survives an unlink on each node" {
@@ -81,7 +82,7 @@ teardown() {
         kv set "{${tag_of[$node]}}$node" 1 # invalidates the mount's cache of this node's root
         kill -STOP "${NODE_PID[$node]}"
         for name in "$A" "$B" "$C"; do
-            [ "$name" = "${tag_of[$node]}" ] || timeout 5 sh -c "for i in \$(seq 30); do echo x >'$M/{$name}'\$i; done"
+            [ "$name" = "${tag_of[$node]}" ] || is '' sh -ec "for i in \$(seq 30); do echo x >'$M/{$name}'\$i; done"
         done
         kill -CONT "${NODE_PID[$node]}"
     done

@@ -3,10 +3,11 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 
 setup() {
     setup_kvfs
-    missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
+    needs_mount
     M=$T/mnt
     mkdir "$M"
     export KV_STORE=$T/data
@@ -14,8 +15,6 @@ setup() {
 
 # A command prefix that switches to a user other than the one who mounted.
 as_nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups)
-
-need_root() { [ "$(id -u)" -eq 0 ] || skip "needs root"; }
 
 # Lets other users traverse the test's directory.
 allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMPDIR" "$T/.." "$T"; }
@@ -48,16 +47,17 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
 
 # Until the mount is up, an automounter lets only the process group that it started access the mount point.
 @test "kvfs stays in its caller's process group until the mount is up" {
-    local tracer pid
+    local tracer pid pids
+    needs_root "to mount under strace, which disables the set-user-ID bit of fusermount3"
     # Stop kvfs at its last step, which opens a file on the mount. LeakSanitizer does not work under strace.
     ASAN_OPTIONS=${ASAN_OPTIONS:-}:detect_leaks=0 strace -f -q -o "$T/calls" -P "$M/.kvfs/config" -e inject=openat:signal=SIGSTOP \
         "$KV_BIN/kvfs" "$T/data" "$M" >"$T/kvfs.log" 2>&1 </dev/null 3>&- &
     tracer=$!
     wait_until grep -q 'stopped by SIGSTOP' "$T/calls"
-    for pid in $(daemon_of "$M"); do
-        is "$(ps -o pgid= -p $$)" ps -o pgid= -p "$pid"
-        kill -CONT "$pid"
-    done
+    mapfile -t pids < <(daemon_of "$M")
+    for pid in "${pids[@]}"; do is "$(ps -o pgid= -p $$)" ps -o pgid= -p "$pid"; done
+    # The first SIGCONT may already let another of these processes exit.
+    for pid in "${pids[@]}"; do kill -CONT "$pid" || process_ended "$pid"; done
     wait_until fusermount3 -u "$M"
     wait "$tracer"
 }
@@ -82,7 +82,7 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     pid=$!
     wait_until is_mounted "$M"
     echo v >"$M/file"
-    fusermount3 -u "$M"
+    wait_until fusermount3 -u "$M" # the mount is busy until kvfs has closed the file that it opens at startup
     wait_until process_ended "$pid"
     wait "$pid"
 }
@@ -95,7 +95,7 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
 }
 
 @test "umount(8) unmounts, and the daemon exits" {
-    need_root
+    needs_root "to unmount without fusermount3"
     mount_kvfs "$T/data" "$M"
     umount "$M"
     wait_until no_kvfs_runs
@@ -138,7 +138,7 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     ignores_signal "$(pgrep -P "$pid")" HUP
     kill -HUP "$pid"
     is v cat "$M/file"
-    ! ignores_signal "$pid" TERM
+    fails ignores_signal "$pid" TERM
 }
 
 @test "unmounting a busy mount fails" {
@@ -225,11 +225,11 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
 
 @test "if a copy of the mount in another namespace holds the store, the error names the process and the fix" {
     local holder
-    need_root
+    needs_root "to create a mount namespace"
     mount_kvfs "$T/data" "$M"
     mkdir "$T/second"
     exits 1 "in use by process .*; it is mounted at $M" kvfs "$T/data" "$T/second"
-    unshare -m --propagation private sleep 60 3>&- &
+    unshare -m --propagation private sleep infinity 3>&- &
     holder=$!
     wait_until grep -qx sleep "/proc/$holder/comm"
     umount "$M"
@@ -355,15 +355,15 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
 @test "-o uid=, gid= and umask= override the attributes of every file" {
     start_server
     kv set dir/file v
-    mount_kvfs "$KV_STORE" "$M" -o uid=1234,gid=5678,umask=027
-    is '1234:5678 750' stat -c '%u:%g %a' "$M/dir/file"
-    is '1234:5678 750' stat -c '%u:%g %a' "$M/dir"
-    is '1234:5678 750' stat -c '%u:%g %a' "$M"
+    mount_kvfs "$KV_STORE" "$M" -o uid=1234,gid=5678,umask=026
+    is '1234:5678 751' stat -c '%u:%g %a' "$M/dir/file"
+    is '1234:5678 751' stat -c '%u:%g %a' "$M/dir"
+    is '1234:5678 751' stat -c '%u:%g %a' "$M"
     kv --json stat dir/file | is_json "v['uid'] != 1234 and v['mode'] == '0644'"
 }
 
 @test "-o uid= lets that user write the files" {
-    need_root
+    needs_root "to switch users"
     start_server
     allow_other_users
     mount_kvfs "$KV_STORE" "$M" -o allow_other,uid=65534,gid=65534,umask=077
@@ -372,7 +372,7 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
 }
 
 @test "a user who mounts another user's files gets a hint to use uid=, which works" {
-    need_root
+    needs_root "to switch users"
     start_server --listen 127.0.0.1:0
     allow_other_users
     chown 65534 "$M"
@@ -380,14 +380,16 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     # Use a private mount namespace in which other users may open /dev/fuse.
     cat >"$T/in-namespace" <<'SCRIPT'
 set -eu
-mknod -m 666 "$T/fuse" c 10 229
-mount --bind "$T/fuse" /dev/fuse
+mkdir "$T/dev"
+mount -t tmpfs none "$T/dev" # $T may be mounted with nodev
+mknod -m 666 "$T/dev/fuse" c 10 229
+mount --bind "$T/dev/fuse" /dev/fuse
 user() { setpriv --reuid 65534 --regid 65534 --clear-groups timeout 20 "$@"; }
 user "$T/kvfs" "$ADDRESS" "$M" 2>"$T/warned"
 grep "belongs to other users.*-o uid=65534" "$T/warned"
 user fusermount3 -u "$M"
 user "$T/kvfs" "$ADDRESS" "$M" -o uid=65534 2>"$T/warned"
-[ ! -s "$T/warned" ]
+[[ $(<"$T/warned") != *'belongs to other users'* ]]
 user touch "$M/file"
 user fusermount3 -u "$M"
 SCRIPT
@@ -399,7 +401,7 @@ SCRIPT
 @test "a second mount of a store on one host causes a warning" {
     start_server
     mount_kvfs "$KV_STORE" "$M"
-    [ ! -s "$T/kvfs.log" ]
+    fails grep 'already mounted' "$T/kvfs.log"
     mount_kvfs "$KV_STORE" "$T/second"
     grep -q "already mounted at $M:.*mount --bind $M $T/second" "$T/kvfs.log"
 }
@@ -412,13 +414,13 @@ SCRIPT
     mount_kvfs "$address/part" "$M"
     mount_kvfs "$address" "$T/second"
     grep -q "a directory of $address is already mounted at $M:" "$T/kvfs.log"
-    umount "$M"
+    fusermount3 -u "$M"
     mount_kvfs "$address/part" "$T/third"
     grep -q "mount --bind $T/second/part $T/third" "$T/kvfs.log"
 }
 
 @test "a mount by root allows other users unless noallow_other is given" {
-    need_root
+    needs_root "to switch users"
     allow_other_users
     mount_kvfs "$T/data" "$M" -o noallow_other
     echo v >"$M/file"
@@ -456,7 +458,7 @@ SCRIPT
 }
 
 @test "mount -t kvfs and an fstab entry both mount the store, and umount unmounts it" {
-    need_root
+    needs_root "to create a mount namespace"
     # Use a private mount namespace in which /sbin contains the mount helper.
     cat >"$T/in-namespace" <<'SCRIPT'
 set -eu
@@ -467,6 +469,7 @@ mount -t kvfs "$T/data" "$M" -o nodev,umask=022
 [ "$(findmnt -no FSTYPE --mountpoint "$M")" = fuse.kvfs ]
 echo v >"$M/file"
 umount "$M"
+flock "$T/data/LOCK" true # waits for the daemon to exit
 echo "$T/data $M kvfs rw,noauto,user,_netdev,noatime,umask=027 0 0" >"$T/fstab"
 mount -T "$T/fstab" "$M"
 [ "$(stat -c %a "$M")" = 750 ]
@@ -480,7 +483,7 @@ SCRIPT
 }
 
 @test "mount -o remount changes the flags, with or without an fstab entry" {
-    need_root
+    needs_root "to create a mount namespace"
     cat >"$T/in-namespace" <<'SCRIPT'
 set -eu
 mkdir "$T/sbin"
@@ -496,14 +499,14 @@ has() { findmnt -no OPTIONS --mountpoint "$M" | grep "^$1,user_id="; }
 for fstab in "$T/fstab" "$T/no-line"; do
     echo v >"$M/file"
     mount -T "$fstab" -o remount,ro "$M"
-    touch "$M/file" 2>"$T/refused" || grep -q 'Read-only' "$T/refused"
+    touch "$M/file" 2>&1 | grep 'Read-only'
     has ro,nosuid,nodev,noatime
     mount -T "$fstab" -o remount,rw,noexec,sync "$M"
     has rw,nosuid,nodev,noexec,noatime,sync
     mount -T "$fstab" -o remount,exec,async "$M"
     has rw,nosuid,nodev,noatime
     exec 5>>"$M/file"
-    mount -T "$fstab" -o remount,ro "$M" 2>"$T/refused" || grep -q busy "$T/refused"
+    mount -T "$fstab" -o remount,ro "$M" 2>&1 | grep busy
     has rw,nosuid,nodev,noatime
     exec 5>&-
 done
@@ -528,14 +531,14 @@ SCRIPT
     exits 1 'a password is required.*kv://:PASSWORD@HOST' kvfs "$address" "$M"
     KV_PASSWORD=wrong exits 1 'the password is wrong' kvfs "$address" "$M"
     KV_PASSWORD=secret kvfs "$address" "$M"
-    umount "$M"
+    fusermount3 -u "$M"
     exits 1 'the password is wrong' kvfs -f "kv://:wrong@${address#kv://}" "$M"
     # A password file keeps the password out of ps(1) and fstab.
     exits 2 'nowhere: No such file' kvfs "$address" "$M" -o "password-file=$T/nowhere"
     exits 2 'an embedded store has no password' kvfs "$T/data" "$M" -o "password-file=$T/password"
     KV_PASSWORD=wrong kvfs "$address" "$M" -o "password-file=$T/password"
     echo v >"$M/file"
-    umount "$M"
+    fusermount3 -u "$M"
     [ -z "$(mounts_below "$T")" ]
 }
 
@@ -545,20 +548,25 @@ expect_unreachable() {
     shift
     mount_kvfs "$1" "$M" "${@:2}"
     grep -qE "^kvfs: warning: $pattern" "$T/kvfs.log"
-    [ "$(wc -l <"$T/kvfs.log")" -eq 1 ]
+    is 1 grep -cv 'locks apply only to this host' "$T/kvfs.log"
     fusermount3 -u "$M"
     wait_until no_kvfs_runs
 }
 
 @test "an unreachable server causes a warning on the terminal, and the mount succeeds" {
-    expect_unreachable 'cannot reach kv://127.0.0.1:1: connection refused; requests wait for it' kv://127.0.0.1:1
+    local address
+    start_server --listen "$(private_host):0"
+    address=$(tcp_address)
+    stop_server
+    expect_unreachable "cannot reach $address: connection refused; requests wait for it" "$address"
     expect_unreachable 'cannot reach kv\+unix://.*nowhere.sock: no such file' "kv+unix://$T/nowhere.sock"
-    expect_unreachable 'cannot reach kv://host.invalid: .*cannot be resolved|cannot reach.*within 1 s' kv://host.invalid
-    expect_unreachable 'cannot reach .*; requests fail until it is reachable' kv://127.0.0.1:1 -o soft
+    # The resolver rejects an empty label without sending a query.
+    expect_unreachable 'cannot reach kv://a..invalid: .*cannot be resolved|cannot reach.*within 1 s' kv://a..invalid
+    expect_unreachable 'cannot reach .*; requests fail until it is reachable' "$address" -o soft
 }
 
 @test "mounting a store that belongs to another user fails" {
-    need_root
+    needs_root "to switch users"
     start_server
     allow_other_users
     chown 65534 "$M"
@@ -576,7 +584,7 @@ expect_unreachable() {
     expect_unreachable 'cannot reach .*: no reply within 1 s' "$KV_STORE"
     kill -CONT "$SERVER_PID"
     mount_kvfs "$KV_STORE" "$M"
-    [ ! -s "$T/kvfs.log" ]
+    fails grep -v 'locks apply only to this host' "$T/kvfs.log"
 }
 
 @test "mounting over the store's own data directory is rejected" {
@@ -602,7 +610,7 @@ c.recv(1)' >"$T/port" 3>&- &
 @test "the FUSE session outlives a thread that refreshes an inode during the unmount" {
     is_long
     local pid
-    need_root
+    needs_attr_barrier
     [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
     "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/held.so" "$KV_TOP/tests/mount/setup/block_notify.c" -ldl
     start_server

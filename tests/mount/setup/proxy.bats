@@ -3,6 +3,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 load ../../lib/shard
 load ../../lib/proxy
 load ../../lib/cluster
@@ -41,13 +42,10 @@ PYTHON
     BUSY=$!
 }
 
-has_lines() { [ -e "$1" ] && [ "$(wc -l <"$1")" -ge "$2" ]; }
-
 # expect_progress DIR: seen from this mount, the busy program makes progress and still holds its lock.
 expect_progress() {
-    wait_until has_lines "$1/log" 1
-    wait_until has_lines "$1/log" $(($(wc -l <"$1/log") + 20))
-    exits 1 '' flock -n "$1/locked" true
+    await_more_lines "$1/log" 20
+    if has_store_locks; then exits 1 '' flock -n "$1/locked" true; fi
 }
 
 # expect_clean_finish DIR: stops the busy program, and checks its log and the release of its lock.
@@ -135,7 +133,7 @@ are_coherent() {
 @test "a proxy with --eject rejects a mount with the reason" {
     start_node a
     start_proxy p --eject "$(hash_of a)"
-    "$KV_TOP/scripts/fuse-check" || skip "this machine cannot mount"
+    needs_mount
     mkdir "$M"
     exits 1 'come back with old values' kvfs "kv://$(address_of p)" "$M"
 }

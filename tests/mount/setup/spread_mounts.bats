@@ -3,6 +3,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 load ../../lib/shard
 load ../../lib/cluster
 load ../../lib/proxy
@@ -35,7 +36,8 @@ child_of() { key_of "$2" "$1/c"; }
 }
 
 @test "settings, symlinks, several keys and file handles work in nested spread directories" {
-    local shard key keys=()
+    local shard key keys=() group=7
+    [ "$EUID" -eq 0 ] || group=$(id -g)
     start_cluster 3
     start_proxy p "$KV_STORE"
     on p set a/b/old/f old
@@ -45,13 +47,13 @@ child_of() { key_of "$2" "$1/c"; }
     for shard in 1 2 3; do keys+=("$(child_of a/b $shard)"); done
 
     on p policy --default-ttl 1h a
-    chgrp 7 "$M/a/b"
+    chgrp "$group" "$M/a/b"
     chmod 2775 "$M/a/b"
     setfacl -d -m u:9:rw "$M/a/b"
     for key in "${keys[@]}"; do
         echo "$key" >"$M/$key"
         [ "$(kv ttl "$key")" -gt 0 ]
-        is 7 stat -c %g "$M/$key"
+        is "$group" stat -c %g "$M/$key"
         exits 0 '^user:9:rw' getfacl -n "$M/$key"
     done
     kv policy --default-ttl inherit a
@@ -80,7 +82,8 @@ child_of() { key_of "$2" "$1/c"; }
     mount_kvfs "$KV_STORE" "$T/replica" -o replica
     is "$(ls "$M/a/b")" ls "$T/replica/a/b"
     file_is "$T/replica/${keys[0]}/across" far
-    [ "$(id -u)" -ne 0 ] || python3 "$KV_TOP/tests/mount/posix/handles.py" "$M" a a/b a/b/old a/b/old/f "${keys[0]}" "${keys[1]}"
+    can_open_handles || return 0
+    python3 "$KV_TOP/tests/mount/posix/handles.py" "$M" a a/b a/b/old a/b/old/f "${keys[0]}" "${keys[1]}"
 }
 
 @test "a spread directory costs the same requests as an ordinary one" {
@@ -157,7 +160,8 @@ child_of() { key_of "$2" "$1/c"; }
     second=$!
     wait_until is_listing "$second"
     kill -CONT "$slow"
-    wait "$first" "$second"
+    wait "$first"
+    wait "$second"
     exits 0 "^${near#*/}$" ls "$M/users"
 }
 

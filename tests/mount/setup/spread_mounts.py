@@ -103,12 +103,13 @@ def costs(mount, proxy, *addresses):
         return requests() - before
 
     # The first attempts fill the caches, and a node withholds a lease for a moment after repeated recalls.
-    for attempt in range(50):
+    deadline = time.monotonic() + 30
+    for attempt in itertools.count():
         plain, spread = cost("plain", attempt), cost("spread", attempt)
         print(plain, spread)
         if plain == spread and spread["create"] == spread["get"] == spread["set"] == 30 and not spread["stat"]:
             return
-    raise AssertionError("the costs differ")
+        assert time.monotonic() < deadline, "the costs differ"
 
 
 def races(key, *proxies):

@@ -4,10 +4,11 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 
 setup() {
     setup_kvfs
-    start_server --listen 127.0.0.1:0 --dir "$T/data"
+    start_server --listen "$(private_host):0" --dir "$T/data"
     ADDRESS=$(tcp_address)
     M=$T/part W=$T/whole
     kv mkdir -p jobs/new other
@@ -65,7 +66,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
 @test "locks on a subdirectory mount exclude locks on other mounts" {
     mount_both
     touch "$M/file"
-    flock "$M/file" "$KV_BIN/kv" locks | grep -q jobs/file || skip "this system does not let us see who has a file open"
+    needs_store_locks
     exec 9<"$M/file"
     flock 9
     exits 1 '' flock -n "$W/jobs/file" true
@@ -84,7 +85,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
     wait_until eval '[ "$(cut -d " " -f 2- <&8 | tee -a "$T/told" | wc -l)" = 0 ] && grep -q "b -> new/d" "$T/told"'
     fails grep -E 'other|secret|jobs' "$T/told"
     is $'create a\nremove a\ncreate b\nrename b -> new/d' grep -v attr "$T/told"
-    is 'rename b -> new/d' cut -d ' ' -f 2- "$M/.kvfs/watch/new" <&7
+    wait_until is 'rename b -> new/d' cut -d ' ' -f 2- "$M/.kvfs/watch/new" <&7
     exec 8<&- 7<&-
 }
 
@@ -100,6 +101,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
 }
 
 @test "mounting a file fails, and mounting a missing directory fails with the command that creates it" {
+    needs_mount
     mkdir "$M"
     exits 1 "no directory 'no such'; to create it, run: kv -s $ADDRESS mkdir -p 'no such'" kvfs "$ADDRESS/no%20such" "$M"
     bash -c "$(grep -o 'kv -s .*' "$T/last.out")"
@@ -117,7 +119,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
 }
 
 @test "a file handle from outside the subtree cannot be opened" {
-    [ "$(id -u)" -eq 0 ] || skip "needs root"
+    can_open_handles || skip "needs CAP_DAC_READ_SEARCH to open a file handle"
     mount_both
     /usr/bin/python3 - "$W/other/secret" "$W" "$M" <<'PYTHON'
 import ctypes, os, sys
@@ -135,6 +137,7 @@ PYTHON
 
 @test "mounting waits for an unreachable server, because only the server can resolve the directory" {
     local mounting
+    needs_mount
     stop_server
     mkdir "$M"
     kvfs "$ADDRESS/jobs" "$M" >"$T/last.out" 2>&1 </dev/null 3>&- &

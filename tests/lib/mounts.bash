@@ -1,0 +1,24 @@
+# Prerequisites and helpers for tests of mounts of a server: `load ../lib/mounts`, after `load ../lib/common`.
+
+# has_store_locks: succeeds unless the last mount_kvfs has warned that its locks are local. Probing with a lock instead
+# would also skip the tests when locks are broken.
+has_store_locks() { [[ $(<"$T/kvfs.log") != *'file locks apply only to this host'* ]]; }
+
+needs_store_locks() { has_store_locks || skip "without ptrace access, a mount's locks apply only to its host"; }
+
+# can_open_handles: succeeds with CAP_DAC_READ_SEARCH (bit 2), which open_by_handle_at(2) requires.
+can_open_handles() { ((0x$(sed -n 's/^CapEff:[[:space:]]*//p' /proc/self/status) & 4)); }
+
+# needs_attr_barrier: for tests that read a file while several clients change it (fsd/request/attr_barrier.h).
+needs_attr_barrier() {
+    can_open_handles || skip "without CAP_DAC_READ_SEARCH, a mount may read stale data during concurrent writes"
+}
+
+# private_host [0|1]: prints one of two loopback addresses that only this test uses, so that the port of a server stays
+# free after it has exited.
+private_host() { echo "127.$((1 + 64 * ${1:-0} + ($$ >> 16))).$((($$ >> 8) & 255)).$(($$ & 255))"; }
+
+has_lines() { [ -e "$1" ] && [ "$(wc -l <"$1")" -ge "$2" ]; }
+
+# await_more_lines FILE COUNT: waits until a background writer has appended that many more lines.
+await_more_lines() { wait_until has_lines "$1" 1 && wait_until has_lines "$1" $(($(wc -l <"$1") + $2)); }
