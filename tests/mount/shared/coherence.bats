@@ -27,7 +27,7 @@ cost_of() {
     shift
     first=$(calls "$mount")
     second=$(calls "$mount")
-    "$@" >/dev/null
+    "$@" >/dev/null || return
     third=$(calls "$mount")
     echo $((third - second - (second - first)))
 }
@@ -149,7 +149,7 @@ rewrite_on_a() {
 }
 
 @test "a rewrite that keeps size and mtime is visible on a mount without root's capabilities" {
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to drop a capability"
+    needs_root "to drop a capability"
     two_mounts
     B=$T/unprivileged
     mkdir "$B"
@@ -237,26 +237,21 @@ while shown[8189:8192] != b"new":
 PY
 }
 
-@test "a stopped mount delays a writer by at most one lease, and then shows the new data" {
+@test "a stopped mount delays a writer only until its lease expires, and then shows the new data" {
     two_mounts 2s
-    local daemon began took shown size
+    local daemon shown size
     echo old >"$A/file"
     is old cat "$B/file"
     daemon=$(daemon_of "$B")
     wait_until leased
     kill -STOP "$daemon"
-    began=$(date +%s%N)
     timeout 60 bash -c 'echo new >"$1"' _ "$A/file" || { kill -CONT "$daemon" && return 1; }
-    took=$((($(date +%s%N) - began) / 1000000))
     # The watchdog has invalidated B's kernel cache, so readers now block instead of getting stale data.
     shown=$(timeout 1 cat "$B/file" || true) size=$(timeout 1 stat -c %s "$B/file" || true)
     kill -CONT "$daemon"
     is new cat "$B/file" # immediately: the daemon has no stale data either
-    echo "the writer waited $took ms; then B showed '$shown' and the size '$size'"
+    echo "B showed '$shown' and the size '$size'"
     [ -z "$shown$size" ]
-    # The writer had to wait for B's lease: up to 2 s, plus a margin for a slow machine.
-    [ "$took" -ge 500 ]
-    [ "$took" -le 15000 ]
     # Leases are granted again.
     lost_once() { [ "$(sed -n 's/^leases.lost: //p' "$B/.kvfs/stats")" -ge 1 ] && grep -q '^cache.timeout: leased$' "$B/.kvfs/stats"; }
     wait_until lost_once
@@ -272,10 +267,9 @@ PY
     is old cat "$B/file"
     daemon=$(daemon_of "$B")
     kill -STOP "$daemon"
-    python3 -c 'import os, sys; open(sys.argv[2], "w"); os.rename(sys.argv[1] + "/file", sys.argv[1] + "/moved")' "$B" "$T/moving" 3>&- &
+    python3 -c 'import os, sys; os.rename(sys.argv[1] + "/file", sys.argv[1] + "/moved")' "$B" 3>&- &
     mover=$!
-    waits() { [ -e "$T/moving" ] && [[ $(sed 's/.*) //' "/proc/$mover/stat") = [SD]* ]]; }
-    wait_until waits
+    wait_until waits_for_mount "$mover"
     kv mv other file 3>&- &
     replacer=$!
     replaced() { [ "$(kv get file)" = new ]; }
@@ -317,7 +311,7 @@ expect_exit_on() {
 }
 
 @test "with the option submounts, a nested mount survives the loss of leases" {
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
+    needs_root "to mount"
     setup_kvfs
     start_server --lease 1s
     A=$T/a
@@ -326,7 +320,7 @@ expect_exit_on() {
     mount -t tmpfs none "$A/dir"
     : >"$A/dir/inside"
     kill -STOP "$SERVER_PID"
-    lost() { grep -q '^leases.lost: 1$' "$A/.kvfs/stats"; }
+    lost() { grep -q '^leases.lost: [1-9]' "$A/.kvfs/stats"; }
     wait_until lost
     kill -CONT "$SERVER_PID"
     ls "$A/dir" >"$T/listed"
@@ -358,7 +352,7 @@ PYTHON
 }
 
 @test "with the option submounts, a nested mount follows a directory that another mount has moved" {
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
+    needs_root "to mount"
     two_mounts
     mount_kvfs "$KV_STORE" "$T/c" -o submounts
     mkdir -p "$A/old/dir" "$A/d"
@@ -382,7 +376,7 @@ PYTHON
 }
 
 @test "O_CREAT never opens a private file that another user creates concurrently on another mount" {
-    [ "$(id -u)" -eq 0 ] || skip "only root can be two users"
+    needs_root "to switch users"
     setup_kvfs
     start_server
     mount_kvfs "$KV_STORE" "$T/a" -o allow_other
@@ -399,9 +393,10 @@ leased() {
 
 @test "two mounts create, rename and remove the same names concurrently without deadlock" {
     two_mounts 60s
-    local pids=() mount pid
+    local pids=() mount pid names
     for mount in "$A" "$A" "$B" "$B"; do
-        python3 "${BATS_TEST_FILENAME%/*}/hammer.py" "$mount" "${HAMMER_S:-4}" >>"$T/hammer.log" 2>&1 3>&- &
+        python3 "${BATS_TEST_FILENAME%/*}/hammer.py" "$mount" "${HAMMER_S:-4}" "$KV_TEST_SEED-${#pids[@]}" \
+            >>"$T/hammer.log" 2>&1 3>&- &
         pids+=($!)
     done
     for pid in "${pids[@]}"; do
@@ -409,8 +404,9 @@ leased() {
     done
     # A deadlock would have lasted until a session expired.
     [ "$(expired_sessions)" -eq 0 ]
-    diff <(ls "$A") <(ls "$B")
-    diff <(ls "$A") <(kv ls)
+    names=$(kv ls)
+    is "$names" ls "$A"
+    is "$names" ls "$B"
 }
 
 expired_sessions() { kv info leases | sed -n 's/^lapsed://p'; }

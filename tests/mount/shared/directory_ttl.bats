@@ -24,8 +24,9 @@ only_the_root_is_left() { [ "$(inode_count)" -eq 1 ]; }
     cat "$B/dir/sub/deeper/file"
     exec 5<"$B/dir/sub/deeper/file"
     cd "$B/dir/sub"
+    setfattr -n user.kv.ttl -v 3600 "$A/dir"
+    exits 0 '^3[0-9]{3}$' getfattr --absolute-names --only-values -n user.kv.ttl "$B/dir/sub/1"
     setfattr -n user.kv.ttl -v 1 "$A/dir"
-    [ "$(getfattr --only-values -n user.kv.ttl "$B/dir/sub/1")" -le 1 ]
     wait_until fails_quietly stat "$A/dir"
     # Once one client sees that the directory has expired, no client can find its contents.
     fails stat "$B/dir/sub/deeper/file"

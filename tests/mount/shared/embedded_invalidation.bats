@@ -57,23 +57,22 @@ setup() {
     # Start programs that work in the directory, and clients that modify it.
     local users=() i
     for i in 1 2 3; do
-        (cd "$M/d" && while :; do : >"f$i" && ls >/dev/null && rm "f$i" || exit; done) >/dev/null 2>&1 3>&- &
+        (cd "$M/d" && while : >"f$i" && ls && rm "f$i"; do : >"$T/used"; done) >/dev/null 2>&1 3>&- &
         users+=($!)
-        (while kv set d/k$i x && kv del d/k$i; do :; done) >/dev/null 2>&1 3>&- &
+        (while kv set d/k$i x && kv del d/k$i; do : >"$T/written"; done) >/dev/null 2>&1 3>&- &
         users+=($!)
     done
-    wait_until [ -e "$M/d/f1" ]
+    wait_until test -e "$T/used"
+    wait_until test -e "$T/written"
     local daemon
     daemon=$(tr -d '\n' <"$T/data/LOCK")
     kill -TERM "$daemon"
-    WAIT_S=20 wait_until has_exited "$daemon"
+    wait_until process_ended "$daemon"
     kill "${users[@]}" 2>/dev/null || true
     wait "${users[@]}" || true
 }
 
 fails_to_stat() { ! stat "$1" >/dev/null 2>&1; }
-
-has_exited() { [ ! -d "/proc/$1" ] || grep -q '^State:.*Z' "/proc/$1/status"; }
 
 # Succeeds once all unlinked inodes have been freed.
 only_root_remains() { kv info keyspace | grep -q '^nodes:1$'; }

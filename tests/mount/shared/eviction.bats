@@ -118,7 +118,7 @@ write_file() { cat >"$A/$1"; }
     head -c 100000 /dev/zero >"$T/big"
     mount_kvfs "$T/data" "$M" -o maxmemory=8mb
     grep -qx 'maxmemory: 8mb' "$M/.kvfs/config"
-    is 8 df -BM --output=size "$M" | tail -n 1 | tr -dc 0-9
+    exits 0 '^ *8M$' df -BM --output=size "$M"
     for i in {1..100}; do cp "$T/big" "$M/$i" 2>/dev/null || break; done
     [ "$i" -lt 100 ]
     exits 1 "No space left on device" cp "$T/big" "$M/new"

@@ -1,6 +1,6 @@
 """Creates, renames, reads, lists and removes a few names at random, racing with other processes.
 
-    hammer.py DIRECTORY SECONDS
+    hammer.py DIRECTORY SECONDS SEED
 
 Fails if a call takes longer than 15 s, or returns an error that a race cannot explain.
 """
@@ -10,8 +10,7 @@ import random
 import sys
 import time
 
-directory, seconds = sys.argv[1], float(sys.argv[2])
-seed = random.randrange(1 << 32)
+directory, seconds, seed = sys.argv[1], float(sys.argv[2]), sys.argv[3]
 print(f"hammer.py {directory}: seed {seed}")
 choose = random.Random(seed)
 expected = {errno.EPERM, errno.ENOENT, errno.EEXIST, errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.ESTALE}

@@ -3,6 +3,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 
 setup() {
     setup_kvfs
@@ -10,8 +11,8 @@ setup() {
     A=$T/a B=$T/b
     mount_kvfs "$KV_STORE" "$A"
     mount_kvfs "$KV_STORE" "$B"
+    needs_store_locks
     touch "$A/probe"
-    flock "$A/probe" "$KV_BIN/kv" locks | grep -q probe || skip "this system does not let us see who has a file open"
 }
 
 check() { timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/locks.py" "$@"; }
@@ -26,10 +27,19 @@ check() { timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/locks.py" "$@"; }
     check "$A" "$B" mappings
     check "$A" "$B" waits
     check "$A" "$B" deadlock
-    [ -z "$(kv locks)" ] || wait_until no_locks
+    wait_until is '' kv locks
 }
 
-no_locks() { [ -z "$(kv locks)" ]; }
+@test "closing any descriptor of a file releases the process's POSIX locks" {
+    local limit="only closing the descriptor that locked releases POSIX locks"
+    [ "$EUID" -eq 0 ] || skip "on a mount by an ordinary user, $limit"
+    printf '%s\n' 6.8 "$(uname -r)" | sort -CV || skip "before Linux 6.8, $limit"
+    check "$A" "$B" other_descriptor
+}
+
+# has_acquired PID: succeeds once `flock -F FILE sleep` has its lock. The server lists the lock before the mount has
+# received the grant.
+has_acquired() { [ "$(<"/proc/$1/comm")" = sleep ]; }
 
 @test "locks protect a counter on four mounts and a database with two sqlite3 writers" {
     mount_kvfs "$KV_STORE" "$T/c"
@@ -52,9 +62,9 @@ no_locks() { [ -z "$(kv locks)" ]; }
 
 @test "a lock survives a server restart, and no other client acquires it in between" {
     local holder
-    flock -F "$A/probe" sleep 30 3>&- &
+    flock -F "$A/probe" sleep infinity 3>&- &
     holder=$!
-    wait_until eval 'kv locks | grep -q probe'
+    wait_until has_acquired "$holder"
     kill_server
     start_server --dir "$T/data"
     run timeout 20 flock -n "$B/probe" true
@@ -69,13 +79,13 @@ no_locks() { [ -z "$(kv locks)" ]; }
     local holder other
     exec 9<"$A/probe"
     flock -s 9
-    flock -F "$A/probe" sleep 30 3>&- 9<&- &
+    flock -F "$A/probe" sleep infinity 3>&- 9<&- &
     holder=$!
     wait_until eval 'kv locks | grep -q "waits .*exclusive"'
     flock -x 9 3>&- &
     other=$!
     exec 9<&-
-    wait_until holds_lock $holder
+    wait_until has_acquired $holder
     kill_server
     start_server --dir "$T/data"
     wait_until holds_lock $holder
@@ -90,7 +100,10 @@ holds_lock() { [ "$(kv locks | awk '$2 == "held" { print $9 }')" = "$1" ]; }
     (
         flock -s 9
         kill -STOP "$SERVER_PID"
-        timeout 0.2 flock -x 9 || true
+        flock -x 9 3>&- &
+        wait_until waits_for_mount $!
+        kill $!
+        wait_until process_ended $!
         kill -CONT "$SERVER_PID"
     ) 9<"$A/probe"
     timeout 20 flock "$B/probe" true
@@ -121,9 +134,9 @@ holds_lock() { [ "$(kv locks | awk '$2 == "held" { print $9 }')" = "$1" ]; }
     is_long
     local holder signal
     for signal in KILL TERM; do
-        flock -F "$A/probe" sleep 30 3>&- &
+        flock -F "$A/probe" sleep infinity 3>&- &
         holder=$!
-        wait_until eval 'kv locks | grep -q probe'
+        wait_until has_acquired "$holder"
         run flock -n "$B/probe" true
         [ "$status" -eq 1 ]
         kill -$signal "$(daemon_of "$A")"

@@ -32,10 +32,23 @@ def would_block(lock, *arguments):
 
 def lock_eventually(lock, *arguments):
     """Retries until the lock is acquired. A release on another host takes a moment to arrive."""
-    deadline = time.time() + 20
+    deadline = time.monotonic() + 20
     while would_block(lock, *arguments):
-        assert time.time() < deadline, "still locked"
+        assert time.monotonic() < deadline, "still locked"
         time.sleep(0.01)
+
+
+def assert_flocked(name):
+    """Tries A first, because a lock request makes that mount process all earlier closes."""
+    for mount in A, B:
+        with open(f"{mount}/{name}") as file:
+            assert would_block(fcntl.flock, file, TRY_EXCLUSIVE), mount
+
+
+def assert_range_locked(*files):
+    """Like assert_flocked, for files that are open on A and B. An OFD lock also conflicts with the caller's locks."""
+    for file in files:
+        assert would_block(fcntl.fcntl, file, F_OFD_SETLK, struct.pack(FLOCK, fcntl.F_WRLCK, 0, 0, 0, 0)), file
 
 
 def make(name, text="0123456789"):
@@ -65,9 +78,7 @@ def closes():
     child = run("sys.stdin.read()", pass_fds=[a.fileno()])
     a.close()
     open(f"{A}/f").close()  # a different open file
-    assert would_block(fcntl.flock, b, TRY_EXCLUSIVE)
-    time.sleep(0.1)
-    assert would_block(fcntl.flock, b, TRY_EXCLUSIVE)
+    assert_flocked("f")
     child.communicate()
     lock_eventually(fcntl.flock, b, TRY_EXCLUSIVE)
     fcntl.flock(b, fcntl.LOCK_UN)
@@ -76,8 +87,7 @@ def closes():
     with open(f"{A}/f") as sent:
         fcntl.flock(sent, EXCLUSIVE)
         socket.send_fds(here, [b"a file"], [sent.fileno()])
-    time.sleep(0.1)
-    assert would_block(fcntl.flock, b, TRY_EXCLUSIVE)
+    assert_flocked("f")
     there.close()
     lock_eventually(fcntl.flock, b, TRY_EXCLUSIVE)
 
@@ -112,23 +122,32 @@ def copies():
 
 
 def records():
-    """POSIX locks: ranges, F_GETLK, and release on any close by the process. OFD locks survive such a close."""
+    """POSIX locks: ranges, F_GETLK, and release on close. OFD locks survive the close of another descriptor."""
     a, b = make("r")
     fcntl.lockf(a, EXCLUSIVE, 4, 2)
     assert would_block(fcntl.lockf, b, TRY_EXCLUSIVE, 1, 5)
     fcntl.lockf(b, TRY_EXCLUSIVE, 4, 6)
     found = fcntl.fcntl(b, fcntl.F_GETLK, struct.pack(FLOCK, fcntl.F_WRLCK, 0, 0, 0, 0))
     assert struct.unpack(FLOCK, found) == (fcntl.F_WRLCK, 0, 2, 4, os.getpid()), struct.unpack(FLOCK, found)
-    open(f"{A}/r").close()
+    a.close()
     lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE, 10, 0)
     fcntl.lockf(b, fcntl.LOCK_UN)
 
+    a = open(f"{A}/r", "r+")
     fcntl.fcntl(a, F_OFD_SETLK, struct.pack(FLOCK, fcntl.F_WRLCK, 0, 0, 5, 0))
     open(f"{A}/r").close()
-    time.sleep(0.1)
-    assert would_block(fcntl.lockf, b, TRY_EXCLUSIVE, 10, 0)
+    with open(f"{A}/r", "r+") as other:
+        assert_range_locked(other, b)
     a.close()
     lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE, 10, 0)
+
+
+def other_descriptor():
+    a, b = make("o")
+    fcntl.lockf(a, EXCLUSIVE)
+    assert_range_locked(a, b)
+    open(f"{A}/o").close()
+    lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE)
 
 
 def getlk():
@@ -180,8 +199,7 @@ def mappings():
     with open(f"{A}/m", "r+") as locked:
         fcntl.lockf(locked, EXCLUSIVE)
         libc.munmap(ctypes.c_void_p(address), ctypes.c_size_t(4096))
-        time.sleep(0.1)
-        assert would_block(fcntl.lockf, b, TRY_EXCLUSIVE)
+        assert_range_locked(locked, b)
     lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE)
 
 
@@ -195,17 +213,22 @@ def waits():
     def on_alarm(*_):
         raise Alarm
 
+    def interrupt():
+        while b" waits " not in subprocess.check_output(["kv", "locks"]):
+            time.sleep(0.01)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGALRM)
+
     signal.signal(signal.SIGALRM, on_alarm)
     fcntl.flock(a, EXCLUSIVE)
-    signal.setitimer(signal.ITIMER_REAL, 0.1)
+    threading.Thread(target=interrupt, daemon=True).start()
     try:
         fcntl.flock(b, EXCLUSIVE)
         raise AssertionError("both have it")
     except Alarm:
         pass
     fcntl.flock(a, fcntl.LOCK_UN)
-    fcntl.flock(b, TRY_EXCLUSIVE)  # the interrupted request has left no lock
-    fcntl.flock(b, fcntl.LOCK_UN)
+    lock_eventually(fcntl.flock, a, TRY_EXCLUSIVE)  # the interrupted request has left no lock
+    fcntl.flock(a, fcntl.LOCK_UN)
 
     holder = run("f = open(sys.argv[1], 'r+'); fcntl.lockf(f, fcntl.LOCK_EX); say('has'); sys.stdin.read()", f"{A}/w")
     holder.stdout.readline()

@@ -96,7 +96,7 @@ uses_three() {
 
 @test "bind mounts and mount points in another namespace are in use" {
     is_long
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
+    needs_root "to mount"
     start_server --listen 127.0.0.1:0 "${SMALL[@]}"
     kv mkdir -p 'top/a volume' top/covered
     mount_kvfs "$(tcp_address)/top" "$M" -o submounts

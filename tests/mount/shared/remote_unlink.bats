@@ -47,16 +47,8 @@ print(info["keyspace"]["held"], info["leases"]["farewell_bytes"])')" = "$1 0" ]
     rm "$A/file"
     wait_until held 1
     is open cat <&5
-    kill -KILL "$(kvfs_of "$B")"
+    kill -KILL "$(daemon_of "$B")"
     wait_until held 0
     exec 5<&-
     fusermount3 -uz "$B"
-}
-
-# kvfs_of MOUNT: prints the pid of the mount's daemon.
-kvfs_of() {
-    local pid
-    for pid in $(processes_of "$T"); do
-        tr '\0' '\n' <"/proc/$pid/cmdline" | grep -qxF "$1" && echo "$pid"
-    done
 }

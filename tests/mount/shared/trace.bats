@@ -89,7 +89,7 @@ shows_each_call() {
 
 @test "the trace is only for root and the owner, in the daemon's PID namespace, and for 16 readers" {
     is_long
-    [ "$(id -u)" -eq 0 ] || skip "needs root to switch users"
+    needs_root "to switch users"
     start_server
     mount_kvfs "$KV_STORE" "$M"
     cd "$M"
@@ -142,7 +142,7 @@ shows_each_call() {
         'writeback_lost_changes_total 0'; do
         grep -qxF "kvfs_mount_$sample" body
     done
-    ! command -v promtool || promtool check metrics <body
+    if command -v promtool; then promtool check metrics <body; fi
     kill_server
     wait_until replies 200 '^kvfs_mount_connected 0$' "$url"
     [ "$(counter connected)" = no ]

@@ -109,7 +109,7 @@ setup() {
 
 @test "set-user-ID set on one mount is cleared by a chown or a user's write on the other" {
     local change
-    [ "$(id -u)" -eq 0 ] || skip "needs root to change owners and switch users"
+    needs_root "to change owners and switch users"
     A=$T/for-all
     mount_kvfs "$KV_STORE" "$A" -o allow_other
     for change in "os.write(5, b'x')" "os.ftruncate(5, 3)" "os.posix_fallocate(5, 0, 9)" "os.copy_file_range(5, 5, 2, 0, 4)" \
@@ -131,7 +131,7 @@ setup() {
 
 @test "after a chown on the other mount, the former owner cannot change attributes through an open descriptor" {
     local change
-    [ "$(id -u)" -eq 0 ] || skip "needs root to change owners and switch users"
+    needs_root "to change owners and switch users"
     A=$T/for-all
     mount_kvfs "$KV_STORE" "$A" -o allow_other
     echo content >"$A/file"
@@ -144,7 +144,7 @@ setup() {
         run setpriv --reuid=60001 --regid=60001 --clear-groups /usr/bin/python3 -c "import os; os.$change"
         [[ $output == *"not permitted"* ]]
     done
-    if unshare -U true; then
+    if setpriv --reuid=60001 --regid=60001 --clear-groups unshare -Ur true; then
         run setpriv --reuid=60001 --regid=60001 --clear-groups unshare -Ur /usr/bin/python3 -c "import os; os.fchmod(5, 0o4777)"
         [[ $output == *"not permitted"* ]]
     fi
@@ -158,13 +158,14 @@ setup() {
 
 @test "a chown on the other mount applies immediately to chmod, setfacl, link and sticky directories" {
     local owner try
-    [ "$(id -u)" -eq 0 ] || skip "needs root to change owners and switch users"
+    needs_root "to change owners and switch users"
     A=$T/for-all
     mount_kvfs "$KV_STORE" "$A" -o allow_other
     mkdir -m 1777 "$A/tmp"
     cd "$A/tmp"
     for try in "os.chmod('file', 0o640)" "os.chown('file', -1, 60001)" "os.utime('file', (1, 1))" "os.link('file', 'second')" \
         "os.setxattr('file', 'system.posix_acl_access', b'')" "os.rename('file', 'second')" "os.unlink('file')"; do
+        [[ $try != os.link* || $(</proc/sys/fs/protected_hardlinks) == 1 ]] || continue
         for owner in 60001 60002; do
             rm -f file second
             : >file
@@ -181,7 +182,7 @@ setup() {
 
 @test "a chown on one mount preserves a mode set concurrently on the other" {
     is_long
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to change owners"
+    needs_root "to change owners"
     touch "$A/file"
     chmod 4755 "$A/file"
     /usr/bin/python3 - "$A/file" 3>&- <<'CODE' &
@@ -200,7 +201,7 @@ CODE
 }
 
 @test "another user cannot hard-link a file that the other mount has made set-user-ID" {
-    [ "$(id -u)" -eq 0 ] || skip "needs root to switch users"
+    needs_root "to switch users"
     [ "$(cat /proc/sys/fs/protected_hardlinks)" = 1 ] || skip "fs.protected_hardlinks is off"
     A=$T/for-all
     mount_kvfs "$KV_STORE" "$A" -o allow_other
@@ -282,7 +283,7 @@ CODE
     export HOME=$T/home GIT_CONFIG_NOSYSTEM=1
     mkdir "$HOME" "$A/repository"
     git -C "$A/repository" init -q -b main
-    cp /etc/hostname "$A/repository/file"
+    echo content >"$A/repository/file"
     git -C "$A/repository" add file
     git -C "$A/repository" -c user.name=T -c user.email=t@example.org commit -qm first
     git clone -q "$B/repository" "$B/clone"

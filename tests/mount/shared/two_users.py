@@ -3,6 +3,7 @@ on another mount. The user must get either a file of their own or an error."""
 
 import collections
 import errno
+import multiprocessing
 import os
 import sys
 import time
@@ -10,8 +11,8 @@ import time
 SECONDS, NOBODY, SECRET = 2, 65534, b"secret"
 
 
-def root(path, until):
-    while time.monotonic() < until:
+def root(path, is_over):
+    while not is_over.value:
         try:
             file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
             os.write(file, SECRET)
@@ -29,7 +30,8 @@ def user(path, until):
     os.setgid(NOBODY)
     os.setuid(NOBODY)
     seen = collections.Counter()
-    while time.monotonic() < until:
+    while time.monotonic() < until or not seen["its own"]:
+        assert time.monotonic() < until + 30, seen
         try:
             file = os.open(path, os.O_CREAT | os.O_RDWR, 0o600)
         except OSError as error:
@@ -45,15 +47,18 @@ def user(path, until):
 
 
 def main(here, there):
-    until = time.monotonic() + SECONDS
+    is_over = multiprocessing.Value("b", False, lock=False)
     child = os.fork()
     if child == 0:
-        root(here, until)
+        root(here, is_over)
         os._exit(0)
-    seen = user(there, until)
-    os.waitpid(child, 0)
+    try:
+        seen = user(there, time.monotonic() + SECONDS)
+    finally:
+        is_over.value = True
+    assert os.waitpid(child, 0)[1] == 0
     print(dict(seen))
-    return 1 if seen["another's"] or not seen["its own"] else 0
+    return 1 if seen["another's"] else 0
 
 
 sys.exit(main(*sys.argv[1:]))

@@ -21,7 +21,7 @@ two_mounts() {
 # held N: succeeds if the store holds N unlinked inodes and no in-use query is pending.
 held() { [ "$(kv --json info | jq 'select(.leases.farewell_bytes == 0).keyspace.held')" = "$1" ]; }
 
-expect_held() { WAIT_S=10 wait_until held "$1"; }
+expect_held() { wait_until held "$1"; }
 
 # B caches files, directories, a symlink, both names of a hard link, and a name that does not exist.
 cache_tree() {
@@ -109,7 +109,7 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, left, AT_FDCWD, right, RENAME_EXC
     kv expire file 1ms
     kv expire tree 1ms
     empty() { kv info keyspace | grep -qx 'nodes:1'; }
-    WAIT_S=10 wait_until empty
+    wait_until empty
 }
 
 @test "without cached names, an open file and a working directory stay until their last use, and no longer" {

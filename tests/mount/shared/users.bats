@@ -96,6 +96,6 @@ held_are() { [ "$(kv --json clients | jq 'map(.held) | add')" = "$1" ]; }
     mount_kvfs "$(tcp_address)/jobs" "$T/part" -o "user=alice,password-file=$T/password"
     is one cat "$T/part/d/1"
     mkdir "$T/none"
-    run timeout 20 "$KV_BIN/kvfs" -o "user=alice,password-file=$T/password" "$(tcp_address)/hidden" "$T/none"
-    [ "$status" -ne 0 ] && [[ $output == *"alice lacks the permission 'read' for 'hidden'"* ]]
+    exits 1 "alice lacks the permission 'read' for 'hidden'" \
+        kvfs -o "user=alice,password-file=$T/password" "$(tcp_address)/hidden" "$T/none"
 }

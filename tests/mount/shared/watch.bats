@@ -51,7 +51,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
 
 @test "another user cannot watch a directory that they may not list" {
     local mnt what
-    [ "$(id -u)" -eq 0 ] || skip "needs root to switch users"
+    needs_root "to switch users"
     for mnt in shared embedded; do
         cd "$T/$mnt"
         mkdir -m 700 private
@@ -72,10 +72,12 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     kill -STOP $TAIL
     kv bench -q -t set -c 2 -P 50 -n 8000 -r 1000000 -k "dir/$name" >/dev/null
     kv set last x
+    wait_until grep -q ' last$' "$T/shared/.kvfs/watch/%2F"
     kill -CONT $TAIL
     wait_until grep -q ' last$' "$T/out"
     [ "$(stat -c %s "$T/shared/.kvfs/watch/%2F")" -lt 1050000 ]
     kill $TAIL
+    wait_until process_ended $TAIL
     grep -q ' gone /$' "$T/out"
     is 'config
 stats

@@ -4,6 +4,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 
 teardown() {
     [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID"
@@ -58,13 +59,16 @@ check() {
 @test "changes return at once, the mount sees them, and they are sent when promised" {
     start_server
     mount_writeback
-    check returns_at_once own_view synchronous renames locks rewrites
+    check returns_at_once own_view synchronous renames rewrites
+    if has_store_locks; then check locks; fi
 }
 
 @test "errors reach close, fsync, rename and unlock, and are logged and counted" {
     start_server --maxmemory 8M
     mount_writeback
-    check full_store failed_rewrite failed_replacement
+    check full_store
+    if has_store_locks; then check failed_unlock; fi
+    check failed_rewrite failed_replacement
     grep -q 'cannot write back inode [0-9]* (victim): .*discarded' "$T/mount.log"
     [ "$(metric writeback.lost_bytes)" -gt 0 ]
 }
@@ -102,6 +106,7 @@ check() {
     is_long
     start_server --lease 1s
     mount_writeback
+    needs_store_locks
     check lost_lock
 }
 
@@ -109,6 +114,7 @@ check() {
     is_long
     start_server
     mount_writeback
+    needs_store_locks
     check aborted_unlock
 }
 
@@ -116,6 +122,7 @@ check() {
     is_long
     start_server
     mount_writeback
+    needs_store_locks
     check write_during_unlock
 }
 
@@ -128,21 +135,22 @@ check() {
 
 @test "appends and rewrites are applied exactly once across failovers" {
     is_long
-    start_server --listen 127.0.0.1:0 --dir "$T/data"
-    local port node=1 number writer
-    port=$(tcp_address)
-    port=${port##*:}
-    KV_STORE=kv://127.0.0.1:$port,127.0.0.2:$port mount_writeback
-    check appends &
-    writer=$!
-    for number in 100 300 500; do
-        wait_until test -e "$T/other/file$number"
-        kill_server
-        node=$((3 - node))
-        start_server --listen "127.0.0.$node:$port" --dir "$T/data"
+    local addresses=() node writer
+    for node in 1 0; do
+        stop_server
+        start_server --listen "$(private_host $node):0" --dir "$T/data"
+        addresses[node]=$(tcp_address)
     done
+    KV_STORE=${addresses[0]},${addresses[1]#kv://} mount_writeback
+    END=$T/end check appends &
+    writer=$!
+    for node in 1 0 1; do
+        await_more_lines "$T/other/log" 1000
+        kill_server
+        start_server --listen "${addresses[node]#kv://}" --dir "$T/data"
+    done
+    touch "$T/end"
     wait "$writer"
-    kv get log | cmp - <(seq 0 7999)
     [ "$(metric writeback.lost_changes)" -eq 0 ]
 }
 

@@ -7,6 +7,7 @@ import ctypes
 import errno
 import fcntl
 import io
+import itertools
 import mmap
 import os
 import signal
@@ -15,6 +16,7 @@ import sys
 import tarfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import msgpack
 from raw_client import RawClient
@@ -220,11 +222,6 @@ def full_store():
         fail_write()
         assert error_of(*call) == errno.ENOSPC
         assert error_of(os.fsync, file) == errno.ENOSPC
-    fcntl.flock(file, fcntl.LOCK_EX)
-    fail_write()
-    assert error_of(fcntl.flock, file, fcntl.LOCK_UN) == errno.ENOSPC
-    assert not store.call("locks")
-    assert error_of(os.fsync, file) == errno.ENOSPC
 
     os.ftruncate(file, 0)
     fail_write()
@@ -233,6 +230,17 @@ def full_store():
     assert error_of(fail_write) == errno.ENOSPC
     assert error_of(os.close, os.dup(file)) == errno.ENOSPC
     assert error_of(os.close, file) == errno.ENOSPC
+
+
+def failed_unlock():
+    """Requires full_store."""
+    file = create("victim")
+    fcntl.flock(file, fcntl.LOCK_EX)
+    os.write(file, bytes(400000))
+    assert error_of(fcntl.flock, file, fcntl.LOCK_UN) == errno.ENOSPC
+    assert not store.call("locks")
+    assert error_of(os.fsync, file) == errno.ENOSPC
+    os.close(file)
 
 
 def failed_replacement():
@@ -350,17 +358,16 @@ def aborted_unlock():
 def write_during_unlock():
     file, holder = create("unlocking"), create("unlocking")
     fcntl.flock(holder, fcntl.LOCK_EX)
-    threads = [threading.Thread(target=fcntl.flock, args=[holder, fcntl.LOCK_UN]),
-               threading.Thread(target=os.pwrite, args=[file, b"second", 5])]
-    with stopped(SERVER_PID):
+    calls = []
+    with ThreadPoolExecutor(2) as pool, stopped(SERVER_PID):
         os.write(file, b"first")
-        for thread in threads:
+        for call in (fcntl.flock, holder, fcntl.LOCK_UN), (os.pwrite, file, b"second", 5):
             waits = metric("writeback.waits")
-            thread.start()
-            wait_until(lambda: metric("writeback.waits") > waits or not thread.is_alive())
+            calls.append(pool.submit(*call))
+            wait_until(lambda: metric("writeback.waits") > waits or calls[-1].done())
         assert metric("writeback.changes") == 1
-    for thread in threads:
-        thread.join()
+    for call in calls:
+        call.result()
     os.fsync(file)
     assert store.call("get", "unlocking") == b"firstsecond"
 
@@ -382,8 +389,9 @@ def executes():
 
 
 def appends():
+    """Writes until the file END exists."""
     log = create("log", os.O_APPEND)
-    for number in range(800):
+    for number in itertools.count():
         for line in range(number * 10, number * 10 + 10):
             os.write(log, b"%d\n" % line)
             os.utime(log)  # keeps the appends from being merged, so that many are in flight
@@ -391,8 +399,13 @@ def appends():
         for text in b"a first, longer text", b"%d" % number:
             with open(f"{M}/file{number}", "wb") as file:
                 file.write(text)
+        if os.path.exists(os.environ["END"]):
+            break
     os.close(log)
-    for number in range(800):
+    count = number + 1
+    stored = RawClient(os.environ["KV_STORE"]).call("get", "log")
+    assert stored == b"".join(b"%d\n" % line for line in range(count * 10))
+    for number in range(count):
         with open(f"{OTHER}/file{number}", "rb") as file:
             assert file.read() == b"%d" % number
 
