@@ -4,42 +4,47 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 
-# start_server_at NUMBER: serves the store at 127.0.0.NUMBER, always on the same port.
+# start_server_at NUMBER: serves the store at the first (1) or second (2) address, always on the same port.
 start_server_at() {
-    start_server --listen "127.0.0.$1:${PORT:-0}" --dir "$T/data"
+    start_server --listen "$(private_host $(($1 - 1))):${PORT:-0}" --dir "$T/data"
     PORT=$(tcp_address)
     PORT=${PORT##*:}
-    STORE=kv://127.0.0.1:$PORT,127.0.0.2:$PORT
+    STORE=kv://$(private_host 0):$PORT,$(private_host 1):$PORT
 }
 
 @test "appends, mkdirs and renames are applied exactly once when another node takes over" {
-    local writer i node=1 made
+    local writer node=1 last
     start_server_at 1
     M=$T/mnt
     mount_kvfs "$STORE" "$M"
-    python3 - "$M" 2>"$T/writer.log" 3>&- <<'PYTHON' &
-import os, sys
+    python3 - "$M" "$T/end" >"$T/last" 2>"$T/writer.log" 3>&- <<'PYTHON' &
+import itertools, os, sys
 
-mount = sys.argv[1]
+mount, end = sys.argv[1:]
 log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-for number in range(1000):
+for number in itertools.count():
     assert os.write(log, b"%d\n" % number) == len(b"%d\n" % number)
     if number % 10 == 0:  # each of these calls fails if it is applied twice
         os.mkdir(f"{mount}/d{number}")
         os.rename(f"{mount}/d{number}", f"{mount}/e{number}")
+    if os.path.exists(end):
+        break
+print(number)
 PYTHON
     writer=$!
-    for i in 100 400 700; do
-        made() { [ -d "$M/e$i" ]; }
-        WAIT_S=60 wait_until made
+    for _ in 1 2 3; do
+        await_more_lines "$M/log" 200
         kill_server
         node=$((3 - node))
         start_server_at $node
     done
+    touch "$T/end"
     wait "$writer" || { cat "$T/writer.log" && return 1; }
-    cmp <(seq 0 999) "$M/log"
-    is 101 bash -c "ls '$M' | wc -l"
+    last=$(<"$T/last")
+    cmp <(seq 0 "$last") "$M/log"
+    is $((last / 10 + 2)) bash -c "ls '$M' | wc -l"
 }
 
 @test "a mount starts although the first node is down, and its source lists all nodes" {
@@ -49,7 +54,7 @@ PYTHON
     kv set key v
     is v cat "$M/key"
     is "$STORE" findmnt -no SOURCE --mountpoint "$M"
-    mount_kvfs "kv://127.0.0.2:$PORT" "$T/second"
+    mount_kvfs "kv://$(private_host 1):$PORT" "$T/second"
     grep -q "is already mounted at $M" "$T/kvfs.log"
 }
 
@@ -65,6 +70,6 @@ PYTHON
     fails rm "$M/dir/key"
     kv set dir/key changed
     shows() { [ "$(cat "$M/dir/key")" = changed ]; }
-    WAIT_S=5 wait_until shows
+    wait_until shows
     grep -qx 'cache.timeout: 1 s' "$M/.kvfs/stats"
 }

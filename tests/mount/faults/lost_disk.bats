@@ -24,5 +24,5 @@ teardown() { teardown_nodes; }
     is kept cat "$T/mnt/file"
     kill_node a
     start_node a --replica-of "$(address_of b)"
-    WAIT_S=5 wait_until in_sync b a
+    wait_until in_sync b a
 }

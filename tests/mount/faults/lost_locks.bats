@@ -3,6 +3,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 load ../../lib/shard
 load ../../lib/proxy
 load ../../lib/cluster
@@ -24,7 +25,7 @@ mount_both() {
     kv mkdir "$DIR"
     mount_kvfs "$KV_STORE" "$B"
     touch "$B/$DIR/probe"
-    flock "$B/$DIR/probe" "$KV_BIN/kv" locks | grep -q probe || skip "this system does not let us see who has a file open"
+    needs_store_locks
     mkdir "$A"
     kvfs -f "${@:2}" "$1" "$A" 2>"$T/one.log" </dev/null 3>&- &
     MOUNT=$!

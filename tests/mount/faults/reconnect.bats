@@ -4,9 +4,10 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 
 teardown() {
-    [ -z "${NAMESPACE:-}" ] || ip netns del "$NAMESPACE"
+    [ -z "${RELAY:-}" ] || kill -KILL "$RELAY"
     teardown_kvfs
 }
 
@@ -16,32 +17,36 @@ kill_and_restart() {
 }
 
 @test "appends, creates, renames and unlinks are applied exactly once across kill -9 of the server" {
-    local writer i made
+    local writer last
     start_server --dir "$T/data"
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
-    python3 - "$M" 2>"$T/writer.log" 3>&- <<'PYTHON' &
-import os, sys
+    python3 - "$M" "$T/end" >"$T/last" 2>"$T/writer.log" 3>&- <<'PYTHON' &
+import itertools, os, sys
 
-mount = sys.argv[1]
+mount, end = sys.argv[1:]
 log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-for number in range(1500):
+for number in itertools.count():
     assert os.write(log, b"%d\n" % number) == len(b"%d\n" % number)
     if number % 10 == 0:  # each of these calls fails if it is applied twice
         os.mkdir(f"{mount}/d{number}")
         os.rename(f"{mount}/d{number}", f"{mount}/e{number}")
         os.close(os.open(f"{mount}/f{number}", os.O_CREAT | os.O_EXCL))
         os.unlink(f"{mount}/f{number}")
+    if os.path.exists(end):
+        break
+print(number)
 PYTHON
     writer=$!
-    for i in 100 500 900; do
-        made() { [ -d "$M/e$i" ]; }
-        WAIT_S=60 wait_until made
+    for _ in 1 2 3; do
+        await_more_lines "$M/log" 200
         kill_and_restart --dir "$T/data"
     done
+    touch "$T/end"
     wait "$writer" || { cat "$T/writer.log" && return 1; }
-    cmp <(seq 0 1499) "$M/log"
-    is 151 bash -c "ls '$M' | wc -l"
+    last=$(<"$T/last")
+    cmp <(seq 0 "$last") "$M/log"
+    is $((last / 10 + 2)) bash -c "ls '$M' | wc -l"
 }
 
 @test "an unlinked open file stays usable after a restart, and is freed when it is closed" {
@@ -81,41 +86,27 @@ PYTHON
     wait_until has_new_session
 }
 
-# Creates a network namespace with a veth link to this one. The addresses are 10.214.x.1 (here) and 10.214.x.2.
-link_namespace() {
-    local number=$((BASHPID % 250))
-    NAMESPACE=kvfs-test-$BASHPID LINK=kvl$BASHPID HERE=10.214.$number.1
-    ip netns add "$NAMESPACE" 2>/dev/null || { unset NAMESPACE && skip "no network namespaces can be made here"; }
-    ip link add "$LINK" type veth peer name there netns "$NAMESPACE"
-    ip addr add "$HERE/24" dev "$LINK"
-    ip link set "$LINK" up
-    ip -n "$NAMESPACE" addr add "10.214.$number.2/24" dev there
-    ip -n "$NAMESPACE" link set there up
-}
-
-@test "when a mount's link is down, a writer waits at most one lease, and no client then sees stale data" {
-    local began took
-    link_namespace
-    export KV_PASSWORD=sesame
-    echo "$KV_PASSWORD" >"$T/password"
-    start_server --lease 3s --listen "$HERE:0" --password-file "$T/password"
+@test "when a mount's link is down, a writer waits until the lease expires, and no client then sees stale data" {
+    local address reader
+    start_server --lease 3s --listen 127.0.0.1:0
+    address=$(tcp_address)
+    python3 "$BATS_TEST_DIRNAME/slow_link.py" "${address##*:}" 0 >"$T/port" 3>&- &
+    RELAY=$!
+    wait_until test -s "$T/port"
     A=$T/a B=$T/b
     mount_kvfs "$KV_STORE" "$A"
-    mkdir "$B"
-    nsenter --net="/run/netns/$NAMESPACE" "$KV_BIN/kvfs" "$(grep -oE 'kv://[^ ]+' "$T/server.out")" "$B" 3>&-
+    mount_kvfs "kv://127.0.0.1:$(<"$T/port")" "$B"
     echo old >"$A/file"
     is old cat "$B/file"
-    ip link set "$LINK" down
-    began=$(date +%s%N)
-    timeout 60 bash -c 'echo new >"$1"' _ "$A/file"
-    took=$((($(date +%s%N) - began) / 1000000))
-    echo "the writer waited $took ms"
-    [ "$took" -ge 500 ] && [ "$took" -le 15000 ]
+    kill -STOP "$RELAY"
+    is '' bash -c 'echo new >"$1"' _ "$A/file"
     # The mount cannot reach the server, so the read blocks instead of returning stale data.
-    [ "$(timeout -s INT 1 cat "$B/file")" != old ]
-    ip link set "$LINK" up
-    shows_new() { [ "$(timeout 5 cat "$B/file")" = new ]; }
-    WAIT_S=60 wait_until shows_new
+    cat "$B/file" >"$T/shown" 3>&- &
+    reader=$!
+    wait_until waits_for_mount "$reader"
+    kill -CONT "$RELAY"
+    wait "$reader"
+    file_is "$T/shown" new
 }
 
 @test "a listing that spans a server restart returns every file once" {

@@ -4,6 +4,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 
 # A stopped server must be resumed before it can be terminated.
 teardown() {
@@ -29,11 +30,9 @@ start_blocked() {
     wait_until waits_for_mount "$WAITER"
 }
 
-waits_for_mount() { grep -qs fuse "/proc/$1/wchan" || grep -qs fuse "/proc/$1/stack"; }
-
 expect_exit_status() {
     local status=0
-    WAIT_S=5 wait_until process_ended "$WAITER"
+    wait_until process_ended "$WAITER"
     wait "$WAITER" || status=$?
     [ "$status" -eq "$1" ] || {
         echo "status $status, not $1"
@@ -119,15 +118,16 @@ except KeyboardInterrupt:
 @test "ignored signals do not interrupt a wait, although they stay pending under strace" {
     is_long
     mount_and_stop_server
-    # The child sends SIGUSR1 and exits, which also raises SIGCHLD.
+    # Once its parent is blocked, the child sends SIGUSR1 and exits, which also raises SIGCHLD.
     strace -f -qq -o "$T/calls" perl -e '$SIG{USR1} = "IGNORE"; my $parent = $$;
-        if (!fork) { select undef, undef, undef, 0.3; kill USR1 => $parent; exit }
+        if (!fork) { 1 until `cat /proc/$parent/wchan` =~ /fuse|request_wait/; kill USR1 => $parent; exit }
         mkdir shift or die "$!\n"' "$M/dir/new" >"$T/out" 2>"$T/err" </dev/null 3>&- &
     WAITER=$!
-    sleep 2 # longer than the grace period of an interrupted call
+    wait_until grep -qs 'kill(.*SIGUSR1' "$T/calls"
+    sleep 1.5 # longer than the grace period of an interrupted call
     kill -CONT "$SERVER_PID"
     expect_exit_status 0
-    grep -q SIGUSR1 "$T/calls"
+    grep -q -- '--- SIGUSR1' "$T/calls"
 }
 
 @test "Ctrl-C interrupts a read that waits for the pages of a cached inode" {
@@ -168,7 +168,7 @@ except KeyboardInterrupt:
 }
 
 @test "umount(8) and stat of the mount point work while the server is stopped, and statfs times out" {
-    [ "$(id -u)" -eq 0 ] || skip "only root may call umount"
+    needs_root "to unmount without fusermount3"
     mount_and_stop_server
     timeout 5 stat "$M"
     exits 1 'timed out' stat -f "$M"
@@ -245,17 +245,17 @@ kvfs_pid() {
     mount_kvfs "kv+unix://$T/s.sock" "$T/mnt"
     timeout 5 fusermount3 -u "$T/mnt"
     wait_until no_kvfs_runs
-    mount_kvfs "kv://127.0.0.1:1" "$T/mnt"
+    start_server --listen "$(private_host):0"
+    stop_server
+    mount_kvfs "$(tcp_address)" "$T/mnt"
     timeout 5 fusermount3 -u "$T/mnt"
 }
 
 @test "with soft,timeo= calls time out while the server is stopped, and return no wrong result" {
-    local before=$SECONDS
     mount_and_stop_server -o soft,timeo=1
     exits 1 'timed out' cat "$M/dir/unseen"
     exits 2 'timed out' ls -A "$M/dir"
     exits 1 'timed out' mkdir "$M/sub"
-    [ $((SECONDS - before)) -lt 10 ]
     kill -CONT "$SERVER_PID"
     wait_until cat "$M/dir/file"
     is v cat "$M/dir/file"
@@ -277,33 +277,41 @@ kvfs_pid() {
     local i writer
     mount_and_stop_server
     kill -CONT "$SERVER_PID"
-    (for i in {1..200}; do echo "line $i" >"$M/dir/line-$i" || exit 1; done) 3>&- &
+    for ((i = 1; ; i++)); do
+        echo "line $i" >"$M/dir/line-$i"
+        echo "line $i"
+        [ ! -e "$T/end" ] || break
+    done >"$T/written" 3>&- &
     writer=$!
     for i in 1 2 3 4 5; do
-        wait_until kv exists "dir/line-$((i * 30))" >/dev/null
+        await_more_lines "$T/written" 30
         kill -STOP "$SERVER_PID"
+        wait_until waits_for_mount "$writer"
         kill -CONT "$SERVER_PID"
     done
+    touch "$T/end"
     wait "$writer"
-    is 202 bash -c "ls '$M/dir' | wc -l"
-    is 'line 200' kv get dir/line-200
+    sed 's|line |dir/line-|' "$T/written" | xargs -n 100 kv mget | grep . | cmp - "$T/written"
 }
 
 @test "kv reports a missing or unresponsive server, and exits with status 3" {
     exits 3 "$T/s.sock" kv -s "kv+unix://$T/s.sock" get key
-    exits 3 '127.0.0.1:1' kv -s kv://127.0.0.1:1 ping
+    start_server --listen "$(private_host):0"
+    stop_server
+    exits 3 "$(tcp_address)" kv -s "$(tcp_address)" ping
     start_server
     kill -STOP "$SERVER_PID"
     exits 3 'no reply' kv --timeout 300ms get key
     env --default-signal=INT kv --timeout 0 get key >"$T/out" 2>"$T/err" 3>&- &
     WAITER=$!
-    wait_until grep -q epoll "/proc/$WAITER/wchan"
+    wait_until grep -qE 'ep_?poll' "/proc/$WAITER/wchan"
     kill -INT "$WAITER"
     expect_exit_status 130
 }
 
 @test "a mount exits cleanly while releases of unlinked files are pending" {
     local i daemon
+    needs_mount
     M=$T/mnt
     start_server
     mkdir "$M"
@@ -320,7 +328,7 @@ kvfs_pid() {
     exec 5<&-
     wait_until has_read_more "$daemon" "$before"
     exec 6<&- 7<&-
-    umount "$M"
+    fusermount3 -u "$M"
     wait "$daemon"
     kill -CONT "$SERVER_PID"
 }

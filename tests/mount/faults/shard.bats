@@ -4,6 +4,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 
 # Starts two nodes: the primary at $FIRST (pid FIRST_PID) and a replica at $SECOND.
 setup() {
@@ -27,13 +28,14 @@ teardown() {
 
 in_sync() { [ "$(kv -s "$STORE" --timeout 5s replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = 2 ]; }
 
-# switch_over TIMES: each switchover starts as soon as the replica is in sync.
+# switch_over TIMES FILE: a background writer appends to FILE before and after each switchover.
 switch_over() {
     local i
+    await_more_lines "$2" 10
     for ((i = 0; i < $1; i++)); do
         wait_until in_sync
         kv -s "$STORE" failover
-        sleep 0.3 # let the programs work on the new primary
+        await_more_lines "$2" 10
     done
 }
 
@@ -53,7 +55,7 @@ while not os.path.exists(end):
     number += 1
 PYTHON
     writer=$!
-    switch_over 5
+    switch_over 5 "$M/log"
     touch "$T/end"
     wait "$writer" || { cat "$T/writer.log" && return 1; }
     cmp <(seq 0 $(($(wc -l <"$M/log") - 1))) "$M/log"
@@ -64,14 +66,14 @@ PYTHON
     add() {
         local count=0
         while [ ! -e "$T/end" ]; do
-            kv -s "$STORE" incr n >"$T/n" || return 1
+            kv -s "$STORE" incr n >>"$T/n" || return 1
             count=$((count + 1))
         done
-        [ "$(cat "$T/n")" = $count ]
+        seq $count | cmp - "$T/n"
     }
     add 2>"$T/add.log" 3>&- &
     adder=$!
-    switch_over 5
+    switch_over 5 "$T/n"
     touch "$T/end"
     wait "$adder" || { cat "$T/add.log" && return 1; }
 }
@@ -103,7 +105,7 @@ PYTHON
     mount_kvfs "$STORE" "$M" -o replica
     kv -s "$STORE" set dir/key v
     shows() { [ "$(cat "$M/dir/key" 2>/dev/null)" = "$1" ]; }
-    WAIT_S=5 wait_until shows v
+    wait_until shows v
     grep -qE '^replica\.behind_ms: [0-9]+$' "$M/.kvfs/stats"
     kill -STOP "$FIRST_PID"
     sleep 1.1 # the kernel's cache times out

@@ -18,8 +18,7 @@ teardown() {
 rejects_writes() { on a --timeout 1s del missing 2>&1 | grep -q min-in-sync; }
 
 @test "a reader gets its first lock under a top-level name while writes are rejected" {
-    local missing
-    missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
+    needs_mount
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -32,6 +31,6 @@ rejects_writes() { on a --timeout 1s del missing 2>&1 | grep -q min-in-sync; }
     ls "$T/m"
     kill_node b
     wait_until rejects_writes
-    is old timeout 5 flock -s "$T/m/d/f" cat "$T/m/d/f"
-    is f timeout 5 ls "$T/m/d"
+    is old flock -s "$T/m/d/f" cat "$T/m/d/f"
+    is f ls "$T/m/d"
 }
