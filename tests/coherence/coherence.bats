@@ -3,6 +3,7 @@
 # run.py. `make coherence SECONDS=n SEED=n` runs it for longer.
 
 load ../lib/common
+load ../lib/mounts
 
 python() { PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/coherence/$1" "${@:2}"; }
 
@@ -11,18 +12,18 @@ python() { PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/coherence/$
 }
 
 run_checker() {
-    local missing
-    missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
-    python run.py ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} "$@" >"$T/last.out" 2>&1 || { cat "$T/last.out" && return 1; }
+    needs_mount
+    needs_attr_barrier
+    python run.py "$@" >"$T/last.out" 2>&1 || { cat "$T/last.out" && return 1; }
     sed 's/^/# /' "$T/last.out" >&3
 }
 
 @test "the history of three mounts and two key-value clients is consistent" {
-    run_checker --seconds 5
+    run_checker --seconds 5 --lease 5
 }
 
 @test "the history is consistent when the clients are users with different permissions" {
-    run_checker --seconds 1.5 --users
+    run_checker --seconds 1.5 --lease 5 --users
 }
 
 @test "the history is consistent when a host is paused, or its mount is killed and restarted" {
@@ -46,5 +47,7 @@ run_checker() {
 
 @test "the history is consistent in directories that are spread under load, with users, migrations and failovers" {
     is_long
-    run_checker --seconds 8 --lease 5 --shards 3 --replicas 1 --users --faults spread spread move primary
+    # This seed has found a lost chmod.
+    run_checker --seed 139687617 --seconds 8 --lease 5 --shards 3 --replicas 1 --users \
+        --faults spread spread move primary
 }

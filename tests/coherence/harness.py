@@ -17,6 +17,8 @@ from model import HELD, is_prefix, key_in
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
 START_S = 30
+# A loopback address that only this run uses, so that no other process takes the port of a node that is not running.
+HOST = socket.inet_ntoa((0x7F010000 + os.getpid()).to_bytes(4, "big"))
 PASSWORD = "coherence"  # required because the server listens beyond loopback for the fault `link`
 
 
@@ -103,7 +105,7 @@ class Node:
 
     @property
     def address(self):
-        return f"127.0.0.1:{self.ports[0]}"
+        return f"{HOST}:{self.ports[0]}"
 
     def start(self):
         harness = self.harness
@@ -182,10 +184,8 @@ class Harness:
         self.await_all_in_sync()
 
     def start_sentinels(self):
-        """Starts three sentinels. Their ports must be known in advance, so they use a random loopback address, on which
-        no other process will take those ports."""
-        host = "127." + ".".join(str(byte % 254 + 1) for byte in os.urandom(3))
-        addresses = [f"{host}:{each.getsockname()[1]}" for each in [socket.create_server((host, 0)) for _ in range(3)]]
+        """Starts three sentinels. Their ports must be known in advance."""
+        addresses = [f"{HOST}:{each.getsockname()[1]}" for each in [socket.create_server((HOST, 0)) for _ in range(3)]]
         for number, address in enumerate(addresses):
             path = f"{self.workdir}/sentinel{number}"
             with open(f"{path}.conf", "w", encoding="ascii") as file:

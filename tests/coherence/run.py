@@ -35,6 +35,7 @@ from users import TOPS
 from worker import ByKey, ByMount, ByShard, ByWritebackMount, Worker
 
 ROUND_S = 0.3
+UNDECIDED_MAX = 10  # a run fails if it starts with this many inconclusive rounds
 FOREVER_S = 1 << 40
 LOCKS_LEASE_S = 3  # with a shorter lease, a mount on a busy machine may reclaim its locks too late
 CALL_TIMEOUT_S = 60  # a call that takes longer is a failure
@@ -43,6 +44,7 @@ CALL_TIMEOUT_S = 60  # a call that takes longer is a failure
 def worker_main(worker, pipe):
     """The main loop of a worker process: runs one round for each name received."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    random.seed(worker.seed)  # for the choice of a node, which must not affect the sequence of calls
     while name := pipe.recv():
         pipe.send(worker.round(name))
 
@@ -145,7 +147,7 @@ def check(name, fault, calls, options):
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=10)
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
+    parser.add_argument("--seed", type=int, default=os.environ.get("KV_TEST_SEED", "1"))
     parser.add_argument("--mounts", type=int, default=3)
     parser.add_argument("--workers", type=int, default=2, help="processes on each mount (2)")
     parser.add_argument("--keys", type=int, default=2, help="key-value clients (2)")
@@ -172,13 +174,15 @@ def parse_options():
     return options
 
 
-def rounds(harness, options):
-    """Runs the rounds, and yields (name, fault, calls) for each."""
+def rounds(harness, options, has_result):
+    """Runs rounds until the time is over and has_result() is true. Yields (name, fault, calls) for each."""
     workers, injector = Workers(harness, options), faults.Faults(harness, options.faults, options.seed)
     for top in range(0 if "spread" in options.faults else TOPS):
         harness.create_round(f"top{top}")
     deadline, number, last = time.monotonic() + options.seconds, 0, None
-    while time.monotonic() < deadline:
+    while time.monotonic() < deadline or not has_result():
+        if number == UNDECIDED_MAX and not has_result():
+            raise SystemExit("no round could be checked: each had too many orders to try")
         number += 1
         # Every other round uses a new top-level name, which is in no mount's lease scope yet.
         name = f"r{number}" if number % 2 else f"top{number // 2 % TOPS}/r{number}"
@@ -200,6 +204,8 @@ def rounds(harness, options):
 
 def main():
     options = parse_options()
+    os.umask(0o022)  # model.py expects these modes
+    multiprocessing.set_start_method("fork")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}", flush=True)
     count, longest, undecided, done = 0, {}, 0, 0
@@ -208,7 +214,7 @@ def main():
     cluster = SpreadHarness if "spread" in options.faults else ClusterHarness
     with cluster(options) if options.shards else Harness(
             options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels) as harness:
-        for name, fault, calls in rounds(harness, options):
+        for name, fault, calls in rounds(harness, options, lambda: done > undecided):
             check_exdev(harness, name, fault, calls)
             across.update(call.error for call in calls if options.shards and call.what == "rename" and
                           call.error in (None, "EXDEV") and harness.may_cross_shards(name, call, ()))

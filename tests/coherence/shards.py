@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from exclusion import FILE
 from model import HELD, NAMES, key_in
-from harness import BIN, PASSWORD, START_S, Node, Harness, wait_until
+from harness import BIN, HOST, PASSWORD, START_S, Node, Harness, wait_until
 
 FOREVER = 1 << 62
 LEARN_NS = 6 * 10 ** 9  # after a failover, a primary may need this long to learn that a migration has ended
@@ -28,7 +28,7 @@ class ClusterHarness(Harness):
     def __init__(self, options):
         super().__init__(options.mounts, options.lease, replicas=options.replicas, has_sentinels=True)
         self.shards, self.shard_count, self.wants_proxy = [], options.shards, options.proxy
-        self.proxy, self.proxy_address, self.round, self.periods = None, "127.0.0.1:0", None, []
+        self.proxy, self.proxy_address, self.round, self.periods = None, f"{HOST}:0", None, []
         self.moves = 0
 
     def start_nodes(self):
@@ -140,7 +140,7 @@ class ClusterHarness(Harness):
         def run():
             try:
                 migrate(rng)
-            except SystemExit as failure:
+            except BaseException as failure:
                 failures.append(failure)
 
         def finish():

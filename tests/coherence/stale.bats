@@ -4,17 +4,20 @@
 # awkward moments.
 
 load ../lib/common
+load ../lib/mounts
 
 check_stale() {
     setup_kvfs
+    [[ $1 == moved || $1 == own-directory ]] || needs_attr_barrier
     start_server --lease 2s
     mount_kvfs "$KV_STORE" "$T/a"
     mount_kvfs "$KV_STORE" "$T/b"
-    local pid
+    local pid cpu
+    cpu=$(sed -nE 's/^Cpus_allowed_list:\s*([0-9]+).*/\1/p' /proc/self/status)
     for pid in $(processes_of "$T"); do
-        taskset -a -p -c 0 "$pid" >/dev/null
+        taskset -a -p -c "$cpu" "$pid" >/dev/null
     done
-    taskset -c 0 "$KV_BIN/../tests/coherence/stale" "$T/s.sock" "$T/b" "$T/a" "${STALE_S:-1}" "$1"
+    taskset -c "$cpu" "$KV_BIN/../tests/coherence/stale" "$T/s.sock" "$T/b" "$T/a" "${STALE_S:-1}" "$1"
 }
 
 setup() { :; }
@@ -34,7 +37,7 @@ setup() { :; }
 @test "a seek to the end is never stale" { check_stale seek; }
 
 @test "a user cannot open a file after losing permission" {
-    [ "$(id -u)" -eq 0 ] || skip "only root can be two users"
+    needs_root "to switch users"
     check_stale access
 }
 

@@ -394,7 +394,7 @@ class ByShard(ByKey):
         ranges = {row["directory"]: (row["base"], row["base"] + row["count"]) for row in rows if "directory" in row}
         first, end = ranges.get(key, (0, 0)) if key else (0, SLOTS)
         shards = {row["addresses"] for row in rows if "shard" in row and row["first"] < end and first <= row["last"]}
-        parts = [self.list_part(addresses, key, {**options, "map": rows[0]["map"]}) for addresses in shards]
+        parts = [self.list_part(addresses, key, {**options, "map": rows[0]["map"]}) for addresses in sorted(shards)]
         if parts and None not in parts:
             return sum(parts, [])
         time.sleep(0.001)
@@ -433,7 +433,8 @@ class Worker:
     running)."""
 
     def __init__(self, who, by, seed, number, count, until, suspension, has_spread):
-        self.who, self.by, self.rng = who, by, random.Random(f"{seed} {who}")
+        self.who, self.by, self.seed = who, by, f"{seed} {who}"
+        self.rng = random.Random(self.seed)
         self.until, self.suspension, self.busy = until, suspension, multiprocessing.Value("b", 0, lock=False)
         self.number, self.step = number + 1, count
         by_mount = isinstance(by, ByMount)
