@@ -304,7 +304,7 @@ kvfs_pid() {
     exits 3 'no reply' kv --timeout 300ms get key
     env --default-signal=INT kv --timeout 0 get key >"$T/out" 2>"$T/err" 3>&- &
     WAITER=$!
-    wait_until grep -qE 'ep_?poll' "/proc/$WAITER/wchan"
+    wait_until grep -qE 'epoll|ep_poll' "/proc/$WAITER/wchan"
     kill -INT "$WAITER"
     expect_exit_status 130
 }
