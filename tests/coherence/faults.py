@@ -42,10 +42,12 @@ NEED_ROOT = ("cut", "link")
 class Faults:
     def __init__(self, harness, kinds, seed):
         self.harness, self.kinds, self.rng = harness, kinds, random.Random(f"{seed} faults")
+        self.unused = set(kinds)
 
-    def inject(self):
+    def inject(self, prefers_unused):
         """Injects a random fault and returns its description."""
-        kind = self.rng.choice(self.kinds)
+        kind = self.rng.choice(sorted(self.unused) if prefers_unused and self.unused else self.kinds)
+        self.unused.discard(kind)
         mounts = [mount for mount in self.harness.mounts if kind != "link" or mount.namespace]
         finish = None
         if self.harness.shards:

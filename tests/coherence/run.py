@@ -175,12 +175,13 @@ def parse_options():
 
 
 def rounds(harness, options, has_result):
-    """Runs rounds until the time is over and has_result() is true. Yields (name, fault, calls) for each."""
+    """Yields (name, fault, calls) for each round. On a slow machine, continues past the deadline until each kind of
+    fault has been injected and has_result() is true."""
     workers, injector = Workers(harness, options), faults.Faults(harness, options.faults, options.seed)
     for top in range(0 if "spread" in options.faults else TOPS):
         harness.create_round(f"top{top}")
     deadline, number, last = time.monotonic() + options.seconds, 0, None
-    while time.monotonic() < deadline or not has_result():
+    while time.monotonic() < deadline or injector.unused or not has_result():
         if number == UNDECIDED_MAX and not has_result():
             raise SystemExit("no round could be checked: each had too many orders to try")
         number += 1
@@ -194,7 +195,7 @@ def rounds(harness, options, has_result):
         if options.users:
             users.check_listings(harness.mounts, name)
         workers.begin(name)
-        fault = injector.inject() if options.faults else ""
+        fault = injector.inject(time.monotonic() >= deadline) if options.faults else ""
         workers.end_soon()
         if last:
             yield last
