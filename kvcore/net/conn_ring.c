@@ -6,8 +6,13 @@
 #include "kvcore/base/log.h"
 #include "kvcore/net/conn_internal.h"
 
+#define typeof __typeof__ /* old versions of liburing use this keyword, which C11 lacks */
 #include <liburing.h>
 #include <stdlib.h>
+
+#ifndef IORING_FEAT_NATIVE_WORKERS /* missing from old versions of liburing */
+#define IORING_FEAT_NATIVE_WORKERS (1U << 9)
+#endif
 
 enum { RING_ENTRIES = 64 };
 
@@ -68,14 +73,15 @@ int conn_ring_open(struct conn_group *group)
     struct io_uring *ring = malloc(sizeof *ring);
     if (!ring)
         return -ENOMEM;
-    int rc = io_uring_queue_init(RING_ENTRIES, ring, 0);
+    struct io_uring_params params = {0};
+    int rc = io_uring_queue_init_params(RING_ENTRIES, ring, &params);
     if (rc < 0) {
         free(ring);
         return rc;
     }
     group->ring = ring;
     /* This flag identifies Linux 5.12 and later. Early versions of io_uring lack sends or pass them to threads. */
-    if (!(ring->features & IORING_FEAT_NATIVE_WORKERS)) {
+    if (!(params.features & IORING_FEAT_NATIVE_WORKERS)) {
         conn_ring_close(group);
         return -ENOSYS;
     }

@@ -36,8 +36,12 @@ static int read_xattrs(struct cluster_admin *admin, const struct spread_dir *dir
     const struct kv_reply *reply = call_copy(admin, dir, primary, (struct kv_request){.op = KV_OP_LISTXATTR});
     const char *name;
     json_t *value;
-    for (size_t i = 0; !reply->error && i < reply->count; i++)
-        json_object_setn_new_nocheck(xattrs, reply->entries[i].name.data, reply->entries[i].name.len, json_null());
+    for (size_t i = 0; !reply->error && i < reply->count; i++) {
+        /* Jansson before 2.14 takes only terminated keys. */
+        json_t *key = json_stringn_nocheck(reply->entries[i].name.data, reply->entries[i].name.len);
+        json_object_set_new_nocheck(xattrs, json_string_value(key), json_null());
+        json_decref(key);
+    }
     int rc = reply->error;
     json_object_foreach(xattrs, name, value)
     {
