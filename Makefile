@@ -3,8 +3,10 @@
 # All output goes below build/, with a directory for each sanitizer, so that objects never mix:
 #     make                           build/bin/{kvcored,kvsentinel,kvproxy,kv,kvfs,mount.kvfs}, build/libexec/kvfs/kv-copy
 #     make SAN=address,undefined     build/san-address,undefined/bin/...
+#     make CC=aarch64-linux-gnu-gcc  build/aarch64-linux-gnu/bin/...; AR and PKG_CONFIG get the same prefix
 # Sources are found by directory, so a new file needs no line here.
-# Every target first installs the Debian packages that it lacks (scripts/install).
+# Every target first installs the Debian packages that it lacks (scripts/install), and checks their versions
+# (scripts/build-check).
 
 PREFIX ?= /usr/local
 # mount(8) looks for helpers only in /sbin. With a private prefix, nothing is installed outside the prefix.
@@ -16,8 +18,15 @@ FUZZ_SECONDS ?= 20
 # V=1 shows the commands.
 Q := $(if $(V),,@)
 
+# The target of a cross compiler, taken from its name: aarch64-linux-gnu for CC=aarch64-linux-gnu-gcc.
+CROSS := $(filter-out $(shell uname -m)-%,$(shell echo '$(notdir $(CC))' | grep -oE '\w+(-\w+)?-linux-gnu\w*-gcc' | sed 's/-gcc$$//'))
+PKG_CONFIG ?= $(CROSS:=-)pkg-config
+ifeq ($(origin AR),default)
+AR := $(CROSS:=-)ar
+endif
+
 SAN :=
-BUILD := build$(if $(SAN),/san-$(SAN))
+BUILD := build$(addprefix /,$(CROSS))$(if $(SAN),/san-$(SAN))
 BIN := $(BUILD)/bin
 # Helper programs of kv, which finds them in ../libexec/kvfs relative to its own directory.
 LIBEXEC := $(BUILD)/libexec/kvfs
@@ -35,9 +44,9 @@ endif
 # --- flags -------------------------------------------------------------------------------------------
 
 # pkg-config may not be installed yet when this file is read, so each query runs at its first use and is then cached.
-pkg_config = $(eval $1 := $(shell pkg-config $2))$($1)
+pkg_config = $(eval $1 := $(shell $(PKG_CONFIG) $2))$($1)
 # The pkg-config name is msgpack-c since version 6, and msgpack before.
-CORE_PACKAGES := libuv $$(pkg-config --exists msgpack-c && echo msgpack-c || echo msgpack) \
+CORE_PACKAGES := libuv $$($(PKG_CONFIG) --exists msgpack-c && echo msgpack-c || echo msgpack) \
 	jansson libxxhash libisal liburing libarchive libssl libcrypto libcrypt libmicrohttpd
 CORE_CFLAGS = $(call pkg_config,CORE_CFLAGS,--cflags $(CORE_PACKAGES))
 CORE_LIBS = $(call pkg_config,CORE_LIBS,--libs $(CORE_PACKAGES))
@@ -98,9 +107,11 @@ BENCH_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/bench/*.c))
 
 # --- targets -----------------------------------------------------------------------------------------
 
-.PHONY: all run cluster stop check crash failover cluster-faults simulate coherence differ stress soak bench lint fmt fuzz fuzz-run install uninstall deb check-kernel check-packages clean help packages
+.PHONY: all test-programs run cluster stop check crash failover cluster-faults simulate coherence differ stress soak bench lint fmt fuzz fuzz-run install uninstall deb check-kernel check-packages clean help packages
 
 all: $(PROGRAMS)
+
+test-programs: all $(UNIT_TESTS) $(COHERENCE_TOOLS) $(REDIS_TOOLS)
 
 help:
 	@echo 'make                 build the programs into $(BIN)'
@@ -130,7 +141,8 @@ help:
 	@echo 'make simulate        simulate shards under virtual time (SEEDS=; SEED= is the first)'
 	@echo '                     KIND=cluster: clusters, half of them with spread directories (SEEDS= or SECONDS=)'
 	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS))'
-	@echo 'make check-packages  install, upgrade and remove the packages on fresh Debian systems (RELEASES=)'
+	@echo 'make check-packages  build, mount and install on fresh Debian systems (RELEASES=)'
+	@echo '                     ON="run install oldest aarch64" selects parts'
 
 run: all
 	@KV_BIN='$(BIN)' scripts/run
@@ -146,7 +158,7 @@ GIVEN_SEED = $(if $(SEED),KV_TEST_SEED='$(SEED)')
 print_seed = $(info make $@: SEED=$1 repeats this run)$1
 RUN_SEED = $(or $(SEED),$(KV_TEST_SEED),$(call print_seed,$(shell shuf -i 1-999999999 -n 1)))
 
-check: all $(UNIT_TESTS) $(COHERENCE_TOOLS) $(REDIS_TOOLS)
+check: test-programs
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_MOUNT_OPTIONS='$(OPTIONS)' $(GIVEN_SEED) tests/run $(TESTS)
 
 check-kernel: all $(COHERENCE_TOOLS) $(REDIS_TOOLS)
@@ -213,7 +225,7 @@ simulate: $(call test_programs,simulate$(if $(filter cluster,$(KIND)),_cluster))
 
 # Not part of check, because it bootstraps whole Debian systems. RELEASES="trixie" selects some.
 check-packages: | packages
-	@tests/packages/run $(RELEASES)
+	@PARTS='$(ON)' tests/packages/run $(RELEASES)
 
 # ON="store large" selects parts. VALKEY=PATH names the peer, and KV_BIN=DIRECTORY measures other programs.
 bench: all $(BENCH_TOOLS)
@@ -251,12 +263,22 @@ deb: | packages
 clean:
 	rm -rf build
 
-# A single call, so that parallel jobs do not contend for the lock of the package database.
+# $(call for_goals,GOALS,TEXT) is TEXT if one of GOALS is being made.
+for_goals = $(if $(filter $1,$(MAKECMDGOALS)),$2)
+PACKAGE_GROUPS := $(sort $(call for_goals,check check-kernel coherence crash differ failover cluster-faults stress soak,test) \
+	$(filter bench stress soak,$(MAKECMDGOALS)) $(call for_goals,lint fmt,lint) $(call for_goals,fuzz%,fuzz) \
+	$(call for_goals,check,$(if $(LONG),long)) $(call for_goals,check-kernel,kernel) $(call for_goals,deb check-packages,packages))
+UNIT_GROUP := $(call for_goals,check check-kernel test-programs simulate bench fuzz% $(BUILD)/tests/%,unit)
+DEMO_GROUP := $(call for_goals,run cluster,demo)
+quote = '$(subst ','\'',$1)'
+BUILD_CHECK := $(foreach name,CC CPPFLAGS CFLAGS PKG_CONFIG,$(name)=$(call quote,$($(name)))) scripts/build-check $(UNIT_GROUP)
+
+# A single target, so that parallel jobs do not contend for the lock of the package database. Libraries that pass the
+# check need no package, wherever they came from. This machine's packages are of no use to a cross compiler.
 packages:
-	@scripts/install build $(if $(filter check coherence differ failover cluster-faults,$(MAKECMDGOALS)),test) $(if $(filter lint fmt,$(MAKECMDGOALS)),lint) \
-		$(if $(filter fuzz%,$(MAKECMDGOALS)),fuzz) $(if $(filter bench,$(MAKECMDGOALS)),bench) $(if $(filter stress,$(MAKECMDGOALS)),test stress) \
-		$(if $(and $(LONG),$(filter check,$(MAKECMDGOALS))),long) $(if $(filter check-kernel,$(MAKECMDGOALS)),test kernel) \
-		$(if $(filter soak,$(MAKECMDGOALS)),test soak) $(if $(filter deb check-packages,$(MAKECMDGOALS)),packages)
+	@$(if $(PACKAGE_GROUPS),scripts/install $(PACKAGE_GROUPS))
+	@$(BUILD_CHECK) 2>/dev/null || { $(if $(CROSS),,scripts/install build $(UNIT_GROUP) $(DEMO_GROUP);) $(BUILD_CHECK); }
+	@$(if $(DEMO_GROUP),scripts/install demo || echo 'Continuing without these optional packages.')
 
 # --- build rules -------------------------------------------------------------------------------------
 
@@ -294,7 +316,7 @@ $(LIBTESTS): $(SHARED)
 $(LIBKVCORE) $(LIBKVFS) $(LIBTESTS): Makefile | packages
 	@mkdir -p $(@D)
 	@rm -f $@
-	$(Q)ar rcs $@ $(filter %.o,$^)
+	$(Q)$(AR) rcs $@ $(filter %.o,$^)
 
 $(BIN)/kvcored: $(BUILD)/obj/kvcore/kvcored/main.o $(LIBKVCORE)
 $(BIN)/kvsentinel: $(BUILD)/obj/sentinel/main.o $(LIBKVCORE)

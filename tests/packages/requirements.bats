@@ -1,0 +1,54 @@
+#!/usr/bin/env bats
+# Tests what the Makefile checks and installs before it compiles, in a tree without sources.
+
+load ../lib/common
+load ../lib/expect
+
+setup() {
+    setup_kvfs
+    unset CC AR PKG_CONFIG MAKEFLAGS SAN SEED
+    (cd "$KV_TOP" && cp --parents Makefile scripts/build-check kvcore/base/version.h "$T")
+    cd "$T"
+    printf '#!/bin/sh\necho "$*" >>installed\n' >scripts/install
+    chmod +x scripts/install
+}
+
+@test "make installs nothing if the requirements are met" {
+    is '' make -s packages
+    [ ! -e installed ]
+}
+
+@test "make names every unmet requirement at once" {
+    mkdir linux
+    echo '#define LINUX_VERSION_CODE 0x050400' >linux/version.h
+    printf 'Name: fuse3\nDescription: old\nVersion: 3.9.4\n' >fuse3.pc
+    printf 'Name: libuv\nDescription: new\nVersion: 1.100.0\n' >libuv.pc
+    exits 2 'libfuse 3.10 or later.*3.9.4 found' env PKG_CONFIG_LIBDIR="$T" PKG_CONFIG_PATH= \
+        make packages CPPFLAGS='-I. -U__SIZEOF_POINTER__ -D__SIZEOF_POINTER__=4'
+    grep '64-bit target' last.out
+    grep 'kernel headers of Linux 5.10' last.out
+    grep 'OpenSSL 3.0.*not found' last.out
+    fails grep -E 'libuv|cmocka' last.out
+    file_is installed build
+}
+
+@test "a cross compiler selects its own tools and build directory, and installs nothing" {
+    exits 2 'working C compiler' make packages CC=none-linux-gnu-gcc
+    grep none-linux-gnu-pkg-config last.out
+    [ ! -e installed ]
+    exits 0 '^none-linux-gnu-ar ' make -n CC=none-linux-gnu-gcc build/none-linux-gnu/libkvfs.a
+}
+
+@test "the README states the minimum version of each library" {
+    exits 1 cmocka env PKG_CONFIG=false scripts/build-check unit
+    sed -n 's/^ *\(.*\) or later, with its headers.*/\1/p' last.out >minimums
+    [ -s minimums ]
+    while read -r minimum; do grep -F "$minimum" "$KV_TOP/README.md"; done <minimums
+}
+
+@test "a long run prints the seed that it chooses, and accepts a given one" {
+    unset KV_TEST_SEED
+    exits 0 'SEED=[0-9]+ repeats' make -n -o all crash
+    grep "KV_TEST_SEED='$(sed -n 's/.*SEED=\([0-9]*\) repeats.*/\1/p' last.out)'" last.out
+    exits 0 "KV_TEST_SEED='7'" make -n -o all crash SEED=7
+}
