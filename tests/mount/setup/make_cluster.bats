@@ -3,11 +3,11 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
+load demo
 
 @test "the commands that make cluster suggests work, and make stop cleans up" {
-    [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
-    cp -r "$KV_TOP/scripts" "$T"
-    cd "$T"
+    needs_mount
     exits 0 'kill -9' scripts/cluster 3>&-
     for i in {1..30}; do
         echo "$i" >>mnt/count
@@ -22,13 +22,11 @@ load ../../lib/expect
     exits 0 "Status page: $page" scripts/cluster 3>&-
     is "$(seq 30)" cat mnt/count
     scripts/stop
-    wait_until is '' bash -c ". '$KV_TOP/tests/lib/cleanup.bash'; processes_of '$T' | xargs -r ps -o comm= -p | grep ^kv || true"
+    wait_until no_daemon_runs
 }
 
 @test "the commands that make cluster SHARDS=n suggests work, and the cluster can grow" {
-    [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
-    cp -r "$KV_TOP/scripts" "$T"
-    cd "$T"
+    needs_mount
     exits 0 'A cluster is running' env SHARDS=2 scripts/cluster 3>&-
     KV_STORE=$(cat cluster/shards/store)
     export KV_STORE
@@ -43,4 +41,13 @@ load ../../lib/expect
     is "$(seq 30)" cat mnt/file{1..30}
     kv cluster status --json | is_json '[shard["nodes"] > 0 for shard in v["shards"]] == [True] * 3'
     exits 0 'Stopped 6' scripts/stop
+}
+
+@test "make cluster starts without a mount, and suggests kv instead" {
+    deny_mounts
+    exits 0 'Their store is not mounted' scripts/cluster 3>&-
+    [ ! -e mnt ]
+    suggested_commands | sed 's/seq 100/seq 5/' >commands
+    exits 0 '^5' bash -e commands
+    exits 0 'Stopped 5' scripts/stop
 }
