@@ -110,16 +110,13 @@ make_tree() {
 
 @test "a killed import leaves no partial file under its final name, and the next import completes" {
     mkdir "$T/tree"
-    for i in $(seq 20); do random_file "$T/tree/f$i" $((3000000 + i)); done
-    kv --timeout 60s import "$T/tree" x >/dev/null 3>&- &
-    wait_until eval '[ "$(kv ls x 2>/dev/null | wc -l)" -gt 3 ]'
-    kill -KILL $!
-    wait $! || true
+    for i in 1 2 3; do random_file "$T/tree/f$i" $((3000000 + i)); done
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/kill_after_bytes.py" "$T/s.sock" 5500000 import "$T/tree" x
     kv export x "$T/part"
-    local file
-    for file in "$T/part"/f*; do
-        [ ! -e "$file" ] || cmp "$file" "$T/tree/${file##*/}"
-    done
+    local complete=("$T/part"/f*) partial=("$T/part"/.kv-*)
+    [ ${#complete[@]} -eq 1 ]
+    cmp "${complete[0]}" "$T/tree/${complete[0]##*/}"
+    [ -s "${partial[0]}" ]
     kv --timeout 60s import "$T/tree" x
     rm -rf "$T/part"
     kv export x "$T/part"
