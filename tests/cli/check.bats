@@ -123,7 +123,7 @@ assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
 
 @test "a corrupt node.conf prevents a start, and is recreated in a repaired copy" {
     stop_server
-    printf '\377' | dd of="$T/data/node.conf" bs=1 seek=20 conv=notrunc status=none
+    printf corrupt | dd of="$T/data/node.conf" bs=1 seek=20 conv=notrunc status=none
     exits 1 'a store cannot start from it: .*node.conf' kv check "$T/data"
     exits 0 'written; a store can start from it' kv check "$T/data" --repair "$T/repaired"
     start_server --dir "$T/repaired"

@@ -109,7 +109,7 @@ PY
     random_file "$T/long" 9000000
     kv set long <"$T/long"
     kv dump "$T/dump"
-    printf x | dd of="$T/dump" bs=1 seek=6000000 conv=notrunc status=none
+    printf corrupt | dd of="$T/dump" bs=1 seek=6000000 conv=notrunc status=none
     exits 4 'damaged after byte [0-9]+' kv load --check "$T/dump"
     # Nothing is loaded, although the data before the corruption is readable.
     exits 4 'damaged after byte [0-9]+' kv -s "$OTHER" load "$T/dump"

@@ -74,9 +74,9 @@ json_is() {
     is two kv get key
 }
 
-@test "set --ttl makes a key expire, and a plain set keeps the TTL" {
-    kv set --ttl 100s key v
-    [ "$(kv ttl key)" -gt 95 ]
+@test "set --ttl makes a key expire, and a plain set clears the TTL" {
+    kv set --ttl 10000s key v
+    json_is '9500 < v <= 10000' ttl key
     kv set key w
     is -1 kv ttl key
     kv set --ttl 100ms key v
@@ -322,9 +322,9 @@ example_of_manual() {
 @test "expire, ttl and persist set, show and clear a TTL" {
     kv set key v
     is -1 kv ttl key
-    is 1 kv expire key 1m
-    [ "$(kv ttl key)" -gt 55 ]
-    [ "$(kv ttl --ms key)" -gt 55000 ]
+    is 1 kv expire key 100m
+    [ "$(kv ttl key)" -gt 5500 ]
+    [ "$(kv ttl --ms key)" -gt 5500000 ]
     is 1 kv persist key
     exits 1 '^0$' kv persist key
     is -1 kv ttl key

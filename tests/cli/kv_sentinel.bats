@@ -25,8 +25,8 @@ kv_exits() {
     start_monitored_shard
     kill -STOP "${NODE_PID[s1]}"
     kill_node s2
-    kv --timeout 2s -s "$SENTINEL_STORE" set key value
-    is value kv --timeout 2s -s "$SENTINEL_STORE" get key
+    kv -s "$SENTINEL_STORE" set key value
+    is value kv -s "$SENTINEL_STORE" get key
     kv_exits 0 role:primary -s "$SENTINEL_STORE" info replication
     kv_exits 0 role:replica -s "$SENTINEL_STORE" --replica info replication
     kv_exits 0 "$(address_of c)" -s "$SENTINEL_STORE" replicas
@@ -49,7 +49,9 @@ kv_exits() {
     wait_until is_seen a first
     on a failover "$(address_of b)"
     for name in s1 s2 s3; do kill_node $name; done
-    on b clients | awk '/ kv( |$)/ { print $1 }' | while read -r session; do on b clients --kill "$session" || true; done
+    wait_until is_seen b moved
+    session=$(on b --json clients | jq -e '.[] | select(.client == "kv watch") | .session')
+    on b clients --kill "$session"
     wait_until is_seen b second
 }
 
@@ -68,8 +70,8 @@ kv_exits() {
 @test "without a primary, kv prints the sentinels' reason and points to kv sentinel status" {
     start_monitored_shard
     for name in c b a; do kill_node $name; done
-    wait_until kv_exits 3 "no primary of cache serves" --timeout 300ms -s "$SENTINEL_STORE" get key
-    kv_exits 3 "kv sentinel status" --timeout 300ms -s "$SENTINEL_STORE" get key
+    wait_until exits 3 "no primary of cache serves" kv --timeout 300ms -s "$SENTINEL_STORE" get key
+    grep -q "kv sentinel status" "$T/last.out"
     wait_until kv_exits 0 "^cache: " -s "$SENTINEL_STORE" sentinel
 }
 
@@ -178,7 +180,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     wait_until grep -q 'needs the port of a node' "$T/d.log"
     configure_sentinel s5
     sed -i "s|$T/s5|$T/a|" "$T/s5.conf"
-    exits 1 'data directory of a node' timeout 5 kvsentinel -c "$T/s5.conf"
+    exits 1 'data directory of a node' kvsentinel -c "$T/s5.conf"
 }
 
 @test "a bootstrap that fails on a wrong password reports that reason" {

@@ -134,7 +134,8 @@ fill() {
         kv bench -q -t set -c 1 -n 100000000 -d $bytes -k jobs/ >/dev/null 3>&- &
         writers+=($!)
     done
-    until kv ls jobs 2>/dev/null | grep -q .; do :; done
+    has_size() { [ "$(kv --json ls -l jobs | jq '.[0].size')" = "$1" ]; }
+    for bytes in 10 3000; do wait_until has_size $bytes; done
     for _ in {1..60}; do
         kv export --lines jobs -
     done >"$T/table"

@@ -80,8 +80,9 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
 @test "a repeatedly resumed watcher prints the same events as a continuous one, across kill -9 of the server" {
     start_server --dir "$T/data"
     kv set start x
-    env --default-signal=INT kv watch --since 0 --timeout 60s >"$T/steady" 2>"$T/steady.log" &
+    env --default-signal=INT kv watch --since 0 >"$T/steady" 2>"$T/steady.log" 3>&- &
     local steady=$! last=0 index round
+    wait_until watchers_are 1
     : >"$T/often"
     for round in 1 2 3 4 5 6; do
         kv bench -q -t set,mset -c 4 -P 4 -n 400 -r 100 -k "burst/$round/" >/dev/null &

@@ -72,7 +72,7 @@ has_size() { [ "$(df_mib size "$2")" -eq "$1" ]; }
     ln "$M/${names[0]}/k0" "$M/${names[15]}/link"
     wait_until warns_of "\`kv cluster rebalance --by memory\` moves"
     on n1a config --node set maxmemory 7mb
-    [[ $(kv top --json -n 1 | jq -r '.findings[].remedy') == *"Other shards have room"* ]]
+    wait_until exits 0 '"remedy": ?"[^"]*Other shards have room' kv top --json -n 1
     on n1a config --node set maxmemory 16mb
     map=$(cluster_status .map)
     [[ $(kv cluster rebalance --by memory --dry-run) == *"shard 3 would go"*"would move"* ]]

@@ -10,6 +10,7 @@ load ../lib/cluster
 setup() {
     if [[ $BATS_TEST_DESCRIPTION =~ keeps\ its\ sentinels|without\ a\ monitor ]]; then setup_sentinels; else setup_nodes; fi
     export KV_STORE=kv+unix://$T/none # until the test sets its own
+    RANDOM=$KV_TEST_SEED
 }
 
 teardown() { teardown_nodes; }
@@ -22,24 +23,17 @@ status_is() { [ "$(cluster_status "$1" | paste -sd' ')" = "$2" ]; }
 
 sentinel_of() { grep -oE 'the sentinel listens on kv://.*' "$T/$1.log" | tail -n 1 | sed 's!.*//!!'; }
 
-# hold NODE REQUEST...: starts a client that sends these requests, and keeps the resulting locks and files until
-# `kill_node holder`.
-hold() {
-    : >"$T/holder.out"
-    /usr/bin/python3 "$KV_TOP/tests/cluster/holder.py" "$(address_of "$1")" "${@:2}" >"$T/holder.out" 3>&- &
-    NODE_PID[holder]=$!
-    wait_until grep -q held "$T/holder.out"
-}
-
 # interrupt COMMAND...: repeats the command and kills it after increasing delays, until it finishes by itself.
+# A kill may also come after the last step, so the finished command must be repeatable too.
 interrupt() {
     local ms status
     for ((ms = 3; ms < 20000; ms += 1 + RANDOM % ms / 2)); do
         status=0
         timeout -s KILL "$((ms / 1000)).$(printf %03d $((ms % 1000)))" "$@" || status=$?
-        [ $status -eq 137 ] || return $status
+        [ $status -eq 137 ] || break
     done 2>&1
-    return 1
+    [ $status -eq 0 ]
+    "$@"
 }
 
 @test "a single node with data grows into a cluster, and shrinks back" {
@@ -311,6 +305,9 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     echo secret >"$T/password"
     start_node n2a --password-file "$T/password"
     export KV_PASSWORD=secret
+    kv mv "$from" "$to" 3>&- &
+    NODE_PID[mover]=$!
+    wait_until exits 0 '^transfers:1$' on n1a info --node cluster
     exits 3 '' kv --timeout 500ms mv "$from" "$to"
     exits 1 'fault +shard 1 cannot complete a cross-shard rename' kv cluster check
 }
@@ -342,7 +339,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     NODE_PID[squatter]=$!
     wait_until node_is_ready squatter
     start_node n3a
-    grep 'cannot start; retrying every second' "$T/n3a.log"
+    wait_until grep 'cannot start; retrying every second' "$T/n3a.log"
     kv set "$(key_of 3)" value
     stop_node squatter
     wait_until status_is '.sentinels[].state' 'up up up'
@@ -412,7 +409,8 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     is_long
     start_cluster 3 1
     keys=("$(key_of 1)" "$(key_of 2)")
-    for _ in {1..17}; do head -c 4M /dev/urandom | tee -a "$T/long" | kv append "${keys[0]}" >/dev/null; done
+    random_file "$T/long" $((68 << 20))
+    split -b 4M --filter "kv append ${keys[0]}" "$T/long" >/dev/null
     nodes=$(cluster_status '[.shards[].nodes] | add')
     victims=(0)
     [ -z "${LONG:-}" ] || victims+=(1 2 2 1)

@@ -79,7 +79,7 @@ start_three() { start_node a && start_node b && start_node c; }
 
 @test "a proxy can start before its store, and listen on a Unix socket" {
     start_proxy p --unix "$T/p.sock" "kv+unix://$T/s.sock"
-    grep -q 'cannot reach' "$T/p.log"
+    wait_until grep -q 'cannot reach' "$T/p.log"
     start_server
     is PONG kv -s "kv+unix://$T/p.sock" ping
     stop_node p

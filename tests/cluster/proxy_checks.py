@@ -72,7 +72,7 @@ def check_sessions(address):
     assert other.call("exists", *unlinked) == 2
     two.send(two.request("lock", "job499", {"wait": True}))
     until(lambda: proxy_stat(other, "waiting") == 1)
-    assert proxy_stat(other, "own_sessions") == 2
+    until(lambda: proxy_stat(other, "own_sessions") == 2)  # an earlier client's session may still be closing
     one.socket.close()
     assert receive_replies(two, 1) == {two.id: (None, None)}
     until(lambda: other.call("exists", *unlinked) == 0)

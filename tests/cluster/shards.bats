@@ -26,8 +26,6 @@ check() { timeout 60 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/shards.py" "$1" "$(
     check waiting_lock "$near" kv cluster move --quiet --to 2 --key "$near"
 }
 
-has_snapshot() { ls "$T/$1"/snapshot-*.rdb >/dev/null 2>&1; }
-
 transfers_are() { on "$1" info cluster | grep -qx "transfers:$2"; }
 
 @test "a source that restarts from its snapshot completes a rename, and a new replica learns its shard" {
@@ -36,8 +34,7 @@ transfers_are() { on "$1" info cluster | grep -qx "transfers:$2"; }
     on n1a mv "$near" "$far" 2>/dev/null 3>&- &
     mover=$!
     wait_until transfers_are n1a 1
-    on n1a snapshot
-    wait_until has_snapshot n1a
+    on n1a snapshot --wait
     kill_node n1a
     kill_node n2a
     kill "$mover" 2>/dev/null || true

@@ -169,6 +169,8 @@ PYTHON
     is_long
     start_quickly 3 1
     fill cache 2000
+    # These locks cannot migrate, so the command cannot finish while n1a is alive.
+    hold n1a '["lock", "cache/k'{1..40}'"]'
     kv cluster spread cache >"$T/spread.out" 3>&- &
     wait_until grep -q 'now have the slots' "$T/spread.out"
     kill_node n1a
@@ -323,7 +325,8 @@ PYTHON
     kv export -q app/tree "$T/copy"
     diff -r "$T/tree" "$T/copy"
     is "$(stat -c %Y "$T/tree")" stat -c %Y "$T/copy"
-    kv top --json -n 1 -i 100ms | is_json 'len(v["shards"]) == 3'
+    top_shows_all_shards() { kv top --json -n 1 -i 100ms | is_json 'len(v["shards"]) == 3'; }
+    wait_until top_shows_all_shards
 }
 
 @test "load warns if a shard evicts, and its advice restores everything" {

@@ -100,7 +100,7 @@ spread_and_undo() {
     for step in ${KV_SPREAD_STEPS:-}; do
         for victim in "${victims[@]}"; do spread_and_undo "$victim" "$victim" "$step"; done
     done
-    RANDOM=${KV_TEST_SEED:-$$}
+    RANDOM=$KV_TEST_SEED
     spread_and_undo "${victims[RANDOM % 4]}" "${victims[RANDOM % 4]}" $((RANDOM % 14 + 1))
     kv mv app renamed
 }

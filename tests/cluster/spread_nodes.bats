@@ -31,7 +31,7 @@ is_purged() { on "$1" info cluster | grep -qE 'sweeping\W+0'; }
     kv cluster spread -q a/d
     kill_node n2a # recovers from its log
     start_node n2a
-    on n3a snapshot
+    on n3a snapshot --wait
     stop_node n3a
     start_node n3a
     wait_until is_purged n2a
@@ -50,7 +50,7 @@ is_purged() { on "$1" info cluster | grep -qE 'sweeping\W+0'; }
         [ "$(map_version n1a)" -gt "$version" ]
     fi
 
-    on n1a snapshot
+    on n1a snapshot --wait
     start_node n1b --replica-of "$(address_of n1a)"
     wait_until in_sync n1a n1b
     on n1a failover

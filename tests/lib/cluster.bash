@@ -68,3 +68,12 @@ kill_shard() {
 
 # cluster_check_passes: succeeds if `kv cluster check` finds no fault. Meant for wait_until.
 cluster_check_passes() { kv cluster check >"$T/check.out" 2>&1; }
+
+# hold NODE REQUEST...: starts a client that sends these requests, and keeps the resulting locks and files until
+# `kill_node holder`.
+hold() {
+    : >"$T/holder.out"
+    /usr/bin/python3 "$KV_TOP/tests/cluster/holder.py" "$(address_of "$1")" "${@:2}" >"$T/holder.out" 3>&- &
+    NODE_PID[holder]=$!
+    wait_until grep -q held "$T/holder.out"
+}

@@ -94,8 +94,8 @@ def check_simple(address):
     assert s.call("ls") == ["dir", "greeting"]
     assert s.call("ls", "dir") == ["n", "one", "x", "y"]
     assert s.call("ls", "dir", {"after": "n", "limit": 1}) == ["one"]
-    assert s.call("expire", "greeting", 60000) is True
-    assert 50000 < s.call("ttl", "greeting") <= 60000
+    assert s.call("expire", "greeting", 6000000) is True
+    assert 5000000 < s.call("ttl", "greeting") <= 6000000
     assert s.call("persist", "greeting") is True
     assert s.call("del", "greeting", "nope") == 1
     assert s.call("info")["keyspace"]["nodes"] >= 5

@@ -12,6 +12,7 @@ PAGE = 10000
 listener = socket.socket(socket.AF_UNIX)
 listener.bind(sys.argv[1])
 listener.listen()
+print("listening", flush=True)
 
 
 def clients(since):

@@ -98,7 +98,7 @@ def bad():
     ]:
         status = status_of(request)
         assert status in statuses, (request[:60], status)
-    generator = random.Random(1)
+    generator = random.Random(int(os.environ["KV_TEST_SEED"]))
     for _ in range(100):
         damaged = bytearray(METRICS)
         damaged[generator.randrange(len(damaged))] = generator.randrange(256)

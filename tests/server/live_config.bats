@@ -134,7 +134,10 @@ fill() {
     kv --json slowlog | is_json 'v == []'
     kv config set slowlog-threshold 0ms slowlog-max-len 2 keep-snapshots 1 snapshot-at-exit true
     local i
-    for i in 1 2 3; do kv set "key$i" value && kv snapshot; done
+    for i in 1 2 3; do
+        kv set "key$i" value
+        kv snapshot --wait
+    done
     kv --json slowlog | is_json 'len(v) == 2'
     kv set last value
     stop_server

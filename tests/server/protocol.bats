@@ -38,12 +38,11 @@ start_tcp_server() { start_server --listen 127.0.0.1:0 "$@"; }
     is $'b\'hello\'\n[\'42\']' /usr/bin/python3 "$T/client.py"
     cat >>"$T/client.py" <<'PY'
 start = call("watch")[-1]
-print("waits", flush=True)
 call("watch", {"since": start["index"], "history": start["history"]})
 PY
     /usr/bin/python3 "$T/client.py" >"$T/client.out" 2>"$T/client.err" 3>&- &
     local client=$!
-    wait_until grep -q waits "$T/client.out"
+    wait_until exits 0 '^waiting:1$' kv info watch
     stop_server
     wait_until process_ended "$client"
     fails wait "$client"

@@ -59,7 +59,8 @@ setup() {
     /usr/bin/python3 -c 'import socket, sys
 s = socket.socket(socket.AF_UNIX)
 s.connect(sys.argv[1])
-s.sendall(b"\x94\x00\x01\xa3set\x92\xa3key\xc6\x00\x10\x00\x00half")
+s.sendall(b"\x94\x00\x00\xa4ping\x90" b"\x94\x00\x01\xa3set\x92\xa3key\xc6\x00\x10\x00\x00half")
+assert b"pong" in s.recv(100)  # the server has read both, so its exit does not reset the connection
 print("sent", flush=True)
 s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     client=$!
@@ -69,7 +70,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     wait "$SERVER_PID"
     unset SERVER_PID
     wait "$client"
-    timeout 5 fusermount3 -u "$T/mnt"
+    exits 0 '' fusermount3 -u "$T/mnt"
 }
 
 @test "kvcored restarts on the same socket and directory after kill -9" {
@@ -144,7 +145,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     echo hello >"$T/mnt/greeting"
     is hello kv -s "$deep/data" get greeting
     umount_kvfs "$T/mnt"
-    timeout 20 kvcored --unix "$deep/s.sock" >"$T/deep.out" 2>&1 3>&- &
+    kvcored --unix "$deep/s.sock" >"$T/deep.out" 2>&1 3>&- &
     SERVER_PID=$!
     wait_until grep -q "kv+unix://$deep/s.sock" "$T/deep.out"
     exits 1 'another process is listening' kvcored --unix "$deep/s.sock"
@@ -461,7 +462,7 @@ resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")"
     start_server
     seq 300 | xargs -P 8 -I{} kv set "dir/{}" v >/dev/null
     is 300 bash -c 'kv ls dir | wc -l'
-    exits 0 '^connections:1$' kv info clients
+    wait_until exits 0 '^connections:1$' kv info clients
     exits 0 '^nodes:302$' kv info keyspace
 }
 
@@ -479,11 +480,11 @@ print(subprocess.check_output(["kv", "clients"]).count(b"connected"))' "${KV_STO
 
 # serve_endless [ERROR]: starts endless_client_list.py as the store.
 serve_endless() {
-    rm -f "$T/endless"
-    /usr/bin/python3 "$BATS_TEST_DIRNAME/endless_client_list.py" "$T/endless" "$@" 3>&- &
+    rm -f "$T/endless" "$T/endless.out"
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/endless_client_list.py" "$T/endless" "$@" >"$T/endless.out" 3>&- &
     SERVER_PID=$!
     export KV_STORE=kv+unix://$T/endless
-    wait_until test -S "$T/endless"
+    wait_until test -s "$T/endless.out"
 }
 
 @test "kv clients terminates although new clients keep connecting, and prints nothing if a page fails" {

@@ -4,6 +4,7 @@
 
 bats_require_minimum_version 1.5.0
 load ../lib/common
+load ../lib/expect
 load ../lib/shard
 load ../lib/proxy
 
@@ -149,7 +150,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
         [ "$(kv --json whoami | jq -r '.[0].user')" = "" ]
     done
     KV_PASSWORD=apple mount_kvfs "$KV_STORE" "$T/mnt" -o user=alice
-    head -c 5000000 /dev/urandom >long
+    random_file long 5000000
     mkdir mnt/a
     cp long mnt/a/long
     kv get a/long | cmp - long
