@@ -87,7 +87,7 @@ json_is() {
     exits 2 'expire the key immediately' kv set --ttl 0 key v
 }
 
-gone() { ! kv exists "$1" >/dev/null; }
+gone() { [ "$(kv exists "$1")" = 0 ]; }
 
 @test "del and exists print a count, and exit with status 1 if it is 0" {
     kv set a 1
@@ -402,12 +402,13 @@ example_of_manual() {
 }
 
 @test "help describes every command, on stdout" {
-    local command
+    local command commands
     kv help >"$T/help"
     grep -q 'for each reply (default 15s' "$T/help"
     kv --help | cmp - "$T/help"
-    [ "$(sed -n 's/^  \([a-z]*\) .*/\1/p' "$T/help" | wc -l)" -gt 20 ]
-    for command in $(sed -n '/^Commands/,/^$/s/^  \([a-z]*\) .*/\1/p' "$T/help"); do
+    mapfile -t commands < <(sed -n '/^Commands/,/^$/s/^  \([a-z]\+\) .*/\1/p' "$T/help")
+    [ ${#commands[@]} -gt 20 ]
+    for command in "${commands[@]}"; do
         kv help "$command" | grep -q "^usage: kv \[OPTIONS\] $command"
         kv "$command" --help | cmp - <(kv help "$command")
     done

@@ -48,7 +48,8 @@ fill() {
     [ "$(grep -c "^[12][0-9],\\$'" "$T/table")" -eq 10 ]
     [ "$(tail -n 4 "$T/table")" = "$(printf '%s\n' 21,-12 22,+1.5e-3 23,a=b "\$'=key',\$'\\302\\233'")" ]
     kv import -q --csv "$T/table" back
-    cmp <(kv export --lines cells -) <(kv export --lines back -)
+    kv export --lines cells - >"$T/cells"
+    kv export --lines back - | cmp - "$T/cells"
 }
 
 @test "control characters in a key reach the terminal neither in messages nor in JSON" {
@@ -87,7 +88,7 @@ fill() {
     /usr/bin/python3 -c 'for i in range(200): print(f"jobs/{i}\t" + "x" * 20000)' >"$T/table"
     exits 4 ENOSPC kv import --lines "$T/table"
     [ "$(wc -l <"$T/last.out")" -eq 1 ] # the server's message already contains the advice
-    [ -z "$(kv ls)" ]
+    is '' kv ls
     # With several slots, some of them fit.
     /usr/bin/python3 -c 'for i in range(200): print(f"{i}\t" + "x" * 20000)' >"$T/table"
     exits 4 '^kv: import: [0-9]+ of 200 keys were set' kv import --lines "$T/table"

@@ -5,9 +5,10 @@ load ../lib/expect
 
 # hides COMMAND...: asserts that the command fails with a message that lacks the password.
 hides() {
-    local message
-    if message=$(timeout 20 "$@" 2>&1 </dev/null) || [[ -z $message || $message == *hunter* ]]; then
-        echo "$*: $message" >>"$T/shown"
+    local message status=0
+    message=$(timeout 20 "$@" 2>&1 </dev/null) || status=$?
+    if [[ $status != [1-4] || -z $message || $message == *hunter* ]]; then
+        echo "$*: status $status: $message" >>"$T/shown"
     fi
 }
 

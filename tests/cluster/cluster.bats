@@ -392,8 +392,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     cp -a "$T/n1a" "$T/image"
     rm "$T/image/node.conf"
     for _ in 1 2; do exits 1 'is a copy from a node of a cluster' timeout 10 kvcored --dir "$T/copy" --listen 127.0.0.1:0; done
-    run timeout 10 kvcored --dir "$T/copy" --listen 127.0.0.1:0
-    [[ $output != *'sentinel listens'* ]]
+    fails grep 'sentinel listens' "$T/last.out"
     exits 1 'is a copy from a node of a cluster' timeout 10 kvcored --dir "$T/image" --listen 127.0.0.1:0
     rm -r "${T:?}/n1a"
     mv "$T/copy" "$T/n1a"

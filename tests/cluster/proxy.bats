@@ -54,7 +54,8 @@ start_three() { start_node a && start_node b && start_node c; }
 }
 
 @test "the proxy and the store have separate passwords, and hello with a shard opens a tunnel" {
-    echo secret >"$T/password" && echo other >"$T/other"
+    echo secret >"$T/password"
+    echo other >"$T/other"
     start_server --password-file "$T/other"
     exits 1 'password is wrong.*--store-password-file' kvproxy --listen 127.0.0.1:0 --password-file "$T/password" "$KV_STORE"
     printf '%s\n' "store = \"$KV_STORE\"" "password-file = \"$T/password\"" "store-password-file = \"$T/other\"" >"$T/conf"

@@ -380,7 +380,10 @@ PYTHON
 
 @test "programs of the last release are found before they could fail" {
     is_long
-    old=$("$BATS_TEST_DIRNAME/../released/programs" 8e19f6d 3>&-) || skip "$old"
+    local status=0
+    old=$("$KV_TOP/tests/released/programs" 8e19f6d 3>&-) || status=$?
+    [ $status -ne 77 ] || skip "$old"
+    [ $status -eq 0 ]
     start_quickly 3
     kv mkdir cache
     KV_BIN=$old start_node old

@@ -11,10 +11,12 @@ follow_recipe() {
 }
 
 @test "every recipe has a test" {
-    local heading
+    local heading headings
+    headings=$(sed -n 's/^## //p' "$KV_TOP/docs/recipes.md")
+    [ -n "$headings" ]
     while read -r heading; do
         grep -qF "follow_recipe '$heading'" "$BATS_TEST_FILENAME"
-    done < <(sed -n 's/^## //p' "$KV_TOP/docs/recipes.md")
+    done <<<"$headings"
 }
 
 @test "a second host gets a hit from the build cache" {

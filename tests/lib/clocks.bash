@@ -5,6 +5,8 @@ make_clock() {
     [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
     "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/clock.so" "$KV_TOP/tests/lib/moved_clock.c" -ldl
     move_clock 0 0
+    # The dynamic linker only warns if it cannot load the library, and the test would pass with the real clocks.
+    with_clock grep -q /clock.so /proc/self/maps
 }
 
 # move_clock AHEAD_S SLEPT_S [FILE]: sets how far the wall clock is ahead and how long the machine has been suspended. A

@@ -26,7 +26,7 @@ info_holds() { info_is "$1" "$2" true; }
     on a get key
     fails on a get absent
     info_is a '.keyspace | [.hits, .misses]' '[1,1]'
-    run on a mget key absent key
+    exits 1 nil on a mget key absent key
     info_is a '.keyspace | [.hits, .misses]' '[3,2]'
     info_is a .net.io_uring 0
 }

@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 from browser import Browser
 from raw_client import RawClient
@@ -46,7 +47,7 @@ def kv(*arguments):
 
 @contextlib.contextmanager
 def repeating(step):
-    """Calls step(0), step(1), ... in a thread until the block ends."""
+    """Calls step(0), step(1), ... in a thread until the block ends, and then raises any exception of a step."""
     done = threading.Event()
 
     def run():
@@ -55,13 +56,13 @@ def repeating(step):
                 return
             step(i)
 
-    thread = threading.Thread(target=run)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
+    with ThreadPoolExecutor() as executor:
+        steps = executor.submit(run)
+        try:
+            yield
+        finally:
+            done.set()
+            steps.result()
 
 
 @contextlib.contextmanager

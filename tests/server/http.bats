@@ -115,7 +115,8 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     for login in :secret default:secret eye:sight root:all; do replies 200 kvfs_ $remote/metrics -u $login; done
     replies 403 'may not monitor' $remote/metrics -u alice:jobs
     for login in default: eye:secret nobody:sight; do replies 401 'is wrong' $remote/metrics -u $login; done
-    { user_line eye new monitor && user_line alice jobs monitor; } >users.new && mv users.new users
+    { user_line eye new monitor && user_line alice jobs monitor; } >users.new
+    mv users.new users
     replies 401 'is wrong' $remote/metrics -u eye:sight
     replies 200 kvfs_ $remote/metrics -u eye:new
     replies 200 kvfs_ $remote/metrics -u alice:jobs
@@ -145,8 +146,9 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
 @test "with TLS, probes need neither TLS nor a certificate, and the rest needs both" {
     is_long
     start_remote_network
-    make_ca ca && make_ca other
-    make_certificate node ca && make_certificate client ca && make_certificate stranger other
+    for name in ca other; do make_ca $name; done
+    for name in node client; do make_certificate $name ca; done
+    make_certificate stranger other
     start_http --http $REMOTE:9400 --tls-cert-file node.pem --tls-key-file node.key --tls-ca-cert-file ca.pem
     local metrics=("https://$REMOTE:9400/metrics" --cacert ca.pem)
     replies 200 '^ready$' http://$REMOTE:9400/readyz
@@ -162,7 +164,8 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
 
 @test "bad and pipelined requests do no harm over TLS, and tls-plaintext applies" {
     is_long
-    make_ca ca && make_certificate node ca
+    make_ca ca
+    make_certificate node ca
     start_http --tls-cert-file node.pem --tls-key-file node.key --tls-plaintext nowhere
     client unusual
     client bad
@@ -186,8 +189,10 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
 @test "beyond loopback, a mount demands its own credentials" {
     is_long
     start_remote_network
-    make_ca ca && make_certificate node ca
-    user_line alice jobs write=/ >users && echo jobs >alice
+    make_ca ca
+    make_certificate node ca
+    user_line alice jobs write=/ >users
+    echo jobs >alice
     start_node a --password-file password --users-file users --tls-cert-file node.pem --tls-key-file node.key
     local options=user=alice,password-file=alice,tls-ca-cert-file=ca.pem,http=$REMOTE:9400
     local metrics=("https://$REMOTE:9400/metrics" --cacert ca.pem --cert node.pem --key node.key)

@@ -15,7 +15,9 @@ setup() {
         [ ! -e /proc/net/if_inet6 ] || grep -q '::1' "$T/server.log"
         start_server --listen 127.0.0.1:0
     }
-    for address in $(grep -oE 'kv(\+unix)?://[^ ]+' "$T/server.out"); do
+    mapfile -t addresses < <(grep -oE 'kv(\+unix)?://[^ ]+' "$T/server.out")
+    [ ${#addresses[@]} -ge 2 ]
+    for address in "${addresses[@]}"; do
         is PONG kv -s "$address" ping
     done
     [ "$(wc -l <"$T/server.out")" -eq 1 ]
@@ -48,7 +50,7 @@ setup() {
         ignores_signal "$SERVER_PID" "$signal"
         kill -"$signal" "$SERVER_PID"
         is PONG kv -s "kv+unix://$T/s.sock" ping
-        [ $signal = HUP ] || ! ignores_signal "$SERVER_PID" HUP
+        [ $signal = HUP ] || fails ignores_signal "$SERVER_PID" HUP
         kill_server
     done
 }
@@ -493,8 +495,8 @@ serve_endless() {
     kill_server
     serve_endless EIO
     exits 4 'no second page' kv --json clients
-    is '' bash -c 'kv clients 2>/dev/null || true'
-    is '' bash -c 'kv --json clients 2>/dev/null || true'
+    is '' bash -c 'kv clients; [ $? -eq 4 ]'
+    is '' bash -c 'kv --json clients; [ $? -eq 4 ]'
     kill_server
 }
 

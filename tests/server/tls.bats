@@ -47,7 +47,8 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
 
 @test "a client trusts the system's CA bundle where the CA directory has no hashed links" {
     start_secure
-    mkdir certs && cp ca.pem certs/ca-certificates.crt
+    mkdir certs
+    cp ca.pem certs/ca-certificates.crt
     unset KV_TLS_CA_CERT_FILE SSL_CERT_FILE SSL_CERT_DIR
     run -4 kv ping
     [[ $output == *'unknown authority'* ]]
