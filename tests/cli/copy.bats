@@ -20,6 +20,10 @@ same() {
     fi
 }
 
+# where_supported COMMAND...: tolerates a missing capability, as for root in a container, and a file system without the
+# feature, such as tmpfs before Linux 6.6 for user.* attributes.
+where_supported() { LC_ALL=C "$@" 2>"$T/error" || grep -E 'Operation not (permitted|supported)' "$T/error"; }
+
 make_tree() {
     mkdir -p "$1/dir/inner" "$1/empty"
     echo short >"$1/dir/file"
@@ -35,17 +39,17 @@ make_tree() {
     truncate -s 10000000 "$1/sparse"
     printf x | dd of="$1/sparse" bs=1 seek=5000000 conv=notrunc status=none
     truncate -s 200M "$1/hole"
-    setfattr -n user.color -v red "$1/dir/file"
-    setfattr -n user.raw -v 0x00ff00 "$1/dir"
+    where_supported setfattr -n user.color -v red "$1/dir/file"
+    where_supported setfattr -n user.raw -v 0x00ff00 "$1/dir"
     setfacl -m u:1234:r "$1/dir/file"
     setfacl -d -m u:1234:rwx "$1/dir/inner"
     chmod 4711 "$1/long"
     chmod 2775 "$1/dir/inner"
     if [ "$(id -u)" -eq 0 ]; then
-        mknod "$1/device" c 1 3
+        where_supported mknod "$1/device" c 1 3
         chown 123:456 "$1/dir/file" "$1/empty"
         chown -h 77:88 "$1/dangling"
-        setfattr -n trusted.secret -v x "$1/dir/file"
+        where_supported setfattr -n trusted.secret -v x "$1/dir/file"
     fi
     touch -d '1960-01-02 03:04:05.678901234' "$1/dir/file"
     touch -h -d '2001-01-01 00:00:00.000000001' "$1/dangling"

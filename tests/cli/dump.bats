@@ -30,6 +30,9 @@ fill() {
     kv ln a/b/c a/second
     kv ln -s a/b a/link
     kv set fleeting x --ttl 1h
+}
+
+fill_through_mount() {
     mount_kvfs "$KV_STORE" "$T/mnt"
     truncate -s 1G "$T/mnt/hole"
     setfattr -n user.color -v red "$T/mnt/a/b/c"
@@ -49,6 +52,7 @@ fill() {
 
 @test "without /proc, kv does not run a kv-copy relative to the working directory" {
     [[ $SAN != *address* ]] || skip "this sanitizer needs /proc"
+    unshare -rm mount -t tmpfs none /proc || skip "cannot mount in a user namespace here"
     mkdir -p "$T/here" "$T/libexec/kvfs"
     printf '#!/bin/sh\ntouch "%s"\n' "$T/ran" >"$T/libexec/kvfs/kv-copy"
     chmod +x "$T/libexec/kvfs/kv-copy"
@@ -59,6 +63,7 @@ fill() {
 
 @test "dump followed by load preserves the store, including TTLs" {
     fill
+    fill_through_mount
     kv dump "$T/dump"
     [ ! -e "$T/dump.part" ]
     start_other
@@ -74,6 +79,7 @@ fill() {
 
 @test "a dump can be piped, and tar can read it" {
     fill
+    [ -n "${KV_NO_MOUNT:-}" ] || fill_through_mount
     start_other
     kv dump - 2>"$T/err" | kv -s "$OTHER" load -
     is value kv -s "$OTHER" get a/b/c

@@ -443,7 +443,8 @@ example_of_manual() {
     head -c 3000000 /dev/zero | kv set big
     for command in 'ls d' '--json ls -l d' 'get big'; do
         # Status 141 means killed by signal 13. The reader exits after the first byte.
-        exits 0 '^141 ' bash -c "kv $command 2>'$T/stderr' | head -c 1 >/dev/null; echo \${PIPESTATUS[*]}"
+        exits 0 '^141 ' env --default-signal=PIPE \
+            bash -c "kv $command 2>'$T/stderr' | head -c 1 >/dev/null; echo \${PIPESTATUS[*]}"
         [ ! -s "$T/stderr" ]
     done
 }
@@ -454,8 +455,8 @@ example_of_manual() {
 }
 
 @test "-s takes precedence over KV_STORE" {
-    is PONG env KV_STORE=kv://127.0.0.1:1 kv -s "$KV_STORE" ping
-    exits 3 '127.0.0.1:1' env KV_STORE=kv://127.0.0.1:1 kv ping
+    is PONG env KV_STORE="kv+unix://$T/other.sock" kv -s "$KV_STORE" ping
+    exits 3 'other.sock' env KV_STORE="kv+unix://$T/other.sock" kv ping
     exits 3 'nowhere.sock' kv -s "kv+unix://$T/nowhere.sock" ping
 }
 

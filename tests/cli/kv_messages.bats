@@ -5,6 +5,7 @@ load ../lib/common
 load ../lib/expect
 
 setup() {
+    OTHER= # teardown removes this directory, so it must not come from the environment
     setup_kvfs
     start_server
 }
@@ -140,8 +141,8 @@ advised() {
     exits 2 '^kv: ping: .KV_STORE is empty: it must name a store$' env KV_STORE= kv ping
     exits 2 '^kv: ping: .KV_STORE redis://x: ' env KV_STORE=redis://x kv ping
     exits 2 '^kv: ping: -s redis://x: ' kv -s redis://x ping
-    exits 3 '^kv: \(.KV_STORE names this store\)$' env KV_STORE=kv://127.0.0.1:1 kv ping
-    exits 3 '' kv -s kv://127.0.0.1:1 ping
+    exits 3 '^kv: \(.KV_STORE names this store\)$' env KV_STORE="kv+unix://$T/none" kv ping
+    exits 3 '' kv -s "kv+unix://$T/none" ping
     output_lacks 'names this store'
 }
 
@@ -179,12 +180,12 @@ socket.socket(socket.AF_UNIX).bind(sys.argv[1])' "$T/dead/kvfs.sock"
 }
 
 @test "another user's store gives a permission error, without advice to start a store" {
-    [ "$(id -u)" -eq 0 ] || skip 'needs root, to act as a second user'
+    needs_root 'to act as a second user'
     local as_other='setpriv --reuid 65534 --regid 65534 --clear-groups' store
     # Copy kv to a directory that the other user can reach, since the build directory and $T may be inaccessible.
     OTHER=$(mktemp -d /tmp/kvtest-other.XXXXXX)
     chmod 755 "$OTHER"
-    cp "$KV_BIN/kv" "$OTHER/kv"
+    install "$KV_BIN/kv" "$OTHER/kv"
     mkdir -m 755 "$OTHER/open"
     mkdir -m 700 "$OTHER/closed"
     /usr/bin/python3 -c 'import socket, sys
@@ -207,17 +208,17 @@ for path in sys.argv[1:]:
     exits 2 '^kv: get: unknown option -dash ' kv get --json -dash
     exits 2 '^kv: unknown option -xs$' kv --json -xs
     exits 4 "password file $T/none: No such file" kv --password-file "$T/none" ping
-    exits 2 'kv -s kv://example.org bench' kv bench -h example.org -n 5
+    exits 2 'kv -s kv://localhost bench' kv bench -h localhost -n 5
     exits 2 'kv -s kv://HOST:6379 bench' kv bench -p 6379
     exits 0 '^usage: kv .* bench' kv bench -h
 }
 
 @test "a node address that other nodes could not use is rejected with the reason" {
-    exits 2 '^kv: replicaof: give host and port as one argument, 10.0.0.1:7400$' kv replicaof 10.0.0.1 7400
+    exits 2 '^kv: replicaof: give host and port as one argument, 127.0.0.1:7400$' kv replicaof 127.0.0.1 7400
     exits 2 '^kv: replicaof: use `none` instead$' kv replicaof no one
     exits 2 "^kv: replicaof: a:0: '0' is not a port" kv replicaof a:0
     exits 2 'all members of a shard have the same one$' kv replicaof kv://:secret@a:7400
-    exits 2 'by TCP: HOST:PORT$' kv replicaof kv+unix:///run/kvfs.sock
+    exits 2 'by TCP: HOST:PORT$' kv replicaof "$KV_STORE"
     exits 2 'the host is missing: HOST:PORT$' kv failover :7400
     exits 2 'too many arguments' kv promote a:7400
     exits 2 'kv://a,b names several nodes: name a single node' kv -s kv://a,b promote

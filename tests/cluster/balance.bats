@@ -95,7 +95,7 @@ has_size() { [ "$(df_mib size "$2")" -eq "$1" ]; }
 }
 
 @test "rebalance rejects an unknown measure" {
-    run kv cluster rebalance --by bytes
+    run kv -s "kv+unix://$T/none" cluster rebalance --by bytes
     [[ $status == 2 && $output == *"--by takes slots or memory"* ]]
 }
 

@@ -14,8 +14,8 @@ declare -gA HOST_PID=() HOST_FD=()
 setup() {
     setup_kvfs
     is_long
-    local missing
-    missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
+    needs_mount
+    needs_root 'to simulate hosts'
     unshare --net --mount --pid --fork true 2>/dev/null || skip "cannot create namespaces here"
     grep -qw overlay /proc/filesystems || skip "the kernel has no overlayfs"
     start_host server

@@ -79,8 +79,7 @@ holds() { query "$1" 'length > 0' >/dev/null; }
 }
 
 @test "every kind of process passes promtool, and together they export each metric that we refer to" {
-    missing=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)} || true
-    [ -z "$missing" ] || skip "$missing"
+    needs_mount
     secure_store
     start_cluster 2 1 "${SERVER[@]}"
     start_node a --password-file password --http 127.0.0.1:0

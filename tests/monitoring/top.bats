@@ -129,6 +129,8 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     start_store --replica-timeout 30s
     start_node b "${ACCESS[@]}" --replica-timeout 30s --replica-of "$(address_of a)"
     wait_until in_sync a b
+    # Reading this file needs the same permission as attaching, which Yama may deny.
+    cat "/proc/${NODE_PID[b]}/syscall" || skip "strace cannot attach to a running process here"
     logs=("$T"/b/log-*.aof)
     in_background strace -f -o /dev/null -P "${logs[-1]}" -e inject=write,pwrite64,writev,pwritev:delay_enter=500ms \
         -p "${NODE_PID[b]}"

@@ -26,11 +26,12 @@ browse() { /usr/bin/python3 "$BATS_TEST_DIRNAME/scenarios.py" "$1" "$(page_of "$
 needs_browser() {
     is_long
     command -v chromium >/dev/null || skip "there is no chromium: run scripts/install long"
+    [ "$EUID" -eq 0 ] || unshare -rn true || skip "Chromium's sandbox needs user namespaces"
 }
 
 # mount_with_page NAME STORE: mounts in the foreground, so that the log has the port.
 mount_with_page() {
-    [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
+    needs_mount
     mkdir "$T/$1"
     kvfs -f -o http=127.0.0.1:0 "$2" "$T/$1" 2>"$T/$1.log" </dev/null 3>&- &
     wait_until is_mounted "$T/$1"

@@ -6,6 +6,7 @@ load ../lib/expect
 
 # trace_ping [ARGUMENT...]: starts a node, pings it and stops it. Its calls of sched_yield are recorded in $T/calls.
 trace_ping() {
+    strace -o /dev/null true || skip "strace cannot trace here"
     ASAN_OPTIONS=${ASAN_OPTIONS:-}:detect_leaks=0 strace -D -q -o "$T/calls" -e trace=sched_yield \
         "$KV_BIN/kvcored" --unix "$T/s.sock" "$@" >"$T/server.out" 2>"$T/server.log" </dev/null 3>&- &
     SERVER_PID=$!

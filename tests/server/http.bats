@@ -188,6 +188,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
 
 @test "beyond loopback, a mount demands its own credentials" {
     is_long
+    needs_mount
     start_remote_network
     make_ca ca
     make_certificate node ca
@@ -199,7 +200,6 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     mkdir mnt
     exits 1 'refuses to serve HTTP on .* without a password' kvfs "$T/data" mnt -o http=$REMOTE:9400
     exits 1 'refuses to serve HTTP on .* without TLS' kvfs "kvs://$(address_of a)" mnt -o $options
-    "$KV_TOP/scripts/fuse-check" || skip "cannot mount"
     kvfs -f "kvs://$(address_of a)" "$T/mnt" -o $options,tls-cert-file=node.pem,tls-key-file=node.key 2>m.log 3>&- &
     NODE_PID[m]=$!
     wait_until replies 200 '^ready$' http://$REMOTE:9400/readyz

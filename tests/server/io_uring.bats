@@ -6,6 +6,7 @@ load ../lib/expect
 
 # start_traced STRACE_OPTION [ARGUMENT...]: starts a node whose io_uring calls are recorded in $T/calls.
 start_traced() {
+    strace -o /dev/null true || skip "strace cannot trace here"
     ASAN_OPTIONS=${ASAN_OPTIONS:-}:detect_leaks=0 strace -D -q -o "$T/calls" -e trace=io_uring_setup,io_uring_enter "$1" \
         "$KV_BIN/kvcored" --unix "$T/s.sock" -d "$T/data" "${@:2}" >"$T/server.out" 2>"$T/server.log" </dev/null 3>&- &
     SERVER_PID=$!

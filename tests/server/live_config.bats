@@ -88,7 +88,7 @@ fill() {
 
 @test "a reload fails if the service's copy of a root-only file is outdated" {
     is_long
-    [ "$(id -u)" -eq 0 ] && command -v setpriv >/dev/null || skip "needs root and setpriv"
+    needs_root 'to start a node as another user'
     chmod a+x "$BATS_RUN_TMPDIR" "$T"
     install -d -o 65534 "$T/run"
     cp "$KV_BIN/kvcored" "$T/kvcored"

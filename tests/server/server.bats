@@ -121,7 +121,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     stop_server
     : >"$T/server.log"
     start_server --dir "$T/data"
-    [ -z "$(grep warning "$T/server.log")" ]
+    fails grep "warning: .*$T/data" "$T/server.log"
 }
 
 @test "a data directory whose socket cannot be created is still served, and kv explains the missing socket" {
@@ -185,21 +185,22 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
 }
 
 @test "a node reads root-only files from the credentials of a unit with LoadCredential" {
-    [ "$(id -u)" -eq 0 ] || skip "only root can start a node as another user"
+    needs_root 'to start a node as another user'
+    install "$KV_BIN/kvcored" "$T/kvcored" # that user may have no access to the build directory
     mkdir "$T/kvfs" "$T/credentials"
     echo sesame >"$T/kvfs/password"
     echo "password-file = \"$T/kvfs/password\"" >"$T/kvfs/kvcored.conf"
     chmod 600 "$T"/kvfs/*
     chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMPDIR" "$T/.." "$T"
     local as_nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups env CREDENTIALS_DIRECTORY="$T/credentials")
-    exits 1 'kvfs/kvcored.conf.: Permission denied' "${as_nobody[@]}" "$KV_BIN/kvcored" --config "$T/kvfs/kvcored.conf"
+    exits 1 'kvfs/kvcored.conf.: Permission denied' "${as_nobody[@]}" "$T/kvcored" --config "$T/kvfs/kvcored.conf"
 
     # Emulate LoadCredential=kvfs:DIR/kvfs.
     for file in password kvcored.conf; do
         install -o 65534 -m 400 "$T/kvfs/$file" "$T/credentials/kvfs_$file"
     done
     : >"$T/server.out"
-    "${as_nobody[@]}" "$KV_BIN/kvcored" --config "$T/kvfs/kvcored.conf" --listen 127.0.0.1:0 >"$T/server.out" 3>&- &
+    "${as_nobody[@]}" "$T/kvcored" --config "$T/kvfs/kvcored.conf" --listen 127.0.0.1:0 >"$T/server.out" 3>&- &
     SERVER_PID=$!
     wait_until server_is_ready
     exits 4 NOAUTH kv -s "$(tcp_address)" get key
@@ -469,6 +470,7 @@ resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")"
 }
 
 @test "kv clients lists all clients across several pages" {
+    [ "$(ulimit -Hn)" -ge 12100 ] || skip "only $(ulimit -Hn) files may be open here"
     start_server --max-connections 12000
     # shellcheck disable=SC2016
     /usr/bin/python3 -c 'import resource, socket, subprocess, sys

@@ -6,8 +6,9 @@ load ../lib/expect
 
 @test "the units start with large root-only files, keep them private, and get changes by a reload" {
     is_long
-    [ "$(id -u)" -eq 0 ] && command -v linux.uml >/dev/null && [ -x /lib/systemd/systemd ] ||
-        skip "needs root, User-Mode Linux and systemd: run scripts/install long"
+    needs_root 'to boot a guest from the root file system'
+    command -v linux.uml >/dev/null && [ -x /lib/systemd/systemd ] ||
+        skip "needs User-Mode Linux and systemd: run scripts/install long"
     ! grep -qa "lib[at]san" "$KV_BIN/kvcored" || skip "a sanitizer needs more address space than the guest has"
     local program
     mkdir -p "$T/guest/units" "$T/guest/none" "$T/guest/bin"

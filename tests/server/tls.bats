@@ -53,8 +53,8 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     run -4 kv ping
     [[ $output == *'unknown authority'* ]]
     [ "$(readlink /usr/lib/ssl/cert.pem)" = /etc/ssl/certs/ca-certificates.crt ] || skip "the bundle is elsewhere"
-    unshare -m true 2>/dev/null || skip "this machine does not let us create a mount namespace"
-    unshare -m sh -c 'mount --bind certs /etc/ssl/certs && kv ping'
+    unshare -rm mount --bind certs /etc/ssl/certs || skip "this machine does not let us create a mount namespace"
+    unshare -rm sh -c 'mount --bind certs /etc/ssl/certs && kv ping'
 }
 
 @test "the manual's Node.js example connects" {
