@@ -50,7 +50,7 @@ kv_exits() {
     on a failover "$(address_of b)"
     for name in s1 s2 s3; do kill_node $name; done
     wait_until is_seen b moved
-    session=$(on b --json clients | jq -e '.[] | select(.client == "kv watch") | .session')
+    session=$(on b --json clients | jq -e '.[] | select(.client == "kv-watch") | .session')
     on b clients --kill "$session"
     wait_until is_seen b second
 }
