@@ -12,6 +12,7 @@
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/mountpoint.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/mounter.h"
 #include "fsd/options.h"
 #include "fsd/redis_mount.h"
 #include "fsd/request/mount_stats.h"
@@ -603,7 +604,7 @@ static int start(struct kvfs *kvfs)
     if (options->help)
         return print_help();
     if (options->version)
-        return printf("kvfs %s, FUSE library %s\n%s", KVFS_VERSION, fuse_pkgversion(), version_commit_line) < 0;
+        return printf("kvfs %s, FUSE library %s\n%s", KVFS_VERSION, mounter_version(), version_commit_line) < 0;
     if (options->remount && !options->fake) {
         int rc = mountinfo_remount(options->mountpoint, options->mount_flags, &errmsg);
         return rc < 0 ? fail(1, "%s", errmsg.text) : 0;

@@ -7,7 +7,6 @@
 
 #include "fsd/device.h"
 #include "fsd/redis/ops.h"
-#include "kvcore/base/container_of.h"
 #include "kvcore/base/log.h"
 #include "kvcore/tls/tls.h"
 
@@ -33,17 +32,12 @@ struct redis_mount {
 
 /* --- the device --- */
 
-/* With ATOMIC_O_TRUNC the open truncates its own copy; otherwise the kernel would truncate the key first. */
-static void on_init(void *fs, struct fuse_conn_info *conn)
+/* With ATOMIC_O_TRUNC the open truncates its own copy; otherwise the kernel would truncate the key first. Without
+ * PARALLEL_DIROPS the kernel serializes the lookups and listings of a directory, and no signal ends that wait. */
+static uint64_t on_init(void *fs)
 {
     (void)fs;
-    device_set_limits(conn);
-    conn->want = conn->capable & FUSE_CAP_ATOMIC_O_TRUNC;
-}
-
-static ssize_t on_writev(int fd, struct iovec *iov, int count, void *fs)
-{
-    return device_write(&container_of(fs, struct redis_mount, fs)->device, fd, iov, count);
+    return FUSE_ATOMIC_O_TRUNC | FUSE_PARALLEL_DIROPS;
 }
 
 static void on_ready(struct device *device)
@@ -80,7 +74,7 @@ static void on_end(struct device *device, int error)
 {
     struct redis_mount *mount = device->user;
     mount->exit_code = error ? 1 : 0;
-    if (!error && !device->polling)
+    if (!error && device->conn.state == KERNEL_CONN_ENDED)
         redis_fs_release_closed(&mount->fs);
     mount->stop_ms = uv_now(mount->fs.loop) + mount->options->timeo_ms;
     uv_timer_start(&mount->timer, on_drain, 0, DRAIN_INTERVAL_MS);
@@ -147,11 +141,7 @@ static int connect_server(struct redis_mount *mount)
 
 static int start(struct redis_mount *mount, uv_loop_t *loop)
 {
-    static const struct device_driver driver = {.ops = &redis_ops,
-                                                .checks_permissions = true,
-                                                .has_parallel_dirops = true,
-                                                .init = on_init,
-                                                .writev = on_writev};
+    static const struct kernel_driver driver = {.ops = &redis_ops, .on_init = on_init};
     const struct options *options = mount->options;
     struct redis_fs *fs = &mount->fs;
     fs->loop = loop;
@@ -163,11 +153,12 @@ static int start(struct redis_mount *mount, uv_loop_t *loop)
     redis_fs_init(fs);
     uv_timer_init(loop, &mount->timer);
     mount->timer.data = mount->device.user = mount;
+    mount->device.conn.driver = &driver;
+    mount->device.conn.fs = fs;
     mount->device.on_ready = on_ready;
     mount->device.on_end = on_end;
     int rc = connect_server(mount);
-    return rc < 0 ? rc
-                  : device_mount(&mount->device, loop, &driver, fs, options->redis.url.text, options, &mount->errmsg);
+    return rc < 0 ? rc : device_mount(&mount->device, loop, options, &mount->errmsg);
 }
 
 int redis_mount_run(uv_loop_t *loop, const struct options *options, struct daemonize_state *daemonize)

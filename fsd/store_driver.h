@@ -9,4 +9,7 @@
 int store_driver_mount(struct device *device, uv_loop_t *loop, struct fs *fs, const struct options *options,
                        struct errmsg *errmsg);
 
+/* Makes `fs` serve the requests of `conn`. store_driver_mount does this itself. */
+void store_driver_attach(struct fs *fs, struct kernel_conn *conn);
+
 #endif

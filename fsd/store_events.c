@@ -24,7 +24,7 @@ static void pause_replies(struct store_events *events, bool paused)
 
 void store_events_on_change(struct store_events *events, const struct kv_invalidation *change)
 {
-    if (change->kind == KV_INVAL_PERMS && !events->fs->kernel.can_expire_entries)
+    if (change->kind == KV_INVAL_PERMS && !events->fs->conn->features.can_expire_entries)
         return; /* the attributes get their own notification, and the store also checks the owner */
     if (fs_kernel_has_inode(events->fs, change->id) && notifier_change(&events->notifier, change))
         pause_replies(events, true);
@@ -273,15 +273,14 @@ void store_events_start(struct store_events *events, uv_loop_t *loop)
 {
     struct fs *fs = events->fs;
     open_reporter_start(&events->reporter, loop, fs->device_number, fs->subdir, send_inuse, events);
-    bool notifies = notifier_start(&events->notifier, loop, fs->session, has_inode, on_drained, events) == 0;
+    bool notifies = notifier_start(&events->notifier, loop, fs->conn, has_inode, on_drained, events) == 0;
     if (!notifies)
         fs->backend->shared = true; /* without the notifier, the kernel must not cache anything */
     if (events->client)
         recalls_start(&events->recalls, notifies);
     if (!notifies)
         return;
-    int rc =
-        watchdog_start(&events->watchdog, fuse_session_fd(fs->session), fs->mountpoint, &fs->inodes, !fs->submounts);
+    int rc = watchdog_start(&events->watchdog, fs->conn->fd, fs->mountpoint, &fs->inodes, !fs->submounts);
     if (rc < 0)
         log_warning("cannot start the watchdog: %s; if kvfs is stopped or killed, the mount may show stale data",
                     error_text(rc));

@@ -9,7 +9,7 @@ enum { STAT_BLOCK_BYTES = 512, NS_PER_S = 1000000000 };
  * buffer, and creating an inode takes ten times as long as listing an entry. */
 enum { DIR_BLOCK_BYTES = 4096 };
 
-/* The kernel and libfuse clamp this value to their limits. */
+/* The kernel clamps this value to its limit. */
 static const double forever_s = 1e9;
 
 struct timespec attr_to_timespec(int64_t ns)

@@ -22,7 +22,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-/* Convert between the store's inode id, which is also st_ino, and the `fuse_ino_t` of FUSE messages. A `fuse_ino_t` has
+/* Convert between the store's inode id, which is also st_ino, and the `uint64_t` of FUSE messages. A `uint64_t` has
  * the hash slot in its low bits and the sequence above them. The reason: the kernel's inode hash multiplies and masks
  * the number, which loses the high bits, and the ids of many top-level keys differ only in the slot. The root, id 1,
  * must map to FUSE_ROOT_ID, which is also 1. No other id maps to 1, because sequences start at 1. */

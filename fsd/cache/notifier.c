@@ -1,16 +1,13 @@
-#define FUSE_USE_VERSION 312
 #include "fsd/cache/notifier.h"
 
-#include "fsd/cache/fuse_epoch.h"
 #include "fsd/cache/lookup_counts.h"
+#include "fsd/fuse/kernel_notify.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/log.h"
 
-#include <fuse_lowlevel.h>
-#include <linux/fuse.h>
-#include <sys/uio.h>
+#include <unistd.h>
 
 /* A queued notification. For a dentry, the NUL-terminated name follows in the queue. */
 struct kernel_notification {
@@ -20,30 +17,13 @@ struct kernel_notification {
     bool expire_only;       /* the name still refers to the same inode and only needs revalidation */
 };
 
-/* Makes the kernel look the name up again. Dropping the dentry instead would unmount whatever is mounted on it, and
- * make getcwd(2) fail there. libfuse's function for this is not used because its signature differs between versions. */
-static void expire_entry(int fuse_fd, const struct kernel_notification *message, const char *name)
-{
-    struct fuse_notify_inval_entry_out entry = {ino_of_id(message->id), (uint32_t)message->name_bytes - 1,
-                                                FUSE_EXPIRE_ONLY};
-    struct fuse_out_header header = {.error = FUSE_NOTIFY_INVAL_ENTRY};
-    struct iovec parts[] = {
-        {&header, sizeof header}, {&entry, sizeof entry}, {(void *)(uintptr_t)name, message->name_bytes}};
-    header.len = (uint32_t)(sizeof header + sizeof entry + message->name_bytes);
-    if (writev(fuse_fd, parts, sizeof parts / sizeof parts[0]) < 0)
-        return; /* the kernel has no such dentry */
-}
-
 /* A missing dentry needs no retry, because the notification has waited for any lookup of that name in progress. */
 static void send_one(struct notifier *notifier, const struct kernel_notification *message, const char *name)
 {
-    struct fuse_session *session = notifier->session;
-    if (message->expire_only)
-        expire_entry(fuse_session_fd(session), message, name);
-    else if (message->name_bytes)
-        fuse_lowlevel_notify_inval_entry(session, ino_of_id(message->id), name, message->name_bytes - 1);
-    else if (fuse_lowlevel_notify_inval_inode(session, ino_of_id(message->id), message->offset, message->length) ==
-             -ENOENT)
+    struct kernel_conn *conn = notifier->conn;
+    if (message->name_bytes)
+        kernel_notify_entry(conn, ino_of_id(message->id), name, message->expire_only);
+    else if (kernel_notify_inode(conn, ino_of_id(message->id), message->offset, message->length) == -ENOENT)
         (void)buf_append(&notifier->missed, message, sizeof *message); /* no retry if memory runs out */
 }
 
@@ -128,7 +108,7 @@ static bool retry_missed(struct notifier *notifier)
     if (notifier->retries > NOTIFIER_RETRIES_MAX) {
         if (!notifier->no_epochs)
             /* forces a new lookup of inodes that are created late */
-            fuse_epoch_increment(fuse_session_fd(notifier->session));
+            kernel_notify_epoch(notifier->conn);
         missed.len = 0;
     }
     for (size_t at = 0; at < missed.len; at += sizeof message) {
@@ -187,10 +167,10 @@ bool notifier_change(struct notifier *notifier, const struct kv_invalidation *ch
     return notifier_entry(notifier, change->id, change->name);
 }
 
-int notifier_start(struct notifier *notifier, uv_loop_t *loop, struct fuse_session *session,
+int notifier_start(struct notifier *notifier, uv_loop_t *loop, struct kernel_conn *conn,
                    bool (*has_inode)(void *user, uint64_t id), void (*on_drained)(void *user), void *user)
 {
-    *notifier = (struct notifier){.session = session, .has_inode = has_inode, .on_drained = on_drained, .user = user};
+    *notifier = (struct notifier){.conn = conn, .has_inode = has_inode, .on_drained = on_drained, .user = user};
     int rc = uv_mutex_init(&notifier->mutex);
     if (rc < 0)
         return rc;

@@ -24,10 +24,10 @@ enum {
     NOTIFIER_RETRIES_MAX = 5000,   /* after that, a new FUSE epoch invalidates all dentries without blocking */
 };
 
-struct fuse_session;
+struct kernel_conn;
 
 struct notifier {
-    struct fuse_session *session;
+    struct kernel_conn *conn;
     uv_thread_t thread;
     uv_mutex_t mutex;
     uv_cond_t work; /* signalled when the queue gets an entry or the thread must stop */
@@ -47,10 +47,10 @@ struct notifier {
     void *user;
 };
 
-/* Starts the thread. Borrows the session. on_drained is called from the loop whenever all queued notifications have
+/* Starts the thread. Borrows `conn`. on_drained is called from the loop whenever all queued notifications have
  * been sent. has_inode returns whether the kernel has an inode or is about to create it from a reply. Returns a libuv
  * error on failure. */
-int notifier_start(struct notifier *notifier, uv_loop_t *loop, struct fuse_session *session,
+int notifier_start(struct notifier *notifier, uv_loop_t *loop, struct kernel_conn *conn,
                    bool (*has_inode)(void *user, uint64_t id), void (*on_drained)(void *user), void *user);
 /* Starts to shut down: drops the queued notifications and stops calling on_drained. Returns true if on_stopped will be
  * called from the loop, once the notification in progress has returned. That notification may be blocked on a request,

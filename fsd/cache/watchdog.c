@@ -1,6 +1,6 @@
 #include "fsd/cache/watchdog.h"
 
-#include "fsd/cache/fuse_epoch.h"
+#include "fsd/fuse/kernel_notify.h"
 #include "fsd/host/mountinfo.h"
 #include "kvcore/os/clock.h"
 
@@ -8,7 +8,6 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <limits.h>
-#include <linux/fuse.h>
 #include <poll.h>
 #include <signal.h>
 #include <spawn.h>
@@ -136,28 +135,18 @@ void watchdog_stop(struct watchdog *watchdog)
 
 /* --- the watchdog process --- */
 
-/* Errors are ignored: an inode that the kernel has already forgotten needs no invalidation. */
-static void expire_inode(uint64_t id)
-{
-    struct {
-        struct fuse_out_header header;
-        struct fuse_notify_inval_inode_out inode;
-    } message = {{sizeof message, FUSE_NOTIFY_INVAL_INODE, 0}, {ino_of_id(id), -1, 0}};
-    if (write(DEVICE_FD, &message, sizeof message) < 0)
-        return;
-}
-
 static bool read_memory(pid_t pid, const void *from, void *to, size_t bytes)
 {
     struct iovec local = {to, bytes}, remote = {(void *)(uintptr_t)from, bytes};
     return process_vm_readv(pid, &local, 1, &remote, 1, 0) == (ssize_t)bytes;
 }
 
-static void expire_inodes(const struct watchdog_page *page)
+/* Errors are ignored: an inode that the kernel has already forgotten needs no invalidation. */
+static void expire_inodes(struct kernel_conn *conn, const struct watchdog_page *page)
 {
     static struct lookup_entry entries[ENTRIES_PER_READ];
     struct lookup_counts inodes = {0};
-    expire_inode(1);
+    kernel_notify_attrs(conn, FUSE_ROOT_ID);
     if (!read_memory(page->kvfs, page->inodes, &inodes, sizeof inodes))
         return;
     for (size_t at = 0, count; at < inodes.capacity; at += count) {
@@ -166,7 +155,7 @@ static void expire_inodes(const struct watchdog_page *page)
             return;
         for (size_t i = 0; i < count; i++)
             if (entries[i].id)
-                expire_inode(entries[i].id);
+                kernel_notify_attrs(conn, ino_of_id(entries[i].id));
     }
 }
 
@@ -231,6 +220,7 @@ int watchdog_main(void)
     int kvfs = (int)syscall(SYS_pidfd_open, page->kvfs, 0), timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC);
     if (kvfs < 0 || timer < 0)
         return 1;
+    struct kernel_conn conn = {.send = kernel_conn_write, .fd = DEVICE_FD};
     unsigned connection = connection_at(page->mountpoint);
     /* Stopping kvfs from its terminal must not stop the watchdog too. daemonize.h explains why this cannot be done
      * earlier. */
@@ -242,10 +232,10 @@ int watchdog_main(void)
         if (!until_ms || until_ms == done_ms || clock_now_ms() < until_ms + DELAY_MS)
             continue;
         if (page->caches_names)
-            fuse_epoch_increment(DEVICE_FD);
-        expire_inodes(page);
+            kernel_notify_epoch(&conn);
+        expire_inodes(&conn, page);
         done_ms = until_ms;
     }
-    fuse_epoch_increment(DEVICE_FD);
+    kernel_notify_epoch(&conn);
     return 0;
 }

@@ -155,7 +155,7 @@ static void on_event(uv_poll_t *poll, int status, int events)
 
 /* An owner that was granted its first lock on a file and is waiting for the reply. */
 struct new_owner {
-    fuse_req_t req;
+    struct kernel_request *req;
     struct kv_request lock;
     struct tracked_owner *owner;
     struct new_owner *next;
@@ -265,23 +265,23 @@ static void inspect_next(struct lock_release *release)
     struct new_owner *pending;
     while (!release->is_inspecting && (pending = release->first)) {
         if (merge_if_tracked(release, pending)) {
-            fuse_reply_err(pending->req, 0);
+            kernel_reply_error(pending->req, 0);
             new_owner_free(pop_pending(release));
             continue;
         }
         release->is_inspecting = true;
-        release->thread = (uint32_t)fuse_req_ctx(pending->req)->pid;
+        release->thread = (uint32_t)pending->req->caller.pid;
         release->watched = lookup_counts_is_watched(release->mount.inodes, pending->owner->id);
         CHECK(uv_queue_work(release->poll.loop, &release->work, on_work, on_inspected) == 0);
     }
 }
 
 /* Releases the lock and fails the request. An owner that cannot be tracked must not hold a lock. */
-static void reject_lock(struct lock_release *release, fuse_req_t req, const struct kv_request *lock)
+static void reject_lock(struct lock_release *release, struct kernel_request *req, const struct kv_request *lock)
 {
     struct kv_request unlock = lock_release_make_unlock(lock);
     lock_release_end_lock(release, &unlock);
-    fuse_reply_err(req, ENOLCK);
+    kernel_reply_error(req, ENOLCK);
 }
 
 static void accept_owner(struct lock_release *release, struct new_owner *pending)
@@ -293,7 +293,7 @@ static void accept_owner(struct lock_release *release, struct new_owner *pending
     pending->owner = NULL;
     if (!uv_is_active((uv_handle_t *)&release->periodic_timer))
         uv_timer_start(&release->periodic_timer, on_period, PERIOD_MS, PERIOD_MS);
-    fuse_reply_err(pending->req, 0);
+    kernel_reply_error(pending->req, 0);
 }
 
 static void free_all(struct lock_release *release)
@@ -322,7 +322,7 @@ static void on_inspected(uv_work_t *work, int status)
     inspect_next(release);
 }
 
-void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const struct kv_request *lock)
+void lock_release_add_owner(struct lock_release *release, struct kernel_request *req, const struct kv_request *lock)
 {
     bool record = lock->options & KV_OPT_OFFSET, has_space = release->owners.count < LOCK_OWNERS_MAX;
     struct new_owner *pending = has_space ? calloc(1, sizeof *pending) : NULL;
@@ -385,7 +385,7 @@ void lock_release_close(struct lock_release *release)
 {
     release->closing = true;
     for (struct new_owner *pending = release->first; pending; pending = pending->next)
-        fuse_reply_err(pending->req, ENOLCK);
+        kernel_reply_error(pending->req, ENOLCK);
     uv_close((uv_handle_t *)&release->poll, NULL);
     uv_close((uv_handle_t *)&release->recheck_timer, NULL);
     uv_close((uv_handle_t *)&release->periodic_timer, NULL);

@@ -18,15 +18,12 @@
 #ifndef KV_FSD_LOCKS_LOCK_RELEASE_H
 #define KV_FSD_LOCKS_LOCK_RELEASE_H
 
+#include "fsd/fuse/kernel_reply.h"
 #include "fsd/locks/held_locks.h"
 #include "fsd/locks/lock_calls.h"
 #include "fsd/locks/lock_check.h"
 #include "fsd/locks/lock_owners.h"
 
-#ifndef FUSE_USE_VERSION
-#define FUSE_USE_VERSION 312
-#endif
-#include <fuse_lowlevel.h>
 #include <stdatomic.h>
 
 struct lock_release {
@@ -63,13 +60,13 @@ void lock_release_before_lock(struct lock_release *release, const struct kv_requ
 void lock_release_poll(struct lock_release *release, uint64_t id);
 /* Starts to track a new owner whose grant has been recorded, and replies to `req`. If the owner cannot be tracked,
  * releases the lock and replies with ENOLCK. */
-void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const struct kv_request *lock);
+void lock_release_add_owner(struct lock_release *release, struct kernel_request *req, const struct kv_request *lock);
 
 /* Returns whether the request comes from the inspecting thread. That thread has a file of the mount open, so the reply
  * must be prompt. `release` may be NULL. */
-static inline bool lock_release_is_worker(const struct lock_release *release, fuse_req_t req)
+static inline bool lock_release_is_worker(const struct lock_release *release, struct kernel_request *req)
 {
-    return release && release->worker && release->worker == fuse_req_ctx(req)->pid;
+    return release && release->worker && release->worker == req->caller.pid;
 }
 
 /* Returns the unlock request that undoes `lock`. */

@@ -7,7 +7,7 @@
 #include <stdio.h>
 
 /* Returns whether the process is in another user namespace, where any user may have all capabilities. */
-static bool is_in_other_userns(const struct fuse_ctx *context)
+static bool is_in_other_userns(const struct kernel_caller *context)
 {
     struct stat ours, theirs;
     char path[64];
@@ -18,9 +18,9 @@ static bool is_in_other_userns(const struct fuse_ctx *context)
 }
 
 /* If /proc cannot be read, for example for a hidden process, assumes that root has all capabilities and others none. */
-void caller_identify(fuse_req_t req, struct caller_info *ret_caller)
+void caller_identify(struct kernel_request *req, struct caller_info *ret_caller)
 {
-    const struct fuse_ctx *context = fuse_req_ctx(req);
+    const struct kernel_caller *context = &req->caller;
     struct buf *groups = &fs_of(req)->groups;
     struct proc_status status = {.capabilities = context->uid ? 0 : ~0ull};
     uint32_t group = htole32(context->gid);
@@ -72,7 +72,7 @@ bool caller_in_group(const struct caller_info *caller, gid_t gid)
     return false;
 }
 
-bool caller_is_capable(fuse_req_t req, unsigned capability)
+bool caller_is_capable(struct kernel_request *req, unsigned capability)
 {
     struct caller_info caller;
     caller_identify(req, &caller);
@@ -87,10 +87,10 @@ static void require_owner(const struct fs *fs, uid_t uid, struct kv_request *req
     request->if_owner = uid;
 }
 
-void caller_require_owner(fuse_req_t req, struct kv_request *request)
+void caller_require_owner(struct kernel_request *req, struct kv_request *request)
 {
-    if (fuse_req_ctx(req)->uid)
-        require_owner(fs_of(req), fuse_req_ctx(req)->uid, request);
+    if (req->caller.uid)
+        require_owner(fs_of(req), req->caller.uid, request);
 }
 
 /* `attr` holds the inode's attributes if the capability depends on its owner, and is NULL otherwise. The store then

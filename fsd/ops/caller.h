@@ -20,7 +20,7 @@ struct caller_info {
 };
 
 /* Identifies the sender of the request. Slow, because it reads /proc. */
-void caller_identify(fuse_req_t req, struct caller_info *ret_caller);
+void caller_identify(struct kernel_request *req, struct caller_info *ret_caller);
 /* Returns whether the caller has this capability (CAP_*) in the daemon's user namespace. */
 static inline bool caller_has_cap(const struct caller_info *caller, unsigned capability)
 {
@@ -31,11 +31,11 @@ static inline bool caller_has_cap(const struct caller_info *caller, unsigned cap
 bool caller_has_cap_for(const struct caller_info *caller, unsigned capability, const struct stat *file);
 bool caller_in_group(const struct caller_info *caller, gid_t gid);
 /* Combines caller_identify and caller_has_cap. Slow. */
-bool caller_is_capable(fuse_req_t req, unsigned capability);
+bool caller_is_capable(struct kernel_request *req, unsigned capability);
 
 /* Makes the store fail the request with EPERM unless the caller owns the inode. Does nothing for root, or if the mount
  * overrides the owner (-o uid=). */
-void caller_require_owner(fuse_req_t req, struct kv_request *request);
+void caller_require_owner(struct kernel_request *req, struct kv_request *request);
 /* Adds permission conditions to call->second, which changes an inode's mode, owner or ACL. The caller must own the
  * inode or have the capability for the change. S_ISGID is cleared if the caller is not in the inode's group and lacks
  * CAP_FSETID. Returns the request to send first: call->second, or a stat of the inode if the caller is in another user

@@ -4,11 +4,11 @@
  */
 #include "fsd/ops/ops.h"
 
-const struct fuse_lowlevel_ops fs_ops = {
+const struct kernel_ops fs_ops = {
     .lookup = op_lookup,
     .forget = op_forget,
-    .forget_multi = op_forget_multi,
     .create = op_create,
+    .tmpfile = op_tmpfile,
     .mknod = op_mknod,
     .mkdir = op_mkdir,
     .symlink = op_symlink,
@@ -18,6 +18,7 @@ const struct fuse_lowlevel_ops fs_ops = {
     .rmdir = op_rmdir,
     .rename = op_rename,
     .getattr = op_getattr,
+    .statx = op_getattr,
     .setattr = op_setattr,
     .statfs = op_statfs,
     .ioctl = op_ioctl,

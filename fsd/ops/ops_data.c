@@ -12,41 +12,39 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-enum { READ_PIECES_MAX = 512 };
-
 /* The maximum file size. */
 static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
 
 /* For opendir, open and flush, the kernel treats ENOSYS as success and never sends the request again. Only the option
  * writeback needs open and flush. */
-void op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+void op_opendir(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
     (void)ino;
     (void)file;
-    fuse_reply_err(req, ENOSYS);
+    kernel_reply_error(req, ENOSYS);
 }
 
-void op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+void op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
     int rc = fs_of(req)->writeback ? writeback_open(req, id_of_ino(ino), file) : -ENOSYS;
     if (rc < 0)
-        fuse_reply_err(req, -rc);
-    else if (fuse_reply_open(req, file) < 0)
+        kernel_reply_error(req, -rc);
+    else if (kernel_reply_open(req, file) < 0)
         writeback_release(fs_of(req), id_of_ino(ino), file);
 }
 
-void op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+void op_flush(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
     if (fs_of(req)->writeback)
         writeback_close_file(req, id_of_ino(ino), file);
     else
-        fuse_reply_err(req, ENOSYS);
+        kernel_reply_error(req, ENOSYS);
 }
 
-void op_release(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+void op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
     writeback_release(fs_of(req), id_of_ino(ino), file);
-    fuse_reply_err(req, 0);
+    kernel_reply_error(req, 0);
 }
 
 /* Copies the pieces into one buffer, for a reply that has too many for writev(2). */
@@ -58,9 +56,9 @@ static void reply_gathered(struct fs_call *call, const struct kv_reply *reply)
     for (size_t i = 0; i < reply->count && rc == 0; i++)
         rc = buf_append(all, reply->pieces[i].data, reply->pieces[i].len);
     if (rc < 0)
-        fuse_reply_err(call->req, -rc);
+        kernel_reply_error(call->req, -rc);
     else
-        fuse_reply_buf(call->req, all->data, all->len);
+        kernel_reply_data(call->req, all->data, all->len);
 }
 
 /* Replies to read. The data normally goes from the store's memory to the kernel without an intermediate copy. */
@@ -70,28 +68,22 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     if (state)
         attr_state_on_read(state);
     if (reply->error) {
-        fuse_reply_err(call->req, fs_errno(call, reply->error));
-    } else if (reply->count <= 1) {
-        struct bytes all = kv_reply_bytes(reply);
-        fuse_reply_buf(call->req, all.data, all.len);
-    } else if (reply->count <= READ_PIECES_MAX) {
-        struct iovec pieces[READ_PIECES_MAX];
-        for (size_t i = 0; i < reply->count; i++)
-            pieces[i] = (struct iovec){(void *)(uintptr_t)reply->pieces[i].data, reply->pieces[i].len};
-        fuse_reply_iov(call->req, pieces, (int)reply->count);
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
+    } else if (reply->count <= KERNEL_REPLY_PIECES_MAX) {
+        kernel_reply_pieces(call->req, reply->pieces, reply->count);
     } else {
         reply_gathered(call, reply);
     }
     return NULL;
 }
 
-void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *file)
+void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)
 {
     if (control_files_read(req, ino, size, offset))
         return;
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
     if (writeback_holds_truncation(fs_of(req), id_of_ino(ino))) {
-        fuse_reply_buf(req, NULL, 0);
+        kernel_reply_data(req, NULL, 0);
         return;
     }
     struct kv_request request = {
@@ -108,9 +100,9 @@ static const struct kv_request *reply_to_write(struct fs_call *call, const struc
 {
     if (reply->error) {
         fs_drop_unwritten(call->fs, call->id, call->offset, call->size);
-        fuse_reply_err(call->req, fs_errno(call, reply->error));
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
     } else {
-        fuse_reply_write(call->req, call->size);
+        kernel_reply_write(call->req, call->size);
     }
     return NULL;
 }
@@ -153,7 +145,7 @@ static const struct kv_request *finish_append(struct fs_call *call, const struct
 }
 
 /* Makes the request clear the file's set-id bits, unless the caller has CAP_FSETID. Slow: see caller_identify. */
-static void drop_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
+static void drop_setid(struct kernel_request *req, struct kv_request *request, uint64_t id)
 {
     struct fs *fs = fs_of(req);
     struct caller_info caller;
@@ -161,7 +153,7 @@ static void drop_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
         fs->setid_pending_id = 0;
         /* The kernel may have fetched the mode since the setattr. This invalidates attributes only, so it cannot
          * block. */
-        fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0);
+        kernel_notify_attrs(fs->conn, ino_of_id(id));
     }
     caller_identify(req, &caller);
     if (caller_has_cap(&caller, CAP_FSETID))
@@ -175,27 +167,29 @@ static void drop_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
 
 /* Buffers a write and replies, unless the write must be synchronous. The kernel already writes back a mapping in the
  * background, and msync(2) relies on the reply. */
-static bool buffer_write(fuse_req_t req, uint64_t id, struct bytes data, off_t offset, struct fuse_file_info *file)
+static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes data, off_t offset,
+                         struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
     if (!file->fh || file->writepage || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) || direct_io_is_direct(file) ||
         fs->setid_pending_id == id || offset > MAX_OFFSET - (off_t)data.len)
         return false;
     struct kv_request request = {.op = file->flags & O_APPEND ? KV_OP_APPEND : KV_OP_WRITE,
-                                 .options = fs->current.drops_setid ? KV_OPT_DROP_SETID : 0,
+                                 .options = req->drops_setid ? KV_OPT_DROP_SETID : 0,
                                  .inode = kv_ref_id(id),
                                  .offset = (uint64_t)offset,
                                  .value = data};
     direct_io_record_buffered(fs, id, file);
     if (!writeback_add(req, &request, file->fh))
         return false;
-    fuse_reply_write(req, data.len);
+    kernel_reply_write(req, data.len);
     return true;
 }
 
 /* An O_APPEND write goes to the current end of the file in the store, because other hosts may have appended since the
  * kernel computed its offset. The write-back of a mapping always uses its offset. */
-void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset, struct fuse_file_info *file)
+void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
+              struct kernel_file *file)
 {
     bool append = file->flags & O_APPEND && !file->writepage;
     if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
@@ -217,7 +211,7 @@ void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off
         request.offset = call->offset;
     if (call->fs->setid_pending_id == call->id)
         drop_setid(req, &request, call->id);
-    else if (call->fs->current.drops_setid)
+    else if (req->drops_setid)
         request.options |= KV_OPT_DROP_SETID;
     if (file->flags & (O_SYNC | O_DSYNC)) { /* also set for a single pwritev2(2) with RWF_SYNC or RWF_DSYNC */
         request.options |= KV_OPT_DURABILITY;
@@ -229,9 +223,9 @@ void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off
 /* For fallocate and copy_file_range the kernel does not indicate whether to clear set-id bits. If its cached mode has
  * such bits, it sends a setattr first. This function covers bits that another mount has set since: they are cleared if
  * the caller is not root and lacks CAP_FSETID. */
-static void drop_unseen_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
+static void drop_unseen_setid(struct kernel_request *req, struct kv_request *request, uint64_t id)
 {
-    if (fuse_req_ctx(req)->uid || fs_of(req)->setid_pending_id == id)
+    if (req->caller.uid || fs_of(req)->setid_pending_id == id)
         drop_setid(req, request, id);
 }
 
@@ -242,7 +236,8 @@ static const struct kv_request *finish_fallocate(struct fs_call *call, const str
 }
 
 /* The kernel updates its cached file size itself. */
-void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t length, struct fuse_file_info *file)
+void op_fallocate(struct kernel_request *req, uint64_t ino, int mode, off_t offset, off_t length,
+                  struct kernel_file *file)
 {
     (void)file;
     struct kv_request request = {.op = KV_OP_FALLOCATE,
@@ -265,7 +260,7 @@ void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t 
         request.options = KV_OPT_ZERO | KV_OPT_KEEP_SIZE;
         break;
     default:
-        fuse_reply_err(req, EOPNOTSUPP);
+        kernel_reply_error(req, EOPNOTSUPP);
         return;
     }
     drop_unseen_setid(req, &request, id_of_ino(ino));
@@ -276,9 +271,9 @@ void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t 
 static const struct kv_request *finish_seek(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
-        fuse_reply_err(call->req, fs_errno(call, reply->error));
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
     else
-        fuse_reply_lseek(call->req, (off_t)reply->uint);
+        kernel_reply_lseek(call->req, (off_t)reply->uint);
     return NULL;
 }
 
@@ -296,11 +291,11 @@ static const struct kv_request *finish_seek_data(struct fs_call *call, const str
     return NULL;
 }
 
-void op_lseek(fuse_req_t req, fuse_ino_t ino, off_t offset, int whence, struct fuse_file_info *file)
+void op_lseek(struct kernel_request *req, uint64_t ino, off_t offset, int whence, struct kernel_file *file)
 {
     (void)file;
     if (control_files_has_ino(ino) || (whence != SEEK_DATA && whence != SEEK_HOLE)) {
-        fuse_reply_err(req, EINVAL); /* cp(1) also works without SEEK_DATA */
+        kernel_reply_error(req, EINVAL); /* cp(1) also works without SEEK_DATA */
         return;
     }
     struct fs_call *call = fs_call(req, whence == SEEK_HOLE ? finish_seek : finish_seek_data);
@@ -317,19 +312,17 @@ static const struct kv_request *finish_copy(struct fs_call *call, const struct k
 {
     fs_record_write(call, reply);
     if (reply->error)
-        fuse_reply_err(call->req, fs_errno(call, reply->error));
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
     else
-        fuse_reply_write(call->req, (size_t)reply->uint);
+        kernel_reply_write(call->req, (size_t)reply->uint);
     return NULL;
 }
 
-void op_copy_file_range(fuse_req_t req, fuse_ino_t ino, off_t offset, struct fuse_file_info *file, fuse_ino_t target,
-                        off_t target_offset, struct fuse_file_info *target_file, size_t length, int flags)
+void op_copy_file_range(struct kernel_request *req, uint64_t ino, off_t offset, uint64_t target, off_t target_offset,
+                        size_t length, int flags)
 {
-    (void)file;
-    (void)target_file;
     if (flags) {
-        fuse_reply_err(req, EINVAL);
+        kernel_reply_error(req, EINVAL);
         return;
     }
     struct kv_request request = {.op = KV_OP_COPY,
@@ -345,16 +338,16 @@ void op_copy_file_range(fuse_req_t req, fuse_ino_t ino, off_t offset, struct fus
 static const struct kv_request *finish_fsync(struct fs_call *call, const struct kv_reply *reply)
 {
     int error = reply->error ? reply->error : writeback_take_error(call->fs, call->id, call->handle);
-    fuse_reply_err(call->req, error ? fs_errno(call, error) : 0);
+    kernel_reply_error(call->req, error ? fs_errno(call, error) : 0);
     return NULL;
 }
 
 /* Handles fsync and fsyncdir. The store syncs all its changes together, so fdatasync is no cheaper. */
-void op_fsync(fuse_req_t req, fuse_ino_t ino, int datasync, struct fuse_file_info *file)
+void op_fsync(struct kernel_request *req, uint64_t ino, int datasync, struct kernel_file *file)
 {
     (void)datasync;
     if (control_files_has_ino(ino)) {
-        fuse_reply_err(req, 0);
+        kernel_reply_error(req, 0);
         return;
     }
     struct fs_call *call = fs_call(req, finish_fsync);

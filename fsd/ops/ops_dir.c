@@ -21,20 +21,18 @@ enum {
 
 /* A readdir reply under construction. */
 struct readdir_buffer {
-    fuse_req_t req;
     char *data;
     size_t len, size;
     bool plus;
 };
 
 /* Adds an entry. Returns false if it does not fit. */
-static bool add_dirent(struct readdir_buffer *listing, const char *name, const struct fuse_entry_param *entry,
+static bool add_dirent(struct readdir_buffer *listing, struct bytes name, const struct kernel_entry *entry,
                        uint64_t cookie)
 {
     char *end = listing->data + listing->len;
     size_t space = listing->size - listing->len;
-    size_t need = listing->plus ? fuse_add_direntry_plus(listing->req, end, space, name, entry, (off_t)cookie)
-                                : fuse_add_direntry(listing->req, end, space, name, &entry->attr, (off_t)cookie);
+    size_t need = kernel_reply_encode_dirent(end, space, name, entry, cookie, listing->plus);
     if (need > space)
         return false;
     listing->len += need;
@@ -44,12 +42,12 @@ static bool add_dirent(struct readdir_buffer *listing, const char *name, const s
 /* Adds "." and "..", which do not count as lookups. */
 static void add_dots(struct readdir_buffer *listing, uint64_t id, uint64_t after)
 {
-    struct fuse_entry_param entry = {.attr.st_ino = id, .attr.st_mode = S_IFDIR};
+    struct kernel_entry entry = {.attr.st_ino = id, .attr.st_mode = S_IFDIR};
     if (after < COOKIE_DOT)
-        add_dirent(listing, ".", &entry, COOKIE_DOT);
+        add_dirent(listing, bytes_of("."), &entry, COOKIE_DOT);
     entry.attr.st_ino = id == FUSE_ROOT_ID ? FUSE_ROOT_ID : (ino_t)(uint32_t)INO_UNKNOWN;
     if (after < COOKIE_DOT_DOT)
-        add_dirent(listing, "..", &entry, COOKIE_DOT_DOT);
+        add_dirent(listing, bytes_of(".."), &entry, COOKIE_DOT_DOT);
 }
 
 /* Adds as many entries as fit without splitting a run of equal cookies. For readdirplus, increments their lookup
@@ -61,15 +59,13 @@ static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing,
     size_t fitted = 0, whole = 0, whole_len = listing->len;
     for (; fitted < count; fitted++) {
         const struct kv_entry *entry = &entries[fitted];
-        char name[NAME_BYTES_MAX + 1];
-        size_t name_len = entry->name.len < NAME_BYTES_MAX ? entry->name.len : NAME_BYTES_MAX;
-        memcpy(name, entry->name.data, name_len);
-        name[name_len] = '\0';
+        struct bytes name =
+            bytes_make(entry->name.data, entry->name.len < NAME_BYTES_MAX ? entry->name.len : NAME_BYTES_MAX);
         if (fitted && entries[fitted - 1].cookie != entry->cookie) {
             whole = fitted;
             whole_len = listing->len;
         }
-        struct fuse_entry_param shown = {.attr.st_ino = entry->attr.id, .attr.st_mode = entry->attr.mode};
+        struct kernel_entry shown = {.attr.st_ino = entry->attr.id, .attr.st_mode = entry->attr.mode};
         if (listing->plus && fs_entry(call, &entry->attr, &shown) < 0)
             break;
         if (!add_dirent(listing, name, &shown, entry->cookie)) {
@@ -93,23 +89,23 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     struct attr_state *state = lookup_counts_attr(&fs->inodes, call->id);
     bool is_last = reply->error || (!reply->count && call->offset >= COOKIE_DOT_DOT);
     if (state && attr_state_on_readdir(state, call->offset == 0, is_last))
-        fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0); /* attributes only: cannot block */
+        kernel_notify_attrs(fs->conn, ino_of_id(call->id));
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
         log_warning("cannot list the root directory: %s", reply->text); /* unlike errno, the text names the shard */
     if (rc < 0) {
-        fuse_reply_err(call->req, fs_errno(call, rc));
+        kernel_reply_error(call->req, fs_errno(call, rc));
         return NULL;
     }
-    struct readdir_buffer listing = {call->req, fs->scratch.data, 0, call->size, call->flags};
+    struct readdir_buffer listing = {fs->scratch.data, 0, call->size, call->flags};
     add_dots(&listing, call->id, call->offset);
     ssize_t shown = add_entries(call, &listing, reply->entries, reply->count);
     if (!listing.len && reply->count) {
-        fuse_reply_err(call->req, ENOMEM); /* an empty reply would mean end of directory */
+        kernel_reply_error(call->req, ENOMEM); /* an empty reply would mean end of directory */
         return NULL;
     }
-    bool received = fuse_reply_buf(call->req, listing.data, listing.len) == 0;
+    bool received = kernel_reply_data(call->req, listing.data, listing.len) == 0;
     for (ssize_t i = 0; i < shown && listing.plus; i++) {
         const struct kv_entry *entry = &reply->entries[i];
         if (received)
@@ -120,7 +116,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     return NULL;
 }
 
-static void run_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus)
+static void run_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, bool plus)
 {
     if (control_files_readdir(req, ino, size, offset, plus))
         return;
@@ -151,13 +147,13 @@ static void run_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offse
     fs_submit(call, &request);
 }
 
-void op_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *file)
+void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)
 {
     (void)file;
     run_readdir(req, ino, size, offset, false);
 }
 
-void op_readdirplus(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *file)
+void op_readdirplus(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)
 {
     (void)file;
     run_readdir(req, ino, size, offset, true);

@@ -17,21 +17,21 @@ enum { STATFS_BLOCK_BYTES = 4096 };
 /* Replies to the getattr of the root that a worker (attr_barrier.h) causes on its way to an inode. Querying the server
  * would lease the root again, and other clients would have to wait for its recall. So the reply has the last known
  * attributes, and an invalidation keeps the kernel from applying them. */
-static void reply_to_traversal(fuse_req_t req)
+static void reply_to_traversal(struct kernel_request *req)
 {
-    fuse_lowlevel_notify_inval_inode(fs_of(req)->session, FUSE_ROOT_ID, -1, 0);
-    fs_reply_last_known_root(req, false);
+    kernel_notify_attrs(fs_of(req)->conn, FUSE_ROOT_ID);
+    fs_reply_last_known_root(req);
 }
 
-void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
     struct attr_worker *worker = attr_barrier_find_worker(&fs->barrier, req);
-    const struct fs_getattr_args getattr = {.wants_btime = fs->current.wants_btime, .is_open_file = file};
+    const struct fs_getattr_args getattr = {.is_open_file = file};
     if (control_files_getattr(req, ino))
         return;
     if (ino == FUSE_ROOT_ID && !backend_connected(fs->backend)) {
-        fs_reply_last_known_root(req, fs->current.wants_btime);
+        fs_reply_last_known_root(req);
         return;
     }
     bool must_flush = writeback_is_dirty(fs, id_of_ino(ino)) && !writeback_holds_truncation(fs, id_of_ino(ino));
@@ -95,7 +95,7 @@ static const struct kv_request *finish_deferred_setid(struct fs_call *call, cons
 {
     if (reply->error || call->fs->backend->shared)
         return finish_attr(call, reply);
-    fs_reply_stat(call->req, false, &reply->attr, 0);
+    fs_reply_stat(call->req, &reply->attr, 0);
     return NULL;
 }
 
@@ -116,7 +116,7 @@ static const struct kv_request *finish_dropped(struct fs_call *call, const struc
 static const struct kv_request *drop_setid(struct fs_call *call)
 {
     const struct attr_view *view = &call->fs->view;
-    uid_t uid = fuse_req_ctx(call->req)->uid;
+    uid_t uid = call->req->caller.uid;
     if (view->has_uid && uid && uid != view->uid)
         return defer_setid(call);
     call->finish = finish_dropped;
@@ -128,8 +128,8 @@ static const struct kv_request *drop_setid(struct fs_call *call)
 
 /* Buffers the request and replies, if the outcome follows from the inode's attributes in the store. Set-id bits and the
  * changes of a non-owner depend on the caller's groups and capabilities, so those are left to the store. */
-static bool buffer_setattr(fuse_req_t req, struct kv_request request, bool needs_owner, const struct kv_attr *stored,
-                           uint64_t handle)
+static bool buffer_setattr(struct kernel_request *req, struct kv_request request, bool needs_owner,
+                           const struct kv_attr *stored, uint64_t handle)
 {
     struct kv_attr base = *stored, current = base;
     writeback_apply(fs_of(req), &current);
@@ -152,11 +152,11 @@ static const struct kv_request *finish_stat_for_truncation(struct fs_call *call,
     return &call->second;
 }
 
-void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, struct fuse_file_info *file)
+void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int valid, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
     uint64_t id = id_of_ino(ino), handle = file ? file->fh : 0;
-    const struct kv_request request = setattr_request(id, attr, valid, fs->current.drops_setid), *first;
+    const struct kv_request request = setattr_request(id, attr, valid, req->drops_setid), *first;
     const struct kv_request stat = {.op = KV_OP_STAT, .inode = request.inode};
     const struct kv_attr *cached = fs->writeback && valid ? fs_cached_attr(fs, id, false) : NULL;
     if (cached && buffer_setattr(req, request, setattr_needs_owner(valid), cached, handle))
@@ -169,12 +169,11 @@ void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, st
     call->last_change = fs->writeback ? fs->writeback->buffer.last_number : 0;
     if (!valid) {
         first = drop_setid(call);
-    } else if (fs->writeback && !cached && valid & FUSE_SET_ATTR_SIZE && !attr->st_size &&
-               !setattr_needs_owner(valid)) {
+    } else if (fs->writeback && !cached && valid & FATTR_SIZE && !attr->st_size && !setattr_needs_owner(valid)) {
         call->finish = finish_stat_for_truncation;
         call->handle = handle;
         first = &stat;
-    } else if (fuse_req_ctx(req)->uid && setattr_needs_groups(attr, valid)) {
+    } else if (req->caller.uid && setattr_needs_groups(attr, valid)) {
         call->finish = finish_attr;
         first = caller_add_conditions(call);
     } else {
@@ -188,7 +187,7 @@ void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, st
 static const struct kv_request *finish_statfs(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error) {
-        fuse_reply_err(call->req, error_to_errno(reply->error));
+        kernel_reply_error(call->req, error_to_errno(reply->error));
         return NULL;
     }
     uint64_t free_bytes = kv_reply_number(reply, "bytes_free");
@@ -208,17 +207,17 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
     if (recalls && recalls->started && recalls->uses_epochs)
         overlay_reply_statfs(&recalls->overlay, call->req, &stat);
     else
-        fuse_reply_statfs(call->req, &stat);
+        kernel_reply_statfs(call->req, &stat);
     return NULL;
 }
 
 /* umount(8) sends a statfs and must not hang on a disconnected server. It ignores errors, so the call gets a deadline.
  * fanotify_mark(2) in the mount's own thread also causes a statfs, and ignores the reply's contents. */
-void op_statfs(fuse_req_t req, fuse_ino_t ino)
+void op_statfs(struct kernel_request *req, uint64_t ino)
 {
     static const struct statvfs none;
     if (lock_release_is_worker(fs_of(req)->lock_release, req)) {
-        fuse_reply_statfs(req, &none);
+        kernel_reply_statfs(req, &none);
         return;
     }
     struct fs_call *call = fs_call(req, finish_statfs);
@@ -232,20 +231,15 @@ void op_statfs(fuse_req_t req, fuse_ino_t ino)
 }
 
 /* Supports lsattr(1) and chattr(1). No file has any of their flags, and none can be set. */
-void op_ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void *argument, struct fuse_file_info *file,
-              unsigned flags, const void *input, size_t input_size, size_t size)
+void op_ioctl(struct kernel_request *req, unsigned command, struct bytes input, size_t output_bytes)
 {
     static const struct fsxattr none; /* larger than the other reply type, an int */
-    (void)ino;
-    (void)argument;
-    (void)file;
-    (void)flags;
     bool gets = command == FS_IOC_GETFLAGS || command == FS_IOC_FSGETXATTR;
     bool sets = command == FS_IOC_SETFLAGS || command == FS_IOC_FSSETXATTR;
-    if (gets && size <= sizeof none)
-        fuse_reply_ioctl(req, 0, &none, size);
-    else if (sets && input_size <= sizeof none && memcmp(input, &none, input_size) == 0)
-        fuse_reply_ioctl(req, 0, NULL, 0);
+    if (gets && output_bytes <= sizeof none)
+        kernel_reply_ioctl(req, &none, output_bytes);
+    else if (sets && input.len <= sizeof none && memcmp(input.data, &none, input.len) == 0)
+        kernel_reply_ioctl(req, NULL, 0);
     else
-        fuse_reply_err(req, sets ? EOPNOTSUPP : ENOTTY);
+        kernel_reply_error(req, sets ? EOPNOTSUPP : ENOTTY);
 }

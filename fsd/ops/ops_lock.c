@@ -9,7 +9,7 @@
 
 #include <sys/file.h>
 
-static struct kv_request lock_request(enum kv_op op, fuse_ino_t ino, const struct fuse_file_info *file, bool record)
+static struct kv_request lock_request(enum kv_op op, uint64_t ino, const struct kernel_file *file, bool record)
 {
     return (struct kv_request){.op = op,
                                .options = KV_OPT_KIND | KV_OPT_OWNER,
@@ -56,7 +56,7 @@ static void fail_lock(struct fs_call *call, int rc)
     if (rc != -EAGAIN || call->lock.has_unrecorded_grant)
         held_locks_split(&release->held, request, unlock_gap, release);
     rc = rc == KV_BUSY ? -ENOLCK : rc; /* too many waiters; EAGAIN would mean that another owner has the lock */
-    fuse_reply_err(call->req, fs_errno(call, rc));
+    kernel_reply_error(call->req, fs_errno(call, rc));
 }
 
 static void accept_grant(struct fs_call *call)
@@ -67,9 +67,9 @@ static void accept_grant(struct fs_call *call)
     lock_calls_record_grant(&release->lock_calls, &call->lock, &release->held);
     if (owner) {
         owner->has_locks[(request->options & KV_OPT_OFFSET) != 0] = true;
-        fuse_reply_err(call->req, 0);
+        kernel_reply_error(call->req, 0);
     } else {
-        fuse_req_interrupt_func(call->req, NULL, NULL);
+        kernel_request_set_interrupt(call->req, NULL, NULL);
         lock_release_add_owner(release, call->req, request);
     }
 }
@@ -93,7 +93,7 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
         struct kv_request unlock = lock_release_make_unlock(request);
         if (rc != KV_LOCKLOST || call->lock.has_unrecorded_grant)
             lock_release_unlock(release, &unlock);
-        fuse_reply_err(call->req, EIO);
+        kernel_reply_error(call->req, EIO);
     } else if (rc == -EAGAIN && lock_owners_check(&release->owners, call->id, true)) {
         return request; /* a closed owner's locks were released, so retry */
     } else if (rc) {
@@ -102,7 +102,7 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
         accept_grant(call);
     } else {
         discard_grant(call);
-        if (!call->waits || !fuse_req_interrupted(call->req))
+        if (!call->waits || !call->req->is_interrupted)
             return request;
         fail_lock(call, -EINTR);
     }
@@ -118,14 +118,14 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
     /* the lock ended with the file or the permission */
     bool has_ended = reply->error == -ESTALE || reply->error == -EACCES;
     int error = reply->error && !has_ended ? reply->error : writeback_report_error(call->fs, call->id);
-    fuse_reply_err(call->req, error ? fs_errno(call, error) : 0);
+    kernel_reply_error(call->req, error ? fs_errno(call, error) : 0);
     return NULL;
 }
 
-static void lock(fuse_req_t req, const struct kv_request *request, bool waits)
+static void lock(struct kernel_request *req, const struct kv_request *request, bool waits)
 {
     if (fs_of(req)->from_replica) { /* only the primary manages locks */
-        fuse_reply_err(req, EROFS);
+        kernel_reply_error(req, EROFS);
         return;
     }
     struct fs_call *call = fs_call(req, finish_lock);
@@ -187,7 +187,7 @@ static const struct kv_request *finish_writeback(struct fs_call *call, const str
     return await_discard(call) ? NULL : start_unlock(call, reply);
 }
 
-static void unlock(fuse_req_t req, const struct kv_request *request)
+static void unlock(struct kernel_request *req, const struct kv_request *request)
 {
     struct fs_call *call = fs_call(req, finish_writeback);
     if (!call)
@@ -203,11 +203,11 @@ static void unlock(fuse_req_t req, const struct kv_request *request)
         fs_submit(call, start_unlock(call, NULL));
 }
 
-void op_flock(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, int operation)
+void op_flock(struct kernel_request *req, uint64_t ino, struct kernel_file *file, int operation)
 {
     struct kv_request request = lock_request(KV_OP_LOCK, ino, file, false);
     request.options |= KV_OPT_PID | ((operation & LOCK_SH) ? KV_OPT_SHARED : 0);
-    request.pid = (uint32_t)fuse_req_ctx(req)->pid;
+    request.pid = (uint32_t)req->caller.pid;
     if (operation & LOCK_UN) {
         request = lock_release_make_unlock(&request);
         unlock(req, &request);
@@ -216,7 +216,7 @@ void op_flock(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, int o
     }
 }
 
-void op_setlk(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, struct flock *flock, int sleep)
+void op_setlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file, struct flock *flock, int sleep)
 {
     struct kv_request request = lock_request(KV_OP_LOCK, ino, file, true);
     add_range(&request, flock);
@@ -235,7 +235,7 @@ static const struct kv_request *finish_getlk(struct fs_call *call, const struct 
 {
     struct flock found = {.l_type = F_UNLCK, .l_whence = SEEK_SET};
     if (reply->error) {
-        fuse_reply_err(call->req, fs_errno(call, reply->error));
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
         return NULL;
     }
     if (reply->count && lock_owners_check(&call->fs->lock_release->owners, call->id, true))
@@ -251,11 +251,11 @@ static const struct kv_request *finish_getlk(struct fs_call *call, const struct 
         else if (strcmp(field->name, "pid") == 0)
             found.l_pid = (pid_t)field->number;
     }
-    fuse_reply_lock(call->req, &found);
+    kernel_reply_lock(call->req, &found);
     return NULL;
 }
 
-void op_getlk(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, struct flock *flock)
+void op_getlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file, struct flock *flock)
 {
     struct kv_request request = lock_request(KV_OP_GETLOCK, ino, file, true);
     add_range(&request, flock);

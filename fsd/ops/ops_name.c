@@ -9,24 +9,24 @@
 #include <stdio.h>
 
 /* Replies with ENAMETOOLONG and returns true if the name exceeds the store's limit. The kernel allows 1024 bytes. */
-static bool reject_long_name(fuse_req_t req, const char *name)
+static bool reject_long_name(struct kernel_request *req, const char *name)
 {
     if (strnlen(name, NAME_BYTES_MAX + 1) <= NAME_BYTES_MAX)
         return false;
-    fuse_reply_err(req, ENAMETOOLONG);
+    kernel_reply_error(req, ENAMETOOLONG);
     return true;
 }
 
-static struct kv_ref name_ref(fuse_ino_t parent, const char *name)
+static struct kv_ref name_ref(uint64_t parent, const char *name)
 {
     return kv_ref_name(id_of_ino(parent), bytes_of(name));
 }
 
 /* Returns a request that creates an inode owned by the caller. */
-static struct kv_request new_inode_request(fuse_req_t req, enum kv_op op, fuse_ino_t parent, const char *name,
+static struct kv_request new_inode_request(struct kernel_request *req, enum kv_op op, uint64_t parent, const char *name,
                                            mode_t mode)
 {
-    const struct fuse_ctx *context = fuse_req_ctx(req);
+    const struct kernel_caller *context = &req->caller;
     return (struct kv_request){
         .op = op,
         .options = KV_OPT_MODE | KV_OPT_UMASK | KV_OPT_UID | KV_OPT_GID,
@@ -47,26 +47,26 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
     if (call->id && !reply->error && !reply->attr.nlink)
         reply = &not_found;
     if (!reply->error && S_ISREG(reply->attr.mode))
-        meta_cache_on_file_lookup(&call->fs->meta_cache, (uint32_t)fuse_req_ctx(call->req)->pid);
+        meta_cache_on_file_lookup(&call->fs->meta_cache, (uint32_t)call->req->caller.pid);
     if (!reply->error && S_ISDIR(reply->attr.mode) && !call->id && fs_records_dentries(call->fs))
-        moved_dirs_on_lookup(call->fs, (uint32_t)fuse_req_ctx(call->req)->pid, call->dentry.dir, reply->attr.id);
+        moved_dirs_on_lookup(call->fs, (uint32_t)call->req->caller.pid, call->dentry.dir, reply->attr.id);
     if (reply->error == -ENOENT)
         fs_record_dentry(call->fs, &call->dentry, 0);
     if (reply->error != -ENOENT || call->id || !fs_may_cache(call, reply->leased) ||
         (call->fs->backend->shared && !call->fs->caches_entries) || call->fs->no_negative_dentries)
         return finish_entry(call, reply);
-    struct fuse_entry_param none = {.entry_timeout = fs_cache_negative(call->fs, &call->dentry)};
-    fuse_reply_entry(call->req, &none);
+    struct kernel_entry none = {.entry_timeout_s = fs_cache_negative(call->fs, &call->dentry)};
+    kernel_reply_entry(call->req, &none);
     return NULL;
 }
 
-void op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
+void op_lookup(struct kernel_request *req, uint64_t parent, const char *name)
 {
     if (reject_long_name(req, name) || control_files_lookup(req, parent, name))
         return;
     /* the kernel has forgotten the inode, so no program waits for it */
     if (attr_barrier_find_worker(&fs_of(req)->barrier, req)) {
-        fuse_reply_err(req, ESTALE);
+        kernel_reply_error(req, ESTALE);
         return;
     }
     /* open_by_handle_at(2) looks up "." to get an inode that the kernel has dropped, and ".." to find a directory's
@@ -75,7 +75,7 @@ void op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
     if (!by_id && fs_has_leases(fs_of(req)) &&
         meta_cache_is_absent(&fs_of(req)->meta_cache, id_of_ino(parent), bytes_of(name))) {
         fs_record_name(fs_of(req), id_of_ino(parent), bytes_of(name), 0);
-        fuse_reply_err(req, ENOENT);
+        kernel_reply_error(req, ENOENT);
         return;
     }
     struct kv_request request = {.op = KV_OP_STAT,
@@ -84,37 +84,24 @@ void op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
     fs_run(req, finish_lookup, by_id ? id_of_ino(parent) : 0, &request);
 }
 
-static void forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups)
+void op_forget(struct kernel_request *req, uint64_t ino, uint64_t lookups)
 {
     if (!control_files_forget(req, ino, lookups))
         fs_forget(fs_of(req), id_of_ino(ino), lookups);
 }
 
-void op_forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups)
-{
-    forget(req, ino, lookups);
-    fuse_reply_none(req);
-}
-
-void op_forget_multi(fuse_req_t req, size_t count, struct fuse_forget_data *forgets)
-{
-    for (size_t i = 0; i < count; i++)
-        forget(req, forgets[i].ino, forgets[i].nlookup);
-    fuse_reply_none(req);
-}
-
 static const struct kv_request *reply_created(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
-    struct fuse_entry_param entry;
-    struct fuse_file_info file = {.flags = call->flags};
+    struct kernel_entry entry;
+    struct kernel_file file = {.flags = call->flags};
     int rc = reply->error ? reply->error : writeback_open(call->req, reply->attr.id, &file);
     if (rc == 0)
         rc = fs_entry(call, &reply->attr, &entry);
     if (rc < 0) {
         writeback_release(fs, reply->attr.id, &file);
-        fuse_reply_err(call->req, error_to_errno(rc));
-    } else if (fuse_reply_create(call->req, &entry, &file) < 0) {
+        kernel_reply_error(call->req, error_to_errno(rc));
+    } else if (kernel_reply_create(call->req, &entry, &file) < 0) {
         writeback_release(fs, reply->attr.id, &file);
         fs_forget(fs, reply->attr.id, 1);
     } else {
@@ -131,7 +118,7 @@ static const struct kv_request *finish_create(struct fs_call *call, const struct
     static const struct kv_reply stale = {.error = -ESTALE};
     if (reply->error)
         return reply_created(call, reply->error == -EEXIST && !(call->flags & O_EXCL) ? &stale : reply);
-    if (reply->attr.uid != fuse_req_ctx(call->req)->uid)
+    if (reply->attr.uid != call->req->caller.uid)
         return reply_created(call, &stale);
     if (!reply->attr.size || !(call->flags & O_TRUNC))
         return reply_created(call, reply);
@@ -151,7 +138,7 @@ static const struct kv_request *finish_tmpfile(struct fs_call *call, const struc
     int rc = lookup_counts_add(&fs->inodes, id);
     if (rc < 0) {
         releases_add(&fs->releases, id);
-        fuse_reply_err(call->req, -rc);
+        kernel_reply_error(call->req, -rc);
         return NULL;
     }
     lookup_counts_hold(&fs->inodes, id);
@@ -160,23 +147,20 @@ static const struct kv_request *finish_tmpfile(struct fs_call *call, const struc
     return NULL;
 }
 
-static bool create_tmpfile(fuse_req_t req, fuse_ino_t parent, mode_t mode, int flags)
+void op_tmpfile(struct kernel_request *req, uint64_t parent, mode_t mode, struct kernel_file *file)
 {
-    if (!fs_of(req)->current.is_tmpfile)
-        return false;
     struct fs_call *call = fs_call(req, finish_tmpfile);
     if (!call)
-        return true;
-    call->flags = flags;
+        return;
+    call->flags = file->flags;
     struct kv_request request = new_inode_request(req, KV_OP_TMPFILE, parent, "", mode);
     request.inode = kv_ref_id(id_of_ino(parent));
     fs_submit(call, &request);
-    return true;
 }
 
-void op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, struct fuse_file_info *file)
+void op_create(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode, struct kernel_file *file)
 {
-    if (create_tmpfile(req, parent, mode, file->flags) || reject_long_name(req, name))
+    if (reject_long_name(req, name))
         return;
     struct fs_call *call = fs_call(req, finish_create);
     if (!call)
@@ -188,7 +172,7 @@ void op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode,
     fs_submit(call, &request);
 }
 
-void op_mknod(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, dev_t rdev)
+void op_mknod(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode, dev_t rdev)
 {
     if (reject_long_name(req, name))
         return;
@@ -198,7 +182,7 @@ void op_mknod(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, 
     fs_run(req, finish_entry, 0, &request);
 }
 
-void op_mkdir(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode)
+void op_mkdir(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode)
 {
     if (reject_long_name(req, name))
         return;
@@ -206,7 +190,7 @@ void op_mkdir(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode)
     fs_run(req, finish_entry, 0, &request);
 }
 
-void op_symlink(fuse_req_t req, const char *target, fuse_ino_t parent, const char *name)
+void op_symlink(struct kernel_request *req, const char *target, uint64_t parent, const char *name)
 {
     if (reject_long_name(req, name))
         return;
@@ -225,7 +209,7 @@ static const struct kv_request *finish_link(struct fs_call *call, const struct k
     return finish_entry(call, reply);
 }
 
-void op_link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char *name)
+void op_link(struct kernel_request *req, uint64_t ino, uint64_t parent, const char *name)
 {
     if (reject_long_name(req, name))
         return;
@@ -234,26 +218,25 @@ void op_link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char *name
     fs_run(req, finish_link, 0, &request);
 }
 
-/* Replies to readlink. libfuse needs a NUL-terminated string, so the target is copied. */
+/* Replies to readlink. The kernel rejects a target that is longer than its buffer. */
 static const struct kv_request *finish_readlink(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error) {
-        fuse_reply_err(call->req, fs_errno(call, reply->error));
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
         return NULL;
     }
-    char target[SYMLINK_BYTES_MAX + 1];
+    char target[SYMLINK_BYTES_MAX];
     size_t len = 0;
     for (size_t i = 0; i < reply->count; i++) {
         size_t space = SYMLINK_BYTES_MAX - len, more = reply->pieces[i].len;
         memcpy(target + len, reply->pieces[i].data, more < space ? more : space);
         len += more < space ? more : space;
     }
-    target[len] = '\0';
-    fuse_reply_readlink(call->req, target);
+    kernel_reply_data(call->req, target, len);
     return NULL;
 }
 
-void op_readlink(fuse_req_t req, fuse_ino_t ino)
+void op_readlink(struct kernel_request *req, uint64_t ino)
 {
     struct kv_request request = {.op = KV_OP_READLINK, .inode = kv_ref_id(id_of_ino(ino))};
     if (!control_files_readlink(req, ino))
@@ -279,7 +262,7 @@ static const struct kv_request *finish_rename(struct fs_call *call, const struct
     return finish_removal(call, reply);
 }
 
-static void run_removal(fuse_req_t req, enum kv_op op, fuse_ino_t parent, const char *name)
+static void run_removal(struct kernel_request *req, enum kv_op op, uint64_t parent, const char *name)
 {
     if (reject_long_name(req, name))
         return;
@@ -287,20 +270,26 @@ static void run_removal(fuse_req_t req, enum kv_op op, fuse_ino_t parent, const 
     fs_run(req, finish_removal, 0, &request);
 }
 
-void op_unlink(fuse_req_t req, fuse_ino_t parent, const char *name) { run_removal(req, KV_OP_UNLINK, parent, name); }
+void op_unlink(struct kernel_request *req, uint64_t parent, const char *name)
+{
+    run_removal(req, KV_OP_UNLINK, parent, name);
+}
 
-void op_rmdir(fuse_req_t req, fuse_ino_t parent, const char *name) { run_removal(req, KV_OP_RMDIR, parent, name); }
+void op_rmdir(struct kernel_request *req, uint64_t parent, const char *name)
+{
+    run_removal(req, KV_OP_RMDIR, parent, name);
+}
 
 /* RENAME_WHITEOUT is rejected. overlayfs would need it to use this mount as an upper layer, but it fails on top of FUSE
  * in other ways: removing one of two hard links that were both looked up makes the other ESTALE (as of Linux 6.18), and
  * ACLs are not enforced. */
-void op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t new_parent, const char *new_name,
+void op_rename(struct kernel_request *req, uint64_t parent, const char *name, uint64_t new_parent, const char *new_name,
                unsigned flags)
 {
     if (reject_long_name(req, name) || reject_long_name(req, new_name))
         return;
     if (flags & ~(unsigned)(RENAME_NOREPLACE | RENAME_EXCHANGE)) {
-        fuse_reply_err(req, EINVAL);
+        kernel_reply_error(req, EINVAL);
         return;
     }
     struct kv_request request = {

@@ -18,7 +18,7 @@ static const char *acl_name(const char *name)
 }
 
 /* Replies with an error and returns true unless the name is valid in a namespace that the store supports. */
-static bool reject_namespace(fuse_req_t req, const char *name)
+static bool reject_namespace(struct kernel_request *req, const char *name)
 {
     static const char *const namespaces[] = {"user.", "trusted.", "security."};
     if (acl_name(name))
@@ -28,25 +28,25 @@ static bool reject_namespace(fuse_req_t req, const char *name)
         if (starts_with(name, namespaces[i]))
             error = name[strlen(namespaces[i])] ? 0 : EINVAL;
     if (error)
-        fuse_reply_err(req, error);
+        kernel_reply_error(req, error);
     return error;
 }
 
 static void reply_bytes(struct fs_call *call, const char *data, size_t len)
 {
     if (!call->size)
-        fuse_reply_xattr(call->req, len);
+        kernel_reply_xattr_size(call->req, len);
     else if (len > call->size)
-        fuse_reply_err(call->req, ERANGE);
+        kernel_reply_error(call->req, ERANGE);
     else
-        fuse_reply_buf(call->req, data, len);
+        kernel_reply_data(call->req, data, len);
 }
 
 static const struct kv_request *finish_getxattr(struct fs_call *call, const struct kv_reply *reply)
 {
     struct bytes value = reply->error ? (struct bytes){0} : kv_reply_bytes(reply);
     if (reply->error)
-        fuse_reply_err(call->req, fs_errno(call, reply->error));
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
     else
         reply_bytes(call, value.data, value.len);
     return NULL;
@@ -55,13 +55,13 @@ static const struct kv_request *finish_getxattr(struct fs_call *call, const stru
 /* The user.kv.* attributes expose the store's metadata for an inode. They are not listed and do not count as xattrs. */
 static bool is_virtual(const char *name) { return starts_with(name, "user.kv."); }
 
-void op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size)
+void op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, size_t size)
 {
     if (reject_namespace(req, name) || control_files_getxattr(req, ino))
         return;
     if (!is_virtual(name) && fs_has_leases(fs_of(req)) &&
         meta_cache_has_no_xattrs(&fs_of(req)->meta_cache, id_of_ino(ino))) {
-        fuse_reply_err(req, ENODATA);
+        kernel_reply_error(req, ENODATA);
         return;
     }
     struct fs_call *call = fs_call(req, finish_getxattr);
@@ -76,16 +76,16 @@ void op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size)
 /* Replies to setxattr and removexattr. Changing user.kv.* may change attributes that the kernel has cached. */
 static const struct kv_request *finish_setxattr(struct fs_call *call, const struct kv_reply *reply)
 {
-    fuse_ino_t ino = ino_of_id(call->id);
+    uint64_t ino = ino_of_id(call->id);
     bool ours = call->flags;
-    struct fuse_session *session = call->fs->session;
+    struct kernel_conn *conn = call->fs->conn;
     finish_none(call, reply);
     if (ours && !reply->error)
-        fuse_lowlevel_notify_inval_inode(session, ino, -1, 0); /* attributes only, so this cannot block */
+        kernel_notify_attrs(conn, ino);
     return NULL;
 }
 
-static void run_setxattr(fuse_req_t req, const struct kv_request *request)
+static void run_setxattr(struct kernel_request *req, const struct kv_request *request)
 {
     struct fs_call *call = fs_call(req, finish_setxattr);
     if (!call)
@@ -96,13 +96,13 @@ static void run_setxattr(fuse_req_t req, const struct kv_request *request)
 }
 
 /* Sets or removes an ACL. Only the owner may do that, because the access ACL sets the mode as chmod(2) does. */
-static void run_acl(fuse_req_t req, fs_finish *finish, const struct kv_request *request)
+static void run_acl(struct kernel_request *req, fs_finish *finish, const struct kv_request *request)
 {
     struct buf value = {0};
     int rc = buf_append(&value, request->value.data, request->value.len);
     struct fs_call *call = rc == 0 ? fs_call(req, finish) : NULL;
     if (rc < 0)
-        fuse_reply_err(req, ENOMEM);
+        kernel_reply_error(req, ENOMEM);
     if (!call) {
         buf_close(&value);
         return;
@@ -114,7 +114,7 @@ static void run_acl(fuse_req_t req, fs_finish *finish, const struct kv_request *
     fs_submit(call, caller_add_conditions(call));
 }
 
-void op_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const char *value, size_t size, int flags)
+void op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, const char *value, size_t size, int flags)
 {
     if (reject_namespace(req, name))
         return;
@@ -137,16 +137,16 @@ static const struct kv_request *finish_remove_acl(struct fs_call *call, const st
 {
     if (reply->error != -ENODATA)
         return finish_none(call, reply);
-    fuse_reply_err(call->req, 0);
+    kernel_reply_error(call->req, 0);
     return NULL;
 }
 
-void op_removexattr(fuse_req_t req, fuse_ino_t ino, const char *name)
+void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
 {
     if (reject_namespace(req, name))
         return;
     if (attr_barrier_find_worker(&fs_of(req)->barrier, req)) { /* the worker only needs to take the inode's lock */
-        fuse_reply_err(req, ENODATA);
+        kernel_reply_error(req, ENODATA);
         return;
     }
     const char *acl = acl_name(name);
@@ -164,7 +164,7 @@ static bool bytes_start_with(struct bytes name, const char *start)
 }
 
 /* Returns whether the name is hidden from the caller. Only CAP_SYS_ADMIN sees trusted.* (xattr(7)). */
-static bool is_hidden(fuse_req_t req, struct bytes name)
+static bool is_hidden(struct kernel_request *req, struct bytes name)
 {
     return bytes_start_with(name, "trusted.") && !caller_is_capable(req, CAP_SYS_ADMIN);
 }
@@ -182,21 +182,21 @@ static const struct kv_request *finish_listxattr(struct fs_call *call, const str
         rc = rc ? rc : buf_append(names, "", 1);
     }
     if (rc < 0)
-        fuse_reply_err(call->req, fs_errno(call, rc));
+        kernel_reply_error(call->req, fs_errno(call, rc));
     else
         reply_bytes(call, names->data, names->len);
     return NULL;
 }
 
-void op_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size)
+void op_listxattr(struct kernel_request *req, uint64_t ino, size_t size)
 {
     if (control_files_listxattr(req, ino, size))
         return;
     if (fs_has_leases(fs_of(req)) && meta_cache_has_no_xattrs(&fs_of(req)->meta_cache, id_of_ino(ino))) {
         if (size)
-            fuse_reply_buf(req, NULL, 0);
+            kernel_reply_data(req, NULL, 0);
         else
-            fuse_reply_xattr(req, 0);
+            kernel_reply_xattr_size(req, 0);
         return;
     }
     struct fs_call *call = fs_call(req, finish_listxattr);

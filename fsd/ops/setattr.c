@@ -1,7 +1,6 @@
-#define FUSE_USE_VERSION 312
 #include "fsd/ops/setattr.h"
 
-#include <fuse_lowlevel.h>
+#include "fsd/fuse/abi.h"
 
 /* Clamps a time before 1677 or after 2262 to the nearest representable one, as other file systems do (utimensat(2)). */
 static int64_t to_ns(struct timespec time)
@@ -24,35 +23,34 @@ struct kv_request setattr_request(uint64_t id, const struct stat *attr, int vali
         .atime_ns = to_ns(attr->st_atim),
         .mtime_ns = to_ns(attr->st_mtim),
     };
-    if (valid & FUSE_SET_ATTR_MODE)
+    if (valid & FATTR_MODE)
         request.options |= KV_OPT_MODE;
-    if (valid & FUSE_SET_ATTR_UID)
+    if (valid & FATTR_UID)
         request.options |= KV_OPT_UID;
-    if (valid & FUSE_SET_ATTR_GID)
+    if (valid & FATTR_GID)
         request.options |= KV_OPT_GID;
-    if (valid & FUSE_SET_ATTR_SIZE)
+    if (valid & FATTR_SIZE)
         request.options |= KV_OPT_SIZE;
-    if (valid & FUSE_SET_ATTR_ATIME_NOW)
+    if (valid & FATTR_ATIME_NOW)
         request.options |= KV_OPT_ATIME_NOW;
-    else if (valid & FUSE_SET_ATTR_ATIME)
+    else if (valid & FATTR_ATIME)
         request.options |= KV_OPT_ATIME;
-    if (valid & FUSE_SET_ATTR_MTIME_NOW)
+    if (valid & FATTR_MTIME_NOW)
         request.options |= KV_OPT_MTIME_NOW;
-    else if (valid & FUSE_SET_ATTR_MTIME)
+    else if (valid & FATTR_MTIME)
         request.options |= KV_OPT_MTIME;
-    if (!(valid & FUSE_SET_ATTR_MODE) && drops_setid) /* an explicit mode already determines the set-id bits */
+    if (!(valid & FATTR_MODE) && drops_setid) /* an explicit mode already determines the set-id bits */
         request.options |= KV_OPT_DROP_SETID;
     return request;
 }
 
 bool setattr_needs_owner(int valid)
 {
-    return valid & (FUSE_SET_ATTR_MODE | FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID) ||
-           (valid & FUSE_SET_ATTR_ATIME && !(valid & FUSE_SET_ATTR_ATIME_NOW)) ||
-           (valid & FUSE_SET_ATTR_MTIME && !(valid & FUSE_SET_ATTR_MTIME_NOW));
+    return valid & (FATTR_MODE | FATTR_UID | FATTR_GID) || (valid & FATTR_ATIME && !(valid & FATTR_ATIME_NOW)) ||
+           (valid & FATTR_MTIME && !(valid & FATTR_MTIME_NOW));
 }
 
 bool setattr_needs_groups(const struct stat *attr, int valid)
 {
-    return valid & (FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID) || (valid & FUSE_SET_ATTR_MODE && attr->st_mode & S_ISGID);
+    return valid & (FATTR_UID | FATTR_GID) || (valid & FATTR_MODE && attr->st_mode & S_ISGID);
 }

@@ -13,7 +13,7 @@
 
 #include <sys/stat.h>
 
-/* Builds the request. `valid` is a mask of FUSE_SET_ATTR_*, and 0 updates only the ctime. `drops_setid` is true if the
+/* Builds the request. `valid` is a mask of FATTR_*, and 0 updates only the ctime. `drops_setid` is true if the
  * kernel requires the set-id bits to be cleared. */
 struct kv_request setattr_request(uint64_t id, const struct stat *attr, int valid, bool drops_setid);
 

@@ -1,5 +1,6 @@
 #include "fsd/redis/fs.h"
 
+#include "fsd/host/proc_status.h"
 #include "fsd/host/signals.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/log.h"
@@ -9,7 +10,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-enum { CHECK_INTERVAL_MS = 100, GROUPS_MAX = 1024, IO_BLOCK_BYTES = 128 << 10, DIR_BLOCK_BYTES = 4096 };
+enum { CHECK_INTERVAL_MS = 100, IO_BLOCK_BYTES = 128 << 10, DIR_BLOCK_BYTES = 4096 };
 
 void redis_fs_init(struct redis_fs *fs)
 {
@@ -36,7 +37,7 @@ void redis_fs_close(struct redis_fs *fs)
 
 /* --- inodes --- */
 
-struct redis_inode *redis_fs_inode(struct redis_fs *fs, fuse_ino_t ino)
+struct redis_inode *redis_fs_inode(struct redis_fs *fs, uint64_t ino)
 {
     return ino == FUSE_ROOT_ID ? &fs->inodes.root : (struct redis_inode *)(uintptr_t)ino;
 }
@@ -120,16 +121,17 @@ void redis_location_close(struct redis_location *at)
 
 /* --- the start and end of a call --- */
 
-static bool is_in_group(fuse_req_t req, gid_t group)
+static bool is_in_group(struct kernel_request *req, gid_t group)
 {
-    gid_t groups[GROUPS_MAX];
-    if (fuse_req_ctx(req)->gid == group)
-        return true;
-    int count = fuse_req_getgroups(req, GROUPS_MAX, groups);
-    for (int i = 0; i < count && i < GROUPS_MAX; i++)
-        if (groups[i] == group)
-            return true;
-    return false;
+    struct proc_status status;
+    struct buf groups = {0};
+    uint32_t wanted = htole32(group);
+    bool is_member = req->caller.gid == group;
+    if (!is_member && proc_status_read(req->caller.pid, &status, &groups) == 0)
+        for (size_t at = 0; at < groups.len; at += sizeof wanted)
+            is_member |= memcmp(groups.data + at, &wanted, sizeof wanted) == 0;
+    buf_close(&groups);
+    return is_member;
 }
 
 /* The kernel could check permissions, but it would send a GETATTR for every component of a path. */
@@ -137,7 +139,7 @@ bool mount_call_may_access(const struct mount_call *call, const struct redis_ino
 {
     const struct attr_view *owner = &call->fs->owner;
     mode_t mode = mode_of(call->fs, &inode->attr), wanted = (mode_t)access;
-    uid_t uid = fuse_req_ctx(call->req)->uid;
+    uid_t uid = call->req->caller.uid;
     if (uid == 0)
         return !(access & X_OK) || S_ISDIR(mode) || mode & 0111;
     if (uid == owner->uid)
@@ -150,7 +152,7 @@ static bool is_interrupted(const struct mount_call *call)
 {
     if (!call->req)
         return false;
-    if (fuse_req_interrupted(call->req))
+    if (call->req->is_interrupted)
         return signals_has_fatal(call->thread, true);
     return call->store.file && signals_is_killed(call->thread); /* the FLUSH of an exiting process is not interrupted */
 }
@@ -231,16 +233,16 @@ struct mount_call *mount_call_new(struct redis_fs *fs, struct redis_inode *inode
     return call;
 }
 
-struct mount_call *mount_call_begin(fuse_req_t req, fuse_ino_t ino, int access)
+struct mount_call *mount_call_begin(struct kernel_request *req, uint64_t ino, int access)
 {
     struct redis_fs *fs = redis_fs_of(req);
     struct mount_call *call = fs->call_count < REDIS_FS_CALLS_MAX ? mount_call_new(fs, redis_fs_inode(fs, ino)) : NULL;
     if (!call) {
-        fuse_reply_err(req, EAGAIN);
+        kernel_reply_error(req, EAGAIN);
         return NULL;
     }
     call->req = req;
-    call->thread = fuse_req_ctx(req)->pid;
+    call->thread = req->caller.pid;
     struct redis_walk *walk = &fs->walks[(unsigned)call->thread % REDIS_FS_WALKS];
     if (walk->thread == call->thread) {
         call->walk = *walk;
@@ -252,7 +254,7 @@ struct mount_call *mount_call_begin(fuse_req_t req, fuse_ino_t ino, int access)
     return NULL;
 }
 
-struct mount_call *mount_call_begin_name(fuse_req_t req, fuse_ino_t parent, const char *name, int access)
+struct mount_call *mount_call_begin_name(struct kernel_request *req, uint64_t parent, const char *name, int access)
 {
     struct mount_call *call = mount_call_begin(req, parent, access);
     if (!call)
@@ -330,7 +332,7 @@ void mount_call_end(struct mount_call *call)
 void mount_call_reply(struct mount_call *call, int error)
 {
     if (call->req)
-        fuse_reply_err(call->req, error ? error_to_errno(error) : 0);
+        kernel_reply_error(call->req, error ? error_to_errno(error) : 0);
     mount_call_end(call);
 }
 

@@ -13,14 +13,11 @@
 #define KV_FSD_REDIS_FS_H
 
 #include "fsd/cache/attr.h"
+#include "fsd/fuse/kernel_reply.h"
 #include "fsd/redis/contents.h"
 #include "fsd/redis/inodes.h"
 #include "fsd/redis/redis_index.h"
 
-#ifndef FUSE_USE_VERSION
-#define FUSE_USE_VERSION 312
-#endif
-#include <fuse_lowlevel.h>
 #include <sys/statvfs.h>
 
 enum {
@@ -103,7 +100,7 @@ struct redis_location {
 
 struct mount_call {
     struct redis_fs *fs;
-    fuse_req_t req; /* NULL for a store after the last close */
+    struct kernel_request *req; /* NULL for a store after the last close */
     pid_t thread;
     struct redis_walk walk; /* the thread's previous request; its inode is NULL if that was no LOOKUP */
     struct mount_call *next, *previous;
@@ -129,7 +126,7 @@ struct mount_call {
     struct redis_attr attr;
     struct redis_file *file;
     struct contents *value; /* owned */
-    struct fuse_file_info info;
+    struct kernel_file info;
     uint64_t size, offset, number;
     int64_t ttl_ms;
     unsigned flags;
@@ -162,8 +159,8 @@ void redis_fs_init(struct redis_fs *fs);
 /* Fails all calls. Call it before the index and the client are freed, and run the loop afterwards. */
 void redis_fs_close(struct redis_fs *fs);
 
-static inline struct redis_fs *redis_fs_of(fuse_req_t req) { return fuse_req_userdata(req); }
-struct redis_inode *redis_fs_inode(struct redis_fs *fs, fuse_ino_t ino);
+static inline struct redis_fs *redis_fs_of(struct kernel_request *req) { return req->conn->fs; }
+struct redis_inode *redis_fs_inode(struct redis_fs *fs, uint64_t ino);
 struct stat redis_fs_stat(const struct redis_fs *fs, const struct redis_inode *inode, const struct redis_attr *attr);
 
 /* Finds the key and field of a name in `inode`, or of `inode` itself if `name` is empty. Returns -ENAMETOOLONG or
@@ -173,9 +170,9 @@ void redis_location_close(struct redis_location *at);
 
 /* Starts a call with call->inode set to `ino`, if the caller has the permissions in `access` (R_OK, W_OK, X_OK) for it.
  * Otherwise replies with an error and returns NULL. */
-struct mount_call *mount_call_begin(fuse_req_t req, fuse_ino_t ino, int access);
+struct mount_call *mount_call_begin(struct kernel_request *req, uint64_t ino, int access);
 /* The same for a name in a directory. Sets call->parent, call->name and call->at, and call->inode if there is one. */
-struct mount_call *mount_call_begin_name(fuse_req_t req, fuse_ino_t parent, const char *name, int access);
+struct mount_call *mount_call_begin_name(struct kernel_request *req, uint64_t parent, const char *name, int access);
 /* Starts a call without a FUSE request. Returns NULL if out of memory. */
 struct mount_call *mount_call_new(struct redis_fs *fs, struct redis_inode *inode);
 bool mount_call_may_access(const struct mount_call *call, const struct redis_inode *inode, int access);

@@ -1,25 +1,25 @@
 /* The table of FUSE operations. It has no locks, so the kernel manages them, for this host only. */
 #include "fsd/redis/ops.h"
 
-static void reject_mknod(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, dev_t device)
+static void reject_mknod(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode, dev_t device)
 {
     (void)parent, (void)name, (void)mode, (void)device;
-    fuse_reply_err(req, EPERM);
+    kernel_reply_error(req, EPERM);
 }
 
-static void reject_symlink(fuse_req_t req, const char *target, fuse_ino_t parent, const char *name)
+static void reject_symlink(struct kernel_request *req, const char *target, uint64_t parent, const char *name)
 {
     (void)target, (void)parent, (void)name;
-    fuse_reply_err(req, EPERM);
+    kernel_reply_error(req, EPERM);
 }
 
-static void reject_link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char *name)
+static void reject_link(struct kernel_request *req, uint64_t ino, uint64_t parent, const char *name)
 {
     (void)ino, (void)parent, (void)name;
-    fuse_reply_err(req, EPERM);
+    kernel_reply_error(req, EPERM);
 }
 
-const struct fuse_lowlevel_ops redis_ops = {
+const struct kernel_ops redis_ops = {
     .lookup = redis_op_lookup,
     .forget = redis_op_forget,
     .getattr = redis_op_getattr,

@@ -2,30 +2,31 @@
 #ifndef KV_FSD_REDIS_OPS_H
 #define KV_FSD_REDIS_OPS_H
 
+#include "fsd/fuse/kernel_dispatch.h"
 #include "fsd/redis/fs.h"
 
-extern const struct fuse_lowlevel_ops redis_ops;
+extern const struct kernel_ops redis_ops;
 
 /* COMMAND("GET", key); valid until the end of the enclosing block. */
 #define COMMAND(name, ...) REDIS_ARGS(bytes_of(name), __VA_ARGS__)
 
 static inline struct bytes mount_call_key(const struct mount_call *call) { return buf_bytes(&call->at.key); }
 static inline struct bytes mount_call_field(const struct mount_call *call) { return buf_bytes(&call->at.field); }
-static inline struct redis_file *redis_file_of(const struct fuse_file_info *info)
+static inline struct redis_file *redis_file_of(const struct kernel_file *info)
 {
     return (struct redis_file *)(uintptr_t)info->fh;
 }
 
 /* ops_lookup.c */
-void redis_op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name);
-void redis_op_forget(fuse_req_t req, fuse_ino_t ino, uint64_t count);
-void redis_op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
-void redis_op_access(fuse_req_t req, fuse_ino_t ino, int access);
+void redis_op_lookup(struct kernel_request *req, uint64_t parent, const char *name);
+void redis_op_forget(struct kernel_request *req, uint64_t ino, uint64_t count);
+void redis_op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *info);
+void redis_op_access(struct kernel_request *req, uint64_t ino, int access);
 /* Sets call->inode to the inode of this kind for call->name. Returns false if the call has failed. */
 bool mount_call_get_inode(struct mount_call *call, enum redis_kind kind);
 /* Replies with call->inode, and for a create also with `info`, without ending the call. Returns false if the kernel
  * did not get the reply. */
-bool mount_call_send_entry(struct mount_call *call, const struct fuse_file_info *info);
+bool mount_call_send_entry(struct mount_call *call, const struct kernel_file *info);
 /* Replies with the attributes of call->inode as call->file sees them, if that is set. */
 void mount_call_reply_attr(struct mount_call *call);
 /* Returns the digest for struct redis_attr. */
@@ -55,15 +56,17 @@ void redis_fs_release_closed(struct redis_fs *fs);
 size_t redis_fs_save_unstored(struct redis_fs *fs);
 
 /* ops_file.c */
-void redis_op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
-void redis_op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, struct fuse_file_info *info);
-void redis_op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *info);
-void redis_op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset,
-                    struct fuse_file_info *info);
-void redis_op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
-void redis_op_fsync(fuse_req_t req, fuse_ino_t ino, int is_data_only, struct fuse_file_info *info);
-void redis_op_release(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
-void redis_op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *stat, int to_set, struct fuse_file_info *info);
+void redis_op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *info);
+void redis_op_create(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode,
+                     struct kernel_file *info);
+void redis_op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *info);
+void redis_op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
+                    struct kernel_file *info);
+void redis_op_flush(struct kernel_request *req, uint64_t ino, struct kernel_file *info);
+void redis_op_fsync(struct kernel_request *req, uint64_t ino, int is_data_only, struct kernel_file *info);
+void redis_op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *info);
+void redis_op_setattr(struct kernel_request *req, uint64_t ino, struct stat *stat, int to_set,
+                      struct kernel_file *info);
 
 /* collection.c */
 bool redis_type_is_collection(enum key_type type);
@@ -76,25 +79,26 @@ uint64_t redis_page_elements(uint64_t count, uint64_t bytes);
 bool redis_scan_parse(const struct redis_reply *reply, uint64_t *ret_cursor, struct bytes *ret_elements);
 
 /* ops_dir.c */
-void redis_op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info);
-void redis_op_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *info);
+void redis_op_opendir(struct kernel_request *req, uint64_t ino, struct kernel_file *info);
+void redis_op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *info);
 
 /* ops_name.c */
-void redis_op_mkdir(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode);
-void redis_op_rmdir(fuse_req_t req, fuse_ino_t parent, const char *name);
-void redis_op_unlink(fuse_req_t req, fuse_ino_t parent, const char *name);
-void redis_op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t new_parent, const char *new_name,
-                     unsigned flags);
+void redis_op_mkdir(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode);
+void redis_op_rmdir(struct kernel_request *req, uint64_t parent, const char *name);
+void redis_op_unlink(struct kernel_request *req, uint64_t parent, const char *name);
+void redis_op_rename(struct kernel_request *req, uint64_t parent, const char *name, uint64_t new_parent,
+                     const char *new_name, unsigned flags);
 /* Returns a negative error unless a file or directory with this name and location may be created. */
 int redis_check_name(const struct redis_fs *fs, const struct redis_location *at, const char *name, bool is_dir);
 
 /* ops_xattr.c */
-void redis_op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size);
-void redis_op_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const char *value, size_t size, int flags);
-void redis_op_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size);
-void redis_op_removexattr(fuse_req_t req, fuse_ino_t ino, const char *name);
+void redis_op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, size_t size);
+void redis_op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, const char *value, size_t size,
+                       int flags);
+void redis_op_listxattr(struct kernel_request *req, uint64_t ino, size_t size);
+void redis_op_removexattr(struct kernel_request *req, uint64_t ino, const char *name);
 
 /* ops_statfs.c */
-void redis_op_statfs(fuse_req_t req, fuse_ino_t ino);
+void redis_op_statfs(struct kernel_request *req, uint64_t ino);
 
 #endif

@@ -16,7 +16,7 @@
 enum { ENTRY_BYTES_MIN = 32 };
 static_assert((uint64_t)REDIS_ARGUMENT_BYTES_MAX < NAME_COOKIE_FIRST, "a position in the buffer is no cookie");
 
-void redis_op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
+void redis_op_opendir(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
     struct mount_call *call = mount_call_begin(req, ino, R_OK);
     if (!call)
@@ -27,26 +27,25 @@ void redis_op_opendir(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *inf
         return;
     }
     info->fh = (uintptr_t)dir;
-    if (fuse_reply_open(req, info) != 0)
+    if (kernel_reply_open(req, info) != 0)
         redis_file_free(call->fs, dir);
     mount_call_end(call);
 }
 
 /* Returns the size of the entry, and writes it only if it fits. `type` is the S_IFMT bits, or 0 if unknown. */
-static size_t format_entry(struct mount_call *call, char *out, size_t room, struct bytes name, uint64_t number,
-                           mode_t type, uint64_t next_offset)
+static size_t format_entry(char *out, size_t room, struct bytes name, uint64_t number, mode_t type,
+                           uint64_t next_offset)
 {
-    char text[NAME_BYTES_MAX + 1];
-    snprintf(text, sizeof text, "%.*s", (int)name.len, name.data);
-    return fuse_add_direntry(call->req, out, room, text, &(struct stat){.st_ino = number, .st_mode = type},
-                             (off_t)next_offset);
+    struct kernel_entry entry = {.attr = {.st_ino = number, .st_mode = type}};
+    name.len = name.len < NAME_BYTES_MAX ? name.len : NAME_BYTES_MAX;
+    return kernel_reply_encode_dirent(out, room, name, &entry, next_offset, false);
 }
 
 static int append_entry(struct mount_call *call, struct bytes name, uint64_t number, mode_t type)
 {
     uint64_t entry[(NAME_BYTES_MAX + 64) / sizeof(uint64_t)];
-    size_t len = format_entry(call, NULL, 0, name, number, type, 0);
-    format_entry(call, (char *)entry, sizeof entry, name, number, type, call->file->value->buf.len + len);
+    size_t len = format_entry(NULL, 0, name, number, type, 0);
+    format_entry((char *)entry, sizeof entry, name, number, type, call->file->value->buf.len + len);
     return contents_append(&call->file->value, bytes_make(entry, len));
 }
 
@@ -117,14 +116,14 @@ static void on_names(struct mount_call *call, const struct redis_index_result *r
         call->offset = entry->cookie;
         if (hash_set_has(dir->listing.names, number))
             continue;
-        size_t entry_len = format_entry(call, reply + len, call->size - len, entry->name, number,
+        size_t entry_len = format_entry(reply + len, call->size - len, entry->name, number,
                                         type_of(entry->info.type, entry->info.has_children), entry->cookie);
         if (entry_len > call->size - len)
             break;
         len += entry_len;
     }
     if (len || !result->count) {
-        fuse_reply_buf(call->req, reply, len);
+        kernel_reply_data(call->req, reply, len);
         mount_call_end(call);
     } else {
         continue_listing(call, 0);
@@ -181,7 +180,7 @@ static void continue_listing(struct mount_call *call, int rc)
     }
     struct bytes buffered = buffered_entries(call);
     if (dir->listing.is_complete || (buffered.len && dir->listing.is_started)) {
-        fuse_reply_buf(call->req, buffered.data, buffered.len);
+        kernel_reply_data(call->req, buffered.data, buffered.len);
         mount_call_end(call);
     } else if (call->inode->attr.kind == REDIS_KIND_DIR) {
         size_t max = NAME_PAGE_MIN + call->size / ENTRY_BYTES_MIN / 2; /* about what fits */
@@ -197,7 +196,7 @@ static void continue_listing(struct mount_call *call, int rc)
     }
 }
 
-void redis_op_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *info)
+void redis_op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *info)
 {
     struct mount_call *call = mount_call_begin(req, ino, 0);
     if (!call)

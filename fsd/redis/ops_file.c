@@ -97,7 +97,7 @@ static void reply_open(struct mount_call *call)
     call->info.fh = (uintptr_t)file;
     call->info.direct_io = 1; /* the page cache is shared, and would mix the values of several descriptors */
     call->info.noflush = !is_writer(call);
-    if (call->parent ? !mount_call_send_entry(call, &call->info) : fuse_reply_open(call->req, &call->info) != 0)
+    if (call->parent ? !mount_call_send_entry(call, &call->info) : kernel_reply_open(call->req, &call->info) != 0)
         redis_file_free(fs, file);
     mount_call_end(call);
 }
@@ -168,7 +168,7 @@ static int access_of(int flags)
     return flags & FMODE_EXEC ? X_OK : access | (flags & O_TRUNC ? W_OK : 0);
 }
 
-void redis_op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
+void redis_op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
     struct mount_call *call = mount_call_begin(req, ino, access_of(info->flags));
     if (!call)
@@ -212,7 +212,8 @@ static void create_exclusively(struct mount_call *call)
         mount_call_send(call, COMMAND("SET", key, empty, bytes_of("NX")), REDIS_SEND_ONCE, on_created);
 }
 
-void redis_op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, struct fuse_file_info *info)
+void redis_op_create(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode,
+                     struct kernel_file *info)
 {
     (void)mode;
     struct mount_call *call = mount_call_begin_name(req, parent, name, W_OK | X_OK);
@@ -238,12 +239,12 @@ void redis_op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t
 
 /* --- READ and WRITE --- */
 
-void redis_op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *info)
+void redis_op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *info)
 {
     (void)ino;
     const struct contents *value = redis_file_of(info)->value;
     size_t rest = value && (uint64_t)offset < value->buf.len ? value->buf.len - (size_t)offset : 0;
-    fuse_reply_buf(req, rest ? value->buf.data + offset : NULL, rest < size ? rest : size);
+    kernel_reply_data(req, rest ? value->buf.data + offset : NULL, rest < size ? rest : size);
 }
 
 /* Returns the number of bytes written, or a negative error. */
@@ -260,12 +261,12 @@ static ssize_t write_to_value(struct redis_fs *fs, struct redis_file *file, uint
     return (ssize_t)data.len;
 }
 
-static void reply_write(fuse_req_t req, ssize_t result)
+static void reply_write(struct kernel_request *req, ssize_t result)
 {
     if (result < 0)
-        fuse_reply_err(req, (int)-result);
+        kernel_reply_error(req, (int)-result);
     else
-        fuse_reply_write(req, (size_t)result);
+        kernel_reply_write(req, (size_t)result);
 }
 
 /* Updates the descriptor after its data has been appended to the key, or to the draft of another descriptor. */
@@ -329,8 +330,8 @@ static void append(struct mount_call *call)
     }
 }
 
-void redis_op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset,
-                    struct fuse_file_info *info)
+void redis_op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
+                    struct kernel_file *info)
 {
     struct redis_file *file = redis_file_of(info);
     if (!file->sends_appends) {
@@ -347,7 +348,7 @@ void redis_op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t siz
 
 /* --- FLUSH, FSYNC and RELEASE --- */
 
-static void store(fuse_req_t req, fuse_ino_t ino, struct redis_file *file)
+static void store(struct kernel_request *req, uint64_t ino, struct redis_file *file)
 {
     struct mount_call *call = mount_call_begin(req, ino, 0);
     if (call)
@@ -364,10 +365,10 @@ static bool has_duplicate(const struct redis_file *file, pid_t thread)
     return proc_fds_has_writer(thread, redis_inode_number(file->inode, bytes_of("")));
 }
 
-void redis_op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
+void redis_op_flush(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
     struct redis_file *file = redis_file_of(info);
-    pid_t thread = fuse_req_ctx(req)->pid;
+    pid_t thread = req->caller.pid;
     bool is_openers_last =
         file->value && (thread == file->thread || process_of(thread) == file->process) && !has_duplicate(file, thread);
     file->is_flushed = true;
@@ -375,7 +376,7 @@ void redis_op_flush(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
     if (is_openers_last && file->is_written)
         store(req, ino, file);
     else
-        fuse_reply_err(req, file->error ? error_to_errno(file->error) : 0);
+        kernel_reply_error(req, file->error ? error_to_errno(file->error) : 0);
 }
 
 static void store_draft(struct mount_call *call)
@@ -383,7 +384,7 @@ static void store_draft(struct mount_call *call)
     mount_call_store(call, redis_inode_draft(call->inode), mount_call_succeed);
 }
 
-void redis_op_fsync(fuse_req_t req, fuse_ino_t ino, int is_data_only, struct fuse_file_info *info)
+void redis_op_fsync(struct kernel_request *req, uint64_t ino, int is_data_only, struct kernel_file *info)
 {
     (void)is_data_only;
     struct redis_file *file = redis_file_of(info);
@@ -394,15 +395,15 @@ void redis_op_fsync(fuse_req_t req, fuse_ino_t ino, int is_data_only, struct fus
         if (call)
             mount_call_lock(call, call->inode, store_draft);
     } else {
-        fuse_reply_err(req, file->error ? error_to_errno(file->error) : 0);
+        kernel_reply_error(req, file->error ? error_to_errno(file->error) : 0);
     }
 }
 
-void redis_op_release(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
+void redis_op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
     (void)ino;
     redis_file_release(redis_fs_of(req), redis_file_of(info));
-    fuse_reply_err(req, 0);
+    kernel_reply_error(req, 0);
 }
 
 /* --- SETATTR --- */
@@ -483,9 +484,9 @@ static void store_new_file(struct mount_call *call)
 
 /* Redis has no modes, owners or times. Setting them succeeds without effect, because cp -p, install and editors would
  * otherwise fail. touch(1) sets the times of a new file, which is then stored, so that the key exists when it exits. */
-void redis_op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *stat, int to_set, struct fuse_file_info *info)
+void redis_op_setattr(struct kernel_request *req, uint64_t ino, struct stat *stat, int to_set, struct kernel_file *info)
 {
-    bool sets_size = to_set & FUSE_SET_ATTR_SIZE;
+    bool sets_size = to_set & FATTR_SIZE;
     struct mount_call *call = mount_call_begin(req, ino, sets_size && !info ? W_OK : 0);
     if (!call)
         return;
@@ -494,7 +495,7 @@ void redis_op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *stat, int to_
         call->file = info ? redis_file_of(info) : NULL;
         call->size = (uint64_t)stat->st_size;
         truncate_file(call);
-    } else if (to_set & FUSE_SET_ATTR_MTIME && draft && draft->is_new) {
+    } else if (to_set & FATTR_MTIME && draft && draft->is_new) {
         mount_call_lock(call, call->inode, store_new_file);
     } else {
         mount_call_reply_attr(call);

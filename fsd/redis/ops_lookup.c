@@ -165,7 +165,7 @@ static struct stat stat_of(const struct mount_call *call, const struct redis_fil
 void mount_call_reply_attr(struct mount_call *call)
 {
     struct stat stat = stat_of(call, call->file);
-    fuse_reply_attr(call->req, &stat, 0);
+    kernel_reply_attr(call->req, &stat, 0);
     mount_call_end(call);
 }
 
@@ -181,10 +181,10 @@ bool mount_call_get_inode(struct mount_call *call, enum redis_kind kind)
     return true;
 }
 
-bool mount_call_send_entry(struct mount_call *call, const struct fuse_file_info *info)
+bool mount_call_send_entry(struct mount_call *call, const struct kernel_file *info)
 {
-    const struct fuse_entry_param entry = {.ino = (uintptr_t)call->inode, .attr = stat_of(call, call->file)};
-    if ((info ? fuse_reply_create(call->req, &entry, info) : fuse_reply_entry(call->req, &entry)) != 0)
+    const struct kernel_entry entry = {.ino = (uintptr_t)call->inode, .attr = stat_of(call, call->file)};
+    if ((info ? kernel_reply_create(call->req, &entry, info) : kernel_reply_entry(call->req, &entry)) != 0)
         return false;
     redis_inode_ref(call->inode);
     return true;
@@ -227,7 +227,7 @@ static bool find_in_walk(struct mount_call *call)
     return kind == REDIS_KIND_HASH && info.type == KEY_TYPE_HASH;
 }
 
-void redis_op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
+void redis_op_lookup(struct kernel_request *req, uint64_t parent, const char *name)
 {
     struct mount_call *call = mount_call_begin_name(req, parent, name, X_OK);
     if (!call)
@@ -242,11 +242,10 @@ void redis_op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
         find_attr(call, finish_lookup);
 }
 
-void redis_op_forget(fuse_req_t req, fuse_ino_t ino, uint64_t count)
+void redis_op_forget(struct kernel_request *req, uint64_t ino, uint64_t count)
 {
     struct redis_fs *fs = redis_fs_of(req);
     redis_inodes_unref(&fs->inodes, redis_fs_inode(fs, ino), count);
-    fuse_reply_none(req);
 }
 
 /* --- GETATTR --- */
@@ -269,7 +268,7 @@ static struct redis_file *guess_file(const struct mount_call *call)
 }
 
 /* A directory needs no round trip, so stat(2) of the mount point and umount(8) never wait for the server. */
-void redis_op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *info)
+void redis_op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
     struct mount_call *call = mount_call_begin(req, ino, 0);
     if (!call)
@@ -297,7 +296,7 @@ void redis_op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *inf
     }
 }
 
-void redis_op_access(fuse_req_t req, fuse_ino_t ino, int access)
+void redis_op_access(struct kernel_request *req, uint64_t ino, int access)
 {
     struct mount_call *call = mount_call_begin(req, ino, access);
     if (call)

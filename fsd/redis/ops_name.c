@@ -35,7 +35,7 @@ int redis_check_name(const struct redis_fs *fs, const struct redis_location *at,
     return at->path.len + fs->view.prefix.len > RESP_PATH_BYTES_MAX ? -ENAMETOOLONG : -EINVAL;
 }
 
-void redis_op_mkdir(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode)
+void redis_op_mkdir(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode)
 {
     (void)mode;
     struct mount_call *call = mount_call_begin_name(req, parent, name, W_OK | X_OK);
@@ -112,7 +112,7 @@ static void remove_inode(struct mount_call *call)
 }
 
 /* Like mount_call_begin_name, for a name that the kernel has just looked up. */
-static struct mount_call *begin_removal(fuse_req_t req, fuse_ino_t parent, const char *name)
+static struct mount_call *begin_removal(struct kernel_request *req, uint64_t parent, const char *name)
 {
     struct mount_call *call = mount_call_begin_name(req, parent, name, W_OK | X_OK);
     if (!call || call->inode)
@@ -143,7 +143,7 @@ static void unlink_file(struct mount_call *call)
         mount_call_send(call, COMMAND("UNLINK", mount_call_key(call)), 0, on_unlinked);
 }
 
-void redis_op_unlink(fuse_req_t req, fuse_ino_t parent, const char *name)
+void redis_op_unlink(struct kernel_request *req, uint64_t parent, const char *name)
 {
     struct mount_call *call = begin_removal(req, parent, name);
     if (call && !redis_kind_is_file(call->inode->attr.kind))
@@ -164,7 +164,7 @@ static void on_dir_found(struct mount_call *call, const struct redis_index_resul
     remove_inode(call);
 }
 
-void redis_op_rmdir(fuse_req_t req, fuse_ino_t parent, const char *name)
+void redis_op_rmdir(struct kernel_request *req, uint64_t parent, const char *name)
 {
     struct mount_call *call = begin_removal(req, parent, name);
     if (!call)
@@ -533,8 +533,8 @@ static int check_rename(struct mount_call *call)
     return redis_check_name(call->fs, &call->to, call->name, kind == REDIS_KIND_DIR);
 }
 
-void redis_op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t new_parent, const char *new_name,
-                     unsigned flags)
+void redis_op_rename(struct kernel_request *req, uint64_t parent, const char *name, uint64_t new_parent,
+                     const char *new_name, unsigned flags)
 {
     struct mount_call *call = begin_removal(req, parent, name);
     if (!call)

@@ -17,7 +17,7 @@ static uint64_t find_number(struct bytes info, const char *label)
 static void reply_last_known(struct mount_call *call, int error, const char *message)
 {
     (void)error, (void)message;
-    fuse_reply_statfs(call->req, &call->fs->statfs);
+    kernel_reply_statfs(call->req, &call->fs->statfs);
     mount_call_end(call);
 }
 
@@ -58,7 +58,7 @@ static void query_next(struct mount_call *call)
     reply_last_known(call, 0, NULL);
 }
 
-void redis_op_statfs(fuse_req_t req, fuse_ino_t ino)
+void redis_op_statfs(struct kernel_request *req, uint64_t ino)
 {
     struct mount_call *call = mount_call_begin(req, ino, 0);
     if (!call)

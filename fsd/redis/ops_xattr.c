@@ -27,11 +27,11 @@ static bool has_key(const struct redis_inode *inode)
 static void reply_value(struct mount_call *call, struct bytes value)
 {
     if (!call->size)
-        fuse_reply_xattr(call->req, value.len);
+        kernel_reply_xattr_size(call->req, value.len);
     else if (value.len > call->size)
-        fuse_reply_err(call->req, ERANGE);
+        kernel_reply_error(call->req, ERANGE);
     else
-        fuse_reply_buf(call->req, value.data, value.len);
+        kernel_reply_data(call->req, value.data, value.len);
     mount_call_end(call);
 }
 
@@ -57,7 +57,7 @@ static void on_type(struct mount_call *call, const struct redis_reply *reply)
         reply_value(call, reply->item.text);
 }
 
-void redis_op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size)
+void redis_op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, size_t size)
 {
     struct mount_call *call = mount_call_begin(req, ino, is_known(name) ? R_OK : 0);
     if (!call)
@@ -74,7 +74,7 @@ void redis_op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t 
         mount_call_send(call, COMMAND("PTTL", mount_call_key(call)), 0, on_ttl);
 }
 
-void redis_op_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size)
+void redis_op_listxattr(struct kernel_request *req, uint64_t ino, size_t size)
 {
     struct mount_call *call = mount_call_begin(req, ino, 0);
     if (!call)
@@ -84,7 +84,7 @@ void redis_op_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size)
 }
 
 /* Starts a call that modifies an attribute, or replies with the reason why it cannot be modified. */
-static struct mount_call *begin_change(fuse_req_t req, fuse_ino_t ino, const char *name)
+static struct mount_call *begin_change(struct kernel_request *req, uint64_t ino, const char *name)
 {
     struct mount_call *call = mount_call_begin(req, ino, 0);
     if (!call)
@@ -137,7 +137,8 @@ static bool parse_seconds(struct bytes value, int64_t *ret_ms)
     return true;
 }
 
-void redis_op_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const char *value, size_t size, int flags)
+void redis_op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, const char *value, size_t size,
+                       int flags)
 {
     (void)flags;
     struct mount_call *call = begin_change(req, ino, name);
@@ -161,7 +162,7 @@ static void persist(struct mount_call *call)
         mount_call_send(call, COMMAND("PERSIST", mount_call_key(call)), 0, on_persisted);
 }
 
-void redis_op_removexattr(fuse_req_t req, fuse_ino_t ino, const char *name)
+void redis_op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
 {
     struct mount_call *call = begin_change(req, ino, name);
     if (call)

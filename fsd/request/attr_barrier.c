@@ -23,7 +23,7 @@ enum {
 };
 
 struct deferred_getattr {
-    fuse_req_t req;
+    struct kernel_request *req;
     struct kv_attr attr;
     struct fs_getattr_args getattr;
     bool is_inspected;  /* may_hold_lock is known */
@@ -82,7 +82,7 @@ static bool is_same(const struct statx *replied, const struct statx *cached)
 static void drop_pages(const struct attr_worker *worker)
 {
     if (worker->drops_pages)
-        fuse_lowlevel_notify_inval_inode(worker->barrier->fs->session, ino_of_id(worker->id), 0, 0);
+        kernel_notify_inode(worker->barrier->fs->conn, ino_of_id(worker->id), 0, 0);
 }
 
 /* Waits until the kernel has applied all replies to write requests for the inode. Their callers hold the inode's lock
@@ -151,7 +151,7 @@ static void on_work(uv_work_t *work)
 
 static void send_reply(struct deferred_getattr *deferred)
 {
-    fs_reply_stat(deferred->req, deferred->getattr.wants_btime, &deferred->attr, 0);
+    fs_reply_stat(deferred->req, &deferred->attr, 0);
     free(deferred);
 }
 
@@ -239,7 +239,7 @@ static void inspect_program(const struct attr_barrier *barrier, const struct att
     if (!needs_lock || deferred->is_inspected)
         return;
     deferred->is_inspected = true;
-    deferred->may_hold_lock = proc_syscall_may_lock(fuse_req_ctx(deferred->req)->pid);
+    deferred->may_hold_lock = proc_syscall_may_lock(deferred->req->caller.pid);
 }
 
 /* Dropping pages makes the kernel discard the deferred reply. Returns whether that is safe without a worker's fetch,
@@ -344,25 +344,24 @@ void attr_barrier_close(struct attr_barrier *barrier)
 
 static bool verifies_inodes(const struct attr_barrier *barrier)
 {
-    return !barrier->is_unprivileged && !barrier->fs->from_replica;
+    return !barrier->is_unprivileged && !barrier->fs->from_replica && barrier->fs->mountpoint[0];
 }
 
 /* A statx that wants the creation time depends only on the reply, and waits only so that stale pages get dropped. */
 static bool must_defer(const struct attr_barrier *barrier, const struct attr_state *state, const struct kv_attr *attr,
-                       const struct fs_getattr_args *getattr)
+                       const struct fs_getattr_args *getattr, bool is_statx)
 {
     bool is_stale = attr_barrier_has_stale_pages(barrier, attr->id, state);
     if (!verifies_inodes(barrier))
         return is_stale && may_be_discarded(state, getattr);
-    return is_stale ||
-           (!getattr->wants_btime && !attr_state_can_reply(state, S_ISDIR(attr->mode), getattr->is_open_file));
+    return is_stale || (!is_statx && !attr_state_can_reply(state, S_ISDIR(attr->mode), getattr->is_open_file));
 }
 
-bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const struct kv_attr *attr,
+bool attr_barrier_defer(struct attr_barrier *barrier, struct kernel_request *req, const struct kv_attr *attr,
                         const struct fs_getattr_args *getattr)
 {
     const struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, attr->id);
-    if (barrier->is_stopped || !state || !must_defer(barrier, state, attr, getattr))
+    if (barrier->is_stopped || !state || !must_defer(barrier, state, attr, getattr, req->opcode == FUSE_STATX))
         return false;
     struct deferred_getattr *deferred = malloc(sizeof *deferred);
     if (!deferred)
@@ -370,7 +369,7 @@ bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const stru
     *deferred = (struct deferred_getattr){
         .req = req, .attr = *attr, .getattr = *getattr, .until_ms = uv_now(barrier->timer.loop) + FS_GRACE_MS};
     deferred->number = ++barrier->deferred_count;
-    fuse_req_interrupt_func(req, NULL, NULL); /* no server request is left to interrupt */
+    kernel_request_set_interrupt(req, NULL, NULL); /* no server request is left to interrupt */
     *barrier->last = deferred;
     barrier->last = &deferred->next;
     if (!uv_is_active((uv_handle_t *)&barrier->timer))
@@ -387,9 +386,9 @@ bool attr_barrier_has_stale_pages(const struct attr_barrier *barrier, uint64_t i
     return is_stale;
 }
 
-struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, fuse_req_t req)
+struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, struct kernel_request *req)
 {
-    int thread = fuse_req_ctx(req)->pid; /* 0 for a thread in another pid namespace */
+    int thread = req->caller.pid; /* 0 for a thread in another pid namespace */
     for (size_t i = 0; thread && i < ATTR_BARRIER_THREADS; i++)
         if (barrier->workers[i].id && barrier->workers[i].thread == thread)
             return &barrier->workers[i];

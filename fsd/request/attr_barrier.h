@@ -14,8 +14,9 @@
  * The worker's getattr is newer than the program's, so afterwards the kernel discards the program's reply and every
  * older reply that it has not applied yet. The client that made the change does not wait for any of this.
  *
- * The worker opens the inode with open_by_handle_at(2), which only root may use. On another user's mount, and on that
- * of a replica, a reply is deferred only to drop pages whose change the kernel cannot see (attr_state.hidden_change).
+ * The worker opens the inode with open_by_handle_at(2), which only root may use. On another user's mount, on that of a
+ * replica, and without a known mount point, a reply is deferred only to drop pages whose change the kernel cannot see
+ * (attr_state.hidden_change).
  *
  * A worker is inside the mount only while a program is waiting there, so it does not keep the mount busy. All workers
  * may block in the kernel on pages under write-back, so no reply is deferred for longer than FS_GRACE_MS. If the worker
@@ -25,12 +26,9 @@
 #ifndef KV_FSD_REQUEST_ATTR_BARRIER_H
 #define KV_FSD_REQUEST_ATTR_BARRIER_H
 
+#include "fsd/fuse/kernel_conn.h"
 #include "kvcore/rpc/request.h"
 
-#ifndef FUSE_USE_VERSION
-#define FUSE_USE_VERSION 312
-#endif
-#include <fuse_lowlevel.h>
 #include <stdatomic.h>
 #include <uv.h>
 
@@ -79,14 +77,14 @@ void attr_barrier_stop(struct attr_barrier *barrier);
 void attr_barrier_close(struct attr_barrier *barrier);
 
 /* Defers the reply to a getattr if necessary. Returns false if the caller must send the reply itself. */
-bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const struct kv_attr *attr,
+bool attr_barrier_defer(struct attr_barrier *barrier, struct kernel_request *req, const struct kv_attr *attr,
                         const struct fs_getattr_args *deferred);
 
 /* Returns whether the inode with this state may have stale pages, including those that a worker is about to drop. */
 bool attr_barrier_has_stale_pages(const struct attr_barrier *barrier, uint64_t id, const struct attr_state *state);
 
 /* Returns the worker that sent this request, or NULL if another program sent it. */
-struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, fuse_req_t req);
+struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, struct kernel_request *req);
 /* Records the attributes that are being returned to the worker. */
 void attr_barrier_on_reply(struct attr_worker *worker, const struct kv_attr *attr, bool leased);
 

@@ -1,71 +1,11 @@
 #include "fsd/request/call_meter.h"
 
-#include "fsd/request/statx.h"
-
 #include <errno.h>
 #include <stdlib.h>
 
-enum { COPY_FILE_RANGE_64_OPCODE = 53 }; /* newer than the kernel headers */
-
-static const char *const opcode_names[CALL_METER_OPCODES] = {
-    [FUSE_LOOKUP] = "lookup",
-    [FUSE_FORGET] = "forget",
-    [FUSE_GETATTR] = "getattr",
-    [FUSE_SETATTR] = "setattr",
-    [FUSE_READLINK] = "readlink",
-    [FUSE_SYMLINK] = "symlink",
-    [FUSE_MKNOD] = "mknod",
-    [FUSE_MKDIR] = "mkdir",
-    [FUSE_UNLINK] = "unlink",
-    [FUSE_RMDIR] = "rmdir",
-    [FUSE_RENAME] = "rename",
-    [FUSE_LINK] = "link",
-    [FUSE_OPEN] = "open",
-    [FUSE_READ] = "read",
-    [FUSE_WRITE] = "write",
-    [FUSE_STATFS] = "statfs",
-    [FUSE_RELEASE] = "release",
-    [FUSE_FSYNC] = "fsync",
-    [FUSE_SETXATTR] = "setxattr",
-    [FUSE_GETXATTR] = "getxattr",
-    [FUSE_LISTXATTR] = "listxattr",
-    [FUSE_REMOVEXATTR] = "removexattr",
-    [FUSE_FLUSH] = "flush",
-    [FUSE_INIT] = "init",
-    [FUSE_OPENDIR] = "opendir",
-    [FUSE_READDIR] = "readdir",
-    [FUSE_RELEASEDIR] = "releasedir",
-    [FUSE_FSYNCDIR] = "fsyncdir",
-    [FUSE_GETLK] = "getlk",
-    [FUSE_SETLK] = "setlk",
-    [FUSE_SETLKW] = "setlkw",
-    [FUSE_CREATE] = "create",
-    [FUSE_INTERRUPT] = "interrupt",
-    [FUSE_DESTROY] = "destroy",
-    [FUSE_BATCH_FORGET] = "batch_forget",
-    [FUSE_FALLOCATE] = "fallocate",
-    [FUSE_READDIRPLUS] = "readdirplus",
-    [FUSE_RENAME2] = "rename2",
-    [FUSE_LSEEK] = "lseek",
-    [FUSE_IOCTL] = "ioctl",
-    [FUSE_COPY_FILE_RANGE] = "copy_file_range",
-    [FUSE_POLL] = "poll",
-    [FUSE_SYNCFS] = "syncfs",
-    [COPY_FILE_RANGE_64_OPCODE] = "copy_file_range_64",
-    [FUSE_TMPFILE] = "tmpfile",
-    [STATX_OPCODE] = "statx",
-};
-
-static uint32_t stats_index(uint32_t opcode)
-{
-    return opcode < CALL_METER_OPCODES && opcode_names[opcode] ? opcode : 0;
-}
-
-const char *call_meter_name(uint32_t opcode) { return stats_index(opcode) ? opcode_names[opcode] : "other"; }
-
 static bool reads_store(uint32_t opcode)
 {
-    return opcode == FUSE_LOOKUP || opcode == FUSE_GETATTR || opcode == STATX_OPCODE || opcode == FUSE_READ ||
+    return opcode == FUSE_LOOKUP || opcode == FUSE_GETATTR || opcode == FUSE_STATX || opcode == FUSE_READ ||
            opcode == FUSE_READDIR || opcode == FUSE_READDIRPLUS || opcode == FUSE_READLINK || opcode == FUSE_GETXATTR ||
            opcode == FUSE_LISTXATTR;
 }
@@ -73,19 +13,13 @@ static bool reads_store(uint32_t opcode)
 void call_meter_begin(struct call_meter *meter, const struct fuse_in_header *header, bool is_for_store,
                       struct trace_call *trace, uint64_t now_ns)
 {
-    meter->opcodes[stats_index(header->opcode)].calls++;
+    meter->opcodes[kernel_dispatch_index(header->opcode)].calls++;
     meter->bytes_in += header->len;
     meter->current = (struct metered_call){.unique = header->unique,
                                            .start_ns = now_ns,
                                            .opcode = header->opcode,
                                            .is_cacheable = is_for_store && reads_store(header->opcode),
                                            .trace = trace};
-}
-
-bool call_meter_needs_no_reply(const struct call_meter *meter)
-{
-    uint32_t opcode = meter->current.opcode;
-    return meter->current.unique && (opcode == FUSE_FORGET || opcode == FUSE_BATCH_FORGET || opcode == FUSE_INTERRUPT);
 }
 
 /* The kernel numbers its calls in steps of two. */
@@ -157,7 +91,7 @@ bool call_meter_end(struct call_meter *meter, const struct iovec *reply, int cou
     struct metered_call call;
     if (!unique || !take_call(meter, unique, &call))
         return false;
-    struct opcode_stats *stats = &meter->opcodes[stats_index(call.opcode)];
+    struct opcode_stats *stats = &meter->opcodes[kernel_dispatch_index(call.opcode)];
     *ret_result = (struct call_result){error_of(call.opcode, reply, count), now_ns - call.start_ns, call.trace};
     bool has_failed = is_failure(call.opcode, ret_result->error);
     stats->errors += has_failed;

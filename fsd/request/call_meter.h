@@ -7,12 +7,12 @@
 #ifndef KV_FSD_REQUEST_CALL_METER_H
 #define KV_FSD_REQUEST_CALL_METER_H
 
+#include "fsd/fuse/kernel_dispatch.h"
 #include "kvcore/base/histogram.h"
 
-#include <linux/fuse.h>
 #include <sys/uio.h>
 
-enum { CALL_METER_OPCODES = 64, CALL_METER_BUCKETS = 1024 };
+enum { CALL_METER_BUCKETS = 1024 };
 
 /* A call that awaits its reply. */
 struct metered_call {
@@ -31,10 +31,10 @@ struct opcode_stats {
 
 /* A zeroed struct is ready for use. */
 struct call_meter {
-    struct opcode_stats opcodes[CALL_METER_OPCODES]; /* entry 0 stands for all opcodes without a name */
-    uint64_t bytes_in;                               /* bytes read from the FUSE device */
-    uint64_t cache_hits, cache_misses;               /* cacheable calls that got an inline or a deferred reply */
-    struct metered_call current;                     /* the call that is running; its `unique` is 0 if there is none */
+    struct opcode_stats opcodes[KERNEL_OPCODES]; /* entry 0 stands for all opcodes without a name */
+    uint64_t bytes_in;                           /* bytes read from the FUSE device */
+    uint64_t cache_hits, cache_misses;           /* cacheable calls that got an inline or a deferred reply */
+    struct metered_call current;                 /* the call that is running; its `unique` is 0 if there is none */
     /* Hash table of the deferred calls. Their number is bounded by FS_CALLS_MAX and by the processes that wait. */
     struct metered_call *deferred[CALL_METER_BUCKETS], *spare;
 };
@@ -48,16 +48,9 @@ struct call_result {
 
 void call_meter_close(struct call_meter *meter);
 
-/* Returns the name of an opcode, such as "lookup", or "other". */
-const char *call_meter_name(uint32_t opcode);
-
 /* Starts a call. `is_for_store` is false for a call on a control file. Takes ownership of `trace`. */
 void call_meter_begin(struct call_meter *meter, const struct fuse_in_header *header, bool is_for_store,
                       struct trace_call *trace, uint64_t now_ns);
-
-/* Returns whether the running call is one to which the kernel expects no reply, such as a forget. The caller ends it
- * with an empty reply. */
-bool call_meter_needs_no_reply(const struct call_meter *meter);
 
 /* Call this after the operation has returned. If memory runs out, a call that still awaits its reply is not timed. */
 void call_meter_defer(struct call_meter *meter);

@@ -40,7 +40,7 @@ bool control_files_has_call(const struct fuse_in_header *header)
 
 /* --- file contents --- */
 
-static int snapshot_new(struct fs *fs, fuse_ino_t file, fuse_ino_t *ret_ino)
+static int snapshot_new(struct fs *fs, uint64_t file, uint64_t *ret_ino)
 {
     struct control_files *control = &fs->control;
     for (unsigned tries = 0; tries < CONTROL_SNAPSHOTS_MAX; tries++) {
@@ -66,7 +66,7 @@ static int snapshot_new(struct fs *fs, fuse_ino_t file, fuse_ino_t *ret_ino)
 }
 
 /* Returns NULL if the snapshot has been forgotten or never existed. */
-static struct control_snapshot *snapshot_of(struct fs *fs, fuse_ino_t ino)
+static struct control_snapshot *snapshot_of(struct fs *fs, uint64_t ino)
 {
     if (ino < INO_SNAPSHOT || ino >= INO_SNAPSHOT + CONTROL_SNAPSHOTS_MAX)
         return NULL;
@@ -76,10 +76,10 @@ static struct control_snapshot *snapshot_of(struct fs *fs, fuse_ino_t ino)
 
 /* --- replies --- */
 
-static bool is_dir(fuse_ino_t ino) { return ino == INO_DIR || ino == INO_WATCH_DIR; }
+static bool is_dir(uint64_t ino) { return ino == INO_DIR || ino == INO_WATCH_DIR; }
 
 /* Returns false if the file has been forgotten or never existed. */
-static bool attr_of(struct fs *fs, fuse_ino_t ino, struct kv_attr *ret_attr)
+static bool attr_of(struct fs *fs, uint64_t ino, struct kv_attr *ret_attr)
 {
     const struct control_snapshot *snapshot = snapshot_of(fs, ino);
     struct control_watch_file watch;
@@ -110,17 +110,17 @@ static bool attr_of(struct fs *fs, fuse_ino_t ino, struct kv_attr *ret_attr)
 }
 
 /* Replies to a lookup that the caller has already counted. */
-static void reply_entry(fuse_req_t req, fuse_ino_t ino)
+static void reply_entry(struct kernel_request *req, uint64_t ino)
 {
     struct fs *fs = fs_of(req);
-    struct fuse_entry_param entry = {.ino = ino};
+    struct kernel_entry entry = {.ino = ino};
     struct kv_attr attr;
     if (!attr_of(fs, ino, &attr)) {
-        fuse_reply_err(req, ESTALE);
+        kernel_reply_error(req, ESTALE);
         return;
     }
     entry.attr = attr_to_stat(&attr, &fs->view);
-    if (fuse_reply_entry(req, &entry) < 0)
+    if (kernel_reply_entry(req, &entry) < 0)
         control_files_forget(req, ino, 1);
 }
 
@@ -129,12 +129,12 @@ static void reply_entry(fuse_req_t req, fuse_ino_t ino)
 /* Replies to a lookup in .kvfs/watch and invalidates the dentry, which would otherwise pin the inode after the last
  * close. The notification takes effect only after the kernel has processed the reply, because the lookup holds the
  * directory's lock until then. */
-static void reply_watch(fuse_req_t req, int number, const char *name)
+static void reply_watch(struct kernel_request *req, int number, const char *name)
 {
     struct notifier *notifier = fs_of(req)->notifier;
     if (notifier)
         notifier_entry(notifier, id_of_ino(INO_WATCH_DIR), bytes_of(name));
-    reply_entry(req, CONTROL_INO_WATCH + (fuse_ino_t)number);
+    reply_entry(req, CONTROL_INO_WATCH + (uint64_t)number);
 }
 
 static const struct kv_request *finish_watch(struct fs_call *call, const struct kv_reply *reply)
@@ -142,7 +142,7 @@ static const struct kv_request *finish_watch(struct fs_call *call, const struct 
     int number = (int)call->offset;
     if (reply->error) {
         control_watch_forget(call->fs, number, 1);
-        fuse_reply_err(call->req, reply->error == -EINVAL ? ENOENT : fs_errno(call, reply->error));
+        kernel_reply_error(call->req, reply->error == -EINVAL ? ENOENT : fs_errno(call, reply->error));
         return NULL;
     }
     control_watch_begin(call->fs, number, reply);
@@ -151,7 +151,7 @@ static const struct kv_request *finish_watch(struct fs_call *call, const struct 
 }
 
 /* Replies only after the store has returned its current index, so that the file contains every later change. */
-static void lookup_watch(fuse_req_t req, const char *name)
+static void lookup_watch(struct kernel_request *req, const char *name)
 {
     struct fs *fs = fs_of(req);
     int number = control_watch_find(fs, name);
@@ -169,7 +169,7 @@ static void lookup_watch(fuse_req_t req, const char *name)
     } else if (number >= 0) {
         control_watch_forget(fs, number, 1);
     } else {
-        fuse_reply_err(req, -number);
+        kernel_reply_error(req, -number);
     }
 }
 
@@ -178,14 +178,14 @@ static void lookup_watch(fuse_req_t req, const char *name)
 static const struct kv_request *finish_behind(struct fs_call *call, const struct kv_reply *reply)
 {
     struct control_files *control = &call->fs->control;
-    fuse_ino_t ino;
+    uint64_t ino;
     const struct kv_field *behind = reply->error ? NULL : kv_reply_field(reply, "replication.behind_ms");
     control->has_behind_ms = behind != NULL;
     if (behind)
         control->behind_ms = behind->number;
     int rc = snapshot_new(call->fs, INO_STATS, &ino);
     if (rc < 0) {
-        fuse_reply_err(call->req, -rc);
+        kernel_reply_error(call->req, -rc);
         return NULL;
     }
     snapshot_of(call->fs, ino)->lookups++;
@@ -194,7 +194,7 @@ static const struct kv_request *finish_behind(struct fs_call *call, const struct
 }
 
 /* Queries the replica's lag, with a deadline in case the replica is unresponsive. */
-static void lookup_stats_of_replica(fuse_req_t req)
+static void lookup_stats_of_replica(struct kernel_request *req)
 {
     const struct kv_request info = {.op = KV_OP_INFO, .name = bytes_of("replication")};
     struct fs_call *call = fs_call(req, finish_behind);
@@ -204,9 +204,9 @@ static void lookup_stats_of_replica(fuse_req_t req)
 
 /* --- FUSE requests --- */
 
-bool control_files_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
+bool control_files_lookup(struct kernel_request *req, uint64_t parent, const char *name)
 {
-    fuse_ino_t ino = INO_DIR;
+    uint64_t ino = INO_DIR;
     int rc = 0;
     if (parent == INO_WATCH_DIR && strcmp(name, ".") != 0) {
         lookup_watch(req, name);
@@ -235,13 +235,13 @@ bool control_files_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
     if (snapshot)
         snapshot->lookups++;
     if (rc < 0)
-        fuse_reply_err(req, -rc);
+        kernel_reply_error(req, -rc);
     else
         reply_entry(req, ino);
     return true;
 }
 
-bool control_files_forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups)
+bool control_files_forget(struct kernel_request *req, uint64_t ino, uint64_t lookups)
 {
     if (!control_files_has_ino(ino))
         return false;
@@ -258,53 +258,53 @@ bool control_files_forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups)
     return true;
 }
 
-bool control_files_getattr(fuse_req_t req, fuse_ino_t ino)
+bool control_files_getattr(struct kernel_request *req, uint64_t ino)
 {
     if (!control_files_has_ino(ino))
         return false;
     struct kv_attr attr;
     if (attr_of(fs_of(req), ino, &attr))
-        fs_reply_stat(req, fs_of(req)->current.wants_btime, &attr, 0);
+        fs_reply_stat(req, &attr, 0);
     else
-        fuse_reply_err(req, ESTALE);
+        kernel_reply_error(req, ESTALE);
     return true;
 }
 
-bool control_files_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset)
+bool control_files_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset)
 {
     if (!control_files_has_ino(ino))
         return false;
     const struct control_snapshot *snapshot = snapshot_of(fs_of(req), ino);
     struct control_watch_file watch = {0};
     if (!snapshot && (ino < CONTROL_INO_WATCH || !control_watch_get(fs_of(req), ino - CONTROL_INO_WATCH, &watch))) {
-        fuse_reply_err(req, ESTALE);
+        kernel_reply_error(req, ESTALE);
         return true;
     }
     struct bytes text = snapshot ? bytes_make(snapshot->text, snapshot->len) : watch.text;
     size_t from = (size_t)offset < text.len ? (size_t)offset : text.len, left = text.len - from;
-    fuse_reply_buf(req, left ? text.data + from : NULL, left < size ? left : size);
+    kernel_reply_data(req, left ? text.data + from : NULL, left < size ? left : size);
     return true;
 }
 
-bool control_files_readlink(fuse_req_t req, fuse_ino_t ino)
+bool control_files_readlink(struct kernel_request *req, uint64_t ino)
 {
     char target[TRACE_LINK_BYTES];
     if (!control_files_has_ino(ino))
         return false;
-    int rc = trace_offer(&fs_of(req)->trace, fuse_req_ctx(req)->uid, fuse_req_ctx(req)->pid, target);
+    int rc = trace_offer(&fs_of(req)->trace, req->caller.uid, req->caller.pid, target);
     if (rc < 0)
-        fuse_reply_err(req, -rc);
+        kernel_reply_error(req, -rc);
     else
-        fuse_reply_readlink(req, target);
+        kernel_reply_data(req, target, strlen(target));
     return true;
 }
 
 /* Returns no attributes, even for readdirplus, so the kernel looks up each name. */
-bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus)
+bool control_files_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, bool plus)
 {
     static const struct {
         const char *name;
-        fuse_ino_t ino;
+        uint64_t ino;
         mode_t mode;
     } entries[] = {{".", INO_DIR, S_IFDIR},         {"..", FUSE_ROOT_ID, S_IFDIR}, {"stats", INO_STATS, S_IFREG},
                    {"config", INO_CONFIG, S_IFREG}, {"trace", INO_TRACE, S_IFLNK}, {"watch", INO_WATCH_DIR, S_IFDIR}};
@@ -315,33 +315,32 @@ bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t of
     /* Watch files are created by lookup, so their directory lists none. */
     size_t count = ino == INO_WATCH_DIR ? 2 : sizeof entries / sizeof entries[0];
     for (size_t i = (size_t)offset; i < count; i++) {
-        struct fuse_entry_param entry = {.attr = {.st_ino = id_of_ino(entries[i].ino), .st_mode = entries[i].mode}};
+        struct kernel_entry entry = {.attr = {.st_ino = id_of_ino(entries[i].ino), .st_mode = entries[i].mode}};
         size_t need =
-            plus ? fuse_add_direntry_plus(req, data + len, capacity - len, entries[i].name, &entry, (off_t)i + 1)
-                 : fuse_add_direntry(req, data + len, capacity - len, entries[i].name, &entry.attr, (off_t)i + 1);
+            kernel_reply_encode_dirent(data + len, capacity - len, bytes_of(entries[i].name), &entry, i + 1, plus);
         if (need > capacity - len)
             break;
         len += need;
     }
-    fuse_reply_buf(req, data, len);
+    kernel_reply_data(req, data, len);
     return true;
 }
 
-bool control_files_getxattr(fuse_req_t req, fuse_ino_t ino)
+bool control_files_getxattr(struct kernel_request *req, uint64_t ino)
 {
     if (!control_files_has_ino(ino))
         return false;
-    fuse_reply_err(req, ENODATA);
+    kernel_reply_error(req, ENODATA);
     return true;
 }
 
-bool control_files_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size)
+bool control_files_listxattr(struct kernel_request *req, uint64_t ino, size_t size)
 {
     if (!control_files_has_ino(ino))
         return false;
     if (size)
-        fuse_reply_buf(req, NULL, 0);
+        kernel_reply_data(req, NULL, 0);
     else
-        fuse_reply_xattr(req, 0);
+        kernel_reply_xattr_size(req, 0);
     return true;
 }

@@ -14,14 +14,10 @@
 #ifndef KV_FSD_REQUEST_CONTROL_FILES_H
 #define KV_FSD_REQUEST_CONTROL_FILES_H
 
+#include "fsd/fuse/kernel_reply.h"
 #include "fsd/request/control_watch.h"
 #include "kvcore/rpc/request.h"
 
-#ifndef FUSE_USE_VERSION
-#define FUSE_USE_VERSION 312
-#endif
-#include <fuse_lowlevel.h>
-#include <linux/fuse.h>
 #include <stdatomic.h>
 
 enum {
@@ -34,14 +30,13 @@ struct control_snapshot {
     size_t len;
     uint64_t lookups;
     int64_t time_ns;
-    fuse_ino_t file; /* the inode number under which the directory lists the file */
+    uint64_t file; /* the inode number under which the directory lists the file */
 };
 
 struct control_files {
-    char *config;                   /* the contents of .kvfs/config; NULL means empty */
-    uint64_t requests;              /* requests to the store; with a server, each is a round trip */
-    atomic_uint_fast64_t bytes_out; /* bytes written to the FUSE device, also by the notifier thread */
-    uint64_t behind_ms;             /* the replication lag that the replica last reported */
+    char *config;       /* the contents of .kvfs/config; NULL means empty */
+    uint64_t requests;  /* requests to the store; with a server, each is a round trip */
+    uint64_t behind_ms; /* the replication lag that the replica last reported */
     bool has_behind_ms;
     unsigned next;
     struct control_snapshot snapshots[CONTROL_SNAPSHOTS_MAX];
@@ -51,7 +46,7 @@ struct control_files {
 void control_files_close(struct control_files *control);
 
 /* Returns whether the inode number belongs to .kvfs or a file in it. Number 1 is the store's root. */
-static inline bool control_files_has_ino(fuse_ino_t ino) { return ino > 1 && ino < 1 << 14; }
+static inline bool control_files_has_ino(uint64_t ino) { return ino > 1 && ino < 1 << 14; }
 
 /* Returns whether a FUSE request refers to .kvfs or a file in it. */
 bool control_files_has_call(const struct fuse_in_header *header);
@@ -60,13 +55,13 @@ bool control_files_has_call(const struct fuse_in_header *header);
 bool control_files_has_target(const struct kv_request *request);
 
 /* Each of these functions handles the request and returns true, or returns false if it is not for a control file. */
-bool control_files_lookup(fuse_req_t req, fuse_ino_t parent, const char *name);
-bool control_files_forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups); /* sends no reply */
-bool control_files_getattr(fuse_req_t req, fuse_ino_t ino);
-bool control_files_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset);
-bool control_files_readlink(fuse_req_t req, fuse_ino_t ino);
-bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus);
-bool control_files_getxattr(fuse_req_t req, fuse_ino_t ino);
-bool control_files_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size);
+bool control_files_lookup(struct kernel_request *req, uint64_t parent, const char *name);
+bool control_files_forget(struct kernel_request *req, uint64_t ino, uint64_t lookups); /* sends no reply */
+bool control_files_getattr(struct kernel_request *req, uint64_t ino);
+bool control_files_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset);
+bool control_files_readlink(struct kernel_request *req, uint64_t ino);
+bool control_files_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, bool plus);
+bool control_files_getxattr(struct kernel_request *req, uint64_t ino);
+bool control_files_listxattr(struct kernel_request *req, uint64_t ino, size_t size);
 
 #endif

@@ -100,7 +100,7 @@ static void publish_size(struct control_watch *watch)
     const struct fs *fs = watch->fs;
     watch->time_ns = clock_real_ns(clock_system());
     if (fs->backend->shared || !fs->notifier ||
-        !notifier_inode(fs->notifier, id_of_ino(CONTROL_INO_WATCH + (fuse_ino_t)watch->number), true))
+        !notifier_inode(fs->notifier, id_of_ino(CONTROL_INO_WATCH + (uint64_t)watch->number), true))
         watch->size = watch->text.len;
 }
 

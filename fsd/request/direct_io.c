@@ -5,7 +5,7 @@
 /* Counts from 1, because 0 means never in struct lookup_entry. */
 static uint32_t minute_now(const struct fs *fs) { return 1 + (uint32_t)(uv_now(fs->deadlines.timer.loop) / 60000); }
 
-void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct fuse_file_info *file)
+void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct kernel_file *file)
 {
     if (!direct_io_is_direct(file))
         lookup_counts_set_paged(&fs->inodes, id, minute_now(fs));
@@ -16,7 +16,7 @@ static bool invalidate_range(struct fs *fs, uint64_t id, uint64_t offset, uint64
 {
     uint32_t paged = lookup_counts_paged(&fs->inodes, id);
     if (!fs->notifier || !paged) {
-        fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0); /* attributes only, so this cannot block */
+        kernel_notify_attrs(fs->conn, ino_of_id(id));
         return false;
     }
     if (minute_now(fs) - paged < DIRECT_IO_COLD_MINUTES)

@@ -20,10 +20,8 @@
 #ifndef KV_FSD_REQUEST_DIRECT_IO_H
 #define KV_FSD_REQUEST_DIRECT_IO_H
 
-#ifndef FUSE_USE_VERSION
-#define FUSE_USE_VERSION 312
-#endif
-#include <fuse_lowlevel.h>
+#include "fsd/fuse/kernel_reply.h"
+
 #include <stdbool.h>
 
 struct fs;
@@ -35,10 +33,10 @@ struct direct_io {
 };
 
 /* Returns whether a read or write is direct. The kernel sets lock_owner only for direct I/O. */
-static inline bool direct_io_is_direct(const struct fuse_file_info *file) { return file->lock_owner; }
+static inline bool direct_io_is_direct(const struct kernel_file *file) { return file->lock_owner; }
 
 /* Records that the page cache may get data of this file, unless the read or write is direct. */
-void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct fuse_file_info *file);
+void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct kernel_file *file);
 
 /* Call this after each direct write. If it returns true, wait for the notifier (fs_await_kernel), call
  * direct_io_on_notified, and only then reply to the write. */

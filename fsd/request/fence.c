@@ -45,7 +45,7 @@ static bool on_lost_lock(void *user, uint64_t id, const struct lock_spec *spec, 
 static bool has_caller_lost(const struct fs_call *call, uint64_t id)
 {
     struct lock_release *release = call->fs->lock_release;
-    struct fence_search search = {.owners = &release->owners, .thread = (uint32_t)fuse_req_ctx(call->req)->pid};
+    struct fence_search search = {.owners = &release->owners, .thread = (uint32_t)call->req->caller.pid};
     if (!locks_has(&release->held.lost, id))
         return false;
     lock_release_poll(release, id);
@@ -124,8 +124,8 @@ void fence_invalidate(void *user, uint64_t id)
 {
     struct fs *fs = user;
     writeback_on_lock_loss(fs, id);
-    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0); /* attributes only, so this cannot block */
-    notifier_inode(fs->notifier, id, true);                              /* unmaps the pages, and discards dirty ones */
+    kernel_notify_attrs(fs->conn, ino_of_id(id));
+    notifier_inode(fs->notifier, id, true); /* unmaps the pages, and discards dirty ones */
 }
 
 bool fence_forbids_caching(const struct fs *fs, uint64_t id)

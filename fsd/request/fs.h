@@ -4,7 +4,7 @@
  * Each operation (ops_*.c) builds a struct kv_request and passes it to fs_submit with a finish function, which converts
  * the store's reply to a FUSE reply:
  *
- *   kernel -> op_X -> fs_submit -> backend -+-> finish_X -> fuse_reply_*      an embedded store replies inline
+ *   kernel -> op_X -> fs_submit -> backend -+-> finish_X -> kernel_reply_*    an embedded store replies inline
  *                                           |        \-> the next request     (a few operations take two)
  *                                           +-> ... later: on_reply -> finish_X
  *
@@ -31,7 +31,8 @@
 #include "fsd/cache/meta_cache.h"
 #include "fsd/cache/notifier.h"
 #include "fsd/cache/releases.h"
-#include "fsd/host/kernel.h"
+#include "fsd/fuse/kernel_notify.h"
+#include "fsd/fuse/kernel_reply.h"
 #include "fsd/locks/lock_calls.h"
 #include "fsd/request/attr_barrier.h"
 #include "fsd/request/control_files.h"
@@ -45,10 +46,6 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/backend.h"
 
-#ifndef FUSE_USE_VERSION
-#define FUSE_USE_VERSION 312
-#endif
-#include <fuse_lowlevel.h>
 #include <uv.h>
 
 enum {
@@ -59,7 +56,6 @@ enum {
 };
 
 struct lock_release;
-struct device;
 struct recalls;
 struct fs_call;
 struct write_buffer_change;
@@ -71,7 +67,6 @@ typedef const struct kv_request *fs_finish(struct fs_call *call, const struct kv
 
 /* The parameters of a FUSE getattr. */
 struct fs_getattr_args {
-    bool wants_btime;  /* see struct fs_request_flags */
     bool is_open_file; /* the getattr refers to an open file */
     bool is_retry;     /* the request is being sent to the server a second time (attr_barrier.h) */
 };
@@ -88,7 +83,7 @@ struct fs_dentry {
 struct fs_call {
     struct kv_call call; /* must be first: the backend passes it to the callback */
     struct fs *fs;
-    fuse_req_t req; /* NULL for a buffered change */
+    struct kernel_request *req; /* NULL for a buffered change */
     fs_finish *finish;
     uint64_t id;           /* the inode that the operation addresses, or 0 if it addresses a name */
     uint64_t offset;       /* readdir: the position; write: the offset that the kernel sent */
@@ -116,17 +111,10 @@ struct fs_call {
     uint64_t changed_dirs[2];        /* the directories whose names the request changes, or 0 */
     struct fs_dentry dentry, target; /* the `inode` and `target` of the first request */
     /* used with the option writeback */
-    uint64_t handle;                    /* fuse_file_info.fh */
+    uint64_t handle;                    /* kernel_file.fh */
     struct write_buffer_change *change; /* the buffered change that the call sends */
     uint64_t last_change;               /* setattr: the number of the last change that was buffered before it */
     struct writeback_waiter *waiter;    /* set while the call waits for buffered changes */
-};
-
-/* Properties of the current FUSE request that libfuse does not pass on. store_driver.c sets them. */
-struct fs_request_flags {
-    bool wants_btime; /* a getattr that also wants the creation time (statx.h) */
-    bool drops_setid; /* the request clears the file's set-id bits, if any (kernel.h) */
-    bool is_tmpfile;  /* the request creates an unlinked file (O_TMPFILE) */
 };
 
 /* The calls with a deadline, earliest first. */
@@ -136,11 +124,10 @@ struct fs_deadlines {
 };
 
 struct fs {
-    struct backend *backend;      /* borrowed */
-    struct fuse_session *session; /* set by the device that serves this file system */
-    struct device *device;
-    char mountpoint[4096];
-    char device_number[32]; /* the file system's device number, such as "0:39"; empty if unknown */
+    struct backend *backend;  /* borrowed */
+    struct kernel_conn *conn; /* borrowed; set by store_driver_attach */
+    char mountpoint[4096];    /* empty if unknown */
+    char device_number[32];   /* the file system's device number, such as "0:39"; empty if unknown */
     /* borrowed; if NULL, nothing is invalidated and the kernel may show stale data for a while */
     struct notifier *notifier;
     bool leased;         /* the kernel may cache replies that the server marks as leased, until they are recalled */
@@ -148,7 +135,6 @@ struct fs {
     /* The mount reads from a replica, which lags slightly and sends no recalls. The kernel therefore caches each reply
      * only for FS_REPLICA_CACHE_MS. */
     bool from_replica;
-    struct kernel_features kernel;
     bool no_negative_dentries; /* the kernel must not cache negative lookups (kernel.h) */
     /* a recall was acknowledged before its pages were dropped, so the kernel must not cache attributes for now */
     bool has_stale_pages;
@@ -174,7 +160,6 @@ struct fs {
     int (*find_key)(void *user, uint64_t id, char *out);
     void *find_key_user;
     struct busy_poll busy;
-    struct fs_request_flags current;
     uint64_t setid_pending_id; /* an inode whose set-id bits the next write must clear (ops_inode.c) */
     struct lookup_counts inodes;
     struct dentries dentries;
@@ -202,12 +187,12 @@ void fs_close(struct fs *fs);
 /* Call this after each batch of FUSE requests. Sends or schedules the accumulated releases and reports. */
 void fs_end_batch(struct fs *fs);
 
-static inline struct fs *fs_of(fuse_req_t req) { return fuse_req_userdata(req); }
+static inline struct fs *fs_of(struct kernel_request *req) { return req->conn->fs; }
 
 /* submit.c: the lifecycle of a call */
 
 /* Allocates a call for `req`. If there are too many calls, fails `req` with EAGAIN and returns NULL. */
-struct fs_call *fs_call(fuse_req_t req, fs_finish *finish);
+struct fs_call *fs_call(struct kernel_request *req, fs_finish *finish);
 /* Sends the call's first request. Returns true if the call is waiting, and false if it has completed. The request's
  * memory is borrowed only until this function returns. */
 bool fs_submit(struct fs_call *call, const struct kv_request *request);
@@ -226,12 +211,12 @@ void fs_await_kernel(struct fs_call *call, bool sends_second);
 /* Resumes the calls that wait for the notifier. Call it when the notifier has drained its queue or stopped. */
 void fs_on_notified(struct fs *fs);
 /* Fetches an inode's attributes for a getattr. With `has_deadline`, the request times out after FS_GRACE_MS. */
-void fs_fetch_attr(fuse_req_t req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline);
+void fs_fetch_attr(struct kernel_request *req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline);
 /* Makes a waiting call fail with `code` unless its reply arrives within FS_GRACE_MS. */
 void fs_set_deadline(struct fs_call *call, int code);
 
 /* Runs an operation that has one request and no state, which is the usual case. `id` is as in struct fs_call. */
-void fs_run(fuse_req_t req, fs_finish *finish, uint64_t id, const struct kv_request *request);
+void fs_run(struct kernel_request *req, fs_finish *finish, uint64_t id, const struct kv_request *request);
 
 /* reply.c: FUSE replies, and the finish functions that only reply */
 
@@ -243,13 +228,13 @@ int fs_errno(const struct fs_call *call, int error);
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
 /* Replies to a setattr on a mount of a server. */
-void fs_reply_setattr(fuse_req_t req, const struct kv_attr *attr, bool leased);
+void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *attr, bool leased);
 /* Replies to a getattr with attributes from the mount's cache. */
-void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
-/* Replies to a getattr, including the creation time if `wants_btime` is true. */
-void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr, double timeout_s);
+void fs_reply_cached(struct kernel_request *req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
+/* Replies to a getattr or a statx. */
+void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, double timeout_s);
 /* Replies to a getattr of the root with its last known attributes, which the kernel may not cache. */
-void fs_reply_last_known_root(fuse_req_t req, bool wants_btime);
+void fs_reply_last_known_root(struct kernel_request *req);
 /* Returns whether the leases are valid, so that the mount's cache may be used. Checks the clock, because the leases
  * may have expired while kvfs was stopped or the host was suspended, before the loop has noticed. */
 static inline bool fs_has_leases(const struct fs *fs) { return fs->leased && clock_now_ms() < fs->lease_end_ms; }
@@ -267,7 +252,7 @@ void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t siz
 /* Records the reply to a request that has written data to the inode `call->id`. */
 void fs_record_write(const struct fs_call *call, const struct kv_reply *reply);
 /* Increments the inode's lookup count and fills *ret_entry for the reply. Returns -ENOMEM on failure. */
-int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry_param *ret_entry);
+int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct kernel_entry *ret_entry);
 /* Decrements the lookup count, after a FORGET or when a reply did not reach the kernel. */
 void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups);
 /* Records that the store holds an unlinked inode for this mount, because the kernel may have it open. The hold is

@@ -21,14 +21,14 @@ static const char *timeout_text(const struct fs *fs)
 static void add_calls(const struct call_meter *meter, struct kv_fields *fields)
 {
     uint64_t total = 0;
-    for (uint32_t opcode = 0; opcode < CALL_METER_OPCODES; opcode++)
+    for (uint32_t opcode = 0; opcode < KERNEL_OPCODES; opcode++)
         total += meter->opcodes[opcode].calls;
     fields_number(fields, "calls.total", total);
-    for (uint32_t opcode = 0; opcode < CALL_METER_OPCODES; opcode++) {
+    for (uint32_t opcode = 0; opcode < KERNEL_OPCODES; opcode++) {
         const struct opcode_stats *stats = &meter->opcodes[opcode];
         if (!stats->calls)
             continue;
-        fields_label(fields, "op", bytes_of(call_meter_name(opcode)));
+        fields_label(fields, "op", bytes_of(kernel_dispatch_name(opcode)));
         fields_counter(fields, "calls", stats->calls, "FUSE calls received from the kernel.");
         fields_counter(fields, "errors", stats->errors, "FUSE calls that failed. A missing name or xattr is no error.");
         fields_histogram(fields, "latency", &stats->latency, "Time from receiving a FUSE call to sending its reply.");
@@ -40,7 +40,7 @@ static void add_traffic(const struct fs *fs, struct kv_fields *fields)
 {
     fields_counter(fields, "bytes.from_kernel", fs->meter.bytes_in, "Bytes read from the FUSE device.");
     fields_export_as(fields, "from_kernel_bytes");
-    fields_counter(fields, "bytes.to_kernel", fs->control.bytes_out, "Bytes written to the FUSE device.");
+    fields_counter(fields, "bytes.to_kernel", fs->conn->bytes_out, "Bytes written to the FUSE device.");
     fields_export_as(fields, "to_kernel_bytes");
     fields_gauge(fields, "cache.inodes", fs->inodes.count, "Inodes that the kernel references.");
     fields_text(fields, "cache.timeout", "%s", timeout_text(fs));

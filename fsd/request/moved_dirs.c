@@ -38,11 +38,7 @@ static void add_old_name(void *user, uint64_t dir, struct bytes name)
     memcpy(old->name, name.data, name.len);
 }
 
-/* This notification cannot block. */
-static void invalidate_attrs(struct fs *fs, uint64_t id)
-{
-    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0);
-}
+static void invalidate_attrs(struct fs *fs, uint64_t id) { kernel_notify_attrs(fs->conn, ino_of_id(id)); }
 
 void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t id)
 {
@@ -77,8 +73,8 @@ static bool may_have_mount(const struct fs *fs, const struct old_name *old)
     return search.is_found;
 }
 
-/* Returns whether an invalidation was queued. An old name that has an inode again stays. The reply to a lookup of the
- * new parent would renew its attributes, and no getattr would follow. */
+/* Returns whether an invalidation was queued, which happens only for a getattr. An old name that has an inode again
+ * stays. The reply to a lookup of the new parent would renew its attributes, and no getattr would follow. */
 static bool invalidate_old_names(struct fs *fs, const struct fuse_in_header *request)
 {
     uint64_t id = id_of_ino(request->nodeid);
@@ -98,29 +94,33 @@ static bool invalidate_old_names(struct fs *fs, const struct fuse_in_header *req
     return is_queued;
 }
 
-static size_t padded(size_t bytes) { return (bytes + 7) / 8 * 8; }
+struct deferred_request {
+    struct kernel_request *req;
+    struct fuse_in_header header;
+    struct fuse_getattr_in body;
+};
 
 static void on_timer(uv_timer_t *timer)
 {
     struct fs *fs = timer->data;
     struct buf deferred = fs->moved_dirs.deferred;
     fs->moved_dirs.deferred = (struct buf){0};
-    for (size_t at = 0; at < deferred.len;) {
-        struct fuse_in_header *request = (void *)(deferred.data + at);
-        at += padded(request->len);
-        fs->moved_dirs.resume(fs, request);
+    for (size_t at = 0; at < deferred.len && fs->conn->state == KERNEL_CONN_READY;
+         at += sizeof(struct deferred_request)) {
+        const struct deferred_request *getattr = (const void *)(deferred.data + at);
+        fs->conn->driver->on_request(getattr->req, &getattr->header);
     }
     buf_close(&deferred);
 }
 
-bool moved_dirs_defer(struct fs *fs, const struct fuse_in_header *request)
+bool moved_dirs_defer(struct kernel_request *req, const struct fuse_in_header *message)
 {
-    struct moved_dirs *moved = &fs->moved_dirs;
-    if ((request->opcode != FUSE_LOOKUP && request->opcode != FUSE_GETATTR) || !invalidate_old_names(fs, request) ||
-        buf_reserve(&moved->deferred, padded(request->len)) < 0)
+    struct moved_dirs *moved = &fs_of(req)->moved_dirs;
+    if ((req->opcode != FUSE_LOOKUP && req->opcode != FUSE_GETATTR) || !invalidate_old_names(fs_of(req), message))
         return false;
-    memcpy(moved->deferred.data + moved->deferred.len, request, request->len);
-    moved->deferred.len += padded(request->len);
+    struct deferred_request getattr = {req, *message, *(const struct fuse_getattr_in *)(message + 1)};
+    if (buf_append(&moved->deferred, &getattr, sizeof getattr) < 0)
+        return false;
     if (!uv_is_active((uv_handle_t *)&moved->timer) || !uv_timer_get_due_in(&moved->timer))
         uv_timer_start(&moved->timer, on_timer, MOVED_DIRS_WAIT_MS, 0);
     return true;

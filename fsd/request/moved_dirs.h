@@ -15,10 +15,10 @@
 #ifndef KV_FSD_REQUEST_MOVED_DIRS_H
 #define KV_FSD_REQUEST_MOVED_DIRS_H
 
+#include "fsd/fuse/kernel_conn.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/base/limits.h"
 
-#include <linux/fuse.h>
 #include <uv.h>
 
 enum {
@@ -36,10 +36,9 @@ struct moved_dirs {
         uint8_t name_len;
         char name[NAME_BYTES_MAX];
     } names[MOVED_DIRS_MAX];
-    unsigned next;                                                 /* the entry to use next */
-    struct buf deferred;                                           /* FUSE messages, each padded to 8 bytes */
-    uv_timer_t timer;                                              /* resumes the deferred requests */
-    void (*resume)(struct fs *fs, struct fuse_in_header *request); /* set by the caller of moved_dirs_defer */
+    unsigned next;       /* the entry to use next */
+    struct buf deferred; /* an array of struct deferred_request */
+    uv_timer_t timer;    /* resumes the deferred requests */
 };
 
 void moved_dirs_init(struct fs *fs, uv_loop_t *loop);
@@ -48,8 +47,8 @@ void moved_dirs_close(struct fs *fs);
 
 /* Call this before replying to a lookup in `dir` that has found the directory `id`. */
 void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t id);
-/* Returns true if the request has been copied, and will be passed to `resume` later. */
-bool moved_dirs_defer(struct fs *fs, const struct fuse_in_header *request);
+/* Returns true if the request is deferred, and will be passed to kernel_driver.on_request again. */
+bool moved_dirs_defer(struct kernel_request *req, const struct fuse_in_header *message);
 /* Call this when the notifier has drained its queue. */
 void moved_dirs_on_notified(struct fs *fs);
 

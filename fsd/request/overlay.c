@@ -7,7 +7,7 @@
 
 struct deferred_statfs {
     LIST_ENTRY(deferred_statfs) link;
-    fuse_req_t req;
+    struct kernel_request *req;
     struct statvfs stat;
     enum proc_syscall_kind caller;
     uint64_t start_ms;
@@ -59,7 +59,7 @@ static void start_preparation(struct overlay *overlay)
 static bool must_wait(struct overlay *overlay, struct deferred_statfs *statfs)
 {
     if (statfs->caller == PROC_SYSCALL_RUNNING) {
-        statfs->caller = proc_syscall_classify(fuse_req_ctx(statfs->req)->pid);
+        statfs->caller = proc_syscall_classify(statfs->req->caller.pid);
         if (statfs->caller == PROC_SYSCALL_RUNNING)
             return now_ms(overlay) - statfs->start_ms < OVERLAY_CALLER_MS;
         if (statfs->caller == PROC_SYSCALL_MOUNT && overlay->state == OVERLAY_UNDETECTED)
@@ -72,7 +72,7 @@ static bool must_wait(struct overlay *overlay, struct deferred_statfs *statfs)
 static void send_deferred(struct deferred_statfs *statfs)
 {
     LIST_REMOVE(statfs, link);
-    fuse_reply_statfs(statfs->req, &statfs->stat);
+    kernel_reply_statfs(statfs->req, &statfs->stat);
     free(statfs);
 }
 
@@ -114,17 +114,17 @@ void overlay_close(struct overlay *overlay)
     uv_close((uv_handle_t *)&overlay->timer, NULL);
 }
 
-void overlay_reply_statfs(struct overlay *overlay, fuse_req_t req, const struct statvfs *stat)
+void overlay_reply_statfs(struct overlay *overlay, struct kernel_request *req, const struct statvfs *stat)
 {
     struct deferred_statfs statfs = {
         .req = req, .stat = *stat, .caller = PROC_SYSCALL_RUNNING, .start_ms = now_ms(overlay)};
     struct deferred_statfs *copy = must_wait(overlay, &statfs) ? malloc(sizeof *copy) : NULL;
     if (!copy) {
-        fuse_reply_statfs(req, stat);
+        kernel_reply_statfs(req, stat);
         return;
     }
     *copy = statfs;
-    fuse_req_interrupt_func(req, NULL, NULL); /* the request outlives its struct fs_call */
+    kernel_request_set_interrupt(req, NULL, NULL); /* the request outlives its struct fs_call */
     LIST_INSERT_HEAD(&overlay->deferred, copy, link);
     start_polling(overlay);
 }

@@ -51,7 +51,7 @@ void overlay_init(struct overlay *overlay, uv_loop_t *loop, struct fs *fs, void 
 void overlay_close(struct overlay *overlay);
 
 /* Replies to a statfs of a mount that uses epochs, now or later. Never blocks. */
-void overlay_reply_statfs(struct overlay *overlay, fuse_req_t req, const struct statvfs *stat);
+void overlay_reply_statfs(struct overlay *overlay, struct kernel_request *req, const struct statvfs *stat);
 /* Call this when the notifier has drained its queue. */
 void overlay_on_notified(struct overlay *overlay);
 /* Call this before a rename moves a dentry to this name, which the scan may already have passed. */

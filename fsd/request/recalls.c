@@ -1,6 +1,5 @@
 #include "fsd/request/recalls.h"
 
-#include "fsd/cache/fuse_epoch.h"
 #include "fsd/cache/watchdog.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -10,14 +9,13 @@
 static void begin_epoch(const struct recalls *recalls)
 {
     if (recalls->uses_epochs)
-        fuse_epoch_increment(fuse_session_fd(recalls->fs->session));
+        kernel_notify_epoch(recalls->fs->conn);
 }
 
 /* Invalidates the inode's attributes. Returns false if the kernel has yet to create the inode from an older reply. */
 static bool expire_attrs(struct fs *fs, uint64_t id)
 {
-    return fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0) != -ENOENT ||
-           !fs_kernel_has_inode(fs, id);
+    return kernel_notify_attrs(fs->conn, ino_of_id(id)) != -ENOENT || !fs_kernel_has_inode(fs, id);
 }
 
 static void clear_pending(struct recalls *recalls)
@@ -61,7 +59,7 @@ void recalls_start(struct recalls *recalls, bool notifies)
 {
     struct fs *fs = recalls->fs;
     recalls->started = notifies;
-    fs->caches_entries = notifies && !fs->submounts && fuse_epoch_increment(fuse_session_fd(fs->session));
+    fs->caches_entries = notifies && !fs->submounts && kernel_notify_epoch(fs->conn) == 0;
     recalls->uses_epochs = recalls->recalls_entries = fs->caches_entries;
     recalls->notifier->no_epochs = !fs->caches_entries;
     fs->leased = notifies && recalls->has_leases;

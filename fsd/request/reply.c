@@ -1,7 +1,6 @@
 /* Converts the store's replies to FUSE replies. */
 #include "fsd/request/fs.h"
 
-#include "fsd/request/statx.h"
 #include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
@@ -56,7 +55,7 @@ void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t siz
     if (state)
         attr_state_on_wrong_pages(state);
     /* attributes only, so this cannot block */
-    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0);
+    kernel_notify_attrs(fs->conn, ino_of_id(id));
     if (fs->notifier && lookup_counts_paged(&fs->inodes, id))
         notifier_range(fs->notifier, id, offset, size);
 }
@@ -80,14 +79,14 @@ static bool has_stale_pages(struct fs *fs, uint64_t id)
     return state && attr_barrier_has_stale_pages(&fs->barrier, id, state);
 }
 
-static void record_dir_fetch(fuse_req_t req, const struct kv_attr *attr)
+static void record_dir_fetch(struct kernel_request *req, const struct kv_attr *attr)
 {
     struct attr_state *state = S_ISDIR(attr->mode) ? lookup_counts_attr(&fs_of(req)->inodes, attr->id) : NULL;
     if (state)
-        attr_state_on_dir_fetch(state, (uint32_t)fuse_req_ctx(req)->pid);
+        attr_state_on_dir_fetch(state, (uint32_t)req->caller.pid);
 }
 
-int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct fuse_entry_param *ret_entry)
+int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_entry *ret_entry)
 {
     struct fs *fs = call->fs;
     struct kv_attr current = *stored, *attr = &current;
@@ -102,14 +101,14 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct fuse_ent
         attr_state_on_write_reply(state);
     if (state)
         attr_state_on_reply(state, attr, is_leased(call, attr));
-    *ret_entry = (struct fuse_entry_param){
+    *ret_entry = (struct kernel_entry){
         .ino = ino_of_id(attr->id),
         .attr = attr_to_stat(attr, &fs->view),
-        .attr_timeout =
+        .attr_timeout_s =
             is_dirty || is_unchecked(call) || has_stale_pages(fs, attr->id) || fence_forbids_caching(fs, attr->id)
                 ? 0
                 : timeout,
-        .entry_timeout = fs->caches_entries || fs->from_replica || !fs->backend->shared ? timeout : 0,
+        .entry_timeout_s = fs->caches_entries || fs->from_replica || !fs->backend->shared ? timeout : 0,
     };
     return 0;
 }
@@ -174,19 +173,19 @@ double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry)
 
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
 {
-    struct fuse_entry_param entry;
+    struct kernel_entry entry;
     int rc = fs_entry(call, attr, &entry);
     if (rc < 0)
-        fuse_reply_err(call->req, -rc);
-    else if (fuse_reply_entry(call->req, &entry) < 0)
+        kernel_reply_error(call->req, -rc);
+    else if (kernel_reply_entry(call->req, &entry) < 0)
         fs_forget(call->fs, attr->id, 1); /* the kernel has aborted the request */
     else
         fs_record_dentry(call->fs, call->target.dir ? &call->target : &call->dentry, attr->id);
 }
 
 /* Replies to a getattr, or defers the reply until the kernel's inode is current. */
-static void reply_getattr(fuse_req_t req, const struct kv_attr *stored, const struct fs_getattr_args *getattr,
-                          bool leased, double timeout_s)
+static void reply_getattr(struct kernel_request *req, const struct kv_attr *stored,
+                          const struct fs_getattr_args *getattr, bool leased, double timeout_s)
 {
     struct fs *fs = fs_of(req);
     struct kv_attr current = *stored, *attr = &current;
@@ -198,13 +197,13 @@ static void reply_getattr(fuse_req_t req, const struct kv_attr *stored, const st
         attr_state_on_reply(state, attr, leased);
     if (worker) { /* the worker has dropped the pages that were stale at its start */
         attr_barrier_on_reply(worker, attr, leased);
-        fs_reply_stat(req, getattr->wants_btime, attr, state && state->stale_pages ? 0 : timeout_s);
+        fs_reply_stat(req, attr, state && state->stale_pages ? 0 : timeout_s);
     } else if (!state || !attr_barrier_defer(&fs->barrier, req, attr, getattr)) {
-        fs_reply_stat(req, getattr->wants_btime, attr, has_stale_pages(fs, attr->id) ? 0 : timeout_s);
+        fs_reply_stat(req, attr, has_stale_pages(fs, attr->id) ? 0 : timeout_s);
     }
 }
 
-void fs_reply_setattr(fuse_req_t req, const struct kv_attr *stored, bool leased)
+void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, bool leased)
 {
     struct fs *fs = fs_of(req);
     struct kv_attr current = *stored, *attr = &current;
@@ -218,7 +217,7 @@ void fs_reply_setattr(fuse_req_t req, const struct kv_attr *stored, bool leased)
      * before another mount's write would thus appear current forever. So this reply has a wrong mtime on purpose: the
      * next getattr returns a different one, and the kernel drops the pages. */
     attr->mtime_ns ^= 1;
-    fs_reply_stat(req, false, attr, 0);
+    fs_reply_stat(req, attr, 0);
 }
 
 static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
@@ -236,7 +235,7 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
         reply_getattr(call->req, attr, &call->getattr, is_leased(call, attr), timeout_of(call, attr));
 }
 
-void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, const struct kv_attr *attr)
+void fs_reply_cached(struct kernel_request *req, const struct fs_getattr_args *getattr, const struct kv_attr *attr)
 {
     struct fs *fs = fs_of(req);
     if (attr->id == FUSE_ROOT_ID)
@@ -245,30 +244,28 @@ void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, cons
     reply_getattr(req, attr, getattr, true, timeout_s);
 }
 
-void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr, double timeout_s)
+void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, double timeout_s)
 {
     struct stat stat = attr_to_stat(attr, &fs_of(req)->view);
     if (fence_forbids_caching(fs_of(req), attr->id))
         timeout_s = 0;
     record_dir_fetch(req, attr);
-    if (!wants_btime) {
-        fuse_reply_attr(req, &stat, timeout_s);
-        return;
-    }
-    struct statx_reply reply = statx_make_reply(&stat, attr_to_timespec(attr->btime_ns), timeout_s);
-    fuse_reply_buf(req, (const char *)&reply, sizeof reply);
+    if (req->opcode == FUSE_STATX)
+        kernel_reply_statx(req, &stat, attr_to_timespec(attr->btime_ns), timeout_s);
+    else
+        kernel_reply_attr(req, &stat, timeout_s);
 }
 
 const struct kv_request *finish_none(struct fs_call *call, const struct kv_reply *reply)
 {
-    fuse_reply_err(call->req, reply->error ? fs_errno(call, reply->error) : 0);
+    kernel_reply_error(call->req, reply->error ? fs_errno(call, reply->error) : 0);
     return NULL;
 }
 
 const struct kv_request *finish_entry(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
-        fuse_reply_err(call->req, fs_errno(call, reply->error));
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
     else
         fs_reply_entry(call, &reply->attr);
     return NULL;
@@ -305,13 +302,10 @@ const struct kv_request *finish_attr(struct fs_call *call, const struct kv_reply
     if (refetch)
         return refetch;
     if (reply->error)
-        fuse_reply_err(call->req, fs_errno(call, reply->error));
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
     else
         fs_reply_attr(call, &reply->attr);
     return NULL;
 }
 
-void fs_reply_last_known_root(fuse_req_t req, bool wants_btime)
-{
-    fs_reply_stat(req, wants_btime, &fs_of(req)->root, 0);
-}
+void fs_reply_last_known_root(struct kernel_request *req) { fs_reply_stat(req, &fs_of(req)->root, 0); }

@@ -48,7 +48,7 @@ static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
     struct fs *fs = call->fs;
     if (kv_op_info(request->op)->flags & KV_OP_W || call->is_direct || !fs_has_leases(fs))
         return false;
-    uint32_t thread = (uint32_t)fuse_req_ctx(call->req)->pid;
+    uint32_t thread = (uint32_t)call->req->caller.pid;
     bool is_hit = meta_cache_serve(&fs->meta_cache, request, thread, &fs->cached_reply);
     if (request->op == KV_OP_READ)
         prefetcher_run(&fs->prefetcher);
@@ -112,8 +112,8 @@ static void invalidate_changed_dirs(struct fs_call *call)
     for (size_t i = 0; i < 2; i++) {
         uint64_t id = call->changed_dirs[i];
         struct attr_state *state = id ? lookup_counts_attr(&call->fs->inodes, id) : NULL;
-        if (state && attr_state_on_dir_change(state, (uint32_t)fuse_req_ctx(call->req)->pid))
-            fuse_lowlevel_notify_inval_inode(call->fs->session, ino_of_id(id), -1, 0);
+        if (state && attr_state_on_dir_change(state, (uint32_t)call->req->caller.pid))
+            kernel_notify_attrs(call->fs->conn, ino_of_id(id));
         call->changed_dirs[i] = 0;
     }
 }
@@ -170,11 +170,11 @@ static const struct kv_request *finish_getattr(struct fs_call *call, const struc
 {
     if (!reply->error || call->id != FUSE_ROOT_ID)
         return finish_attr(call, reply);
-    fs_reply_last_known_root(call->req, call->getattr.wants_btime);
+    fs_reply_last_known_root(call->req);
     return NULL;
 }
 
-void fs_fetch_attr(fuse_req_t req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline)
+void fs_fetch_attr(struct kernel_request *req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline)
 {
     struct fs_call *call = fs_call(req, finish_getattr);
     if (!call)
@@ -244,14 +244,13 @@ static void abort_call(struct fs_call *call, int code)
  * handles. */
 static bool should_abort(const struct fs_call *call)
 {
-    if (call->waiter && !fuse_req_interrupted(call->req))
-        return signals_is_killed(fuse_req_ctx(call->req)->pid);
-    return call->waits || signals_has_fatal(fuse_req_ctx(call->req)->pid, call->fs->backend->shared);
+    if (call->waiter && !call->req->is_interrupted)
+        return signals_is_killed(call->req->caller.pid);
+    return call->waits || signals_has_fatal(call->req->caller.pid, call->fs->backend->shared);
 }
 
-static void on_interrupt(fuse_req_t req, void *user)
+static void on_interrupt(void *user)
 {
-    (void)req;
     struct fs_call *call = user;
     if ((call->waits && call->waiter) || (!backend_connected(call->fs->backend) && should_abort(call))) {
         abort_call(call, -EINTR);
@@ -278,7 +277,7 @@ static void on_deadline(uv_timer_t *timer)
         uv_timer_start(timer, on_deadline, (uint64_t)(deadlines->first->deadline_ms - now_ms), 0);
 }
 
-static struct fs_call *call_new(struct fs *fs, fuse_req_t req, fs_finish *finish)
+static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_finish *finish)
 {
     struct fs_call *call = fs->free_calls;
     if (call) {
@@ -298,21 +297,21 @@ static struct fs_call *call_new(struct fs *fs, fuse_req_t req, fs_finish *finish
     call->flags = 0;
     call->dentry.id = call->target.id = call->changed_dirs[0] = call->changed_dirs[1] = 0;
     call->is_direct = call->waits = call->awaits_kernel = call->is_aborted = false;
-    call->getattr = (struct fs_getattr_args){.wants_btime = fs->current.wants_btime};
+    call->getattr = (struct fs_getattr_args){0};
     return call;
 }
 
-struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
+struct fs_call *fs_call(struct kernel_request *req, fs_finish *finish)
 {
     struct fs_call *call = call_new(fs_of(req), req, finish);
     if (!call)
-        fuse_reply_err(req, EAGAIN);
+        kernel_reply_error(req, EAGAIN);
     return call;
 }
 
 struct fs_call *fs_call_buffered(struct fs *fs, fs_finish *finish) { return call_new(fs, NULL, finish); }
 
-void fs_allow_interrupt(struct fs_call *call) { fuse_req_interrupt_func(call->req, on_interrupt, call); }
+void fs_allow_interrupt(struct fs_call *call) { kernel_request_set_interrupt(call->req, on_interrupt, call); }
 
 static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref *ref, struct fs_dentry *ret_dentry)
 {
@@ -370,7 +369,7 @@ void fs_set_deadline(struct fs_call *call, int code)
         uv_timer_start(&deadlines->timer, on_deadline, FS_GRACE_MS, 0);
 }
 
-void fs_run(fuse_req_t req, fs_finish *finish, uint64_t id, const struct kv_request *request)
+void fs_run(struct kernel_request *req, fs_finish *finish, uint64_t id, const struct kv_request *request)
 {
     struct fs_call *call = fs_call(req, finish);
     if (!call)

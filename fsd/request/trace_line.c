@@ -191,7 +191,7 @@ struct bytes trace_line_format(const struct call_result *result, char text[TRACE
     size_t len = strftime(text, TRACE_LINE_BYTES, "%Y-%m-%dT%H:%M:%S", gmtime_r(&seconds, &utc));
     len += (size_t)snprintf(text + len, TRACE_LINE_BYTES - len, ".%06dZ %d %s %s %s %.6f %s\n",
                             (int)(call->time_ns % 1000000000 / 1000), (int)call->caller.process, call->caller.name,
-                            call_meter_name(call->opcode), outcome ? outcome : "ERROR",
+                            kernel_dispatch_name(call->opcode), outcome ? outcome : "ERROR",
                             (double)result->duration_ns / 1e9, call->arguments);
     return bytes_make(text, len);
 }

@@ -96,7 +96,7 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     report_loss(writeback, call->id, loss, error, false);
     /* The reply to an earlier lookup may still arrive with older attributes. This makes the kernel discard them. */
     if (!write_buffer_is_dirty(&writeback->buffer, call->id))
-        fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0);
+        kernel_notify_attrs(fs->conn, ino_of_id(call->id));
     if (writeback->is_sending)
         run_soon(writeback);
     else
@@ -166,7 +166,7 @@ static bool has_lock_waiter(const struct writeback *writeback, uint64_t id)
     return waiter;
 }
 
-bool writeback_add(fuse_req_t req, const struct kv_request *request, uint64_t fh)
+bool writeback_add(struct kernel_request *req, const struct kv_request *request, uint64_t fh)
 {
     struct fs *fs = fs_of(req);
     struct writeback *writeback = fs->writeback;
@@ -174,7 +174,7 @@ bool writeback_add(fuse_req_t req, const struct kv_request *request, uint64_t fh
     if (!writeback || writeback->is_stopping || fs->syncs_writes || has_lost_lock(fs, id) ||
         has_lock_waiter(writeback, id))
         return false;
-    uint32_t thread = (uint32_t)fuse_req_ctx(req)->pid;
+    uint32_t thread = (uint32_t)req->caller.pid;
     bool truncates = request->options & KV_OPT_SIZE;
     if (write_error(writeback, request))
         return false; /* writeback_delay rejects it */
@@ -375,10 +375,10 @@ static void on_timer(uv_timer_t *timer) { advance(timer->data, false); }
 
 /* --- open files --- */
 
-int writeback_open(fuse_req_t req, uint64_t id, struct fuse_file_info *file)
+int writeback_open(struct kernel_request *req, uint64_t id, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
-    uint32_t opener = (uint32_t)fuse_req_ctx(req)->pid;
+    uint32_t opener = (uint32_t)req->caller.pid;
     bool may_write = fs->writeback && (file->flags & O_ACCMODE) != O_RDONLY && !control_files_has_ino(ino_of_id(id));
     file->fh = may_write ? (uintptr_t)write_buffer_open(&fs->writeback->buffer, id, opener) : 0;
     file->keep_cache = 1;
@@ -386,7 +386,7 @@ int writeback_open(fuse_req_t req, uint64_t id, struct fuse_file_info *file)
     return may_write && !file->fh ? -ENOMEM : 0;
 }
 
-void writeback_release(struct fs *fs, uint64_t id, const struct fuse_file_info *file)
+void writeback_release(struct fs *fs, uint64_t id, const struct kernel_file *file)
 {
     struct write_buffer_handle *handle = handle_of(file->fh);
     if (!handle)
@@ -416,15 +416,15 @@ static const struct kv_request *finish_close(struct fs_call *call, const struct 
         struct write_buffer_handle *handle = handle_of(call->handle);
         error = handle->error = handle->error ? handle->error : unreported;
     }
-    fuse_reply_err(call->req, error ? error_to_errno(error) : 0);
+    kernel_reply_error(call->req, error ? error_to_errno(error) : 0);
     return NULL;
 }
 
-void writeback_close_file(fuse_req_t req, uint64_t id, const struct fuse_file_info *file)
+void writeback_close_file(struct kernel_request *req, uint64_t id, const struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
     if (!file->fh || lock_release_is_worker(fs->lock_release, req)) {
-        fuse_reply_err(req, 0);
+        kernel_reply_error(req, 0);
         return;
     }
     struct fs_call *call = fs_call(req, finish_close);

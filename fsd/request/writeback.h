@@ -59,14 +59,14 @@ void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void 
 void writeback_close(struct fs *fs);
 
 /* Sets file->fh and the flags for the reply to an open or create. Returns -ENOMEM on failure. */
-int writeback_open(fuse_req_t req, uint64_t id, struct fuse_file_info *file);
-void writeback_release(struct fs *fs, uint64_t id, const struct fuse_file_info *file);
+int writeback_open(struct kernel_request *req, uint64_t id, struct kernel_file *file);
+void writeback_release(struct fs *fs, uint64_t id, const struct kernel_file *file);
 /* Serves FLUSH: waits for the file's changes, and replies with the handle's error. Requires the option. */
-void writeback_close_file(fuse_req_t req, uint64_t id, const struct fuse_file_info *file);
+void writeback_close_file(struct kernel_request *req, uint64_t id, const struct kernel_file *file);
 
-/* Buffers a `write`, `append` or `setattr`. `fh` is fuse_file_info.fh, or 0. Returns false if the caller must send
+/* Buffers a `write`, `append` or `setattr`. `fh` is kernel_file.fh, or 0. Returns false if the caller must send
  * the request itself. */
-bool writeback_add(fuse_req_t req, const struct kv_request *request, uint64_t fh);
+bool writeback_add(struct kernel_request *req, const struct kv_request *request, uint64_t fh);
 /* Applies the buffered changes to an inode's attributes. Returns true if there are any, in which case the kernel must
  * not cache the result. */
 static inline bool writeback_apply(const struct fs *fs, struct kv_attr *attr)

@@ -1,14 +1,14 @@
-/* Runs the mount's FUSE operations without a kernel. The test feeds messages to the libfuse session and captures the
+/* Runs the mount's FUSE operations without a kernel. The test feeds messages to a kernel_conn and captures the
  * replies. A mock store records each request and returns the reply that the test supplies, immediately or later.
  */
 #ifndef KV_TESTS_SUPPORT_FSD_FIXTURE_H
 #define KV_TESTS_SUPPORT_FSD_FIXTURE_H
 
 #include "fsd/ops/ops.h"
+#include "fsd/store_driver.h"
 #include "kvcore/base/error.h"
 
 #include <fcntl.h>
-#include <linux/fuse.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -37,12 +37,13 @@ struct mock_store {
 static struct mock_store store;
 static struct fs fs;
 static uv_loop_t loop;
-static struct fuse_session *session;
+static struct kernel_conn conn;
 static uint64_t unique;
 /* The last message written to the kernel. */
-static char kernel_reply[1 << 17];
+static _Alignas(uint64_t) char kernel_reply[1 << 17];
 static size_t kernel_reply_len;
 static int kernel_reply_count;
+static int epoch_count;    /* increments of the FUSE epoch, which do not count as messages above */
 static int unknown_inodes; /* the next N writes to the kernel fail with ENOENT (unknown inode) */
 
 /* --- mock store --- */
@@ -85,19 +86,16 @@ static inline void deliver(const struct kv_reply *reply)
 
 /* --- mock kernel --- */
 
-static ssize_t on_read(int fd, void *data, size_t len, void *user)
+static int on_send(struct kernel_conn *sender, const struct iovec *iov, int count)
 {
-    (void)fd, (void)data, (void)len, (void)user;
-    return -1;
-}
-
-static ssize_t on_writev(int fd, struct iovec *iov, int count, void *user)
-{
-    (void)fd, (void)user;
+    (void)sender;
+    if (((const struct fuse_out_header *)iov[0].iov_base)->error == FUSE_NOTIFY_INC_EPOCH) {
+        epoch_count++;
+        return 0;
+    }
     if (unknown_inodes > 0) {
         unknown_inodes--;
-        errno = ENOENT;
-        return -1;
+        return -ENOENT;
     }
     kernel_reply_len = 0;
     for (int i = 0; i < count; i++) {
@@ -106,12 +104,12 @@ static ssize_t on_writev(int fd, struct iovec *iov, int count, void *user)
         kernel_reply_len += iov[i].iov_len;
     }
     kernel_reply_count++;
-    return (ssize_t)kernel_reply_len;
+    return 0;
 }
 
 static inline void send_message(uint32_t opcode, uint64_t id, const void *body, size_t body_len, const char *name)
 {
-    static char message[1 << 16];
+    static _Alignas(uint64_t) char message[1 << 16];
     size_t name_len = name ? strlen(name) + 1 : 0;
     unique++;
     struct fuse_in_header header = {.len = (uint32_t)(sizeof header + body_len + name_len),
@@ -125,8 +123,7 @@ static inline void send_message(uint32_t opcode, uint64_t id, const void *body, 
         memcpy(message + sizeof header, body, body_len);
     if (name_len)
         memcpy(message + sizeof header + body_len, name, name_len);
-    struct fuse_buf buffer = {.mem = message, .size = header.len};
-    fuse_session_process_buf(session, &buffer);
+    kernel_dispatch(&conn, (const void *)message);
 }
 
 static inline int reply_error(void) { return -((struct fuse_out_header *)kernel_reply)->error; }
@@ -136,20 +133,15 @@ static inline const void *reply_body(void) { return kernel_reply + sizeof(struct
 static inline int begin(void **state)
 {
     (void)state;
-    static const struct fuse_custom_io io = {.writev = on_writev, .read = on_read};
-    char *argv[] = {(char *)(uintptr_t) "test", NULL};
-    struct fuse_args args = FUSE_ARGS_INIT(1, argv);
     store = (struct mock_store){.backend.ops = &mock_store_ops};
     kernel_reply_count = 0;
     unique = 0;
     assert_int_equal(uv_loop_init(&loop), 0);
     assert_int_equal(fs_init(&fs, &loop, &store.backend, &(struct attr_view){0}), 0);
-    session = fuse_session_new(&args, &fs_ops, sizeof fs_ops, &fs);
-    fuse_opt_free_args(&args);
-    assert_non_null(session);
-    fs.session = session;
-    assert_int_equal(fuse_session_custom_io(session, &io, open("/dev/null", O_RDWR)), 0);
-    struct fuse_init_in init = {.major = 7, .minor = 31, .max_readahead = 131072, .flags = ~0u};
+    conn = (struct kernel_conn){.send = on_send, .settings.page_bytes = 4096};
+    store_driver_attach(&fs, &conn);
+    strcpy(fs.mountpoint, "/nonexistent");
+    struct abi_init_in init = {.major = 7, .minor = 31, .max_readahead = 131072, .flags = ~0u};
     send_message(FUSE_INIT, 0, &init, sizeof init, NULL);
     assert_int_equal(reply_error(), 0);
     kernel_reply_count = 0;
@@ -159,7 +151,7 @@ static inline int begin(void **state)
 static inline int end(void **state)
 {
     (void)state;
-    fuse_session_destroy(session);
+    kernel_conn_close(&conn);
     fs_close(&fs);
     uv_run(&loop, UV_RUN_DEFAULT);
     return uv_loop_close(&loop);

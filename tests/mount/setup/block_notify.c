@@ -2,21 +2,21 @@
  * system has been unmounted.
  *
  * It reports by creating files in the directory $BLOCK_NOTIFY_DIR: `held` when the thread is blocked, then `alive` or
- * `freed` for the state of the FUSE session. The thread is recognized by its working directory, which is the mount.
+ * `freed` for the state of the connection's descriptor. The thread is recognized by its working directory, the mount.
  */
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <limits.h>
 #include <stdatomic.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 enum { STEP_US = 1000, GRACE_STEPS = 500 /* time after the unmount in which to detect a premature free */ };
 
-static atomic_bool unmounted, freed;
+static atomic_bool unmounted;
 
 static void report(const char *name)
 {
@@ -25,35 +25,24 @@ static void report(const char *name)
     close(open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0600));
 }
 
-static void call_next(const char *name, void *session)
-{
-    void (*next)(void *);
-    *(void **)&next = dlsym(RTLD_NEXT, name);
-    next(session);
-}
-
 void fuse_session_unmount(void *session)
 {
-    call_next("fuse_session_unmount", session);
+    void (*next)(void *);
+    *(void **)&next = dlsym(RTLD_NEXT, "fuse_session_unmount");
+    next(session);
     unmounted = 1;
 }
 
-void fuse_session_destroy(void *session)
-{
-    freed = 1;
-    call_next("fuse_session_destroy", session);
-}
-
-int fuse_lowlevel_notify_inval_inode(void *session, uint64_t ino, off_t offset, off_t len)
+ssize_t writev(int fd, const struct iovec *parts, int count)
 {
     char cwd[PATH_MAX];
-    int (*next)(void *, uint64_t, off_t, off_t);
-    *(void **)&next = dlsym(RTLD_NEXT, "fuse_lowlevel_notify_inval_inode");
-    if (getcwd(cwd, sizeof cwd) && strcmp(cwd, "/") != 0) {
+    ssize_t (*next)(int, const struct iovec *, int);
+    *(void **)&next = dlsym(RTLD_NEXT, "writev");
+    if (gettid() != getpid() && getcwd(cwd, sizeof cwd) && strcmp(cwd, "/") != 0) {
         report("held");
-        for (int steps = 0; !freed && steps < GRACE_STEPS; steps += unmounted)
+        for (int steps = 0; fcntl(fd, F_GETFD) >= 0 && steps < GRACE_STEPS; steps += unmounted)
             usleep(STEP_US);
-        report(freed ? "freed" : "alive");
+        report(fcntl(fd, F_GETFD) < 0 ? "freed" : "alive");
     }
-    return freed ? 0 : next(session, ino, offset, len);
+    return next(fd, parts, count);
 }

@@ -1,9 +1,8 @@
 /* Tests the conversion of an inode's attributes for the kernel, and of a FUSE setattr into a store request. */
-#define FUSE_USE_VERSION 312
 #include "fsd/cache/attr.h"
+#include "fsd/fuse/abi.h"
 #include "fsd/ops/setattr.h"
 
-#include <fuse_lowlevel.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -94,8 +93,7 @@ static void setattr_sends_only_the_valid_fields(void **state)
                         .st_size = 3,
                         .st_atim = {4, 5},
                         .st_mtim = {.tv_sec = -1, .tv_nsec = 999999999}};
-    struct kv_request request =
-        setattr_request(9, &attr, FUSE_SET_ATTR_MODE | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_SIZE, false);
+    struct kv_request request = setattr_request(9, &attr, FATTR_MODE | FATTR_GID | FATTR_SIZE, false);
     assert_int_equal(request.op, KV_OP_SETATTR);
     assert_int_equal(request.options, KV_OPT_MODE | KV_OPT_GID | KV_OPT_SIZE);
     assert_int_equal(request.inode.kind, KV_REF_ID);
@@ -103,20 +101,19 @@ static void setattr_sends_only_the_valid_fields(void **state)
     assert_int_equal(request.mode, 0600);
     assert_int_equal(request.gid, 2);
     assert_int_equal(request.size, 3);
-    request = setattr_request(9, &attr, FUSE_SET_ATTR_UID | FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_MTIME, false);
+    request = setattr_request(9, &attr, FATTR_UID | FATTR_ATIME | FATTR_MTIME, false);
     assert_int_equal(request.options, KV_OPT_UID | KV_OPT_ATIME | KV_OPT_MTIME);
     assert_int_equal(request.atime_ns, 4 * NS_PER_S + 5);
     assert_int_equal(request.mtime_ns, -1);
-    assert_int_equal(setattr_request(9, &attr, FUSE_SET_ATTR_CTIME, false).options, 0);
+    assert_int_equal(setattr_request(9, &attr, FATTR_CTIME, false).options, 0);
 }
 
 static void setattr_to_now_uses_the_clock_of_the_store(void **state)
 {
     (void)state;
     struct stat attr = {0};
-    int both = FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_MTIME;
-    struct kv_request request =
-        setattr_request(9, &attr, both | FUSE_SET_ATTR_ATIME_NOW | FUSE_SET_ATTR_MTIME_NOW, false);
+    int both = FATTR_ATIME | FATTR_MTIME;
+    struct kv_request request = setattr_request(9, &attr, both | FATTR_ATIME_NOW | FATTR_MTIME_NOW, false);
     assert_int_equal(request.options, KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW);
 }
 
@@ -124,22 +121,22 @@ static void setid_bits_are_cleared_on_request_unless_the_mode_is_set(void **stat
 {
     (void)state;
     const struct stat attr = {0};
-    assert_true(setattr_request(9, &attr, FUSE_SET_ATTR_UID, true).options & KV_OPT_DROP_SETID);
+    assert_true(setattr_request(9, &attr, FATTR_UID, true).options & KV_OPT_DROP_SETID);
     /* chown(2) with -1 for both ids, which any user may call */
     assert_false(setattr_request(9, &attr, 0, false).options & KV_OPT_DROP_SETID);
-    assert_false(setattr_request(9, &attr, FUSE_SET_ATTR_SIZE, false).options & KV_OPT_DROP_SETID);
-    assert_false(setattr_request(9, &attr, FUSE_SET_ATTR_MODE | FUSE_SET_ATTR_UID, true).options & KV_OPT_DROP_SETID);
+    assert_false(setattr_request(9, &attr, FATTR_SIZE, false).options & KV_OPT_DROP_SETID);
+    assert_false(setattr_request(9, &attr, FATTR_MODE | FATTR_UID, true).options & KV_OPT_DROP_SETID);
 }
 
 static void mode_owner_and_explicit_times_require_ownership(void **state)
 {
     (void)state;
-    const int both = FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_MTIME;
-    assert_true(setattr_needs_owner(FUSE_SET_ATTR_MODE));
-    assert_true(setattr_needs_owner(FUSE_SET_ATTR_GID));
+    const int both = FATTR_ATIME | FATTR_MTIME;
+    assert_true(setattr_needs_owner(FATTR_MODE));
+    assert_true(setattr_needs_owner(FATTR_GID));
     assert_true(setattr_needs_owner(both));
-    assert_false(setattr_needs_owner(both | FUSE_SET_ATTR_ATIME_NOW | FUSE_SET_ATTR_MTIME_NOW));
-    assert_false(setattr_needs_owner(FUSE_SET_ATTR_SIZE | FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW));
+    assert_false(setattr_needs_owner(both | FATTR_ATIME_NOW | FATTR_MTIME_NOW));
+    assert_false(setattr_needs_owner(FATTR_SIZE | FATTR_MTIME | FATTR_MTIME_NOW));
     assert_false(setattr_needs_owner(0));
 }
 

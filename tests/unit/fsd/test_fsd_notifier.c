@@ -1,12 +1,10 @@
 /* Tests FUSE notifications: their encoding, their order, and when the event loop learns that the queue has drained. */
-#define FUSE_USE_VERSION 312
 #include "fsd/cache/lookup_counts.h"
 #include "fsd/cache/notifier.h"
+#include "fsd/fuse/kernel_notify.h"
 
 #include <errno.h>
 #include <fcntl.h>
-#include <fuse_lowlevel.h>
-#include <linux/fuse.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -19,10 +17,9 @@ enum { NOTIFICATIONS = 1000, FORGOTTEN = 77 /* an inode that the kernel has forg
 
 static uv_loop_t loop;
 static struct notifier notifier;
-static struct fuse_session *session;
 static bool stopped;
 static uv_sem_t permits; /* each post lets one notification complete */
-static int drain_count;
+static int drain_count, epoch_count;
 static int misses_left; /* how many more notifications fail with ENOENT */
 
 /* The notifications that the kernel received. Written by the notifier's thread, and read after on_drained. */
@@ -34,36 +31,27 @@ static struct {
 } seen[NOTIFICATIONS + 8];
 static int seen_count;
 
-static ssize_t on_read(int fd, void *data, size_t len, void *user)
+static int on_send(struct kernel_conn *conn, const struct iovec *iov, int count)
 {
-    (void)fd, (void)data, (void)len, (void)user;
-    return -1;
-}
-
-static ssize_t on_writev(int fd, struct iovec *iov, int count, void *user)
-{
-    (void)fd, (void)user;
+    (void)conn, (void)count;
     const struct fuse_out_header *header = iov[0].iov_base;
-    if (header->unique == 0) {
-        uv_sem_wait(&permits);
-        seen[seen_count].code = header->error;
-        memcpy(&seen[seen_count].id, iov[1].iov_base, sizeof seen[0].id);
-        seen[seen_count].id = id_of_ino(seen[seen_count].id);
-        if (header->error == FUSE_NOTIFY_INVAL_INODE)
-            seen[seen_count].offset = ((struct fuse_notify_inval_inode_out *)iov[1].iov_base)->off;
-        else
-            memcpy(seen[seen_count].name, iov[2].iov_base, iov[2].iov_len); /* including the NUL */
-        seen_count++;
-        if (misses_left) {
-            misses_left--;
-            errno = ENOENT;
-            return -1;
-        }
+    if (header->error == FUSE_NOTIFY_INC_EPOCH) {
+        epoch_count++;
+        return 0;
     }
-    ssize_t len = 0;
-    for (int i = 0; i < count; i++)
-        len += (ssize_t)iov[i].iov_len;
-    return len;
+    uv_sem_wait(&permits);
+    seen[seen_count].code = header->error;
+    memcpy(&seen[seen_count].id, iov[1].iov_base, sizeof seen[0].id);
+    seen[seen_count].id = id_of_ino(seen[seen_count].id);
+    if (header->error == FUSE_NOTIFY_INVAL_INODE)
+        seen[seen_count].offset = ((struct fuse_notify_inval_inode_out *)iov[1].iov_base)->off;
+    else
+        memcpy(seen[seen_count].name, iov[2].iov_base, iov[2].iov_len); /* including the NUL */
+    seen_count++;
+    if (!misses_left)
+        return 0;
+    misses_left--;
+    return -ENOENT;
 }
 
 static bool has_inode(void *user, uint64_t id)
@@ -83,23 +71,12 @@ static void on_stopped(void *user) { (void)user; }
 static int setup(void **state)
 {
     (void)state;
-    static const struct fuse_custom_io io = {.writev = on_writev, .read = on_read};
-    static const struct fuse_lowlevel_ops no_ops;
-    struct fuse_args args = FUSE_ARGS_INIT(0, NULL);
-    assert_int_equal(fuse_opt_add_arg(&args, "test"), 0);
-    session = fuse_session_new(&args, &no_ops, sizeof no_ops, NULL);
-    fuse_opt_free_args(&args);
-    assert_int_equal(fuse_session_custom_io(session, &io, open("/dev/null", O_RDWR)), 0);
-    struct {
-        struct fuse_in_header header;
-        struct fuse_init_in init;
-    } message = {{.len = sizeof message, .opcode = FUSE_INIT, .unique = 1}, {.major = 7, .minor = 31}};
-    fuse_session_process_buf(session, &(struct fuse_buf){.mem = &message, .size = sizeof message});
+    static struct kernel_conn conn = {.send = on_send};
     seen_count = drain_count = misses_left = 0;
     stopped = false;
     assert_int_equal(uv_sem_init(&permits, 0), 0);
     assert_int_equal(uv_loop_init(&loop), 0);
-    return notifier_start(&notifier, &loop, session, has_inode, on_drained, NULL);
+    return notifier_start(&notifier, &loop, &conn, has_inode, on_drained, NULL);
 }
 
 static void stop(void)
@@ -114,7 +91,6 @@ static int teardown(void **state)
     if (!stopped)
         stop();
     uv_run(&loop, UV_RUN_DEFAULT);
-    fuse_session_destroy(session);
     uv_sem_destroy(&permits);
     return uv_loop_close(&loop);
 }
@@ -194,21 +170,15 @@ static void notification_is_retried_until_the_kernel_has_created_the_inode(void 
 /* Invalidates an inode that is still missing at the last retry. Returns how often the FUSE epoch was incremented. */
 static int count_epochs_after_last_retry(void)
 {
-    struct fuse_out_header header;
-    int device[2], epochs = 0, drains_before = drain_count;
-    assert_int_equal(pipe2(device, O_NONBLOCK), 0);
-    assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
+    int drains_before = drain_count;
+    epoch_count = 0;
     misses_left = 1;
     notifier.retries = NOTIFIER_RETRIES_MAX;
     uv_sem_post(&permits);
     assert_true(notifier_inode(&notifier, 5, true));
     while (drain_count == drains_before)
         uv_run(&loop, UV_RUN_ONCE);
-    while (read(device[0], &header, sizeof header) == sizeof header)
-        epochs++;
-    close(device[0]);
-    close(device[1]);
-    return epochs;
+    return epoch_count;
 }
 
 static void epoch_is_incremented_if_the_inode_is_never_created(void **state)

@@ -151,9 +151,7 @@ static void create_tmpfile(uint64_t id)
     made.attr.nlink = 0;
     store.replies[0] = made;
     struct fuse_create_in create = {.flags = O_RDWR, .mode = S_IFREG | 0600};
-    fs.current.is_tmpfile = true;
-    send_message(FUSE_CREATE, 5, &create, sizeof create, "/");
-    fs.current.is_tmpfile = false;
+    send_message(FUSE_TMPFILE, 5, &create, sizeof create, "/");
 }
 
 static void tmpfile_is_released_when_the_kernel_forgets_it(void **state)
@@ -546,7 +544,6 @@ static void chown_sends_the_credentials_of_the_caller(void **state)
     (void)state;
     struct fuse_setattr_in set = {.valid = FATTR_GID | FATTR_KILL_SUIDGID, .gid = 5};
     store.replies[0] = attr_of(42, S_IFREG | 0755);
-    fs.current.drops_setid = true;
     send_message(FUSE_SETATTR, 42, &set, sizeof set, NULL);
     assert_int_equal(store.count, 1);
     assert_int_equal(store.requests[0].options, KV_OPT_GID | KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS);
@@ -574,7 +571,6 @@ static void truncate_clears_setgid_unless_the_caller_is_in_the_group(void **stat
     store.replies[0] = attr_of(42, S_IFREG | S_ISGID | 0644);
     store.replies[0].attr.gid = 1001; /* the caller's group */
     store.replies[1] = store.replies[2] = attr_of(42, S_IFREG | S_ISGID | 0644);
-    fs.current.drops_setid = true;
     send_message(FUSE_SETATTR, 42, &set, sizeof set, NULL);
     assert_int_equal(store.count, 1);
     send_message(FUSE_SETATTR, 42, &set, sizeof set, NULL);

@@ -8,17 +8,12 @@ static struct recalls recalls;
 static struct notifier notifier;
 static uint64_t acknowledged;
 static uv_sem_t permits; /* each post lets one notification complete */
-static struct fuse_session *notified;
 
-static ssize_t on_notification(int fd, struct iovec *iov, int count, void *user)
+static int on_notification(struct kernel_conn *sender, const struct iovec *iov, int count)
 {
-    (void)fd, (void)user;
-    ssize_t len = 0;
-    for (int i = 0; i < count; i++)
-        len += (ssize_t)iov[i].iov_len;
-    if (((struct fuse_out_header *)iov[0].iov_base)->unique == 0)
-        uv_sem_wait(&permits);
-    return len;
+    (void)sender, (void)iov, (void)count;
+    uv_sem_wait(&permits);
+    return 0;
 }
 
 static void acknowledge(void *user, uint64_t recall_seq)
@@ -43,24 +38,13 @@ static void on_stopped(void *user) { (void)user; }
 
 static int setup_recalls(void **state)
 {
-    static const struct fuse_custom_io io = {.writev = on_notification, .read = on_read};
-    static const struct fuse_lowlevel_ops no_ops;
-    struct {
-        struct fuse_in_header header;
-        struct fuse_init_in init;
-    } message = {{.len = sizeof message, .opcode = FUSE_INIT, .unique = 1}, {.major = 7, .minor = 31}};
-    struct fuse_args args = FUSE_ARGS_INIT(0, NULL);
+    static struct kernel_conn notified = {.send = on_notification};
     int rc = begin(state);
-    assert_int_equal(fuse_opt_add_arg(&args, "test"), 0);
-    notified = fuse_session_new(&args, &no_ops, sizeof no_ops, NULL);
-    fuse_opt_free_args(&args);
-    assert_int_equal(fuse_session_custom_io(notified, &io, open("/dev/null", O_RDWR)), 0);
-    fuse_session_process_buf(notified, &(struct fuse_buf){.mem = &message, .size = sizeof message});
     assert_int_equal(uv_sem_init(&permits, 0), 0);
     acknowledged = 0;
     store.backend.shared = true;
     recalls_init(&recalls, &loop, &fs, &notifier, acknowledge, NULL);
-    assert_int_equal(notifier_start(&notifier, &loop, notified, has_inode, on_drained, NULL), 0);
+    assert_int_equal(notifier_start(&notifier, &loop, &notified, has_inode, on_drained, NULL), 0);
     recalls_start(&recalls, true);
     recalls_set_leased(&recalls, true);
     fs.lease_end_ms = INT64_MAX;
@@ -74,7 +58,6 @@ static int teardown_recalls(void **state)
     recalls_close(&recalls);
     assert_true(notifier_stop(&notifier, on_stopped));
     uv_run(&loop, UV_RUN_DEFAULT);
-    fuse_session_destroy(notified);
     uv_sem_destroy(&permits);
     return end(state);
 }
@@ -83,16 +66,6 @@ static void recall(uint64_t recall_seq, enum kv_invalidation_kind kind, uint64_t
 {
     struct kv_invalidation invalidation = {.kind = kind, .id = id, .name = bytes_of(name)};
     recalls_on_recall(&recalls, &(struct kv_recall){.ticket = recall_seq, .invalidations = &invalidation, .count = 1});
-}
-
-/* Counts increments of the FUSE epoch, which are written directly to the device. */
-static int count_epochs(int device)
-{
-    struct fuse_out_header header;
-    int epochs = 0;
-    while (read(device, &header, sizeof header) == sizeof header)
-        epochs++;
-    return epochs;
 }
 
 static void recall_of_an_uncached_inode_needs_no_notification(void **state)
@@ -119,21 +92,17 @@ static void recall_is_acknowledged_after_the_kernel_is_notified(void **state)
 static void stuck_notification_is_acknowledged_after_lock_free_invalidation(void **state)
 {
     (void)state;
-    int device[2];
-    assert_int_equal(pipe2(device, O_NONBLOCK), 0);
-    assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
+    epoch_count = 0;
     send_lookup(7, "file");
     recall(5, KV_INVAL_DATA, 7, "");
     kernel_reply_count = 0;
     loop_until(&loop, acknowledged);
     assert_int_equal(acknowledged, 5);
-    assert_int_equal(count_epochs(device[0]), 1); /* the kernel may be creating the inode from an older reply */
+    assert_int_equal(epoch_count, 1); /* the kernel may be creating the inode from an older reply */
     assert_int_equal(kernel_reply_count, 2);
     const struct fuse_notify_inval_inode_out *notification = reply_body();
     assert_int_equal(id_of_ino(notification->ino), 7);
     assert_true(notification->off < 0); /* attributes only; invalidating pages could block */
-    close(device[0]);
-    close(device[1]);
 }
 
 /* The program would read the file with the stale attributes from its reply, possibly after the write has completed. */
@@ -166,18 +135,14 @@ static void permission_recall_keeps_cached_names(void **state)
 static void submounts_disable_dentry_caching_and_epochs(void **state)
 {
     (void)state;
-    int device[2];
-    assert_int_equal(pipe2(device, O_NONBLOCK), 0);
-    assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
+    epoch_count = 0;
     fs.submounts = true;
     recalls_start(&recalls, true);
     assert_false(fs.caches_entries);
     assert_true(notifier.no_epochs);
     send_lookup(7, "dir");
     recall(5, KV_INVAL_ALL, 7, "");
-    assert_int_equal(count_epochs(device[0]), 0);
-    close(device[0]);
-    close(device[1]);
+    assert_int_equal(epoch_count, 0);
 }
 
 static void recall_of_a_whole_directory_is_acknowledged_immediately(void **state)

@@ -1,0 +1,99 @@
+/* A FUSE connection, and the requests that await their replies. All messages between a mount and the kernel pass
+ * through two functions, so a test can take the kernel's place:
+ *
+ *   kernel ──> kernel_dispatch ──> struct kernel_ops ──> kernel_reply_* ──┬──> kernel_conn.send ──> kernel
+ *                                                        kernel_notify_* ─┘
+ *
+ * Requests and replies belong to the event loop's thread. Any thread may send notifications.
+ *
+ * Rejected: libfuse's request loop. It writes to the device itself, and its only hook is disabled by default since
+ * version 3.18.3. The requests and flags that it passes on also differ between the versions that distributions ship.
+ */
+#ifndef KV_FSD_FUSE_KERNEL_CONN_H
+#define KV_FSD_FUSE_KERNEL_CONN_H
+
+#include "fsd/fuse/kernel_init.h"
+
+#include <stdatomic.h>
+#include <sys/queue.h>
+#include <sys/types.h>
+#include <sys/uio.h>
+
+struct kernel_ops;
+
+/* The process that has caused a request. */
+struct kernel_caller {
+    uid_t uid;
+    gid_t gid;
+    pid_t pid;    /* the thread's id; 0 if the thread is outside the mount's pid namespace */
+    mode_t umask; /* only for requests that create an inode */
+};
+
+/* A request. Its reply frees it. */
+struct kernel_request {
+    struct kernel_conn *conn;
+    uint64_t unique; /* the kernel's number for the request */
+    uint32_t opcode;
+    struct kernel_caller caller;
+    bool drops_setid;    /* a write or setattr that must clear the file's set-id bits, if any */
+    bool is_interrupted; /* the caller has received a signal */
+    void (*on_interrupt)(void *user);
+    void *user;
+    LIST_ENTRY(kernel_request) link;
+};
+
+/* The file system behind a connection. `fs` is kernel_conn.fs. */
+struct kernel_driver {
+    const struct kernel_ops *ops;
+    /* Returns the FUSE_INIT flags that the file system wants. */
+    uint64_t (*on_init)(void *fs);
+    /* Wraps kernel_dispatch_run, which it may also call later for a request that needs a reply. May be NULL. */
+    void (*on_request)(struct kernel_request *req, const struct fuse_in_header *message);
+    /* Called before a reply is sent. The first part is a struct fuse_out_header. May be NULL. */
+    void (*on_reply)(void *fs, const struct iovec *parts, int count);
+};
+
+enum kernel_conn_state {
+    KERNEL_CONN_NEW,    /* awaits FUSE_INIT */
+    KERNEL_CONN_READY,  /* serves requests */
+    KERNEL_CONN_FAILED, /* the first request was not a FUSE_INIT of a supported version */
+    KERNEL_CONN_ENDED,  /* set by the owner once it reads no more requests */
+};
+
+/* The owner sets the first group of fields and zeroes the rest. Notifications need only `send`. */
+struct kernel_conn {
+    /* Sends one message. Returns 0, or the kernel's negative errno. */
+    int (*send)(struct kernel_conn *conn, const struct iovec *parts, int count);
+    int fd; /* the device, for kernel_conn_write */
+    const struct kernel_driver *driver;
+    void *fs;
+    struct kernel_settings settings;
+    bool rejects_writes; /* with EROFS; for a read-only mount whose flags kvfs has not set */
+
+    enum kernel_conn_state state;
+    struct kernel_features features;
+    atomic_uint_fast64_t bytes_out;
+    LIST_HEAD(, kernel_request) pending;
+};
+
+/* Frees the requests that have had no reply. */
+void kernel_conn_close(struct kernel_conn *conn);
+
+/* The `send` of a real mount. */
+int kernel_conn_write(struct kernel_conn *conn, const struct iovec *parts, int count);
+
+/* Sends a message whose first part is a struct fuse_out_header, after filling in its length. */
+int kernel_conn_send(struct kernel_conn *conn, const struct iovec *parts, int count);
+
+/* Marks a request as interrupted and calls its callback, unless the request has had its reply. */
+void kernel_conn_interrupt(struct kernel_conn *conn, uint64_t unique);
+
+/* Returns a pending copy of `fields`, or NULL if memory runs out. */
+struct kernel_request *kernel_request_new(const struct kernel_request *fields);
+void kernel_request_free(struct kernel_request *req);
+
+/* Sets the callback for an interrupt, or clears it with NULL. Calls it immediately if the interrupt has already
+ * arrived. The callback may reply. */
+void kernel_request_set_interrupt(struct kernel_request *req, void (*on_interrupt)(void *user), void *user);
+
+#endif
