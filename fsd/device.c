@@ -24,7 +24,10 @@ static void end(struct device *device, int error)
 {
     if (device->ending)
         return;
-    if (error)
+    if (error == -EPROTO)
+        log_error("the FUSE connection has not started with a supported FUSE_INIT: another daemon has already served "
+                  "this mount, or the kernel is too old; mount again");
+    else if (error)
         log_error("%s: FUSE device error: %s", device->mountpoint, error_text(error));
     device->ending = true;
     uv_timer_stop(&device->timer);
@@ -82,7 +85,7 @@ static void on_poll(uv_poll_t *poll, int status, int events)
         end(device, error);
     } else if (device->conn.state == KERNEL_CONN_READY && !device->ready) {
         device->ready = true;
-        mountpoint_set_readahead(device->mountpoint, KERNEL_IO_BYTES / 1024);
+        mountpoint_set_readahead(device->device_number, KERNEL_IO_BYTES / 1024);
         device->on_ready(device);
     }
 }
@@ -113,7 +116,8 @@ int device_mount(struct device *device, uv_loop_t *loop, const struct options *o
     void *buffer = malloc(KERNEL_MESSAGE_BYTES);
     if (!buffer)
         return errmsg_set(errmsg, -ENOMEM, "cannot mount on %s: out of memory", options->mountpoint);
-    int rc = mounter_mount(options, errmsg, &device->session, &conn->fd);
+    conn->fd = options->passed_fd;
+    int rc = options->passed_fd ? 0 : mounter_mount(options, errmsg, &device->session, &conn->fd);
     if (rc < 0)
         goto err_buffer;
     if ((rc = uv_poll_init(loop, &device->poll, conn->fd)) < 0) {
@@ -122,10 +126,11 @@ int device_mount(struct device *device, uv_loop_t *loop, const struct options *o
         goto err_mount;
     }
     conn->send = kernel_conn_write;
+    conn->rejects_writes = options->passed_fd && options->mount_flags & MS_RDONLY;
     conn->settings.page_bytes = (unsigned)getpagesize();
     conn->settings.has_default_timeout = kernel_request_timeout("default_request_timeout");
     snprintf(device->mountpoint, sizeof device->mountpoint, "%s", options->mountpoint);
-    (void)mountinfo_current_device(device->mountpoint, device->device_number, sizeof device->device_number);
+    (void)mountinfo_current_fuse_device(device->mountpoint, device->device_number, sizeof device->device_number);
     device->message = buffer;
     device->poll.data = device->timer.data = device;
     CHECK(uv_timer_init(loop, &device->timer) == 0 && uv_poll_start(&device->poll, UV_READABLE, on_poll) == 0);
@@ -167,7 +172,7 @@ void device_unmount(struct device *device)
         return;
     /* Avoid fork(2), which would copy the page tables of an embedded store and leave the device open in the child. */
     char *const argv[] = {DEVICE_UNMOUNT_NAME, device->mountpoint, device->device_number, NULL};
-    if (posix_spawn(&device->unmounter, "/proc/self/exe", NULL, NULL, argv, environ) != 0)
+    if (!device->session || posix_spawn(&device->unmounter, "/proc/self/exe", NULL, NULL, argv, environ) != 0)
         end(device, 0);
     else
         uv_timer_start(&device->timer, on_unmount_timeout, DEVICE_UNMOUNT_MS, 0);

@@ -3,7 +3,7 @@
  *
  *   device_mount -> on_ready (FUSE_INIT is done) -> on_end (unmounted, or device error) -> device_close
  *
- * SIGTERM, SIGINT and SIGHUP start an unmount.
+ * SIGTERM, SIGINT and SIGHUP start an unmount. A device that another program has mounted is only closed.
  *
  * The thread that serves the mount must not unmount it, because the kernel may first need it to write pages or forget
  * inodes. So a child process unmounts lazily while the loop keeps serving. Programs that keep the mount busy get
@@ -29,7 +29,7 @@ struct device {
     char mountpoint[4096];
     char device_number[32]; /* such as "0:39"; empty if unknown */
     uv_signal_t signals[DEVICE_SIGNALS];
-    struct fuse_session *session;   /* see mounter.h */
+    struct fuse_session *session;   /* NULL if another program has mounted the device */
     struct fuse_in_header *message; /* the buffer for one request; NULL unless device_mount has succeeded */
     uv_poll_t poll;
     uv_timer_t timer;                 /* limits the time that unmounting may take */

@@ -11,6 +11,7 @@
 #include "fsd/host/kernel.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/mountpoint.h"
+#include "fsd/host/passed_device.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/mounter.h"
 #include "fsd/options.h"
@@ -78,6 +79,8 @@ static const char usage[] =
     "It can also be an existing Redis or Valkey: redis://HOST[:PORT][/DB] for a server or a cluster,\n"
     "rediss:// with TLS, redis+sentinel://HOST,HOST,HOST/NAME[/DB], or redis+unix:///PATH.\n"
     "\n"
+    "MOUNTPOINT is a directory, or /dev/fd/N for a FUSE device that another program has mounted.\n"
+    "\n"
     "  -f                 stay in the foreground and log to stderr\n"
     "  -d                 like -f, and log every FUSE request\n"
     "  -h, --help         print this help\n"
@@ -104,6 +107,8 @@ static const char usage[] =
     "  -o submounts       allow mounting other file systems inside this mount; a server's directory entries\n"
     "                     are then cached by kvfs, not by the kernel; conflicts with soft\n"
     "  -o auto_unmount    unmount automatically if kvfs is killed\n"
+    "  -o mountpoint=DIR  with /dev/fd/N: where the device is mounted (detected since Linux 6.16)\n"
+    "  -o context=CONTEXT the SELinux context of all files; also fscontext, defcontext and rootcontext\n"
     "  -o ro, dev, suid, noexec, sync, dirsync and their opposites, as in mount(8)\n"
     "  -o remount,...     replace these flags of an existing mount\n";
 
@@ -248,6 +253,8 @@ static void close_http(struct kvfs *kvfs)
 static void open_first_file(uv_work_t *opener)
 {
     struct kvfs *kvfs = opener->data;
+    if (!kvfs->fs.mountpoint[0])
+        return;
     mountpoint_open(kvfs->fs.mountpoint, CONTROL_DIR_NAME "/config");
     kvfs->denies_write = mountpoint_denies_write(kvfs->fs.mountpoint);
 }
@@ -360,14 +367,19 @@ static int await_server(const struct options *options, struct client *client)
     return rc < 0 ? fail(rc, "%s", errmsg.text) : 0;
 }
 
+static bool starts_with_mountpoint(const struct options *options, const char *path)
+{
+    size_t len = strlen(options->mountpoint);
+    return len && strncmp(path, options->mountpoint, len) == 0 && (!path[len] || path[len] == '/');
+}
+
 /* Returns whether the mount will hide `path`, or the directory that it is in. */
 static bool is_below_mountpoint(const struct options *options, const char *path)
 {
     char part[PATH_MAX], real[PATH_MAX];
-    size_t len = strlen(options->mountpoint);
     snprintf(part, sizeof part, "%s", path);
     for (char *slash; (slash = strrchr(part, '/')); *slash = '\0')
-        if (realpath(part, real) && strncmp(real, options->mountpoint, len) == 0 && (!real[len] || real[len] == '/'))
+        if (realpath(part, real) && starts_with_mountpoint(options, real))
             return true;
     return false;
 }
@@ -557,13 +569,17 @@ static int run(struct kvfs *kvfs)
     return kvfs->exit_code;
 }
 
-/* Returns whether the mount point is the embedded store's own data directory. */
+/* Returns whether the mount point is the embedded store's own data directory. A passed device is already mounted, and
+ * stat(2) would wait for this process. */
 static bool hides_data_directory(const struct options *options)
 {
     struct stat dir, mountpoint;
-    return !options->is_redis && options->store.kind == ADDRESS_DIRECTORY && stat(options->store.path, &dir) == 0 &&
-           stat(options->mountpoint, &mountpoint) == 0 && dir.st_dev == mountpoint.st_dev &&
-           dir.st_ino == mountpoint.st_ino;
+    if (options->is_redis || options->store.kind != ADDRESS_DIRECTORY)
+        return false;
+    if (options->passed_fd)
+        return starts_with_mountpoint(options, options->store.path);
+    return stat(options->store.path, &dir) == 0 && stat(options->mountpoint, &mountpoint) == 0 &&
+           dir.st_dev == mountpoint.st_dev && dir.st_ino == mountpoint.st_ino;
 }
 
 /* Programs see two mounts of one store as two file systems, and cannot detect that two paths are the same file. */
@@ -571,7 +587,7 @@ static void warn_of_another_mount(const struct options *options)
 {
     const char *store = options->store.text;
     char path[PATH_MAX];
-    if (options->is_redis || options->store.kind == ADDRESS_DIRECTORY ||
+    if (options->is_redis || options->store.kind == ADDRESS_DIRECTORY || options->passed_fd ||
         !mountinfo_current_store(store, path, sizeof path))
         return;
     if (options->store.login.user[0])
@@ -597,6 +613,25 @@ static void warn_of_request_timeout(const struct options *options)
                     limit_s);
 }
 
+static void warn_of_unknown_mountpoint(const struct options *options)
+{
+    if (!options->mountpoint[0] && !options->is_redis)
+        log_warning("cannot find the mount point of /dev/fd/%d, so a full store may evict open files%s; make the mount "
+                    "visible to kvfs, and name it with -o mountpoint=DIR",
+                    options->passed_fd,
+                    options->store.kind == ADDRESS_DIRECTORY ? "" : ", and locks do not work across hosts");
+}
+
+static int check_mountpoint(struct options *options, struct errmsg *errmsg)
+{
+    char *path = options->mountpoint;
+    if (options->passed_fd) {
+        int rc = passed_device_accept(options->passed_fd, errmsg);
+        return rc < 0 ? rc : passed_device_locate(options->passed_fd, path, sizeof options->mountpoint, errmsg);
+    }
+    return mountpoint_check(path, options->nonempty, path, sizeof options->mountpoint, errmsg);
+}
+
 static int start(struct kvfs *kvfs)
 {
     struct options *options = &kvfs->options;
@@ -609,8 +644,7 @@ static int start(struct kvfs *kvfs)
         int rc = mountinfo_remount(options->mountpoint, options->mount_flags, &errmsg);
         return rc < 0 ? fail(1, "%s", errmsg.text) : 0;
     }
-    if (mountpoint_check(options->mountpoint, options->nonempty, options->mountpoint, sizeof options->mountpoint,
-                         &errmsg) < 0)
+    if (check_mountpoint(options, &errmsg) < 0)
         return fail(1, "%s", errmsg.text);
     if (hides_data_directory(options))
         return fail(1,
@@ -629,6 +663,7 @@ static int start(struct kvfs *kvfs)
     log_open("kvfs", options->debug ? LOG_LEVEL_DEBUG : level);
     warn_of_another_mount(options);
     warn_of_request_timeout(options);
+    warn_of_unknown_mountpoint(options);
     umask(0); /* the caller's umask comes with each request */
     if (chdir("/") != 0)
         return fail(1, "cannot change directory to /: %s", strerror(errno));

@@ -2,6 +2,7 @@
 #include "fsd/mounter.h"
 
 #include "fsd/fuse/kernel_init.h"
+#include "fsd/host/kernel.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -25,14 +26,15 @@ static void on_log(enum fuse_log_level level, const char *format, va_list args)
 const char *mounter_version(void) { return fuse_pkgversion(); }
 
 /* Returns the argument of libfuse's -o, which the caller frees, or NULL if memory runs out. A mount of Redis checks
- * permissions itself. */
+ * permissions itself. Like mount(8), kvfs omits SELinux's options on a host without SELinux. */
 static char *join_options(const struct options *options)
 {
+    const char *contexts = options->selinux_options.len && kernel_has_selinux() ? options->selinux_options.data : "";
     char *joined, *source;
     if (asprintf(&source, "fsname=%s", options->is_redis ? options->redis.url.text : options->store.text) < 0)
         return NULL;
-    if (asprintf(&joined, "%snoatime,subtype=kvfs,max_read=%d%s", options->is_redis ? "" : "default_permissions,",
-                 KERNEL_IO_BYTES, options->mount_options.data ? options->mount_options.data : "") < 0)
+    if (asprintf(&joined, "%snoatime,subtype=kvfs,max_read=%d%s%s", options->is_redis ? "" : "default_permissions,",
+                 KERNEL_IO_BYTES, options->mount_options.data ? options->mount_options.data : "", contexts) < 0)
         joined = NULL;
     bool is_complete = joined && fuse_opt_add_opt_escaped(&joined, source) == 0;
     free(source);

@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mount.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 /* The timeout for `soft`. The default exceeds the lease duration, because a write may wait that long for an
@@ -29,6 +30,7 @@ struct parse {
     char user[USER_NAME_BYTES];     /* empty if not given */
     struct connect_options connect; /* points to the two fields above */
     const char *redis_option;       /* the name of a given option that applies only to Redis, or NULL */
+    const char *own_mount_option;   /* likewise, for an option that works only if kvfs itself mounts */
     bool has_cache_size;
     const char *operands[2];
     int operand_count;
@@ -54,6 +56,9 @@ enum action {
     SET_TLS,
     SET_PREFIX,
     SET_SEPARATOR,
+    SET_AUTO_UNMOUNT,
+    SET_MOUNTPOINT,
+    SET_CONTEXT,
 };
 
 struct option_rule {
@@ -99,7 +104,12 @@ static const struct option_rule mount_rules[] = {
     {"hard", SET_SOFT, 0},
     {"allow_other", SET_ALLOW_OTHER, true},
     {"noallow_other", SET_ALLOW_OTHER, false},
-    {"auto_unmount", SET_MOUNT, 0},
+    {"auto_unmount", SET_AUTO_UNMOUNT, 0},
+    {"mountpoint=", SET_MOUNTPOINT, 0},
+    {"context=", SET_CONTEXT, 0},
+    {"fscontext=", SET_CONTEXT, 0},
+    {"defcontext=", SET_CONTEXT, 0},
+    {"rootcontext=", SET_CONTEXT, 0},
     {"ro", SET_MOUNT, MS_RDONLY},
     {"rw", CLEAR_MOUNT, MS_RDONLY},
     {"suid", CLEAR_MOUNT, MS_NOSUID},
@@ -114,9 +124,10 @@ static const struct option_rule mount_rules[] = {
     /* Options for mount(8) and systemd.mount(5), or without effect on kvfs: */
     {"defaults", IGNORE, 0},
     {"default_permissions", IGNORE, 0},
-    {"user_id=", IGNORE, 0}, /* mount(8) copies these three from /proc/mounts */
+    {"user_id=", IGNORE, 0}, /* mount(8) copies these four from /proc/mounts */
     {"group_id=", IGNORE, 0},
     {"max_read=", IGNORE, 0},
+    {"seclabel", IGNORE, 0},
     {"atime", IGNORE, 0},
     {"noatime", IGNORE, 0},
     {"diratime", IGNORE, 0},
@@ -223,6 +234,33 @@ static int parse_redis_text(struct parse *parse, const char *name, const char *o
     return 0;
 }
 
+/* Makes `path` absolute, since a daemon's working directory is the root. */
+static int make_absolute(struct parse *parse, const char *path, char *ret_path, size_t path_bytes)
+{
+    char cwd[PATH_MAX] = "";
+    if (path[0] != '/' && !getcwd(cwd, sizeof cwd))
+        return errmsg_set(parse->errmsg, -EINVAL, "%s: cannot determine the working directory: %s", path,
+                          strerror(errno));
+    int len = snprintf(ret_path, path_bytes, "%s%s%s", cwd, path[0] == '/' ? "" : "/", path);
+    return (size_t)len < path_bytes ? 0 : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", path);
+}
+
+/* libfuse splits its options at every comma that no backslash precedes, also within quotes. */
+static int parse_context(struct parse *parse, const char *option)
+{
+    const char *value = strchr(option, '=') + 1;
+    bool is_quoted = value[0] == '"';
+    size_t len = strcspn(value + is_quoted, "\"\\");
+    if (!len || strcmp(value + is_quoted + len, is_quoted ? "\"" : "") != 0)
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "option %s: not an SELinux context, such as \"system_u:object_r:container_file_t:s0:c1,c2\"",
+                          option);
+    int rc = buf_printf(&parse->options->selinux_options, ",");
+    for (const char *at = option; rc == 0 && *at; at++)
+        rc = buf_printf(&parse->options->selinux_options, "%s%c", *at == ',' ? "\\" : "", *at);
+    return rc;
+}
+
 static int parse_option(struct parse *parse, const struct option_rule *rules, const char *option)
 {
     struct options *options = parse->options;
@@ -249,7 +287,16 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
         return 0;
     case SET_ALLOW_OTHER:
         options->allow_other = rule->flag;
+        if (!options->allow_other)
+            parse->own_mount_option = rule->name;
         return 0;
+    case SET_AUTO_UNMOUNT:
+        parse->own_mount_option = rule->name;
+        return buf_printf(&options->mount_options, ",%s", option);
+    case SET_MOUNTPOINT:
+        return make_absolute(parse, strchr(option, '=') + 1, options->mountpoint, sizeof options->mountpoint);
+    case SET_CONTEXT:
+        return parse_context(parse, option);
     case SET_SLOPPY:
         parse->sloppy = true;
         return 0;
@@ -294,11 +341,20 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
     return 0;
 }
 
+/* Returns the length of the first option. Only an SELinux context may contain commas, within double quotes. */
+static size_t option_length(const char *text)
+{
+    const struct option_rule *rule = find_rule(mount_rules, text);
+    const char *value = rule && rule->action == SET_CONTEXT ? text + strlen(rule->name) : "";
+    const char *rest = value[0] == '"' ? strchrnul(value + 1, '"') : text;
+    return (size_t)(strchrnul(rest, ',') - text);
+}
+
 /* Parses the comma-separated argument of -o. */
 static int parse_options(struct parse *parse, const char *text)
 {
     while (*text) {
-        size_t len = strcspn(text, ",");
+        size_t len = option_length(text);
         char *option = strndup(text, len);
         if (!option)
             return -ENOMEM;
@@ -368,17 +424,6 @@ static int default_store(struct parse *parse, char *ret_path, size_t path_bytes)
             "no store given and neither XDG_DATA_HOME nor HOME is set; specify a directory or an address");
     return (size_t)len < path_bytes ? 0
                                     : errmsg_set(parse->errmsg, -EINVAL, "the path of the default store is too long");
-}
-
-/* Makes `path` absolute, since a daemon's working directory is the root. */
-static int make_absolute(struct parse *parse, const char *path, char *ret_path, size_t path_bytes)
-{
-    char cwd[PATH_MAX] = "";
-    if (path[0] != '/' && !getcwd(cwd, sizeof cwd))
-        return errmsg_set(parse->errmsg, -EINVAL, "%s: cannot determine the working directory: %s", path,
-                          strerror(errno));
-    int len = snprintf(ret_path, path_bytes, "%s%s%s", cwd, path[0] == '/' ? "" : "/", path);
-    return (size_t)len < path_bytes ? 0 : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", path);
 }
 
 /* The daemon reads the file again after it has changed its working directory. Symlinks are not resolved, because a new
@@ -495,6 +540,33 @@ static int resolve_store(struct parse *parse)
                : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", store->path);
 }
 
+static bool is_directory(const char *path)
+{
+    struct stat file;
+    return stat(path, &file) == 0 && S_ISDIR(file.st_mode);
+}
+
+/* /dev/fd/N names a mounted FUSE device, unless N is the descriptor of a directory. */
+static int resolve_mountpoint(struct parse *parse, const char *path)
+{
+    struct options *options = parse->options;
+    char digits[10], rest;
+    if (options->remount || sscanf(path, "/dev/fd/%9[0-9]%c", digits, &rest) != 1 || is_directory(path)) {
+        if (options->mountpoint[0] && !options->remount)
+            return errmsg_set(parse->errmsg, -EINVAL, "option mountpoint: applies only to /dev/fd/N; omit the option");
+        return make_absolute(parse, path, options->mountpoint, sizeof options->mountpoint);
+    }
+    options->passed_fd = atoi(digits);
+    if (options->passed_fd <= STDERR_FILENO)
+        return errmsg_set(parse->errmsg, -EINVAL, "%s is a standard stream; pass the device as descriptor 3 or higher",
+                          path);
+    if (parse->own_mount_option)
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "option %s: with %s, the program that has mounted the device decides that; omit the option",
+                          parse->own_mount_option, path);
+    return 0;
+}
+
 /* Validates [STORE] MOUNTPOINT. A store address in place of the mount point is an error, whose message omits the
  * address because it may contain a password. */
 static int resolve_operands(struct parse *parse)
@@ -515,7 +587,7 @@ static int resolve_operands(struct parse *parse)
     int rc = parse->options->remount ? 0 : resolve_store(parse);
     if (rc < 0)
         return rc;
-    return make_absolute(parse, mountpoint, parse->options->mountpoint, sizeof parse->options->mountpoint);
+    return resolve_mountpoint(parse, mountpoint);
 }
 
 int options_parse(int argc, char **argv, bool is_root, const struct setting_table *store_table,
@@ -565,6 +637,7 @@ err_options:
 void options_close(struct options *options)
 {
     buf_close(&options->mount_options);
+    buf_close(&options->selinux_options);
     buf_close(&options->store_options);
 }
 
@@ -599,7 +672,7 @@ char *options_text(const struct options *options, const char *http_url)
         const char *option = options->store_options.data + at, *value = strchr(option, '=') + 1;
         rc = buf_printf(&text, "%.*s: %s\n", (int)(value - 1 - option), option, value);
     }
-    if (rc == 0 && options->mount_options.len)
+    if (rc == 0 && options->mount_options.len && !options->passed_fd)
         rc = buf_printf(&text, "mount: %.*s\n", (int)options->mount_options.len - 1, options->mount_options.data + 1);
     if (rc == 0)
         rc = buf_append(&text, "", 1);

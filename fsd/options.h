@@ -31,7 +31,8 @@ struct options {
     struct tls_settings tls;
     struct http_settings http;
     char password_path[4096]; /* absolute path of the file that gave the password, or "" */
-    char mountpoint[4096];    /* an absolute path */
+    char mountpoint[4096];    /* an absolute path; with `passed_fd`, empty if unknown */
+    int passed_fd;            /* N for the mount point /dev/fd/N, otherwise 0 */
     struct attr_view view;
     uint32_t timeout_ms;  /* the request timeout; 0 for a hard mount, whose requests wait indefinitely */
     uint32_t timeo_ms;    /* the option timeo, which also applies to hard mounts (router_options.root_wait_ms) */
@@ -48,8 +49,9 @@ struct options {
     bool fake;                 /* mount -f: do everything but mount */
     bool help;
     bool version;
-    struct buf store_options; /* the settings of an embedded store, as NUL-terminated "name=value" strings */
-    struct buf mount_options; /* options for libfuse, each preceded by a comma */
+    struct buf store_options;   /* the settings of an embedded store, as NUL-terminated "name=value" strings */
+    struct buf mount_options;   /* options for libfuse, each preceded by a comma */
+    struct buf selinux_options; /* likewise; they apply only where SELinux is enabled */
 };
 
 /* Parses the arguments. `store_table` lists the settings of an embedded store. Relative paths are made absolute,

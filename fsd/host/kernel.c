@@ -1,6 +1,7 @@
 #include "fsd/host/kernel.h"
 
 #include <stdio.h>
+#include <string.h>
 
 bool kernel_invalidates_negative(const char *release)
 {
@@ -34,4 +35,22 @@ unsigned kernel_background_max(unsigned wanted)
 {
     unsigned allowed = read_setting("/sys/module/fuse/parameters/max_user_bgreq");
     return allowed && allowed < wanted ? allowed : wanted;
+}
+
+static bool has_word(const char *path, const char *wanted)
+{
+    char word[256];
+    bool is_found = false;
+    FILE *file = fopen(path, "re");
+    while (file && !is_found && fscanf(file, "%255s", word) == 1)
+        is_found = strcmp(word, wanted) == 0;
+    if (file)
+        fclose(file);
+    return is_found;
+}
+
+/* Until a policy is loaded, the context of every process is "kernel". A container has no /sys/fs/selinux to check. */
+bool kernel_has_selinux(void)
+{
+    return has_word("/proc/filesystems", "selinuxfs") && !has_word("/proc/self/attr/current", "kernel");
 }

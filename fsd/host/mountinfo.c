@@ -6,6 +6,7 @@
 
 #include <dirent.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -58,17 +59,29 @@ static bool next_entry(const char **text, struct mountinfo_entry *ret_entry)
     return false;
 }
 
-bool mountinfo_find_device(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes)
+/* `type` is a pattern for fnmatch(3). */
+static bool find_device(const char *type, const char *path, const char *mountinfo, char *ret_device,
+                        size_t device_bytes)
 {
     struct mountinfo_entry entry;
     bool found = false;
     while (next_entry(&mountinfo, &entry)) {
-        if (strcmp(entry.path, path) != 0 || strcmp(entry.type, "fuse.kvfs") != 0)
+        if (strcmp(entry.path, path) != 0 || fnmatch(type, entry.type, 0) != 0)
             continue;
         snprintf(ret_device, device_bytes, "%s", entry.device);
         found = true;
     }
     return found;
+}
+
+bool mountinfo_find_device(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes)
+{
+    return find_device("fuse.kvfs", path, mountinfo, ret_device, device_bytes);
+}
+
+static bool find_fuse_device(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes)
+{
+    return find_device("fuse*", path, mountinfo, ret_device, device_bytes);
 }
 
 bool mountinfo_find_path(const char *device, const char *mountinfo, char *path, size_t path_bytes)
@@ -191,6 +204,11 @@ static bool search_current(search_fn *search, const char *query, char *result, s
 bool mountinfo_current_device(const char *path, char *ret_device, size_t device_bytes)
 {
     return search_current(mountinfo_find_device, path, ret_device, device_bytes);
+}
+
+bool mountinfo_current_fuse_device(const char *path, char *ret_device, size_t device_bytes)
+{
+    return search_current(find_fuse_device, path, ret_device, device_bytes);
 }
 
 bool mountinfo_current_store(const char *store, char *ret_path, size_t path_bytes)

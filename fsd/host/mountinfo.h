@@ -34,6 +34,8 @@ bool mountinfo_current_store(const char *store, char *ret_path, size_t path_byte
 bool mountinfo_current_root(const char *store, char *ret_path, size_t path_bytes);
 bool mountinfo_current_device(const char *path, char *ret_device, size_t device_bytes);
 bool mountinfo_current_path(const char *device, char *path, size_t path_bytes);
+/* Like mountinfo_current_device, for any subtype of FUSE: another program that mounts for kvfs may choose its own. */
+bool mountinfo_current_fuse_device(const char *path, char *ret_device, size_t device_bytes);
 
 /* Calls on_directory for each path of the file system that is the source of a bind mount or has something mounted on
  * it. Paths are relative to the file system's root and start with a slash. The root itself is omitted. */

@@ -27,11 +27,9 @@ bool mountpoint_denies_write(const char *path)
     return faccessat(AT_FDCWD, path, W_OK | X_OK, AT_EACCESS) != 0 && errno == EACCES;
 }
 
-void mountpoint_set_readahead(const char *path, unsigned kib)
+void mountpoint_set_readahead(const char *device, unsigned kib)
 {
-    char device[32], setting[128];
-    if (!mountinfo_current_device(path, device, sizeof device))
-        return;
+    char setting[128];
     snprintf(setting, sizeof setting, "/sys/class/bdi/%s/read_ahead_kb", device);
     FILE *file = fopen(setting, "we");
     if (!file)

@@ -18,7 +18,7 @@ void mountpoint_open(const char *path, const char *name);
 /* Returns whether the permissions of the mount's root forbid the current user to create files there. */
 bool mountpoint_denies_write(const char *path);
 
-/* Sets the mount's readahead, which is 128 KiB by default. Has no effect unless kvfs runs as root. */
-void mountpoint_set_readahead(const char *path, unsigned kib);
+/* Sets the readahead of the mount with this device number. The default is 128 KiB, and only root can change it. */
+void mountpoint_set_readahead(const char *device, unsigned kib);
 
 #endif

@@ -45,6 +45,33 @@ static int close_options(void **state)
 
 static const char *fuse_options(void) { return options.mount_options.data ? options.mount_options.data : ""; }
 
+static void selinux_contexts_may_contain_quoted_commas(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs /d /m -o context=\"u:r:t:s0:c1,c2\",ro,fscontext=u:r:t:s0,seclabel"), 0);
+    assert_string_equal(options.selinux_options.data, ",context=\"u:r:t:s0:c1\\,c2\",fscontext=u:r:t:s0");
+    assert_true(options.mount_flags & MS_RDONLY);
+    assert_int_equal(parse("kvfs /d /m -o context=\"u:r:t,ro"), -EINVAL);
+    assert_int_equal(parse("kvfs /d /m -o defcontext=\"u\"r"), -EINVAL);
+    assert_int_equal(parse("kvfs /d /m -o rootcontext="), -EINVAL);
+    assert_int_equal(parse("kvfs redis://cache /m -o sep=\",prefix=\""), 0);
+    assert_string_equal(options.redis.separator, "\"");
+}
+
+static void descriptor_replaces_the_mount_point(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs /d /dev/fd/777 -o mountpoint=/m"), 0);
+    assert_int_equal(options.passed_fd, 777);
+    assert_string_equal(options.mountpoint, "/m");
+    assert_int_equal(parse("kvfs /d /dev/fd/777/below"), 0);
+    assert_int_equal(options.passed_fd, 0);
+    assert_int_equal(parse("kvfs /d /dev/fd/1"), -EINVAL);
+    assert_int_equal(parse("kvfs /d /m -o mountpoint=/m"), -EINVAL);
+    assert_int_equal(parse("kvfs /d /dev/fd/777 -o auto_unmount"), -EINVAL);
+    assert_int_equal(parse("kvfs /d /dev/fd/777 -o noallow_other"), -EINVAL);
+}
+
 static void redis_address_takes_its_own_options(void **state)
 {
     (void)state;
@@ -477,6 +504,8 @@ int main(void)
         cmocka_unit_test(submounts_with_soft_is_rejected_for_a_server),
         cmocka_unit_test(cache_size_takes_a_size),
         cmocka_unit_test(unknown_option_is_rejected_by_name),
+        cmocka_unit_test(selinux_contexts_may_contain_quoted_commas),
+        cmocka_unit_test(descriptor_replaces_the_mount_point),
         cmocka_unit_test(redis_address_takes_its_own_options),
         cmocka_unit_test(options_of_the_other_kind_of_store_are_rejected),
         cmocka_unit_test(invalid_numbers_are_rejected),
