@@ -63,10 +63,10 @@ void *mem_realloc(struct mem *mem, void *block, size_t bytes)
  * returned to the kernel instead; see opt.oversize_threshold in jemalloc(3). */
 void mem_prefault_heap(void)
 {
-    enum { PAGE = 4096 };
+    uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE);
     char *block = malloc(MEM_PREFAULT_BYTES);
     if (block)
-        (void)madvise(block + (-(uintptr_t)block & (PAGE - 1)), MEM_PREFAULT_BYTES - PAGE, MADV_POPULATE_WRITE);
+        (void)madvise(block + (-(uintptr_t)block & (page - 1)), MEM_PREFAULT_BYTES - page, MADV_POPULATE_WRITE);
     free(block);
 }
 
