@@ -288,7 +288,7 @@ TEST(a_cached_walk_equals_a_plain_walk)
 TEST(a_long_key_is_checked_at_every_position)
 {
     static const char *const invalid[] = {"//", "/./", "/../"};
-    char text[600];
+    char text[600] = "";
     const struct bytes whole = bytes_make(text, 401);
     for (size_t at = 1; at < 397; at++)
         for (size_t i = 0; i < 3; i++) {
