@@ -284,7 +284,8 @@ packages:
 
 $(BUILD)/obj/fsd/%.o: CPPFLAGS += $(FUSE_CFLAGS)
 $(BUILD)/obj/sentinel/etcd/%.o: CPPFLAGS += $(CURL_CFLAGS)
-$(BUILD)/obj/tests/%.o: CPPFLAGS += $(TEST_CFLAGS) $(FUSE_CFLAGS)
+# cmocka 2 deprecates assert_in_range, and cmocka 1 lacks its replacements.
+$(BUILD)/obj/tests/%.o: CPPFLAGS += $(TEST_CFLAGS) $(FUSE_CFLAGS) -DCMOCKA_DISABLE_DEPRECATION_WARNINGS
 # Optimized, most of these take longer to compile than to run.
 $(BUILD)/obj/tests/unit/%.o: CFLAGS += -Og
 

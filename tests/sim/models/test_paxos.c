@@ -28,7 +28,7 @@ static struct registers *at(unsigned machine) { return sim.machines[machine].reg
 
 static void start(unsigned machine) { assert_int_equal(paxos_machine_start(&sim.machines[machine]), 0); }
 
-static void stop(unsigned machine) { paxos_machine_stop(&sim.machines[machine]); }
+static void stop_machine(unsigned machine) { paxos_machine_stop(&sim.machines[machine]); }
 
 static void bootstrap(unsigned count)
 {
@@ -158,7 +158,7 @@ static void a_stored_list_overrides_the_configuration(void **state)
 {
     (void)state;
     bootstrap(3);
-    stop(A);
+    stop_machine(A);
     paxos_machine_configure(&sim.machines[A], 1);
     start(A);
     assert_same_list(A, B, 3);
@@ -184,7 +184,7 @@ static void one_sentinel_is_enough_for_the_longest_value(void **state)
     static char longest[REGISTER_VALUE_BYTES_MAX];
     bootstrap(1);
     assert_int_equal(swap_bytes(A, "r", 0, bytes_make(longest, sizeof longest)).version, 1);
-    stop(A);
+    stop_machine(A);
     start(A);
     assert_int_equal(get(A, "r").len, sizeof longest);
 }
@@ -193,7 +193,7 @@ static void a_dead_member_adds_no_latency_and_a_get_writes_nothing(void **state)
 {
     (void)state;
     bootstrap(3);
-    stop(C);
+    stop_machine(C);
     assert_in_range(swap(A, "r", 0).took_ms, 4, 5);
     assert_int_equal(swap(B, "r", 0).request, 100 + A);
     uint64_t written = writes();
@@ -262,8 +262,8 @@ static void an_error_names_the_missing_sentinels_and_the_reason(void **state)
 {
     (void)state;
     bootstrap(3);
-    stop(B);
-    stop(C);
+    stop_machine(B);
+    stop_machine(C);
     struct outcome failed = get(A, "r");
     assert_int_equal(failed.rc, -ETIMEDOUT);
     assert_contains(failed.text, "a majority of the sentinels does not reply: start ");
@@ -316,7 +316,7 @@ static void calls_are_checked_limited_and_cancelled(void **state)
     assert_int_equal(ops->get(at(A), "r", on_value, NULL), KV_BUSY);
     assert_int_equal(ops->add(at(A), "d:1", on_done, &outcomes[PAXOS_CALLS_MAX]), 0);
     assert_int_equal(ops->remove(at(A), "b:1", on_done, NULL), KV_BUSY);
-    stop(A);
+    stop_machine(A);
     for (unsigned i = 0; i <= PAXOS_CALLS_MAX; i++)
         assert_int_equal(outcomes[i].rc, -ECANCELED);
 }
@@ -357,8 +357,8 @@ static void all_members_can_be_replaced(void **state)
     assert_same_list(A, C, 2);
     assert_same_list(B, D, 2);
     assert_contains(at(B)->last_error, "run `kv sentinel add b:1`");
-    stop(A);
-    stop(B);
+    stop_machine(A);
+    stop_machine(B);
     assert_int_equal(get(D, "r").request, 100 + A);
 }
 
@@ -374,7 +374,7 @@ static void a_lost_disk_is_replaced_by_add(void **state)
     assert_int_equal(add(B, "c:1").rc, 0);
     assert_same_list(A, C, 3);
     assert_string_equal(at(C)->last_error, "");
-    stop(A);
+    stop_machine(A);
     assert_int_equal(swap(C, "r", 1).version, 2);
 }
 
@@ -383,7 +383,7 @@ static void a_member_that_has_moved_gets_its_new_address(void **state)
     (void)state;
     bootstrap(2);
     swap(A, "r", 0);
-    stop(B);
+    stop_machine(B);
     struct disk *empty = sim.machines[D].disk;
     sim.machines[D].disk = sim.machines[B].disk;
     sim.machines[B].disk = empty;
@@ -403,7 +403,7 @@ static void members_that_rotate_their_addresses_correct_the_list(void **state)
     const struct sentinel_list before = at(A)->sentinels;
     struct disk *first = sim.machines[A].disk;
     for (unsigned i = A; i <= C; i++)
-        stop(i);
+        stop_machine(i);
     for (unsigned i = A; i <= C; i++) {
         sim.machines[i].disk = i == C ? first : sim.machines[i + 1].disk;
         start(i);
@@ -413,7 +413,7 @@ static void members_that_rotate_their_addresses_correct_the_list(void **state)
     assert_same_list(A, C, 3);
     assert_int_equal(paxos_address_find(&at(A)->sentinels, "c:1"), paxos_address_find(&before, "a:1"));
     assert_int_equal(paxos_address_find(&at(A)->sentinels, "a:1"), paxos_address_find(&before, "b:1"));
-    stop(B);
+    stop_machine(B);
     assert_int_equal(swap(A, "r", 1).version, 2);
 }
 
@@ -423,8 +423,8 @@ static void a_member_at_the_address_of_a_stopped_one_leaves_it_the_vacated_addre
     bootstrap(3);
     const struct sentinel_list before = at(A)->sentinels;
     struct disk *of_c = sim.machines[C].disk;
-    stop(B);
-    stop(C);
+    stop_machine(B);
+    stop_machine(C);
     sim.machines[C].disk = sim.machines[B].disk;
     sim.machines[B].disk = of_c;
     start(C);
@@ -461,7 +461,7 @@ static void a_reconfiguration_fails_if_the_stored_list_is_missing(void **state)
     (void)state;
     bootstrap(2);
     assert_int_equal(remove_member(A, "b:1").rc, 0);
-    stop(A);
+    stop_machine(A);
     assert_int_equal(disk_remove(sim.machines[A].disk, "register-" PAXOS_MEMBERS_NAME), 0);
     start(A);
     assert_int_equal(add(A, "b:1").rc, -EBADMSG);
@@ -477,12 +477,12 @@ static void an_unsafe_reconfiguration_is_rejected(void **state)
     assert_contains(add(A, "e:1").text, "e:1 belongs to other registers");
     assert_contains(remove_member(E, "e:1").text, "e:1 is the last sentinel");
     assert_contains(remove_member(A, "d:1").text, "d:1 is not a member; the sentinels are ");
-    stop(C);
+    stop_machine(C);
     assert_contains(remove_member(A, "b:1").text,
                     "no majority of the sentinels would be reachable: first start or remove c:1");
     assert_int_equal(at(A)->sentinels.count, 3);
     assert_int_equal(remove_member(A, "c:1").rc, 0);
-    stop(B);
+    stop_machine(B);
     assert_contains(remove_member(A, "b:1").text, "does not reply: start b:1");
 }
 
@@ -508,7 +508,7 @@ static void each_disk_call_may_fail(void **state)
             disk_sim_power_off(machine->disk, nth);
         else
             disk_sim_fail(machine->disk, DISK_SIM_ALL, nth, -EIO, mode == FAILS_PERMANENTLY);
-        for (unsigned run = 0; run < 2; run++, stop(A)) {
+        for (unsigned run = 0; run < 2; run++, stop_machine(A)) {
             if (paxos_machine_start(machine) < 0)
                 assert_contains(machine->errmsg.text, "cannot use");
             struct outcome swapped = at(A) ? swap(A, "r", version) : (struct outcome){.rc = -EIO};
@@ -537,7 +537,7 @@ static void a_corrupt_file_prevents_the_start(void **state)
     static const char *const files[] = {"acceptor", "register-r"};
     bootstrap(1);
     swap(A, "r", 0);
-    stop(A);
+    stop_machine(A);
     struct disk *intact = sim.machines[A].disk;
     for (unsigned i = 0; i < 2; i++) {
         size_t len;
@@ -599,14 +599,14 @@ static void truncated_messages_are_rejected_and_corrupt_ones_do_no_harm(void **s
     while (peer_codec_has_more(&messages)) {
         struct bytes message = decode_bytes(&messages);
         for (size_t bit = 0; bit < 8 * message.len; bit++) {
-            stop(E);
+            stop_machine(E);
             disk_free(sim.machines[E].disk);
             sim.machines[E].disk = disk_sim_clone(sim.machines[B].disk);
             start(E);
             assert_int_equal(deliver_mutated(message, bit / 8, SIZE_MAX), -EPROTO);
             int rc = deliver_mutated(message, message.len, bit);
             assert_true(rc == 0 || rc == -EPROTO);
-            stop(E);
+            stop_machine(E);
             start(E); /* the stored state is still loadable */
         }
     }

@@ -31,7 +31,7 @@ static void start(void)
     f.is_running = true;
 }
 
-static void stop(void)
+static void stop_node(void)
 {
     node_sim_stop(&f.node);
     client_sim_close(&f.client);
@@ -59,7 +59,7 @@ static void begin(uint64_t seed, enum persistence persistence, enum durability d
 static void end(void)
 {
     if (f.is_running)
-        stop();
+        stop_node();
     node_sim_free(&f.node);
     f.node.disk = NULL;
 }
@@ -106,7 +106,7 @@ static void run_with_crashes(struct rng *rng, enum persistence persistence, enum
         if (rng_below(rng, 2))
             node_sim_run_until_idle(&f.node);
         if (run % 3 == 1)
-            stop();
+            stop_node();
         else
             kill_node(power);
         start();
@@ -149,11 +149,11 @@ static void no_id_is_reused_after_restoring_a_backup(void **state)
     (void)state;
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
     create_some(0);
-    stop();
+    stop_node();
     struct disk *backup = disk_sim_clone(f.node.disk);
     start();
     create_some(1);
-    stop();
+    stop_node();
     disk_free(f.node.disk);
     f.node.disk = backup;
     start();
@@ -174,7 +174,7 @@ static void indexes_are_contiguous_if_nothing_was_lost(void **state)
     (void)state;
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
     struct kv_attr before = create("{a}1");
-    stop();
+    stop_node();
     start();
     expect_next(&before, "{a}2");
     before = create("{a}3");
@@ -231,7 +231,7 @@ static void a_shutdown_whose_last_sync_fails_is_unclean(void **state)
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
     struct kv_attr before = create("{a}1");
     disk_sim_fail(f.node.disk, DISK_SIM_SYNC, 1, -EIO, false);
-    stop();
+    stop_node();
     start();
     struct kv_attr after = create("{a}2");
     assert_true(after.version > before.version + 1 && after.id > before.id + 1);
@@ -258,7 +258,7 @@ static void a_new_epoch_starts_on_a_full_disk(void **state)
     loop_sim_advance(2 * AOF_WRITER_SYNC_PERIOD_MS); /* the log retries */
     node_sim_run_until_idle(&f.node);
     assert_true(create("{a}3").id > id + 2);
-    stop();
+    stop_node();
     start();
     assert_int_equal(client_sim_call(&f.client, &f.node, &stat), 0);
     end();
@@ -355,7 +355,7 @@ static void a_listing_continues_across_a_restart(void **state)
     for (int page = 0; page <= NAMES / PAGE; page++) {
         list(&cookie, PAGE, seen);
         loop_sim_advance(5000);
-        stop();
+        stop_node();
         start();
     }
     for (int i = 0; i < NAMES; i++)

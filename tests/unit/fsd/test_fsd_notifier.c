@@ -79,7 +79,7 @@ static int setup(void **state)
     return notifier_start(&notifier, &loop, &conn, has_inode, on_drained, NULL);
 }
 
-static void stop(void)
+static void stop_notifier(void)
 {
     assert_true(notifier_stop(&notifier, on_stopped));
     stopped = true;
@@ -89,7 +89,7 @@ static int teardown(void **state)
 {
     (void)state;
     if (!stopped)
-        stop();
+        stop_notifier();
     uv_run(&loop, UV_RUN_DEFAULT);
     uv_sem_destroy(&permits);
     return uv_loop_close(&loop);
@@ -141,7 +141,7 @@ static void blocked_notification_does_not_block_the_loop(void **state)
         assert_true(notifier_entry(&notifier, 1, bytes_of("x")));
     uv_run(&loop, UV_RUN_NOWAIT);
     assert_int_equal(drain_count, 0);
-    stop();
+    stop_notifier();
     for (int i = 0; i < 101; i++)
         uv_sem_post(&permits);
     uv_run(&loop, UV_RUN_DEFAULT);

@@ -129,7 +129,7 @@ static int start_request(void **state)
     return 0;
 }
 
-static int stop(void **state)
+static int tear_down(void **state)
 {
     (void)state;
     close(test.client);
@@ -217,10 +217,11 @@ int main(void)
         cmocka_unit_test(another_host_needs_a_login_or_a_certificate_for_all_but_probes),
         cmocka_unit_test(basic_credentials_split_at_the_first_colon),
         cmocka_unit_test(a_node_in_transition_is_not_ready),
-        cmocka_unit_test_setup_teardown(a_late_large_response_arrives_whole, start_request, stop),
-        cmocka_unit_test_setup_teardown(a_client_that_does_not_read_is_closed_at_the_deadline, start_request, stop),
-        cmocka_unit_test_setup_teardown(a_route_may_reply_after_the_deadline, start_request, stop),
-        cmocka_unit_test_setup_teardown(a_route_may_reply_after_the_server_is_freed, start_request, stop),
+        cmocka_unit_test_setup_teardown(a_late_large_response_arrives_whole, start_request, tear_down),
+        cmocka_unit_test_setup_teardown(a_client_that_does_not_read_is_closed_at_the_deadline, start_request,
+                                        tear_down),
+        cmocka_unit_test_setup_teardown(a_route_may_reply_after_the_deadline, start_request, tear_down),
+        cmocka_unit_test_setup_teardown(a_route_may_reply_after_the_server_is_freed, start_request, tear_down),
     };
     log_open("test", LOG_LEVEL_NONE);
     return cmocka_run_group_tests(tests, NULL, NULL);

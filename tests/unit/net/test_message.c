@@ -127,7 +127,7 @@ static unsigned touch_reply(const struct kv_reply *reply)
 /* Decodes arbitrary bytes. They must either be rejected, or yield a result whose pointers are all valid. */
 static void decode_untrusted(const char *data, size_t len, enum kv_op op, uint64_t options)
 {
-    static volatile unsigned sink;
+    static volatile unsigned sink __attribute__((unused));
     struct frame_scan scan = {0};
     struct message message;
     struct kv_reply reply;
@@ -350,7 +350,7 @@ static void integer_can_be_sent_as_a_float(void **state)
 {
     (void)state;
     static const struct {
-        const char float_bytes[9];
+        const char *float_bytes;
         size_t len;
         bool is_valid;
         int64_t number;
