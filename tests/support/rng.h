@@ -1,4 +1,4 @@
-/* Seeded random number generator for tests. rng_start prints the seed; set KV_TEST_SEED to replay a run. */
+/* Seeded random number generator for tests. The seed is KV_TEST_SEED, or 1 by default. */
 #ifndef KV_TESTS_SUPPORT_RNG_H
 #define KV_TESTS_SUPPORT_RNG_H
 
@@ -23,13 +23,17 @@ static inline uint64_t rng_next(struct rng *rng)
 /* Returns a number in [0, below). */
 static inline uint64_t rng_below(struct rng *rng, uint64_t below) { return rng_next(rng) % below; }
 
-static inline struct rng rng_start(const char *test)
+/* Never returns 0, from which xorshift generates only zeros. */
+static inline uint64_t rng_seed(void)
 {
     const char *given = getenv("KV_TEST_SEED");
-    struct timespec now;
-    clock_gettime(CLOCK_REALTIME, &now);
-    uint64_t seed = given ? strtoull(given, NULL, 0) : (uint64_t)now.tv_nsec ^ (uint64_t)now.tv_sec << 20;
-    seed = seed ? seed : 1;
+    uint64_t seed = given ? strtoull(given, NULL, 0) : 0;
+    return seed ? seed : 1;
+}
+
+static inline struct rng rng_start(const char *test)
+{
+    uint64_t seed = rng_seed();
     fprintf(stderr, "# %s: KV_TEST_SEED=%llu\n", test, (unsigned long long)seed);
     return (struct rng){seed};
 }

@@ -13,7 +13,6 @@
 enum { REQUESTS = 2000, COMPARE_EVERY = 50 };
 
 static struct members f;
-static struct rng seeds;
 
 static int clean(void **state)
 {
@@ -35,7 +34,7 @@ static void compare_all(void)
 static void the_primarys_records_reproduce_its_store(void **state)
 {
     (void)state;
-    members_begin(&f, rng_next(&seeds), 0);
+    members_begin(&f, rng_start(__func__).state, 0);
     for (int i = 0; i < REQUESTS; i++) {
         members_random_step(&f);
         loop_sim_advance(1);
@@ -51,7 +50,7 @@ static void the_primarys_records_reproduce_its_store(void **state)
 static void a_demoted_store_equals_a_restarted_one(void **state)
 {
     (void)state;
-    members_begin(&f, rng_next(&seeds), 0);
+    members_begin(&f, rng_start(__func__).state, 0);
     for (int i = 0; i < 20; i++) {
         unsigned before = f.primary;
         for (int requests = 0; requests < 100; requests++) {
@@ -78,7 +77,7 @@ static void restart(unsigned nth)
 static void a_replica_resumes_after_a_restart(void **state)
 {
     (void)state;
-    members_begin(&f, rng_next(&seeds), 0);
+    members_begin(&f, rng_start(__func__).state, 0);
     for (int i = 0; i < REQUESTS; i++) {
         unsigned replica = (f.primary + 1 + (unsigned)rng_below(&f.rng, 2)) % MEMBERS;
         members_random_step(&f);
@@ -100,7 +99,7 @@ static void a_replica_resumes_after_a_restart(void **state)
 static void records_that_the_new_primary_lacks_are_truncated(void **state)
 {
     (void)state;
-    members_begin(&f, rng_next(&seeds), 0);
+    members_begin(&f, rng_start(__func__).state, 0);
     for (int i = 0; i < 30; i++) {
         unsigned next = (f.primary + 1 + (unsigned)rng_below(&f.rng, 2)) % MEMBERS;
         for (int requests = 0; requests < 50; requests++)
@@ -125,7 +124,7 @@ static void records_that_the_new_primary_lacks_are_truncated(void **state)
 static void a_full_sync_replaces_a_replicas_store(void **state)
 {
     (void)state;
-    members_begin(&f, rng_next(&seeds), 0);
+    members_begin(&f, rng_start(__func__).state, 0);
     for (int i = 0; i < 10; i++) {
         for (int requests = 0; requests < 100; requests++)
             members_random_step(&f);
@@ -187,7 +186,7 @@ static void run_random_event(void)
 static void members_converge_after_random_events(void **state)
 {
     (void)state;
-    members_begin(&f, rng_next(&seeds), 0);
+    members_begin(&f, rng_start(__func__).state, 0);
     for (int i = 0; i < REQUESTS; i++) {
         run_random_event();
         if (i % COMPARE_EVERY == 0)
@@ -204,7 +203,7 @@ static void power_failures_skip_a_bounded_number_of_ids(void **state)
 {
     (void)state;
     enum { ROUNDS = 8 };
-    members_begin(&f, rng_next(&seeds), 0);
+    members_begin(&f, rng_start(__func__).state, 0);
     for (unsigned round = 0; round < ROUNDS; round++) {
         uint64_t before = next_sequence();
         for (int requests = 0; requests < 100; requests++)
@@ -226,7 +225,6 @@ static void power_failures_skip_a_bounded_number_of_ids(void **state)
 
 int main(void)
 {
-    seeds = rng_start("replication");
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_teardown(the_primarys_records_reproduce_its_store, clean),
         cmocka_unit_test_teardown(a_demoted_store_equals_a_restarted_one, clean),
