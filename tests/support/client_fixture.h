@@ -5,6 +5,7 @@
 #define KV_TESTS_SUPPORT_CLIENT_FIXTURE_H
 
 #include "kvcore/client/client.h"
+#include "tests/support/loop_sim.h"
 #include "tests/support/loop_until.h"
 #include "tests/support/mock_server.h"
 

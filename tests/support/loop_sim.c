@@ -4,12 +4,14 @@
 #include "kvcore/base/check.h"
 
 #include <dlfcn.h>
+#include <stdatomic.h>
+#include <sys/epoll.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 #include <uv.h>
 
-enum { WORKS_MAX = 16, CLOCK_READ_NS = 333333 };
+enum { WORKS_MAX = 16, CLOCK_READ_NS = 333333, IDLE_CLOCK_READ_NS = 1000 };
 
 struct waiting_work {
     uv_work_t *work;
@@ -23,6 +25,29 @@ static uint64_t now_ns, wall_ahead_ns;
 static struct waiting_work works[WORKS_MAX];
 static size_t work_count;
 static uint64_t pool_ms = 1, slept_ms;
+static atomic_int idle_slowdown; /* 0 if the idle clock is not in use */
+static _Atomic uint64_t idle_ns = 1000000000000000000;
+
+void loop_sim_use_idle_clock(int slowdown) { idle_slowdown = slowdown; }
+
+int epoll_pwait(int fd, struct epoll_event *events, int events_max, int timeout_ms, const sigset_t *signals)
+{
+    static _Thread_local __typeof__(epoll_pwait) *real;
+    if (!real)
+        *(void **)&real = dlsym(RTLD_NEXT, "epoll_pwait");
+    if (!idle_slowdown || timeout_ms <= 0)
+        return real(fd, events, events_max, timeout_ms, signals);
+    int count = real(fd, events, events_max, timeout_ms * idle_slowdown, signals);
+    if (count == 0)
+        idle_ns += (uint64_t)timeout_ms * 1000000;
+    return count;
+}
+
+/* libuv calls either function, depending on its version. */
+int epoll_wait(int fd, struct epoll_event *events, int events_max, int timeout_ms)
+{
+    return epoll_pwait(fd, events, events_max, timeout_ms, NULL);
+}
 
 void loop_sim_begin(void)
 {
@@ -38,10 +63,13 @@ void loop_sim_set_wall(int64_t ahead_ms) { wall_ahead_ns = (uint64_t)(ahead_ms *
 
 int clock_gettime(clockid_t clock, struct timespec *ret_now)
 {
-    if (!started)
+    uint64_t shown_ns;
+    if (started)
+        shown_ns = (now_ns += CLOCK_READ_NS) + (clock == CLOCK_REALTIME ? wall_ahead_ns : 0);
+    else if (idle_slowdown && clock != CLOCK_REALTIME)
+        shown_ns = idle_ns += IDLE_CLOCK_READ_NS;
+    else
         return (int)syscall(SYS_clock_gettime, clock, ret_now);
-    now_ns += CLOCK_READ_NS;
-    uint64_t shown_ns = now_ns + (clock == CLOCK_REALTIME ? wall_ahead_ns : 0);
     *ret_now = (struct timespec){(time_t)(shown_ns / 1000000000), (long)(shown_ns % 1000000000)};
     return 0;
 }
@@ -72,6 +100,7 @@ void uv_sleep(unsigned ms)
 {
     if (!started) {
         usleep(ms * 1000);
+        idle_ns += ms * 1000000ull;
         return;
     }
     now_ns += ms * 1000000ull;

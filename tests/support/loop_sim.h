@@ -13,6 +13,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
+/* An alternative to loop_sim_begin, for tests with real sockets and threads. The clock then counts only uv_sleep and
+ * the waits of the loop that time out, so a process that is slow or not scheduled misses no deadline. Each wait really
+ * takes `slowdown` times as long, which gives other threads and processes more time. A timerfd never expires. */
+void loop_sim_use_idle_clock(int slowdown);
+
 void loop_sim_begin(void);
 void loop_sim_advance(uint64_t ms);
 /* Sets the wall clock `ahead_ms` ahead of the monotonic clocks. */

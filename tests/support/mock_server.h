@@ -9,6 +9,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/topology/address.h"
+#include "tests/support/reserved_port.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -192,15 +193,12 @@ static inline void mock_server_on_connection(uv_stream_t *listener, int status)
 static inline void mock_server_listen(struct mock_server *server)
 {
     struct sockaddr_in name;
-    int len = sizeof name;
     server->listener = calloc(1, sizeof *server->listener);
     uv_tcp_init(server->loop, server->listener);
     server->listener->data = server;
     uv_ip4_addr(server->host ? server->host : "127.0.0.1", server->port, &name);
     assert_int_equal(uv_tcp_bind(server->listener, (struct sockaddr *)&name, 0), 0);
     assert_int_equal(uv_listen((uv_stream_t *)server->listener, 16, mock_server_on_connection), 0);
-    uv_tcp_getsockname(server->listener, (struct sockaddr *)&name, &len);
-    server->port = ntohs(name.sin_port);
 }
 
 static inline void mock_server_on_listener_closed(uv_handle_t *handle) { free(handle); }
@@ -221,7 +219,7 @@ static inline void mock_server_disconnect_all(struct mock_server *server)
 
 static inline void mock_server_start(struct mock_server *server, uv_loop_t *loop)
 {
-    *server = (struct mock_server){.loop = loop};
+    *server = (struct mock_server){.loop = loop, .port = reserve_port()};
     server->requests = calloc(MOCK_REQUESTS_MAX, sizeof *server->requests);
     assert_int_equal(conn_group_init(&server->group, loop), 0);
     mock_server_listen(server);

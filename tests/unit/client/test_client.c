@@ -368,6 +368,7 @@ static void every_call_completes_once_under_random_faults(void **state)
 
 int main(void)
 {
+    loop_sim_use_idle_clock(1);
     const struct CMUnitTest tests[] = {
         TEST_CONNECTED(replies_match_their_requests_in_any_order),
         TEST_CONNECTED(server_error_is_passed_to_the_call),

@@ -442,6 +442,7 @@ static void malformed_message_closes_the_connection(void **state)
 
 int main(void)
 {
+    loop_sim_use_idle_clock(1);
     const struct CMUnitTest tests[] = {
         TEST_FRESH(requests_wait_until_the_server_starts),
         TEST_FRESH(timeout_error_describes_the_connection_attempts),

@@ -33,17 +33,6 @@ static char *port_text(int port)
 
 static char *name_of(int index) { return port_text(node(index)->port); }
 
-static int unused_port(void)
-{
-    struct sockaddr_in name = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    socklen_t len = sizeof name;
-    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    assert_int_equal(bind(fd, (struct sockaddr *)&name, len), 0);
-    getsockname(fd, (struct sockaddr *)&name, &len);
-    close(fd);
-    return ntohs(name.sin_port);
-}
-
 /* Makes the other nodes redirect to `primary`. All nodes list the shard's members. */
 static void set_primary(int primary)
 {
@@ -64,7 +53,7 @@ static int setup_shard(void **state)
         node(i)->node = (uint64_t)i + 1;
     }
     snprintf(shard->members, sizeof shard->members, "%s %s %s", name_of(0), name_of(1), name_of(2));
-    shard->dead_port = unused_port();
+    shard->dead_port = reserve_port();
     set_primary(0);
     *state = shard;
     return 0;
@@ -647,7 +636,7 @@ static void error_lists_each_address_and_its_failure(void **state)
     (void)state;
     struct call call;
     char nodes[128], expected[ERROR_TEXT_BYTES];
-    int dead = unused_port();
+    int dead = reserve_port();
     node(1)->hello_error = -EIO;
     snprintf(nodes, sizeof nodes, "%s,%s,%s", port_text(shard->dead_port), name_of(1), port_text(dead));
     start_client(nodes, &(struct client_options){.fail_fast = true});
@@ -754,6 +743,7 @@ static void name_unknown_to_one_sentinel_is_not_a_final_error(void **state)
 
 int main(void)
 {
+    loop_sim_use_idle_clock(1);
     const struct CMUnitTest tests[] = {
         TEST_SHARD(refused_connection_does_not_delay_the_client),
         TEST_SHARD(unresponsive_node_does_not_delay_the_client),

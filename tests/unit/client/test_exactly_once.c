@@ -11,6 +11,7 @@
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
 #include "tests/support/fault_proxy.h"
+#include "tests/support/reserved_port.h"
 #include "tests/support/rng.h"
 
 #include <stdio.h>
@@ -171,7 +172,6 @@ static void server_start(void)
         server_new(&f.loop, &f.engine.store, &server, &f.server) < 0 ||
         listeners_add_tcp(server_listeners(f.server), &address, 1, &errmsg) < 0)
         fail_msg("%s", errmsg.text);
-    f.port = socket_address_port(&server_listeners(f.server)->bound[0]);
     server_use_aof_writer(f.server, engine_aof_writer(&f.engine));
     f.running = true;
 }
@@ -243,6 +243,7 @@ static void run(const char *test)
     uv_timer_init(&f.loop, &f.timeout);
     uv_timer_init(&f.loop, &f.restart);
     uv_timer_start(&f.timeout, on_timeout, TIMEOUT_MS, 0);
+    f.port = reserve_port();
     assert_int_equal(store_init(&f.model, &model), 0);
     server_start();
     fault_proxy_start(&f.proxy, &f.loop, f.port, choose_cut);

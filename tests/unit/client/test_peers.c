@@ -1,6 +1,7 @@
 /* Tests calls from one daemon to another. The remote daemon is a mock server on the test's loop. */
 #include "kvcore/client/link/peers.h"
 
+#include "tests/support/loop_sim.h"
 #include "tests/support/loop_until.h"
 #include "tests/support/mock_server.h"
 
@@ -287,6 +288,7 @@ static void callback_can_start_a_call_after_a_timeout_a_disconnect_and_a_reply(v
 
 int main(void)
 {
+    loop_sim_use_idle_clock(1);
     const struct CMUnitTest tests[] = {
         TEST(calls_share_a_connection_and_each_gets_its_own_reply),
         TEST(replica_can_be_called),

@@ -6,6 +6,7 @@
 #include "sentinel/etcd/etcd.h"
 #include "sentinel/etcd/etcd_layout.h"
 #include "sentinel/etcd/http.h"
+#include "tests/support/loop_sim.h"
 
 #include <setjmp.h>
 #include <stddef.h>
@@ -38,6 +39,7 @@ static char data_dir[4096], etcd_url[SETTINGS_URL_BYTES], peer_url[SETTINGS_URL_
 static struct settings settings;
 static struct registers *one, *two;
 static unsigned hints;
+static bool expects_timeout;
 
 static uint64_t now_ms(void) { return uv_hrtime() / 1000000; }
 
@@ -106,7 +108,10 @@ static struct call_result await(int submitted, struct call_result *result)
     uint64_t start_ms = now_ms();
     assert_int_equal(submitted, 0);
     assert_false(result->done);
+    /* A call times out after a second, which etcd can exceed on a busy disk. */
+    loop_sim_use_idle_clock(expects_timeout ? 1 : 30);
     AWAIT(result->done);
+    loop_sim_use_idle_clock(1);
     result->took_ms = now_ms() - start_ms;
     return *result;
 }
@@ -115,6 +120,14 @@ static struct call_result get(struct registers *registers)
 {
     struct call_result result = {0};
     return await(registers->ops->get(registers, "r", on_value, &result), &result);
+}
+
+static struct call_result get_during_outage(struct registers *registers)
+{
+    expects_timeout = true;
+    struct call_result result = get(registers);
+    expects_timeout = false;
+    return result;
 }
 
 static struct call_result swap(struct registers *registers, uint64_t expected, uint64_t version, size_t len)
@@ -162,8 +175,10 @@ static void overwrite_id(const char *text)
 static void open_registers(struct registers **ret_registers)
 {
     struct errmsg errmsg;
-    if (!etcd_pid)
+    if (!etcd_pid) {
+        print_message("skipped: there is no etcd: run scripts/install\n");
         skip();
+    }
     assert_int_equal(etcd_registers_new(&loop, &settings, ret_registers, &errmsg), 0);
 }
 
@@ -200,9 +215,8 @@ static void swap_compares_the_expected_version(void **state)
     (void)state;
     open_both();
     assert_int_equal(swap(one, 5, 6, 1).version, 0);
-    /* On a busy machine a call with the largest value can time out, and the caller then repeats it. */
-    AWAIT(swap(one, 0, 70, REGISTER_VALUE_BYTES_MAX).request == 1070);
-    AWAIT(swap(two, 0, 80, 1).request == 1070);
+    assert_int_equal(swap(one, 0, 70, REGISTER_VALUE_BYTES_MAX).request, 1070);
+    assert_int_equal(swap(two, 0, 80, 1).request, 1070);
     assert_int_equal(swap(two, 70, UINT64_MAX, 0).rc, 0);
     assert_true(get(one).version == UINT64_MAX);
 }
@@ -237,7 +251,7 @@ static void stopped_etcd_is_reported_within_the_timeout(void **state)
     open_both();
     kill(etcd_pid, SIGSTOP);
     waitpid(etcd_pid, NULL, WUNTRACED);
-    struct call_result result = get(one);
+    struct call_result result = get_during_outage(one);
     kill(etcd_pid, SIGCONT);
     assert_int_equal(result.rc, -ETIMEDOUT);
     assert_in_range(result.took_ms, REGISTER_CALL_MS / 2, REGISTER_CALL_MS * 2);
@@ -254,7 +268,7 @@ static void hints_resume_after_etcd_restarts(void **state)
     uint64_t id = one->id;
     kill_etcd();
     AWAIT(one->last_error[0] && two->last_error[0]);
-    assert_non_null(strstr(get(one).text, "connection refused"));
+    assert_non_null(strstr(get_during_outage(one).text, "connection refused"));
     hints = 0;
     start_etcd();
     AWAIT(hints && is_healthy(one)); /* a hint covers changes missed during the outage */
@@ -416,6 +430,7 @@ static int tear_down_etcd(void **state)
 
 int main(void)
 {
+    loop_sim_use_idle_clock(1);
     const struct CMUnitTest tests[] = {
         TEST(sentinels_that_start_together_agree_on_id_and_list),
         TEST(swap_compares_the_expected_version),

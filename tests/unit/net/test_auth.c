@@ -5,6 +5,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/net/listeners.h"
 #include "tests/support/certificates.h"
+#include "tests/support/loop_sim.h"
 
 #include <arpa/inet.h>
 #include <crypt.h>
@@ -550,6 +551,7 @@ static void only_required_certificates_replace_a_password(void **state)
 
 int main(void)
 {
+    loop_sim_use_idle_clock(1);
     const struct CMUnitTest tests[] = {
         AUTH_TEST(each_user_authenticates_only_with_their_own_password),
         AUTH_TEST(login_as_a_user_fails_on_a_server_without_users),

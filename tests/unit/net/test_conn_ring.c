@@ -116,8 +116,10 @@ static int teardown(void **state)
 static struct fixture *with_ring(void **state)
 {
     struct fixture *f = *state;
-    if (conn_ring_open(&f->group) < 0)
-        skip(); /* io_uring is forbidden here */
+    if (conn_ring_open(&f->group) < 0) {
+        print_message("skipped: io_uring is not available\n");
+        skip();
+    }
     return f;
 }
 

@@ -2,6 +2,7 @@
  * releases them.
  */
 #include "kvcore/net/resolver.h"
+#include "tests/support/loop_sim.h"
 
 #include <netdb.h>
 #include <pthread.h>
@@ -188,6 +189,7 @@ static void no_name_waits_for_another_and_threads_are_bounded(void **state)
 
 int main(void)
 {
+    loop_sim_use_idle_clock(1);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(numeric_addresses_need_no_lookup, setup, teardown),
         cmocka_unit_test_setup_teardown(a_failure_is_reported_and_not_reused, setup, teardown),
