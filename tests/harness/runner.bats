@@ -1,0 +1,73 @@
+#!/usr/bin/env bats
+# Tests of tests/run, in a copy that has its own test files and logs.
+
+load ../lib/common
+load ../lib/expect
+
+setup() {
+    setup_kvfs
+    cd "$T"
+    mkdir tests
+    cp "$KV_TOP"/tests/{run,run-one} tests
+    ln -s "$KV_TOP/tests/lib" tests
+    ln -s "$KV_TOP/scripts" .
+    printf 'check:\n\t@tests/run $(TESTS)\n' >Makefile
+    # The inner bats must not inherit the state of the outer one.
+    CLEAN=(env -i "PATH=${PATH//"$BATS_LIBEXEC:"/}" "TMPDIR=$T")
+}
+
+# bats would take a sample's "@test" for one of this file, even in a here-document.
+write_sample() { sed 's/^TEST/@test/' >tests/sample.bats; }
+
+@test "a failure ends with a command that repeats only that test" {
+    write_sample <<'SAMPLE'
+TEST "it's \"a\" (b|c) [d]* \$e \\ ^.+?" { [ "$KV_TEST_SEED$LONG" != 7yes ]; }
+TEST "it's \"a\" (b|c) [d]* \$e \\ ^.+? too" { true; }
+SAMPLE
+    exits 1 "^  tests/sample.bats: it's" "${CLEAN[@]}" KV_TEST_SEED=7 LONG=yes tests/run tests/sample.bats
+    is '1 passed, 1 failed' tail -n 1 last.out
+    exits 2 '^0 passed, 1 failed$' "${CLEAN[@]}" sh -c "$(grep ' make check ' last.out)"
+    grep "^not ok 1 it's" last.out
+    grep -E '^# wall time: [0-9.]+ s$' build/test-logs/tests_sample.bats.tap
+}
+
+@test "a failure outside the tests repeats the whole file" {
+    write_sample <<<$'setup_file() { false; }\nTEST "one" { true; }'
+    exits 1 '^ +make check SAN=address OPTIONS=ro,soft TESTS=tests/sample.bats$' \
+        "${CLEAN[@]}" SAN=address KV_MOUNT_OPTIONS=ro,soft tests/run tests/sample.bats
+    fails grep ONLY last.out
+}
+
+@test "the failures and all skip reasons of a C program are listed" {
+    cat >program <<'SAMPLE'
+#!/bin/sh
+echo 1..15
+for i in $(seq 12); do printf 'skipped: reason %s\nnot ok %s # SKIP name\n' $i $i; done
+echo 'not ok 13 - first'
+echo 'not ok 14 - second Could not run test: Test setup failed'
+SAMPLE
+    chmod +x program
+    exits 1 '^0 passed, 3 failed$' "${CLEAN[@]}" tests/run program
+    is 12 grep -cE '^ +1 +reason' last.out
+    is "$(printf '      %smake check TESTS=program\n' 'ONLY=first ' 'ONLY=second ' '')" grep 'make check' last.out
+}
+
+@test "ONLY selects one test of a C program, and an unknown name fails" {
+    ln -s "$KV_BIN/../tests/unit/net/test_busy_poll" program
+    exits 0 '^1 passed, 0 failed$' "${CLEAN[@]}" SAN="${SAN:-}" ONLY=backoff_lasts_at_most_a_second tests/run program
+    exits 1 'ran no test named "backoff"' "${CLEAN[@]}" SAN="${SAN:-}" ONLY=backoff tests/run program
+    exits 2 "needs the test's file" "${CLEAN[@]}" ONLY=backoff tests/run
+}
+
+@test "the caller's environment does not reach a test" {
+    write_sample <<'SAMPLE'
+TEST "environment" {
+    [ "$(umask) $LANG $PYTHONHASHSEED $no_proxy" = '0022 C.UTF-8 0 *' ]
+    [ -z "$LC_ALL$KV_PASSWORD$GIT_DIR$PYTHONOPTIMIZE$(git config --global user.name)" ]
+}
+SAMPLE
+    git config --file .gitconfig user.name Caller
+    umask 077
+    exits 0 '^1 passed' "${CLEAN[@]}" HOME="$T" LC_ALL=C KV_PASSWORD=x GIT_DIR=x PYTHONOPTIMIZE=1 \
+        tests/run tests/sample.bats
+}
