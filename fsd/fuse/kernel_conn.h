@@ -93,7 +93,7 @@ struct kernel_request *kernel_request_new(const struct kernel_request *fields);
 void kernel_request_free(struct kernel_request *req);
 
 /* Sets the callback for an interrupt, or clears it with NULL. Calls it immediately if the interrupt has already
- * arrived. The callback may reply. */
+ * arrived, because the kernel sends it only once. The callback may reply. */
 void kernel_request_set_interrupt(struct kernel_request *req, void (*on_interrupt)(void *user), void *user);
 
 #endif

@@ -81,7 +81,12 @@ static struct abi_statx_time encode_time(struct timespec time)
 
 int kernel_reply_error(struct kernel_request *req, int error)
 {
-    return send_reply(req, error < 0 || error > ERRNO_MAX ? EIO : error, NULL, 0);
+    if (error < 0 || error > ERRNO_MAX) {
+        log_error("replying to FUSE opcode %u with EIO instead of the invalid errno %d; this is a bug in kvfs",
+                  req->opcode, error);
+        error = EIO;
+    }
+    return send_reply(req, error, NULL, 0);
 }
 
 int kernel_reply_data(struct kernel_request *req, const void *data, size_t len)

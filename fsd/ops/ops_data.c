@@ -26,11 +26,12 @@ void op_opendir(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
 
 void op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
-    int rc = fs_of(req)->writeback ? writeback_open(req, id_of_ino(ino), file) : -ENOSYS;
+    struct fs *fs = fs_of(req);
+    int rc = fs->writeback ? writeback_open(req, id_of_ino(ino), file) : -ENOSYS;
     if (rc < 0)
         kernel_reply_error(req, -rc);
     else if (kernel_reply_open(req, file) < 0)
-        writeback_release(fs_of(req), id_of_ino(ino), file);
+        writeback_release(fs, id_of_ino(ino), file);
 }
 
 void op_flush(struct kernel_request *req, uint64_t ino, struct kernel_file *file)

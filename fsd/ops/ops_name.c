@@ -86,7 +86,7 @@ void op_lookup(struct kernel_request *req, uint64_t parent, const char *name)
 
 void op_forget(struct kernel_request *req, uint64_t ino, uint64_t lookups)
 {
-    if (!control_files_forget(req, ino, lookups))
+    if (!control_files_forget(fs_of(req), ino, lookups))
         fs_forget(fs_of(req), id_of_ino(ino), lookups);
 }
 

@@ -121,7 +121,7 @@ static void reply_entry(struct kernel_request *req, uint64_t ino)
     }
     entry.attr = attr_to_stat(&attr, &fs->view);
     if (kernel_reply_entry(req, &entry) < 0)
-        control_files_forget(req, ino, 1);
+        control_files_forget(fs, ino, 1);
 }
 
 /* --- watch --- */
@@ -241,13 +241,13 @@ bool control_files_lookup(struct kernel_request *req, uint64_t parent, const cha
     return true;
 }
 
-bool control_files_forget(struct kernel_request *req, uint64_t ino, uint64_t lookups)
+bool control_files_forget(struct fs *fs, uint64_t ino, uint64_t lookups)
 {
     if (!control_files_has_ino(ino))
         return false;
-    struct control_snapshot *snapshot = snapshot_of(fs_of(req), ino);
+    struct control_snapshot *snapshot = snapshot_of(fs, ino);
     if (ino >= CONTROL_INO_WATCH)
-        control_watch_forget(fs_of(req), (int)(ino - CONTROL_INO_WATCH), lookups);
+        control_watch_forget(fs, (int)(ino - CONTROL_INO_WATCH), lookups);
     if (!snapshot)
         return true;
     snapshot->lookups -= lookups < snapshot->lookups ? lookups : snapshot->lookups;

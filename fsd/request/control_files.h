@@ -56,7 +56,7 @@ bool control_files_has_target(const struct kv_request *request);
 
 /* Each of these functions handles the request and returns true, or returns false if it is not for a control file. */
 bool control_files_lookup(struct kernel_request *req, uint64_t parent, const char *name);
-bool control_files_forget(struct kernel_request *req, uint64_t ino, uint64_t lookups); /* sends no reply */
+bool control_files_forget(struct fs *fs, uint64_t ino, uint64_t lookups); /* sends no reply */
 bool control_files_getattr(struct kernel_request *req, uint64_t ino);
 bool control_files_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset);
 bool control_files_readlink(struct kernel_request *req, uint64_t ino);

@@ -1,4 +1,5 @@
 /* Tests the cases of the FUSE codec that the tests on real mounts cannot cause at will. */
+#include "fsd/request/writeback.h"
 #include "tests/support/fsd_fixture.h"
 
 static struct kernel_request *last;
@@ -164,6 +165,21 @@ static void connection_fails_without_a_supported_init(void **state)
     assert_int_equal(store.count, 0);
 }
 
+/* A reply frees its request also if the kernel rejects it. */
+static void rejected_reply_is_undone_without_its_request(void **state)
+{
+    (void)state;
+    static struct writeback writeback;
+    writeback_init(&writeback, &loop, &fs);
+    send_message(FUSE_LOOKUP, 1, NULL, 0, CONTROL_DIR_NAME);
+    uint64_t control_dir = id_of_ino(((const struct fuse_entry_out *)reply_body())->nodeid);
+    unknown_inodes = 2;
+    send_message(FUSE_LOOKUP, control_dir, NULL, 0, "stats");
+    send_message(FUSE_OPEN, 5, &(struct fuse_open_in){.flags = O_WRONLY}, sizeof(struct fuse_open_in), NULL);
+    assert_int_equal(unknown_inodes, 0);
+    assert_true(LIST_EMPTY(&conn.pending));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -174,6 +190,7 @@ int main(void)
         TEST(unsupported_requests_fail_with_enosys),
         TEST(error_that_the_kernel_would_reject_becomes_eio),
         TEST(connection_fails_without_a_supported_init),
+        TEST(rejected_reply_is_undone_without_its_request),
     };
     return cmocka_run_group_tests_name("fsd_dispatch", tests, NULL, NULL);
 }
