@@ -367,20 +367,18 @@ static int await_server(const struct options *options, struct client *client)
     return rc < 0 ? fail(rc, "%s", errmsg.text) : 0;
 }
 
-static bool starts_with_mountpoint(const struct options *options, const char *path)
-{
-    size_t len = strlen(options->mountpoint);
-    return len && strncmp(path, options->mountpoint, len) == 0 && (!path[len] || path[len] == '/');
-}
-
-/* Returns whether the mount will hide `path`, or the directory that it is in. */
+/* Returns whether the absolute path leads through the mount point. Resolves one component at a time, so as not to enter
+ * the mount of a passed device, which would wait for this process. */
 static bool is_below_mountpoint(const struct options *options, const char *path)
 {
     char part[PATH_MAX], real[PATH_MAX];
-    snprintf(part, sizeof part, "%s", path);
-    for (char *slash; (slash = strrchr(part, '/')); *slash = '\0')
-        if (realpath(part, real) && starts_with_mountpoint(options, real))
+    size_t len = strlen(options->mountpoint);
+    for (const char *end = path; len && *end;) {
+        end = strchrnul(end + 1, '/');
+        snprintf(part, sizeof part, "%.*s", (int)(end - path), path);
+        if (realpath(part, real) && strncmp(real, options->mountpoint, len) == 0 && (!real[len] || real[len] == '/'))
             return true;
+    }
     return false;
 }
 
@@ -577,7 +575,7 @@ static bool hides_data_directory(const struct options *options)
     if (options->is_redis || options->store.kind != ADDRESS_DIRECTORY)
         return false;
     if (options->passed_fd)
-        return starts_with_mountpoint(options, options->store.path);
+        return is_below_mountpoint(options, options->store.path);
     return stat(options->store.path, &dir) == 0 && stat(options->mountpoint, &mountpoint) == 0 &&
            dir.st_dev == mountpoint.st_dev && dir.st_ino == mountpoint.st_ino;
 }
@@ -587,8 +585,8 @@ static void warn_of_another_mount(const struct options *options)
 {
     const char *store = options->store.text;
     char path[PATH_MAX];
-    if (options->is_redis || options->store.kind == ADDRESS_DIRECTORY || options->passed_fd ||
-        !mountinfo_current_store(store, path, sizeof path))
+    if (options->is_redis || options->store.kind == ADDRESS_DIRECTORY || !options->mountpoint[0] ||
+        !mountinfo_current_store(store, path, sizeof path) || strcmp(path, options->mountpoint) == 0)
         return;
     if (options->store.login.user[0])
         log_warning("%s is already mounted at %s, wholly or in part: cp and mv of a file that both show can lose it",
@@ -618,8 +616,7 @@ static void warn_of_unknown_mountpoint(const struct options *options)
     if (!options->mountpoint[0] && !options->is_redis)
         log_warning("cannot find the mount point of /dev/fd/%d, so a full store may evict open files%s; make the mount "
                     "visible to kvfs, and name it with -o mountpoint=DIR",
-                    options->passed_fd,
-                    options->store.kind == ADDRESS_DIRECTORY ? "" : ", and locks do not work across hosts");
+                    options->passed_fd, options->store.kind == ADDRESS_DIRECTORY ? "" : ", and file locks fail");
 }
 
 static int check_mountpoint(struct options *options, struct errmsg *errmsg)
@@ -648,7 +645,8 @@ static int start(struct kvfs *kvfs)
         return fail(1, "%s", errmsg.text);
     if (hides_data_directory(options))
         return fail(1,
-                    "%s is the data directory: the mount would hide the store's own files; choose another mount point",
+                    "%s is the data directory, or contains it: the mount would hide the store's own files; choose "
+                    "another mount point",
                     options->mountpoint);
     if (options->fake)
         return 0;

@@ -19,8 +19,8 @@ int mounter_mount(const struct options *options, struct errmsg *errmsg, struct f
  * The kernel fails all outstanding requests once the last descriptor is closed. */
 void mounter_disconnect_fd(int fd);
 
-/* Does that to the session's descriptor. mounter_unmount then does not touch the mount point, where another file system
- * may be mounted by now. */
+/* Closes the session's descriptor in the same way. mounter_unmount then does not touch the mount point, where another
+ * file system may be mounted by now. */
 void mounter_disconnect(struct fuse_session *session);
 
 /* Unmounts unless the connection has ended, and frees the session. Accepts NULL. */

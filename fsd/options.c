@@ -672,6 +672,8 @@ char *options_text(const struct options *options, const char *http_url)
         const char *option = options->store_options.data + at, *value = strchr(option, '=') + 1;
         rc = buf_printf(&text, "%.*s: %s\n", (int)(value - 1 - option), option, value);
     }
+    if (rc == 0 && options->passed_fd && options->mount_flags & MS_RDONLY)
+        rc = buf_printf(&text, "mount: ro\n");
     if (rc == 0 && options->mount_options.len && !options->passed_fd)
         rc = buf_printf(&text, "mount: %.*s\n", (int)options->mount_options.len - 1, options->mount_options.data + 1);
     if (rc == 0)

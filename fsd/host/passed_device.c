@@ -4,8 +4,10 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <poll.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <sys/sysmacros.h>
@@ -58,16 +60,20 @@ static bool find_device_number(int fd, char *ret_device, size_t device_bytes)
 
 int passed_device_locate(int fd, char *path, size_t path_bytes, struct errmsg *errmsg)
 {
-    char own[32], named[32];
-    bool is_known = find_device_number(fd, own, sizeof own);
+    char fd_device[32], path_device[32], real[PATH_MAX];
+    bool is_known = find_device_number(fd, fd_device, sizeof fd_device);
     if (!path[0]) {
-        if (is_known && !mountinfo_current_path(own, path, path_bytes))
+        if (is_known && !mountinfo_current_path(fd_device, path, path_bytes))
             path[0] = '\0';
         return 0;
     }
+    /* With a trailing slash, realpath(3) would check the permissions of the mount's root. */
     for (size_t len = strlen(path); len > 1 && path[len - 1] == '/'; len--)
         path[len - 1] = '\0';
-    if (mountinfo_current_fuse_device(path, named, sizeof named) && (!is_known || strcmp(own, named) == 0))
+    if (realpath(path, real))
+        snprintf(path, path_bytes, "%s", real);
+    if (mountinfo_current_fuse_device(path, path_device, sizeof path_device) &&
+        (!is_known || strcmp(fd_device, path_device) == 0))
         return 0;
     return errmsg_set(errmsg, -EINVAL,
                       "option mountpoint: /dev/fd/%d is not mounted on %s; give the path that findmnt shows", fd, path);

@@ -3,6 +3,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 
 # mount_device: mounts descriptor 7 at $M without default_permissions, and starts no daemon.
 mount_device() {
@@ -30,7 +31,7 @@ teardown() {
 @test "a passed device shows a server's writes, checks permissions and shares locks" {
     mount_device
     start_server
-    serve "$KV_STORE" -o "mountpoint=$M/"
+    serve "$KV_STORE" -o "mountpoint=$T/./mnt/"
     grep -qxF "mountpoint: $M" "$M/.kvfs/config"
     echo one >"$M/file"
     is one kv get file
@@ -39,7 +40,7 @@ teardown() {
     is three cat "$M/file"
     chmod 0 "$M/file"
     exits 1 'Permission denied' "${without_capabilities[@]}" cat "$M/file"
-    if grep -q 'locks apply only to this host' "$T/kvfs.log"; then skip "kvfs may not inspect processes here"; fi
+    needs_store_locks
     touch "$M/lock"
     exits 0 flock "${without_capabilities[@]}" flock "$M/lock" kv locks
 }
@@ -63,6 +64,7 @@ teardown() {
     kv set file three
     is three cat "$M/file"
     grep -q 'cannot find the mount point' "$T/kvfs.log"
+    if has_store_locks; then exits 71 'No locks available' flock "$M/file" true; fi
 }
 
 @test "ro is enforced on a device that was mounted writable" {
@@ -103,14 +105,20 @@ teardown() {
     exits 1 'not mounted' kvfs "$T/data" /dev/fd/8 8<>/dev/fuse
     mount_device
     exits 1 'is not mounted on' kvfs "$T/data" /dev/fd/7 -o "mountpoint=$T"
-    exits 1 'data directory' kvfs "$M/data" /dev/fd/7 -o "mountpoint=$M"
+    exits 1 'data directory' kvfs "$T/./mnt/data" /dev/fd/7 -o "mountpoint=$M"
 }
 
-@test "an SELinux context labels the files, and is ignored without SELinux" {
-    local context=system_u:object_r:tmp_t:s0:c1,c3
-    [ ! -e /sys/fs/selinux/enforce ] || needs_root "to set an SELinux context"
-    mount_kvfs "$T/data" "$T/mnt" -o "context=\"$context\",noexec"
+@test "an SELinux context is ignored on a host without SELinux" {
+    fails id -Z || skip "this host has SELinux"
+    mount_kvfs "$T/data" "$T/mnt" -o 'context="system_u:object_r:tmp_t:s0:c1,c3",noexec'
     exits 0 noexec findmnt "$T/mnt"
+}
+
+@test "an SELinux context labels the files" {
+    local context=system_u:object_r:tmp_t:s0:c1,c3
+    id -Z || skip "needs SELinux"
+    needs_root "to set an SELinux context"
+    mount_kvfs "$T/data" "$T/mnt" -o "context=\"$context\""
     touch "$T/mnt/file"
-    [ ! -e /sys/fs/selinux/enforce ] || is "$context" stat -c %C "$T/mnt/file"
+    is "$context" stat -c %C "$T/mnt/file"
 }
