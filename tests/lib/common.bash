@@ -22,6 +22,12 @@
 
 export KV_BIN=${KV_BIN:-$KV_TOP/build/bin}
 
+# bats before 1.4 creates no directory for a file or a test.
+if [[ -n ${BATS_RUN_TMPDIR:-} && -z ${BATS_SUITE_TMPDIR:-} ]]; then
+    BATS_FILE_TMPDIR=$BATS_RUN_TMPDIR/file/${BATS_TEST_FILENAME##*/} BATS_TEST_TMPDIR=$BATS_RUN_TMPDIR/test/$$
+    mkdir -p "$BATS_FILE_TMPDIR" "$BATS_TEST_TMPDIR"
+fi
+
 # Set here as well, because a test that is skipped before setup_kvfs still runs its teardown.
 T=${BATS_TEST_TMPDIR:-/nonexistent}
 

@@ -2,7 +2,6 @@
 # TLS and authentication end to end, with the certificates and example clients of docs/operating/security.md. The unit
 # tests in tests/unit/net cover the messages for each kind of certificate and the limits on unauthenticated clients.
 
-bats_require_minimum_version 1.5.0
 load ../lib/common
 load ../lib/expect
 load ../lib/shard
@@ -50,7 +49,8 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     mkdir certs
     cp ca.pem certs/ca-certificates.crt
     unset KV_TLS_CA_CERT_FILE SSL_CERT_FILE SSL_CERT_DIR
-    run -4 kv ping
+    run kv ping
+    [ "$status" -eq 4 ]
     [[ $output == *'unknown authority'* ]]
     [ "$(readlink /usr/lib/ssl/cert.pem)" = /etc/ssl/certs/ca-certificates.crt ] || skip "the bundle is elsewhere"
     unshare -rm mount --bind certs /etc/ssl/certs || skip "this machine does not let us create a mount namespace"
@@ -68,15 +68,19 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
 
 @test "kv, kvfs and the node's log report which side rejected which certificate" {
     start_secure
-    KV_TLS_CERT_FILE='' KV_TLS_KEY_FILE='' run -4 kv ping
+    KV_TLS_CERT_FILE='' KV_TLS_KEY_FILE='' run kv ping
+    [ "$status" -eq 4 ]
     [[ $output == *'the server refuses a client without a certificate'* ]]
     wait_until grep -q 'client 127.0.0.1:[0-9]*: this server refuses a client without a certificate' server.log
-    run -4 kv --tls-ca-cert-file client.pem ping
+    run kv --tls-ca-cert-file client.pem ping
+    [ "$status" -eq 4 ]
     [[ $output == *"this client refuses the server's certificate 'node': unknown authority 'test-ca'"* ]]
     mkdir mnt
-    run -1 kvfs "kv://127.0.0.1:$PORT" mnt -o tls-ca-cert-file=client.pem
+    run kvfs "kv://127.0.0.1:$PORT" mnt -o tls-ca-cert-file=client.pem
+    [ "$status" -eq 1 ]
     [[ $output == "kvfs: kvs://127.0.0.1:$PORT: this client refuses the server's certificate 'node'"* ]]
-    run -2 kv -s "kv+unix://$T/s.sock" --tls ping
+    run kv -s "kv+unix://$T/s.sock" --tls ping
+    [ "$status" -eq 2 ]
 }
 
 @test "loopback and the Unix socket accept plaintext by default, and a node without TLS is reported as such" {
@@ -85,11 +89,13 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     stop_server
     start_secure --tls-plaintext nowhere
     kv -s "kv+unix://$T/s.sock" set a 1
-    run -4 kv -s "kv://127.0.0.1:$PORT" get a
+    run kv -s "kv://127.0.0.1:$PORT" get a
+    [ "$status" -eq 4 ]
     [[ $output == *'use kvs:// instead of kv://'* ]]
     stop_server
     start_server --listen 127.0.0.1:0
-    run -4 kv -s "$(tcp_address)" --tls ping
+    run kv -s "$(tcp_address)" --tls ping
+    [ "$status" -eq 4 ]
     [[ $output == *'the server does not speak TLS'* ]]
 }
 
@@ -99,7 +105,8 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     echo before >mnt/file
     cp ca.pem old-ca.pem
     example sh 1 | sh -e 2>/dev/null
-    run -4 kv --tls-ca-cert-file old-ca.pem ping
+    run kv --tls-ca-cert-file old-ca.pem ping
+    [ "$status" -eq 4 ]
     kv clients --kill "$(kv clients | awk '$2 == "kvfs" { print $1 }')"
     echo after >mnt/other
     [ "$(kv get other)" = after ]
@@ -123,13 +130,17 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     start_secure --users-file users
     [ "$(KV_PASSWORD=new kv --user alice whoami | tr -s ' ')" = $'USER RIGHT PREFIX\nalice read config' ]
     [ "$(kv -s "kvs://bob:bees@localhost:$PORT" --json whoami | jq -r '.[1].prefix')" = 'session:*' ]
-    KV_PASSWORD=old KV_USER=alice run -4 kv whoami
+    KV_PASSWORD=old KV_USER=alice run kv whoami
+    [ "$status" -eq 4 ]
     [[ $output == *'the user or the password is wrong'* ]]
     [[ $(kv whoami) == 'no user'* ]]
     cp users before
-    run -2 kv passwd -f users bob wirte=jobs <<<x
-    run -4 kv passwd -f users bob </dev/null
-    run -4 kv passwd -f users -D carol
+    run kv passwd -f users bob wirte=jobs <<<x
+    [ "$status" -eq 2 ]
+    run kv passwd -f users bob </dev/null
+    [ "$status" -eq 4 ]
+    run kv passwd -f users -D carol
+    [ "$status" -eq 4 ]
     cmp users before
     [ "$(kv passwd -f users -k alice write=jobs)" = 'changed alice' ]
     [ "$(kv passwd -f users -D bob)" = 'removed bob' ]
@@ -157,19 +168,23 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     kv get a/long | cmp - long
     [ "$(kv --json clients | jq -r '.[] | select(.client == "kvfs") | .user')" = alice ]
     kv passwd -f proxied -D alice
-    run -1 cp long mnt/a/more
+    run cp long mnt/a/more
+    [ "$status" -eq 1 ]
     [[ $output == *'Permission denied'* ]]
     KV_PASSWORD=birch kv --user bob set b/c 1
 }
 
 @test "settings that would leave a server unprotected are rejected" {
     : >users
-    run -1 kvcored --unix s.sock --users-file users
+    run kvcored --unix s.sock --users-file users
+    [ "$status" -eq 1 ]
     [[ $output == *'users-file needs a password'* ]]
-    run -1 kvcored --listen 0.0.0.0:0 --tls-cert-file node.pem --tls-key-file node.key
+    run kvcored --listen 0.0.0.0:0 --tls-cert-file node.pem --tls-key-file node.key
+    [ "$status" -eq 1 ]
     [[ $output == *'refuses to listen on 0.0.0.0:0 without a password'* ]]
     start_server --password-file password
-    run -4 kv --user alice ping
+    run kv --user alice ping
+    [ "$status" -eq 4 ]
     [[ $output == *'this node has no users'* ]]
 }
 
@@ -180,12 +195,15 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     start_node b --password-file password --users-file other
     on a cluster create -q "$(address_of a)" "$(address_of b)"
     on a cluster check
-    KV_USER=alice KV_PASSWORD=apple run -4 on a cluster check
+    KV_USER=alice KV_PASSWORD=apple run on a cluster check
+    [ "$status" -eq 4 ]
     [[ $output == *'which requires monitor or admin=/ (EACCES)' && ${#lines[@]} -eq 1 ]]
     kv passwd -f other -k alice write=/
-    run -1 on a cluster check
+    run on a cluster check
+    [ "$status" -eq 1 ]
     [[ $output == *'differ in their users (1 and 1) or permissions'* ]]
     echo 'a slip' >>other
-    run -1 on a cluster check
+    run on a cluster check
+    [ "$status" -eq 1 ]
     [[ $output == *"$(address_of b) still uses its previous users: users file other: line 2"* ]]
 }
