@@ -5,7 +5,6 @@
  */
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/redact.h"
 #include "kvcore/base/version.h"
 #include "kvcore/config/command_line.h"
 #include "kvcore/os/daemon.h"
@@ -83,10 +82,7 @@ static void read_command_line(struct kvsentinel *daemon, int argc, char **argv)
         .doc = "A kvfs sentinel: monitors shards with the other sentinels, and promotes a replica if a primary fails.\v"
                "kvsentinel stays in the foreground, stops on SIGTERM, and reloads its settings on SIGUSR1. See "
                "kvsentinel(8)."};
-    argp_err_exit_status = 2;
-    FILE *original = redact_stderr_begin();
-    argp_parse(&argp, argc, argv, 0, NULL, daemon);
-    redact_stderr_end(original);
+    command_line_run_argp("kvsentinel", &argp, argc, argv, daemon);
 }
 
 static void apply_options(const struct kvsentinel *daemon, struct settings *settings)

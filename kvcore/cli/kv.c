@@ -15,6 +15,7 @@
 #include "kvcore/cli/copy/cmd_copy.h"
 #include "kvcore/cli/tls_init.h"
 #include "kvcore/cli/top/cmd_top.h"
+#include "kvcore/config/long_options.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/text/duration.h"
 #include "kvcore/tls/link.h"
@@ -443,6 +444,14 @@ static int unknown_option_fail(const char *arg)
     return usage_fail("unknown option ", arg);
 }
 
+static int option_fail(int code, const char *arg, const struct option *options)
+{
+    const char *name = long_options_rejected_name(arg, options);
+    if (name)
+        return usage_fail(code == ':' ? "missing value after --" : "unexpected value after --", name);
+    return code == ':' ? usage_fail("missing value after ", arg) : unknown_option_fail(arg);
+}
+
 static int timeout_fail(const char *text)
 {
     cli_error(&(struct cli){0}, "--timeout: '%s' is not a duration: use 10, 10s, 500ms, 5m or 1h", text);
@@ -468,7 +477,8 @@ static int options_parse(struct cli *cli, int argc, char **argv, struct connect_
     list_options(options);
     const char *arg = argv[optind]; /* getopt stays on this argument until it has read all its letters */
     opterr = 0;
-    for (int option, at = 0; (option = getopt_long(argc, argv, "+:s:hV", options, &at)) != -1; arg = argv[optind])
+    for (int option, at = 0; (option = long_options_next("kv", argc, argv, "+:s:hV", options, &at)) != -1;
+         arg = argv[optind])
         switch (option) {
         case 's':
             *ret_store = optarg;
@@ -505,10 +515,8 @@ static int options_parse(struct cli *cli, int argc, char **argv, struct connect_
         case 'h':
             print_help(stdout);
             return EXIT_OK;
-        case ':':
-            return usage_fail("missing value after ", arg);
         default:
-            return unknown_option_fail(arg);
+            return option_fail(option, arg, options);
         }
     return -1;
 }

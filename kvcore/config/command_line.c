@@ -1,10 +1,12 @@
 #include "kvcore/config/command_line.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/redact.h"
 #include "kvcore/base/version.h"
+#include "kvcore/config/long_options.h"
 
-#include <argp.h>
 #include <errno.h>
+#include <limits.h>
 #include <stdlib.h>
 
 enum { STATUS_FAILED = 1, STATUS_USAGE = 2 };
@@ -71,6 +73,41 @@ static error_t on_option(int key, char *arg, struct argp_state *state)
     return 0;
 }
 
+/* argp has no hook for matching names, so a getopt pass over the same options expands the abbreviations first. That
+ * pass leaves values and operands unchanged, and leaves errors for argp to report. */
+static void expand_abbreviations(const char *program, const struct argp_option *options, int argc, char **argv)
+{
+    enum { ARGP_BUILTINS = 3, OPTIONS_MAX = SETTINGS_MAX + 8 };
+    struct option longs[ARGP_BUILTINS + OPTIONS_MAX + 1] = {
+        {.name = "help"}, {.name = "usage"}, {.name = "program-name", .has_arg = required_argument}};
+    char shorts[sizeof "-:" + 2 * OPTIONS_MAX] = "-:";
+    struct option *next_long = longs + ARGP_BUILTINS;
+    char *next_short = shorts + 2;
+    for (const struct argp_option *option = options; option->key; option++) {
+        CHECK(option - options < OPTIONS_MAX);
+        if (option->name)
+            *next_long++ =
+                (struct option){option->name, option->arg ? required_argument : no_argument, NULL, option->key};
+        if (option->key > UCHAR_MAX)
+            continue;
+        *next_short++ = (char)option->key;
+        if (option->arg)
+            *next_short++ = ':';
+    }
+    optind = 0;
+    while (long_options_next(program, argc, argv, shorts, longs, NULL) != -1)
+        continue;
+}
+
+void command_line_run_argp(const char *program, const struct argp *argp, int argc, char **argv, void *input)
+{
+    expand_abbreviations(program, argp->options, argc, argv);
+    argp_err_exit_status = STATUS_USAGE;
+    FILE *original = redact_stderr_begin();
+    argp_parse(argp, argc, argv, 0, NULL, input);
+    redact_stderr_end(original);
+}
+
 static void parse(struct option_parser *parser, int argc, char **argv)
 {
     const struct command_line *command_line = parser->command_line;
@@ -101,13 +138,10 @@ static void parse(struct option_parser *parser, int argc, char **argv)
                 .name = setting->name, .key = parser->keys[i], .arg = setting_placeholder(setting), .doc = help[i]};
         }
     }
-    argp_err_exit_status = STATUS_USAGE;
-    FILE *original = redact_stderr_begin(); /* the second pass sees no new syntax errors */
-    argp_parse(&argp, argc, argv, 0, NULL, parser);
-    redact_stderr_end(original);
+    command_line_run_argp(command_line->program, &argp, argc, argv, parser);
     parser->reads_files = false;
     if (!parser->status)
-        argp_parse(&argp, argc, argv, 0, NULL, parser);
+        argp_parse(&argp, argc, argv, 0, NULL, parser); /* the first pass has reported any syntax error */
 }
 
 bool command_line_parse(const struct command_line *command_line, int argc, char **argv, void *config)

@@ -5,6 +5,8 @@
 
 #include "kvcore/config/config_file.h"
 
+#include <argp.h>
+
 struct command_line {
     const char *program; /* the prefix of error messages */
     const struct config_schema *schema;
@@ -22,6 +24,10 @@ bool command_line_parse(const struct command_line *command_line, int argc, char 
 /* Repeats a successful command_line_parse, for a reload by a daemon whose settings are `running`. Does not exit. */
 int command_line_reparse(const struct command_line *command_line, int argc, char **argv, void *config,
                          const void *running, struct errmsg *errmsg);
+
+/* Calls argp_parse with the abbreviations of long_options.h, and with passwords redacted from its messages. Exits with
+ * status 2 on a usage error. */
+void command_line_run_argp(const char *program, const struct argp *argp, int argc, char **argv, void *input);
 
 /* The help text of --check-config. */
 #define COMMAND_LINE_CHECK_HELP "check the settings and the files that they name, and exit"

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/config/long_options.h"
 #include "kvcore/text/duration.h"
 
 #include <ctype.h>
@@ -54,6 +55,9 @@ static bool is_negative_number(const struct args *args, const char *text)
 
 static void option_fail(const struct args *args, int code, const char *arg)
 {
+    const char *name = long_options_rejected_name(arg, args->longs);
+    if (name)
+        args_fail(args, "--%s %s", name, code == ':' ? "needs a value" : "takes no value");
     if (code == ':')
         args_fail(args, "%s needs a value", arg);
     args_fail(args,
@@ -70,7 +74,8 @@ int args_next(struct args *args)
             continue;
         }
         const char *arg = args->argv[optind]; /* getopt stays on this argument until it has read all its letters */
-        int option = getopt_long(args->argc, args->argv, args->shorts, args->longs, NULL);
+        int option =
+            long_options_next(args->cli->command->name, args->argc, args->argv, args->shorts, args->longs, NULL);
         switch (option) {
         case 1:
             add_operand(args, optarg);
