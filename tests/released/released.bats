@@ -1,32 +1,60 @@
 #!/usr/bin/env bats
-# Data directories that earlier releases wrote must load completely. The script `make` in this directory adds a release.
+# Data directories that earlier releases wrote must load completely. COMMIT.tar.xz has directories named kept-STORE, and
+# COMMIT.txt has the output of list.py for each on the release's own mount. The script `make` in this directory creates
+# the stores `log` and `snapshot`. The store `upgraded` was written by each release in turn, up to COMMIT.
 
 load ../lib/common
 load ../lib/expect
 
-# opens_intact STORE: asserts that a mount of each release's directory shows what the release's own mount showed.
-# Reopening the directory must give the same files in the same listing order.
-opens_intact() {
-    local release order data
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to read files of other users"
-    for release in "$BATS_TEST_DIRNAME"/*.tar.xz; do
-        data=$T/$(basename "$release" .tar.xz)
-        mkdir "$data"
-        tar -C "$data" -xf "$release"
-        for order in first second third; do
-            mount_kvfs "$data/kept-$1" "$T/mnt"
-            "$BATS_TEST_DIRNAME/list.py" "$T/mnt" >"$T/shown"
-            diff <(grep "^$1 " "${release%.tar.xz}.txt") <(sed "/^.\/lease /d; s/^/$1 /" "$T/shown")
-            kv -s "$data/kept-$1" ttl lease | grep -qE '^[0-9]{6,}'
-            { stat -c '%w %u %a' "$T/mnt" && ls -U "$T/mnt/many"; } >"$T/$order"
-            touch "$T/mnt/new" && rm "$T/mnt/new"
-            umount "$T/mnt"
-        done
-        cmp "$T/second" "$T/third"
-        cmp "$T/first" "$T/second"
-    done
+# unpack COMMIT STORE: sets DATA to a copy of the data directory.
+unpack() {
+    mkdir "$T/$1"
+    tar -C "$T/$1" -xf "$BATS_TEST_DIRNAME/$1.tar.xz" "kept-$2"
+    DATA=$T/$1/kept-$2
 }
 
-@test "a release's log loads after a crash" { opens_intact log; }
+has_long_ttl() { exits 0 '^[0-9]{6,}' kv -s "$DATA" ttl "$1"; }
 
-@test "a release's snapshot and the log after it load" { opens_intact snapshot; }
+# opens_intact COMMIT STORE TTL_KEY DIRECTORY: asserts that a mount shows what the release's own mount showed, and that
+# TTL_KEY still expires. Reopening the store must give the same files, and DIRECTORY in the same listing order.
+opens_intact() {
+    local order
+    needs_root "to read files of other users"
+    unpack "$1" "$2"
+    grep "^$2 " "$BATS_TEST_DIRNAME/$1.txt" >"$T/expected"
+    for order in first second third; do
+        mount_kvfs "$DATA" "$T/mnt"
+        "$BATS_TEST_DIRNAME/list.py" "$T/mnt" >"$T/shown"
+        sed "/^.\/lease /d; s/^/$2 /" "$T/shown" | diff "$T/expected" -
+        has_long_ttl "$3"
+        stat -c '%w %u %a' "$T/mnt" >"$T/$order"
+        ls -U "$T/mnt/$4" >>"$T/$order"
+        touch "$T/mnt/scratch"
+        rm "$T/mnt/scratch"
+        umount_kvfs "$T/mnt"
+    done
+    cmp "$T/second" "$T/third"
+    cmp "$T/first" "$T/second"
+}
+
+@test "a log of d53e597 loads after a crash" { opens_intact d53e597 log lease many; }
+
+@test "a snapshot of d53e597 and the log after it load" { opens_intact d53e597 snapshot lease many; }
+
+@test "a store that was upgraded to 8e19f6d loads" { opens_intact 8e19f6d upgraded lease/token moved; }
+
+@test "a store that was upgraded to 5609303 loads" { opens_intact 5609303 upgraded lease/token moved; }
+
+@test "a server loads the policies, TTLs and Redis keys of 5609303" {
+    unpack 5609303 upgraded
+    start_server --dir "$DATA"
+    is hello kv get session/42
+    for dir in in-snapshot in-log; do
+        exits 0 '^evict: never$' kv policy $dir/keep
+        exits 0 '^evict: unit$' kv policy $dir/units
+        exits 0 '^default-ttl: 900000000$' kv policy $dir/sessions
+        for key in sessions/a wide/{0,1,254,255,256,300,1100,5000}; do has_long_ttl "$dir/$key"; done
+        redis-cli -s "$T/s.sock" -n 3 keys "*$dir*" | LC_ALL=C sort | tr -s x >"$T/keys"
+        printf '%s\n' "https://h/$dir?q=%20" "$dir"{//empty,/r,/r/below,x} | diff - "$T/keys"
+    done
+}

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Rolling upgrades from the last release, under load from old and new clients: no error, no lost or repeated write.
+# Rolling upgrades from earlier releases, under load from old and new clients: no error, no lost or repeated write.
 
 load ../lib/common
 load ../lib/expect
@@ -7,14 +7,17 @@ load ../lib/shard
 load ../lib/sentinel
 load ../lib/cluster
 
-RELEASE=8e19f6d
-
-# The test starts with the release's programs: KV_BIN for servers and the mount, PATH for the operator's kv.
 setup() {
-    local status=0
     setup_sentinels
     is_long
-    OLD_BIN=$("$BATS_TEST_DIRNAME/programs" $RELEASE 3>&-) || status=$?
+}
+
+# use_release COMMIT [--mount]: selects the release's programs: KV_BIN for servers and the mount, PATH for the
+# operator's kv.
+use_release() {
+    local status=0
+    [ $# -eq 1 ] || needs_mount
+    OLD_BIN=$("$BATS_TEST_DIRNAME/programs" "$@" 3>&-) || status=$?
     [ $status -ne 77 ] || skip "$OLD_BIN"
     [ $status -eq 0 ]
     NEW_BIN=$KV_BIN
@@ -50,6 +53,7 @@ load_has_reached() { [ "$(<"$T/rounds")" -ge "$1" ] || process_ended "$LOAD_PID"
 load_continues() {
     wait_until load_has_reached $(($(<"$T/rounds") + 2))
     [ ! -e "$T/stop" ]
+    fails process_ended "$LOAD_PID"
 }
 
 runs_new_program() { [ "$(readlink "/proc/${NODE_PID[$1]}/exe")" = "$(realpath "$NEW_BIN/$2")" ]; }
@@ -95,11 +99,14 @@ switch_over() {
     load_continues
 }
 
-@test "a cluster of the last release is upgraded node by node under load" {
+# upgrade_cluster [DIRECTORY]: the load also writes to DIRECTORY, which is spread before the upgrade.
+upgrade_cluster() {
+    local names=() shard node primary
     start_cluster 3 1
     wait_until cluster_check_passes
-    names=("$(key_of 1)" "$(key_of 2)" "$(key_of 3)")
-    start_load "$KV_STORE" "${names[@]}"
+    for shard in 1 2 3; do names+=("$(key_of $shard)"); done
+    start_load "$KV_STORE" "${names[@]}" "$@"
+    [ $# -eq 0 ] || kv cluster spread --quiet "$1"
 
     # A new replica of an old primary, then an old replica of a new primary.
     upgrade_node n1b n1a
@@ -116,12 +123,14 @@ switch_over() {
     PATH=$NEW_BIN:$PATH
     wait_until cluster_check_passes
     move_key "${names[2]}" 1
-    kill_node "$(primary_of 2)"
+    primary=$(primary_of 2)
+    kill_node "$primary"
     load_continues
     stop_load
 }
 
-@test "a shard and its sentinels of the last release are upgraded one by one under load" {
+upgrade_monitored_shard() {
+    local node primary=
     start_monitored_shard
     start_load "$SENTINEL_STORE" data
 
@@ -139,13 +148,37 @@ switch_over() {
     upgrade_sentinel s3
 
     PATH=$NEW_BIN:$PATH
-    for node in a b c; do ! is_primary $node || primary=$node; done
+    for node in a b c; do
+        if is_primary $node; then primary=$node; fi
+    done
+    [ -n "$primary" ]
     kill_node "$primary"
     load_continues
     stop_load
 }
 
-@test "an upgraded member is downgraded by a full sync from the new primary" {
+@test "a cluster of 5609303 with a spread directory is upgraded node by node under load" {
+    use_release 5609303 --mount
+    upgrade_cluster cache
+}
+
+@test "a shard and its sentinels of 5609303 are upgraded one by one under load" {
+    use_release 5609303 --mount
+    upgrade_monitored_shard
+}
+
+@test "a cluster of 8e19f6d is upgraded node by node under load" {
+    use_release 8e19f6d --mount
+    upgrade_cluster
+}
+
+@test "a shard and its sentinels of 8e19f6d are upgraded one by one under load" {
+    use_release 8e19f6d --mount
+    upgrade_monitored_shard
+}
+
+@test "an upgraded member is downgraded to 8e19f6d by a full sync from the new primary" {
+    use_release 8e19f6d
     KV_BIN=$NEW_BIN start_node a
     KV_BIN=$NEW_BIN start_node b --replica-of "$(address_of a)"
     on a set key value
@@ -159,10 +192,12 @@ switch_over() {
     is value on b get key
 }
 
-@test "a directory moves between shards only if no node of the last release has to complete the rename" {
+@test "a directory moves between shards only if no node of 8e19f6d has to complete the rename" {
+    use_release 8e19f6d --mount
     start_cluster 2 1
     wait_until cluster_check_passes
-    one=$(key_of 1) two=$(key_of 2)
+    one=$(key_of 1)
+    two=$(key_of 2)
     kv set "$one/sub/file" value
     mount_kvfs "$KV_STORE" "$T/mnt"
     restart_upgraded n1b n1a
@@ -189,14 +224,16 @@ switch_over() {
     is "$two" ls "$T/mnt"
 }
 
-# Starts a node of the last release as a replica of shard 1.
+# Starts a node of the selected release as a replica of shard 1.
 start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of n1a)"; }
 
-@test "a replica of the last release joins only after a directory in transit has arrived" {
+@test "a replica of 8e19f6d joins only after a directory in transit has arrived" {
+    use_release 8e19f6d
     KV_BIN=$NEW_BIN PATH=$NEW_BIN:$PATH
     start_cluster 3
     wait_until cluster_check_passes
-    one=$(key_of 1) two=$(key_of 2)
+    one=$(key_of 1)
+    two=$(key_of 2)
     kv set "$one/sub/file" value
     kill_node n2a
     kv mv "$one" "$two" 3>&- &
@@ -210,7 +247,8 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     is value kv get "$two/sub/file"
 }
 
-@test "a replica of the last release is told why it cannot join a cluster with a spread directory" {
+@test "a replica of 8e19f6d is told why it cannot join a cluster with a spread directory" {
+    use_release 8e19f6d
     KV_BIN=$NEW_BIN PATH=$NEW_BIN:$PATH
     CLUSTER_OPTIONS=--empty start_cluster 3
     kv set cache/key value
