@@ -12,12 +12,16 @@ import os
 import stat
 import sys
 import time
+import traceback
 
 libc = ctypes.CDLL(None, use_errno=True)
-AT_FDCWD = -100
+AT_FDCWD, AT_SYMLINK_FOLLOW = -100, 0x400
+CLOCK_REALTIME_COARSE = 5
 RENAME_NOREPLACE, RENAME_EXCHANGE, RENAME_WHITEOUT = 1, 2, 4
 # Two users, and a group that both can join. The ids need no entries in the user database.
 ALICE, BOB, TEAM = 60001, 60002, 60100
+# The namespace for ordinary extended attributes. shared_mount.bash picks one that the reference supports.
+USER_PREFIX = os.environ.get("KV_XATTR_PREFIX", "user.")
 
 
 def errno_name(code):
@@ -49,6 +53,11 @@ def checked(result):
 
 def renameat2(source, target, flags):
     checked(libc.renameat2(AT_FDCWD, os.fsencode(source), AT_FDCWD, os.fsencode(target), flags))
+
+
+def link_following(source, target):
+    """Before Python 3.13, os.link() ignores follow_symlinks=True."""
+    checked(libc.linkat(AT_FDCWD, os.fsencode(source), AT_FDCWD, os.fsencode(target), AT_SYMLINK_FOLLOW))
 
 
 def try_open(path, flags, mode=0o666):
@@ -91,6 +100,8 @@ def as_user(uid, gid, function, groups=()):
             os.setresuid(uid, uid, uid)
             function()
             status = 0
+        except Exception:
+            traceback.print_exc()
         finally:
             sys.stdout.flush()
             os._exit(status)
@@ -102,11 +113,18 @@ def times(path):
     return status.st_atime_ns, status.st_mtime_ns, status.st_ctime_ns
 
 
+def wait_for_clock_tick():
+    """Waits until the clock of local file systems is past every time stamp so far."""
+    now = time.time_ns()
+    while time.clock_gettime_ns(CLOCK_REALTIME_COARSE) <= now:
+        time.sleep(0.001)
+
+
 def show_times(label, paths, function, *arguments):
     """Calls the function, and prints which time stamps of each path changed. For a rename, write "old=new"."""
     pairs = [path.split("=") * 2 for path in paths]
     before = [times(pair[0]) for pair in pairs]
-    time.sleep(0.012)  # time stamps of local file systems have a granularity of up to 10 ms
+    wait_for_clock_tick()
     call(label, quiet, function, *arguments)
     for pair, old in zip(pairs, before):
         try:

@@ -29,7 +29,10 @@ start_shared_mount_and_tmpfs() {
     export NOT_SHARED="needs root, to be several users and to mount a tmpfs" LOCAL=$BATS_FILE_TMPDIR/local
     [ "$(id -u)" -eq 0 ] || return 0
     mkdir "$LOCAL"
+    NOT_SHARED="needs CAP_SYS_ADMIN to mount a tmpfs"
     mount -t tmpfs -o noatime none "$LOCAL" || return 0
+    # Before Linux 6.6, tmpfs has no user attributes. Those in security.* can also be read by every user.
+    setfattr -n user.probe "$LOCAL" 2>/dev/null || export KV_XATTR_PREFIX=security.
     start_shared_mount -o allow_other,suid,dev
     make_traversable "$LOCAL"
 }

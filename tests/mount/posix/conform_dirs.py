@@ -79,7 +79,7 @@ def positions():
         if not entry:
             break
         order.append(entry[0])
-    print(len(order), len(set(order)), len(set(offsets)))
+    assert (len(order), len(set(order)), len(set(offsets))) == (1002, 1002, 1003)
     for at in (0, 1, 2, 3, 500, 999, 1001, 17):
         listing.seek(offsets[at])
         assert listing.next()[0] == order[at], at
@@ -94,7 +94,7 @@ def positions():
         expected = [name for name in order[at:] if name.startswith("stay")]
         assert sorted(rest) == sorted(expected), (at, len(rest), len(expected))
     listing.rewind()
-    print(len(listing.rest()))
+    assert len(listing.rest()) == 1502
 
 
 def busy():
@@ -116,7 +116,7 @@ def busy():
             print(len(seen), len(seen) == len(set(seen)), set(seen) == stay)
     finally:
         os.kill(child, 9)
-        os.waitpid(child, 0)
+        assert os.waitpid(child, 0)[1] == 9, "the child failed"
 
 
 def emptied():

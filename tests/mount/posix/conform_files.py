@@ -15,7 +15,7 @@ import termios
 import time
 
 from differential import (ALICE, as_user, AT_FDCWD, BOB, call, checked, libc, main, show_times, try_open, quiet, read,
-                          show, format_stat, TEAM, touch)
+                          show, format_stat, TEAM, touch, USER_PREFIX)
 
 CHUNK = 65536
 
@@ -60,7 +60,8 @@ def flags():
                             "fchmod": lambda: os.fchmod(held, 0o600), "fchown": lambda: os.fchown(held, 0, 0),
                             "ftruncate": lambda: os.ftruncate(held, 0), "fsync": lambda: os.fsync(held),
                             "lseek": lambda: os.lseek(held, 0, 0), "utime": lambda: os.utime(held),
-                            "getxattr": lambda: os.getxattr(held, "user.x"), "statvfs": lambda: os.statvfs(held).f_namemax,
+                            "getxattr": lambda: os.getxattr(held, USER_PREFIX + "x"),
+                            "statvfs": lambda: os.statvfs(held).f_namemax,
                             "fcntl lock": lambda: fcntl.lockf(held, fcntl.LOCK_SH)}.items():
         call(f"of a path only: {label}", function)
     status = os.open("file", os.O_RDWR)
@@ -362,7 +363,7 @@ def inotify():
             "chmod": lambda: os.chmod("d/there", 0o600), "mkdir": lambda: os.mkdir("d/sub"), "list": lambda: os.listdir("d"),
             "rename": lambda: os.rename("d/file", "d/moved"), "move": lambda: os.rename("d/moved", "e/moved"),
             "link": lambda: os.link("d/there", "e/there"), "truncate": lambda: os.truncate("d/there", 0),
-            "xattr": lambda: os.setxattr("d/there", "user.x", b"v"), "utime": lambda: os.utime("d/there"),
+            "xattr": lambda: os.setxattr("d/there", USER_PREFIX + "x", b"v"), "utime": lambda: os.utime("d/there"),
             "move over": lambda: os.rename("e/moved", "d/there"), "unlink": lambda: os.unlink("e/there"),
             "rmdir": lambda: os.rmdir("d/sub"), "remove": lambda: os.rmdir("e")}.items():
         function()
@@ -509,7 +510,7 @@ def protected():
                 call(f"move {parent}/{name}", os.rename, f"{parent}/{name}", f"open/{parent}-{name}")
             call("a whiteout", os.mknod, f"{parent}/white", 0o020000, 0)
             call("a device", os.mknod, f"{parent}/null", 0o020666, 259)
-            call("an attribute of the directory", os.setxattr, parent, "user.x", b"v")
+            call("an attribute of the directory", os.setxattr, parent, USER_PREFIX + "x", b"v")
         as_user(ALICE, ALICE, attempts)
 
 

@@ -4,7 +4,8 @@ import stat
 import struct
 import sys
 
-from differential import ALICE, as_user, BOB, call, checked, libc, main, try_open, quiet, read, show, format_stat, TEAM, touch
+from differential import (ALICE, as_user, BOB, call, checked, libc, main, try_open, quiet, read, show, format_stat,
+                          TEAM, touch, USER_PREFIX)
 
 KINDS = {"file": lambda path: touch(path), "dir": os.mkdir, "fifo": os.mkfifo,
          "socket": lambda path: os.mknod(path, stat.S_IFSOCK | 0o666),
@@ -86,7 +87,7 @@ def setid():
                "chmod": lambda path: os.chmod(path, 0o6755), "utime": lambda path: os.utime(path),
                "read": read, "link": lambda path: os.link(path, path + "-2"),
                "rename": lambda path: (os.rename(path, path + "-2"), os.rename(path + "-2", path)),
-               "setxattr": lambda path: os.setxattr(path, "user.x", b"v")}
+               "setxattr": lambda path: os.setxattr(path, USER_PREFIX + "x", b"v")}
     os.mkdir("d", 0o777)
     os.chmod("d", 0o777)
     owners = {"root's": (0, 0), "alice's": (ALICE, ALICE), "alice's for the team": (ALICE, TEAM),
@@ -323,8 +324,8 @@ def access():
                 log("execute", lambda: os.access("d/file", os.X_OK))
                 log("access", lambda: [os.access("d/file", way) for way in (0, 1, 2, 4, 7)])
                 log("chdir", lambda: os.close(os.open("d/dir", os.O_PATH)))
-                log("getxattr", os.getxattr, "d/file", "user.x")
-                log("setxattr", os.setxattr, "d/file", "user.x", b"v")
+                log("getxattr", os.getxattr, "d/file", USER_PREFIX + "x")
+                log("setxattr", os.setxattr, "d/file", USER_PREFIX + "x", b"v")
                 log("unlink", os.unlink, "d/link")
                 log("rmdir", os.rmdir, "d/dir")
             as_user(uid, gid, attempts, groups)

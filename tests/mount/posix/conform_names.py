@@ -4,7 +4,7 @@ import socket
 import stat
 
 from differential import (ALICE, as_user, BOB, call, main, try_open, quiet, read, RENAME_EXCHANGE, RENAME_NOREPLACE,
-                          renameat2, show, format_stat, TEAM, times, touch)
+                          renameat2, show, format_stat, TEAM, times, touch, USER_PREFIX, link_following)
 
 LONG = "n" * 255
 TOO_LONG = "n" * 256
@@ -63,7 +63,7 @@ def every_call(label, path):
     log("rmdir", os.rmdir, path)
     log("unlink", os.unlink, path)
     log("statvfs", lambda: os.statvfs(path).f_namemax)
-    log("getxattr", os.getxattr, path, "user.x")
+    log("getxattr", os.getxattr, path, USER_PREFIX + "x")
 
 
 def fresh(index, function):
@@ -132,7 +132,7 @@ def links():
         call(f"link to {kind}", os.link, kind, f"{kind}-2", follow_symlinks=False)
         show(kind)
         show(f"{kind}-2")
-    call("link through a symlink", os.link, "link", "through", follow_symlinks=True)
+    call("link through a symlink", link_following, "link", "through")
     show("through")
     call("the same inode", lambda: os.stat("file").st_ino == os.stat("through").st_ino)
     for kind in ("file", "link", "fifo", "char"):
@@ -149,7 +149,7 @@ def links():
     os.unlink("block")
     os.unlink("block-2")
     call("no name left", lambda: format_stat(os.fstat(descriptor)))
-    call("link what has none", os.link, f"/proc/self/fd/{descriptor}", "again", follow_symlinks=True)
+    call("link what has none", link_open, descriptor, "again")
     for i in range(5):
         os.mkdir(f"dir/{i}")
         show("dir")
@@ -289,12 +289,12 @@ def tmpfiles():
     call("listed", os.listdir, "dir")
     call("written", os.write, made, b"content")
     os.fchmod(made, 0o604)
-    os.setxattr(made, "user.some", b"value")
+    os.setxattr(made, USER_PREFIX + "some", b"value")
     call("named", link_open, made, "dir/named")
     show("dir/named")
     call("open", lambda: format_stat(os.fstat(made)))
     call("read", read, "dir/named")
-    call("its attribute", os.getxattr, "dir/named", "user.some")
+    call("its attribute", os.getxattr, "dir/named", USER_PREFIX + "some")
     call("over a name", link_open, made, "dir/named")
     call("a second name", link_open, made, "second")
     call("open", lambda: format_stat(os.fstat(made)))
@@ -336,7 +336,7 @@ def tmpfile_as_alice():
 
 
 def link_open(descriptor, path):
-    os.link(f"/proc/self/fd/{descriptor}", path, follow_symlinks=True)
+    link_following(f"/proc/self/fd/{descriptor}", path)
 
 
 def call_and_compare_times(parent, function):

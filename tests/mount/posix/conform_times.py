@@ -3,8 +3,8 @@ import ctypes
 import os
 import stat
 
-from differential import (ALICE, as_user, AT_FDCWD, BOB, call, checked, libc, main, show_times, try_open, RENAME_EXCHANGE,
-                          RENAME_NOREPLACE, renameat2, TEAM, times, touch)
+from differential import (ALICE, as_user, AT_FDCWD, BOB, call, checked, libc, main, show_times, try_open,
+                          RENAME_EXCHANGE, RENAME_NOREPLACE, renameat2, TEAM, times, touch, USER_PREFIX)
 
 UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 AT_SYMLINK_NOFOLLOW = 0x100
@@ -45,11 +45,11 @@ def updates():
     d("chown to the same", os.chown, "d/file", ALICE, TEAM, also=["d/file"])
     d("chown to nothing", os.chown, "d/file", -1, -1, also=["d/file"])
     d("chown a directory to nothing", os.chown, "d", -1, -1)
-    d("setxattr", os.setxattr, "d/file", "user.x", b"v", also=["d/file"])
-    d("setxattr to the same", os.setxattr, "d/file", "user.x", b"v", also=["d/file"])
-    d("failed setxattr", os.setxattr, "d/file", "user.x", b"v", os.XATTR_CREATE, also=["d/file"])
-    d("removexattr", os.removexattr, "d/file", "user.x", also=["d/file"])
-    d("failed removexattr", os.removexattr, "d/file", "user.x", also=["d/file"])
+    d("setxattr", os.setxattr, "d/file", USER_PREFIX + "x", b"v", also=["d/file"])
+    d("setxattr to the same", os.setxattr, "d/file", USER_PREFIX + "x", b"v", also=["d/file"])
+    d("failed setxattr", os.setxattr, "d/file", USER_PREFIX + "x", b"v", os.XATTR_CREATE, also=["d/file"])
+    d("removexattr", os.removexattr, "d/file", USER_PREFIX + "x", also=["d/file"])
+    d("failed removexattr", os.removexattr, "d/file", USER_PREFIX + "x", also=["d/file"])
     d("link", os.link, "d/file", "d/hard", also=["d/file"])
     show_times("link elsewhere", ["d", "e", "d/file"], os.link, "d/file", "e/hard")
     d("failed link", os.link, "d/file", "d/hard", also=["d/file"])

@@ -1,10 +1,12 @@
 """Conformance cases for extended attributes (xattr(7)) and POSIX ACLs (acl(5))."""
 import ctypes
 import os
+import random
 import stat
 import subprocess
 
-from differential import ALICE, as_user, BOB, call, checked, libc, main, show_times, errno_name, try_open, read, show, TEAM, touch
+from differential import (ALICE, as_user, BOB, call, checked, libc, main, show_times, errno_name, try_open, read, show,
+                          TEAM, touch, USER_PREFIX)
 
 KINDS = {"file": touch, "dir": os.mkdir, "fifo": os.mkfifo, "link": lambda path: os.symlink("nowhere", path)}
 
@@ -17,8 +19,8 @@ def plain():
     """Set, replace and remove, with each flag, in each namespace, on each file type and as different users."""
     for kind, maker in KINDS.items():
         maker(kind)
-        for name in ("user.x", "trusted.x", "security.x", "system.x", "other.x", "user.", "user", "trusted.", ".x", "",
-                     "user." + "n" * 250, "user." + "n" * 251, "user.with space\n\xe4"):
+        for name in (USER_PREFIX + "x", "trusted.x", "security.x", "system.x", "other.x", USER_PREFIX, "user", "trusted.", ".x", "",
+                     USER_PREFIX.ljust(255, "n"), USER_PREFIX.ljust(256, "n"), USER_PREFIX + "with space\n\xe4"):
             shown_name = name[:12]
             set_to = lambda value, flags=0: os.setxattr(kind, name, value, flags, follow_symlinks=False)
             get = lambda: os.getxattr(kind, name, follow_symlinks=False)
@@ -38,12 +40,12 @@ def plain():
             log("remove", lambda: os.removexattr(kind, name, follow_symlinks=False))
             log("remove", lambda: os.removexattr(kind, name, follow_symlinks=False))
     os.chmod("file", 0o666)
-    for name in ("user.a", "trusted.b", "security.c"):
+    for name in (USER_PREFIX + "a", "trusted.b", "security.c"):
         os.setxattr("file", name, b"v")
 
     def as_other_user():
         call("names that others see", listed, "file")
-        for name in ("user.a", "trusted.b", "security.c", "user.none"):
+        for name in (USER_PREFIX + "a", "trusted.b", "security.c", USER_PREFIX + "none"):
             call(f"{name} read", os.getxattr, "file", name)
             call(f"{name} set", os.setxattr, "file", name, b"w")
             call(f"{name} removed", os.removexattr, "file", name)
@@ -53,25 +55,26 @@ def plain():
 def sizes():
     """Values of various sizes, buffers that are too small, and listxattr(2)."""
     touch("file")
-    sized = libc.getxattr
+    sized, name = libc.getxattr, os.fsencode(USER_PREFIX + "x")
     for size in (0, 1, 255, 256, 4095, 4096, 4097, 65535, 65536, 65537):
-        value = os.urandom(size)
-        call(f"set {size}", os.setxattr, "file", "user.x", value)
-        call("  back", lambda: os.getxattr("file", "user.x") == value)
+        value = random.Random(size).randbytes(size)
+        call(f"set {size}", os.setxattr, "file", USER_PREFIX + "x", value)
+        call("  back", lambda: os.getxattr("file", USER_PREFIX + "x") == value)
         for buffer_size in (0, 1, size - 1, size, size + 1):
             if buffer_size < 0 or size > 65536:
                 continue
             buffer = ctypes.create_string_buffer(buffer_size + 1)
-            call(f"  into {buffer_size}", lambda: checked(sized(b"file", b"user.x", buffer, ctypes.c_size_t(buffer_size))))
-        call("  remove", os.removexattr, "file", "user.x")
+            call(f"  into {buffer_size}", lambda: checked(sized(b"file", name, buffer, ctypes.c_size_t(buffer_size))))
+        call("  remove", os.removexattr, "file", USER_PREFIX + "x")
     for i in range(100):
-        os.setxattr("file", f"user.{i:03}", b"%d" % i)
+        os.setxattr("file", f"{USER_PREFIX}{i:03}", b"%d" % i)
     call("a hundred", listed, "file")
-    for buffer_size in (0, 1, 899, 900, 901, 65536):
+    list_size = sum(len(name) + 1 for name in listed("file"))
+    for buffer_size in (0, 1, list_size - 1, list_size, list_size + 1, 65536):
         buffer = ctypes.create_string_buffer(buffer_size + 1)
         call(f"list into {buffer_size}", lambda: checked(libc.listxattr(b"file", buffer, ctypes.c_size_t(buffer_size))))
     for i in range(0, 100, 3):
-        os.removexattr("file", f"user.{i:03}")
+        os.removexattr("file", f"{USER_PREFIX}{i:03}")
     call("some removed", lambda: [(name, os.getxattr("file", name)) for name in listed("file")])
     os.rename("file", "moved")
     os.link("moved", "linked")

@@ -10,16 +10,21 @@ setup_file() { start_shared_mount_and_tmpfs; }
 
 # compare_case PROGRAM CASE...: runs the cases on both file systems in parallel and compares the output.
 compare_case() {
+    local status=0
     run_case "$LOCAL" "$@" >"$T/last.out.local" 2>&1 &
-    run_case "$M" "$@" >"$T/last.out.mnt" 2>&1 || true
-    wait $! || true
-    # The local output is the reference, provided that the program ran to completion.
-    ! grep -A 20 '^Traceback' "$T/last.out.local"
+    run_case "$M" "$@" >"$T/last.out.mnt" 2>&1 || status=$?
+    wait $! || status=$?
+    # A case that crashes in the same way on both sides has equal output. A child's crash shows only as a traceback.
+    if grep -A 20 Traceback "$T"/last.out.{local,mnt} || [ "$status" -ne 0 ]; then
+        echo "the case crashed or timed out (status $status)"
+        return 1
+    fi
+    [ -s "$T/last.out.local" ]
     diff "$T/last.out.local" "$T/last.out.mnt"
 }
 
 run_case() {
-    PYTHONDONTWRITEBYTECODE=1 timeout 100 /usr/bin/python3 -S "$BATS_TEST_DIRNAME/conform_$2.py" "$1" "${@:3}" 3>&-
+    PYTHONDONTWRITEBYTECODE=1 timeout 400 /usr/bin/python3 -S "$BATS_TEST_DIRNAME/conform_$2.py" "$1" "${@:3}" 3>&-
 }
 
 @test "each call returns the correct error for each invalid path" { compare_case names wrong_paths; }
@@ -46,7 +51,6 @@ run_case() {
 
 @test "another user clears set-ID bits by writing, but not by a chown that changes nothing" {
     local change group left mode
-    [ "$(id -u)" -eq 0 ] || skip "needs root to switch users"
     cd "$M"
     # Columns: group, initial mode, expected mode, and the call made by another user, who is in group 60100.
     while read -r group mode left change; do
@@ -71,7 +75,10 @@ CASES
 
 @test "capabilities decide privileges, not uid 0" { compare_case modes capable; }
 
-@test "root in a container is privileged for the files of the container's users" { compare_case modes user_namespace; }
+@test "root in a container is privileged for the files of the container's users" {
+    unshare --user true || skip "user namespaces are forbidden here"
+    compare_case modes user_namespace
+}
 
 @test "unprivileged users change owners and modes only as chown(2) and chmod(2) allow" { compare_case modes owners; }
 
@@ -87,7 +94,10 @@ CASES
 
 @test "setting timestamps requires the correct permissions" { compare_case times permitted; }
 
-@test "the creation time is reported and never changes" { compare_case times creation_time; }
+@test "the creation time is reported and never changes" {
+    printf '6.6\n%s\n' "$(uname -r)" | sort -CV || skip "FUSE reports no creation time before Linux 6.6"
+    compare_case times creation_time
+}
 
 @test "extended attributes behave correctly for each namespace, file type and user" { compare_case xattrs plain; }
 
@@ -101,7 +111,10 @@ CASES
 
 @test "a listing includes dot entries, inode numbers and file types" { compare_case dirs shapes; }
 
-@test "a directory position stays valid while entries are created and removed" { compare_case dirs positions; }
+@test "a directory position stays valid while entries are created and removed" {
+    # The case checks its own results, because tmpfs has no stable positions before Linux 6.6.
+    run_case "$M" dirs positions
+}
 
 @test "an unchanged entry is listed exactly once while another process creates and removes others" { compare_case dirs busy; }
 

@@ -24,6 +24,9 @@ expect_allocated() {
     return 1
 }
 
+# write_zeros PATH OFFSET BYTES: for reference files, since local file systems lack some modes of fallocate(2).
+write_zeros() { dd if=/dev/zero of="$1" seek="$2" bs="$3" count=1 oflag=seek_bytes conv=notrunc status=none; }
+
 # memory: prints the store's memory usage in bytes.
 memory() { kv --json info memory | /usr/bin/python3 -c 'import json, sys; print(json.load(sys.stdin)["memory"]["used_bytes"])'; }
 
@@ -73,7 +76,7 @@ PYTHON
     fallocate -l 1000000 "$M/file"
     is 1000000 stat -c %s "$M/file"
     is hello head -n 1 "$M/file"
-    [ -z "$(tail -c +7 "$M/file" | tr -d '\0')" ]
+    cmp --ignore-initial 6:0 --bytes 999994 "$M/file" /dev/zero
     fallocate -l 10 "$M/file"
     is 1000000 stat -c %s "$M/file"
     fallocate -n -o 900000 -l 500000 "$M/file"
@@ -109,21 +112,23 @@ PYTHON
     random_file "$T/local" 1000000
     cp "$T/local" "$M/file"
     expect_allocated "$M/file" 1000000 1100000
-    for file in "$T/local" "$M/file"; do
-        fallocate -p -o 70000 -l 600000 "$file"
-        fallocate -p -o 999000 -l 600000 "$file"
-        fallocate -p -o 5 -l 10 "$file"
-    done
+    fallocate -p -o 70000 -l 600000 "$M/file"
+    fallocate -p -o 999000 -l 600000 "$M/file"
+    fallocate -p -o 5 -l 10 "$M/file"
+    write_zeros "$T/local" 70000 600000
+    write_zeros "$T/local" 999000 1000
+    write_zeros "$T/local" 5 10
     cmp "$T/local" "$M/file"
     kv get file | cmp - "$T/local"
     is 1000000 stat -c %s "$M/file"
     expect_allocated "$M/file" 400000 540000
     # Zeroing a range has the same effect, and the range may extend past the end of the file.
-    for file in "$T/local" "$M/file"; do
-        fallocate -z -o 700000 -l 100000 "$file"
-        fallocate -z -n -o 900000 -l 200000 "$file"
-        fallocate -z -o 950000 -l 200000 "$file"
-    done
+    fallocate -z -o 700000 -l 100000 "$M/file"
+    fallocate -z -n -o 900000 -l 200000 "$M/file"
+    is 1000000 stat -c %s "$M/file"
+    fallocate -z -o 950000 -l 200000 "$M/file"
+    write_zeros "$T/local" 700000 100000
+    write_zeros "$T/local" 900000 250000
     is 1150000 stat -c %s "$M/file"
     cmp "$T/local" "$M/file"
 }
@@ -178,7 +183,7 @@ PYTHON
     printf XYZ | dd of="$M/copy" bs=1 seek=12345678 conv=notrunc status=none
     printf XYZ | dd of="$T/local" bs=1 seek=12345678 conv=notrunc status=none
     cmp "$T/local" "$M/copy"
-    fails cmp "$T/local" "$M/file"
+    exits 1 differ cmp "$T/local" "$M/file"
     rm "$M/file"
     cmp "$T/local" "$M/copy"
     kv --timeout 60s get copy | cmp - "$T/local"

@@ -51,7 +51,7 @@ def main(path, seconds):
     call(IO_SETUP, 256, ctypes.byref(context))
     end = time.monotonic() + seconds
     rounds = 0
-    while time.monotonic() < end:
+    while rounds < 4 or time.monotonic() < end:  # four rounds cover every combination
         rounds += 1
         count = 1 if rounds & 2 else 128  # more requests than the kernel keeps in flight
         length = SIZE // count
@@ -64,8 +64,10 @@ def main(path, seconds):
             buffer[:] = bytes([65 + (rounds + i) % 26]) * SIZE
             call(IO_SUBMIT, context, count, pointers)
             call(IO_GETEVENTS, context, count, count, events, None)
+            written = {result for result, in struct.iter_unpack("16xq8x", events[:32 * count])}
+            assert written == {length}, written
         os.kill(reader, signal.SIGKILL)
-        os.wait()
+        assert os.wait()[1] == signal.SIGKILL, "the reader failed"
         if os.pread(cached, SIZE, 0) != buffer[:]:
             sys.exit("old bytes after round %d" % rounds)
         if mtime(cached, 0) != mtime(cached, AT_STATX_FORCE_SYNC):

@@ -9,6 +9,7 @@ import sys
 
 MAX_HANDLE = 128
 AT_FDCWD = -100
+MS_REMOUNT = 32
 libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -28,7 +29,7 @@ def main():
     numbers = [os.lstat(os.path.join(mount, path)).st_ino for path in paths]
     top = os.open(mount, os.O_RDONLY)
     for path, handle, number in zip(paths, handles, numbers):
-        drop_caches()
+        drop_caches(mount)
         found = open_by_handle(top, handle)
         status = os.fstat(found)
         assert status.st_ino == number, f"{path}: inode {status.st_ino} instead of {number}"
@@ -36,12 +37,14 @@ def main():
             # The kernel has reconnected the directory to its ancestors, so the directory has a path.
             assert os.readlink(f"/proc/self/fd/{found}") == os.path.join(mount, path), path
             assert os.listdir(found), path
+        else:
+            assert not os.readlink(f"/proc/self/fd/{found}").endswith(path), f"{path} was still cached"
         os.close(found)
     removed = os.path.join(mount, "removed")
     os.mkdir(removed)
     handle = handle_of(removed)
     os.rmdir(removed)
-    drop_caches()
+    drop_caches(mount)
     expect_stale(top, handle)
     file = os.open(removed, os.O_CREAT | os.O_RDWR)
     handle = handle_of(removed)
@@ -70,9 +73,10 @@ def open_by_handle(top, handle):
     return checked(libc.open_by_handle_at(top, ctypes.byref(handle), os.O_RDONLY))
 
 
-def drop_caches():
-    with open("/proc/sys/vm/drop_caches", "w", encoding="ascii") as file:
-        file.write("2")
+def drop_caches(mount):
+    """A remount drops the unused dentries and inodes of this mount only. vm.drop_caches would disturb other tests."""
+    flags = MS_REMOUNT | os.statvfs(mount).f_flag & (os.ST_NOSUID | os.ST_NODEV)
+    checked(libc.mount(None, os.fsencode(mount), None, ctypes.c_ulong(flags), None))
 
 
 main()

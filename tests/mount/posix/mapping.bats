@@ -228,7 +228,7 @@ make_local() { : >"$T/local/$1"; }
     kv mkdir dir
     exits 4 ENOTDIR kv set file/below v
     exits 4 EISDIR kv set dir v
-    exits 1 'Not a directory' cp /etc/hostname "$M/file/below"
+    exits 1 'Not a directory' cp "$M/file" "$M/file/below"
     exits 1 'Is a directory' bash -c "echo v >'$M/dir'"
     is v kv get file
 }

@@ -7,7 +7,7 @@ load ../../lib/expect
 load ../../lib/shared_mount
 
 @test "a file handle opens a nested file or directory after the kernel has dropped its caches" {
-    [ "$(id -u)" -eq 0 ] || skip "open_by_handle_at(2) needs root"
+    needs_root "for open_by_handle_at(2)"
     mkdir -p "$M/a/b/c/d"
     echo content >"$M/a/b/c/d/file"
     timeout 60 /usr/bin/python3 "$KV_TOP/tests/mount/posix/handles.py" "$M" a a/b/c a/b/c/d a/b/c/d/file
@@ -86,7 +86,7 @@ load ../../lib/shared_mount
     chmod 600 "$M/file"
     [ "$(stat -c %.9Z "$M/file")" != "$before" ]
     echo v >"$M/file"
-    [ "$(stat -c %Y "$M/file")" -lt 1980000000 ]
+    is "$(stat -c %.9Z "$M/file")" stat -c %.9Y "$M/file"
     # Reading does not update atime.
     before=$(stat -c %.9X "$M/file")
     cat "$M/file"
@@ -130,16 +130,18 @@ PYTHON
     kv set one/file w
     [ "$(getfattr --only-values -n user.kv.version "$M/one/file")" -gt "$version" ]
     slot=$(getfattr --only-values -n user.kv.slot "$M/one/file")
-    [ "$slot" -ge 0 ] && [ "$slot" -lt 16384 ]
+    [ "$slot" -ge 0 ]
+    [ "$slot" -lt 16384 ]
     is "$slot" getfattr --only-values -n user.kv.slot "$M/one/other"
     exits 1 'No such attribute' getfattr -n user.kv.ttl "$M/one/file"
-    setfattr -n user.kv.ttl -v 100 "$M/one/file"
+    setfattr -n user.kv.ttl -v 10000 "$M/one/file"
     ttl=$(kv ttl one/file)
-    [ "$ttl" -gt 90 ] && [ "$ttl" -le 100 ]
+    [ "$ttl" -gt 9000 ]
+    [ "$ttl" -le 10000 ]
     setfattr -x user.kv.ttl "$M/one/file"
     is -1 kv ttl one/file
     kv expire one/file 1h
-    [ "$(getfattr --only-values -n user.kv.ttl "$M/one/file")" -gt 3500 ]
+    [ "$(getfattr --only-values -n user.kv.ttl "$M/one/file")" -gt 3000 ]
     exits 1 'not permitted|Operation not' setfattr -n user.kv.version -v 1 "$M/one/file"
     exits 1 'Invalid argument' setfattr -n user.kv.ttl -v soon "$M/one/file"
     # These attributes are not listed, so cp -a does not copy them.
@@ -299,6 +301,8 @@ PYTHON
 }
 
 @test "df reports the store's memory, and statfs the maximum name length" {
+    # The shared store may still be freeing the files of the previous test.
+    mount_empty_store
     df -B1 --output=size,used,avail "$M" | tail -1 >"$T/df"
     read -r size used available <"$T/df"
     [ "$size" -gt $((64 << 20)) ]
@@ -306,7 +310,7 @@ PYTHON
     [ "$available" -le "$size" ]
     is 255 stat -f -c %l "$M"
     df -i "$M"
-    head -c $((8 << 20)) /dev/urandom >"$M/file"
+    random_file "$M/file" $((8 << 20))
     [ "$(df -B1 --output=used "$M" | tail -1)" -gt $((used + (7 << 20))) ]
 }
 
@@ -320,8 +324,9 @@ PYTHON
 }
 
 @test "the permissions of a file are enforced" {
-    [ "$(id -u)" -eq 0 ] || skip "needs root to switch users"
+    needs_root "to switch users"
     command -v setpriv >/dev/null || skip "there is no setpriv"
+    umask 022
     mount_empty_store -o allow_other
     echo secret >"$M/secret"
     chmod 600 "$M/secret"

@@ -9,10 +9,10 @@ import mmap
 import os
 import stat
 import struct
-import time
 import zlib
 
-from differential import (ALICE, AT_FDCWD, BOB, RENAME_EXCHANGE, RENAME_NOREPLACE, TEAM, checked, libc)
+from differential import (ALICE, AT_FDCWD, BOB, RENAME_EXCHANGE, RENAME_NOREPLACE, TEAM, checked, libc, USER_PREFIX,
+                          link_following, wait_for_clock_tick)
 
 SLOTS = 5
 CLOSED = 999  # a descriptor that is not open
@@ -21,7 +21,6 @@ DIRS = ("d", "e")
 NAMES = FILES + DIRS
 SET_BEFORE_NS = 978_307_200 * 10**9  # 2001: any earlier timestamp was set by utimensat(2)
 LONG = 300_000
-TICK_S = time.clock_getres(5) * 1.2  # CLOCK_REALTIME_COARSE, which local file systems use
 KEEP_SIZE, PUNCH_HOLE = 1, 2
 SAME = {errno.EEXIST: errno.ENOTEMPTY}  # rmdir and rename may return either
 
@@ -192,8 +191,8 @@ def a_time(rng):
 
 
 def an_attribute(rng):
-    return rng.choice(("user.one", "user.two", "user.three", "trusted.one", "security.one", "user." + "n" * 250,
-                       "user." + "n" * 251, "nowhere.one", "user."))
+    return rng.choice((USER_PREFIX + "one", USER_PREFIX + "two", USER_PREFIX + "three", "trusted.one", "security.one",
+                       USER_PREFIX.ljust(255, "n"), USER_PREFIX.ljust(256, "n"), "nowhere.one", USER_PREFIX))
 
 
 def an_acl(rng):
@@ -251,11 +250,14 @@ def make_symlink(tree, location, target):
 
 
 def make_link(tree, source, target, follow):
-    os.link(tree.path(source), tree.path(target), follow_symlinks=follow)
+    if follow:
+        link_following(tree.path(source), tree.path(target))
+    else:
+        os.link(tree.path(source), tree.path(target), follow_symlinks=False)
 
 
 def link_open(tree, slot, target):
-    os.link(f"/proc/self/fd/{tree.file(slot)}", tree.path(target), follow_symlinks=True)
+    link_following(f"/proc/self/fd/{tree.file(slot)}", tree.path(target))
 
 
 def unlink(tree, location):
@@ -311,7 +313,7 @@ def record_times(tree, location):
     tick."""
     status = os.lstat(tree.path(location))
     tree.recorded[status.st_ino] = times_of(status)
-    time.sleep(TICK_S)
+    wait_for_clock_tick()
 
 
 def access(tree, location, mode):

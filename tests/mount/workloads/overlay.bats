@@ -6,9 +6,13 @@ load ../../lib/common
 load ../../lib/expect
 
 setup() {
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
-    grep -qw overlay /proc/filesystems || skip "this kernel has no overlay file system"
+    needs_root "to mount an overlay"
+    needs_mount
     setup_kvfs
+    mkdir -p "$T"/probe/{lower,upper,work}
+    mount -t overlay overlay -o "lowerdir=$T/probe/lower,upperdir=$T/probe/upper,workdir=$T/probe/work" "$T/probe" ||
+        skip "this kernel cannot mount an overlay whose upper layer is in TMPDIR"
+    umount "$T/probe"
     M=$T/mnt
 }
 
@@ -62,7 +66,7 @@ cache_names() {
 expect_fresh_names() {
     kv mv name image/missing
     is old cat "$M/image/missing"
-    fails stat "$M/name"
+    exits 1 'No such file' stat "$M/name"
 }
 
 @test "an overlay stays usable after a restart of the server, also if its mount point is in the mount" {
@@ -147,8 +151,9 @@ print(sum(os.path.exists(f"{sys.argv[1]}/{name}") for name in sys.stdin.read().s
 
 # A file mounted over the caller's entry in /proc makes the caller appear to be waiting for a processor.
 @test "the event loop does not sleep while the caller of a statfs is still running" {
-    command -v strace >/dev/null || skip "needs strace"
+    strace -o /dev/null true || skip "needs strace, and permission to trace"
     mount_image
+    grep -q '^cache.timeout: leased$' "$M/.kvfs/stats" || skip "this kernel does not cache names (Linux 6.16)"
     echo running >"$T/running"
     strace -o "$T/trace" -e trace=openat,nanosleep,clock_nanosleep -p "$(daemon_of "$M")" 2>"$T/strace.log" 3>&- &
     local tracer=$!

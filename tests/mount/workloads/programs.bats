@@ -143,7 +143,7 @@ sqlite_works() {
     printf '#include "part.h"\nint part(void) { return 43; }\n' >part.c
     exits 1 '' env -u MAKEFLAGS -u MAKELEVEL make -q
     env -u MAKEFLAGS -u MAKELEVEL make -s
-    fails ./prog
+    exits 1 '' ./prog
     cd /
 }
 
@@ -223,7 +223,7 @@ PYTHON
         (for line in {1..100}; do echo "writer $i line $line" >>"$M/log"; done) 3>&- &
         writers+=($!)
     done
-    wait "${writers[@]}"
+    for i in "${writers[@]}"; do wait "$i"; done
     [ "$(kv get log | sort -u | wc -l)" -eq 400 ]
 }
 

@@ -50,7 +50,7 @@ move_all() {
     workers_make_progress
     for ((round = 1; round <= ${KV_MOVING_ROUNDS:-2}; round++)); do
         wait_until is_healthy
-        primary=$(primary_of $((RANDOM % 3 + 1)))
+        primary=$(primary_of $(((KV_TEST_SEED % 3 + round / 2) % 3 + 1)))
         move_all $round 3>&- &
         migration=$!
         case $((round % 4)) in

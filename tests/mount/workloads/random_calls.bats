@@ -19,6 +19,10 @@ setup_file() { start_shared_mount_and_tmpfs; }
     sed 's/^/# /' "$T/last.out" >&3
 }
 
+@test "random calls give the same results with a seed that once found a difference" {
+    KV_TEST_SEED=2012749765 /usr/bin/python3 "$BATS_TEST_DIRNAME/random_calls.py" "$M" "$LOCAL"
+}
+
 @test "random writes, truncates, copies and mappings, with and without O_DIRECT, give the same file as locally" {
     PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/mount/workloads/random_file.py" "$M/file" "$LOCAL/file" 1000 \
         ${KV_DIFFER_SECONDS:+"$KV_DIFFER_SECONDS"} >"$T/last.out" 2>&1 || {

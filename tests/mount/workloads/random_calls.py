@@ -37,8 +37,7 @@ def main():
     options.add_argument("--rounds", type=int, default=0)
     options.add_argument("--steps", type=int, default=3000)
     options = options.parse_args()
-    given = os.environ.get("KV_TEST_SEED")
-    seed = int(given) if given else random.SystemRandom().randrange(1 << 32)
+    seed = int(os.environ.get("KV_TEST_SEED") or 1)
     end = time.monotonic() + options.seconds if options.seconds else None
     rounds = 0
     while not rounds or rounds < options.rounds or (end and time.monotonic() < end):

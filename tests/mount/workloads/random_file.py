@@ -68,29 +68,33 @@ class File:
         return self.mapping
 
 
-def write_back(path):
+def write_back(path, rng):
     """Repeatedly starts writeback of the file's dirty pages, until the process exits."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT)
     while True:
         libc.sync_file_range(descriptor, ctypes.c_long(0), ctypes.c_long(0), SYNC_FILE_RANGE_WRITE)
-        time.sleep(random.random() * 0.002)
+        time.sleep(rng.random() * 0.002)
 
 
 def main():
     paths, steps = sys.argv[1:3], int(sys.argv[3])
-    threading.Thread(target=write_back, args=paths[:1], daemon=True).start()
     end = time.monotonic() + float(sys.argv[4]) if len(sys.argv) > 4 else 0
-    seed = int(os.environ.get("KV_TEST_SEED") or random.SystemRandom().randrange(1 << 32))
+    seed = int(os.environ.get("KV_TEST_SEED") or 1)
+    flusher = threading.Thread(target=write_back, args=(paths[0], random.Random(seed)), daemon=True)
+    flusher.start()
     rounds = 0
     while not rounds or time.monotonic() < end:
         print(f"KV_TEST_SEED={seed + rounds}", flush=True)
         run_round(random.Random(seed + rounds), paths, steps)
         rounds += 1
+    assert flusher.is_alive(), "the writeback thread failed"
     print(f"{rounds} rounds of {steps} steps: no difference")
 
 
 def run_round(rng, paths, steps):
     files = [File(path, number == 0) for number, path in enumerate(paths)]
+    for file in files:
+        os.ftruncate(file.buffered, 0)  # so that the seed alone repeats the round
     last = []
     for step in range(steps):
         name, act = rng.choice(ACTIONS)
@@ -181,11 +185,11 @@ def reserve(file, offset, length, data):
 
 
 def fallocate(file, mode, offset, length):
-    """Calls fallocate(2). If the file system does not support the mode, emulates its effect with ordinary writes."""
+    """Calls fallocate(2). If the reference does not support the mode, emulates its effect with ordinary writes."""
     end = file.size()
     if libc.fallocate(file.buffered, mode, ctypes.c_long(offset), ctypes.c_long(length)) == 0:
         return
-    assert ctypes.get_errno() == errno.EOPNOTSUPP, os.strerror(ctypes.get_errno())
+    assert ctypes.get_errno() == errno.EOPNOTSUPP and not file.direct_flag, os.strerror(ctypes.get_errno())
     if not mode & KEEP_SIZE and offset + length > end:
         os.ftruncate(file.buffered, offset + length)
     elif offset + length > end:

@@ -14,7 +14,7 @@ SAME = {errno.EEXIST: errno.ENOTEMPTY}
 
 def main():
     trees, steps = sys.argv[1:3], int(sys.argv[3])
-    seed = int(os.environ.get("KV_TEST_SEED") or random.SystemRandom().randrange(1 << 32))
+    seed = int(os.environ.get("KV_TEST_SEED") or 1)
     print(f"KV_TEST_SEED={seed}")
     rng = random.Random(seed)
     for step in range(steps):

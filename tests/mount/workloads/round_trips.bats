@@ -7,7 +7,7 @@ load ../../lib/common
 requests() { kv info calls | sed -n "s/^$1://p" | grep . || echo 0; }
 
 @test "create, write, rename and unlink each cost one request" {
-    local i operation
+    local operation lookups=10
     start_server
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
@@ -28,6 +28,8 @@ PY
         [ "$(requests $operation)" -eq 50 ]
     done
     # Resolving the directory's path takes a few requests.
-    [ "$(requests stat)" -le 10 ]
+    # Before Linux 6.16, so does the first use of each renamed name, which only the kernel would have cached.
+    grep -q '^cache.timeout: leased$' "$M/.kvfs/stats" || lookups=$((lookups + 50))
+    [ "$(requests stat)" -le "$lookups" ]
     [ "$(requests getxattr)" -eq 0 ]
 }

@@ -8,9 +8,11 @@ load ../../lib/expect
 setup_file() {
     BATS_TEST_TMPDIR=$BATS_FILE_TMPDIR
     setup_kvfs
+    # Each test has to skip itself, because bats 1.8 cannot skip a whole file.
+    "$KV_TOP/scripts/fuse-check" || return 0
     start_server --listen 127.0.0.1:0
     KV_STORE=$(grep -oE 'kv://[^ ]+' "$T/server.out")
-    export T KV_STORE SERVER_PID A=$T/a B=$T/b HOME=$T
+    export T KV_STORE SERVER_PID A=$T/a B=$T/b HOME=$T GIT_CONFIG_GLOBAL=$T/gitconfig GIT_CONFIG_NOSYSTEM=1
     mount_kvfs "$KV_STORE" "$A"
     mount_kvfs "$KV_STORE" "$B"
     git config --global user.name Tester
@@ -20,7 +22,7 @@ setup_file() {
 
 teardown_file() { teardown_kvfs; }
 
-setup() { :; }
+setup() { needs_mount; }
 
 teardown() { cd /; }
 
@@ -42,7 +44,7 @@ EOF
     local i
     for i in {1..100}; do
         echo "$i" >"$A/message"
-        is "$i" cat "$B/message"
+        file_is "$B/message" "$i"
     done
 }
 

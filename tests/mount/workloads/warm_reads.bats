@@ -10,7 +10,7 @@ load ../../lib/cluster
 
 setup() {
     setup_sentinels
-    M=$T/mnt
+    M=$T/mnt ADDED_KEYS=0
 }
 
 teardown() {
@@ -53,7 +53,7 @@ free_around() {
 
 # add_top_level_key STORE PREFIX: recalls the root, which must then show the key.
 add_top_level_key() {
-    local name=new$RANDOM
+    local name=new$((++ADDED_KEYS))
     kv -s "$1" set "$2$name" value && [[ $(ls "$M") == *"$name"* ]]
 }
 
