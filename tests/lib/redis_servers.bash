@@ -11,6 +11,9 @@
 # A server listens on $(redis_address NAME) and on $T/NAME.sock, and has the directory $T/NAME and the log
 # $T/NAME.log. VALKEY=PATH names a valkey-server to run instead of redis-server.
 
+# shellcheck source=tests/lib/ports.bash
+. "${BASH_SOURCE[0]%/*}/ports.bash"
+
 declare -gA REDIS_PID=() REDIS_PORTS=()
 # The failure timeout of sentinels and clusters. A busy machine must not cause a failover, so a test starts its own.
 REDIS_DOWN_MS=120000
@@ -26,16 +29,12 @@ teardown_redis() {
     return $status
 }
 
-# Redis cannot bind to port 0, so the ports are chosen in advance. A random loopback address keeps other tests from
-# taking them in the meantime. redis_at is a script, so that `is`, `exits` and `timeout` can run it.
+# redis_at is a script, so that `is`, `exits` and `timeout` can run it. A test may set REDIS_IP in advance.
 prepare_redis() {
-    [ -z "${REDIS_IP:-}" ] || return 0
+    [ ! -e "$T/bin/redis_at" ] || return 0
     command -v "${VALKEY:-redis-server}" >/dev/null || skip "there is no redis-server: run scripts/install"
     unset REDISCLI_AUTH KV_SENTINEL_PASSWORD
-    REDIS_IP=127.$((RANDOM % 254 + 1)).$((RANDOM % 256)).$((RANDOM % 254 + 1))
-    mapfile -t REDIS_FREE_PORTS < <(/usr/bin/python3 -S -c 'import socket, sys
-for listener in [socket.create_server((sys.argv[1], 0)) for _ in range(32)]:
-    print(listener.getsockname()[1])' "$REDIS_IP")
+    REDIS_IP=${REDIS_IP:-$(own_loopback_address)}
     mkdir -p "$T/bin"
     cat >"$T/bin/redis_at" <<END
 #!/bin/sh
@@ -48,10 +47,10 @@ END
     PATH=$T/bin:$PATH
 }
 
-# reserve_redis_port NAME: chooses the port of a server before it starts.
+# reserve_redis_port NAME: chooses the port of a server before it starts, because Redis cannot bind to port 0.
 reserve_redis_port() {
     prepare_redis
-    [ -n "${REDIS_PORTS[$1]:-}" ] || REDIS_PORTS[$1]=${REDIS_FREE_PORTS[${#REDIS_PORTS[@]}]}
+    [ -n "${REDIS_PORTS[$1]:-}" ] || REDIS_PORTS[$1]=$(reserve_ports "$REDIS_IP")
 }
 
 redis_address() { echo "$REDIS_IP:${REDIS_PORTS[$1]}"; }

@@ -15,13 +15,10 @@ setup_sentinels() {
 }
 
 setup_sentinel_addresses() {
-    # Sentinels need each other's ports before they start. A random loopback address keeps other tests from taking those
-    # ports in the meantime.
-    SENTINEL_HOST=127.$((RANDOM % 254 + 1)).$((RANDOM % 256)).$((RANDOM % 254 + 1))
+    # Sentinels need each other's ports before they start.
+    SENTINEL_HOST=$(own_loopback_address)
     local ports i
-    mapfile -t ports < <(/usr/bin/python3 -c 'import socket, sys
-for listener in [socket.create_server((sys.argv[1], 0)) for _ in range(5)]:
-    print(listener.getsockname()[1])' "$SENTINEL_HOST")
+    mapfile -t ports < <(reserve_ports "$SENTINEL_HOST" 5)
     for i in 1 2 3 4 5; do
         NODE_PORT[s$i]=${ports[i - 1]}
         echo "$SENTINEL_HOST:${ports[i - 1]}" >"$T/s$i.address"

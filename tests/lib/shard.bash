@@ -11,6 +11,9 @@
 # `on NAME [OPTION...] COMMAND...` runs kv against that node. A restarted node keeps its port and its data directory,
 # $T/NAME.
 
+# shellcheck source=tests/lib/ports.bash
+. "${BASH_SOURCE[0]%/*}/ports.bash"
+
 setup_nodes() {
     setup_kvfs
     declare -gA NODE_PID=() NODE_PORT=()
@@ -51,11 +54,12 @@ start_node() {
 
 # launch_node NAME [ARGUMENT...]: starts a node without waiting for it.
 launch_node() {
-    local name=$1
+    local name=$1 port
+    port=${NODE_PORT[$name]:-$(reserve_ports 127.0.0.1)}
     shift
     # Discard the previous run's output, so that its ready line is not mistaken for the new one.
     : >"$T/$name.out"
-    "$KV_BIN/kvcored" --dir "$T/$name" --listen "127.0.0.1:${NODE_PORT[$name]:-0}" "$@" \
+    "$KV_BIN/kvcored" --dir "$T/$name" --listen "127.0.0.1:$port" "$@" \
         >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
     NODE_PID[$name]=$!
 }

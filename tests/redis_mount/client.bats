@@ -183,10 +183,11 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
     cd "$T"
     openssl req -x509 -newkey ed25519 -noenc -keyout key.pem -out cert.pem -subj /CN=localhost \
         -addext subjectAltName=DNS:localhost 2>/dev/null
+    REDIS_IP=127.0.0.1
     reserve_redis_port a
     reserve_redis_port bus
     local port=${REDIS_PORTS[a]}
-    start_redis a --port 0 --tls-port "$port" --bind 127.0.0.1 --tls-cert-file "$T/cert.pem" \
+    start_redis a --port 0 --tls-port "$port" --tls-cert-file "$T/cert.pem" \
         --tls-key-file "$T/key.pem" --tls-auth-clients no --tls-ca-cert-file "$T/cert.pem" --tls-cluster yes \
         --cluster-enabled yes --cluster-port "${REDIS_PORTS[bus]}" --cluster-announce-ip 127.0.0.1
     open_shell "redis://localhost:$port" '.*rediss://'

@@ -4,12 +4,13 @@
 
 load ../lib/common
 load ../lib/expect
+load ../lib/ports
 
 setup() {
     setup_kvfs
-    start_node replica 0
+    start_node replica "$(reserve_ports 127.0.0.1)"
     REPLICA=$ADDRESS REPLICA_PID=$SERVER_PID
-    start_node primary 0
+    start_node primary "$(reserve_ports 127.0.0.1)"
     PRIMARY=$ADDRESS
     kv -s "$PRIMARY" set both 1
     kv -s "$REPLICA" replicaof "${PRIMARY#kv://}"

@@ -32,23 +32,18 @@ start_daemon() {
 # start_dual NAME ARGUMENT...: starts a node on [::]. A restarted node keeps its port.
 start_dual() { start_daemon "$1" kvcored --dir "$1" --listen "[::]:${NODE_PORT[$1]:-0}" --password-file password "${@:2}"; }
 
-free_port() {
-    /usr/bin/python3 -c 'import socket
-print(socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=True).getsockname()[1])'
-}
-
 serves_both_families() { kv -s "kv://127.0.0.1:$1" ping && kv -s "kv://[::1]:$1" ping; }
 
 @test "a node, a proxy and a sentinel listen on both wildcards, in either order" {
     local port
-    port=$(free_port)
+    port=$(reserve_ports 0.0.0.0)
     start_daemon a kvcored --listen "0.0.0.0:$port" --listen "[::]:$port" --password-file password
     serves_both_families "$port"
-    port=$(free_port)
+    port=$(reserve_ports 0.0.0.0)
     start_daemon p kvproxy --listen "[::]:$port" --listen "0.0.0.0:$port" --listen "127.0.0.1:$port" \
         --password-file password --store-password-file password "kv://$(address_of a)"
     serves_both_families "$port"
-    port=$(free_port)
+    port=$(reserve_ports 0.0.0.0)
     echo "listen = {\"0.0.0.0:$port\", \"[::]:$port\"}  dir = s  password-file = password  sentinels = {127.0.0.1:$port}" >s.conf
     start_daemon s kvsentinel -c s.conf
     kv -s "kv+sentinel://127.0.0.1:$port" sentinel events

@@ -11,14 +11,10 @@ teardown() { teardown_nodes; }
 
 name_of() { echo "localhost:${NODE_PORT[$1]}"; }
 
-# reserve_ports NAME...: chooses the ports that start_node will use for these nodes.
-reserve_ports() {
+# choose_ports NAME...: chooses the ports that start_node will use for these nodes.
+choose_ports() {
     local name
-    for name; do
-        start_node "$name"
-        stop_node "$name"
-        rm -r "${T:?}/$name"
-    done
+    for name; do NODE_PORT[$name]=$(reserve_ports 127.0.0.1); done
 }
 
 @test "failover, replicaof and forget accept a host name for a member that is listed by IP address" {
@@ -76,7 +72,7 @@ reserve_ports() {
 
 @test "with the same replica-of on all nodes, the first node bootstraps the shard, and rejoins after losing its disk" {
     is_long
-    reserve_ports a b c
+    choose_ports a b c
     all=$(name_of a),$(name_of b),$(name_of c)
     start_node c --replica-of "$all"
     start_node b --replica-of "$all"
@@ -94,7 +90,7 @@ reserve_ports() {
 
 @test "a node whose replica-of names only itself serves, also after a restart" {
     is_long
-    reserve_ports a
+    choose_ports a
     start_node a --replica-of "$(name_of a)"
     on a set key value
     stop_node a

@@ -3,6 +3,7 @@
 
 load ../lib/common
 load ../lib/expect
+load ../lib/ports
 
 setup() {
     setup_kvfs
@@ -27,7 +28,7 @@ node() {
     local name=$1
     shift
     rm -f "$T/s.sock"
-    start_server --listen "${AT[$name]:-127.0.0.1:0}" --dir "$T/$name" "$@"
+    start_server --listen "${AT[$name]:-127.0.0.1:$(reserve_ports 127.0.0.1)}" --dir "$T/$name" "$@"
     AT[$name]=$(tcp_address)
     AT[$name]=${AT[$name]#kv://}
     PID[$name]=$SERVER_PID
