@@ -65,7 +65,7 @@ write_succeeds() { kv set another <"$T/value" 2>/dev/null; }
 @test "a log that fills the disk is compacted automatically, and no write fails" {
     local i
     start_server --dir "$T/disk/data"
-    head -c 60000 /dev/urandom >"$T/value"
+    random_file "$T/value" 60000
     for i in $(seq 400); do kv set "k$((i % 30))" <"$T/value"; done
     kill_server
     start_server --dir "$T/disk/data"

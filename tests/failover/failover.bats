@@ -15,7 +15,7 @@ run_rounds() {
     local faults
     read -ra faults <<<"${KV_FAILOVER_FAULTS:+--faults $KV_FAILOVER_FAULTS}"
     PYTHONDONTWRITEBYTECODE=1 at clients /usr/bin/python3 "$KV_TOP/tests/failover/rounds.py" --workdir "$T" --logs "$LOGS" \
-        --hosts "a=${HOSTS[a]}" "b=${HOSTS[b]}" "c=${HOSTS[c]}" ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} "${faults[@]}" \
+        --hosts "a=${HOSTS[a]}" "b=${HOSTS[b]}" "c=${HOSTS[c]}" --seed "$KV_TEST_SEED" "${faults[@]}" \
         ${KV_FAILOVER_TLS:+--tls} --rounds "$@" >"$LOGS/output" 2>&1 3>&- || { cat "$LOGS/output" && return 1; }
     sed 's/^/# /' "$LOGS/output" >&3
 }

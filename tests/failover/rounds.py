@@ -183,7 +183,7 @@ def main():
     parser.add_argument("--inside", action="store_true", help="the sentinels run in the nodes")
     parser.add_argument("--tls", action="store_true", help="with TLS, a user, a proxy and a capture; see links.py")
     parser.add_argument("--rounds", type=int, required=True)
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
+    parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--faults", nargs="+", choices=injection.KINDS, default=injection.KINDS)
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

@@ -15,7 +15,7 @@ teardown() { teardown_rounds; }
     read -ra faults <<<"${KV_FAILOVER_FAULTS:-source host move target sentinel}"
     for name in a b c d e f; do hosts+=("$name=${HOSTS[$name]}"); done
     PYTHONDONTWRITEBYTECODE=1 at clients /usr/bin/python3 "$KV_TOP/tests/failover/sharded.py" --workdir "$T" --logs "$LOGS" \
-        --hosts "${hosts[@]}" ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} --faults "${faults[@]}" \
+        --hosts "${hosts[@]}" --seed "$KV_TEST_SEED" --faults "${faults[@]}" \
         ${tls:+--tls} --rounds "${KV_FAILOVER_ROUNDS:-2}" >"$LOGS/output" 2>&1 3>&- || { cat "$LOGS/output" && return 1; }
     sed 's/^/# /' "$LOGS/output" >&3
 }

@@ -19,7 +19,7 @@ teardown() {
 # compare ADDRESS ROUNDS [OPTION...]
 compare() {
     /usr/bin/python3 -B "$BATS_TEST_DIRNAME/differential.py" --rounds "${KV_REDIS_ROUNDS:-$2}" \
-        ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} "${@:3}" "$1" "$REAL_REDIS"
+        --seed "$KV_TEST_SEED" "${@:3}" "$1" "$REAL_REDIS"
 }
 
 @test "every listed command is implemented with Redis's arity and keys, and random commands get Redis's replies" {

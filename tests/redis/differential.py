@@ -9,7 +9,6 @@ connection. A failing round is reduced to the commands that matter. `is_equivale
 """
 
 import argparse
-import random
 import socket
 import sys
 import time
@@ -215,7 +214,7 @@ def reduce_round(addresses, steps, patterns, difference):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the first round")
+    parser.add_argument("--seed", type=int, default=1, help="of the first round")
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--failures", type=int, default=1, help="stop after this many failed rounds")
     parser.add_argument("--without", default="", metavar="COMMAND,...", help="commands to leave out")

@@ -68,7 +68,7 @@ def run_client(seed, addresses, rounds, is_over):
 
 
 def main(addresses, *commands):
-    seed = int(os.environ.get("KV_TEST_SEED") or random.randrange(1 << 32))
+    seed = int(os.environ["KV_TEST_SEED"])
     print("KV_TEST_SEED", seed)
     rounds, is_over = [], threading.Event()
     with concurrent.futures.ThreadPoolExecutor(CLIENTS) as pool:

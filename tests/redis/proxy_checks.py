@@ -76,7 +76,7 @@ def random_commands(rng, keys):
 
 def check_like_redis(real_socket, rounds):
     """Random pipelines get the replies of a real Redis. Needs --split-transactions and redis-allow-flush."""
-    seed = int(os.environ.get("KV_TEST_SEED") or random.randrange(1 << 32))
+    seed = int(os.environ["KV_TEST_SEED"])
     print("seed", seed)
     rng = random.Random(seed)
     real = redis.Redis(unix_socket_path=real_socket, single_connection_client=True)

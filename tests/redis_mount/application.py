@@ -84,4 +84,5 @@ def compare():
 if MODE == "compare":
     compare()
 else:
+    random.seed(os.environ["KV_TEST_SEED"])
     repeat(write if MODE == "write" else read)

@@ -154,7 +154,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
     is_long
     start_shard a b
     for primary in a b a b; do
-        on $primary set key $RANDOM
+        on $primary incr counter
         timeout 15 kv -s "kv://$(address_of a),$(address_of b)" snapshot --wait 3>&- &
         waiting=$!
         wait_until eval "on $primary clients | grep -c ' kv ' | grep -qv '^1$' || process_ended $waiting"

@@ -21,7 +21,7 @@ start_narrow_link() {
 # transfers_once ADDRESS ADDRESS: writes and reads a value that takes 2 s on the link, and asserts that neither request
 # is repeated.
 transfers_once() {
-    head -c 2000000 /dev/urandom >"$T/value"
+    random_file "$T/value" 2000000
     kv -s "kv://$1,$2" --timeout 15s set large <"$T/value"
     kv -s "kv://$1,$2" --timeout 15s get large | cmp - "$T/value"
     info_field_is a calls set 1

@@ -15,7 +15,6 @@ import itertools
 import json
 import math
 import os
-import random
 import re
 import shutil
 import signal
@@ -273,7 +272,7 @@ def parse_options():
     parser.add_argument("--programs", nargs="+", choices=PROGRAMS, default=list(PROGRAMS), help="(all)")
     parser.add_argument("--store-mib", type=int, default=48, help="maxmemory of all shards together (48)")
     parser.add_argument("--pace", type=float, default=1, help="a factor on the programs' request rates (1)")
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the reads and the moves")
+    parser.add_argument("--seed", type=int, default=1, help="of the reads and the moves")
     parser.add_argument("--logs", type=Path, required=True, help="directory for events.log, daemons.log and samples.csv")
     return parser.parse_args()
 

@@ -14,5 +14,5 @@ python() { /usr/bin/python3 -B "$KV_TOP/tests/soak/$1" "${@:2}"; }
     local missing
     missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
     python run.py --seconds 60 --programs joblib --store-mib 6 --pace 0.4 --logs "$T/logs" \
-        ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} || { tail -n 60 "$T/logs/events.log" "$T/logs/daemons.log" && return 1; }
+        --seed "$KV_TEST_SEED" || { tail -n 60 "$T/logs/events.log" "$T/logs/daemons.log" && return 1; }
 }
