@@ -48,7 +48,7 @@ start_fails() { exits 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/
     crashed_store
     printf '\377' | dd of="$(log_file)" bs=1 seek=120 conv=notrunc status=none
     start_fails "$(basename "$(log_file)")"
-    grep -q '[0-9]' "$T/last.out"
+    grep -E '(offset|byte) [0-9]+' "$T/last.out"
     grep -q 'kv check' "$T/last.out"
     # The failed start must not have modified the directory.
     start_fails 'kv check'

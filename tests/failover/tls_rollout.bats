@@ -76,12 +76,16 @@ keep_writing() {
     local name
     [ -n "${KV_FAILOVER_TLS:-}" ] || skip "too long for make check: make failover TLS=yes"
     echo kv >"$T/scheme"
-    for name in a b c; do start_node $name && start_sentinel $name; done
+    for name in a b c; do
+        start_node $name
+        start_sentinel $name
+    done
     wait_until is_healthy
     keep_writing 3>&- &
     WRITER=$!
     restart_each tls-plaintext=anywhere tls-replication=no
-    echo kvs >"$T/next" && mv "$T/next" "$T/scheme"
+    echo kvs >"$T/next"
+    mv "$T/next" "$T/scheme"
     restart_each tls-plaintext=anywhere
     restart_each
     touch "$T/enough"
@@ -108,7 +112,9 @@ keep_writing() {
     local name why="this client refuses the server's certificate 'c': wrong name: it is not for b, but for c"
     cp "$T/c.pem" "$T/wrong.pem"
     # shellcheck disable=SC2046
-    start_node a $(certificate_of a) && start_node b $(certificate_of wrong)
+    start_node a $(certificate_of a)
+    # shellcheck disable=SC2046
+    start_node b $(certificate_of wrong)
     wait_until grep -q 'b:7400 is in sync' "$T/a.log"
     wait_until grep -qF "b:7400 cannot take over: $why" "$T/a.log"
     at clients kv -s kvs://a replicas | grep -qF "b:7400: it cannot take over: $why"

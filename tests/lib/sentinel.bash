@@ -71,8 +71,11 @@ start_monitored_shard() {
 
 # sentinels_are_healthy SENTINEL...: succeeds if none of them reports a problem with any sentinel.
 sentinels_are_healthy() {
-    local name
-    for name; do [ -z "$(sentinel_request "$name" sentinels "" note)" ] || return 1; done
+    local name notes
+    for name; do
+        notes=$(sentinel_request "$name" sentinels "" note) || return 1
+        [ -z "$notes" ] || return 1
+    done
 }
 
 # sentinel_request SENTINEL OPERATION [ARGUMENT [FIELD]]: prints that field of each row, or the whole result as JSON.
@@ -82,8 +85,9 @@ sentinel_request() { /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$
 shard_is_healthy() {
     local name
     for name in "${@:2}"; do
-        sentinel_request "$name" shards cache | jq -e ".[0] | .in_sync == $1 and (.state == \"ok\" or .state == \"degraded\")" >/dev/null ||
-            return 1
+        # Without -n and input, jq 1.6 succeeds if the request has failed and printed nothing.
+        sentinel_request "$name" shards cache |
+            jq -en "input[0] | .in_sync == $1 and (.state == \"ok\" or .state == \"degraded\")" >/dev/null || return 1
     done
 }
 

@@ -108,6 +108,12 @@ in_sync() {
     done
 }
 
+# has_forgotten NODE MEMBER: succeeds if NODE replies, and does not list MEMBER.
+has_forgotten() {
+    local rows
+    rows=$(on "$1" replicas) && [[ $rows != *"$(address_of "$2")"* ]]
+}
+
 # is_primary NAME: succeeds if the node is the primary and is serving.
 is_primary() { [ "$(member_field "$1" "$1" STATE)" = serving ]; }
 

@@ -26,8 +26,8 @@ exec(sys.stdin.read())'
 key_below() {
     local i
     for i in {1..100}; do
-        if rcli --json cluster slots | jq -e --argjson slot "$(rcli cluster keyslot "$1/$i")" \
-            "any(.[0] <= \$slot and \$slot <= .[1] and .[2][1] == ${NODE_PORT[n${2}a]})" >/dev/null; then
+        if rcli --json cluster slots | jq -en --argjson slot "$(rcli cluster keyslot "$1/$i")" \
+            "input | any(.[0] <= \$slot and \$slot <= .[1] and .[2][1] == ${NODE_PORT[n${2}a]})" >/dev/null; then
             echo "$1/$i"
             return
         fi
@@ -86,7 +86,7 @@ assert cluster.dbsize(target_nodes=cluster.PRIMARIES) == len(keys)
 EOF
 }
 
-names_primary() { rcli --json cluster slots | jq -e "any(.[2][1] == ${NODE_PORT[$1]})"; }
+names_primary() { rcli --json cluster slots | jq -en "input | any(.[2][1] == ${NODE_PORT[$1]})"; }
 
 @test "a client that is writing when a primary is killed loses no acknowledged write" {
     start_cluster 3 1

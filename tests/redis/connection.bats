@@ -143,7 +143,8 @@ has_no_lease() { on a ready 2>&1 | grep -q 'has no lease'; }
 
 @test "results of KEYS that a proxy collects from several shards share a limit" {
     is_long
-    start_node a --persistence none && start_node b --persistence none
+    start_node a --persistence none
+    start_node b --persistence none
     start_proxy p "$(hash_of a b)"
     check concurrent_keys p "${NODE_PID[p]}"
 }

@@ -61,10 +61,10 @@ def run_client(seed, addresses, rounds, is_over):
         try:
             with contextlib.suppress(EOFError, ConnectionError):
                 run_round(rng, rng.choice(addresses))
+                rounds.append(seed)
         except OSError as error:
             if error.errno != errno.ENOTCONN:
                 raise
-        rounds.append(seed)
 
 
 def main(addresses, *commands):

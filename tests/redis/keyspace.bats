@@ -24,7 +24,7 @@ fill() { seq -f "set $1 v" "$2" | rcli "${@:3}" --pipe >/dev/null; }
 # prints EXPECTED FUNCTION...: like `is`, which cannot run a shell function.
 prints() { diff <(echo "$1") <("${@:2}"); }
 
-is_gone() { ! kv stat "$1" >/dev/null 2>&1; }
+is_gone() { exits 1 ENOENT kv stat "$1"; }
 
 @test "a key and the keys below it exist together, and their directories go with them" {
     start

@@ -24,7 +24,7 @@ at() {
 # prints EXPECTED FUNCTION...: like `is`, which cannot run a shell function.
 prints() { diff <(echo "$1") <("${@:2}"); }
 
-is_gone() { ! kv stat "$1" >/dev/null 2>&1; }
+is_gone() { exits 1 ENOENT kv stat "$1"; }
 
 @test "a SCAN continues on the new primary, which also removes transient directories" {
     is_long

@@ -22,7 +22,8 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/proxy_checks.py" "
 start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
 
 @test "a proxy splits and merges commands for a ring of independent nodes" {
-    start_node a && start_node b
+    start_node a
+    start_node b
     start_redis_proxy "$(hash_of a b)"
     # shellcheck disable=SC2046
     is OK rcli mset $(printf 'k%d %d ' {1..40}{,})
@@ -62,7 +63,8 @@ start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
     start_redis_proxy --split-transactions "$KV_STORE"
     check like_redis "$REAL_REDIS" 20
     on p config set split-pipelines yes
-    rcli flushall && redis-cli -s "$REAL_REDIS" flushall
+    rcli flushall
+    redis-cli -s "$REAL_REDIS" flushall
     check like_redis "$REAL_REDIS" 20
     rcli flushall
     is 0 rcli dbsize
@@ -112,7 +114,8 @@ start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
 
 @test "a failover of a single shard is a pause" {
     is_long
-    start_node a && start_node b --replica-of "$(address_of a)"
+    start_node a
+    start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
     start_redis_proxy "kv://$(address_of a),$(address_of b)"
     check load "kv -s kv://$(address_of a) failover"
@@ -143,7 +146,8 @@ start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
 
 @test "with --eject, commands for all keys omit a node that is down" {
     is_long
-    start_node a && start_node b
+    start_node a
+    start_node b
     start_redis_proxy --eject "$(hash_of a b)"
     # shellcheck disable=SC2046
     is OK rcli mset $(printf 'k%d %d ' {1..40}{,})

@@ -57,7 +57,8 @@ PYTHON
 
 @test "WATCH through a proxy stays exact across a failover" {
     is_long
-    start_node a && start_node b --replica-of "$(address_of a)"
+    start_node a
+    start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
     start_proxy p "kv://$(address_of a),$(address_of b)"
     use_redis_at "$(address_of p)"
@@ -80,7 +81,8 @@ PYTHON
 
 @test "a replica serves the reads of Redis clients, and rejects their writes" {
     is_long
-    start_node a && start_node b --replica-of "$(address_of a)"
+    start_node a
+    start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
     use_redis_at "$(address_of a)"
     is OK rcli mset a 1 a/b 2

@@ -133,7 +133,8 @@ documented_acl() {
     redis_at a <<<$'set s 1 ex 1000\nhset h f 1\nrpush l 1\nsadd set 1\nzadd z 1 1\nxadd x * f 1'
     mount_kvfs "redis://reader:PASSWORD@$(redis_address a)" "$T/ro" -o ro
     mount_kvfs "redis://writer:PASSWORD@$(redis_address a)" "$M"
-    ls -lR "$T/ro" && df "$T/ro"
+    ls -lR "$T/ro"
+    df "$T/ro"
     is 6 sh -c "grep -rl 1 '$T/ro' | wc -l"
     getfattr -n user.kv.ttl "$T/ro/s"
     echo 2 >"$M/s"

@@ -134,7 +134,8 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
     freeze_redis a
     request '@timeout=50 @idempotent GET k' 'ETIMEDOUT: *'
     request '@timeout=50 INCR n' 'UNCERTAIN: *'
-    send 'INCR n' && request cancel 'cancelled after sending'
+    send 'INCR n'
+    request cancel 'cancelled after sending'
     resume_redis a
     request 'GET n' 2
 
@@ -144,7 +145,8 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
     kill_redis a
     receive 'UNCERTAIN: *'
     wait_until has_event '^close '
-    send 'INCR cancelled' && request cancel cancelled
+    send 'INCR cancelled'
+    request cancel cancelled
     start_redis a
     receive OK
     request 'GET k ; GET n ; GET cancelled' 'again; nil; nil'

@@ -30,7 +30,7 @@ has_no_ttl() { kv stat "$1" >/dev/null && ! ttl_is_about "$1" 1000; }
 
 store_has() { [ "$(kv get "$1" 2>/dev/null)" = "$2" ]; }
 
-store_lacks() { ! kv stat "$1" &>/dev/null; }
+store_lacks() { exits 1 ENOENT kv stat "$1"; }
 
 has_lines() { [ "$(wc -l <"$2")" -ge "$1" ]; }
 

@@ -103,7 +103,11 @@ is_refused_as_clone() {
     start_pair
     on a set key value
     before=$(on a replicas --json | jq -c '[.[].node]')
-    for name in b a; do stop_node $name && cp -a "$T/$name" "$T/moved" && restore moved $name; done
+    for name in b a; do
+        stop_node $name
+        cp -a "$T/$name" "$T/moved"
+        restore moved $name
+    done
     start_node a
     start_node b --replica-of "$(address_of a)"
     is value on b get key
@@ -240,7 +244,10 @@ replace_log_by_snapshots() {
     start_node c --replica-of "$(address_of a)"
     wait_until in_sync a b c
     kill -STOP "${NODE_PID[a]}" # so that it contacts the wiped members only after they have paired up
-    for name in b c; do kill_node $name && rm -r "${T:?}/$name"; done
+    for name in b c; do
+        kill_node $name
+        rm -r "${T:?}/$name"
+    done
     start_node b
     start_node c --replica-of "$(address_of b)"
     wait_until in_sync b c

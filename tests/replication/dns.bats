@@ -90,7 +90,10 @@ run_sentinel() {
     for i in 1 2 3 4 5; do dns_name s$i.test 127.0.1.$i; done
     for i in 1 2 3 4 5; do run_sentinel s$i "listen = 127.0.1.$i" "$list" "$nodes"; done
     wait_until grep -q 'watch this shard' "$T/b.log"
-    for i in 4 5; do dns_drop s$i.test && kill_node s$i; done
+    for i in 4 5; do
+        dns_drop s$i.test
+        kill_node s$i
+    done
     for i in 1 2 3; do
         stop_node s$i
         run_sentinel s$i "listen = 127.0.1.$i" "$list" "$nodes"

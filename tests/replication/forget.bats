@@ -9,8 +9,6 @@ setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 
-lists() { on "$1" replicas | grep -qF "$(address_of "$2")"; }
-
 @test "forget removes a dead replica from all members, and rejects a connected one" {
     start_node a
     start_node b --replica-of "$(address_of a)"
@@ -20,9 +18,8 @@ lists() { on "$1" replicas | grep -qF "$(address_of "$2")"; }
     exits 1 'no such member' on b forget 192.0.2.1:7400
     kill_node c
     wait_until on b forget "$(address_of c)"
-    until_not() { ! "$@"; }
-    wait_until until_not lists a c
-    wait_until until_not lists b c
+    wait_until has_forgotten a c
+    wait_until has_forgotten b c
     start_node c
     wait_until in_sync a b c
 }

@@ -62,7 +62,7 @@ pair() {
     # Both logs get a record with the same index and epoch.
     for key in a b c; do at first set $key v; done
     at second set mine v
-    fails at second replicaof "${AT[first]}"
+    exits 1 'kv replicaof --force' kv -s "kv://${AT[second]}" replicaof "${AT[first]}"
     at second replicaof --force "${AT[first]}"
     wait_until in_sync first 2
     at first set d v
@@ -112,7 +112,7 @@ pair() {
     wait_until in_sync first 2
 }
 
-lists() { at "$1" replicas --json | jq -e --arg address "$2" 'any(.address == $address)'; }
+lists() { at "$1" replicas --json | jq -en --arg address "$2" 'input | any(.address == $address)'; }
 
 @test "a replica that leaves keeps serving its data, and the other members forget it" {
     pair
@@ -127,7 +127,7 @@ lists() { at "$1" replicas --json | jq -e --arg address "$2" 'any(.address == $a
     wait_until is v kv --replica -s "kv://${AT[second]}" get key
 }
 
-forgets() { ! lists "$@"; }
+forgets() { at "$1" replicas --json | jq -en --arg address "$2" 'input | all(.address != $address)'; }
 
 @test "a joining node keeps serving until a primary has accepted it" {
     node first

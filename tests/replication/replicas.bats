@@ -85,11 +85,12 @@ start_shard() {
     on a set while away
     [ "$(member_field a b IN_SYNC)" = no ]
     [ "$(member_field a b STATE)" = away ]
-    : >"$T/b.log"
+    grep -q 'starting a full sync' "$T/a.log"
+    : >"$T/a.log"
     start_node b
     wait_until in_sync a b c
     wait_until node_has b while away
-    fails grep -i copy "$T/b.log"
+    fails grep 'starting a full sync' "$T/a.log"
 }
 
 @test "a paused replica delays writes only briefly" {
@@ -264,8 +265,6 @@ counted() { [ "$(cat "$T"/counted? | sort -n | uniq -c | awk -v n="$1" '$2 == n 
     is 1 on a get last
 }
 
-forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
-
 @test "kv replicaof none makes a replica standalone, and the primary forgets it" {
     start_shard a b
     exits 4 'run .kv failover. first' on a replicaof none
@@ -275,7 +274,7 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
     is 1 on b get own
     exits 1 ENOENT on a get own
     exits 0 'is not a replica' on b replicas
-    wait_until forgot a b
+    wait_until has_forgotten a b
 }
 
 # --- rejected operations ------------------------------------------------------------------------------------------

@@ -329,7 +329,8 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 @test "a switchover target that cannot save its configuration is replaced" {
     start_monitored_shard
     store set key v
-    mv "$T/b/shard.conf" "$T/shard.conf" && mkdir "$T/b/shard.conf"
+    mv "$T/b/shard.conf" "$T/shard.conf"
+    mkdir "$T/b/shard.conf"
     on a failover "$(address_of b)"
     is v store get key
     [ "$(grep -c 'epoch: .*stays the primary' "$T/s1.log")" = 0 ]

@@ -51,7 +51,7 @@ teardown() { teardown_nodes; }
     wait_until node_has c key 3
     kill_node a
     kill_node b
-    fails on c promote --force
+    exits 4 'a sub-replica never takes over' on c promote --force
     on c replicaof none
     is 3 on c get key
 }
