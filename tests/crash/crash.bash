@@ -2,8 +2,7 @@
 
 # crash KIND SNAPSHOTS: runs crash.py. ROUNDS sets the number of kills, and KV_TEST_SEED sets the seed.
 crash() {
-    local missing
-    [ "$1" = rpc ] || missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
+    [ "$1" = rpc ] || needs_mount
     mkdir -p "$T/store"
     /usr/bin/python3 "$KV_TOP/tests/crash/crash.py" "$1" "$2" "${ROUNDS:-10}" "$KV_TEST_SEED" "$T/store"
 }

@@ -4,21 +4,17 @@
 
 load ../lib/common
 load ../lib/expect
+load ../lib/tracer
 
 # log_calls COMMAND...: traces the store's writes and syncs into $T/calls while COMMAND runs. Sets REGULAR_SYNCS to the
 # maximum number of periodic syncs (one per second) in that time.
 log_calls() {
     local began=$SECONDS
-    strace -f -q -e trace=pwrite64,fdatasync,fsync -o "$T/calls" -p "$PID" 2>"$T/strace.log" 3>&- &
-    local tracer=$!
-    wait_until traced
+    start_tracer "$PID" -e trace=pwrite64,fdatasync,fsync
     "$@"
-    kill -INT $tracer
-    wait $tracer || true
+    stop_tracer
     REGULAR_SYNCS=$((SECONDS - began + 1))
 }
-
-traced() { grep -q '^TracerPid:[[:space:]]*[1-9]' "/proc/$PID/status"; }
 
 writes() { grep -c 'pwrite64(' "$T/calls"; }
 
@@ -152,6 +148,7 @@ if os.fork() == 0:
     os.execlp("sh", "sh", "-c", "sleep 0.3; kill -TERM $PPID")
 failed = libc.fsync(file)
 signal.setitimer(signal.ITIMER_REAL, 0)
+os.wait()
 sys.exit(os.strerror(ctypes.get_errno()) if failed else 0)
 EOF
 }
@@ -159,12 +156,8 @@ EOF
 @test "on a slow disk, fsync is not interrupted by signals that the program handles" {
     mount_kvfs "$T/data" "$T/mnt"
     PID=$(head -n 1 "$T/data/LOCK")
-    strace -f -q -e trace=fdatasync -e inject=fdatasync:delay_enter=2500000 -o "$T/calls" -p "$PID" \
-        2>"$T/strace.log" 3>&- &
-    local tracer=$! status=0
-    wait_until traced
-    fsync_under_signals || status=$?
-    kill -INT $tracer
-    wait $tracer || true
-    return $status
+    start_tracer "$PID" -e trace=fdatasync -e inject=fdatasync:delay_enter=2500000
+    fsync_under_signals
+    stop_tracer
+    grep -q DELAYED "$T/calls"
 }

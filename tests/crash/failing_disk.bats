@@ -4,21 +4,18 @@
 
 load ../lib/common
 load ../lib/expect
+load ../lib/tracer
 
 persistence_field() { kv info persistence | sed -n "s/^$1://p"; }
 
 log_is() { [ "$(persistence_field log_state)" = "$1" ]; }
 
-traced() { grep -q '^TracerPid:[[:space:]]*[1-9]' "/proc/$SERVER_PID/status"; }
-
 # fail_next CALL COMMAND...: runs COMMAND while the store's next CALL fails with EIO.
 fail_next() {
-    strace -f -q -e trace="$1" -e inject="$1":error=EIO:when=1 -o "$T/calls" -p "$SERVER_PID" 2>"$T/strace.log" 3>&- &
-    local tracer=$!
-    wait_until traced
+    kv sync # otherwise the periodic sync could get the error
+    start_tracer "$SERVER_PID" -e trace="$1" -e inject="$1":error=EIO:when=1
     "${@:2}"
-    kill -INT $tracer
-    wait $tracer || true
+    stop_tracer
     grep -q INJECTED "$T/calls"
 }
 
@@ -58,16 +55,17 @@ expect_repaired() {
 
 # interrupted COMMAND...: sends SIGINT to COMMAND while the embedded store at $T/mnt waits for a sync.
 interrupted() {
-    local SERVER_PID tracer
-    SERVER_PID=$(daemon_of "$T/mnt")
-    strace -f -q -e trace=fdatasync -e inject=fdatasync:delay_enter=4000000:when=1 -o "$T/calls" -p "$SERVER_PID" \
-        2>"$T/strace.log" 3>&- &
-    tracer=$!
-    wait_until traced
-    exits 124 '' timeout --signal=INT 0.5 "$@"
-    kill -INT $tracer
-    wait $tracer || true
-    grep -q fdatasync "$T/calls"
+    local pid status=0
+    kv sync
+    start_tracer "$(daemon_of "$T/mnt")" -e trace=fdatasync -e inject=fdatasync:delay_enter=100s
+    env --default-signal=INT "$@" 3>&- &
+    pid=$!
+    wait_until grep -q fdatasync "$T/calls"
+    kill -INT $pid
+    wait_until process_ended $pid
+    stop_tracer
+    wait $pid || status=$?
+    [ $status -eq 130 ]
 }
 
 nothing_held() { [ "$(kv info keyspace | sed -n 's/^held://p')" = 0 ]; }

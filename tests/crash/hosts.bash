@@ -9,7 +9,8 @@
 # start_network NAME...
 start_network() {
     local name number=0
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to make network namespaces"
+    needs_root "to make network namespaces"
+    unshare --net ip link set lo up 2>/dev/null || skip "no network namespace can be made here"
     [ -n "${KV_OWN_MOUNTS:-}" ] || skip "needs an /etc/hosts of its own: make check TESTS=${BATS_TEST_FILENAME#"$KV_TOP/"}"
     command -v nft >/dev/null || skip "needs nft, to lose packets"
     declare -gA HOSTS=()

@@ -8,12 +8,10 @@ load ../lib/clocks
 load hosts
 
 setup() {
-    local missing
     declare -gA NODES=()
     PROGRAMS=()
     setup_kvfs
-    missing=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)} || true
-    [ -z "$missing" ] || skip "$missing"
+    needs_mount
     export KV_PASSWORD=sesame
     echo "$KV_PASSWORD" >"$T/password"
     STORE=kv://a,b,c

@@ -74,7 +74,7 @@ END
 has_info() { kv_at a info --node "$1" | grep -q "$2"; }
 
 start_clients() {
-    [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
+    needs_mount
     start_proxy
     SINCE=$(kv_at a watch --index key)
     launch watch clients kv -s kv://a watch --since "$SINCE" --count 1 key

@@ -2,17 +2,15 @@
 
 # setup_rounds HOST...: creates the hosts and sets LOGS, the directory for their logs.
 setup_rounds() {
-    local missing
     setup_kvfs
-    missing=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)} || true
-    [ -z "$missing" ] || skip "$missing"
+    needs_mount
     LOGS=${KV_FAILOVER_LOGS:-$T}/$BATS_TEST_NUMBER
     mkdir -p "$LOGS"
     start_network "$@"
 }
 
 teardown_rounds() {
-    tail -n 25 "$LOGS"/*.log || true
+    [ -z "${LOGS:-}" ] || tail -n 25 "$LOGS"/*.log || true
     stop_network
     teardown_kvfs
 }

@@ -97,7 +97,7 @@ END
 }
 
 @test "a mount stays connected to a primary that is only waiting for its sentinels" {
-    [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
+    needs_mount
     start_all 10m
     mkdir "$T/mnt"
     start_at clients kvfs -f kv://a,b,c "$T/mnt" 2>"$T/mount.log"

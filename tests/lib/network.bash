@@ -1,4 +1,4 @@
-# A private network with its own DNS server: `load ../lib/network`, after `load ../lib/shard`. Needs root.
+# A private network with its own DNS server: `load ../lib/network`, after `load ../lib/shard`.
 #
 #     start_network                     # after setup_nodes; the programs under test now run inside it
 #     dns_name a.test 127.0.0.2         # DNS never replies for any other name
@@ -9,19 +9,20 @@
 # The network has only loopback addresses, and all its ports are free. A lookup without a reply takes 30 s.
 
 start_network() {
-    local program
-    unshare --net --mount true 2>/dev/null || skip "no network namespace can be made here"
+    local program create=(unshare --net --mount) enter='nsenter --net --mount'
+    [ "$EUID" -eq 0 ] || create+=(--map-root-user) enter+=' --user --preserve-credentials'
+    "${create[@]}" ip link set lo up 2>/dev/null || skip "no network namespace can be made here"
     echo '127.0.0.1 localhost' >"$T/hosts"
     echo 'hosts: files dns' >"$T/nsswitch.conf"
     printf '%s\n' 'nameserver 127.0.0.53' 'search .' 'options timeout:30 attempts:1' >"$T/resolv.conf"
     mkdir "$T/zone" "$T/network"
     # shellcheck disable=SC2016
-    unshare --net --mount sh -ec 'ip link set lo up
+    "${create[@]}" sh -ec 'ip link set lo up
         for file in hosts nsswitch.conf resolv.conf; do mount --bind "$1/$file" "/etc/$file"; done
         exec /usr/bin/python3 "$2" "$1/zone"' sh "$T" "$KV_TOP/tests/lib/dns_server.py" >"$T/dns.out" </dev/null 3>&- &
     NETWORK_PID=$!
     wait_until grep -qs ready "$T/dns.out"
-    printf '#!/bin/sh\nexec nsenter --target %s --net --mount --wd="$PWD" "$@"\n' $NETWORK_PID >"$T/network/inside"
+    printf '#!/bin/sh\nexec %s --target %s --wd="$PWD" "$@"\n' "$enter" $NETWORK_PID >"$T/network/inside"
     for program in kv kvcored kvsentinel kvproxy kvfs; do
         printf '#!/bin/sh\nexec inside "%s" "$@"\n' "$KV_BIN/$program" >"$T/network/$program"
     done

@@ -7,6 +7,7 @@ load ../lib/redis_servers
 
 setup() {
     is_long
+    needs_mount
     setup_kvfs
     M=$T/mnt
     export LC_ALL=C

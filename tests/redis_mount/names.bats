@@ -35,7 +35,8 @@ lua() { is '' redis_at "$1" eval "$2" 0; }
 
 # mount_logged URL [ARGUMENT...]: mounts in the foreground, with the log in $T/mount.log.
 mount_logged() {
-    mount_kvfs "$REDIS_URL" "$M" && umount_kvfs "$M" # skips the test without FUSE
+    needs_mount
+    mkdir -p "$M"
     "$KV_BIN/kvfs" -f "${@:2}" "$1" "$M" >"$T/mount.log" 2>&1 </dev/null 3>&- &
     wait_until is_mounted "$M"
 }
@@ -149,6 +150,7 @@ mount_logged() {
 
 @test "a forbidden SCAN is an error, and a forbidden key is listed until it is deleted" {
     is_long
+    needs_mount
     start_redis a
     is OK redis_at a mset app/key 1 secret/key 2
     is OK redis_at a acl setuser u on '>p' '~app/*' '&*' +@all -scan

@@ -441,7 +441,7 @@ END
 
 @test "the options uid, gid, umask and ro limit access" {
     is_long
-    [ "$(id -u)" = 0 ] || skip "needs root"
+    needs_root "to switch users"
     mount_redis uid=1001,gid=2001,umask=027
     seed <<<'set f v'
     is '1001 2001 750' stat -c '%u %g %a' f
@@ -516,7 +516,7 @@ END
 
 @test "a forced unmount does not store a file that is still being written" {
     is_long
-    [ "$(id -u)" = 0 ] || skip "needs root"
+    needs_root "to force an unmount"
     mount_with_log
     seed <<<'mset empty old half old'
     exec 5>"$M/empty" 6>"$M/half"

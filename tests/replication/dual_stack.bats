@@ -5,7 +5,7 @@ load ../lib/expect
 load ../lib/shard
 
 setup() {
-    [ -e /proc/net/if_inet6 ] || skip "this machine has no IPv6"
+    grep -qsE '^0{31}1 ' /proc/net/if_inet6 || skip "this machine has no IPv6 loopback address"
     setup_nodes
     cd "$T"
     echo secret >password

@@ -10,7 +10,7 @@ PASSWORD='hunter "2'
 setup() {
     setup_sentinels
     is_long
-    command -v etcd etcdctl >/dev/null || skip "there is no etcd: run scripts/install long"
+    hash etcd etcdctl 2>/dev/null || skip "etcd or etcdctl is missing: run scripts/install long"
     # etcd uses the ports that are reserved for the fourth and fifth sentinel.
     ETCD=http://$(address_of s4)
     ETCD_PEER=http://$(address_of s5)

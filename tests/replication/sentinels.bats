@@ -5,6 +5,7 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 load ../lib/sentinel
+load ../lib/tracer
 
 # `store COMMAND...` runs kv with the addresses of all nodes.
 setup() {
@@ -314,12 +315,9 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is_long
     start_monitored_shard
     store set key old
-    strace -f -q -e trace=pwrite64,pwritev,fdatasync -e inject=pwrite64,pwritev,fdatasync:error=EIO -o "$T/calls" \
-        -p "${NODE_PID[a]}" 3>&- &
-    NODE_PID[tracer]=$!
-    wait_until grep -q '^TracerPid:[[:space:]]*[1-9]' "/proc/${NODE_PID[a]}/status"
+    start_tracer "${NODE_PID[a]}" -e trace=pwrite64,pwritev,fdatasync -e inject=pwrite64,pwritev,fdatasync:error=EIO
     wait_until store set key new
-    stop_node tracer
+    stop_tracer
     is new store get key
     is_replica() { [ "$(member_field a a ROLE)" = replica ]; }
     wait_until is_replica # the node first reloads its data, and meanwhile lists no members

@@ -11,8 +11,7 @@ python() { /usr/bin/python3 -B "$KV_TOP/tests/soak/$1" "${@:2}"; }
 
 @test "joblib gets no error from a full, spread cache during snapshots, failovers and slot migrations" {
     is_long
-    local missing
-    missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
+    needs_mount
     python run.py --seconds 60 --programs joblib --store-mib 6 --pace 0.4 --logs "$T/logs" \
         --seed "$KV_TEST_SEED" || { tail -n 60 "$T/logs/events.log" "$T/logs/daemons.log" && return 1; }
 }
