@@ -35,7 +35,7 @@ class Load:
 
     def __init__(self, name):
         self.name, self.done, self.longest_s = name, shared(), shared("d")
-        self.process = multiprocessing.Process(target=self.run, daemon=True)
+        self.process = multiprocessing.get_context("fork").Process(target=self.run, daemon=True)
 
     def begin(self):
         pass

@@ -25,13 +25,19 @@ use_redis_at() {
     PATH=$T/bin:$PATH
 }
 
+# has_redis_7: succeeds if the server is Redis 7 or later, or Valkey.
+has_redis_7() { [[ $("${VALKEY:-redis-server}" --version) != *' v='[1-6].* ]]; }
+
+needs_redis_7() { has_redis_7 || skip "needs Redis 7 or later"; }
+
 # start_real_redis [ARGUMENT...]: starts redis-server without persistence on the Unix socket $REAL_REDIS.
 start_real_redis() {
     command -v redis-server >/dev/null || skip "there is no redis-server: run scripts/install"
+    needs_redis_7
     export REAL_REDIS=$T/redis.sock
     redis-server --port 0 --unixsocket "$REAL_REDIS" --dir "$T" --save '' "$@" >"$T/redis.log" 2>&1 </dev/null 3>&- &
     REAL_REDIS_PID=$!
-    wait_until grep -qi 'ready to accept connections' "$T/redis.log"
+    wait_until grep -qsi 'ready to accept connections' "$T/redis.log"
 }
 
 stop_real_redis() {

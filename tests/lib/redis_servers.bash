@@ -13,6 +13,8 @@
 
 # shellcheck source=tests/lib/ports.bash
 . "${BASH_SOURCE[0]%/*}/ports.bash"
+# shellcheck source=tests/lib/redis.bash
+. "${BASH_SOURCE[0]%/*}/redis.bash"
 
 declare -gA REDIS_PID=() REDIS_PORTS=()
 # The failure timeout of sentinels and clusters. A busy machine must not cause a failover, so a test starts its own.
@@ -69,9 +71,10 @@ launch_redis() {
     echo "${REDIS_PORTS[$name]}" >"$T/$name/port"
     : >"$T/$name.log"
     # Without set-proc-title no, the server would overwrite the environment by which teardown finds leftovers.
-    "${VALKEY:-redis-server}" "$T/$name/redis.conf" --bind "$REDIS_IP" --bind-source-addr "$REDIS_IP" \
+    if has_redis_7; then arguments=(--set-proc-title no --bind-source-addr "$REDIS_IP" "${arguments[@]}"); fi
+    "${VALKEY:-redis-server}" "$T/$name/redis.conf" --bind "$REDIS_IP" \
         --port "${REDIS_PORTS[$name]}" --unixsocket "$T/$name.sock" --dir "$T/$name" --save '' --protected-mode no \
-        --set-proc-title no --repl-diskless-sync-delay 0 "${arguments[@]}" >>"$T/$name.log" 2>&1 </dev/null 3>&- &
+        --repl-diskless-sync-delay 0 "${arguments[@]}" >>"$T/$name.log" 2>&1 </dev/null 3>&- &
     REDIS_PID[$name]=$!
 }
 
@@ -115,6 +118,7 @@ redis_is_in_sync() { redis_replies "$1" master_link_status:up info replication; 
 # other and of the replica, which they would take seconds to find.
 start_redis_sentinels() {
     local name other
+    needs_redis_7
     start_redis a
     start_redis b --replicaof "$REDIS_IP" "${REDIS_PORTS[a]}"
     for name in s1 s2 s3; do reserve_redis_port $name; done
@@ -149,6 +153,7 @@ redis_node_id() {
 start_redis_cluster() {
     local name other myself names=(a b c ${REDIS_EMPTY:+"$REDIS_EMPTY"}) lines=() epoch=0
     local -A slots=([a]=0-5460 [b]=5461-10922 [c]=10923-16383)
+    needs_redis_7
     [ "${REDIS_REPLICAS:-}" = no ] || names+=(a2 b2 c2)
     for name in "${names[@]}"; do
         reserve_redis_port "$name"

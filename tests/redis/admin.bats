@@ -201,6 +201,7 @@ EOF
 
 @test "ROLE, WAIT and INFO describe a primary and its replica" {
     is_long
+    needs_redis_7
     start_redis_node
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -217,6 +218,7 @@ EOF
 
 @test "a proxy reports its own connections and the store's data, and owns all slots" {
     is_long
+    needs_redis_7
     start_node a --maxmemory 64mb
     start_node b --maxmemory 64mb
     start_proxy p "$(hash_of a b)"

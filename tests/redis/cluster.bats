@@ -36,6 +36,7 @@ key_below() {
 }
 
 @test "nodes describe the cluster, and redirect with MOVED only where the client's slot leads to the key" {
+    needs_redis_7
     start_cluster 2
     use_redis_at "$(address_of n1a)"
     rcli --json cluster slots | is_json "[r[:2] + r[2][:2] for r in v] ==
@@ -111,6 +112,7 @@ EOF
 }
 
 @test "a replica redirects unless the client has sent READONLY, and clients follow a failover" {
+    needs_redis_7
     start_cluster 3 1
     key=$(key_of 2)
     kv set "$key" v

@@ -27,6 +27,7 @@ exec(sys.stdin.read())'
 }
 
 @test "a sentinel describes its shard, and announces a failover" {
+    needs_redis_7
     start_monitored_shard
     use_redis_at "$(address_of s1)"
     is "127.0.0.1"$'\n'"${NODE_PORT[a]}" rcli sentinel get-master-addr-by-name cache

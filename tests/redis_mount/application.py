@@ -18,7 +18,8 @@ import redis
 
 PAUSE_S = 0.0002  # leaves CPU time for the programs under test
 MODE, DIR = sys.argv[1:3]
-SERVERS = [redis.Redis(unix_socket_path=f"{DIR}/{name}.sock") for name in sys.argv[3:]]
+# Unlike the constructor of redis-py 6, from_url does not retry with backoff when a server is down.
+SERVERS = [redis.Redis.from_url(f"unix://{DIR}/{name}.sock") for name in sys.argv[3:]]
 
 
 def execute(*command):

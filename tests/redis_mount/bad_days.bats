@@ -20,6 +20,7 @@ teardown() {
 }
 
 @test "a wrong password fails the mount, and so does a forbidden SCAN" {
+    needs_redis_7
     start_redis a --requirepass secret --user blind on '>pw' '~*' '&*' +@all -scan
     exits 1 'password' kvfs "redis://:wrong@$(redis_address a)" "$M"
     exits 1 'password' kvfs "$REDIS_URL" "$M"
@@ -105,6 +106,7 @@ teardown() {
 }
 
 @test "an ACL forbids some keys or a command" {
+    needs_redis_7
     start_redis a --user part on '>pw' '~open/*' '%R~shown/*' '&*' +@all -rename -renamenx
     redis_at a mset open/key 1 shown/key 2 secret/key 3
     mount_kvfs "redis://part:pw@$(redis_address a)" "$M"
@@ -124,6 +126,7 @@ documented_acl() {
 }
 
 @test "the ACLs in the manual are sufficient" {
+    needs_redis_7
     local rules
     start_redis a
     for user in reader writer; do
@@ -216,6 +219,7 @@ END
 }
 
 @test "a rename keeps the type and the expiry behind a proxy that hides a cluster" {
+    needs_redis_7
     reserve_redis_port a
     reserve_redis_port bus
     start_redis a --cluster-enabled yes --cluster-port "${REDIS_PORTS[bus]}"

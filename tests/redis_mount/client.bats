@@ -158,6 +158,7 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
 
 @test "a busy server is waited for, and a replica is read-only" {
     is_long
+    needs_redis_7
     start_redis a --busy-reply-threshold 1
     open_shell "$REDIS_URL"
     redis_at a eval 'while true do end' 0 >/dev/null 2>&1 3>&- &
@@ -182,6 +183,7 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
 
 @test "TLS verifies the certificate, also of a node that announces only its address" {
     is_long
+    needs_redis_7
     cd "$T"
     openssl req -x509 -newkey ed25519 -noenc -keyout key.pem -out cert.pem -subj /CN=localhost \
         -addext subjectAltName=DNS:localhost 2>/dev/null
@@ -266,6 +268,7 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
 
 @test "a write waits for a server that is loading, and runs once" {
     is_long
+    needs_redis_7
     start_redis a --key-load-delay 1000 --loading-process-events-interval-bytes 1024 --enable-debug-command yes
     redis_at a debug populate 500
     open_shell "$REDIS_URL"

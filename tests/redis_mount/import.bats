@@ -255,6 +255,7 @@ copy_equals() {
 
 @test "--follow without tracking scans again before it ends, and fails if the source is gone" {
     is_long
+    needs_redis_7
     start_redis a --user default on nopass '~*' '&*' +@all '-client|tracking'
     start_store
     redis_at a mset a 1 b 2

@@ -128,6 +128,7 @@ mount_logged() {
 
 @test "without tracking the mount says so once, looks keys up exactly, and scans periodically" {
     is_long
+    needs_redis_7
     start_redis a
     local rule
     for rule in resetchannels -client; do
@@ -150,6 +151,7 @@ mount_logged() {
 
 @test "a forbidden SCAN is an error, and a forbidden key is listed until it is deleted" {
     is_long
+    needs_redis_7
     needs_mount
     start_redis a
     is OK redis_at a mset app/key 1 secret/key 2

@@ -399,6 +399,7 @@ END
 
 @test "a position in a listing stays valid, and an open directory keeps no names" {
     is_long
+    needs_redis_7
     start_redis a --enable-debug-command yes
     seed <<<"debug populate 20000 d/$(printf %0100d 0)"$'\nset d own'
     ASAN_OPTIONS=${ASAN_OPTIONS:-}:quarantine_size_mb=0 mount_with_log

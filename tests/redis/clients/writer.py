@@ -23,7 +23,8 @@ def main(name, mode, addresses):
         client = redis.Sentinel(addresses, socket_timeout=TIMEOUT_S).master_for("cache")
         tolerated = (redis.ConnectionError, redis.TimeoutError)
     else:
-        client, tolerated = redis.Redis(*addresses[0]), ()
+        # The constructor of redis-py 6 would hide errors by retrying.
+        client, tolerated = redis.Redis.from_url("redis://%s:%d" % addresses[0]), ()
     signals = []
     signal.signal(signal.SIGTERM, lambda *_: signals.append(True))
     acknowledged = uncertain = count = 0
