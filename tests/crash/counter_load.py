@@ -4,8 +4,8 @@
     counter_load.py read ACKED COMMAND...  repeats COMMAND, which prints DIR/number or fails
 
 A read is stale if it returns less than ACKED held before the read started. Both roles run until the file ACKED.end
-exists. They exit with status 0 only if they saw no violation, and print their number of successful operations and their
-longest pause as JSON.
+exists and they have succeeded at least once. They exit with status 0 only if they saw no violation, and print their
+number of successful operations and their longest pause as JSON.
 """
 import json
 import mmap
@@ -20,7 +20,7 @@ def write(acked, folder):
     number = os.open(f"{folder}/number", os.O_WRONLY)
     first = done = int(acked[:])
     longest, last = 0.0, time.monotonic()
-    while not os.path.exists(END):
+    while done == first or not os.path.exists(END):
         done += 1
         line = b"%010d\n" % done
         assert os.pwrite(number, line, 0) == len(line)
@@ -38,7 +38,7 @@ def write(acked, folder):
 
 def read(acked, *command):
     done, longest, last = 0, 0.0, time.monotonic()
-    while not os.path.exists(END):
+    while not done or not os.path.exists(END):
         before = int(acked[:])
         result = subprocess.run(command, check=False, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
                                 stderr=subprocess.DEVNULL)

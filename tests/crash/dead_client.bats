@@ -49,7 +49,7 @@ locks_are() { [ "$(store --json locks | jq -r 'map(.key + ":" + .state) | sort |
     lock_from a 7401 proxy
     wait_until locks_are 'node:held proxy:held'
     are_probed() { [ "$(at clients ss -tno dst a | grep -cE 'keepalive,([0-9]+ms|[0-5][.0-9]*(sec|ms))')" = 2 ]; }
-    WAIT_S=5 wait_until are_probed
+    wait_until are_probed
 }
 
 @test "a dead host's locks are released, including those that were granted after it died" {

@@ -7,6 +7,7 @@ load ../lib/shard
 
 setup() {
     setup_nodes
+    tolerate_stalls
     random_file "$T/source" 2500000
 }
 

@@ -137,10 +137,12 @@ clients_follow() {
 @test "a benchmark continues on the new primary" {
     start_shard
     start_sentinels
-    launch bench clients kv -s kv://a --timeout 30s bench -q -t incr -c 2 -n 20000
+    launch bench clients kv -s kv://a --timeout 30s bench -q -t incr -c 2 -n 1000000000
     wait_until has_info calls '^incr:'
     isolate a
-    succeeds bench
+    has_continued() { { kv_at b info --node calls && kv_at c info --node calls; } | grep -E '^incr:[0-9]{4}'; }
+    wait_until has_continued
+    kill -0 "${PIDS[bench]}"
     grep -q 'primary of epoch' "$T/b.log" "$T/c.log"
 }
 

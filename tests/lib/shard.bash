@@ -17,12 +17,17 @@
 setup_nodes() {
     setup_kvfs
     declare -gA NODE_PID=() NODE_PORT=()
+    NODE_ARGUMENTS=()
     # `on` is a script rather than a function, so that `exits`, `is` and `timeout` can run it.
     mkdir "$T/bin"
     printf '#!/bin/sh\nat=$(cat "%s/$1.address") && shift && exec kv -s "kv://$at" "$@"\n' "$T" >"$T/bin/on"
     chmod +x "$T/bin/on"
     PATH=$T/bin:$PATH
 }
+
+# tolerate_stalls: nodes that start from now on keep a replica in sync although a busy machine does not run it for a
+# while. A replica that exits is still removed at once, and the short lease keeps promotions fast.
+tolerate_stalls() { NODE_ARGUMENTS=(--replica-timeout 20s --primary-lease 300ms); }
 
 teardown_nodes() {
     local name status=0
@@ -59,7 +64,7 @@ launch_node() {
     shift
     # Discard the previous run's output, so that its ready line is not mistaken for the new one.
     : >"$T/$name.out"
-    "$KV_BIN/kvcored" --dir "$T/$name" --listen "127.0.0.1:$port" "$@" \
+    "$KV_BIN/kvcored" --dir "$T/$name" --listen "127.0.0.1:$port" "${NODE_ARGUMENTS[@]}" "$@" \
         >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
     NODE_PID[$name]=$!
 }

@@ -47,7 +47,7 @@ has_replica_in_sync() { kv -s "$1" replicas | grep -q 'following *yes'; }
     kv -s "$REPLICA" set later 1
     start_node primary "${PRIMARY##*:}"
     wait_until has_replica_in_sync "$REPLICA"
-    exits 0 '^1$' kv -s "$PRIMARY" --replica get later
+    wait_until is 1 kv -s "$PRIMARY" --replica get later
     exits 1 '' kv -s "$PRIMARY" --replica get alone
     end_server TERM
     exits 0 '^cut-[0-9]*.aof: truncated from the log, records' kv check "$T/primary"

@@ -30,7 +30,10 @@ start_daemon() {
 }
 
 # start_dual NAME ARGUMENT...: starts a node on [::]. A restarted node keeps its port.
-start_dual() { start_daemon "$1" kvcored --dir "$1" --listen "[::]:${NODE_PORT[$1]:-0}" --password-file password "${@:2}"; }
+start_dual() {
+    start_daemon "$1" kvcored --dir "$1" --listen "[::]:${NODE_PORT[$1]:-0}" --password-file password \
+        "${NODE_ARGUMENTS[@]}" "${@:2}"
+}
 
 serves_both_families() { kv -s "kv://127.0.0.1:$1" ping && kv -s "kv://[::1]:$1" ping; }
 
@@ -65,18 +68,19 @@ use_tls() {
 }
 
 @test "members on [::] that connect by IPv4 replicate and switch over with TLS" {
+    tolerate_stalls
     use_tls
     start_dual a "${TLS[@]}"
     start_dual b "${TLS[@]}" --replica-of "$(address_of a)"
     wait_until in_sync a b
     on a set key value
     on a failover "$(address_of b)"
-    is_primary b
+    wait_until is_primary b
     is value on a get key
     is value kv -s "kvs://[::ffff:127.0.0.1]:${NODE_PORT[b]}" get key
     wait_until in_sync b a
     on b failover "[::ffff:127.0.0.1]:${NODE_PORT[a]}"
-    is_primary a
+    wait_until is_primary a
 }
 
 @test "a cluster on [::] fails a shard over with TLS, also for the clients of a proxy on [::]" {

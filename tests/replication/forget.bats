@@ -5,7 +5,10 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 
-setup() { setup_nodes; }
+setup() {
+    setup_nodes
+    tolerate_stalls
+}
 
 teardown() { teardown_nodes; }
 

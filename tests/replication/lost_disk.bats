@@ -20,7 +20,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     kill_node c
     rm -r "$T/c"
     start_node c --min-in-sync 2 --replica-of "$(address_of a)"
-    WAIT_S=4 wait_until in_sync a b c
+    wait_until in_sync a b c
     wait_until counts_members b 3
     kill_node a
     exits 0 'has every acknowledged write' on b promote
@@ -32,7 +32,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     on b set own value
     kill_node b
     start_node b --replica-of "$(address_of a)"
-    WAIT_S=3 wait_until exits 4 'data of its own' on b replicas
+    wait_until exits 4 'data of its own' on b replicas
     run on b --timeout 500ms get own
     [[ $output == *'has not been accepted'*'data of its own'* && $output != *promote* ]]
 }
@@ -74,5 +74,5 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     wait_until in_sync a b
     on a failover
     on b set late 1
-    WAIT_S=5 wait_until grep -q late "$T/watch.out"
+    wait_until grep -q late "$T/watch.out"
 }

@@ -5,7 +5,10 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 
-setup() { setup_nodes; }
+setup() {
+    setup_nodes
+    tolerate_stalls
+}
 
 teardown() { teardown_nodes; }
 
@@ -28,18 +31,27 @@ start_shard() {
     wait_until in_sync a b
     on b --replica get long | cmp - "$T/long"
     is $'1\n2\n3' on b --replica mget '{x}a' '{x}b' '{x}/c/d'
-    on a set later 4
     on a del '{x}a'
+    on a set later 4
     wait_until node_has b later 4
     exits 1 ENOENT on b --replica get '{x}a'
+}
+
+# outpaces_periodic_sync COMMAND...: runs COMMAND until it has completed more often than the log's periodic sync, which
+# runs once a second. A command that waits for that sync never does.
+outpaces_periodic_sync() {
+    local count start=$SECONDS
+    for ((count = 0; count <= SECONDS - start + 3; count++)); do
+        [ $count -lt 60 ] || return 1
+        "$@"
+    done
 }
 
 @test "a large value is sent to the replica immediately, without waiting for an fsync" {
     start_shard a b
     random_file "$T/long" 300000
-    before=$(on a info --json | jq .persistence.log_syncs)
-    for _ in {1..10}; do on a set long <"$T/long"; done
-    [ "$(on a info --json | jq .persistence.log_syncs)" -lt $((before + 8)) ] # the log syncs once per second anyway
+    set_long() { on a set long <"$T/long"; }
+    outpaces_periodic_sync set_long
 }
 
 @test "kv replicaof makes a running node a replica, and kv replicas shows the members" {
@@ -94,9 +106,10 @@ start_shard() {
 }
 
 @test "a paused replica delays writes only briefly" {
+    NODE_ARGUMENTS=()
     start_shard a b
     kill -STOP "${NODE_PID[b]}"
-    is 2 on a --timeout 5s incr counter 2
+    is 2 on a incr counter 2
     [ "$(member_field a b IN_SYNC)" = no ]
     kill -CONT "${NODE_PID[b]}"
     wait_until in_sync a b
@@ -106,6 +119,7 @@ start_shard() {
 is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 
 @test "an unresponsive replica leaves the in-sync set, even without a write since the first snapshot" {
+    NODE_ARGUMENTS=()
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -116,19 +130,15 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 }
 
 @test "a synced write makes the replicas fsync immediately" {
-    local began i
     start_shard a b
-    began=$SECONDS
-    for ((i = 0; i < 10; i++)); do
-        on a --durability synced set key $i
-        on a sync
-    done
-    # The periodic fsync alone would take a second per iteration.
-    ((SECONDS - began < 7))
+    outpaces_periodic_sync on a --durability synced incr counter
+    write_and_sync() { on a incr counter && on a sync; }
+    outpaces_periodic_sync write_and_sync
 }
 
 @test "kv suggests the next step when the primary is unresponsive or dead" {
     is_long
+    NODE_ARGUMENTS=()
     start_shard a b
     kill -STOP "${NODE_PID[a]}"
     exits 3 'restart it, or .* promote' on b --timeout 1s get key
@@ -182,6 +192,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 
 @test "with min-in-sync 2 a primary serves no writes or reads until its replica returns" {
     is_long
+    NODE_ARGUMENTS=()
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     wait_until in_sync a b

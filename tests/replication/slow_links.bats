@@ -44,7 +44,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
     start_shaped a
     start_node b --replica-of "$LINK"
     wait_until is_reported_slow
-    is OK on a --timeout 3 set key value
+    is OK on a set key value
     wait_until node_has b key value
     [ "$(member_field a b IN_SYNC)" = no ]
     [ "$(logged a 'too slow for the in-sync set')" = 1 ]
@@ -72,7 +72,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
     wait_until in_sync a b
     shape 340 1e9
     wait_until is_reported_slow
-    is OK on a --timeout 3 set key value
+    is OK on a set key value
     shape 0 1e9
     wait_until in_sync a b
     wait_until node_has b key value
@@ -97,13 +97,14 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
 @test "writes do not wait for a value that takes very long on the link" {
     is_long
     random_file "$T/value" 4000000
-    shape 0 500000
+    shape 0 100000
     start_shaped a
     start_node b --replica-of "$LINK"
     wait_until in_sync a b
     on a set large <"$T/value"
     is OK on a set key value
     fails on b --replica get large
+    shape 0 1e9
     wait_until has_file b large "$T/value"
     wait_until in_sync a b
     [ "$(logged a 'starting a full sync')" = 1 ]
@@ -223,5 +224,5 @@ PYTHON
     wait_until has_lines "$T/reads" 6
     wait_until in_sync a b
     kill_node a
-    is OK kv -s "$SENTINEL_STORE" --timeout 5 set key value
+    is OK kv -s "$SENTINEL_STORE" set key value
 }

@@ -5,7 +5,10 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 
-setup() { setup_nodes; }
+setup() {
+    setup_nodes
+    tolerate_stalls
+}
 
 teardown() { teardown_nodes; }
 
@@ -30,7 +33,7 @@ teardown() { teardown_nodes; }
     wait_until in_sync a b
     start_node c --replica-of "$(address_of b)" --sub-replica yes
     wait_until node_has c key 1
-    on c --timeout 5s set key 2
+    on c set key 2
     is 2 on a get key
 }
 

@@ -6,7 +6,7 @@ otherwise. The run fails if
   - a snapshot, failover or migration fails, or a daemon exits (topology.py),
   - the resident memory, disk use or descriptors of a daemon do not level off (growth.py),
   - the directory does not hold about as much as all shards together in the last third,
-  - nothing was evicted, an event never ran, or a program had no hit in the last third.
+  - nothing was evicted, or a program had no hit in the last third.
 """
 import argparse
 import collections
@@ -125,10 +125,10 @@ def start_workers(options, cluster, results, cleanup):
 
 
 def run_events(options, events, results, stopping):
-    """Repeats the cycle of events. A short run has shorter gaps, so that it completes the cycle."""
+    """Repeats the cycle of events. Completes the first cycle even after the time is up, unless the run is aborted."""
     gap_s = min(EVENT_GAP_MAX_S, options.seconds / len(events.cycle) / 3)
     for number, event in enumerate(itertools.cycle(events.cycle)):
-        if stopping.wait(gap_s):
+        if stopping.wait(gap_s) and (number >= len(events.cycle) or results.elapsed_s() < options.seconds):
             break
         start_s = time.monotonic()
         try:
@@ -136,8 +136,6 @@ def run_events(options, events, results, stopping):
             results.events += 1
         except (SystemExit, Exception) as error:
             results.fail(event.__name__, str(error) or repr(error))
-    if number < len(events.cycle):
-        results.fail("events", f"only {number} of the {len(events.cycle)} events of a cycle ran")
 
 
 def hit_ratio(counts, program):
