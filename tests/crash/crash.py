@@ -12,6 +12,8 @@ KIND selects how the load reaches the store:
 - embedded: a mount with an embedded store.
 - mounted: a mount of the server; system calls wait for the server to restart.
 """
+import concurrent.futures
+import contextlib
 import os
 import random
 import signal
@@ -298,14 +300,12 @@ class Store:
         return {key.decode(): node.call("get", f"{name}/{key.decode()}") for key in names}
 
 
-def snapshots(path, stop):
-    try:
-        node = Node(path)
-        while not stop.is_set():
+def request_snapshots(node):
+    """Runs until the store is killed."""
+    with contextlib.suppress(ConnectionError):
+        while True:
             node.call("snapshot")
             time.sleep(0.003)
-    except (OSError, RuntimeError):
-        return
 
 
 def one_round(store, rng, models, seed):
@@ -320,17 +320,18 @@ def one_round(store, rng, models, seed):
             worker = FileWorker(name, f"{seed} {i}", model, store.mount, store.kind == "mounted")
         worker.killed = killed
         workers.append(worker)
-    stop = threading.Event()
     if store.snapshots:
-        threading.Thread(target=snapshots, args=(store.socket, stop), daemon=True).start()
+        snapshots = concurrent.futures.ThreadPoolExecutor(1).submit(request_snapshots, Node(store.socket))
     for worker in workers:
         worker.start()
+    store.until(lambda: all(worker.done or not worker.is_alive() for worker in workers))
     time.sleep(rng.uniform(*LOAD_S))
     killed.set()
     for worker in workers:
         worker.stopping = True
     store.kill()
-    stop.set()
+    if store.snapshots:
+        snapshots.result()
     store.server()
     done = 0
     for i, worker in enumerate(workers):

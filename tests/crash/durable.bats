@@ -68,9 +68,21 @@ set_ten() {
 
 @test "concurrent clients share one sync" {
     start_level synced
-    kv bench -t set -c 50 -n 2000 -r 100 -q
-    [ "$(persistence_field synced_index)" -eq 2000 ]
-    [ "$(persistence_field log_syncs)" -le 1000 ]
+    # The server is stopped while the requests arrive, because a sync on tmpfs can be faster than the next client.
+    /usr/bin/python3 - "$KV_STORE" "$PID" <<'EOF'
+import os, signal, sys
+from raw_client import RawClient
+clients = [RawClient(sys.argv[1]) for _ in range(50)]
+for client in clients:
+    client.call("ping")
+os.kill(int(sys.argv[2]), signal.SIGSTOP)
+for client in clients:
+    client.send(client.request("set", "key", "value"))
+os.kill(int(sys.argv[2]), signal.SIGCONT)
+assert [client.receive()[2] for client in clients] == [None] * 50
+EOF
+    [ "$(persistence_field synced_index)" -eq 50 ]
+    [ "$(persistence_field log_syncs)" -le 5 ]
 }
 
 @test "kv sync waits for the disk" {

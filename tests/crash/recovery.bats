@@ -13,7 +13,7 @@ crashed_store() {
     for i in 1 2 3 4 5; do
         kv --durability synced set "key$i" "value$i"
     done
-    kv set last one
+    kv set last final-value
     kill_server
 }
 
@@ -36,7 +36,8 @@ start_fails() { exits 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/
 
 @test "a torn tail is truncated and logged" {
     crashed_store
-    truncate -s -3 "$(log_file)"
+    # The periodic sync may have appended a marker after the last record.
+    truncate -s "$(grep -abo final-value "$(log_file)" | cut -d: -f1)" "$(log_file)"
     start_server --dir "$T/data"
     grep -qi 'torn\|cut' "$T/server.log"
     is value5 kv get key5
@@ -72,26 +73,46 @@ start_fails() { exits 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/
     start_fails "in use by process $SERVER_PID"
 }
 
-# On a busy machine the timeout may expire before the first reply, and the node may become ready at any time.
-reports_loading() {
-    kv --timeout 300ms get wait/for 2>&1 | grep -q 'no reply within 0.3 s.*loading its data' || grep -q ' ready: ' "$T/server.out"
-}
-
-@test "a loading node reports its progress, and a mount and kv wait for it" {
-    start_server --dir "$T/data" --save ""
-    kv bench -t set -c 50 -P 64 -r 400000 -n 400000 -q
-    kv set wait/for it
-    kill_server
+# start_loading: starts a node that stays in its recovery until LEASE_PID is killed. That process has a lease on the log
+# file (F_SETLEASE in fcntl(2)), which blocks the node's open(2).
+start_loading() {
+    crashed_store
+    /usr/bin/python3 -c 'import fcntl, os, signal, sys
+signal.signal(signal.SIGIO, signal.SIG_IGN)
+fcntl.fcntl(os.open(sys.argv[1], os.O_RDWR), fcntl.F_SETLEASE, fcntl.F_WRLCK)
+print("leased", flush=True)
+signal.pause()' "$(log_file)" >"$T/lease" 3>&- &
+    LEASE_PID=$!
+    wait_until test -s "$T/lease"
     "$KV_BIN/kvcored" --unix "$T/s.sock" --dir "$T/data" >"$T/server.out" 2>>"$T/server.log" </dev/null 3>&- &
     SERVER_PID=$!
     wait_until kv ping
-    if ! grep -q ' ready: ' "$T/server.out"; then
-        kv info persistence | grep -q '^loading:'
-        wait_until reports_loading
-    fi
-    is it kv get wait/for
-    mount_kvfs "$KV_STORE" "$T/mnt"
-    is it cat "$T/mnt/wait/for"
+}
+
+has_other_client() { [ "$(kv --json info clients | jq .clients.connections)" -ge 2 ]; }
+
+# waits_for_loading COMMAND...: starts COMMAND while the node is loading, and asserts that it succeeds afterwards.
+waits_for_loading() {
+    "$@" 3>&- &
+    local client=$!
+    wait_until has_other_client
+    kill "$LEASE_PID"
+    wait $client
+}
+
+@test "a loading node reports its progress, and kv waits for it" {
+    start_loading
+    exits 0 '^loading:1' kv info persistence
+    # On a busy machine the timeout may expire before the first reply.
+    wait_until exits 3 'no reply within 0.3 s.*loading its data' kv --timeout 300ms get key1
+    waits_for_loading is value1 kv get key1
+}
+
+@test "a mount waits for a loading node" {
+    needs_mount
+    start_loading
+    waits_for_loading mount_kvfs "$KV_STORE" "$T/mnt"
+    is value1 cat "$T/mnt/key1"
 }
 
 @test "with snapshots only, a final snapshot at shutdown preserves all data" {

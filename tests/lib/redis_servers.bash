@@ -114,6 +114,13 @@ redis_is_primary() { redis_replies "$1" role:master info replication; }
 
 redis_is_in_sync() { redis_replies "$1" master_link_status:up info replication; }
 
+# start_redis_relay NAME OPTION...: starts tests/redis_mount/relay.py for the server. It listens on $T/relay.sock.
+start_redis_relay() {
+    /usr/bin/python3 "$KV_TOP/tests/redis_mount/relay.py" "$T/relay.sock" "$T/$1.sock" "${@:2}" >"$T/relay.log" 3>&- &
+    REDIS_PID["relay"]=$!
+    wait_until redis_replies relay PONG ping
+}
+
 # start_redis_sentinels [LINE...]: the lines go into the configuration of each sentinel. The sentinels are told of each
 # other and of the replica, which they would take seconds to find.
 start_redis_sentinels() {

@@ -14,11 +14,6 @@ setup() {
     mkdir "$M"
 }
 
-teardown() {
-    [ -z "${RELAY:-}" ] || { kill "$RELAY" && wait "$RELAY"; } || true
-    teardown_redis
-}
-
 @test "a wrong password fails the mount, and so does a forbidden SCAN" {
     needs_redis_7
     start_redis a --requirepass secret --user blind on '>pw' '~*' '&*' +@all -scan
@@ -186,23 +181,7 @@ documented_acl() {
 
 # mount_through_relay OLD NEW...: mounts the server `a` through a relay that replaces these texts in its replies.
 mount_through_relay() {
-    /usr/bin/python3 - "$T/relay.sock" "$T/a.sock" "$@" 3>&- <<'END' &
-import socket, sys, threading
-def forward(source, target):
-    while data := source.recv(65536):
-        for old, new in zip(sys.argv[3::2], sys.argv[4::2]):
-            data = data.replace(old.encode(), new.encode())
-        target.sendall(data)
-    target.shutdown(socket.SHUT_RDWR)
-listener = socket.create_server(sys.argv[1], family=socket.AF_UNIX)
-while True:
-    client, server = listener.accept()[0], socket.socket(socket.AF_UNIX)
-    server.connect(sys.argv[2])
-    for pair in (client, server), (server, client):
-        threading.Thread(target=forward, args=pair, daemon=True).start()
-END
-    RELAY=$!
-    wait_until redis_replies relay PONG ping
+    start_redis_relay a --replace "$@"
     mount_kvfs "redis+unix://$T/relay.sock" "$M"
 }
 

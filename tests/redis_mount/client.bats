@@ -269,12 +269,16 @@ hex() { printf %b "$1" | od -An -v -tx1 | tr -d ' \n'; }
 @test "a write waits for a server that is loading, and runs once" {
     is_long
     needs_redis_7
-    start_redis a --key-load-delay 1000 --loading-process-events-interval-bytes 1024 --enable-debug-command yes
-    redis_at a debug populate 500
+    start_redis a --key-load-delay 50000 --loading-process-events-interval-bytes 1024 --rdbcompression no \
+        --enable-debug-command yes
+    redis_at a debug populate 5000 key 1024
     open_shell "$REDIS_URL"
     redis_at a debug reload >/dev/null 3>&- &
-    wait_until redis_replies a 'loading:1|keys_loaded:500' info persistence
-    request 'INCR n' 1
+    wait_until redis_replies a loading:1 info persistence
+    send 'INCR n'
+    wait_until redis_replies a 'cmdstat_incr:calls=0' info commandstats # rejected
+    is OK redis_at a config set key-load-delay 0
+    receive 1
     request '@atomic INCR n ; GET n' '2; 2'
 }
 

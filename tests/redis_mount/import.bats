@@ -263,6 +263,7 @@ copy_equals() {
     redis_at a <<<$'del a\nset b 3\nset c 4'
     stop_following TERM
     copy_equals a
+    : >"$T/follow.log"
     kv --timeout 4s import --follow "$REDIS_URL" >"$T/follow.log" 2>&1 3>&- &
     FOLLOWER=$!
     wait_until has_caught_up 1
@@ -333,13 +334,12 @@ copy_equals() {
     start_store
     seq 30000 | sed 's/.*/hset large & &\r/' | redis_at a --pipe
     is OK redis_at a save
-    kv import "$REDIS_URL" >"$T/follow.log" 2>&1 3>&- &
+    start_redis_relay a --stall-after 200000 # about a third of the hash
+    kv import "redis+unix://$T/relay.sock" >"$T/follow.log" 2>&1 3>&- &
     FOLLOWER=$!
-    wait_until redis_replies a 'hscan:calls=([4-9]|[0-9]{2})' info commandstats
-    kill -STOP "$FOLLOWER" || true # it may have finished
+    wait_until grep -q stalled "$T/relay.log"
     kill_redis a
     start_redis a
-    kill -CONT "$FOLLOWER" || true
     wait "$FOLLOWER"
     FOLLOWER=
     is 30000 rcli dbsize
