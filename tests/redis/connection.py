@@ -179,7 +179,9 @@ def check_like_redis(address, real):
     """The state of a connection changes as in Redis."""
     scripts = [
         "PING a b;ECHO;nosuch a b;SELECT x;SELECT 16;SELECT -1;SELECT 99999999999;SELECT 2;SET k v;SELECT 0;GET k",
-        "AUTH x;AUTH default x;AUTH bob x;AUTH a b c;HELLO x;HELLO 4;HELLO 2 AUTH a;HELLO 2 AUTH bob x;HELLO 2 x",
+        # Redis 8.0 omits the reply to a failed login that follows other commands of a pipeline.
+        "AUTH bob x;AUTH x;AUTH default x;AUTH a b c",
+        "HELLO 2 AUTH bob x;HELLO x;HELLO 4;HELLO 2 AUTH a;HELLO 2 x",
         "EXEC;DISCARD;MULTI;MULTI;WATCH k;SET k 1;INCR k;EXEC;MULTI;EXEC;MULTI;INCR k;DISCARD;GET k",
         "MULTI;INCR k;nosuch;INCR k;EXEC;MULTI;GET;EXEC;MULTI;INCR k;EXEC x;EXEC;GET k",
         "MULTI;PING;SET k a;ECHO e;INCR k;SELECT 5;SET k b;SELECT 77;UNWATCH;MGET k j;AUTH x;EXEC;GET k;SELECT 0;GET k",
