@@ -208,7 +208,7 @@ failover: all
 		KV_FAILOVER_TLS='$(filter-out no,$(TLS))' KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' \
 		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats \
 		$(if $(filter-out no,$(TLS)),tests/failover/tls_rollout.bats) && \
-		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
+		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/output
 
 # The same for a cluster on six hosts. The FAULTS are listed in tests/failover/sharded.py.
 cluster-faults: all
@@ -216,7 +216,7 @@ cluster-faults: all
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(RUN_SEED)' \
 		KV_FAILOVER_TLS='$(filter-out no,$(TLS))' KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' \
 		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/sharded.bats && \
-		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
+		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/output
 
 # Simulates shards under virtual time. SEED=n is the first seed.
 SEEDS ?= 10000

@@ -100,6 +100,7 @@ interrupt() {
 }
 
 @test "a shard fails over automatically, and a restarted node restarts its sentinel" {
+    tolerate_stalls
     echo secret >"$T/password"
     export KV_PASSWORD=secret
     start_cluster 2 1 --password-file "$T/password"
@@ -453,6 +454,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
 }
 
 @test "after a failover, a migration does not wait for a key-value client that left without closing its session" {
+    tolerate_stalls
     start_cluster 2 1 --lease 60s
     kv set "$(key_of 1)" value
     /usr/bin/python3 -c 'import sys, raw_client

@@ -101,6 +101,7 @@ start_three() { start_node a && start_node b && start_node c; }
 counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
 
 @test "each write is applied once across a switchover and a primary crash" {
+    tolerate_stalls
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b

@@ -87,7 +87,7 @@ is_purged() { on "$1" info cluster | grep -qE 'sweeping\W+0'; }
 
 @test "programs of the last release get an error from a spread directory, never a part of it" {
     status=0
-    old=$("$KV_TOP/tests/released/programs" 8e19f6d 3>&-) || status=$?
+    old=$("$KV_TOP/tests/released/programs" 8e19f6d --mount 3>&-) || status=$?
     [ $status -ne 77 ] || skip "$old"
     CLUSTER_OPTIONS=--empty start_cluster 3
     fill

@@ -1,20 +1,13 @@
 # Removes a test's leftovers: mounts below a directory, and processes that have that directory in their environment.
 # tests/run-one uses this after each file, and tests/lib/common.bash after each test.
 
-# This code runs after every test, and starting a process costs more than most tests do, so bash reads /proc directly.
-
 # mounts_below DIR: prints the mount points below DIR, newest first. Reads the kernel's mount table, which writes a
 # space as \040, because accessing the mount itself could hang.
 mounts_below() {
-    local at i lines
     [[ $1 == /?* ]] || { echo "mounts_below: '$1' is not a test's directory" >&2 && return 1; }
-    mapfile -t lines </proc/self/mounts
-    for ((i = ${#lines[@]} - 1; i >= 0; i--)); do
-        at=${lines[i]#* }
-        at=${at%% *}
-        [[ $at != *\\* ]] || printf -v at %b "$at"
-        [[ $at/ != "$1/"* ]] || echo "$at"
-    done
+    DIR=$1 awk '{ at = $2; gsub(/\\040/, " ", at); gsub(/\\011/, "\t", at); gsub(/\\134/, "\\", at) }
+        index(at "/", ENVIRON["DIR"] "/") == 1 { found = at "\n" found }
+        END { printf "%s", found }' /proc/self/mounts
 }
 
 # unmount POINT: unmounts immediately if possible, otherwise lazily.

@@ -58,7 +58,8 @@ needs_root() { [ "$EUID" -eq 0 ] || skip "needs root $1"; }
 
 # wait_until COMMAND...: retries COMMAND until it succeeds. Fails after WAIT_S seconds (default 30).
 wait_until() {
-    local deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0
+    local - deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0
+    set +o functrace # bats records a stack trace before each command of a traced function, which takes a millisecond
     until "$@"; do
         if [ $SECONDS -ge $deadline ]; then
             echo "timed out after ${WAIT_S:-30} s waiting for: $*"
@@ -182,7 +183,8 @@ umount_all() {
 }
 
 teardown_kvfs() {
-    local status=0 left report
+    local - status=0 left report
+    set +o functrace # see wait_until
     # The test's working directory or background jobs may keep a mount busy.
     cd / || status=1
     umount_all || status=1

@@ -1,5 +1,8 @@
 # Prerequisites and helpers for tests of mounts of a server: `load ../lib/mounts`, after `load ../lib/common`.
 
+# shellcheck source=tests/lib/ports.bash
+. "${BASH_SOURCE[0]%/*}/ports.bash"
+
 # has_store_locks: succeeds unless the last mount_kvfs has warned that its locks are local. Probing with a lock instead
 # would also skip the tests when locks are broken.
 has_store_locks() { [[ $(<"$T/kvfs.log") != *'file locks apply only to this host'* ]]; }
@@ -13,10 +16,6 @@ can_open_handles() { ((0x$(sed -n 's/^CapEff:[[:space:]]*//p' /proc/self/status)
 needs_attr_barrier() {
     can_open_handles || skip "without CAP_DAC_READ_SEARCH, a mount may read stale data during concurrent writes"
 }
-
-# private_host [0|1]: prints one of two loopback addresses that only this test uses, so that the port of a server stays
-# free after it has exited.
-private_host() { echo "127.$((1 + 64 * ${1:-0} + ($$ >> 16))).$((($$ >> 8) & 255)).$(($$ & 255))"; }
 
 has_lines() { [ -e "$1" ] && [ "$(wc -l <"$1")" -ge "$2" ]; }
 

@@ -16,5 +16,6 @@ reserve_ports() {
     }' "$1" "${2:-1}"
 }
 
-# own_loopback_address: prints an address that no other running test has, because it encodes the test's pid.
-own_loopback_address() { echo "127.$(($$ / 65536 + 1)).$(($$ / 256 % 256)).$(($$ % 256))"; }
+# private_host [0|1]: prints one of two loopback addresses that no other running test has, because they encode the test's
+# pid. The port of a server therefore stays free after the server has exited.
+private_host() { echo "127.$((1 + 64 * ${1:-0} + ($$ >> 16))).$((($$ >> 8) & 255)).$(($$ & 255))"; }

@@ -36,7 +36,7 @@ prepare_redis() {
     [ ! -e "$T/bin/redis_at" ] || return 0
     command -v "${VALKEY:-redis-server}" >/dev/null || skip "there is no redis-server: run scripts/install"
     unset REDISCLI_AUTH KV_SENTINEL_PASSWORD
-    REDIS_IP=${REDIS_IP:-$(own_loopback_address)}
+    REDIS_IP=${REDIS_IP:-$(private_host)}
     mkdir -p "$T/bin"
     cat >"$T/bin/redis_at" <<END
 #!/bin/sh

@@ -16,7 +16,7 @@ setup_sentinels() {
 
 setup_sentinel_addresses() {
     # Sentinels need each other's ports before they start.
-    SENTINEL_HOST=$(own_loopback_address)
+    SENTINEL_HOST=$(private_host)
     local ports i
     mapfile -t ports < <(reserve_ports "$SENTINEL_HOST" 5)
     for i in 1 2 3 4 5; do

@@ -77,10 +77,10 @@ mount_empty_store() {
     mount_kvfs "$KV_STORE" "$M" "$@"
 }
 
-# make_traversable DIR: lets other users traverse DIR and its ancestors, which bats creates for one user only.
+# make_traversable DIR: lets other users traverse DIR and those of its ancestors that bats has created for one user only.
 make_traversable() {
     local folder=$1 folders=()
-    while [ -n "$folder" ]; do
+    while [[ $folder == "$BATS_RUN_TMPDIR"* ]]; do
         folders+=("$folder")
         folder=${folder%/*}
     done

@@ -216,7 +216,7 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
 @test "top gives a reduced view of the last release's nodes, and names their stopped mount" {
     is_long
     local status=0
-    old=$("$KV_TOP/tests/released/programs" 8e19f6d 3>&-) || status=$?
+    old=$("$KV_TOP/tests/released/programs" 8e19f6d --mount 3>&-) || status=$?
     [ $status -ne 77 ] || skip "$old"
     unset KV_PASSWORD
     ACCESS=() LOGIN=()
