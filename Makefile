@@ -158,7 +158,12 @@ GIVEN_SEED = $(if $(SEED),KV_TEST_SEED='$(SEED)')
 print_seed = $(info make $@: SEED=$1 repeats this run)$1
 RUN_SEED = $(or $(SEED),$(KV_TEST_SEED),$(call print_seed,$(shell shuf -i 1-999999999 -n 1)))
 
-check: test-programs
+# With TESTS=, only the named unit tests are built, and for bats files the programs that they run.
+NAMED_TESTS := $(patsubst ./%,%,$(TESTS) $(wildcard $(TESTS)))
+BATS_TOOLS := $(COHERENCE_TOOLS) $(REDIS_TOOLS) $(call test_programs,test_busy_poll)
+NAMED_PROGRAMS := $(filter $(NAMED_TESTS),$(UNIT_TESTS)) $(if $(filter %.bats,$(NAMED_TESTS)),$(BATS_TOOLS))
+
+check: all $(if $(TESTS),$(NAMED_PROGRAMS),test-programs)
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_MOUNT_OPTIONS='$(OPTIONS)' $(GIVEN_SEED) tests/run $(TESTS)
 
 check-kernel: all $(COHERENCE_TOOLS) $(REDIS_TOOLS)
@@ -278,7 +283,7 @@ BUILD_CHECK := $(foreach name,CC CPPFLAGS CFLAGS PKG_CONFIG,$(name)=$(call quote
 packages:
 	@$(if $(PACKAGE_GROUPS),scripts/install $(PACKAGE_GROUPS))
 	@$(BUILD_CHECK) 2>/dev/null || { $(if $(CROSS),,scripts/install build $(UNIT_GROUP) $(DEMO_GROUP);) $(BUILD_CHECK); }
-	@$(if $(DEMO_GROUP),scripts/install demo || echo 'Continuing without these optional packages.')
+	@$(if $(DEMO_GROUP),scripts/install demo || echo 'Continuing without these packages.')
 
 # --- build rules -------------------------------------------------------------------------------------
 
