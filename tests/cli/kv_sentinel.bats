@@ -50,7 +50,7 @@ kv_exits() {
     on a failover "$(address_of b)"
     for name in s1 s2 s3; do kill_node $name; done
     wait_until is_seen b moved
-    session=$(on b --json clients | jq -e '.[] | select(.client == "kv-watch") | .session')
+    session=$(on b --json clients | jq -en 'input | .[] | select(.client == "kv-watch") | .session')
     on b clients --kill "$session"
     wait_until is_seen b second
 }
@@ -81,7 +81,8 @@ kv_exits() {
         kv_exits 0 "^cache +ok +$(address_of a) +3/3" -s "$store" sentinel
     done
     kv_exits 0 "^cache +$(address_of b) +replica +following +yes" -s "$SENTINEL_STORE" sentinel status cache
-    kv -s "$SENTINEL_STORE" sentinel --json status | jq -e '[.shards, .nodes, .sentinels | length] == [1, 3, 3]'
+    kv -s "$SENTINEL_STORE" sentinel --json status |
+        jq -en 'input | [.shards, .nodes, .sentinels | length] == [1, 3, 3]'
     start_node d
     kv_exits 1 "no sentinels monitor" -s "kv://$(address_of d)" sentinel
 }
@@ -121,7 +122,7 @@ kv_exits() {
     cat "$T/events"
     cut -c-23 "$T/events" | sort -c
     [ -z "$(grep ' cache ' "$T/events" | cut -c24- | sort | uniq -d)" ]
-    kv -s "$SENTINEL_STORE" --json sentinel events | jq -e '.[0].time_ns > 0'
+    kv -s "$SENTINEL_STORE" --json sentinel events | jq -en 'input | .[0].time_ns > 0'
 }
 
 @test "a sentinel can be added and removed" {

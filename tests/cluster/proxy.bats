@@ -153,7 +153,7 @@ hold_lock() {
 release_lock() { rm "$T/held" && wait "$HOLDER"; }
 
 # holder_is_at NODE: succeeds if the session that holds the lock is connected to NODE.
-holder_is_at() { on "$1" --json clients | jq -e 'any(.locks == 1 and .state == "connected")' >/dev/null; }
+holder_is_at() { on "$1" --json clients | jq -en 'input | any(.locks == 1 and .state == "connected")' >/dev/null; }
 
 @test "a lock holder connects to a shard that is added after the lock's first shard was removed" {
     is_long

@@ -47,7 +47,9 @@ run_checker() {
 
 @test "the history is consistent in directories that are spread under load, with users, migrations and failovers" {
     is_long
-    # This seed has found a lost chmod.
-    run_checker --seed 139687617 --seconds 8 --lease 5 --shards 3 --replicas 1 --users \
+    # The default seed is replaced by one that has found a lost chmod.
+    local seed=$KV_TEST_SEED
+    [ "$seed" != 1 ] || seed=139687617
+    run_checker --seed "$seed" --seconds 8 --lease 5 --shards 3 --replicas 1 --users \
         --faults spread spread move primary
 }

@@ -62,6 +62,12 @@ SAMPLE
     is "$(grep -n reported "$T/sample.bats" | cut -d: -f1)" cut -d: -f2 "$T/last.out"
 }
 
+@test "the lint reports a jq assertion that accepts empty input" {
+    printf 'a | jq %s .b\n' -e -re '--arg c d -e' -en '-e -n' -se -r >"$T/sample.bash"
+    exits 1 'empty input' "$KV_TOP/scripts/lint-assertions" "$T/sample.bash"
+    is "$(seq 3)" cut -d: -f2 "$T/last.out"
+}
+
 @test "the lint reports a file that it cannot parse" {
     echo 'helper() { a' >"$T/sample.bash"
     exits 1 'cannot parse' "$KV_TOP/scripts/lint-assertions" "$T/sample.bash"

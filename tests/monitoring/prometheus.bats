@@ -65,7 +65,7 @@ start_prometheus() {
 # query EXPRESSION [FILTER]: prints the result through a jq filter; by default, the values.
 query() {
     curl -sSf --noproxy '*' "$PROMETHEUS/api/v1/query" --data-urlencode "query=$1" |
-        jq -er ".data.result | ${2:-.[].value[1]}"
+        jq -enr "input | .data.result | ${2:-.[].value[1]}"
 }
 
 holds() { query "$1" 'length > 0' >/dev/null; }

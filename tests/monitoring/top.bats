@@ -91,7 +91,10 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     kv set config old
     mount_kvfs "$KV_STORE" "$T/mnt"
     mount_kvfs "$KV_STORE" "$T/healthy"
-    has_leases() { cat "$T/mnt/config" "$T/healthy/config" && kv --json clients | jq -e 'map(select(.leases > 0)) | length == 2'; }
+    has_leases() {
+        cat "$T/mnt/config" "$T/healthy/config" && kv --json clients |
+            jq -en 'input | map(select(.leases > 0)) | length == 2'
+    }
     wait_until has_leases
     exec {lock}<"$T/healthy/config"
     flock "$lock"
@@ -181,7 +184,9 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
             "^shard-1 +$(address_of n1a) +primary" "^shard-2 +$(address_of n2a) +primary" "^shard-2 +$(address_of n2b) +replica"
         [ "$(grep -cE '^shard-[12] +127' "$T/frame")" -eq 4 ]
     done
-    only_replica() { on n2b --user eye top --node -n 1 -i 100ms --json | jq -e '[.shards[].members[].role] == ["replica"]'; }
+    only_replica() {
+        on n2b --user eye top --node -n 1 -i 100ms --json | jq -en 'input | [.shards[].members[].role] == ["replica"]'
+    }
     wait_until only_replica
     KV_STORE=kv://localhost:${NODE_PORT[n1a]} watch_status
     status_has '[.shards[].slots] == [8192, 8192] and [.sentinels[].up] == [true, true, true] and (.checks | length > 0)'
@@ -208,7 +213,8 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     status_has 'any(.findings[]; .kind == "shard-down" and .active and (.remedy | test("kv promote")))'
     on b promote --force
     status_has ".shards[0].primary == \"$(address_of b)\" and .events[0].event == \"new-primary\""
-    on b --json clients | jq -e 'any(.user == "eye" and .client == "kv-top")' # it connected while b was a replica
+    on b --json clients |
+        jq -en 'input | any(.user == "eye" and .client == "kv-top")' # it connected while b was a replica
     kill_node b
     status_has '.error != null and (.shards[0].members | length > 0 and all(.state == "down"))'
 }
@@ -227,7 +233,7 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     eventually_shows "^$(address_of b) +replica +following +yes" \
         '^requests [0-9.]+/s  p50 -  p99 -  hits -  evicted 0/s  errors -'
     KV_BIN=$old mount_kvfs "$KV_STORE" "$T/mnt"
-    has_lease() { cat "$T/mnt/config" && kv --json clients | jq -e 'any(.leases > 0)'; }
+    has_lease() { cat "$T/mnt/config" && kv --json clients | jq -en 'input | any(.leases > 0)'; }
     wait_until has_lease
     mapfile -t MOUNT_PIDS < <(daemon_of "$T/mnt")
     kill -STOP "${MOUNT_PIDS[@]}"

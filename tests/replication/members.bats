@@ -86,15 +86,15 @@ pair() {
     wait_until at first set key v
 }
 
-@test "promote fails while the primary is serving" {
+@test "promote fails without waiting for its timeout while the primary is serving" {
     pair
-    exits 4 "${AT[first]} is the primary, and is serving" kv -s "kv://${AT[second]}" promote
+    exits 4 "${AT[first]} is the primary, and is serving" kv -s "kv://${AT[second]}" --timeout 600s promote
 }
 
-@test "a switchover fails if the replica is unresponsive" {
+@test "a switchover fails without waiting for its timeout if the replica is unresponsive" {
     pair
     kill -STOP "${PID[second]}"
-    exits 4 'has not caught up yet, or does not reply' kv -s "kv://${AT[first]}" failover
+    exits 4 'has not caught up yet, or does not reply' kv -s "kv://${AT[first]}" --timeout 600s failover
     wait_until at first set key v
 }
 

@@ -27,12 +27,12 @@ start_a() {
 }
 
 # logged CONDITION [OPTION...]: whether the slow log has a row for which the jq condition holds.
-logged() { kv --json slowlog -n 4096 "${@:2}" | jq -e "any($1)" >/dev/null; }
+logged() { kv --json slowlog -n 4096 "${@:2}" | jq -en "input | any($1)" >/dev/null; }
 
 # is_busy_after PREFIX COMMAND...: runs the command each time, because the counts cover only seconds.
-is_busy_after() { "${@:2}" >/dev/null && kv --json prefixes | jq -e "any(.prefix == \"$1\")" >/dev/null; }
+is_busy_after() { "${@:2}" >/dev/null && kv --json prefixes | jq -en "input | any(.prefix == \"$1\")" >/dev/null; }
 
-has_client() { kv --json clients | jq -e "any($1)" >/dev/null; }
+has_client() { kv --json clients | jq -en "input | any($1)" >/dev/null; }
 
 # Mounts the store, makes the mount cache d/f, and stops it.
 stop_caching_mount() {

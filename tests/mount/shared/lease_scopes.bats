@@ -61,6 +61,16 @@ write_outside_scope() {
     on b info sessions | grep -E 'expected\W+1$' # the dead mount is still awaiting reclaim
 }
 
+@test "a stopped mount delays no write or lock under another top-level name" {
+    start_shard --lease 60s
+    kill -STOP "${MOUNT_PID[near]}"
+    kill_node a
+    promote
+    write_outside_scope
+    is new on b get theirs/work/file
+    on b info sessions | grep -E 'expected\W+1$' # the stopped mount is still awaiting reclaim
+}
+
 @test "a stopped mount delays a write to a file that it has cached, and shows no stale data afterwards" {
     start_shard --lease 4s
     exec 7<"$T/near/ours/file"
