@@ -378,7 +378,7 @@ PYTHON
     is '' kv ls "$far/below"
 }
 
-@test "programs of the last release are found before they could fail" {
+@test "programs of release 8e19f6d are found before they could fail" {
     is_long
     local status=0
     old=$("$KV_TOP/tests/released/programs" 8e19f6d 3>&-) || status=$?

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Spread directories across restarts, failovers and lost shards, and with the programs of the last release.
+# Spread directories across restarts, failovers and lost shards, and with the programs of release 8e19f6d.
 
 load ../lib/common
 load ../lib/expect
@@ -85,7 +85,7 @@ is_purged() { on "$1" info cluster | grep -qE 'sweeping\W+0'; }
     on n1a mv a b
 }
 
-@test "programs of the last release get an error from a spread directory, never a part of it" {
+@test "programs of release 8e19f6d get an error from a spread directory, never a part of it" {
     status=0
     old=$("$KV_TOP/tests/released/programs" 8e19f6d --mount 3>&-) || status=$?
     [ $status -ne 77 ] || skip "$old"

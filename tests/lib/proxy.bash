@@ -39,7 +39,7 @@ info_field_is() { [ "$(info_field "$1" "$2" "$3")" = "$4" ]; }
 # start_balancer NAME FIRST SECOND: starts haproxy, which uses the proxy SECOND only while FIRST is down.
 start_balancer() {
     local name=$1 haproxy
-    haproxy=$(PATH=$PATH:/usr/sbin command -v haproxy) || skip "there is no haproxy: run scripts/install"
+    haproxy=$(command -v haproxy) || skip "there is no haproxy: run scripts/install"
     cat >"$T/$name.cfg" <<CFG
 listen kvfs
     bind fd@9

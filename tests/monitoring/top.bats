@@ -219,7 +219,7 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     status_has '.error != null and (.shards[0].members | length > 0 and all(.state == "down"))'
 }
 
-@test "top gives a reduced view of the last release's nodes, and names their stopped mount" {
+@test "top gives a reduced view of the nodes of release 8e19f6d, and names their stopped mount" {
     is_long
     local status=0
     old=$("$KV_TOP/tests/released/programs" 8e19f6d --mount 3>&-) || status=$?

@@ -128,7 +128,7 @@ start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
     check slow_reader "${NODE_PID[p]}"
 }
 
-@test "a node of the last release behind the proxy yields a clear error, and its proxy serves a current node" {
+@test "a node of release 8e19f6d behind the proxy yields a clear error, and its proxy serves a current node" {
     is_long
     local old status=0
     old=$("$KV_TOP/tests/released/programs" 8e19f6d 3>&-) || status=$?

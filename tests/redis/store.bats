@@ -94,7 +94,7 @@ PYTHON
     is 1 rcli get a
 }
 
-@test "a replica of the last release follows the writes of Redis clients" {
+@test "a replica of release 8e19f6d follows the writes of Redis clients" {
     is_long
     local old status=0
     old=$("$KV_TOP/tests/released/programs" 8e19f6d 3>&-) || status=$?

@@ -127,7 +127,7 @@ run_sentinel() {
 @test "all addresses of a name are tried in parallel" {
     is_long
     printf '127.0.0.%s both.test\n' 1 2 >>"$T/hosts"
-    PATH=$PATH:/usr/sbin inside nft 'add table ip t; add chain ip t c { type filter hook input priority 0; }
+    inside nft 'add table ip t; add chain ip t c { type filter hook input priority 0; }
         add rule ip t c ip daddr 127.0.0.1 tcp dport 7400 drop'
     start_node a --listen 127.0.0.2:7400
     kv --timeout 5 -s kv://both.test bench -n 10 -c 2

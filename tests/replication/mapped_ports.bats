@@ -11,7 +11,7 @@ setup() {
     setup_nodes
     start_network
     local i
-    HAPROXY=$(PATH=$PATH:/usr/sbin command -v haproxy) || skip "there is no haproxy: run scripts/install"
+    HAPROXY=$(command -v haproxy) || skip "there is no haproxy: run scripts/install"
     printf '%s\n' defaults 'mode tcp' 'retries 0' timeout\ {connect\ 1s,client\ 1h,server\ 1h} >"$T/forwarder.cfg"
     for i in 1 2 3; do
         printf 'listen %s\nbind 127.0.0.1:%s\nserver container %s\n' \

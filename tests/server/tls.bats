@@ -39,8 +39,8 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
 @test "the manual's openssl s_client and Python examples connect" {
     start_secure
     kv set greeting hello
-    run bash -c "$(example sh 2)"
-    [[ $status -eq 0 && $output == *'Protocol version: TLSv1.3'* && $output == *'Verification: OK'* ]]
+    exits 0 'Protocol version: TLSv1\.3' bash -c "$(example sh 2)"
+    grep 'Verification: OK' last.out
     [ "$(example python 1 | /usr/bin/python3 -)" = "[1, 2, None, b'hello']" ]
 }
 
@@ -49,9 +49,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     mkdir certs
     cp ca.pem certs/ca-certificates.crt
     unset KV_TLS_CA_CERT_FILE SSL_CERT_FILE SSL_CERT_DIR
-    run kv ping
-    [ "$status" -eq 4 ]
-    [[ $output == *'unknown authority'* ]]
+    exits 4 'unknown authority' kv ping
     [ "$(readlink /usr/lib/ssl/cert.pem)" = /etc/ssl/certs/ca-certificates.crt ] || skip "the bundle is elsewhere"
     unshare -rm mount --bind certs /etc/ssl/certs || skip "this machine does not let us create a mount namespace"
     unshare -rm sh -c 'mount --bind certs /etc/ssl/certs && kv ping'
@@ -61,26 +59,21 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [ "${KV_WITH_NPM:-}" = yes ] || skip "it fetches a package by npm: set KV_WITH_NPM=yes"
     start_secure
     kv set greeting hello
-    npm install --silent --prefix "$T" @msgpack/msgpack
+    no_proxy=$KV_CALLER_NO_PROXY NO_PROXY=$KV_CALLER_NO_PROXY npm install --silent --prefix "$T" @msgpack/msgpack
     example js 1 >client.mjs
     [ "$(node client.mjs)" = hello ]
 }
 
 @test "kv, kvfs and the node's log report which side rejected which certificate" {
     start_secure
-    KV_TLS_CERT_FILE='' KV_TLS_KEY_FILE='' run kv ping
-    [ "$status" -eq 4 ]
-    [[ $output == *'the server refuses a client without a certificate'* ]]
+    KV_TLS_CERT_FILE='' KV_TLS_KEY_FILE='' exits 4 'the server refuses a client without a certificate' kv ping
     wait_until grep -q 'client 127.0.0.1:[0-9]*: this server refuses a client without a certificate' server.log
-    run kv --tls-ca-cert-file client.pem ping
-    [ "$status" -eq 4 ]
-    [[ $output == *"this client refuses the server's certificate 'node': unknown authority 'test-ca'"* ]]
+    exits 4 "this client refuses the server's certificate 'node': unknown authority 'test-ca'" \
+        kv --tls-ca-cert-file client.pem ping
     mkdir mnt
-    run kvfs "kv://127.0.0.1:$PORT" mnt -o tls-ca-cert-file=client.pem
-    [ "$status" -eq 1 ]
-    [[ $output == "kvfs: kvs://127.0.0.1:$PORT: this client refuses the server's certificate 'node'"* ]]
-    run kv -s "kv+unix://$T/s.sock" --tls ping
-    [ "$status" -eq 2 ]
+    exits 1 "^kvfs: kvs://127.0.0.1:$PORT: this client refuses the server's certificate 'node'" \
+        kvfs "kv://127.0.0.1:$PORT" mnt -o tls-ca-cert-file=client.pem
+    exits 2 '' kv -s "kv+unix://$T/s.sock" --tls ping
 }
 
 @test "loopback and the Unix socket accept plaintext by default, and a node without TLS is reported as such" {
@@ -89,14 +82,10 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     stop_server
     start_secure --tls-plaintext nowhere
     kv -s "kv+unix://$T/s.sock" set a 1
-    run kv -s "kv://127.0.0.1:$PORT" get a
-    [ "$status" -eq 4 ]
-    [[ $output == *'use kvs:// instead of kv://'* ]]
+    exits 4 'use kvs:// instead of kv://' kv -s "kv://127.0.0.1:$PORT" get a
     stop_server
     start_server --listen 127.0.0.1:0
-    run kv -s "$(tcp_address)" --tls ping
-    [ "$status" -eq 4 ]
-    [[ $output == *'the server does not speak TLS'* ]]
+    exits 4 'the server does not speak TLS' kv -s "$(tcp_address)" --tls ping
 }
 
 @test "a mount and a node use renewed certificates without a restart" {
@@ -105,8 +94,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     echo before >mnt/file
     cp ca.pem old-ca.pem
     example sh 1 | sh -e 2>/dev/null
-    run kv --tls-ca-cert-file old-ca.pem ping
-    [ "$status" -eq 4 ]
+    exits 4 '' kv --tls-ca-cert-file old-ca.pem ping
     kv clients --kill "$(kv clients | awk '$2 == "kvfs" { print $1 }')"
     echo after >mnt/other
     [ "$(kv get other)" = after ]
@@ -130,17 +118,12 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     start_secure --users-file users
     [ "$(KV_PASSWORD=new kv --user alice whoami | tr -s ' ')" = $'USER RIGHT PREFIX\nalice read config' ]
     [ "$(kv -s "kvs://bob:bees@localhost:$PORT" --json whoami | jq -r '.[1].prefix')" = 'session:*' ]
-    KV_PASSWORD=old KV_USER=alice run kv whoami
-    [ "$status" -eq 4 ]
-    [[ $output == *'the user or the password is wrong'* ]]
+    KV_PASSWORD=old KV_USER=alice exits 4 'the user or the password is wrong' kv whoami
     [[ $(kv whoami) == 'no user'* ]]
     cp users before
-    run kv passwd -f users bob wirte=jobs <<<x
-    [ "$status" -eq 2 ]
-    run kv passwd -f users bob </dev/null
-    [ "$status" -eq 4 ]
-    run kv passwd -f users -D carol
-    [ "$status" -eq 4 ]
+    exits 2 '' sh -c 'echo x | kv passwd -f users bob wirte=jobs'
+    exits 4 '' kv passwd -f users bob
+    exits 4 '' kv passwd -f users -D carol
     cmp users before
     [ "$(kv passwd -f users -k alice write=jobs)" = 'changed alice' ]
     [ "$(kv passwd -f users -D bob)" = 'removed bob' ]
@@ -168,24 +151,17 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     kv get a/long | cmp - long
     [ "$(kv --json clients | jq -r '.[] | select(.client == "kvfs") | .user')" = alice ]
     kv passwd -f proxied -D alice
-    run cp long mnt/a/more
-    [ "$status" -eq 1 ]
-    [[ $output == *'Permission denied'* ]]
+    exits 1 'Permission denied' cp long mnt/a/more
     KV_PASSWORD=birch kv --user bob set b/c 1
 }
 
 @test "settings that would leave a server unprotected are rejected" {
     : >users
-    run kvcored --unix s.sock --users-file users
-    [ "$status" -eq 1 ]
-    [[ $output == *'users-file needs a password'* ]]
-    run kvcored --listen 0.0.0.0:0 --tls-cert-file node.pem --tls-key-file node.key
-    [ "$status" -eq 1 ]
-    [[ $output == *'refuses to listen on 0.0.0.0:0 without a password'* ]]
+    exits 1 'users-file needs a password' kvcored --unix s.sock --users-file users
+    exits 1 'refuses to listen on 0.0.0.0:0 without a password' \
+        kvcored --listen 0.0.0.0:0 --tls-cert-file node.pem --tls-key-file node.key
     start_server --password-file password
-    run kv --user alice ping
-    [ "$status" -eq 4 ]
-    [[ $output == *'this node has no users'* ]]
+    exits 4 'this node has no users' kv --user alice ping
 }
 
 @test "kv cluster check finds a node with different users, and requires admin permission" {
@@ -195,15 +171,10 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     start_node b --password-file password --users-file other
     on a cluster create -q "$(address_of a)" "$(address_of b)"
     on a cluster check
-    KV_USER=alice KV_PASSWORD=apple run on a cluster check
-    [ "$status" -eq 4 ]
-    [[ $output == *'which requires monitor or admin=/ (EACCES)' && ${#lines[@]} -eq 1 ]]
+    KV_USER=alice KV_PASSWORD=apple exits 4 'which requires monitor or admin=/ \(EACCES\)$' on a cluster check
+    is 1 grep -c . last.out
     kv passwd -f other -k alice write=/
-    run on a cluster check
-    [ "$status" -eq 1 ]
-    [[ $output == *'differ in their users (1 and 1) or permissions'* ]]
+    exits 1 'differ in their users \(1 and 1\) or permissions' on a cluster check
     echo 'a slip' >>other
-    run on a cluster check
-    [ "$status" -eq 1 ]
-    [[ $output == *"$(address_of b) still uses its previous users: users file other: line 2"* ]]
+    exits 1 "$(address_of b) still uses its previous users: users file other: line 2" on a cluster check
 }
