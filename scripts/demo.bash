@@ -66,8 +66,17 @@ can_mount() {
 
 # try_mount STORE [ARGUMENT...]: after a failure, removes ./mnt so that it is not mistaken for the store.
 try_mount() {
-    mkdir -p mnt && "$bin/kvfs" "$1" "$top/mnt" "${@:2}" && return
-    echo "Cannot mount at $top/mnt. A container may also need --security-opt apparmor=unconfined." >&2
+    local errors status=0
+    mkdir -p mnt || return
+    errors=$("$bin/kvfs" "$1" "$top/mnt" "${@:2}" 2>&1) || status=$?
+    [ -z "$errors" ] || echo "$errors" >&2
+    [ $status -ne 0 ] || return 0
+    echo "Cannot mount at $top/mnt." >&2
+    case $errors in
+    *'Permission denied'* | *'Operation not permitted'*)
+        echo "A container may also need --security-opt apparmor=unconfined." >&2
+        ;;
+    esac
     rmdir --ignore-fail-on-non-empty mnt
     return 1
 }
