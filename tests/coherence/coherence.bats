@@ -38,10 +38,12 @@ run_checker() {
 
 # The lease is long enough for run.py to check locks too.
 @test "the history is consistent and locks stay exclusive across failovers by sentinels" {
+    is_long
     run_checker --seconds 6 --lease 5 --replicas 2 --sentinels --faults primary pause
 }
 
 @test "the history is consistent on a cluster while slots migrate and primaries are killed" {
+    is_long
     run_checker --seconds 4 --lease 5 --shards 3 --replicas 1 --faults move move primary
 }
 

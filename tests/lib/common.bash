@@ -35,7 +35,18 @@ setup() { setup_kvfs; }
 
 teardown() { teardown_kvfs; }
 
+# bats records a stack trace before every command, which costs more CPU time than most tests do. It prints only the trace
+# of a failure, so record one only after a nonzero status, and before a return or exit. bats prints either its last trace
+# or the one before, hence the two calls.
+trace_only_failures() {
+    [[ -v BATS_DEBUG_EXCLUDE_PATHS && ${BATS_TRACE_LEVEL:-0} == 0 ]] && declare -F bats_debug_trap >/dev/null || return 0
+    local record='bats_debug_trap "$BASH_SOURCE"'
+    # shellcheck disable=SC2064 # $record is expanded now
+    trap "case \$?\$BASH_COMMAND in [1-9]* | '0return '[!0]* | '0exit '*) $record; $record ;; esac" DEBUG
+}
+
 setup_kvfs() {
+    trace_only_failures
     T=$BATS_TEST_TMPDIR
     export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH GIT_CONFIG_GLOBAL=$T/.gitconfig
     # Ignore any store that setup_file has started.
@@ -58,8 +69,7 @@ needs_root() { [ "$EUID" -eq 0 ] || skip "needs root $1"; }
 
 # wait_until COMMAND...: retries COMMAND until it succeeds. Fails after WAIT_S seconds (default 30).
 wait_until() {
-    local - deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0
-    set +o functrace # bats records a stack trace before each command of a traced function, which takes a millisecond
+    local deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0
     until "$@"; do
         if [ $SECONDS -ge $deadline ]; then
             echo "timed out after ${WAIT_S:-30} s waiting for: $*"
@@ -183,8 +193,7 @@ umount_all() {
 }
 
 teardown_kvfs() {
-    local - status=0 left report
-    set +o functrace # see wait_until
+    local status=0 left report
     # The test's working directory or background jobs may keep a mount busy.
     cd / || status=1
     umount_all || status=1

@@ -31,6 +31,10 @@ tolerate_stalls() { NODE_ARGUMENTS=(--replica-timeout 20s --primary-lease 300ms)
 
 teardown_nodes() {
     local name status=0
+    # If the sentinels exit during a switchover, the primary waits for them in proportion to its replica-timeout.
+    if [[ ${NODE_ARGUMENTS[*]:-} == *--replica-timeout* ]] && grep -qs 'watch this shard' "$T"/*.log; then
+        for name in "${!NODE_PID[@]}"; do kill_node "$name" || status=1; done
+    fi
     # Signal all nodes together, because a primary that switches over on shutdown waits for its successor.
     for name in "${!NODE_PID[@]}"; do kill -CONT "${NODE_PID[$name]}" && kill -TERM "${NODE_PID[$name]}"; done 2>/dev/null
     for name in "${!NODE_PID[@]}"; do end_node TERM "$name" || status=1; done

@@ -2,6 +2,7 @@
 #ifndef KV_TESTS_SUPPORT_RNG_H
 #define KV_TESTS_SUPPORT_RNG_H
 
+#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -29,6 +30,15 @@ static inline uint64_t rng_seed(void)
     const char *given = getenv("KV_TEST_SEED");
     uint64_t seed = given ? strtoull(given, NULL, 0) : 0;
     return seed ? seed : 1;
+}
+
+static inline bool is_long_run(void) { return getenv("LONG") && getenv("LONG")[0]; }
+
+/* Returns the number of seeds to try: KV_TEST_SEEDS if that is set, `all` with LONG=yes, and otherwise a quarter. */
+static inline unsigned rng_seed_count(unsigned all)
+{
+    const char *given = getenv("KV_TEST_SEEDS");
+    return given ? (unsigned)strtoul(given, NULL, 0) : is_long_run() ? all : all / 4;
 }
 
 static inline struct rng rng_start(const char *test)

@@ -155,6 +155,7 @@ for_each_name() {
 }
 
 @test "a value of 64 MiB is preserved in both directions" {
+    is_long
     random_file "$T/random" $((64 << 20))
     # This is slow under a sanitizer.
     kv --timeout 60s set from-kv <"$T/random"

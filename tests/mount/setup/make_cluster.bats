@@ -26,6 +26,7 @@ load demo
 }
 
 @test "the commands that make cluster SHARDS=n suggests work, and the cluster can grow" {
+    is_long
     needs_mount
     exits 0 'A cluster is running' env SHARDS=2 scripts/cluster 3>&-
     KV_STORE=$(cat cluster/shards/store)

@@ -1,6 +1,7 @@
 /* Simulates whole clusters (cluster_sim.h). The real code must pass every seed, and each injected bug must be
  * detected. */
 #include "tests/sim/cluster/cluster_sim.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -49,6 +50,10 @@ static void seeds_of_rare_races_pass(void **state)
 static void every_injected_bug_is_detected(void **state)
 {
     (void)state;
+    if (!is_long_run()) {
+        print_message("skipped: takes seconds: make check LONG=yes runs it\n");
+        skip();
+    }
     for (enum cluster_bug bug = CLUSTER_NO_BUG + 1; bug < CLUSTER_BUGS; bug++) {
         const struct cluster_bug_info *info = cluster_bug_info(bug);
         struct cluster_result result = {0};

@@ -325,7 +325,7 @@ static void every_history_is_linearizable_and_the_registers_recover(void **state
 {
     (void)state;
     const char *given = getenv("KV_PAXOS_SEEDS");
-    uint64_t first = rng_start(__func__).state, count = given ? strtoull(given, NULL, 0) : SEEDS;
+    uint64_t first = rng_start(__func__).state, count = given ? strtoull(given, NULL, 0) : rng_seed_count(SEEDS);
     for (uint64_t seed = first; seed < first + count; seed++) {
         const char *failure = run_seed(seed, BUG_NONE);
         if (failure)

@@ -185,7 +185,7 @@ static void no_client_sees_an_uncommitted_write(void **state)
 {
     (void)state;
     struct rng rng = rng_start(__func__);
-    unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 100;
+    unsigned seeds = rng_seed_count(100);
     uint64_t replies = 0;
     loop_sim_begin();
     for (unsigned seed = 0; seed < seeds; seed++) {

@@ -154,7 +154,7 @@ static void acknowledged_writes_survive_disk_errors_and_crashes(void **state)
 {
     (void)state;
     struct rng rng = rng_start(__func__);
-    unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 150;
+    unsigned seeds = rng_seed_count(150);
     uint64_t repaired = 0;
     loop_sim_begin();
     for (unsigned i = 0; i < seeds; i++) {

@@ -159,7 +159,7 @@ static uint64_t run_workload(uint64_t seed, bool has_replica)
 static void a_snapshot_always_fits_and_the_store_stays_writable(void **state)
 {
     (void)state;
-    unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 12;
+    unsigned seeds = rng_seed_count(12);
     struct rng rng = rng_start(__func__);
     uint64_t taken = 0;
     loop_sim_begin();

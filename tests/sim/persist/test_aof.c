@@ -102,7 +102,7 @@ static int run_steps(struct log_run *run, unsigned steps)
 static void synced_records_survive_a_power_loss(void **state)
 {
     (void)state;
-    unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 2000, rotated = 0;
+    unsigned seeds = rng_seed_count(2000), rotated = 0;
     struct rng rng = rng_start(__func__);
     for (unsigned i = 0; i < seeds; i++) {
         struct log_run run = {.disk = disk_sim_new(rng_next(&rng)), .rng = &rng};
