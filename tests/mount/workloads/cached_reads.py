@@ -1,9 +1,12 @@
 """Counts the requests that the server receives while programs read 500 small files. See cached_reads.bats."""
 import os
+import re
 import subprocess
 import sys
 
 DIRS, FILES = 20, 25
+# Before Linux 6.16, the kernel reads a directory one page at a time, and FILES entries with attributes need two pages.
+SECOND_PAGES = DIRS if [int(part) for part in re.findall(r"\d+", os.uname().release)[:2]] < [6, 16] else 0
 
 
 def value_of(path):
@@ -26,6 +29,8 @@ def expect(title, most, job):
     before = calls()
     job()
     cost = {name: count - before.get(name, 0) for name, count in calls().items() if count > before.get(name, 0)}
+    # A timer reports the use of cached files in batches, so their number depends on the speed of the machine.
+    assert cost.pop("exists", 0) <= DIRS * FILES // 10
     print(f"{title}: {sum(cost.values())} requests, at most {most}: {cost}")
     assert sum(cost.values()) <= most
 
@@ -55,12 +60,12 @@ def stat_often():
 def main(writer, reader, old_kernel):
     os.chdir(writer)
     write_all()
-    expect("reading what was just written", 25, read_all)
+    expect("reading what was just written", 25 + SECOND_PAGES, read_all)
     os.chdir(reader)
-    expect("reading for the first time", 125, read_all)
+    expect("reading for the first time", 125 + SECOND_PAGES, read_all)
     os.chdir(old_kernel)
     expect("1,000 stats on an old kernel", 5, stat_often)
-    expect("reading for the first time on an old kernel", 125, read_all)
+    expect("reading for the first time on an old kernel", 125 + SECOND_PAGES, read_all)
     expect("reading again on an old kernel", 25, read_all)
 
 
