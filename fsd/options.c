@@ -5,6 +5,7 @@
 #include "kvcore/resp/keymap.h"
 #include "kvcore/text/size.h"
 
+#include <fnmatch.h>
 #include <limits.h>
 #include <pwd.h>
 #include <stdio.h>
@@ -184,7 +185,7 @@ static int reject_unknown(struct parse *parse, const char *option)
     if (!parse->sloppy && strncmp(option, "password=", 9) == 0)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "unknown option: password=; other users could see the password, so use password-file=FILE");
-    if (!parse->sloppy && parse->options->selinux_options.len)
+    if (!parse->sloppy && parse->options->selinux_options.len && fnmatch("c[0-9]*", option, 0) == 0)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "unknown option: %s; an SELinux context that contains a comma needs double quotes", option);
     return parse->sloppy ? 0 : errmsg_set(parse->errmsg, -EINVAL, "unknown option: %s; see kvfs -h", option);

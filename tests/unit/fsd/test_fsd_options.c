@@ -54,6 +54,10 @@ static void selinux_contexts_may_contain_quoted_commas(void **state)
     assert_int_equal(parse("kvfs /d /m -o context=\"u:r:t,ro"), -EINVAL);
     assert_int_equal(parse("kvfs /d /m -o defcontext=\"u\"r"), -EINVAL);
     assert_int_equal(parse("kvfs /d /m -o rootcontext="), -EINVAL);
+    assert_int_equal(parse("kvfs /d /m -o context=u:r:t:s0:c1,c2"), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "double quotes"));
+    assert_int_equal(parse("kvfs /d /m -o context=u:r:t:s0,cache"), -EINVAL);
+    assert_null(strstr(errmsg.text, "double quotes"));
     assert_int_equal(parse("kvfs redis://cache /m -o sep=\",prefix=\""), 0);
     assert_string_equal(options.redis.separator, "\"");
 }
