@@ -164,7 +164,8 @@ setup() {
     mkdir -m 1777 "$A/tmp"
     cd "$A/tmp"
     for try in "os.chmod('file', 0o640)" "os.chown('file', -1, 60001)" "os.utime('file', (1, 1))" "os.link('file', 'second')" \
-        "os.setxattr('file', 'system.posix_acl_access', b'')" "os.rename('file', 'second')" "os.unlink('file')"; do
+        "os.setxattr('file', 'system.posix_acl_access', bytes([2, 0, 0, 0]))" \
+        "os.rename('file', 'second')" "os.unlink('file')"; do
         [[ $try != os.link* || $(</proc/sys/fs/protected_hardlinks) == 1 ]] || continue
         for owner in 60001 60002; do
             rm -f file second
