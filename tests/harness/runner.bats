@@ -31,6 +31,26 @@ SAMPLE
     grep -E '^# wall time: [0-9.]+ s$' build/test-logs/tests_sample.bats.tap
 }
 
+@test "a failure in a test, a helper or a teardown is counted and located" {
+    write_sample <<'SAMPLE'
+load lib/common
+teardown() { [ "$BATS_TEST_DESCRIPTION" != three ]; }
+helper() {
+    false
+    true
+}
+TEST "one" {
+    [ a = b ]
+    true
+}
+TEST "two" { helper; }
+TEST "three" { true; }
+SAMPLE
+    exits 1 '^0 passed, 3 failed$' "${CLEAN[@]}" tests/run tests/sample.bats
+    grep 'sample.bats, line 8)' last.out
+    grep 'helper.*sample.bats, line 4,' last.out
+}
+
 @test "a failure outside the tests repeats the whole file" {
     write_sample <<<$'setup_file() { false; }\nTEST "one" { true; }'
     exits 1 '^ +make check SAN=address OPTIONS=ro,soft TESTS=tests/sample.bats$' \

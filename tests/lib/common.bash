@@ -35,11 +35,12 @@ setup() { setup_kvfs; }
 
 teardown() { teardown_kvfs; }
 
-# bats records a stack trace before every command, which costs more CPU time than most tests do. It prints only the trace
-# of a failure, so record one only after a nonzero status, and before a return or exit. bats prints either its last trace
-# or the one before, hence the two calls.
+# bats records a stack trace before every command, which costs more CPU time than most tests do. It prints only the
+# trace of a failure, so record one only after a nonzero status, and before a return or exit. bats prints either its
+# last trace or the one before, hence the two calls.
 trace_only_failures() {
-    [[ -v BATS_DEBUG_EXCLUDE_PATHS && ${BATS_TRACE_LEVEL:-0} == 0 ]] && declare -F bats_debug_trap >/dev/null || return 0
+    [[ -v BATS_DEBUG_EXCLUDE_PATHS && ${BATS_TRACE_LEVEL:-0} == 0 ]] || return 0
+    declare -F bats_debug_trap >/dev/null || return 0
     local record='bats_debug_trap "$BASH_SOURCE"'
     # shellcheck disable=SC2064 # $record is expanded now
     trap "case \$?\$BASH_COMMAND in [1-9]* | '0return '[!0]* | '0exit '*) $record; $record ;; esac" DEBUG

@@ -16,6 +16,6 @@ reserve_ports() {
     }' "$1" "${2:-1}"
 }
 
-# private_host [0|1]: prints one of two loopback addresses that no other running test has, because they encode the test's
-# pid. The port of a server therefore stays free after the server has exited.
+# private_host [0|1]: prints one of two loopback addresses that no other running test has, because they encode the
+# test's pid. The port of a server therefore stays free after the server has exited.
 private_host() { echo "127.$((1 + 64 * ${1:-0} + ($$ >> 16))).$((($$ >> 8) & 255)).$(($$ & 255))"; }

@@ -11,7 +11,8 @@ start_proxy() {
     local name=$1
     shift
     : >"$T/$name.out"
-    "$KV_BIN/kvproxy" --listen "127.0.0.1:${NODE_PORT[$name]:-$(reserve_ports 127.0.0.1)}" "$@" >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
+    "$KV_BIN/kvproxy" --listen "127.0.0.1:${NODE_PORT[$name]:-$(reserve_ports 127.0.0.1)}" "$@" \
+        >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
     NODE_PID[$name]=$!
     wait_until node_ready_or_gone "$name" || return 1
     if ! node_is_ready "$name"; then

@@ -77,7 +77,7 @@ mount_empty_store() {
     mount_kvfs "$KV_STORE" "$M" "$@"
 }
 
-# make_traversable DIR: lets other users traverse DIR and those of its ancestors that bats has created for one user only.
+# make_traversable DIR: lets other users traverse DIR and those of its ancestors that bats has created.
 make_traversable() {
     local folder=$1 folders=()
     while [[ $folder == "$BATS_RUN_TMPDIR"* ]]; do
