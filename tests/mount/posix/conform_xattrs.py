@@ -19,7 +19,8 @@ def plain():
     """Set, replace and remove, with each flag, in each namespace, on each file type and as different users."""
     for kind, maker in KINDS.items():
         maker(kind)
-        for name in (USER_PREFIX + "x", "trusted.x", "security.x", "system.x", "other.x", USER_PREFIX, "user", "trusted.", ".x", "",
+        for name in (USER_PREFIX + "x", "trusted.x", "security.x", "system.x", "other.x", USER_PREFIX, "user",
+                     "trusted.", ".x", "",
                      USER_PREFIX.ljust(255, "n"), USER_PREFIX.ljust(256, "n"), USER_PREFIX + "with space\n\xe4"):
             shown_name = name[:12]
             set_to = lambda value, flags=0: os.setxattr(kind, name, value, flags, follow_symlinks=False)

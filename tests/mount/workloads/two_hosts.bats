@@ -81,7 +81,7 @@ EOF
         echo "line $i" >>"$A/log"
     done
     has_caught_up() { cmp -s "$A/log" "$T/followed"; }
-    wait_until has_caught_up || { kill "$follower" && diff "$A/log" "$T/followed"; }
+    wait_until has_caught_up || { kill "$follower"; diff "$A/log" "$T/followed"; }
     kill "$follower"
     [ "$(wc -l <"$T/followed")" -eq 51 ]
 }
