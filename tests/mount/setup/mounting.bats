@@ -157,8 +157,9 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     mkdir "$T/above" "$T/above/mnt"
     mount_kvfs "$T/data" "$T/above/mnt"
     mv "$T/above" "$T/renamed"
-    kill "$(processes_of "$T")"
-    wait_until no_kvfs_runs
+    pid=$(processes_of "$T")
+    kill "$pid"
+    wait_until process_ended "$pid"
     [ -z "$(mounts_below "$T")" ]
     # Lazily unmount a busy mount, and mount another store in its place.
     mount_kvfs "$T/data" "$M"
