@@ -178,15 +178,28 @@ void device_unmount(struct device *device)
         uv_timer_start(&device->timer, on_unmount_timeout, DEVICE_UNMOUNT_MS, 0);
 }
 
-void device_close(struct device *device)
+static void on_poll_after_close(uv_poll_t *poll, int status, int events)
 {
-    if (!device->message)
-        return;
-    device->conn.state = KERNEL_CONN_ENDED;
+    (void)events;
+    struct device *device = poll->data;
+    if (status == 0 && read(device->conn.fd, device->message, KERNEL_MESSAGE_BYTES) > 0 &&
+        kernel_dispatch_needs_reply(device->message->opcode))
+        kernel_conn_reject(&device->conn, device->message->unique, ENOTCONN);
+}
+
+/* Closing a passed device aborts no request while the program that has mounted it keeps a descriptor. A thread of kvfs
+ * that is in a call on the mount would then block the exit. So requests are rejected for as long as the loop runs. */
+static void reject_requests(struct device *device)
+{
+    for (struct kernel_request *req = LIST_FIRST(&device->conn.pending); req; req = LIST_NEXT(req, link))
+        kernel_conn_reject(&device->conn, req->unique, ENOTCONN);
+    uv_poll_start(&device->poll, UV_READABLE, on_poll_after_close);
+    uv_unref((uv_handle_t *)&device->poll);
+}
+
+static void disconnect(struct device *device)
+{
     uv_close((uv_handle_t *)&device->poll, NULL);
-    uv_close((uv_handle_t *)&device->timer, NULL);
-    for (int i = 0; i < DEVICE_SIGNALS; i++)
-        uv_close((uv_handle_t *)&device->signals[i], NULL);
     mounter_disconnect_fd(device->conn.fd);
     int status = 1;
     if (device->unmounter > 0 && waitpid(device->unmounter, &status, WNOHANG) == 0) {
@@ -198,10 +211,28 @@ void device_close(struct device *device)
     mounter_unmount(device->session);
 }
 
+void device_close(struct device *device)
+{
+    if (!device->message)
+        return;
+    device->conn.state = KERNEL_CONN_ENDED;
+    uv_close((uv_handle_t *)&device->timer, NULL);
+    for (int i = 0; i < DEVICE_SIGNALS; i++)
+        uv_close((uv_handle_t *)&device->signals[i], NULL);
+    if (device->session)
+        disconnect(device);
+    else
+        reject_requests(device);
+}
+
 void device_free(struct device *device)
 {
     if (!device->message)
         return;
+    if (!uv_is_closing((uv_handle_t *)&device->poll)) {
+        uv_close((uv_handle_t *)&device->poll, NULL);
+        uv_run(device->poll.loop, UV_RUN_NOWAIT);
+    }
     kernel_conn_close(&device->conn);
     close(device->conn.fd);
     free(device->message);

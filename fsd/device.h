@@ -61,7 +61,8 @@ void device_unmount(struct device *device);
 /* The main function of the child that unmounts. */
 int device_unmount_main(const char *mountpoint, const char *number);
 
-/* Stops serving, and unmounts if that has not happened yet. Later replies and notifications are discarded. */
+/* Stops serving, and unmounts if that has not happened yet. Requests in progress fail, and their replies are
+ * discarded. */
 void device_close(struct device *device);
 /* Call this after the loop has ended, because until then a worker (attr_barrier.h) may use the connection. Accepts
  * a zeroed struct. */

@@ -29,6 +29,12 @@ int kernel_conn_send(struct kernel_conn *conn, const struct iovec *parts, int co
     return rc;
 }
 
+void kernel_conn_reject(struct kernel_conn *conn, uint64_t unique, int error)
+{
+    struct fuse_out_header reply = {.error = -error, .unique = unique};
+    kernel_conn_send(conn, &(struct iovec){&reply, sizeof reply}, 1);
+}
+
 /* The kernel interrupts only requests that have been read, and one thread reads them all. So an interrupt never
  * precedes its request. */
 void kernel_conn_interrupt(struct kernel_conn *conn, uint64_t unique)

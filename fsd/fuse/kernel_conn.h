@@ -85,6 +85,9 @@ int kernel_conn_write(struct kernel_conn *conn, const struct iovec *parts, int c
 /* Sends a message whose first part is a struct fuse_out_header, after filling in its length. */
 int kernel_conn_send(struct kernel_conn *conn, const struct iovec *parts, int count);
 
+/* Replies with an errno by the request's number, and frees nothing. The kernel ignores a second reply. */
+void kernel_conn_reject(struct kernel_conn *conn, uint64_t unique, int error);
+
 /* Marks a request as interrupted and calls its callback, unless the request has had its reply. */
 void kernel_conn_interrupt(struct kernel_conn *conn, uint64_t unique);
 

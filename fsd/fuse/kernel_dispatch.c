@@ -387,12 +387,10 @@ void kernel_dispatch(struct kernel_conn *conn, const struct fuse_in_header *mess
     struct kernel_request *req = kernel_dispatch_needs_reply(message->opcode) ? kernel_request_new(&fields) : &fields;
     log_debug("FUSE request %" PRIu64 ": %s, inode %" PRIu64 ", %u bytes, pid %u", message->unique,
               kernel_dispatch_name(message->opcode), message->nodeid, message->len, message->pid);
-    if (!req) {
-        struct fuse_out_header reply = {.error = -ENOMEM, .unique = message->unique};
-        kernel_conn_send(conn, &(struct iovec){&reply, sizeof reply}, 1);
-    } else if (conn->driver->on_request) {
+    if (!req)
+        kernel_conn_reject(conn, message->unique, ENOMEM);
+    else if (conn->driver->on_request)
         conn->driver->on_request(req, message);
-    } else {
+    else
         kernel_dispatch_run(req, message);
-    }
 }

@@ -84,9 +84,26 @@ teardown() {
     kvfs -f "$T/data" /dev/fd/7 >"$T/kvfs.log" 2>&1 3>&- &
     is '' mkdir "$M/dir"
     kill $!
+    wait_until process_ended $!
     wait $!
     is_mounted "$M"
     exits 1 'another daemon has already served' kvfs "$T/data" /dev/fd/7
+}
+
+@test "a signal ends the calls in progress, although another program keeps the device open" {
+    local daemon
+    mount_device
+    start_server
+    kvfs -f "$KV_STORE" /dev/fd/7 >"$T/kvfs.log" 2>&1 3>&- &
+    daemon=$!
+    mkdir "$M/dir"
+    stop_server
+    LC_ALL=C stat -f "$M" 2>"$T/error" 3>&- 7>&- &
+    wait_until waits_for_mount $!
+    kill "$daemon"
+    wait_until process_ended "$daemon"
+    wait_until process_ended $!
+    grep -q 'not connected' "$T/error"
 }
 
 @test "mount.fuse3 starts kvfs without privileges" {
