@@ -29,9 +29,10 @@ def expect(title, most, job):
     before = calls()
     job()
     cost = {name: count - before.get(name, 0) for name, count in calls().items() if count > before.get(name, 0)}
-    print(f"{title}: {sum(cost.values())} requests, at most {most}: {cost}")
+    reports = cost.pop("exists", 0)
+    print(f"{title}: {sum(cost.values())} requests, at most {most}: {cost}; {reports} reports of use")
     # A timer reports the use of cached files in batches, so their number depends on the speed of the machine.
-    assert before.get("exists", 0) + cost.pop("exists", 0) <= DIRS * FILES // 10
+    assert before.get("exists", 0) + reports <= DIRS * FILES // 10
     assert sum(cost.values()) <= most
 
 
