@@ -180,11 +180,13 @@ void device_unmount(struct device *device)
 
 static void on_poll_after_close(uv_poll_t *poll, int status, int events)
 {
+    enum { REJECTED_MAX = 65536 }; /* a program may repeat its call indefinitely */
+    (void)status;
     (void)events;
     struct device *device = poll->data;
-    if (status == 0 && read(device->conn.fd, device->message, KERNEL_MESSAGE_BYTES) > 0 &&
-        kernel_dispatch_needs_reply(device->message->opcode))
-        kernel_conn_reject(&device->conn, device->message->unique, ENOTCONN);
+    for (int i = 0; i < REJECTED_MAX && read(device->conn.fd, device->message, KERNEL_MESSAGE_BYTES) > 0; i++)
+        if (kernel_dispatch_needs_reply(device->message->opcode))
+            kernel_conn_reject(&device->conn, device->message->unique, ENOTCONN);
 }
 
 /* Closing a passed device aborts no request while the program that has mounted it keeps a descriptor. A thread of kvfs
@@ -193,6 +195,7 @@ static void reject_requests(struct device *device)
 {
     for (struct kernel_request *req = LIST_FIRST(&device->conn.pending); req; req = LIST_NEXT(req, link))
         kernel_conn_reject(&device->conn, req->unique, ENOTCONN);
+    on_poll_after_close(&device->poll, 0, 0);
     uv_poll_start(&device->poll, UV_READABLE, on_poll_after_close);
     uv_unref((uv_handle_t *)&device->poll);
 }

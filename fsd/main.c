@@ -272,7 +272,8 @@ static void on_opened(uv_work_t *opener, int status)
 {
     struct kvfs *kvfs = opener->data;
     (void)status;
-    warn_of_other_owners(kvfs);
+    if (!kvfs->is_stopping)
+        warn_of_other_owners(kvfs);
     if (!kvfs->options.foreground)
         daemonize_ready(&kvfs->daemonize);
 }

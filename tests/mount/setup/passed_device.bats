@@ -90,20 +90,15 @@ teardown() {
     exits 1 'another daemon has already served' kvfs "$T/data" /dev/fd/7
 }
 
-@test "a signal ends the calls in progress, although another program keeps the device open" {
-    local daemon
+@test "a signal during the start ends kvfs, although another program keeps the device open" {
+    [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
     mount_device
-    start_server
-    kvfs -f "$KV_STORE" /dev/fd/7 >"$T/kvfs.log" 2>&1 3>&- &
-    daemon=$!
-    mkdir "$M/dir"
-    stop_server
-    LC_ALL=C stat -f "$M" 2>"$T/error" 3>&- 7>&- &
-    wait_until waits_for_mount $!
-    kill "$daemon"
-    wait_until process_ended "$daemon"
+    "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/late.so" "$KV_TOP/tests/mount/setup/late_access.c"
+    LATE_ACCESS_SOCKET=$T/data/kvfs.sock LD_PRELOAD=$T/late.so \
+        kvfs -f "$T/data" /dev/fd/7 -o "mountpoint=$M" >"$T/kvfs.log" 2>&1 3>&- &
     wait_until process_ended $!
-    grep -q 'not connected' "$T/error"
+    wait $!
+    grep -q 'statfs: .* not connected' "$T/kvfs.log"
 }
 
 @test "mount.fuse3 starts kvfs without privileges" {
