@@ -188,7 +188,10 @@ static void open_both(void)
 {
     open_registers(&one);
     open_registers(&two);
+    assert_int_equal(waitpid(etcd_pid, NULL, WNOHANG), 0);
+    loop_sim_use_idle_clock(30); /* as in `await` */
     AWAIT(is_healthy(one) && is_healthy(two));
+    loop_sim_use_idle_clock(1);
 }
 
 /* Returns once the watch of `two` is established. The register then has version 1. */
