@@ -222,6 +222,9 @@ interrupt() {
     start_cluster 1 1
     stop_node n1b
     exits 3 "the node $(address_of n1b) is unreachable: start it" kv --timeout 200ms cluster dissolve
+    has_lost_lease() { kv -s "kv://$(address_of n1a)" info | grep -qE 'serving: *(0|no)'; }
+    wait_until has_lost_lease
+    exits 3 "the node $(address_of n1b) is unreachable: start it" kv --timeout 200ms cluster dissolve
 }
 
 @test "a replica that returns after its shard was abandoned does not serve" {

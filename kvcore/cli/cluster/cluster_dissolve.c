@@ -149,13 +149,28 @@ static int report_unreachable_member(struct cluster_admin *admin, int rc, const 
     return cluster_fail(admin, rc, "%s", reason);
 }
 
+/* A primary stops serving if it has lost a replica that the remaining sentinels cannot remove. */
+static int report_no_primary(struct cluster_admin *admin, int rc, const char *named)
+{
+    char address[MEMBER_ADDRESS_BYTES], reason[CLUSTER_ERROR_BYTES];
+    struct node_view view;
+    bool is_reachable = false;
+    memcpy(reason, admin->last_error, sizeof reason);
+    while (!is_reachable && addresses_next(&named, address))
+        is_reachable = cluster_query_node(admin, address, &view) == 0;
+    cluster_fail(admin, rc, "%s", reason);
+    return is_reachable ? report_unreachable_member(admin, rc, &view) : rc;
+}
+
+static bool is_outage(int rc) { return rc == -ETIMEDOUT || rc == -ECONNREFUSED; }
+
 int cluster_dissolve(struct cluster_admin *admin, const char *named, bool detaches)
 {
     char members[CLUSTER_ADDRESSES_BYTES];
     struct node_view view;
     int rc = cluster_find_serving(admin, named, cluster_deadline(admin), &view);
     if (rc < 0)
-        return rc;
+        return is_outage(rc) ? report_no_primary(admin, rc, named) : rc;
     const struct node_view first = view;
     bool had_cluster = view.cluster;
     while (rc == 0 && view.cluster && (rc = clear_register(admin, &view, named)) == 0 && admin->map && !detaches) {
@@ -164,7 +179,7 @@ int cluster_dissolve(struct cluster_admin *admin, const char *named, bool detach
         admin->map = NULL;
     }
     if (rc < 0)
-        return rc == -ETIMEDOUT ? report_unreachable_member(admin, rc, &first) : rc;
+        return is_outage(rc) ? report_unreachable_member(admin, rc, &first) : rc;
     cluster_list_members(&view, members);
     if (view.cluster && (rc = cluster_unmonitor(admin, members)) == 0)
         rc = leave_cluster(admin, members, &view);
