@@ -554,6 +554,8 @@ err_store:
 
 static int run(struct kvfs *kvfs)
 {
+    static_assert(ATTR_BARRIER_THREADS == 8, "the pool has libuv's usual four threads besides the barrier's");
+    setenv("UV_THREADPOOL_SIZE", "12", true);
     int rc = uv_loop_init(&kvfs->loop);
     if (rc < 0)
         return fail(1, "cannot create the event loop: %s", error_text(rc));

@@ -48,7 +48,7 @@ static void on_request(struct kernel_request *req, const struct fuse_in_header *
 {
     struct fs *fs = fs_of(req);
     struct fuse_out_header no_reply = {.unique = message->unique};
-    if (moved_dirs_defer(req, message))
+    if (attr_barrier_serve(&fs->barrier, req, message->nodeid) || moved_dirs_defer(req, message))
         return;
     begin_call(fs, message);
     kernel_dispatch_run(req, message);
@@ -78,6 +78,7 @@ int store_driver_mount(struct device *device, uv_loop_t *loop, struct fs *fs, co
 {
     store_driver_attach(fs, &device->conn);
     fs->direct_io.waiting_max = kernel_background_max(KERNEL_BACKGROUND_MAX) / 2;
+    fs->barrier.doubts_thread_ids = options->passed_fd;
     device->on_batch_end = on_batch_end;
     int rc = device_mount(device, loop, options, errmsg);
     snprintf(fs->mountpoint, sizeof fs->mountpoint, "%s", device->mountpoint);

@@ -26,8 +26,14 @@ void store_events_on_change(struct store_events *events, const struct kv_invalid
 {
     if (change->kind == KV_INVAL_PERMS && !events->fs->conn->features.can_expire_entries)
         return; /* the attributes get their own notification, and the store also checks the owner */
-    if (fs_kernel_has_inode(events->fs, change->id) && notifier_change(&events->notifier, change))
-        pause_replies(events, true);
+    events->fs->recall_count++;
+    if (!kv_invalidation_has_name(change))
+        attr_barrier_note(&events->fs->barrier, change->id, INODE_LEASE_ENDED);
+    if (!fs_kernel_has_inode(events->fs, change->id) || !notifier_change(&events->notifier, change))
+        return;
+    if (change->kind == KV_INVAL_DATA)
+        attr_barrier_note(&events->fs->barrier, change->id, INODE_DROP_QUEUED);
+    pause_replies(events, true);
 }
 
 void store_events_on_late_reply(struct store_events *events, enum kv_op op, const struct kv_reply *reply)
@@ -240,6 +246,7 @@ void store_events_attach(struct store_events *events)
 static void on_drained(void *user)
 {
     struct store_events *events = user;
+    attr_barrier_on_notified(&events->fs->barrier);
     fs_on_notified(events->fs);
     if (events->client) {
         recalls_on_notified(&events->recalls);

@@ -28,6 +28,24 @@ char *logged_path_find_raw(const struct dentries *dentries, uint64_t id, struct 
     return memcpy(path->text + path->start - strlen("..."), "...", strlen("..."));
 }
 
+void logged_path_find_relative(const struct dentries *dentries, uint64_t id, char *out, size_t out_bytes)
+{
+    size_t start = out_bytes - 1;
+    out[0] = out[start] = '\0';
+    while (id != ROOT_ID) {
+        struct logged_path name = {.start = sizeof name.text};
+        dentries_visit_aliases(dentries, id, prepend_name, &name);
+        size_t len = sizeof name.text - name.start;
+        if (!name.dir || len >= start)
+            return;
+        start -= len;
+        memcpy(out + start, name.text + name.start, len);
+        id = name.dir;
+    }
+    out[0] = '.';
+    memmove(out + 1, out + start, out_bytes - start);
+}
+
 /* Other hosts choose names, so control characters are replaced. */
 const char *logged_path_find(const struct dentries *dentries, uint64_t id, struct logged_path *path)
 {

@@ -19,4 +19,7 @@ const char *logged_path_find(const struct dentries *dentries, uint64_t id, struc
 /* Like logged_path_find, but with the names unchanged and a '/' before each. Returns NULL if no name is known. */
 char *logged_path_find_raw(const struct dentries *dentries, uint64_t id, struct logged_path *path);
 
+/* Writes the whole path for use in a system call, such as "./dir/name". Writes "" if a name is unknown or too long. */
+void logged_path_find_relative(const struct dentries *dentries, uint64_t id, char *out, size_t out_bytes);
+
 #endif

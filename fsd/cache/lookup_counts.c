@@ -9,7 +9,7 @@
 
 enum { CAPACITY_MIN = 64 };
 
-static_assert(sizeof(struct lookup_entry) == 40, "lookup_counts.h documents this size");
+static_assert(sizeof(struct lookup_entry) == 56, "lookup_counts.h documents this size");
 
 static struct hash_table table_of(const struct lookup_counts *inodes)
 {
@@ -132,10 +132,10 @@ uint32_t lookup_counts_paged(const struct lookup_counts *inodes, uint64_t id)
     return entry ? entry->paged : 0;
 }
 
-struct attr_state *lookup_counts_attr(struct lookup_counts *inodes, uint64_t id)
+struct inode_state *lookup_counts_state(struct lookup_counts *inodes, uint64_t id)
 {
     struct lookup_entry *entry = id == 1 ? NULL : find(inodes, id);
-    return id == 1 ? &inodes->root : entry ? &entry->attr : NULL;
+    return id == 1 ? &inodes->root : entry ? &entry->state : NULL;
 }
 
 uint64_t lookup_counts_get(const struct lookup_counts *inodes, uint64_t id)

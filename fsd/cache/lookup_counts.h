@@ -8,15 +8,15 @@
  *   watched  The kernel reports closes of the file (lock_release.h), until it forgets the inode.
  *   paged    The minute in which the kernel last got data of the file for its page cache. A direct write may have
  *            to invalidate that data (direct_io.h).
- *   attr     How current the attributes in the kernel's inode are (attr_state.h).
+ *   state    How current the kernel's copy of the inode is (inode_state.h).
  *
- * This is a hash table (hash_table.h) with 40 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
+ * This is a hash table (hash_table.h) with 56 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
  * caches.
  */
 #ifndef KV_FSD_CACHE_LOOKUP_COUNTS_H
 #define KV_FSD_CACHE_LOOKUP_COUNTS_H
 
-#include "fsd/cache/attr_state.h"
+#include "fsd/cache/inode_state.h"
 #include "kvcore/base/id.h"
 
 #include <stdbool.h>
@@ -42,14 +42,14 @@ struct lookup_entry {
     uint64_t paged : 24; /* in minutes; 0 means never */
     uint64_t held : 1;
     uint64_t watched : 1;
-    struct attr_state attr;
+    struct inode_state state;
 };
 
 struct lookup_counts {
     struct lookup_entry *entries;
     size_t capacity; /* a power of two, or 0 */
     size_t count;
-    struct attr_state root; /* the state of the root, which is not in the table */
+    struct inode_state root; /* the state of the root, which is not in the table */
 };
 
 /* Frees the table. There is no init function: a zeroed struct is an empty table. */
@@ -79,9 +79,9 @@ bool lookup_counts_is_watched(const struct lookup_counts *inodes, uint64_t id);
 void lookup_counts_set_paged(struct lookup_counts *inodes, uint64_t id, uint32_t minute);
 uint32_t lookup_counts_paged(const struct lookup_counts *inodes, uint64_t id);
 
-/* Returns the inode's attribute state, valid until the next call, or NULL if the kernel does not reference the
+/* Returns the inode's state for attr_barrier.c, valid until the next call, or NULL if the kernel does not reference the
  * inode. */
-struct attr_state *lookup_counts_attr(struct lookup_counts *inodes, uint64_t id);
+struct inode_state *lookup_counts_state(struct lookup_counts *inodes, uint64_t id);
 
 /* Returns the inode's lookup count, which is 0 if the kernel does not reference it. */
 uint64_t lookup_counts_get(const struct lookup_counts *inodes, uint64_t id);

@@ -1,4 +1,4 @@
-/* FUSE operations on file contents: open, close, read, write, fallocate, lseek, copy_file_range and fsync. */
+/* FUSE operations on file contents: open, close, write, fallocate, lseek, copy_file_range and fsync. */
 #include "fsd/ops/ops.h"
 
 #include "fsd/ops/caller.h"
@@ -48,55 +48,6 @@ void op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
     kernel_reply_error(req, 0);
 }
 
-/* Copies the pieces into one buffer, for a reply that has too many for writev(2). */
-static void reply_gathered(struct fs_call *call, const struct kv_reply *reply)
-{
-    struct buf *all = &call->fs->scratch;
-    all->len = 0;
-    int rc = 0;
-    for (size_t i = 0; i < reply->count && rc == 0; i++)
-        rc = buf_append(all, reply->pieces[i].data, reply->pieces[i].len);
-    if (rc < 0)
-        kernel_reply_error(call->req, -rc);
-    else
-        kernel_reply_data(call->req, all->data, all->len);
-}
-
-/* Replies to read. The data normally goes from the store's memory to the kernel without an intermediate copy. */
-static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
-{
-    struct attr_state *state = call->fs->backend->shared ? lookup_counts_attr(&call->fs->inodes, call->id) : NULL;
-    if (state)
-        attr_state_on_read(state);
-    if (reply->error) {
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
-    } else if (reply->count <= KERNEL_REPLY_PIECES_MAX) {
-        kernel_reply_pieces(call->req, reply->pieces, reply->count);
-    } else {
-        reply_gathered(call, reply);
-    }
-    return NULL;
-}
-
-void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)
-{
-    if (control_files_read(req, ino, size, offset))
-        return;
-    direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
-    if (writeback_holds_truncation(fs_of(req), id_of_ino(ino))) {
-        kernel_reply_data(req, NULL, 0);
-        return;
-    }
-    struct kv_request request = {
-        .op = KV_OP_READ, .inode = kv_ref_id(id_of_ino(ino)), .offset = (uint64_t)offset, .length = size};
-    struct fs_call *call = fs_call(req, finish_read);
-    if (!call)
-        return;
-    call->id = id_of_ino(ino);
-    call->is_direct = direct_io_is_direct(file);
-    fs_submit(call, &request);
-}
-
 static const struct kv_request *reply_to_write(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error) {
@@ -110,7 +61,14 @@ static const struct kv_request *reply_to_write(struct fs_call *call, const struc
 
 static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
 {
-    fs_record_write(call, reply);
+    fs_record_write(call, reply, call->offset + call->size);
+    return reply_to_write(call, reply);
+}
+
+/* The write-back of a mapping neither holds the inode's lock nor changes the kernel's size. */
+static const struct kv_request *finish_mapped_write(struct fs_call *call, const struct kv_reply *reply)
+{
+    fs_record_write(call, reply, 0);
     return reply_to_write(call, reply);
 }
 
@@ -122,7 +80,7 @@ static const struct kv_request *finish_notified_write(struct fs_call *call, cons
 
 static const struct kv_request *finish_direct_write(struct fs_call *call, const struct kv_reply *reply)
 {
-    fs_record_write(call, reply);
+    fs_record_write(call, reply, call->offset + call->size);
     if (reply->error || !direct_io_on_written(call->fs, call->id, call->offset, call->size))
         return reply_to_write(call, reply);
     call->finish = finish_notified_write;
@@ -137,12 +95,11 @@ static const struct kv_request *finish_append(struct fs_call *call, const struct
     struct fs *fs = call->fs;
     if (reply->error || reply->uint == call->offset + call->size)
         return finish_write(call, reply);
-    struct attr_state *state = fs->backend->shared ? lookup_counts_attr(&fs->inodes, call->id) : NULL;
-    if (state)
-        attr_state_on_wrong_pages(state);
-    else if (fs->notifier)
+    fs_record_write(call, reply, reply->uint);
+    attr_barrier_note(&fs->barrier, call->id, INODE_MISWRITTEN);
+    if (!fs->backend->shared && fs->notifier)
         notifier_inode(fs->notifier, call->id, true);
-    return finish_write(call, reply);
+    return reply_to_write(call, reply);
 }
 
 /* Makes the request clear the file's set-id bits, unless the caller has CAP_FSETID. Slow: see caller_identify. */
@@ -183,6 +140,9 @@ static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes d
     direct_io_record_buffered(fs, id, file);
     if (!writeback_add(req, &request, file->fh))
         return false;
+    const struct inode_event written = {
+        .kind = INODE_WRITTEN, .thread = (uint32_t)req->caller.pid, .end = request.offset + data.len};
+    attr_barrier_record(&fs->barrier, id, &written);
     kernel_reply_write(req, data.len);
     return true;
 }
@@ -195,10 +155,13 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
     bool append = file->flags & O_APPEND && !file->writepage;
     if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
         size = (size_t)(MAX_OFFSET - offset); /* a short write, as in write(2) */
+    if (!direct_io_is_direct(file) && !file->writepage)
+        attr_barrier_note(&fs_of(req)->barrier, id_of_ino(ino), INODE_PAGED);
     if (buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file))
         return;
     struct fs_call *call = fs_call(req, append                      ? finish_append
                                         : direct_io_is_direct(file) ? finish_direct_write
+                                        : file->writepage           ? finish_mapped_write
                                                                     : finish_write);
     if (!call)
         return;
@@ -230,9 +193,21 @@ static void drop_unseen_setid(struct kernel_request *req, struct kv_request *req
         drop_setid(req, request, id);
 }
 
+/* Runs a fallocate or a copy. The finish function derives the end of the write from `offset`. */
+static void run_at(struct kernel_request *req, fs_finish *finish, uint64_t id, off_t offset, struct kv_request *request)
+{
+    struct fs_call *call = fs_call(req, finish);
+    if (!call)
+        return;
+    call->id = id;
+    call->offset = (uint64_t)offset;
+    drop_unseen_setid(req, request, id);
+    fs_submit(call, request);
+}
+
 static const struct kv_request *finish_fallocate(struct fs_call *call, const struct kv_reply *reply)
 {
-    fs_record_write(call, reply);
+    fs_record_write(call, reply, call->offset);
     return finish_none(call, reply);
 }
 
@@ -264,8 +239,7 @@ void op_fallocate(struct kernel_request *req, uint64_t ino, int mode, off_t offs
         kernel_reply_error(req, EOPNOTSUPP);
         return;
     }
-    drop_unseen_setid(req, &request, id_of_ino(ino));
-    fs_run(req, finish_fallocate, id_of_ino(ino), &request);
+    run_at(req, finish_fallocate, id_of_ino(ino), mode & FALLOC_FL_KEEP_SIZE ? 0 : offset + length, &request);
 }
 
 /* Replies to lseek. The kernel sends only SEEK_DATA and SEEK_HOLE. */
@@ -311,7 +285,7 @@ void op_lseek(struct kernel_request *req, uint64_t ino, off_t offset, int whence
 
 static const struct kv_request *finish_copy(struct fs_call *call, const struct kv_reply *reply)
 {
-    fs_record_write(call, reply);
+    fs_record_write(call, reply, reply->uint ? call->offset + reply->uint : 0);
     if (reply->error)
         kernel_reply_error(call->req, fs_errno(call, reply->error));
     else
@@ -332,8 +306,7 @@ void op_copy_file_range(struct kernel_request *req, uint64_t ino, off_t offset, 
                                  .target = kv_ref_id(id_of_ino(target)),
                                  .target_offset = (uint64_t)target_offset,
                                  .length = length};
-    drop_unseen_setid(req, &request, id_of_ino(target));
-    fs_run(req, finish_copy, id_of_ino(target), &request);
+    run_at(req, finish_copy, id_of_ino(target), target_offset, &request);
 }
 
 static const struct kv_request *finish_fsync(struct fs_call *call, const struct kv_reply *reply)

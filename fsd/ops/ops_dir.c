@@ -86,10 +86,8 @@ static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing,
 static const struct kv_request *finish_readdir(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
-    struct attr_state *state = lookup_counts_attr(&fs->inodes, call->id);
     bool is_last = reply->error || (!reply->count && call->offset >= COOKIE_DOT_DOT);
-    if (state && attr_state_on_readdir(state, call->offset == 0, is_last))
-        kernel_notify_attrs(fs->conn, ino_of_id(call->id));
+    attr_barrier_record(&fs->barrier, call->id, &(struct inode_event){.kind = INODE_LISTED, .is_last = is_last});
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
@@ -127,9 +125,8 @@ static void run_readdir(struct kernel_request *req, uint64_t ino, size_t size, o
     call->offset = (uint64_t)offset;
     call->size = size;
     call->flags = plus;
-    struct attr_state *state = offset ? NULL : lookup_counts_attr(&call->fs->inodes, call->id);
-    if (state)
-        attr_state_on_listing_start(state);
+    if (!offset)
+        attr_barrier_note(&call->fs->barrier, call->id, INODE_LISTING_BEGUN);
     size_t limit = size / (plus ? PLUS_BYTES_MIN : ENTRY_BYTES_MIN) + 1;
     if (limit < PAGE_ENTRIES_MIN)
         limit = PAGE_ENTRIES_MIN;

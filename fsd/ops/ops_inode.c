@@ -14,19 +14,9 @@
 
 enum { STATFS_BLOCK_BYTES = 4096 };
 
-/* Replies to the getattr of the root that a worker (attr_barrier.h) causes on its way to an inode. Querying the server
- * would lease the root again, and other clients would have to wait for its recall. So the reply has the last known
- * attributes, and an invalidation keeps the kernel from applying them. */
-static void reply_to_traversal(struct kernel_request *req)
-{
-    kernel_notify_attrs(fs_of(req)->conn, FUSE_ROOT_ID);
-    fs_reply_last_known_root(req);
-}
-
 void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
-    struct attr_worker *worker = attr_barrier_find_worker(&fs->barrier, req);
     const struct fs_getattr_args getattr = {.is_open_file = file};
     if (control_files_getattr(req, ino))
         return;
@@ -40,14 +30,7 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
         fs_reply_cached(req, &getattr, cached);
         return;
     }
-    if (worker && !worker->is_fetching) {
-        reply_to_traversal(req);
-        return;
-    }
-    if (worker)
-        worker->awaits_server = true;
-    fs_fetch_attr(req, id_of_ino(ino), &getattr,
-                  ino == FUSE_ROOT_ID || worker || lock_release_is_worker(fs->lock_release, req));
+    fs_fetch_attr(req, id_of_ino(ino), &getattr, ino == FUSE_ROOT_ID || lock_release_is_worker(fs->lock_release, req));
 }
 
 /* Returns whether a truncate has left S_ISGID set although it must be cleared. On a file that is not group-executable,
@@ -90,19 +73,10 @@ static const struct kv_request *finish_setattr(struct fs_call *call, const struc
  * passed the permission check at open.
  */
 
-/* The kernel must not cache the mode, because the write is about to change it. */
-static const struct kv_request *finish_deferred_setid(struct fs_call *call, const struct kv_reply *reply)
-{
-    if (reply->error || call->fs->backend->shared)
-        return finish_attr(call, reply);
-    fs_reply_stat(call->req, &reply->attr, 0);
-    return NULL;
-}
-
 static const struct kv_request *defer_setid(struct fs_call *call)
 {
     call->fs->setid_pending_id = call->id;
-    call->finish = finish_deferred_setid;
+    call->finish = finish_attr;
     call->second = (struct kv_request){.op = KV_OP_SETATTR, .inode = kv_ref_id(call->id)};
     return &call->second;
 }

@@ -64,11 +64,6 @@ void op_lookup(struct kernel_request *req, uint64_t parent, const char *name)
 {
     if (reject_long_name(req, name) || control_files_lookup(req, parent, name))
         return;
-    /* the kernel has forgotten the inode, so no program waits for it */
-    if (attr_barrier_find_worker(&fs_of(req)->barrier, req)) {
-        kernel_reply_error(req, ESTALE);
-        return;
-    }
     /* open_by_handle_at(2) looks up "." to get an inode that the kernel has dropped, and ".." to find a directory's
      * parent. */
     bool up = strcmp(name, "..") == 0, by_id = up || strcmp(name, ".") == 0;

@@ -145,10 +145,6 @@ void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
 {
     if (reject_namespace(req, name))
         return;
-    if (attr_barrier_find_worker(&fs_of(req)->barrier, req)) { /* the worker only needs to take the inode's lock */
-        kernel_reply_error(req, ENODATA);
-        return;
-    }
     const char *acl = acl_name(name);
     struct kv_request request = {
         .op = KV_OP_REMOVEXATTR, .inode = kv_ref_id(id_of_ino(ino)), .name = bytes_of(acl ? acl : name)};

@@ -1,424 +1,462 @@
 #include "fsd/request/attr_barrier.h"
 
-#include "fsd/host/mountinfo.h"
-#include "fsd/host/proc_syscall.h"
+#include "fsd/cache/logged_path.h"
 #include "fsd/request/fs.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
 
-#include <fcntl.h>
-#include <sched.h>
+#include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
-#include <sys/sysmacros.h>
-#include <sys/xattr.h>
-#include <unistd.h>
 
 enum {
-    TRIES_WITHOUT_DELAY = 20,
-    TRIES_MAX = 5000,
-    RETRY_US = 200,     /* the delay between later tries */
-    HANDLE_TYPE = 0x81, /* FUSE's file handle type: inode number and generation (fuse_encode_fh) */
-    HANDLE_BYTES = 12,
+    TICK_MS = 1,
+    WARNING_INTERVAL_MS = 60000,
+    READ_FETCHES_MAX = 100,
+    RESERVED_THREADS = 2, /* for READs, and as many again for repairs that take no lock */
+    ATTRS = INODE_PERMS | INODE_SIZE,
 };
 
-struct deferred_getattr {
-    struct kernel_request *req;
-    struct kv_attr attr;
-    struct fs_getattr_args getattr;
-    bool is_inspected;  /* may_hold_lock is known */
-    bool may_hold_lock; /* the program may hold the inode's lock */
-    uint64_t number;    /* a sequence number */
-    uint64_t until_ms;  /* the latest time at which the reply is sent */
-    struct deferred_getattr *next;
-};
-
-/* --- the worker thread --- */
-
-/* Returns whether `path` is on the file system with this device number, such as "0:39". */
-static bool is_on_device(const char *path, const char *device)
+static struct attr_wait *find_wait(const struct attr_barrier *barrier, uint64_t id, bool is_read)
 {
-    char number[32];
-    struct statx file;
-    if (statx(AT_FDCWD, path, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT, STATX_INO, &file) != 0)
+    struct attr_wait *wait = TAILQ_FIRST(&barrier->waits);
+    while (wait && (wait->attr.id != id || wait->is_read != is_read || !wait->parts))
+        wait = TAILQ_NEXT(wait, link);
+    return wait;
+}
+
+/* Returns the wait that the inode's workers serve first, or NULL. */
+static struct attr_wait *find_first_wait(const struct attr_barrier *barrier, uint64_t id)
+{
+    struct attr_wait *read = find_wait(barrier, id, true);
+    return read ? read : find_wait(barrier, id, false);
+}
+
+/* --- states --- */
+
+const struct inode_state *attr_barrier_state(const struct attr_barrier *barrier, uint64_t id)
+{
+    static const struct inode_state absent;
+    const struct inode_state *state = lookup_counts_state(&barrier->fs->inodes, id);
+    return state ? state : &absent;
+}
+
+static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct inode_event *event, unsigned results)
+{
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
+        if (wait->attr.id != id)
+            continue;
+        if (!wait->is_read && results & INODE_NEW_ATTR)
+            wait->attr = *event->attr;
+        if (wait->is_read && results & INODE_REPLY) {
+            wait->parts = 0;
+            wait->result = ATTR_WAIT_OUTDATED;
+        }
+    }
+}
+
+void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct inode_event *event)
+{
+    struct inode_state *state = lookup_counts_state(&barrier->fs->inodes, id);
+    if (!state)
+        return;
+    bool was_dropping = state->contents == PART_DROPPING;
+    unsigned results = inode_state_step(state, event);
+    if (state->contents == PART_DROPPING && !was_dropping)
+        (void)buf_append(&barrier->dropping, &id, sizeof id); /* otherwise a worker drops the contents again */
+    if (results & INODE_INVALIDATE)
+        kernel_notify_attrs(barrier->fs->conn, ino_of_id(id));
+    for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
+        if (barrier->repairs[i].worker.id == id)
+            barrier->repairs[i].results |= results;
+    update_waits(barrier, id, event, results);
+}
+
+void attr_barrier_note(struct attr_barrier *barrier, uint64_t id, enum inode_event_kind kind)
+{
+    attr_barrier_record(barrier, id, &(struct inode_event){.kind = kind});
+}
+
+void attr_barrier_on_leases_ended(struct attr_barrier *barrier)
+{
+    static const struct inode_event event = {.kind = INODE_LEASE_ENDED};
+    struct lookup_counts *inodes = &barrier->fs->inodes;
+    inode_state_step(&inodes->root, &event);
+    for (size_t i = 0; i < inodes->capacity; i++)
+        inode_state_step(&inodes->entries[i].state, &event);
+}
+
+void attr_barrier_on_notified(struct attr_barrier *barrier)
+{
+    uint64_t id;
+    for (size_t at = 0; at < barrier->dropping.len; at += sizeof id) {
+        memcpy(&id, barrier->dropping.data + at, sizeof id);
+        attr_barrier_note(barrier, id, INODE_DROP_DONE);
+    }
+    barrier->dropping.len = 0;
+}
+
+/* --- the progress of a repair --- */
+
+static void record_repaired(struct attr_barrier *barrier, uint64_t id, unsigned parts)
+{
+    attr_barrier_record(barrier, id, &(struct inode_event){.kind = INODE_REPAIRED, .parts = parts});
+}
+
+/* Records that the worker has taken the lock and dropped the contents, as far as it had to. That suffices for the waits
+ * that began before it, so constant writers starve no program. It changes the state only if nothing has happened since.
+ */
+static void pass_blocking_steps(struct attr_repair *repair)
+{
+    struct attr_barrier *barrier = repair->barrier;
+    unsigned new_contents = repair->results & INODE_NEW_CONTENTS;
+    unsigned lasting = repair->blocking & ~(repair->results & (INODE_REPLY | (new_contents ? INODE_CONTENTS : 0)));
+    record_repaired(barrier, repair->worker.id, lasting | new_contents);
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
+        if (wait->attr.id == repair->worker.id)
+            wait->parts &= ~(wait->number <= repair->last_wait ? repair->blocking : lasting);
+    repair->blocking = 0;
+}
+
+/* Returns the attributes that the kernel must have for this wait. A READ changes only the size. */
+static struct stat wanted_attr(const struct attr_barrier *barrier, const struct attr_wait *wait,
+                               const struct stat *cached)
+{
+    struct stat wanted = wait->is_read ? *cached : attr_to_stat(&wait->attr, &barrier->fs->view);
+    if (!S_ISDIR(wanted.st_mode))
+        wanted.st_size = (off_t)(wait->is_read ? wait->attr.size : attr_barrier_state(barrier, wait->attr.id)->bytes);
+    return wanted;
+}
+
+/* Returns which of the permissions and the size the kernel has as the wait needs them. */
+static unsigned compare(struct attr_repair *repair, const struct attr_wait *wait)
+{
+    struct stat cached;
+    if (!attr_worker_peek(&repair->worker, &cached))
+        return 0;
+    struct stat wanted = wanted_attr(repair->barrier, wait, &cached);
+    bool has_perms = !wait->is_read && cached.st_mode == wanted.st_mode && cached.st_uid == wanted.st_uid &&
+                     cached.st_gid == wanted.st_gid;
+    return (has_perms ? INODE_PERMS : 0) |
+           (cached.st_size == wanted.st_size || S_ISDIR(cached.st_mode) ? INODE_SIZE : 0);
+}
+
+/* Checks the kernel's attributes against the first wait, and returns whether that has made progress. The notification
+ * makes the kernel discard all checked replies in flight, so the second comparison stays true. */
+static bool verify(struct attr_repair *repair)
+{
+    struct attr_barrier *barrier = repair->barrier;
+    uint64_t id = repair->worker.id;
+    struct attr_wait *first = find_first_wait(barrier, id);
+    if (!first || first->parts & INODE_REPLY || !(compare(repair, first) & first->parts))
         return false;
-    snprintf(number, sizeof number, "%u:%u", file.stx_dev_major, file.stx_dev_minor);
-    return strcmp(number, device) == 0;
+    kernel_notify_attrs(barrier->fs->conn, ino_of_id(id));
+    unsigned parts = compare(repair, first), gained = parts & first->parts;
+    first->parts &= ~parts;
+    if (first->is_read && (first->attr.size != attr_barrier_state(barrier, id)->bytes || find_wait(barrier, id, true)))
+        return gained;
+    record_repaired(barrier, id, parts);
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
+        if (wait->attr.id == id && !(wait->parts & INODE_REPLY))
+            wait->parts &= ~parts;
+    return gained;
 }
 
-/* Makes the mount this thread's private working directory. The mount may have been moved or covered by another
- * mount. */
-static int enter_mount(const struct fs *fs)
+static void abandon(struct attr_barrier *barrier, struct attr_wait *wait, const char *reason)
 {
-    static _Thread_local bool is_unshared;
-    char path[sizeof fs->mountpoint];
-    if (!is_unshared && unshare(CLONE_FS) != 0)
-        return -errno;
-    is_unshared = true;
-    snprintf(path, sizeof path, "%s", fs->mountpoint);
-    if (!is_on_device(path, fs->device_number) && !mountinfo_current_path(fs->device_number, path, sizeof path))
-        return -ENOENT;
-    return chdir(path) == 0 ? 0 : -errno;
+    struct logged_path path;
+    uint64_t now_ms = uv_now(barrier->timer.loop);
+    bool is_unverified = wait->parts & wait->required && !barrier->fs->from_replica;
+    wait->parts = 0;
+    wait->result = ATTR_WAIT_UNVERIFIED;
+    barrier->unverified_count += is_unverified;
+    if (!is_unverified || now_ms < barrier->next_warning_ms)
+        return;
+    barrier->next_warning_ms = now_ms + WARNING_INTERVAL_MS;
+    log_warning("cannot update the kernel's copy of inode %" PRIu64 " (%s): %s; a program may have seen its previous "
+                "state; see cache.unverified in kvfs(8)",
+                wait->attr.id, logged_path_find(&barrier->fs->dentries, wait->attr.id, &path), reason);
 }
 
-static int open_inode(uint64_t id)
+/* Without access to the inode, the replies themselves must update it. The attributes then count as current, because the
+ * kernel could otherwise never cache them again. */
+static void on_failed(struct attr_repair *repair)
 {
-    struct {
-        struct file_handle head;
-        uint32_t ino_high, ino_low, generation;
-    } handle = {{HANDLE_BYTES, HANDLE_TYPE}, (uint32_t)(ino_of_id(id) >> 32), (uint32_t)ino_of_id(id), 0};
-    int fd = open_by_handle_at(AT_FDCWD, &handle.head, O_PATH | O_CLOEXEC);
-    return fd < 0 ? -errno : fd;
-}
-
-static bool is_same(const struct statx *replied, const struct statx *cached)
-{
-    return replied->stx_size == cached->stx_size && replied->stx_mode == cached->stx_mode &&
-           replied->stx_uid == cached->stx_uid && replied->stx_gid == cached->stx_gid &&
-           replied->stx_mtime.tv_sec == cached->stx_mtime.tv_sec &&
-           replied->stx_mtime.tv_nsec == cached->stx_mtime.tv_nsec;
-}
-
-static void drop_pages(const struct attr_worker *worker)
-{
-    if (worker->drops_pages)
-        kernel_notify_inode(worker->barrier->fs->conn, ino_of_id(worker->id), 0, 0);
-}
-
-/* Waits until the kernel has applied all replies to write requests for the inode. Their callers hold the inode's lock
- * until then, and removing an xattr takes the same lock. op_removexattr rejects the removal. A read-only mount rejects
- * it before taking the lock, but has no writes to wait for. */
-static void await_unchecked_replies(struct attr_worker *worker, int fd)
-{
-    char path[sizeof "/proc/self/fd/" + 12];
-    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
-    worker->is_fetching = true; /* the permission check may send a getattr */
-    CHECK(removexattr(path, "user.kvfs.none") != 0);
-    worker->is_fetching = false;
-}
-
-static int fetch_attrs(struct attr_worker *worker, int fd, struct statx *ret_replied)
-{
-    drop_pages(worker);
-    worker->is_fetching = true;
-    int rc = statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_BASIC_STATS, ret_replied);
-    worker->is_fetching = false;
-    return rc;
-}
-
-/* Fetches the attributes until the kernel's inode has them.
- *
- * One fetch precedes the wait for the inode's lock, which a slow write may hold. The kernel then discards the deferred
- * replies; a program that applied one would block on the page that the write has locked. */
-static int refresh_inode(struct attr_worker *worker, int fd)
-{
-    struct statx replied, cached;
-    if (worker->unchecked_reply) {
-        if (fetch_attrs(worker, fd, &replied) != 0)
-            return -errno;
-        await_unchecked_replies(worker, fd);
+    struct attr_barrier *barrier = repair->barrier;
+    const char *reason = repair->error == -ENODEV  ? "kvfs cannot see its mount point"
+                         : repair->error == -ESRCH ? "the device was mounted in another PID namespace"
+                                                   : error_text(repair->error);
+    if (repair->worker.parts == INODE_CONTENTS) {
+        pass_blocking_steps(repair);
+        return;
     }
-    for (int tries = 0; tries < TRIES_MAX; tries++) {
-        if (fetch_attrs(worker, fd, &replied) != 0 ||
-            statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_BASIC_STATS, &cached) != 0)
-            return -errno;
-        if (is_same(&replied, &cached))
-            return 0;
-        if (tries >= TRIES_WITHOUT_DELAY)
-            usleep(RETRY_US);
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
+        if (wait->attr.id != repair->worker.id || !wait->parts || wait->number > repair->last_wait)
+            continue;
+        abandon(barrier, wait, reason);
+        if (!wait->is_read)
+            record_repaired(barrier, wait->attr.id, ATTRS | INODE_REPLY);
     }
-    return -ETIMEDOUT;
+}
+
+/* --- scheduling --- */
+
+/* Returns whether a worker is repairing the inode, and cannot be blocked by the program that waits. */
+static bool has_worker(const struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
+        const struct attr_repair *repair = &barrier->repairs[i];
+        bool may_await_page =
+            repair->blocking || (repair->sent_size >= 0 && repair->sent_size != (off_t)wait->attr.size);
+        if (repair->worker.id == wait->attr.id &&
+            !(wait->is_read ? may_await_page : repair->blocking & ~wait->parts & INODE_REPLY))
+            return true;
+    }
+    return false;
+}
+
+/* Writes the path by which an unprivileged worker opens the inode. Dropping a listing needs none. */
+static void choose_path(const struct fs *fs, struct attr_repair *repair, const struct attr_wait *wait)
+{
+    char *path = repair->worker.path, key[KEY_BYTES_MAX];
+    int len;
+    path[0] = '\0';
+    if (!S_ISDIR(wait->attr.mode))
+        snprintf(path, PATH_MAX, CONTROL_DIR_NAME "/repair-%td", repair - fs->barrier.repairs);
+    else if (wait->parts == INODE_CONTENTS)
+        return;
+    else if (!fs->find_key || wait->attr.id == ROOT_ID)
+        logged_path_find_relative(&fs->dentries, wait->attr.id, path, PATH_MAX);
+    else if ((len = fs->find_key(fs->find_key_user, wait->attr.id, key)) > 0 && len < PATH_MAX)
+        *(char *)mempcpy(path, key, (size_t)len) = '\0';
 }
 
 static void on_work(uv_work_t *work)
 {
-    struct attr_worker *worker = work->data;
-    worker->thread = gettid();
-    worker->error = enter_mount(worker->barrier->fs);
-    if (worker->error == 0) {
-        int fd = open_inode(worker->id);
-        worker->error = fd < 0 ? fd : refresh_inode(worker, fd);
-        if (fd >= 0)
-            close(fd);
-        CHECK(chdir("/") == 0);
+    struct attr_repair *repair = work->data;
+    repair->error = attr_worker_run(&repair->worker);
+}
+
+static void on_work_done(uv_work_t *work, int status);
+
+static void start_worker(struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    struct attr_repair *repair = barrier->repairs;
+    while (repair->worker.id)
+        repair++;
+    repair->worker.conn = barrier->fs->conn;
+    repair->worker.id = wait->attr.id;
+    repair->worker.parts = wait->parts;
+    repair->worker.is_recognized = !barrier->doubts_thread_ids;
+    choose_path(barrier->fs, repair, wait);
+    repair->last_wait = barrier->wait_count;
+    repair->blocking = wait->parts & (INODE_REPLY | INODE_CONTENTS);
+    repair->results = 0;
+    repair->sent_size = -1;
+    barrier->busy++;
+    CHECK(uv_queue_work(barrier->timer.loop, &repair->work, on_work, on_work_done) == 0);
+}
+
+/* Threads are reserved for the waits whose programs may hold a page or a lock for which the other workers wait. */
+static void start_workers(struct attr_barrier *barrier)
+{
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
+        unsigned reserved = wait->is_read ? 0 : wait->parts & INODE_REPLY ? 2 * RESERVED_THREADS : RESERVED_THREADS;
+        if (wait->parts && barrier->busy + reserved < ATTR_BARRIER_THREADS && !has_worker(barrier, wait) &&
+            (!wait->is_read || wait == find_wait(barrier, wait->attr.id, true)))
+            start_worker(barrier, wait);
     }
-    if (worker->error && worker->drops_unverified)
-        drop_pages(worker);
-    worker->thread = 0;
 }
 
-/* --- the event loop --- */
-
-static void send_reply(struct deferred_getattr *deferred)
+static uint64_t age_ms(const struct attr_barrier *barrier, const struct attr_wait *wait)
 {
-    fs_reply_stat(deferred->req, &deferred->attr, 0);
-    free(deferred);
+    return uv_now(barrier->timer.loop) - wait->since_ms;
 }
 
-/* Retries the getattr once. The server has been unresponsive since its first reply, so the inode could not be
- * verified. */
-static void retry_getattr(struct deferred_getattr *deferred)
+/* Ends the complete waits. If possible, a wait lasts until its worker has left the mount, so that an unmount directly
+ * after the call succeeds. A worker of inode `finished` has just done so. */
+static void end_waits(struct attr_barrier *barrier, uint64_t finished)
 {
-    struct fs_getattr_args retry = deferred->getattr;
-    if (retry.is_retry) {
-        send_reply(deferred);
-        return;
-    }
-    retry.is_retry = true;
-    fs_fetch_attr(deferred->req, deferred->attr.id, &retry, false);
-    free(deferred);
-}
-
-/* Calls `act` for the deferred replies for inode `id` up to `version` and `number`, or for all replies if `id` is 0. */
-static void complete_deferred(struct attr_barrier *barrier, uint64_t id, uint64_t version, uint64_t number,
-                              void (*act)(struct deferred_getattr *deferred))
-{
-    struct deferred_getattr **at = &barrier->first, *deferred;
-    while ((deferred = *at)) {
-        if (id && (deferred->attr.id != id || deferred->attr.version > version || deferred->number > number)) {
-            at = &deferred->next;
+    struct attr_wait *wait = TAILQ_FIRST(&barrier->waits);
+    while (wait) {
+        uint64_t id = wait->attr.id;
+        if (wait->parts || !(wait->is_read || id == finished || age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)) {
+            wait = TAILQ_NEXT(wait, link);
             continue;
         }
-        *at = deferred->next;
-        act(deferred);
+        TAILQ_REMOVE(&barrier->waits, wait, link);
+        if (!wait->is_read && wait->result == ATTR_WAIT_DONE &&
+            inode_state_hides_reply(attr_barrier_state(barrier, id)))
+            kernel_notify_attrs(barrier->fs->conn, ino_of_id(id));
+        wait->on_done(wait);
+        wait = TAILQ_FIRST(&barrier->waits);
     }
-    barrier->last = at;
 }
 
-static bool is_awaiting_server(const struct attr_barrier *barrier, uint64_t id)
+static void on_work_done(uv_work_t *work, int status)
 {
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
-        if (barrier->workers[i].id == id && barrier->workers[i].awaits_server)
-            return true;
-    return false;
+    struct attr_repair *repair = work->data;
+    struct attr_barrier *barrier = repair->barrier;
+    uint64_t id = repair->worker.id;
+    (void)status;
+    if (repair->error && !barrier->is_stopped)
+        on_failed(repair);
+    repair->worker.id = 0;
+    barrier->busy--;
+    end_waits(barrier, id);
+    start_workers(barrier);
 }
 
-static struct attr_worker *find_idle_worker(struct attr_barrier *barrier)
+static void on_tick(uv_timer_t *timer)
 {
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
-        if (!barrier->workers[i].id)
-            return &barrier->workers[i];
+    struct attr_barrier *barrier = timer->data;
+    for (struct attr_repair *repair = barrier->repairs; repair < barrier->repairs + ATTR_BARRIER_THREADS; repair++)
+        while (find_wait(barrier, repair->worker.id, true) && verify(repair))
+            continue;
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
+        if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
+            wait->parts &= wait->required;
+        if (wait->parts && age_ms(barrier, wait) >= ATTR_BARRIER_DEADLINE_MS)
+            abandon(barrier, wait, "the inode has been busy for a second");
+    }
+    end_waits(barrier, 0);
+    start_workers(barrier);
+    if (TAILQ_EMPTY(&barrier->waits))
+        uv_timer_stop(timer);
+}
+
+void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    wait->parts = wait->is_read ? INODE_SIZE : inode_state_stale(attr_barrier_state(barrier, wait->attr.id));
+    if (!wait->parts || barrier->is_stopped) {
+        wait->on_done(wait);
+        return;
+    }
+    wait->number = ++barrier->wait_count;
+    wait->since_ms = uv_now(barrier->timer.loop);
+    TAILQ_INSERT_TAIL(&barrier->waits, wait, link);
+    if (!uv_is_active((uv_handle_t *)&barrier->timer))
+        uv_timer_start(&barrier->timer, on_tick, TICK_MS, TICK_MS);
+    start_workers(barrier);
+}
+
+/* --- the workers' requests --- */
+
+/* Returns whether the worker should store `wanted`. A new size beside old pages would expose their null bytes. */
+static bool should_store(struct attr_repair *repair, struct attr_wait *wait, const struct stat *wanted,
+                         const struct stat *cached)
+{
+    if (wait->is_read && ++wait->fetches > READ_FETCHES_MAX) {
+        wait->parts = 0;
+        wait->result = cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE;
+        return false;
+    }
+    if (!wait->is_read && wanted->st_size != cached->st_size && S_ISREG(wanted->st_mode) &&
+        attr_barrier_state(repair->barrier, wait->attr.id)->contents == PART_STALE)
+        wait->parts |= INODE_CONTENTS;
+    return !(wait->parts & (INODE_CONTENTS | INODE_REPLY));
+}
+
+/* An error ends the worker. The timeout is 0, because the kernel marks attributes as valid before it stores the size. */
+static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, const struct stat *cached)
+{
+    struct attr_barrier *barrier = repair->barrier;
+    pass_blocking_steps(repair);
+    while (verify(repair))
+        continue;
+    struct attr_wait *wait = find_first_wait(barrier, repair->worker.id);
+    struct stat wanted = wait ? wanted_attr(barrier, wait, cached) : *cached;
+    if (wait && should_store(repair, wait, &wanted, cached)) {
+        repair->sent_size = wanted.st_size;
+        kernel_reply_attr(req, &wanted, 0);
+    } else {
+        kernel_reply_error(req, EALREADY);
+    }
+}
+
+/* Querying the store would lease a directory that the worker only traverses, and other clients would have to wait for
+ * its recall. The notification makes the kernel discard the reply, and check the permissions that it has cached. */
+static void serve_traversal(struct fs *fs, struct kernel_request *req, uint64_t ino)
+{
+    kernel_notify_attrs(fs->conn, ino);
+    kernel_reply_attr(req, &(struct stat){.st_mode = S_IFDIR}, 0);
+}
+
+/* The kernel must discard these attributes too, or the worker could block on a page while it holds the lock of .kvfs. */
+static void serve_alias(struct attr_repair *repair, struct kernel_request *req, uint64_t dir)
+{
+    struct fs *fs = repair->barrier->fs;
+    uint64_t id = repair->worker.id;
+    const struct attr_wait *wait = find_first_wait(repair->barrier, id);
+    if (!wait || !fs_kernel_has_inode(fs, id) || kernel_notify_attrs(fs->conn, ino_of_id(id)) < 0 ||
+        lookup_counts_add(&fs->inodes, id) < 0) {
+        kernel_reply_error(req, ENOENT);
+        return;
+    }
+    repair->worker.alias_dir = dir;
+    kernel_reply_entry(req, &(struct kernel_entry){.ino = ino_of_id(id), .attr = attr_to_stat(&wait->attr, &fs->view)});
+}
+
+/* A thread in another PID namespace has the id 0. */
+static struct attr_repair *find_repair(struct attr_barrier *barrier, pid_t thread)
+{
+    for (size_t i = 0; thread && barrier->busy && i < ATTR_BARRIER_THREADS; i++)
+        if (barrier->repairs[i].worker.thread == thread)
+            return &barrier->repairs[i];
     return NULL;
 }
 
-/* Returns whether a worker is already refreshing this inode. A worker that waits for the inode's lock does not count if
- * the program may be holding that lock. */
-static bool has_worker(const struct attr_barrier *barrier, const struct deferred_getattr *deferred)
+bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req, uint64_t ino)
 {
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
-        if (barrier->workers[i].id == deferred->attr.id &&
-            !(deferred->may_hold_lock && barrier->workers[i].unchecked_reply))
-            return true;
-    return false;
-}
-
-/* Completes the deferred replies that are due. The list is ordered by deadline. */
-static void on_timeout(uv_timer_t *timer)
-{
-    struct attr_barrier *barrier = timer->data;
-    struct deferred_getattr *deferred;
-    while ((deferred = barrier->first) && deferred->until_ms <= uv_now(timer->loop)) {
-        barrier->first = deferred->next;
-        barrier->last = deferred->next ? barrier->last : &barrier->first;
-        if (is_awaiting_server(barrier, deferred->attr.id))
-            retry_getattr(deferred);
-        else
-            send_reply(deferred);
+    struct attr_repair *repair = find_repair(barrier, req->caller.pid);
+    struct stat cached;
+    if (!repair)
+        return false;
+    if (req->opcode == FUSE_GETATTR && attr_worker_peek(&repair->worker, &cached)) {
+        serve_fetch(repair, req, &cached);
+    } else if (req->opcode == FUSE_GETATTR) {
+        serve_traversal(barrier->fs, req, ino);
+    } else if (req->opcode == FUSE_LOOKUP && control_files_has_ino(ino)) {
+        serve_alias(repair, req, ino);
+    } else if (req->opcode == FUSE_LOOKUP && ino == ino_of_id(repair->worker.id)) {
+        kernel_reply_error(req, ESTALE); /* the kernel has forgotten the inode of the handle */
+    } else if (req->opcode == FUSE_STATFS || req->opcode == FUSE_REMOVEXATTR) {
+        repair->worker.is_recognized = true;
+        barrier->doubts_thread_ids = false;
+        kernel_reply_error(req, EOPNOTSUPP);
+    } else {
+        return false;
     }
-    if (deferred)
-        uv_timer_start(timer, on_timeout, deferred->until_ms - uv_now(timer->loop), 0);
+    return true;
 }
 
-/* Finds out whether the program may hold the inode's lock, once a worker may have to wait for that lock. */
-static void inspect_program(const struct attr_barrier *barrier, const struct attr_state *state,
-                            struct deferred_getattr *deferred)
-{
-    bool needs_lock = state && state->unchecked_reply;
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
-        needs_lock |= barrier->workers[i].id == deferred->attr.id && barrier->workers[i].unchecked_reply;
-    if (!needs_lock || deferred->is_inspected)
-        return;
-    deferred->is_inspected = true;
-    deferred->may_hold_lock = proc_syscall_may_lock(deferred->req->caller.pid);
-}
-
-/* Dropping pages makes the kernel discard the deferred reply. Returns whether that is safe without a worker's fetch,
- * because the reply has nothing new for the system call. */
-static bool may_be_discarded(const struct attr_state *state, const struct fs_getattr_args *getattr)
-{
-    return state->is_repeated || (state->hidden_change && getattr->is_open_file);
-}
-
-static void on_done(uv_work_t *work, int status);
-
-/* Starts a worker for each inode with deferred replies, while idle workers are left. */
-static void start_workers(struct attr_barrier *barrier)
-{
-    struct attr_worker *worker;
-    for (struct deferred_getattr *at = barrier->first; at && (worker = find_idle_worker(barrier)); at = at->next) {
-        uint64_t id = at->attr.id;
-        struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, id);
-        inspect_program(barrier, state, at);
-        if (has_worker(barrier, at))
-            continue;
-        worker->stale_pages = state && attr_barrier_has_stale_pages(barrier, id, state);
-        worker->id = id;
-        worker->deferred_before = barrier->deferred_count;
-        worker->replied.id = 0;
-        worker->awaits_server = false;
-        worker->leased = worker->listed = false;
-        /* no unchecked reply is pending while the program holds the lock */
-        worker->unchecked_reply = state && state->unchecked_reply && !at->may_hold_lock;
-        worker->drops_pages = worker->stale_pages || (S_ISREG(at->attr.mode) && barrier->fs->has_stale_pages);
-        worker->hidden_change = state && state->hidden_change;
-        worker->drops_unverified = worker->hidden_change && may_be_discarded(state, &at->getattr);
-        if (state) { /* this worker does not cover later reads or later write replies */
-            state->stale_pages = state->hidden_change = false;
-            state->unchecked_reply &= !worker->unchecked_reply;
-            if (worker->drops_pages)
-                attr_state_on_pages_dropped(state);
-        }
-        CHECK(uv_queue_work(barrier->timer.loop, &worker->work, on_work, on_done) == 0);
-    }
-}
-
-/* Restores the flags that a failed worker has cleared. */
-static void restore_state(struct attr_state *state, const struct attr_worker *worker)
-{
-    state->listed |= worker->listed;
-    state->unchecked_reply |= worker->unchecked_reply;
-    state->perms_differ = true;
-    if (worker->drops_unverified)
-        return;
-    state->has_pages |= worker->drops_pages;
-    state->stale_pages |= worker->stale_pages;
-    state->hidden_change |= worker->hidden_change;
-}
-
-static void on_done(uv_work_t *work, int status)
-{
-    struct attr_worker *worker = work->data;
-    struct attr_barrier *barrier = worker->barrier;
-    struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, worker->id);
-    bool succeeded = worker->error == 0 && worker->replied.id;
-    uint64_t id = worker->id;
-    (void)status;
-    worker->id = 0;
-    if (state && succeeded)
-        attr_state_on_verified(state, &worker->replied, worker->leased);
-    else if (state)
-        restore_state(state, worker);
-    barrier->is_unprivileged |= worker->error == -EPERM;
-    /* A reply that was deferred while the worker ran must not expose pages that became stale in that time. */
-    bool needs_another = succeeded && state && attr_barrier_has_stale_pages(barrier, id, state);
-    complete_deferred(barrier, id, succeeded ? worker->replied.version : UINT64_MAX,
-                      needs_another ? worker->deferred_before : UINT64_MAX,
-                      worker->error == -ETIMEDOUT && worker->awaits_server ? retry_getattr : send_reply);
-    start_workers(barrier);
-}
+/* --- lifecycle --- */
 
 void attr_barrier_init(struct attr_barrier *barrier, uv_loop_t *loop, struct fs *fs)
 {
     *barrier = (struct attr_barrier){.fs = fs};
-    barrier->last = &barrier->first;
+    TAILQ_INIT(&barrier->waits);
     barrier->timer.data = barrier;
     CHECK(uv_timer_init(loop, &barrier->timer) == 0);
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
-        struct attr_worker *worker = &barrier->workers[i];
-        worker->barrier = barrier;
-        worker->work.data = worker;
+    for (struct attr_repair *repair = barrier->repairs; repair < barrier->repairs + ATTR_BARRIER_THREADS; repair++) {
+        repair->barrier = barrier;
+        repair->work.data = repair;
+        attr_worker_init(&repair->worker, fs->mountpoint, fs->device_number);
     }
 }
 
 void attr_barrier_stop(struct attr_barrier *barrier)
 {
     barrier->is_stopped = true;
-    complete_deferred(barrier, 0, 0, 0, send_reply);
+    for (struct attr_wait *wait; (wait = TAILQ_FIRST(&barrier->waits));) {
+        TAILQ_REMOVE(&barrier->waits, wait, link);
+        wait->result = ATTR_WAIT_UNVERIFIED;
+        wait->on_done(wait);
+    }
 }
 
 void attr_barrier_close(struct attr_barrier *barrier)
 {
-    CHECK(!barrier->first);
+    buf_close(&barrier->dropping);
     uv_close((uv_handle_t *)&barrier->timer, NULL);
-}
-
-static bool verifies_inodes(const struct attr_barrier *barrier)
-{
-    return !barrier->is_unprivileged && !barrier->fs->from_replica && barrier->fs->mountpoint[0];
-}
-
-/* A statx that wants the creation time depends only on the reply, and waits only so that stale pages get dropped. */
-static bool must_defer(const struct attr_barrier *barrier, const struct attr_state *state, const struct kv_attr *attr,
-                       const struct fs_getattr_args *getattr, bool is_statx)
-{
-    bool is_stale = attr_barrier_has_stale_pages(barrier, attr->id, state);
-    if (!verifies_inodes(barrier))
-        return is_stale && may_be_discarded(state, getattr);
-    return is_stale || (!is_statx && !attr_state_can_reply(state, S_ISDIR(attr->mode), getattr->is_open_file));
-}
-
-bool attr_barrier_defer(struct attr_barrier *barrier, struct kernel_request *req, const struct kv_attr *attr,
-                        const struct fs_getattr_args *getattr)
-{
-    const struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, attr->id);
-    if (barrier->is_stopped || !state || !must_defer(barrier, state, attr, getattr, req->opcode == FUSE_STATX))
-        return false;
-    struct deferred_getattr *deferred = malloc(sizeof *deferred);
-    if (!deferred)
-        return false;
-    *deferred = (struct deferred_getattr){
-        .req = req, .attr = *attr, .getattr = *getattr, .until_ms = uv_now(barrier->timer.loop) + FS_GRACE_MS};
-    deferred->number = ++barrier->deferred_count;
-    kernel_request_set_interrupt(req, NULL, NULL); /* no server request is left to interrupt */
-    *barrier->last = deferred;
-    barrier->last = &deferred->next;
-    if (!uv_is_active((uv_handle_t *)&barrier->timer))
-        uv_timer_start(&barrier->timer, on_timeout, FS_GRACE_MS, 0);
-    start_workers(barrier);
-    return true;
-}
-
-bool attr_barrier_has_stale_pages(const struct attr_barrier *barrier, uint64_t id, const struct attr_state *state)
-{
-    bool is_stale = verifies_inodes(barrier) ? state->stale_pages : state->hidden_change;
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
-        is_stale |= barrier->workers[i].id == id && barrier->workers[i].stale_pages;
-    return is_stale;
-}
-
-struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, struct kernel_request *req)
-{
-    int thread = req->caller.pid; /* 0 for a thread in another pid namespace */
-    for (size_t i = 0; thread && i < ATTR_BARRIER_THREADS; i++)
-        if (barrier->workers[i].id && barrier->workers[i].thread == thread)
-            return &barrier->workers[i];
-    return NULL;
-}
-
-void attr_barrier_on_reply(struct attr_worker *worker, const struct kv_attr *attr, bool leased)
-{
-    struct attr_state *state = lookup_counts_attr(&worker->barrier->fs->inodes, worker->id);
-    worker->replied = *attr;
-    worker->awaits_server = false;
-    worker->leased = leased;
-    if (!state)
-        return;
-    worker->listed |= state->listed;
-    state->listed = false;
-}
-
-void attr_barrier_on_recall(struct attr_barrier *barrier, uint64_t id)
-{
-    struct lookup_counts *inodes = &barrier->fs->inodes;
-    struct attr_state *state = id ? lookup_counts_attr(inodes, id) : NULL;
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
-        if (!id || id == barrier->workers[i].id)
-            barrier->workers[i].leased = false;
-    if (state)
-        attr_state_on_recall(state);
-    if (id)
-        return;
-    attr_state_on_recall(&inodes->root);
-    for (size_t i = 0; i < inodes->capacity; i++)
-        attr_state_on_recall(&inodes->entries[i].attr);
 }

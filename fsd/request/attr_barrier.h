@@ -1,95 +1,106 @@
-/* Delays a getattr reply until the kernel's inode has the attributes in that reply.
+/* Owns the states of the kernel's inodes (inode_state.h), and delays replies until a stale inode has been repaired.
  *
  * read(2), lseek(2), readdir(3) and access checks use the attributes in the kernel's inode, and send a getattr first if
  * those have expired. But the kernel discards the reply if anything has touched the inode since the request: a recall,
  * a local write(2), or the reply to another getattr (in fs/fuse, attr_version is newer or the size is unstable). The
  * program then runs with the inode's previous attributes, however old they are.
  *
- * So if the program could see stale data (attr_state.h), its reply is deferred until a worker thread has verified that
- * the inode is current:
+ *   program: getattr ──> the store's reply shows a change ──> the reply waits ···············> the program continues
+ *                                                               └──> worker: getattr, until the inode is current
  *
- *   program: getattr ──> the server replies ──> the reply is deferred ··················> the program continues
- *                                                  └──> worker: getattr, until the inode matches the worker's reply
+ * The barrier replies to the worker's getattr itself, with the newest attributes that the mount has seen, so a repair
+ * costs no round trip. The client that made the change waits for none of this.
  *
- * The worker's getattr is newer than the program's, so afterwards the kernel discards the program's reply and every
- * older reply that it has not applied yet. The client that made the change does not wait for any of this.
+ * A READ whose end of file disagrees with the kernel's size waits in the same way, and takes precedence, because its
+ * page is locked. The worker that stores the size then blocks on that page, so a timer checks the kernel's size too.
  *
- * The worker opens the inode with open_by_handle_at(2), which only root may use. On another user's mount, on that of a
- * replica, and without a known mount point, a reply is deferred only to drop pages whose change the kernel cannot see
- * (attr_state.hidden_change).
- *
- * A worker is inside the mount only while a program is waiting there, so it does not keep the mount busy. All workers
- * may block in the kernel on pages under write-back, so no reply is deferred for longer than FS_GRACE_MS. If the worker
- * is waiting for the server instead, the program's getattr is retried once. The second reply is sent after at most
- * FS_GRACE_MS in any case, because a server may be permanently slow.
+ * A worker may wait for a page or a lock that the waiting program holds. Two deadlines prevent a deadlock. After
+ * ATTR_BARRIER_OPTIONAL_MS, a reply waits only for its required parts. After ATTR_BARRIER_DEADLINE_MS, or if the worker
+ * cannot open the inode, the reply is sent unverified, which is counted and logged.
  */
 #ifndef KV_FSD_REQUEST_ATTR_BARRIER_H
 #define KV_FSD_REQUEST_ATTR_BARRIER_H
 
-#include "fsd/fuse/kernel_conn.h"
-#include "kvcore/rpc/request.h"
+#include "fsd/cache/inode_state.h"
+#include "fsd/request/attr_worker.h"
+#include "kvcore/base/buf.h"
 
-#include <stdatomic.h>
-#include <uv.h>
+enum {
+    ATTR_BARRIER_THREADS = 8, /* from libuv's pool */
+    ATTR_BARRIER_OPTIONAL_MS = 20,
+    ATTR_BARRIER_DEADLINE_MS = 1000,
+};
 
-enum { ATTR_BARRIER_THREADS = 3 }; /* out of the four threads in libuv's pool */
-
-struct attr_state;
 struct fs;
-struct fs_getattr_args;
-struct deferred_getattr;
 
-/* A worker thread that refreshes one inode. */
-struct attr_worker {
+enum attr_wait_result {
+    ATTR_WAIT_DONE,
+    ATTR_WAIT_UNVERIFIED, /* the reply must be sent although the repair has failed */
+    ATTR_WAIT_OUTDATED,   /* a READ must be repeated, because this mount has changed the file meanwhile */
+    ATTR_WAIT_TOO_LARGE,  /* the kernel's size stays beyond the end of a READ, because a local write is in progress */
+};
+
+/* A reply that waits. The caller allocates it, sets the first group of fields and zeroes the rest. */
+struct attr_wait {
+    struct kv_attr attr; /* the newest attributes; for a READ, only the id, the type and the size */
+    bool is_read;
+    unsigned required; /* the parts on which the call is known to depend */
+    void (*on_done)(struct attr_wait *wait);
+
+    enum attr_wait_result result;
+    unsigned parts;   /* the parts that are still to be repaired */
+    unsigned fetches; /* attempts to store a READ's size */
+    uint64_t number, since_ms;
+    TAILQ_ENTRY(attr_wait) link;
+};
+
+/* The event loop's view of a worker. */
+struct attr_repair {
     struct attr_barrier *barrier;
+    struct attr_worker worker; /* idle if its id is 0 */
     uv_work_t work;
-    uint64_t id;              /* the inode, or 0 if the worker is idle */
-    uint64_t deferred_before; /* the barrier's deferred_count when the worker started */
-    /* the last reply that the worker received; its id is 0 before the first */
-    struct kv_attr replied;
-    bool leased; /* that reply was leased, and the inode has not been recalled since */
-    /* flags of the inode's attr_state, restored if the worker fails */
-    bool listed, stale_pages, hidden_change, unchecked_reply;
-    /* the worker must invalidate cached pages, because they may be stale or a notification is stuck */
-    bool drops_pages;
-    bool drops_unverified;   /* it does so even if it cannot open the inode */
-    bool awaits_server;      /* the server has not replied to the worker's last getattr yet */
-    atomic_int thread;       /* the thread id while the worker is inside the mount */
-    atomic_bool is_fetching; /* the worker has opened the inode and is fetching its attributes */
-    int error;               /* the worker's result: 0 or -errno */
+    int error;
+    uint64_t last_wait; /* the number of the last wait that began before the worker */
+    unsigned blocking;  /* INODE_REPLY and INODE_CONTENTS, until the worker is known to have passed those steps */
+    unsigned results;   /* those of inode_state_step since the worker's start */
+    off_t sent_size;    /* the size in the last reply to the worker, or -1 */
 };
 
 struct attr_barrier {
     struct fs *fs;
-    struct attr_worker workers[ATTR_BARRIER_THREADS];
-    struct deferred_getattr *first, **last; /* the deferred replies, oldest first */
-    uint64_t deferred_count;                /* the total number of deferred replies */
-    uv_timer_t timer;                       /* fires when the oldest deferred reply is due */
-    bool is_unprivileged;                   /* a worker was not permitted to open an inode */
-    bool is_stopped;                        /* replies are no longer deferred, because the mount is ending */
+    struct attr_repair repairs[ATTR_BARRIER_THREADS];
+    unsigned busy;                 /* the number of workers that are running */
+    TAILQ_HEAD(, attr_wait) waits; /* oldest first */
+    struct buf dropping;           /* the ids of the inodes whose contents the notifier is dropping */
+    uv_timer_t timer;              /* runs while replies wait */
+    bool doubts_thread_ids;        /* another program has mounted, perhaps in another PID namespace */
+    bool is_stopped;
+    uint64_t wait_count, unverified_count;
+    uint64_t next_warning_ms;
 };
 
 /* Borrows the loop and `fs`. */
 void attr_barrier_init(struct attr_barrier *barrier, uv_loop_t *loop, struct fs *fs);
-/* Sends all deferred replies and defers no more. Accepts a zeroed struct. */
+/* Ends all waits, now and later. Accepts a zeroed struct. */
 void attr_barrier_stop(struct attr_barrier *barrier);
 /* Call this after attr_barrier_stop. The loop must run once more afterwards. */
 void attr_barrier_close(struct attr_barrier *barrier);
 
-/* Defers the reply to a getattr if necessary. Returns false if the caller must send the reply itself. */
-bool attr_barrier_defer(struct attr_barrier *barrier, struct kernel_request *req, const struct kv_attr *attr,
-                        const struct fs_getattr_args *deferred);
+/* Returns the inode's state, valid until the next reply. An inode that the kernel does not have has a zeroed state. */
+const struct inode_state *attr_barrier_state(const struct attr_barrier *barrier, uint64_t id);
+/* Applies an event to the inode's state, unless the kernel does not have the inode. */
+void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct inode_event *event);
+/* Likewise, for an event without parameters. */
+void attr_barrier_note(struct attr_barrier *barrier, uint64_t id, enum inode_event_kind kind);
+/* Records that any inode may change without notice. */
+void attr_barrier_on_leases_ended(struct attr_barrier *barrier);
+/* Call this when the notifier has drained its queue. */
+void attr_barrier_on_notified(struct attr_barrier *barrier);
 
-/* Returns whether the inode with this state may have stale pages, including those that a worker is about to drop. */
-bool attr_barrier_has_stale_pages(const struct attr_barrier *barrier, uint64_t id, const struct attr_state *state);
+/* Calls wait->on_done once the inode's stale parts are repaired, which may be immediately. */
+void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait);
 
-/* Returns the worker that sent this request, or NULL if another program sent it. */
-struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, struct kernel_request *req);
-/* Records the attributes that are being returned to the worker. */
-void attr_barrier_on_reply(struct attr_worker *worker, const struct kv_attr *attr, bool leased);
-
-/* Records that another client has changed the inode, or may change it without a recall. An `id` of 0 means all
- * inodes. */
-void attr_barrier_on_recall(struct attr_barrier *barrier, uint64_t id);
+/* Replies and returns true if the request is one of a worker's, and needs no reply from the store. */
+bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req, uint64_t ino);
 
 #endif

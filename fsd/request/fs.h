@@ -68,7 +68,6 @@ typedef const struct kv_request *fs_finish(struct fs_call *call, const struct kv
 /* The parameters of a FUSE getattr. */
 struct fs_getattr_args {
     bool is_open_file; /* the getattr refers to an open file */
-    bool is_retry;     /* the request is being sent to the server a second time (attr_barrier.h) */
 };
 
 /* A dentry that an operation refers to. The name is a copy, because the FUSE message is gone when the reply arrives. */
@@ -136,11 +135,9 @@ struct fs {
      * only for FS_REPLICA_CACHE_MS. */
     bool from_replica;
     bool no_negative_dentries; /* the kernel must not cache negative lookups (kernel.h) */
-    /* a recall was acknowledged before its pages were dropped, so the kernel must not cache attributes for now */
-    bool has_stale_pages;
-    struct bytes subdir;  /* the key of the mounted directory; empty for the whole store (subdir.h) */
-    bool submounts;       /* other file systems may be mounted inside, so no dentries are cached (recalls.h) */
-    int64_t lease_end_ms; /* when the leases expire, on clock_mono_ms */
+    struct bytes subdir;       /* the key of the mounted directory; empty for the whole store (subdir.h) */
+    bool submounts;            /* other file systems may be mounted inside, so no dentries are cached (recalls.h) */
+    int64_t lease_end_ms;      /* when the leases expire, on clock_mono_ms */
     /* counts recalls and gains or losses of leases; a reply is not cached if this changed while its request was in
      * flight */
     uint64_t recall_count;
@@ -165,7 +162,7 @@ struct fs {
     struct dentries dentries;
     struct moved_dirs moved_dirs;
     int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_mono_ms */
-    struct attr_barrier barrier; /* used only with a server */
+    struct attr_barrier barrier;
     struct releases releases;
     struct inuse_replies inuse;
     struct kv_attr root; /* the root's last known attributes */
@@ -227,7 +224,7 @@ int fs_errno(const struct fs_call *call, int error);
 /* Replies with an entry and increments the inode's lookup count, or replies with an error if that fails. */
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
-/* Replies to a setattr on a mount of a server. */
+/* Replies to a setattr. */
 void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *attr, bool leased);
 /* Replies to a getattr with attributes from the mount's cache. */
 void fs_reply_cached(struct kernel_request *req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
@@ -249,8 +246,10 @@ bool fs_may_cache(const struct fs_call *call, bool leased);
 /* Invalidates the data of a failed write, which the kernel put into its page cache before sending it. A size of 0 means
  * the rest of the file. */
 void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
-/* Records the reply to a request that has written data to the inode `call->id`. */
-void fs_record_write(const struct fs_call *call, const struct kv_reply *reply);
+/* Records the reply to a request that has written data to the inode `call->id`. `end` is as in struct inode_event. */
+void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, uint64_t end);
+/* Records attributes that the mount has fetched for itself, and returns them with the buffered changes applied. */
+struct kv_attr fs_record_attr(const struct fs_call *call, const struct kv_attr *stored);
 /* Increments the inode's lookup count and fills *ret_entry for the reply. Returns -ENOMEM on failure. */
 int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct kernel_entry *ret_entry);
 /* Decrements the lookup count, after a FORGET or when a reply did not reach the kernel. */

@@ -101,6 +101,7 @@ static void expire_all(struct recalls *recalls)
     struct fs *fs = recalls->fs;
     if (!recalls->started)
         return;
+    attr_barrier_on_leases_ended(&fs->barrier);
     begin_epoch(recalls);
     expire_attrs(fs, FUSE_ROOT_ID);
     for (size_t i = 0; i < fs->inodes.capacity; i++)
@@ -124,8 +125,8 @@ void recalls_set_leased(struct recalls *recalls, bool has_leases)
     fs->leased = has_leases && recalls->started;
     fs->recall_count++;
     meta_cache_set_enabled(&fs->meta_cache, fs->leased);
-    if (recalls->started)
-        attr_barrier_on_recall(&fs->barrier, 0);
+    if (fs->leased)
+        attr_barrier_on_leases_ended(&fs->barrier);
     if (has_leases)
         return;
     recalls->lost++;
@@ -144,7 +145,6 @@ static void on_stuck(uv_timer_t *timer)
         return;
     }
     expire_pending(recalls);
-    recalls->fs->has_stale_pages = true;
     acknowledge(recalls);
 }
 
@@ -164,7 +164,7 @@ static bool queue_notification(struct recalls *recalls, const struct kv_invalida
 
 void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
 {
-    bool must_notify = false, queued = false, needs_epoch = false;
+    bool must_notify = false, needs_epoch = false;
     size_t missed = 0;
     recalls->fs->recall_count++;
     recalls->recall_seq = recall->ticket;
@@ -174,7 +174,7 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
         const struct kv_invalidation *change = &recall->invalidations[i];
         meta_cache_recall(&recalls->fs->meta_cache, change);
         if (!kv_invalidation_has_name(change))
-            attr_barrier_on_recall(&recalls->fs->barrier, change->id);
+            attr_barrier_note(&recalls->fs->barrier, change->id, INODE_LEASE_ENDED);
     }
     for (size_t i = 0; i < recall->count && recalls->started; i++) {
         const struct kv_invalidation *change = &recall->invalidations[i];
@@ -185,13 +185,11 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
         needs_epoch |= change->kind == KV_INVAL_ALL;
         bool fits = queue_notification(recalls, change);
         if (fits && change->kind == KV_INVAL_DATA)
-            attr_state_on_pages_dropped(lookup_counts_attr(&recalls->fs->inodes, change->id));
-        queued |= fits;
+            attr_barrier_note(&recalls->fs->barrier, change->id, INODE_DROP_QUEUED);
         missed += !fits;
     }
     if (missed || needs_epoch) { /* only a new epoch invalidates every dentry of a directory */
         expire_pending(recalls);
-        recalls->fs->has_stale_pages |= queued;
         acknowledge(recalls);
     } else if (!must_notify && !uv_is_active((uv_handle_t *)&recalls->timer)) {
         acknowledge(recalls);
@@ -202,7 +200,6 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
 
 void recalls_on_notified(struct recalls *recalls)
 {
-    recalls->fs->has_stale_pages = false;
     acknowledge(recalls);
     overlay_on_notified(&recalls->overlay);
 }

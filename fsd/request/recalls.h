@@ -7,10 +7,8 @@
  * write-back. One of this mount's requests may hold that lock or page while its reply waits at the server for another
  * mount, which in turn waits for this one. Two notifications take no lock: invalidating an inode's attributes, and
  * incrementing the FUSE epoch (Linux 6.16), which invalidates all dentries. After these two the kernel returns no stale
- * data, because it repeats each lookup and validates pages against the new attributes (FUSE_CAP_AUTO_INVAL_DATA).
- * However, it drops those pages only shortly after it shows the new attributes. So until the notifier has drained, the
- * kernel must not cache attributes, and a reader of an open file waits until its pages are dropped (fs.has_stale_pages,
- * attr_barrier.h). A kernel without epochs caches no dentries at all, with or without leases.
+ * data, because it repeats each lookup, and sends a getattr before it uses pages (FUSE_AUTO_INVAL_DATA). That getattr
+ * waits until the pages are gone (attr_barrier.h). A kernel without epochs caches no dentries at all, with or without leases.
  *
  * Inodes not yet created: a program may have received an older reply and not run since, so that the kernel has not
  * created the inode yet. The program would then open the file with stale attributes. So the acknowledgement waits for

@@ -2,8 +2,11 @@
 #include "fsd/request/fs.h"
 
 #include "fsd/request/writeback.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
+
+#include <stdlib.h>
 
 int fs_errno(const struct fs_call *call, int error)
 {
@@ -13,14 +16,15 @@ int fs_errno(const struct fs_call *call, int error)
 bool fs_may_cache(const struct fs_call *call, bool leased)
 {
     const struct fs *fs = call->fs;
-    return !fs->backend->shared ||
-           (leased && fs_has_leases(fs) && !fs->has_stale_pages && call->recall_count == fs->recall_count);
+    return !fs->backend->shared || (leased && fs_has_leases(fs) && call->recall_count == fs->recall_count);
 }
 
 /* Returns whether a later change would cause a recall. Only the reply to a write can be older than a recall that
  * arrived before it. */
 static bool is_leased(const struct fs_call *call, const struct kv_attr *attr)
 {
+    if (!call->fs->backend->shared)
+        return call->recall_count == call->fs->recall_count;
     return attr->leased && fs_has_leases(call->fs) &&
            (!call->sent.is_write || call->recall_count == call->fs->recall_count);
 }
@@ -34,56 +38,65 @@ static double timeout_of(const struct fs_call *call, const struct kv_attr *attr)
     return from_replica && timeout_s > replica_s ? replica_s : timeout_s;
 }
 
-/* Returns the inode's attribute state, or NULL if it is not tracked, as with an embedded store. */
-static struct attr_state *attr_state_of(struct fs *fs, uint64_t id)
-{
-    return fs->backend->shared ? lookup_counts_attr(&fs->inodes, id) : NULL;
-}
-
 /* Returns whether the kernel applies this reply unchecked. For a getattr or lookup, the kernel checks whether something
  * newer, such as a recall, has arrived since the request. It does not check the attributes in the reply to a write,
  * which may be older than attributes that it has already invalidated. They therefore get a timeout of 0. The kernel
  * sends a getattr at the next use, and the mount's cache serves it. */
-static bool is_unchecked(const struct fs_call *call) { return call->fs->backend->shared && call->sent.is_write; }
+static bool is_unchecked(const struct kernel_request *req)
+{
+    return req->opcode != FUSE_LOOKUP && req->opcode != FUSE_READDIRPLUS && req->opcode != FUSE_GETATTR &&
+           req->opcode != FUSE_STATX;
+}
 
 /* The reply to the write cannot wait for the notification, which may need a page that the write has locked. So the
  * attributes are invalidated too: the next read then sends a getattr, which waits until the pages are gone
  * (attr_barrier.h). */
 void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
 {
-    struct attr_state *state = attr_state_of(fs, id);
-    if (state)
-        attr_state_on_wrong_pages(state);
-    /* attributes only, so this cannot block */
-    kernel_notify_attrs(fs->conn, ino_of_id(id));
+    attr_barrier_note(&fs->barrier, id, INODE_MISWRITTEN);
     if (fs->notifier && lookup_counts_paged(&fs->inodes, id))
         notifier_range(fs->notifier, id, offset, size);
 }
 
-void fs_record_write(const struct fs_call *call, const struct kv_reply *reply)
+void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, uint64_t end)
 {
-    struct attr_state *state = reply->error ? NULL : attr_state_of(call->fs, call->id);
-    if (!state)
+    struct fs *fs = call->fs;
+    struct kv_attr current;
+    struct inode_event event = {
+        .kind = INODE_WRITTEN, .is_delayed = call->recall_count != fs->recall_count, .end = end};
+    if (reply->error)
         return;
-    if (!reply->has_post_op || !reply->post_op_attrs)
-        attr_state_on_data_write(state, 0);
-    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
-        if (reply->post_op_attrs[i].id == call->id)
-            attr_state_on_data_write(state, reply->post_op_attrs[i].version);
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++) {
+        if (reply->post_op_attrs[i].id != call->id || !reply->post_op_attrs[i].mode)
+            continue;
+        current = reply->post_op_attrs[i];
+        writeback_apply(fs, &current);
+        event.attr = &current;
+        event.is_leased = is_leased(call, &current);
+    }
+    event.thread = end ? (uint32_t)call->req->caller.pid : 0;
+    attr_barrier_record(&fs->barrier, call->id, &event);
 }
 
-/* While the kernel has valid attributes, it serves read(2) from its pages without a getattr. */
-static bool has_stale_pages(struct fs *fs, uint64_t id)
+struct kv_attr fs_record_attr(const struct fs_call *call, const struct kv_attr *stored)
 {
-    const struct attr_state *state = attr_state_of(fs, id);
-    return state && attr_barrier_has_stale_pages(&fs->barrier, id, state);
+    struct kv_attr attr = *stored;
+    writeback_apply(call->fs, &attr);
+    const struct inode_event event = {.kind = INODE_FETCHED, .attr = &attr, .is_leased = is_leased(call, &attr)};
+    attr_barrier_record(&call->fs->barrier, attr.id, &event);
+    return attr;
 }
 
-static void record_dir_fetch(struct kernel_request *req, const struct kv_attr *attr)
+/* Records attributes that the kernel is about to get, and returns the inode's new state. */
+static const struct inode_state *record_reply(struct kernel_request *req, const struct kv_attr *attr, bool leased)
 {
-    struct attr_state *state = S_ISDIR(attr->mode) ? lookup_counts_attr(&fs_of(req)->inodes, attr->id) : NULL;
-    if (state)
-        attr_state_on_dir_fetch(state, (uint32_t)req->caller.pid);
+    struct attr_barrier *barrier = &fs_of(req)->barrier;
+    const struct inode_event event = {.kind = is_unchecked(req) ? INODE_SET : INODE_FETCHED,
+                                      .attr = attr,
+                                      .is_leased = leased,
+                                      .thread = (uint32_t)req->caller.pid};
+    attr_barrier_record(barrier, attr->id, &event);
+    return attr_barrier_state(barrier, attr->id);
 }
 
 int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_entry *ret_entry)
@@ -94,20 +107,18 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
     int rc = lookup_counts_add(&fs->inodes, attr->id);
     if (rc < 0)
         return rc;
-    record_dir_fetch(call->req, attr);
     double timeout = timeout_of(call, attr);
-    struct attr_state *state = attr_state_of(fs, attr->id);
-    if (state && state->perm_hash && is_unchecked(call)) /* a new link to an existing kernel inode */
-        attr_state_on_write_reply(state);
-    if (state)
-        attr_state_on_reply(state, attr, is_leased(call, attr));
+    const struct inode_state *state = record_reply(call->req, attr, is_leased(call, attr));
+    /* An embedded store's clients wait until the kernel has created a new inode, and has then invalidated it. */
+    bool may_be_old =
+        is_unchecked(call->req) && (fs->backend->shared || state->reply != REPLY_APPLIED || !state->is_leased);
+    if (inode_state_hides_reply(state))
+        kernel_notify_attrs(fs->conn, ino_of_id(attr->id));
     *ret_entry = (struct kernel_entry){
         .ino = ino_of_id(attr->id),
         .attr = attr_to_stat(attr, &fs->view),
         .attr_timeout_s =
-            is_dirty || is_unchecked(call) || has_stale_pages(fs, attr->id) || fence_forbids_caching(fs, attr->id)
-                ? 0
-                : timeout,
+            is_dirty || may_be_old || inode_state_stale(state) || fence_forbids_caching(fs, attr->id) ? 0 : timeout,
         .entry_timeout_s = fs->caches_entries || fs->from_replica || !fs->backend->shared ? timeout : 0,
     };
     return 0;
@@ -183,41 +194,47 @@ void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
         fs_record_dentry(call->fs, call->target.dir ? &call->target : &call->dentry, attr->id);
 }
 
-/* Replies to a getattr, or defers the reply until the kernel's inode is current. */
+struct delayed_getattr {
+    struct attr_wait wait;
+    struct kernel_request *req;
+};
+
+static void on_repaired(struct attr_wait *wait)
+{
+    struct delayed_getattr *getattr = container_of(wait, struct delayed_getattr, wait);
+    fs_reply_stat(getattr->req, &wait->attr, 0);
+    free(getattr);
+}
+
+/* Replies to a getattr once the kernel's inode is current. Only read(2) and lseek(2) name an open file, and only they
+ * depend on the kernel's size. lseek(2) and others hold the inode's lock, so no getattr can require INODE_REPLY. */
 static void reply_getattr(struct kernel_request *req, const struct kv_attr *stored,
                           const struct fs_getattr_args *getattr, bool leased, double timeout_s)
 {
-    struct fs *fs = fs_of(req);
-    struct kv_attr current = *stored, *attr = &current;
-    if (writeback_apply(fs, attr))
+    struct kv_attr attr = *stored;
+    if (writeback_apply(fs_of(req), &attr))
         timeout_s = 0;
-    struct attr_worker *worker = attr_barrier_find_worker(&fs->barrier, req);
-    struct attr_state *state = attr_state_of(fs, attr->id);
-    if (state)
-        attr_state_on_reply(state, attr, leased);
-    if (worker) { /* the worker has dropped the pages that were stale at its start */
-        attr_barrier_on_reply(worker, attr, leased);
-        fs_reply_stat(req, attr, state && state->stale_pages ? 0 : timeout_s);
-    } else if (!state || !attr_barrier_defer(&fs->barrier, req, attr, getattr)) {
-        fs_reply_stat(req, attr, has_stale_pages(fs, attr->id) ? 0 : timeout_s);
+    if (!inode_state_stale(record_reply(req, &attr, leased))) {
+        fs_reply_stat(req, &attr, timeout_s);
+        return;
     }
+    struct delayed_getattr *delayed = malloc(sizeof *delayed);
+    if (!delayed) {
+        kernel_reply_error(req, ENOMEM);
+        return;
+    }
+    unsigned required = INODE_PERMS | INODE_CONTENTS | (getattr->is_open_file ? INODE_SIZE : 0);
+    *delayed = (struct delayed_getattr){{.attr = attr, .required = required, .on_done = on_repaired}, req};
+    kernel_request_set_interrupt(req, NULL, NULL); /* no server request is left to interrupt */
+    attr_barrier_wait(&fs_of(req)->barrier, &delayed->wait);
 }
 
 void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, bool leased)
 {
-    struct fs *fs = fs_of(req);
-    struct kv_attr current = *stored, *attr = &current;
-    writeback_apply(fs, attr);
-    struct attr_state *state = lookup_counts_attr(&fs->inodes, attr->id);
-    if (state) {
-        attr_state_on_reply(state, attr, leased);
-        attr_state_on_write_reply(state);
-    }
-    /* The kernel validates its cached pages against the mtime in every reply except that to a setattr. Pages from
-     * before another mount's write would thus appear current forever. So this reply has a wrong mtime on purpose: the
-     * next getattr returns a different one, and the kernel drops the pages. */
-    attr->mtime_ns ^= 1;
-    fs_reply_stat(req, attr, 0);
+    struct kv_attr attr = *stored;
+    writeback_apply(fs_of(req), &attr);
+    record_reply(req, &attr, leased);
+    fs_reply_stat(req, &attr, 0);
 }
 
 static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
@@ -229,7 +246,7 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
 {
     if (attr->id == FUSE_ROOT_ID)
         call->fs->root = *attr;
-    if (is_unchecked(call))
+    if (is_unchecked(call->req))
         reply_setattr(call, attr);
     else
         reply_getattr(call->req, attr, &call->getattr, is_leased(call, attr), timeout_of(call, attr));
@@ -240,7 +257,7 @@ void fs_reply_cached(struct kernel_request *req, const struct fs_getattr_args *g
     struct fs *fs = fs_of(req);
     if (attr->id == FUSE_ROOT_ID)
         fs->root = *attr;
-    double timeout_s = attr_timeout(attr, !fs->has_stale_pages, attr->expires_ns ? clock_real_ns(clock_system()) : 0);
+    double timeout_s = attr_timeout(attr, true, attr->expires_ns ? clock_real_ns(clock_system()) : 0);
     reply_getattr(req, attr, getattr, true, timeout_s);
 }
 
@@ -249,7 +266,6 @@ void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, doubl
     struct stat stat = attr_to_stat(attr, &fs_of(req)->view);
     if (fence_forbids_caching(fs_of(req), attr->id))
         timeout_s = 0;
-    record_dir_fetch(req, attr);
     if (req->opcode == FUSE_STATX)
         kernel_reply_statx(req, &stat, attr_to_timespec(attr->btime_ns), timeout_s);
     else
@@ -286,7 +302,7 @@ static const struct kv_request *finish_refetch(struct fs_call *call, const struc
  * attributes again, or NULL if that is unnecessary or memory runs out. */
 static const struct kv_request *refetch_if_overtaken(struct fs_call *call, const struct kv_attr *attr)
 {
-    if (!is_unchecked(call) || !S_ISREG(attr->mode) || call->recall_count == call->fs->recall_count)
+    if (!is_unchecked(call->req) || !S_ISREG(attr->mode) || call->recall_count == call->fs->recall_count)
         return NULL;
     call->second_bytes.len = 0;
     if (buf_append(&call->second_bytes, attr, sizeof *attr) < 0)

@@ -106,14 +106,14 @@ static const struct kv_reply *send_request(struct fs_call *call, const struct kv
     return fs->writeback->failure.error ? &fs->writeback->failure : send_now(call, request);
 }
 
-/* The notification covers only the attributes, so it cannot block. */
 static void invalidate_changed_dirs(struct fs_call *call)
 {
     for (size_t i = 0; i < 2; i++) {
         uint64_t id = call->changed_dirs[i];
-        struct attr_state *state = id ? lookup_counts_attr(&call->fs->inodes, id) : NULL;
-        if (state && attr_state_on_dir_change(state, (uint32_t)call->req->caller.pid))
-            kernel_notify_attrs(call->fs->conn, ino_of_id(id));
+        if (!id)
+            continue;
+        const struct inode_event event = {.kind = INODE_NAME_CHANGED, .thread = (uint32_t)call->req->caller.pid};
+        attr_barrier_record(&call->fs->barrier, id, &event);
         call->changed_dirs[i] = 0;
     }
 }

@@ -86,7 +86,7 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     struct writeback *writeback = fs->writeback;
     int error = reply->error == -ENOENT ? -ESTALE : reply->error;
     struct write_buffer_loss sent = {1, call->change->size};
-    fs_record_write(call, reply);
+    fs_record_write(call, reply, 0);
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
     if (error == -ETIMEDOUT || error == -ENOTCONN || error == -ECANCELED) { /* the server has not replied */
         report_loss(writeback, call->id, sent, error, true);

@@ -13,7 +13,6 @@ python() { PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/coherence/$
 
 run_checker() {
     needs_mount
-    needs_attr_barrier
     python run.py "$@" >"$T/last.out" 2>&1 || { cat "$T/last.out" && return 1; }
     sed 's/^/# /' "$T/last.out" >&3
 }

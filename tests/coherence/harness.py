@@ -45,7 +45,8 @@ class Mount:
 
     def start(self):
         device = os.stat(self.harness.workdir).st_dev
-        command = [f"{BIN}/kvfs", "-f", self.harness.address_as(self.user, self.namespace), self.path]
+        command = os.environ.get("KV_MOUNT_PREFIX", "").split()
+        command += [f"{BIN}/kvfs", "-f", self.harness.address_as(self.user, self.namespace), self.path]
         command += ["-o", self.harness.mount_options] if self.harness.mount_options else []
         if self.namespace:  # not `ip netns exec`, which creates a mount namespace
             command = ["nsenter", f"--net=/run/netns/{self.namespace.name}"] + command

@@ -1,26 +1,38 @@
 #!/usr/bin/env bats
 # Once a write has returned, a mount must show it, regardless of concurrent operations on the file. stale.c checks for
-# stale data for STALE_S seconds per test (default 1). Everything runs on one CPU, so that threads are preempted at
-# awkward moments.
+# stale data for STALE_S seconds (default 1) per test and kind of mount. Everything runs on one CPU, so that threads are
+# preempted at awkward moments.
 
 load ../lib/common
 load ../lib/mounts
 
-check_stale() {
-    setup_kvfs
-    [[ $1 == moved || $1 == own-directory ]] || needs_attr_barrier
-    start_server --lease 2s
-    mount_kvfs "$KV_STORE" "$T/a"
-    mount_kvfs "$KV_STORE" "$T/b"
+# run_stale SOCKET MOUNT OTHER KIND
+run_stale() {
     local pid cpu
     cpu=$(sed -nE 's/^Cpus_allowed_list:\s*([0-9]+).*/\1/p' /proc/self/status)
     for pid in $(processes_of "$T"); do
         taskset -a -p -c "$cpu" "$pid" >/dev/null
     done
-    taskset -c "$cpu" "$KV_BIN/../tests/coherence/stale" "$T/s.sock" "$T/b" "$T/a" "${STALE_S:-1}" "$1"
+    echo "checking $2"
+    taskset -c "$cpu" "$KV_BIN/../tests/coherence/stale" "$1" "$2" "$3" "${STALE_S:-1}" "$4"
+    umount_all
 }
 
-setup() { :; }
+# check_on_server NAME KIND
+check_on_server() {
+    start_server --lease 2s --dir "$T/$1.data"
+    mount_kvfs "$KV_STORE" "$T/other"
+    mount_kvfs "$KV_STORE" "$T/$1"
+    run_stale "$T/s.sock" "$T/$1" "$T/other" "$2"
+    stop_server
+}
+
+check_stale() {
+    check_on_server server "$1"
+    if can_open_handles; then KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN check_on_server container "$1"; fi
+    mount_kvfs "$T/embedded.data" "$T/embedded"
+    run_stale "$T/embedded.data/kvfs.sock" "$T/embedded" '' "$1"
+}
 
 @test "a read is never stale while other clients change the file's mode" { check_stale read; }
 

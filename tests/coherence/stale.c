@@ -2,7 +2,7 @@
  * client, and checks it on the mount as soon as the write has returned. Background threads use the same file
  * concurrently.
  *
- *   stale SOCKET MOUNT OTHER SECONDS KIND      MOUNT is checked; OTHER is another mount of the same server
+ *   stale SOCKET MOUNT OTHER SECONDS KIND      MOUNT is checked; OTHER is another mount of the same server, or ""
  *
  * Prints how often the data was stale. Exits with 0 if it never was, 1 if it was, and 2 if the test could not run. The
  * result depends on thread scheduling, so all processes should share one CPU (taskset(1)).
@@ -103,7 +103,7 @@ typedef void background_op(int client, struct file *file, unsigned iteration);
 
 static void change_mode(int client, struct file *file, unsigned iteration)
 {
-    if (iteration & 1)
+    if (iteration & 1 || !other[0])
         key_chmod(client, file->key, iteration & 2 ? 0644 : 0645);
     else
         (void)!chmod(file->other_path, iteration & 2 ? 0644 : 0645);

@@ -147,13 +147,15 @@ end_server() {
 
 # mount_kvfs STORE DIR [ARGUMENT...]: mounts the store; kvfs daemonizes once the mount is usable. Skips the test if this
 # machine cannot mount FUSE file systems. A mount of a server also gets the options in KV_MOUNT_OPTIONS.
+# KV_MOUNT_PREFIX is a command that runs kvfs.
 mount_kvfs() {
     local store=$1 dir=$2
     shift 2
     needs_mount
     [ -d "$dir" ] || mkdir -p "$dir"
     [[ -z ${KV_MOUNT_OPTIONS:-} || $store != kv*://* ]] || set -- -o "$KV_MOUNT_OPTIONS" "$@"
-    if ! timeout 20 "$KV_BIN/kvfs" "$@" "$store" "$dir" >"$T/kvfs.log" 2>&1 </dev/null 3>&-; then
+    # shellcheck disable=SC2086 # the prefix is a command with arguments
+    if ! timeout 20 ${KV_MOUNT_PREFIX:-} "$KV_BIN/kvfs" "$@" "$store" "$dir" >"$T/kvfs.log" 2>&1 </dev/null 3>&-; then
         echo "kvfs $* $store $dir failed:"
         cat "$T/kvfs.log"
         return 1

@@ -12,10 +12,8 @@ needs_store_locks() { has_store_locks || skip "without ptrace access, a mount's 
 # can_open_handles: succeeds with CAP_DAC_READ_SEARCH (bit 2), which open_by_handle_at(2) requires.
 can_open_handles() { ((0x$(sed -n 's/^CapEff:[[:space:]]*//p' /proc/self/status) & 4)); }
 
-# needs_attr_barrier: for tests that read a file while several clients change it (fsd/request/attr_barrier.h).
-needs_attr_barrier() {
-    can_open_handles || skip "without CAP_DAC_READ_SEARCH, a mount may read stale data during concurrent writes"
-}
+# A value for KV_MOUNT_PREFIX that leaves root only the capability to mount.
+export ONLY_SYS_ADMIN='setpriv --inh-caps -all --bounding-set -all,+sys_admin'
 
 has_lines() { [ -e "$1" ] && [ "$(wc -l <"$1")" -ge "$2" ]; }
 

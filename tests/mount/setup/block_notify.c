@@ -1,4 +1,4 @@
-/* An LD_PRELOAD library that blocks a thread of fsd/request/attr_barrier.c in its kernel notification until the file
+/* An LD_PRELOAD library that blocks a thread of fsd/request/attr_worker.c in its kernel notification until the file
  * system has been unmounted.
  *
  * It reports by creating files in the directory $BLOCK_NOTIFY_DIR: `held` when the thread is blocked, then `alive` or

@@ -611,23 +611,16 @@ c.recv(1)' >"$T/port" 3>&- &
 @test "the FUSE session outlives a thread that refreshes an inode during the unmount" {
     is_long
     local pid
-    needs_attr_barrier
     [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
     "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/held.so" "$KV_TOP/tests/mount/setup/block_notify.c" -ldl
     start_server
     export KV_STORE=kv+unix://$T/s.sock
     kv set file bytes
     BLOCK_NOTIFY_DIR=$T LD_PRELOAD=$T/held.so mount_kvfs "$KV_STORE" "$M"
-    # A page fault after a recall reads without a lease, so the thread drops the pages at the next stat.
-    python3 - "$M/file" <<'PYTHON'
-import mmap, os, subprocess, sys
-
-fd = os.open(sys.argv[1], os.O_RDONLY)
-mapped = mmap.mmap(fd, 0, prot=mmap.PROT_READ)
-subprocess.run(["kv", "set", "file", "other"], check=True)
-mapped[0]
-os.fstat(fd)
-PYTHON
+    is bytes cat "$M/file"
+    # A time to live leaves the pages without a lease, so the thread drops them at the next stat.
+    kv expire file 1h
+    stat "$M/file"
     wait_until test -e "$T/held"
     for pid in $(processes_of "$T"); do [ "$(cat "/proc/$pid/comm")" != kvfs ] || kill -TERM "$pid"; done
     wait_until eval '! is_mounted "$M"'

@@ -64,7 +64,7 @@ static void stats_report_the_replication_lag(void **state)
     assert_null(strstr(stats(), "behind_ms"));
 }
 
-static void write_reply_is_not_cached_and_has_a_different_mtime(void **state)
+static void write_reply_is_not_cached(void **state)
 {
     (void)state;
     struct kv_reply file = attr_of(8, S_IFREG | 0600);
@@ -84,10 +84,8 @@ static void write_reply_is_not_cached_and_has_a_different_mtime(void **state)
     const struct fuse_attr_out *attr = reply_body();
     assert_int_equal(attr->attr_valid + attr->attr_valid_nsec, 0);
     assert_int_equal(attr->attr.mtime, 5);
-    assert_int_not_equal(attr->attr.mtimensec, 0);
     send_message(FUSE_GETATTR, 8, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
     assert_true(attr->attr_valid > 1000000);
-    assert_int_equal(attr->attr.mtimensec, 0);
     assert_int_equal(store.count, 2);
 }
 
@@ -141,10 +139,12 @@ static void getattr_of_a_recalled_open_file_waits_for_the_barrier(void **state)
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(kernel_reply_count, 2);
-    attr_barrier_on_recall(&fs.barrier, 8);
+    attr_barrier_note(&fs.barrier, 8, INODE_LEASE_ENDED);
+    store.replies[store.count].attr.size++;
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(kernel_reply_count, 2);
     loop_until(&loop, kernel_reply_count == 3);
+    assert_int_equal(fs.barrier.unverified_count, 1);
     assert_int_equal(reply_error(), 0);
     assert_int_equal(((const struct fuse_attr_out *)reply_body())->attr.mode, S_IFREG | 0644);
 }
@@ -157,9 +157,8 @@ static void caller_without_a_pid_is_not_mistaken_for_a_worker(void **state)
     store.backend.shared = true;
     store.replies[0] = attr_of(9, S_IFREG | 0644);
     fs.root = attr_of(ROOT_ID, S_IFDIR | 0755).attr;
-    fs.barrier.workers[0].id = 8;
+    fs.barrier.busy = 1;
     send_message(FUSE_GETATTR, 9, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
-    fs.barrier.workers[0].id = 0;
     assert_int_equal(reply_error(), 0);
     assert_int_equal(((const struct fuse_attr_out *)reply_body())->attr.mode, S_IFREG | 0644);
 }
@@ -173,12 +172,13 @@ static void barrier_times_out_when_all_workers_are_busy(void **state)
     for (size_t i = 0; i < REQUESTS_MAX; i++)
         store.replies[i] = attr_of(8, S_IFREG | 0644);
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
-    attr_barrier_on_recall(&fs.barrier, 8);
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
-        fs.barrier.workers[i].id = 100 + i;
+    attr_barrier_note(&fs.barrier, 8, INODE_LEASE_ENDED);
+    store.replies[store.count].attr.size++;
+    fs.barrier.busy = ATTR_BARRIER_THREADS;
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(kernel_reply_count, 1);
     loop_until(&loop, kernel_reply_count == 2);
+    assert_int_equal(fs.barrier.unverified_count, 1);
     assert_int_equal(reply_error(), 0);
 }
 
@@ -189,7 +189,7 @@ int main(void)
         TEST(replica_replies_are_cached_for_one_second),
         TEST(lock_on_a_replica_is_rejected_locally),
         TEST(stats_report_the_replication_lag),
-        TEST(write_reply_is_not_cached_and_has_a_different_mtime),
+        TEST(write_reply_is_not_cached),
         TEST(post_op_attributes_save_requests),
         TEST(getattr_of_a_recalled_open_file_waits_for_the_barrier),
         TEST(caller_without_a_pid_is_not_mistaken_for_a_worker),

@@ -1,0 +1,239 @@
+#include "fsd/cache/inode_state.h"
+
+#include <xxhash.h>
+
+static uint32_t hash_perms(const struct kv_attr *attr)
+{
+    const uint32_t perms[] = {attr->mode, attr->uid, attr->gid};
+    return (uint32_t)XXH3_64bits(perms, sizeof perms);
+}
+
+static uint32_t hash_mtime(const struct kv_attr *attr)
+{
+    return (uint32_t)XXH3_64bits(&attr->mtime_ns, sizeof attr->mtime_ns);
+}
+
+/* --- transitions --- */
+
+static unsigned mark_contents_stale(struct inode_state *state)
+{
+    if (state->contents == PART_ABSENT)
+        return 0;
+    state->contents = PART_STALE;
+    return INODE_CONTENTS;
+}
+
+static unsigned add_contents(struct inode_state *state)
+{
+    if (state->contents == PART_ABSENT)
+        state->contents = PART_CURRENT;
+    return INODE_NEW_CONTENTS | (state->contents == PART_DROPPING ? mark_contents_stale(state) : 0);
+}
+
+static void overtake_reply(struct inode_state *state)
+{
+    if (state->reply == REPLY_APPLIED)
+        return;
+    state->reply = REPLY_OVERTAKEN;
+    state->perms = state->size = PART_STALE;
+}
+
+/* The reply before this one has been applied, because both threads hold the inode's lock. */
+static unsigned add_reply(struct inode_state *state, enum inode_reply_state reply, uint32_t thread)
+{
+    state->reply = reply;
+    state->writer = thread;
+    if (reply == REPLY_OVERTAKEN)
+        overtake_reply(state);
+    return INODE_REPLY;
+}
+
+/* Under a lease, only a write by this mount extends the file, and the kernel then raises its size itself. */
+static void compare_size(struct inode_state *state, uint64_t bytes)
+{
+    if (bytes < state->bytes || (bytes > state->bytes && !state->is_leased))
+        state->size = PART_STALE;
+    state->bytes = bytes;
+}
+
+/* The version of a directory with several shards does not cover all of them, but its mtime does. */
+static unsigned compare_attr(struct inode_state *state, const struct inode_event *event)
+{
+    const struct kv_attr *attr = event->attr;
+    uint32_t perm_hash = hash_perms(attr), mtime_hash = hash_mtime(attr);
+    bool has_changed = attr->version != state->version || mtime_hash != state->mtime_hash;
+    bool may_be_foreign = has_changed && !state->is_leased;
+    if (perm_hash != state->perm_hash)
+        state->perms = PART_STALE;
+    if (!S_ISDIR(attr->mode))
+        compare_size(state, attr->size);
+    if (may_be_foreign)
+        overtake_reply(state);
+    if (has_changed && state->listings)
+        state->suspect_listings = INODE_SUSPECT_LISTINGS;
+    state->version = attr->version;
+    state->perm_hash = perm_hash;
+    state->mtime_hash = mtime_hash;
+    /* A reply without a lease does not end an earlier one, but a directory may have leases at only some shards. */
+    state->is_leased = event->is_leased || (state->is_leased && !S_ISDIR(attr->mode));
+    return INODE_NEW_ATTR | (may_be_foreign || state->contents == PART_DROPPING ? mark_contents_stale(state) : 0);
+}
+
+static void assume_attr(struct inode_state *state, const struct kv_attr *attr)
+{
+    state->perm_hash = hash_perms(attr);
+    state->bytes = attr->size;
+}
+
+/* --- events --- */
+
+static unsigned on_fetched(struct inode_state *state, const struct inode_event *event)
+{
+    uint32_t thread = event->thread;
+    if (state->perms == PART_ABSENT) { /* the kernel creates the inode from this reply */
+        state->perms = state->size = PART_CURRENT;
+        assume_attr(state, event->attr);
+    }
+    if (thread && thread == state->writer)
+        state->reply = REPLY_APPLIED;
+    if (S_ISDIR(event->attr->mode))
+        state->fetcher = thread && (!state->fetcher || state->fetcher == thread) ? thread : UINT32_MAX;
+    return compare_attr(state, event);
+}
+
+static unsigned on_set(struct inode_state *state, const struct inode_event *event)
+{
+    bool truncates = event->attr->size < state->bytes;
+    if (state->perms == PART_ABSENT)
+        return on_fetched(state, event);
+    if (event->attr->version < state->version)
+        return add_reply(state, REPLY_OVERTAKEN, event->thread);
+    if (state->is_leased)
+        assume_attr(state, event->attr);
+    state->reply = REPLY_APPLIED;
+    unsigned results = on_fetched(state, event);
+    return results | add_reply(state, truncates ? REPLY_TRUNCATING : REPLY_PENDING, event->thread);
+}
+
+static unsigned on_written(struct inode_state *state, const struct inode_event *event)
+{
+    bool is_newest = event->attr && event->attr->version >= state->version;
+    if (!event->end)
+        return is_newest ? compare_attr(state, event) : 0;
+    /* Without attributes, the write may also be newer than the newest reply. */
+    if (event->end > state->bytes && (is_newest || !event->attr))
+        state->bytes = event->end;
+    if (event->is_delayed && !is_newest)
+        return mark_contents_stale(state) | add_reply(state, REPLY_OVERTAKEN, event->thread);
+    state->reply = REPLY_APPLIED;
+    unsigned results = is_newest ? compare_attr(state, event) : 0;
+    return results | add_reply(state, REPLY_PENDING, event->thread);
+}
+
+static unsigned on_miswritten(struct inode_state *state)
+{
+    state->size = PART_STALE;
+    overtake_reply(state);
+    return mark_contents_stale(state) | INODE_NEW_CONTENTS | INODE_INVALIDATE;
+}
+
+static void on_repaired(struct inode_state *state, unsigned parts)
+{
+    if (parts & INODE_REPLY)
+        state->reply = REPLY_APPLIED;
+    if (parts & INODE_PERMS && state->reply != REPLY_OVERTAKEN)
+        state->perms = PART_CURRENT;
+    if (parts & INODE_SIZE && state->reply != REPLY_OVERTAKEN)
+        state->size = PART_CURRENT;
+    if (parts & INODE_CONTENTS && !(parts & INODE_NEW_CONTENTS))
+        state->contents = PART_ABSENT;
+    else if (parts & INODE_CONTENTS && state->contents == PART_STALE)
+        state->contents = PART_CURRENT;
+}
+
+/* The kernel uses only a complete listing. */
+static unsigned on_listed(struct inode_state *state, const struct inode_event *event)
+{
+    unsigned results = event->is_last ? add_contents(state) : 0;
+    state->listings -= event->is_last && state->listings;
+    if (!state->suspect_listings)
+        return results;
+    if (event->is_last && (!state->listings || --state->suspect_listings == 0))
+        state->listings = state->suspect_listings = 0;
+    state->contents = PART_STALE;
+    return INODE_CONTENTS | INODE_NEW_CONTENTS | INODE_INVALIDATE;
+}
+
+/* The kernel invalidates the directory's attributes too, but then still applies an older reply whose thread has not
+ * resumed yet, and no recall follows the mount's own change. A notification makes the kernel discard such a reply. */
+static unsigned on_name_changed(struct inode_state *state, uint32_t thread)
+{
+    bool has_other_fetcher = state->fetcher && state->fetcher != thread;
+    state->fetcher = 0;
+    return has_other_fetcher ? INODE_INVALIDATE : 0;
+}
+
+unsigned inode_state_step(struct inode_state *state, const struct inode_event *event)
+{
+    switch (event->kind) {
+    case INODE_FETCHED:
+        return on_fetched(state, event);
+    case INODE_SET:
+        return on_set(state, event);
+    case INODE_WRITTEN:
+        return on_written(state, event);
+    case INODE_MISWRITTEN:
+        return on_miswritten(state);
+    case INODE_PAGED:
+        return add_contents(state);
+    case INODE_LISTED:
+        return on_listed(state, event);
+    case INODE_NAME_CHANGED:
+        return on_name_changed(state, event->thread);
+    case INODE_END_SEEN:
+        if (event->end != state->bytes && !state->is_leased)
+            overtake_reply(state);
+        compare_size(state, event->end);
+        break;
+    case INODE_LEASE_ENDED:
+        state->is_leased = false;
+        break;
+    case INODE_DROP_QUEUED:
+        state->contents = state->contents == PART_ABSENT ? PART_ABSENT : PART_DROPPING;
+        break;
+    case INODE_DROP_DONE:
+        state->contents = state->contents == PART_DROPPING ? PART_ABSENT : state->contents;
+        break;
+    case INODE_REPAIRED:
+        on_repaired(state, event->parts);
+        break;
+    case INODE_LISTING_BEGUN:
+        state->listings += state->listings < UINT16_MAX;
+        break;
+    }
+    return 0;
+}
+
+/* --- queries --- */
+
+unsigned inode_state_stale(const struct inode_state *state)
+{
+    bool has_old_contents = state->contents == PART_STALE || state->contents == PART_DROPPING;
+    return (state->perms == PART_STALE ? INODE_PERMS : 0) | (state->size == PART_STALE ? INODE_SIZE : 0) |
+           (has_old_contents ? INODE_CONTENTS : 0) | (state->reply == REPLY_OVERTAKEN ? INODE_REPLY : 0);
+}
+
+/* A full reply may go to a mapping, whose program then follows a pointer to the new end of the file. But a larger size
+ * would expose the null bytes at the end of an old last page. */
+bool inode_state_delays_read(const struct inode_state *state, bool is_short)
+{
+    if (is_short)
+        return state->size == PART_STALE || state->reply == REPLY_TRUNCATING;
+    return state->size == PART_STALE && state->is_leased && state->contents == PART_CURRENT;
+}
+
+/* chmod(2) checks the owner without a getattr, and so depends on the reply to its lookup. */
+bool inode_state_hides_reply(const struct inode_state *state)
+{
+    return state->size == PART_STALE && state->contents != PART_ABSENT && state->perms != PART_STALE;
+}

@@ -1,0 +1,108 @@
+/* Tracks whether the kernel's copy of an inode agrees with the newest reply from the store. Does no I/O.
+ *
+ * The invariant: a call may use the kernel's copy only if that copy, and every reply that the kernel may still apply,
+ * includes every change that was acknowledged before the call began. While inode_state_stale reports a part, replies
+ * get a timeout of 0 and calls wait for a repair (attr_barrier.h).
+ *
+ * The permissions, the size and the contents (pages or a listing) each have a state:
+ *
+ *   ABSENT ──a reply──> CURRENT ──a reply shows a change──> STALE ──a repair──> CURRENT, or ABSENT for contents
+ *                          └──the notifier is to drop the contents──> DROPPING ──drained──> ABSENT
+ *                                                                        └──any reply──> STALE
+ *
+ * CURRENT refers to the newest reply. Without a lease the store may be further, but the kernel's attributes are then
+ * invalid, and the next call causes a new reply.
+ *
+ * The rules follow from fs/fuse in Linux:
+ *
+ * 1. The kernel often discards the reply to a getattr or lookup, so sending new attributes does not update its copy.
+ * 2. It applies the reply to a setattr or link unchecked, and raises the size to the end of a write, whenever the
+ *    calling thread resumes. That thread holds the inode's lock until then.
+ * 3. It drops pages when it sees a new mtime, but a writer may restore the mtime, and other threads use the new
+ *    attributes before the pages are gone. So contents are stale if the version has changed without a lease.
+ * 4. It fills a short READ reply with null bytes, and copies from the page up to its own size of the file.
+ * 5. It notes a listing's mtime when any thread starts to read the directory, until the first page is cached. So after
+ *    a change during a listing, the contents are stale until all listings in progress have ended.
+ */
+#ifndef KV_FSD_CACHE_INODE_STATE_H
+#define KV_FSD_CACHE_INODE_STATE_H
+
+#include "kvcore/rpc/request.h"
+
+/* A program may abandon a listing. The listings in progress count as ended once this many others have. */
+enum { INODE_SUSPECT_LISTINGS = 8 };
+
+/* The parts of the kernel's copy, and other results of a step. */
+enum {
+    INODE_PERMS = 1 << 0,
+    INODE_SIZE = 1 << 1,
+    INODE_CONTENTS = 1 << 2,
+    INODE_REPLY = 1 << 3,        /* an unchecked reply that the kernel may still apply */
+    INODE_NEW_CONTENTS = 1 << 4, /* the kernel gets pages */
+    INODE_NEW_ATTR = 1 << 5,     /* the event's attributes are now the newest */
+    INODE_INVALIDATE = 1 << 6,   /* the caller must invalidate the kernel's attributes before it replies */
+};
+
+enum __attribute__((packed)) inode_part_state { PART_ABSENT, PART_CURRENT, PART_DROPPING, PART_STALE };
+
+/* The last unchecked reply (rule 2). */
+enum __attribute__((packed)) inode_reply_state {
+    REPLY_APPLIED,
+    REPLY_PENDING,    /* it may be unapplied, but agrees with the newest reply */
+    REPLY_TRUNCATING, /* likewise, and the kernel's size is too large until it is applied */
+    REPLY_OVERTAKEN,  /* it may be unapplied, and would restore older attributes */
+};
+
+/* Only inode_state_step changes this. A zeroed struct describes an inode that the kernel does not have yet. */
+struct inode_state {
+    uint64_t version, bytes; /* from the newest reply */
+    uint32_t perm_hash, mtime_hash;
+    uint32_t writer;          /* the thread of the last unchecked reply, or 0 if unknown */
+    uint32_t fetcher;         /* the thread that may not have applied a directory's attributes; UINT32_MAX: several */
+    uint16_t listings;        /* listings that have started and not ended */
+    uint8_t suspect_listings; /* at most this many more must end before a cached listing can be trusted */
+    enum inode_part_state perms, size, contents;
+    enum inode_reply_state reply;
+    bool is_leased; /* the mount would have learned of any change by another client since the newest reply */
+};
+
+enum inode_event_kind {
+    INODE_FETCHED,       /* the store has returned `attr` */
+    INODE_SET,           /* the kernel gets `attr` in an unchecked reply */
+    INODE_WRITTEN,       /* a write up to `end` has succeeded; `attr` may be NULL */
+    INODE_MISWRITTEN,    /* a write has failed, or an append has landed at another offset than the kernel assumes */
+    INODE_PAGED,         /* the kernel is putting a read or a write into its page cache */
+    INODE_END_SEEN,      /* a read has shown that the file ends at `end` */
+    INODE_LEASE_ENDED,   /* another client has changed the inode, or may do so without notice */
+    INODE_DROP_QUEUED,   /* the notifier will drop the contents */
+    INODE_DROP_DONE,     /* the notifier has drained its queue */
+    INODE_REPAIRED,      /* `parts` are current; INODE_NEW_CONTENTS means that pages have come since the drop */
+    INODE_LISTING_BEGUN, /* the kernel requests the first page of a listing */
+    INODE_LISTED,        /* the kernel gets a page of a listing; the last is empty or an error */
+    INODE_NAME_CHANGED,  /* `thread` has changed a name in the directory */
+};
+
+struct inode_event {
+    enum inode_event_kind kind;
+    const struct kv_attr *attr;
+    bool is_leased;  /* `attr` has a lease */
+    bool is_delayed; /* a recall arrived while the write was in flight, so newer replies may have preceded it */
+    uint32_t thread; /* the thread that waits for the reply, or 0 if unknown */
+    uint64_t end;    /* 0 for a write that leaves the kernel's size alone */
+    unsigned parts;
+    bool is_last;
+};
+
+/* Applies the event. Returns the parts that a repair in progress no longer covers, and the other results above. */
+unsigned inode_state_step(struct inode_state *state, const struct inode_event *event);
+
+/* Returns the parts that need a repair. */
+unsigned inode_state_stale(const struct inode_state *state);
+
+/* Returns whether a READ reply must wait until the kernel's size equals `bytes`. */
+bool inode_state_delays_read(const struct inode_state *state, bool is_short);
+
+/* Returns whether the kernel must discard a reply that cannot wait, because its size does not fit the cached pages. */
+bool inode_state_hides_reply(const struct inode_state *state);
+
+#endif

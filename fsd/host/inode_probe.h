@@ -1,0 +1,36 @@
+/* System calls on an inode of kvfs's own mount, which read and update the kernel's copy of its attributes.
+ *
+ * Except for inode_probe_peek, they may send FUSE requests, so the event loop must not call them. Each returns a
+ * negative errno on failure. The descriptors are opened with O_PATH, which needs no permission and sends no OPEN.
+ */
+#ifndef KV_FSD_HOST_INODE_PROBE_H
+#define KV_FSD_HOST_INODE_PROBE_H
+
+#include <stdint.h>
+#include <sys/stat.h>
+
+/* Makes the mount this thread's private working directory, even if the mount has moved. `device` is its device number,
+ * such as "0:39". After a success, call inode_probe_leave. */
+int inode_probe_enter(const char *mountpoint, const char *device);
+void inode_probe_leave(void);
+
+/* Makes the kernel send a STATFS for this thread. */
+void inode_probe_announce(void);
+
+/* Returns a descriptor for a FUSE inode number. Takes no lock, but needs CAP_DAC_READ_SEARCH. */
+int inode_probe_open_handle(uint64_t ino);
+/* Returns a descriptor for a path below the mount point, or -ESTALE if its st_ino is not `id`. */
+int inode_probe_open_path(const char *path, uint64_t id);
+void inode_probe_close(int fd);
+
+/* Makes the kernel send a GETATTR. If the kernel applies a new size or mtime, the call then waits for locked pages. */
+int inode_probe_fetch(int fd);
+/* Reads the kernel's copy of the attributes. Never blocks. */
+int inode_probe_peek(int fd, struct stat *ret_attr);
+/* Takes and releases the inode's lock. The kernel may send a REMOVEXATTR meanwhile, which the mount rejects. */
+int inode_probe_await_lock(int fd);
+
+/* Sleeps before a fetch is repeated. */
+void inode_probe_pause(void);
+
+#endif

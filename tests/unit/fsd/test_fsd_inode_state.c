@@ -1,0 +1,199 @@
+#include "fsd/cache/inode_state.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+enum { WRITER = 7, READER = 8, ATTRS = INODE_PERMS | INODE_SIZE };
+
+static struct inode_state inode;
+static struct kv_attr attr; /* the inode in the store */
+
+#define STEP(...)           inode_state_step(&inode, &(struct inode_event){.kind = __VA_ARGS__})
+#define assert_stale(parts) assert_int_equal(inode_state_stale(&inode), (parts))
+
+static void fetch(uint32_t thread) { STEP(INODE_FETCHED, .attr = &attr, .is_leased = true, .thread = thread); }
+
+static void start(uint32_t type)
+{
+    inode = (struct inode_state){0};
+    attr = (struct kv_attr){.version = 1, .mode = type | 0644, .size = 10};
+    fetch(READER);
+    assert_stale(0);
+}
+
+static void change_elsewhere(uint64_t size)
+{
+    STEP(INODE_LEASE_ENDED);
+    attr.version++;
+    attr.size = size;
+}
+
+static void change_here(enum inode_event_kind kind, uint64_t size)
+{
+    attr.version++;
+    attr.size = size;
+    STEP(kind, .attr = &attr, .is_leased = true, .thread = WRITER, .end = size);
+}
+
+static void only_the_changed_parts_are_stale(void **state)
+{
+    (void)state;
+    start(S_IFREG);
+    change_elsewhere(10);
+    fetch(READER);
+    assert_stale(0);
+    change_elsewhere(20);
+    fetch(READER);
+    assert_stale(INODE_SIZE);
+    change_elsewhere(10); /* the kernel may have either size */
+    attr.uid = 5;
+    fetch(READER);
+    assert_stale(ATTRS);
+    STEP(INODE_REPAIRED, .parts = ATTRS);
+    assert_stale(0);
+}
+
+static void pages_survive_a_lost_lease_only_with_the_same_version(void **state)
+{
+    (void)state;
+    start(S_IFREG);
+    STEP(INODE_PAGED);
+    STEP(INODE_LEASE_ENDED);
+    fetch(READER);
+    assert_stale(0);
+    change_elsewhere(10);
+    fetch(READER);
+    assert_stale(INODE_CONTENTS);
+}
+
+static void notifier_covers_only_the_pages_from_before_its_drop(void **state)
+{
+    (void)state;
+    for (int reads_again = 0; reads_again < 2; reads_again++) {
+        start(S_IFREG);
+        STEP(INODE_PAGED);
+        change_elsewhere(10);
+        STEP(INODE_DROP_QUEUED);
+        assert_stale(INODE_CONTENTS);
+        if (reads_again)
+            STEP(INODE_PAGED);
+        STEP(INODE_DROP_DONE);
+        fetch(READER);
+        assert_stale(reads_again ? INODE_CONTENTS : 0);
+    }
+}
+
+static void own_changes_under_a_lease_need_no_repair(void **state)
+{
+    (void)state;
+    start(S_IFREG);
+    STEP(INODE_PAGED);
+    attr.mode = S_IFREG | 0600;
+    change_here(INODE_SET, 0);
+    assert_true(inode_state_delays_read(&inode, true));
+    change_here(INODE_WRITTEN, 30);
+    assert_false(inode_state_delays_read(&inode, true));
+    fetch(READER);
+    assert_stale(0);
+}
+
+static void overtaken_reply_is_stale_until_it_has_been_applied(void **state)
+{
+    (void)state;
+    start(S_IFREG);
+    change_here(INODE_WRITTEN, 30);
+    change_elsewhere(0);
+    fetch(READER);
+    STEP(INODE_REPAIRED, .parts = ATTRS);
+    assert_stale(ATTRS | INODE_REPLY);
+    fetch(WRITER);
+    assert_stale(ATTRS);
+}
+
+static void delayed_reply_does_not_replace_newer_attributes(void **state)
+{
+    (void)state;
+    const enum inode_event_kind kinds[] = {INODE_SET, INODE_WRITTEN};
+    for (size_t i = 0; i < 2; i++) {
+        start(S_IFREG);
+        const struct kv_attr old = attr;
+        change_elsewhere(3);
+        fetch(READER);
+        assert_false(STEP(kinds[i], .attr = &old, .is_delayed = true, .end = old.size) & INODE_NEW_ATTR);
+        assert_int_equal(inode.bytes, 3);
+        assert_stale(ATTRS | INODE_REPLY);
+    }
+}
+
+static void read_waits_if_it_shows_another_end(void **state)
+{
+    (void)state;
+    for (uint64_t end = 9; end <= 11; end++) {
+        start(S_IFREG);
+        STEP(INODE_PAGED);
+        change_elsewhere(end);
+        STEP(INODE_END_SEEN, .end = end);
+        assert_int_equal(inode_state_delays_read(&inode, true), end != 10);
+        assert_int_equal(inode_state_hides_reply(&inode), end != 10);
+    }
+}
+
+static void failed_write_makes_its_pages_stale(void **state)
+{
+    (void)state;
+    start(S_IFREG);
+    STEP(INODE_PAGED);
+    assert_true(STEP(INODE_MISWRITTEN) & INODE_INVALIDATE);
+    assert_stale(INODE_SIZE | INODE_CONTENTS);
+}
+
+static bool list_is_suspect(void)
+{
+    STEP(INODE_REPAIRED, .parts = INODE_CONTENTS);
+    STEP(INODE_LISTING_BEGUN);
+    STEP(INODE_LISTED, .is_last = true);
+    return inode_state_stale(&inode);
+}
+
+static void change_during_an_abandoned_listing_affects_a_limited_number(void **state)
+{
+    (void)state;
+    start(S_IFDIR);
+    STEP(INODE_LISTING_BEGUN);
+    assert_false(list_is_suspect());
+    attr.mtime_ns++; /* as by a change at another shard */
+    fetch(READER);
+    for (int i = 0; i < INODE_SUSPECT_LISTINGS; i++)
+        assert_true(list_is_suspect());
+    assert_false(list_is_suspect());
+}
+
+static void changed_name_invalidates_the_replies_of_other_threads(void **state)
+{
+    (void)state;
+    start(S_IFDIR);
+    assert_int_equal(STEP(INODE_NAME_CHANGED, .thread = WRITER), INODE_INVALIDATE);
+    fetch(WRITER);
+    assert_int_equal(STEP(INODE_NAME_CHANGED, .thread = WRITER), 0);
+    fetch(0);
+    assert_int_equal(STEP(INODE_NAME_CHANGED, .thread = 0), INODE_INVALIDATE);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(only_the_changed_parts_are_stale),
+        cmocka_unit_test(pages_survive_a_lost_lease_only_with_the_same_version),
+        cmocka_unit_test(notifier_covers_only_the_pages_from_before_its_drop),
+        cmocka_unit_test(own_changes_under_a_lease_need_no_repair),
+        cmocka_unit_test(overtaken_reply_is_stale_until_it_has_been_applied),
+        cmocka_unit_test(delayed_reply_does_not_replace_newer_attributes),
+        cmocka_unit_test(read_waits_if_it_shows_another_end),
+        cmocka_unit_test(failed_write_makes_its_pages_stale),
+        cmocka_unit_test(change_during_an_abandoned_listing_affects_a_limited_number),
+        cmocka_unit_test(changed_name_invalidates_the_replies_of_other_threads),
+    };
+    return cmocka_run_group_tests_name("fsd_inode_state", tests, NULL, NULL);
+}
