@@ -86,7 +86,7 @@ struct inode_event {
     enum inode_event_kind kind;
     const struct kv_attr *attr;
     bool is_leased;  /* `attr` has a lease */
-    bool is_delayed; /* a recall arrived while the write was in flight, so newer replies may have preceded it */
+    bool is_delayed; /* a recall and a new version have arrived while the write was in flight */
     uint32_t thread; /* the thread that waits for the reply, or 0 if unknown */
     uint64_t end;    /* 0 for a write that leaves the kernel's size alone */
     unsigned parts;

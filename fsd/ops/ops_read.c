@@ -51,9 +51,10 @@ static const struct kv_request *reply_to_read(struct fs_call *call, const struct
 static void on_size_stored(struct attr_wait *wait)
 {
     struct delayed_read *read = container_of(wait, struct delayed_read, wait);
-    if (wait->result == ATTR_WAIT_OUTDATED)
+    bool is_short = read->data.len < read->size;
+    if (is_short && wait->result == ATTR_WAIT_OUTDATED)
         start_read(read->req, wait->attr.id, read->offset, read->size, false);
-    else if (wait->result == ATTR_WAIT_TOO_LARGE && read->data.len < read->size)
+    else if (is_short && wait->result == ATTR_WAIT_TOO_LARGE)
         kernel_reply_error(read->req, EINTR);
     else
         kernel_reply_data(read->req, read->data.data, read->data.len);

@@ -13,6 +13,7 @@ enum {
     TICK_MS = 1,
     WARNING_INTERVAL_MS = 60000,
     READ_FETCHES_MAX = 100,
+    OPTIONAL_FETCHES_MAX = 20,
     RESERVED_THREADS = 2, /* for READs, and as many again for repairs that take no lock */
     ATTRS = INODE_PERMS | INODE_SIZE,
 };
@@ -48,7 +49,8 @@ static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct
             continue;
         if (!wait->is_read && results & INODE_NEW_ATTR)
             wait->attr = *event->attr;
-        if (wait->is_read && results & INODE_REPLY) {
+        if (wait->is_read && results & INODE_REPLY &&
+            (event->kind == INODE_SET ? event->attr->size != wait->attr.size : event->end > wait->attr.size)) {
             wait->parts = 0;
             wait->result = ATTR_WAIT_OUTDATED;
         }
@@ -201,15 +203,20 @@ static void on_failed(struct attr_repair *repair)
 
 /* --- scheduling --- */
 
+/* A worker that has stored a size waits for the page of the READ, and cannot store another. */
+static bool may_await_page(const struct attr_repair *repair, const struct attr_wait *read)
+{
+    bool is_silent = uv_now(repair->barrier->timer.loop) - repair->sent_ms >= ATTR_BARRIER_OPTIONAL_MS;
+    return repair->blocking || (repair->sent_size >= 0 && (is_silent || repair->sent_size != (off_t)read->attr.size));
+}
+
 /* Returns whether a worker is repairing the inode, and cannot be blocked by the program that waits. */
 static bool has_worker(const struct attr_barrier *barrier, const struct attr_wait *wait)
 {
     for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
         const struct attr_repair *repair = &barrier->repairs[i];
-        bool may_await_page =
-            repair->blocking || (repair->sent_size >= 0 && repair->sent_size != (off_t)wait->attr.size);
         if (repair->worker.id == wait->attr.id &&
-            !(wait->is_read ? may_await_page : repair->blocking & ~wait->parts & INODE_REPLY))
+            !(wait->is_read ? may_await_page(repair, wait) : repair->blocking & ~wait->parts & INODE_REPLY))
             return true;
     }
     return false;
@@ -315,7 +322,7 @@ static void on_tick(uv_timer_t *timer)
             continue;
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
-            wait->parts &= wait->required;
+            wait->parts &= wait->required | (wait->fetches < OPTIONAL_FETCHES_MAX ? INODE_SIZE : 0);
         if (wait->parts && age_ms(barrier, wait) >= ATTR_BARRIER_DEADLINE_MS)
             abandon(barrier, wait, "the inode has been busy for a second");
     }
@@ -342,11 +349,26 @@ void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait)
 
 /* --- the workers' requests --- */
 
+/* The kernel discards all fetches during a truncation, but that needs no page until it has stored its own size. */
+static bool may_be_truncating(const struct kernel_conn *conn)
+{
+    const struct kernel_request *req = LIST_FIRST(&conn->pending);
+    while (req && req->opcode != FUSE_SETATTR)
+        req = LIST_NEXT(req, link);
+    return req;
+}
+
+static void count_fetch(struct attr_barrier *barrier, uint64_t id)
+{
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
+        wait->fetches += wait->attr.id == id && !(wait->is_read && may_be_truncating(barrier->fs->conn));
+}
+
 /* Returns whether the worker should store `wanted`. A new size beside old pages would expose their null bytes. */
 static bool should_store(struct attr_repair *repair, struct attr_wait *wait, const struct stat *wanted,
                          const struct stat *cached)
 {
-    if (wait->is_read && ++wait->fetches > READ_FETCHES_MAX) {
+    if (wait->is_read && wait->fetches >= READ_FETCHES_MAX) {
         wait->parts = 0;
         wait->result = cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE;
         return false;
@@ -368,6 +390,8 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
     struct stat wanted = wait ? wanted_attr(barrier, wait, cached) : *cached;
     if (wait && should_store(repair, wait, &wanted, cached)) {
         repair->sent_size = wanted.st_size;
+        repair->sent_ms = uv_now(barrier->timer.loop);
+        count_fetch(barrier, repair->worker.id);
         kernel_reply_attr(req, &wanted, 0);
     } else {
         kernel_reply_error(req, EALREADY);

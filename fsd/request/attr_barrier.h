@@ -15,7 +15,7 @@
  * page is locked. The worker that stores the size then blocks on that page, so a timer checks the kernel's size too.
  *
  * A worker may wait for a page or a lock that the waiting program holds. Two deadlines prevent a deadlock. After
- * ATTR_BARRIER_OPTIONAL_MS, a reply waits only for its required parts. After ATTR_BARRIER_DEADLINE_MS, or if the worker
+ * ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that the kernel keeps discarding, unless it requires them. After ATTR_BARRIER_DEADLINE_MS, or if the worker
  * cannot open the inode, the reply is sent unverified, which is counted and logged.
  */
 #ifndef KV_FSD_REQUEST_ATTR_BARRIER_H
@@ -49,7 +49,7 @@ struct attr_wait {
 
     enum attr_wait_result result;
     unsigned parts;   /* the parts that are still to be repaired */
-    unsigned fetches; /* attempts to store a READ's size */
+    unsigned fetches; /* attempts to store the attributes */
     uint64_t number, since_ms;
     TAILQ_ENTRY(attr_wait) link;
 };
@@ -64,6 +64,7 @@ struct attr_repair {
     unsigned blocking;  /* INODE_REPLY and INODE_CONTENTS, until the worker is known to have passed those steps */
     unsigned results;   /* those of inode_state_step since the worker's start */
     off_t sent_size;    /* the size in the last reply to the worker, or -1 */
+    uint64_t sent_ms;
 };
 
 struct attr_barrier {

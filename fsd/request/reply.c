@@ -62,8 +62,7 @@ void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, u
 {
     struct fs *fs = call->fs;
     struct kv_attr current;
-    struct inode_event event = {
-        .kind = INODE_WRITTEN, .is_delayed = call->recall_count != fs->recall_count, .end = end};
+    struct inode_event event = {.kind = INODE_WRITTEN, .end = end};
     if (reply->error)
         return;
     for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++) {
@@ -74,6 +73,8 @@ void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, u
         event.attr = &current;
         event.is_leased = is_leased(call, &current);
     }
+    event.is_delayed =
+        call->recall_count != fs->recall_count && call->version != attr_barrier_state(&fs->barrier, call->id)->version;
     event.thread = end ? (uint32_t)call->req->caller.pid : 0;
     attr_barrier_record(&fs->barrier, call->id, &event);
 }
