@@ -140,6 +140,7 @@ help:
 	@echo '                     TLS=yes: either of the two with TLS, a user, a proxy and a traffic capture'
 	@echo 'make simulate        simulate shards under virtual time (SEEDS=; SEED= is the first)'
 	@echo '                     KIND=cluster: clusters, half of them with spread directories (SEEDS= or SECONDS=)'
+	@echo '                     KIND=mount: mounts, with a model of the caches of the kernel (SEEDS= or SECONDS=)'
 	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS))'
 	@echo 'make check-packages  build, mount and install on fresh Debian systems (RELEASES=)'
 	@echo '                     ON="run install oldest aarch64" selects parts'
@@ -225,8 +226,8 @@ cluster-faults: all
 
 # Simulates shards under virtual time. SEED=n is the first seed.
 SEEDS ?= 10000
-simulate: $(call test_programs,simulate$(if $(filter cluster,$(KIND)),_cluster))
-	@$< $(if $(and $(filter cluster,$(KIND)),$(SECONDS)),--seconds '$(SECONDS)','$(SEEDS)') '$(RUN_SEED)'
+simulate: $(call test_programs,simulate$(addprefix _,$(filter cluster mount,$(KIND))))
+	@$< $(if $(and $(filter cluster mount,$(KIND)),$(SECONDS)),--seconds '$(SECONDS)','$(SEEDS)') '$(RUN_SEED)'
 
 # Not part of check, because it bootstraps whole Debian systems. RELEASES="trixie" selects some.
 check-packages: | packages
@@ -361,6 +362,11 @@ $(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_cli
 # tests/sim/cluster/cluster_bugs.c injects bugs into the code for spread directories by wrapping these functions.
 $(call test_programs,test_cluster_sim simulate_cluster): EXTRA_LIBS += \
 	$(foreach name,merge_dir_attr store_purge_slots export_new tree_walk_within attr_handoff_encode,-Wl,--wrap=$(name))
+
+# The mount simulator replaces each function that its sources declare with WRAP.
+MOUNT_WRAPS = $(shell sed -n 's/^WRAP(\(.*\));$$/\1/p' tests/sim/mount/*.c)
+$(call test_programs,test_mount_sim simulate_mount): EXTRA_LIBS += $(FUSE_LIBS) \
+	$(foreach name,$(MOUNT_WRAPS),-Wl,--wrap=$(name),--undefined=__wrap_$(name))
 
 # tests/sim/models/paxos_bugs.c injects bugs into Paxos by wrapping these functions.
 $(call test_programs,test_paxos_search test_paxos_faults): EXTRA_LIBS += \

@@ -21,7 +21,7 @@ struct waiting_work {
 };
 
 static bool started;
-static uint64_t now_ns, wall_ahead_ns;
+static uint64_t now_ns, wall_ahead_ns, read_ns;
 static struct waiting_work works[WORKS_MAX];
 static size_t work_count;
 static uint64_t pool_ms = 1, slept_ms;
@@ -53,11 +53,16 @@ void loop_sim_begin(void)
 {
     started = true;
     pool_ms = 1;
+    read_ns = CLOCK_READ_NS;
     wall_ahead_ns = 0;
     now_ns = 1000000000000000000;
 }
 
 void loop_sim_advance(uint64_t ms) { now_ns += ms * 1000000; }
+
+void loop_sim_advance_ns(uint64_t ns) { now_ns += ns; }
+
+void loop_sim_set_read_ns(uint64_t ns) { read_ns = ns; }
 
 void loop_sim_set_wall(int64_t ahead_ms) { wall_ahead_ns = (uint64_t)(ahead_ms * 1000000); }
 
@@ -65,7 +70,7 @@ int clock_gettime(clockid_t clock, struct timespec *ret_now)
 {
     uint64_t shown_ns;
     if (started)
-        shown_ns = (now_ns += CLOCK_READ_NS) + (clock == CLOCK_REALTIME ? wall_ahead_ns : 0);
+        shown_ns = (now_ns += read_ns) + (clock == CLOCK_REALTIME ? wall_ahead_ns : 0);
     else if (idle_slowdown && clock != CLOCK_REALTIME)
         shown_ns = idle_ns += IDLE_CLOCK_READ_NS;
     else

@@ -20,6 +20,9 @@ void loop_sim_use_idle_clock(int slowdown);
 
 void loop_sim_begin(void);
 void loop_sim_advance(uint64_t ms);
+void loop_sim_advance_ns(uint64_t ns);
+/* Sets how far each clock read advances the time. */
+void loop_sim_set_read_ns(uint64_t ns);
 /* Sets the wall clock `ahead_ms` ahead of the monotonic clocks. */
 void loop_sim_set_wall(int64_t ahead_ms);
 

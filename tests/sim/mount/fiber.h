@@ -1,0 +1,52 @@
+/* The threads of a mount simulation, as coroutines under virtual time.
+ *
+ * A fiber runs until it reaches a named preemption point or blocks. The seed then chooses its delay, and the fiber that
+ * is due first runs next. Most delays are a few microseconds. Some points are slow for a while, because a race usually
+ * needs one thread to stall at one place while the others make many steps.
+ */
+#ifndef KV_TESTS_SIM_MOUNT_FIBER_H
+#define KV_TESTS_SIM_MOUNT_FIBER_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#define FIBER_FOREVER UINT64_MAX
+
+struct host;
+
+struct fiber {
+    char name[24];
+    struct host *host;
+    uint32_t tid, uid;
+    bool is_program;
+};
+
+/* A read-write lock. As in the kernel, a waiting writer blocks new readers. */
+struct fiber_lock {
+    unsigned readers, waiting_writers;
+    bool has_writer;
+};
+
+/* Makes the caller the first fiber. `on_step` is called whenever a fiber could be preempted. */
+void fiber_init(void (*on_step)(void));
+struct fiber *fiber_start(struct host *host, const char *name, void (*run)(void *user), void *user);
+struct fiber *fiber_self(void);
+
+/* Chooses a new set of slow points. With a `stall_us_max` of 0, nothing stalls. */
+void fiber_set_stalls(uint64_t stall_us_max);
+uint64_t fiber_now_us(void);
+
+void fiber_yield(const char *point);
+void fiber_sleep(uint64_t us);
+/* Blocks until fiber_wake(object) or the timeout. `reason` is also the name of the preemption point. */
+void fiber_wait(const void *object, const char *reason, uint64_t timeout_us);
+void fiber_wake(const void *object);
+
+void fiber_lock(struct fiber_lock *lock, const char *reason);
+void fiber_lock_shared(struct fiber_lock *lock, const char *reason);
+void fiber_unlock(struct fiber_lock *lock);
+
+/* Traces what each blocked fiber waits for. */
+void fiber_trace_blocked(void);
+
+#endif

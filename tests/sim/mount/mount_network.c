@@ -1,0 +1,143 @@
+#include "tests/sim/mount/mount_network.h"
+
+#include "kvcore/rpc/message.h"
+#include "tests/sim/mount/mount_run.h"
+#include "tests/sim/mount/mount_text.h"
+
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+enum { RELAYS_MAX = 4, READ_BYTES = 1 << 16, LATENCY_US = 10 };
+
+struct relay_end {
+    struct host *host;
+    int fd;          /* -1 while disconnected */
+    struct buf sent; /* by the host, and not yet delivered */
+    struct relay_end *peer;
+};
+
+struct relay {
+    struct relay_end client, server;
+    int listener;
+    struct sockaddr_un server_address;
+};
+
+static struct {
+    struct relay relays[RELAYS_MAX];
+    unsigned count;
+    uint64_t requests;
+} network;
+
+/* Returns the length of the first message, or 0 if there is no complete one. */
+static size_t measure_message(const struct buf *sent)
+{
+    struct frame_scan scan = {0};
+    return sent->len && frame_scan(&scan, sent->data, sent->len) == 1 ? scan.at : 0;
+}
+
+static void deliver(struct relay_end *from, struct decoder *decoder)
+{
+    struct message message;
+    size_t len = measure_message(&from->sent);
+    if (!len)
+        return;
+    CHECK(message_decode(decoder, bytes_make(from->sent.data, len), &message) == 0);
+    TRACE("    %s", text_of_message(&message));
+    network.requests += message.type == MESSAGE_REQUEST && message.request.op != KV_OP_PING;
+    CHECK(send(from->peer->fd, from->sent.data, len, MSG_NOSIGNAL) == (ssize_t)len || errno == EPIPE);
+    buf_consume(&from->sent, len);
+    host_wake(from->peer->host);
+}
+
+static void run_direction(void *user)
+{
+    struct relay_end *from = user;
+    struct decoder *decoder = decoder_new();
+    for (;;) {
+        if (measure_message(&from->sent)) {
+            fiber_yield("the next message");
+        } else {
+            fiber_wait(from, "a message", FIBER_FOREVER);
+            fiber_sleep(LATENCY_US);
+        }
+        deliver(from, decoder);
+    }
+}
+
+const char *network_connect(struct host *client, struct host *server, const char *path)
+{
+    CHECK(network.count < RELAYS_MAX);
+    struct relay *relay = &network.relays[network.count++];
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    *relay = (struct relay){.client = {client, -1, .peer = &relay->server},
+                            .server = {server, -1, .peer = &relay->client},
+                            .listener = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0),
+                            .server_address = address};
+    snprintf(relay->server_address.sun_path, sizeof address.sun_path, "%s", path);
+    snprintf(address.sun_path, sizeof address.sun_path, "%s/%c", mount_run.dir, client->name);
+    CHECK(bind(relay->listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(relay->listener, 4) == 0);
+    fiber_start(NULL, run_format("%c>%c", client->name, server->name), run_direction, &relay->client);
+    fiber_start(NULL, run_format("%c>%c", server->name, client->name), run_direction, &relay->server);
+    return run_format("kv+unix://%s", address.sun_path);
+}
+
+static void disconnect(struct relay_end *end)
+{
+    if (end->fd < 0)
+        return;
+    close(end->fd);
+    end->fd = -1;
+    end->sent.len = 0;
+    host_wake(end->host);
+    disconnect(end->peer);
+}
+
+static void accept_client(struct relay *relay)
+{
+    relay->client.fd = accept4(relay->listener, NULL, NULL, SOCK_NONBLOCK);
+    if (relay->client.fd < 0)
+        return;
+    relay->server.fd = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0);
+    CHECK(connect(relay->server.fd, (struct sockaddr *)&relay->server_address, sizeof relay->server_address) == 0);
+    host_wake(relay->server.host);
+}
+
+static void receive(struct relay_end *end)
+{
+    static char data[READ_BYTES];
+    for (ssize_t len = READ_BYTES; end->fd >= 0 && len == READ_BYTES;) {
+        len = recv(end->fd, data, READ_BYTES, 0);
+        if (len > 0) {
+            CHECK(buf_append(&end->sent, data, (size_t)len) == 0);
+            fiber_wake(end);
+        } else if (len == 0 || errno != EAGAIN) {
+            disconnect(end);
+        }
+    }
+}
+
+void network_collect(const struct host *host)
+{
+    for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++) {
+        if (relay->server.host == host)
+            receive(&relay->server);
+        if (relay->client.host != host)
+            continue;
+        receive(&relay->client);
+        if (relay->client.fd < 0) {
+            accept_client(relay);
+            receive(&relay->client);
+        }
+    }
+}
+
+void network_cut(const struct host *client)
+{
+    TRACE("breaks the connection");
+    for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++)
+        if (relay->client.host == client)
+            disconnect(&relay->client);
+}
+
+uint64_t network_requests(void) { return network.requests; }

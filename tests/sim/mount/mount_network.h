@@ -1,0 +1,19 @@
+/* Relays the messages between the clients and the store, in order, and delays each of them.
+ *
+ * The connections are real Unix sockets. They are deterministic, because data is readable when its write returns.
+ */
+#ifndef KV_TESTS_SIM_MOUNT_MOUNT_NETWORK_H
+#define KV_TESTS_SIM_MOUNT_MOUNT_NETWORK_H
+
+#include "tests/sim/mount/mount_hosts.h"
+
+/* Starts a relay to the server's socket at `path`. Returns the address for the client, as a text of run_format. */
+const char *network_connect(struct host *client, struct host *server, const char *path);
+/* Takes what the host has sent. Call it after each iteration of the host's loop. */
+void network_collect(const struct host *host);
+/* Breaks the client's connection, if any, and loses the messages in flight. */
+void network_cut(const struct host *client);
+/* Returns the number of requests that have reached the store, apart from pings. */
+uint64_t network_requests(void);
+
+#endif

@@ -1,0 +1,229 @@
+#include "tests/sim/mount/mount_programs.h"
+
+#include "tests/sim/mount/mount_calls.h"
+#include "tests/sim/mount/mount_network.h"
+#include "tests/sim/mount/mount_run.h"
+
+enum {
+    MOUNT_PROGRAMS = 3,
+    ACTORS_MAX = 2 * MOUNT_PROGRAMS + 2,
+    ROUNDS = 16,
+    ROUND_CALLS_MAX = 4,
+    SHORT_STALL_US = 1500,
+    LONG_STALL_US = 16000, /* longer than RECALLS_STUCK_MS */
+    IDLE_US = 100000,
+    UNTHROTTLED_US = LEASE_THROTTLE_MS * 1000 + IDLE_US, /* after this pause, the server leases contended names again */
+    NO_PROGRESS_US = 450000,                             /* two such periods fit into FS_GRACE_MS */
+    DEADLOCK_US = 30000000,
+};
+
+#define BIT(call) (1u << CALL_##call)
+
+enum {
+    READS = BIT(FIRST_CHANGE) - 1,
+    FILE_READS = BIT(REOPEN) | BIT(STAT) | BIT(ACCESS) | BIT(READ) | BIT(SEEK) | BIT(RECLAIM),
+    DIR_READS = BIT(STAT_DIR) | BIT(LIST) | BIT(LIST_PART),
+    IN_PLACE = BIT(OVERWRITE) | BIT(REWRITE) | BIT(CHMOD) | BIT(UTIMES),
+    RESIZES = BIT(WRITE) | BIT(APPEND) | BIT(TRUNCATE),
+    RENAMES = BIT(CREATE) | BIT(UNLINK) | BIT(RENAME),
+    RARE = BIT(RECLAIM) | BIT(CUT) | BIT(LIST_PART),
+};
+
+static const struct workload {
+    unsigned mount_calls, key_calls; /* masks of enum call */
+    unsigned names_max;
+} workloads[MOUNT_WORKLOADS] = {
+    [WORKLOAD_REMOTE] = {FILE_READS, IN_PLACE | RESIZES | BIT(SET), 1},
+    [WORKLOAD_OVERWRITE] = {FILE_READS | IN_PLACE, IN_PLACE, 1},
+    [WORKLOAD_APPEND] = {BIT(STAT) | BIT(READ) | BIT(SEEK) | BIT(APPEND), BIT(APPEND), 1},
+    [WORKLOAD_RESIZE] = {FILE_READS | BIT(WRITE) | BIT(TRUNCATE) | BIT(CHMOD), RESIZES | BIT(SET), 1},
+    [WORKLOAD_NAMES] = {BIT(REOPEN) | BIT(STAT) | BIT(STAT_DIR) | BIT(RECLAIM) | RENAMES | BIT(LINK),
+                        RENAMES | BIT(LINK), FILE_NAMES},
+    [WORKLOAD_LISTINGS] = {DIR_READS | RENAMES, RENAMES | BIT(UTIMES_DIR), 2},
+    [WORKLOAD_MAPPINGS] = {BIT(MAP) | BIT(STAT), IN_PLACE | RESIZES, 1},
+    [WORKLOAD_LOCKS] = {BIT(STAT) | BIT(READ) | BIT(LOCKED_WRITE), 0, 1},
+    [WORKLOAD_WRITEBACK] = {FILE_READS | RESIZES, RESIZES, 1},
+    [WORKLOAD_MIXED] = {FILE_READS | DIR_READS | IN_PLACE | RESIZES | RENAMES | BIT(LINK) | BIT(UTIMES_DIR) | BIT(CUT),
+                        IN_PLACE | RESIZES | RENAMES | BIT(SET), FILE_NAMES},
+};
+
+/* A program, and the fiber that runs its tasks. */
+struct actor {
+    struct program program;
+    bool is_first; /* on its host */
+    unsigned calls;
+    void (*task)(struct actor *actor); /* NULL while idle */
+};
+
+static struct {
+    struct actor actors[ACTORS_MAX];
+    unsigned count, busy;
+    unsigned round_calls, pause_us_max;
+    uint64_t checked_calls;
+} sim;
+
+/* A cache can become stale only when it gains contents, or when a write returns. */
+static void on_step(void)
+{
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        if (actor->program.host->vfs.has_changed || sim.checked_calls != mount_run.result->calls)
+            calls_check_caches(&actor->program);
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        actor->program.host->vfs.has_changed = false;
+    sim.checked_calls = mount_run.result->calls;
+}
+
+/* --- tasks --- */
+
+static void populate(struct actor *actor) { calls_populate(&actor->program); }
+
+static enum call choose_call(unsigned calls)
+{
+    for (;;) {
+        enum call call = run_below(CALLS);
+        if (calls & 1u << call)
+            return call;
+    }
+}
+
+/* Half of the programs only read. A write holds the inode's lock, and so would hide most races between readers. */
+static void make_calls(struct actor *actor)
+{
+    unsigned calls = actor->calls & sim.round_calls & (run_one_in(2) ? READS : ~0u);
+    for (unsigned left = 1 + run_below(ROUND_CALLS_MAX); calls && left; left--) {
+        fiber_sleep(run_one_in(2) ? 0 : run_below(sim.pause_us_max));
+        calls_run(&actor->program, choose_call(calls));
+    }
+}
+
+/* The mapping comes first, because the other calls refresh it. */
+static void read_everything(struct actor *actor)
+{
+    static const enum call order[] = {CALL_MAP, CALL_READ, CALL_LIST, CALL_STAT, CALL_STAT_DIR, CALL_SEEK, CALL_REOPEN};
+    actor->program.is_quiescent = true;
+    for (size_t i = 0; i < sizeof order / sizeof *order; i++)
+        if (actor->calls & 1u << order[i])
+            calls_run(&actor->program, order[i]);
+    actor->program.is_quiescent = false;
+}
+
+static void run_actor(void *user)
+{
+    struct actor *actor = user;
+    for (;;) {
+        while (!actor->task)
+            fiber_wait(actor, "the next round", FIBER_FOREVER);
+        actor->task(actor);
+        actor->task = NULL;
+        if (--sim.busy == 0)
+            fiber_wake(&sim.busy);
+    }
+}
+
+static void start_task(struct actor *actor, void (*task)(struct actor *actor))
+{
+    actor->task = task;
+    sim.busy++;
+    fiber_wake(actor);
+}
+
+static void await_tasks(void)
+{
+    for (uint64_t start_us = fiber_now_us(); sim.busy;) {
+        uint64_t calls = mount_run.result->calls;
+        fiber_wait(&sim.busy, "the programs", NO_PROGRESS_US);
+        if (!sim.busy || calls != mount_run.result->calls)
+            continue;
+        fiber_trace_blocked();
+        if (!(sim.round_calls & BIT(CUT))) /* a client waits before it reconnects */
+            run_fail(VIOLATION_STALL, "no call has returned for %d ms", NO_PROGRESS_US / 1000);
+        if (fiber_now_us() - start_us > DEADLOCK_US) {
+            run_fail(VIOLATION_DEADLOCK, "a round has not ended within %d s", DEADLOCK_US / 1000000);
+            run_exit();
+        }
+    }
+}
+
+/* --- the run --- */
+
+/* With buffered writes, a host has one writer, because a close also sends the changes of other programs. */
+static void add_programs(struct host *host, struct program program, unsigned calls)
+{
+    program.host = host;
+    for (unsigned i = 0; i < (host->client ? 1 : MOUNT_PROGRAMS); i++) {
+        struct actor *actor = &sim.actors[sim.count++];
+        *actor = (struct actor){program, i == 0, .calls = i && host->buffers_writes ? calls & READS : calls};
+        struct fiber *fiber = fiber_start(host, run_format("%c%u", host->name, i + 1), run_actor, actor);
+        fiber->uid = PROGRAM_UID;
+        fiber->is_program = !host->client;
+    }
+}
+
+static void start_hosts(const struct workload *workload, enum mount_setting setting)
+{
+    bool is_privileged = setting == SETTING_ROOT || setting == SETTING_EMBEDDED;
+    bool buffers_writes = mount_run.options.workload == WORKLOAD_WRITEBACK;
+    struct host *server = setting == SETTING_ROOT || setting == SETTING_USER ? host_start_server() : NULL;
+    struct host *mount = host_start_mount('A', server, is_privileged, buffers_writes);
+    struct program program = {.size_max = run_one_in(2) ? PAGE_CELLS - 1 : 2 * PAGE_CELLS + 1};
+    program.names = workload->names_max > 2 && run_one_in(2) ? 2 : workload->names_max;
+    add_programs(host_start_client('K', server ? server : mount), program, workload->key_calls);
+    add_programs(host_start_client('L', server ? server : mount), program, workload->key_calls);
+    add_programs(mount, program, workload->mount_calls);
+    if (server && (!workload->key_calls || run_one_in(2)))
+        add_programs(host_start_mount('B', server, is_privileged, buffers_writes), program, workload->mount_calls);
+}
+
+static void run_round(const struct workload *workload, unsigned stall_us_max)
+{
+    sim.round_calls = 0;
+    for (unsigned call = 0; call < CALLS; call++)
+        sim.round_calls |= (unsigned)run_one_in(RARE & 1u << call ? 6 : 2) << call;
+    sim.round_calls &= workload->mount_calls | workload->key_calls;
+    sim.pause_us_max = stall_us_max >> run_below(4);
+    fiber_set_stalls(stall_us_max);
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        start_task(actor, make_calls);
+    await_tasks();
+    if (sim.round_calls & BIT(CUT) || (workload->names_max > 1 && run_one_in(2)))
+        fiber_sleep(UNTHROTTLED_US);
+}
+
+static void read_after(uint64_t idle_us)
+{
+    fiber_set_stalls(0);
+    fiber_sleep(idle_us);
+    TRACE("--- the mounts are idle ---");
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        if (actor->is_first)
+            start_task(actor, read_everything);
+    await_tasks();
+}
+
+/* The first passes fill the caches, and release the unlinked files that were open. */
+static void check_caching(void)
+{
+    read_after(UNTHROTTLED_US);
+    read_after(IDLE_US);
+    read_after(IDLE_US);
+    uint64_t requests = network_requests();
+    read_after(0);
+    if (network_requests() != requests)
+        run_fail(VIOLATION_UNCACHED, "repeated reads send %" PRIu64 " requests", network_requests() - requests);
+}
+
+void programs_run(void)
+{
+    const struct workload *workload = &workloads[mount_run.options.workload];
+    fiber_init(on_step);
+    start_hosts(workload, mount_run.options.setting);
+    start_task(&sim.actors[0], populate);
+    await_tasks();
+    for (unsigned round = 1; round <= ROUNDS; round++) {
+        TRACE("--- round %u ---", round);
+        run_round(workload, run_one_in(3) ? LONG_STALL_US : SHORT_STALL_US);
+        if (run_one_in(3))
+            read_after(IDLE_US);
+    }
+    check_caching();
+}

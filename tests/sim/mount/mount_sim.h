@@ -1,0 +1,101 @@
+/* Simulates mounts under virtual time, to check that their caches are coherent.
+ *
+ *   programs ──> kernel model ──FUSE──> kvfs A ──┐
+ *   programs ──> kernel model ──FUSE──> kvfs B ──┼── delayed messages ──> server S, or the store embedded in A
+ *                          key clients K and L ──┘
+ *
+ * kvfs runs from its own main(), and the clients and the store are real too. The kernel (vfs.h), the threads (fiber.h)
+ * and the system calls of kvfs on its own mount are replaced at link time. The seed chooses the calls, the schedule and
+ * each kernel's version. The store's history decides whether a result is stale (mount_history.h).
+ */
+#ifndef KV_TESTS_SIM_MOUNT_MOUNT_SIM_H
+#define KV_TESTS_SIM_MOUNT_MOUNT_SIM_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+/* mount_programs.c lists the calls of each workload. */
+#define MOUNT_WORKLOAD_LIST(X)                                                                                         \
+    X(REMOTE, "remote")       /* only key clients change the file */                                                   \
+    X(OVERWRITE, "overwrite") /* a file of constant size, with chmod and utimes */                                     \
+    X(APPEND, "append")                                                                                                \
+    X(RESIZE, "resize")                                                                                                \
+    X(NAMES, "names")                                                                                                  \
+    X(LISTINGS, "listings")                                                                                            \
+    X(MAPPINGS, "mappings")                                                                                            \
+    X(LOCKS, "locks")                                                                                                  \
+    X(WRITEBACK, "writeback")                                                                                          \
+    X(MIXED, "mixed") /* most of the above, with broken connections */
+
+/* A user's kvfs cannot open an inode by its handle, as in a container. */
+#define MOUNT_SETTING_LIST(X)                                                                                          \
+    X(ROOT, "root")                                                                                                    \
+    X(USER, "user")                                                                                                    \
+    X(EMBEDDED, "embedded")                                                                                            \
+    X(EMBEDDED_USER, "embedded-user")
+
+#define MOUNT_VIOLATION_LIST(X)                                                                                        \
+    X(NONE, "none")                                                                                                    \
+    X(ATTRS, "stale-attrs")                                                                                            \
+    X(DATA, "stale-data")                                                                                              \
+    X(NAME, "stale-name")                                                                                              \
+    X(LISTING, "stale-listing")                                                                                        \
+    X(MAPPING, "stale-mapping")                                                                                        \
+    X(LASTING, "lasting")     /* a wrong result after all changes have returned and the mounts are idle */             \
+    X(BESIDE, "beside-write") /* stale, but current when a concurrent change on the same host started */               \
+    X(NULLS, "null-bytes")                                                                                             \
+    X(UNWRITTEN, "unwritten") /* other bytes that the file never had at that offset */                                 \
+    X(TORN, "torn")           /* a read of one page mixes two values */                                                \
+    X(SPLIT, "split-append")                                                                                           \
+    X(LOCK, "lock")         /* a lock has two holders, or its holder has stale data */                                 \
+    X(UNCACHED, "uncached") /* a repeated read sends a request to the server */                                        \
+    X(ERROR, "error")                                                                                                  \
+    X(STALL, "stall") /* only a deadline ends a wait */                                                                \
+    X(DEADLOCK, "deadlock")                                                                                            \
+    X(CRASH, "crash")
+
+/* Each bug omits one rule (mount_bugs.c). The workload and the setting are those that reveal it soonest. */
+#define MOUNT_BUG_LIST(X) X(NONE, "none", MIXED, ROOT)
+
+#define X(symbol, name) WORKLOAD_##symbol,
+enum mount_workload { MOUNT_WORKLOAD_LIST(X) MOUNT_WORKLOADS };
+#undef X
+#define X(symbol, name) SETTING_##symbol,
+enum mount_setting { MOUNT_SETTING_LIST(X) MOUNT_SETTINGS };
+#undef X
+#define X(symbol, name) VIOLATION_##symbol,
+enum mount_violation { MOUNT_VIOLATION_LIST(X) MOUNT_VIOLATIONS };
+#undef X
+#define X(symbol, ...) BUG_##symbol,
+enum mount_bug { MOUNT_BUG_LIST(X) MOUNT_BUGS };
+#undef X
+
+/* Each array ends with NULL. */
+extern const char *const mount_workload_names[], *const mount_setting_names[], *const mount_violation_names[],
+                                                                                   *const mount_bug_names[];
+
+struct mount_options {
+    uint64_t seed;
+    enum mount_workload workload;
+    enum mount_setting setting;
+    enum mount_bug bug;
+    /* If set, only this kind ends the run. Otherwise all do, except for the known faults (mount_faults.c). */
+    enum mount_violation wanted;
+};
+
+struct mount_result {
+    enum mount_violation violation;
+    char text[512];
+    unsigned tolerated; /* a mask of the kinds of violations that did not end the run */
+    uint64_t calls, lines;
+};
+
+/* Runs one simulation in a child process. Prints its trace from `first_line`, or not at all with UINT64_MAX. */
+void mount_sim_run(const struct mount_options *options, uint64_t first_line, struct mount_result *ret_result);
+/* Prints the violation, and the command that repeats the run. */
+void mount_sim_report(const struct mount_options *options, const struct mount_result *result);
+
+/* Returns the mask of the violations that kvfs is known to have in such a run. */
+unsigned mount_faults_known(const struct mount_options *options);
+
+#endif

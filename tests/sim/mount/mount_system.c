@@ -1,0 +1,198 @@
+/* Replaces the functions through which kvfs uses its host. Its calls on its own mount go to the kernel model. */
+#include "fsd/cache/watchdog.h"
+#include "fsd/host/inode_probe.h"
+#include "fsd/host/kernel.h"
+#include "fsd/host/mountinfo.h"
+#include "fsd/host/mountpoint.h"
+#include "kvcore/base/log.h"
+#include "kvcore/net/busy_poll.h"
+#include "tests/sim/mount/mount_hosts.h"
+#include "tests/sim/mount/mount_run.h"
+#include "tests/sim/mount/mount_text.h"
+
+#include <stdarg.h>
+
+enum { DESCRIPTORS_MAX = 64 };
+
+static struct vfs_file *descriptors[DESCRIPTORS_MAX];
+
+static struct vfs *own_vfs(void) { return &fiber_self()->host->vfs; }
+
+/* --- inode_probe.h --- */
+
+WRAP(inode_probe_enter);
+WRAP(inode_probe_leave);
+WRAP(inode_probe_announce);
+WRAP(inode_probe_open_handle);
+WRAP(inode_probe_open_path);
+WRAP(inode_probe_close);
+WRAP(inode_probe_fetch);
+WRAP(inode_probe_peek);
+WRAP(inode_probe_await_lock);
+
+static int add_descriptor(struct vfs_file *file)
+{
+    int fd = 0;
+    while (descriptors[fd])
+        CHECK(++fd < DESCRIPTORS_MAX);
+    descriptors[fd] = file;
+    return fd;
+}
+
+int __wrap_inode_probe_enter(const char *mountpoint, const char *device)
+{
+    (void)mountpoint;
+    (void)device;
+    return vfs_access(own_vfs()->root, S_IXUSR);
+}
+
+void __wrap_inode_probe_leave(void) {}
+
+void __wrap_inode_probe_announce(void)
+{
+    if (vfs_access(own_vfs()->root, S_IXUSR) == 0)
+        vfs_statfs(own_vfs());
+}
+
+int __wrap_inode_probe_open_handle(uint64_t ino)
+{
+    struct vfs_file *file = NULL;
+    int rc = fiber_self()->host->is_privileged ? vfs_open_handle(own_vfs(), ino, &file) : -EPERM;
+    TRACE("  opens %s by handle: %s", text_of_nodeid(ino), text_of_error(rc));
+    return rc < 0 ? rc : add_descriptor(file);
+}
+
+int __wrap_inode_probe_open_path(const char *path, uint64_t id)
+{
+    struct vfs_file *file;
+    int rc = vfs_open(own_vfs(), path, O_PATH, &file);
+    if (rc == 0 && file->inode->attr.ino != id) {
+        vfs_close(file);
+        rc = -ESTALE;
+    }
+    TRACE("  opens %s: %s", path, text_of_error(rc));
+    return rc < 0 ? rc : add_descriptor(file);
+}
+
+void __wrap_inode_probe_close(int fd)
+{
+    vfs_close(descriptors[fd]);
+    descriptors[fd] = NULL;
+}
+
+int __wrap_inode_probe_fetch(int fd)
+{
+    fiber_yield("probe");
+    return vfs_stat(descriptors[fd]->inode, true, NULL);
+}
+
+int __wrap_inode_probe_peek(int fd, struct stat *ret_attr)
+{
+    fiber_yield("peek");
+    const struct fuse_attr *attr = &descriptors[fd]->inode->attr;
+    TRACE("  sees %s", text_of_attr(attr));
+    *ret_attr = (struct stat){.st_ino = attr->ino,
+                              .st_mode = attr->mode,
+                              .st_nlink = attr->nlink,
+                              .st_uid = attr->uid,
+                              .st_gid = attr->gid,
+                              .st_size = (off_t)attr->size,
+                              .st_blksize = attr->blksize,
+                              .st_blocks = (blkcnt_t)attr->blocks,
+                              .st_atim = {(time_t)attr->atime, attr->atimensec},
+                              .st_mtim = {(time_t)attr->mtime, attr->mtimensec},
+                              .st_ctim = {(time_t)attr->ctime, attr->ctimensec}};
+    return 0;
+}
+
+int __wrap_inode_probe_await_lock(int fd)
+{
+    fiber_yield("probe");
+    CHECK(vfs_removexattr(descriptors[fd]->inode, "system.kvfs") < 0);
+    return 0;
+}
+
+/* --- the mount point and the kernel --- */
+
+WRAP(mountpoint_check);
+WRAP(mountpoint_open);
+WRAP(mountpoint_denies_write);
+WRAP(mountinfo_current_store);
+WRAP(kernel_invalidates_negative);
+
+int __wrap_mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg)
+{
+    (void)nonempty;
+    (void)errmsg;
+    CHECK(strlen(path) < path_bytes);
+    memmove(ret_path, path, strlen(path) + 1);
+    return 0;
+}
+
+void __wrap_mountpoint_open(const char *path, const char *name)
+{
+    struct vfs_file *file;
+    (void)path;
+    CHECK(vfs_open(own_vfs(), name, O_RDONLY, &file) == 0 && vfs_close(file) == 0);
+}
+
+bool __wrap_mountpoint_denies_write(const char *path)
+{
+    (void)path;
+    return false;
+}
+
+bool __wrap_mountinfo_current_store(const char *store, char *ret_path, size_t path_bytes)
+{
+    (void)store;
+    (void)ret_path;
+    (void)path_bytes;
+    return false;
+}
+
+bool __wrap_kernel_invalidates_negative(const char *release)
+{
+    (void)release;
+    return true;
+}
+
+/* --- the process --- */
+
+WRAP(watchdog_start);
+WRAP(busy_poll_served);
+WRAP(uv_random);
+WRAP(log_line);
+
+/* A simulated kvfs is never stopped, so it needs no watchdog. */
+int __wrap_watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint,
+                          const struct lookup_counts *inodes, bool caches_names)
+{
+    (void)watchdog;
+    (void)fuse_fd;
+    (void)mountpoint;
+    (void)inodes;
+    (void)caches_names;
+    return 0;
+}
+
+void __wrap_busy_poll_served(struct busy_poll *poll) { (void)poll; }
+
+int __wrap_uv_random(uv_loop_t *loop, uv_random_t *request, void *data, size_t len, unsigned flags, uv_random_cb on_end)
+{
+    CHECK(!loop && !request && !flags && !on_end);
+    for (size_t i = 0; i < len; i++)
+        ((uint8_t *)data)[i] = (uint8_t)run_below(256);
+    return 0;
+}
+
+void __wrap_log_line(enum log_level level, const char *format, ...)
+{
+    char text[256];
+    va_list args;
+    if (level == LOG_LEVEL_DEBUG)
+        return;
+    va_start(args, format);
+    vsnprintf(text, sizeof text, format, args);
+    va_end(args);
+    TRACE("  logs: %s", text);
+}

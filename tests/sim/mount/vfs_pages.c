@@ -1,0 +1,262 @@
+/* The kernel model's page cache: reads, mappings, writes and invalidation. A page is locked while it is being read. */
+#include "tests/sim/mount/vfs_internal.h"
+
+#include <sys/param.h>
+
+struct page_read {
+    struct vfs_file *file;
+    unsigned first, count; /* pages */
+    uint64_t attr_version;
+    char bytes[];
+};
+
+/* Returns false, without the lock, if the page has left the cache. */
+static bool lock_page(const struct vfs_inode *inode, unsigned index, struct vfs_page *page)
+{
+    if (!page)
+        return false;
+    fiber_lock(&page->lock, "a page");
+    if (inode->pages[index] != page)
+        fiber_unlock(&page->lock);
+    return inode->pages[index] == page;
+}
+
+static struct vfs_page *lock_or_add_page(struct vfs_inode *inode, unsigned index)
+{
+    CHECK(index < FILE_PAGES);
+    while (!lock_page(inode, index, inode->pages[index]))
+        if (!inode->pages[index])
+            inode->pages[index] = run_alloc(sizeof(struct vfs_page));
+    return inode->pages[index];
+}
+
+static void drop_page(struct vfs_inode *inode, unsigned index, struct vfs_page *page)
+{
+    if (!lock_page(inode, index, page))
+        return;
+    TRACE("  drops page %u of %s", index, text_of_nodeid(inode->nodeid));
+    inode->pages[index] = NULL;
+    fiber_unlock(&page->lock);
+}
+
+/* invalidate_inode_pages2_range. It misses the pages that are added while it waits for one. */
+void vfs_invalidate_pages(struct vfs_inode *inode, uint64_t offset, uint64_t length)
+{
+    struct vfs_page *found[FILE_PAGES];
+    uint64_t end = length ? MIN(howmany(offset + length, VFS_PAGE_BYTES), FILE_PAGES) : FILE_PAGES;
+    fiber_yield("drop pages");
+    if (inode->cache.has_page)
+        TRACE("  drops the listing of %s", text_of_nodeid(inode->nodeid));
+    inode->cache.has_page = false;
+    memcpy(found, inode->pages, sizeof found);
+    for (uint64_t index = offset / VFS_PAGE_BYTES; index < end; index++)
+        drop_page(inode, (unsigned)index, found[index]);
+}
+
+/* truncate_pagecache. It zeroes the rest of the last page, even if the file has grown again. */
+void vfs_truncate_pages(struct vfs_inode *inode, uint64_t size_bytes)
+{
+    unsigned size = (unsigned)(size_bytes / CELL_BYTES), last = size / PAGE_CELLS, kept = size % PAGE_CELLS;
+    fiber_yield("truncate pages");
+    if (kept && lock_page(inode, last, inode->pages[last])) {
+        TRACE("  zeroes the page of %s from %u", text_of_nodeid(inode->nodeid), size);
+        memset(inode->pages[last]->data + kept, 0, PAGE_CELLS - kept);
+        fiber_unlock(&inode->pages[last]->lock);
+    }
+    for (unsigned index = howmany(size, PAGE_CELLS); index < FILE_PAGES; index++)
+        while (inode->pages[index])
+            drop_page(inode, index, inode->pages[index]);
+}
+
+/* --- reading --- */
+
+/* fuse_readpages_end. A short reply is padded with zeros. It lowers the size only if the inode is unchanged. */
+static void on_pages_read(void *user, int result)
+{
+    struct page_read *read = user;
+    struct vfs_inode *inode = read->file->inode;
+    uint64_t end = (uint64_t)read->first * VFS_PAGE_BYTES + (uint64_t)result;
+    if (result >= 0 && (unsigned)result < read->count * VFS_PAGE_BYTES && end < inode->attr.size &&
+        inode->attr_version <= read->attr_version && !inode->is_size_unstable) {
+        TRACE("  lowers the size of %s to %" PRIu64, text_of_nodeid(inode->nodeid), end / CELL_BYTES);
+        vfs_supersede_attrs(inode, 0);
+        inode->attr.size = end;
+    }
+    for (unsigned i = 0; i < read->count; i++) {
+        struct vfs_page *page = inode->pages[read->first + i];
+        for (unsigned cell = 0; cell < PAGE_CELLS; cell++)
+            page->data[cell] = read->bytes[i * VFS_PAGE_BYTES + cell * CELL_BYTES];
+        page->is_uptodate = result >= 0;
+        fiber_unlock(&page->lock);
+    }
+    inode->invalid |= STATX_ATIME;
+    inode->vfs->has_changed = true;
+    vfs_put_file(read->file);
+    free(read);
+}
+
+/* Fills and unlocks locked pages. Readahead completes in the background. */
+static int read_pages(struct vfs_file *file, unsigned first, unsigned count, bool is_readahead)
+{
+    struct vfs *vfs = file->inode->vfs;
+    struct fuse_read_in in = {file->opened.fh, (uint64_t)first * VFS_PAGE_BYTES, count * VFS_PAGE_BYTES,
+                              .flags = (uint32_t)file->flags};
+    struct page_read *read = run_alloc(sizeof *read + in.size);
+    struct vfs_args args = {FUSE_READ, file->inode->nodeid, {BYTES_OF(in)}, read->bytes, in.size, .user = read};
+    *read = (struct page_read){file, first, count, vfs->attr_version};
+    file->refs++;
+    if (is_readahead) {
+        args.on_end = on_pages_read;
+        fiber_yield("send a request");
+        vfs_call_background(vfs, &args);
+        return 0;
+    }
+    int rc = vfs_call(vfs, &args);
+    on_pages_read(read, rc);
+    return MIN(rc, 0);
+}
+
+static void read_ahead(struct vfs_file *file, unsigned first)
+{
+    struct vfs_inode *inode = file->inode;
+    unsigned end = first;
+    while (end * PAGE_CELLS < vfs_size(inode) && !inode->pages[end])
+        lock_or_add_page(inode, end++);
+    if (end > first)
+        read_pages(file, first, end - first, true);
+}
+
+static bool has_page(const struct vfs_inode *inode, unsigned index)
+{
+    return inode->pages[index] && inode->pages[index]->is_uptodate;
+}
+
+/* filemap_get_pages */
+static int load_page(struct vfs_file *file, unsigned index)
+{
+    struct vfs_inode *inode = file->inode;
+    int rc = 0;
+    while (rc == 0 && !has_page(inode, index)) {
+        read_ahead(file, index);
+        if (inode->pages[index] && inode->pages[index]->lock.has_writer) {
+            fiber_wait(&inode->pages[index]->lock, "a page", FIBER_FOREVER);
+        } else if (!has_page(inode, index)) {
+            lock_or_add_page(inode, index);
+            rc = read_pages(file, index, 1, false);
+        }
+    }
+    return rc;
+}
+
+/* Copies until the end of the file or of the buffer, and returns true, or until a missing page. */
+static bool copy_cells(const struct vfs_inode *inode, struct cells *cells)
+{
+    for (unsigned at; cells->count < cells->wanted && (at = cells->offset + cells->count) < vfs_size(inode);) {
+        if (!has_page(inode, at / PAGE_CELLS))
+            return false;
+        cells->data[cells->count++] = inode->pages[at / PAGE_CELLS]->data[at % PAGE_CELLS];
+    }
+    return true;
+}
+
+/* A page fault uses the cached size, and never refreshes it. */
+int vfs_read_mapping(struct vfs_file *file, struct cells *cells)
+{
+    int rc = 0;
+    while (rc == 0 && !copy_cells(file->inode, cells))
+        rc = load_page(file, (cells->offset + cells->count) / PAGE_CELLS);
+    return rc;
+}
+
+/* fuse_cache_read_iter */
+int vfs_read(struct vfs_file *file, struct cells *cells)
+{
+    struct vfs_inode *inode = file->inode;
+    CHECK(!(file->opened.open_flags & FOPEN_DIRECT_IO)); /* not modelled */
+    bool needs_size = inode->vfs->flags & FUSE_AUTO_INVAL_DATA || cells->offset + cells->wanted > vfs_size(inode);
+    int rc = needs_size ? vfs_refresh_attrs(file, STATX_SIZE) : 0;
+    return rc < 0 ? rc : vfs_read_mapping(file, cells);
+}
+
+bool vfs_peek_cells(const struct vfs_inode *inode, struct cells *ret_cells)
+{
+    bool has_size = vfs_peek_attrs(inode) & STATX_SIZE;
+    *ret_cells = (struct cells){.wanted = has_size ? FILE_CELLS : vfs_size(inode)};
+    return (has_size || !(inode->vfs->flags & FUSE_AUTO_INVAL_DATA)) && copy_cells(inode, ret_cells);
+}
+
+/* --- writing --- */
+
+static int send_write(struct vfs_file *file, unsigned offset, unsigned count, char value)
+{
+    char bytes[FILE_CELLS * CELL_BYTES];
+    struct fuse_write_in in = {file->opened.fh, (uint64_t)offset * CELL_BYTES, count * CELL_BYTES,
+                               .flags = (uint32_t)file->flags};
+    struct fuse_write_out out;
+    if (file->opened.open_flags & FOPEN_DIRECT_IO) {
+        in.write_flags = FUSE_WRITE_LOCKOWNER;
+        in.lock_owner = fiber_self()->tid;
+    }
+    memset(bytes, value, in.size);
+    struct vfs_args args = {
+        FUSE_WRITE, file->inode->nodeid, {BYTES_OF(in), bytes_make(bytes, in.size)}, &out, .out_bytes = sizeof out};
+    int rc = vfs_call(file->inode->vfs, &args);
+    CHECK(rc < 0 || out.size == in.size);
+    return MIN(rc, 0);
+}
+
+/* fuse_perform_write. The data is in the cache before it is sent. A partly written page that was not cached ends a
+ * request, and stays locked until the reply. */
+static int write_through(struct vfs_file *file, unsigned offset, unsigned end, char value)
+{
+    int rc = 0;
+    file->inode->is_size_unstable = end > vfs_size(file->inode);
+    for (unsigned at = offset; rc == 0 && at < end;) {
+        struct vfs_page *page = lock_or_add_page(file->inode, at / PAGE_CELLS);
+        unsigned count = MIN(end - at, PAGE_CELLS - at % PAGE_CELLS);
+        memset(page->data + at % PAGE_CELLS, value, count);
+        at += count;
+        page->is_uptodate |= count == PAGE_CELLS;
+        bool keeps_lock = !page->is_uptodate;
+        if (!keeps_lock)
+            fiber_unlock(&page->lock);
+        if (keeps_lock || at == end) {
+            rc = send_write(file, offset, at - offset, value);
+            offset = at;
+        }
+        if (keeps_lock)
+            fiber_unlock(&page->lock);
+    }
+    return rc;
+}
+
+/* fuse_direct_io. Linux 6.1 leaves the cached pages alone. */
+static int write_direct(struct vfs_file *file, unsigned offset, unsigned count, char value)
+{
+    bool invalidates = !file->inode->vfs->is_old;
+    if (invalidates)
+        vfs_invalidate_pages(file->inode, (uint64_t)offset * CELL_BYTES, (uint64_t)count * CELL_BYTES);
+    int rc = send_write(file, offset, count, value);
+    if (invalidates && rc == 0)
+        vfs_invalidate_pages(file->inode, (uint64_t)offset * CELL_BYTES, (uint64_t)count * CELL_BYTES);
+    return rc;
+}
+
+/* An append uses the cached size. The size is raised even after a later truncation (fuse_write_update_attr). */
+int vfs_write(struct vfs_file *file, unsigned offset, unsigned count, char value)
+{
+    struct vfs_inode *inode = file->inode;
+    fiber_lock(&inode->lock, "the inode's lock");
+    if (file->flags & O_APPEND)
+        offset = vfs_size(inode);
+    int rc = file->opened.open_flags & FOPEN_DIRECT_IO ? write_direct(file, offset, count, value)
+                                                       : write_through(file, offset, offset + count, value);
+    if (rc == 0 && offset + count > vfs_size(inode)) {
+        TRACE("  raises the size of %s to %u", text_of_nodeid(inode->nodeid), offset + count);
+        inode->attr.size = (uint64_t)(offset + count) * CELL_BYTES;
+    }
+    vfs_supersede_attrs(inode, STATX_SIZE | STATX_BLOCKS | STATX_MTIME | STATX_CTIME);
+    inode->is_size_unstable = false;
+    fiber_unlock(&inode->lock);
+    return rc;
+}
