@@ -2,6 +2,8 @@
 
 #include <xxhash.h>
 
+enum { PAGE_BYTES = 4096 };
+
 static uint32_t hash_perms(const struct kv_attr *attr)
 {
     const uint32_t perms[] = {attr->mode, attr->uid, attr->gid};
@@ -69,6 +71,8 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
         compare_size(state, attr->size);
     if (may_be_foreign)
         overtake_reply(state);
+    if (has_changed && state->listings && !state->suspect_listings)
+        state->contents = PART_STALE; /* a later listing could continue in the pages of the one in progress */
     if (has_changed && state->listings)
         state->suspect_listings = INODE_SUSPECT_LISTINGS;
     state->version = attr->version;
@@ -126,8 +130,25 @@ static unsigned on_written(struct inode_state *state, const struct inode_event *
     if (event->is_delayed && !is_newest)
         return mark_contents_stale(state) | add_reply(state, REPLY_OVERTAKEN, event->thread);
     state->reply = REPLY_APPLIED;
-    unsigned results = is_newest ? compare_attr(state, event) : 0;
+    unsigned results = state->is_leased ? 0 : INODE_INVALIDATE; /* the notifier may not have done so yet */
+    results |= is_newest ? compare_attr(state, event) : 0;
     return results | add_reply(state, REPLY_PENDING, event->thread);
+}
+
+static uint32_t page_bits(const struct inode_event *event)
+{
+    uint32_t bits = 0;
+    for (uint64_t page = event->start / PAGE_BYTES; page * PAGE_BYTES < event->end && bits != UINT32_MAX; page++)
+        bits |= 1u << page % 32;
+    return bits;
+}
+
+static unsigned on_pages_written(struct inode_state *state, const struct inode_event *event)
+{
+    unsigned results = add_contents(state);
+    if (!state->read_pages || !(state->read_pages & page_bits(event)))
+        return results;
+    return results | INODE_DROP_RANGE | (state->bytes <= INODE_SMALL_BYTES ? mark_contents_stale(state) : 0);
 }
 
 static unsigned on_miswritten(struct inode_state *state)
@@ -184,8 +205,11 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
         return on_written(state, event);
     case INODE_MISWRITTEN:
         return on_miswritten(state);
-    case INODE_PAGED:
+    case INODE_PAGES_READ:
+        state->read_pages |= page_bits(event);
         return add_contents(state);
+    case INODE_PAGES_WRITTEN:
+        return on_pages_written(state, event);
     case INODE_LISTED:
         return on_listed(state, event);
     case INODE_NAME_CHANGED:
@@ -194,6 +218,9 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
         if (event->end != state->bytes && !state->is_leased)
             overtake_reply(state);
         compare_size(state, event->end);
+        break;
+    case INODE_WRITE_BEGUN:
+        state->read_pages = 0;
         break;
     case INODE_LEASE_ENDED:
         state->is_leased = false;

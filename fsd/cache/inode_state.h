@@ -23,6 +23,8 @@
  * 4. It fills a short READ reply with null bytes, and copies from the page up to its own size of the file.
  * 5. It notes a listing's mtime when any thread starts to read the directory, until the first page is cached. So after
  *    a change during a listing, the contents are stale until all listings in progress have ended.
+ * 6. A write unlocks its page before it sends the request. If the page is dropped then, a READ can overtake the write
+ *    and cache the old data.
  */
 #ifndef KV_FSD_CACHE_INODE_STATE_H
 #define KV_FSD_CACHE_INODE_STATE_H
@@ -31,6 +33,8 @@
 
 /* A program may abandon a listing. The listings in progress count as ended once this many others have. */
 enum { INODE_SUSPECT_LISTINGS = 8 };
+/* Dropping all pages of a larger file is too expensive as a precaution. */
+enum { INODE_SMALL_BYTES = 256 << 10 };
 
 /* The parts of the kernel's copy, and other results of a step. */
 enum {
@@ -41,6 +45,7 @@ enum {
     INODE_NEW_CONTENTS = 1 << 4, /* the kernel gets pages */
     INODE_NEW_ATTR = 1 << 5,     /* the event's attributes are now the newest */
     INODE_INVALIDATE = 1 << 6,   /* the caller must invalidate the kernel's attributes before it replies */
+    INODE_DROP_RANGE = 1 << 7,   /* the caller must have the notifier drop the range of the event */
 };
 
 enum __attribute__((packed)) inode_part_state { PART_ABSENT, PART_CURRENT, PART_DROPPING, PART_STALE };
@@ -59,6 +64,7 @@ struct inode_state {
     uint32_t perm_hash, mtime_hash;
     uint32_t writer;          /* the thread of the last unchecked reply, or 0 if unknown */
     uint32_t fetcher;         /* the thread that may not have applied a directory's attributes; UINT32_MAX: several */
+    uint32_t read_pages;      /* the pages read since a write last began, as bits modulo 32 (rule 6) */
     uint16_t listings;        /* listings that have started and not ended */
     uint8_t suspect_listings; /* at most this many more must end before a cached listing can be trusted */
     enum inode_part_state perms, size, contents;
@@ -71,7 +77,9 @@ enum inode_event_kind {
     INODE_SET,           /* the kernel gets `attr` in an unchecked reply */
     INODE_WRITTEN,       /* a write up to `end` has succeeded; `attr` may be NULL */
     INODE_MISWRITTEN,    /* a write has failed, or an append has landed at another offset than the kernel assumes */
-    INODE_PAGED,         /* the kernel is putting a read or a write into its page cache */
+    INODE_PAGES_READ,    /* the kernel is reading from `start` to `end` into its page cache */
+    INODE_WRITE_BEGUN,   /* a write is about to put its data into the page cache */
+    INODE_PAGES_WRITTEN, /* a write has done so, from `start` to `end` */
     INODE_END_SEEN,      /* a read has shown that the file ends at `end` */
     INODE_LEASE_ENDED,   /* another client has changed the inode, or may do so without notice */
     INODE_DROP_QUEUED,   /* the notifier will drop the contents */
@@ -85,10 +93,10 @@ enum inode_event_kind {
 struct inode_event {
     enum inode_event_kind kind;
     const struct kv_attr *attr;
-    bool is_leased;  /* `attr` has a lease */
-    bool is_delayed; /* a recall and a new version have arrived while the write was in flight */
-    uint32_t thread; /* the thread that waits for the reply, or 0 if unknown */
-    uint64_t end;    /* 0 for a write that leaves the kernel's size alone */
+    bool is_leased;      /* `attr` has a lease */
+    bool is_delayed;     /* a recall and a new version have arrived while the write was in flight */
+    uint32_t thread;     /* the thread that waits for the reply, or 0 if unknown */
+    uint64_t start, end; /* `end` is 0 for a write that leaves the kernel's size alone */
     unsigned parts;
     bool is_last;
 };

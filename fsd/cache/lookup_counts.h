@@ -10,7 +10,7 @@
  *            to invalidate that data (direct_io.h).
  *   state    How current the kernel's copy of the inode is (inode_state.h).
  *
- * This is a hash table (hash_table.h) with 56 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
+ * This is a hash table (hash_table.h) with 64 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
  * caches.
  */
 #ifndef KV_FSD_CACHE_LOOKUP_COUNTS_H

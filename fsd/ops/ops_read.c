@@ -103,8 +103,9 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
 
 static const struct kv_request *request_data(struct fs_call *call)
 {
+    const struct inode_event read = {.kind = INODE_PAGES_READ, .start = call->offset, .end = call->offset + call->size};
     if (!call->is_direct)
-        attr_barrier_note(&call->fs->barrier, call->id, INODE_PAGED);
+        attr_barrier_record(&call->fs->barrier, call->id, &read);
     call->finish = call->is_direct ? reply_to_read : finish_read;
     call->second = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};

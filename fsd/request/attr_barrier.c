@@ -68,6 +68,8 @@ void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct
         (void)buf_append(&barrier->dropping, &id, sizeof id); /* otherwise a worker drops the contents again */
     if (results & INODE_INVALIDATE)
         kernel_notify_attrs(barrier->fs->conn, ino_of_id(id));
+    if (results & INODE_DROP_RANGE && barrier->fs->notifier)
+        notifier_range(barrier->fs->notifier, id, event->start, event->end - event->start);
     for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
         if (barrier->repairs[i].worker.id == id)
             barrier->repairs[i].results |= results;

@@ -59,7 +59,7 @@ static void pages_survive_a_lost_lease_only_with_the_same_version(void **state)
 {
     (void)state;
     start(S_IFREG);
-    STEP(INODE_PAGED);
+    STEP(INODE_PAGES_READ);
     STEP(INODE_LEASE_ENDED);
     fetch(READER);
     assert_stale(0);
@@ -73,12 +73,12 @@ static void notifier_covers_only_the_pages_from_before_its_drop(void **state)
     (void)state;
     for (int reads_again = 0; reads_again < 2; reads_again++) {
         start(S_IFREG);
-        STEP(INODE_PAGED);
+        STEP(INODE_PAGES_READ);
         change_elsewhere(10);
         STEP(INODE_DROP_QUEUED);
         assert_stale(INODE_CONTENTS);
         if (reads_again)
-            STEP(INODE_PAGED);
+            STEP(INODE_PAGES_READ);
         STEP(INODE_DROP_DONE);
         fetch(READER);
         assert_stale(reads_again ? INODE_CONTENTS : 0);
@@ -89,7 +89,7 @@ static void own_changes_under_a_lease_need_no_repair(void **state)
 {
     (void)state;
     start(S_IFREG);
-    STEP(INODE_PAGED);
+    STEP(INODE_PAGES_READ);
     attr.mode = S_IFREG | 0600;
     change_here(INODE_SET, 0);
     assert_true(inode_state_delays_read(&inode, true));
@@ -132,7 +132,7 @@ static void read_waits_if_it_shows_another_end(void **state)
     (void)state;
     for (uint64_t end = 9; end <= 11; end++) {
         start(S_IFREG);
-        STEP(INODE_PAGED);
+        STEP(INODE_PAGES_READ);
         change_elsewhere(end);
         STEP(INODE_END_SEEN, .end = end);
         assert_int_equal(inode_state_delays_read(&inode, true), end != 10);
@@ -144,9 +144,22 @@ static void failed_write_makes_its_pages_stale(void **state)
 {
     (void)state;
     start(S_IFREG);
-    STEP(INODE_PAGED);
+    STEP(INODE_PAGES_READ);
     assert_true(STEP(INODE_MISWRITTEN) & INODE_INVALIDATE);
     assert_stale(INODE_SIZE | INODE_CONTENTS);
+}
+
+static void read_may_have_overtaken_only_a_write_that_had_begun(void **state)
+{
+    (void)state;
+    start(S_IFREG);
+    STEP(INODE_PAGES_READ, .end = 4096);
+    STEP(INODE_WRITE_BEGUN);
+    STEP(INODE_PAGES_READ, .start = 4096, .end = 8192);
+    assert_false(STEP(INODE_PAGES_WRITTEN, .end = 4096) & INODE_DROP_RANGE);
+    assert_stale(0);
+    assert_true(STEP(INODE_PAGES_WRITTEN, .start = 4096, .end = 4097) & INODE_DROP_RANGE);
+    assert_stale(INODE_CONTENTS);
 }
 
 static bool list_is_suspect(void)
@@ -165,6 +178,7 @@ static void change_during_an_abandoned_listing_affects_a_limited_number(void **s
     assert_false(list_is_suspect());
     attr.mtime_ns++; /* as by a change at another shard */
     fetch(READER);
+    assert_stale(INODE_CONTENTS);
     for (int i = 0; i < INODE_SUSPECT_LISTINGS; i++)
         assert_true(list_is_suspect());
     assert_false(list_is_suspect());
@@ -192,6 +206,7 @@ int main(void)
         cmocka_unit_test(delayed_reply_does_not_replace_newer_attributes),
         cmocka_unit_test(read_waits_if_it_shows_another_end),
         cmocka_unit_test(failed_write_makes_its_pages_stale),
+        cmocka_unit_test(read_may_have_overtaken_only_a_write_that_had_begun),
         cmocka_unit_test(change_during_an_abandoned_listing_affects_a_limited_number),
         cmocka_unit_test(changed_name_invalidates_the_replies_of_other_threads),
     };
