@@ -44,6 +44,8 @@ check_stale() {
 
 @test "a read is never stale while another thread writes on the same mount" { check_stale read-beside-writer; }
 
+@test "a read returns one whole value while other clients change its size" { check_stale read-whole; }
+
 @test "a newly opened file is never stale" { check_stale open; }
 
 @test "a seek to the end is never stale" { check_stale seek; }

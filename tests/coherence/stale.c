@@ -120,6 +120,11 @@ static void replace_data(int client, struct file *file, unsigned iteration)
     key_set(client, file->key, iteration & 1 ? NEW : OLD);
 }
 
+static void resize(int client, struct file *file, unsigned iteration)
+{
+    key_set(client, file->key, iteration % 3 ? NEW NEW : OLD);
+}
+
 static void read_here(int client, struct file *file, unsigned iteration)
 {
     char data[64];
@@ -193,6 +198,21 @@ static bool set_and_read(int client, struct file *file)
     key_set(client, file->key, NEW);
     file->changed = true;
     return is_new(file->fd);
+}
+
+static bool read_whole(int client, struct file *file)
+{
+    enum { READS = 20 };
+    bool is_whole = true;
+    (void)client;
+    for (int i = 0; i < READS; i++) {
+        char data[64];
+        ssize_t len = pread(file->fd, data, sizeof data, 0);
+        struct bytes value = bytes_make(data, len < 0 ? 0 : (size_t)len);
+        is_whole &= bytes_equal(value, bytes_of(OLD)) || bytes_equal(value, bytes_of(NEW NEW));
+        sched_yield();
+    }
+    return is_whole;
 }
 
 static bool set_and_open(int client, struct file *file)
@@ -279,6 +299,7 @@ static const struct kind {
     {"read-same-length", OLD, set_and_read, {change_mode, change_mode}, false},
     {"read-beside-readers", "", set_and_read, {read_here, read_here}, true},
     {"read-beside-writer", "", set_and_read, {write_here, change_mode}, false},
+    {"read-whole", OLD, read_whole, {resize, resize}, false},
     {"open", "", set_and_open, {change_mode, change_mode}, false},
     {"seek", "", set_and_seek, {change_mode, change_mode}, false},
     {"access", "", chmod_and_open, {replace_data, replace_data}, false},
