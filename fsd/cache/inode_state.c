@@ -32,6 +32,19 @@ static unsigned add_contents(struct inode_state *state)
     return INODE_NEW_CONTENTS | (state->contents == PART_DROPPING ? mark_contents_stale(state) : 0);
 }
 
+static void add_reader(struct inode_state *state, uint32_t thread)
+{
+    state->reader = thread && (!state->reader || state->reader == thread) ? thread : UINT32_MAX;
+}
+
+/* Clears the readers, and returns whether they included another thread. */
+static bool take_other_readers(struct inode_state *state, uint32_t thread)
+{
+    bool has_others = state->reader && state->reader != thread;
+    state->reader = state->read_pages = 0;
+    return has_others;
+}
+
 static void overtake_reply(struct inode_state *state)
 {
     if (state->reply == REPLY_APPLIED)
@@ -45,6 +58,7 @@ static unsigned add_reply(struct inode_state *state, enum inode_reply_state repl
 {
     state->reply = reply;
     state->writer = thread;
+    state->read_pages = 0;
     if (reply == REPLY_OVERTAKEN)
         overtake_reply(state);
     return INODE_REPLY;
@@ -101,7 +115,7 @@ static unsigned on_fetched(struct inode_state *state, const struct inode_event *
     if (thread && thread == state->writer)
         state->reply = REPLY_APPLIED;
     if (S_ISDIR(event->attr->mode))
-        state->fetcher = thread && (!state->fetcher || state->fetcher == thread) ? thread : UINT32_MAX;
+        add_reader(state, thread);
     return compare_attr(state, event);
 }
 
@@ -146,7 +160,8 @@ static uint32_t page_bits(const struct inode_event *event)
 static unsigned on_pages_written(struct inode_state *state, const struct inode_event *event)
 {
     unsigned results = add_contents(state);
-    if (!state->read_pages || !(state->read_pages & page_bits(event)))
+    bool overlaps = state->read_pages && state->read_pages & page_bits(event);
+    if (!take_other_readers(state, event->thread) || !overlaps)
         return results;
     return results | INODE_DROP_RANGE | (state->bytes <= INODE_SMALL_BYTES ? mark_contents_stale(state) : 0);
 }
@@ -189,9 +204,7 @@ static unsigned on_listed(struct inode_state *state, const struct inode_event *e
  * resumed yet, and no recall follows the mount's own change. A notification makes the kernel discard such a reply. */
 static unsigned on_name_changed(struct inode_state *state, uint32_t thread)
 {
-    bool has_other_fetcher = state->fetcher && state->fetcher != thread;
-    state->fetcher = 0;
-    return has_other_fetcher ? INODE_INVALIDATE : 0;
+    return take_other_readers(state, thread) ? INODE_INVALIDATE : 0;
 }
 
 unsigned inode_state_step(struct inode_state *state, const struct inode_event *event)
@@ -206,6 +219,7 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
     case INODE_MISWRITTEN:
         return on_miswritten(state);
     case INODE_PAGES_READ:
+        add_reader(state, event->thread);
         state->read_pages |= page_bits(event);
         return add_contents(state);
     case INODE_PAGES_WRITTEN:
@@ -218,9 +232,6 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
         if (event->end != state->bytes && !state->is_leased)
             overtake_reply(state);
         compare_size(state, event->end);
-        break;
-    case INODE_WRITE_BEGUN:
-        state->read_pages = 0;
         break;
     case INODE_LEASE_ENDED:
         state->is_leased = false;

@@ -62,9 +62,11 @@ enum __attribute__((packed)) inode_reply_state {
 struct inode_state {
     uint64_t version, bytes; /* from the newest reply */
     uint32_t perm_hash, mtime_hash;
-    uint32_t writer;          /* the thread of the last unchecked reply, or 0 if unknown */
-    uint32_t fetcher;         /* the thread that may not have applied a directory's attributes; UINT32_MAX: several */
-    uint32_t read_pages;      /* the pages read since a write last began, as bits modulo 32 (rule 6) */
+    uint32_t writer; /* the thread of the last unchecked reply, or 0 if unknown */
+    /* The thread that has fetched a directory's attributes, or read a file's pages, since this mount's last change; 0
+     * for none, UINT32_MAX for several. */
+    uint32_t reader;
+    uint32_t read_pages;      /* those pages, as bits modulo 32 (rule 6) */
     uint16_t listings;        /* listings that have started and not ended */
     uint8_t suspect_listings; /* at most this many more must end before a cached listing can be trusted */
     enum inode_part_state perms, size, contents;
@@ -78,8 +80,7 @@ enum inode_event_kind {
     INODE_WRITTEN,       /* a write up to `end` has succeeded; `attr` may be NULL */
     INODE_MISWRITTEN,    /* a write has failed, or an append has landed at another offset than the kernel assumes */
     INODE_PAGES_READ,    /* the kernel is reading from `start` to `end` into its page cache */
-    INODE_WRITE_BEGUN,   /* a write is about to put its data into the page cache */
-    INODE_PAGES_WRITTEN, /* a write has done so, from `start` to `end` */
+    INODE_PAGES_WRITTEN, /* a write has put its data there, from `start` to `end` */
     INODE_END_SEEN,      /* a read has shown that the file ends at `end` */
     INODE_LEASE_ENDED,   /* another client has changed the inode, or may do so without notice */
     INODE_DROP_QUEUED,   /* the notifier will drop the contents */

@@ -155,8 +155,10 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
     bool append = file->flags & O_APPEND && !file->writepage;
     if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
         size = (size_t)(MAX_OFFSET - offset); /* a short write, as in write(2) */
-    const struct inode_event paged = {
-        .kind = INODE_PAGES_WRITTEN, .start = (uint64_t)offset, .end = (uint64_t)offset + size};
+    const struct inode_event paged = {.kind = INODE_PAGES_WRITTEN,
+                                      .thread = (uint32_t)req->caller.pid,
+                                      .start = (uint64_t)offset,
+                                      .end = (uint64_t)offset + size};
     if (!direct_io_is_direct(file) && !file->writepage)
         attr_barrier_record(&fs_of(req)->barrier, id_of_ino(ino), &paged);
     if (buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file))

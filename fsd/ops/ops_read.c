@@ -103,7 +103,10 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
 
 static const struct kv_request *request_data(struct fs_call *call)
 {
-    const struct inode_event read = {.kind = INODE_PAGES_READ, .start = call->offset, .end = call->offset + call->size};
+    const struct inode_event read = {.kind = INODE_PAGES_READ,
+                                     .thread = (uint32_t)call->req->caller.pid,
+                                     .start = call->offset,
+                                     .end = call->offset + call->size};
     if (!call->is_direct)
         attr_barrier_record(&call->fs->barrier, call->id, &read);
     call->finish = call->is_direct ? reply_to_read : finish_read;

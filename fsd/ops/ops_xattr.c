@@ -59,8 +59,6 @@ void op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, siz
 {
     if (reject_namespace(req, name) || control_files_getxattr(req, ino))
         return;
-    if (strcmp(name, "security.capability") == 0) /* the kernel requests it at the start of every write(2) */
-        attr_barrier_note(&fs_of(req)->barrier, id_of_ino(ino), INODE_WRITE_BEGUN);
     if (!is_virtual(name) && fs_has_leases(fs_of(req)) &&
         meta_cache_has_no_xattrs(&fs_of(req)->meta_cache, id_of_ino(ino))) {
         kernel_reply_error(req, ENODATA);

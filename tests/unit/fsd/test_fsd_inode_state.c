@@ -149,16 +149,17 @@ static void failed_write_makes_its_pages_stale(void **state)
     assert_stale(INODE_SIZE | INODE_CONTENTS);
 }
 
-static void read_may_have_overtaken_only_a_write_that_had_begun(void **state)
+static void only_another_threads_read_of_the_page_can_overtake_a_write(void **state)
 {
     (void)state;
     start(S_IFREG);
-    STEP(INODE_PAGES_READ, .end = 4096);
-    STEP(INODE_WRITE_BEGUN);
-    STEP(INODE_PAGES_READ, .start = 4096, .end = 8192);
-    assert_false(STEP(INODE_PAGES_WRITTEN, .end = 4096) & INODE_DROP_RANGE);
+    STEP(INODE_PAGES_READ, .thread = WRITER, .end = 4096);
+    assert_false(STEP(INODE_PAGES_WRITTEN, .thread = WRITER, .end = 1) & INODE_DROP_RANGE);
+    STEP(INODE_PAGES_READ, .thread = READER, .start = 4096, .end = 8192);
+    assert_false(STEP(INODE_PAGES_WRITTEN, .thread = WRITER, .end = 4096) & INODE_DROP_RANGE);
     assert_stale(0);
-    assert_true(STEP(INODE_PAGES_WRITTEN, .start = 4096, .end = 4097) & INODE_DROP_RANGE);
+    STEP(INODE_PAGES_READ, .thread = READER, .end = 4096);
+    assert_true(STEP(INODE_PAGES_WRITTEN, .thread = WRITER, .end = 1) & INODE_DROP_RANGE);
     assert_stale(INODE_CONTENTS);
 }
 
@@ -206,7 +207,7 @@ int main(void)
         cmocka_unit_test(delayed_reply_does_not_replace_newer_attributes),
         cmocka_unit_test(read_waits_if_it_shows_another_end),
         cmocka_unit_test(failed_write_makes_its_pages_stale),
-        cmocka_unit_test(read_may_have_overtaken_only_a_write_that_had_begun),
+        cmocka_unit_test(only_another_threads_read_of_the_page_can_overtake_a_write),
         cmocka_unit_test(change_during_an_abandoned_listing_affects_a_limited_number),
         cmocka_unit_test(changed_name_invalidates_the_replies_of_other_threads),
     };
