@@ -57,6 +57,7 @@ struct kvfs {
     struct store_events events;
     struct embedded_hooks watcher;
     uv_work_t opener;                 /* see on_ready */
+    bool has_handles;                 /* fs_has_handles, for the opener's thread */
     bool denies_write;                /* the user who runs kvfs may not write to the mount */
     struct lock_release lock_release; /* used only with a server */
     struct writeback writeback;       /* used only with the option writeback */
@@ -92,6 +93,7 @@ static const char usage[] =
     "                     (default 64M; 0 disables both)\n"
     "  -o replica         read from a replica, which may lag slightly; the mount is read-only\n"
     "  -o writeback       buffer writes and attribute changes until close, fsync or at most a second, as NFS does\n"
+    "  -o nolock          keep file locks local to this mount, as NFS does; opens and closes are then faster\n"
     "  -o password-file=FILE\n"
     "                     read the password from the first line of FILE\n"
     "  -o user=NAME       log in as this user; the mount gets the user's permissions\n"
@@ -255,7 +257,8 @@ static void open_first_file(uv_work_t *opener)
     struct kvfs *kvfs = opener->data;
     if (!kvfs->fs.mountpoint[0])
         return;
-    mountpoint_open(kvfs->fs.mountpoint, CONTROL_DIR_NAME "/config");
+    if (!kvfs->has_handles)
+        mountpoint_open(kvfs->fs.mountpoint, CONTROL_DIR_NAME "/config");
     kvfs->denies_write = mountpoint_denies_write(kvfs->fs.mountpoint);
 }
 
@@ -278,13 +281,14 @@ static void on_opened(uv_work_t *opener, int status)
         daemonize_ready(&kvfs->daemonize);
 }
 
-/* Opens a file before any other program uses the mount. The reply to the first OPEN disables further ones (op_open),
+/* A mount without handles opens a file before any other program does. The reply to the first OPEN disables further ones (op_open),
  * and only then does the kernel stop sending a RELEASE for each file that it creates. */
 static void on_ready(struct device *device)
 {
     struct kvfs *kvfs = device->user;
     store_events_start(&kvfs->events, &kvfs->loop);
     kvfs->opener.data = kvfs;
+    kvfs->has_handles = fs_has_handles(&kvfs->fs);
     if (uv_queue_work(&kvfs->loop, &kvfs->opener, open_first_file, on_opened) < 0)
         on_opened(&kvfs->opener, 0);
 }
@@ -516,14 +520,15 @@ static int mount_store(struct kvfs *kvfs)
     if (options->writeback)
         writeback_init(&kvfs->writeback, &kvfs->loop, &kvfs->fs);
     const struct lock_mount mount = {.backend = kvfs->fs.backend,
-                                     .inodes = &kvfs->fs.inodes,
+                                     .files = &kvfs->fs.open_files,
                                      .dentries = &kvfs->fs.dentries,
-                                     .mountpoint = kvfs->fs.mountpoint,
                                      .on_loss = fence_invalidate,
                                      .delay_unlock = writeback_delay_unlock,
                                      .user = &kvfs->fs};
-    if (kvfs->client && lock_release_init(&kvfs->lock_release, &kvfs->loop, &mount))
+    if (kvfs->client && !options->nolock) {
+        lock_release_init(&kvfs->lock_release, &kvfs->loop, &mount);
         kvfs->fs.lock_release = &kvfs->lock_release;
+    }
     rc = open_http(kvfs, &errmsg);
     if (rc < 0) {
         fail(1, "%s", errmsg.text);
@@ -617,9 +622,9 @@ static void warn_of_request_timeout(const struct options *options)
 static void warn_of_unknown_mountpoint(const struct options *options)
 {
     if (!options->mountpoint[0] && !options->is_redis)
-        log_warning("cannot find the mount point of /dev/fd/%d, so a full store may evict open files%s; make the mount "
+        log_warning("cannot find the mount point of /dev/fd/%d, so a full store may evict open files; make the mount "
                     "visible to kvfs, and name it with -o mountpoint=DIR",
-                    options->passed_fd, options->store.kind == ADDRESS_DIRECTORY ? "" : ", and file locks fail");
+                    options->passed_fd);
 }
 
 static int check_mountpoint(struct options *options, struct errmsg *errmsg)

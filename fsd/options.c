@@ -89,6 +89,7 @@ static const struct option_rule mount_rules[] = {
     {"nonempty", SET_FLAG, offsetof(struct options, nonempty)},
     {"submounts", SET_FLAG, offsetof(struct options, submounts)},
     {"writeback", SET_FLAG, offsetof(struct options, writeback)},
+    {"nolock", SET_FLAG, offsetof(struct options, nolock)},
     {"replica", SET_FLAG, offsetof(struct options, from_replica)},
     {"uid=", SET_UID, 0},
     {"gid=", SET_GID, 0},
@@ -665,6 +666,8 @@ char *options_text(const struct options *options, const char *http_url)
         rc = buf_printf(&text, "submounts: yes\n");
     if (rc == 0 && options->writeback)
         rc = buf_printf(&text, "writeback: yes\n");
+    if (rc == 0 && options->nolock)
+        rc = buf_printf(&text, "nolock: yes\n");
     if (rc == 0 && view->has_uid)
         rc = buf_printf(&text, "uid: %u\n", view->uid);
     if (rc == 0 && view->has_gid)

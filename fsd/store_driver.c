@@ -8,7 +8,7 @@
 #include <stdio.h>
 
 /* Negotiates the FUSE features:
- *   ATOMIC_O_TRUNC   off: opens send no request, so the kernel must send a setattr to truncate
+ *   ATOMIC_O_TRUNC   off: opens never reach the store, so the kernel must send a setattr to truncate
  *   AUTO_INVAL_DATA  on for a server, so that a changed mtime or size drops the cached pages; an embedded store
  *                    uses EXPLICIT_INVAL_DATA, which keeps the pages of the mount's own writes
  *   POSIX_ACL        on: the kernel enforces ACLs and the store keeps them. Needs DONT_MASK, because the umask does

@@ -74,7 +74,6 @@ bool lookup_counts_forget(struct lookup_counts *inodes, uint64_t id, uint64_t lo
         return false;
     if (entry->lookups > lookups) {
         entry->lookups -= lookups; /* a later lookup returned the id again, so the kernel has created a new inode */
-        entry->watched = 0;
         return false;
     }
     bool held = entry->held;
@@ -104,19 +103,6 @@ bool lookup_counts_unhold(struct lookup_counts *inodes, uint64_t id)
     if (held)
         entry->held = 0;
     return held;
-}
-
-void lookup_counts_mark_watched(struct lookup_counts *inodes, uint64_t id)
-{
-    struct lookup_entry *entry = find(inodes, id);
-    if (entry)
-        entry->watched = 1;
-}
-
-bool lookup_counts_is_watched(const struct lookup_counts *inodes, uint64_t id)
-{
-    const struct lookup_entry *entry = find(inodes, id);
-    return entry && entry->watched;
 }
 
 void lookup_counts_set_paged(struct lookup_counts *inodes, uint64_t id, uint32_t minute)

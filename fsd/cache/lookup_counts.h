@@ -5,7 +5,6 @@
  *
  *   held     The inode lost its last link while the kernel referenced it. The store holds the inode for this
  *            mount, which must release it when the kernel forgets it.
- *   watched  The kernel reports closes of the file (lock_release.h), until it forgets the inode.
  *   paged    The minute in which the kernel last got data of the file for its page cache. A direct write may have
  *            to invalidate that data (direct_io.h).
  *   state    How current the kernel's copy of the inode is (inode_state.h).
@@ -41,7 +40,6 @@ struct lookup_entry {
     uint64_t lookups : 38;
     uint64_t paged : 24; /* in minutes; 0 means never */
     uint64_t held : 1;
-    uint64_t watched : 1;
     struct inode_state state;
 };
 
@@ -70,10 +68,6 @@ bool lookup_counts_is_held(const struct lookup_counts *inodes, uint64_t id);
 /* Clears the hold of an inode that has been linked again. Returns true if it was held, and the caller must then release
  * it. */
 bool lookup_counts_unhold(struct lookup_counts *inodes, uint64_t id);
-
-/* Records that the kernel reports closes of this file. */
-void lookup_counts_mark_watched(struct lookup_counts *inodes, uint64_t id);
-bool lookup_counts_is_watched(const struct lookup_counts *inodes, uint64_t id);
 
 /* Set and get the minute in which the kernel last got data of the file for its page cache. 0 means that it has none. */
 void lookup_counts_set_paged(struct lookup_counts *inodes, uint64_t id, uint32_t minute);

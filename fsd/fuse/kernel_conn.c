@@ -1,6 +1,7 @@
 #include "fsd/fuse/kernel_conn.h"
 
 #include <errno.h>
+#include <poll.h>
 #include <stdlib.h>
 
 void kernel_conn_close(struct kernel_conn *conn)
@@ -15,6 +16,11 @@ void kernel_conn_close(struct kernel_conn *conn)
 int kernel_conn_write(struct kernel_conn *conn, const struct iovec *parts, int count)
 {
     return writev(conn->fd, parts, count) < 0 ? -errno : 0;
+}
+
+bool kernel_conn_poll(const struct kernel_conn *conn)
+{
+    return poll(&(struct pollfd){.fd = conn->fd, .events = POLLIN}, 1, 0) != 0;
 }
 
 int kernel_conn_send(struct kernel_conn *conn, const struct iovec *parts, int count)

@@ -35,6 +35,10 @@ struct kernel_request {
     uint64_t unique; /* the kernel's number for the request */
     uint32_t opcode;
     struct kernel_caller caller;
+    /* The handle through which the request accesses, locks or flushes a file, or 0. The write-back of a mapping has
+     * none, because the kernel sends that of any writer. */
+    uint64_t fh;
+    uint64_t source_fh;  /* for copy_file_range */
     bool drops_setid;    /* a write or setattr that must clear the file's set-id bits, if any */
     bool is_interrupted; /* the caller has received a signal */
     void (*on_interrupt)(void *user);
@@ -64,7 +68,9 @@ enum kernel_conn_state {
 struct kernel_conn {
     /* Sends one message. Returns 0, or the kernel's negative errno. */
     int (*send)(struct kernel_conn *conn, const struct iovec *parts, int count);
-    int fd; /* the device, for kernel_conn_write */
+    /* Returns whether the kernel has queued requests that have not been read. May be NULL. */
+    bool (*has_requests)(const struct kernel_conn *conn);
+    int fd; /* the device, for kernel_conn_write and kernel_conn_poll */
     const struct kernel_driver *driver;
     void *fs;
     struct kernel_settings settings;
@@ -81,6 +87,8 @@ void kernel_conn_close(struct kernel_conn *conn);
 
 /* The `send` of a real mount. */
 int kernel_conn_write(struct kernel_conn *conn, const struct iovec *parts, int count);
+/* The `has_requests` of a real mount. */
+bool kernel_conn_poll(const struct kernel_conn *conn);
 
 /* Sends a message whose first part is a struct fuse_out_header, after filling in its length. */
 int kernel_conn_send(struct kernel_conn *conn, const struct iovec *parts, int count);

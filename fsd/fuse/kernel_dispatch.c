@@ -123,6 +123,7 @@ static void run_getattr(struct kernel_request *req, uint64_t ino, const void *bo
 {
     const struct fuse_getattr_in *in = body;
     struct kernel_file opened = {.fh = in->fh}, *file = in->getattr_flags & FUSE_GETATTR_FH ? &opened : NULL;
+    req->fh = file ? in->fh : 0;
     if (req->opcode == FUSE_STATX)
         CALL(statx, req, ino, file);
     else
@@ -141,6 +142,7 @@ static void run_setattr(struct kernel_request *req, uint64_t ino, const void *bo
                         .st_atim = {(time_t)in->atime, in->atimensec},
                         .st_mtim = {(time_t)in->mtime, in->mtimensec}};
     int valid = (int)in->valid & ~(FATTR_FH | FATTR_LOCKOWNER | FATTR_KILL_SUIDGID);
+    req->fh = in->valid & FATTR_FH ? in->fh : 0;
     if (req->conn->features.has_killpriv_v2)
         req->drops_setid = in->valid & FATTR_KILL_SUIDGID;
     else
@@ -211,6 +213,7 @@ static void run_read(struct kernel_request *req, uint64_t ino, const void *body)
 {
     const struct fuse_read_in *in = body;
     struct kernel_file file = {.fh = in->fh, .lock_owner = in->lock_owner, .flags = (int)in->flags};
+    req->fh = in->fh;
     if (req->opcode == FUSE_READDIR)
         CALL(readdir, req, ino, in->size, (off_t)in->offset, &file);
     else if (req->opcode == FUSE_READDIRPLUS)
@@ -227,6 +230,7 @@ static void run_write(struct kernel_request *req, uint64_t ino, const void *body
                                .lock_owner = in->lock_owner,
                                .flags = (int)in->flags,
                                .writepage = in->write_flags & FUSE_WRITE_CACHE};
+    req->fh = file.writepage ? 0 : in->fh;
     if (req->conn->features.has_killpriv_v2)
         req->drops_setid = in->write_flags & FUSE_WRITE_KILL_SUIDGID;
     else
@@ -238,6 +242,7 @@ static void run_fallocate(struct kernel_request *req, uint64_t ino, const void *
 {
     const struct fuse_fallocate_in *in = body;
     struct kernel_file file = {.fh = in->fh};
+    req->fh = in->fh;
     CALL(fallocate, req, ino, (int)in->mode, (off_t)in->offset, (off_t)in->length, &file);
 }
 
@@ -245,12 +250,15 @@ static void run_lseek(struct kernel_request *req, uint64_t ino, const void *body
 {
     const struct fuse_lseek_in *in = body;
     struct kernel_file file = {.fh = in->fh};
+    req->fh = in->fh;
     CALL(lseek, req, ino, (off_t)in->offset, (int)in->whence, &file);
 }
 
 static void run_copy_file_range(struct kernel_request *req, uint64_t ino, const void *body)
 {
     const struct fuse_copy_file_range_in *in = body;
+    req->fh = in->fh_out;
+    req->source_fh = in->fh_in;
     CALL(copy_file_range, req, ino, (off_t)in->off_in, in->nodeid_out, (off_t)in->off_out, in->len, (int)in->flags);
 }
 
@@ -259,6 +267,7 @@ static void run_fsync(struct kernel_request *req, uint64_t ino, const void *body
     const struct fuse_fsync_in *in = body;
     struct kernel_file file = {.fh = in->fh};
     int datasync = in->fsync_flags & FUSE_FSYNC_FDATASYNC;
+    req->fh = in->fh;
     if (req->opcode == FUSE_FSYNCDIR)
         CALL(fsyncdir, req, ino, datasync, &file);
     else
@@ -269,6 +278,7 @@ static void run_flush(struct kernel_request *req, uint64_t ino, const void *body
 {
     const struct fuse_flush_in *in = body;
     struct kernel_file file = {.fh = in->fh, .lock_owner = in->lock_owner};
+    req->fh = in->fh;
     CALL(flush, req, ino, &file);
 }
 
@@ -293,6 +303,7 @@ static void run_lock(struct kernel_request *req, uint64_t ino, const void *body)
                          .l_pid = (pid_t)in->lk.pid};
     int operation = lock.l_type == F_RDLCK ? LOCK_SH : lock.l_type == F_WRLCK ? LOCK_EX : LOCK_UN;
     bool waits = req->opcode == FUSE_SETLKW;
+    req->fh = in->fh;
     if (req->opcode == FUSE_GETLK)
         CALL(getlk, req, ino, &file, &lock);
     else if (in->lk_flags & FUSE_LK_FLOCK)

@@ -56,6 +56,14 @@ bool held_locks_conflicts(struct held_locks *held, const struct kv_request *lock
     return locks_test(&held->locks, lock->inode.id, &spec);
 }
 
+bool held_locks_needs_unlock(struct held_locks *held, const struct kv_request *unlock)
+{
+    struct lock_spec spec = spec_of(held, unlock), lost = spec;
+    lost.locker = &held->lost_locker;
+    return held->is_incomplete || locks_has_own(&held->locks, unlock->inode.id, &spec) ||
+           locks_has_own(&held->lost, unlock->inode.id, &lost);
+}
+
 bool held_locks_overlap(const struct kv_request *one, const struct kv_request *other)
 {
     if (one->inode.id != other->inode.id || one->owner != other->owner)
@@ -161,9 +169,9 @@ void held_locks_record(struct held_locks *held, const struct kv_request *request
         struct lock_spec conflict = *stale;
         add_lost(held, request->inode.id, &conflict);
         if (locks_release(&held->locks, request->inode.id, &conflict) < 0)
-            return;
+            break;
     }
-    (void)locks_acquire(&held->locks, request->inode.id, &spec, NULL);
+    held->is_incomplete |= locks_acquire(&held->locks, request->inode.id, &spec, NULL) < 0;
 }
 
 /* For record locks, only a downgrade within a single lock is certain to succeed. */

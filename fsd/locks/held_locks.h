@@ -15,6 +15,7 @@ struct held_locks {
     struct locks lost; /* stored as shared locks, because locks lost at different times may overlap */
     struct locker lost_locker;
     const struct dentries *dentries; /* borrowed; provides paths for log messages */
+    bool is_incomplete;              /* a grant could not be recorded */
 };
 
 void held_locks_init(struct held_locks *held, const struct dentries *dentries);
@@ -29,6 +30,8 @@ void held_locks_record_conversion(struct held_locks *held, const struct kv_reque
 void held_locks_record_loss(struct held_locks *held, uint64_t id);
 /* Returns whether the owner has lost a lock on the file. */
 bool held_locks_has_lost(struct held_locks *held, uint64_t id, uint64_t owner);
+/* Returns whether the owner may hold a lock in the range of `unlock`, or has lost one there. */
+bool held_locks_needs_unlock(struct held_locks *held, const struct kv_request *unlock);
 /* Returns whether `lock` conflicts with a recorded lock of another owner. */
 bool held_locks_conflicts(struct held_locks *held, const struct kv_request *lock);
 /* Returns whether the two requests have the same file, owner and kind, and overlapping ranges. */

@@ -31,6 +31,9 @@ struct lock_call {
     bool is_superseded;        /* the owner has unlocked or converted part of the range since the request was sent */
     bool has_unrecorded_grant; /* an earlier attempt was granted, and was not recorded */
     unsigned conflicts;        /* grants that conflicted with a recorded lock */
+    /* for lock_release_should_retry */
+    uint64_t released_owners; /* open_inode.released_owners when the request was sent */
+    unsigned retries, queue_retries;
 };
 
 TAILQ_HEAD(lock_calls, lock_call); /* in the order in which they were sent */

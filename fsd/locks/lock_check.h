@@ -5,8 +5,8 @@
 #ifndef KV_FSD_LOCKS_LOCK_CHECK_H
 #define KV_FSD_LOCKS_LOCK_CHECK_H
 
-#include "fsd/cache/lookup_counts.h"
 #include "fsd/locks/held_locks.h"
+#include "fsd/locks/open_files.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/backend.h"
 
@@ -14,14 +14,11 @@
 
 enum { LOCK_CHECK_PROBES = 64, LOCK_CHECK_RETRY_MS = 250 };
 
-struct tracked_owner;
-
 /* The parts of the mount that the lock code uses. All are borrowed. */
 struct lock_mount {
     struct backend *backend;
-    struct lookup_counts *inodes;
+    struct open_files *files;
     const struct dentries *dentries;
-    const char *mountpoint;                   /* valid only once the mount is up */
     void (*on_loss)(void *user, uint64_t id); /* called when the mount has lost its locks on a file */
     /* Called before an unlock without a caller is sent. If it returns true, the unlock is left to a later call of
      * lock_release_resume_unlock. May be NULL. */

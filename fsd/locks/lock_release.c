@@ -1,22 +1,9 @@
 #include "fsd/locks/lock_release.h"
 
-#include "fsd/host/mountinfo.h"
-#include "fsd/host/proc_fd.h"
-#include "kvcore/base/check.h"
-#include "kvcore/base/error.h"
-#include "kvcore/base/limits.h"
 #include "kvcore/base/log.h"
 
-#include <fcntl.h>
-#include <poll.h>
-#include <pthread.h>
 #include <stdlib.h>
-#include <sys/fanotify.h>
-#include <sys/stat.h>
-#include <sys/sysmacros.h>
-#include <unistd.h>
-
-enum { EVENTS_BYTES = 4096, RECHECK_MS = 1, PERIOD_MS = 1000 / LOCK_OWNER_PARTS };
+#include <sys/param.h>
 
 /* --- unlocking --- */
 
@@ -51,6 +38,12 @@ static bool delay_unlock(struct lock_release *release, const struct kv_request *
     return true;
 }
 
+void lock_release_record_unlock(struct lock_release *release, const struct kv_request *unlock)
+{
+    held_locks_record(&release->held, unlock);
+    lock_calls_record_unlock(&release->lock_calls, unlock);
+}
+
 void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock)
 {
     if (!delay_unlock(release, unlock))
@@ -79,318 +72,147 @@ struct kv_request lock_release_make_unlock(const struct kv_request *lock)
     return unlock;
 }
 
-/* --- closed owners --- */
+/* --- owners --- */
 
-static void on_owner_closed(void *release, const struct tracked_owner *owner)
+int lock_release_add_owner(struct lock_release *release, uint64_t fh, const struct kv_request *lock)
 {
-    for (int record = 0; record < 2; record++) {
-        struct kv_request unlock = {.op = KV_OP_UNLOCK,
-                                    .options = KV_OPT_KIND | KV_OPT_OWNER,
-                                    .inode = kv_ref_id(owner->id),
-                                    .name = bytes_of(record ? "posix" : "flock"),
-                                    .owner = owner->number};
-        if (owner->has_locks[record])
-            lock_release_end_lock(release, &unlock);
-    }
+    const struct lock_owner granted = {.number = lock->owner,
+                                       .fh = fh,
+                                       .start = lock->offset,
+                                       .last = lock->length ? lock->offset + lock->length - 1 : UINT64_MAX,
+                                       .pid = lock->pid,
+                                       .is_record = lock->options & KV_OPT_OFFSET};
+    return open_files_add_owner(release->mount.files, &granted);
 }
 
-/* --- events --- */
-
-/* Returns the id of the closed inode, or 0. The event contains a FUSE file handle (fuse_encode_fh): the inode number,
- * high half first, and the generation. */
-static uint64_t id_of_event(const struct fanotify_event_metadata *event)
+/* A length of 0 means the rest of the file. */
+static struct kv_request unlock_of(uint64_t id, const struct lock_owner *owner, uint64_t offset, uint64_t length)
 {
-    const struct fanotify_event_info_fid *info = (const void *)(event + 1);
-    const struct file_handle *handle = (const void *)info->handle;
-    uint32_t halves[2];
-    if (event->event_len < sizeof *event + sizeof *info + sizeof *handle + sizeof halves ||
-        info->hdr.info_type != FAN_EVENT_INFO_TYPE_FID || handle->handle_bytes < sizeof halves)
-        return 0;
-    memcpy(halves, handle->f_handle, sizeof halves);
-    return id_of_ino((uint64_t)halves[0] << 32 | halves[1]);
+    return (struct kv_request){.op = KV_OP_UNLOCK,
+                               .options =
+                                   KV_OPT_KIND | KV_OPT_OWNER | (owner->is_record ? KV_OPT_OFFSET | KV_OPT_LENGTH : 0),
+                               .inode = kv_ref_id(id),
+                               .name = bytes_of(owner->is_record ? "posix" : "flock"),
+                               .owner = owner->number,
+                               .offset = offset,
+                               .length = length};
 }
 
-static void on_recheck(uv_timer_t *timer);
-
-static void check_closed(struct lock_release *release)
+bool lock_release_on_flush(struct lock_release *release, uint64_t id, const struct kernel_file *file,
+                           struct kv_request *ret_unlock)
 {
-    if (lock_owners_check_closed(&release->owners))
-        uv_timer_start(&release->recheck_timer, on_recheck, RECHECK_MS, 0);
-}
-
-static void on_recheck(uv_timer_t *timer) { check_closed(timer->data); }
-
-/* The event has the closing process's id only if kvfs runs as root. A close by kvfs itself, which briefly had a
- * duplicate of the descriptor, is treated as a close by an unknown process. If the event queue overflows, the periodic
- * check finds the missed closes. */
-static void read_events(struct lock_release *release)
-{
-    char events[EVENTS_BYTES] __attribute__((aligned(8)));
-    ssize_t len;
-    while ((len = read(release->group, events, sizeof events)) > 0) {
-        const struct fanotify_event_metadata *event = (const void *)events;
-        for (; FAN_EVENT_OK(event, len); event = FAN_EVENT_NEXT(event, len))
-            lock_owners_on_close(&release->owners, id_of_event(event),
-                                 event->pid == getpid() ? 0 : (uint32_t)event->pid);
-    }
-    check_closed(release);
-}
-
-static void on_period(uv_timer_t *timer)
-{
-    struct lock_release *release = timer->data;
-    lock_owners_check_next(&release->owners, release->has_unwatched_files);
-    if (!release->owners.count)
-        uv_timer_stop(timer);
-}
-
-static void on_event(uv_poll_t *poll, int status, int events)
-{
-    (void)status;
-    (void)events;
-    read_events(poll->data);
-}
-
-/* --- new owners --- */
-
-/* An owner that was granted its first lock on a file and is waiting for the reply. */
-struct new_owner {
-    struct kernel_request *req;
-    struct kv_request lock;
-    struct tracked_owner *owner;
-    struct new_owner *next;
-};
-
-/* Makes fanotify report closes of the file. This fails for FUSE files before Linux 6.8, if the user has too many marks,
- * or if kvfs may not read the file. */
-static void watch_file(struct lock_release *release, int fd)
-{
-    release->watch_failed =
-        !release->watched && fanotify_mark(release->group, FAN_MARK_ADD | FAN_MARK_EVICTABLE, FAN_CLOSE, fd, NULL) < 0;
-}
-
-/* Fills in the first new owner. The poll(2) matters for the first file of a mount: the kernel then sends FUSE_POLL, and
- * must not do so while it holds the lock of the epoll instance, on which the event loop may block. */
-static int track_owner(struct lock_release *release, int fd, const struct proc_fd_call *call)
-{
-    struct tracked_owner *owner = release->first->owner;
-    if (!owner->process || call->command == F_OFD_SETLK || call->command == F_OFD_SETLKW) {
-        owner->process = 0;
-        poll(&(struct pollfd){.fd = fd}, 1, 0);
-        return lock_owners_track_fd(&release->owners, owner, fd);
-    }
-    owner->fd = call->fd;
-    owner->device = release->device;
-    owner->is_mapped = proc_fd_is_mapped(owner->process, owner->device, owner->id);
-    return 0;
-}
-
-/* Closes a descriptor that does not refer to the locked file, because another thread of the process has reused its
- * number. The close may block indefinitely in another file system, so it runs in a thread of its own. */
-static void *close_foreign_fd(void *fd)
-{
-    close((int)(intptr_t)fd);
-    return NULL;
-}
-
-static void close_in_background(int fd)
-{
-    pthread_attr_t detached;
-    pthread_t thread;
-    pthread_attr_init(&detached);
-    pthread_attr_setdetachstate(&detached, PTHREAD_CREATE_DETACHED);
-    if (pthread_create(&thread, &detached, close_foreign_fd, (void *)(intptr_t)fd))
-        log_error("cannot start a thread to close a file of another file system; the file stays open");
-    pthread_attr_destroy(&detached);
-}
-
-static bool is_locked_file(struct lock_release *release, int fd)
-{
-    struct statx file;
-    return statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_INO, &file) == 0 &&
-           makedev(file.stx_dev_major, file.stx_dev_minor) == release->device &&
-           file.stx_ino == release->first->owner->id;
-}
-
-/* Inspects the first new owner. Runs in a worker thread, because it causes FUSE requests that the loop must serve. */
-static void on_work(uv_work_t *work)
-{
-    struct lock_release *release = work->data;
-    struct proc_fd_call call;
-    release->worker = gettid();
-    if (!release->device)
-        release->device = mountinfo_stat_device(release->mount.mountpoint);
-    int fd = proc_fd_duplicate(release->thread, &call);
-    release->error = fd < 0 ? fd : 0;
-    if (fd >= 0 && !is_locked_file(release, fd)) {
-        release->error = -EBADF;
-        close_in_background(fd);
-    } else if (fd >= 0) {
-        watch_file(release, fd);
-        release->error = track_owner(release, fd, &call);
-        close(fd);
-    }
-}
-
-static struct new_owner *pop_pending(struct lock_release *release)
-{
-    struct new_owner *pending = release->first;
-    release->first = pending->next;
-    if (!release->first)
-        release->last = &release->first;
-    return pending;
-}
-
-static void new_owner_free(struct new_owner *pending)
-{
-    free(pending->owner);
-    free(pending);
-}
-
-/* If the owner is already tracked, because another of its threads locked first, merges the locks and returns true. */
-static bool merge_if_tracked(struct lock_release *release, const struct new_owner *pending)
-{
-    struct tracked_owner *same = lock_owners_find(&release->owners, pending->owner->id, pending->owner->number);
-    if (!same)
-        return false;
-    same->has_locks[false] |= pending->owner->has_locks[false];
-    same->has_locks[true] |= pending->owner->has_locks[true];
-    return true;
-}
-
-static void on_inspected(uv_work_t *work, int status);
-
-static void inspect_next(struct lock_release *release)
-{
-    struct new_owner *pending;
-    while (!release->is_inspecting && (pending = release->first)) {
-        if (merge_if_tracked(release, pending)) {
-            kernel_reply_error(pending->req, 0);
-            new_owner_free(pop_pending(release));
+    bool is_owner = false;
+    for (struct lock_owner *owner = open_files_first_owner(release->mount.files, id), *next; owner; owner = next) {
+        next = LIST_NEXT(owner, link);
+        owner->may_be_closed |= owner->fh == file->fh;
+        if (!owner->is_record || owner->number != file->lock_owner)
             continue;
-        }
-        release->is_inspecting = true;
-        release->thread = (uint32_t)pending->req->caller.pid;
-        release->watched = lookup_counts_is_watched(release->mount.inodes, pending->owner->id);
-        CHECK(uv_queue_work(release->poll.loop, &release->work, on_work, on_inspected) == 0);
+        is_owner = true;
+        *ret_unlock = unlock_of(id, owner, 0, 0);
+        open_files_remove_owner(release->mount.files, owner);
     }
+    return is_owner && held_locks_needs_unlock(&release->held, ret_unlock);
 }
 
-/* Releases the lock and fails the request. An owner that cannot be tracked must not hold a lock. */
-static void reject_lock(struct lock_release *release, struct kernel_request *req, const struct kv_request *lock)
+static void end_range(struct lock_release *release, uint64_t id, const struct lock_owner *owner, uint64_t offset,
+                      uint64_t length)
 {
-    struct kv_request unlock = lock_release_make_unlock(lock);
-    lock_release_end_lock(release, &unlock);
-    kernel_reply_error(req, ENOLCK);
+    struct kv_request unlock = unlock_of(id, owner, offset, length);
+    if (held_locks_needs_unlock(&release->held, &unlock))
+        lock_release_end_lock(release, &unlock);
 }
 
-static void accept_owner(struct lock_release *release, struct new_owner *pending)
+/* The kernel derives an OFD owner's number from the description's address, which a new description can reuse before
+ * RELEASE arrives. So the range that the same number has locked through other handles stays locked. */
+static void end_locks(struct lock_release *release, const struct open_inode *inode, const struct lock_owner *closed)
 {
-    if (!release->watch_failed)
-        lookup_counts_mark_watched(release->mount.inodes, pending->owner->id);
-    release->has_unwatched_files |= release->watch_failed;
-    lock_owners_add(&release->owners, pending->owner);
-    pending->owner = NULL;
-    if (!uv_is_active((uv_handle_t *)&release->periodic_timer))
-        uv_timer_start(&release->periodic_timer, on_period, PERIOD_MS, PERIOD_MS);
-    kernel_reply_error(pending->req, 0);
-}
-
-static void free_all(struct lock_release *release)
-{
-    while (release->first)
-        new_owner_free(pop_pending(release));
-    lock_owners_close(&release->owners);
-    close(release->group);
-}
-
-static void on_inspected(uv_work_t *work, int status)
-{
-    struct lock_release *release = work->data;
-    (void)status;
-    release->is_inspecting = false;
-    if (release->closing) {
-        free_all(release);
+    uint64_t start = UINT64_MAX, last = 0;
+    for (const struct lock_owner *owner = LIST_FIRST(&inode->owners); owner; owner = LIST_NEXT(owner, link)) {
+        if (owner == closed || owner->number != closed->number)
+            continue;
+        start = MIN(start, owner->start);
+        last = MAX(last, owner->last);
+    }
+    if (start > last) {
+        end_range(release, inode->id, closed, 0, 0);
         return;
     }
-    struct new_owner *pending = pop_pending(release);
-    if (release->error)
-        reject_lock(release, pending->req, &pending->lock);
-    else
-        accept_owner(release, pending);
-    new_owner_free(pending);
-    inspect_next(release);
+    if (start > 0)
+        end_range(release, inode->id, closed, 0, start);
+    if (last < UINT64_MAX)
+        end_range(release, inode->id, closed, last + 1, 0);
 }
 
-void lock_release_add_owner(struct lock_release *release, struct kernel_request *req, const struct kv_request *lock)
+void lock_release_on_release(struct lock_release *release, const struct open_file *file)
 {
-    bool record = lock->options & KV_OPT_OFFSET, has_space = release->owners.count < LOCK_OWNERS_MAX;
-    struct new_owner *pending = has_space ? calloc(1, sizeof *pending) : NULL;
-    struct tracked_owner *owner = pending ? calloc(1, sizeof *owner) : NULL;
-    if (!owner) {
-        free(pending);
-        reject_lock(release, req, lock);
-        return;
+    for (struct lock_owner *owner = LIST_FIRST(&file->inode->owners), *next; owner; owner = next) {
+        next = LIST_NEXT(owner, link);
+        if (owner->fh != file->fh)
+            continue;
+        end_locks(release, file->inode, owner);
+        file->inode->released_owners++;
+        open_files_remove_owner(release->mount.files, owner);
     }
-    *owner = (struct tracked_owner){.id = lock->inode.id, .number = lock->owner, .process = record ? lock->pid : 0};
-    owner->has_locks[record] = true;
-    *pending = (struct new_owner){req, *lock, owner, NULL};
-    *release->last = pending;
-    release->last = &pending->next;
-    inspect_next(release);
 }
 
-void lock_release_before_lock(struct lock_release *release, const struct kv_request *lock)
+/* --- requests that overtake a RELEASE --- */
+
+void lock_release_begin_call(const struct lock_release *release, uint64_t id, struct lock_call *call)
 {
-    read_events(release);
-    lock_owners_check(&release->owners, lock->inode.id, false);
-    const struct tracked_owner *owner = lock_owners_find(&release->owners, lock->inode.id, lock->owner);
-    /* The owner number may have been reused after a process exited. */
-    if (owner && owner->process && (owner->process != lock->pid || !lock_owners_has_open(owner)))
-        lock_owners_check(&release->owners, lock->inode.id, true);
+    const struct open_inode *inode = open_files_find_inode(release->mount.files, id);
+    *call = (struct lock_call){.released_owners = inode ? inode->released_owners : 0};
 }
 
-void lock_release_poll(struct lock_release *release, uint64_t id)
+static bool has_earlier_read(const struct kernel_request *req, uint64_t fh)
 {
-    read_events(release);
-    lock_owners_check(&release->owners, id, true);
+    const struct kernel_request *other = LIST_FIRST(&req->conn->pending);
+    while (other && (other->opcode != FUSE_READ || other->fh != fh || other->unique > req->unique))
+        other = LIST_NEXT(other, link);
+    return other;
+}
+
+/* The kernel queues RELEASE while it takes the reply to the last READ. So a description without a READ in flight is
+ * still open if the queue is empty. */
+static bool may_await_release(const struct open_inode *inode, const struct kernel_request *req, struct lock_call *call)
+{
+    bool may_be_queued = false;
+    for (const struct lock_owner *owner = LIST_FIRST(&inode->owners); owner; owner = LIST_NEXT(owner, link)) {
+        if (!owner->may_be_closed || owner->fh == req->fh)
+            continue;
+        if (has_earlier_read(req, owner->fh))
+            return true;
+        may_be_queued = true;
+    }
+    return may_be_queued && req->conn->has_requests && req->conn->has_requests(req->conn) &&
+           call->queue_retries++ < LOCK_RELEASE_QUEUE_RETRIES_MAX;
+}
+
+bool lock_release_should_retry(struct lock_release *release, const struct kernel_request *req,
+                               const struct kv_request *lock, struct lock_call *call)
+{
+    const struct open_inode *inode = open_files_find_inode(release->mount.files, lock->inode.id);
+    if (!inode || call->retries++ >= LOCK_RELEASE_RETRIES_MAX)
+        return false;
+    bool has_release = call->released_owners != inode->released_owners;
+    call->released_owners = inode->released_owners;
+    if (has_release && call->queue_retries++ <= LOCK_RELEASE_QUEUE_RETRIES_MAX)
+        return true;
+    return held_locks_conflicts(&release->held, lock) && may_await_release(inode, req, call);
 }
 
 /* --- lifecycle --- */
 
-bool lock_release_init(struct lock_release *release, uv_loop_t *loop, const struct lock_mount *mount)
+void lock_release_init(struct lock_release *release, uv_loop_t *loop, const struct lock_mount *mount)
 {
-    *release = (struct lock_release){.mount = *mount, .group = -1};
-    if (proc_fd_is_available())
-        release->group = fanotify_init(FAN_CLASS_NOTIF | FAN_REPORT_FID | FAN_NONBLOCK | FAN_CLOEXEC, O_RDONLY);
-    if (release->group < 0 || lock_owners_init(&release->owners, on_owner_closed, release) < 0) {
-        log_warning("file locks apply only to this host: the system does not let this user see which processes have a "
-                    "file open (see kvfs(8), LOCKS)");
-        if (release->group >= 0)
-            close(release->group);
-        return false;
-    }
-    release->last = &release->first;
+    *release = (struct lock_release){.mount = *mount};
     TAILQ_INIT(&release->lock_calls);
     held_locks_init(&release->held, mount->dentries);
     lock_check_init(&release->check, loop, &release->mount, &release->held);
-    release->work.data = release->poll.data = release->recheck_timer.data = release->periodic_timer.data = release;
-    CHECK(uv_timer_init(loop, &release->recheck_timer) == 0 && uv_timer_init(loop, &release->periodic_timer) == 0);
-    CHECK(uv_poll_init(loop, &release->poll, release->group) == 0);
-    CHECK(uv_poll_start(&release->poll, UV_READABLE, on_event) == 0);
-    return true;
 }
 
 void lock_release_close(struct lock_release *release)
 {
     release->closing = true;
-    for (struct new_owner *pending = release->first; pending; pending = pending->next)
-        kernel_reply_error(pending->req, ENOLCK);
-    uv_close((uv_handle_t *)&release->poll, NULL);
-    uv_close((uv_handle_t *)&release->recheck_timer, NULL);
-    uv_close((uv_handle_t *)&release->periodic_timer, NULL);
     lock_check_close(&release->check);
     held_locks_close(&release->held);
-    if (!release->is_inspecting)
-        free_all(release);
 }

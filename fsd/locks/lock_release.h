@@ -1,19 +1,13 @@
 /* Releases a file lock in the store when its owner closes the file.
  *
- * The kernel sends this mount no message for close(2). So when an owner gets its first lock on a file, the mount
- * inspects the calling process before it replies, and from then on can detect that the owner is gone (lock_owners.h).
- * In addition, fanotify(7) reports each close of a file that has been locked.
+ *   POSIX locks            belong to a process, and end at any FLUSH that names it as the lock owner
+ *   flock(2), OFD locks    belong to an open file description, and end at the RELEASE of its handle
  *
- *   lock ───> release the locks of closed owners ──> the store grants ──> tracked owner ──────────> reply
- *                                                                     └─> new owner ──> inspect ─┘
- *   close ──> release the locks of closed owners
+ * A request does not show whether it is for a POSIX or an OFD lock, and no message about a close names an OFD owner. So
+ * each grant is recorded with its handle (open_files.h), and RELEASE ends the locks that no FLUSH has ended.
  *
- * A closed owner is detectable as soon as close(2) returns, so a program on this host that locks after the close finds
- * the lock free. Other hosts may see the release some milliseconds later, or after an eighth of a second if the kernel
- * does not report closes (before Linux 6.8). A process may close the descriptor that it locked and keep a duplicate.
- * That is detected at the next conflicting lock request, or within a second.
- *
- * Opening and closing files that have no locks involves no call into this module.
+ * close(2) does not wait for RELEASE, which the kernel delays while the description has readahead in flight. A later
+ * lock request on this host can therefore overtake it, and is then retried.
  */
 #ifndef KV_FSD_LOCKS_LOCK_RELEASE_H
 #define KV_FSD_LOCKS_LOCK_RELEASE_H
@@ -22,55 +16,41 @@
 #include "fsd/locks/held_locks.h"
 #include "fsd/locks/lock_calls.h"
 #include "fsd/locks/lock_check.h"
-#include "fsd/locks/lock_owners.h"
 
-#include <stdatomic.h>
+/* The retries of a request that may have overtaken a RELEASE: in total, and for a FUSE queue that never empties. */
+enum { LOCK_RELEASE_RETRIES_MAX = 10000, LOCK_RELEASE_QUEUE_RETRIES_MAX = 16 };
 
 struct lock_release {
     struct lock_mount mount;
-    struct lock_owners owners;
     struct held_locks held;
     struct lock_calls lock_calls;
     struct lock_check check;
-    int group;                /* the fanotify(7) group that reports closes */
-    bool has_unwatched_files; /* fanotify has failed to watch at least one file */
-    uv_poll_t poll;
-    uv_timer_t recheck_timer, periodic_timer; /* timers that check for closed owners */
-    struct new_owner *first, **last;
-    /* The inspection of the first new owner. Only one runs at a time, because the thread pool has other work. */
-    uv_work_t work;
-    bool is_inspecting;
-    uint32_t thread;            /* the new owner's thread, which is blocked in flock(2) or fcntl(2) */
-    uint64_t device;            /* the mount's device number */
-    bool watched, watch_failed; /* the state of the fanotify mark on the new owner's file */
-    int error;
     bool closing;
-    atomic_int worker; /* the id of the inspecting thread, which causes FUSE requests of its own */
 };
 
-/* Returns false and logs a warning if the system does not allow inspecting processes. The kernel then manages locks,
- * and they apply only to this host. Call this before mounting, because FUSE_INIT decides who manages locks. */
-bool lock_release_init(struct lock_release *release, uv_loop_t *loop, const struct lock_mount *mount);
+void lock_release_init(struct lock_release *release, uv_loop_t *loop, const struct lock_mount *mount);
 /* Call this after the FUSE device has been closed. */
 void lock_release_close(struct lock_release *release);
 
-/* Call this before sending a lock request. Releases locks of closed owners that could conflict with it. */
-void lock_release_before_lock(struct lock_release *release, const struct kv_request *lock);
-/* Releases the locks on this file whose owners have exited or closed it. */
-void lock_release_poll(struct lock_release *release, uint64_t id);
-/* Starts to track a new owner whose grant has been recorded, and replies to `req`. If the owner cannot be tracked,
- * releases the lock and replies with ENOLCK. */
-void lock_release_add_owner(struct lock_release *release, struct kernel_request *req, const struct kv_request *lock);
+/* Records that `lock` was granted through the handle. Returns -ENOLCK on failure. */
+int lock_release_add_owner(struct lock_release *release, uint64_t fh, const struct kv_request *lock);
+/* Handles a FLUSH. Returns true if the closing process has POSIX locks, which the caller must end with *ret_unlock. */
+bool lock_release_on_flush(struct lock_release *release, uint64_t id, const struct kernel_file *file,
+                           struct kv_request *ret_unlock);
+/* Handles a RELEASE. Ends the locks that were taken through the handle. */
+void lock_release_on_release(struct lock_release *release, const struct open_file *file);
 
-/* Returns whether the request comes from the inspecting thread. That thread has a file of the mount open, so the reply
- * must be prompt. `release` may be NULL. */
-static inline bool lock_release_is_worker(const struct lock_release *release, struct kernel_request *req)
-{
-    return release && release->worker && release->worker == req->caller.pid;
-}
+/* Initializes the state of a lock request or query for the file, before it is first sent. */
+void lock_release_begin_call(const struct lock_release *release, uint64_t id, struct lock_call *call);
+/* Call this when the store reports a conflict. Returns whether to send the request again, because the conflicting lock
+ * may belong to a description that was closed before the request began. */
+bool lock_release_should_retry(struct lock_release *release, const struct kernel_request *req,
+                               const struct kv_request *lock, struct lock_call *call);
 
 /* Returns the unlock request that undoes `lock`. */
 struct kv_request lock_release_make_unlock(const struct kv_request *lock);
+/* Records an unlock that the caller is about to send. */
+void lock_release_record_unlock(struct lock_release *release, const struct kv_request *unlock);
 /* Sends an unlock request and ignores the reply. The mount may delay it (lock_mount.delay_unlock). */
 void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock);
 /* Like lock_release_unlock, but also removes the lock from `held` when the request is sent. */

@@ -1,6 +1,5 @@
 /* The table of FUSE operations. The kernel itself handles access checks (default_permissions), and the locks of an
- * embedded store (store_driver.c). It never sends releasedir, and sends release only with the option writeback
- * (op_open).
+ * embedded store or with the option nolock (store_driver.c). It never sends releasedir (ops_open.c).
  */
 #include "fsd/ops/ops.h"
 

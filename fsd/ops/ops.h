@@ -10,6 +10,11 @@
 /* kernel_conn.fs must be the struct fs. */
 extern const struct kernel_ops fs_ops;
 
+/* Sets file->fh and the flags for the reply to an open or create. Returns -ENOMEM on failure. */
+int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *file);
+/* Undoes ops_open_file, and ends the handle's locks. Accepts a file without a handle. */
+void ops_release_file(struct fs *fs, const struct kernel_file *file);
+
 void op_lookup(struct kernel_request *req, uint64_t parent, const char *name);
 void op_forget(struct kernel_request *req, uint64_t ino, uint64_t lookups);
 void op_create(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode, struct kernel_file *file);

@@ -1,4 +1,4 @@
-/* FUSE operations on file contents: open, close, write, fallocate, lseek, copy_file_range and fsync. */
+/* FUSE operations on file contents: write, fallocate, lseek, copy_file_range and fsync. */
 #include "fsd/ops/ops.h"
 
 #include "fsd/ops/caller.h"
@@ -14,39 +14,6 @@
 
 /* The maximum file size. */
 static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
-
-/* For opendir, open and flush, the kernel treats ENOSYS as success and never sends the request again. Only the option
- * writeback needs open and flush. */
-void op_opendir(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
-{
-    (void)ino;
-    (void)file;
-    kernel_reply_error(req, ENOSYS);
-}
-
-void op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
-{
-    struct fs *fs = fs_of(req);
-    int rc = fs->writeback ? writeback_open(req, id_of_ino(ino), file) : -ENOSYS;
-    if (rc < 0)
-        kernel_reply_error(req, -rc);
-    else if (kernel_reply_open(req, file) < 0)
-        writeback_release(fs, id_of_ino(ino), file);
-}
-
-void op_flush(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
-{
-    if (fs_of(req)->writeback)
-        writeback_close_file(req, id_of_ino(ino), file);
-    else
-        kernel_reply_error(req, ENOSYS);
-}
-
-void op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
-{
-    writeback_release(fs_of(req), id_of_ino(ino), file);
-    kernel_reply_error(req, 0);
-}
 
 static const struct kv_request *reply_to_write(struct fs_call *call, const struct kv_reply *reply)
 {
@@ -129,7 +96,8 @@ static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes d
                          struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
-    if (!file->fh || file->writepage || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) || direct_io_is_direct(file) ||
+    uint64_t handle = open_files_find_writeback(&fs->open_files, file->fh);
+    if (!handle || file->writepage || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) || direct_io_is_direct(file) ||
         fs->setid_pending_id == id || offset > MAX_OFFSET - (off_t)data.len)
         return false;
     struct kv_request request = {.op = file->flags & O_APPEND ? KV_OP_APPEND : KV_OP_WRITE,
@@ -138,7 +106,7 @@ static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes d
                                  .offset = (uint64_t)offset,
                                  .value = data};
     direct_io_record_buffered(fs, id, file);
-    if (!writeback_add(req, &request, file->fh))
+    if (!writeback_add(req, &request, handle))
         return false;
     const struct inode_event written = {
         .kind = INODE_WRITTEN, .thread = (uint32_t)req->caller.pid, .end = request.offset + data.len};
@@ -332,6 +300,6 @@ void op_fsync(struct kernel_request *req, uint64_t ino, int datasync, struct ker
     if (!call)
         return;
     call->id = id_of_ino(ino);
-    call->handle = file->fh;
+    call->handle = open_files_find_writeback(&call->fs->open_files, file->fh);
     fs_submit(call, &(struct kv_request){.op = KV_OP_SYNC, .inode = kv_ref_id(call->id)});
 }

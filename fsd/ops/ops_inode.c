@@ -1,7 +1,6 @@
 /* FUSE operations on inode attributes and on the whole file system: getattr, setattr, statfs and ioctl. */
 #include "fsd/ops/ops.h"
 
-#include "fsd/locks/lock_release.h"
 #include "fsd/ops/caller.h"
 #include "fsd/ops/setattr.h"
 #include "fsd/request/control_files.h"
@@ -30,7 +29,7 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
         fs_reply_cached(req, &getattr, cached);
         return;
     }
-    fs_fetch_attr(req, id_of_ino(ino), &getattr, ino == FUSE_ROOT_ID || lock_release_is_worker(fs->lock_release, req));
+    fs_fetch_attr(req, id_of_ino(ino), &getattr, ino == FUSE_ROOT_ID);
 }
 
 /* Returns whether a truncate has left S_ISGID set although it must be cleared. On a file that is not group-executable,
@@ -129,7 +128,7 @@ static const struct kv_request *finish_stat_for_truncation(struct fs_call *call,
 void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int valid, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
-    uint64_t id = id_of_ino(ino), handle = file ? file->fh : 0;
+    uint64_t id = id_of_ino(ino), handle = file ? open_files_find_writeback(&fs_of(req)->open_files, file->fh) : 0;
     const struct kv_request request = setattr_request(id, attr, valid, req->drops_setid), *first;
     const struct kv_request stat = {.op = KV_OP_STAT, .inode = request.inode};
     const struct kv_attr *cached = fs->writeback && valid ? fs_cached_attr(fs, id, false) : NULL;
@@ -185,15 +184,9 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
     return NULL;
 }
 
-/* umount(8) sends a statfs and must not hang on a disconnected server. It ignores errors, so the call gets a deadline.
- * fanotify_mark(2) in the mount's own thread also causes a statfs, and ignores the reply's contents. */
+/* umount(8) sends a statfs and must not hang on a disconnected server. It ignores errors, so the call gets a deadline. */
 void op_statfs(struct kernel_request *req, uint64_t ino)
 {
-    static const struct statvfs none;
-    if (lock_release_is_worker(fs_of(req)->lock_release, req)) {
-        kernel_reply_statfs(req, &none);
-        return;
-    }
     struct fs_call *call = fs_call(req, finish_statfs);
     if (!call)
         return;

@@ -9,13 +9,14 @@
 
 #include <sys/file.h>
 
+/* The owner of a flock(2) lock is its handle, because the kernel may reuse its own number before it sends RELEASE. */
 static struct kv_request lock_request(enum kv_op op, uint64_t ino, const struct kernel_file *file, bool record)
 {
     return (struct kv_request){.op = op,
                                .options = KV_OPT_KIND | KV_OPT_OWNER,
                                .inode = kv_ref_id(id_of_ino(ino)),
                                .name = bytes_of(record ? "posix" : "flock"),
-                               .owner = file->lock_owner};
+                               .owner = record ? file->lock_owner : file->fh};
 }
 
 static void add_range(struct kv_request *request, const struct flock *lock)
@@ -46,12 +47,8 @@ static void fail_lock(struct fs_call *call, int rc)
     const struct kv_request *request = &call->second;
     bool is_flock = !(request->options & KV_OPT_OFFSET);
     if (is_flock) {
-        struct tracked_owner *owner = lock_owners_find(&release->owners, call->id, request->owner);
         struct kv_request unlock = lock_release_make_unlock(request);
-        held_locks_record(&release->held, &unlock);
-        lock_calls_record_unlock(&release->lock_calls, &unlock);
-        if (owner)
-            owner->has_locks[false] = false;
+        lock_release_record_unlock(release, &unlock);
     }
     if (rc != -EAGAIN || call->lock.has_unrecorded_grant)
         held_locks_split(&release->held, request, unlock_gap, release);
@@ -62,16 +59,13 @@ static void fail_lock(struct fs_call *call, int rc)
 static void accept_grant(struct fs_call *call)
 {
     struct lock_release *release = call->fs->lock_release;
-    const struct kv_request *request = &call->second;
-    struct tracked_owner *owner = lock_owners_find(&release->owners, call->id, request->owner);
-    lock_calls_record_grant(&release->lock_calls, &call->lock, &release->held);
-    if (owner) {
-        owner->has_locks[(request->options & KV_OPT_OFFSET) != 0] = true;
-        kernel_reply_error(call->req, 0);
-    } else {
-        kernel_request_set_interrupt(call->req, NULL, NULL);
-        lock_release_add_owner(release, call->req, request);
+    int rc = lock_release_add_owner(release, call->req->fh, &call->second);
+    if (rc < 0) {
+        fail_lock(call, rc);
+        return;
     }
+    lock_calls_record_grant(&release->lock_calls, &call->lock, &release->held);
+    kernel_reply_error(call->req, 0);
 }
 
 /* The owner may have undone this grant (lock_calls.h). The downgrade of a range has taken effect in any case. */
@@ -94,8 +88,8 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
         if (rc != KV_LOCKLOST || call->lock.has_unrecorded_grant)
             lock_release_unlock(release, &unlock);
         kernel_reply_error(call->req, EIO);
-    } else if (rc == -EAGAIN && lock_owners_check(&release->owners, call->id, true)) {
-        return request; /* a closed owner's locks were released, so retry */
+    } else if (rc == -EAGAIN && lock_release_should_retry(release, call->req, request, &call->lock)) {
+        return request;
     } else if (rc) {
         fail_lock(call, rc);
     } else if (lock_calls_check_grant(&call->lock, &release->held)) {
@@ -134,17 +128,9 @@ static void lock(struct kernel_request *req, const struct kv_request *request, b
     call->id = request->inode.id;
     call->second = *request;
     call->waits = waits;
-    call->lock = (struct lock_call){0};
     call->second.options |= waits ? KV_OPT_WAIT : 0;
-    lock_release_before_lock(call->fs->lock_release, request);
+    lock_release_begin_call(call->fs->lock_release, call->id, &call->lock);
     fs_submit(call, &call->second);
-}
-
-static void record_owner_unlock(struct lock_release *release, const struct kv_request *unlock)
-{
-    struct tracked_owner *owner = lock_owners_find(&release->owners, unlock->inode.id, unlock->owner);
-    if (owner && !unlock->offset && !unlock->length)
-        owner->has_locks[(unlock->options & KV_OPT_OFFSET) != 0] = false;
 }
 
 /* Records the unlock in the mount's tables, and returns its request. */
@@ -153,9 +139,7 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
     struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
     (void)reply;
-    record_owner_unlock(release, request);
-    held_locks_record(&release->held, request);
-    lock_calls_record_unlock(&release->lock_calls, request);
+    lock_release_record_unlock(release, request);
     call->finish = finish_unlock;
     return request;
 }
@@ -180,7 +164,6 @@ static const struct kv_request *finish_writeback(struct fs_call *call, const str
     if (reply->error == -ECANCELED)
         return finish_none(call, reply);
     if (reply->error) {
-        record_owner_unlock(call->fs->lock_release, &call->second);
         lock_release_end_lock(call->fs->lock_release, &call->second);
         return finish_none(call, reply);
     }
@@ -230,7 +213,6 @@ void op_setlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
     }
 }
 
-/* Replies to getlk. If the conflicting lock's owner turns out to be gone, the query is repeated. */
 static const struct kv_request *finish_getlk(struct fs_call *call, const struct kv_reply *reply)
 {
     struct flock found = {.l_type = F_UNLCK, .l_whence = SEEK_SET};
@@ -238,7 +220,7 @@ static const struct kv_request *finish_getlk(struct fs_call *call, const struct 
         kernel_reply_error(call->req, fs_errno(call, reply->error));
         return NULL;
     }
-    if (reply->count && lock_owners_check(&call->fs->lock_release->owners, call->id, true))
+    if (reply->count && lock_release_should_retry(call->fs->lock_release, call->req, &call->second, &call->lock))
         return &call->second;
     for (size_t i = 0; i < reply->count; i++) {
         const struct kv_field *field = &reply->fields[i];
@@ -265,5 +247,6 @@ void op_getlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
         return;
     call->id = id_of_ino(ino);
     call->second = request;
+    lock_release_begin_call(call->fs->lock_release, call->id, &call->lock);
     fs_submit(call, &call->second);
 }

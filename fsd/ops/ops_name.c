@@ -2,7 +2,6 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/request/recalls.h"
-#include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 
 #include <fcntl.h>
@@ -90,14 +89,14 @@ static const struct kv_request *reply_created(struct fs_call *call, const struct
     struct fs *fs = call->fs;
     struct kernel_entry entry;
     struct kernel_file file = {.flags = call->flags};
-    int rc = reply->error ? reply->error : writeback_open(call->req, reply->attr.id, &file);
+    int rc = reply->error ? reply->error : ops_open_file(call->req, reply->attr.id, &file);
     if (rc == 0)
         rc = fs_entry(call, &reply->attr, &entry);
     if (rc < 0) {
-        writeback_release(fs, reply->attr.id, &file);
+        ops_release_file(fs, &file);
         kernel_reply_error(call->req, error_to_errno(rc));
     } else if (kernel_reply_create(call->req, &entry, &file) < 0) {
-        writeback_release(fs, reply->attr.id, &file);
+        ops_release_file(fs, &file);
         fs_forget(fs, reply->attr.id, 1);
     } else {
         fs_record_dentry(fs, &call->dentry, reply->attr.id);

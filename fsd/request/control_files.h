@@ -6,7 +6,7 @@
  * no key. The inode numbers correspond to ids with sequence 0, which the store never assigns. fs_submit fails any store
  * request for these inodes with EPERM, so nothing in .kvfs can be modified.
  *
- * Opening a file on this mount sends no FUSE request, so reads go through the page cache, which must not return
+ * On some mounts, opening a file sends no FUSE request, so reads go through the page cache, which must not return
  * outdated contents. Each lookup of a file therefore takes a snapshot of its contents under a new inode number, which
  * lasts until the kernel forgets it. A program that has the file open reads one consistent snapshot, whose length
  * matches stat(2). The kernel also caches a symlink's target, so `trace` is an empty snapshot for the same reason.

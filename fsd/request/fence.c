@@ -1,5 +1,6 @@
 #include "fsd/request/fence.h"
 
+#include "fsd/host/proc_status.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
@@ -24,40 +25,38 @@ static uint64_t file_of(const struct fs_call *call, const struct kv_request *req
 
 /* --- fenced callers --- */
 
-struct fence_search {
-    struct lock_owners *owners;
-    uint32_t thread;
-    const struct tracked_owner *last; /* the locks of one owner are listed together */
-    bool found;
-};
-
-static bool on_lost_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
+/* Returns false if either thread is not visible. */
+static bool is_same_process(pid_t thread, pid_t other_thread)
 {
-    struct fence_search *search = user;
-    const struct tracked_owner *owner = lock_owners_find(search->owners, id, spec->owner);
-    (void)waits;
-    if (!owner || owner != search->last) /* an untracked owner is still being inspected */
-        search->found = !owner || !search->thread || lock_owners_includes(search->owners, owner, search->thread);
-    search->last = owner;
-    return !search->found;
+    struct proc_status one, other;
+    if (!thread || !other_thread)
+        return false;
+    return thread == other_thread ||
+           (proc_status_read(thread, &one, NULL) == 0 && proc_status_read(other_thread, &other, NULL) == 0 &&
+            one.process == other.process);
 }
 
-static bool has_caller_lost(const struct fs_call *call, uint64_t id)
+static bool has_caller_lost(const struct fs_call *call, uint64_t id, uint64_t fh)
 {
-    struct lock_release *release = call->fs->lock_release;
-    struct fence_search search = {.owners = &release->owners, .thread = (uint32_t)call->req->caller.pid};
-    if (!locks_has(&release->held.lost, id))
+    struct held_locks *held = &call->fs->lock_release->held;
+    if (!locks_has(&held->lost, id))
         return false;
-    lock_release_poll(release, id);
-    locks_each(&release->held.lost, id, on_lost_lock, &search);
-    return search.found;
+    if (!fh)
+        return true;
+    const struct lock_owner *owner = open_files_first_owner(&call->fs->open_files, id);
+    for (; owner; owner = LIST_NEXT(owner, link))
+        if (held_locks_has_lost(held, id, owner->number) &&
+            (owner->fh == fh || is_same_process(call->req->caller.pid, (pid_t)owner->pid)))
+            return true;
+    return false;
 }
 
 static bool is_fenced(const struct fs_call *call, const struct kv_request *request, uint64_t id)
 {
     if (request->op == KV_OP_LOCK)
         return held_locks_has_lost(&call->fs->lock_release->held, id, request->owner);
-    return has_caller_lost(call, id) || (request->op == KV_OP_COPY && has_caller_lost(call, request->inode.id));
+    return has_caller_lost(call, id, call->req->fh) ||
+           (request->op == KV_OP_COPY && has_caller_lost(call, request->inode.id, call->req->source_fh));
 }
 
 /* --- requests --- */

@@ -7,9 +7,9 @@
  *
  * One rejection proves nothing, because the request may have been resent after a regular unlock by another process.
  *
- * Who is fenced: a FUSE request identifies the calling thread, but not the descriptor. So a lost POSIX lock fences its
- * process, and a lost flock(2) or OFD lock fences every process that has its open file description. The write-back of a
- * mapping has no calling thread, and fails for all processes.
+ * Who is fenced: every request through a handle by which the lost lock was taken. If kvfs can see the process that took
+ * it, the requests of that process through other handles are fenced too. Requests without a handle, which are a
+ * truncation by path and the write-back of a mapping, fail for all processes.
  *
  * Cached reads: the kernel is not allowed to cache the attributes of a file with a lost lock. It then sends a getattr
  * before each read(2), even if it has the pages, and that getattr fails.

@@ -34,6 +34,7 @@
 #include "fsd/fuse/kernel_notify.h"
 #include "fsd/fuse/kernel_reply.h"
 #include "fsd/locks/lock_calls.h"
+#include "fsd/locks/open_files.h"
 #include "fsd/request/attr_barrier.h"
 #include "fsd/request/control_files.h"
 #include "fsd/request/direct_io.h"
@@ -111,7 +112,7 @@ struct fs_call {
     uint64_t changed_dirs[2];        /* the directories whose names the request changes, or 0 */
     struct fs_dentry dentry, target; /* the `inode` and `target` of the first request */
     /* used with the option writeback */
-    uint64_t handle;                    /* kernel_file.fh */
+    uint64_t handle;                    /* open_file.writeback */
     struct write_buffer_change *change; /* the buffered change that the call sends */
     uint64_t last_change;               /* setattr: the number of the last change that was buffered before it */
     struct writeback_waiter *waiter;    /* set while the call waits for buffered changes */
@@ -160,6 +161,7 @@ struct fs {
     struct busy_poll busy;
     uint64_t setid_pending_id; /* an inode whose set-id bits the next write must clear (ops_inode.c) */
     struct lookup_counts inodes;
+    struct open_files open_files; /* empty unless fs_has_handles */
     struct dentries dentries;
     struct moved_dirs moved_dirs;
     int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_mono_ms */
@@ -186,6 +188,12 @@ void fs_close(struct fs *fs);
 void fs_end_batch(struct fs *fs);
 
 static inline struct fs *fs_of(struct kernel_request *req) { return req->conn->fs; }
+
+/* Returns whether the kernel reports each open and close of a file, which the store's locks and writeback need. */
+static inline bool fs_has_handles(const struct fs *fs)
+{
+    return fs->writeback || (fs->lock_release && !fs->from_replica);
+}
 
 /* submit.c: the lifecycle of a call */
 

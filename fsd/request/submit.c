@@ -418,6 +418,7 @@ void fs_close(struct fs *fs)
     attr_barrier_stop(&fs->barrier);
     attr_barrier_close(&fs->barrier);
     lookup_counts_close(&fs->inodes);
+    open_files_close(&fs->open_files);
     dentries_close(&fs->dentries);
     moved_dirs_close(fs);
     buf_close(&fs->scratch);

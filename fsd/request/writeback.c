@@ -423,7 +423,7 @@ static const struct kv_request *finish_close(struct fs_call *call, const struct 
 void writeback_close_file(struct kernel_request *req, uint64_t id, const struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
-    if (!file->fh || lock_release_is_worker(fs->lock_release, req)) {
+    if (!file->fh) {
         kernel_reply_error(req, 0);
         return;
     }

@@ -7,8 +7,8 @@
  * not change afterwards. It does not wait for a held truncation. Other replies with the attributes of a dirty inode,
  * such as that to a lookup, get the buffered changes applied and a timeout of 0.
  *
- * Closes: only with this option does the mount accept OPEN, so that each open file description that may write has a
- * handle. The kernel sends FLUSH at each close(2) of such a description, and none for a reader.
+ * Closes: each open file description that may write has a handle in the buffer. Every `fh` and `handle` below is that
+ * one (open_file.writeback), not the kernel's.
  *
  * Rewrites: for `echo x > f`, a shell opens and truncates the file, duplicates the descriptor, closes the original, and
  * only then writes. So a close sends a held truncation only if the truncating thread has no duplicate
@@ -64,7 +64,7 @@ void writeback_release(struct fs *fs, uint64_t id, const struct kernel_file *fil
 /* Serves FLUSH: waits for the file's changes, and replies with the handle's error. Requires the option. */
 void writeback_close_file(struct kernel_request *req, uint64_t id, const struct kernel_file *file);
 
-/* Buffers a `write`, `append` or `setattr`. `fh` is kernel_file.fh, or 0. Returns false if the caller must send
+/* Buffers a `write`, `append` or `setattr`. `fh` may be 0. Returns false if the caller must send
  * the request itself. */
 bool writeback_add(struct kernel_request *req, const struct kv_request *request, uint64_t fh);
 /* Applies the buffered changes to an inode's attributes. Returns true if there are any, in which case the kernel must

@@ -3,12 +3,6 @@
 # shellcheck source=tests/lib/ports.bash
 . "${BASH_SOURCE[0]%/*}/ports.bash"
 
-# has_store_locks: succeeds unless the last mount_kvfs has warned that its locks are local. Probing with a lock instead
-# would also skip the tests when locks are broken.
-has_store_locks() { [[ $(<"$T/kvfs.log") != *'file locks apply only to this host'* ]]; }
-
-needs_store_locks() { has_store_locks || skip "without ptrace access, a mount's locks apply only to its host"; }
-
 # can_open_handles: succeeds with CAP_DAC_READ_SEARCH (bit 2), which open_by_handle_at(2) requires.
 can_open_handles() { ((0x$(sed -n 's/^CapEff:[[:space:]]*//p' /proc/self/status) & 4)); }
 

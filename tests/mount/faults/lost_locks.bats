@@ -25,7 +25,6 @@ mount_both() {
     kv mkdir "$DIR"
     mount_kvfs "$KV_STORE" "$B"
     touch "$B/$DIR/probe"
-    needs_store_locks
     mkdir "$A"
     kvfs -f "${@:2}" "$1" "$A" 2>"$T/one.log" </dev/null 3>&- &
     MOUNT=$!

@@ -19,6 +19,9 @@ F_OFD_SETLK, F_OFD_SETLKW = 37, 38
 OLD, NEW = b"old holder", b"new holder"
 KINDS = ["flock", "posix", "ofd"]
 pool = ThreadPoolExecutor(8)
+# Starts before any file is open. A later child would close the descriptors that it inherits, and wait for a stopped mount.
+runner = subprocess.Popen(["bash", "-c", 'while read -rd "" line; do bash -ec "$line" </dev/null >&2; echo $?; done'],
+                          stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
 
 
 def lock(kind, fd, mode=fcntl.LOCK_EX):
@@ -40,7 +43,8 @@ def errno_of(call, *arguments):
 
 
 def shell(command):
-    subprocess.run(["bash", "-ec", command], check=True)
+    runner.stdin.write(command.encode() + b"\0")
+    assert runner.stdout.readline() == b"0\n", command
 
 
 def until(condition):
@@ -121,8 +125,11 @@ def released(interrupt, resume):
     for kind, (fd, other) in files.items():
         assert errno_of(os.pread, fd, 99, 0) == errno.EIO, f"a cached read under a lost {kind} lock"
         child = subprocess.run(["cat"], stdin=fd, capture_output=True)
-        assert (child.returncode == 0) == (kind == "posix"), "a child inherits all locks but POSIX locks"
+        assert child.returncode, "a child that inherits the descriptor is fenced too"
+        second = os.open(f"{A}/{kind}", os.O_RDWR)
+        assert pool.submit(errno_of, os.pwrite, second, OLD, 0).result() == errno.EIO, "the holder's other descriptor"
         assert not is_locked(kind, other)
+        os.close(second)
         os.close(fd)
         with open(f"{A}/{kind}", "r+b", buffering=0) as file:
             file.write(NEW)
@@ -137,7 +144,7 @@ def removed(interrupt, resume):
     shell(interrupt)
     os.close(other)
     os.unlink(f"{B}/two\nlines")
-    until(lambda: not subprocess.check_output(["kv", "locks"]))
+    shell('while [ -n "$(kv locks)" ]; do sleep 0.02; done')
     shell(resume)
     assert errno_of(os.pwrite, fd, OLD, 0) == errno.EIO
 

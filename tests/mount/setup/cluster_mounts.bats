@@ -62,7 +62,6 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
 
 @test "open files and locks survive a cross-shard rename and a slot migration" {
     mount_twice
-    needs_store_locks
     python3 "$BATS_TEST_DIRNAME/cluster_mounts.py" saves "$M" "$OTHER" "$K1" "$K3"
     mkdir "$M/$K2"
     mv "$M/$K3" "$M/$K2/f"

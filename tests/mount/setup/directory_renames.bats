@@ -33,7 +33,6 @@ run_case() { /usr/bin/python3 "$BATS_TEST_DIRNAME/directory_renames.py" "$1" "$M
     kv mkdir cache
     kv cluster spread --quiet cache
     mount_twice
-    needs_store_locks
     mkdir "$M/$(key_of 1 plain)"
     run_case survives "$(key_of 1)" "$(key_of 2)" "$(key_of 3 cache/k)" "$(key_of 2 cache/k)" "$(key_of 1 plain)/in"
     run_case replaces "$(key_of 1 r)" "$(key_of 2 r)"

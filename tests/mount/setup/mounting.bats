@@ -549,7 +549,7 @@ expect_unreachable() {
     shift
     mount_kvfs "$1" "$M" "${@:2}"
     grep -qE "^kvfs: warning: $pattern" "$T/kvfs.log"
-    is 1 grep -cv 'locks apply only to this host' "$T/kvfs.log"
+    is 1 grep -c '' "$T/kvfs.log"
     fusermount3 -u "$M"
     wait_until no_kvfs_runs
 }
@@ -585,7 +585,7 @@ expect_unreachable() {
     expect_unreachable 'cannot reach .*: no reply within 1 s' "$KV_STORE"
     kill -CONT "$SERVER_PID"
     mount_kvfs "$KV_STORE" "$M"
-    fails grep -v 'locks apply only to this host' "$T/kvfs.log"
+    fails grep . "$T/kvfs.log"
 }
 
 @test "mounting over the store's own data directory is rejected" {

@@ -40,7 +40,6 @@ teardown() {
     is three cat "$M/file"
     chmod 0 "$M/file"
     exits 1 'Permission denied' "${without_capabilities[@]}" cat "$M/file"
-    needs_store_locks
     touch "$M/lock"
     exits 0 flock "${without_capabilities[@]}" flock "$M/lock" kv locks
 }
@@ -64,7 +63,7 @@ teardown() {
     kv set file three
     is three cat "$M/file"
     grep -q 'cannot find the mount point' "$T/kvfs.log"
-    if has_store_locks; then exits 71 'No locks available' flock "$M/file" true; fi
+    exits 0 flock flock "$M/file" kv locks
 }
 
 @test "ro is enforced on a device that was mounted writable" {

@@ -45,7 +45,7 @@ PYTHON
 # expect_progress DIR: seen from this mount, the busy program makes progress and still holds its lock.
 expect_progress() {
     await_more_lines "$1/log" 20
-    if has_store_locks; then exits 1 '' flock -n "$1/locked" true; fi
+    exits 1 '' flock -n "$1/locked" true
 }
 
 # expect_clean_finish DIR: stops the busy program, and checks its log and the release of its lock.

@@ -66,7 +66,6 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
 @test "locks on a subdirectory mount exclude locks on other mounts" {
     mount_both
     touch "$M/file"
-    needs_store_locks
     exec 9<"$M/file"
     flock 9
     exits 1 '' flock -n "$W/jobs/file" true

@@ -18,7 +18,7 @@ two_mounts() {
 setup() { :; }
 
 # Prints the number of FUSE read-side requests that the daemon has received.
-calls() { awk '/^calls\.(lookup|getattr|read|readdir|readdirplus|statx|open|opendir):/ { sum += $2 } END { print sum }' "$1/.kvfs/stats"; }
+calls() { awk '/^calls\.(lookup|getattr|read|readdir|readdirplus|statx|opendir):/ { sum += $2 } END { print sum }' "$1/.kvfs/stats"; }
 
 # cost_of MOUNT COMMAND...: prints the number of FUSE requests that the command causes, minus the cost of reading the
 # counters.
@@ -199,11 +199,13 @@ PY
 
 @test "after the loss of its leases, a mount keeps the pages of unchanged files only" {
     two_mounts 1s
-    local daemon changed unchanged shown reads
+    local daemon holder shown reads
     echo same >"$A/unchanged"
     is same cat "$B/unchanged"
     cache_on_b
-    exec {changed}<"$B/file" {unchanged}<"$B/unchanged" # keeps the inodes in the kernel
+    # Keeps the inodes in the kernel. Every child of this shell would wait for the stopped mount to close them.
+    { sleep infinity 3>&- & } 7<"$B/file" 8<"$B/unchanged"
+    holder=$!
     daemon=$(daemon_of "$B")
     kill -STOP "$daemon"
     chmod 600 "$A/file" # returns when B's leases have expired
@@ -214,7 +216,8 @@ PY
         calls() { sed -n 's/^calls.read: //p' "$1/.kvfs/stats"; }
         cost_of "$B" cat "$B/unchanged"
     )
-    exec {changed}<&- {unchanged}<&-
+    kill "$holder"
+    wait "$holder" || true
     [ "$shown" = new ]
     [ "$reads" -eq 0 ]
 }

@@ -73,14 +73,17 @@ write_outside_scope() {
 
 @test "a stopped mount delays a write to a file that it has cached, and shows no stale data afterwards" {
     start_shard --lease 4s
-    exec 7<"$T/near/ours/file"
+    mkfifo "$T/start"
+    # Only the reader has the file open, because a close would wait for the stopped mount.
+    python3 -c 'import os, sys; open(sys.argv[1]).read(); os.write(1, os.read(0, 99))' "$T/start" \
+        <"$T/near/ours/file" >"$T/shown" 3>&- &
+    exec 7>"$T/start"
     kill -STOP "${MOUNT_PID[near]}"
-    kill_node a 7<&-
+    kill_node a
     promote
     on b --timeout 20s set ours/file new
     # The kernel's cache has been invalidated, so this read waits for the daemon.
-    cat <&7 >"$T/shown" 3>&- &
-    exec 7<&-
+    exec 7>&-
     wait_until waits_for_mount $!
     kill -CONT "${MOUNT_PID[near]}"
     wait $!

@@ -11,7 +11,6 @@ setup() {
     A=$T/a B=$T/b
     mount_kvfs "$KV_STORE" "$A"
     mount_kvfs "$KV_STORE" "$B"
-    needs_store_locks
     touch "$A/probe"
 }
 
@@ -31,10 +30,32 @@ check() { timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/locks.py" "$@"; }
 }
 
 @test "closing any descriptor of a file releases the process's POSIX locks" {
-    local limit="only closing the descriptor that locked releases POSIX locks"
-    [ "$EUID" -eq 0 ] || skip "on a mount by an ordinary user, $limit"
-    printf '%s\n' 6.8 "$(uname -r)" | sort -CV || skip "before Linux 6.8, $limit"
     check "$A" "$B" other_descriptor
+}
+
+@test "locks need no access to the processes that take them" {
+    is_long
+    needs_root "to create a PID namespace"
+    local name
+    mkdir "$T/sidecar"
+    unshare --pid --fork setpriv --bounding-set -all,+sys_admin kvfs -f "$KV_STORE" "$T/sidecar" 2>"$T/sidecar.log" 3>&- &
+    wait_until is_mounted "$T/sidecar"
+    for name in closes reused_owner copies other_descriptor mappings waits deadlock; do
+        check "$T/sidecar" "$B" $name
+    done
+    wait_until is '' kv locks
+}
+
+@test "with nolock, a lock excludes only the programs of its own mount" {
+    mount_kvfs "$KV_STORE" "$T/local" -o nolock
+    grep -qx 'nolock: yes' "$T/local/.kvfs/config"
+    exits 1 '' flock "$T/local/probe" flock -n "$T/local/probe" true
+    flock "$T/local/probe" flock -n "$B/probe" true
+}
+
+@test "a close returns while the server is stopped, and its locks end afterwards" {
+    is_long
+    SERVER_PID=$SERVER_PID check "$A" "$B" stopped_server
 }
 
 # has_acquired PID: succeeds once `flock -F FILE sleep` has its lock. The server lists the lock before the mount has

@@ -148,6 +148,22 @@ def other_descriptor():
     assert_range_locked(a, b)
     open(f"{A}/o").close()
     lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE)
+    os.close(os.dup(b.fileno()))
+    lock_eventually(fcntl.lockf, a, TRY_EXCLUSIVE)
+
+
+def stopped_server():
+    server = int(os.environ["SERVER_PID"])
+    a, b = make("p")
+    fcntl.lockf(a, EXCLUSIVE)
+    fcntl.flock(a, EXCLUSIVE)
+    os.kill(server, signal.SIGSTOP)
+    try:
+        a.close()
+    finally:
+        os.kill(server, signal.SIGCONT)
+    fcntl.lockf(b, EXCLUSIVE)
+    fcntl.flock(b, EXCLUSIVE)
 
 
 def getlk():

@@ -60,24 +60,24 @@ check() {
     start_server
     mount_writeback
     check returns_at_once own_view synchronous renames rewrites
-    if has_store_locks; then check locks; fi
+    check locks
 }
 
 @test "errors reach close, fsync, rename and unlock, and are logged and counted" {
     start_server --maxmemory 8M
     mount_writeback
     check full_store
-    if has_store_locks; then check failed_unlock; fi
+    check failed_unlock
     check failed_rewrite failed_replacement
     grep -q 'cannot write back inode [0-9]* (victim): .*discarded' "$T/mount.log"
     [ "$(metric writeback.lost_bytes)" -gt 0 ]
 }
 
-@test "without the option, the kernel sends no open, flush or release" {
+@test "with nolock and without writeback, the kernel sends no open, flush or release" {
     local before
     start_server
     M=$T/mnt
-    KV_MOUNT_OPTIONS='' mount_kvfs "$KV_STORE" "$M"
+    KV_MOUNT_OPTIONS=nolock mount_kvfs "$KV_STORE" "$M"
     before=$(grep -E '^calls.(open|release):' "$M/.kvfs/stats")
     echo one >"$M/file"
     echo two >"$M/file"
@@ -106,7 +106,6 @@ check() {
     is_long
     start_server --lease 1s
     mount_writeback
-    needs_store_locks
     check lost_lock
 }
 
@@ -114,7 +113,6 @@ check() {
     is_long
     start_server
     mount_writeback
-    needs_store_locks
     check aborted_unlock
 }
 
@@ -122,7 +120,6 @@ check() {
     is_long
     start_server
     mount_writeback
-    needs_store_locks
     check write_during_unlock
 }
 

@@ -383,7 +383,7 @@ def executes():
         os.write(closed, b"data")
         os.execv("/bin/true", ["true"])
     wait_until(lambda: metric("writeback.waits"))
-    time.sleep(1.5)  # the mount inspects each lock owner once a second
+    time.sleep(1.5)  # the mount checks a waiting close for signals once a second
     os.kill(SERVER_PID, signal.SIGCONT)
     assert os.waitpid(child, 0)[1] == 0 and store.call("get", "closed") == b"data"
 

@@ -1,0 +1,133 @@
+#include "fsd/locks/open_files.h"
+
+#include "kvcore/base/limits.h"
+
+#include <errno.h>
+#include <search.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+/* The entries of both trees begin with their key. */
+static int compare_keys(const void *one, const void *other)
+{
+    uint64_t first = *(const uint64_t *)one, second = *(const uint64_t *)other;
+    return (first > second) - (first < second);
+}
+
+static void *find_entry(void *const *tree, uint64_t key)
+{
+    void **node = tfind(&key, tree, compare_keys);
+    return node ? *node : NULL;
+}
+
+static void *add_entry(void **tree, uint64_t key, size_t bytes)
+{
+    uint64_t *entry = calloc(1, bytes);
+    if (!entry)
+        return NULL;
+    *entry = key;
+    if (tsearch(entry, tree, compare_keys))
+        return entry;
+    free(entry);
+    return NULL;
+}
+
+static void remove_entry(void **tree, void *entry)
+{
+    tdelete(entry, tree, compare_keys);
+    free(entry);
+}
+
+static void free_inode(void *entry)
+{
+    struct open_inode *inode = entry;
+    for (struct lock_owner *owner = LIST_FIRST(&inode->owners), *next; owner; owner = next) {
+        next = LIST_NEXT(owner, link);
+        free(owner);
+    }
+    free(inode);
+}
+
+void open_files_close(struct open_files *files)
+{
+    tdestroy(files->files, free);
+    tdestroy(files->inodes, free_inode);
+    *files = (struct open_files){0};
+}
+
+/* --- handles --- */
+
+struct open_file *open_files_add(struct open_files *files, uint64_t id)
+{
+    struct open_file *file = add_entry(&files->files, ++files->last_fh, sizeof *file);
+    if (!file)
+        return NULL;
+    file->inode = open_files_find_inode(files, id);
+    if (!file->inode)
+        file->inode = add_entry(&files->inodes, id, sizeof *file->inode);
+    if (!file->inode) {
+        remove_entry(&files->files, file);
+        return NULL;
+    }
+    file->inode->file_count++;
+    return file;
+}
+
+void open_files_remove(struct open_files *files, struct open_file *file)
+{
+    if (--file->inode->file_count == 0)
+        remove_entry(&files->inodes, file->inode);
+    remove_entry(&files->files, file);
+}
+
+struct open_file *open_files_find(const struct open_files *files, uint64_t fh) { return find_entry(&files->files, fh); }
+
+struct open_inode *open_files_find_inode(const struct open_files *files, uint64_t id)
+{
+    return find_entry(&files->inodes, id);
+}
+
+uint64_t open_files_find_writeback(const struct open_files *files, uint64_t fh)
+{
+    const struct open_file *file = open_files_find(files, fh);
+    return file ? file->writeback : 0;
+}
+
+/* --- lock owners --- */
+
+int open_files_add_owner(struct open_files *files, const struct lock_owner *granted)
+{
+    const struct open_file *file = open_files_find(files, granted->fh);
+    if (!file)
+        return -ENOLCK;
+    struct lock_owner *owner = LIST_FIRST(&file->inode->owners);
+    while (owner && (owner->fh != granted->fh || owner->number != granted->number))
+        owner = LIST_NEXT(owner, link);
+    if (owner) {
+        owner->start = MIN(owner->start, granted->start);
+        owner->last = MAX(owner->last, granted->last);
+        owner->pid = granted->pid;
+        owner->may_be_closed = false;
+        return 0;
+    }
+    owner = files->owner_count < LOCK_OWNERS_MAX ? malloc(sizeof *owner) : NULL;
+    if (!owner)
+        return -ENOLCK;
+    *owner = *granted;
+    LIST_INSERT_HEAD(&file->inode->owners, owner, link);
+    files->owner_count++;
+    return 0;
+}
+
+void open_files_remove_owner(struct open_files *files, struct lock_owner *owner)
+{
+    LIST_REMOVE(owner, link);
+    files->owner_count--;
+    free(owner);
+}
+
+struct lock_owner *open_files_first_owner(const struct open_files *files, uint64_t id)
+{
+    const struct open_inode *inode = open_files_find_inode(files, id);
+    return inode ? LIST_FIRST(&inode->owners) : NULL;
+}

@@ -1,0 +1,65 @@
+/* The files that the kernel has open, by FUSE handle and by inode, and the lock owners that have used them. Does no I/O.
+ *
+ * A handle stands for one open file description, from OPEN or CREATE until RELEASE. It is a number that is never 0 and
+ * never reused. Directories, control files and O_PATH descriptors have none.
+ */
+#ifndef KV_FSD_LOCKS_OPEN_FILES_H
+#define KV_FSD_LOCKS_OPEN_FILES_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <sys/queue.h>
+
+/* An owner that has been granted a lock through a handle. It stays listed after an unlock, until the file is closed. */
+struct lock_owner {
+    LIST_ENTRY(lock_owner) link;
+    uint64_t number; /* as in the requests to the store */
+    uint64_t fh;
+    uint64_t start, last; /* covers all ranges that were locked through the handle */
+    uint32_t pid;         /* the process or thread that locked last, or 0 if it is in another PID namespace */
+    bool is_record;       /* fcntl(2), as opposed to flock(2) */
+    bool may_be_closed;   /* a descriptor of the handle has been closed since the last grant */
+};
+
+struct open_inode {
+    uint64_t id;
+    size_t file_count;
+    uint64_t released_owners; /* counts the owners that RELEASE has removed */
+    LIST_HEAD(, lock_owner) owners;
+};
+
+struct open_file {
+    uint64_t fh;
+    struct open_inode *inode;
+    uint64_t writeback; /* the handle that writeback_open has assigned, or 0 */
+};
+
+/* A zeroed struct is an empty table. */
+struct open_files {
+    void *files, *inodes; /* tsearch(3) trees */
+    uint64_t last_fh;
+    size_t owner_count;
+};
+
+void open_files_close(struct open_files *files);
+
+/* Assigns a new handle. Returns NULL if memory runs out. */
+struct open_file *open_files_add(struct open_files *files, uint64_t id);
+/* Frees the file. Remove its owners first. */
+void open_files_remove(struct open_files *files, struct open_file *file);
+
+/* Returns NULL for an unknown handle, such as 0. */
+struct open_file *open_files_find(const struct open_files *files, uint64_t fh);
+/* Returns NULL if the inode has no handle. */
+struct open_inode *open_files_find_inode(const struct open_files *files, uint64_t id);
+/* Returns open_file.writeback, or 0 for an unknown handle. */
+uint64_t open_files_find_writeback(const struct open_files *files, uint64_t fh);
+
+/* Lists a copy of `granted`, or extends the entry with its number and handle. Returns -ENOLCK on failure. */
+int open_files_add_owner(struct open_files *files, const struct lock_owner *granted);
+void open_files_remove_owner(struct open_files *files, struct lock_owner *owner);
+/* Returns the head of the inode's list of owners, or NULL. */
+struct lock_owner *open_files_first_owner(const struct open_files *files, uint64_t id);
+
+#endif

@@ -1,0 +1,139 @@
+/* FUSE operations that open and close files. An open sends nothing to the store.
+ *
+ * The kernel sends FLUSH at each close(2) and waits for the reply. It sends RELEASE in the background, once the open file
+ * description has no descriptor, mapping or request left. The event loop must therefore never close a file of its own
+ * mount.
+ *
+ * A mount that needs no handles (fs_has_handles) replies to OPEN and FLUSH with ENOSYS, as all mounts do to OPENDIR. The
+ * kernel treats that as success, and never sends the request again.
+ */
+#include "fsd/ops/ops.h"
+
+#include "fsd/locks/lock_release.h"
+#include "fsd/request/writeback.h"
+#include "kvcore/base/error.h"
+
+int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *file)
+{
+    struct fs *fs = fs_of(req);
+    file->keep_cache = file->noflush = true;
+    if (!fs_has_handles(fs) || control_files_has_ino(ino_of_id(id)))
+        return 0;
+    struct open_file *opened = open_files_add(&fs->open_files, id);
+    if (!opened)
+        return -ENOMEM;
+    struct kernel_file buffered = {.flags = file->flags};
+    int rc = writeback_open(req, id, &buffered);
+    if (rc < 0) {
+        open_files_remove(&fs->open_files, opened);
+        return rc;
+    }
+    opened->writeback = buffered.fh;
+    file->fh = opened->fh;
+    file->noflush = buffered.noflush && !fs->lock_release; /* a reader's close ends POSIX locks too */
+    return 0;
+}
+
+void ops_release_file(struct fs *fs, const struct kernel_file *file)
+{
+    struct open_file *opened = open_files_find(&fs->open_files, file->fh);
+    if (!opened)
+        return;
+    writeback_release(fs, opened->inode->id, &(struct kernel_file){.fh = opened->writeback});
+    if (fs->lock_release)
+        lock_release_on_release(fs->lock_release, opened);
+    open_files_remove(&fs->open_files, opened);
+}
+
+void op_opendir(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
+{
+    (void)ino;
+    (void)file;
+    kernel_reply_error(req, ENOSYS);
+}
+
+void op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
+{
+    struct fs *fs = fs_of(req);
+    int rc = fs_has_handles(fs) ? ops_open_file(req, id_of_ino(ino), file) : -ENOSYS;
+    if (rc < 0)
+        kernel_reply_error(req, -rc);
+    else if (kernel_reply_open(req, file) < 0)
+        ops_release_file(fs, file);
+}
+
+void op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
+{
+    (void)ino;
+    ops_release_file(fs_of(req), file);
+    kernel_reply_error(req, 0);
+}
+
+/* --- FLUSH --- */
+
+static void reply_to_flush(struct kernel_request *req, uint64_t id)
+{
+    const struct kernel_file buffered = {.fh = open_files_find_writeback(&fs_of(req)->open_files, req->fh)};
+    kernel_request_set_interrupt(req, NULL, NULL);
+    if (buffered.fh)
+        writeback_close_file(req, id, &buffered);
+    else
+        kernel_reply_error(req, 0);
+}
+
+/* close(2) does not fail because of its unlock. */
+static const struct kv_request *finish_unlock(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error == -ECANCELED)
+        return finish_none(call, reply);
+    if (call->is_aborted || reply->error == -ETIMEDOUT)
+        lock_release_unlock(call->fs->lock_release, &call->second);
+    reply_to_flush(call->req, call->id);
+    return NULL;
+}
+
+/* Runs when the file's buffered changes are complete, or the wait for them has failed. */
+static const struct kv_request *start_unlock(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct lock_release *release = call->fs->lock_release;
+    if (reply->error == -ECANCELED)
+        return finish_none(call, reply);
+    if (reply->error || !backend_connected(call->fs->backend)) {
+        lock_release_end_lock(release, &call->second);
+        reply_to_flush(call->req, call->id);
+        return NULL;
+    }
+    lock_release_record_unlock(release, &call->second);
+    call->finish = finish_unlock;
+    return &call->second;
+}
+
+/* Waits for the unlock, so that other hosts find the lock free when close(2) returns. No signal interrupts the closes of
+ * an exiting process, so the wait has a deadline, after which the unlock continues in the background. */
+static void unlock_and_reply(struct kernel_request *req, const struct kv_request *unlock)
+{
+    struct fs *fs = fs_of(req);
+    struct fs_call *call = fs_call(req, start_unlock);
+    int error;
+    if (!call) {
+        lock_release_end_lock(fs->lock_release, unlock);
+        return;
+    }
+    call->id = unlock->inode.id;
+    call->second = *unlock;
+    fs_set_deadline(call, -ETIMEDOUT);
+    if (!writeback_await_unlock(call, &error))
+        fs_resume(call, NULL, error);
+}
+
+void op_flush(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
+{
+    struct fs *fs = fs_of(req);
+    struct kv_request unlock;
+    if (!fs_has_handles(fs))
+        kernel_reply_error(req, ENOSYS);
+    else if (fs->lock_release && lock_release_on_flush(fs->lock_release, id_of_ino(ino), file, &unlock))
+        unlock_and_reply(req, &unlock);
+    else
+        reply_to_flush(req, id_of_ino(ino));
+}
