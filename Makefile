@@ -184,11 +184,13 @@ differ: all
 # With the fault `spread`, all rounds are in spread directories.
 # SENTINELS=yes adds sentinels, PROXY=yes kvproxy, and USERS=yes users with different permissions. LEASE is in seconds.
 # OPTIONS are mount options; with OPTIONS=submounts the mounts behave as on a kernel before Linux 6.16.
+# EMBEDDED=yes checks one mount with an embedded store.
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
 		--seed '$(RUN_SEED)' $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
 		$(if $(LEASE),--lease $(LEASE)) $(if $(SHARDS),--shards $(SHARDS)) $(if $(PROXY),--proxy) \
+		$(if $(EMBEDDED),--embedded) \
 		$(if $(USERS),--users) $(if $(OPTIONS),--mount-options '$(OPTIONS)') $(if $(FAULTS),--faults $(FAULTS))
 
 # ON="embedded fio" selects mounts and tools.

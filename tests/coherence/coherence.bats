@@ -25,6 +25,11 @@ run_checker() {
     run_checker --seconds 1.5 --lease 5 --users
 }
 
+@test "the history of an embedded mount and its key-value clients is consistent" {
+    is_long
+    run_checker --seconds 2 --embedded
+}
+
 @test "the history is consistent when a host is paused, or its mount is killed and restarted" {
     is_long
     run_checker --seconds 4 --lease 0.5 --faults stop mount

@@ -84,9 +84,9 @@ class Faults:
         return mount.name
 
     def daemon(self, mount):
-        mount.process.send_signal(signal.SIGSTOP)
+        mount.send_signal(signal.SIGSTOP)
         time.sleep(self.random_duration_s())
-        mount.process.send_signal(signal.SIGCONT)
+        mount.send_signal(signal.SIGCONT)
         return mount.name
 
     def cut(self, mount):
@@ -171,8 +171,8 @@ class Faults:
         """Lets the host's programs resume before its daemon, so that they read from their kernel's cache."""
         primary = self.harness.primary()
         with mount.suspended():
-            mount.process.send_signal(signal.SIGSTOP)
+            mount.send_signal(signal.SIGSTOP)
             self.replace(primary)
         time.sleep(self.random_duration_s())
-        mount.process.send_signal(signal.SIGCONT)
+        mount.send_signal(signal.SIGCONT)
         return mount.name

@@ -5,6 +5,7 @@ import multiprocessing
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -32,6 +33,14 @@ def wait_until(condition, what, timeout_s=START_S):
         time.sleep(0.005)
 
 
+def await_exit(process, send_signal):
+    try:
+        process.wait(10)
+    except subprocess.TimeoutExpired:
+        send_signal(signal.SIGKILL)
+        process.wait()
+
+
 class Mount:
     def __init__(self, harness, name, namespace=None):
         self.harness, self.name, self.path, self.namespace = harness, name, f"{harness.workdir}/{name}", namespace
@@ -52,10 +61,19 @@ class Mount:
             command = ["nsenter", f"--net=/run/netns/{self.namespace.name}"] + command
         self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.harness.log)
         wait_until(lambda: os.stat(self.path).st_dev != device, f"nothing is mounted at {self.path}")
+        self.pid = self.process.pid
+        with open(f"/proc/{self.pid}/comm", encoding="ascii") as name:
+            if name.read() == "unshare\n":  # only its child is in the other PID namespace
+                self.pid = int(subprocess.check_output(["pgrep", "-P", str(self.pid)]))
+
+    def send_signal(self, number):
+        if self.process.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, number)
 
     def kill(self):
         self.was_killed = True
-        self.process.kill()
+        self.send_signal(signal.SIGKILL)
         self.process.wait()
         subprocess.run(["fusermount3", "-u", "-z", self.path], check=True)
 
@@ -68,12 +86,19 @@ class Mount:
 
     def wait_for_daemon(self):
         """Waits for a reply from the daemon. Its loop runs timers first, so by then it has noticed an expired lease."""
+        self.read_stats()
+
+    def read_stats(self):
         with open(f"{self.path}/.kvfs/stats", encoding="ascii") as stats:
-            stats.read()
+            return stats.read()
+
+    def count_unverified(self):
+        """Returns the number of calls since the daemon's start that may have used a stale inode."""
+        return int(re.search(r"^cache\.unverified\W+(\d+)", self.read_stats(), re.MULTILINE)[1])
 
     def cut(self):
         shown = subprocess.run(["ss", "-Htnp", "state", "established"], check=True, text=True, stdout=subprocess.PIPE).stdout
-        ours = next((line for line in shown.splitlines() if f"pid={self.process.pid}," in line), None)
+        ours = next((line for line in shown.splitlines() if f"pid={self.pid}," in line), None)
         if ours:
             port = ours.split()[2].rpartition(":")[2]
             subprocess.run(["ss", "-K", "sport", "=", port], check=True, stdout=subprocess.DEVNULL,
@@ -250,13 +275,11 @@ class Harness:
     def __exit__(self, kind, error, trace):
         for mount in self.mounts:
             subprocess.run(["fusermount3", "-u", "-z", mount.path], check=False)
-        for process in [mount.process for mount in self.mounts] + self.processes():
+            mount.send_signal(signal.SIGTERM)
+            await_exit(mount.process, mount.send_signal)
+        for process in self.processes():
             process.terminate()
-            try:
-                process.wait(10)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+            await_exit(process, process.send_signal)
         if self.namespace:
             self.namespace.close()
         self.log.seek(0)
@@ -264,3 +287,19 @@ class Harness:
             sys.stdout.write(self.log.read()[-4000:])
         self.log.close()
         shutil.rmtree(self.workdir, ignore_errors=True)
+
+
+class EmbeddedHarness(Harness):
+    """One mount with an embedded store, which also serves the key-value clients."""
+
+    def __init__(self):
+        super().__init__(mounts=1, lease_s=None)
+
+    def start_nodes(self):
+        pass
+
+    def address_for(self, namespace):
+        return f"{self.workdir}/data"
+
+    def key_addresses(self):
+        return [f"kv+unix://{self.workdir}/data/kvfs.sock"]

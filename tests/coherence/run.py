@@ -18,6 +18,7 @@ import collections
 import multiprocessing
 import os
 import random
+import shlex
 import signal
 import sys
 import tempfile
@@ -28,7 +29,7 @@ import faults
 import mtime
 import search
 import users
-from harness import PASSWORD, Harness
+from harness import PASSWORD, EmbeddedHarness, Harness
 from shards import ClusterHarness
 from spread import SpreadHarness
 from users import TOPS
@@ -107,6 +108,16 @@ def save_history(calls):
     return file.name
 
 
+def repeat_command(options):
+    variables = {"SECONDS": f"{options.seconds:g}", "SEED": str(options.seed), "FAULTS": " ".join(options.faults),
+                 "REPLICAS": options.replicas, "SENTINELS": "yes" * options.sentinels, "SHARDS": options.shards,
+                 "PROXY": "yes" * options.proxy, "USERS": "yes" * options.users, "EMBEDDED": "yes" * options.embedded,
+                 "OPTIONS": options.mount_options, "LEASE": f"{options.lease:g}"}
+    setting = os.environ.get("KV_SETTING")
+    return f"sudo tests/in-setting {setting} " * bool(setting) + "make coherence " + " ".join(
+        f"{name}={shlex.quote(str(value))}" for name, value in variables.items() if value)
+
+
 def check(name, fault, calls, options):
     """Checks one round. Returns False if the search was inconclusive.
 
@@ -136,11 +147,6 @@ def check(name, fault, calls, options):
         print(f"\nround {name}{fault and f' ({fault})'}: no order of the calls explains the last:")
         print("\n".join("  " + line for line in search.excerpt(calls, violation.call)))
         print(f"\nAll calls of the round are in {save_history(calls)}")
-        again = f' FAULTS="{" ".join(options.faults)}"' if options.faults else ""
-        again += f" REPLICAS={options.replicas}" * bool(options.replicas) + " SENTINELS=yes" * options.sentinels
-        again += f" SHARDS={options.shards}" * bool(options.shards) + " PROXY=yes" * options.proxy
-        again += " USERS=yes" * options.users + f" LEASE={options.lease:g}"
-        print(f"\nTo reproduce: make coherence SECONDS={options.seconds:g} SEED={options.seed}{again}")
         raise SystemExit(1) from None
 
 
@@ -149,7 +155,8 @@ def parse_options():
     parser.add_argument("--seconds", type=float, default=10)
     parser.add_argument("--seed", type=int, default=os.environ.get("KV_TEST_SEED", "1"))
     parser.add_argument("--mounts", type=int, default=3)
-    parser.add_argument("--workers", type=int, default=2, help="processes on each mount (2)")
+    parser.add_argument("--workers", type=int, help="processes on each mount (2, or 4 with --embedded)")
+    parser.add_argument("--embedded", action="store_true", help="use one mount with an embedded store, and no server")
     parser.add_argument("--keys", type=int, default=2, help="key-value clients (2)")
     parser.add_argument("--lease", type=float, default=1, help="the server's --lease, in seconds (1)")
     parser.add_argument("--replicas", type=int, default=0, help="number of replicas; replication faults need 2 (0)")
@@ -161,6 +168,10 @@ def parse_options():
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"inject one of these per round: {' '.join(faults.KINDS)}")
     options = parser.parse_args()
+    if options.workers is None:
+        options.workers = 4 if options.embedded else 2
+    if options.embedded and (options.replicas or options.shards or options.users or options.faults):
+        parser.error("--replicas, --shards, --users and --faults need a server, which --embedded does not have")
     if options.sentinels and not options.replicas:
         parser.error("--sentinels needs --replicas")
     if options.shards < 2 and (options.shards or options.proxy or set(options.faults) & set(faults.MIGRATIONS)):
@@ -203,6 +214,19 @@ def rounds(harness, options, has_result):
     yield last
 
 
+def create_harness(options):
+    if options.embedded:
+        return EmbeddedHarness()
+    if options.shards:
+        return SpreadHarness(options) if "spread" in options.faults else ClusterHarness(options)
+    return Harness(options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels)
+
+
+def report_unverified(harness):
+    """An unverified call may explain a violation. It is none itself, because a busy machine can cause one."""
+    print("cache.unverified: " + ", ".join(f"{mount.count_unverified()} on {mount.name}" for mount in harness.mounts))
+
+
 def main():
     options = parse_options()
     os.umask(0o022)  # model.py expects these modes
@@ -212,19 +236,23 @@ def main():
     count, longest, undecided, done = 0, {}, 0, 0
     across = collections.Counter()
     Harness.has_users, Harness.mount_options = options.users, options.mount_options
-    cluster = SpreadHarness if "spread" in options.faults else ClusterHarness
-    with cluster(options) if options.shards else Harness(
-            options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels) as harness:
+    with create_harness(options) as harness:
         for name, fault, calls in rounds(harness, options, lambda: done > undecided):
             check_exdev(harness, name, fault, calls)
             across.update(call.error for call in calls if options.shards and call.what == "rename" and
                           call.error in (None, "EXDEV") and harness.may_cross_shards(name, call, ()))
-            undecided += not check(name, fault, calls, options)
+            try:
+                undecided += not check(name, fault, calls, options)
+            except SystemExit:
+                report_unverified(harness)
+                print(f"\nTo reproduce: {repeat_command(options)}")
+                raise
             count, done = count + len(calls), done + 1
             kind = fault.partition(" ")[0]
             for call in calls:  # these simple key-value clients wait for a stopped primary to resume
                 where = (kind + " " if kind else "") + ("by key" if call.who.startswith("kv.") else "on a mount")
                 longest[where] = max(longest.get(where, 0), call.end - call.start)
+        report_unverified(harness)
         if options.shards:
             harness.check()
             print(f"{harness.summary()}; between shards {across[None]} renames were done, "
