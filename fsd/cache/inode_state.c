@@ -110,13 +110,16 @@ static unsigned on_fetched(struct inode_state *state, const struct inode_event *
     uint32_t thread = event->thread;
     if (state->perms == PART_ABSENT) { /* the kernel creates the inode from this reply */
         state->perms = state->size = PART_CURRENT;
+        state->is_file = S_ISREG(event->attr->mode);
         assume_attr(state, event->attr);
     }
     if (thread && thread == state->writer)
         state->reply = REPLY_APPLIED;
     if (S_ISDIR(event->attr->mode))
         add_reader(state, thread);
-    return compare_attr(state, event);
+    bool keeps_pages = state->hidden_replies && event->is_open && state->is_leased && state->contents == PART_CURRENT;
+    state->hidden_replies = keeps_pages ? state->hidden_replies - 1 : 0;
+    return compare_attr(state, event) | (keeps_pages ? INODE_INVALIDATE : 0);
 }
 
 static unsigned on_set(struct inode_state *state, const struct inode_event *event)
@@ -160,6 +163,8 @@ static uint32_t page_bits(const struct inode_event *event)
 static unsigned on_pages_written(struct inode_state *state, const struct inode_event *event)
 {
     unsigned results = add_contents(state);
+    uint64_t pages = state->bytes > INODE_SMALL_BYTES ? state->bytes / PAGE_BYTES : 0;
+    state->hidden_replies = pages < UINT16_MAX ? (uint16_t)pages : UINT16_MAX;
     bool overlaps = state->read_pages && state->read_pages & page_bits(event);
     if (!take_other_readers(state, event->thread) || !overlaps)
         return results;

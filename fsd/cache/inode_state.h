@@ -25,6 +25,8 @@
  *    a change during a listing, the contents are stale until all listings in progress have ended.
  * 6. A write unlocks its page before it sends the request. If the page is dropped then, a READ can overtake the write
  *    and cache the old data.
+ * 7. On a mount of a server, it also drops all pages for the mtime of its own write. So it is made to discard the
+ *    replies for a large open file, until the additional getattrs have cost about as much as reading the file again.
  */
 #ifndef KV_FSD_CACHE_INODE_STATE_H
 #define KV_FSD_CACHE_INODE_STATE_H
@@ -71,6 +73,8 @@ struct inode_state {
     uint8_t suspect_listings; /* at most this many more must end before a cached listing can be trusted */
     enum inode_part_state perms, size, contents;
     enum inode_reply_state reply;
+    uint16_t hidden_replies; /* how many more replies the kernel should discard, to keep its pages (rule 7) */
+    bool is_file;
     bool is_leased; /* the mount would have learned of any change by another client since the newest reply */
 };
 
@@ -100,6 +104,7 @@ struct inode_event {
     uint64_t start, end; /* `end` is 0 for a write that leaves the kernel's size alone */
     unsigned parts;
     bool is_last;
+    bool is_open; /* the file has a handle */
 };
 
 /* Applies the event. Returns the parts that a repair in progress no longer covers, and the other results above. */

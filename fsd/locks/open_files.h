@@ -25,6 +25,7 @@ struct lock_owner {
 struct open_inode {
     uint64_t id;
     size_t file_count;
+    bool may_be_dirty;        /* a handle has permitted a writable shared mapping */
     uint64_t released_owners; /* counts the owners that RELEASE has removed */
     LIST_HEAD(, lock_owner) owners;
 };

@@ -65,7 +65,7 @@ static void accept_grant(struct fs_call *call)
         return;
     }
     lock_calls_record_grant(&release->lock_calls, &call->lock, &release->held);
-    kernel_reply_error(call->req, 0);
+    inode_refresh_for_lock(call->req, call->id);
 }
 
 /* The owner may have undone this grant (lock_calls.h). The downgrade of a range has taken effect in any case. */
@@ -186,17 +186,60 @@ static void unlock(struct kernel_request *req, const struct kv_request *request)
         fs_submit(call, start_unlock(call, NULL));
 }
 
+static void dispatch(struct kernel_request *req, const struct kv_request *request, bool waits)
+{
+    if (request->op == KV_OP_UNLOCK)
+        unlock(req, request);
+    else
+        lock(req, request, waits);
+}
+
+static const struct kv_request *finish_mappings(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || call->fs->conn->state != KERNEL_CONN_READY)
+        return finish_none(call, reply);
+    kernel_request_set_interrupt(call->req, NULL, NULL);
+    dispatch(call->req, &call->second, call->flags);
+    return NULL;
+}
+
+/* Returns whether the request may end an exclusive lock under which a program has written through a mapping. */
+static bool may_leave_dirty_pages(struct fs *fs, const struct kv_request *request)
+{
+    const struct open_inode *inode = open_files_find_inode(&fs->open_files, request->inode.id);
+    struct kv_request reader = *request;
+    reader.options |= KV_OPT_SHARED;
+    reader.owner = ~request->owner;
+    return (request->op == KV_OP_UNLOCK || request->options & KV_OPT_SHARED) && inode && inode->may_be_dirty &&
+           attr_barrier_state(&fs->barrier, inode->id)->contents != PART_ABSENT &&
+           held_locks_conflicts(&fs->lock_release->held, &reader);
+}
+
+/* The next holder must see those pages. The kernel writes them back before a FLUSH, and before it drops them. */
+static void run_request(struct kernel_request *req, const struct kv_request *request, bool waits)
+{
+    struct fs *fs = fs_of(req);
+    if (!may_leave_dirty_pages(fs, request) || !notifier_inode(fs->notifier, request->inode.id, true)) {
+        dispatch(req, request, waits);
+        return;
+    }
+    struct fs_call *call = fs_call(req, finish_mappings);
+    if (!call)
+        return;
+    call->second = *request;
+    call->flags = waits;
+    fs_await_kernel(call, false);
+    fs_allow_interrupt(call);
+}
+
 void op_flock(struct kernel_request *req, uint64_t ino, struct kernel_file *file, int operation)
 {
     struct kv_request request = lock_request(KV_OP_LOCK, ino, file, false);
     request.options |= KV_OPT_PID | ((operation & LOCK_SH) ? KV_OPT_SHARED : 0);
     request.pid = (uint32_t)req->caller.pid;
-    if (operation & LOCK_UN) {
+    if (operation & LOCK_UN)
         request = lock_release_make_unlock(&request);
-        unlock(req, &request);
-    } else {
-        lock(req, &request, !(operation & LOCK_NB));
-    }
+    run_request(req, &request, !(operation & LOCK_NB));
 }
 
 void op_setlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file, struct flock *flock, int sleep)
@@ -205,12 +248,9 @@ void op_setlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
     add_range(&request, flock);
     request.options |= KV_OPT_PID | (flock->l_type == F_RDLCK ? KV_OPT_SHARED : 0);
     request.pid = (uint32_t)flock->l_pid;
-    if (flock->l_type == F_UNLCK) {
+    if (flock->l_type == F_UNLCK)
         request = lock_release_make_unlock(&request);
-        unlock(req, &request);
-    } else {
-        lock(req, &request, sleep);
-    }
+    run_request(req, &request, sleep);
 }
 
 static const struct kv_request *finish_getlk(struct fs_call *call, const struct kv_reply *reply)

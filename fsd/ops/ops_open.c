@@ -29,6 +29,8 @@ int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *f
         return rc;
     }
     opened->writeback = buffered.fh;
+    opened->inode->may_be_dirty |= (file->flags & O_ACCMODE) == O_RDWR;
+    inode_refresh_soon(&fs->refresh, id);
     file->fh = opened->fh;
     file->noflush = buffered.noflush && !fs->lock_release; /* a reader's close ends POSIX locks too */
     return 0;

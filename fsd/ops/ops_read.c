@@ -16,7 +16,7 @@
 struct delayed_read {
     struct attr_wait wait;
     struct kernel_request *req;
-    uint64_t offset, size;
+    uint64_t offset, size, version;
     struct buf data;
 };
 
@@ -46,11 +46,46 @@ static const struct kv_request *reply_to_read(struct fs_call *call, const struct
     return NULL;
 }
 
+/* Storing the size makes the kernel drop the page, often before the program has copied it. If each new attempt fetched
+ * a value of yet another size, a busy writer would starve the program. So the data is kept for that attempt. */
+static void keep_data(struct fs *fs, struct delayed_read *read)
+{
+    struct buf previous = fs->last_read.data;
+    fs->last_read = (struct fs_last_read){.id = read->wait.attr.id,
+                                          .offset = read->offset,
+                                          .size = read->size,
+                                          .version = read->version,
+                                          .until_ms = uv_now(fs->deadlines.timer.loop) + INODE_REFRESH_MS,
+                                          .data = read->data};
+    read->data = previous;
+}
+
+/* A call that began after a later change has fetched a newer version, except through a mapping, which the refresh
+ * covers. */
+static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
+{
+    struct fs *fs = fs_of(req);
+    const struct fs_last_read *last = &fs->last_read;
+    if (last->id != id || last->offset != offset || last->size != size ||
+        uv_now(fs->deadlines.timer.loop) >= last->until_ms)
+        return false;
+    const struct inode_state *state = attr_barrier_state(&fs->barrier, id);
+    if (state->is_leased || state->version != last->version || state->bytes != offset + last->data.len ||
+        inode_state_delays_read(state, true) || !fs_is_open(fs, id) || writeback_is_dirty(fs, id) ||
+        fence_forbids_caching(fs, id))
+        return false;
+    attr_barrier_note(&fs->barrier, id, INODE_PAGES_READ);
+    inode_refresh_soon(&fs->refresh, id);
+    kernel_reply_data(req, last->data.data, last->data.len);
+    return true;
+}
+
 /* An error unlocks the page for the write that blocks the size. The kernel then reads the page once more, before it
  * passes the error to the program. */
 static void on_size_stored(struct attr_wait *wait)
 {
     struct delayed_read *read = container_of(wait, struct delayed_read, wait);
+    struct fs *fs = fs_of(read->req);
     bool is_short = read->data.len < read->size;
     if (is_short && wait->result == ATTR_WAIT_OUTDATED)
         start_read(read->req, wait->attr.id, read->offset, read->size, false);
@@ -58,6 +93,8 @@ static void on_size_stored(struct attr_wait *wait)
         kernel_reply_error(read->req, EINTR);
     else
         kernel_reply_data(read->req, read->data.data, read->data.len);
+    if (wait->result == ATTR_WAIT_DONE)
+        keep_data(fs, read);
     buf_close(&read->data);
     free(read);
 }
@@ -72,6 +109,7 @@ static void delay_reply(struct fs_call *call, const struct kv_reply *reply, uint
         return;
     }
     *read = (struct delayed_read){.req = call->req, .offset = call->offset, .size = call->size, .data = data};
+    read->version = attr_barrier_state(&call->fs->barrier, call->id)->version;
     read->wait = (struct attr_wait){.attr = {.id = call->id, .mode = S_IFREG, .size = file_bytes},
                                     .is_read = true,
                                     .required = INODE_SIZE,
@@ -152,6 +190,6 @@ void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
     if (writeback_holds_truncation(fs_of(req), id_of_ino(ino)))
         kernel_reply_data(req, NULL, 0);
-    else
+    else if (direct_io_is_direct(file) || !reply_with_kept_data(req, id_of_ino(ino), (uint64_t)offset, size))
         start_read(req, id_of_ino(ino), (uint64_t)offset, size, direct_io_is_direct(file));
 }

@@ -39,6 +39,7 @@
 #include "fsd/request/control_files.h"
 #include "fsd/request/direct_io.h"
 #include "fsd/request/fence.h"
+#include "fsd/request/inode_refresh.h"
 #include "fsd/request/moved_dirs.h"
 #include "fsd/request/prefetcher.h"
 #include "fsd/request/trace.h"
@@ -124,6 +125,14 @@ struct fs_deadlines {
     uv_timer_t timer; /* fires at the earliest deadline */
 };
 
+/* The last READ that has waited for the kernel's size (ops_read.c). */
+struct fs_last_read {
+    uint64_t id, offset, size;
+    uint64_t version; /* the newest version that was known when the data arrived */
+    uint64_t until_ms;
+    struct buf data;
+};
+
 struct fs {
     struct backend *backend;  /* borrowed */
     struct kernel_conn *conn; /* borrowed; set by store_driver_attach */
@@ -166,6 +175,8 @@ struct fs {
     struct moved_dirs moved_dirs;
     int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_mono_ms */
     struct attr_barrier barrier;
+    struct inode_refresh refresh;
+    struct fs_last_read last_read;
     struct releases releases;
     struct inuse_replies inuse;
     struct kv_attr root; /* the root's last known attributes */
@@ -287,6 +298,8 @@ static inline bool fs_kernel_has_inode(const struct fs *fs, uint64_t id)
 {
     return id == FUSE_ROOT_ID || lookup_counts_get(&fs->inodes, id);
 }
+/* Returns whether the file has a handle. A mapping keeps its handle. */
+static inline bool fs_is_open(const struct fs *fs, uint64_t id) { return open_files_find_inode(&fs->open_files, id); }
 
 fs_finish finish_none;  /* replies with only the error code, or 0 for success */
 fs_finish finish_entry; /* replies with an entry or an error */

@@ -18,6 +18,26 @@ static bool expire_attrs(struct fs *fs, uint64_t id)
     return kernel_notify_attrs(fs->conn, ino_of_id(id)) != -ENOENT || !fs_kernel_has_inode(fs, id);
 }
 
+/* A mapping never revalidates its pages, so they must not outlive their lease. */
+static bool may_be_mapped(const struct fs *fs, uint64_t id)
+{
+    const struct inode_state *state = attr_barrier_state(&fs->barrier, id);
+    return state->contents != PART_ABSENT && (fs_has_handles(fs) ? fs_is_open(fs, id) : state->is_file);
+}
+
+/* Runs when the mount has leases again. Dropping the pages at their loss would block programs that run from the mount. */
+static void refresh_open_files(struct recalls *recalls)
+{
+    struct fs *fs = recalls->fs;
+    for (size_t i = 0; i < fs->inodes.capacity; i++) {
+        uint64_t id = fs->inodes.entries[i].id;
+        if (id && fs_has_handles(fs))
+            inode_refresh_soon(&fs->refresh, id);
+        else if (id && may_be_mapped(fs, id))
+            notifier_inode(recalls->notifier, id, true);
+    }
+}
+
 static void clear_pending(struct recalls *recalls)
 {
     uv_timer_stop(&recalls->timer);
@@ -125,8 +145,10 @@ void recalls_set_leased(struct recalls *recalls, bool has_leases)
     fs->leased = has_leases && recalls->started;
     fs->recall_count++;
     meta_cache_set_enabled(&fs->meta_cache, fs->leased);
-    if (fs->leased)
+    if (fs->leased) {
         attr_barrier_on_leases_ended(&fs->barrier);
+        refresh_open_files(recalls);
+    }
     if (has_leases)
         return;
     recalls->lost++;
@@ -177,7 +199,10 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
             attr_barrier_note(&recalls->fs->barrier, change->id, INODE_LEASE_ENDED);
     }
     for (size_t i = 0; i < recall->count && recalls->started; i++) {
-        const struct kv_invalidation *change = &recall->invalidations[i];
+        struct kv_invalidation widened = recall->invalidations[i], *change = &widened;
+        if (change->kind == KV_INVAL_ATTR && may_be_mapped(recalls->fs, change->id))
+            change->kind = KV_INVAL_DATA;
+        inode_refresh_soon(&recalls->fs->refresh, change->id);
         if (!fs_kernel_has_inode(recalls->fs, change->id) ||
             (kv_invalidation_has_name(change) && !recalls->recalls_entries))
             continue;

@@ -77,6 +77,7 @@ void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, u
         call->recall_count != fs->recall_count && call->version != attr_barrier_state(&fs->barrier, call->id)->version;
     event.thread = end ? (uint32_t)call->req->caller.pid : 0;
     attr_barrier_record(&fs->barrier, call->id, &event);
+    inode_refresh_soon(&fs->refresh, call->id);
 }
 
 struct kv_attr fs_record_attr(const struct fs_call *call, const struct kv_attr *stored)
@@ -95,6 +96,7 @@ static const struct inode_state *record_reply(struct kernel_request *req, const 
     const struct inode_event event = {.kind = is_unchecked(req) ? INODE_SET : INODE_FETCHED,
                                       .attr = attr,
                                       .is_leased = leased,
+                                      .is_open = attr->size > INODE_SMALL_BYTES && fs_is_open(fs_of(req), attr->id),
                                       .thread = (uint32_t)req->caller.pid};
     attr_barrier_record(barrier, attr->id, &event);
     return attr_barrier_state(barrier, attr->id);

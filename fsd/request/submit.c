@@ -393,6 +393,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
     busy_poll_init(&fs->busy, loop);
     trace_init(&fs->trace, loop);
     moved_dirs_init(fs, loop);
+    inode_refresh_init(&fs->refresh, loop, fs);
     attr_barrier_init(&fs->barrier, loop, fs);
     int rc = releases_init(&fs->releases, loop, backend);
     return rc < 0 ? rc : uv_timer_init(loop, &fs->deadlines.timer);
@@ -421,6 +422,8 @@ void fs_close(struct fs *fs)
     open_files_close(&fs->open_files);
     dentries_close(&fs->dentries);
     moved_dirs_close(fs);
+    inode_refresh_close(&fs->refresh);
+    buf_close(&fs->last_read.data);
     buf_close(&fs->scratch);
     buf_close(&fs->groups);
     uv_close((uv_handle_t *)&fs->deadlines.timer, NULL);

@@ -1,0 +1,36 @@
+/* Makes the kernel's copy of an open file current although no program has sent a getattr.
+ *
+ * A mapping, sendfile(2) and splice(2) use the kernel's pages and size unchecked. So when the lease of an open file
+ * ends, the mount fetches its attributes again after INODE_REFRESH_MS, which renews the lease, and repairs the inode
+ * (attr_barrier.h). The delay limits the recalls that an idle descriptor costs a busy writer. A lock is granted only
+ * after such a refresh, as in NFS.
+ */
+#ifndef KV_FSD_REQUEST_INODE_REFRESH_H
+#define KV_FSD_REQUEST_INODE_REFRESH_H
+
+#include "fsd/fuse/kernel_conn.h"
+#include "kvcore/base/buf.h"
+
+#include <uv.h>
+
+enum { INODE_REFRESH_MS = 20 };
+
+struct fs;
+
+struct inode_refresh {
+    struct fs *fs;
+    struct buf ids; /* the files to refresh when the timer fires */
+    uv_timer_t timer;
+};
+
+void inode_refresh_init(struct inode_refresh *refresh, uv_loop_t *loop, struct fs *fs);
+/* The loop must run once more afterwards. */
+void inode_refresh_close(struct inode_refresh *refresh);
+
+/* Schedules a refresh, if the file is open and may be stale. */
+void inode_refresh_soon(struct inode_refresh *refresh, uint64_t id);
+
+/* Replies with success to a lock request, once the kernel's copy of the file is current. */
+void inode_refresh_for_lock(struct kernel_request *req, uint64_t id);
+
+#endif
