@@ -26,11 +26,18 @@ static struct attr_wait *find_wait(const struct attr_barrier *barrier, uint64_t 
     return wait;
 }
 
-/* Returns the wait that the inode's workers serve first, or NULL. */
+/* Returns the wait that the inode's workers serve first, or NULL. Waits that need the inode's lock come last, because
+ * the program of another wait may hold it. */
 static struct attr_wait *find_first_wait(const struct attr_barrier *barrier, uint64_t id)
 {
     struct attr_wait *read = find_wait(barrier, id, true);
-    return read ? read : find_wait(barrier, id, false);
+    if (read)
+        return read;
+    struct attr_wait *oldest = find_wait(barrier, id, false);
+    for (struct attr_wait *wait = oldest; wait; wait = TAILQ_NEXT(wait, link))
+        if (wait->attr.id == id && wait->parts && !(wait->parts & INODE_REPLY))
+            return wait;
+    return oldest;
 }
 
 /* --- states --- */
