@@ -177,7 +177,8 @@ static void abandon(struct attr_barrier *barrier, struct attr_wait *wait, const 
 {
     struct logged_path path;
     uint64_t now_ms = uv_now(barrier->timer.loop);
-    bool is_unverified = wait->parts & wait->required && !barrier->fs->from_replica;
+    bool is_unverified =
+        wait->parts & wait->required && !barrier->fs->from_replica && fs_kernel_has_inode(barrier->fs, wait->attr.id);
     wait->parts = 0;
     wait->result = ATTR_WAIT_UNVERIFIED;
     barrier->unverified_count += is_unverified;
