@@ -270,6 +270,7 @@ static void start_worker(struct attr_barrier *barrier, const struct attr_wait *w
     repair->blocking = wait->parts & (INODE_REPLY | INODE_CONTENTS);
     repair->results = 0;
     repair->sent_size = -1;
+    repair->is_resizing = false;
     barrier->busy++;
     CHECK(uv_queue_work(barrier->timer.loop, &repair->work, on_work, on_work_done) == 0);
 }
@@ -374,10 +375,38 @@ static void count_fetch(struct attr_barrier *barrier, uint64_t id)
         wait->fetches += wait->attr.id == id && !(wait->is_read && may_be_truncating(barrier->fs->conn));
 }
 
+/* A worker that has changed the size zeroes the cached pages beyond it whenever it resumes, even pages that were read
+ * later. Returns whether a worker may still do so at this size. */
+static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, off_t size)
+{
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
+        const struct attr_repair *repair = &barrier->repairs[i];
+        if (repair->worker.id == id && repair->is_resizing && repair->sent_size == size)
+            return true;
+    }
+    return false;
+}
+
+/* Drops the pages if the worker may have zeroed valid data, because the size has grown before it resumed. */
+static void end_resize(struct attr_repair *repair, const struct stat *cached)
+{
+    struct fs *fs = repair->barrier->fs;
+    if (repair->is_resizing && !fs->backend->shared && fs->notifier && cached->st_size > repair->sent_size)
+        notifier_inode(fs->notifier, repair->worker.id, true);
+    repair->is_resizing = false;
+}
+
 /* Returns whether the worker should store `wanted`. A new size beside old pages would expose their null bytes. */
 static bool should_store(struct attr_repair *repair, struct attr_wait *wait, const struct stat *wanted,
                          const struct stat *cached)
 {
+    if (wanted->st_size > cached->st_size && may_truncate_pages(repair->barrier, wait->attr.id, cached->st_size)) {
+        if (wait->is_read) { /* that worker waits for the page, so the size can grow only after the reply */
+            wait->parts = 0;
+            attr_barrier_note(repair->barrier, wait->attr.id, INODE_MISWRITTEN);
+        }
+        return false;
+    }
     if (wait->is_read && wait->fetches >= READ_FETCHES_MAX) {
         wait->parts = 0;
         wait->result = cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE;
@@ -393,6 +422,7 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
 static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, const struct stat *cached)
 {
     struct attr_barrier *barrier = repair->barrier;
+    end_resize(repair, cached);
     pass_blocking_steps(repair);
     while (verify(repair))
         continue;
@@ -400,6 +430,7 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
     struct stat wanted = wait ? wanted_attr(barrier, wait, cached) : *cached;
     if (wait && should_store(repair, wait, &wanted, cached)) {
         repair->sent_size = wanted.st_size;
+        repair->is_resizing = wanted.st_size != cached->st_size;
         repair->sent_ms = uv_now(barrier->timer.loop);
         count_fetch(barrier, repair->worker.id);
         kernel_reply_attr(req, &wanted, 0);

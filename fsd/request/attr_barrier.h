@@ -63,6 +63,7 @@ struct attr_repair {
     uint64_t last_wait; /* the number of the last wait that began before the worker */
     unsigned blocking;  /* INODE_REPLY and INODE_CONTENTS, until the worker is known to have passed those steps */
     unsigned results;   /* those of inode_state_step since the worker's start */
+    bool is_resizing;   /* the worker may still be applying a reply that changes the size */
     off_t sent_size;    /* the size in the last reply to the worker, or -1 */
     uint64_t sent_ms;
 };
