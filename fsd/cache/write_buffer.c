@@ -419,8 +419,9 @@ static void record_loss(struct write_buffer *buffer, const struct write_buffer_c
 {
     loss->changes++;
     loss->bytes += change->size;
-    if (buffer->on_loss)
-        buffer->on_loss(buffer->user, change);
+    int rc = buffer->on_loss ? buffer->on_loss(buffer->user, change) : 0;
+    if (rc < 0)
+        loss->save_error = rc;
 }
 
 static void discard_unsent(struct write_buffer *buffer, struct write_buffer_file *file, struct write_buffer_loss *loss)

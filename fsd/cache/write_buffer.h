@@ -65,8 +65,9 @@ struct write_buffer_handle {
 struct write_buffer {
     size_t bytes, changes;
     uint64_t last_number; /* changes are numbered from 1 */
-    /* Called for each change that fails or is discarded, before it is freed. May be NULL. */
-    void (*on_loss)(void *user, const struct write_buffer_change *change);
+    /* Called for each change that fails or is discarded, before it is freed. Returns 0 if it has saved the change, or
+     * an error. May be NULL. */
+    int (*on_loss)(void *user, const struct write_buffer_change *change);
     void *user;
     /* The fields below are private. */
     LIST_HEAD(, write_buffer_file) buckets[WRITE_BUFFER_BUCKETS];
@@ -105,6 +106,7 @@ struct write_buffer_change *write_buffer_next(struct write_buffer *buffer);
 /* The changes that a failure has discarded. */
 struct write_buffer_loss {
     size_t changes, bytes;
+    int save_error; /* the last error from on_loss, or 0 */
 };
 
 /* Ends a change that is in flight, which must not be used afterwards. If a truncation to size 0 has failed, the file

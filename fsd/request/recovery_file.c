@@ -6,56 +6,100 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 /* A relative TMPDIR is ignored, because a mount in the background has changed its working directory. */
-int recovery_file_create(char ret_path[PATH_MAX])
+static const char *find_directory(void)
 {
     const char *directory = secure_getenv("TMPDIR");
-    snprintf(ret_path, PATH_MAX, "%s/kvfs-unwritten-XXXXXX", directory && directory[0] == '/' ? directory : "/var/tmp");
+    return directory && directory[0] == '/' ? directory : "/var/tmp";
+}
+
+static int create_in(const char *directory, char ret_path[PATH_MAX])
+{
+    snprintf(ret_path, PATH_MAX, "%s/kvfs-unwritten-XXXXXX", directory);
     int fd = mkostemp(ret_path, O_CLOEXEC);
     return fd < 0 ? -errno : fd;
 }
 
+int recovery_file_create(char ret_path[PATH_MAX]) { return create_in(find_directory(), ret_path); }
+
+static bool is_on_mount(const struct recovery_file *file, const char *path)
+{
+    size_t len = file->mountpoint ? strlen(file->mountpoint) : 0;
+    return len && strncmp(path, file->mountpoint, len) == 0 && (!path[len] || path[len] == '/');
+}
+
+/* The event loop would deadlock if it accessed its own mount. */
 static int create(struct recovery_file *file)
 {
-    int fd = recovery_file_create(file->path);
-    if (fd < 0)
-        return fd;
-    file->stream = fdopen(fd, "w");
-    if (!file->stream)
-        close(fd);
-    return file->stream ? 0 : -ENOMEM;
+    const char *directory = find_directory();
+    if (is_on_mount(file, directory))
+        directory = is_on_mount(file, "/var/tmp") ? "/tmp" : "/var/tmp";
+    file->fd = create_in(directory, file->path);
+    file->is_open = file->fd >= 0;
+    return file->is_open ? 0 : file->fd;
 }
 
-static void fail(struct recovery_file *file, int error)
+static void close_descriptor(struct recovery_file *file)
 {
-    file->error = error;
-    log_error("cannot save buffered changes in %s: %s", file->path, error_text(error));
+    close(file->fd);
+    *file = (struct recovery_file){.mountpoint = file->mountpoint};
 }
 
-void recovery_file_append(struct recovery_file *file, uint32_t number, const struct kv_request *request)
+static void close_if_removed(struct recovery_file *file)
+{
+    struct stat status;
+    if (file->is_open && (stat(file->path, &status) < 0 || status.st_size != file->size))
+        close_descriptor(file);
+}
+
+static int write_message(struct recovery_file *file, struct bytes message)
+{
+    for (size_t done = 0; done < message.len;) {
+        ssize_t len = pwrite(file->fd, message.data + done, message.len - done, file->size + (off_t)done);
+        if (len < 0) {
+            int error = -errno;
+            return ftruncate(file->fd, file->size) < 0 ? -errno : error;
+        }
+        done += (size_t)len;
+    }
+    file->size += (off_t)message.len;
+    return 0;
+}
+
+int recovery_file_append(struct recovery_file *file, uint32_t number, const struct kv_request *request)
 {
     struct buf message = {0};
-    if (file->error)
-        return;
-    int rc = file->stream ? 0 : create(file);
+    close_if_removed(file);
+    bool was_full = file->size >= RECOVERY_FILE_FULL_BYTES;
+    int rc = file->is_open ? 0 : create(file);
     if (rc == 0)
         rc = encode_request(&message, number, request);
-    if (rc == 0 && (fwrite(message.data, message.len, 1, file->stream) != 1 || fflush(file->stream) != 0))
-        rc = -errno;
-    if (rc < 0)
-        fail(file, rc);
+    if (rc == 0)
+        rc = write_message(file, buf_bytes(&message));
     buf_close(&message);
+    if (!was_full && file->size >= RECOVERY_FILE_FULL_BYTES)
+        log_warning("%s has reached its size limit; the mount buffers no changes until that file is moved or removed",
+                    file->path);
+    return rc;
+}
+
+bool recovery_file_is_full(struct recovery_file *file)
+{
+    if (file->size >= RECOVERY_FILE_FULL_BYTES)
+        close_if_removed(file);
+    return file->size >= RECOVERY_FILE_FULL_BYTES;
 }
 
 void recovery_file_close(struct recovery_file *file)
 {
-    if (!file->stream)
+    if (!file->is_open)
         return;
-    if (fsync(fileno(file->stream)) < 0)
-        fail(file, -errno);
-    fclose(file->stream);
-    file->stream = NULL;
+    if (fsync(file->fd) < 0)
+        log_error("cannot save buffered changes in %s: %s", file->path, error_text(-errno));
+    close_descriptor(file);
 }

@@ -1,4 +1,4 @@
-/* The file that keeps the buffered changes which a stopping mount could not write back. It is a sequence of
+/* The file that keeps the buffered changes which a mount could not write back. It is a sequence of
  * MessagePack-RPC requests; see kvfs(8), WRITE-BACK.
  */
 #ifndef KV_FSD_REQUEST_RECOVERY_FILE_H
@@ -7,20 +7,26 @@
 #include "kvcore/rpc/request.h"
 
 #include <limits.h>
-#include <stdio.h>
+#include <sys/types.h>
 
-/* A zeroed struct is valid. The first request creates the file. */
+enum { RECOVERY_FILE_FULL_BYTES = 1 << 30 };
+
+/* A zeroed struct is valid. A request creates a file if there is none, or if the operator has removed it. */
 struct recovery_file {
-    FILE *stream;
+    const char *mountpoint; /* borrowed; NULL or empty if unknown */
+    bool is_open;
+    int fd;
+    off_t size;
     char path[PATH_MAX];
-    int error; /* the first failure, after which nothing is appended */
 };
 
 /* Creates an empty file with a new name. Returns its descriptor, or -errno. */
 int recovery_file_create(char ret_path[PATH_MAX]);
 
-/* A failure is logged, and recorded in file->error. */
-void recovery_file_append(struct recovery_file *file, uint32_t number, const struct kv_request *request);
+/* Appends the whole request, or appends nothing and returns -errno. */
+int recovery_file_append(struct recovery_file *file, uint32_t number, const struct kv_request *request);
+/* Returns whether the caller must stop buffering changes. A full file still accepts those that are already buffered. */
+bool recovery_file_is_full(struct recovery_file *file);
 /* Syncs and closes the file, if there is one. */
 void recovery_file_close(struct recovery_file *file);
 

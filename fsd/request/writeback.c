@@ -51,11 +51,10 @@ void writeback_forget(struct fs *fs, uint64_t id)
     *oldest = id;
 }
 
-static void save_change(void *user, const struct write_buffer_change *change)
+static int save_change(void *user, const struct write_buffer_change *change)
 {
     struct writeback *writeback = user;
-    if (writeback->is_stopping)
-        recovery_file_append(&writeback->recovery, (uint32_t)change->number, &change->request);
+    return recovery_file_append(&writeback->recovery, (uint32_t)change->number, &change->request);
 }
 
 /* The kernel has the data of a failed change in its page cache, and its attributes in the inode. */
@@ -64,7 +63,7 @@ static void report_loss(struct writeback *writeback, uint64_t id, struct write_b
 {
     struct fs *fs = writeback->fs;
     struct logged_path path;
-    bool is_saved = writeback->is_stopping && !writeback->recovery.error;
+    bool is_saved = !loss.save_error;
     if (!loss.changes)
         return;
     writeback->lost.changes += loss.changes;
@@ -73,6 +72,8 @@ static void report_loss(struct writeback *writeback, uint64_t id, struct write_b
               logged_path_find(&fs->dentries, id, &path), error_text(error), may_be_applied ? "" : "discarded ",
               loss.changes, loss.bytes, may_be_applied ? " may or may not have been applied" : "",
               is_saved ? "; saved in " : "", is_saved ? writeback->recovery.path : "");
+    if (!is_saved)
+        log_error("cannot save buffered changes in %s: %s", writeback->recovery.path, error_text(loss.save_error));
     fs_drop_unwritten(fs, id, 0, 0);
     if (!fs_kernel_has_inode(fs, id))
         writeback_forget(fs, id);
@@ -85,10 +86,11 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     struct fs *fs = call->fs;
     struct writeback *writeback = fs->writeback;
     int error = reply->error == -ENOENT ? -ESTALE : reply->error;
-    struct write_buffer_loss sent = {1, call->change->size};
+    struct write_buffer_loss sent = {.changes = 1, .bytes = call->change->size};
     fs_record_write(call, reply, 0);
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
     if (error == -ETIMEDOUT || error == -ENOTCONN || error == -ECANCELED) { /* the server has not replied */
+        sent.save_error = loss.save_error;
         report_loss(writeback, call->id, sent, error, true);
         loss.changes -= sent.changes;
         loss.bytes -= sent.bytes;
@@ -172,7 +174,7 @@ bool writeback_add(struct kernel_request *req, const struct kv_request *request,
     struct writeback *writeback = fs->writeback;
     uint64_t id = request->inode.id;
     if (!writeback || writeback->is_stopping || fs->syncs_writes || has_lost_lock(fs, id) ||
-        has_lock_waiter(writeback, id))
+        has_lock_waiter(writeback, id) || recovery_file_is_full(&writeback->recovery))
         return false;
     uint32_t thread = (uint32_t)req->caller.pid;
     bool truncates = request->options & KV_OPT_SIZE;
@@ -469,7 +471,7 @@ void writeback_on_lock_loss(struct fs *fs, uint64_t id)
 
 void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
 {
-    *writeback = (struct writeback){.fs = fs};
+    *writeback = (struct writeback){.fs = fs, .recovery.mountpoint = fs->mountpoint};
     write_buffer_init(&writeback->buffer);
     writeback->buffer.on_loss = save_change;
     writeback->buffer.user = writeback;

@@ -17,6 +17,8 @@
  * Locks: a change gets the option `locked` (fence.h) when it is buffered. Every lock and unlock request waits for the
  * file's changes, and no more are buffered meanwhile. So no unlock is sent while such a change is incomplete.
  *
+ * Failures: every change that fails or is discarded is counted, logged, and saved in the recovery file.
+ *
  * Rejected: the kernel's write-back cache (FUSE_WRITEBACK_CACHE). The kernel then ignores the size and mtime in
  * replies, so other hosts' writes would stay invisible, and it computes the offset of an append itself.
  *
@@ -53,7 +55,7 @@ struct writeback {
 /* Enables the option for `fs`, which must use a server. */
 void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs);
 /* Sends everything and buffers no more. Calls on_stopped when all changes are complete, or after timeout_ms; possibly
- * before it returns. Changes that fail from now on are saved in the recovery file. */
+ * before it returns. */
 void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void *user), void *user);
 /* Close the backend first. The loop must run once more afterwards. */
 void writeback_close(struct fs *fs);

@@ -59,7 +59,8 @@ class Mount:
         command += ["-o", self.harness.mount_options] if self.harness.mount_options else []
         if self.namespace:  # not `ip netns exec`, which creates a mount namespace
             command = ["nsenter", f"--net=/run/netns/{self.namespace.name}"] + command
-        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.harness.log)
+        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.harness.log,
+                                        env={**os.environ, "TMPDIR": self.harness.workdir})
         wait_until(lambda: os.stat(self.path).st_dev != device, f"nothing is mounted at {self.path}")
         self.pid = self.process.pid
         with open(f"/proc/{self.pid}/comm", encoding="ascii") as name:

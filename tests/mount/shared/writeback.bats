@@ -16,7 +16,7 @@ mount_writeback() {
     M=$T/mnt
     KV_MOUNT_OPTIONS='' mount_kvfs "$KV_STORE" "$T/other"
     mkdir "$M"
-    kvfs -f -o writeback "$@" "$KV_STORE" "$M" 2>"$T/mount.log" </dev/null 3>&- &
+    TMPDIR=${RECOVERY_DIR:-$T} kvfs -f -o writeback "$@" "$KV_STORE" "$M" 2>"$T/mount.log" </dev/null 3>&- &
     MOUNT_PID=$!
     wait_until grep -qs '^cache.timeout: leased' "$M/.kvfs/stats"
 }
@@ -68,7 +68,9 @@ check() {
     mount_writeback
     check full_store
     check failed_unlock
+    rm "$T"/kvfs-unwritten-*
     check failed_rewrite failed_replacement
+    [ -s "$(sed -n 's/.*; saved in //p' "$T/mount.log" | tail -n 1)" ]
     grep -q 'cannot write back inode [0-9]* (victim): .*discarded' "$T/mount.log"
     [ "$(metric writeback.lost_bytes)" -gt 0 ]
 }
@@ -99,7 +101,20 @@ check() {
     start_server
     mount_writeback -o soft,timeo=3
     check killed timeout
-    grep -q '(timeout): .*1 buffered changes with 4 bytes may or may not have been applied$' "$T/mount.log"
+    grep -q '(timeout): .*1 buffered changes with 4 bytes may or may not have been applied; saved in ' "$T/mount.log"
+}
+
+@test "the log reports a change that cannot be saved, and later ones are saved again" {
+    is_long
+    start_server
+    RECOVERY_DIR=$T/saved mount_writeback -o soft,timeo=3
+    check timeout
+    grep -q "cannot save buffered changes in $T/saved/" "$T/mount.log"
+    fails grep -q 'saved in' "$T/mount.log"
+    mkdir "$T/saved"
+    wait_until rm -f "$M/timeout"
+    check timeout
+    grep -q data "$T"/saved/kvfs-unwritten-*
 }
 
 @test "a write under a lost lock fails, and changes nothing" {
@@ -107,6 +122,7 @@ check() {
     start_server --lease 1s
     mount_writeback
     check lost_lock
+    grep -q 'former holder' "$T"/kvfs-unwritten-*
 }
 
 @test "an unlock follows the changes made under the lock, even if a signal ends its wait" {
@@ -155,7 +171,7 @@ check() {
     is_long
     local status=0 saved
     start_server
-    TMPDIR=$T mount_writeback -o timeo=1
+    mount_writeback -o timeo=1
     check abandoned || status=$?
     [ "$status" -eq 137 ]
     fusermount3 -u "$M"
