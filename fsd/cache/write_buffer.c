@@ -505,10 +505,10 @@ void write_buffer_on_emptied(struct write_buffer *buffer, uint64_t id, uint64_t 
 
 /* --- queries --- */
 
-bool write_buffer_has_error(const struct write_buffer *buffer, uint64_t id)
+int write_buffer_peek_error(const struct write_buffer *buffer, uint64_t id)
 {
     const struct write_buffer_file *file = file_find(buffer, id);
-    return file && file->error;
+    return file ? file->error : 0;
 }
 
 int write_buffer_write_error(const struct write_buffer *buffer, uint64_t id)

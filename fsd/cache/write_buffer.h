@@ -119,7 +119,8 @@ struct write_buffer_loss write_buffer_discard(struct write_buffer *buffer, uint6
 int write_buffer_take_error(struct write_buffer *buffer, uint64_t id);
 /* Returns the file's error if this function has not returned it before, or 0. The file keeps the error. */
 int write_buffer_report_error(struct write_buffer *buffer, uint64_t id);
-bool write_buffer_has_error(const struct write_buffer *buffer, uint64_t id);
+/* Returns the file's error, or 0, and changes nothing. */
+int write_buffer_peek_error(const struct write_buffer *buffer, uint64_t id);
 /* Returns the error with which a write to the file must fail because of a failed truncation, or 0. */
 int write_buffer_write_error(const struct write_buffer *buffer, uint64_t id);
 /* Call this when the store has emptied the file after the changes up to `number`. Clears the file's error if only such

@@ -75,6 +75,8 @@ static void add_writeback(const struct writeback *writeback, struct kv_fields *f
 {
     fields_gauge(fields, "writeback.changes", writeback->buffer.changes, "Buffered changes that are not complete.");
     fields_gauge(fields, "writeback.bytes", writeback->buffer.bytes, "Data in the buffered changes.");
+    fields_gauge(fields, "writeback.budget_bytes", free_space_budget(&writeback->space),
+                 "Data that may still be buffered, given the store's free space.");
     fields_counter(fields, "writeback.requests", writeback->requests, "Requests sent for buffered changes.");
     fields_counter(fields, "writeback.waits", writeback->waits, "FUSE calls that waited for buffered changes.");
     fields_counter(fields, "writeback.lost_changes", writeback->lost.changes, "Buffered changes that failed.");

@@ -20,6 +20,7 @@ struct writeback_waiter {
     struct fs_call *call; /* NULL if `request` is an unlock without a caller */
     bool changes_locks;
     bool has_request;
+    bool is_rewrite; /* the call is a write that is in the buffer itself */
     struct kv_request request;
     char bytes[]; /* the memory that `request` points to */
 };
@@ -40,7 +41,7 @@ static void run_soon(struct writeback *writeback) { uv_timer_start(&writeback->t
 void writeback_forget(struct fs *fs, uint64_t id)
 {
     struct writeback *writeback = fs->writeback;
-    if (!writeback || !write_buffer_has_error(&writeback->buffer, id))
+    if (!writeback || !write_buffer_peek_error(&writeback->buffer, id))
         return;
     for (size_t i = 0; i < WRITEBACK_FORGOTTEN_MAX; i++)
         if (writeback->forgotten[i] == id)
@@ -168,13 +169,37 @@ static bool has_lock_waiter(const struct writeback *writeback, uint64_t id)
     return waiter;
 }
 
+static bool may_buffer(struct writeback *writeback, uint64_t id)
+{
+    return !writeback->is_stopping && !writeback->fs->syncs_writes && !has_lost_lock(writeback->fs, id) &&
+           !has_lock_waiter(writeback, id) && !recovery_file_is_full(&writeback->recovery);
+}
+
+static bool has_space(const struct writeback *writeback, const struct kv_request *request)
+{
+    return request->value.len <= free_space_budget(&writeback->space);
+}
+
+static bool add_change(struct writeback *writeback, const struct kv_request *request)
+{
+    struct fs *fs = writeback->fs;
+    int64_t now_ms = (int64_t)uv_now(writeback->timer.loop);
+    struct kv_request change = *request;
+    bool changes_data = request->op != KV_OP_SETATTR || request->options & KV_OPT_SIZE;
+    if (changes_data && fs->lock_release && locks_has(&fs->lock_release->held.locks, request->inode.id))
+        change.options |= KV_OPT_LOCKED;
+    if (!write_buffer_add(&writeback->buffer, &change, now_ms, clock_real_ns(clock_system())))
+        return false;
+    free_space_on_buffered(&writeback->space, request->value.len);
+    return true;
+}
+
 bool writeback_add(struct kernel_request *req, const struct kv_request *request, uint64_t fh)
 {
     struct fs *fs = fs_of(req);
     struct writeback *writeback = fs->writeback;
     uint64_t id = request->inode.id;
-    if (!writeback || writeback->is_stopping || fs->syncs_writes || has_lost_lock(fs, id) ||
-        has_lock_waiter(writeback, id) || recovery_file_is_full(&writeback->recovery))
+    if (!writeback || !may_buffer(writeback, id))
         return false;
     uint32_t thread = (uint32_t)req->caller.pid;
     bool truncates = request->options & KV_OPT_SIZE;
@@ -185,11 +210,7 @@ bool writeback_add(struct kernel_request *req, const struct kv_request *request,
         truncates && !fh ? write_buffer_find_handle(&writeback->buffer, id, thread) : handle_of(fh);
     if (handle && handle->error)
         return false; /* as in NFS, so that a program notices a lasting failure before it closes the file */
-    int64_t now_ms = (int64_t)uv_now(writeback->timer.loop);
-    struct kv_request change = *request;
-    if ((request->op != KV_OP_SETATTR || truncates) && fs->lock_release && locks_has(&fs->lock_release->held.locks, id))
-        change.options |= KV_OPT_LOCKED;
-    if (!write_buffer_add(&writeback->buffer, &change, now_ms, clock_real_ns(clock_system())))
+    if (!has_space(writeback, request) || !add_change(writeback, request))
         return false;
     if (handle) {
         handle->has_truncated = truncates;
@@ -272,6 +293,17 @@ static int take_request_error(struct fs_call *call, const struct kv_request *req
     return error == -ESTALE ? -EIO : error;
 }
 
+/* On a nearly full store, the first write after a held truncation is still merged with it, so that a failure leaves the
+ * old contents. Returns true if the request is such a write and has been buffered. Its call must await the result. */
+static bool add_rewrite(struct writeback *writeback, const struct kv_request *request)
+{
+    uint64_t id = request->inode.id;
+    return (request->op == KV_OP_WRITE || request->op == KV_OP_APPEND) && !has_space(writeback, request) &&
+           !request->offset && !(request->options & ~(uint64_t)KV_OPT_DROP_SETID) &&
+           write_buffer_holds_truncation(&writeback->buffer, id) && may_buffer(writeback, id) &&
+           add_change(writeback, request);
+}
+
 static bool has_prefix(struct bytes name, const char *prefix)
 {
     return name.len >= strlen(prefix) && memcmp(name.data, prefix, strlen(prefix)) == 0;
@@ -289,6 +321,12 @@ bool writeback_delay(struct fs_call *call, const struct kv_request *request, int
         return false;
     if (request->op == KV_OP_UNLOCK || (is_xattr && has_prefix(request->name, "security.")))
         return false; /* an unlock has waited before it was recorded */
+    free_space_on_request(&call->fs->writeback->space, request);
+    if (add_rewrite(call->fs->writeback, request)) {
+        if (suspend(call, ids, true, NULL, ret_error))
+            call->waiter->is_rewrite = true;
+        return call->waiter;
+    }
     if (suspend(call, ids, !is_query, request, ret_error))
         return true;
     if (!*ret_error)
@@ -332,7 +370,8 @@ static void resume(struct writeback *writeback, struct writeback_waiter *waiter,
     TAILQ_REMOVE(&writeback->waiters, waiter, link);
     if (call) {
         call->waiter = NULL;
-        fs_resume(call, request, is_closing ? -ECANCELED : request ? take_request_error(call, request) : 0);
+        int error = waiter->is_rewrite ? write_buffer_peek_error(&writeback->buffer, call->id) : 0;
+        fs_resume(call, request, is_closing ? -ECANCELED : request ? take_request_error(call, request) : error);
     } else if (!is_closing) {
         lock_release_resume_unlock(writeback->fs->lock_release, request);
     }
@@ -475,6 +514,7 @@ void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
     write_buffer_init(&writeback->buffer);
     writeback->buffer.on_loss = save_change;
     writeback->buffer.user = writeback;
+    free_space_init(&writeback->space, loop, fs->backend, &writeback->buffer);
     TAILQ_INIT(&writeback->waiters);
     uv_timer_init(loop, &writeback->timer);
     uv_timer_init(loop, &writeback->stop_timer);
@@ -485,8 +525,10 @@ void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
 void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void *user), void *user)
 {
     struct writeback *writeback = fs->writeback;
-    if (writeback)
+    if (writeback) {
         writeback->is_stopping = true;
+        free_space_stop(&writeback->space);
+    }
     if (!writeback || !writeback->buffer.changes) {
         on_stopped(user);
         return;
@@ -503,6 +545,7 @@ void writeback_close(struct fs *fs)
     if (!writeback)
         return;
     advance(writeback, true);
+    free_space_close(&writeback->space);
     recovery_file_close(&writeback->recovery);
     write_buffer_close(&writeback->buffer);
     uv_close((uv_handle_t *)&writeback->timer, NULL);

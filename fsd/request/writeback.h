@@ -17,7 +17,8 @@
  * Locks: a change gets the option `locked` (fence.h) when it is buffered. Every lock and unlock request waits for the
  * file's changes, and no more are buffered meanwhile. So no unlock is sent while such a change is incomplete.
  *
- * Failures: every change that fails or is discarded is counted, logged, and saved in the recovery file.
+ * Failures: every change that fails or is discarded is counted, logged, and saved in the recovery file. While the store
+ * is nearly full (free_space.h), writes are not buffered, so that the program gets ENOSPC from write(2).
  *
  * Rejected: the kernel's write-back cache (FUSE_WRITEBACK_CACHE). The kernel then ignores the size and mtime in
  * replies, so other hosts' writes would stay invisible, and it computes the offset of an append itself.
@@ -28,6 +29,7 @@
 #define KV_FSD_REQUEST_WRITEBACK_H
 
 #include "fsd/cache/write_buffer.h"
+#include "fsd/request/free_space.h"
 #include "fsd/request/fs.h"
 #include "fsd/request/recovery_file.h"
 
@@ -47,6 +49,7 @@ struct writeback {
     uint64_t forgotten[WRITEBACK_FORGOTTEN_MAX]; /* a ring of files with an error that the kernel has forgotten */
     size_t next_forgotten;
     struct recovery_file recovery;
+    struct free_space space;
     /* totals, for .kvfs/stats */
     uint64_t requests, waits;
     struct write_buffer_loss lost;

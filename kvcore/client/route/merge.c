@@ -137,6 +137,7 @@ static enum merge_rule rule_of(const char *name)
                  {"clients.users", KEEP_FIRST},
                  {"clients.tls_expires", MINIMUM},
                  {"net.io_uring", MINIMUM},
+                 {"bytes_writable", MINIMUM},
                  {"bytes_", SUM},
                  {"nodes_", SUM},
                  {"memory.used_bytes", SUM},

@@ -185,11 +185,15 @@ int exec_STATFS(struct exec *exec)
     uint64_t disk_free = storage && storage->free_bytes ? storage->free_bytes(storage) : UINT64_MAX;
     if (left > disk_free)
         left = disk_free;
+    const struct evict *evict = &exec->store->evict;
+    uint64_t kept = evict->policy == EVICT_NONE ? used : evict_protected_bytes(evict);
+    uint64_t writable = kept < used && kept < max ? max - kept : left;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     fields_number(&fields, "bytes_total", used + left);
     fields_number(&fields, "bytes_free", left);
     fields_number(&fields, "nodes_total", exec->tree->inode_count + left / INODE_TYPICAL_BYTES);
     fields_number(&fields, "nodes_free", left / INODE_TYPICAL_BYTES);
     fields_number(&fields, "name_bytes_max", NAME_BYTES_MAX);
+    fields_number(&fields, "bytes_writable", writable < disk_free ? writable : disk_free);
     return fields_finish(&fields, exec->reply);
 }

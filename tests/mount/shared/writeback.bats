@@ -16,9 +16,18 @@ mount_writeback() {
     M=$T/mnt
     KV_MOUNT_OPTIONS='' mount_kvfs "$KV_STORE" "$T/other"
     mkdir "$M"
-    TMPDIR=${RECOVERY_DIR:-$T} kvfs -f -o writeback "$@" "$KV_STORE" "$M" 2>"$T/mount.log" </dev/null 3>&- &
+    TMPDIR=${RECOVERY_DIR:-$T} kvfs -f -o writeback "$@" "${RELAY:-$KV_STORE}" "$M" 2>"$T/mount.log" </dev/null 3>&- &
     MOUNT_PID=$!
     wait_until grep -qs '^cache.timeout: leased' "$M/.kvfs/stats"
+}
+
+# mount_small_store: starts a small store, and mounts it so that writes are buffered even if the store is full.
+mount_small_store() {
+    needs_mount
+    start_server --maxmemory 8M
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/statfs_relay.py" "$T/relay" "${KV_STORE#*://}" 3>&- &
+    wait_until test -S "$T/relay"
+    RELAY=${KV_STORE%%://*}://$T/relay mount_writeback
 }
 
 metric() { sed -n "s/^$1: //p" "$M/.kvfs/stats"; }
@@ -64,8 +73,7 @@ check() {
 }
 
 @test "errors reach close, fsync, rename and unlock, and are logged and counted" {
-    start_server --maxmemory 8M
-    mount_writeback
+    mount_small_store
     check full_store
     check failed_unlock
     rm "$T"/kvfs-unwritten-*
@@ -73,6 +81,20 @@ check() {
     [ -s "$(sed -n 's/.*; saved in //p' "$T/mount.log" | tail -n 1)" ]
     grep -q 'cannot write back inode [0-9]* (victim): .*discarded' "$T/mount.log"
     [ "$(metric writeback.lost_bytes)" -gt 0 ]
+}
+
+@test "writes are not buffered while the store is nearly full" {
+    is_long
+    start_server --maxmemory 8M
+    mount_writeback
+    check nearly_full returns_at_once
+}
+
+@test "writes are buffered on a full store that evicts" {
+    is_long
+    start_server --maxmemory 8M --maxmemory-policy allkeys-lru
+    mount_writeback
+    check fill_cache returns_at_once
 }
 
 @test "with nolock and without writeback, the kernel sends no open, flush or release" {

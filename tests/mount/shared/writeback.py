@@ -203,12 +203,43 @@ def rewrites():
     os.close(unrelated)
 
 
-def full_store():
-    store.call("set", "victim", b"old")
-    file = create("victim")
+def fill_store():
     for size in 1 << 18, 1 << 12:
         while not store.try_call("append", f"filler{size}", bytes(size))[0]:
             pass
+
+
+def fill_cache():
+    for number in range(200):
+        store.call("set", f"cached{number}", bytes(1 << 16))
+    assert store.call("statfs")["bytes_free"] < 1 << 20
+
+
+def nearly_full():
+    store.call("set", "spare", bytes(100000))
+    file = create("tight")
+    wait_until(lambda: metric("writeback.budget_bytes"))
+    fill_store()
+    store.call("del", "spare")
+    wait_until(lambda: not metric("writeback.budget_bytes"))
+    assert error_of(os.write, file, bytes(400000)) == errno.ENOSPC
+    os.write(file, b"fits")
+    assert store.call("get", "tight") == b"fits" and not metric("writeback.lost_changes")
+    with one_change():
+        os.ftruncate(file, 0)
+        os.pwrite(file, b"new", 0)
+    assert store.call("get", "tight") == b"new"
+    os.ftruncate(file, 0)
+    assert error_of(os.pwrite, file, bytes(400000), 0) == errno.ENOSPC
+    assert store.call("get", "tight") == b"new"
+    store.call("del", f"filler{1 << 18}")
+    wait_until(lambda: metric("writeback.budget_bytes"))
+
+
+def full_store():
+    store.call("set", "victim", b"old")
+    file = create("victim")
+    fill_store()
     data = bytes(400000)
 
     def fail_write():
