@@ -18,8 +18,10 @@ struct write_buffer_file {
     bool is_ready;                      /* the file is in write_buffer.ready */
     bool is_emptying;                   /* a truncation to size 0 is in flight, with or without a write */
     int error;
-    bool is_reported;      /* write_buffer_report_error has returned the error */
-    uint64_t error_number; /* the newest change that has failed */
+    bool is_reported;            /* write_buffer_report_error has returned the error */
+    uint64_t error_number;       /* the newest change that has failed */
+    uint64_t emptied_number;     /* the newest change that empties the file */
+    uint64_t gap_start, gap_end; /* valid while a handle has a gap_error */
     /* The effect of all changes since the file became dirty. `known` has the options of a setattr that would set the
      * valid fields. Without KV_OPT_SIZE, the size is a minimum. */
     struct kv_attr attr;
@@ -63,10 +65,32 @@ static struct write_buffer_change *last_pending(const struct write_buffer_file *
     return last && !last->is_due ? last : NULL;
 }
 
+/* Returns the offset up to which the request pads a shorter file with null bytes. */
+static uint64_t padded_size(const struct kv_request *request)
+{
+    if (request->op == KV_OP_SETATTR)
+        return request->options & KV_OPT_SIZE ? request->size : 0;
+    return request->op == KV_OP_WRITE ? request->offset : request->op == KV_OP_COPY ? request->target_offset : 0;
+}
+
+static bool depends_on(const struct write_buffer_change *later, const struct write_buffer_change *earlier)
+{
+    return earlier->request.op == KV_OP_WRITE && padded_size(&later->request) > earlier->request.offset;
+}
+
+static bool has_dependency(const struct write_buffer_change *change)
+{
+    const struct write_buffer_change *earlier = TAILQ_FIRST(&change->file->changes);
+    while (earlier != change && !depends_on(change, earlier))
+        earlier = TAILQ_NEXT(earlier, link);
+    return earlier != change;
+}
+
 /* Adds the file to the buffer's queues or removes it, after its changes have been modified. */
 static void update_queues(struct write_buffer *buffer, struct write_buffer_file *file)
 {
-    bool is_ready = file->unsent && file->unsent->is_due && !file->is_emptying;
+    bool is_ready = file->unsent && file->unsent->is_due && !file->is_emptying &&
+                    !(buffer->is_serial && has_dependency(file->unsent));
     if (is_ready && !file->is_ready)
         TAILQ_INSERT_TAIL(&buffer->ready, file, ready_link);
     else if (!is_ready && file->is_ready)
@@ -322,8 +346,10 @@ bool write_buffer_add(struct write_buffer *buffer, const struct kv_request *requ
         return false;
     }
     record_attr(file, request, real_ns);
-    if (empties_file(request))
+    if (empties_file(request)) {
         set_truncation_error(file, 0);
+        file->emptied_number = last_pending(file)->number;
+    }
     if (LIST_EMPTY(&file->handles) || last_pending(file)->size >= WRITE_BUFFER_BATCH_BYTES)
         flush_file(buffer, file);
     return true;
@@ -369,6 +395,62 @@ struct write_buffer_change *write_buffer_next(struct write_buffer *buffer)
     file->is_emptying = empties_file(&change->request);
     update_queues(buffer, file);
     return change;
+}
+
+void write_buffer_visit_dependents(const struct write_buffer_change *change,
+                                   void (*on_change)(const struct write_buffer_change *dependent, int error), int error)
+{
+    const struct write_buffer_change *later = TAILQ_NEXT(change, link);
+    for (; later != change->file->unsent; later = TAILQ_NEXT(later, link))
+        if (depends_on(later, change))
+            on_change(later, error);
+}
+
+/* --- gaps --- */
+
+static int gap_error(const struct write_buffer_file *file)
+{
+    const struct write_buffer_handle *handle = file->gap_end ? LIST_FIRST(&file->handles) : NULL;
+    while (handle && !handle->gap_error)
+        handle = LIST_NEXT(handle, link);
+    return handle ? handle->gap_error : 0;
+}
+
+static void set_gap_error(struct write_buffer_file *file, int error)
+{
+    for (struct write_buffer_handle *handle = LIST_FIRST(&file->handles); handle; handle = LIST_NEXT(handle, link))
+        handle->gap_error = error;
+}
+
+static void widen_gap(struct write_buffer_file *file, const struct write_buffer_change *lost, int error)
+{
+    uint64_t start = lost->request.offset, end = start + lost->size;
+    if (lost->request.op != KV_OP_WRITE)
+        return;
+    bool is_new = !gap_error(file);
+    if (is_new || start < file->gap_start)
+        file->gap_start = start;
+    if (is_new || end > file->gap_end)
+        file->gap_end = end;
+    set_gap_error(file, error);
+}
+
+int write_buffer_check_gap(struct write_buffer *buffer, uint64_t id, const struct kv_request *request)
+{
+    bool resizes = request->op == KV_OP_SETATTR && request->options & KV_OPT_SIZE, copies = request->op == KV_OP_COPY;
+    struct write_buffer_file *file = resizes || copies || request->op == KV_OP_WRITE ? file_find(buffer, id) : NULL;
+    int error = file ? gap_error(file) : 0;
+    if (!error)
+        return 0;
+    uint64_t start = padded_size(request), end = start + (copies ? request->length : request->value.len);
+    bool is_reported = !file->error || file->is_reported;
+    if (is_reported ? !resizes && start == file->gap_end : start > file->gap_start)
+        return error;
+    if (resizes || (start < file->gap_end && end >= file->gap_end))
+        set_gap_error(file, 0);
+    else if (start <= file->gap_start && end > file->gap_start)
+        file->gap_start = end;
+    return 0;
 }
 
 /* --- completion and errors --- */
@@ -434,6 +516,22 @@ static void discard_unsent(struct write_buffer *buffer, struct write_buffer_file
     }
 }
 
+static void discard_dependents(struct write_buffer *buffer, const struct write_buffer_change *failed, int error,
+                               struct write_buffer_loss *loss)
+{
+    struct write_buffer_file *file = failed->file;
+    for (struct write_buffer_change *change = file->unsent, *next; change; change = next) {
+        next = TAILQ_NEXT(change, link);
+        if (!depends_on(change, failed))
+            continue;
+        if (change == file->unsent)
+            file->unsent = next;
+        widen_gap(file, change, error);
+        record_loss(buffer, change, loss);
+        change_free(buffer, change);
+    }
+}
+
 struct write_buffer_loss write_buffer_complete(struct write_buffer *buffer, struct write_buffer_change *change,
                                                int error)
 {
@@ -455,6 +553,10 @@ struct write_buffer_loss write_buffer_complete(struct write_buffer *buffer, stru
         discard_unsent(buffer, file, &loss);
     } else if (empties) {
         clear_errors(file, change->number);
+    } else if (error && error != KV_LOCKLOST && change->number >= file->emptied_number) {
+        /* After a lost lock, the fence rejects the later writes, and the next holder may write anywhere. */
+        widen_gap(file, change, error);
+        discard_dependents(buffer, change, error, &loss);
     }
     change_free(buffer, change);
     update_queues(buffer, file);

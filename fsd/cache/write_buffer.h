@@ -18,6 +18,11 @@
  *
  * If a truncation to size 0 fails, with or without a write, the later writes must not go into the old contents. So they
  * wait for its reply, and are rejected until the next such truncation, or until the file's handles are released.
+ *
+ * Gaps: any other write that fails leaves a *gap*, which a change at a higher offset would fill with null bytes. Such
+ * changes are discarded if they are unsent, and new ones are rejected. Once the error has been reported, a database
+ * must be able to roll back, so only the write that continues at the end of the gap is still rejected. A gap ends when
+ * it is written again or truncated, or when the file's handles are released. An append cannot leave null bytes.
  */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_H
 #define KV_FSD_CACHE_WRITE_BUFFER_H
@@ -42,6 +47,7 @@ struct write_buffer_change {
     struct kv_request request; /* `write`, `append` or `setattr` */
     size_t size;               /* bytes of data */
     uint64_t number;
+    void *user; /* for the sender */
     /* The fields below are private. */
     struct write_buffer_file *file;
     TAILQ_ENTRY(write_buffer_change) link;
@@ -56,7 +62,7 @@ struct write_buffer_handle {
     bool has_truncated; /* the last change through this handle was a truncation */
     uint32_t truncator; /* if so, the calling thread */
     /* The fields below are private. */
-    int truncation_error;
+    int truncation_error, gap_error;
     struct write_buffer_file *file;
     LIST_ENTRY(write_buffer_handle) link;
 };
@@ -65,6 +71,7 @@ struct write_buffer_handle {
 struct write_buffer {
     size_t bytes, changes;
     uint64_t last_number; /* changes are numbered from 1 */
+    bool is_serial;       /* a change waits for the replies to the writes that it depends on */
     /* Called for each change that fails or is discarded, before it is freed. Returns 0 if it has saved the change, or
      * an error. May be NULL. */
     int (*on_loss)(void *user, const struct write_buffer_change *change);
@@ -103,6 +110,11 @@ bool write_buffer_is_flushed(const struct write_buffer *buffer, uint64_t id, uin
 /* Returns the next change to send, or NULL. The caller sends it, and passes the outcome to write_buffer_complete. */
 struct write_buffer_change *write_buffer_next(struct write_buffer *buffer);
 
+/* Visits the later changes in flight that would leave null bytes if this change, which is in flight, failed. */
+void write_buffer_visit_dependents(const struct write_buffer_change *change,
+                                   void (*on_change)(const struct write_buffer_change *dependent, int error),
+                                   int error);
+
 /* The changes that a failure has discarded. */
 struct write_buffer_loss {
     size_t changes, bytes;
@@ -123,6 +135,9 @@ int write_buffer_report_error(struct write_buffer *buffer, uint64_t id);
 int write_buffer_peek_error(const struct write_buffer *buffer, uint64_t id);
 /* Returns the error with which a write to the file must fail because of a failed truncation, or 0. */
 int write_buffer_write_error(const struct write_buffer *buffer, uint64_t id);
+/* Returns the error with which a request must fail because it skips a gap of the file `id`. Otherwise returns 0, and
+ * removes from the gap what the request covers. */
+int write_buffer_check_gap(struct write_buffer *buffer, uint64_t id, const struct kv_request *request);
 /* Call this when the store has emptied the file after the changes up to `number`. Clears the file's error if only such
  * changes have failed. */
 void write_buffer_on_emptied(struct write_buffer *buffer, uint64_t id, uint64_t number);

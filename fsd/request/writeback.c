@@ -82,6 +82,12 @@ static void report_loss(struct writeback *writeback, uint64_t id, struct write_b
 
 static void advance(struct writeback *writeback, bool is_closing);
 
+static void cancel_change(const struct write_buffer_change *change, int error)
+{
+    struct fs_call *call = change->user;
+    backend_cancel(call->fs->backend, &call->call, error);
+}
+
 static const struct kv_request *finish_change(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
@@ -89,6 +95,8 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     int error = reply->error == -ENOENT ? -ESTALE : reply->error;
     struct write_buffer_loss sent = {.changes = 1, .bytes = call->change->size};
     fs_record_write(call, reply, 0);
+    if (error == -ETIMEDOUT || error == -ENOTCONN) /* the backend would send the later writes after a reconnect */
+        write_buffer_visit_dependents(call->change, cancel_change, error);
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
     if (error == -ETIMEDOUT || error == -ENOTCONN || error == -ECANCELED) { /* the server has not replied */
         sent.save_error = loss.save_error;
@@ -124,6 +132,7 @@ static void send_change(struct writeback *writeback, struct write_buffer_change 
     }
     call->id = change->request.inode.id;
     call->change = change;
+    change->user = call;
     writeback->requests++;
     fs_submit_buffered(call, &change->request);
 }
@@ -136,6 +145,7 @@ static void send_due(struct writeback *writeback)
     int64_t deadline_ms = write_buffer_expire(&writeback->buffer, now_ms);
     if (deadline_ms && !uv_is_active((uv_handle_t *)&writeback->timer))
         uv_timer_start(&writeback->timer, on_timer, (uint64_t)(deadline_ms - now_ms), 0);
+    writeback->buffer.is_serial = !free_space_is_ample(&writeback->space);
     writeback->is_sending = true;
     while ((change = write_buffer_next(&writeback->buffer)))
         send_change(writeback, change);
@@ -150,14 +160,16 @@ void writeback_send_all(struct fs *fs)
     send_due(fs->writeback);
 }
 
-/* Returns the error of a failed truncation if the request would change the old contents, or 0. */
-static int write_error(const struct writeback *writeback, const struct kv_request *request)
+/* Returns an earlier change's error if the request would skip a gap, or change contents that should have been
+ * truncated. Otherwise returns 0. */
+static int write_error(struct writeback *writeback, const struct kv_request *request)
 {
     enum kv_op op = request->op;
+    uint64_t id = op == KV_OP_COPY ? request->target.id : request->inode.id;
     bool resizes = op == KV_OP_SETATTR && request->options & KV_OPT_SIZE && request->size;
-    if (op != KV_OP_WRITE && op != KV_OP_APPEND && op != KV_OP_FALLOCATE && op != KV_OP_COPY && !resizes)
-        return 0;
-    return write_buffer_write_error(&writeback->buffer, op == KV_OP_COPY ? request->target.id : request->inode.id);
+    bool writes = op == KV_OP_WRITE || op == KV_OP_APPEND || op == KV_OP_FALLOCATE || op == KV_OP_COPY || resizes;
+    int error = writes ? write_buffer_write_error(&writeback->buffer, id) : 0;
+    return error ? error : write_buffer_check_gap(&writeback->buffer, id, request);
 }
 
 /* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */

@@ -83,6 +83,13 @@ check() {
     [ "$(metric writeback.lost_bytes)" -gt 0 ]
 }
 
+@test "a rejected write leaves no hole" {
+    is_long
+    mount_small_store
+    check rejected_write
+    grep -q tail "$T"/kvfs-unwritten-*
+}
+
 @test "writes are not buffered while the store is nearly full" {
     is_long
     start_server --maxmemory 8M

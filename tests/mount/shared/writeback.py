@@ -263,6 +263,25 @@ def full_store():
     assert error_of(os.close, file) == errno.ENOSPC
 
 
+def rejected_write():
+    store.call("set", "spare", bytes(200000))
+    file = create("gap")
+    fill_store()
+    store.call("del", "spare")
+    os.write(file, b"head")
+    os.fsync(file)
+    with stopped(SERVER_PID):
+        os.write(file, b"x" * (512 << 10))
+        os.write(file, b"tail")
+    assert os.fstat(file).st_size == 4
+    assert error_of(os.write, file, b"more") == errno.ENOSPC
+    assert error_of(os.fsync, file) == errno.ENOSPC
+    assert error_of(os.write, file, b"more") == errno.ENOSPC
+    os.pwrite(file, b"retry", 4)
+    os.close(file)
+    assert store.call("get", "gap") == b"headretry"
+
+
 def failed_unlock():
     """Requires full_store."""
     file = create("victim")
@@ -343,7 +362,8 @@ def timeout():
     file = create("timeout")
     with stopped(SERVER_PID):
         os.write(file, b"data")
-        assert error_of(os.close, file) == errno.ETIMEDOUT
+        assert error_of(os.close, os.dup(file)) == errno.ETIMEDOUT
+    assert error_of(os.write, file, b"beyond the lost data") == errno.ETIMEDOUT
 
 
 def lost_lock():

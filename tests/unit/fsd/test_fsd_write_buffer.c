@@ -160,6 +160,7 @@ static void merged_changes_have_the_effect_of_the_original_ones(void **state)
     for (int step = 0; step < STEPS; step++) {
         size_t i = rng_below(&sim.rng, FILES);
         uint64_t action = rng_below(&sim.rng, 32);
+        sim.buffer.is_serial = step / 1000 % 2;
         if (action < 16)
             add_random_change(&sim, &sim.expected[i]);
         else if (action < 22)
@@ -235,6 +236,69 @@ static void failed_rewrite_discards_later_changes_and_reaches_every_handle(void 
     write_buffer_close(&buffer);
 }
 
+static int check_write(struct write_buffer *buffer, uint64_t offset)
+{
+    struct kv_request write = write_of(FIRST_ID, offset, bytes_of("12345"));
+    return write_buffer_check_gap(buffer, FIRST_ID, &write);
+}
+
+/* Sends a write of the bytes 10 to 19. */
+static struct write_buffer_change *send_write(struct write_buffer *buffer)
+{
+    add(buffer, write_of(FIRST_ID, 10, bytes_of("0123456789")));
+    write_buffer_flush(buffer, FIRST_ID, true);
+    return write_buffer_next(buffer);
+}
+
+static void gap_rejects_later_offsets_until_it_is_filled_or_closed(void **state)
+{
+    (void)state;
+    struct write_buffer buffer;
+    struct write_buffer_handle *handle = start(&buffer);
+    write_buffer_complete(&buffer, send_write(&buffer), -ENOSPC);
+    assert_int_equal(check_write(&buffer, 0), 0);
+    assert_int_equal(check_write(&buffer, 11), -ENOSPC);
+    for (uint64_t offset = 10; offset <= 20; offset += 5)
+        assert_int_equal(check_write(&buffer, offset), 0);
+
+    write_buffer_complete(&buffer, send_write(&buffer), -ENOSPC);
+    write_buffer_take_error(&buffer, FIRST_ID);
+    assert_int_equal(check_write(&buffer, 100), 0);
+    assert_int_equal(check_write(&buffer, 20), -ENOSPC);
+    write_buffer_open(&buffer, FIRST_ID, 0);
+    write_buffer_release(handle);
+    assert_int_equal(check_write(&buffer, 20), 0);
+
+    struct write_buffer_change *obsolete = send_write(&buffer);
+    add(&buffer, truncation_of(FIRST_ID));
+    write_buffer_complete(&buffer, obsolete, -ENOSPC);
+    assert_int_equal(check_write(&buffer, 20), 0);
+    write_buffer_close(&buffer);
+}
+
+static void store_error(const struct write_buffer_change *change, int error) { *(int *)change->user = error; }
+
+static void only_writes_at_higher_offsets_depend_on_a_write(void **state)
+{
+    (void)state;
+    struct write_buffer buffer;
+    int errors[2] = {0};
+    start(&buffer);
+    struct write_buffer_change *first = send_write(&buffer);
+    for (uint64_t i = 0; i < 4; i++)
+        add(&buffer, write_of(FIRST_ID, i % 2 * 20, bytes_of("x")));
+    write_buffer_flush(&buffer, FIRST_ID, true);
+    for (size_t i = 0; i < 2; i++)
+        write_buffer_next(&buffer)->user = &errors[i];
+    write_buffer_visit_dependents(first, store_error, -ETIMEDOUT);
+    assert_int_equal(errors[0], 0);
+    assert_int_equal(errors[1], -ETIMEDOUT);
+    assert_int_equal(write_buffer_complete(&buffer, first, -ETIMEDOUT).changes, 2);
+    assert_int_equal(write_buffer_next(&buffer)->request.offset, 0);
+    assert_null(write_buffer_next(&buffer));
+    write_buffer_close(&buffer);
+}
+
 static void full_buffer_rejects_a_change(void **state)
 {
     (void)state;
@@ -260,6 +324,8 @@ int main(void)
         cmocka_unit_test(merged_changes_have_the_effect_of_the_original_ones),
         cmocka_unit_test(truncation_is_held_until_its_write_or_its_deadline),
         cmocka_unit_test(failed_rewrite_discards_later_changes_and_reaches_every_handle),
+        cmocka_unit_test(gap_rejects_later_offsets_until_it_is_filled_or_closed),
+        cmocka_unit_test(only_writes_at_higher_offsets_depend_on_a_write),
         cmocka_unit_test(full_buffer_rejects_a_change),
     };
     return cmocka_run_group_tests_name("fsd_write_buffer", tests, NULL, NULL);
