@@ -509,6 +509,7 @@ static int mount_store(struct kvfs *kvfs)
         goto err_store;
     kvfs->fs.find_key = kvfs->embedded ? find_key : NULL;
     kvfs->fs.find_key_user = kvfs->embedded;
+    kvfs->fs.signal_timeout_ms = options->timeo_ms;
     kvfs->fs.submounts = options->submounts;
     kvfs->fs.meta_cache.values.bytes_max = options->cache_bytes;
     kvfs->fs.from_replica = options->from_replica;

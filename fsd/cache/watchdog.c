@@ -2,6 +2,7 @@
 
 #include "fsd/fuse/kernel_notify.h"
 #include "fsd/host/mountinfo.h"
+#include "fsd/host/proc_status.h"
 #include "kvcore/os/clock.h"
 
 #include <errno.h>
@@ -184,7 +185,7 @@ static bool is_zombie_leader(pid_t pid)
     bool is_read = stat && fscanf(stat, "%*d (%*[^)]) %c", &state) == 1;
     if (stat)
         fclose(stat);
-    return is_read && state == 'Z';
+    return is_read && state == 'Z' && proc_status_has_own_pids();
 }
 
 /* Aborts the FUSE connection. Does nothing if it is already closed, because another mount may have reused its number.

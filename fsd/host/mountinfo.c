@@ -176,8 +176,9 @@ void mountinfo_visit_dirs(const char *device, const char *mountinfo, mountinfo_d
 static struct buf read_mountinfo(pid_t process)
 {
     struct buf text = {0};
-    char path[64];
-    snprintf(path, sizeof path, "/proc/%d/mountinfo", (int)process);
+    char path[64] = "/proc/self/mountinfo"; /* /proc may belong to an outer PID namespace */
+    if (process != getpid())
+        snprintf(path, sizeof path, "/proc/%d/mountinfo", (int)process);
     FILE *file = fopen(path, "re");
     size_t got = 1;
     while (file && got > 0 && buf_reserve(&text, READ_STEP_BYTES + 1) == 0) {

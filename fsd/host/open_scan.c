@@ -83,7 +83,7 @@ static void on_mounted_directory(void *user, const char *path)
         scanner->keys.data[scanner->keys.len - 1] = '\0';
 }
 
-static void scan_process(struct scanner *scanner, int proc_fd, const char *name)
+static void scan_process(struct scanner *scanner, int proc_fd, const char *name, pid_t process)
 {
     struct stat namespace;
     int fd = openat(proc_fd, name, O_PATH | O_DIRECTORY | O_CLOEXEC);
@@ -95,7 +95,7 @@ static void scan_process(struct scanner *scanner, int proc_fd, const char *name)
         scan_link(scanner, fd, "root");
         scan_descriptors(scanner, fd);
         if (add_new(&scanner->seen_namespaces, namespace.st_ino))
-            mountinfo_visit_process_dirs(atoi(name), scanner->device, on_mounted_directory, scanner);
+            mountinfo_visit_process_dirs(process, scanner->device, on_mounted_directory, scanner);
     }
     close(fd);
 }
@@ -118,18 +118,16 @@ static struct open_scan finish(struct scanner *scanner)
 void open_scan_run(const char *device, struct bytes subdir, const atomic_bool *cancelled, struct open_scan *ret_scan)
 {
     struct scanner scanner = {.device = device, .subdir = subdir};
-    char self[16];
     if (subdir.len) /* the mount itself uses that directory */
         add_ref(&scanner, &scanner.dirs, kv_ref_id(ROOT_ID));
     DIR *processes = sscanf(device, "%u:%u", &scanner.major, &scanner.minor) == 2 ? opendir("/proc") : NULL;
     if (processes) {
         /* Scan this process first: another process in the same namespace may be in a chroot and see only some
          * mounts. */
-        snprintf(self, sizeof self, "%d", (int)getpid());
-        scan_process(&scanner, dirfd(processes), self);
+        scan_process(&scanner, dirfd(processes), "self", getpid());
         for (const struct dirent *entry; !atomic_load(cancelled) && (entry = readdir(processes));)
             if (atoi(entry->d_name) > 0)
-                scan_process(&scanner, dirfd(processes), entry->d_name);
+                scan_process(&scanner, dirfd(processes), entry->d_name, atoi(entry->d_name));
         closedir(processes);
     }
     *ret_scan = finish(&scanner);

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 /* Omits a group if memory runs out. */
 static void parse_groups(struct buf *groups, const char *at)
@@ -35,11 +36,19 @@ static void parse_line(struct proc_status *status, struct buf *groups, const cha
         parse_groups(groups, line + 7);
 }
 
+bool proc_status_has_own_pids(void)
+{
+    char pid[16] = "";
+    return readlink("/proc/self", pid, sizeof pid - 1) > 0 && atoi(pid) == getpid();
+}
+
 int proc_status_read(pid_t thread, struct proc_status *ret_status, struct buf *groups)
 {
     struct proc_status status = {0};
     char path[64], *line = NULL;
     size_t capacity = 0;
+    if (!thread || !proc_status_has_own_pids())
+        return -ESRCH;
     snprintf(path, sizeof path, "/proc/%d/status", (int)thread);
     FILE *file = fopen(path, "re");
     if (!file)

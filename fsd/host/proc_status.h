@@ -15,6 +15,9 @@ struct proc_status {
     uint64_t pending, blocked, ignored, caught;
 };
 
+/* Returns whether /proc belongs to this process's PID namespace. Otherwise a pid names an unrelated process there. */
+bool proc_status_has_own_pids(void);
+
 /* Fills *ret_status. Unless `groups` is NULL, appends the supplementary groups to it as little-endian uint32 values.
  * Returns -errno on failure, for example if the process is hidden from kvfs. */
 int proc_status_read(pid_t thread, struct proc_status *ret_status, struct buf *groups);

@@ -15,14 +15,13 @@ static bool has_fatal(struct proc_status status, bool include_handled)
     return status.pending & ~status.blocked & ~ignored & ~stops & (~status.caught | terminating);
 }
 
-bool signals_has_fatal(pid_t thread, bool include_handled)
+int signals_check_fatal(pid_t thread, bool include_handled)
 {
     struct proc_status status;
-    return proc_status_read(thread, &status, NULL) < 0 || has_fatal(status, include_handled);
+    int rc = proc_status_read(thread, &status, NULL);
+    return rc < 0 ? rc : has_fatal(status, include_handled);
 }
 
-bool signals_is_killed(pid_t thread)
-{
-    struct proc_status status;
-    return proc_status_read(thread, &status, NULL) == 0 && has_fatal(status, false);
-}
+bool signals_has_fatal(pid_t thread, bool include_handled) { return signals_check_fatal(thread, include_handled) != 0; }
+
+bool signals_is_killed(pid_t thread) { return signals_check_fatal(thread, false) > 0; }

@@ -15,7 +15,8 @@
  * On a local file system, unlink(2) and fsync(2) never fail with EINTR, and few programs handle it. A program with
  * timers, child processes or the Go runtime would fail whenever a disk is slow, and a database would abort. So a call
  * continues unless a signal will terminate its process (signals.h). That is checked every FS_GRACE_MS, and also
- * immediately if the server is disconnected.
+ * immediately if the server is disconnected. If /proc does not show the caller, the signal is unknown. The call then
+ * continues for signal_timeout_ms, which outlasts a restart or failover and still lets a killed process exit.
  *
  * Disconnected server: requests wait in the backend, except for a getattr of the mount point. If the server does not
  * reply to that within FS_GRACE_MS, the last known attributes are used, so stat(2) of the mount point and umount(8)
@@ -108,6 +109,7 @@ struct fs_call {
     fs_finish *saved_finish;  /* see caller_add_conditions */
     int end_code;             /* the error that ends the call at its deadline */
     int64_t deadline_ms;
+    uint64_t interrupted_ms;         /* in loop time; valid if req->is_interrupted */
     struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
     struct fs_call *next_awaiting;
     uint64_t changed_dirs[2];        /* the directories whose names the request changes, or 0 */
@@ -183,7 +185,8 @@ struct fs {
     struct buf scratch;  /* a buffer for listings and xattr names */
     struct buf groups;   /* the groups of the last identified caller (caller.h) */
     struct fs_call *free_calls;
-    size_t call_count; /* calls allocated so far, either in progress or in the free list */
+    size_t call_count;          /* calls allocated so far, either in progress or in the free list */
+    uint32_t signal_timeout_ms; /* how long a call continues after an unknown signal */
     struct fs_deadlines deadlines;
     struct fs_call *awaiting; /* calls that wait for the notifier */
     struct direct_io direct_io;

@@ -248,12 +248,18 @@ static bool should_abort(const struct fs_call *call)
 {
     if (call->waiter && !call->req->is_interrupted)
         return signals_is_killed(call->req->caller.pid);
-    return call->waits || signals_has_fatal(call->req->caller.pid, call->fs->backend->shared);
+    const struct fs *fs = call->fs;
+    int rc = call->waits ? 1 : signals_check_fatal(call->req->caller.pid, fs->backend->shared);
+    if (rc >= 0)
+        return rc;
+    return call->req->is_interrupted &&
+           uv_now(fs->deadlines.timer.loop) - call->interrupted_ms >= fs->signal_timeout_ms;
 }
 
 static void on_interrupt(void *user)
 {
     struct fs_call *call = user;
+    call->interrupted_ms = uv_now(call->fs->deadlines.timer.loop);
     if ((call->waits && call->waiter) || (!backend_connected(call->fs->backend) && should_abort(call))) {
         abort_call(call, -EINTR);
         return;

@@ -1,0 +1,53 @@
+#!/usr/bin/env bats
+# A mount whose kvfs runs in its own PID namespace, so that requests have the pid 0 and /proc shows no caller.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/mounts
+
+setup() {
+    setup_kvfs
+    needs_mount
+    unshare --pid --fork true 2>/dev/null || skip "cannot create a PID namespace here"
+}
+
+# mount_hidden OPTIONS: mounts KV_STORE at $M. /proc remains that of the outer namespace.
+mount_hidden() {
+    M=$T/mnt
+    mkdir "$M"
+    unshare --pid --fork kvfs -f -o "$1" "$KV_STORE" "$M" 2>"$T/mount.log" </dev/null 3>&- &
+    wait_until grep -qs '^cache.timeout: leased' "$M/.kvfs/stats"
+}
+
+@test "a call survives a handled signal while the server restarts" {
+    is_long
+    local caller
+    start_server --dir "$T/data"
+    mount_hidden timeo=60
+    mkdir "$M/dir" # a waiting mkdir in the root would block the lookup of .kvfs
+    exec 4<"$M/dir"
+    stop_server
+    /usr/bin/python3 -c 'import os, signal
+signal.signal(signal.SIGUSR1, lambda *_: None)
+os.mkdir("made", dir_fd=4)' 3>&- &
+    caller=$!
+    exec 4<&-
+    wait_until waits_for_mount "$caller"
+    kill -USR1 "$caller"
+    wait_until grep -q '^calls.interrupt: [1-9]' "$M/.kvfs/stats"
+    start_server --dir "$T/data"
+    wait "$caller"
+}
+
+@test "a killed process exits although the server is down" {
+    is_long
+    local caller
+    start_server
+    mount_hidden timeo=1
+    stop_server
+    mkdir "$M/made" 3>&- &
+    caller=$!
+    wait_until waits_for_mount "$caller"
+    kill -KILL "$caller"
+    wait_until process_ended "$caller"
+}
