@@ -37,9 +37,12 @@
 #define ACL_DEFAULT           "system.posix_acl_default"
 #define XATTR_TOTAL_BYTES_MAX 262144 /* all names and values of one inode */
 
+#define COPIED_XATTR_BYTES_MAX (16u << 20) /* xattrs that one request copies from the inodes that it replaces */
+
 /* Directory policies (kvcore/tree/dir_policy.h) */
 #define XATTR_EVICT        "user.kv.evict"
 #define XATTR_DEFAULT_TTL  "user.kv.default-ttl"
+#define XATTR_SET          "user.kv.set"
 #define DEFAULT_TTL_MS_MAX (36500ll * 86400 * 1000) /* 100 years; timestamps overflow in 2262 */
 
 /* Protocol */

@@ -42,12 +42,14 @@ static const struct command commands[] = {
     {"get", "KEY", "Write a key's value to standard output",
      "The bytes are written unchanged. On a terminal, a newline is added if the value does not end with one.\n",
      run_get},
-    {"set", "[--nx | --xx] [--ttl DURATION] [--if-version N] KEY [VALUE]", "Set the value of a key",
-     VALUE_HELP "Missing parent directories are created.\n\n"
-                "  --nx              set only if the key does not exist\n"
-                "  --xx              set only if the key exists\n"
-                "  --ttl DURATION    expire the key after this time\n"
-                "  --if-version N    set only if the key's version, as shown by kv stat, is N\n\n" DURATION_HELP,
+    {"set", "[--nx | --xx] [--ttl DURATION] [--if-version N] [--replace] KEY [VALUE]", "Set the value of a key",
+     VALUE_HELP
+     "Missing parent directories are created.\n\n"
+     "  --nx              set only if the key does not exist\n"
+     "  --xx              set only if the key exists\n"
+     "  --ttl DURATION    expire the key after this time\n"
+     "  --if-version N    set only if the key's version, as shown by kv stat, is N\n"
+     "  --replace         replace the file as a rename does, so that open readers keep the old value\n\n" DURATION_HELP,
      run_set},
     {"del", "[--if-version N] KEY...", "Delete keys and print how many existed",
      "To remove directories, use rmdir or rm -r.\n\n"
@@ -75,13 +77,15 @@ static const struct command commands[] = {
     {"ttl", "[--ms] KEY", "Print the seconds until a key expires, or -1 if it does not expire",
      "  --ms    print milliseconds\n", run_ttl},
     {"persist", "KEY", "Remove the time to live of a key", NULL, run_persist},
-    {"policy", "[--evict never|unit] [--default-ttl DURATION] DIR",
-     "Show or set how files below DIR are evicted and expire",
+    {"policy", "[--evict never|unit] [--default-ttl DURATION] [--set replace|in-place] DIR",
+     "Show or set how files below DIR are evicted, expire and are set",
      "Without an option, shows the settings in effect. The nearest directory with a setting determines it; the\n"
      "value inherit removes a setting.\n\n"
      "  --evict never             never evict anything below DIR\n"
      "  --evict unit              evict each child of DIR as a whole\n"
-     "  --default-ttl DURATION    time to live for files that are created or replaced below DIR\n\n" DURATION_HELP,
+     "  --default-ttl DURATION    time to live for files that are created or replaced below DIR\n"
+     "  --set replace             every set below DIR acts like set --replace, also from Redis clients\n"
+     "  --set in-place            a set writes into the existing file (the default)\n\n" DURATION_HELP,
      run_policy},
     {"ls", "[-l] [-0] [--after NAME] [--limit N] [PREFIX]", "List a directory, sorted by name",
      "PREFIX is the key of a directory; the default is the root.\n\n"

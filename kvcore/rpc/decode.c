@@ -315,7 +315,7 @@ static unsigned find_option(uint64_t allowed, struct bytes name)
 static int reject_option(struct reader *reader, struct bytes name)
 {
     bool known = find_option((1ull << KV_OPTION_COUNT) - 1, name) != KV_OPTION_COUNT;
-    return reject(reader->message, -EINVAL, known ? "%s: takes no option '%s'" : "%s: unknown option '%s'",
+    return reject(reader->message, -EINVAL, known ? "%s: takes no option '%s'" : "%s: " UNKNOWN_OPTION_TEXT " '%s'",
                   reader->info->name, excerpt(name).text);
 }
 

@@ -82,8 +82,8 @@
     X(OPINION, "opinion", "v", 0, KV_OP_I | KV_OP_L | KV_OP_S, BYTES)                                                  \
     /* keys */                                                                                                         \
     X(GET, "get", "n", 0, KV_OP_I | KV_OP_F, BYTES)                                                                    \
-    X(SET, "set", "nv", KV_OWNER_OPTIONS | KV_OPT_NX | KV_OPT_XX | KV_OPT_TTL | KV_OPT_IF_VERSION, KV_OP_W | KV_OP_F,  \
-      UINT)                                                                                                            \
+    X(SET, "set", "nv", KV_OWNER_OPTIONS | KV_OPT_NX | KV_OPT_XX | KV_OPT_TTL | KV_OPT_IF_VERSION | KV_OPT_REPLACE,    \
+      KV_OP_W | KV_OP_F, UINT)                                                                                         \
     X(DEL, "del", "N", KV_OPT_IF_VERSION, KV_OP_W, UINT)                                                               \
     X(EXISTS, "exists", "N", 0, KV_OP_I | KV_OP_F, UINT)                                                               \
     X(APPEND, "append", "nv", KV_OWNER_OPTIONS | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE,     \
@@ -220,6 +220,7 @@
     X(PEEK, "peek", BOOL, op)                                                                                          \
     X(VALUE, "value", UINT32, limit)                                                                                   \
     X(SPLIT, "split", BOOL, op)                                                                                        \
-    X(USER, "user", BYTES, user)
+    X(USER, "user", BYTES, user)                                                                                       \
+    X(REPLACE, "replace", BOOL, op)
 
 #endif

@@ -32,6 +32,9 @@ enum kv_op_flag {
     KV_OP_S = 128
 };
 
+/* Clients recognize a server that predates an option by this part of its error message. */
+#define UNKNOWN_OPTION_TEXT "unknown option"
+
 enum kv_option_bit {
 #define X(symbol, name, type, field) KV_OPT_BIT_##symbol,
     KV_OPTION_LIST(X)

@@ -30,7 +30,8 @@ static bool parse_ttl(struct bytes value, int64_t *ret_ms)
 
 bool dir_policy_is_setting(struct bytes name)
 {
-    return bytes_equal(name, bytes_of(XATTR_EVICT)) || bytes_equal(name, bytes_of(XATTR_DEFAULT_TTL));
+    return bytes_equal(name, bytes_of(XATTR_EVICT)) || bytes_equal(name, bytes_of(XATTR_DEFAULT_TTL)) ||
+           bytes_equal(name, bytes_of(XATTR_SET));
 }
 
 bool dir_policy_is_valid(struct bytes name, struct bytes value)
@@ -38,13 +39,15 @@ bool dir_policy_is_valid(struct bytes name, struct bytes value)
     int64_t ms;
     if (bytes_equal(name, bytes_of(XATTR_DEFAULT_TTL)))
         return parse_ttl(value, &ms);
+    if (bytes_equal(name, bytes_of(XATTR_SET)))
+        return bytes_equal(value, bytes_of("replace")) || bytes_equal(value, bytes_of("in-place"));
     return bytes_equal(value, bytes_of("never")) || bytes_equal(value, bytes_of("unit"));
 }
 
 bool dir_policy_has_setting(const struct inode *dir)
 {
     struct bytes value;
-    return get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value);
+    return get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value) || get(dir, XATTR_SET, &value);
 }
 
 unsigned dir_policy_flags(const struct inode *dir)
@@ -67,6 +70,8 @@ void dir_policy_index(struct tree *tree, const struct inode *inode)
 {
     if (!inode_is_dir(inode))
         return;
+    struct bytes value;
+    tree->has_set_setting |= get(inode, XATTR_SET, &value);
     tree->has_settings |= dir_policy_has_setting(inode);
     if (dir_policy_flags(inode) & DIR_EMPTIED)
         (void)radix_set(&tree->emptied, &tree->mem, inode->id, tree);
@@ -134,4 +139,13 @@ const struct inode *dir_policy_default_ttl(const struct tree *tree, const struct
         if (get(dir, XATTR_DEFAULT_TTL, &value) && parse_ttl(value, ret_ms))
             return dir;
     return NULL;
+}
+
+bool dir_policy_replaces(const struct tree *tree, const struct inode *dir)
+{
+    struct bytes value;
+    for (dir = dir_path_of(tree, dir)->setting_dir; dir; dir = parent_of(dir))
+        if (get(dir, XATTR_SET, &value))
+            return bytes_equal(value, bytes_of("replace"));
+    return false;
 }

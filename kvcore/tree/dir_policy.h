@@ -5,9 +5,10 @@
  *
  *   user.kv.evict        "never": nothing in the subtree is evicted. "unit": each child is evicted as a whole
  *   user.kv.default-ttl  a duration (duration.h): the TTL of files that are created or replaced in the subtree
+ *   user.kv.set          "replace": setting a key in the subtree gives it a new inode. "in-place": the inode stays
  *   user.kv.marks        one byte of enum dir_flag, set by the store; clients cannot read, set or list it
  *
- * The first two are called settings. For each of them, the value on an inode's nearest ancestor applies.
+ * The first three are called settings. For each of them, the value on an inode's nearest ancestor applies.
  */
 #ifndef KV_TREE_DIR_POLICY_H
 #define KV_TREE_DIR_POLICY_H
@@ -30,7 +31,7 @@ enum evict_scope {
     SCOPE_NEVER,       /* in a subtree set to "never", or a directory that has user.kv.evict itself */
 };
 
-/* Returns whether the xattr `name` is one of the two settings. */
+/* Returns whether the xattr `name` is one of the settings. */
 bool dir_policy_is_setting(struct bytes name);
 /* Returns whether `value` is valid for the setting `name`. The caller must trim surrounding white space. */
 bool dir_policy_is_valid(struct bytes name, struct bytes value);
@@ -54,5 +55,8 @@ enum evict_scope dir_policy_scope(const struct tree *tree, const struct inode *i
 /* Returns the nearest directory, from `dir` upwards, that has user.kv.default-ttl, and stores the TTL in *ret_ms.
  * Returns NULL if there is none. */
 const struct inode *dir_policy_default_ttl(const struct tree *tree, const struct inode *dir, int64_t *ret_ms);
+
+/* Returns whether the nearest user.kv.set, from `dir` upwards, is "replace". */
+bool dir_policy_replaces(const struct tree *tree, const struct inode *dir);
 
 #endif

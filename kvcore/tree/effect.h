@@ -65,6 +65,9 @@ enum effect_flag {
      * the change history, invalidates no caches, and does not update the root's times. */
     EFFECT_MIGRATING = 64,
     EFFECT_QUIET = 128, /* existing inodes keep their times and versions */
+    /* CREATE, RENAME, UNLINK: `name` exists only within this record. The change history omits that name, and reports
+     * the rename as a change of its target. Earlier releases ignore the flag. */
+    EFFECT_TEMPORARY = 256,
 };
 
 enum effect_mask {

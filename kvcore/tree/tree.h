@@ -45,6 +45,7 @@ struct tree {
     uint64_t inode_count;
     struct expiry expiry;
     bool has_settings;                  /* some directory has, or once had, a policy setting (dir_policy.h) */
+    bool has_set_setting;               /* the same for user.kv.set alone */
     struct radix emptied;               /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
     struct radix empty_transient;       /* ids of empty directories with DIR_TRANSIENT; the values are the store's */
     struct bulk *bulk;                  /* NULL unless a bulk load is in progress */

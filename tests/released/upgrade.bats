@@ -256,3 +256,21 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     start_old_replica
     wait_until grep -q 'has spread directories.*upgrade' "$T/n1b.log"
 }
+
+@test "a node of 5609303 applies a replacing set as a replica, and rejects one as a primary" {
+    use_release 5609303
+    KV_BIN=$NEW_BIN PATH=$NEW_BIN:$PATH
+    start_node n1a
+    start_old_replica
+    wait_until in_sync n1a n1b
+    on n1a set --ttl 1h conf/web old
+    on n1a set --replace conf/web new
+    on n1a failover "$(address_of n1b)"
+    wait_until is_primary n1b
+    KV_STORE=kv://$(address_of n1b)
+    export KV_STORE
+    exits 4 'too old for --replace' kv set --replace conf/web newer
+    exits 4 'too old .* user.kv.set' kv policy --set replace conf
+    is new kv get conf/web
+    is web kv ls conf
+}

@@ -1,4 +1,4 @@
-/* kv policy: shows or changes a directory's eviction and expiry settings (kvcore/tree/dir_policy.h). */
+/* kv policy: shows or changes a directory's settings (kvcore/tree/dir_policy.h). */
 #include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/check.h"
@@ -10,11 +10,15 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { SETTINGS = 2 };
+enum { SETTINGS = 3 };
 
 static const struct {
-    const char *name, *xattr;
-} settings[SETTINGS] = {{"evict", XATTR_EVICT}, {"default-ttl", XATTR_DEFAULT_TTL}};
+    const char *name, *xattr, *values;
+} settings[SETTINGS] = {
+    {"evict", XATTR_EVICT, "never, unit"},
+    {"default-ttl", XATTR_DEFAULT_TTL, "a duration from 1ms to 100 years, such as 30m"},
+    {"set", XATTR_SET, "replace, in-place"},
+};
 
 static bool is_inherit(const char *value) { return strcmp(value, "inherit") == 0; }
 
@@ -27,7 +31,7 @@ static int change_setting(struct cli *cli, const char *key, const char *xattr, c
     const struct kv_reply *reply = cli_call(cli, &request);
     if (reply->error != -EPERM)
         return reply->error == -ENODATA ? EXIT_OK : cli_check(cli, key, reply);
-    cli_error(cli, "the server is too old for directory policies; upgrade it");
+    cli_error(cli, "the server is too old for the directory setting %s; upgrade it", xattr);
     return EXIT_FAILED;
 }
 
@@ -84,21 +88,22 @@ static int show_settings(struct cli *cli, const char *key)
 
 int run_policy(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {
-        {"evict", required_argument, NULL, 'e'}, {"default-ttl", required_argument, NULL, 't'}, ARGS_COMMON};
+    static const struct option options[] = {{"evict", required_argument, NULL, 'e'},
+                                            {"default-ttl", required_argument, NULL, 't'},
+                                            {"set", required_argument, NULL, 's'},
+                                            ARGS_COMMON};
     const char *values[SETTINGS] = {NULL};
     struct args args;
     args_begin(&args, cli, argc, argv, "", options);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
-        size_t i = option == 't';
+        size_t i = option == 'e' ? 0 : option == 't' ? 1 : 2;
         values[i] = optarg;
         if (!is_inherit(optarg) && !dir_policy_is_valid(bytes_of(settings[i].xattr), bytes_of(optarg)))
-            args_fail(&args, "--%s takes %s, or inherit", settings[i].name,
-                      i ? "a duration from 1ms to 100 years, such as 30m" : "never, unit");
+            args_fail(&args, "--%s takes %s, or inherit", settings[i].name, settings[i].values);
     }
     args_expect(&args, 1, 1);
     const char *key = args_directory(args.operands[0]);
-    if (!values[0] && !values[1])
+    if (!values[0] && !values[1] && !values[2])
         return show_settings(cli, key);
     /* A stat of the root needs every shard, so a change does not start while one is down. */
     int exit_code =

@@ -141,11 +141,10 @@ int run_get(struct cli *cli, int argc, char **argv)
 
 /* --- set, append, setrange --- */
 
-static const struct option set_options[] = {{"nx", no_argument, NULL, 'n'},
-                                            {"xx", no_argument, NULL, 'x'},
-                                            {"ttl", required_argument, NULL, 't'},
-                                            {"if-version", required_argument, NULL, 'v'},
-                                            ARGS_COMMON};
+static const struct option set_options[] = {
+    {"nx", no_argument, NULL, 'n'},        {"xx", no_argument, NULL, 'x'},
+    {"ttl", required_argument, NULL, 't'}, {"if-version", required_argument, NULL, 'v'},
+    {"replace", no_argument, NULL, 'r'},   ARGS_COMMON};
 
 static void set_parse(struct args *args, struct cli *cli, int argc, char **argv, struct kv_request *request)
 {
@@ -157,6 +156,9 @@ static void set_parse(struct args *args, struct cli *cli, int argc, char **argv,
             break;
         case 'x':
             request->options |= KV_OPT_XX;
+            break;
+        case 'r':
+            request->options |= KV_OPT_REPLACE;
             break;
         case 't':
             request->options |= KV_OPT_TTL;
@@ -183,9 +185,12 @@ static int send_value(struct cli *cli, const char *key, const char *operand, str
     int exit_code = read_value(cli, key, operand, request, &input);
     if (exit_code == EXIT_OK) {
         const struct kv_reply *reply = cli_call(cli, request);
-        exit_code = cli_check(cli, key, reply);
+        bool is_too_old = reply->error == -EINVAL && strstr(reply->text, UNKNOWN_OPTION_TEXT " 'replace'");
+        exit_code = is_too_old ? EXIT_FAILED : cli_check(cli, key, reply);
         if (exit_code == EXIT_OK)
             print(cli, reply->uint);
+        else if (is_too_old)
+            cli_error(cli, "the server or proxy is too old for --replace; upgrade it, or set another key and kv mv it");
     }
     buf_close(&input);
     return exit_code;

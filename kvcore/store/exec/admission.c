@@ -18,6 +18,18 @@ enum {
 
 /* --- memory --- */
 
+static int admit_copied_xattrs(struct exec *exec)
+{
+    uint64_t bytes = exec->copied_xattr_bytes;
+    exec->copied_xattr_bytes = 0; /* the handler counts them again after an eviction */
+    if (bytes > COPIED_XATTR_BYTES_MAX)
+        return kv_reply_fail(exec->reply, -E2BIG,
+                             "%s: the replaced files have too many extended attributes; set fewer keys at a time",
+                             kv_op_info(exec->request->op)->name);
+    uint64_t reply_bytes = exec->request->op == KV_OP_RESP ? CACHED_REPLY_BYTES_MAX : 0;
+    return exec_admit_record(exec, (struct storage_need){.record_bytes = bytes + reply_bytes});
+}
+
 int exec_admit(struct exec *exec, uint64_t bytes)
 {
     /* Missing parents and inherited ACLs can make a record much longer than its request. */
@@ -26,6 +38,9 @@ int exec_admit(struct exec *exec, uint64_t bytes)
             exec->reply, -E2BIG,
             "%s: too many changes for one request, so only the first keys were set; send fewer keys at a time",
             kv_op_info(exec->request->op)->name);
+    int rc = exec->copied_xattr_bytes && !exec->is_admitted ? admit_copied_xattrs(exec) : 0;
+    if (rc < 0)
+        return rc;
     if (!exec->is_admitted && bytes > exec->granted_bytes) {
         uint64_t limit = store_limit(exec->store);
         uint64_t reserved = eviction_reserved_bytes(&exec->store->eviction, exec->session ? exec->session->id : 0);

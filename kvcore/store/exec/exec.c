@@ -7,8 +7,6 @@
 /* If more directories than this have expired but are not yet removed, a link count may still include some of them. */
 enum { NLINK_STEPS = 16384 };
 
-enum { EFFECT_BASE_BYTES = 64 }; /* approximate size of an effect in a record, excluding its name and value */
-
 void exec_init(struct exec *exec, struct store *store, struct session *session, const struct kv_request *request,
                struct kv_reply *reply)
 {

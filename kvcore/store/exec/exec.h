@@ -40,6 +40,7 @@ struct exec {
     uint64_t read_version;         /* upper bound on the versions that the request has read */
     uint64_t held;                 /* the inode that this request has left unlinked, or 0 */
     uint64_t effect_bytes;         /* approximate size of the request's effects in the log record */
+    uint64_t copied_xattr_bytes;   /* what xattrs of replaced inodes will add to the record; exec_admit checks it */
     /* what the request has changed; tracked only with replicas, if the reply is cached */
     struct write_set write_set;
     struct memory_need need; /* what eviction must free if exec_admit fails */
@@ -145,6 +146,7 @@ bool store_has_log_space(struct store *store, uint64_t record_bytes);
 
 /* Approximate upper bound on the record size for one removed name or changed inode. */
 enum { RECORD_NAME_BYTES = 512 };
+enum { EFFECT_BASE_BYTES = 64 }; /* approximate size of an effect in a record, excluding its name and value */
 
 /* --- admission control (admission.c) --- */
 

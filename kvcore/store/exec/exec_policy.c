@@ -32,6 +32,8 @@ int exec_check_setting(struct exec *exec, const struct inode *inode, struct byte
         return 0;
     if (bytes_equal(name, bytes_of(XATTR_EVICT)))
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_EVICT " takes never or unit");
+    if (bytes_equal(name, bytes_of(XATTR_SET)))
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_SET " takes replace or in-place");
     return kv_reply_fail(exec->reply, -EINVAL,
                          "setxattr: " XATTR_DEFAULT_TTL
                          " takes seconds or a duration such as 30m, from 1ms to 100 years");

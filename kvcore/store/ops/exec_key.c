@@ -7,6 +7,7 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/integer.h"
+#include "kvcore/store/ops/overwrite.h"
 
 #include <stdio.h>
 
@@ -35,11 +36,11 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_
     return rc < 0 ? rc : exec_create(exec, &lookup, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
 }
 
-int exec_write_value(struct exec *exec, enum effect_kind kind, struct inode *inode, uint64_t offset, struct bytes value,
+int exec_write_value(struct exec *exec, struct inode *inode, uint64_t offset, struct bytes value,
                      struct inode **ret_inode)
 {
     struct effect effect;
-    exec_effect_init(&effect, exec, kind);
+    exec_effect_init(&effect, exec, EFFECT_WRITE);
     effect.id = inode->id;
     effect.cached_inode = inode;
     effect.offset = offset;
@@ -96,8 +97,7 @@ int exec_set_at(struct exec *exec, struct lookup_result *lookup, struct bytes va
         return exec_create(exec, lookup, S_IFREG, 0644, value, 0, ret_inode);
     if (!inode_is_file(lookup->inode))
         return inode_is_dir(lookup->inode) ? -EISDIR : -EINVAL;
-    int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(lookup->inode, value.len));
-    return rc < 0 ? rc : exec_write_value(exec, EFFECT_SET, lookup->inode, 0, value, ret_inode);
+    return overwrite_file(exec, lookup, value, ret_inode);
 }
 
 int exec_replace_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns)
@@ -135,7 +135,7 @@ int exec_APPEND(struct exec *exec)
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
     if (rc == 0 && exec->request->value.len)
-        rc = exec_write_value(exec, EFFECT_WRITE, inode, inode_size(inode), exec->request->value, &inode);
+        rc = exec_write_value(exec, inode, inode_size(inode), exec->request->value, &inode);
     if (rc < 0)
         return rc;
     exec_reply_uint(exec, inode_size(inode));
@@ -201,7 +201,7 @@ int exec_SETRANGE(struct exec *exec)
     struct inode *inode;
     int rc = request->offset == AT_END ? -EFBIG : file_to_write(exec, request->offset, &inode);
     if (rc == 0 && request->value.len)
-        rc = exec_write_value(exec, EFFECT_WRITE, inode, request->offset, request->value, &inode);
+        rc = exec_write_value(exec, inode, request->offset, request->value, &inode);
     if (rc < 0)
         return rc;
     exec_reply_uint(exec, inode_size(inode));

@@ -12,8 +12,8 @@ int exec_check_version(struct exec *exec, const struct inode *inode);
  * -EINVAL if the inode is not a regular file. */
 int exec_set_at(struct exec *exec, struct lookup_result *lookup, struct bytes value, struct inode **ret_inode);
 
-/* Applies an EFFECT_SET or EFFECT_WRITE that has been admitted. The file may move in memory. */
-int exec_write_value(struct exec *exec, enum effect_kind kind, struct inode *inode, uint64_t offset, struct bytes value,
+/* Applies an EFFECT_WRITE that has been admitted. The file may move in memory. */
+int exec_write_value(struct exec *exec, struct inode *inode, uint64_t offset, struct bytes value,
                      struct inode **ret_inode);
 
 /* Sets the expiry after a `set`. INT64_MAX means that the request has no time to live: the file then gets its

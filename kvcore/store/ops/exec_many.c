@@ -5,6 +5,7 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/ops/overwrite.h"
 
 #include <stdlib.h>
 
@@ -170,10 +171,11 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
         return rc;
     if (lookup.inode && !inode_is_file(lookup.inode))
         return inode_is_dir(lookup.inode) ? -EISDIR : -EINVAL;
-    uint64_t cost =
-        lookup.inode ? tree_set_cost(lookup.inode, value.len) : exec_create_cost(exec, &lookup, S_IFREG, value.len);
-    *bytes += cost;
     *ret_planned = exec_plan_key(key, &lookup);
+    if (lookup.inode)
+        return overwrite_plan(exec, &lookup, value.len, bytes);
+    uint64_t cost = exec_create_cost(exec, &lookup, S_IFREG, value.len);
+    *bytes += cost;
     if (ret_planned->parent_cost)
         *missing = (struct missing_parents){parent, lookup.dir, cost - file_cost(exec, lookup.dir, name, value.len),
                                             *ret_planned};

@@ -10,10 +10,9 @@
 
 #include "kvcore/containers/key.h"
 #include "kvcore/resp/keymap.h"
+#include "kvcore/store/exec/temporary_name.h"
 #include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/store/state/effective_perm.h"
-
-#include <stdio.h>
 
 /* --- looking up --- */
 
@@ -104,28 +103,6 @@ uint64_t redis_key_create_cost(const struct redis_call *call, const struct redis
     return exec_create_cost(call->exec, &key->lookup, S_IFREG, value_len) + move_bytes;
 }
 
-bool redis_key_crosses_migration(const struct exec *exec, const struct inode *dir, struct bytes name,
-                                 const struct inode *to_dir, struct bytes to_name)
-{
-    const struct slot_ownership *ownership = &exec->store->state.ownership;
-    if (!ownership->migration || ownership->migration->from != ownership->number)
-        return false;
-    return slot_set_has(&ownership->migration->slots, (unsigned)tree_entry_slot(exec->tree, dir, name)) !=
-           slot_set_has(&ownership->migration->slots, (unsigned)tree_entry_slot(exec->tree, to_dir, to_name));
-}
-
-/* Returns an unused name beside `name`. During a slot migration both are on the same side of it, because the file may
- * have hard links, and may be too large to be sent again. */
-static struct bytes choose_temporary_name(const struct exec *exec, const struct inode *dir, struct bytes name,
-                                          char space[32])
-{
-    for (unsigned number = 0;; number++) {
-        struct bytes chosen = bytes_make(space, (size_t)snprintf(space, 32, "@moving-%u", number));
-        if (!tree_lookup(dir, chosen) && !redis_key_crosses_migration(exec, dir, name, dir, chosen))
-            return chosen;
-    }
-}
-
 static int rename_file(struct exec *exec, uint64_t dir, struct bytes name, uint64_t to_dir, struct bytes to_name)
 {
     struct effect effect = exec_effect(exec, EFFECT_RENAME);
@@ -141,9 +118,9 @@ static int rename_file(struct exec *exec, uint64_t dir, struct bytes name, uint6
  * directory. Every user keeps access, because a path never has fewer permissions than its directory. */
 static int move_blocker(struct exec *exec, struct lookup_result *lookup)
 {
-    char space[32];
+    char space[TEMPORARY_NAME_BYTES];
     struct inode *parent = lookup->dir;
-    struct bytes name = lookup->name, temporary = choose_temporary_name(exec, parent, name, space);
+    struct bytes name = lookup->name, temporary = temporary_name_choose(exec, parent, name, space);
     exec_forget_lookups(exec);
     exec->keeps_access = true;
     int rc = rename_file(exec, parent->id, name, parent->id, temporary);

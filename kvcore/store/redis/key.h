@@ -35,8 +35,4 @@ int redis_key_make_parents(struct redis_call *call, struct redis_key *key);
  * removes the transient directories that this empties (transient_dirs.h). */
 int redis_key_remove(struct redis_call *call, struct redis_key *key);
 
-/* Returns whether exactly one of the two names is in the slots that this shard is sending to another. */
-bool redis_key_crosses_migration(const struct exec *exec, const struct inode *dir, struct bytes name,
-                                 const struct inode *to_dir, struct bytes to_name);
-
 #endif

@@ -4,6 +4,7 @@
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/integer.h"
+#include "kvcore/store/ops/overwrite.h"
 #include "kvcore/store/redis/rename.h"
 #include "kvcore/store/redis/value.h"
 
@@ -30,10 +31,13 @@ static int add(struct redis_plan *plan, const struct redis_key *key, uint64_t by
 int redis_plan_set(struct redis_plan *plan, const struct redis_key *key, uint64_t value_len)
 {
     plan->longest_bytes = value_len > plan->longest_bytes ? value_len : plan->longest_bytes;
-    if (key->inode && plan->has_renames) /* the file may have another name by then, and keep its memory */
-        return add(plan, key, inode_cost(S_IFREG, key->lookup.name.len, value_len, false));
-    return add(plan, key,
-               key->inode ? tree_set_cost(key->inode, value_len) : redis_key_create_cost(plan->call, key, value_len));
+    if (!key->inode)
+        return add(plan, key, redis_key_create_cost(plan->call, key, value_len));
+    uint64_t bytes = 0;
+    int rc = overwrite_plan(plan->call->exec, &key->lookup, value_len, &bytes);
+    /* After a rename the file may have another name, and keep its memory. */
+    uint64_t new_bytes = plan->has_renames ? inode_cost(S_IFREG, key->lookup.name.len, value_len, false) : 0;
+    return rc < 0 ? rc : add(plan, key, bytes > new_bytes ? bytes : new_bytes);
 }
 
 /* An earlier command may have filled the space that the file has now, so a write costs at least its length. */
@@ -98,15 +102,19 @@ static void add_copied_value(struct redis_plan *plan)
     plan->bytes += inode_cost(S_IFREG, NAME_BYTES_MAX, plan->longest_bytes, true);
 }
 
-/* Adds the target of a rename or a copy, if it has missing parents. */
+/* Adds the target of a rename or a copy, if it has missing parents or the copy overwrites it. */
 static int add_target(struct redis_plan *plan)
 {
     struct redis_call *call = plan->call;
     struct redis_target target;
     struct redis_key key;
     int rc = redis_parse_target(call, &target);
-    if (rc < 0 || (rc = redis_key_find(call, &target.path, &key)) < 0 || key.inode || !key.lookup.rest.len)
+    if (rc < 0 || (rc = redis_key_find(call, &target.path, &key)) < 0)
         return rc;
+    if (key.inode && target.replaces)
+        return overwrite_plan(call->exec, &key.lookup, 0, &plan->bytes);
+    if (key.inode || !key.lookup.rest.len)
+        return 0;
     if (target.path.name.data != target.space)
         return redis_plan_set(plan, &key, 0);
     plan->bytes += redis_key_create_cost(call, &key, 0);

@@ -6,8 +6,10 @@
 
 #include "kvcore/containers/dir.h"
 #include "kvcore/resp/keymap.h"
+#include "kvcore/store/exec/temporary_name.h"
 #include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/store/ops/authz.h"
+#include "kvcore/store/ops/overwrite.h"
 #include "kvcore/store/redis/handlers.h"
 #include "kvcore/store/redis/value.h"
 
@@ -125,7 +127,7 @@ static int rename_key(struct redis_call *call, struct key_pair *pair)
         return rc;
     if (from->inode == to->inode) /* for two hard links of one file, rename(2) would keep both */
         return redis_key_remove(call, &pair->from);
-    if (inode_nlink(from->inode) > 1 && redis_key_crosses_migration(exec, from->dir, from->name, to->dir, to->name))
+    if (inode_nlink(from->inode) > 1 && exec_crosses_migration(exec, from->dir, from->name, to->dir, to->name))
         return redis_fail(call,
                           "TRYAGAIN the key has hard links, and one of the two names is migrating to another shard");
     struct effect effect = exec_effect(exec, EFFECT_RENAME);
@@ -188,8 +190,9 @@ static int admit_copy(struct redis_call *call, const struct key_pair *pair)
     if (size > COPY_BYTES_MAX)
         return redis_fail(call, "ERR the value is too large to copy in one command; use cp on a mount");
     int rc = redis_charge(call, size / CHUNK_BYTES);
-    if (rc == 0 && !pair->to.inode)
-        rc = redis_key_check_create(call, &pair->to);
+    if (rc == 0)
+        rc = pair->to.inode ? overwrite_plan(call->exec, &pair->to.lookup, 0, &bytes)
+                            : redis_key_check_create(call, &pair->to);
     if (rc == 0 && !call->in_transaction)
         rc = exec_admit_record(call->exec, (struct storage_need){.data_bytes = inode_stored_bytes(pair->from.inode)});
     return rc < 0 ? rc
@@ -197,7 +200,7 @@ static int admit_copy(struct redis_call *call, const struct key_pair *pair)
                                                                    : redis_key_create_cost(call, &pair->to, 0)));
 }
 
-/* Like SET, writes into an existing target. */
+/* Overwrites an existing target as SET does. */
 static int copy_key(struct redis_call *call, struct key_pair *pair)
 {
     struct exec *exec = call->exec;

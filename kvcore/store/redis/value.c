@@ -3,6 +3,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/exec_key.h"
+#include "kvcore/store/ops/overwrite.h"
 
 bool redis_value_equals(const struct inode *file, struct bytes value)
 {
@@ -64,9 +65,7 @@ int redis_value_set(struct redis_call *call, struct redis_key *key, struct bytes
     if (exec->user &&
         (authz_check_rewrite(exec, key->path, key->inode) < 0 || (expires && authz_check_expiry(exec, key->inode) < 0)))
         return -EACCES;
-    int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(key->inode, value.len));
-    if (rc == 0)
-        rc = exec_write_value(exec, EFFECT_SET, key->inode, 0, value, &key->inode);
+    int rc = overwrite_file(exec, &key->lookup, value, &key->inode);
     return rc < 0 || expires_ns == REDIS_KEEP_EXPIRY ? rc : exec_replace_expiry(exec, &key->inode, expires_ns);
 }
 
@@ -90,7 +89,7 @@ int redis_value_write(struct redis_call *call, struct redis_key *key, uint64_t o
         rc = is_new ? redis_key_create(call, key, bytes_of("")) : exec_admit_growth(exec, key->inode, cost);
     if (rc < 0)
         return rc;
-    rc = exec_write_value(exec, EFFECT_WRITE, key->inode, offset, value, &key->inode);
+    rc = exec_write_value(exec, key->inode, offset, value, &key->inode);
     return rc < 0 && is_new ? undo_create(call, key, rc) : rc;
 }
 

@@ -212,6 +212,11 @@ void history_record(struct history *history, const struct tree *tree, const stru
         history->last_id = 0; /* a directory may migrate back under another key */
     if (!history->max || effect->flags & EFFECT_MIGRATING)
         return;
+    if (effect->flags & EFFECT_TEMPORARY) {
+        if (effect->kind == EFFECT_RENAME)
+            record_inode(history, tree, effect, HISTORY_CHANGE);
+        return;
+    }
     switch (effect->kind) {
     case EFFECT_CREATE:
         if (effect->flags & EFFECT_HOLD)

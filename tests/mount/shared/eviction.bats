@@ -106,7 +106,7 @@ write_file() { cat >"$A/$1"; }
     is "" ls "$B/repos"
     rm -r "${A:?}"/{config,repos,sessions}
     kv load -q --merge "$T/dump"
-    is $'evict: not set\ndefault-ttl: 1h (from sessions)' kv policy sessions/web
+    is $'evict: not set\ndefault-ttl: 1h (from sessions)\nset: not set' kv policy sessions/web
     is never jq -r .evict.value < <(kv policy --json config/)
     kv policy --evict inherit config
     is null jq -r .evict < <(kv policy --json config)

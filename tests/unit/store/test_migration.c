@@ -71,7 +71,8 @@ static void random_change(struct pair *pair, struct rng *rng)
     request.target_offset = rng_below(rng, 2) ? request.offset : 0;
     request.size = request.length = 1 + rng_below(rng, 200000);
     request.options = kv_op_info(request.op)->options & rng_next(rng) &
-                      (KV_OPT_SIZE | KV_OPT_ATIME_NOW | KV_OPT_HOLE | KV_OPT_HOLD | KV_OPT_EXCHANGE | KV_OPT_PARENTS);
+                      (KV_OPT_SIZE | KV_OPT_ATIME_NOW | KV_OPT_HOLE | KV_OPT_HOLD | KV_OPT_EXCHANGE | KV_OPT_PARENTS |
+                       KV_OPT_REPLACE);
     if (request.op == KV_OP_LINK && key_slot(request.inode.name) != key_slot(request.target.name))
         return;
     run_routed(pair, request);
@@ -123,6 +124,24 @@ static void rename_into_a_migrating_slot_replaces_the_copied_file(void **state)
     pair_run_until_idle(pair);
     assert_ptr_equal(owner_of(pair, "m"), &pair->sides[1]);
     expect_contents(pair, "m", "new");
+}
+
+static void replacing_set_at_the_top_level_follows_a_migration(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request set = on_key(KV_OP_SET, "m");
+    set.options = KV_OPT_REPLACE;
+    set.value = bytes_of("new");
+    put(pair, "m", "old");
+    start_migration(pair, "m");
+    pair_step(pair);
+    assert_int_equal(run_routed(pair, set), 0);
+    pair_run_until_idle(pair);
+    assert_ptr_equal(owner_of(pair, "m"), &pair->sides[1]);
+    expect_contents(pair, "m", "new");
+    assert_int_equal(run_routed(pair, set), 0); /* the other shard owns the slot of the temporary name */
+    assert_int_equal(id_slot(attr_of(pair, "m").id), key_slot(set.inode.name));
+    assert_int_equal(pair->sides[1].store.state.tree->inode_count, 2);
 }
 
 static void id_of_an_inode_left_on_the_source_is_not_reused(void **state)
@@ -592,6 +611,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         PAIR_TEST(slots_written_during_migration_arrive_intact),
         PAIR_TEST(rename_into_a_migrating_slot_replaces_the_copied_file),
+        PAIR_TEST(replacing_set_at_the_top_level_follows_a_migration),
         PAIR_TEST(id_of_an_inode_left_on_the_source_is_not_reused),
         PAIR_TEST(source_purges_the_slot_and_redirects_to_the_owner),
         PAIR_TEST(versions_and_ids_increase_across_migrations),
