@@ -1,0 +1,56 @@
+#!/usr/bin/env bats
+# Runs the README's shared cache as it is written there. Each of its hosts has an ordinary user with a different ID.
+
+load ../lib/common
+load hosts
+
+declare -gA USER_ID=([server]=52000 [a]=52001 [b]=52002)
+
+# Runs in a simulated host's shell. The users may have no access to the checkout or to this machine's /dev/fuse.
+add_users() {
+    local name
+    mkdir /mnt/bin && cp "$KV_BIN"/{kvfs,kvcored} /mnt/bin && chmod -R a+rX /mnt/bin || return
+    cp -a /dev/fuse /mnt/fuse && chmod 666 /mnt/fuse && mount --bind /mnt/fuse /dev/fuse || return
+    for name in "${!USER_ID[@]}"; do
+        echo "kv-$name:x:${USER_ID[$name]}:${USER_ID[$name]}::/mnt/$name:/bin/bash" >>/etc/passwd
+        install -d -o "${USER_ID[$name]}" "/mnt/$name" || return
+    done
+}
+
+# as_user NAME COMMANDS: the users a and b have separate mounts on the simulated host "client".
+as_user() {
+    local host=client id=${USER_ID[$1]}
+    [ "$1" != server ] || host=server
+    run_on $host "setpriv --reuid $id --regid $id --clear-groups env -i -C /mnt/$1 HOME=/mnt/$1 \
+        PATH=/mnt/bin:/usr/bin:/bin bash -c $(printf %q "set -e; umask 022; $2")"
+}
+
+# commands_of PROMPT: prints the README's commands after that prompt.
+commands_of() { section ../README.md 'A shared cache on two hosts' | sed -n "s/^    $1\\$ *//p"; }
+
+# compile NAME RESULT COUNTER: compiles a program that returns RESULT, and expects ccache to report COUNTER.
+compile() {
+    as_user "$1" "$(commands_of a,b | grep -o 'export .*')
+        export CCACHE_STATSLOG=stats.$2
+        echo 'int main(void) { return $2; }' >main.c
+        $(commands_of "$1")
+        grep '$3$' stats.$2"
+}
+
+@test "two ordinary users with different IDs fill and use the shared cache" {
+    command -v ccache >/dev/null || skip "ccache is not installed"
+    for host in server client; do run_on $host "$(declare -p USER_ID && declare -f add_users); add_users"; done
+    run_on server 'kill $SERVICE_PID && wait $SERVICE_PID'
+    as_user server "scp() { :; }; exec >server.out 2>&1; $(commands_of server)"
+    run_on server 'wait_until grep -q " ready: " /mnt/server/server.out && cp /mnt/server/pw "$T/pw"'
+    for name in a b; do
+        run_on client "install -m 600 -o ${USER_ID[$name]} \"\$T/pw\" /mnt/$name/pw"
+        as_user $name "$(commands_of a,b)"
+    done
+    compile a 0 cache_miss
+    compile b 0 cache_hit
+    compile b 1 cache_miss
+    compile a 1 cache_hit
+    # Each user can also touch and remove the other's files.
+    as_user b 'find cache/ccache -exec touch {} + && rm -r cache/ccache'
+}
