@@ -143,7 +143,7 @@ help:
 	@echo '                     KIND=mount: mounts, with a model of the caches of the kernel (SEEDS= or SECONDS=)'
 	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS))'
 	@echo 'make check-packages  build, mount and install on fresh Debian systems (RELEASES=)'
-	@echo '                     ON="run install oldest aarch64" selects parts'
+	@echo '                     ON="run install container oldest aarch64" selects parts'
 
 run: all
 	@KV_BIN='$(BIN)' scripts/run
