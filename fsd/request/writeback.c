@@ -94,10 +94,10 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     struct writeback *writeback = fs->writeback;
     int error = reply->error == -ENOENT ? -ESTALE : reply->error;
     struct write_buffer_loss sent = {.changes = 1, .bytes = call->change->size};
-    fs_record_write(call, reply, 0);
     if (error == -ETIMEDOUT || error == -ENOTCONN) /* the backend would send the later writes after a reconnect */
         write_buffer_visit_dependents(call->change, cancel_change, error);
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
+    fs_record_write(call, reply, 0);
     if (error == -ETIMEDOUT || error == -ENOTCONN || error == -ECANCELED) { /* the server has not replied */
         sent.save_error = loss.save_error;
         report_loss(writeback, call->id, sent, error, true);
