@@ -13,6 +13,8 @@
 
 #include <stdlib.h>
 
+enum { WHOLE_VALUE_BYTES = 4096 }; /* a smaller value is in one page */
+
 struct delayed_read {
     struct attr_wait wait;
     struct kernel_request *req;
@@ -80,7 +82,17 @@ static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64
     return true;
 }
 
-/* An error unlocks the page for the write that blocks the size. The kernel then reads the page once more, before it
+/* Returns whether the program would get null bytes, or a part of a small value that the file has never had. */
+static bool would_be_wrong(const struct fs_last_read *last, const struct delayed_read *read)
+{
+    if (read->wait.result != ATTR_WAIT_TOO_SMALL)
+        return read->wait.result == ATTR_WAIT_TOO_LARGE;
+    bool is_appended = last->id == read->wait.attr.id && last->data.len && last->data.len <= read->data.len &&
+                       memcmp(last->data.data, read->data.data, last->data.len) == 0;
+    return read->wait.attr.size < WHOLE_VALUE_BYTES && !is_appended;
+}
+
+/* An error unlocks the page for the thread that blocks the size. The kernel then reads the page once more, before it
  * passes the error to the program. */
 static void on_size_stored(struct attr_wait *wait)
 {
@@ -89,7 +101,7 @@ static void on_size_stored(struct attr_wait *wait)
     bool is_short = read->data.len < read->size;
     if (is_short && wait->result == ATTR_WAIT_OUTDATED)
         start_read(read->req, wait->attr.id, read->offset, read->size, false);
-    else if (is_short && wait->result == ATTR_WAIT_TOO_LARGE)
+    else if (is_short && would_be_wrong(&fs->last_read, read))
         kernel_reply_error(read->req, EINTR);
     else
         kernel_reply_data(read->req, read->data.data, read->data.len);

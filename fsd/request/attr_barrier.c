@@ -403,6 +403,7 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
     if (wanted->st_size > cached->st_size && may_truncate_pages(repair->barrier, wait->attr.id, cached->st_size)) {
         if (wait->is_read) { /* that worker waits for the page, so the size can grow only after the reply */
             wait->parts = 0;
+            wait->result = ATTR_WAIT_TOO_SMALL;
             attr_barrier_note(repair->barrier, wait->attr.id, INODE_MISWRITTEN);
         }
         return false;

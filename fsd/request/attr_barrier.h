@@ -38,6 +38,7 @@ enum attr_wait_result {
     ATTR_WAIT_UNVERIFIED, /* the reply must be sent although the repair has failed */
     ATTR_WAIT_OUTDATED,   /* a READ must be repeated, because this mount has changed the file meanwhile */
     ATTR_WAIT_TOO_LARGE,  /* the kernel's size stays beyond the end of a READ, because a local write is in progress */
+    ATTR_WAIT_TOO_SMALL,  /* it cannot grow to the end of a READ until the page is unlocked */
 };
 
 /* A reply that waits. The caller allocates it, sets the first group of fields and zeroes the rest. */

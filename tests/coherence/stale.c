@@ -190,7 +190,8 @@ typedef bool check_fn(int client, struct file *file);
 static bool is_new(int fd)
 {
     char data[64];
-    return pread(fd, data, sizeof data, 0) >= (ssize_t)strlen(NEW) && memcmp(data, NEW, strlen(NEW)) == 0;
+    return TEMP_FAILURE_RETRY(pread(fd, data, sizeof data, 0)) >= (ssize_t)strlen(NEW) &&
+           memcmp(data, NEW, strlen(NEW)) == 0;
 }
 
 static bool set_and_read(int client, struct file *file)
@@ -207,7 +208,7 @@ static bool read_whole(int client, struct file *file)
     (void)client;
     for (int i = 0; i < READS; i++) {
         char data[64];
-        ssize_t len = pread(file->fd, data, sizeof data, 0);
+        ssize_t len = TEMP_FAILURE_RETRY(pread(file->fd, data, sizeof data, 0));
         struct bytes value = bytes_make(data, len < 0 ? 0 : (size_t)len);
         is_whole &= bytes_equal(value, bytes_of(OLD)) || bytes_equal(value, bytes_of(NEW NEW));
         sched_yield();
