@@ -281,8 +281,8 @@ static void on_opened(uv_work_t *opener, int status)
         daemonize_ready(&kvfs->daemonize);
 }
 
-/* A mount without handles opens a file before any other program does. The reply to the first OPEN disables further ones (op_open),
- * and only then does the kernel stop sending a RELEASE for each file that it creates. */
+/* A mount without handles opens a file before any other program does. The reply to the first OPEN disables further ones
+ * (op_open), and only then does the kernel stop sending a RELEASE for each file that it creates. */
 static void on_ready(struct device *device)
 {
     struct kvfs *kvfs = device->user;

@@ -15,6 +15,7 @@
  *                    not apply under a default ACL, and only the store can check for one (KV_OPT_UMASK)
  *   READDIRPLUS      on even before a server has replied, because the results are cacheable once there are leases
  *   EXPORT_SUPPORT   off for a subdirectory mount, which a forged file handle could escape
+ *   ALLOW_MMAP       on, so that a file that is open for appending can be mapped (ops_open.c)
  *   FLOCK, POSIX     on if other hosts may compete for locks; otherwise the kernel manages them
  */
 static uint64_t on_init(void *user)
@@ -25,6 +26,7 @@ static uint64_t on_init(void *user)
     flags |= fs->backend->shared ? FUSE_AUTO_INVAL_DATA : FUSE_EXPLICIT_INVAL_DATA;
     flags |= fs->subdir.len ? 0 : FUSE_EXPORT_SUPPORT;
     flags |= fs->lock_release ? FUSE_FLOCK_LOCKS | FUSE_POSIX_LOCKS : 0;
+    flags |= fs_has_handles(fs) ? FUSE_DIRECT_IO_ALLOW_MMAP : 0;
     return flags;
 }
 

@@ -20,6 +20,7 @@ struct kernel_features {
     /* A dentry can be expired instead of dropped (Linux 6.2). Dropping a dentry unmounts whatever is mounted on it. */
     bool can_expire_entries;
     bool has_killpriv_v2; /* a write, truncate or chown states whether it clears set-id bits (Linux 5.11) */
+    bool can_map_direct;  /* a file with FOPEN_DIRECT_IO can have shared mappings (Linux 6.6) */
 };
 
 /* The properties of the host that FUSE_INIT does not report. */

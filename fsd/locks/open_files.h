@@ -1,4 +1,5 @@
-/* The files that the kernel has open, by FUSE handle and by inode, and the lock owners that have used them. Does no I/O.
+/* The files that the kernel has open, by FUSE handle and by inode, and the lock owners that have used them. Does no
+ * I/O.
  *
  * A handle stands for one open file description, from OPEN or CREATE until RELEASE. It is a number that is never 0 and
  * never reused. Directories, control files and O_PATH descriptors have none.
@@ -34,6 +35,7 @@ struct open_file {
     uint64_t fh;
     struct open_inode *inode;
     uint64_t writeback; /* the handle that writeback_open has assigned, or 0 */
+    bool is_direct;     /* opened with FOPEN_DIRECT_IO */
 };
 
 /* A zeroed struct is an empty table. */

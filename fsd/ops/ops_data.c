@@ -42,17 +42,41 @@ static const struct kv_request *finish_mapped_write(struct fs_call *call, const 
 static const struct kv_request *finish_notified_write(struct fs_call *call, const struct kv_reply *reply)
 {
     direct_io_on_notified(&call->fs->direct_io);
+    if (call->is_aborted)
+        attr_barrier_note(&call->fs->barrier, call->id, INODE_MISWRITTEN);
     return reply_to_write(call, reply);
+}
+
+/* Replies once the range is gone from the page cache. If the notifier is stuck, the barrier drops the pages later. */
+static const struct kv_request *reply_to_direct_write(struct fs_call *call, const struct kv_reply *reply,
+                                                      uint64_t offset, uint64_t size)
+{
+    if (reply->error || !direct_io_on_written(call->fs, call->id, offset, size))
+        return reply_to_write(call, reply);
+    call->finish = finish_notified_write;
+    fs_await_kernel_briefly(call);
+    return NULL;
 }
 
 static const struct kv_request *finish_direct_write(struct fs_call *call, const struct kv_reply *reply)
 {
     fs_record_write(call, reply, call->offset + call->size);
-    if (reply->error || !direct_io_on_written(call->fs, call->id, call->offset, call->size))
-        return reply_to_write(call, reply);
-    call->finish = finish_notified_write;
-    fs_await_kernel(call, false);
-    return NULL;
+    return reply_to_direct_write(call, reply, call->offset, call->size);
+}
+
+static const struct kv_request *finish_buffered_direct_write(struct fs_call *call, const struct kv_reply *reply)
+{
+    return reply_to_direct_write(call, reply, call->offset, call->size);
+}
+
+/* The reply raises the kernel's size, which must not expose the null bytes at the end of a cached last page. */
+static const struct kv_request *finish_direct_append(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || reply->uint == call->offset + call->size)
+        return finish_direct_write(call, reply);
+    fs_record_write(call, reply, reply->uint);
+    attr_barrier_note(&call->fs->barrier, call->id, INODE_MISWRITTEN);
+    return reply_to_direct_write(call, reply, 0, 0);
 }
 
 /* The kernel has cached the data at the offset where it assumed the file to end. If the file ended elsewhere, the pages
@@ -90,15 +114,15 @@ static void drop_setid(struct kernel_request *req, struct kv_request *request, u
     }
 }
 
-/* Buffers a write and replies, unless the write must be synchronous. The kernel already writes back a mapping in the
+/* Buffers a write, unless it must be synchronous. The kernel already writes back a mapping in the
  * background, and msync(2) relies on the reply. */
 static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes data, off_t offset,
                          struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
     uint64_t handle = open_files_find_writeback(&fs->open_files, file->fh);
-    if (!handle || file->writepage || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) || direct_io_is_direct(file) ||
-        fs->setid_pending_id == id || offset > MAX_OFFSET - (off_t)data.len)
+    if (!handle || file->writepage || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) || fs->setid_pending_id == id ||
+        offset > MAX_OFFSET - (off_t)data.len)
         return false;
     struct kv_request request = {.op = file->flags & O_APPEND ? KV_OP_APPEND : KV_OP_WRITE,
                                  .options = req->drops_setid ? KV_OPT_DROP_SETID : 0,
@@ -111,14 +135,30 @@ static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes d
     const struct inode_event written = {
         .kind = INODE_WRITTEN, .thread = (uint32_t)req->caller.pid, .end = request.offset + data.len};
     attr_barrier_record(&fs->barrier, id, &written);
-    kernel_reply_write(req, data.len);
     return true;
+}
+
+/* Returns whether the write is through a handle with FOPEN_DIRECT_IO. The kernel then neither removes the file's
+ * capabilities nor sends a setattr for its set-id bits. */
+static bool is_direct_handle(struct kernel_request *req)
+{
+    const struct open_file *opened = open_files_find(&fs_of(req)->open_files, req->fh);
+    return opened && opened->is_direct;
+}
+
+static fs_finish *choose_write_finish(const struct kernel_file *file)
+{
+    if (file->writepage)
+        return finish_mapped_write;
+    if (file->flags & O_APPEND)
+        return direct_io_is_direct(file) ? finish_direct_append : finish_append;
+    return direct_io_is_direct(file) ? finish_direct_write : finish_write;
 }
 
 /* An O_APPEND write goes to the current end of the file in the store, because other hosts may have appended since the
  * kernel computed its offset. The write-back of a mapping always uses its offset. */
-void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
-              struct kernel_file *file)
+static void write_data(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
+                       struct kernel_file *file)
 {
     bool append = file->flags & O_APPEND && !file->writepage;
     if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
@@ -129,23 +169,30 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
                                       .end = (uint64_t)offset + size};
     if (!direct_io_is_direct(file) && !file->writepage)
         attr_barrier_record(&fs_of(req)->barrier, id_of_ino(ino), &paged);
-    if (buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file))
+    if (!direct_io_is_direct(file) && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file)) {
+        kernel_reply_write(req, size);
         return;
-    struct fs_call *call = fs_call(req, append                      ? finish_append
-                                        : direct_io_is_direct(file) ? finish_direct_write
-                                        : file->writepage           ? finish_mapped_write
-                                                                    : finish_write);
+    }
+    struct fs_call *call = fs_call(req, choose_write_finish(file));
     if (!call)
         return;
     direct_io_record_buffered(call->fs, id_of_ino(ino), file);
     call->id = id_of_ino(ino);
     call->offset = (uint64_t)offset;
     call->size = size;
+    bool checks_setid = req->drops_setid && is_direct_handle(req);
+    const struct kv_attr *cached = checks_setid ? fs_cached_attr(call->fs, call->id, false) : NULL;
+    bool has_setid = cached && cached->mode & (S_ISUID | S_ISGID);
+    if (is_direct_handle(req) && !has_setid && buffer_write(req, call->id, bytes_make(data, size), offset, file)) {
+        call->finish = finish_buffered_direct_write;
+        fs_resume(call, NULL, 0);
+        return;
+    }
     struct kv_request request = {
         .op = append ? KV_OP_APPEND : KV_OP_WRITE, .inode = kv_ref_id(id_of_ino(ino)), .value = bytes_make(data, size)};
     if (!append)
         request.offset = call->offset;
-    if (call->fs->setid_pending_id == call->id)
+    if (call->fs->setid_pending_id == call->id || has_setid || (checks_setid && !cached))
         drop_setid(req, &request, call->id);
     else if (req->drops_setid)
         request.options |= KV_OPT_DROP_SETID;
@@ -154,6 +201,45 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
         request.durability = bytes_of("synced");
     }
     fs_submit(call, &request);
+}
+
+/* Removes security.capability if the file has it, and then starts the write. */
+static const struct kv_request *finish_capability(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (!reply->error && call->second.op == KV_OP_GETXATTR) {
+        call->second.op = KV_OP_REMOVEXATTR;
+        return &call->second;
+    }
+    if (reply->error && reply->error != -ENODATA)
+        return finish_none(call, reply);
+    struct kernel_file file;
+    memcpy(&file, call->second_bytes.data, sizeof file);
+    kernel_request_set_interrupt(call->req, NULL, NULL);
+    write_data(call->req, ino_of_id(call->id), call->second_bytes.data + sizeof file, call->size, (off_t)call->offset,
+               &file);
+    return NULL;
+}
+
+void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
+              struct kernel_file *file)
+{
+    struct fs *fs = fs_of(req);
+    if (!is_direct_handle(req) || (fs_has_leases(fs) && meta_cache_has_no_xattrs(&fs->meta_cache, id_of_ino(ino)))) {
+        write_data(req, ino, data, size, offset, file);
+        return;
+    }
+    struct fs_call *call = fs_call(req, finish_capability);
+    if (!call)
+        return;
+    call->id = id_of_ino(ino);
+    call->offset = (uint64_t)offset;
+    call->size = size;
+    call->second = (struct kv_request){
+        .op = KV_OP_GETXATTR, .inode = kv_ref_id(call->id), .name = bytes_of("security.capability")};
+    if (buf_append(&call->second_bytes, file, sizeof *file) < 0 || buf_append(&call->second_bytes, data, size) < 0)
+        fs_resume(call, NULL, -ENOMEM);
+    else
+        fs_submit(call, &call->second);
 }
 
 /* For fallocate and copy_file_range the kernel does not indicate whether to clear set-id bits. If its cached mode has

@@ -184,7 +184,8 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
     return NULL;
 }
 
-/* umount(8) sends a statfs and must not hang on a disconnected server. It ignores errors, so the call gets a deadline. */
+/* umount(8) sends a statfs and must not hang on a disconnected server. It ignores errors, so the call gets a
+ * deadline. */
 void op_statfs(struct kernel_request *req, uint64_t ino)
 {
     struct fs_call *call = fs_call(req, finish_statfs);

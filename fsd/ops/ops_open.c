@@ -1,17 +1,26 @@
 /* FUSE operations that open and close files. An open sends nothing to the store.
  *
- * The kernel sends FLUSH at each close(2) and waits for the reply. It sends RELEASE in the background, once the open file
- * description has no descriptor, mapping or request left. The event loop must therefore never close a file of its own
- * mount.
+ * The kernel sends FLUSH at each close(2) and waits for the reply. It sends RELEASE in the background, once the open
+ * file description has no descriptor, mapping or request left. The event loop must therefore never close a file of its
+ * own mount.
  *
- * A mount that needs no handles (fs_has_handles) replies to OPEN and FLUSH with ENOSYS, as all mounts do to OPENDIR. The
- * kernel treats that as success, and never sends the request again.
+ * A mount that needs no handles (fs_has_handles) replies to OPEN and FLUSH with ENOSYS, as all mounts do to OPENDIR.
+ * The kernel treats that as success, and never sends the request again.
  */
 #include "fsd/ops/ops.h"
 
 #include "fsd/locks/lock_release.h"
 #include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
+
+/* The kernel splits a cached write at page boundaries, and another client's append could land between the parts. So
+ * appends bypass the page cache, unless that would make mmap(2) fail. */
+static bool needs_direct_io(const struct kernel_conn *conn, int flags)
+{
+    int access = flags & O_ACCMODE;
+    return (flags & (O_APPEND | O_DIRECT)) == O_APPEND &&
+           (access == O_WRONLY || (access == O_RDWR && conn->features.can_map_direct));
+}
 
 int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *file)
 {
@@ -32,6 +41,7 @@ int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *f
     opened->inode->may_be_dirty |= (file->flags & O_ACCMODE) == O_RDWR;
     inode_refresh_soon(&fs->refresh, id);
     file->fh = opened->fh;
+    file->direct_io = opened->is_direct = needs_direct_io(req->conn, file->flags);
     file->noflush = buffered.noflush && !fs->lock_release; /* a reader's close ends POSIX locks too */
     return 0;
 }
@@ -110,8 +120,8 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
     return &call->second;
 }
 
-/* Waits for the unlock, so that other hosts find the lock free when close(2) returns. No signal interrupts the closes of
- * an exiting process, so the wait has a deadline, after which the unlock continues in the background. */
+/* Waits for the unlock, so that other hosts find the lock free when close(2) returns. No signal interrupts the closes
+ * of an exiting process, so the wait has a deadline, after which the unlock continues in the background. */
 static void unlock_and_reply(struct kernel_request *req, const struct kv_request *unlock)
 {
     struct fs *fs = fs_of(req);

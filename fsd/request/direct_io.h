@@ -1,4 +1,4 @@
-/* Keeps the page cache coherent when a file gets both direct (O_DIRECT) writes and buffered I/O.
+/* Keeps the page cache coherent when a file gets both direct writes (O_DIRECT, O_APPEND) and buffered I/O.
  *
  * The kernel invalidates the written range before it sends a direct write. For an asynchronous write (AIO, io_uring) it
  * does not invalidate the range again when the reply arrives. A buffered read in between would put the old data, or the

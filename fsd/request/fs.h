@@ -230,6 +230,11 @@ void fs_allow_interrupt(struct fs_call *call);
 void fs_await_kernel(struct fs_call *call, bool sends_second);
 /* Resumes the calls that wait for the notifier. Call it when the notifier has drained its queue or stopped. */
 void fs_on_notified(struct fs *fs);
+/* Like fs_await_kernel without `sends_second`, for a caller that holds an inode's lock. The notifier may be waiting for
+ * a directory whose holder waits for that lock. So the call also resumes, with `is_aborted` set and no error, at
+ * fs_on_notifier_stuck or after FS_GRACE_MS. */
+void fs_await_kernel_briefly(struct fs_call *call);
+void fs_on_notifier_stuck(struct fs *fs);
 /* Fetches an inode's attributes for a getattr. With `has_deadline`, the request times out after FS_GRACE_MS. */
 void fs_fetch_attr(struct kernel_request *req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline);
 /* Makes a waiting call fail with `code` unless its reply arrives within FS_GRACE_MS. */

@@ -159,6 +159,8 @@ void recalls_set_leased(struct recalls *recalls, bool has_leases)
 static void on_stuck(uv_timer_t *timer)
 {
     struct recalls *recalls = timer->data;
+    if (recalls->has_entries)
+        fs_on_notifier_stuck(recalls->fs);
     /* A recall that only waits for a batch of an overlay's notifications must not cause an epoch. */
     bool is_delayed = recalls->overlay.state == OVERLAY_EXPIRING;
     if (recalls->waits < RECALLS_WAITS_MAX && (is_delayed || !expire_pending_attrs(recalls))) {

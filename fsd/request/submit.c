@@ -241,6 +241,22 @@ static void abort_call(struct fs_call *call, int code)
     }
 }
 
+void fs_await_kernel_briefly(struct fs_call *call)
+{
+    fs_await_kernel(call, false);
+    clear_deadline(call);
+    fs_set_deadline(call, 0);
+}
+
+void fs_on_notifier_stuck(struct fs *fs)
+{
+    for (struct fs_call *call = fs->awaiting, *next; call; call = next) {
+        next = call->next_awaiting;
+        if (call->deadline_ms && !call->end_code)
+            abort_call(call, 0);
+    }
+}
+
 /* Returns whether an interrupted call must be aborted. Any signal aborts a blocking lock request (fcntl(2), flock(2)),
  * and a fatal signal aborts any call. A call to a server is also aborted by a termination signal that the program
  * handles. */

@@ -7,8 +7,8 @@
  *   readlink ──> offered ──the reader opens──> open ──the reader closes──> free
  *                   └──── not opened within TRACE_OFFER_MS, as after `ls -l` ──┘
  *
- * Rejected: a regular file like those in .kvfs/watch. Opens send no request on some mounts, so the daemon could not tell
- * readers apart or bypass the page cache, and an open trace would make umount(8) fail with EBUSY. The price of the
+ * Rejected: a regular file like those in .kvfs/watch. Opens send no request on some mounts, so the daemon could not
+ * tell readers apart or bypass the page cache, and an open trace would make umount(8) fail with EBUSY. The price of the
  * symlink is that a reader must be in the daemon's PID namespace.
  */
 #ifndef KV_FSD_REQUEST_TRACE_H

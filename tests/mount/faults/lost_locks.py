@@ -19,7 +19,7 @@ F_OFD_SETLK, F_OFD_SETLKW = 37, 38
 OLD, NEW = b"old holder", b"new holder"
 KINDS = ["flock", "posix", "ofd"]
 pool = ThreadPoolExecutor(8)
-# Starts before any file is open. A later child would close the descriptors that it inherits, and wait for a stopped mount.
+# Starts before any file is open. A later child would close its inherited descriptors, and wait for a stopped mount.
 runner = subprocess.Popen(["bash", "-c", 'while read -rd "" line; do bash -ec "$line" </dev/null >&2; echo $?; done'],
                           stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
 

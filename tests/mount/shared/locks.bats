@@ -38,7 +38,8 @@ check() { timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/locks.py" "$@"; }
     needs_root "to create a PID namespace"
     local name
     mkdir "$T/sidecar"
-    unshare --pid --fork setpriv --bounding-set -all,+sys_admin kvfs -f "$KV_STORE" "$T/sidecar" 2>"$T/sidecar.log" 3>&- &
+    unshare --pid --fork setpriv --bounding-set -all,+sys_admin \
+        kvfs -f "$KV_STORE" "$T/sidecar" 2>"$T/sidecar.log" 3>&- &
     wait_until is_mounted "$T/sidecar"
     for name in closes reused_owner copies other_descriptor mappings waits deadlock; do
         check "$T/sidecar" "$B" $name
