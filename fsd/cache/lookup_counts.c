@@ -9,7 +9,7 @@
 
 enum { CAPACITY_MIN = 64 };
 
-static_assert(sizeof(struct lookup_entry) == 64, "lookup_counts.h documents this size");
+static_assert(sizeof(struct lookup_entry) == 72, "lookup_counts.h documents this size");
 
 static struct hash_table table_of(const struct lookup_counts *inodes)
 {
@@ -121,7 +121,24 @@ uint32_t lookup_counts_paged(const struct lookup_counts *inodes, uint64_t id)
 struct inode_state *lookup_counts_state(struct lookup_counts *inodes, uint64_t id)
 {
     struct lookup_entry *entry = id == 1 ? NULL : find(inodes, id);
-    return id == 1 ? &inodes->root : entry ? &entry->state : NULL;
+    return id == 1 ? &inodes->root.state : entry ? &entry->state : NULL;
+}
+
+void lookup_counts_record_owner(struct lookup_counts *inodes, uint64_t id, struct kernel_owner owner, bool is_applied)
+{
+    struct lookup_entry *entry = id == 1 ? &inodes->root : find(inodes, id);
+    if (!entry)
+        return;
+    bool replaces = is_applied || !entry->has_owner;
+    entry->owner.uid = replaces || entry->owner.uid == owner.uid ? owner.uid : KERNEL_OWNER_UNKNOWN;
+    entry->owner.gid = replaces || entry->owner.gid == owner.gid ? owner.gid : KERNEL_OWNER_UNKNOWN;
+    entry->has_owner = true;
+}
+
+struct kernel_owner lookup_counts_owner(const struct lookup_counts *inodes, uint64_t id)
+{
+    const struct lookup_entry *entry = id == 1 ? &inodes->root : find(inodes, id);
+    return entry && entry->has_owner ? entry->owner : (struct kernel_owner){KERNEL_OWNER_UNKNOWN, KERNEL_OWNER_UNKNOWN};
 }
 
 uint64_t lookup_counts_get(const struct lookup_counts *inodes, uint64_t id)

@@ -7,9 +7,10 @@
  *            mount, which must release it when the kernel forgets it.
  *   paged    The minute in which the kernel last got data of the file for its page cache. A direct write may have
  *            to invalidate that data (direct_io.h).
+ *   owner    The owner and group that the kernel checks permissions against (caller.h).
  *   state    How current the kernel's copy of the inode is (inode_state.h).
  *
- * This is a hash table (hash_table.h) with 64 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
+ * This is a hash table (hash_table.h) with 72 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
  * caches.
  */
 #ifndef KV_FSD_CACHE_LOOKUP_COUNTS_H
@@ -35,11 +36,20 @@ static inline uint64_t id_of_ino(uint64_t ino)
     return ino == 1 ? ROOT_ID : id_make(ino & ((1u << ID_SLOT_BITS) - 1), ino >> ID_SLOT_BITS);
 }
 
+#define KERNEL_OWNER_UNKNOWN UINT32_MAX
+
+/* A field is KERNEL_OWNER_UNKNOWN if it differed between replies, because the kernel may have applied any of them. */
+struct kernel_owner {
+    uint32_t uid, gid;
+};
+
 struct lookup_entry {
     uint64_t id; /* 0 in an empty entry */
     uint64_t lookups : 38;
     uint64_t paged : 24; /* in minutes; 0 means never */
     uint64_t held : 1;
+    uint64_t has_owner : 1;
+    struct kernel_owner owner;
     struct inode_state state;
 };
 
@@ -47,7 +57,7 @@ struct lookup_counts {
     struct lookup_entry *entries;
     size_t capacity; /* a power of two, or 0 */
     size_t count;
-    struct inode_state root; /* the state of the root, which is not in the table */
+    struct lookup_entry root; /* the state and owner of the root, which is not in the table */
 };
 
 /* Frees the table. There is no init function: a zeroed struct is an empty table. */
@@ -76,6 +86,10 @@ uint32_t lookup_counts_paged(const struct lookup_counts *inodes, uint64_t id);
 /* Returns the inode's state for attr_barrier.c, valid until the next call, or NULL if the kernel does not reference the
  * inode. */
 struct inode_state *lookup_counts_state(struct lookup_counts *inodes, uint64_t id);
+
+/* Records the owner in a reply. `is_applied` means that the kernel cannot keep or restore an older one. */
+void lookup_counts_record_owner(struct lookup_counts *inodes, uint64_t id, struct kernel_owner owner, bool is_applied);
+struct kernel_owner lookup_counts_owner(const struct lookup_counts *inodes, uint64_t id);
 
 /* Returns the inode's lookup count, which is 0 if the kernel does not reference it. */
 uint64_t lookup_counts_get(const struct lookup_counts *inodes, uint64_t id);

@@ -22,6 +22,10 @@
 #define FUSE_WRITE_KILL_SUIDGID (1 << 2)
 #define FATTR_KILL_SUIDGID      (1 << 11)
 #endif
+#ifndef FUSE_SETXATTR_EXT
+#define FUSE_SETXATTR_EXT           (1 << 29)
+#define FUSE_SETXATTR_ACL_KILL_SGID (1 << 0)
+#endif
 #ifndef FUSE_INIT_EXT
 #define FUSE_INIT_EXT (1 << 30)
 #endif
@@ -55,9 +59,9 @@ struct abi_init_out {
     uint16_t request_timeout, unused[11];
 };
 
-/* The layout without FUSE_SETXATTR_EXT. */
 struct abi_setxattr_in {
     uint32_t size, flags;
+    uint32_t setxattr_flags, padding; /* present only with FUSE_SETXATTR_EXT */
 };
 
 struct abi_inval_entry_out {

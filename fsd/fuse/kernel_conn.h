@@ -39,7 +39,7 @@ struct kernel_request {
      * none, because the kernel sends that of any writer. */
     uint64_t fh;
     uint64_t source_fh;  /* for copy_file_range */
-    bool drops_setid;    /* a write or setattr that must clear the file's set-id bits, if any */
+    bool drops_setid;    /* a write, setattr or new ACL that must clear the file's set-id bits, if any */
     bool is_interrupted; /* the caller has received a signal */
     void (*on_interrupt)(void *user);
     void *user;

@@ -186,7 +186,9 @@ static void run_getxattr(struct kernel_request *req, uint64_t ino, const void *b
 static void run_setxattr(struct kernel_request *req, uint64_t ino, const void *body)
 {
     const struct abi_setxattr_in *in = body;
-    const char *name = (const char *)(in + 1);
+    const char *name = (const char *)body + kernel_init_setxattr_bytes(&req->conn->features);
+    req->drops_setid =
+        req->conn->features.has_setxattr_ext ? in->setxattr_flags & FUSE_SETXATTR_ACL_KILL_SGID : req->caller.uid;
     CALL(setxattr, req, ino, name, after_name(name), in->size, (int)in->flags);
 }
 

@@ -13,6 +13,7 @@ struct kernel_features kernel_init_features(const struct abi_init_in *init)
 {
     return (struct kernel_features){
         .can_expire_entries = init->minor >= MINOR_OF_EXPIRE || offered_flags(init) & FUSE_HAS_EXPIRE_ONLY,
+        .has_setxattr_ext = init->flags & FUSE_SETXATTR_EXT,
         .has_killpriv_v2 = init->flags & FUSE_HANDLE_KILLPRIV_V2,
         .can_map_direct = offered_flags(init) & FUSE_DIRECT_IO_ALLOW_MMAP,
     };
@@ -21,7 +22,7 @@ struct kernel_features kernel_init_features(const struct abi_init_in *init)
 struct abi_init_out kernel_init_reply(const struct abi_init_in *init, const struct kernel_settings *settings,
                                       uint64_t wanted)
 {
-    wanted |= FUSE_BIG_WRITES | FUSE_MAX_PAGES | FUSE_INIT_EXT;
+    wanted |= FUSE_BIG_WRITES | FUSE_MAX_PAGES | FUSE_SETXATTR_EXT | FUSE_INIT_EXT;
     wanted |= init->flags & FUSE_HANDLE_KILLPRIV_V2 ? FUSE_HANDLE_KILLPRIV_V2 : FUSE_HANDLE_KILLPRIV;
     wanted |= settings->has_default_timeout ? FUSE_REQUEST_TIMEOUT : 0;
     uint64_t flags = wanted & offered_flags(init);

@@ -5,6 +5,7 @@
 #include "fsd/fuse/abi.h"
 
 #include <stdbool.h>
+#include <stddef.h>
 
 enum {
     KERNEL_MINOR_MIN = 23,     /* the oldest protocol with today's message layouts (Linux 3.15) */
@@ -19,9 +20,17 @@ enum {
 struct kernel_features {
     /* A dentry can be expired instead of dropped (Linux 6.2). Dropping a dentry unmounts whatever is mounted on it. */
     bool can_expire_entries;
-    bool has_killpriv_v2; /* a write, truncate or chown states whether it clears set-id bits (Linux 5.11) */
-    bool can_map_direct;  /* a file with FOPEN_DIRECT_IO can have shared mappings (Linux 6.6) */
+    bool has_killpriv_v2;  /* a write, truncate or chown states whether it clears set-id bits (Linux 5.11) */
+    bool can_map_direct;   /* a file with FOPEN_DIRECT_IO can have shared mappings (Linux 6.6) */
+    bool has_setxattr_ext; /* setting an ACL states whether it clears S_ISGID (Linux 5.13) */
 };
+
+/* Returns the offset of the name in the body of a SETXATTR. */
+static inline size_t kernel_init_setxattr_bytes(const struct kernel_features *features)
+{
+    return features->has_setxattr_ext ? sizeof(struct abi_setxattr_in)
+                                      : offsetof(struct abi_setxattr_in, setxattr_flags);
+}
 
 /* The properties of the host that FUSE_INIT does not report. */
 struct kernel_settings {

@@ -30,6 +30,8 @@ static void parse_line(struct proc_status *status, struct buf *groups, const cha
             *sets[i].set |= strtoull(line + 7, NULL, 16);
     if (strncmp(line, "Tgid:", 5) == 0)
         status->process = (pid_t)strtol(line + 5, NULL, 10);
+    if (strncmp(line, "Uid:\t", 5) == 0)
+        status->fsuid = (uid_t)strtoul(strrchr(line, '\t'), NULL, 10);
     if (strncmp(line, "Name:\t", 6) == 0)
         snprintf(status->name, sizeof status->name, "%.*s", (int)strcspn(line + 6, "\n"), line + 6);
     if (groups && strncmp(line, "Groups:", 7) == 0)

@@ -17,21 +17,35 @@ static bool is_in_other_userns(const struct kernel_caller *context)
     return ours.st_ino != theirs.st_ino;
 }
 
-/* If /proc cannot be read, for example for a hidden process, assumes that root has all capabilities and others none. */
+/* Root has all capabilities and others have none, unless the request shows otherwise. A chown clears set-id bits even
+ * with CAP_FSETID. */
+static uint64_t assume_capabilities(const struct kernel_request *req)
+{
+    bool lacks_fsetid = req->drops_setid && req->opcode != FUSE_SETATTR;
+    return req->caller.uid ? 0 : ~((uint64_t)lacks_fsetid << CAP_FSETID);
+}
+
 void caller_identify(struct kernel_request *req, struct caller_info *ret_caller)
 {
     const struct kernel_caller *context = &req->caller;
     struct buf *groups = &fs_of(req)->groups;
-    struct proc_status status = {.capabilities = context->uid ? 0 : ~0ull};
+    struct proc_status status;
     uint32_t group = htole32(context->gid);
     groups->len = 0;
     (void)buf_append(groups, &group, sizeof group); /* omits the group if memory runs out */
-    (void)proc_status_read(context->pid, &status, groups);
+    size_t primary_len = groups->len;
+    /* The uid differs if an overlay acts for the process, or if the mount was made in another PID namespace. */
+    bool is_hidden = proc_status_read(context->pid, &status, groups) < 0 || status.fsuid != context->uid;
+    if (is_hidden) {
+        groups->len = primary_len;
+        status.capabilities = assume_capabilities(req);
+    }
     *ret_caller = (struct caller_info){
         .pid = context->pid,
         .uid = context->uid,
+        .is_hidden = is_hidden,
         .capabilities = status.capabilities,
-        .in_other_userns = status.capabilities && is_in_other_userns(context),
+        .in_other_userns = !is_hidden && status.capabilities && is_in_other_userns(context),
         .groups = buf_bytes(groups),
     };
 }
@@ -123,12 +137,32 @@ static const struct kv_request *finish_stat(struct fs_call *call, const struct k
     return add_conditions(call, &caller, &reply->attr);
 }
 
+/* Replaces the conditions with the owner and group for which the kernel has permitted the change, if they are known.
+ * The kernel has already removed S_ISGID from a mode that must not have it. It does not check an empty setattr. */
+static const struct kv_request *adopt_kernel_check(struct fs_call *call)
+{
+    struct kv_request *request = &call->second;
+    struct kernel_owner checked = lookup_counts_owner(&call->fs->inodes, request->inode.id);
+    uint32_t group = htole32(checked.gid);
+    if (request->op == KV_OP_SETATTR &&
+        !(request->options & ~(uint64_t)(KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS)))
+        return request;
+    if (request->options & KV_OPT_IF_OWNER && checked.uid != KERNEL_OWNER_UNKNOWN)
+        request->if_owner = checked.uid;
+    if (request->options & KV_OPT_GROUPS && checked.gid != KERNEL_OWNER_UNKNOWN && !call->req->drops_setid &&
+        buf_append(&call->fs->groups, &group, sizeof group) == 0)
+        request->groups = buf_bytes(&call->fs->groups);
+    return request;
+}
+
 const struct kv_request *caller_add_conditions(struct fs_call *call)
 {
     struct caller_info caller;
     caller_identify(call->req, &caller);
-    if (!caller.in_other_userns)
-        return add_conditions(call, &caller, NULL);
+    if (!caller.in_other_userns) {
+        const struct kv_request *request = add_conditions(call, &caller, NULL);
+        return caller.is_hidden ? adopt_kernel_check(call) : request;
+    }
     call->saved_finish = call->finish;
     call->finish = finish_stat;
     call->fs->request = (struct kv_request){.op = KV_OP_STAT, .inode = call->second.inode};

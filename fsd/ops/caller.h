@@ -5,6 +5,9 @@
  * owner could thus still chmod a file that now belongs to root. So if an operation is restricted to the owner or to
  * members of the group, the request identifies the caller, and the store checks it against the current inode (if_owner
  * and groups in docs/reference/protocol.md, "Options").
+ *
+ * If /proc does not show the caller, its groups and capabilities are unknown, but the kernel has checked them. The
+ * request then names the owner and group in the kernel's inode, and the store checks that they are current.
  */
 #ifndef KV_FSD_OPS_CALLER_H
 #define KV_FSD_OPS_CALLER_H
@@ -14,6 +17,7 @@
 struct caller_info {
     pid_t pid;
     uid_t uid;
+    bool is_hidden;        /* /proc does not show the caller, so the fields below are assumed */
     uint64_t capabilities; /* the effective capabilities(7) in the process's user namespace */
     bool in_other_userns;  /* if so, the capabilities apply only to files whose owner and group are mapped there */
     struct bytes groups;   /* encoded as in a request; borrows fs.groups until the next caller_identify */

@@ -92,7 +92,7 @@ void attr_barrier_on_leases_ended(struct attr_barrier *barrier)
 {
     static const struct inode_event event = {.kind = INODE_LEASE_ENDED};
     struct lookup_counts *inodes = &barrier->fs->inodes;
-    inode_state_step(&inodes->root, &event);
+    inode_state_step(&inodes->root.state, &event);
     for (size_t i = 0; i < inodes->capacity; i++)
         inode_state_step(&inodes->entries[i].state, &event);
 }
@@ -434,6 +434,8 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
         repair->is_resizing = wanted.st_size != cached->st_size;
         repair->sent_ms = uv_now(barrier->timer.loop);
         count_fetch(barrier, repair->worker.id);
+        lookup_counts_record_owner(&barrier->fs->inodes, repair->worker.id,
+                                   (struct kernel_owner){wanted.st_uid, wanted.st_gid}, false);
         kernel_reply_attr(req, &wanted, 0);
     } else {
         kernel_reply_error(req, EALREADY);

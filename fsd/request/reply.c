@@ -110,6 +110,7 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
     int rc = lookup_counts_add(&fs->inodes, attr->id);
     if (rc < 0)
         return rc;
+    lookup_counts_record_owner(&fs->inodes, attr->id, (struct kernel_owner){attr->uid, attr->gid}, false);
     double timeout = timeout_of(call, attr);
     const struct inode_state *state = record_reply(call->req, attr, is_leased(call, attr));
     /* An embedded store's clients wait until the kernel has created a new inode, and has then invalidated it. */
@@ -269,6 +270,8 @@ void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, doubl
     struct stat stat = attr_to_stat(attr, &fs_of(req)->view);
     if (fence_forbids_caching(fs_of(req), attr->id))
         timeout_s = 0;
+    lookup_counts_record_owner(&fs_of(req)->inodes, attr->id, (struct kernel_owner){attr->uid, attr->gid},
+                               req->opcode == FUSE_SETATTR);
     if (req->opcode == FUSE_STATX)
         kernel_reply_statx(req, &stat, attr_to_timespec(attr->btime_ns), timeout_s);
     else

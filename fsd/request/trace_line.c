@@ -135,8 +135,10 @@ static void print_arguments(FILE *out, const struct fs *fs, const struct fuse_in
     case FUSE_COPY_FILE_RANGE:
         print_target(out, fs, ((const struct fuse_copy_file_range_in *)in)->nodeid_out, bytes_of(""));
         break;
+    case FUSE_SETXATTR:
+        print_xattr(out, string_at(header, kernel_init_setxattr_bytes(&fs->conn->features)));
+        break;
     case FUSE_GETXATTR:
-    case FUSE_SETXATTR: /* without FUSE_SETXATTR_EXT, its arguments have the same size */
         print_xattr(out, string_at(header, sizeof(struct fuse_getxattr_in)));
         break;
     case FUSE_REMOVEXATTR:

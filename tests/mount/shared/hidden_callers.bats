@@ -4,6 +4,7 @@
 load ../../lib/common
 load ../../lib/expect
 load ../../lib/mounts
+load ../../lib/shared_mount
 
 setup() {
     setup_kvfs
@@ -50,4 +51,31 @@ os.mkdir("made", dir_fd=4)' 3>&- &
     wait_until waits_for_mount "$caller"
     kill -KILL "$caller"
     wait_until process_ended "$caller"
+}
+
+as_user() { setpriv --reuid 1234 --regid 1234 "$@"; }
+
+@test "supplementary groups and capabilities count, but a former owner has no rights" {
+    is_long
+    as_user --clear-groups --inh-caps +chown,+fowner true || skip "cannot change credentials here"
+    start_server
+    mount_kvfs "$KV_STORE" "$T/other"
+    mount_hidden allow_other
+    make_traversable "$M"
+    install -d -m 755 -o 1234 -g 77 "$M/dir"
+    as_user --groups 77 chmod g+s "$M/dir"
+    is 2755 stat -c %a "$M/dir"
+    as_user --groups 77 setfacl -m u:5:r "$M/dir"
+    is 2755 stat -c %a "$M/dir"
+    as_user --clear-groups setfacl -m u:6:r "$M/dir"
+    is 755 stat -c %a "$M/dir"
+
+    touch "$M/file"
+    as_user --clear-groups --inh-caps +fowner --ambient-caps +fowner chmod 604 "$M/file"
+    as_user --clear-groups --inh-caps +chown --ambient-caps +chown chown 1234 "$M/file"
+    is '604 1234' stat -c '%a %u' "$T/other/file"
+    exec 4<"$M/file"
+    chown 0 "$T/other/file"
+    exits 1 PermissionError setpriv --reuid 1234 --clear-groups /usr/bin/python3 -c 'import os; os.fchmod(4, 0o666)'
+    exec 4<&-
 }

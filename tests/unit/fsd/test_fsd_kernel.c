@@ -30,7 +30,8 @@ static void request_timeout_is_set_only_to_override_a_default(void **state)
     assert_int_equal(kernel_init_reply(&init, &settings, 0).flags2, 0);
     settings.has_default_timeout = true;
     struct abi_init_out reply = kernel_init_reply(&init, &settings, 0);
-    assert_int_equal(reply.flags, FUSE_BIG_WRITES | FUSE_MAX_PAGES | FUSE_HANDLE_KILLPRIV_V2 | FUSE_INIT_EXT);
+    assert_int_equal(reply.flags,
+                     FUSE_BIG_WRITES | FUSE_MAX_PAGES | FUSE_HANDLE_KILLPRIV_V2 | FUSE_SETXATTR_EXT | FUSE_INIT_EXT);
     assert_int_equal(reply.flags2, 1 << 10);
     assert_int_equal(offsetof(struct abi_init_out, request_timeout), 40);
     assert_int_equal(reply.request_timeout, 65535);
