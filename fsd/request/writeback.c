@@ -452,10 +452,13 @@ void writeback_release(struct fs *fs, uint64_t id, const struct kernel_file *fil
 }
 
 /* Returns whether a close must send the file's held truncation, because no write can follow it. A thread has a
- * duplicate left if it has more descriptors of the file than its other opens explain. */
+ * duplicate left if it has more descriptors of the file than its other opens explain. Threads in another PID
+ * namespace all have the id 0, so any of their handles may be the one that has truncated. */
 static bool ends_truncation(struct fs *fs, uint64_t id, const struct write_buffer_handle *handle)
 {
     uint32_t thread = handle->truncator;
+    if (!handle->opener)
+        return true;
     return handle->has_truncated && write_buffer_holds_truncation(&fs->writeback->buffer, id) &&
            proc_fd_count_writers(thread, id) <= write_buffer_count_siblings(handle, thread);
 }

@@ -79,3 +79,17 @@ as_user() { setpriv --reuid 1234 --regid 1234 "$@"; }
     exits 1 PermissionError setpriv --reuid 1234 --clear-groups /usr/bin/python3 -c 'import os; os.fchmod(4, 0o666)'
     exec 4<&-
 }
+
+@test "with writeback, a close sends a truncation that names no handle" {
+    is_long
+    start_server
+    mount_hidden writeback
+    /usr/bin/python3 - "$M" <<'PYTHON'
+import os, sys
+os.chdir(sys.argv[1])
+first, second = (os.open("file", os.O_WRONLY | os.O_CREAT) for _ in range(2))
+os.truncate("file", 0)
+os.close(first)
+assert "writeback.changes: 0\n" in open(".kvfs/stats")
+PYTHON
+}
