@@ -276,10 +276,18 @@ static void send_inuse(void *user, const struct kv_request *report)
         free(call);
 }
 
+static void list_writers(void *user, struct buf *ids)
+{
+    const struct store_events *events = user;
+    const struct open_file *file;
+    LIST_FOREACH(file, &events->fs->open_files.writers, writer_link)
+        (void)buf_append(ids, &file->inode->id, sizeof file->inode->id);
+}
+
 void store_events_start(struct store_events *events, uv_loop_t *loop)
 {
     struct fs *fs = events->fs;
-    open_reporter_start(&events->reporter, loop, fs->device_number, fs->subdir, send_inuse, events);
+    open_reporter_start(&events->reporter, loop, fs->device_number, fs->subdir, list_writers, send_inuse, events);
     bool notifies = notifier_start(&events->notifier, loop, fs->conn, has_inode, on_drained, events) == 0;
     if (!notifies)
         fs->backend->shared = true; /* without the notifier, the kernel must not cache anything */

@@ -14,11 +14,11 @@ static void send_report(struct open_reporter *reporter, const struct kv_ref *ref
 }
 
 void open_reporter_start(struct open_reporter *reporter, uv_loop_t *loop, const char *device, struct bytes subdir,
-                         open_reporter_send *send, void *user)
+                         open_reporter_list *list, open_reporter_send *send, void *user)
 {
     static const struct kv_ref root = {.kind = KV_REF_ID, .id = ROOT_ID};
-    *reporter =
-        (struct open_reporter){.state = REPORTER_IDLE, .device = device, .subdir = subdir, .send = send, .user = user};
+    *reporter = (struct open_reporter){
+        .state = REPORTER_IDLE, .device = device, .subdir = subdir, .list = list, .send = send, .user = user};
     uv_timer_init(loop, &reporter->timer);
     reporter->timer.data = reporter->work.data = reporter;
     send_report(reporter, &root, subdir.len ? 1 : 0);
@@ -35,7 +35,7 @@ static void on_work(uv_work_t *work)
 {
     struct open_reporter *reporter = work->data;
     uint64_t start_ns = thread_cpu_ns();
-    open_scan_run(reporter->device, reporter->subdir, &reporter->cancelled, &reporter->next);
+    open_scan_run(reporter->device, reporter->subdir, &reporter->writers, &reporter->cancelled, &reporter->next);
     reporter->scan_cpu_ms = (thread_cpu_ns() - start_ns + 999999) / 1000000;
 }
 
@@ -52,6 +52,7 @@ static void on_scanned(uv_work_t *work, int status)
     struct open_reporter *reporter = work->data;
     struct open_scan *scan = &reporter->next;
     (void)status;
+    buf_close(&reporter->writers);
     if (reporter->state == REPORTER_STOPPED) {
         open_scan_close(scan);
         return;
@@ -75,6 +76,7 @@ void open_reporter_query(struct open_reporter *reporter)
     if (reporter->queried)
         return;
     reporter->state = REPORTER_SCANNING;
+    reporter->list(reporter->user, &reporter->writers);
     CHECK(uv_queue_work(reporter->timer.loop, &reporter->work, on_work, on_scanned) == 0);
 }
 

@@ -12,6 +12,8 @@
 
 #include <uv.h>
 
+/* Appends the uint64_t id of each file that has a FUSE handle for writing. Omits ids if memory runs out. */
+typedef void open_reporter_list(void *user, struct buf *ids);
 /* Sends a report. The request's `inodes` array stays valid until the next report or open_reporter_stop. */
 typedef void open_reporter_send(void *user, const struct kv_request *report);
 
@@ -22,6 +24,7 @@ struct open_reporter {
     bool warned;  /* a truncated report has been logged */
     const char *device;
     struct bytes subdir;
+    open_reporter_list *list;
     open_reporter_send *send;
     void *user;
     uv_timer_t timer;
@@ -29,6 +32,7 @@ struct open_reporter {
     atomic_bool cancelled;
     struct open_scan sent;
     /* The worker thread owns these fields during a scan. */
+    struct buf writers;
     struct open_scan next;
     uint64_t scan_cpu_ms;
 };
@@ -36,7 +40,7 @@ struct open_reporter {
 /* Sends a first report without a scan, which tells the store that this mount can be queried. `device` and `subdir` are
  * as for open_scan_run, and are borrowed until the loop ends. */
 void open_reporter_start(struct open_reporter *reporter, uv_loop_t *loop, const char *device, struct bytes subdir,
-                         open_reporter_send *send, void *user);
+                         open_reporter_list *list, open_reporter_send *send, void *user);
 /* Schedules a report, which is never sent from within this call. Does nothing if the reporter is stopped. */
 void open_reporter_query(struct open_reporter *reporter);
 /* Stops reporting. The struct must stay valid until the loop ends. Accepts a zeroed struct. */

@@ -115,11 +115,16 @@ static struct open_scan finish(struct scanner *scanner)
     return (struct open_scan){.refs = scanner->dirs, .keys = scanner->keys, .truncated = scanner->truncated};
 }
 
-void open_scan_run(const char *device, struct bytes subdir, const atomic_bool *cancelled, struct open_scan *ret_scan)
+void open_scan_run(const char *device, struct bytes subdir, const struct buf *writers, const atomic_bool *cancelled,
+                   struct open_scan *ret_scan)
 {
     struct scanner scanner = {.device = device, .subdir = subdir};
     if (subdir.len) /* the mount itself uses that directory */
         add_ref(&scanner, &scanner.dirs, kv_ref_id(ROOT_ID));
+    const uint64_t *ids = (const uint64_t *)(const void *)writers->data;
+    for (size_t i = 0; i < writers->len / sizeof *ids; i++)
+        if (add_new(&scanner.seen_ids, ids[i]))
+            add_ref(&scanner, &scanner.files, kv_ref_id(ids[i]));
     DIR *processes = sscanf(device, "%u:%u", &scanner.major, &scanner.minor) == 2 ? opendir("/proc") : NULL;
     if (processes) {
         /* Scan this process first: another process in the same namespace may be in a chroot and see only some

@@ -7,7 +7,8 @@
  * user's own. It uses cached attributes only (AT_STATX_DONT_SYNC), so it sends no request to this daemon, or to another
  * FUSE or NFS server. Mounted directories are named by key because finding their ids would take a path walk.
  *
- * Rejected: counting FUSE opens. The mount lets the kernel open files without a request, and FUSE has none for chdir.
+ * Files with a FUSE handle for writing are included whichever process has them. Handles cannot replace the scan: some
+ * mounts have none, and FUSE has no request for chdir.
  */
 #ifndef KV_FSD_HOST_OPEN_SCAN_H
 #define KV_FSD_HOST_OPEN_SCAN_H
@@ -27,8 +28,9 @@ struct open_scan {
 /* Scans for inodes of the file system with this device number, such as "0:39". `subdir` is the key of the mounted
  * directory, or empty for the store's root. Ids are the st_ino values that the kernel reports, and the mount's root is
  * omitted. Returns early once *cancelled is set, and omits inodes if memory runs out. A scan is slow on a large host,
- * so call this in a worker thread. */
-void open_scan_run(const char *device, struct bytes subdir, const atomic_bool *cancelled, struct open_scan *ret_scan);
+ * so call this in a worker thread. `writers` is an array of uint64_t ids to include. */
+void open_scan_run(const char *device, struct bytes subdir, const struct buf *writers, const atomic_bool *cancelled,
+                   struct open_scan *ret_scan);
 void open_scan_close(struct open_scan *scan);
 
 #endif

@@ -33,6 +33,7 @@ struct open_inode {
 
 struct open_file {
     uint64_t fh;
+    LIST_ENTRY(open_file) writer_link; /* zeroed unless the file is in open_files.writers */
     struct open_inode *inode;
     uint64_t writeback; /* the handle that writeback_open has assigned, or 0 */
     bool is_direct;     /* opened with FOPEN_DIRECT_IO */
@@ -40,7 +41,8 @@ struct open_file {
 
 /* A zeroed struct is an empty table. */
 struct open_files {
-    void *files, *inodes; /* tsearch(3) trees */
+    void *files, *inodes;           /* tsearch(3) trees */
+    LIST_HEAD(, open_file) writers; /* the files that are open for writing */
     uint64_t last_fh;
     size_t owner_count;
 };
@@ -49,6 +51,7 @@ void open_files_close(struct open_files *files);
 
 /* Assigns a new handle. Returns NULL if memory runs out. */
 struct open_file *open_files_add(struct open_files *files, uint64_t id);
+void open_files_add_writer(struct open_files *files, struct open_file *file);
 /* Frees the file. Remove its owners first. */
 void open_files_remove(struct open_files *files, struct open_file *file);
 

@@ -40,6 +40,8 @@ int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *f
     opened->writeback = buffered.fh;
     opened->inode->may_be_dirty |= (file->flags & O_ACCMODE) == O_RDWR;
     inode_refresh_soon(&fs->refresh, id);
+    if ((file->flags & O_ACCMODE) != O_RDONLY)
+        open_files_add_writer(&fs->open_files, opened);
     file->fh = opened->fh;
     file->direct_io = opened->is_direct = needs_direct_io(req->conn, file->flags);
     file->noflush = buffered.noflush && !fs->lock_release; /* a reader's close ends POSIX locks too */

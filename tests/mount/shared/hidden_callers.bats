@@ -93,3 +93,24 @@ os.close(first)
 assert "writeback.changes: 0\n" in open(".kvfs/stats")
 PYTHON
 }
+
+is_in_use() { [ "$(kv --json info keyspace | jq .keyspace.in_use)" = "$1" ]; }
+
+@test "a file that is open for writing is reported as in use, although no process shows it" {
+    is_long
+    local holder count
+    start_server --maxmemory 4M --maxmemory-policy allkeys-lru
+    for ((count = 0; count < 40; count++)); do head -c 100000 /dev/zero | kv set "filler$count"; done
+    mount_hidden rw
+    /usr/bin/python3 - "$M/written" 3>&- <<'PYTHON' &
+import signal, socket, sys
+ends = socket.socketpair()
+with open(sys.argv[1], "w") as file:
+    socket.send_fds(ends[0], [b"x"], [file.fileno()])
+signal.pause()
+PYTHON
+    holder=$!
+    wait_until is_in_use 1
+    kill "$holder"
+    wait_until is_in_use 0
+}
