@@ -53,6 +53,9 @@ static const struct kv_request *reply_to_direct_write(struct fs_call *call, cons
 {
     if (reply->error || !direct_io_on_written(call->fs, call->id, offset, size))
         return reply_to_write(call, reply);
+    /* Until then, the reply to a lookup or getattr must not give the kernel the new size. */
+    if (call->flags & O_APPEND && attr_barrier_state(&call->fs->barrier, call->id)->contents != PART_ABSENT)
+        attr_barrier_note(&call->fs->barrier, call->id, INODE_MISWRITTEN);
     call->finish = finish_notified_write;
     fs_await_kernel_briefly(call);
     return NULL;
@@ -180,6 +183,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     call->id = id_of_ino(ino);
     call->offset = (uint64_t)offset;
     call->size = size;
+    call->flags = file->flags;
     bool checks_setid = req->drops_setid && is_direct_handle(req);
     const struct kv_attr *cached = checks_setid ? fs_cached_attr(call->fs, call->id, false) : NULL;
     bool has_setid = cached && cached->mode & (S_ISUID | S_ISGID);
