@@ -159,3 +159,48 @@ PY
     kv load --check "$T/through"
     exits 2 'terminal' script -qec "kv dump -" /dev/null
 }
+
+# interleave FUNCTION ARGUMENT...: runs kv with its output in $T/output. Calls the function after the first byte, while
+# the full pipe keeps kv from advancing. A dump buffers up to 8 MiB before that byte.
+interleave() {
+    kv "${@:2}" | {
+        dd bs=1 count=1 status=none
+        "$1" </dev/null >/dev/null
+        cat
+    } >"$T/output"
+    return "${PIPESTATUS[0]}"
+}
+
+@test "a dump has the keys that are replaced after their listing" {
+    is_long
+    random_file "$T/old" 16000000
+    kv set a <"$T/old"
+    for key in b removed; do head -c 100000 "$T/old" | kv set $key; done
+    kv ln b link
+    replace_keys() {
+        for key in a b link; do kv set --replace $key "new $key"; done
+        kv del removed
+    }
+    interleave replace_keys dump -q -
+    start_other
+    kv -s "$OTHER" load -q "$T/output"
+    is $'a\nb\nlink' kv -s "$OTHER" ls
+    kv -s "$OTHER" get a | cmp - "$T/old"
+    for key in b link; do is "new $key" kv -s "$OTHER" get $key; done
+}
+
+@test "dump and get fail if a value too long for one reply is replaced or removed while they read it" {
+    is_long
+    random_file "$T/old" 16000000
+    replace_key() { kv set --replace long new; }
+    remove_key() { kv del long; }
+    fails_after() {
+        kv set long <"$T/old"
+        kv setrange long 140000000 end
+        run interleave "$@"
+        [[ $status == 4 && $output == *'changed while it was being read'* ]]
+    }
+    fails_after replace_key dump -q -
+    fails_after remove_key dump -q -
+    fails_after replace_key get long
+}

@@ -87,6 +87,14 @@ static void count_print(const struct cli *cli, uint64_t count)
 
 /* --- get --- */
 
+static int check_read_by_id(struct cli *cli, const char *key, const struct kv_reply *reply)
+{
+    if (reply->error != -ESTALE)
+        return cli_check(cli, key, reply);
+    cli_error(cli, "%s changed while it was being read in chunks: the output may be incomplete", key);
+    return EXIT_FAILED;
+}
+
 /* Reads a value that is too long for one reply in chunks. The chunks are not read atomically, so a concurrent write is
  * reported as an error. */
 static int get_in_chunks(struct cli *cli, const char *key)
@@ -105,7 +113,7 @@ static int get_in_chunks(struct cli *cli, const char *key)
     struct kv_request request = {.op = KV_OP_READ, .inode = kv_ref_id(attr.id), .length = READ_CHUNK_BYTES};
     while (request.offset < attr.size && !output_failed()) {
         reply = cli_call(cli, &request);
-        exit_code = cli_check(cli, key, reply);
+        exit_code = check_read_by_id(cli, key, reply);
         if (exit_code)
             return exit_code;
         struct bytes chunk = kv_reply_bytes(reply);
@@ -116,7 +124,7 @@ static int get_in_chunks(struct cli *cli, const char *key)
     }
     stat.inode = kv_ref_id(attr.id);
     reply = cli_call(cli, &stat);
-    exit_code = cli_check(cli, key, reply);
+    exit_code = check_read_by_id(cli, key, reply);
     if (exit_code == EXIT_OK && reply->attr.version != attr.version) {
         cli_error(cli, "%s changed while it was being read in chunks: the output may mix old and new data", key);
         return EXIT_FAILED;

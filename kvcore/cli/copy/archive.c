@@ -168,7 +168,9 @@ static int archive_end(struct item_sink *sink, struct copy *copy, const struct c
 {
     (void)copy;
     int filled = write_zeros((struct sink_archive *)sink, item->size);
-    return rc < 0 && rc != -ESTALE ? rc : filled;
+    if (rc == -ESTALE) /* it is too late to skip a removed file */
+        return COPY_CHANGED;
+    return rc < 0 ? rc : filled;
 }
 
 static int archive_leave(struct item_sink *sink, struct copy *copy, const struct copy_item *item)

@@ -126,7 +126,9 @@ static int process_item(struct copy *copy, struct item_source *source, struct it
     if (rc == -ESTALE) /* removed concurrently: skip it silently */
         return 0;
     bool blocked = is_dir && (rc == -EEXIST || rc == -ENOTDIR);
-    if (rc < 0)
+    if (rc == COPY_CHANGED)
+        copy_report_error(copy, item->path, rc, "changed while it was being read; run the command again");
+    else if (rc < 0)
         copy_report_error(copy, item->path, rc, blocked ? "the target exists and is not a directory" : NULL);
     else
         copy->items++;

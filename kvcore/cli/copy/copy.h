@@ -13,9 +13,13 @@
 #ifndef KV_CLI_COPY_COPY_H
 #define KV_CLI_COPY_COPY_H
 
+#include "kvcore/base/error.h"
 #include "kvcore/cli/common/cli.h"
 #include "kvcore/cli/copy/text_format.h"
 #include "kvcore/text/progress.h"
+
+/* The error of an item that changed while it was being read. -ESTALE means that the item was removed. */
+enum { COPY_CHANGED = KV_VERSION };
 
 struct item_xattr {
     struct bytes name, value;
@@ -51,7 +55,7 @@ struct copy;
 struct item_source {
     /* Returns 1 and the next item, which is valid until the next call, or 0 at the end. */
     int (*next)(struct item_source *source, struct copy *copy, struct copy_item *ret_item);
-    /* Loads the item's xattrs and extents. A negative error affects only this item. */
+    /* Loads the item's xattrs and extents, and updates a replaced item. A negative error affects only this item. */
     int (*open)(struct item_source *source, struct copy *copy, struct copy_item *item);
     /* Reads a file's data in order, skipping holes. Returns 1 and a chunk, which is valid until the next call, or 0 at
      * the end. A negative error affects only this item. */

@@ -33,6 +33,17 @@ const char *id_paths_find_or_add(struct id_paths *paths, uint64_t device, uint64
     return found ? (*found)->path : NULL;
 }
 
+void id_paths_remove(struct id_paths *paths, uint64_t device, uint64_t id)
+{
+    const struct seen_link key = {.device = device, .id = id};
+    struct seen_link **found = tfind(&key, &paths->root, compare);
+    if (!found)
+        return;
+    struct seen_link *seen = *found;
+    tdelete(&key, &paths->root, compare);
+    free(seen);
+}
+
 void id_paths_close(struct id_paths *paths)
 {
     tdestroy(paths->root, free);

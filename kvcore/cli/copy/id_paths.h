@@ -11,6 +11,7 @@ struct id_paths {
 /* Returns the first path recorded for this device and inode id. If there is none, records a copy of `path` and returns
  * NULL. If memory runs out, nothing is recorded, and the inode's links become separate files. */
 const char *id_paths_find_or_add(struct id_paths *paths, uint64_t device, uint64_t id, const char *path);
+void id_paths_remove(struct id_paths *paths, uint64_t device, uint64_t id);
 void id_paths_close(struct id_paths *paths);
 
 #endif

@@ -4,6 +4,10 @@
  * small values and xattr names of a whole page can therefore be fetched in one batch (batch.h), and memory is bounded
  * by one page of small values per level. Inodes are read by id, so an inode that is renamed concurrently is copied once
  * or not at all, never partially.
+ *
+ * A set or a rename may replace a listed inode. The entry is then read by name, with one request for the whole value,
+ * so further replacements need no retry. An archive cannot retract an entry, so a value of up to READ_BYTES_MAX is read
+ * completely before the sink gets the item. A longer value is streamed, and its replacement fails the item.
  */
 #include "kvcore/cli/copy/copy.h"
 
@@ -16,6 +20,7 @@
 #include "kvcore/resp/keymap.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 
 enum {
@@ -28,6 +33,7 @@ enum {
 /* A directory that is being read, and its current page. */
 struct dir_level {
     struct dir_level *parent;
+    uint64_t id;
     struct listing listing;
     struct batch batch; /* for each entry: its value, symlink target or XATTR_TRANSIENT, and its xattr names */
     size_t count;       /* number of entries in the page */
@@ -45,10 +51,13 @@ struct source_store {
     struct dir_level *level; /* the innermost directory; NULL before the start and at the end */
     bool is_started;
     char path[KEY_BYTES_MAX + 1];
+    struct kv_ref name;  /* refers to the current item by name */
     struct kv_attr attr; /* attributes of the current item */
     char target[SYMLINK_BYTES_MAX + 1];
     const struct kv_reply *value, *names; /* prefetched replies for the current item, if any */
-    struct reply_copy single;             /* the value for source_store_single */
+    struct reply_copy single;             /* a value that was not prefetched with a page */
+    char *buffer;                         /* a value that was read in chunks */
+    struct bytes loaded;                  /* the current file's whole value, unless it is streamed */
     struct id_paths links;
     struct item_xattr *xattrs;
     size_t xattr_count;
@@ -78,6 +87,7 @@ static int level_enter(struct source_store *store, struct kv_ref dir, size_t pat
     }
     listing_begin(&level->listing, store->cli, dir, true);
     level->listing.limit = PAGE_ENTRIES;
+    level->id = dir.id;
     level->path_len = path_len;
     level->parent = store->level;
     store->level = level;
@@ -219,7 +229,7 @@ static int update_size(struct source_store *store)
     const struct kv_reply *reply = cli_call(store->cli, &stat);
     if (reply->error == 0)
         *attr = reply->attr;
-    return reply->error;
+    return reply->error == -ESTALE ? 0 : reply->error; /* store_open looks the name up again */
 }
 
 static int entry_to_item(struct source_store *store, struct copy *copy, size_t at, struct copy_item *ret_item)
@@ -231,6 +241,7 @@ static int entry_to_item(struct source_store *store, struct copy *copy, size_t a
         copy_report_error(copy, store->path, -ENAMETOOLONG, "an entry of this directory has a key that is too long");
         return 0;
     }
+    store->name = kv_ref_name(level->id, entry->name);
     store->attr = entry->attr;
     store->value = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_VALUE);
     store->names = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_NAMES);
@@ -263,6 +274,7 @@ int source_store_single(struct item_source *source, struct copy_item *ret_item)
                                .length = PAGE_VALUE_BYTES};
     reply_copy_set(&store->single, cli_call(store->cli, &value));
     store->value = &store->single.reply;
+    store->name = cli_ref(store->key);
     return fill_item(store, ret_item);
 }
 
@@ -319,9 +331,9 @@ static struct bytes bytes_copy(struct bytes bytes)
     return bytes_make(copy, bytes.len);
 }
 
-static int find_xattrs(struct source_store *store)
+static int find_xattrs(struct source_store *store, struct kv_ref inode)
 {
-    struct kv_request list = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(store->attr.id)};
+    struct kv_request list = {.op = KV_OP_LISTXATTR, .inode = inode};
     struct reply_copy fetched = {0};
     const struct kv_reply *names = store->names;
     xattrs_clear(store);
@@ -333,8 +345,7 @@ static int find_xattrs(struct source_store *store)
     store->xattrs = calloc(names->count + 1, sizeof *store->xattrs);
     CHECK(store->xattrs);
     for (size_t i = 0; rc == 0 && i < names->count; i++) {
-        struct kv_request get = {
-            .op = KV_OP_GETXATTR, .inode = kv_ref_id(store->attr.id), .name = names->entries[i].name};
+        struct kv_request get = {.op = KV_OP_GETXATTR, .inode = inode, .name = names->entries[i].name};
         const struct kv_reply *reply = cli_call(store->cli, &get);
         if (reply->error == -ENODATA)
             continue;
@@ -402,63 +413,148 @@ static int find_extents(struct source_store *store)
     return 0;
 }
 
+static bool is_streamed(const struct source_store *store) { return store->attr.size > READ_BYTES_MAX; }
+
+/* Advances to the next range that holds data. Returns its length, or 0 at the end of the file. */
+static uint64_t next_range(struct source_store *store, uint64_t *ret_offset)
+{
+    for (; store->extent < store->extent_count; store->extent++) {
+        const struct item_extent *extent = &store->extents[store->extent];
+        uint64_t start = MAX(store->offset, extent->offset);
+        uint64_t length = MIN(extent->offset + extent->length - start, READ_CHUNK_BYTES);
+        if (length) {
+            *ret_offset = start;
+            store->offset = start + length;
+            return length;
+        }
+    }
+    return 0;
+}
+
+/* Returns -ESTALE if the inode has been freed or has shrunk. */
+static int read_range(struct source_store *store, uint64_t offset, uint64_t length, struct bytes *ret_chunk)
+{
+    struct kv_request read = {.op = KV_OP_READ, .inode = kv_ref_id(store->attr.id), .offset = offset, .length = length};
+    const struct kv_reply *reply = cli_call(store->cli, &read);
+    if (reply->error)
+        return reply->error;
+    *ret_chunk = kv_reply_bytes(reply);
+    return ret_chunk->len == length ? 0 : -ESTALE;
+}
+
+static int load_chunks(struct source_store *store)
+{
+    free(store->buffer);
+    store->buffer = malloc(store->attr.size);
+    if (!store->buffer)
+        return -ENOMEM;
+    for (uint64_t offset, length; (length = next_range(store, &offset));) {
+        struct bytes chunk;
+        int rc = read_range(store, offset, length, &chunk);
+        if (rc != 0)
+            return rc;
+        memcpy(store->buffer + offset, chunk.data, chunk.len);
+    }
+    store->loaded = bytes_make(store->buffer, store->attr.size);
+    store->offset = store->extent = 0;
+    return 0;
+}
+
+static int load_by_id(struct source_store *store)
+{
+    int rc = find_xattrs(store, kv_ref_id(store->attr.id));
+    if (rc < 0 || !S_ISREG(store->attr.mode))
+        return rc;
+    rc = find_extents(store);
+    if (rc < 0 || store->attr.size == 0 || is_streamed(store))
+        return rc;
+    if (store->attr.size > PAGE_VALUE_BYTES)
+        return load_chunks(store);
+    if (store->value->error)
+        return store->value->error;
+    store->loaded = kv_reply_bytes(store->value);
+    return store->loaded.len < store->attr.size ? -ESTALE : 0;
+}
+
+static int load_by_name(struct source_store *store)
+{
+    struct kv_attr *attr = &store->attr;
+    int rc = find_xattrs(store, store->name);
+    if (rc < 0 || !(S_ISREG(attr->mode) || S_ISLNK(attr->mode)))
+        return rc;
+    struct kv_request read = {
+        .op = S_ISLNK(attr->mode) ? KV_OP_READLINK : KV_OP_READ, .inode = store->name, .length = READ_BYTES_MAX};
+    reply_copy_set(&store->single, cli_call(store->cli, &read));
+    store->value = &store->single.reply;
+    if (store->value->error)
+        return store->value->error;
+    store->loaded = kv_reply_bytes(store->value);
+    if (store->loaded.len == READ_BYTES_MAX && attr->size != READ_BYTES_MAX) /* the value may be longer */
+        return COPY_CHANGED;
+    attr->size = attr->stored = store->loaded.len;
+    return find_extents(store);
+}
+
+static const struct kv_reply *stat_name(struct source_store *store)
+{
+    return cli_call(store->cli, &(struct kv_request){.op = KV_OP_STAT, .inode = store->name});
+}
+
+/* Distinguishes a removal from a replacement after a request by id has returned `rc`. */
+static int classify_error(struct source_store *store, int rc)
+{
+    return rc == -ESTALE && !is_gone(stat_name(store)->error) ? COPY_CHANGED : rc;
+}
+
+/* Makes the item describe the inode that has its name now. */
+static int reload_item(struct source_store *store, struct copy_item *item)
+{
+    const char *path = item->path;
+    id_paths_remove(&store->links, 0, store->attr.id); /* other links of the old inode must not refer to this path */
+    const struct kv_reply *reply = stat_name(store);
+    if (reply->error)
+        return reply->error;
+    if (S_ISDIR(reply->attr.mode))
+        return COPY_CHANGED;
+    store->attr = reply->attr;
+    store->attr.nlink = 1; /* the value may come from yet another inode */
+    store->names = NULL;
+    int rc = is_streamed(store) ? classify_error(store, load_by_id(store)) : load_by_name(store);
+    if (rc == 0)
+        rc = fill_item(store, item);
+    item->path = path;
+    return rc;
+}
+
 static int store_open(struct item_source *source, struct copy *copy, struct copy_item *item)
 {
     struct source_store *store = (struct source_store *)source;
     (void)copy;
-    int rc = find_xattrs(store);
-    if (rc == 0 && S_ISREG(item->mode))
-        rc = find_extents(store);
+    int rc = load_by_id(store);
+    if (rc == -ESTALE && !S_ISDIR(item->mode))
+        rc = reload_item(store, item);
     item->is_transient = S_ISDIR(item->mode) && store->value && store->value->error == 0;
     item->xattrs = store->xattrs;
     item->xattr_count = store->xattr_count;
     item->extents = store->extents;
     item->extent_count = S_ISREG(item->mode) ? store->extent_count : 0;
-    return rc;
-}
-
-/* Returns the next part of a prefetched value. */
-static struct bytes prefetched_chunk(const struct source_store *store, uint64_t length)
-{
-    struct bytes value = kv_reply_bytes(store->value);
-    if (store->offset >= value.len)
-        return (struct bytes){0};
-    uint64_t left = value.len - store->offset;
-    return bytes_make(value.data + store->offset, length < left ? length : left);
+    return is_gone(rc) ? -ESTALE : rc;
 }
 
 static int store_read(struct item_source *source, const struct copy_item *item, uint64_t *ret_offset,
                       struct bytes *ret_chunk)
 {
     struct source_store *store = (struct source_store *)source;
-    while (store->extent < store->extent_count) {
-        const struct item_extent *extent = &store->extents[store->extent];
-        uint64_t end = extent->offset + extent->length;
-        if (store->offset < extent->offset)
-            store->offset = extent->offset;
-        uint64_t length = end - store->offset < READ_CHUNK_BYTES ? end - store->offset : READ_CHUNK_BYTES;
-        struct bytes chunk = {0};
-        if (length && item->size <= PAGE_VALUE_BYTES) {
-            if (store->value->error)
-                return store->value->error;
-            chunk = prefetched_chunk(store, length);
-        } else if (length) {
-            struct kv_request read = {
-                .op = KV_OP_READ, .inode = kv_ref_id(store->attr.id), .offset = store->offset, .length = length};
-            const struct kv_reply *reply = cli_call(store->cli, &read);
-            if (reply->error)
-                return reply->error;
-            chunk = kv_reply_bytes(reply);
-        }
-        if (chunk.len) {
-            *ret_offset = store->offset;
-            *ret_chunk = chunk;
-            store->offset += chunk.len;
-            return 1;
-        }
-        store->extent++; /* the extent is complete, or the file has shrunk */
+    (void)item;
+    uint64_t length = next_range(store, ret_offset);
+    if (length == 0)
+        return 0;
+    if (is_streamed(store)) {
+        int rc = read_range(store, *ret_offset, length, ret_chunk);
+        return rc < 0 ? classify_error(store, rc) : 1;
     }
-    return 0;
+    *ret_chunk = bytes_make(store->loaded.data + *ret_offset, length);
+    return 1;
 }
 
 static void store_close(struct item_source *source)
@@ -469,6 +565,7 @@ static void store_close(struct item_source *source)
     xattrs_clear(store);
     reply_copy_close(&store->single);
     id_paths_close(&store->links);
+    free(store->buffer);
     free(store->extents);
     free(store);
 }
