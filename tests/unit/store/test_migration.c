@@ -2,6 +2,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/persist/snapshot/snapshot.h"
+#include "kvcore/store/exec/temporary_name.h"
 #include "kvcore/store/state/inode_stream.h"
 #include "tests/support/disk_sim.h"
 #include "tests/support/rng.h"
@@ -142,6 +143,19 @@ static void replacing_set_at_the_top_level_follows_a_migration(void **state)
     assert_int_equal(run_routed(pair, set), 0); /* the other shard owns the slot of the temporary name */
     assert_int_equal(id_slot(attr_of(pair, "m").id), key_slot(set.inode.name));
     assert_int_equal(pair->sides[1].store.state.tree->inode_count, 2);
+}
+
+static void temporary_name_in_a_migrating_slot_takes_few_attempts(void **state)
+{
+    struct pair *pair = *state;
+    struct store *store = &owner_of(pair, "m")->store;
+    const struct exec exec = {.store = store, .tree = store->state.tree};
+    char space[TEMPORARY_NAME_BYTES];
+    start_migration(pair, "m");
+    struct bytes name = temporary_name_choose(&exec, exec.tree->root, bytes_of("m"), space);
+    assert_int_equal(key_slot(name), key_slot(bytes_of("m")));
+    assert_in_range(name.len, 1, strlen("@moving-99xx")); /* the number counts the attempts */
+    pair_run_until_idle(pair);
 }
 
 static void id_of_an_inode_left_on_the_source_is_not_reused(void **state)
@@ -612,6 +626,7 @@ int main(void)
         PAIR_TEST(slots_written_during_migration_arrive_intact),
         PAIR_TEST(rename_into_a_migrating_slot_replaces_the_copied_file),
         PAIR_TEST(replacing_set_at_the_top_level_follows_a_migration),
+        PAIR_TEST(temporary_name_in_a_migrating_slot_takes_few_attempts),
         PAIR_TEST(id_of_an_inode_left_on_the_source_is_not_reused),
         PAIR_TEST(source_purges_the_slot_and_redirects_to_the_owner),
         PAIR_TEST(versions_and_ids_increase_across_migrations),
