@@ -140,3 +140,12 @@ assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
     exits 4 'there is no store' kv check "$T/empty"
     exits 4 'nothing can be recovered' kv check "$T/empty" --repair "$T/saved"
 }
+
+@test "a truncated replacing set is listed as a write to its key" {
+    kv set --ttl 1h conf/web old
+    kv set --replace conf/web new
+    stop_server
+    cp "$(log_file)" "$T/data/cut-00000000000000000001.aof"
+    exits 0 '^  written +conf/web$' kv check "$T/data"
+    [[ $(kv check "$T/data") != *@moving* ]]
+}

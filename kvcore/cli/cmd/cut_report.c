@@ -23,6 +23,7 @@ struct cut_report {
     struct radix dentries; /* struct cut_dentry by inode id */
     struct radix ids;      /* inode id by hash_name */
     struct hash_set *reported;
+    uint64_t temporary_id; /* the inode that has a temporary name, or 0 */
     void (*on_change)(void *user, const struct cut_change *change);
     void *user;
 };
@@ -146,8 +147,28 @@ static int track_rename(struct cut_report *report, const struct effect *effect)
     return rc == 0 && other ? remember_name(report, other, effect->dir, effect->name) : rc;
 }
 
+/* Reports the effects of a replacing set (kvcore/store/ops/overwrite.h) as one write to the key. */
+static int process_replacement(struct cut_report *report, const struct effect *effect)
+{
+    uint64_t id = report->temporary_id;
+    if (effect->kind == EFFECT_CREATE)
+        report->temporary_id = effect->id;
+    else if (effect->kind == EFFECT_RENAME || effect->kind == EFFECT_UNLINK)
+        report->temporary_id = 0;
+    if (effect->kind != EFFECT_RENAME)
+        return 0;
+    struct buf key = {0};
+    int rc = append_name(report, &key, effect->to_dir, effect->to_name, 0);
+    if (rc == 0)
+        rc = report_once(report, "written", &key, &(struct buf){0});
+    buf_close(&key);
+    return rc == 0 && id ? remember_name(report, id, effect->to_dir, effect->to_name) : rc;
+}
+
 static int process_effect(struct cut_report *report, const struct effect *effect)
 {
+    if (effect->flags & EFFECT_TEMPORARY || (report->temporary_id && effect->id == report->temporary_id))
+        return process_replacement(report, effect);
     const char *action = action_of(effect);
     struct buf key = {0}, to = {0};
     bool names = (effect->kind == EFFECT_CREATE || effect->kind == EFFECT_LINK) && effect->name.len;
