@@ -9,7 +9,7 @@
 #include "kvcore/tree/dir_policy.h"
 
 /* A reference by id has no directory, so no setting applies to it. */
-static bool replaces_inode(const struct exec *exec, const struct lookup_result *lookup)
+bool overwrite_replaces_inode(const struct exec *exec, const struct lookup_result *lookup)
 {
     return exec->request->options & KV_OPT_REPLACE ||
            (exec->tree->has_set_setting && lookup->dir && dir_policy_replaces(exec->tree, lookup->dir));
@@ -38,7 +38,7 @@ static int plan_replacement(struct exec *exec, const struct lookup_result *looku
 
 int overwrite_plan(struct exec *exec, const struct lookup_result *lookup, uint64_t value_len, uint64_t *bytes)
 {
-    if (replaces_inode(exec, lookup))
+    if (overwrite_replaces_inode(exec, lookup))
         return plan_replacement(exec, lookup, value_len, bytes);
     *bytes += tree_set_cost(lookup->inode, value_len);
     return 0;
@@ -69,6 +69,16 @@ static int copy_expiry(struct exec *exec, const struct inode *old, uint64_t id)
     return effect.expires_ns == INT64_MAX ? 0 : exec_apply(exec, &effect);
 }
 
+static int copy_value(struct exec *exec, const struct inode *source, uint64_t id)
+{
+    struct effect effect = exec_effect(exec, EFFECT_COPY);
+    effect.flags = EFFECT_TEMPORARY; /* omits the temporary name from the change history */
+    effect.id = id;
+    effect.source = source->id;
+    effect.length = inode_size(source);
+    return effect.length ? exec_apply(exec, &effect) : 0;
+}
+
 static struct effect name_effect(const struct exec *exec, enum effect_kind kind, const struct inode *dir,
                                  struct bytes temporary)
 {
@@ -79,8 +89,9 @@ static struct effect name_effect(const struct exec *exec, enum effect_kind kind,
     return effect;
 }
 
+/* The new inode gets the value of `source`, or `value` if `source` is NULL. */
 static int replace_inode(struct exec *exec, const struct lookup_result *lookup, struct bytes value,
-                         struct inode **ret_inode)
+                         const struct inode *source, struct inode **ret_inode)
 {
     char space[TEMPORARY_NAME_BYTES];
     const struct inode *old = lookup->inode, *dir = lookup->dir;
@@ -102,6 +113,8 @@ static int replace_inode(struct exec *exec, const struct lookup_result *lookup, 
     rename.to_dir = dir->id;
     rename.to_name = lookup->name;
     rc = copy_xattrs(exec, old, create.id);
+    if (rc == 0 && source)
+        rc = copy_value(exec, source, create.id);
     if (rc == 0)
         rc = copy_expiry(exec, old, create.id);
     if (rc == 0)
@@ -131,11 +144,17 @@ static int write_in_place(struct exec *exec, struct inode *file, struct bytes va
 
 int overwrite_file(struct exec *exec, const struct lookup_result *lookup, struct bytes value, struct inode **ret_inode)
 {
-    if (!replaces_inode(exec, lookup))
+    if (!overwrite_replaces_inode(exec, lookup))
         return write_in_place(exec, lookup->inode, value, ret_inode);
     uint64_t bytes = 0;
     int rc = plan_replacement(exec, lookup, value.len, &bytes);
     if (rc == 0)
         rc = exec_admit(exec, bytes);
-    return rc < 0 ? rc : replace_inode(exec, lookup, value, ret_inode);
+    return rc < 0 ? rc : replace_inode(exec, lookup, value, NULL, ret_inode);
+}
+
+int overwrite_with_copy(struct exec *exec, const struct lookup_result *lookup, const struct inode *source,
+                        struct inode **ret_inode)
+{
+    return replace_inode(exec, lookup, bytes_of(""), source, ret_inode);
 }

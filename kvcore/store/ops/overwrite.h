@@ -22,4 +22,10 @@ int overwrite_plan(struct exec *exec, const struct lookup_result *lookup, uint64
 /* Admits and stores the value. The key keeps its expiry, and on failure its old value. Invalidates lookup->inode. */
 int overwrite_file(struct exec *exec, const struct lookup_result *lookup, struct bytes value, struct inode **ret_inode);
 
+bool overwrite_replaces_inode(const struct exec *exec, const struct lookup_result *lookup);
+
+/* Like overwrite_file, but always replaces the inode, with a copy of `source`. The caller has admitted the copy. */
+int overwrite_with_copy(struct exec *exec, const struct lookup_result *lookup, const struct inode *source,
+                        struct inode **ret_inode);
+
 #endif

@@ -1,5 +1,6 @@
 #include "kvcore/store/redis/plan.h"
 
+#include "kvcore/containers/xattr.h"
 #include "kvcore/resp/keymap.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/exec_key.h"
@@ -7,6 +8,13 @@
 #include "kvcore/store/ops/overwrite.h"
 #include "kvcore/store/redis/rename.h"
 #include "kvcore/store/redis/value.h"
+
+#include <sys/param.h>
+
+enum {
+    COUNTED_XATTRS_MAX = 64, /* bounds the time for each rename; a larger count is estimated from the memory */
+    XATTR_MEMORY_BYTES_MIN = 8,
+};
 
 struct redis_plan redis_plan_begin(struct redis_call *call)
 {
@@ -28,9 +36,33 @@ static int add(struct redis_plan *plan, const struct redis_key *key, uint64_t by
     return buf_append(plan->new_keys, &planned, sizeof planned);
 }
 
+static void track_renamed_xattrs(struct redis_plan *plan)
+{
+    struct redis_key source;
+    if (!plan->call->exec->tree->has_set_setting || redis_key_find(plan->call, plan->call->paths, &source) < 0 ||
+        !source.inode || !inode_ext(source.inode))
+        return;
+    const struct xattrs *xattrs = inode_ext(source.inode)->xattrs;
+    uint64_t bytes = xattrs_memory_bytes(xattrs), count = 0;
+    struct bytes name, value;
+    for (size_t at = 0; count <= COUNTED_XATTRS_MAX && xattrs_next(xattrs, &at, &name, &value);)
+        count++;
+    if (count > COUNTED_XATTRS_MAX)
+        count = bytes / XATTR_MEMORY_BYTES_MIN;
+    plan->xattr_memory_bytes = MAX(plan->xattr_memory_bytes, bytes);
+    plan->xattr_record_bytes = MAX(plan->xattr_record_bytes, bytes + count * EFFECT_BASE_BYTES);
+}
+
+static void add_renamed_xattrs(struct redis_plan *plan)
+{
+    plan->bytes += plan->xattr_memory_bytes;
+    plan->call->exec->copied_xattr_bytes += plan->xattr_record_bytes;
+}
+
 int redis_plan_set(struct redis_plan *plan, const struct redis_key *key, uint64_t value_len)
 {
     plan->longest_bytes = value_len > plan->longest_bytes ? value_len : plan->longest_bytes;
+    add_renamed_xattrs(plan);
     if (!key->inode)
         return add(plan, key, redis_key_create_cost(plan->call, key, value_len));
     uint64_t bytes = 0;
@@ -111,6 +143,8 @@ static int add_target(struct redis_plan *plan)
     int rc = redis_parse_target(call, &target);
     if (rc < 0 || (rc = redis_key_find(call, &target.path, &key)) < 0)
         return rc;
+    if (target.replaces)
+        add_renamed_xattrs(plan);
     if (key.inode && target.replaces)
         return overwrite_plan(call->exec, &key.lookup, 0, &plan->bytes);
     if (key.inode || !key.lookup.rest.len)
@@ -134,6 +168,7 @@ int redis_plan_command(struct redis_plan *plan)
             call->database = (uint64_t)database;
     } else if (redis_is_rename(call->spec)) {
         rc = add_target(plan);
+        track_renamed_xattrs(plan);
         plan->has_renames = true;
     } else if (call->spec->id == RESP_CMD_COPY) {
         add_copied_value(plan);

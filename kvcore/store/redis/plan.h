@@ -11,6 +11,8 @@ struct redis_plan {
     uint64_t bytes;
     uint64_t longest_bytes; /* the longest value so far, which a later COPY may duplicate */
     uint64_t copied_bytes;  /* the values that COPY duplicates, which the request's size does not show */
+    /* The largest xattrs of a renamed file so far. Any later set may find that file under its key, and copy them. */
+    uint64_t xattr_memory_bytes, xattr_record_bytes;
     bool has_renames;
 };
 

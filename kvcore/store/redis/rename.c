@@ -9,6 +9,7 @@
 #include "kvcore/store/exec/temporary_name.h"
 #include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/store/ops/authz.h"
+#include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/overwrite.h"
 #include "kvcore/store/redis/handlers.h"
 #include "kvcore/store/redis/value.h"
@@ -200,6 +201,17 @@ static int admit_copy(struct redis_call *call, const struct key_pair *pair)
                                                                    : redis_key_create_cost(call, &pair->to, 0)));
 }
 
+static int replace_target(struct exec *exec, struct key_pair *pair, int64_t expires_ns)
+{
+    struct redis_key *to = &pair->to;
+    int rc = authz_check_rewrite(exec, to->path, to->inode);
+    if (rc == 0 && expires_ns != REDIS_NO_EXPIRY)
+        rc = authz_check_expiry(exec, to->inode);
+    if (rc == 0)
+        rc = overwrite_with_copy(exec, &to->lookup, pair->from.inode, &to->inode);
+    return rc < 0 ? rc : exec_replace_expiry(exec, &to->inode, expires_ns);
+}
+
 /* Overwrites an existing target as SET does. */
 static int copy_key(struct redis_call *call, struct key_pair *pair)
 {
@@ -209,6 +221,8 @@ static int copy_key(struct redis_call *call, struct key_pair *pair)
     effect.source = pair->from.inode->id;
     effect.length = inode_size(pair->from.inode);
     int rc = admit_copy(call, pair);
+    if (rc == 0 && pair->to.inode && overwrite_replaces_inode(exec, &pair->to.lookup))
+        return replace_target(exec, pair, expires_ns);
     if (rc == 0)
         rc = redis_value_set(call, &pair->to, bytes_of(""), expires_ns);
     if (rc < 0 || !effect.length || !pair->to.inode)

@@ -386,6 +386,37 @@ static void commands_count_as_the_operations_of_their_meaning(void **state)
     assert_true(stats->hits == 3 && stats->misses == 1);
 }
 
+/* --- below user.kv.set=replace --- */
+
+static void a_failed_copy_leaves_the_old_value(void **state)
+{
+    (void)state;
+    struct mem *mem = &cache.store.state.tree->mem;
+    EXPECT("MSET source #3000 conf/web old", "+OK");
+    assert_int_equal(SETTING(key("conf"), XATTR_SET, "replace"), 0);
+    bool is_copied = false;
+    for (int nth = 1; !is_copied && nth < 100; nth++) {
+        EXPECT("GET conf/web", "$3 old");
+        mem->fail_after = nth;
+        is_copied = strcmp(redis("COPY source conf/web REPLACE"), ":1") == 0;
+        mem->fail_after = 0;
+        assert_false(exists(key("conf/@moving-0")));
+    }
+    EXPECT("STRLEN conf/web", ":3000");
+}
+
+static void the_xattrs_of_a_renamed_key_are_admitted(void **state)
+{
+    (void)state;
+    EXPECT("MSET a old conf/other 1", "+OK");
+    DO(SETXATTR, key("a"), .name = bytes_of("user.large"), .value = ZEROS(XATTR_VALUE_BYTES_MAX));
+    assert_int_equal(SETTING(key("conf"), XATTR_SET, "replace"), 0);
+    EXPECT(repeated("EXEC;RENAME a conf/b", ";SET conf/b ?", 300), "E2BIG");
+    EXPECT(repeated("EXEC;RENAME a conf/b", ";COPY k? conf/b REPLACE", 100), "ENOSPC");
+    EXPECT("MGET a conf/b", "*2 $3 old $-1");
+    EXPECT("EXEC;RENAME a conf/b;SET conf/b new", "*2 +OK +OK");
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -412,6 +443,8 @@ int main(void)
         TEST(a_failed_allocation_leaves_no_incomplete_key),
         TEST(malformed_requests_change_nothing),
         TEST(commands_count_as_the_operations_of_their_meaning),
+        TEST(a_failed_copy_leaves_the_old_value),
+        TEST(the_xattrs_of_a_renamed_key_are_admitted),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
