@@ -12,7 +12,8 @@ enum {
     STACK_BYTES = 1 << 20,
     FIRST_TID = 5000000, /* above PID_MAX_LIMIT, so /proc has no such thread */
     STEP_US_MAX = 10,
-    STALL_MAGNITUDES = 6,
+    STALLS_MAX = 8, /* for each fiber; more could add up to a deadline of kvfs */
+    STALL_EVENTS_MAX = 32,
 };
 
 /* These are NULL without their sanitizer. */
@@ -25,7 +26,9 @@ void __tsan_switch_to_fiber(void *fiber, unsigned flags) __attribute__((weak));
 struct coroutine {
     struct fiber fiber;
     uint64_t due_us;
-    const void *awaited; /* NULL unless blocked */
+    unsigned stalls;      /* since fiber_set_stalls */
+    unsigned events_left; /* until a stall ends early */
+    const void *awaited;  /* NULL unless blocked */
     const char *reason;
     void (*run)(void *user);
     void *user;
@@ -40,6 +43,7 @@ static struct {
     struct coroutine *volatile current, *volatile previous;
     unsigned count;
     uint64_t now_us, stall_us_max, stall_salt;
+    const char *slow_point;
     void (*on_step)(void);
 } fibers;
 
@@ -80,6 +84,7 @@ void fiber_sleep(uint64_t us)
     loop_sim_advance_ns((next->due_us - fibers.now_us) * 1000);
     fibers.now_us = next->due_us;
     next->awaited = NULL;
+    next->events_left = 0;
     fibers.previous = fibers.current;
     fibers.current = next;
     if (next != fibers.previous)
@@ -122,8 +127,11 @@ struct fiber *fiber_start(struct host *host, const char *name, void (*run)(void 
 
 struct fiber *fiber_self(void) { return &fibers.current->fiber; }
 
-void fiber_set_stalls(uint64_t stall_us_max)
+void fiber_set_stalls(uint64_t stall_us_max, const char *slow_point)
 {
+    for (unsigned i = 0; i < fibers.count; i++)
+        fibers.all[i].stalls = 0;
+    fibers.slow_point = slow_point;
     fibers.stall_us_max = stall_us_max;
     fibers.stall_salt = run_below(UINT32_MAX);
 }
@@ -131,16 +139,32 @@ void fiber_set_stalls(uint64_t stall_us_max)
 uint64_t fiber_now_us(void) { return fibers.now_us; }
 
 /* A daemon's fibers stall less often, because they delay all programs alike. */
-static uint64_t choose_delay_us(const struct fiber *fiber, const char *point)
+static uint64_t choose_delay_us(struct coroutine *delayed, const char *point, bool was_blocked)
 {
-    uint64_t hash = XXH3_64bits_withSeed(point, strlen(point), fibers.stall_salt + fiber->tid);
-    bool is_slow = hash % (fiber->is_program ? 5 : 16) == 0;
-    if (fibers.stall_us_max && run_one_in(is_slow ? 2 : 128))
-        return run_below(fibers.stall_us_max >> run_below(STALL_MAGNITUDES));
-    return run_one_in(2) ? 0 : run_below(STEP_US_MAX);
+    uint64_t hash = XXH3_64bits_withSeed(point, strlen(point), fibers.stall_salt + delayed->fiber.tid);
+    bool is_slow = hash % (!delayed->fiber.is_program ? 24 : was_blocked ? 3 : 8) == 0;
+    if (fibers.slow_point)
+        is_slow = (is_slow && run_one_in(4)) || (delayed->fiber.is_program && strcmp(point, fibers.slow_point) == 0);
+    if (!fibers.stall_us_max || !run_one_in(is_slow ? 2 : 256) || delayed->stalls++ >= STALLS_MAX)
+        return run_one_in(2) ? 0 : run_below(STEP_US_MAX);
+    delayed->events_left = 1 + run_below(STALL_EVENTS_MAX >> run_below(3));
+    return run_below(fibers.stall_us_max);
 }
 
-void fiber_yield(const char *point) { fiber_sleep(choose_delay_us(fiber_self(), point)); }
+void fiber_yield(const char *point) { fiber_sleep(choose_delay_us(fibers.current, point, false)); }
+
+void fiber_await_events(unsigned count, uint64_t timeout_us)
+{
+    fibers.current->events_left = count;
+    fiber_sleep(count ? timeout_us : 0);
+}
+
+void fiber_count_event(void)
+{
+    for (struct coroutine *at = fibers.all; at < fibers.all + fibers.count; at++)
+        if (at->events_left && --at->events_left == 0)
+            at->due_us = fibers.now_us + run_below(STEP_US_MAX);
+}
 
 void fiber_wait(const void *object, const char *reason, uint64_t timeout_us)
 {
@@ -155,7 +179,7 @@ void fiber_wake(const void *object)
         if (at->awaited != object)
             continue;
         at->awaited = NULL;
-        at->due_us = fibers.now_us + 1 + choose_delay_us(&at->fiber, at->reason);
+        at->due_us = fibers.now_us + 1 + choose_delay_us(at, at->reason, true);
     }
 }
 

@@ -2,7 +2,8 @@
  *
  * A fiber runs until it reaches a named preemption point or blocks. The seed then chooses its delay, and the fiber that
  * is due first runs next. Most delays are a few microseconds. Some points are slow for a while, because a race usually
- * needs one thread to stall at one place while the others make many steps.
+ * needs one thread to stall at one place while the others make many steps. A stall ends after a random number of
+ * events, so that the thread resumes in the middle of other activity.
  */
 #ifndef KV_TESTS_SIM_MOUNT_FIBER_H
 #define KV_TESTS_SIM_MOUNT_FIBER_H
@@ -32,12 +33,15 @@ void fiber_init(void (*on_step)(void));
 struct fiber *fiber_start(struct host *host, const char *name, void (*run)(void *user), void *user);
 struct fiber *fiber_self(void);
 
-/* Chooses a new set of slow points. With a `stall_us_max` of 0, nothing stalls. */
-void fiber_set_stalls(uint64_t stall_us_max);
+/* Chooses new slow points, including `slow_point` unless that is NULL. With a `stall_us_max` of 0, nothing stalls. */
+void fiber_set_stalls(uint64_t stall_us_max, const char *slow_point);
 uint64_t fiber_now_us(void);
 
 void fiber_yield(const char *point);
 void fiber_sleep(uint64_t us);
+void fiber_await_events(unsigned count, uint64_t timeout_us);
+/* Reports a change of the store or of an inode, or the return of a write. */
+void fiber_count_event(void);
 /* Blocks until fiber_wake(object) or the timeout. `reason` is also the name of the preemption point. */
 void fiber_wait(const void *object, const char *reason, uint64_t timeout_us);
 void fiber_wake(const void *object);

@@ -40,7 +40,10 @@ static bool end_call(const struct observer *observer, int rc, bool is_expected)
     TRACE("%s returns: %s", observer->call, text_of_error(rc));
     mount_run.result->calls++;
     if (rc < 0 && !is_expected)
-        run_fail(VIOLATION_ERROR, "%s on %c fails: %s", observer->call, observer->host->name, text_of_error(rc));
+        run_fail(rc == -EINTR    ? VIOLATION_EINTR
+                 : rc == -ESTALE ? VIOLATION_ESTALE
+                                 : VIOLATION_ERROR,
+                 "%s on %c fails: %s", observer->call, observer->host->name, text_of_error(rc));
     return rc == 0;
 }
 
@@ -65,6 +68,7 @@ static void close_file(struct program *program, struct vfs_file **slot)
         return;
     struct observer call = begin_file_call(program, "close", file);
     *slot = NULL;
+    program->valid_tick = 0;
     end_call(&call, vfs_close(file), false);
 }
 
@@ -80,7 +84,7 @@ static struct vfs_file *get_file(struct program *program, enum call call)
     return *slot;
 }
 
-static void close_files(struct program *program)
+void calls_close_files(struct program *program)
 {
     close_file(program, &program->file);
     close_file(program, &program->appended);
@@ -111,8 +115,11 @@ static void run_read(struct program *program, struct vfs_file *file)
     struct cells cells = {.wanted = FILE_CELLS};
     if (!program->is_quiescent && run_one_in(4))
         cells = (struct cells){.offset = run_below(program->size_max), .wanted = 1};
-    if (end_call(&call, vfs_read(file, &cells), false))
-        past_check_cells(&call, id_of(file), &cells);
+    if (!end_call(&call, vfs_read(file, &cells), false))
+        return;
+    past_check_cells(&call, id_of(file), &cells);
+    if (cells.wanted == FILE_CELLS)
+        program->valid_tick = MAX(program->valid_tick, call.start);
 }
 
 static void run_seek(struct program *program, struct vfs_file *file)
@@ -122,11 +129,12 @@ static void run_seek(struct program *program, struct vfs_file *file)
         past_check_attrs(&call, &file->inode->attr, STATX_SIZE);
 }
 
-/* A write may return before mapped pages are dropped. So the result is checked only if `kind` is set. */
+/* A write may return before mapped pages are dropped. So the result is checked only if `kind` is set. On a mount
+ * without OPEN, the size of a mapped file need not grow. */
 static void read_mapping(struct program *program, struct vfs_file *file, enum mount_violation kind)
 {
     struct observer call = begin_file_call(program, "mapped read", file);
-    struct cells cells = {.wanted = FILE_CELLS};
+    struct cells cells = {.wanted = program->host->vfs.skips_open ? vfs_size(file->inode) : FILE_CELLS};
     call.kind = kind;
     if (end_call(&call, vfs_read_mapping(file, &cells), false) && kind)
         past_check_cells(&call, id_of(file), &cells);
@@ -165,15 +173,38 @@ static void check_dir_caches(const struct observer *call, const struct vfs_inode
     }
 }
 
-void calls_check_caches(const struct program *program)
+static void check_cached_read(const struct observer *call, const struct vfs_inode *inode, unsigned offset,
+                              unsigned count)
+{
+    struct cells cells = {.offset = offset, .wanted = count};
+    if (vfs_peek_cells(inode, &cells))
+        past_check_cells(call, inode->attr.ino, &cells);
+}
+
+/* A read that has passed its check of the size may be preempted, and use the inode at any later time. */
+static void check_file_caches(const struct observer *call, const struct vfs_inode *inode, uint64_t *valid_tick)
+{
+    struct observer read = *call;
+    past_check_attrs(call, &inode->attr, vfs_peek_attrs(inode));
+    if (!(inode->vfs->flags & FUSE_AUTO_INVAL_DATA))
+        check_cached_read(call, inode, 0, vfs_size(inode));
+    if (vfs_peek_attrs(inode) & STATX_SIZE)
+        *valid_tick = call->start;
+    else
+        read = (struct observer){call->host, "a preempted read", *valid_tick, VIOLATION_NONE};
+    if (!read.start)
+        return;
+    check_cached_read(&read, inode, 0, FILE_CELLS);
+    check_cached_read(&read, inode, vfs_size(inode), 1);
+}
+
+void calls_check_caches(struct program *program)
 {
     struct observer call = {program->host, "a new call", past_tick(), VIOLATION_NONE};
-    const struct vfs_inode *inode = program->file ? program->file->inode : NULL;
-    struct cells cells;
-    if (inode)
-        past_check_attrs(&call, &inode->attr, vfs_peek_attrs(inode));
-    if (inode && vfs_peek_cells(inode, &cells))
-        past_check_cells(&call, inode->attr.ino, &cells);
+    if (program->file)
+        check_file_caches(&call, program->file->inode, &program->valid_tick);
+    if (program->names == 1 && program->host->vfs.has_detached_dir)
+        run_fail(VIOLATION_DETACHED, "%c has dropped the dentry of a directory", program->host->name);
     if (program->dir)
         check_dir_caches(&call, program->dir->inode);
 }
@@ -197,6 +228,8 @@ static struct change choose_change(const struct program *program, enum call call
     change.mode = 0600 | run_below(0200);
     change.offset = call == CALL_SET || run_one_in(2) ? 0 : run_below(MIN(size + 1, end));
     change.count = 1 + run_below(call == CALL_APPEND ? APPEND_CELLS_MAX : end - change.offset);
+    if (call == CALL_OVERWRITE && run_one_in(2))
+        change.count = end - change.offset;
     if (call == CALL_APPEND && size >= FULL_CELLS)
         change.call = CALL_TRUNCATE;
     if (call == CALL_UTIMES_DIR)
@@ -292,7 +325,7 @@ static void change_inode(struct program *program, struct vfs_file *file, enum ca
     struct local_change *local = past_begin_change(&call, id, change.value);
     bool succeeded = end_call(&call, apply_change(file, &change), false);
     if (program->host->buffers_writes)
-        close_files(program);
+        calls_close_files(program);
     if (succeeded)
         past_acknowledge_inode(&call, id);
     if (succeeded && change.call == CALL_APPEND)
@@ -339,7 +372,7 @@ static void run_locked_write(struct program *program, struct vfs_file *file)
     change_inode(program, file, run_one_in(3) ? CALL_TRUNCATE : CALL_WRITE);
     holder = NULL;
     if (run_one_in(4)) {
-        close_files(program);
+        calls_close_files(program);
         return;
     }
     call = begin_file_call(program, "unlock", file);
@@ -369,10 +402,10 @@ void calls_run(struct program *program, enum call call)
     } else if (program->host->client) {
         change_key(program, choose_change(program, call, 0));
     } else if (call == CALL_REOPEN) {
-        close_files(program);
+        calls_close_files(program);
         get_file(program, call);
     } else if (call == CALL_RECLAIM) {
-        close_files(program);
+        calls_close_files(program);
         vfs_reclaim(&program->host->vfs);
     } else if (call == CALL_CUT) {
         network_cut(program->host);

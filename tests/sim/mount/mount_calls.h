@@ -42,12 +42,14 @@ struct program {
     unsigned size_max;                      /* in cells; only appends exceed it */
     bool is_quiescent;                      /* all other programs and the mounts are idle */
     struct vfs_file *file, *appended, *dir; /* NULL until their first use */
+    uint64_t valid_tick; /* the last time at which a read of `file` could start and pass its check, or 0 */
 };
 
 /* Creates the directories, and a file in each, through a key client. */
 void calls_populate(struct program *program);
 void calls_run(struct program *program, enum call call);
+void calls_close_files(struct program *program);
 /* Checks what the program's next call would get from the kernel's caches alone. */
-void calls_check_caches(const struct program *program);
+void calls_check_caches(struct program *program);
 
 #endif

@@ -7,6 +7,9 @@
 
 enum {
     ANY = 0xffff,
+    LOCAL_APPENDS = IN(APPEND) | IN(WRITEBACK) | IN(MIXED),
+    LOCAL_RESIZES = LOCAL_APPENDS | IN(RESIZE),
+    LOCAL_RENAMES = IN(NAMES) | IN(LISTINGS) | IN(MIXED),
     SERVER = 1 << SETTING_ROOT | 1 << SETTING_USER,
     EMBEDDED = 1 << SETTING_EMBEDDED | 1 << SETTING_EMBEDDED_USER,
 };
@@ -17,6 +20,29 @@ static const struct {
 } faults[] = {
     /* "A write on the same host" in kvfs(8). */
     {VIOLATION_BESIDE, ANY, ANY},
+    {VIOLATION_BESIDE_NULLS, ANY, ANY},
+    {VIOLATION_LATE_NULLS, ANY, ANY},
+    /* A READ fails while a local write or a worker blocks its size, and the kernel repeats it at most once. */
+    {VIOLATION_EINTR, ANY, ANY},
+    /* An embedded mount reads within the cached size without a getattr, so no barrier follows its own write. */
+    {VIOLATION_OVERTAKING, ANY, EMBEDDED},
+    {VIOLATION_REFETCHED, ANY, EMBEDDED},
+    {VIOLATION_NULLS, LOCAL_RESIZES | IN(SLOW_WRITE), EMBEDDED},
+    {VIOLATION_UNWRITTEN, LOCAL_APPENDS, EMBEDDED},
+    /* An unlink or rename returns before the notifier has invalidated the inode that another host gave that name. */
+    {VIOLATION_OVERTAKING, LOCAL_RENAMES, SERVER},
+    /* The kernel splits an append through the page cache at a page that is not cached. */
+    {VIOLATION_SPLIT, LOCAL_APPENDS, ANY},
+    /* The kernel must apply a lookup with new permissions, and shows its size before it drops the pages. */
+    {VIOLATION_LOOKUP_SIZE, ANY, ANY},
+    /* A READDIRPLUS reply that is applied after a stuck recall gets the new epoch, until the notifier has the lock. */
+    {VIOLATION_NAME, IN(LISTINGS) | IN(SLOW_LISTING) | IN(MIXED), SERVER},
+    /* A broken connection loses a `keep`, and the store then frees an unlinked file that is open. */
+    {VIOLATION_ESTALE, IN(MIXED), SERVER},
+    /* A stuck recall starts an epoch. */
+    {VIOLATION_DETACHED, ANY, SERVER},
+    /* The kernel neither completes nor resets a partial listing that has lost its page or its last name. */
+    {VIOLATION_UNCACHED_LISTING, ANY, SERVER},
 };
 
 unsigned mount_faults_known(const struct mount_options *options)

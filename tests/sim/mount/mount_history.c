@@ -81,7 +81,7 @@ static void record_name(unsigned name, struct write *write)
     if (id && !find_inode(id)) {
         struct inode_history *inode = run_alloc(sizeof *inode);
         *inode = (struct inode_history){.id = id, .next = past.inodes};
-        strcpy(inode->label, name < FILE_NAMES ? run_format("f%u", ++past.file_count) : past_paths[name]);
+        strcpy(inode->label, inode_is_file(found.inode) ? run_format("f%u", ++past.file_count) : past_paths[name]);
         past.inodes = inode;
     }
     if (!add_state(&past.names[name], (struct state){.attr.ino = id, .write = write}))
@@ -99,6 +99,7 @@ static void record_inode(struct inode_history *history, struct write *write)
                                    .size = inode_size(inode),
                                    .mtime = (uint64_t)(inode->mtime_ns / 1000000000),
                                    .mtimensec = (uint32_t)(inode->mtime_ns % 1000000000),
+                                   .ctime = (uint64_t)inode_ctime_ns(inode),
                                    .mode = inode->mode,
                                    .nlink = inode_nlink(inode)},
                           .write = write};
@@ -130,6 +131,7 @@ static void on_end(struct store_sink *sink, uint64_t index)
     struct write *write = past.last_writes[(int)past.writer] = run_alloc(sizeof *write);
     *write = (struct write){.host = past.writer, .executed = past_tick(), .returned = UINT64_MAX};
     past.writer = 0;
+    fiber_count_event();
     for (unsigned name = 0; name < NAMES; name++)
         record_name(name, write);
     for (struct inode_history *inode = past.inodes; inode; inode = inode->next)
@@ -161,23 +163,24 @@ static void acknowledge(const struct observer *writer, struct write *write)
 {
     if (write && write->executed > writer->start && write->returned == UINT64_MAX)
         write->returned = past_tick();
+    fiber_count_event();
 }
 
-static struct write *find_write(const struct observer *writer, const struct state *state, bool changes_names)
+static void acknowledge_states(const struct observer *writer, const struct state *state, bool changes_names)
 {
-    while (state && (state->write->host != writer->host->name || state->write->changes_names != changes_names))
-        state = state->older;
-    return state ? state->write : NULL;
+    for (; state && state->write->executed > writer->start; state = state->older)
+        if (state->write->host == writer->host->name && state->write->changes_names == changes_names)
+            acknowledge(writer, state->write);
 }
 
 void past_acknowledge_inode(const struct observer *writer, uint64_t id)
 {
-    acknowledge(writer, find_write(writer, find_inode(id)->newest, false));
+    acknowledge_states(writer, find_inode(id)->newest, false);
 }
 
 void past_acknowledge_name(const struct observer *writer, unsigned name)
 {
-    acknowledge(writer, find_write(writer, past.names[name], true));
+    acknowledge_states(writer, past.names[name], true);
 }
 
 void past_acknowledge_last(const struct observer *writer)
@@ -230,13 +233,18 @@ static bool is_allowed(const struct state *state, uint64_t start, struct claim c
     return state;
 }
 
-static void report(const struct observer *observer, enum mount_violation kind, const struct state *oldest,
+static const struct state *oldest_allowed(const struct state *state, uint64_t start)
+{
+    while (next_allowed(state, start))
+        state = state->older;
+    return state;
+}
+
+static void report(const struct observer *observer, enum mount_violation kind, const struct state *newest,
                    const char *result)
 {
-    while (next_allowed(oldest, observer->start))
-        oldest = oldest->older;
     run_fail(observer->kind ? observer->kind : kind, "%s on %c gives %s; the oldest allowed state is %s",
-             observer->call, observer->host->name, result, describe(oldest));
+             observer->call, observer->host->name, result, describe(oldest_allowed(newest, observer->start)));
 }
 
 /* Returns the first change on the observer's host that overlaps the call, and that writes `value` unless that is 0. */
@@ -248,6 +256,29 @@ static const struct local_change *find_overlap(const struct observer *observer, 
         if (change->host == observer->host && change->end > observer->start && (!value || change->value == value))
             first = change;
     return first;
+}
+
+/* Returns when the first of the other hosts' writes was executed that had not returned at the start of the call. */
+static uint64_t find_pending_write(const struct observer *observer, const struct state *state)
+{
+    uint64_t first = observer->start;
+    for (; state; state = state->older) {
+        if (state->write->host == observer->host->name)
+            continue;
+        if (state->write->returned < observer->start)
+            break;
+        first = MIN(first, state->write->executed);
+    }
+    return first;
+}
+
+/* Returns when a mount last began to write this value, or 0. Values are reused. */
+static uint64_t find_last_use(const struct inode_history *inode, char value)
+{
+    const struct local_change *change = inode->changes;
+    while (change && change->value != value)
+        change = change->older;
+    return change ? change->start : 0;
 }
 
 /* Returns the violation, if any. `stale` is the kind for an outdated claim. Buffered changes are not in the history, so
@@ -264,15 +295,32 @@ static enum mount_violation classify(const struct observer *observer, const stru
         return VIOLATION_NONE;
     if (change && is_allowed(inode->newest, change->start, claim))
         return VIOLATION_BESIDE;
+    if (is_allowed(inode->newest, find_pending_write(observer, inode->newest), claim))
+        return VIOLATION_OVERTAKING;
+    if (is_cell && observer->host->vfs.has_refetched)
+        return VIOLATION_REFETCHED;
+    if (is_cell && !claim.value && change && !next_allowed(inode->newest, observer->start))
+        return VIOLATION_LATE_NULLS;
     if (is_cell && !claim.value)
-        return VIOLATION_NULLS;
-    return is_cell && !is_allowed(inode->newest, 0, claim) ? VIOLATION_UNWRITTEN : stale;
+        return change ? VIOLATION_BESIDE_NULLS : VIOLATION_NULLS;
+    return is_cell && !is_allowed(inode->newest, find_last_use(inode, (char)claim.value), claim) ? VIOLATION_UNWRITTEN
+                                                                                                 : stale;
+}
+
+/* Returns whether the host may have renamed its cached inode `id`, which a pending write had replaced in the store. */
+static bool is_misrenamed(const struct observer *observer, unsigned name, uint64_t id)
+{
+    return oldest_allowed(past.names[name], observer->start)->write->host == observer->host->name &&
+           find_pending_write(observer, find_inode(id)->newest) < observer->start;
 }
 
 static void check_name(const struct observer *observer, unsigned name, uint64_t id, enum mount_violation kind)
 {
-    if (!is_allowed(past.names[name], observer->start, (struct claim){CLAIM_ID, .value = id}))
-        report(observer, kind, past.names[name], run_format("%s for %s", text_of_id(id), past_paths[name]));
+    if (is_allowed(past.names[name], observer->start, (struct claim){CLAIM_ID, .value = id}))
+        return;
+    if (kind == VIOLATION_NAME && id && is_misrenamed(observer, name, id))
+        kind = VIOLATION_OVERTAKING;
+    report(observer, kind, past.names[name], run_format("%s for %s", text_of_id(id), past_paths[name]));
 }
 
 void past_check_name(const struct observer *observer, unsigned name, uint64_t id)
@@ -320,13 +368,13 @@ void past_check_executable(const struct observer *observer, uint64_t id, bool is
         report(observer, kind, inode->newest, is_executable ? "permission to execute" : "no permission to execute");
 }
 
-/* Only a whole file of one page is read atomically, and only if no local write changes that page in place. */
+/* Only a whole file below one page is read atomically, and only if no local write changes that page in place. */
 static bool is_torn(const struct observer *observer, const struct inode_history *inode, const struct cells *cells)
 {
     if (cells->offset || cells->count == cells->wanted)
         return false;
     for (const struct state *state = inode->newest; state; state = next_allowed(state, observer->start))
-        if (size_of(state) > PAGE_CELLS ||
+        if (size_of(state) >= PAGE_CELLS ||
             (size_of(state) == cells->count && memcmp(state->cells, cells->data, cells->count) == 0))
             return false;
     return !find_overlap(observer, inode, 0);
@@ -340,8 +388,12 @@ void past_check_cells(const struct observer *observer, uint64_t id, const struct
         struct claim claim = {i < cells->count ? CLAIM_CELL : CLAIM_END, (uint64_t)cells->data[i], cells->offset + i};
         kind = classify(observer, inode, claim, VIOLATION_DATA);
     }
-    if (kind || is_torn(observer, inode, cells))
-        report(observer, kind ? kind : VIOLATION_TORN, inode->newest,
+    if (!kind && is_torn(observer, inode, cells))
+        kind = VIOLATION_TORN;
+    if ((kind == VIOLATION_NULLS || kind == VIOLATION_TORN) && observer->host->vfs.has_lookup_size)
+        kind = VIOLATION_LOOKUP_SIZE;
+    if (kind)
+        report(observer, kind, inode->newest,
                run_format("%s at %u", text_of_cells(cells->data, cells->count), cells->offset));
 }
 

@@ -44,8 +44,8 @@ unsigned past_size_of(uint64_t id);
 
 /* The caller sets `end` when the call returns. */
 struct local_change *past_begin_change(const struct observer *writer, uint64_t id, char value);
-/* These record that the host's last write has returned: its last to an inode, its last to a name, or its last of all.
- * The kernel's locks ensure that it is the caller's own. */
+/* These record that the host's writes during the call have returned: those to an inode, those to a name, or the last.
+ * The kernel's locks ensure that none of them belongs to a call that is still in progress. */
 void past_acknowledge_inode(const struct observer *writer, uint64_t id);
 void past_acknowledge_name(const struct observer *writer, unsigned name);
 void past_acknowledge_last(const struct observer *writer);

@@ -5,12 +5,15 @@
 #include "kvcore/rpc/request.h"
 #include "tests/sim/mount/vfs.h"
 
+#include <uv.h>
+
 enum { PROGRAM_UID = 1000 };
 
 struct host {
     char name; /* a letter */
     struct fiber *loop;
     bool has_events; /* the loop has something to do */
+    uv_timer_t lease_timer;
     /* for a mount: */
     struct device *device;
     struct vfs vfs;

@@ -7,9 +7,10 @@
 enum {
     MOUNT_PROGRAMS = 3,
     ACTORS_MAX = 2 * MOUNT_PROGRAMS + 2,
-    ROUNDS = 16,
-    ROUND_CALLS_MAX = 4,
-    SHORT_STALL_US = 1500,
+    ROUNDS = 12,
+    ROUND_CALLS_MAX = 6,
+    PAUSE_EVENTS_MAX = 8,
+    SHORT_STALL_US = 3000,
     LONG_STALL_US = 16000, /* longer than RECALLS_STUCK_MS */
     IDLE_US = 100000,
     UNTHROTTLED_US = LEASE_THROTTLE_MS * 1000 + IDLE_US, /* after this pause, the server leases contended names again */
@@ -32,19 +33,24 @@ enum {
 static const struct workload {
     unsigned mount_calls, key_calls; /* masks of enum call */
     unsigned names_max;
+    const char *slow_point; /* if set, each round has all calls, and there is only one mount */
 } workloads[MOUNT_WORKLOADS] = {
-    [WORKLOAD_REMOTE] = {FILE_READS, IN_PLACE | RESIZES | BIT(SET), 1},
-    [WORKLOAD_OVERWRITE] = {FILE_READS | IN_PLACE, IN_PLACE, 1},
-    [WORKLOAD_APPEND] = {BIT(STAT) | BIT(READ) | BIT(SEEK) | BIT(APPEND), BIT(APPEND), 1},
-    [WORKLOAD_RESIZE] = {FILE_READS | BIT(WRITE) | BIT(TRUNCATE) | BIT(CHMOD), RESIZES | BIT(SET), 1},
+    [WORKLOAD_REMOTE] = {FILE_READS, IN_PLACE | RESIZES | BIT(SET), .names_max = 1},
+    [WORKLOAD_OVERWRITE] = {FILE_READS | IN_PLACE, IN_PLACE, .names_max = 1},
+    [WORKLOAD_APPEND] = {BIT(STAT) | BIT(READ) | BIT(SEEK) | BIT(APPEND), BIT(APPEND), .names_max = 1},
+    [WORKLOAD_RESIZE] = {FILE_READS | BIT(WRITE) | BIT(TRUNCATE) | BIT(CHMOD), RESIZES | BIT(SET), .names_max = 1},
     [WORKLOAD_NAMES] = {BIT(REOPEN) | BIT(STAT) | BIT(STAT_DIR) | BIT(RECLAIM) | RENAMES | BIT(LINK),
-                        RENAMES | BIT(LINK), FILE_NAMES},
-    [WORKLOAD_LISTINGS] = {DIR_READS | RENAMES, RENAMES | BIT(UTIMES_DIR), 2},
-    [WORKLOAD_MAPPINGS] = {BIT(MAP) | BIT(STAT), IN_PLACE | RESIZES, 1},
-    [WORKLOAD_LOCKS] = {BIT(STAT) | BIT(READ) | BIT(LOCKED_WRITE), 0, 1},
-    [WORKLOAD_WRITEBACK] = {FILE_READS | RESIZES, RESIZES, 1},
+                        RENAMES | BIT(LINK), .names_max = FILE_NAMES},
+    [WORKLOAD_LISTINGS] = {DIR_READS | RENAMES, RENAMES | BIT(UTIMES_DIR), .names_max = 2},
+    [WORKLOAD_SLOW_CHMOD] = {BIT(READ) | BIT(CHMOD), BIT(APPEND), 1, "setattr"},
+    [WORKLOAD_SLOW_WRITE] = {BIT(READ) | BIT(OVERWRITE), BIT(SET), 1, "write"},
+    [WORKLOAD_SLOW_STAT] = {BIT(STAT_DIR) | BIT(LIST) | BIT(CREATE) | BIT(UNLINK), 0, 2, "getattr"},
+    [WORKLOAD_SLOW_LISTING] = {BIT(LIST), BIT(CREATE) | BIT(UNLINK), 2, "readdirplus"},
+    [WORKLOAD_MAPPINGS] = {BIT(MAP) | BIT(STAT), IN_PLACE | RESIZES, .names_max = 1},
+    [WORKLOAD_LOCKS] = {BIT(STAT) | BIT(READ) | BIT(LOCKED_WRITE), 0, .names_max = 1},
+    [WORKLOAD_WRITEBACK] = {FILE_READS | RESIZES, RESIZES, .names_max = 1},
     [WORKLOAD_MIXED] = {FILE_READS | DIR_READS | IN_PLACE | RESIZES | RENAMES | BIT(LINK) | BIT(UTIMES_DIR) | BIT(CUT),
-                        IN_PLACE | RESIZES | RENAMES | BIT(SET), FILE_NAMES},
+                        IN_PLACE | RESIZES | RENAMES | BIT(SET), .names_max = FILE_NAMES},
 };
 
 /* A program, and the fiber that runs its tasks. */
@@ -58,7 +64,7 @@ struct actor {
 static struct {
     struct actor actors[ACTORS_MAX];
     unsigned count, busy;
-    unsigned round_calls, pause_us_max;
+    unsigned round_calls, key_calls_max, pause_us_max;
     uint64_t checked_calls;
 } sim;
 
@@ -77,6 +83,8 @@ static void on_step(void)
 
 static void populate(struct actor *actor) { calls_populate(&actor->program); }
 
+static void close_files(struct actor *actor) { calls_close_files(&actor->program); }
+
 static enum call choose_call(unsigned calls)
 {
     for (;;) {
@@ -86,12 +94,14 @@ static enum call choose_call(unsigned calls)
     }
 }
 
-/* Half of the programs only read. A write holds the inode's lock, and so would hide most races between readers. */
+/* Many programs only read. A write holds the inode's lock, and so would hide most races between readers. */
 static void make_calls(struct actor *actor)
 {
-    unsigned calls = actor->calls & sim.round_calls & (run_one_in(2) ? READS : ~0u);
-    for (unsigned left = 1 + run_below(ROUND_CALLS_MAX); calls && left; left--) {
-        fiber_sleep(run_one_in(2) ? 0 : run_below(sim.pause_us_max));
+    bool only_reads = !actor->is_first && !run_one_in(3);
+    unsigned calls = actor->calls & sim.round_calls & (only_reads ? READS : ~0u);
+    unsigned calls_max = actor->program.host->client ? sim.key_calls_max : ROUND_CALLS_MAX;
+    for (unsigned left = 1 + run_below(calls_max); calls && left; left--) {
+        fiber_await_events(run_below(PAUSE_EVENTS_MAX), run_below(sim.pause_us_max));
         calls_run(&actor->program, choose_call(calls));
     }
 }
@@ -170,7 +180,7 @@ static void start_hosts(const struct workload *workload, enum mount_setting sett
     add_programs(host_start_client('K', server ? server : mount), program, workload->key_calls);
     add_programs(host_start_client('L', server ? server : mount), program, workload->key_calls);
     add_programs(mount, program, workload->mount_calls);
-    if (server && (!workload->key_calls || run_one_in(2)))
+    if (server && !workload->slow_point && (!workload->key_calls || run_one_in(2)))
         add_programs(host_start_mount('B', server, is_privileged, buffers_writes), program, workload->mount_calls);
 }
 
@@ -178,10 +188,11 @@ static void run_round(const struct workload *workload, unsigned stall_us_max)
 {
     sim.round_calls = 0;
     for (unsigned call = 0; call < CALLS; call++)
-        sim.round_calls |= (unsigned)run_one_in(RARE & 1u << call ? 6 : 2) << call;
+        sim.round_calls |= (unsigned)run_one_in(workload->slow_point ? 1 : RARE & 1u << call ? 6 : 2) << call;
     sim.round_calls &= workload->mount_calls | workload->key_calls;
-    sim.pause_us_max = stall_us_max >> run_below(4);
-    fiber_set_stalls(stall_us_max);
+    sim.key_calls_max = run_one_in(2) ? 1 : ROUND_CALLS_MAX; /* a further recall often repairs a stale cache */
+    sim.pause_us_max = stall_us_max >> (1 + run_below(4));
+    fiber_set_stalls(stall_us_max, workload->slow_point);
     for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
         start_task(actor, make_calls);
     await_tasks();
@@ -191,7 +202,7 @@ static void run_round(const struct workload *workload, unsigned stall_us_max)
 
 static void read_after(uint64_t idle_us)
 {
-    fiber_set_stalls(0);
+    fiber_set_stalls(0, NULL);
     fiber_sleep(idle_us);
     TRACE("--- the mounts are idle ---");
     for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
@@ -200,8 +211,18 @@ static void read_after(uint64_t idle_us)
     await_tasks();
 }
 
+static void drop_caches(void)
+{
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        start_task(actor, close_files);
+    await_tasks();
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        if (actor->is_first && actor->program.host->device)
+            vfs_drop_caches(&actor->program.host->vfs);
+}
+
 /* The first passes fill the caches, and release the unlinked files that were open. */
-static void check_caching(void)
+static void check_caching(enum mount_violation kind)
 {
     read_after(UNTHROTTLED_US);
     read_after(IDLE_US);
@@ -209,12 +230,13 @@ static void check_caching(void)
     uint64_t requests = network_requests();
     read_after(0);
     if (network_requests() != requests)
-        run_fail(VIOLATION_UNCACHED, "repeated reads send %" PRIu64 " requests", network_requests() - requests);
+        run_fail(kind, "repeated reads send %" PRIu64 " requests", network_requests() - requests);
 }
 
 void programs_run(void)
 {
     const struct workload *workload = &workloads[mount_run.options.workload];
+    bool lists = workload->mount_calls & BIT(LIST);
     fiber_init(on_step);
     start_hosts(workload, mount_run.options.setting);
     start_task(&sim.actors[0], populate);
@@ -224,6 +246,12 @@ void programs_run(void)
         run_round(workload, run_one_in(3) ? LONG_STALL_US : SHORT_STALL_US);
         if (run_one_in(3))
             read_after(IDLE_US);
+        if (run_one_in(lists ? 2 : 8)) /* the kernel stops caching a directory after some races */
+            drop_caches();
     }
-    check_caching();
+    if (lists) {
+        check_caching(VIOLATION_UNCACHED_LISTING);
+        drop_caches();
+    }
+    check_caching(VIOLATION_UNCACHED);
 }

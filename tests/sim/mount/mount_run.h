@@ -30,6 +30,7 @@ extern struct mount_run {
 
 static inline unsigned run_below(uint64_t limit) { return (unsigned)((rng_next(&mount_run.rng) >> 32) % limit); }
 static inline bool run_one_in(unsigned count) { return run_below(count) == 0; }
+static inline bool run_has_bug(enum mount_bug bug) { return mount_run.options.bug == bug; }
 
 /* Returns zeroed memory. */
 void *run_alloc(size_t bytes);

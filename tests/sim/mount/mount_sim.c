@@ -19,8 +19,6 @@ enum { RUN_CPU_S = 60 };
 const char *const mount_workload_names[] = {MOUNT_WORKLOAD_LIST(X) NULL};
 const char *const mount_setting_names[] = {MOUNT_SETTING_LIST(X) NULL};
 const char *const mount_violation_names[] = {MOUNT_VIOLATION_LIST(X) NULL};
-#undef X
-#define X(symbol, name, ...) name,
 const char *const mount_bug_names[] = {MOUNT_BUG_LIST(X) NULL};
 #undef X
 

@@ -22,6 +22,10 @@
     X(RESIZE, "resize")                                                                                                \
     X(NAMES, "names")                                                                                                  \
     X(LISTINGS, "listings")                                                                                            \
+    X(SLOW_CHMOD, "slow-chmod") /* each of these four has few calls, and delays one kind of reply */                   \
+    X(SLOW_WRITE, "slow-write")                                                                                        \
+    X(SLOW_STAT, "slow-stat")                                                                                          \
+    X(SLOW_LISTING, "slow-listing")                                                                                    \
     X(MAPPINGS, "mappings")                                                                                            \
     X(LOCKS, "locks")                                                                                                  \
     X(WRITEBACK, "writeback")                                                                                          \
@@ -43,19 +47,42 @@
     X(MAPPING, "stale-mapping")                                                                                        \
     X(LASTING, "lasting")     /* a wrong result after all changes have returned and the mounts are idle */             \
     X(BESIDE, "beside-write") /* stale, but current when a concurrent change on the same host started */               \
+    X(OVERTAKING,                                                                                                      \
+      "overtaking-write")           /* a host's write returns before it shows another host's earlier, pending write */ \
+    X(REFETCHED, "refetched-page")  /* stale data after a READ has overtaken a local WRITE of the same page */         \
+    X(LOOKUP_SIZE, "lookup-size")   /* wrong bytes after a lookup has stored a new mode and size beside old pages */   \
+    X(BESIDE_NULLS, "beside-nulls") /* null bytes during a change on the same host */                                  \
+    X(LATE_NULLS, "late-nulls")     /* likewise, although the newest write returned before the read began */           \
     X(NULLS, "null-bytes")                                                                                             \
     X(UNWRITTEN, "unwritten") /* other bytes that the file never had at that offset */                                 \
     X(TORN, "torn")           /* a read of one page mixes two values */                                                \
     X(SPLIT, "split-append")                                                                                           \
-    X(LOCK, "lock")         /* a lock has two holders, or its holder has stale data */                                 \
-    X(UNCACHED, "uncached") /* a repeated read sends a request to the server */                                        \
+    X(LOCK, "lock")             /* a lock has two holders, or its holder has stale data */                             \
+    X(DETACHED, "detached-dir") /* changes of a file drop the dentry of its directory, so getcwd(3) fails */           \
+    X(UNCACHED, "uncached")     /* a repeated read sends a request to the server */                                    \
+    X(UNCACHED_LISTING, "uncached-listing") /* likewise, but only until the kernel evicts the directory */             \
+    X(EINTR, "eintr")                                                                                                  \
+    X(ESTALE, "estale")                                                                                                \
     X(ERROR, "error")                                                                                                  \
     X(STALL, "stall") /* only a deadline ends a wait */                                                                \
     X(DEADLOCK, "deadlock")                                                                                            \
     X(CRASH, "crash")
 
-/* Each bug omits one rule (mount_bugs.c). The workload and the setting are those that reveal it soonest. */
-#define MOUNT_BUG_LIST(X) X(NONE, "none", MIXED, ROOT)
+/* Each bug omits one rule (mount_bugs.c). */
+#define MOUNT_BUG_LIST(X)                                                                                              \
+    X(NONE, "none")                                                                                                    \
+    X(LATE_SETATTR, "late-setattr")     /* no wait for the kernel to apply the reply to a setattr or link */           \
+    X(LATE_WRITE, "late-write")         /* likewise for a write, which raises the size */                              \
+    X(UNLEASED_PAGES, "unleased-pages") /* the kernel is trusted to drop pages at a new mtime */                       \
+    X(HIDDEN_CHANGE, "hidden-change")   /* contents are trusted if the mtime is the same */                            \
+    X(OLD_DIR_REPLY, "old-dir-reply")   /* a local create or unlink lets older attributes of its directory apply */    \
+    X(OVERTAKEN_LISTING, "overtaken-listing") /* a change during a listing is ignored */                               \
+    X(SECOND_LISTING, "second-listing")       /* the start of a listing clears the mark of a stale one */              \
+    X(NO_BARRIER, "no-barrier")               /* no worker enters the mount */                                         \
+    X(HANDLES_ONLY, "handles-only")           /* a worker opens no inode by path */                                    \
+    X(NO_REFRESH, "no-refresh")               /* an open file is not fetched again after a recall */                   \
+    X(STALE_LOCK, "stale-lock")               /* a lock is granted without a refresh */                                \
+    X(SHORT_READ, "short-read")               /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,
 enum mount_workload { MOUNT_WORKLOAD_LIST(X) MOUNT_WORKLOADS };
@@ -66,7 +93,7 @@ enum mount_setting { MOUNT_SETTING_LIST(X) MOUNT_SETTINGS };
 #define X(symbol, name) VIOLATION_##symbol,
 enum mount_violation { MOUNT_VIOLATION_LIST(X) MOUNT_VIOLATIONS };
 #undef X
-#define X(symbol, ...) BUG_##symbol,
+#define X(symbol, name) BUG_##symbol,
 enum mount_bug { MOUNT_BUG_LIST(X) MOUNT_BUGS };
 #undef X
 

@@ -6,6 +6,8 @@
 #include "fsd/host/mountpoint.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/busy_poll.h"
+#include "kvcore/os/boottime_timer.h"
+#include "kvcore/os/clock.h"
 #include "tests/sim/mount/mount_hosts.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_text.h"
@@ -43,7 +45,7 @@ int __wrap_inode_probe_enter(const char *mountpoint, const char *device)
 {
     (void)mountpoint;
     (void)device;
-    return vfs_access(own_vfs()->root, S_IXUSR);
+    return run_has_bug(BUG_NO_BARRIER) ? -ENODEV : vfs_access(own_vfs()->root, S_IXUSR);
 }
 
 void __wrap_inode_probe_leave(void) {}
@@ -65,7 +67,7 @@ int __wrap_inode_probe_open_handle(uint64_t ino)
 int __wrap_inode_probe_open_path(const char *path, uint64_t id)
 {
     struct vfs_file *file;
-    int rc = vfs_open(own_vfs(), path, O_PATH, &file);
+    int rc = run_has_bug(BUG_HANDLES_ONLY) ? -EPERM : vfs_open(own_vfs(), path, O_PATH, &file);
     if (rc == 0 && file->inode->attr.ino != id) {
         vfs_close(file);
         rc = -ESTALE;
@@ -139,7 +141,7 @@ void __wrap_mountpoint_open(const char *path, const char *name)
 bool __wrap_mountpoint_denies_write(const char *path)
 {
     (void)path;
-    return false;
+    return vfs_access(own_vfs()->root, S_IWUSR | S_IXUSR) == -EACCES;
 }
 
 bool __wrap_mountinfo_current_store(const char *store, char *ret_path, size_t path_bytes)
@@ -162,6 +164,8 @@ WRAP(watchdog_start);
 WRAP(busy_poll_served);
 WRAP(uv_random);
 WRAP(log_line);
+WRAP(boottime_timer_set);
+WRAP(boottime_timer_stop);
 
 /* A simulated kvfs is never stopped, so it needs no watchdog. */
 int __wrap_watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint,
@@ -176,6 +180,32 @@ int __wrap_watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mo
 }
 
 void __wrap_busy_poll_served(struct busy_poll *poll) { (void)poll; }
+
+static void on_boottime_timer(uv_timer_t *substitute)
+{
+    struct boottime_timer *timer = substitute->data;
+    timer->on_expiry(timer);
+}
+
+/* A timerfd does not follow the virtual clock. Each host has one, for its leases. */
+static uv_timer_t *substitute_timer(struct boottime_timer *timer)
+{
+    uv_timer_t *substitute = &fiber_self()->host->lease_timer;
+    if (!substitute->data) {
+        uv_timer_init(timer->poll.loop, substitute);
+        substitute->data = timer;
+    }
+    CHECK(substitute->data == timer);
+    return substitute;
+}
+
+void __wrap_boottime_timer_set(struct boottime_timer *timer, int64_t at_ms)
+{
+    int64_t left_ms = at_ms - clock_now_ms();
+    uv_timer_start(substitute_timer(timer), on_boottime_timer, left_ms > 0 ? (uint64_t)left_ms : 1, 0);
+}
+
+void __wrap_boottime_timer_stop(struct boottime_timer *timer) { uv_timer_stop(substitute_timer(timer)); }
 
 int __wrap_uv_random(uv_loop_t *loop, uv_random_t *request, void *data, size_t len, unsigned flags, uv_random_cb on_end)
 {

@@ -48,6 +48,7 @@ struct vfs_page {
     struct fiber_lock lock;
     bool is_uptodate;
     char data[PAGE_CELLS];
+    char written; /* the value of the last write to this page */
 };
 
 /* A directory's cached listing, which fits into one page. */
@@ -67,6 +68,7 @@ struct vfs_inode {
     uint64_t attr_version, valid_until_us;
     unsigned invalid; /* a mask of STATX_* */
     bool is_size_unstable;
+    bool has_no_privileges; /* S_NOSEC */
     struct fiber_lock lock; /* i_rwsem */
     struct vfs_page *pages[FILE_PAGES];
     /* for a directory: */
@@ -107,8 +109,11 @@ struct vfs {
     LIST_HEAD(, vfs_inode) inodes;
     LIST_HEAD(, vfs_dentry) dentries; /* the hashed ones */
     TAILQ_HEAD(, vfs_request) unread, unreplied;
-    const void *reader; /* fiber_wake gets this when there is a request */
-    bool has_changed;   /* set when the caches gain contents */
+    const void *reader;    /* fiber_wake gets this when there is a request */
+    bool has_detached_dir; /* the dentry of a directory has failed its revalidation */
+    bool has_lookup_size;  /* a lookup has changed the mode and the size of a file with pages */
+    bool has_refetched;    /* a written page was dropped and requested again before its WRITE was queued */
+    bool has_changed;      /* set when the caches gain contents */
 };
 
 static inline int64_t vfs_mtime_ns(const struct fuse_attr *attr)
@@ -157,15 +162,18 @@ int vfs_flock(struct vfs_file *file, int type);
 /* Lists a directory from its start, with at most `calls_max` calls of getdents(2). */
 int vfs_list(struct vfs_file *file, unsigned calls_max, struct vfs_listing *ret_listing);
 
-/* Evicts some unused pages, dentries and inodes. */
+/* Evicts some of the unused pages, dentries and inodes. */
 void vfs_reclaim(struct vfs *vfs);
+/* Evicts all unused dentries and inodes. */
+void vfs_drop_caches(struct vfs *vfs);
 
 /* --- what a call that started now would get without a request --- */
 
 /* Returns the mask of the attributes that are valid. */
 unsigned vfs_peek_attrs(const struct vfs_inode *inode);
-/* These return false or NULL if the call would send a request. */
-bool vfs_peek_cells(const struct vfs_inode *inode, struct cells *ret_cells);
+/* Copies until the cached size or the end of the buffer, and returns true, or until a missing page. */
+bool vfs_peek_cells(const struct vfs_inode *inode, struct cells *cells);
+/* These return NULL if the call would send a request. */
 const struct vfs_listing *vfs_peek_listing(const struct vfs_inode *dir);
 const struct vfs_dentry *vfs_peek_name(const struct vfs_inode *dir, const char *name);
 

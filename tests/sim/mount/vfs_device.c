@@ -39,6 +39,11 @@ static struct vfs_request *queue_request(struct vfs *vfs, const struct vfs_args 
 int vfs_call(struct vfs *vfs, const struct vfs_args *args)
 {
     fiber_yield("send a request");
+    return vfs_call_now(vfs, args);
+}
+
+int vfs_call_now(struct vfs *vfs, const struct vfs_args *args)
+{
     struct vfs_request *request = queue_request(vfs, args);
     while (!request->is_done)
         fiber_wait(request, kernel_dispatch_name(args->opcode), FIBER_FOREVER);

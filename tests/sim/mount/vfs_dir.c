@@ -1,4 +1,4 @@
-/* The kernel model's directory listings. Several threads may add to one cached listing, each where the last has ended. */
+/* The kernel model's directory listings. Several threads may add to one cached listing, each at its current end. */
 #include "tests/sim/mount/vfs_internal.h"
 
 /* One pass through a directory. */

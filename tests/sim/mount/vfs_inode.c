@@ -43,8 +43,10 @@ static void store_attrs(struct vfs_inode *inode, const struct fuse_attr *attr, u
     vfs_supersede_attrs(inode, 0);
     inode->attr = *attr;
     inode->invalid = 0;
+    inode->has_no_privileges = false;
     inode->valid_until_us = until_us;
     inode->vfs->has_changed = true;
+    fiber_count_event();
 }
 
 /* fuse_change_attributes. Other threads see the new attributes before the old pages are dropped. */
@@ -78,6 +80,10 @@ struct vfs_inode *vfs_instantiate(struct vfs *vfs, const struct fuse_entry_out *
             until_us = 0;
     }
     inode->lookups++;
+    if (inode->attr_version <= sent.attr && entry->attr.size != inode->attr.size &&
+        entry->attr.mode != inode->attr.mode)
+        for (unsigned i = 0; i < FILE_PAGES; i++)
+            vfs->has_lookup_size |= inode->pages[i] != NULL;
     apply_attrs(inode, &entry->attr, until_us, sent.attr);
     return inode;
 }
@@ -126,12 +132,22 @@ int vfs_access(struct vfs_inode *inode, unsigned bits)
     return rc == 0 && fiber_self()->uid && bits & ~inode->attr.mode ? -EACCES : rc;
 }
 
+void vfs_check_privileges(struct vfs_inode *inode)
+{
+    struct fuse_getxattr_in in = {0};
+    struct vfs_args args = {FUSE_GETXATTR, inode->nodeid, .in = {BYTES_OF(in), vfs_name_bytes("security.capability")}};
+    if (!inode->has_no_privileges)
+        CHECK(vfs_call(inode->vfs, &args) < 0);
+}
+
 /* fuse_do_setattr. The reply is applied however old it is, and a new mtime drops no pages. */
 int vfs_setattr(struct vfs_file *file, struct fuse_setattr_in change)
 {
     struct vfs_inode *inode = file->inode;
     struct vfs *vfs = inode->vfs;
     struct fuse_attr_out out;
+    if (change.valid & FATTR_SIZE)
+        vfs_check_privileges(inode);
     fiber_lock(&inode->lock, "the inode's lock");
     uint64_t version = vfs->attr_version;
     inode->is_size_unstable = change.valid & FATTR_SIZE;

@@ -41,6 +41,8 @@ static inline struct bytes vfs_name_bytes(const char *name) { return bytes_make(
 
 /* Returns the length of the reply, or -errno. */
 int vfs_call(struct vfs *vfs, const struct vfs_args *args);
+/* Likewise, but the fiber is not preempted before the request is queued. */
+int vfs_call_now(struct vfs *vfs, const struct vfs_args *args);
 void vfs_call_background(struct vfs *vfs, const struct vfs_args *args);
 void vfs_forget(struct vfs *vfs, uint64_t nodeid, uint64_t lookups);
 
@@ -52,6 +54,8 @@ struct vfs_inode *vfs_get_inode(struct vfs_inode *inode);
 void vfs_put_inode(struct vfs_inode *inode);
 /* Makes the inode discard the replies to all requests so far, and invalidates the attributes in `mask`. */
 void vfs_supersede_attrs(struct vfs_inode *inode, unsigned mask);
+/* dentry_needs_remove_privs. A write calls it under the lock of the inode, and a truncation before it. */
+void vfs_check_privileges(struct vfs_inode *inode);
 /* Sends a GETATTR unless the attributes in `mask` are valid. */
 int vfs_refresh_attrs(struct vfs_file *file, unsigned mask);
 

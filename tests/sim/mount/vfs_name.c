@@ -165,6 +165,13 @@ void vfs_reclaim(struct vfs *vfs)
     }
 }
 
+void vfs_drop_caches(struct vfs *vfs)
+{
+    TRACE("drops the caches");
+    for (struct vfs_dentry *dentry; (dentry = find_unused_child(vfs->root));)
+        unhash_dentry(dentry);
+}
+
 /* --- lookups --- */
 
 void vfs_lock_dirop(struct vfs_inode *dir)
@@ -205,6 +212,7 @@ static bool revalidate(struct vfs_dentry *dentry, unsigned flags)
     }
     if (entry.nodeid)
         vfs_forget(vfs, entry.nodeid, 1);
+    vfs->has_detached_dir |= dentry->inode && S_ISDIR(dentry->inode->attr.mode);
     unhash_dentry(dentry);
     return false;
 }

@@ -148,8 +148,7 @@ static int load_page(struct vfs_file *file, unsigned index)
     return rc;
 }
 
-/* Copies until the end of the file or of the buffer, and returns true, or until a missing page. */
-static bool copy_cells(const struct vfs_inode *inode, struct cells *cells)
+bool vfs_peek_cells(const struct vfs_inode *inode, struct cells *cells)
 {
     for (unsigned at; cells->count < cells->wanted && (at = cells->offset + cells->count) < vfs_size(inode);) {
         if (!has_page(inode, at / PAGE_CELLS))
@@ -163,7 +162,7 @@ static bool copy_cells(const struct vfs_inode *inode, struct cells *cells)
 int vfs_read_mapping(struct vfs_file *file, struct cells *cells)
 {
     int rc = 0;
-    while (rc == 0 && !copy_cells(file->inode, cells))
+    while (rc == 0 && !vfs_peek_cells(file->inode, cells))
         rc = load_page(file, (cells->offset + cells->count) / PAGE_CELLS);
     return rc;
 }
@@ -176,13 +175,6 @@ int vfs_read(struct vfs_file *file, struct cells *cells)
     bool needs_size = inode->vfs->flags & FUSE_AUTO_INVAL_DATA || cells->offset + cells->wanted > vfs_size(inode);
     int rc = needs_size ? vfs_refresh_attrs(file, STATX_SIZE) : 0;
     return rc < 0 ? rc : vfs_read_mapping(file, cells);
-}
-
-bool vfs_peek_cells(const struct vfs_inode *inode, struct cells *ret_cells)
-{
-    bool has_size = vfs_peek_attrs(inode) & STATX_SIZE;
-    *ret_cells = (struct cells){.wanted = has_size ? FILE_CELLS : vfs_size(inode)};
-    return (has_size || !(inode->vfs->flags & FUSE_AUTO_INVAL_DATA)) && copy_cells(inode, ret_cells);
 }
 
 /* --- writing --- */
@@ -200,7 +192,12 @@ static int send_write(struct vfs_file *file, unsigned offset, unsigned count, ch
     memset(bytes, value, in.size);
     struct vfs_args args = {
         FUSE_WRITE, file->inode->nodeid, {BYTES_OF(in), bytes_make(bytes, in.size)}, &out, .out_bytes = sizeof out};
-    int rc = vfs_call(file->inode->vfs, &args);
+    fiber_yield("send a request");
+    for (unsigned at = offset; !in.lock_owner && at < offset + count; at++) {
+        const struct vfs_page *page = file->inode->pages[at / PAGE_CELLS];
+        file->inode->vfs->has_refetched |= page && page->written != value;
+    }
+    int rc = vfs_call_now(file->inode->vfs, &args);
     CHECK(rc < 0 || out.size == in.size);
     return MIN(rc, 0);
 }
@@ -210,11 +207,14 @@ static int send_write(struct vfs_file *file, unsigned offset, unsigned count, ch
 static int write_through(struct vfs_file *file, unsigned offset, unsigned end, char value)
 {
     int rc = 0;
+    vfs_check_privileges(file->inode);
+    file->inode->has_no_privileges = file->inode->vfs->flags & FUSE_HANDLE_KILLPRIV_V2;
     file->inode->is_size_unstable = end > vfs_size(file->inode);
     for (unsigned at = offset; rc == 0 && at < end;) {
         struct vfs_page *page = lock_or_add_page(file->inode, at / PAGE_CELLS);
         unsigned count = MIN(end - at, PAGE_CELLS - at % PAGE_CELLS);
         memset(page->data + at % PAGE_CELLS, value, count);
+        page->written = value;
         at += count;
         page->is_uptodate |= count == PAGE_CELLS;
         bool keeps_lock = !page->is_uptodate;
@@ -257,6 +257,7 @@ int vfs_write(struct vfs_file *file, unsigned offset, unsigned count, char value
     }
     vfs_supersede_attrs(inode, STATX_SIZE | STATX_BLOCKS | STATX_MTIME | STATX_CTIME);
     inode->is_size_unstable = false;
+    inode->vfs->has_changed = true;
     fiber_unlock(&inode->lock);
     return rc;
 }

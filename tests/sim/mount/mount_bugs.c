@@ -1,0 +1,79 @@
+/* Omits one rule of the protocol at a time, to show that the simulator detects the race that the rule prevents. The
+ * bugs filter calls between the modules of kvfs here, and its system calls in mount_system.c.
+ */
+#include "fsd/cache/inode_state.h"
+#include "fsd/fuse/kernel_reply.h"
+#include "fsd/request/inode_refresh.h"
+#include "fsd/request/recalls.h"
+#include "tests/sim/mount/mount_run.h"
+
+WRAP(inode_state_step);
+WRAP(inode_state_delays_read);
+WRAP(inode_refresh_soon);
+WRAP(inode_refresh_for_lock);
+WRAP(recalls_on_recall);
+WRAP(open_files_find_inode);
+
+static bool hides_open_files;
+
+static bool is_ignored(const struct inode_event *event)
+{
+    return (run_has_bug(BUG_OLD_DIR_REPLY) && event->kind == INODE_NAME_CHANGED) ||
+           (run_has_bug(BUG_OVERTAKEN_LISTING) && event->kind == INODE_LISTING_BEGUN);
+}
+
+/* Returns whether the bug leaves contents alone that this event has marked as stale. */
+static bool keeps_contents(const struct inode_state *before, const struct inode_state *after,
+                           const struct inode_event *event)
+{
+    if (event->kind != INODE_FETCHED || after->contents != PART_STALE)
+        return false;
+    return run_has_bug(before->mtime_hash == after->mtime_hash ? BUG_HIDDEN_CHANGE : BUG_UNLEASED_PAGES);
+}
+
+unsigned __wrap_inode_state_step(struct inode_state *state, const struct inode_event *event)
+{
+    const struct inode_state before = *state;
+    unsigned results = is_ignored(event) ? 0 : __real_inode_state_step(state, event);
+    if (keeps_contents(&before, state, event))
+        state->contents = PART_CURRENT;
+    if (run_has_bug(BUG_LATE_SETATTR) && event->kind == INODE_SET)
+        state->reply = REPLY_APPLIED;
+    if (run_has_bug(BUG_LATE_WRITE) && event->kind == INODE_WRITTEN)
+        state->reply = REPLY_APPLIED;
+    if (run_has_bug(BUG_SECOND_LISTING) && event->kind == INODE_LISTING_BEGUN)
+        state->contents = PART_ABSENT;
+    return results;
+}
+
+bool __wrap_inode_state_delays_read(const struct inode_state *state, bool is_short)
+{
+    return !run_has_bug(BUG_SHORT_READ) && __real_inode_state_delays_read(state, is_short);
+}
+
+void __wrap_inode_refresh_soon(struct inode_refresh *refresh, uint64_t id)
+{
+    if (!run_has_bug(BUG_NO_REFRESH))
+        __real_inode_refresh_soon(refresh, id);
+}
+
+void __wrap_inode_refresh_for_lock(struct kernel_request *req, uint64_t id)
+{
+    if (run_has_bug(BUG_STALE_LOCK))
+        kernel_reply_error(req, 0);
+    else
+        __real_inode_refresh_for_lock(req, id);
+}
+
+/* Any recall drops the pages of an open file, which would mask most effects of these two bugs. */
+void __wrap_recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
+{
+    hides_open_files = run_has_bug(BUG_UNLEASED_PAGES) || run_has_bug(BUG_HIDDEN_CHANGE);
+    __real_recalls_on_recall(recalls, recall);
+    hides_open_files = false;
+}
+
+struct open_inode *__wrap_open_files_find_inode(const struct open_files *files, uint64_t id)
+{
+    return hides_open_files ? NULL : __real_open_files_find_inode(files, id);
+}
