@@ -33,6 +33,7 @@ void store_events_on_change(struct store_events *events, const struct kv_invalid
         return;
     if (change->kind == KV_INVAL_DATA)
         attr_barrier_note(&events->fs->barrier, change->id, INODE_DROP_QUEUED);
+    events->fs->has_pending_names |= change->kind == KV_INVAL_ENTRY;
     pause_replies(events, true);
 }
 
@@ -255,6 +256,7 @@ static void on_drained(void *user)
             uv_timer_start(&events->unpin_timer, on_unpinned, INUSE_FORGET_MS, 0);
         return;
     }
+    events->fs->has_pending_names = false;
     control_watch_on_notified(events->fs);
     pause_replies(events, false);
 }

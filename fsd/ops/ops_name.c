@@ -297,5 +297,10 @@ void op_rename(struct kernel_request *req, uint64_t parent, const char *name, ui
     if (!call)
         return;
     call->flags = (int)flags;
+    /* The kernel moves the inode that it has cached, and a pending notification for the old name then misses it. */
+    if (call->fs->has_pending_names)
+        notifier_expire_entry(call->fs->notifier, request.target.id, request.target.name);
+    if (call->fs->has_pending_names && flags & RENAME_EXCHANGE)
+        notifier_expire_entry(call->fs->notifier, request.inode.id, request.inode.name);
     fs_submit(call, &request);
 }

@@ -142,6 +142,8 @@ struct fs {
     char device_number[32];   /* the file system's device number, such as "0:39"; empty if unknown */
     /* borrowed; if NULL, nothing is invalidated and the kernel may show stale data for a while */
     struct notifier *notifier;
+    /* another client of an embedded store has changed a name, and the notifier has not drained since */
+    bool has_pending_names;
     bool leased;         /* the kernel may cache replies that the server marks as leased, until they are recalled */
     bool caches_entries; /* the kernel may also cache dentries (recalls.h) */
     /* The mount reads from a replica, which lags slightly and sends no recalls. The kernel therefore caches each reply
