@@ -143,7 +143,7 @@ static unsigned on_written(struct inode_state *state, const struct inode_event *
         return is_newest ? compare_attr(state, event) : 0;
     /* Without attributes, the write may also be newer than the newest reply. */
     if (event->end > state->bytes && (is_newest || !event->attr))
-        state->bytes = event->end;
+        compare_size(state, event->end);
     if (event->is_delayed && !is_newest)
         return mark_contents_stale(state) | add_reply(state, REPLY_OVERTAKEN, event->thread);
     state->reply = REPLY_APPLIED;
