@@ -125,8 +125,8 @@ static void expire_all(struct recalls *recalls)
     begin_epoch(recalls);
     expire_attrs(fs, FUSE_ROOT_ID);
     for (size_t i = 0; i < fs->inodes.capacity; i++)
-        if (fs->inodes.entries[i].id)
-            expire_attrs(fs, fs->inodes.entries[i].id);
+        if (fs->inodes.entries[i].id && !expire_attrs(fs, fs->inodes.entries[i].id))
+            notifier_inode(recalls->notifier, fs->inodes.entries[i].id, false); /* retries until the inode exists */
 }
 
 static void on_expire_timer(uv_timer_t *timer) { expire_all(timer->data); }
