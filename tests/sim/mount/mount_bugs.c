@@ -11,6 +11,7 @@ WRAP(inode_state_step);
 WRAP(inode_state_delays_read);
 WRAP(inode_refresh_soon);
 WRAP(inode_refresh_for_lock);
+WRAP(kernel_reply_open);
 WRAP(recalls_on_recall);
 WRAP(open_files_find_inode);
 
@@ -63,6 +64,13 @@ void __wrap_inode_refresh_for_lock(struct kernel_request *req, uint64_t id)
         kernel_reply_error(req, 0);
     else
         __real_inode_refresh_for_lock(req, id);
+}
+
+int __wrap_kernel_reply_open(struct kernel_request *req, const struct kernel_file *file)
+{
+    struct kernel_file altered = *file;
+    altered.direct_io &= !run_has_bug(BUG_CACHED_APPEND);
+    return __real_kernel_reply_open(req, &altered);
 }
 
 /* Any recall drops the pages of an open file, which would mask most effects of these two bugs. */

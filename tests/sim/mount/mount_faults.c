@@ -31,8 +31,8 @@ static const struct {
     {VIOLATION_UNWRITTEN, LOCAL_APPENDS, EMBEDDED},
     /* An unlink or rename returns before the notifier has invalidated the inode that another host gave that name. */
     {VIOLATION_OVERTAKING, LOCAL_RENAMES, SERVER},
-    /* The kernel splits an append through the page cache at a page that is not cached. */
-    {VIOLATION_SPLIT, LOCAL_APPENDS, ANY},
+    /* Without OPEN, an append goes through the page cache, and is split at a page that is not cached. */
+    {VIOLATION_SPLIT, LOCAL_APPENDS, EMBEDDED},
     /* The kernel must apply a lookup with new permissions, and shows its size before it drops the pages. */
     {VIOLATION_LOOKUP_SIZE, ANY, ANY},
     /* A READDIRPLUS reply that is applied after a stuck recall gets the new epoch, until the notifier has the lock. */

@@ -82,6 +82,7 @@
     X(HANDLES_ONLY, "handles-only")           /* a worker opens no inode by path */                                    \
     X(NO_REFRESH, "no-refresh")               /* an open file is not fetched again after a recall */                   \
     X(STALE_LOCK, "stale-lock")               /* a lock is granted without a refresh */                                \
+    X(CACHED_APPEND, "cached-append")         /* an append goes through the page cache */                              \
     X(SHORT_READ, "short-read")               /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,
