@@ -265,13 +265,15 @@ class Harness:
     def processes(self):
         return [node.process for node in self.all_nodes()[::-1]] + list(self.sentinels.values())
 
+    def run_kv(self, *command):
+        return subprocess.check_output([f"{BIN}/kv", *command], env={**os.environ, "KV_STORE": self.address_for(None)})
+
     def create_round(self, name):
         """Creates a round's directory and files in the initial state of model.py."""
-        env = {**os.environ, "KV_STORE": self.address_for(None)}
         if not is_prefix(name):
-            subprocess.run([f"{BIN}/kv", "mkdir", name], env=env, check=True)
+            self.run_kv("mkdir", name)
         for key in [key_in(name, (held,)) for held in HELD] + [users.hidden_sibling(name)] * self.has_users:
-            subprocess.run([f"{BIN}/kv", "set", key, ""], env=env, check=True, stdout=subprocess.DEVNULL)
+            self.run_kv("set", key, "")
 
     def __exit__(self, kind, error, trace):
         for mount in self.mounts:

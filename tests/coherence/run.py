@@ -9,12 +9,15 @@ violation, the script prints the few calls that prove it, saves the round's hist
 reproduces the calls but not their timing, so a race may take several runs to recur. faults.py lists the faults that can
 be injected.
 
+A run without faults starts with rounds on data under locks, mappings and large appends (records.py).
+
 With --shards, two of three rounds put their names directly in the root, so that the names belong to different shards.
 The same applies with --users (users.py), where no user sees the whole root. With the fault `spread`, all rounds are
 in spread directories (spread.py).
 """
 import argparse
 import collections
+import contextlib
 import multiprocessing
 import os
 import random
@@ -27,6 +30,7 @@ import time
 import exclusion
 import faults
 import mtime
+import records
 import search
 import users
 from harness import PASSWORD, EmbeddedHarness, Harness
@@ -36,6 +40,7 @@ from users import TOPS
 from worker import ByKey, ByMount, ByShard, ByWritebackMount, Worker
 
 ROUND_S = 0.3
+RECORDS_SHARE = 1 / 3  # of the run's duration
 UNDECIDED_MAX = 10  # a run fails if it starts with this many inconclusive rounds
 FOREVER_S = 1 << 40
 LOCKS_LEASE_S = 3  # with a shorter lease, a mount on a busy machine may reclaim its locks too late
@@ -47,7 +52,7 @@ def worker_main(worker, pipe):
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     random.seed(worker.seed)  # for the choice of a node, which must not affect the sequence of calls
     while name := pipe.recv():
-        pipe.send(worker.round(name))
+        pipe.send(worker.round_on_records(name) if name in records.ROUNDS else worker.round(name))
 
 
 class Workers:
@@ -69,6 +74,8 @@ class Workers:
                             mount.suspension if mount else never, "spread" in options.faults)
             if mount and who in self.readers:
                 worker.exclude(users.NOT_FOR_READERS)
+            if options.embedded and not mount:  # it could split a program's append: O_APPEND in kvfs(8)
+                worker.kinds_journal = []
             if mount:
                 mount.busy.append(worker.busy)
             multiprocessing.Process(target=worker_main, args=(worker, theirs), daemon=True).start()
@@ -150,6 +157,30 @@ def check(name, fault, calls, options):
         raise SystemExit(1) from None
 
 
+def check_records(harness, workers, name):
+    """Runs and checks one of records.ROUNDS. Returns the number of calls."""
+    harness.run_kv("set", records.TABLE, records.encode(*records.INITIAL_TABLE))
+    harness.run_kv("set", records.JOURNAL, "")
+    workers.begin(name)
+    workers.end_soon()
+    calls = workers.calls()
+    stored = records.decode(harness.run_kv("get", name if name == records.JOURNAL else records.TABLE))
+    if violation := records.find_violation(calls, stored):
+        description, proof = violation
+        print(f"\nround {name}: {description}:")
+        print("\n".join("  " + records.line_of(call, proof[0].start) for call in proof))
+        raise SystemExit(1)
+    return len(calls)
+
+
+def run_record_rounds(harness, workers, names, seconds):
+    deadline, counts = time.monotonic() + seconds, collections.Counter()
+    while not counts or time.monotonic() < deadline:
+        for name in names:
+            counts[name] += check_records(harness, workers, name)
+    print("calls on records: " + ", ".join(f"{count} ({name})" for name, count in counts.items()))
+
+
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=10)
@@ -167,7 +198,11 @@ def parse_options():
     parser.add_argument("--mount-options", default="", help="as for kvfs -o; submounts acts like Linux before 6.16")
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"inject one of these per round: {' '.join(faults.KINDS)}")
+    parser.add_argument("--records", nargs="*", choices=[[], *records.ROUNDS], metavar="ROUND",
+                        help=f"the rounds of records.py to run: {' '.join(records.ROUNDS)} (all, or none with --faults)")
     options = parser.parse_args()
+    if options.records is None:
+        options.records = () if options.faults else records.ROUNDS
     if options.workers is None:
         options.workers = 4 if options.embedded else 2
     if options.embedded and (options.replicas or options.shards or options.users or options.faults):
@@ -185,13 +220,13 @@ def parse_options():
     return options
 
 
-def rounds(harness, options, has_result):
+def rounds(harness, workers, options, seconds, has_result):
     """Yields (name, fault, calls) for each round. On a slow machine, continues past the deadline until each kind of
     fault has been injected and has_result() is true."""
-    workers, injector = Workers(harness, options), faults.Faults(harness, options.faults, options.seed)
+    injector = faults.Faults(harness, options.faults, options.seed)
     for top in range(0 if "spread" in options.faults else TOPS):
         harness.create_round(f"top{top}")
-    deadline, number, last = time.monotonic() + options.seconds, 0, None
+    deadline, number, last = time.monotonic() + seconds, 0, None
     while time.monotonic() < deadline or injector.unused or not has_result():
         if number == UNDECIDED_MAX and not has_result():
             raise SystemExit("no round could be checked: each had too many orders to try")
@@ -225,28 +260,41 @@ def create_harness(options):
 def report_unverified(harness):
     """An unverified call may explain a violation. It is none itself, because a busy machine can cause one."""
     print("cache.unverified: " + ", ".join(f"{mount.count_unverified()} on {mount.name}" for mount in harness.mounts))
+    with open(harness.log.name, encoding="utf-8") as log:
+        sys.stdout.writelines(line for line in log if "cache.unverified" in line)
+
+
+@contextlib.contextmanager
+def explaining_violations(harness, options):
+    try:
+        yield
+    except SystemExit as failure:
+        if failure.code == 1:  # a timeout has a message instead, and its mount may not reply
+            report_unverified(harness)
+            print(f"\nTo reproduce: {repeat_command(options)}")
+        raise
 
 
 def main():
     options = parse_options()
     os.umask(0o022)  # model.py expects these modes
     multiprocessing.set_start_method("fork")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     print(f"seed {options.seed}", flush=True)
     count, longest, undecided, done = 0, {}, 0, 0
     across = collections.Counter()
     Harness.has_users, Harness.mount_options = options.users, options.mount_options
     with create_harness(options) as harness:
-        for name, fault, calls in rounds(harness, options, lambda: done > undecided):
+        workers, records_s = Workers(harness, options), options.seconds * RECORDS_SHARE * bool(options.records)
+        if options.records:
+            with explaining_violations(harness, options):
+                run_record_rounds(harness, workers, options.records, records_s)
+        for name, fault, calls in rounds(harness, workers, options, options.seconds - records_s, lambda: done > undecided):
             check_exdev(harness, name, fault, calls)
             across.update(call.error for call in calls if options.shards and call.what == "rename" and
                           call.error in (None, "EXDEV") and harness.may_cross_shards(name, call, ()))
-            try:
+            with explaining_violations(harness, options):
                 undecided += not check(name, fault, calls, options)
-            except SystemExit:
-                report_unverified(harness)
-                print(f"\nTo reproduce: {repeat_command(options)}")
-                raise
             count, done = count + len(calls), done + 1
             kind = fault.partition(" ")[0]
             for call in calls:  # these simple key-value clients wait for a stopped primary to resume

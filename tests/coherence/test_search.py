@@ -2,6 +2,7 @@
 import itertools
 
 import mtime
+import records
 from exclusion import overlap
 from model import BYTES, HOLE, Call, Directory, Inode
 from search import UNKNOWN, Violation, check, excerpt
@@ -258,6 +259,33 @@ def conflicting_locks_must_not_overlap():
     assert not overlap([*writer, *reader, *lock("C.1", 35, 50, 1), *lock("A.1", 60, 70, 0)])
     assert overlap([*writer, *reader, *lock("C.1", 15, 25, 1)])
     assert overlap([*writer, *reader, *lock("C.1", 35, 50, 0)])
+
+
+def the_holder_of_a_lock_sees_all_changes_of_earlier_holders():
+    def transact(start, change, seen):
+        done = records.Transaction("flock", "mapping", change, 0, "unlock", start, seen)
+        return call(0, 99, "transact", "", value="x", result=done)
+
+    old = records.INITIAL_TABLE
+    append = transact(1, "append", old)
+    new = (*old, append.token)
+    assert not records.find_violation([transact(2, "", new), append], new)
+    assert records.find_violation([transact(2, "", old), append], new)
+    assert records.find_violation([append], old)
+
+
+def appended_records_are_whole_and_are_seen_where_they_landed():
+    def read(start, *seen):
+        return call(start, start + 1, "read_records", "", result=records.Tail(0, seen))
+
+    appends = [call(0, 1, "append_record", "", value="x"), call(2, 9, "append_record", "", value="y")]
+    x, y = (append.token for append in appends)
+    data = records.encode(x, y)
+    assert not records.find_violation([*appends, read(3, x), read(10, x, y)], records.decode(data))
+    for stored in ((x,), (y, x), (x, y, y), records.decode(data[BYTES:] + x)):
+        assert records.find_violation(appends, stored)
+    for wrong in (read(10, x), read(3, y), read(3, x, HOLE)):
+        assert records.find_violation([*appends, wrong], (x, y))
 
 
 for name, test in list(globals().items()):

@@ -12,6 +12,8 @@ import time
 
 from exclusion import FILE, is_shared
 from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, UP, VIA, Call, Directory, Inode, is_prefix, key_in
+from record_io import RecordFiles, choose_transaction
+from records import JOURNAL, encode
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from raw_client import RawClient  # pylint: disable=wrong-import-position
@@ -86,6 +88,10 @@ class ByMount:
         self.round = round_name
         self.held = {(name,): open_with_retry(self.path((name,)), os.O_RDWR) for name in HELD}
         self.held[()] = open_with_retry(self.path(()), os.O_PATH)  # another user may be unable to traverse the path
+
+    def open_records(self):
+        self.records = RecordFiles(self.top)
+        return contextlib.closing(self.records)
 
     def end(self):
         while self.held:
@@ -220,6 +226,15 @@ class ByMount:
         finally:
             os.close(file)
 
+    def transact(self, call):
+        return self.records.transact(call.result, call.token)
+
+    def append_record(self, call):
+        self.records.append_record(call.token)
+
+    def read_records(self, call):
+        return self.records.read_records()
+
 
 class ByWritebackMount(ByMount):
     """With the option writeback, a change counts as done when close(2) or fsync(2) has returned."""
@@ -228,6 +243,10 @@ class ByWritebackMount(ByMount):
         super().write(call)
         if call.path in self.held:
             os.fsync(self.held[call.path])
+
+    def append_record(self, call):
+        super().append_record(call)
+        os.fsync(self.records.journal_end)
 
     def truncate(self, call):
         os.close(os.open(self.target(call), os.O_WRONLY | os.O_TRUNC))
@@ -248,6 +267,9 @@ class ByKey:
 
     def begin(self, round_name):
         self.top = round_name
+
+    def open_records(self):
+        return contextlib.nullcontext()
 
     def end(self):
         pass
@@ -328,6 +350,9 @@ class ByKey:
 
     def mkdir(self, call):
         self.request("mkdir", self.target(call))
+
+    def append_record(self, call):
+        self.request("append", JOURNAL, encode(call.token))
 
 
 class ByShard(ByKey):
@@ -440,6 +465,8 @@ class Worker:
         by_mount = isinstance(by, ByMount)
         self.kinds = MOUNT_CALLS if by_mount else KEY_CALLS
         self.kinds_held = MOUNT_CALLS_HELD if by_mount else KEY_CALLS_HELD
+        self.kinds_table = ["transact"] * by_mount
+        self.kinds_journal = ["append_record"] + ["read_records"] * 3 * by_mount
         if os.geteuid():
             self.kinds_held = [kind for kind in self.kinds_held if kind != "access"]
         self.on_held = 0  # fraction of this round's calls that use the files in HELD
@@ -514,6 +541,17 @@ class Worker:
             if self.suspension.value < 0 and call.what in ("read", "seek") and self.by.is_orphan(call.path):
                 problem, result = UNKNOWN, None
         return call._replace(start=start, end=end, error=problem, result=result)
+
+    def round_on_records(self, name):
+        """Makes random calls on the table or on the journal until the round ends. Returns the calls."""
+        calls = []
+        kinds = self.kinds_journal if name == JOURNAL else self.kinds_table
+        with self.by.open_records():
+            while kinds and (not calls or time.monotonic() < self.until.value):
+                call = self.new_call(self.rng.choice(kinds), ())
+                plan = choose_transaction(self.rng, name == "flock") if call.what == "transact" else None
+                calls.append(self.make(call._replace(result=plan)))
+        return calls
 
     def round(self, name):
         """Makes random calls until the round ends, then observes every name once more. Returns the calls."""

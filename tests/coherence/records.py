@@ -1,0 +1,112 @@
+"""Checks two files of records that all workers share and keep open. Records straddle page boundaries.
+
+TABLE is used only under a lock. Each transaction may read the file in one of several ways, and may then change it. The
+locks order the transactions, so a replay gives the exact contents that each of them must see.
+
+JOURNAL is appended to and read without a lock. Each record must land once and in one piece. A read must show the records
+where they have landed, including all whose append returned before it started.
+"""
+import itertools
+from typing import NamedTuple, Optional
+
+from model import BYTES
+from mtime import running_max
+from search import text_of
+
+TABLE, JOURNAL = "table", "journal"  # in the root, outside the rounds' directories
+RECORD_BYTES = 125 * BYTES
+INITIAL_TABLE = (b"initial".ljust(BYTES),) * 5  # the table never has fewer records
+ROUNDS = ("flock", JOURNAL, "fcntl")  # the table has a round for each family of locks
+CALLS = ("transact", "append_record", "read_records")
+
+
+class Transaction(NamedTuple):
+    lock: str  # "flock", "posix" or "ofd"
+    read: str  # "pread", "mapping", "sendfile" or ""
+    change: str  # "pwrite", "mapping", "append", "seek", "truncate", or "" under a shared lock
+    index: int  # the record that "pwrite" and "mapping" overwrite
+    release: str  # "unlock" or "close"
+    granted_ns: int = 0
+    seen: Optional[tuple] = None
+
+
+class Tail(NamedTuple):
+    """The journal from the record `first` to its end."""
+
+    first: int
+    seen: tuple
+
+
+def encode(*tokens):
+    return b"".join(token * (RECORD_BYTES // BYTES) for token in tokens)
+
+
+def decode(data):
+    """Returns the token of each record. For a torn record, returns its parts with their lengths in bytes."""
+    def token_of(record):
+        if record == encode(record[:BYTES]):
+            return record[:BYTES]
+        runs = itertools.groupby(record[at : at + BYTES] for at in range(0, len(record), BYTES))
+        return "+".join(f"{text_of(token)}:{len(list(run)) * BYTES}" for token, run in runs).encode()
+
+    return tuple(token_of(data[at : at + RECORD_BYTES]) for at in range(0, len(data), RECORD_BYTES))
+
+
+def find_violation(calls, stored):
+    """Returns a description and the calls that prove it, or None. `stored` has the file's records after the round."""
+    if failed := [call for call in calls if call.error]:
+        return "a call on a file of records failed", failed[:1]
+    transactions, appends, reads = ([call for call in calls if call.what == what] for what in CALLS)
+    return check_table(transactions, stored) if transactions else check_journal(appends, reads, stored)
+
+
+def check_table(calls, stored):
+    table, calls = INITIAL_TABLE, sorted(calls, key=lambda call: call.result.granted_ns)
+    for count, call in enumerate(calls, 1):
+        done = call.result
+        if done.read and done.seen != table:
+            return f"the last holder of the lock must see {list_of(table)}", calls[:count][-10:]
+        if done.change in ("pwrite", "mapping"):
+            table = (*table[: done.index], call.token, *table[done.index + 1 :])
+        elif done.change in ("append", "seek"):
+            table += (call.token,)
+        elif done.change == "truncate":
+            table = table[: len(INITIAL_TABLE)]
+    return None if stored == table else (f"the store has {list_of(stored)} instead of {list_of(table)}", calls[-10:])
+
+
+def check_journal(appends, reads, journal):
+    def context(last):
+        near = [call for call in appends if call.start < last.end and call is not last]
+        return sorted(near, key=lambda call: call.end)[-8:] + [last]
+
+    if sorted(journal) != sorted(call.token for call in appends):
+        odd = set(journal) ^ {call.token for call in appends}
+        return f"records are torn, lost or repeated: {list_of(sorted(odd)[:10])}", [call for call in appends if call.token in odd][:10]
+    index = {token: at for at, token in enumerate(journal)}
+    last_append = running_max(appends, lambda call: index[call.token])
+    for call in sorted(appends + reads, key=lambda call: call.end):
+        first, seen = call.result or (index[call.token], ())
+        if seen != journal[first : first + len(seen)]:
+            return f"the last call must see {list_of(journal[first : first + len(seen)])}", context(call)
+        if (before := last_append(call.start)) and first + len(seen) <= index[before.token]:
+            return f"the last call has missed the append of {text_of(before.token)}", context(call)
+    return None
+
+
+def list_of(tokens):
+    return "[" + " ".join(map(text_of, tokens)) + "]"
+
+
+def line_of(call, zero):
+    done = call.result
+    if call.error:
+        text = f"{call.what} -> {call.error}"
+    elif call.what == "transact":
+        text = f"{done.lock} at {(done.granted_ns - zero) / 1e6:.3f}"
+        text += f", {done.read} -> {list_of(done.seen)}" if done.read else ""
+        text += f", {done.change} {text_of(call.token)} (index {done.index})" if done.change else ""
+        text += f", {done.release}"
+    else:
+        text = f"read from record {done.first} -> {list_of(done.seen)}" if done else f"append {text_of(call.token)}"
+    return f"{(call.start - zero) / 1e6:9.3f} {(call.end - zero) / 1e6:9.3f} ms  {call.who:5} {text}"
