@@ -15,11 +15,9 @@ the mutation is in progress, one call may see the new value and a later call the
 key: once a mutation has returned, its path must lead to the modified inode, even if the rename or create that produced
 the path has not returned yet (`entries_used`).
 
-Each attribute and each token of a file is a separate fact, so a read(2) that overlaps a write may see only part of the
-write. POSIX guarantees no more, and a kernel exposes a local write before it completes (see `mask_local_writes` in
-search.py).
+Each attribute is a separate fact. The files are small, so a read(2) must return one whole value, except that a kernel
+exposes a local write before it completes (see `mask_local_writes` in search.py).
 """
-import operator
 from typing import NamedTuple, Optional
 
 ROOT = 0
@@ -190,8 +188,7 @@ def may_see(call, fact, value):
         return call.what in ("list", "stat_dir") or fact[1] in (BELOW, *call.path, *call.other)
     if fact < 0:
         return call.what == "read" and not call.error and (
-            value is None or len(value) == len(call.result) or OVER in call.result or HOLE in call.result or
-            any(map(operator.eq, value, call.result)))
+            value is None or len(value) == len(call.result) or OVER in call.result)
     return (call.what in ("stat", "stat_dir", "seek", "access") and not call.error) or call.error == "EXDEV"
 
 
@@ -421,14 +418,11 @@ def read(state, call):
 
 
 def may_read(seen, result):
-    """Returns whether a read may return `result`. If it saw the old length with the new bytes, it ends in holes."""
+    """Returns whether `result` is one whole value among those that the read may see."""
     if result and result[-1] is OVER:
         return may_read(seen, result[:-1]) or may_read(seen, result[:-1] + (ANY,))
-    if None in seen or result in seen:
-        return True
-    return any(len(tokens) == len(result) for tokens in seen) and all(
-        token is ANY or any((tokens[at] if at < len(tokens) else HOLE) == token for tokens in seen)
-        for at, token in enumerate(result))
+    return None in seen or any(
+        len(tokens) == len(result) and all(token in (ANY, stored) for token, stored in zip(result, tokens)) for tokens in seen)
 
 
 def listing(state, call):

@@ -11,11 +11,13 @@ There is thus no need to partition the history by name, which rename and link wo
 import time
 from typing import NamedTuple
 
-from model import ANY, INITIAL_STATE, BYTES, MUTATIONS, HOLE, OVER, UNKNOWN, Call, explains, facts_used
+from model import ANY, INITIAL_STATE, BYTES, HELD, MUTATIONS, HOLE, OVER, UNKNOWN, Call, explains, facts_used
 
 FOREVER = 1 << 62
 TWIN = 1 << 40  # greater than the number of any call
 REWRITES = ("write", "append")
+RESIZES = (*REWRITES, "truncate", "set")
+SET_KERNEL_SIZE = (*REWRITES, "truncate", "chmod", "link")
 UNREAD = b"unread".ljust(BYTES)
 DECIDE_S = 10  # CPU time after which the search is aborted
 MINIMIZE_S = 20  # CPU time for minimizing the report of a violation
@@ -79,37 +81,46 @@ def check(calls):
 def prepared(calls):
     """Replaces all tokens that no call has read with one token, so that more states compare equal."""
     read = {token for call in calls if call.what == "read" and not call.error for token in call.result}
-    return [call._replace(end=FOREVER if call.error == UNKNOWN and call.number < TWIN else call.end,
-                          token=call.token if call.token in read else UNREAD) for call in mask_local_writes(calls)]
+    calls = [call._replace(end=FOREVER) if call.error == UNKNOWN and call.number < TWIN else call for call in calls]
+    return [call._replace(token=call.token if call.token in read else UNREAD) for call in mask_local_writes(calls)]
+
+
+def may_race(one, other):
+    """Returns whether the calls overlap, and may use the same file."""
+    same_file = one.path == other.path or not any(name in HELD for name in one.path + other.path)
+    return same_file and one.start < other.end and other.start < one.end
 
 
 def mask_local_writes(calls):
-    """Masks the tokens of a read that may come from a concurrent write on the same host instead of from the store.
+    """Masks the tokens of a read that may come from a concurrent change on the same host instead of from the store.
 
-    Linux exposes written bytes before the store has them. It shows appended bytes at the end of file that this host has
-    cached, preceded by zeros if another host has just truncated the file. After such a truncation, a write at offset 0
-    also extends the cached size to one token, which is that of the write or a hole.
+    Linux exposes written bytes before the store has them, and appended bytes at the end of file that it has cached. When
+    the change returns, it sets its size without a check. If another host has changed the size meanwhile, a read may end
+    in null bytes ("A write on the same host" in kvfs(8)). No other read may contain any.
     """
-    busy = {}
+    resizes, busy = [call for call in calls if call.what in RESIZES], {}
     for call in calls:
-        if call.what in REWRITES:
+        if call.what in SET_KERNEL_SIZE:
             busy.setdefault(host_of(call), []).append(call)
     for call in calls:
         if call.what == "read" and not call.error:
-            concurrent = [change for change in busy.get(host_of(call), ()) if change.start < call.end and change.end > call.start]
-            result, tokens = call.result, {change.token: change.what for change in concurrent}
-            result = tuple(ANY if tokens.get(token) == "append" else token for token in result)
-            if "append" in tokens.values():
-                shown = len(result)
-                while shown and result[shown - 1] in (ANY, HOLE):
-                    shown -= 1
-                result = result if shown == len(result) else result[:shown] + (OVER,)
-            if len(result) == 1 and "write" in tokens.values() and (result[0] == HOLE or result[0] in tokens):
-                result = (OVER,)
-            elif result and tokens.get(result[0]) == "write":
-                result = (ANY,) + result[1:]
-            call = call._replace(result=result)
+            local = [change for change in busy.get(host_of(call), ()) if may_race(change, call)]
+            allows_holes = HOLE in call.result and any(
+                host_of(resize) != host_of(call) and may_race(resize, change) for change in local for resize in resizes)
+            call = call._replace(result=mask_tokens(call.result, local, allows_holes))
         yield call
+
+
+def mask_tokens(result, local_changes, allows_holes):
+    kinds = {change.token: change.what for change in local_changes}
+    result = tuple(ANY if kinds.get(token) == "append" else token for token in result)
+    shown = len(result)
+    while shown and (result[shown - 1] is ANY or allows_holes and result[shown - 1] == HOLE):
+        shown -= 1
+    result = result[:shown] + (OVER,) * (ANY in result[shown:])
+    if result and kinds.get(result[0]) == "write":
+        return (ANY if shown > 1 else OVER,) + result[1:]
+    return result
 
 
 def without_buffered_views(calls):

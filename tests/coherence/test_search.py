@@ -161,10 +161,21 @@ def a_call_without_a_reply_may_take_effect_late():
     expect_violation(*made, call(4, 5, "read", "a", value=""))
 
 
-def a_read_that_overlaps_a_write_may_see_a_part_of_it():
+def a_read_that_overlaps_a_write_sees_one_whole_value():
     made = call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y"), call(4, 9, "set", "a", value="z")
-    expect_valid(*made, call(5, 6, "read", "a", value="z0"))
-    expect_violation(*made, call(10, 11, "read", "a", value="z0"))
+    for value in ("xy", "z"):
+        expect_valid(*made, call(5, 6, "read", "a", value=value))
+    for value in ("z0", "zy", "x"):
+        expect_violation(*made, call(5, 6, "read", "a", value=value))
+
+
+def null_bytes_need_a_local_change_that_races_with_a_resize_on_another_host():
+    made, local = call(0, 1, "set", "e", value="x"), call(4, 9, "chmod", "e", who="A.1")
+    resize, read = call(5, 6, "append", "e", value="y"), call(5, 8, "read", "e", who="A.2", value="x0")
+    expect_valid(made, local, resize, read)
+    expect_violation(made, local, read)
+    expect_violation(made, local._replace(path=("f",)), resize, read)
+    expect_violation(made, local, resize._replace(who="A.3", what="write"), read)
 
 
 def a_completed_write_is_visible_during_a_local_chmod():
@@ -216,7 +227,7 @@ def a_local_write_may_extend_the_cached_size_after_a_truncation():
             call(4, 9, "write", "a", who="A.1", value="z"), call(5, 6, "truncate", "a"),
             call(10, 11, "read", "a", value=""))
     expect_valid(*made, call(7, 8, "read", "a", who="A.2", value="0"))
-    expect_violation(*made[:-1], call(7, 8, "read", "a", who="B.1", value="0"), made[-1])
+    expect_violation(*made[:-1], call(7, 8, "read", "a", who="B.1", value="0"))
     expect_violation(*made, call(12, 13, "read", "a", who="A.2", value="0"))
 
 
