@@ -22,6 +22,9 @@
 
 export KV_BIN=${KV_BIN:-$KV_TOP/build/bin}
 
+# tests/run-one gives each file a private mount namespace, which must receive the mounts of a sidecar (tests/in-setting).
+[[ ,${KV_SETTING:-}, != *,sidecar,* ]] || mount --make-rshared /
+
 # bats before 1.4 creates no directory for a file or a test.
 if [[ -n ${BATS_RUN_TMPDIR:-} && -z ${BATS_SUITE_TMPDIR:-} ]]; then
     BATS_FILE_TMPDIR=$BATS_RUN_TMPDIR/file/${BATS_TEST_FILENAME##*/} BATS_TEST_TMPDIR=$BATS_RUN_TMPDIR/test/$$

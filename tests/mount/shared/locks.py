@@ -121,6 +121,11 @@ def copies():
     child.communicate("\n")
 
 
+def shown_pid(pid):
+    """The kernel hides the pid from a kvfs in another PID namespace."""
+    return 0 if "sidecar" in os.environ.get("KV_SETTING", "") else pid
+
+
 def records():
     """POSIX locks: ranges, F_GETLK, and release on close. OFD locks survive the close of another descriptor."""
     a, b = make("r")
@@ -128,7 +133,7 @@ def records():
     assert would_block(fcntl.lockf, b, TRY_EXCLUSIVE, 1, 5)
     fcntl.lockf(b, TRY_EXCLUSIVE, 4, 6)
     found = fcntl.fcntl(b, fcntl.F_GETLK, struct.pack(FLOCK, fcntl.F_WRLCK, 0, 0, 0, 0))
-    assert struct.unpack(FLOCK, found) == (fcntl.F_WRLCK, 0, 2, 4, os.getpid()), struct.unpack(FLOCK, found)
+    assert struct.unpack(FLOCK, found) == (fcntl.F_WRLCK, 0, 2, 4, shown_pid(os.getpid())), struct.unpack(FLOCK, found)
     a.close()
     lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE, 10, 0)
     fcntl.lockf(b, fcntl.LOCK_UN)
@@ -178,7 +183,7 @@ def getlk():
     there = run("f = open(sys.argv[1], 'r+'); fcntl.lockf(f, fcntl.LOCK_EX, 5, 5); say('has'); input()", f"{A}/g")
     there.stdout.readline()
     found = fcntl.fcntl(a, fcntl.F_GETLK, struct.pack(FLOCK, fcntl.F_WRLCK, 0, 0, 0, 0))
-    assert struct.unpack(FLOCK, found) == (fcntl.F_WRLCK, 0, 5, 5, there.pid), struct.unpack(FLOCK, found)
+    assert struct.unpack(FLOCK, found) == (fcntl.F_WRLCK, 0, 5, 5, shown_pid(there.pid)), struct.unpack(FLOCK, found)
     there.communicate("\n")
 
 
