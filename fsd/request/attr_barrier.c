@@ -177,8 +177,7 @@ static void abandon(struct attr_barrier *barrier, struct attr_wait *wait, const 
 {
     struct logged_path path;
     uint64_t now_ms = uv_now(barrier->timer.loop);
-    bool is_unverified =
-        wait->parts & wait->required && !barrier->fs->from_replica && fs_kernel_has_inode(barrier->fs, wait->attr.id);
+    bool is_unverified = wait->parts & wait->required && !barrier->fs->from_replica;
     wait->parts = 0;
     wait->result = ATTR_WAIT_UNVERIFIED;
     barrier->unverified_count += is_unverified;
@@ -202,9 +201,14 @@ static void on_failed(struct attr_repair *repair)
         pass_blocking_steps(repair);
         return;
     }
+    /* A file may be closed during its refresh, and the FORGET may still be queued. */
+    bool is_evicted = (repair->error == -ENOENT || repair->error == -ESTALE) &&
+                      kernel_notify_attrs(barrier->fs->conn, ino_of_id(repair->worker.id)) == -ENOENT;
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         if (wait->attr.id != repair->worker.id || !wait->parts || wait->number > repair->last_wait)
             continue;
+        if (is_evicted)
+            wait->required = 0;
         abandon(barrier, wait, reason);
         if (!wait->is_read)
             record_repaired(barrier, wait->attr.id, ATTRS | INODE_REPLY);
