@@ -9,9 +9,9 @@ where they have landed, including all whose append returned before it started.
 import itertools
 from typing import NamedTuple, Optional
 
-from model import BYTES
+from model import BYTES, HOLE
 from mtime import running_max
-from search import text_of
+from search import host_of, may_race, text_of
 
 TABLE, JOURNAL = "table", "journal"  # in the root, outside the rounds' directories
 RECORD_BYTES = 125 * BYTES
@@ -87,11 +87,31 @@ def check_journal(appends, reads, journal):
     last_append = running_max(appends, lambda call: index[call.token])
     for call in sorted(appends + reads, key=lambda call: call.end):
         first, seen = call.result or (index[call.token], ())
-        if seen != journal[first : first + len(seen)]:
+        checked = without_null_tail(call, seen, appends)
+        if checked != journal[first : first + len(checked)]:
             return f"the last call must see {list_of(journal[first : first + len(seen)])}", context(call)
         if (before := last_append(call.start)) and first + len(seen) <= index[before.token]:
             return f"the last call has missed the append of {text_of(before.token)}", context(call)
     return None
+
+
+def local_appends(read, calls):
+    return [call for call in calls if call.what == "append_record" and host_of(call) == host_of(read) and may_race(call, read)]
+
+
+def without_null_tail(read, seen, appends):
+    """Omits final records with null bytes, in the race for which mask_local_writes in search.py allows them."""
+    shown = len(seen)
+    while shown and text_of(HOLE) in text_of(seen[shown - 1]):
+        shown -= 1
+    is_allowed = shown < len(seen) and any(host_of(other) != host_of(read) and may_race(other, local)
+                                           for local in local_appends(read, appends) for other in appends)
+    return seen[:shown] if is_allowed else seen
+
+
+def without_buffered_views(calls):
+    """Omits the reads that may show an append which their own mount has buffered (the option writeback)."""
+    return [call for call in calls if call.what != "read_records" or not local_appends(call, calls)]
 
 
 def list_of(tokens):

@@ -164,6 +164,8 @@ def check_records(harness, workers, name):
     workers.begin(name)
     workers.end_soon()
     calls = workers.calls()
+    if "writeback" in harness.mount_options.split(","):
+        calls = records.without_buffered_views(calls)
     stored = records.decode(harness.run_kv("get", name if name == records.JOURNAL else records.TABLE))
     if violation := records.find_violation(calls, stored):
         description, proof = violation

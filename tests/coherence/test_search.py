@@ -297,6 +297,9 @@ def appended_records_are_whole_and_are_seen_where_they_landed():
         assert records.find_violation(appends, stored)
     for wrong in (read(10, x), read(3, y), read(3, x, HOLE)):
         assert records.find_violation([*appends, wrong], (x, y))
+    local = read(3, x, HOLE)._replace(who=appends[1].who)
+    assert records.find_violation([*appends, local], (x, y))
+    assert not records.find_violation([appends[0]._replace(end=4), appends[1], local], (x, y))
 
 
 for name, test in list(globals().items()):
