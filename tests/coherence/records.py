@@ -82,7 +82,8 @@ def check_journal(appends, reads, journal):
 
     if sorted(journal) != sorted(call.token for call in appends):
         odd = set(journal) ^ {call.token for call in appends}
-        return f"records are torn, lost or repeated: {list_of(sorted(odd)[:10])}", [call for call in appends if call.token in odd][:10]
+        proof = [call for call in appends if call.token in odd]
+        return f"records are torn, lost or repeated: {list_of(sorted(odd)[:10])}", proof[:10]
     index = {token: at for at, token in enumerate(journal)}
     last_append = running_max(appends, lambda call: index[call.token])
     for call in sorted(appends + reads, key=lambda call: call.end):
