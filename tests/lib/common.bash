@@ -71,6 +71,9 @@ needs_mount() {
 # needs_root PURPOSE: skips the test for an ordinary user. PURPOSE completes the reason, as in "to switch users".
 needs_root() { [ "$EUID" -eq 0 ] || skip "needs root $1"; }
 
+# skip_in SETTING REASON: skips the test in that setting of tests/in-setting.
+skip_in() { [[ ,${KV_SETTING:-}, != *,$1,* ]] || skip "$2"; }
+
 # wait_until COMMAND...: retries COMMAND until it succeeds. Fails after WAIT_S seconds (default 30).
 wait_until() {
     local deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0

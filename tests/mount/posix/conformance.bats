@@ -23,6 +23,8 @@ compare_case() {
     diff "$T/last.out.local" "$T/last.out.mnt"
 }
 
+needs_visible_callers() { skip_in sidecar "a sidecar cannot see a caller's groups and capabilities"; }
+
 run_case() {
     PYTHONDONTWRITEBYTECODE=1 timeout 400 /usr/bin/python3 -S "$BATS_TEST_DIRNAME/conform_$2.py" "$1" "${@:3}" 3>&-
 }
@@ -47,7 +49,10 @@ run_case() {
 
 @test "a new file in a set-group-ID directory inherits the directory's group" { compare_case modes setgid_directories; }
 
-@test "write, truncate and chown clear set-user-ID and set-group-ID" { compare_case modes setid; }
+@test "write, truncate and chown clear set-user-ID and set-group-ID" {
+    needs_visible_callers
+    compare_case modes setid
+}
 
 @test "another user clears set-ID bits by writing, but not by a chown that changes nothing" {
     local change group left mode
@@ -73,9 +78,14 @@ $([ "$change" = write ] && echo 'os.write(5, b"x")' || echo 'os.chown("file", -1
 CASES
 }
 
-@test "capabilities decide privileges, not uid 0" { compare_case modes capable; }
+@test "capabilities decide privileges, not uid 0" {
+    needs_visible_callers
+    skip_in only-admin "without ptrace access, kvfs cannot see a caller's user namespace"
+    compare_case modes capable
+}
 
 @test "root in a container is privileged for the files of the container's users" {
+    needs_visible_callers
     unshare --user true || skip "user namespaces are forbidden here"
     compare_case modes user_namespace
 }

@@ -98,7 +98,7 @@ has_acquired() { [ "$(<"/proc/$1/comm")" = sleep ]; }
 }
 
 @test "a shared lock that was released for an upgrade is not reclaimed after a restart" {
-    [[ ${KV_SETTING:-} != *sidecar* ]] || skip "a sidecar does not know the pid of a lock's holder"
+    skip_in sidecar "a sidecar does not know the pid of a lock's holder"
     local holder other
     exec 9<"$A/probe"
     flock -s 9
