@@ -81,8 +81,12 @@ def check(calls):
 def prepared(calls):
     """Replaces all tokens that no call has read with one token, so that more states compare equal."""
     read = {token for call in calls if call.what == "read" and not call.error for token in call.result}
-    calls = [call._replace(end=FOREVER) if call.error == UNKNOWN and call.number < TWIN else call for call in calls]
-    return [call._replace(token=call.token if call.token in read else UNREAD) for call in mask_local_writes(calls)]
+    return [with_open_end(call)._replace(token=call.token if call.token in read else UNREAD)
+            for call in mask_local_writes(calls)]
+
+
+def with_open_end(call):
+    return call._replace(end=FOREVER) if call.error == UNKNOWN and call.number < TWIN else call
 
 
 def may_race(one, other):
@@ -98,7 +102,7 @@ def mask_local_writes(calls):
     the change returns, it sets its size without a check. If another host has changed the size meanwhile, a read may end
     in null bytes ("A write on the same host" in kvfs(8)). No other read may contain any.
     """
-    resizes, busy = [call for call in calls if call.what in RESIZES], {}
+    resizes, busy = [with_open_end(call) for call in calls if call.what in RESIZES], {}
     for call in calls:
         if call.what in SET_KERNEL_SIZE:
             busy.setdefault(host_of(call), []).append(call)
