@@ -85,7 +85,7 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
         compare_size(state, attr->size);
     if (may_be_foreign)
         overtake_reply(state);
-    if (has_changed && state->listings && !state->suspect_listings)
+    if (mtime_hash != state->mtime_hash && state->listings && !state->suspect_listings)
         state->contents = PART_STALE; /* a later listing could continue in the pages of the one in progress */
     if (has_changed && state->listings)
         state->suspect_listings = INODE_SUSPECT_LISTINGS;

@@ -25,7 +25,7 @@ static bool may_be_mapped(const struct fs *fs, uint64_t id)
     return state->contents != PART_ABSENT && (fs_has_handles(fs) ? fs_is_open(fs, id) : state->is_file);
 }
 
-/* Runs when the mount has leases again. Dropping the pages at their loss would block programs that run from the mount. */
+/* Runs when the mount has leases again. An earlier drop would block programs that run from the mount. */
 static void refresh_open_files(struct recalls *recalls)
 {
     struct fs *fs = recalls->fs;
