@@ -4,6 +4,7 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/locks/lock_release.h"
+#include "fsd/request/recalls.h"
 #include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 
@@ -56,7 +57,7 @@ static void fail_lock(struct fs_call *call, int rc)
     kernel_reply_error(call->req, fs_errno(call, rc));
 }
 
-static void accept_grant(struct fs_call *call)
+static void accept_grant(struct fs_call *call, const struct kv_attr *attr)
 {
     struct lock_release *release = call->fs->lock_release;
     int rc = lock_release_add_owner(release, call->req->fh, &call->second);
@@ -65,7 +66,10 @@ static void accept_grant(struct fs_call *call)
         return;
     }
     lock_calls_record_grant(&release->lock_calls, &call->lock, &release->held);
-    inode_refresh_for_lock(call->req, call->id);
+    if (attr)
+        inode_refresh_repair(call->fs, attr, call->req);
+    else
+        kernel_reply_error(call->req, 0);
 }
 
 /* The owner may have undone this grant (lock_calls.h). The downgrade of a range has taken effect in any case. */
@@ -77,11 +81,11 @@ static void discard_grant(struct fs_call *call)
         held_locks_split(held, &call->second, record_downgrade, held);
 }
 
-static const struct kv_request *finish_lock(struct fs_call *call, const struct kv_reply *reply)
+/* `attr` is NULL unless the file has been fetched since the grant. */
+static const struct kv_request *complete_lock(struct fs_call *call, int rc, const struct kv_attr *attr)
 {
     struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
-    int rc = reply->error;
     /* only an unlock or a close clears the loss */
     if (held_locks_has_lost(&release->held, call->id, request->owner)) {
         struct kv_request unlock = lock_release_make_unlock(request);
@@ -93,7 +97,7 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
     } else if (rc) {
         fail_lock(call, rc);
     } else if (lock_calls_check_grant(&call->lock, &release->held)) {
-        accept_grant(call);
+        accept_grant(call, attr);
     } else {
         discard_grant(call);
         if (!call->waits || !call->req->is_interrupted)
@@ -102,6 +106,34 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
     }
     lock_calls_remove(&release->lock_calls, &call->lock);
     return NULL;
+}
+
+static fs_finish finish_lock;
+
+/* If the leases have ended while the stat waited, the store may have given the lock to another host. */
+static const struct kv_request *finish_refresh(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct fs *fs = call->fs;
+    call->finish = finish_lock;
+    if (reply->error || call->lock.lost_leases != fs->recalls->lost || (fs->leased && !fs_has_leases(fs))) {
+        discard_grant(call);
+        int rc = call->waits && call->req->is_interrupted ? -EINTR : reply->error;
+        return rc ? complete_lock(call, rc, NULL) : &call->second;
+    }
+    const struct kv_attr attr = fs_record_attr(call, &reply->attr);
+    return complete_lock(call, 0, &attr);
+}
+
+/* The holder must see the previous holder's changes, so a grant is accepted only with current attributes. */
+static const struct kv_request *finish_lock(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct fs *fs = call->fs;
+    if (reply->error || !fs->recalls || inode_refresh_is_current(fs, call->id))
+        return complete_lock(call, reply->error, NULL);
+    call->finish = finish_refresh;
+    call->lock.lost_leases = fs->recalls->lost;
+    call->lock.stat = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(call->id)};
+    return &call->lock.stat;
 }
 
 /* The unlock must reach the store even if its caller has stopped waiting. */

@@ -8,73 +8,75 @@
 struct refresh_wait {
     struct attr_wait wait;
     struct kernel_request *lock; /* NULL for a scheduled refresh */
+    struct attr_barrier *barrier;
+    bool is_repeated;
 };
 
-static bool is_current(const struct fs *fs, uint64_t id)
+bool inode_refresh_is_current(const struct fs *fs, uint64_t id)
 {
     const struct inode_state *state = attr_barrier_state(&fs->barrier, id);
     return !fs_kernel_has_inode(fs, id) || (state->is_leased && !inode_state_stale(state));
 }
 
+/* A worker that cannot open the inode drops the pages only if nothing else is stale (attr_worker_run). */
 static void on_repaired(struct attr_wait *wait)
 {
     struct refresh_wait *refresh = container_of(wait, struct refresh_wait, wait);
+    if (wait->result == ATTR_WAIT_UNVERIFIED && !refresh->is_repeated) {
+        refresh->is_repeated = true;
+        attr_barrier_wait(refresh->barrier, wait);
+        return;
+    }
     if (refresh->lock)
         kernel_reply_error(refresh->lock, 0);
     free(refresh);
 }
 
-/* After an error the lock is still held. The kernel's attributes are invalid, so the program's next read fetches them
- * and gets the error. */
+void inode_refresh_repair(struct fs *fs, const struct kv_attr *attr, struct kernel_request *lock)
+{
+    enum { ALL_PARTS = INODE_PERMS | INODE_SIZE | INODE_CONTENTS | INODE_REPLY };
+    struct refresh_wait *refresh = malloc(sizeof *refresh);
+    if (!refresh) {
+        fs->barrier.unverified_count++;
+        if (lock)
+            kernel_reply_error(lock, 0);
+        return;
+    }
+    *refresh = (struct refresh_wait){
+        .wait = {.attr = *attr, .required = ALL_PARTS, .on_done = on_repaired}, .lock = lock, .barrier = &fs->barrier};
+    if (lock)
+        kernel_request_set_interrupt(lock, NULL, NULL);
+    attr_barrier_wait(&fs->barrier, &refresh->wait);
+}
+
+/* Without a lease, the pages must go. During an outage, the refresh follows the reconnect instead. */
 static const struct kv_request *finish_stat(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct refresh_wait *refresh = reply->error ? NULL : calloc(1, sizeof *refresh);
-    if (!refresh) {
-        if (call->req)
-            kernel_reply_error(call->req, 0);
+    struct fs *fs = call->fs;
+    if (reply->error) {
+        if (fs->leased)
+            notifier_inode(fs->notifier, call->id, true);
         return NULL;
     }
-    refresh->lock = call->req;
-    refresh->wait.attr = fs_record_attr(call, &reply->attr);
-    refresh->wait.required = INODE_PERMS | INODE_SIZE | INODE_CONTENTS | INODE_REPLY;
-    refresh->wait.on_done = on_repaired;
-    if (call->req)
-        kernel_request_set_interrupt(call->req, NULL, NULL);
-    if (call->req || fs_is_open(call->fs, call->id)) /* otherwise a worker would keep an idle mount busy */
-        attr_barrier_wait(&call->fs->barrier, &refresh->wait);
-    else
-        free(refresh);
+    const struct kv_attr attr = fs_record_attr(call, &reply->attr);
+    if (fs_is_open(fs, call->id)) /* otherwise a worker would keep an idle mount busy */
+        inode_refresh_repair(fs, &attr, NULL);
     return NULL;
 }
 
-static void start_refresh(struct fs *fs, struct kernel_request *lock, uint64_t id)
+static void start_refresh(struct fs *fs, uint64_t id)
 {
-    const struct kv_request request = {.op = KV_OP_STAT, .inode = kv_ref_id(id)};
     struct fs_call *call = fs_call_buffered(fs, finish_stat);
-    if (!call) {
-        finish_stat(&(struct fs_call){.req = lock}, &(struct kv_reply){.error = -ENOMEM});
+    if (!call)
         return;
-    }
-    call->req = lock;
     call->id = id;
     call->is_direct = true;
-    if (lock)
-        fs_submit(call, &request);
-    else
-        fs_submit_buffered(call, &request);
-}
-
-void inode_refresh_for_lock(struct kernel_request *req, uint64_t id)
-{
-    if (is_current(fs_of(req), id))
-        kernel_reply_error(req, 0);
-    else
-        start_refresh(fs_of(req), req, id);
+    fs_submit_buffered(call, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)});
 }
 
 static bool needs_refresh(const struct fs *fs, uint64_t id)
 {
-    return fs->leased && !fs->barrier.is_stopped && fs_is_open(fs, id) && !is_current(fs, id);
+    return fs->leased && !fs->barrier.is_stopped && fs_is_open(fs, id) && !inode_refresh_is_current(fs, id);
 }
 
 static int compare_ids(const void *a, const void *b) { return memcmp(a, b, sizeof(uint64_t)); }
@@ -89,7 +91,7 @@ static void on_timer(uv_timer_t *timer)
     qsort(ids, count, sizeof *ids, compare_ids);
     for (size_t i = 0; i < count; i++)
         if ((!i || ids[i] != ids[i - 1]) && needs_refresh(refresh->fs, ids[i]))
-            start_refresh(refresh->fs, NULL, ids[i]);
+            start_refresh(refresh->fs, ids[i]);
     buf_close(&due);
 }
 

@@ -16,6 +16,7 @@
 enum { INODE_REFRESH_MS = 20 };
 
 struct fs;
+struct kv_attr;
 
 struct inode_refresh {
     struct fs *fs;
@@ -30,7 +31,10 @@ void inode_refresh_close(struct inode_refresh *refresh);
 /* Schedules a refresh, if the file is open and may be stale. */
 void inode_refresh_soon(struct inode_refresh *refresh, uint64_t id);
 
-/* Replies with success to a lock request, once the kernel's copy of the file is current. */
-void inode_refresh_for_lock(struct kernel_request *req, uint64_t id);
+/* Returns whether the kernel's copy of the file needs no refresh. */
+bool inode_refresh_is_current(const struct fs *fs, uint64_t id);
+
+/* Repairs the inode, and then replies with success to `lock` unless that is NULL. `attr` is from fs_record_attr. */
+void inode_refresh_repair(struct fs *fs, const struct kv_attr *attr, struct kernel_request *lock);
 
 #endif

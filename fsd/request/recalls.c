@@ -204,6 +204,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
         struct kv_invalidation widened = recall->invalidations[i], *change = &widened;
         if (change->kind == KV_INVAL_ATTR && may_be_mapped(recalls->fs, change->id))
             change->kind = KV_INVAL_DATA;
+        if (change->kind == KV_INVAL_ALL && may_be_mapped(recalls->fs, change->id))
+            notifier_inode(recalls->notifier, change->id, true);
         inode_refresh_soon(&recalls->fs->refresh, change->id);
         if (!fs_kernel_has_inode(recalls->fs, change->id) ||
             (kv_invalidation_has_name(change) && !recalls->recalls_entries))

@@ -245,6 +245,7 @@ void fs_await_kernel_briefly(struct fs_call *call)
 {
     fs_await_kernel(call, false);
     clear_deadline(call);
+    kernel_request_set_interrupt(call->req, NULL, NULL); /* the write has been applied */
     fs_set_deadline(call, 0);
 }
 

@@ -10,7 +10,7 @@
 WRAP(inode_state_step);
 WRAP(inode_state_delays_read);
 WRAP(inode_refresh_soon);
-WRAP(inode_refresh_for_lock);
+WRAP(inode_refresh_is_current);
 WRAP(kernel_reply_open);
 WRAP(recalls_on_recall);
 WRAP(open_files_find_inode);
@@ -58,12 +58,9 @@ void __wrap_inode_refresh_soon(struct inode_refresh *refresh, uint64_t id)
         __real_inode_refresh_soon(refresh, id);
 }
 
-void __wrap_inode_refresh_for_lock(struct kernel_request *req, uint64_t id)
+bool __wrap_inode_refresh_is_current(const struct fs *fs, uint64_t id)
 {
-    if (run_has_bug(BUG_STALE_LOCK))
-        kernel_reply_error(req, 0);
-    else
-        __real_inode_refresh_for_lock(req, id);
+    return run_has_bug(BUG_STALE_LOCK) || __real_inode_refresh_is_current(fs, id);
 }
 
 int __wrap_kernel_reply_open(struct kernel_request *req, const struct kernel_file *file)
