@@ -94,7 +94,8 @@ struct meta_cache_prefetch {
 };
 
 struct meta_cache {
-    uint64_t hits; /* requests served without the server */
+    uint64_t hits;      /* requests served without the server */
+    size_t name_writes; /* requests in flight that create, rename or remove a name */
     struct meta_cache_values values;
     /* The fields below are private. */
     bool enabled;

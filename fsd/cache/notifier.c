@@ -33,6 +33,7 @@ static void send_batch(struct notifier *notifier, const struct buf *batch)
     for (size_t at = 0; at < batch->len && !notifier->stopping; at += sizeof message + message.name_bytes) {
         memcpy(&message, batch->data + at, sizeof message);
         send_one(notifier, &message, batch->data + at + sizeof message);
+        notifier->unsent_entries -= message.name_bytes > 0;
     }
 }
 
@@ -88,6 +89,7 @@ static bool enqueue(struct notifier *notifier, const struct kernel_notification 
         CHECK(buf_append(queue, message, sizeof *message) == 0);
         if (message->name_bytes)
             CHECK(buf_append(queue, name.data, name.len) == 0 && buf_append(queue, "", 1) == 0);
+        notifier->unsent_entries += message->name_bytes > 0;
         uv_cond_signal(&notifier->work);
     }
     uv_mutex_unlock(&notifier->mutex);

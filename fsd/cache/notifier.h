@@ -40,7 +40,8 @@ struct notifier {
     bool started;
     bool ended; /* the thread is about to return */
     atomic_bool stopping;
-    uv_async_t wakeup; /* lets the thread wake the event loop */
+    atomic_size_t unsent_entries; /* dentry notifications that are queued or being sent */
+    uv_async_t wakeup;            /* lets the thread wake the event loop */
     bool (*has_inode)(void *user, uint64_t id);
     void (*on_drained)(void *user);
     void (*on_stopped)(void *user);

@@ -5,6 +5,13 @@
 #include "kvcore/base/log.h"
 
 #include <stdio.h>
+#include <xxhash.h>
+
+/* A collision only causes an unnecessary epoch. */
+static uint64_t hash_name(uint64_t dir, struct bytes name)
+{
+    return XXH3_64bits_withSeed(name.data, name.len, dir) | 1;
+}
 
 static void begin_epoch(const struct recalls *recalls)
 {
@@ -42,7 +49,8 @@ static void clear_pending(struct recalls *recalls)
 {
     uv_timer_stop(&recalls->timer);
     recalls->ids.len = 0;
-    recalls->has_entries = false;
+    hash_set_free(&recalls->names);
+    recalls->nameless_seq = 0;
     recalls->waits = 0;
 }
 
@@ -156,19 +164,34 @@ void recalls_set_leased(struct recalls *recalls, bool has_leases)
     acknowledge(recalls); /* the session may still be alive, and the kernel now has no stale data */
 }
 
+/* A dentry's notification may be queued after a page that stays locked until an earlier recall is acknowledged. */
+static void acknowledge_nameless(struct recalls *recalls)
+{
+    if (!recalls->nameless_seq)
+        return;
+    recalls->acknowledge(recalls->user, recalls->nameless_seq);
+    recalls->nameless_seq = 0;
+}
+
 static void on_stuck(uv_timer_t *timer)
 {
     struct recalls *recalls = timer->data;
-    if (recalls->has_entries)
+    if (recalls->names)
         fs_on_notifier_stuck(recalls->fs);
+    bool has_names = recalls->uses_epochs && recalls->names && recalls->notifier->unsent_entries;
     /* A recall that only waits for a batch of an overlay's notifications must not cause an epoch. */
-    bool is_delayed = recalls->overlay.state == OVERLAY_EXPIRING;
-    if (recalls->waits < RECALLS_WAITS_MAX && (is_delayed || !expire_pending_attrs(recalls))) {
+    bool is_expired = recalls->overlay.state != OVERLAY_EXPIRING && expire_pending_attrs(recalls);
+    if (recalls->waits < RECALLS_WAITS_MAX && (!is_expired || (has_names && !recalls->fs->meta_cache.name_writes))) {
         recalls->waits++;
         uv_timer_start(timer, on_stuck, RECALLS_STUCK_MS, 0);
+        if (is_expired)
+            acknowledge_nameless(recalls);
         return;
     }
-    expire_pending(recalls);
+    if (has_names || !is_expired)
+        expire_pending(recalls);
+    else
+        recalls->stuck++;
     acknowledge(recalls);
 }
 
@@ -177,8 +200,8 @@ static bool queue_notification(struct recalls *recalls, const struct kv_invalida
 {
     struct fs *fs = recalls->fs;
     bool named = kv_invalidation_has_name(change);
-    if (named || change->kind == KV_INVAL_ALL)
-        recalls->has_entries = true;
+    if (named && !hash_set_add(&recalls->names, hash_name(change->id, change->name)))
+        return false;
     if (!named && buf_append(&recalls->ids, &change->id, sizeof change->id) < 0) {
         expire_attrs(fs, change->id);
         return false;
@@ -191,6 +214,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
     bool must_notify = false, needs_epoch = false;
     size_t missed = 0;
     recalls->fs->recall_count++;
+    if (!recalls->names)
+        recalls->nameless_seq = recalls->recall_seq;
     recalls->recall_seq = recall->ticket;
     recalls->received += recall->count;
     prefetcher_report(&recalls->fs->prefetcher); /* the recall may be a probe before an eviction */
@@ -233,9 +258,14 @@ void recalls_on_notified(struct recalls *recalls)
     overlay_on_notified(&recalls->overlay);
 }
 
+static bool is_pending(const struct recalls *recalls, const struct fs_dentry *dentry)
+{
+    return hash_set_has(recalls->names, hash_name(dentry->dir, bytes_make(dentry->name, dentry->name_len)));
+}
+
 void recalls_on_rename(struct recalls *recalls, const struct fs_call *call)
 {
-    if (recalls->has_entries)
+    if (is_pending(recalls, &call->dentry) || (call->flags & RENAME_EXCHANGE && is_pending(recalls, &call->target)))
         begin_epoch(recalls);
     overlay_on_rename(&recalls->overlay, &call->target);
     if (call->flags & RENAME_EXCHANGE)

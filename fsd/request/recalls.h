@@ -10,6 +10,10 @@
  * data, because it repeats each lookup, and sends a getattr before it uses pages (FUSE_AUTO_INVAL_DATA). That getattr
  * waits until the pages are gone (attr_barrier.h). A kernel without epochs caches no dentries at all, with or without leases.
  *
+ * Avoiding epochs: the kernel detaches a dentry of an older epoch until its new lookup returns, so getcwd(2) fails
+ * below it. Stuck pages therefore cause no epoch. A stuck dentry causes one at once only while this mount is changing a
+ * name. Otherwise the lock's holder is probably a lookup or a listing, which never waits for another mount.
+ *
  * Inodes not yet created: a program may have received an older reply and not run since, so that the kernel has not
  * created the inode yet. The program would then open the file with stale attributes. So the acknowledgement waits for
  * the inode, but only for a limited time, because the program may be blocked on another program's lookup.
@@ -26,7 +30,7 @@
  * Renames: another mount may change a name while this mount's rename is in flight. The notification for that recall
  * waits for the directory's lock, which the rename holds. The server moves the inode that the name refers to now, but
  * the kernel moves the inode that it had cached under the old name, and the notification then finds no such name. So if
- * dentry notifications are pending when a rename completes, the epoch is incremented first.
+ * a notification for the old name is pending when a rename completes, the epoch is incremented first.
  *
  * Lost leases: when the leases end, all dentries and attributes are invalidated in the same lock-free way.
  */
@@ -35,11 +39,12 @@
 
 #include "fsd/request/fs.h"
 #include "fsd/request/overlay.h"
+#include "kvcore/base/hash_set.h"
 #include "kvcore/rpc/notifications.h"
 
 enum {
     RECALLS_STUCK_MS = 5,
-    RECALLS_WAITS_MAX = 20, /* how many periods of RECALLS_STUCK_MS to wait for the kernel to create an inode */
+    RECALLS_WAITS_MAX = 20, /* how many periods of RECALLS_STUCK_MS to wait before incrementing the epoch */
 };
 
 struct watchdog;
@@ -56,7 +61,8 @@ struct recalls {
     bool started;            /* the notifier is running */
     uint64_t recall_seq;     /* the recall to acknowledge when the notifier has drained, or 0 */
     struct buf ids;          /* the inodes whose attributes the pending notifications invalidate */
-    bool has_entries;        /* some pending notifications invalidate dentries */
+    struct hash_set *names;  /* the hashes of the dentries that they invalidate, or NULL */
+    uint64_t nameless_seq;   /* the last pending recall before the first that has a dentry, or 0 */
     unsigned waits;          /* how often the timer was restarted without acknowledging */
     bool uses_epochs;
     /* Dentry recalls are passed to the kernel. That continues under an overlay, because a reply that was in flight may

@@ -98,11 +98,65 @@ static void stuck_notification_is_acknowledged_after_lock_free_invalidation(void
     kernel_reply_count = 0;
     loop_until(&loop, acknowledged);
     assert_int_equal(acknowledged, 5);
-    assert_int_equal(epoch_count, 1); /* the kernel may be creating the inode from an older reply */
-    assert_int_equal(kernel_reply_count, 2);
+    assert_int_equal(epoch_count, 0);
+    assert_int_equal(kernel_reply_count, 1);
     const struct fuse_notify_inval_inode_out *notification = reply_body();
     assert_int_equal(id_of_ino(notification->ino), 7);
     assert_true(notification->off < 0); /* attributes only; invalidating pages could block */
+}
+
+static void stuck_name_causes_an_epoch_only_after_a_wait(void **state)
+{
+    (void)state;
+    epoch_count = 0;
+    send_lookup(7, "file");
+    recall(5, KV_INVAL_DATA, 7, "");
+    recall(6, KV_INVAL_ENTRY, 1, "other");
+    loop_until(&loop, acknowledged);
+    assert_int_equal(acknowledged, 5);
+    assert_int_equal(epoch_count, 0);
+    loop_until(&loop, acknowledged == 6);
+    assert_int_equal(epoch_count, 1);
+}
+
+static void stuck_name_does_not_wait_for_a_change_of_names(void **state)
+{
+    (void)state;
+    epoch_count = 0;
+    store.defer_replies = true;
+    send_message(FUSE_UNLINK, 1, NULL, 0, "file");
+    recall(5, KV_INVAL_ENTRY, 1, "other");
+    loop_until(&loop, acknowledged || recalls.waits);
+    assert_int_equal(epoch_count, 1);
+    deliver(&(struct kv_reply){.error = -ENOENT});
+    assert_int_equal(fs.meta_cache.name_writes, 0);
+}
+
+static void stuck_pages_after_an_invalidated_name_cause_no_epoch(void **state)
+{
+    (void)state;
+    epoch_count = 0;
+    recall(5, KV_INVAL_ENTRY, 1, "file");
+    recall(6, KV_INVAL_DATA, 1, "");
+    uv_sem_post(&permits);
+    while (notifier.unsent_entries)
+        sched_yield();
+    loop_until(&loop, acknowledged == 6);
+    assert_int_equal(epoch_count, 0);
+}
+
+static void rename_causes_an_epoch_only_if_it_moves_a_recalled_name(void **state)
+{
+    (void)state;
+    const struct fs_dentry recalled = {.dir = 1, .name_len = 1, .name = "a"};
+    const struct fs_dentry other = {.dir = 1, .name_len = 1, .name = "b"};
+    epoch_count = 0;
+    recall(5, KV_INVAL_ENTRY, 1, "a");
+    recalls_on_rename(&recalls, &(struct fs_call){.dentry = other, .target = recalled});
+    assert_int_equal(epoch_count, 0);
+    recalls_on_rename(&recalls, &(struct fs_call){.dentry = recalled, .target = other});
+    recalls_on_rename(&recalls, &(struct fs_call){.dentry = other, .target = recalled, .flags = RENAME_EXCHANGE});
+    assert_int_equal(epoch_count, 2);
 }
 
 /* The program would read the file with the stale attributes from its reply, possibly after the write has completed. */
@@ -187,6 +241,10 @@ int main(void)
         TEST_RECALL(recall_of_an_uncached_inode_needs_no_notification),
         TEST_RECALL(recall_is_acknowledged_after_the_kernel_is_notified),
         TEST_RECALL(stuck_notification_is_acknowledged_after_lock_free_invalidation),
+        TEST_RECALL(stuck_name_causes_an_epoch_only_after_a_wait),
+        TEST_RECALL(stuck_name_does_not_wait_for_a_change_of_names),
+        TEST_RECALL(stuck_pages_after_an_invalidated_name_cause_no_epoch),
+        TEST_RECALL(rename_causes_an_epoch_only_if_it_moves_a_recalled_name),
         TEST_RECALL(acknowledgement_waits_for_an_inode_being_created),
         TEST_RECALL(permission_recall_keeps_cached_names),
         TEST_RECALL(recall_of_a_whole_directory_is_acknowledged_immediately),
