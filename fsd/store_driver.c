@@ -14,6 +14,7 @@
  *   POSIX_ACL        on: the kernel enforces ACLs and the store keeps them. Needs DONT_MASK, because the umask does
  *                    not apply under a default ACL, and only the store can check for one (KV_OPT_UMASK)
  *   READDIRPLUS      on even before a server has replied, because the results are cacheable once there are leases
+ *   PARALLEL_DIROPS  on: lookups and listings in one directory overlap; a change of a name still excludes them
  *   EXPORT_SUPPORT   off for a subdirectory mount, which a forged file handle could escape
  *   ALLOW_MMAP       on, so that a file that is open for appending can be mapped (ops_open.c)
  *   FLOCK, POSIX     on if other hosts may compete for locks; otherwise the kernel manages them
@@ -22,7 +23,7 @@ static uint64_t on_init(void *user)
 {
     struct fs *fs = user;
     uint64_t flags = FUSE_ASYNC_READ | FUSE_ASYNC_DIO | FUSE_CACHE_SYMLINKS | FUSE_DONT_MASK | FUSE_POSIX_ACL |
-                     FUSE_DO_READDIRPLUS | FUSE_READDIRPLUS_AUTO;
+                     FUSE_DO_READDIRPLUS | FUSE_READDIRPLUS_AUTO | FUSE_PARALLEL_DIROPS;
     flags |= fs->backend->shared ? FUSE_AUTO_INVAL_DATA : FUSE_EXPLICIT_INVAL_DATA;
     flags |= fs->subdir.len ? 0 : FUSE_EXPORT_SUPPORT;
     flags |= fs->lock_release ? FUSE_FLOCK_LOCKS | FUSE_POSIX_LOCKS : 0;
