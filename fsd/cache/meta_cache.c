@@ -308,18 +308,25 @@ static bool add_page(struct meta_cache *cache, struct cached_dir *dir, const str
     return true;
 }
 
+/* Caches an entry that no program has looked up. Returns the inode's record, or NULL if it was not cached. */
+static struct cached_inode *apply_entry(struct meta_cache *cache, const struct meta_cache_request *sent, uint64_t dir,
+                                        const struct kv_entry *entry, bool is_newest)
+{
+    bool is_new = !lru_table_find(&cache->inodes, entry->attr.id);
+    struct cached_inode *inode = update_attr(cache, &entry->attr, is_newest);
+    if (!inode)
+        return NULL;
+    inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
+    set_entry(cache, sent, dir, hash_of(cache, dir, entry->name), inode);
+    return inode;
+}
+
 /* Caches one page of a listing. A directory's names are cached only while the directory is leased. */
 static void apply_page(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
                        bool is_newest)
 {
-    for (const struct kv_entry *entry = reply->entries; entry < reply->entries + reply->count; entry++) {
-        bool is_new = !lru_table_find(&cache->inodes, entry->attr.id);
-        struct cached_inode *inode = update_attr(cache, &entry->attr, is_newest);
-        if (!inode)
-            continue;
-        inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
-        set_entry(cache, sent, sent->dir, hash_of(cache, sent->dir, entry->name), inode);
-    }
+    for (size_t i = 0; i < reply->count; i++)
+        apply_entry(cache, sent, sent->dir, &reply->entries[i], is_newest);
     struct cached_dir *dir = is_newest ? meta_cache_open_dir(cache, sent->dir) : NULL;
     if (!dir)
         return;
@@ -341,6 +348,8 @@ static void apply_attr(struct meta_cache *cache, const struct meta_cache_request
         set_entry(cache, sent, sent->to_dir, sent->created, inode);
     else if (sent->name)
         set_entry(cache, sent, sent->dir, sent->name, inode);
+    for (size_t i = 0; inode && i < reply->descendant_count; i++)
+        inode = apply_entry(cache, sent, inode->attr.id, &reply->entries[i], is_newest);
     meta_cache_fill_value(cache, inode, sent, kv_reply_bytes(reply));
 }
 

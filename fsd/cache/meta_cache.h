@@ -148,7 +148,7 @@ static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { r
  * calling thread, or 0 if unknown. */
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                       struct kv_reply *ret_reply);
-/* Adds the option `value` to a stat by name, if the thread will probably read the file. */
+/* Adds the options `value` and `long` to a stat by name, if the thread will probably read a file. */
 void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
 /* Call this when a thread gets a regular file from a lookup. */
 void meta_cache_on_file_lookup(struct meta_cache *cache, uint32_t thread);

@@ -7,6 +7,9 @@
  * for a thread that has read a file since it last looked one up, which ls(1), find(1) and stat(1) never have. Rejected:
  * reading the caller's system call from /proc, which needs ptrace access and may block the event loop.
  *
+ * Descendants with a lookup: if such a thread finds a directory with one entry, its path probably continues there. The
+ * reply therefore has the whole chain of only entries, and the value of a small file at its end.
+ *
  * Read-ahead: once programs have read two files of a directory, its other small files are fetched in the order of the
  * listing, with `mget` and the option `peek`. The ids come from the kernel's own listing as far as that was leased, and
  * otherwise from prefetched pages, which also serve the lookups. A pass advances by at most FILES_PER_READ for each
@@ -87,7 +90,7 @@ void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, stru
     if (request->op != KV_OP_STAT || request->inode.kind != KV_REF_NAME || !thread ||
         *reader_at(cache, thread) != thread)
         return;
-    request->options |= KV_OPT_VALUE;
+    request->options |= KV_OPT_VALUE | KV_OPT_LONG;
     request->limit = (uint32_t)meta_cache_value_bytes_max(cache, META_CACHE_FETCHED_BYTES_MAX);
 }
 

@@ -136,23 +136,25 @@ static int request_of(const struct pending_request *pending, struct decoder *dec
 }
 
 /* Options that the peer would reject: `split` is for a proxy, and an older node lacks the others. */
-static uint64_t unsupported_options(const struct channel *channel)
+static uint64_t unsupported_options(const struct channel *channel, enum kv_op op)
 {
     const struct primary_conn *link = &channel->link;
     bool lacks_fencing = link->session && !link->has_fencing;
     return (link->server.is_proxy ? 0 : KV_OPT_SPLIT) | (link->supports_traverse ? 0 : KV_OPT_TRAVERSE) |
-           (link->supports_value ? 0 : KV_OPT_VALUE) | (lacks_fencing ? KV_FENCING_OPTIONS : 0);
+           (link->supports_value ? 0 : KV_OPT_VALUE) |
+           (op == KV_OP_STAT && !link->supports_descendants ? KV_OPT_LONG : 0) |
+           (lacks_fencing ? KV_FENCING_OPTIONS : 0);
 }
 
 static int append_request(const struct channel *channel, struct conn *conn, const struct pending_request *pending)
 {
-    if (!(pending->options & unsupported_options(channel)))
+    if (!(pending->options & unsupported_options(channel, pending->op)))
         return conn_append(conn, buf_bytes(&pending->frame));
     struct decoder *decoder = decoder_new();
     struct kv_request request = {0};
     int rc = request_of(pending, decoder, &request);
     if (rc == 0) {
-        request.options &= ~unsupported_options(channel);
+        request.options &= ~unsupported_options(channel, pending->op);
         rc = encode_request(&conn->out, pending->id, &request);
     }
     decoder_free(decoder);
@@ -198,7 +200,7 @@ void channel_notify(struct channel *channel, const struct kv_request *request)
         return;
     struct conn *conn = primary_conn_socket(&channel->link);
     struct kv_request rooted = subtree_root_request(channel->root, request);
-    rooted.options &= ~unsupported_options(channel);
+    rooted.options &= ~unsupported_options(channel, request->op);
     if (encode_notification(&conn->out, &rooted) < 0)
         primary_conn_break(&channel->link, -ENOMEM, "out of memory for a notification to the server");
     else
@@ -337,7 +339,7 @@ static void strip_leases(struct kv_reply *reply)
         return;
     if (reply->kind == KV_REPLY_ATTR)
         reply->attr.leased = reply->attr.no_xattrs = false;
-    for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && i < reply->count; i++)
+    for (size_t i = 0; i < (reply->kind == KV_REPLY_ENTRIES ? reply->count : reply->descendant_count); i++)
         entries[i].attr.leased = entries[i].attr.no_xattrs = false;
     for (size_t i = 0; touched && i < reply->post_op_count; i++)
         touched[i].leased = touched[i].no_xattrs = false;

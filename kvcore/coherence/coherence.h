@@ -46,6 +46,7 @@
  * Leases granted by each reply (grants.c):
  *   stat or creation by [directory, name]     the entry and the inode
  *   stat or creation by id, setattr           the inode
+ *   stat with `long`                          also each descendant's entry and inode
  *   stat of a missing name                    the entry
  *   readdir with `lease`                      each entry and its inode
  *   rename                                    the target entry, which the kernel keeps as valid as the source was

@@ -79,6 +79,15 @@ static void grant_listing(struct coherence *coherence, const struct kv_request *
     }
 }
 
+static void grant_descendants(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
+{
+    struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries; /* as in grant_listing */
+    for (size_t i = 0; !reply->error && request->inode.kind != KV_REF_KEY && i < reply->descendant_count; i++) {
+        struct kv_ref ref = kv_ref_name(i ? entries[i - 1].attr.id : reply->attr.id, entries[i].name);
+        grant_attr(coherence, &ref, &entries[i].attr, request->options & KV_OPT_LEASE);
+    }
+}
+
 /* A stat with the option `traverse` turns a directory's lease into a traversal lease, and a listing reverts that. */
 static void update_traversal(struct coherence *coherence, const struct kv_request *request,
                              const struct kv_reply *reply)
@@ -99,6 +108,7 @@ static void grant(struct coherence *coherence, const struct kv_request *request,
         grant_post_op_attrs(coherence, reply);
     switch (request->op) {
     case KV_OP_STAT:
+        grant_descendants(coherence, request, reply);
         if (reply->error == -ENOENT && request->inode.kind == KV_REF_NAME)
             reply->leased = grant_entry(coherence, &request->inode, false);
         /* fall through */
@@ -144,6 +154,8 @@ void coherence_hide_leases(struct kv_reply *reply)
         post_op_attrs[i].leased = false;
     if (reply->error || (reply->kind != KV_REPLY_ATTR && reply->kind != KV_REPLY_ENTRIES))
         return;
+    for (size_t i = 0; reply->kind == KV_REPLY_ATTR && i < reply->descendant_count; i++)
+        entries[i].attr.leased = false;
     if (reply->kind == KV_REPLY_ATTR)
         reply->attr.leased = false;
     else if (reply->shape != KV_ENTRY_NAME)

@@ -267,6 +267,19 @@ static int read_attr_and_value(struct decoder *decoder, const msgpack_object *pa
     return read_attr(&parts[0], &reply->attr) && read_piece(decoder, &parts[1], reply) ? 0 : -EPROTO;
 }
 
+/* Reads the three elements of [attributes, descendants, value]. */
+static int read_descendants(struct decoder *decoder, const msgpack_object *parts, struct kv_reply *reply)
+{
+    reply->shape = KV_ENTRY_ATTR;
+    int rc = read_entries(decoder, &parts[1], reply);
+    if (rc < 0)
+        return rc;
+    if (!reply->count || reply->count > KV_DESCENDANTS_MAX)
+        return -EPROTO;
+    reply->descendant_count = reply->count;
+    return read_attr(&parts[0], &reply->attr) && read_piece(decoder, &parts[2], reply) ? 0 : -EPROTO;
+}
+
 static enum kv_entry_shape entry_shape(enum kv_op op, uint64_t options)
 {
     if (op == KV_OP_READDIR)
@@ -289,6 +302,7 @@ int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, stru
     reply->count = 0;
     reply->bytes = 0;
     reply->has_post_op = false;
+    reply->descendant_count = 0;
     reply->post_op_attrs = NULL;
     reply->post_op_count = 0;
     if (decoder->error.type != MSGPACK_OBJECT_NIL)
@@ -314,6 +328,9 @@ int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, stru
             return read_write_result(decoder, result, reply);
         if (options & KV_OPT_VALUE && result->type == MSGPACK_OBJECT_ARRAY && result->via.array.size == 2)
             return read_attr_and_value(decoder, result->via.array.ptr, reply);
+        if (op == KV_OP_STAT && options & KV_OPT_LONG && result->type == MSGPACK_OBJECT_ARRAY &&
+            result->via.array.size == 3)
+            return read_descendants(decoder, result->via.array.ptr, reply);
         return read_scalar(result, reply) ? 0 : -EPROTO;
     }
 }

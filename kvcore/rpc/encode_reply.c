@@ -75,18 +75,37 @@ static void write_attr(struct writer *writer, const struct kv_attr *attr)
         writer_true(writer);
 }
 
-/* Writes a text, a value, or [attributes, value]. */
+static void write_entry(struct writer *writer, enum kv_entry_shape shape, const struct kv_entry *entry)
+{
+    if (shape != KV_ENTRY_NAME)
+        writer_array(writer, shape == KV_ENTRY_ATTR ? 2 : 3);
+    writer_name(writer, entry->name);
+    if (shape == KV_ENTRY_COOKIE_ATTR)
+        writer_uint64(writer, entry->cookie);
+    if (shape != KV_ENTRY_NAME)
+        write_attr(writer, &entry->attr);
+}
+
+/* Writes a text, a value, [attributes, value] or [attributes, descendants, value]. */
 static int encode_pieces(struct buf *out, uint32_t id, const struct kv_reply *reply)
 {
     struct writer writer;
-    int rc = writer_begin(&writer, out, ENVELOPE_BYTES + ATTR_BYTES + 2 * WRITER_HEADER_BYTES + reply->bytes);
+    size_t descendants = reply->kind == KV_REPLY_ATTR ? reply->descendant_count : 0;
+    uint64_t max_bytes = ENVELOPE_BYTES + ATTR_BYTES + 2 * WRITER_HEADER_BYTES + reply->bytes;
+    for (size_t i = 0; i < descendants; i++)
+        max_bytes += ENTRY_BYTES + ATTR_BYTES + reply->entries[i].name.len;
+    int rc = writer_begin(&writer, out, max_bytes);
     if (rc < 0)
         return rc;
     write_envelope(&writer, id);
     writer_nil(&writer);
     if (reply->kind == KV_REPLY_ATTR) {
-        writer_array(&writer, 2);
+        writer_array(&writer, descendants ? 3 : 2);
         write_attr(&writer, &reply->attr);
+        if (descendants)
+            writer_array(&writer, descendants);
+        for (size_t i = 0; i < descendants; i++)
+            write_entry(&writer, KV_ENTRY_ATTR, &reply->entries[i]);
     }
     if (reply->kind == KV_REPLY_TEXT)
         writer_str(&writer, reply->bytes);
@@ -103,17 +122,6 @@ static int encode_pieces(struct buf *out, uint32_t id, const struct kv_reply *re
     CHECK(left == 0);
     writer_end(&writer, out);
     return 0;
-}
-
-static void write_entry(struct writer *writer, enum kv_entry_shape shape, const struct kv_entry *entry)
-{
-    if (shape != KV_ENTRY_NAME)
-        writer_array(writer, shape == KV_ENTRY_ATTR ? 2 : 3);
-    writer_name(writer, entry->name);
-    if (shape == KV_ENTRY_COOKIE_ATTR)
-        writer_uint64(writer, entry->cookie);
-    if (shape != KV_ENTRY_NAME)
-        write_attr(writer, &entry->attr);
 }
 
 static int encode_entries(struct buf *out, uint32_t id, const struct kv_reply *reply)
@@ -296,7 +304,7 @@ int encode_reply(struct buf *out, uint32_t id, const struct kv_reply *reply)
     case KV_REPLY_ROWS:
         return encode_rows(out, id, reply);
     case KV_REPLY_ATTR:
-        return reply->count ? encode_pieces(out, id, reply) : encode_scalar(out, id, reply);
+        return reply->count || reply->descendant_count ? encode_pieces(out, id, reply) : encode_scalar(out, id, reply);
     default:
         return encode_scalar(out, id, reply);
     }

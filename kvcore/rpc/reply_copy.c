@@ -115,7 +115,7 @@ int reply_copy_set(struct reply_copy *copy, const struct kv_reply *reply)
         copy_fields(copy, reply);
         break;
     default:
-        copy->reply.count = 0; /* omits the value of a stat, which is optional */
+        copy->reply.count = copy->reply.descendant_count = 0; /* omits the optional parts of a stat */
         break;
     }
     return 0;

@@ -169,7 +169,7 @@ static inline uint32_t kv_mode_without_setid(uint32_t mode)
     return mode & S_IXGRP ? mode & ~(uint32_t)S_ISGID : mode;
 }
 
-enum { KV_POST_OP_MAX = 8 };
+enum { KV_POST_OP_MAX = 8, KV_DESCENDANTS_MAX = 8 };
 
 enum kv_reply_kind {
     KV_REPLY_NIL,
@@ -255,6 +255,9 @@ struct kv_reply {
      * attributes in NFS. Mode 0 means that the inode was deleted. NULL if the store cannot determine these inodes. */
     const struct kv_attr *post_op_attrs;
     size_t post_op_count;
+    /* For a stat with the option `long`, the number of `entries`: the directory's only entry, the only entry of that,
+     * and so on. A value in `pieces` belongs to the last one. */
+    size_t descendant_count;
 };
 
 /* One row of the table in op_list.h. */

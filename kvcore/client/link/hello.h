@@ -44,6 +44,7 @@ struct hello_reply {
     bool supports_round;
     bool supports_traverse;
     bool supports_value;
+    bool supports_descendants;
     bool supports_spread;
     bool has_fencing;
 };

@@ -120,6 +120,8 @@ struct primary_conn {
     bool supports_round;    /* the peer supports the option `round` */
     bool supports_traverse; /* the peer supports the option `traverse` */
     bool supports_value;    /* the peer supports the option `value` */
+    /* the peer supports the option `long` of stat */
+    bool supports_descendants;
     bool supports_spread;   /* the peer supports spread directories */
     bool has_fencing;       /* the peer supports KV_FENCING_OPTIONS */
     int64_t hello_sent_ms;  /* when `hello` was sent, on clock_now_ms */

@@ -506,7 +506,7 @@ static void record_reply(struct route *route, const struct kv_reply *reply)
     /* After a short listing, a caller looks a name up before it uses the id. */
     bool lists_inodes =
         reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME && !(route->request.options & KV_OPT_SHORT);
-    for (size_t i = 0; lists_inodes && i < reply->count; i++)
+    for (size_t i = 0; i < (lists_inodes ? reply->count : reply->descendant_count); i++)
         route_record_location(shard, reply->entries[i].attr.id);
     for (size_t i = 0; reply->post_op_attrs && i < reply->post_op_count; i++)
         if (reply->post_op_attrs[i].mode)

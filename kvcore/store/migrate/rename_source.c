@@ -209,6 +209,7 @@ static void fill_reply(const struct rename_result *result, bool is_link, bool wa
     else
         reply->uint = 0;
     reply->has_post_op = wants_post_op_attrs;
+    reply->descendant_count = 0;
     reply->post_op_attrs = NULL;
     reply->post_op_count = 0;
 }

@@ -42,14 +42,56 @@ static bool wants_value(const struct exec *exec, const struct inode *inode)
            inode_size(inode) && inode_size(inode) <= exec->request->limit;
 }
 
+/* Returns scratch memory for one page of results of `one_bytes` each. */
+static void *alloc_page(struct exec *exec, size_t max, size_t one_bytes)
+{
+    struct buf *buf = &exec->store->scratch[1];
+    buf->len = 0;
+    return buf_reserve(buf, max * one_bytes) == 0 ? buf->data : NULL;
+}
+
+/* Returns a directory's entry if it has exactly one, and a stat of that entry needs no further check of its slot. */
+static struct dentry *find_only_entry(const struct exec *exec, const struct inode *dir)
+{
+    if (!inode_is_dir(dir) || dir_count(inode_dir(dir)) != 1 || tree_spread_of(exec->tree, dir) ||
+        exec->store->state.ownership.intent_count)
+        return NULL;
+    struct dentry *dentry = dir_next(inode_dir(dir), NULL);
+    return inode_has_expired(dentry_inode(dentry), exec->expiry_now_ns) ? NULL : dentry;
+}
+
+/* Adds the chain of only entries below `inode` to the reply, unless memory runs out. Returns the chain's last inode. */
+static const struct inode *add_descendants(struct exec *exec, struct inode *inode)
+{
+    struct kv_reply *reply = exec->reply;
+    struct dentry *dentry = exec->authz.is_traverse_only ? NULL : find_only_entry(exec, inode);
+    if (!dentry || exec_is_dir_removed(exec, inode))
+        return inode;
+    struct kv_entry *entries = alloc_page(exec, KV_DESCENDANTS_MAX, sizeof *entries);
+    reply->entries = entries;
+    reply->bytes = 0;
+    for (; entries && dentry && reply->descendant_count < KV_DESCENDANTS_MAX; dentry = find_only_entry(exec, inode)) {
+        struct kv_entry *entry = &entries[reply->descendant_count++];
+        inode = dentry_inode(dentry);
+        *entry = (struct kv_entry){.name = dentry_name(dentry)};
+        exec_fill_attr(exec, inode, &entry->attr);
+        exec_record_read(exec, inode->version);
+    }
+    return inode;
+}
+
 int exec_STAT(struct exec *exec)
 {
     struct inode *inode;
     int rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc == 0 && exec->request->options & KV_OPT_PARENT)
         rc = find_parent(exec, inode, &inode);
-    if (rc == 0 && wants_value(exec, inode))
-        rc = exec_reply_value(exec, inode, 0, inode_size(inode));
+    if (rc < 0)
+        return rc;
+    bool descends = exec->request->options & KV_OPT_LONG && !(exec->request->options & KV_OPT_PARENT);
+    const struct inode *last = descends ? add_descendants(exec, inode) : inode;
+    if (wants_value(exec, last))
+        rc = exec_reply_value(exec, last, 0, inode_size(last));
     if (rc < 0)
         return rc;
     exec_reply_attr(exec, inode);
@@ -342,14 +384,6 @@ static void reply_entries(struct exec *exec, struct kv_entry *entries, size_t co
     exec->reply->shape = shape;
     exec->reply->entries = entries;
     exec->reply->count = count;
-}
-
-/* Returns scratch memory for one page of results of `one_bytes` each. */
-static void *alloc_page(struct exec *exec, size_t max, size_t one_bytes)
-{
-    struct buf *buf = &exec->store->scratch[1];
-    buf->len = 0;
-    return buf_reserve(buf, max * one_bytes) == 0 ? buf->data : NULL;
 }
 
 /* Prefetches later entries into the CPU cache: first the dentry, then its inode and the end of its name. Inodes are not

@@ -170,6 +170,7 @@ static void clear_reply(struct kv_reply *reply)
     reply->kind = KV_REPLY_NIL;
     reply->count = 0;
     reply->has_post_op = false;
+    reply->descendant_count = 0;
     reply->post_op_attrs = NULL;
 }
 

@@ -493,6 +493,8 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "traverse", 1);
     if (leases)
         fields_number(&fields, "value", 1);
+    if (leases)
+        fields_number(&fields, "descendants", 1);
     add_shard_fields(&fields, store);
     return fields_finish(&fields, exec->reply);
 }

@@ -31,7 +31,7 @@ set_files() {
     start_server
     M=$T/mnt
     set_files dir 40 10
-    kv mset a/file 1 b/file 2 c/file 3
+    kv mset a/file 1 b/file 2 c/file 3 b/other 4 c/other 5
     mount_kvfs "$KV_STORE" "$M" -o submounts
     file_is "$M/a/file" 1
     stat "$M"/dir/{1..10}
