@@ -423,7 +423,8 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
     return !(wait->parts & (INODE_CONTENTS | INODE_REPLY));
 }
 
-/* An error ends the worker. The timeout is 0, because the kernel marks attributes as valid before it stores the size. */
+/* An error ends the worker. The timeout is 0, because the kernel marks attributes as valid before it stores the
+ * size. */
 static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, const struct stat *cached)
 {
     struct attr_barrier *barrier = repair->barrier;
@@ -454,7 +455,8 @@ static void serve_traversal(struct fs *fs, struct kernel_request *req, uint64_t 
     kernel_reply_attr(req, &(struct stat){.st_mode = S_IFDIR}, 0);
 }
 
-/* The kernel must discard these attributes too, or the worker could block on a page while it holds the lock of .kvfs. */
+/* The kernel must discard these attributes too, or the worker could block on a page while it holds the lock of
+ * .kvfs. */
 static void serve_alias(struct attr_repair *repair, struct kernel_request *req, uint64_t dir)
 {
     struct fs *fs = repair->barrier->fs;

@@ -15,8 +15,9 @@
  * page is locked. The worker that stores the size then blocks on that page, so a timer checks the kernel's size too.
  *
  * A worker may wait for a page or a lock that the waiting program holds. Two deadlines prevent a deadlock. After
- * ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that the kernel keeps discarding, unless it requires them. After ATTR_BARRIER_DEADLINE_MS, or if the worker
- * cannot open the inode, the reply is sent unverified, which is counted and logged.
+ * ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that the kernel keeps discarding, unless it
+ * requires them. After ATTR_BARRIER_DEADLINE_MS, or if the worker cannot open the inode, the reply is sent unverified,
+ * which is counted and logged.
  */
 #ifndef KV_FSD_REQUEST_ATTR_BARRIER_H
 #define KV_FSD_REQUEST_ATTR_BARRIER_H

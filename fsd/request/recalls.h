@@ -8,7 +8,8 @@
  * mount, which in turn waits for this one. Two notifications take no lock: invalidating an inode's attributes, and
  * incrementing the FUSE epoch (Linux 6.16), which invalidates all dentries. After these two the kernel returns no stale
  * data, because it repeats each lookup, and sends a getattr before it uses pages (FUSE_AUTO_INVAL_DATA). That getattr
- * waits until the pages are gone (attr_barrier.h). A kernel without epochs caches no dentries at all, with or without leases.
+ * waits until the pages are gone (attr_barrier.h). A kernel without epochs caches no dentries at all, with or without
+ * leases.
  *
  * Avoiding epochs: the kernel detaches a dentry of an older epoch until its new lookup returns, so getcwd(2) fails
  * below it. Stuck pages therefore cause no epoch. A stuck dentry causes one at once only while this mount is changing a
