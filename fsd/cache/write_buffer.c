@@ -22,6 +22,8 @@ struct write_buffer_file {
     uint64_t error_number;       /* the newest change that has failed */
     uint64_t emptied_number;     /* the newest change that empties the file */
     uint64_t gap_start, gap_end; /* valid while a handle has a gap_error */
+    uint64_t rejected_offset;    /* of the first write that the gap has rejected, or 0 */
+    bool is_rolling_back;        /* a truncation or a write at a lower offset has followed that write */
     /* The effect of all changes since the file became dirty. `known` has the options of a setattr that would set the
      * valid fields. Without KV_OPT_SIZE, the size is a minimum. */
     struct kv_attr attr;
@@ -432,6 +434,8 @@ static void widen_gap(struct write_buffer_file *file, const struct write_buffer_
         file->gap_start = start;
     if (is_new || end > file->gap_end)
         file->gap_end = end;
+    file->rejected_offset = 0;
+    file->is_rolling_back = false;
     set_gap_error(file, error);
 }
 
@@ -443,9 +447,14 @@ int write_buffer_check_gap(struct write_buffer *buffer, uint64_t id, const struc
     if (!error)
         return 0;
     uint64_t start = padded_size(request), end = start + (copies ? request->length : request->value.len);
-    bool is_reported = !file->error || file->is_reported;
-    if (is_reported ? !resizes && start == file->gap_end : start > file->gap_start)
+    if (file->rejected_offset && (resizes || start < file->rejected_offset))
+        file->is_rolling_back = true;
+    bool is_reported = !file->error || file->is_reported || file->is_rolling_back;
+    if (is_reported ? !resizes && start == file->gap_end : start > file->gap_start) {
+        if (!resizes && !file->rejected_offset)
+            file->rejected_offset = start;
         return error;
+    }
     if (resizes || (start < file->gap_end && end >= file->gap_end))
         set_gap_error(file, 0);
     else if (start <= file->gap_start && end > file->gap_start)

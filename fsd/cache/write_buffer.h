@@ -23,6 +23,8 @@
  * changes are discarded if they are unsent, and new ones are rejected. Once the error has been reported, a database
  * must be able to roll back, so only the write that continues at the end of the gap is still rejected. A gap ends when
  * it is written again or truncated, or when the file's handles are released. An append cannot leave null bytes.
+ * A rejected write counts as a report once the program truncates the file or writes at a lower offset. A program that
+ * ignores errors continues at the same offset or a higher one.
  */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_H
 #define KV_FSD_CACHE_WRITE_BUFFER_H

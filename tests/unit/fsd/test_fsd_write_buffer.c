@@ -299,6 +299,27 @@ static void only_writes_at_higher_offsets_depend_on_a_write(void **state)
     write_buffer_close(&buffer);
 }
 
+static void rejected_write_permits_a_rollback_but_no_continuation(void **state)
+{
+    (void)state;
+    struct write_buffer buffer;
+    start(&buffer);
+    struct kv_request truncation = truncation_of(FIRST_ID);
+    truncation.size = 15;
+    write_buffer_complete(&buffer, send_write(&buffer), -ENOSPC);
+    for (uint64_t i = 0; i < 6; i++)
+        assert_int_equal(check_write(&buffer, 20 + i / 2 * 5), -ENOSPC);
+    assert_int_equal(check_write(&buffer, 12), 0);
+    assert_int_equal(check_write(&buffer, 100), 0);
+
+    write_buffer_complete(&buffer, send_write(&buffer), -ENOSPC);
+    assert_int_equal(write_buffer_check_gap(&buffer, FIRST_ID, &truncation), -ENOSPC);
+    assert_int_equal(check_write(&buffer, 20), -ENOSPC);
+    assert_int_equal(write_buffer_check_gap(&buffer, FIRST_ID, &truncation), 0);
+    assert_int_equal(write_buffer_report_error(&buffer, FIRST_ID), -ENOSPC);
+    write_buffer_close(&buffer);
+}
+
 static void full_buffer_rejects_a_change(void **state)
 {
     (void)state;
@@ -326,6 +347,7 @@ int main(void)
         cmocka_unit_test(failed_rewrite_discards_later_changes_and_reaches_every_handle),
         cmocka_unit_test(gap_rejects_later_offsets_until_it_is_filled_or_closed),
         cmocka_unit_test(only_writes_at_higher_offsets_depend_on_a_write),
+        cmocka_unit_test(rejected_write_permits_a_rollback_but_no_continuation),
         cmocka_unit_test(full_buffer_rejects_a_change),
     };
     return cmocka_run_group_tests_name("fsd_write_buffer", tests, NULL, NULL);
