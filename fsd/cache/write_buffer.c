@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 static const uint64_t ATIME_OPTIONS = KV_OPT_ATIME | KV_OPT_ATIME_NOW, MTIME_OPTIONS = KV_OPT_MTIME | KV_OPT_MTIME_NOW;
 
@@ -21,6 +22,8 @@ struct write_buffer_file {
     bool is_reported;            /* write_buffer_report_error has returned the error */
     uint64_t error_number;       /* the newest change that has failed */
     uint64_t emptied_number;     /* the newest change that empties the file */
+    uint64_t resized_number;     /* the newest change that sets the size */
+    uint64_t stored_size;        /* a lower bound of the size in the store, whichever changes fail */
     uint64_t gap_start, gap_end; /* valid while a handle has a gap_error */
     uint64_t rejected_offset;    /* of the first write that the gap has rejected, or 0 */
     bool is_rolling_back;        /* a truncation or a write at a lower offset has followed that write */
@@ -75,9 +78,19 @@ static uint64_t padded_size(const struct kv_request *request)
     return request->op == KV_OP_WRITE ? request->offset : request->op == KV_OP_COPY ? request->target_offset : 0;
 }
 
+static bool may_extend_file(const struct write_buffer_change *change)
+{
+    return change->request.op == KV_OP_WRITE && change->request.offset + change->size > change->file->stored_size;
+}
+
+static uint64_t gap_start_of(const struct write_buffer_change *write)
+{
+    return MAX(write->request.offset, write->file->stored_size);
+}
+
 static bool depends_on(const struct write_buffer_change *later, const struct write_buffer_change *earlier)
 {
-    return earlier->request.op == KV_OP_WRITE && padded_size(&later->request) > earlier->request.offset;
+    return may_extend_file(earlier) && padded_size(&later->request) > gap_start_of(earlier);
 }
 
 static bool has_dependency(const struct write_buffer_change *change)
@@ -348,6 +361,10 @@ bool write_buffer_add(struct write_buffer *buffer, const struct kv_request *requ
         return false;
     }
     record_attr(file, request, real_ns);
+    if (request->options & KV_OPT_SIZE) {
+        file->stored_size = MIN(file->stored_size, request->size);
+        file->resized_number = last_pending(file)->number;
+    }
     if (empties_file(request)) {
         set_truncation_error(file, 0);
         file->emptied_number = last_pending(file)->number;
@@ -410,6 +427,13 @@ void write_buffer_visit_dependents(const struct write_buffer_change *change,
 
 /* --- gaps --- */
 
+void write_buffer_set_stored_size(struct write_buffer *buffer, uint64_t id, uint64_t size)
+{
+    struct write_buffer_file *file = file_find(buffer, id);
+    if (file)
+        file->stored_size = size;
+}
+
 static int gap_error(const struct write_buffer_file *file)
 {
     const struct write_buffer_handle *handle = file->gap_end ? LIST_FIRST(&file->handles) : NULL;
@@ -426,8 +450,8 @@ static void set_gap_error(struct write_buffer_file *file, int error)
 
 static void widen_gap(struct write_buffer_file *file, const struct write_buffer_change *lost, int error)
 {
-    uint64_t start = lost->request.offset, end = start + lost->size;
-    if (lost->request.op != KV_OP_WRITE)
+    uint64_t start = gap_start_of(lost), end = lost->request.offset + lost->size;
+    if (!may_extend_file(lost))
         return;
     bool is_new = !gap_error(file);
     if (is_new || start < file->gap_start)
@@ -556,6 +580,8 @@ struct write_buffer_loss write_buffer_complete(struct write_buffer *buffer, stru
     if (error) {
         record_loss(buffer, change, &loss);
         record_error(file, change->number, error);
+    } else if (may_extend_file(change) && change->number >= file->resized_number) {
+        file->stored_size = change->request.offset + change->size;
     }
     if (empties && error) {
         set_truncation_error(file, error);

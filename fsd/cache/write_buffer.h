@@ -24,7 +24,7 @@
  * must be able to roll back, so only the write that continues at the end of the gap is still rejected. A gap ends when
  * it is written again or truncated, or when the file's handles are released. An append cannot leave null bytes.
  * A rejected write counts as a report once the program truncates the file or writes at a lower offset. A program that
- * ignores errors continues at the same offset or a higher one.
+ * ignores errors continues at the same offset or a higher one. There is no gap below the size that the store has confirmed.
  */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_H
 #define KV_FSD_CACHE_WRITE_BUFFER_H
@@ -137,6 +137,8 @@ int write_buffer_report_error(struct write_buffer *buffer, uint64_t id);
 int write_buffer_peek_error(const struct write_buffer *buffer, uint64_t id);
 /* Returns the error with which a write to the file must fail because of a failed truncation, or 0. */
 int write_buffer_write_error(const struct write_buffer *buffer, uint64_t id);
+/* Call this before adding a change to a file that is not dirty. `size` is its size in the store, or 0 if unknown. */
+void write_buffer_set_stored_size(struct write_buffer *buffer, uint64_t id, uint64_t size);
 /* Returns the error with which a request must fail because it skips a gap of the file `id`. Otherwise returns 0, and
  * removes from the gap what the request covers. */
 int write_buffer_check_gap(struct write_buffer *buffer, uint64_t id, const struct kv_request *request);

@@ -184,6 +184,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     call->offset = (uint64_t)offset;
     call->size = size;
     call->flags = file->flags;
+    call->is_mapped = file->writepage;
     bool checks_setid = req->drops_setid && is_direct_handle(req);
     const struct kv_attr *cached = checks_setid ? fs_cached_attr(call->fs, call->id, false) : NULL;
     bool has_setid = cached && cached->mode & (S_ISUID | S_ISGID);

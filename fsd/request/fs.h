@@ -98,6 +98,7 @@ struct fs_call {
     struct fs_getattr_args getattr;
     int flags;                /* create: open(2) flags; rename: renameat2(2) flags; readdir: true for readdirplus */
     bool is_direct;           /* an O_DIRECT read, which bypasses the mount's cache */
+    bool is_mapped;           /* the write-back of a mapping */
     bool waits;               /* a blocking lock request, which a signal withdraws immediately */
     bool awaits_kernel;       /* the call waits for the notifier, not the store (fs_await_kernel) */
     bool is_aborted;          /* the call ended without a reply, and the store may still execute it */

@@ -321,7 +321,7 @@ static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_fi
     call->id = 0;
     call->flags = 0;
     call->dentry.id = call->target.id = call->changed_dirs[0] = call->changed_dirs[1] = 0;
-    call->is_direct = call->waits = call->awaits_kernel = call->is_aborted = false;
+    call->is_direct = call->is_mapped = call->waits = call->awaits_kernel = call->is_aborted = false;
     call->getattr = (struct fs_getattr_args){0};
     return call;
 }

@@ -200,6 +200,10 @@ static bool add_change(struct writeback *writeback, const struct kv_request *req
     bool changes_data = request->op != KV_OP_SETATTR || request->options & KV_OPT_SIZE;
     if (changes_data && fs->lock_release && locks_has(&fs->lock_release->held.locks, request->inode.id))
         change.options |= KV_OPT_LOCKED;
+    if (!write_buffer_is_dirty(&writeback->buffer, request->inode.id)) {
+        const struct kv_attr *cached = fs_cached_attr(fs, request->inode.id, false);
+        write_buffer_set_stored_size(&writeback->buffer, request->inode.id, cached ? cached->size : 0);
+    }
     if (!write_buffer_add(&writeback->buffer, &change, now_ms, clock_real_ns(clock_system())))
         return false;
     free_space_on_buffered(&writeback->space, request->value.len);
@@ -297,6 +301,8 @@ static bool suspend(struct fs_call *call, const uint64_t ids[WAITER_IDS], bool w
  * must not get a new name unnoticed. The kernel would retry a rename or link after ESTALE. */
 static int take_request_error(struct fs_call *call, const struct kv_request *request)
 {
+    if (call->is_mapped) /* ignores a gap, because the kernel would discard the rejected page */
+        return write_buffer_write_error(&call->fs->writeback->buffer, call->id);
     if (request->op != KV_OP_RENAME && request->op != KV_OP_LINK)
         return write_error(call->fs->writeback, request);
     int error = writeback_take_error(call->fs, request->op == KV_OP_RENAME ? call->dentry.id : request->inode.id, 0);

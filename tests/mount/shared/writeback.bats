@@ -86,7 +86,7 @@ check() {
 @test "a rejected write leaves no hole" {
     is_long
     mount_small_store
-    check rejected_write
+    check rejected_write rejected_overwrite
     grep -q tail "$T"/kvfs-unwritten-*
 }
 

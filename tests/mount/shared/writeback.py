@@ -282,6 +282,17 @@ def rejected_write():
     assert store.call("get", "gap") == b"headretry"
 
 
+def rejected_overwrite():
+    """Requires rejected_write."""
+    file = create("sparse")
+    os.ftruncate(file, 1 << 20)
+    os.fsync(file)
+    os.write(file, b"x" * (512 << 10))
+    os.write(file, b"kept")
+    assert error_of(os.close, file) == errno.ENOSPC
+    assert store.call("get", "sparse").strip(b"\0") == b"kept"
+
+
 def failed_unlock():
     """Requires full_store."""
     file = create("victim")

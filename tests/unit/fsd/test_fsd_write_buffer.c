@@ -320,6 +320,28 @@ static void rejected_write_permits_a_rollback_but_no_continuation(void **state)
     write_buffer_close(&buffer);
 }
 
+static void failed_write_leaves_no_gap_below_the_stored_size(void **state)
+{
+    (void)state;
+    struct write_buffer buffer;
+    start(&buffer);
+    write_buffer_set_stored_size(&buffer, FIRST_ID, 20);
+    struct write_buffer_change *overwrite = send_write(&buffer);
+    add(&buffer, write_of(FIRST_ID, 30, bytes_of("x")));
+    assert_int_equal(write_buffer_complete(&buffer, overwrite, -ENOSPC).changes, 1);
+    assert_int_equal(check_write(&buffer, 20), 0);
+
+    struct kv_request truncation = truncation_of(FIRST_ID);
+    truncation.size = 12;
+    add(&buffer, truncation);
+    write_buffer_complete(&buffer, send_write(&buffer), 0); /* the write at 30 */
+    write_buffer_complete(&buffer, write_buffer_next(&buffer), 0);
+    write_buffer_complete(&buffer, write_buffer_next(&buffer), -ENOSPC);
+    assert_int_equal(check_write(&buffer, 12), 0);
+    assert_int_equal(check_write(&buffer, 20), -ENOSPC);
+    write_buffer_close(&buffer);
+}
+
 static void full_buffer_rejects_a_change(void **state)
 {
     (void)state;
@@ -348,6 +370,7 @@ int main(void)
         cmocka_unit_test(gap_rejects_later_offsets_until_it_is_filled_or_closed),
         cmocka_unit_test(only_writes_at_higher_offsets_depend_on_a_write),
         cmocka_unit_test(rejected_write_permits_a_rollback_but_no_continuation),
+        cmocka_unit_test(failed_write_leaves_no_gap_below_the_stored_size),
         cmocka_unit_test(full_buffer_rejects_a_change),
     };
     return cmocka_run_group_tests_name("fsd_write_buffer", tests, NULL, NULL);
