@@ -100,6 +100,13 @@ uint64_t open_files_find_writeback(const struct open_files *files, uint64_t fh)
     return file ? file->writeback : 0;
 }
 
+void open_files_set_no_capability(struct open_files *files, uint64_t id, bool has_no_capability)
+{
+    struct open_inode *inode = open_files_find_inode(files, id);
+    if (inode)
+        inode->has_no_capability = has_no_capability;
+}
+
 /* --- lock owners --- */
 
 int open_files_add_owner(struct open_files *files, const struct lock_owner *granted)

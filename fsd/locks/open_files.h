@@ -27,6 +27,7 @@ struct open_inode {
     uint64_t id;
     size_t file_count;
     bool may_be_dirty;        /* a handle has permitted a writable shared mapping */
+    bool has_no_capability;   /* security.capability was absent, and no recall or setxattr has followed */
     uint64_t released_owners; /* counts the owners that RELEASE has removed */
     LIST_HEAD(, lock_owner) owners;
 };
@@ -61,6 +62,8 @@ struct open_file *open_files_find(const struct open_files *files, uint64_t fh);
 struct open_inode *open_files_find_inode(const struct open_files *files, uint64_t id);
 /* Returns open_file.writeback, or 0 for an unknown handle. */
 uint64_t open_files_find_writeback(const struct open_files *files, uint64_t fh);
+/* Sets open_inode.has_no_capability if the inode has a handle. */
+void open_files_set_no_capability(struct open_files *files, uint64_t id, bool has_no_capability);
 
 /* Lists a copy of `granted`, or extends the entry with its number and handle. Returns -ENOLCK on failure. */
 int open_files_add_owner(struct open_files *files, const struct lock_owner *granted);

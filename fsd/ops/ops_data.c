@@ -217,6 +217,7 @@ static const struct kv_request *finish_capability(struct fs_call *call, const st
     }
     if (reply->error && reply->error != -ENODATA)
         return finish_none(call, reply);
+    open_files_set_no_capability(&call->fs->open_files, call->id, call->recall_count == call->fs->recall_count);
     struct kernel_file file;
     memcpy(&file, call->second_bytes.data, sizeof file);
     kernel_request_set_interrupt(call->req, NULL, NULL);
@@ -225,11 +226,20 @@ static const struct kv_request *finish_capability(struct fs_call *call, const st
     return NULL;
 }
 
+/* The result outlasts the leases, so that appends are still buffered while the server is unreachable. */
+static bool may_have_capability(struct kernel_request *req)
+{
+    struct fs *fs = fs_of(req);
+    struct open_inode *inode = open_files_find(&fs->open_files, req->fh)->inode;
+    if (!inode->has_no_capability)
+        inode->has_no_capability = fs_has_leases(fs) && meta_cache_has_no_xattrs(&fs->meta_cache, inode->id);
+    return !inode->has_no_capability;
+}
+
 void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
               struct kernel_file *file)
 {
-    struct fs *fs = fs_of(req);
-    if (!is_direct_handle(req) || (fs_has_leases(fs) && meta_cache_has_no_xattrs(&fs->meta_cache, id_of_ino(ino)))) {
+    if (!is_direct_handle(req) || !may_have_capability(req)) {
         write_data(req, ino, data, size, offset, file);
         return;
     }

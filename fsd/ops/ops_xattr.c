@@ -91,6 +91,7 @@ static void run_setxattr(struct kernel_request *req, const struct kv_request *re
     if (!call)
         return;
     call->id = request->inode.id;
+    open_files_set_no_capability(&call->fs->open_files, call->id, false);
     call->flags = request->name.len > 8 && memcmp(request->name.data, "user.kv.", 8) == 0;
     fs_submit(call, request);
 }

@@ -154,6 +154,8 @@ void recalls_set_leased(struct recalls *recalls, bool has_leases)
     fs->recall_count++;
     meta_cache_set_enabled(&fs->meta_cache, fs->leased);
     if (fs->leased) {
+        for (struct open_file *file = LIST_FIRST(&fs->open_files.writers); file; file = LIST_NEXT(file, writer_link))
+            file->inode->has_no_capability = false; /* the mount may have missed a recall */
         attr_barrier_on_leases_ended(&fs->barrier);
         refresh_open_files(recalls);
     }
@@ -222,6 +224,7 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
     for (size_t i = 0; i < recall->count; i++) {
         const struct kv_invalidation *change = &recall->invalidations[i];
         meta_cache_recall(&recalls->fs->meta_cache, change);
+        open_files_set_no_capability(&recalls->fs->open_files, change->id, false);
         if (!kv_invalidation_has_name(change))
             attr_barrier_note(&recalls->fs->barrier, change->id, INODE_LEASE_ENDED);
     }

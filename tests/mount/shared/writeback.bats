@@ -90,6 +90,13 @@ check() {
     grep -q tail "$T"/kvfs-unwritten-*
 }
 
+@test "appends query a file's capabilities again only after a change" {
+    is_long
+    start_server
+    mount_writeback
+    check append_with_xattr
+}
+
 @test "writes are not buffered while the store is nearly full" {
     is_long
     start_server --maxmemory 8M

@@ -293,6 +293,23 @@ def rejected_overwrite():
     assert store.call("get", "sparse").strip(b"\0") == b"kept"
 
 
+def append_with_xattr():
+    file = os.open(f"{M}/tagged", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    os.setxattr(file, "user.tag", b"x")
+    os.write(file, b"first")
+    before = metric("requests.total") - metric("writeback.requests")
+    for _ in range(50):
+        os.write(file, b"more")
+    assert metric("requests.total") - metric("writeback.requests") < before + 25
+    for mount in M, OTHER:
+        os.fsync(file)
+        error = error_of(os.setxattr, f"{mount}/tagged", "security.capability", b"\0\0\0\2" + bytes(16))
+        assert error in (0, errno.EPERM)
+        os.write(file, b"more")
+        assert os.listxattr(file) == ["user.tag"], mount
+    os.close(file)
+
+
 def failed_unlock():
     """Requires full_store."""
     file = create("victim")
