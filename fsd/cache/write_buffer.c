@@ -131,6 +131,7 @@ static void change_free(struct write_buffer *buffer, struct write_buffer_change 
     buffer->changes--;
     buffer->bytes -= change->size;
     buf_close(&change->data);
+    buf_close(&change->groups);
     free(change);
 }
 
@@ -229,7 +230,8 @@ static int64_t merge_position(const struct write_buffer_change *last, const stru
     const struct kv_request *first = &last->request;
     if (is_truncation(first))
         return write->op == KV_OP_APPEND || write->offset == 0 ? 0 : -1;
-    if (first->op == KV_OP_SETATTR || (first->options ^ write->options) & KV_OPT_DROP_SETID)
+    if (first->op == KV_OP_SETATTR || (first->options ^ write->options) & KV_OPT_DROP_SETID ||
+        !bytes_equal(first->groups, write->groups))
         return -1;
     if (write->op == KV_OP_APPEND)
         return first->op == KV_OP_APPEND || is_rewrite(last) ? (int64_t)last->size : -1;
@@ -250,16 +252,25 @@ static bool put_data(struct write_buffer *buffer, struct write_buffer_change *ch
     return true;
 }
 
+static bool copy_groups(struct write_buffer_change *change, struct bytes groups)
+{
+    change->groups.len = 0;
+    if (groups.len && buf_append(&change->groups, groups.data, groups.len) < 0)
+        return false;
+    change->request.groups = buf_bytes(&change->groups);
+    return true;
+}
+
 static bool merge_write(struct write_buffer *buffer, struct write_buffer_change *last, const struct kv_request *write)
 {
     int64_t at = merge_position(last, write);
-    if (at < 0 || !put_data(buffer, last, (size_t)at, write->value))
+    if (at < 0 || !copy_groups(last, write->groups) || !put_data(buffer, last, (size_t)at, write->value))
         return false;
     if (is_truncation(&last->request)) {
         last->request.op = KV_OP_WRITE;
         last->request.options = KV_OPT_TRUNCATE | (last->request.options & (KV_OPT_DROP_SETID | KV_OPT_LOCKED));
     }
-    last->request.options |= write->options & (KV_OPT_DROP_SETID | KV_OPT_LOCKED);
+    last->request.options |= write->options & (KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LOCKED);
     return true;
 }
 
@@ -302,7 +313,8 @@ static bool append_change(struct write_buffer *buffer, struct write_buffer_file 
     if (!change)
         return false;
     change->request = *request;
-    if (!put_data(buffer, change, 0, request->value)) {
+    if (!copy_groups(change, request->groups) || !put_data(buffer, change, 0, request->value)) {
+        buf_close(&change->groups);
         free(change);
         return false;
     }
@@ -497,7 +509,7 @@ static bool split_rewrite(struct write_buffer *buffer, struct write_buffer_chang
     write->request.options &= ~(uint64_t)KV_OPT_TRUNCATE;
     *truncation = (struct write_buffer_change){
         .request = {.op = KV_OP_SETATTR,
-                    .options = KV_OPT_SIZE | write->request.options,
+                    .options = KV_OPT_SIZE | (write->request.options & ~(uint64_t)KV_OPT_GROUPS),
                     .inode = write->request.inode},
         .file = write->file,
         .number = write->number,

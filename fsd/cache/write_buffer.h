@@ -53,7 +53,7 @@ struct write_buffer_change {
     /* The fields below are private. */
     struct write_buffer_file *file;
     TAILQ_ENTRY(write_buffer_change) link;
-    struct buf data;
+    struct buf data, groups;
     bool is_due;
 };
 

@@ -118,9 +118,9 @@ static void drop_setid(struct kernel_request *req, struct kv_request *request, u
 }
 
 /* Buffers a write, unless it must be synchronous. The kernel already writes back a mapping in the
- * background, and msync(2) relies on the reply. */
+ * background, and msync(2) relies on the reply. With `needs_groups`, the store decides whether the caller may keep S_ISGID. */
 static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes data, off_t offset,
-                         struct kernel_file *file)
+                         struct kernel_file *file, bool needs_groups)
 {
     struct fs *fs = fs_of(req);
     uint64_t handle = open_files_find_writeback(&fs->open_files, file->fh);
@@ -132,6 +132,8 @@ static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes d
                                  .inode = kv_ref_id(id),
                                  .offset = (uint64_t)offset,
                                  .value = data};
+    if (needs_groups)
+        drop_setid(req, &request, id);
     direct_io_record_buffered(fs, id, file);
     if (!writeback_add(req, &request, handle))
         return false;
@@ -172,7 +174,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
                                       .end = (uint64_t)offset + size};
     if (!direct_io_is_direct(file) && !file->writepage)
         attr_barrier_record(&fs_of(req)->barrier, id_of_ino(ino), &paged);
-    if (!direct_io_is_direct(file) && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file)) {
+    if (!direct_io_is_direct(file) && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file, false)) {
         kernel_reply_write(req, size);
         return;
     }
@@ -188,7 +190,8 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     bool checks_setid = req->drops_setid && is_direct_handle(req);
     const struct kv_attr *cached = checks_setid ? fs_cached_attr(call->fs, call->id, false) : NULL;
     bool has_setid = cached && cached->mode & (S_ISUID | S_ISGID);
-    if (is_direct_handle(req) && !has_setid && buffer_write(req, call->id, bytes_make(data, size), offset, file)) {
+    if (is_direct_handle(req) && !has_setid &&
+        buffer_write(req, call->id, bytes_make(data, size), offset, file, checks_setid && !cached)) {
         call->finish = finish_buffered_direct_write;
         fs_resume(call, NULL, 0);
         return;

@@ -342,6 +342,32 @@ static void failed_write_leaves_no_gap_below_the_stored_size(void **state)
     write_buffer_close(&buffer);
 }
 
+static void writes_keep_their_groups_and_merge_only_if_those_match(void **state)
+{
+    (void)state;
+    struct write_buffer buffer;
+    start(&buffer);
+    char groups[] = "1111";
+    struct kv_request write = write_of(FIRST_ID, 0, bytes_of("x"));
+    write.options = KV_OPT_DROP_SETID | KV_OPT_GROUPS;
+    write.groups = bytes_of(groups);
+    add(&buffer, truncation_of(FIRST_ID));
+    for (size_t i = 0; i < 4; i++) {
+        groups[0] = i < 2 ? '1' : '2';
+        add(&buffer, write);
+    }
+    groups[0] = '3';
+    assert_int_equal(buffer.changes, 2);
+    write_buffer_flush(&buffer, FIRST_ID, true);
+    for (size_t i = 0; i < 2; i++) {
+        struct write_buffer_change *change = write_buffer_next(&buffer);
+        assert_true(change->request.options & KV_OPT_GROUPS);
+        assert_true(bytes_equal(change->request.groups, bytes_of(i ? "2111" : "1111")));
+        write_buffer_complete(&buffer, change, 0);
+    }
+    write_buffer_close(&buffer);
+}
+
 static void full_buffer_rejects_a_change(void **state)
 {
     (void)state;
@@ -371,6 +397,7 @@ int main(void)
         cmocka_unit_test(only_writes_at_higher_offsets_depend_on_a_write),
         cmocka_unit_test(rejected_write_permits_a_rollback_but_no_continuation),
         cmocka_unit_test(failed_write_leaves_no_gap_below_the_stored_size),
+        cmocka_unit_test(writes_keep_their_groups_and_merge_only_if_those_match),
         cmocka_unit_test(full_buffer_rejects_a_change),
     };
     return cmocka_run_group_tests_name("fsd_write_buffer", tests, NULL, NULL);
