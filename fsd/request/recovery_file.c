@@ -11,6 +11,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+enum { FOLLOWED_LINKS_MAX = 40 }; /* as in path_resolution(7) */
+
 /* A relative TMPDIR is ignored, because a mount in the background has changed its working directory. */
 static const char *find_directory(void)
 {
@@ -27,10 +29,35 @@ static int create_in(const char *directory, char ret_path[PATH_MAX])
 
 int recovery_file_create(char ret_path[PATH_MAX]) { return create_in(find_directory(), ret_path); }
 
+/* Resolves one component at a time and stops at the mount point, because realpath(3) would enter the mount. A path that
+ * is too long to check counts as being on the mount. */
 static bool is_on_mount(const struct recovery_file *file, const char *path)
 {
-    size_t len = file->mountpoint ? strlen(file->mountpoint) : 0;
-    return len && strncmp(path, file->mountpoint, len) == 0 && (!path[len] || path[len] == '/');
+    char resolved[PATH_MAX] = "", remaining[PATH_MAX], target[PATH_MAX];
+    for (int links = 0; file->mountpoint && *path && links <= FOLLOWED_LINKS_MAX;) {
+        const char *name = path + strspn(path, "/");
+        size_t name_len = strcspn(name, "/"), len = strlen(resolved);
+        path = name + name_len;
+        if (strncmp(name, "..", name_len) == 0) { /* also matches "." and an empty name */
+            char *slash = strrchr(resolved, '/');
+            if (name_len == 2 && slash)
+                *slash = '\0';
+            continue;
+        }
+        int added = snprintf(resolved + len, PATH_MAX - len, "/%.*s", (int)name_len, name);
+        if (len + (size_t)added >= PATH_MAX || strcmp(resolved, file->mountpoint) == 0)
+            return true;
+        ssize_t target_len = readlink(resolved, target, sizeof target);
+        if (target_len <= 0)
+            continue;
+        if ((size_t)target_len + strlen(path) >= PATH_MAX)
+            return true;
+        memmove(remaining + target_len, path, strlen(path) + 1);
+        path = memcpy(remaining, target, (size_t)target_len);
+        resolved[target[0] == '/' ? 0 : len] = '\0';
+        links++;
+    }
+    return false;
 }
 
 /* The event loop would deadlock if it accessed its own mount. */

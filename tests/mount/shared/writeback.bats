@@ -97,6 +97,17 @@ check() {
     check append_with_xattr
 }
 
+@test "a TMPDIR that reaches the mount through symbolic links is ignored" {
+    is_long
+    mkdir "$T/links"
+    ln -s ./../mnt/sub "$T/links/relative"
+    ln -s "$T/links" "$T/absolute"
+    RECOVERY_DIR=$T/absolute/relative mount_small_store
+    check rejected_write
+    sed -n 's/.*; saved in //p' "$T/mount.log" | xargs rm -f
+    grep -q ' in /\(var/\)\?tmp/kvfs-unwritten-' "$T/mount.log"
+}
+
 @test "writes are not buffered while the store is nearly full" {
     is_long
     start_server --maxmemory 8M
