@@ -24,7 +24,8 @@
  * must be able to roll back, so only the write that continues at the end of the gap is still rejected. A gap ends when
  * it is written again or truncated, or when the file's handles are released. An append cannot leave null bytes.
  * A rejected write counts as a report once the program truncates the file or writes at a lower offset. A program that
- * ignores errors continues at the same offset or a higher one. There is no gap below the size that the store has confirmed.
+ * ignores errors continues at the same offset or a higher one. There is no gap below the size that the store has
+ * confirmed.
  */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_H
 #define KV_FSD_CACHE_WRITE_BUFFER_H

@@ -118,7 +118,8 @@ static void drop_setid(struct kernel_request *req, struct kv_request *request, u
 }
 
 /* Buffers a write, unless it must be synchronous. The kernel already writes back a mapping in the
- * background, and msync(2) relies on the reply. With `needs_groups`, the store decides whether the caller may keep S_ISGID. */
+ * background, and msync(2) relies on the reply. With `needs_groups`, the store decides whether the caller may keep
+ * S_ISGID. */
 static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes data, off_t offset,
                          struct kernel_file *file, bool needs_groups)
 {
