@@ -124,11 +124,25 @@ static const struct kv_request *finish_refresh(struct fs_call *call, const struc
     return complete_lock(call, 0, &attr);
 }
 
+static void note_gap(void *has_gap, const struct kv_request *part, bool is_held)
+{
+    (void)part;
+    *(bool *)has_gap |= !is_held;
+}
+
+/* No other host can have written under a lock that is only converted, and a failure could not undo the conversion. */
+static bool is_conversion(const struct fs_call *call)
+{
+    bool has_gap = false;
+    held_locks_split(&call->fs->lock_release->held, &call->second, note_gap, &has_gap);
+    return !has_gap;
+}
+
 /* The holder must see the previous holder's changes, so a grant is accepted only with current attributes. */
 static const struct kv_request *finish_lock(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
-    if (reply->error || !fs->recalls || inode_refresh_is_current(fs, call->id))
+    if (reply->error || !fs->recalls || inode_refresh_is_current(fs, call->id) || is_conversion(call))
         return complete_lock(call, reply->error, NULL);
     call->finish = finish_refresh;
     call->lock.lost_leases = fs->recalls->lost;
