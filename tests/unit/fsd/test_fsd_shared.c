@@ -133,7 +133,7 @@ static void getattr_of_a_recalled_open_file_waits_for_the_barrier(void **state)
     store.backend.shared = fs.leased = file.attr.leased = true;
     fs.lease_end_ms = INT64_MAX;
     strcpy(fs.mountpoint, "/nowhere");
-    strcpy(fs.device_number, "0:0");
+    strcpy(fs.device_number, "0:999999");
     for (size_t i = 0; i < REQUESTS_MAX; i++)
         store.replies[i] = file;
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
