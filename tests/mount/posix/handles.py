@@ -51,6 +51,7 @@ def main():
     os.unlink(removed)
     os.close(open_by_handle(top, handle))
     os.close(file)
+    os.fstatvfs(top)  # the kernel keeps the inode until the reply to RELEASE, which precedes this one
     expect_stale(top, handle)
 
 
