@@ -11,6 +11,7 @@ setup() {
 }
 
 teardown() {
+    rm -f "$T/hold"
     end_server TERM || true
     umount -l "$T/disk" 2>/dev/null || true
     teardown_kvfs
@@ -119,6 +120,19 @@ value() { head -c 700000 /dev/zero | tr '\0' "$1"; }
     rm "$T/disk/ballast"
     kv import "$T/tree" x
     kv get x/file | cmp - "$T/tree/file"
+}
+
+@test "a write that fits succeeds during the cleanup after a snapshot" {
+    local i
+    [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
+    "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/hold.so" "$KV_TOP/tests/crash/hold_unlink.c"
+    HOLD_UNLINK=$T/hold LD_PRELOAD=$T/hold.so start_server --dir "$T/disk/data" --save ""
+    touch "$T/hold"
+    head -c 4000000 /dev/zero >"$T/disk/ballast"
+    for ((i = 0; i < 100; i++)); do value z | kv set "fill$i" 2>/dev/null || break; done
+    wait_until grep -q 'snapshot of index' "$T/server.log"
+    rm "$T/disk/ballast"
+    value z | kv set more
 }
 
 @test "deleting keys frees a disk that only the log has filled" {

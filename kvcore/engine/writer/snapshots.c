@@ -90,6 +90,7 @@ static void finish_succeeded(struct snapshots *snapshots)
     struct snapshots_state *state = &snapshots->state;
     state->last_index = result->index;
     state->last_bytes = result->bytes;
+    snapshots->budget.snapshots = snapshots->files.bytes + result->bytes; /* not updated while old files are removed */
     state->last_ms = snapshots->started_ms;
     state->failed_ms = 0;
     state->requested = state->requested && state->requested_index > result->index;
