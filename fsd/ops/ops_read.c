@@ -15,6 +15,8 @@
 
 enum { WHOLE_VALUE_BYTES = 4096 }; /* a smaller value is in one page */
 
+enum { KEEP_MS = 100 };
+
 struct delayed_read {
     struct attr_wait wait;
     struct kernel_request *req;
@@ -48,18 +50,31 @@ static const struct kv_request *reply_to_read(struct fs_call *call, const struct
     return NULL;
 }
 
-/* Storing the size makes the kernel drop the page, often before the program has copied it. If each new attempt fetched
- * a value of yet another size, a busy writer would starve the program. So the data is kept for that attempt. */
-static void keep_data(struct fs *fs, struct delayed_read *read)
+/* A recall or a new size makes the kernel drop the page, often before the program has copied it. If each new attempt
+ * went to the store, a busy writer would starve the program. So the data is kept for that attempt. Swaps the
+ * buffers. */
+static void keep_data(struct fs *fs, struct fs_last_read read, struct buf *data)
 {
-    struct buf previous = fs->last_read.data;
-    fs->last_read = (struct fs_last_read){.id = read->wait.attr.id,
-                                          .offset = read->offset,
-                                          .size = read->size,
-                                          .version = read->version,
-                                          .until_ms = uv_now(fs->deadlines.timer.loop) + INODE_REFRESH_MS,
-                                          .data = read->data};
-    read->data = previous;
+    read.until_ms = uv_now(fs->deadlines.timer.loop) + KEEP_MS;
+    read.data = *data;
+    *data = fs->last_read.data;
+    fs->last_read = read;
+}
+
+static void keep_if_recalled(struct fs_call *call, const struct inode_state *state, const struct kv_reply *reply)
+{
+    struct fs *fs = call->fs;
+    const struct fs_last_read read = {
+        .id = call->id, .offset = call->offset, .size = call->size, .version = state->version};
+    if (fs->leased && (!state->is_leased || state->contents != PART_CURRENT) && gather(&fs->scratch, reply) == 0)
+        keep_data(fs, read, &fs->scratch);
+}
+
+static void record_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
+{
+    const struct inode_event read = {
+        .kind = INODE_PAGES_READ, .thread = (uint32_t)req->caller.pid, .start = offset, .end = offset + size};
+    attr_barrier_record(&fs_of(req)->barrier, id, &read);
 }
 
 /* A call that began after a later change has fetched a newer version, except through a mapping, which the refresh
@@ -68,17 +83,18 @@ static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64
 {
     struct fs *fs = fs_of(req);
     const struct fs_last_read *last = &fs->last_read;
-    if (last->id != id || last->offset != offset || last->size != size ||
+    if (last->id != id || last->offset != offset || last->size < size ||
         uv_now(fs->deadlines.timer.loop) >= last->until_ms)
         return false;
     const struct inode_state *state = attr_barrier_state(&fs->barrier, id);
-    if (state->is_leased || state->version != last->version || state->bytes != offset + last->data.len ||
-        inode_state_delays_read(state, true) || !fs_is_open(fs, id) || writeback_is_dirty(fs, id) ||
+    bool is_short = last->data.len < size;
+    if (state->version != last->version || (is_short && state->bytes != offset + last->data.len) ||
+        inode_state_delays_read(state, is_short) || !fs_is_open(fs, id) || writeback_is_dirty(fs, id) ||
         fence_forbids_caching(fs, id))
         return false;
-    attr_barrier_note(&fs->barrier, id, INODE_PAGES_READ);
+    record_read(req, id, offset, size);
     inode_refresh_soon(&fs->refresh, id);
-    kernel_reply_data(req, last->data.data, last->data.len);
+    kernel_reply_data(req, last->data.data, is_short ? last->data.len : size);
     return true;
 }
 
@@ -105,8 +121,10 @@ static void on_size_stored(struct attr_wait *wait)
         kernel_reply_error(read->req, EINTR);
     else
         kernel_reply_data(read->req, read->data.data, read->data.len);
+    const struct fs_last_read kept = {
+        .id = wait->attr.id, .offset = read->offset, .size = read->size, .version = read->version};
     if (wait->result == ATTR_WAIT_DONE)
-        keep_data(fs, read);
+        keep_data(fs, kept, &read->data);
     buf_close(&read->data);
     free(read);
 }
@@ -145,20 +163,18 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
         attr_barrier_record(barrier, call->id, &end);
     else if (is_short && state->bytes > call->offset)
         return request_attr(call);
-    if (!inode_state_delays_read(state, is_short))
+    if (!inode_state_delays_read(state, is_short)) {
+        keep_if_recalled(call, state, reply);
         return reply_to_read(call, reply);
+    }
     delay_reply(call, reply, state->bytes);
     return NULL;
 }
 
 static const struct kv_request *request_data(struct fs_call *call)
 {
-    const struct inode_event read = {.kind = INODE_PAGES_READ,
-                                     .thread = (uint32_t)call->req->caller.pid,
-                                     .start = call->offset,
-                                     .end = call->offset + call->size};
     if (!call->is_direct)
-        attr_barrier_record(&call->fs->barrier, call->id, &read);
+        record_read(call->req, call->id, call->offset, call->size);
     call->finish = call->is_direct ? reply_to_read : finish_read;
     call->second = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};

@@ -128,7 +128,7 @@ struct fs_deadlines {
     uv_timer_t timer; /* fires at the earliest deadline */
 };
 
-/* The last READ that has waited for the kernel's size (ops_read.c). */
+/* The last READ whose pages the kernel may drop before their use (ops_read.c). */
 struct fs_last_read {
     uint64_t id, offset, size;
     uint64_t version; /* the newest version that was known when the data arrived */

@@ -67,6 +67,8 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
     struct fs *fs = call->fs;
     const struct kv_op_info *info = kv_op_info(request->op);
     call->recall_count = fs->recall_count;
+    if (call->id == fs->last_read.id && info->flags & KV_OP_W)
+        fs->last_read.until_ms = 0;
     if (call->id && info->flags & KV_OP_W)
         call->version = attr_barrier_state(&fs->barrier, call->id)->version;
     if (is_synced(fs, request)) {

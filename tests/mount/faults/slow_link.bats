@@ -4,9 +4,14 @@
 load ../../lib/common
 load ../../lib/expect
 
+# The link stays up until the unmount, which waits for a notification that is blocked on a read.
 teardown() {
+    local status=0
+    exec 4<&-
     [ -z "${HELPERS:-}" ] || kill $HELPERS 2>/dev/null || true
-    teardown_kvfs
+    umount_all || status=1
+    [ -z "${LINK:-}" ] || kill "$LINK" 2>/dev/null || true
+    teardown_kvfs && return $status
 }
 
 keep_writing() {
@@ -21,7 +26,7 @@ keep_writing() {
     start_server --listen 127.0.0.1:0
     port=$(tcp_address)
     python3 "$KV_TOP/tests/mount/faults/slow_link.py" "${port##*:}" 1.2 >"$T/port" 3>&- &
-    HELPERS=$!
+    LINK=$!
     kv set file value
     wait_until test -s "$T/port"
     mount_kvfs "kv://127.0.0.1:$(cat "$T/port")" "$T/mnt"
