@@ -15,7 +15,7 @@
 
 enum { WHOLE_VALUE_BYTES = 4096 }; /* a smaller value is in one page */
 
-enum { KEEP_MS = 100 };
+enum { KEEP_MS = 100 }; /* a program on a busy host may wait this long for a processor */
 
 struct delayed_read {
     struct attr_wait wait;
