@@ -82,7 +82,9 @@ sentinels_are() { [ "$(kv cluster status --json | jq -r '[.sentinels[].address] 
     start_forwarder
     start_container 3 --sentinel-port 5000 --announce-sentinel-port 9004
     wait_until kv sentinel remove 127.0.0.1:9003
-    wait_until in_sync n1 n2 n3
+    # The restart of the forwarder has cut all links, which may have caused a failover.
+    has_rejoined() { in_sync n1 n2 n3 || in_sync n2 n1 n3; }
+    wait_until has_rejoined
     kv cluster rebalance
     sentinels_are 127.0.0.1:900{1,2,4}
 }
