@@ -523,7 +523,7 @@ static int mount_store(struct kvfs *kvfs)
     const struct lock_mount mount = {.backend = kvfs->fs.backend,
                                      .files = &kvfs->fs.open_files,
                                      .dentries = &kvfs->fs.dentries,
-                                     .on_loss = fence_invalidate,
+                                     .on_loss = fs_on_lock_loss,
                                      .delay_unlock = writeback_delay_unlock,
                                      .user = &kvfs->fs};
     if (kvfs->client && !options->nolock) {

@@ -18,20 +18,6 @@ void control_files_close(struct control_files *control)
     control_watch_close(&control->watches);
 }
 
-static bool is_control_ref(const struct kv_ref *ref)
-{
-    if (ref->kind == KV_REF_KEY)
-        return false;
-    if (ref->kind == KV_REF_NAME && ref->id == FUSE_ROOT_ID && bytes_equal(ref->name, bytes_of(CONTROL_DIR_NAME)))
-        return true;
-    return control_files_has_ino(ino_of_id(ref->id));
-}
-
-bool control_files_has_target(const struct kv_request *request)
-{
-    return is_control_ref(&request->inode) || is_control_ref(&request->target);
-}
-
 bool control_files_has_call(const struct fuse_in_header *header)
 {
     return control_files_has_ino(header->nodeid) || (header->nodeid == FUSE_ROOT_ID && header->opcode == FUSE_LOOKUP &&

@@ -14,6 +14,7 @@
 #ifndef KV_FSD_REQUEST_CONTROL_FILES_H
 #define KV_FSD_REQUEST_CONTROL_FILES_H
 
+#include "fsd/cache/lookup_counts.h"
 #include "fsd/fuse/kernel_reply.h"
 #include "fsd/request/control_watch.h"
 #include "kvcore/rpc/request.h"
@@ -48,11 +49,23 @@ void control_files_close(struct control_files *control);
 /* Returns whether the inode number belongs to .kvfs or a file in it. Number 1 is the store's root. */
 static inline bool control_files_has_ino(uint64_t ino) { return ino > 1 && ino < 1 << 14; }
 
+static inline bool control_files_has_ref(const struct kv_ref *ref)
+{
+    if (ref->kind == KV_REF_KEY)
+        return false;
+    if (ref->kind == KV_REF_NAME && ref->id == FUSE_ROOT_ID && bytes_equal(ref->name, bytes_of(CONTROL_DIR_NAME)))
+        return true;
+    return control_files_has_ino(ino_of_id(ref->id));
+}
+
 /* Returns whether a FUSE request refers to .kvfs or a file in it. */
 bool control_files_has_call(const struct fuse_in_header *header);
 
 /* Returns whether a store request refers to .kvfs or a file in it. */
-bool control_files_has_target(const struct kv_request *request);
+static inline bool control_files_has_target(const struct kv_request *request)
+{
+    return control_files_has_ref(&request->inode) || control_files_has_ref(&request->target);
+}
 
 /* Each of these functions handles the request and returns true, or returns false if it is not for a control file. */
 bool control_files_lookup(struct kernel_request *req, uint64_t parent, const char *name);

@@ -2,7 +2,7 @@
 
 #include "fsd/host/proc_status.h"
 #include "fsd/locks/lock_release.h"
-#include "fsd/request/writeback.h"
+#include "fsd/request/fs.h"
 #include "kvcore/base/error.h"
 
 void fence_call_close(struct fence_call *fence)
@@ -115,16 +115,6 @@ const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply
     }
     lock_check_count_rejection(&call->fs->lock_release->check, fence->id, &fence->rejections);
     return &fence->request;
-}
-
-/* --- losses --- */
-
-void fence_invalidate(void *user, uint64_t id)
-{
-    struct fs *fs = user;
-    writeback_on_lock_loss(fs, id);
-    kernel_notify_attrs(fs->conn, ino_of_id(id));
-    notifier_inode(fs->notifier, id, true); /* unmaps the pages, and discards dirty ones */
 }
 
 bool fence_forbids_caching(const struct fs *fs, uint64_t id)

@@ -40,9 +40,6 @@ const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_reque
 /* Call this for each reply. Returns the request to send again, or NULL if the reply is final. */
 const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply *reply);
 
-/* The callback for lock_mount.on_loss. Drops the file from the kernel's cache. `user` is the struct fs. */
-void fence_invalidate(void *user, uint64_t id);
-
 /* Returns whether the kernel must fetch the file's attributes at each use. */
 bool fence_forbids_caching(const struct fs *fs, uint64_t id);
 

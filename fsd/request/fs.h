@@ -11,6 +11,10 @@
  * Inline and deferred replies take the same path, but only a request that waits can be interrupted. Calls come from a
  * free list, so an operation allocates nothing.
  *
+ * Calls between the files go one way:
+ *
+ *   ops_*.c, fs.c -> writeback.c -> write_result.c -> inode_refresh.c -> submit.c -> reply.c -> fence.c, attr_barrier.c
+ *
  * Interrupts: the kernel sends FUSE_INTERRUPT for any signal, but only once per request and without the signal number.
  * On a local file system, unlink(2) and fsync(2) never fail with EINTR, and few programs handle it. A program with
  * timers, child processes or the Go runtime would fail whenever a disk is slow, and a database would abort. So a call
@@ -136,6 +140,17 @@ struct fs_last_read {
     struct buf data;
 };
 
+/* The interface through which a write buffer (writeback.h) takes part in the calls of programs. */
+struct fs_buffer_ops {
+    /* Runs before a request is sent. Returns true if the request has to wait for buffered changes. The request is then
+     * copied, and passed to fs_resume later. Otherwise *ret_error is 0, or the error with which the request fails. */
+    bool (*delay)(struct fs_call *call, const struct kv_request *request, int *ret_error);
+    /* Ends the wait of a call, without calling fs_resume. */
+    void (*cancel)(struct fs_call *call);
+    /* Runs when the kernel has forgotten an inode. */
+    void (*forget)(struct fs *fs, uint64_t id);
+};
+
 struct fs {
     struct backend *backend;  /* borrowed */
     struct kernel_conn *conn; /* borrowed; set by store_driver_attach */
@@ -157,9 +172,11 @@ struct fs {
     /* counts recalls and gains or losses of leases; a reply is not cached if this changed while its request was in
      * flight */
     uint64_t recall_count;
-    struct lock_release *lock_release; /* NULL if the kernel manages locks, for this host only */
-    struct recalls *recalls;           /* NULL for an embedded store */
-    struct writeback *writeback;       /* NULL without the option writeback */
+    struct lock_release *lock_release;      /* NULL if the kernel manages locks, for this host only */
+    struct recalls *recalls;                /* NULL for an embedded store */
+    struct writeback *writeback;            /* NULL without the option writeback */
+    const struct fs_buffer_ops *buffer_ops; /* set with `writeback` */
+    struct kv_reply buffer_failure;         /* scratch space for an error from buffer_ops->delay */
     struct meta_cache meta_cache;
     struct prefetcher prefetcher;
     struct kv_reply cached_reply; /* the last reply from meta_cache */
@@ -203,6 +220,9 @@ void fs_close(struct fs *fs);
 
 /* Call this after each batch of FUSE requests. Sends or schedules the accumulated releases and reports. */
 void fs_end_batch(struct fs *fs);
+
+/* The callback for lock_mount.on_loss. Drops the file from the kernel's cache. `user` is the struct fs. */
+void fs_on_lock_loss(void *user, uint64_t id);
 
 static inline struct fs *fs_of(struct kernel_request *req) { return req->conn->fs; }
 
@@ -274,11 +294,8 @@ static inline const struct kv_attr *fs_cached_attr(struct fs *fs, uint64_t id, b
 }
 /* Returns whether the kernel may cache this call's reply. */
 bool fs_may_cache(const struct fs_call *call, bool leased);
-/* Invalidates the data of a failed write, which the kernel put into its page cache before sending it. A size of 0 means
- * the rest of the file. */
-void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
-/* Records the reply to a request that has written data to the inode `call->id`. `end` is as in struct inode_event. */
-void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, uint64_t end);
+/* Returns whether a later change would cause a recall of these attributes, which are from the call's reply. */
+bool fs_is_leased(const struct fs_call *call, const struct kv_attr *attr);
 /* Records attributes that the mount has fetched for itself, and returns them with the buffered changes applied. */
 struct kv_attr fs_record_attr(const struct fs_call *call, const struct kv_attr *stored);
 /* Increments the inode's lookup count and fills *ret_entry for the reply. Returns -ENOMEM on failure. */
@@ -315,5 +332,13 @@ static inline bool fs_is_open(const struct fs *fs, uint64_t id) { return open_fi
 fs_finish finish_none;  /* replies with only the error code, or 0 for success */
 fs_finish finish_entry; /* replies with an entry or an error */
 fs_finish finish_attr;  /* replies with attributes or an error */
+
+/* write_result.c: the results of writes */
+
+/* Invalidates the data of a failed write, which the kernel put into its page cache before sending it. A size of 0 means
+ * the rest of the file. */
+void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
+/* Records the reply to a request that has written data to the inode `call->id`. `end` is as in struct inode_event. */
+void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, uint64_t end);
 
 #endif

@@ -19,9 +19,8 @@ bool fs_may_cache(const struct fs_call *call, bool leased)
     return !fs->backend->shared || (leased && fs_has_leases(fs) && call->recall_count == fs->recall_count);
 }
 
-/* Returns whether a later change would cause a recall. Only the reply to a write can be older than a recall that
- * arrived before it. */
-static bool is_leased(const struct fs_call *call, const struct kv_attr *attr)
+/* Only the reply to a write can be older than a recall that arrived before it. */
+bool fs_is_leased(const struct fs_call *call, const struct kv_attr *attr)
 {
     if (!call->fs->backend->shared)
         return call->recall_count == call->fs->recall_count;
@@ -48,45 +47,11 @@ static bool is_unchecked(const struct kernel_request *req)
            req->opcode != FUSE_STATX;
 }
 
-/* The reply to the write cannot wait for the notification, which may need a page that the write has locked. So the
- * attributes are invalidated too: the next read then sends a getattr, which waits until the pages are gone
- * (attr_barrier.h). */
-void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
-{
-    attr_barrier_note(&fs->barrier, id, INODE_MISWRITTEN);
-    if (fs->notifier && lookup_counts_paged(&fs->inodes, id))
-        notifier_range(fs->notifier, id, offset, size);
-}
-
-void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, uint64_t end)
-{
-    struct fs *fs = call->fs;
-    struct kv_attr current;
-    struct inode_event event = {.kind = INODE_WRITTEN, .end = end};
-    if (call->id == fs->last_read.id)
-        fs->last_read.until_ms = 0;
-    if (reply->error)
-        return;
-    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++) {
-        if (reply->post_op_attrs[i].id != call->id || !reply->post_op_attrs[i].mode)
-            continue;
-        current = reply->post_op_attrs[i];
-        writeback_apply(fs, &current);
-        event.attr = &current;
-        event.is_leased = is_leased(call, &current);
-    }
-    event.is_delayed =
-        call->recall_count != fs->recall_count && call->version != attr_barrier_state(&fs->barrier, call->id)->version;
-    event.thread = end ? (uint32_t)call->req->caller.pid : 0;
-    attr_barrier_record(&fs->barrier, call->id, &event);
-    inode_refresh_soon(&fs->refresh, call->id);
-}
-
 struct kv_attr fs_record_attr(const struct fs_call *call, const struct kv_attr *stored)
 {
     struct kv_attr attr = *stored;
     writeback_apply(call->fs, &attr);
-    const struct inode_event event = {.kind = INODE_FETCHED, .attr = &attr, .is_leased = is_leased(call, &attr)};
+    const struct inode_event event = {.kind = INODE_FETCHED, .attr = &attr, .is_leased = fs_is_leased(call, &attr)};
     attr_barrier_record(&call->fs->barrier, attr.id, &event);
     return attr;
 }
@@ -114,7 +79,7 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
         return rc;
     lookup_counts_record_owner(&fs->inodes, attr->id, (struct kernel_owner){attr->uid, attr->gid}, false);
     double timeout = timeout_of(call, attr);
-    const struct inode_state *state = record_reply(call->req, attr, is_leased(call, attr));
+    const struct inode_state *state = record_reply(call->req, attr, fs_is_leased(call, attr));
     /* An embedded store's clients wait until the kernel has created a new inode, and has then invalidated it. */
     bool may_be_old =
         is_unchecked(call->req) && (fs->backend->shared || state->reply != REPLY_APPLIED || !state->is_leased);
@@ -135,7 +100,7 @@ void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups)
     if (lookup_counts_forget(&fs->inodes, id, lookups))
         releases_add(&fs->releases, id);
     if (fs->writeback && !fs_kernel_has_inode(fs, id))
-        writeback_forget(fs, id);
+        fs->buffer_ops->forget(fs, id);
     if (fs->dentries.count && !fs_kernel_has_inode(fs, id))
         dentries_forget(&fs->dentries, id);
 }
@@ -245,7 +210,7 @@ void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, 
 
 static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
 {
-    fs_reply_setattr(call->req, attr, is_leased(call, attr));
+    fs_reply_setattr(call->req, attr, fs_is_leased(call, attr));
 }
 
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
@@ -255,7 +220,7 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
     if (is_unchecked(call->req))
         reply_setattr(call, attr);
     else
-        reply_getattr(call->req, attr, &call->getattr, is_leased(call, attr), timeout_of(call, attr));
+        reply_getattr(call->req, attr, &call->getattr, fs_is_leased(call, attr), timeout_of(call, attr));
 }
 
 void fs_reply_cached(struct kernel_request *req, const struct fs_getattr_args *getattr, const struct kv_attr *attr)

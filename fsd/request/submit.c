@@ -2,11 +2,8 @@
 #include "fsd/request/fs.h"
 
 #include "fsd/host/signals.h"
-#include "fsd/request/writeback.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/os/clock.h"
-#include "kvcore/os/random.h"
 
 #include <stdlib.h>
 
@@ -105,9 +102,9 @@ static const struct kv_reply *send_request(struct fs_call *call, const struct kv
     struct fs *fs = call->fs;
     if (!fs->writeback)
         return send_now(call, request);
-    if (writeback_delay(call, request, &fs->writeback->failure.error))
+    if (fs->buffer_ops->delay(call, request, &fs->buffer_failure.error))
         return NULL;
-    return fs->writeback->failure.error ? &fs->writeback->failure : send_now(call, request);
+    return fs->buffer_failure.error ? &fs->buffer_failure : send_now(call, request);
 }
 
 static void invalidate_changed_dirs(struct fs_call *call)
@@ -234,7 +231,7 @@ static void abort_call(struct fs_call *call, int code)
 {
     call->is_aborted = true;
     if (call->waiter) {
-        writeback_cancel(call);
+        call->fs->buffer_ops->cancel(call);
         fs_resume(call, NULL, code);
     } else if (call->awaits_kernel) {
         stop_awaiting(call, code);
@@ -403,60 +400,4 @@ void fs_run(struct kernel_request *req, fs_finish *finish, uint64_t id, const st
         return;
     call->id = id;
     fs_submit(call, request);
-}
-
-int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struct attr_view *view)
-{
-    uint64_t seed = random_nonzero();
-    *fs = (struct fs){.backend = backend, .view = *view};
-    meta_cache_init(&fs->meta_cache, seed, clock_system());
-    dentries_init(&fs->dentries, seed);
-    prefetcher_init(&fs->prefetcher, loop, &fs->meta_cache, backend);
-    fs->root = attr_placeholder_root(clock_real_ns(clock_system()));
-    inuse_replies_init(&fs->inuse, &fs->inodes);
-    fs->deadlines.timer.data = &fs->deadlines;
-    busy_poll_init(&fs->busy, loop);
-    trace_init(&fs->trace, loop);
-    moved_dirs_init(fs, loop);
-    inode_refresh_init(&fs->refresh, loop, fs);
-    attr_barrier_init(&fs->barrier, loop, fs);
-    int rc = releases_init(&fs->releases, loop, backend);
-    return rc < 0 ? rc : uv_timer_init(loop, &fs->deadlines.timer);
-}
-
-void fs_close(struct fs *fs)
-{
-    writeback_close(fs);
-    while (fs->free_calls) {
-        struct fs_call *call = fs->free_calls;
-        fs->free_calls = call->next;
-        fs->call_count--;
-        free(call);
-    }
-    CHECK(!fs->call_count);
-    releases_close(&fs->releases);
-    inuse_replies_close(&fs->inuse);
-    control_files_close(&fs->control);
-    trace_close(&fs->trace);
-    call_meter_close(&fs->meter);
-    prefetcher_close(&fs->prefetcher);
-    meta_cache_close(&fs->meta_cache);
-    attr_barrier_stop(&fs->barrier);
-    attr_barrier_close(&fs->barrier);
-    lookup_counts_close(&fs->inodes);
-    open_files_close(&fs->open_files);
-    dentries_close(&fs->dentries);
-    moved_dirs_close(fs);
-    inode_refresh_close(&fs->refresh);
-    buf_close(&fs->last_read.data);
-    buf_close(&fs->scratch);
-    buf_close(&fs->groups);
-    uv_close((uv_handle_t *)&fs->deadlines.timer, NULL);
-    busy_poll_close(&fs->busy);
-}
-
-void fs_end_batch(struct fs *fs)
-{
-    releases_send_soon(&fs->releases);
-    prefetcher_report_soon(&fs->prefetcher);
 }

@@ -38,7 +38,8 @@ static void on_timer(uv_timer_t *timer);
 
 static void run_soon(struct writeback *writeback) { uv_timer_start(&writeback->timer, on_timer, 0, 0); }
 
-void writeback_forget(struct fs *fs, uint64_t id)
+/* The inode's error is kept until newer ones displace it. */
+static void writeback_forget(struct fs *fs, uint64_t id)
 {
     struct writeback *writeback = fs->writeback;
     if (!writeback || !write_buffer_peek_error(&writeback->buffer, id))
@@ -329,7 +330,7 @@ static bool has_prefix(struct bytes name, const char *prefix)
 
 /* The kernel and the C library query attributes between a truncation and the first write. The replies do not depend on
  * a held truncation, or have it applied. The kernel also queries security.capability, which depends on no change. */
-bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error)
+static bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error)
 {
     const uint64_t ids[WAITER_IDS] = {request->inode.id, request->target.id, call->dentry.id, call->target.id};
     bool is_xattr = request->op == KV_OP_GETXATTR, is_virtual = is_xattr && has_prefix(request->name, "user.kv.");
@@ -361,7 +362,7 @@ bool writeback_await_unlock(struct fs_call *call, int *ret_error)
     return true;
 }
 
-void writeback_cancel(struct fs_call *call)
+static void writeback_cancel(struct fs_call *call)
 {
     TAILQ_REMOVE(&call->fs->writeback->waiters, call->waiter, link);
     free(call->waiter);
@@ -531,6 +532,7 @@ void writeback_on_lock_loss(struct fs *fs, uint64_t id)
 
 void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
 {
+    static const struct fs_buffer_ops ops = {writeback_delay, writeback_cancel, writeback_forget};
     *writeback = (struct writeback){.fs = fs, .recovery.mountpoint = fs->mountpoint};
     write_buffer_init(&writeback->buffer);
     writeback->buffer.on_loss = save_change;
@@ -541,6 +543,7 @@ void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
     uv_timer_init(loop, &writeback->stop_timer);
     writeback->timer.data = writeback->stop_timer.data = writeback;
     fs->writeback = writeback;
+    fs->buffer_ops = &ops;
 }
 
 void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void *user), void *user)

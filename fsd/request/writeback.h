@@ -45,7 +45,6 @@ struct writeback {
     bool is_stopping; /* nothing more is buffered */
     void (*on_stopped)(void *user);
     void *user;
-    struct kv_reply failure;                     /* scratch space for the error of writeback_delay */
     uint64_t forgotten[WRITEBACK_FORGOTTEN_MAX]; /* a ring of files with an error that the kernel has forgotten */
     size_t next_forgotten;
     struct recovery_file recovery;
@@ -90,22 +89,14 @@ static inline bool writeback_holds_truncation(const struct fs *fs, uint64_t id)
 /* Makes all pending changes due, and sends them. */
 void writeback_send_all(struct fs *fs);
 
-/* Call this before sending a program's request; it requires the option. Returns true if the request has to wait for
- * buffered changes. It is then copied, and passed to fs_resume later. Otherwise *ret_error is 0, or the error with
- * which the request must fail. */
-bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error);
 /* Flushes the inode call->id before an unlock. Returns true if the call has to wait; fs_resume is then called without a
  * request. Otherwise *ret_error is 0 or -ENOMEM. */
 bool writeback_await_unlock(struct fs_call *call, int *ret_error);
-/* Ends the wait of a call, without calling fs_resume. */
-void writeback_cancel(struct fs_call *call);
 
 /* Returns and clears the error of the handle, which may be 0, or else the file's error, or 0. */
 int writeback_take_error(struct fs *fs, uint64_t id, uint64_t handle);
 /* Returns the file's error if no close or unlock has reported it yet, or 0. The file keeps it for a rename or link. */
 int writeback_report_error(struct fs *fs, uint64_t id);
-/* Call this when the kernel has forgotten an inode. Its error is kept until newer ones displace it. */
-void writeback_forget(struct fs *fs, uint64_t id);
 
 /* Call this when the mount has lost its locks on the file. Discards the changes that have not been sent. */
 void writeback_on_lock_loss(struct fs *fs, uint64_t id);

@@ -1,0 +1,38 @@
+/* Applies the result of a write to the state of the kernel's inode. */
+#include "fsd/request/fs.h"
+
+#include "fsd/request/writeback.h"
+
+/* The reply to the write cannot wait for the notification, which may need a page that the write has locked. So the
+ * attributes are invalidated too: the next read then sends a getattr, which waits until the pages are gone
+ * (attr_barrier.h). */
+void fs_drop_unwritten(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
+{
+    attr_barrier_note(&fs->barrier, id, INODE_MISWRITTEN);
+    if (fs->notifier && lookup_counts_paged(&fs->inodes, id))
+        notifier_range(fs->notifier, id, offset, size);
+}
+
+void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, uint64_t end)
+{
+    struct fs *fs = call->fs;
+    struct kv_attr current;
+    struct inode_event event = {.kind = INODE_WRITTEN, .end = end};
+    if (call->id == fs->last_read.id)
+        fs->last_read.until_ms = 0;
+    if (reply->error)
+        return;
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++) {
+        if (reply->post_op_attrs[i].id != call->id || !reply->post_op_attrs[i].mode)
+            continue;
+        current = reply->post_op_attrs[i];
+        writeback_apply(fs, &current);
+        event.attr = &current;
+        event.is_leased = fs_is_leased(call, &current);
+    }
+    event.is_delayed =
+        call->recall_count != fs->recall_count && call->version != attr_barrier_state(&fs->barrier, call->id)->version;
+    event.thread = end ? (uint32_t)call->req->caller.pid : 0;
+    attr_barrier_record(&fs->barrier, call->id, &event);
+    inode_refresh_soon(&fs->refresh, call->id);
+}
