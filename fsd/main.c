@@ -172,6 +172,11 @@ static void on_inuse_query(struct embedded_hooks *watcher)
     open_reporter_query(&kvfs->events.reporter);
 }
 
+static bool is_busy(struct embedded_hooks *watcher, uint64_t id)
+{
+    return store_events_poll_busy(&container_of(watcher, struct kvfs, watcher)->events, id);
+}
+
 static int find_key(void *user, uint64_t id, char *out) { return embedded_key_of(user, id, out); }
 
 static void pause_replies(void *user, bool paused) { embedded_pause_replies(((struct kvfs *)user)->embedded, paused); }
@@ -476,7 +481,7 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
             return rc;
         }
         store_events_init_embedded(&kvfs->events, &kvfs->fs, pause_replies, kvfs);
-        kvfs->watcher = (struct embedded_hooks){on_change, should_hold, has_inode, on_late, on_inuse_query};
+        kvfs->watcher = (struct embedded_hooks){on_change, should_hold, has_inode, on_late, on_inuse_query, is_busy};
         embedded_set_label(kvfs->embedded, kvfs->label);
         embedded_set_hooks(kvfs->embedded, &kvfs->watcher);
         *ret_backend = embedded_backend(kvfs->embedded);

@@ -2,6 +2,7 @@
 
 #include "fsd/device.h"
 #include "fsd/locks/lock_release.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 
@@ -35,6 +36,30 @@ void store_events_on_change(struct store_events *events, const struct kv_invalid
         attr_barrier_note(&events->fs->barrier, change->id, INODE_DROP_QUEUED);
     events->fs->has_pending_names |= change->kind == KV_INVAL_ENTRY;
     pause_replies(events, true);
+}
+
+static void on_append_ended(struct attr_wait *wait)
+{
+    struct store_events *events = container_of(wait, struct store_events, append_wait);
+    const struct inode_event ended = {.kind = INODE_REPAIRED, .parts = INODE_REPLY};
+    if (wait->result == ATTR_WAIT_UNVERIFIED)
+        attr_barrier_record(&events->fs->barrier, wait->attr.id, &ended);
+    wait->attr.id = 0;
+}
+
+bool store_events_poll_busy(struct store_events *events, uint64_t id)
+{
+    struct attr_barrier *barrier = &events->fs->barrier;
+    if (barrier->is_stopped)
+        return false;
+    if (!attr_barrier_state(barrier, id)->is_appending)
+        return attr_barrier_is_resizing(barrier, id);
+    if (!events->append_wait.attr.id) {
+        events->append_wait = (struct attr_wait){
+            ATTR_WAIT_STEP, {.id = id, .mode = S_IFREG}, .required = INODE_REPLY, .on_done = on_append_ended};
+        attr_barrier_wait(barrier, &events->append_wait);
+    }
+    return true;
 }
 
 void store_events_on_late_reply(struct store_events *events, enum kv_op op, const struct kv_reply *reply)

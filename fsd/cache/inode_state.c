@@ -54,10 +54,12 @@ static void overtake_reply(struct inode_state *state)
 }
 
 /* The reply before this one has been applied, because both threads hold the inode's lock. */
-static unsigned add_reply(struct inode_state *state, enum inode_reply_state reply, uint32_t thread)
+static unsigned add_reply(struct inode_state *state, enum inode_reply_state reply, const struct inode_event *event)
 {
     state->reply = reply;
-    state->writer = thread;
+    state->writer = event->thread;
+    state->reply_sets_size = event->kind == INODE_SET;
+    state->reply_bytes = state->reply_sets_size ? event->attr->size : event->end;
     state->read_pages = 0;
     if (reply == REPLY_OVERTAKEN)
         overtake_reply(state);
@@ -128,12 +130,12 @@ static unsigned on_set(struct inode_state *state, const struct inode_event *even
     if (state->perms == PART_ABSENT)
         return on_fetched(state, event);
     if (event->attr->version < state->version)
-        return add_reply(state, REPLY_OVERTAKEN, event->thread);
+        return add_reply(state, REPLY_OVERTAKEN, event);
     if (state->is_leased)
         assume_attr(state, event->attr);
     state->reply = REPLY_APPLIED;
     unsigned results = on_fetched(state, event);
-    return results | add_reply(state, truncates ? REPLY_TRUNCATING : REPLY_PENDING, event->thread);
+    return results | add_reply(state, truncates ? REPLY_TRUNCATING : REPLY_PENDING, event);
 }
 
 static unsigned on_written(struct inode_state *state, const struct inode_event *event)
@@ -145,11 +147,11 @@ static unsigned on_written(struct inode_state *state, const struct inode_event *
     if (event->end > state->bytes && (is_newest || !event->attr))
         compare_size(state, event->end);
     if (event->is_delayed && !is_newest)
-        return mark_contents_stale(state) | add_reply(state, REPLY_OVERTAKEN, event->thread);
+        return mark_contents_stale(state) | add_reply(state, REPLY_OVERTAKEN, event);
     state->reply = REPLY_APPLIED;
     unsigned results = state->is_leased ? 0 : INODE_INVALIDATE; /* the notifier may not have done so yet */
     results |= is_newest ? compare_attr(state, event) : 0;
-    return results | add_reply(state, REPLY_PENDING, event->thread);
+    return results | add_reply(state, REPLY_PENDING, event);
 }
 
 static uint32_t page_bits(const struct inode_event *event)
@@ -160,9 +162,10 @@ static uint32_t page_bits(const struct inode_event *event)
     return bits;
 }
 
+/* A write caches only the pages that it covers completely. */
 static unsigned on_pages_written(struct inode_state *state, const struct inode_event *event)
 {
-    unsigned results = add_contents(state);
+    unsigned results = event->end - event->start >= PAGE_BYTES ? add_contents(state) : 0;
     uint64_t pages = state->bytes > INODE_SMALL_BYTES ? state->bytes / PAGE_BYTES : 0;
     state->hidden_replies = pages < UINT16_MAX ? (uint16_t)pages : UINT16_MAX;
     bool overlaps = state->read_pages && state->read_pages & page_bits(event);
@@ -171,8 +174,10 @@ static unsigned on_pages_written(struct inode_state *state, const struct inode_e
     return results | INODE_DROP_RANGE | (state->bytes <= INODE_SMALL_BYTES ? mark_contents_stale(state) : 0);
 }
 
-static unsigned on_miswritten(struct inode_state *state)
+static unsigned on_miswritten(struct inode_state *state, uint64_t end)
 {
+    if (end)
+        state->reply_bytes = end;
     state->size = PART_STALE;
     overtake_reply(state);
     return mark_contents_stale(state) | INODE_NEW_CONTENTS | INODE_INVALIDATE;
@@ -180,8 +185,10 @@ static unsigned on_miswritten(struct inode_state *state)
 
 static void on_repaired(struct inode_state *state, unsigned parts)
 {
-    if (parts & INODE_REPLY)
+    if (parts & INODE_REPLY) {
         state->reply = REPLY_APPLIED;
+        state->is_appending = false;
+    }
     if (parts & INODE_PERMS && state->reply != REPLY_OVERTAKEN)
         state->perms = PART_CURRENT;
     if (parts & INODE_SIZE && state->reply != REPLY_OVERTAKEN)
@@ -206,10 +213,11 @@ static unsigned on_listed(struct inode_state *state, const struct inode_event *e
 }
 
 /* The kernel invalidates the directory's attributes too, but then still applies an older reply whose thread has not
- * resumed yet, and no recall follows the mount's own change. A notification makes the kernel discard such a reply. */
+ * resumed yet, and no recall follows the mount's own change. A notification makes the kernel discard such a reply.
+ * A later listing must not continue in the pages of one that is in progress. */
 static unsigned on_name_changed(struct inode_state *state, uint32_t thread)
 {
-    return take_other_readers(state, thread) ? INODE_INVALIDATE : 0;
+    return (take_other_readers(state, thread) ? INODE_INVALIDATE : 0) | (state->listings ? INODE_DROP_LISTING : 0);
 }
 
 unsigned inode_state_step(struct inode_state *state, const struct inode_event *event)
@@ -222,7 +230,7 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
     case INODE_WRITTEN:
         return on_written(state, event);
     case INODE_MISWRITTEN:
-        return on_miswritten(state);
+        return on_miswritten(state, event->end);
     case INODE_PAGES_READ:
         add_reader(state, event->thread);
         state->read_pages |= page_bits(event);
@@ -233,6 +241,9 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
         return on_listed(state, event);
     case INODE_NAME_CHANGED:
         return on_name_changed(state, event->thread);
+    case INODE_APPEND_SPLIT:
+        state->is_appending = true;
+        return INODE_REPLY;
     case INODE_END_SEEN:
         if (event->end != state->bytes && !state->is_leased)
             overtake_reply(state);
@@ -272,11 +283,17 @@ bool inode_state_delays_read(const struct inode_state *state, bool is_short)
 {
     if (is_short)
         return state->size == PART_STALE || state->reply == REPLY_TRUNCATING;
-    return state->size == PART_STALE && state->is_leased && state->contents == PART_CURRENT;
+    return state->size == PART_STALE && state->is_leased && state->contents == PART_CURRENT &&
+           !(state->reply == REPLY_OVERTAKEN && state->reply_sets_size);
 }
 
-/* chmod(2) checks the owner without a getattr, and so depends on the reply to its lookup. */
+bool inode_state_awaits_reply(const struct inode_state *state, uint64_t end)
+{
+    return state->reply == REPLY_OVERTAKEN &&
+           (state->reply_bytes > end || (state->reply_sets_size && state->reply_bytes < end && state->reply_bytes));
+}
+
 bool inode_state_hides_reply(const struct inode_state *state)
 {
-    return state->size == PART_STALE && state->contents != PART_ABSENT && state->perms != PART_STALE;
+    return state->is_file && state->size == PART_STALE && state->contents != PART_ABSENT;
 }

@@ -27,6 +27,7 @@
  *    and cache the old data.
  * 7. On a mount of a server, it also drops all pages for the mtime of its own write. So it is made to discard the
  *    replies for a large open file, until the additional getattrs have cost about as much as reading the file again.
+ * 8. It splits a write after a partly written first page that is not cached, and keeps the lock between the parts.
  */
 #ifndef KV_FSD_CACHE_INODE_STATE_H
 #define KV_FSD_CACHE_INODE_STATE_H
@@ -44,10 +45,12 @@ enum {
     INODE_SIZE = 1 << 1,
     INODE_CONTENTS = 1 << 2,
     INODE_REPLY = 1 << 3,        /* an unchecked reply that the kernel may still apply */
-    INODE_NEW_CONTENTS = 1 << 4, /* the kernel gets pages */
-    INODE_NEW_ATTR = 1 << 5,     /* the event's attributes are now the newest */
-    INODE_INVALIDATE = 1 << 6,   /* the caller must invalidate the kernel's attributes before it replies */
-    INODE_DROP_RANGE = 1 << 7,   /* the caller must have the notifier drop the range of the event */
+    INODE_DIRTY = 1 << 4,        /* pages that a mapping may have modified; only the barrier uses this part */
+    INODE_NEW_CONTENTS = 1 << 5, /* the kernel gets pages */
+    INODE_NEW_ATTR = 1 << 6,     /* the event's attributes are now the newest */
+    INODE_INVALIDATE = 1 << 7,   /* the caller must invalidate the kernel's attributes before it replies */
+    INODE_DROP_RANGE = 1 << 8,   /* the caller must have the notifier drop the range of the event */
+    INODE_DROP_LISTING = 1 << 9, /* the caller must drop the directory's pages before it replies */
 };
 
 enum __attribute__((packed)) inode_part_state { PART_ABSENT, PART_CURRENT, PART_DROPPING, PART_STALE };
@@ -63,6 +66,7 @@ enum __attribute__((packed)) inode_reply_state {
 /* Only inode_state_step changes this. A zeroed struct describes an inode that the kernel does not have yet. */
 struct inode_state {
     uint64_t version, bytes; /* from the newest reply */
+    uint64_t reply_bytes;    /* the size that the last unchecked reply sets, or to which it raises a smaller size */
     uint32_t perm_hash, mtime_hash;
     uint32_t writer; /* the thread of the last unchecked reply, or 0 if unknown */
     /* The thread that has fetched a directory's attributes, or read a file's pages, since this mount's last change; 0
@@ -74,17 +78,20 @@ struct inode_state {
     enum inode_part_state perms, size, contents;
     enum inode_reply_state reply;
     uint16_t hidden_replies; /* how many more replies the kernel should discard, to keep its pages (rule 7) */
-    bool is_file;
-    bool is_leased; /* the mount would have learned of any change by another client since the newest reply */
+    bool reply_sets_size : 1;
+    bool is_appending : 1; /* the rest of a split append may follow (rule 8) */
+    bool is_file : 1;
+    bool is_leased : 1; /* the mount would have learned of any change by another client since the newest reply */
 };
 
 enum inode_event_kind {
     INODE_FETCHED,       /* the store has returned `attr` */
     INODE_SET,           /* the kernel gets `attr` in an unchecked reply */
     INODE_WRITTEN,       /* a write up to `end` has succeeded; `attr` may be NULL */
-    INODE_MISWRITTEN,    /* a write has failed, or an append has landed at another offset than the kernel assumes */
+    INODE_MISWRITTEN,    /* a write has failed, or an append has not ended at `end`, as the kernel assumes */
     INODE_PAGES_READ,    /* the kernel is reading from `start` to `end` into its page cache */
     INODE_PAGES_WRITTEN, /* a write has put its data there, from `start` to `end` */
+    INODE_APPEND_SPLIT,  /* an append has filled the rest of a page, and may continue in another request */
     INODE_END_SEEN,      /* a read has shown that the file ends at `end` */
     INODE_LEASE_ENDED,   /* another client has changed the inode, or may do so without notice */
     INODE_DROP_QUEUED,   /* the notifier will drop the contents */
@@ -115,6 +122,9 @@ unsigned inode_state_stale(const struct inode_state *state);
 
 /* Returns whether a READ reply must wait until the kernel's size equals `bytes`. */
 bool inode_state_delays_read(const struct inode_state *state, bool is_short);
+
+/* Returns whether an unchecked reply may still put null bytes into or after the data of a file that ends at `end`. */
+bool inode_state_awaits_reply(const struct inode_state *state, uint64_t end);
 
 /* Returns whether the kernel must discard a reply that cannot wait, because its size does not fit the cached pages. */
 bool inode_state_hides_reply(const struct inode_state *state);

@@ -9,7 +9,7 @@
 
 enum { CAPACITY_MIN = 64 };
 
-static_assert(sizeof(struct lookup_entry) == 72, "lookup_counts.h documents this size");
+static_assert(sizeof(struct lookup_entry) == 80, "lookup_counts.h documents this size");
 
 static struct hash_table table_of(const struct lookup_counts *inodes)
 {

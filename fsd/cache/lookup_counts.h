@@ -10,7 +10,7 @@
  *   owner    The owner and group that the kernel checks permissions against (caller.h).
  *   state    How current the kernel's copy of the inode is (inode_state.h).
  *
- * This is a hash table (hash_table.h) with 72 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
+ * This is a hash table (hash_table.h) with 80 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
  * caches.
  */
 #ifndef KV_FSD_CACHE_LOOKUP_COUNTS_H

@@ -1,6 +1,7 @@
 #include "fsd/host/inode_probe.h"
 
 #include "fsd/host/mountinfo.h"
+#include "fsd/host/proc_status.h"
 #include "kvcore/base/check.h"
 
 #include <errno.h>
@@ -105,6 +106,25 @@ int inode_probe_await_lock(int fd)
     char path[sizeof "/proc/self/fd/" + 12];
     snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
     return removexattr(path, "system.kvfs") != 0 && errno == ENOENT ? -ENOENT : 0;
+}
+
+int inode_probe_write_back(int fd)
+{
+    char path[sizeof "/proc/self/fd/" + 12];
+    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
+    int opened = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    if (opened < 0)
+        return -errno;
+    int rc = fdatasync(opened) == 0 ? 0 : -errno;
+    close(opened);
+    return rc;
+}
+
+int inode_probe_check_blocked(pid_t thread)
+{
+    struct proc_status status;
+    int rc = proc_status_read(thread, &status, NULL);
+    return rc < 0 ? rc : status.state == 'D';
 }
 
 void inode_probe_pause(void) { usleep(PAUSE_US); }

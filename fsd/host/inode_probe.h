@@ -1,6 +1,6 @@
 /* System calls on an inode of kvfs's own mount, which read and update the kernel's copy of its attributes.
  *
- * Except for inode_probe_peek, they may send FUSE requests, so the event loop must not call them. Each returns a
+ * Except for inode_probe_peek and inode_probe_check_blocked, they may send FUSE requests, so the event loop must not call them. Each returns a
  * negative errno on failure. The descriptors are opened with O_PATH, which needs no permission and sends no OPEN.
  */
 #ifndef KV_FSD_HOST_INODE_PROBE_H
@@ -8,6 +8,7 @@
 
 #include <stdint.h>
 #include <sys/stat.h>
+#include <sys/types.h>
 
 /* Makes the mount this thread's private working directory, even if the mount has moved. `device` is its device number,
  * such as "0:39". After a success, call inode_probe_leave. */
@@ -29,6 +30,11 @@ int inode_probe_fetch(int fd);
 int inode_probe_peek(int fd, struct stat *ret_attr);
 /* Takes and releases the inode's lock. The kernel may send a REMOVEXATTR meanwhile, which the mount rejects. */
 int inode_probe_await_lock(int fd);
+/* Writes the modified pages back and keeps them. Needs read permission. The kernel sends OPEN, FSYNC and RELEASE. */
+int inode_probe_write_back(int fd);
+
+/* Returns 1 if the thread waits uninterruptibly, as for a page or a lock, and 0 if not. */
+int inode_probe_check_blocked(pid_t thread);
 
 /* Sleeps before a fetch is repeated. */
 void inode_probe_pause(void);

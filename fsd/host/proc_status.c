@@ -32,6 +32,8 @@ static void parse_line(struct proc_status *status, struct buf *groups, const cha
         status->process = (pid_t)strtol(line + 5, NULL, 10);
     if (strncmp(line, "Uid:\t", 5) == 0)
         status->fsuid = (uid_t)strtoul(strrchr(line, '\t'), NULL, 10);
+    if (strncmp(line, "State:\t", 7) == 0)
+        status->state = line[7];
     if (strncmp(line, "Name:\t", 6) == 0)
         snprintf(status->name, sizeof status->name, "%.*s", (int)strcspn(line + 6, "\n"), line + 6);
     if (groups && strncmp(line, "Groups:", 7) == 0)

@@ -26,10 +26,18 @@ static const struct kv_request *reply_to_write(struct fs_call *call, const struc
     return NULL;
 }
 
+static const struct kv_request *reply_to_cached_write(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error)
+        return reply_to_write(call, reply);
+    fs_reply_write(call->req, call->id, call->size, call->offset + call->size);
+    return NULL;
+}
+
 static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
 {
     fs_record_write(call, reply, call->offset + call->size);
-    return reply_to_write(call, reply);
+    return reply_to_cached_write(call, reply);
 }
 
 /* The write-back of a mapping neither holds the inode's lock nor changes the kernel's size. */
@@ -72,28 +80,33 @@ static const struct kv_request *finish_buffered_direct_write(struct fs_call *cal
     return reply_to_direct_write(call, reply, call->offset, call->size);
 }
 
+static void record_moved_append(struct fs_call *call, const struct kv_reply *reply)
+{
+    const struct inode_event moved = {.kind = INODE_MISWRITTEN, .end = call->offset + call->size};
+    fs_record_write(call, reply, reply->uint);
+    attr_barrier_record(&call->fs->barrier, call->id, &moved);
+}
+
 /* The reply raises the kernel's size, which must not expose the null bytes at the end of a cached last page. */
 static const struct kv_request *finish_direct_append(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error || reply->uint == call->offset + call->size)
         return finish_direct_write(call, reply);
-    fs_record_write(call, reply, reply->uint);
-    attr_barrier_note(&call->fs->barrier, call->id, INODE_MISWRITTEN);
+    record_moved_append(call, reply);
     return reply_to_direct_write(call, reply, 0, 0);
 }
 
 /* The kernel has cached the data at the offset where it assumed the file to end. If the file ended elsewhere, the pages
- * and the size are wrong. With a server, the next getattr corrects them (attr_barrier.h). */
+ * and the size are wrong. */
 static const struct kv_request *finish_append(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
     if (reply->error || reply->uint == call->offset + call->size)
         return finish_write(call, reply);
-    fs_record_write(call, reply, reply->uint);
-    attr_barrier_note(&fs->barrier, call->id, INODE_MISWRITTEN);
+    record_moved_append(call, reply);
     if (!fs->backend->shared && fs->notifier)
         notifier_inode(fs->notifier, call->id, true);
-    return reply_to_write(call, reply);
+    return reply_to_cached_write(call, reply);
 }
 
 /* Makes the request clear the file's set-id bits, unless the caller has CAP_FSETID. Slow: see caller_identify. */
@@ -161,6 +174,12 @@ static fs_finish *choose_write_finish(const struct kernel_file *file)
     return direct_io_is_direct(file) ? finish_direct_write : finish_write;
 }
 
+static bool ends_first_page(uint64_t start, uint64_t end)
+{
+    uint64_t page_bytes = (uint64_t)getpagesize();
+    return end - start < page_bytes && end % page_bytes == 0;
+}
+
 /* An O_APPEND write goes to the current end of the file in the store, because other hosts may have appended since the
  * kernel computed its offset. The write-back of a mapping always uses its offset. */
 static void write_data(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
@@ -176,7 +195,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     if (!direct_io_is_direct(file) && !file->writepage)
         attr_barrier_record(&fs_of(req)->barrier, id_of_ino(ino), &paged);
     if (!direct_io_is_direct(file) && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file, false)) {
-        kernel_reply_write(req, size);
+        fs_reply_write(req, id_of_ino(ino), size, paged.end);
         return;
     }
     struct fs_call *call = fs_call(req, choose_write_finish(file));
@@ -209,7 +228,11 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         request.options |= KV_OPT_DURABILITY;
         request.durability = bytes_of("synced");
     }
+    struct fs *fs = call->fs;
+    bool may_continue = append && !fs->backend->shared && ends_first_page(paged.start, paged.end);
     fs_submit(call, &request);
+    if (may_continue)
+        attr_barrier_note(&fs->barrier, id_of_ino(ino), INODE_APPEND_SPLIT);
 }
 
 /* Removes security.capability if the file has it, and then starts the write. */
@@ -285,7 +308,10 @@ static void run_at(struct kernel_request *req, fs_finish *finish, uint64_t id, o
 static const struct kv_request *finish_fallocate(struct fs_call *call, const struct kv_reply *reply)
 {
     fs_record_write(call, reply, call->offset);
-    return finish_none(call, reply);
+    if (reply->error)
+        return finish_none(call, reply);
+    fs_reply_write(call->req, call->id, 0, 0);
+    return NULL;
 }
 
 /* The kernel updates its cached file size itself. */
@@ -366,7 +392,7 @@ static const struct kv_request *finish_copy(struct fs_call *call, const struct k
     if (reply->error)
         kernel_reply_error(call->req, fs_errno(call, reply->error));
     else
-        kernel_reply_write(call->req, (size_t)reply->uint);
+        fs_reply_write(call->req, call->id, (size_t)reply->uint, 0);
     return NULL;
 }
 

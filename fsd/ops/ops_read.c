@@ -13,14 +13,11 @@
 
 #include <stdlib.h>
 
-enum { WHOLE_VALUE_BYTES = 4096 }; /* a smaller value is in one page */
-
 enum { KEEP_MS = 100 }; /* a program on a busy host may wait this long for a processor */
 
 struct delayed_read {
     struct attr_wait wait;
     struct kernel_request *req;
-    uint64_t offset, size, version;
     struct buf data;
 };
 
@@ -51,23 +48,12 @@ static const struct kv_request *reply_to_read(struct fs_call *call, const struct
 }
 
 /* A recall or a new size makes the kernel drop the page, often before the program has copied it. If each new attempt
- * went to the store, a busy writer would starve the program. So the data is kept for that attempt. Swaps the
- * buffers. */
-static void keep_data(struct fs *fs, struct fs_last_read read, struct buf *data)
+ * went to the store, a busy writer would starve the program. So the data is kept for that attempt. */
+static void keep_data(struct fs_call *call, const struct inode_state *state, const struct kv_reply *reply)
 {
-    read.until_ms = uv_now(fs->deadlines.timer.loop) + KEEP_MS;
-    read.data = *data;
-    *data = fs->last_read.data;
-    fs->last_read = read;
-}
-
-static void keep_if_recalled(struct fs_call *call, const struct inode_state *state, const struct kv_reply *reply)
-{
-    struct fs *fs = call->fs;
-    const struct fs_last_read read = {
-        .id = call->id, .offset = call->offset, .size = call->size, .version = state->version};
-    if (fs->leased && (!state->is_leased || state->contents != PART_CURRENT) && gather(&fs->scratch, reply) == 0)
-        keep_data(fs, read, &fs->scratch);
+    const struct kept_read read = {call->id, call->offset, call->size, state->version,
+                                   .until_ms = uv_now(call->fs->deadlines.timer.loop) + KEEP_MS};
+    kept_reads_add(&call->fs->kept_reads, read, reply);
 }
 
 static void record_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
@@ -82,9 +68,8 @@ static void record_read(struct kernel_request *req, uint64_t id, uint64_t offset
 static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
 {
     struct fs *fs = fs_of(req);
-    const struct fs_last_read *last = &fs->last_read;
-    if (last->id != id || last->offset != offset || last->size < size ||
-        uv_now(fs->deadlines.timer.loop) >= last->until_ms)
+    const struct kept_read *last = kept_reads_find(&fs->kept_reads, id, offset);
+    if (!last || last->size < size || uv_now(fs->deadlines.timer.loop) >= last->until_ms)
         return false;
     const struct inode_state *state = attr_barrier_state(&fs->barrier, id);
     bool is_short = last->data.len < size;
@@ -98,38 +83,53 @@ static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64
     return true;
 }
 
-/* Returns whether the program would get null bytes, or a part of a small value that the file has never had. */
-static bool would_be_wrong(const struct fs_last_read *last, const struct delayed_read *read)
+/* Returns the data that fits the kernel's size. Returns NULL if the program would get null bytes, or a part of a small
+ * value that the file has never had. A value that continues an older one was probably appended to. With an
+ * embedded store, no getattr would keep later reads from an older value. */
+static const struct buf *choose_data(const struct fs *fs, const struct delayed_read *read)
 {
-    if (read->wait.result != ATTR_WAIT_TOO_SMALL)
-        return read->wait.result == ATTR_WAIT_TOO_LARGE;
-    bool is_appended = last->id == read->wait.attr.id && last->data.len && last->data.len <= read->data.len &&
-                       memcmp(last->data.data, read->data.data, last->data.len) == 0;
-    return read->wait.attr.size < WHOLE_VALUE_BYTES && !is_appended;
+    const struct attr_wait *wait = &read->wait;
+    if (wait->result == ATTR_WAIT_TOO_LARGE)
+        return NULL;
+    if (wait->result != ATTR_WAIT_SIZE_KEPT)
+        return &read->data;
+    const struct buf *prefix = wait->kernel_bytes <= wait->attr.size ? &read->data : NULL;
+    if (wait->read_start || wait->attr.size >= KEPT_VALUE_BYTES)
+        return prefix;
+    const struct buf *older = kept_reads_find_value(&fs->kept_reads, wait->attr.id, wait->kernel_bytes);
+    if (!older || (older->len == wait->kernel_bytes && older->len < KEPT_VALUE_BYTES && fs->backend->shared))
+        return older;
+    return prefix && memcmp(older->data, prefix->data, older->len) == 0 ? prefix : NULL;
 }
 
-/* An error unlocks the page for the thread that blocks the size. The kernel then reads the page once more, before it
- * passes the error to the program. */
+/* An error unlocks the page for the thread that blocks the size. After a failed readahead, the kernel reads the page
+ * once more, before it passes the error to the program. */
 static void on_size_stored(struct attr_wait *wait)
 {
     struct delayed_read *read = container_of(wait, struct delayed_read, wait);
-    struct fs *fs = fs_of(read->req);
-    bool is_short = read->data.len < read->size;
+    uint64_t size = wait->read_end - wait->read_start;
+    bool is_short = read->data.len < size;
+    const struct buf *data = is_short ? choose_data(fs_of(read->req), read) : &read->data;
     if (is_short && wait->result == ATTR_WAIT_OUTDATED)
-        start_read(read->req, wait->attr.id, read->offset, read->size, false);
-    else if (is_short && would_be_wrong(&fs->last_read, read))
-        kernel_reply_error(read->req, EINTR);
+        start_read(read->req, wait->attr.id, wait->read_start, size, false);
+    else if (data)
+        kernel_reply_data(read->req, data->data, data->len);
     else
-        kernel_reply_data(read->req, read->data.data, read->data.len);
-    const struct fs_last_read kept = {
-        .id = wait->attr.id, .offset = read->offset, .size = read->size, .version = read->version};
-    if (wait->result == ATTR_WAIT_DONE)
-        keep_data(fs, kept, &read->data);
+        kernel_reply_error(read->req, EINTR);
     buf_close(&read->data);
     free(read);
 }
 
-static void delay_reply(struct fs_call *call, const struct kv_reply *reply, uint64_t file_bytes)
+/* Returns whether the reply to a direct write is waiting for a drop that was queued after the READ had begun. */
+static bool precedes_drop(const struct fs_call *read, const struct inode_state *state)
+{
+    const struct fs_call *write = read->fs->awaiting;
+    while (write && (write->id != read->id || write->req->opcode != FUSE_WRITE))
+        write = write->next_awaiting;
+    return write && !state->read_pages;
+}
+
+static void delay_reply(struct fs_call *call, const struct kv_reply *reply, const struct inode_state *state)
 {
     struct buf data = {0};
     struct delayed_read *read = gather(&data, reply) < 0 ? NULL : malloc(sizeof *read);
@@ -138,11 +138,14 @@ static void delay_reply(struct fs_call *call, const struct kv_reply *reply, uint
         kernel_reply_error(call->req, ENOMEM);
         return;
     }
-    *read = (struct delayed_read){.req = call->req, .offset = call->offset, .size = call->size, .data = data};
-    read->version = attr_barrier_state(&call->fs->barrier, call->id)->version;
-    read->wait = (struct attr_wait){.attr = {.id = call->id, .mode = S_IFREG, .size = file_bytes},
-                                    .is_read = true,
-                                    .required = INODE_SIZE,
+    bool awaits_reply =
+        data.len < call->size && inode_state_awaits_reply(state, state->bytes) && !precedes_drop(call, state);
+    *read = (struct delayed_read){.req = call->req, .data = data};
+    read->wait = (struct attr_wait){.kind = ATTR_WAIT_READ,
+                                    .attr = {.id = call->id, .mode = S_IFREG, .size = state->bytes},
+                                    .read_start = call->offset,
+                                    .read_end = call->offset + call->size,
+                                    .required = INODE_SIZE | (awaits_reply ? INODE_REPLY : 0),
                                     .on_done = on_size_stored};
     kernel_request_set_interrupt(call->req, NULL, NULL);
     attr_barrier_wait(&call->fs->barrier, &read->wait);
@@ -163,11 +166,12 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
         attr_barrier_record(barrier, call->id, &end);
     else if (is_short && state->bytes > call->offset)
         return request_attr(call);
-    if (!inode_state_delays_read(state, is_short)) {
-        keep_if_recalled(call, state, reply);
+    bool is_delayed = inode_state_delays_read(state, is_short);
+    if (is_delayed || (call->fs->leased && (!state->is_leased || state->contents != PART_CURRENT)))
+        keep_data(call, state, reply);
+    if (!is_delayed)
         return reply_to_read(call, reply);
-    }
-    delay_reply(call, reply, state->bytes);
+    delay_reply(call, reply, state);
     return NULL;
 }
 

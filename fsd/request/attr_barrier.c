@@ -1,6 +1,7 @@
 #include "fsd/request/attr_barrier.h"
 
 #include "fsd/cache/logged_path.h"
+#include "fsd/host/inode_probe.h"
 #include "fsd/request/fs.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -8,6 +9,8 @@
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <sys/param.h>
+#include <unistd.h>
 
 enum {
     TICK_MS = 1,
@@ -16,12 +19,15 @@ enum {
     OPTIONAL_FETCHES_MAX = 20,
     RESERVED_THREADS = 2, /* for READs, and as many again for repairs that take no lock */
     ATTRS = INODE_PERMS | INODE_SIZE,
+    LOCKING_PARTS = INODE_REPLY | INODE_DIRTY, /* their repair takes the inode's lock */
 };
 
-static struct attr_wait *find_wait(const struct attr_barrier *barrier, uint64_t id, bool is_read)
+static bool is_read(const struct attr_wait *wait) { return wait->kind == ATTR_WAIT_READ; }
+
+static struct attr_wait *find_wait(const struct attr_barrier *barrier, uint64_t id, enum attr_wait_kind kind)
 {
     struct attr_wait *wait = TAILQ_FIRST(&barrier->waits);
-    while (wait && (wait->attr.id != id || wait->is_read != is_read || !wait->parts))
+    while (wait && (wait->attr.id != id || wait->kind != kind || !wait->parts))
         wait = TAILQ_NEXT(wait, link);
     return wait;
 }
@@ -30,12 +36,12 @@ static struct attr_wait *find_wait(const struct attr_barrier *barrier, uint64_t 
  * the program of another wait may hold it. */
 static struct attr_wait *find_first_wait(const struct attr_barrier *barrier, uint64_t id)
 {
-    struct attr_wait *read = find_wait(barrier, id, true);
+    struct attr_wait *read = find_wait(barrier, id, ATTR_WAIT_READ);
     if (read)
         return read;
-    struct attr_wait *oldest = find_wait(barrier, id, false);
+    struct attr_wait *oldest = find_wait(barrier, id, ATTR_WAIT_INODE);
     for (struct attr_wait *wait = oldest; wait; wait = TAILQ_NEXT(wait, link))
-        if (wait->attr.id == id && wait->parts && !(wait->parts & INODE_REPLY))
+        if (wait->attr.id == id && wait->kind == ATTR_WAIT_INODE && wait->parts && !(wait->parts & INODE_REPLY))
             return wait;
     return oldest;
 }
@@ -54,9 +60,11 @@ static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         if (wait->attr.id != id)
             continue;
-        if (!wait->is_read && results & INODE_NEW_ATTR)
+        if (wait->kind == ATTR_WAIT_INODE && results & INODE_NEW_ATTR)
             wait->attr = *event->attr;
-        if (wait->is_read && results & INODE_REPLY &&
+        if (event->kind == INODE_REPAIRED)
+            wait->parts &= ~(event->parts & INODE_REPLY);
+        if (is_read(wait) && results & INODE_REPLY &&
             (event->kind == INODE_SET ? event->attr->size != wait->attr.size : event->end > wait->attr.size)) {
             wait->parts = 0;
             wait->result = ATTR_WAIT_OUTDATED;
@@ -75,6 +83,10 @@ void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct
         (void)buf_append(&barrier->dropping, &id, sizeof id); /* otherwise a worker drops the contents again */
     if (results & INODE_INVALIDATE)
         kernel_notify_attrs(barrier->fs->conn, ino_of_id(id));
+    if (results & INODE_DROP_LISTING) /* cannot block, because the program has locked the directory against readers */
+        kernel_notify_inode(barrier->fs->conn, ino_of_id(id), 0, 0);
+    if (event->attr)
+        kept_reads_on_attr(&barrier->fs->kept_reads, event->attr);
     if (results & INODE_DROP_RANGE && barrier->fs->notifier)
         notifier_range(barrier->fs->notifier, id, event->start, event->end - event->start);
     for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
@@ -121,7 +133,8 @@ static void pass_blocking_steps(struct attr_repair *repair)
 {
     struct attr_barrier *barrier = repair->barrier;
     unsigned new_contents = repair->results & INODE_NEW_CONTENTS;
-    unsigned lasting = repair->blocking & ~(repair->results & (INODE_REPLY | (new_contents ? INODE_CONTENTS : 0)));
+    unsigned lasting =
+        repair->blocking & ~(repair->results & (INODE_REPLY | (new_contents ? INODE_CONTENTS : 0))) & ~INODE_DIRTY;
     record_repaired(barrier, repair->worker.id, lasting | new_contents);
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
         if (wait->attr.id == repair->worker.id)
@@ -133,9 +146,9 @@ static void pass_blocking_steps(struct attr_repair *repair)
 static struct stat wanted_attr(const struct attr_barrier *barrier, const struct attr_wait *wait,
                                const struct stat *cached)
 {
-    struct stat wanted = wait->is_read ? *cached : attr_to_stat(&wait->attr, &barrier->fs->view);
+    struct stat wanted = is_read(wait) ? *cached : attr_to_stat(&wait->attr, &barrier->fs->view);
     if (!S_ISDIR(wanted.st_mode))
-        wanted.st_size = (off_t)(wait->is_read ? wait->attr.size : attr_barrier_state(barrier, wait->attr.id)->bytes);
+        wanted.st_size = (off_t)(is_read(wait) ? wait->attr.size : attr_barrier_state(barrier, wait->attr.id)->bytes);
     return wanted;
 }
 
@@ -146,7 +159,7 @@ static unsigned compare(struct attr_repair *repair, const struct attr_wait *wait
     if (!attr_worker_peek(&repair->worker, &cached))
         return 0;
     struct stat wanted = wanted_attr(repair->barrier, wait, &cached);
-    bool has_perms = !wait->is_read && cached.st_mode == wanted.st_mode && cached.st_uid == wanted.st_uid &&
+    bool has_perms = !is_read(wait) && cached.st_mode == wanted.st_mode && cached.st_uid == wanted.st_uid &&
                      cached.st_gid == wanted.st_gid;
     return (has_perms ? INODE_PERMS : 0) |
            (cached.st_size == wanted.st_size || S_ISDIR(cached.st_mode) ? INODE_SIZE : 0);
@@ -164,7 +177,8 @@ static bool verify(struct attr_repair *repair)
     kernel_notify_attrs(barrier->fs->conn, ino_of_id(id));
     unsigned parts = compare(repair, first), gained = parts & first->parts;
     first->parts &= ~parts;
-    if (first->is_read && (first->attr.size != attr_barrier_state(barrier, id)->bytes || find_wait(barrier, id, true)))
+    if (is_read(first) &&
+        (first->attr.size != attr_barrier_state(barrier, id)->bytes || find_wait(barrier, id, ATTR_WAIT_READ)))
         return gained;
     record_repaired(barrier, id, parts);
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
@@ -177,7 +191,7 @@ static void abandon(struct attr_barrier *barrier, struct attr_wait *wait, const 
 {
     struct logged_path path;
     uint64_t now_ms = uv_now(barrier->timer.loop);
-    bool is_unverified = wait->parts & wait->required && !barrier->fs->from_replica;
+    bool is_unverified = wait->parts & wait->required & ~INODE_DIRTY && !barrier->fs->from_replica;
     wait->parts = 0;
     wait->result = ATTR_WAIT_UNVERIFIED;
     barrier->unverified_count += is_unverified;
@@ -205,12 +219,13 @@ static void on_failed(struct attr_repair *repair)
     bool is_evicted = (repair->error == -ENOENT || repair->error == -ESTALE) &&
                       kernel_notify_attrs(barrier->fs->conn, ino_of_id(repair->worker.id)) == -ENOENT;
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
-        if (wait->attr.id != repair->worker.id || !wait->parts || wait->number > repair->last_wait)
+        if (wait->attr.id != repair->worker.id || !wait->parts || wait->number > repair->last_wait ||
+            (repair->worker.parts ^ wait->parts) & INODE_DIRTY)
             continue;
         if (is_evicted)
             wait->required = 0;
         abandon(barrier, wait, reason);
-        if (!wait->is_read)
+        if (wait->kind == ATTR_WAIT_INODE)
             record_repaired(barrier, wait->attr.id, ATTRS | INODE_REPLY);
     }
 }
@@ -224,16 +239,24 @@ static bool may_await_page(const struct attr_repair *repair, const struct attr_w
     return repair->blocking || (repair->sent_size >= 0 && (is_silent || repair->sent_size != (off_t)read->attr.size));
 }
 
-/* Returns whether a worker is repairing the inode, and cannot be blocked by the program that waits. */
-static bool has_worker(const struct attr_barrier *barrier, const struct attr_wait *wait)
+/* Returns whether the worker makes progress for this wait, and cannot be blocked needlessly by its program. */
+static bool serves(const struct attr_repair *repair, const struct attr_wait *wait)
 {
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
-        const struct attr_repair *repair = &barrier->repairs[i];
-        if (repair->worker.id == wait->attr.id &&
-            !(wait->is_read ? may_await_page(repair, wait) : repair->blocking & ~wait->parts & INODE_REPLY))
-            return true;
-    }
-    return false;
+    if (repair->worker.id != wait->attr.id)
+        return false;
+    if (wait->kind == ATTR_WAIT_STEP)
+        return repair->first_wait == wait->number;
+    if (is_read(wait) && wait->parts & INODE_REPLY)
+        return repair->blocking == INODE_REPLY;
+    return !(is_read(wait) ? may_await_page(repair, wait) : repair->blocking & ~wait->parts & LOCKING_PARTS);
+}
+
+static struct attr_worker *find_worker(struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        if (serves(&barrier->repairs[i], wait))
+            return &barrier->repairs[i].worker;
+    return NULL;
 }
 
 /* Writes the path by which an unprivileged worker opens the inode. Dropping a listing needs none. */
@@ -268,10 +291,14 @@ static void start_worker(struct attr_barrier *barrier, const struct attr_wait *w
     repair->worker.conn = barrier->fs->conn;
     repair->worker.id = wait->attr.id;
     repair->worker.parts = wait->parts;
+    repair->worker.write_end = wait->write_end;
+    repair->worker.is_at_last_page = false;
     repair->worker.is_recognized = !barrier->doubts_thread_ids;
     choose_path(barrier->fs, repair, wait);
+    repair->type = wait->attr.mode & S_IFMT;
+    repair->first_wait = wait->number;
     repair->last_wait = barrier->wait_count;
-    repair->blocking = wait->parts & (INODE_REPLY | INODE_CONTENTS);
+    repair->blocking = wait->parts & ~ATTRS;
     repair->results = 0;
     repair->sent_size = -1;
     repair->is_resizing = false;
@@ -279,13 +306,19 @@ static void start_worker(struct attr_barrier *barrier, const struct attr_wait *w
     CHECK(uv_queue_work(barrier->timer.loop, &repair->work, on_work, on_work_done) == 0);
 }
 
+static bool is_behind_read(const struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    const struct attr_wait *read = find_wait(barrier, wait->attr.id, ATTR_WAIT_READ);
+    return read && read != wait && (is_read(wait) || (wait->kind == ATTR_WAIT_INODE && read->parts & INODE_REPLY));
+}
+
 /* Threads are reserved for the waits whose programs may hold a page or a lock for which the other workers wait. */
 static void start_workers(struct attr_barrier *barrier)
 {
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
-        unsigned reserved = wait->is_read ? 0 : wait->parts & INODE_REPLY ? 2 * RESERVED_THREADS : RESERVED_THREADS;
-        if (wait->parts && barrier->busy + reserved < ATTR_BARRIER_THREADS && !has_worker(barrier, wait) &&
-            (!wait->is_read || wait == find_wait(barrier, wait->attr.id, true)))
+        unsigned reserved = wait->parts & LOCKING_PARTS ? 2 * RESERVED_THREADS : is_read(wait) ? 0 : RESERVED_THREADS;
+        if (wait->parts && barrier->busy + reserved < ATTR_BARRIER_THREADS && !find_worker(barrier, wait) &&
+            !is_behind_read(barrier, wait))
             start_worker(barrier, wait);
     }
 }
@@ -302,12 +335,13 @@ static void end_waits(struct attr_barrier *barrier, uint64_t finished)
     struct attr_wait *wait = TAILQ_FIRST(&barrier->waits);
     while (wait) {
         uint64_t id = wait->attr.id;
-        if (wait->parts || !(wait->is_read || id == finished || age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)) {
+        if (wait->parts ||
+            !(wait->kind != ATTR_WAIT_INODE || id == finished || age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)) {
             wait = TAILQ_NEXT(wait, link);
             continue;
         }
         TAILQ_REMOVE(&barrier->waits, wait, link);
-        if (!wait->is_read && wait->result == ATTR_WAIT_DONE &&
+        if (wait->kind == ATTR_WAIT_INODE && wait->result == ATTR_WAIT_DONE &&
             inode_state_hides_reply(attr_barrier_state(barrier, id)))
             kernel_notify_attrs(barrier->fs->conn, ino_of_id(id));
         wait->on_done(wait);
@@ -329,13 +363,67 @@ static void on_work_done(uv_work_t *work, int status)
     start_workers(barrier);
 }
 
+/* Returns whether the worker of a READ or of a write is probably waiting for the page that this call has locked. */
+static bool is_deadlocked(struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    if (wait->kind == ATTR_WAIT_INODE || !(wait->parts & (is_read(wait) ? INODE_REPLY : INODE_CONTENTS)))
+        return false;
+    const struct attr_worker *worker = find_worker(barrier, wait);
+    bool is_overdue = age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS;
+    if (!worker)
+        return is_overdue;
+    pid_t thread = worker->thread;
+    if (!thread || inode_probe_check_blocked(thread) == 0)
+        return false;
+    if (is_read(wait))
+        return is_overdue || inode_probe_check_blocked((pid_t)attr_barrier_state(barrier, wait->attr.id)->writer) > 0;
+    return is_overdue || (worker->is_at_last_page && !find_wait(barrier, wait->attr.id, ATTR_WAIT_READ));
+}
+
+/* Ends the wait of a READ with the size that the kernel has, which can change only after the page is unlocked. */
+static void keep_size(struct attr_barrier *barrier, struct attr_wait *read, uint64_t kernel_bytes)
+{
+    read->parts = 0;
+    read->result = ATTR_WAIT_SIZE_KEPT;
+    read->kernel_bytes = kernel_bytes;
+    attr_barrier_note(barrier, read->attr.id, INODE_MISWRITTEN);
+}
+
+/* A writer that waits for the last page has applied its previous reply, or will drop that page before it does. */
+static bool is_reply_harmless(const struct inode_state *state, const struct attr_wait *read)
+{
+    uint64_t page_bytes = (uint64_t)getpagesize();
+    return !state->reply_sets_size &&
+           (state->reply_bytes - 1) / page_bytes <= MAX(read->attr.size, read->read_start) / page_bytes;
+}
+
+static void end_deadlock(struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    struct attr_worker *worker = find_worker(barrier, wait);
+    const struct inode_state *state = attr_barrier_state(barrier, wait->attr.id);
+    uint64_t reply_bytes = state->reply_bytes;
+    struct stat cached;
+    wait->parts = 0;
+    if (!is_read(wait))
+        return;
+    if (is_reply_harmless(state, wait))
+        wait->parts = INODE_SIZE;
+    else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
+             (uint64_t)cached.st_size == reply_bytes)
+        keep_size(barrier, wait, reply_bytes);
+    else
+        wait->result = ATTR_WAIT_TOO_LARGE;
+}
+
 static void on_tick(uv_timer_t *timer)
 {
     struct attr_barrier *barrier = timer->data;
     for (struct attr_repair *repair = barrier->repairs; repair < barrier->repairs + ATTR_BARRIER_THREADS; repair++)
-        while (find_wait(barrier, repair->worker.id, true) && verify(repair))
+        while (find_wait(barrier, repair->worker.id, ATTR_WAIT_READ) && verify(repair))
             continue;
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
+        if (is_deadlocked(barrier, wait))
+            end_deadlock(barrier, wait);
         if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
             wait->parts &= wait->required | (wait->fetches < OPTIONAL_FETCHES_MAX ? INODE_SIZE : 0);
         if (wait->parts && age_ms(barrier, wait) >= ATTR_BARRIER_DEADLINE_MS)
@@ -349,7 +437,8 @@ static void on_tick(uv_timer_t *timer)
 
 void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait)
 {
-    wait->parts = wait->is_read ? INODE_SIZE : inode_state_stale(attr_barrier_state(barrier, wait->attr.id));
+    wait->parts =
+        wait->kind == ATTR_WAIT_INODE ? inode_state_stale(attr_barrier_state(barrier, wait->attr.id)) : wait->required;
     if (!wait->parts || barrier->is_stopped) {
         wait->on_done(wait);
         return;
@@ -360,6 +449,17 @@ void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait)
     if (!uv_is_active((uv_handle_t *)&barrier->timer))
         uv_timer_start(&barrier->timer, on_tick, TICK_MS, TICK_MS);
     start_workers(barrier);
+}
+
+bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id)
+{
+    for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
+        if (wait->attr.id == id && wait->parts & INODE_SIZE && age_ms(barrier, wait) < ATTR_BARRIER_OPTIONAL_MS)
+            return true;
+    for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
+        if (barrier->repairs[i].worker.id == id && barrier->repairs[i].is_resizing)
+            return true;
+    return false;
 }
 
 /* --- the workers' requests --- */
@@ -376,14 +476,14 @@ static bool may_be_truncating(const struct kernel_conn *conn)
 static void count_fetch(struct attr_barrier *barrier, uint64_t id)
 {
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
-        wait->fetches += wait->attr.id == id && !(wait->is_read && may_be_truncating(barrier->fs->conn));
+        wait->fetches += wait->attr.id == id && !(is_read(wait) && may_be_truncating(barrier->fs->conn));
 }
 
-/* A worker that has changed the size zeroes the cached pages beyond it whenever it resumes, even pages that were read
+/* A worker that has changed the size zeroes the rest of the last page whenever it resumes, even if that page was read
  * later. Returns whether a worker may still do so at this size. */
 static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, off_t size)
 {
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
+    for (size_t i = 0; size % getpagesize() && i < ATTR_BARRIER_THREADS; i++) {
         const struct attr_repair *repair = &barrier->repairs[i];
         if (repair->worker.id == id && repair->is_resizing && repair->sent_size == size)
             return true;
@@ -400,24 +500,29 @@ static void end_resize(struct attr_repair *repair, const struct stat *cached)
     repair->is_resizing = false;
 }
 
+/* Returns whether the kernel's size ends in a stale page other than those of the READ. */
+static bool has_old_last_page(const struct attr_barrier *barrier, const struct attr_wait *wait, uint64_t size)
+{
+    return is_read(wait) && (size < wait->read_start || size >= wait->read_end) &&
+           inode_state_stale(attr_barrier_state(barrier, wait->attr.id)) & INODE_CONTENTS;
+}
+
 /* Returns whether the worker should store `wanted`. A new size beside old pages would expose their null bytes. */
 static bool should_store(struct attr_repair *repair, struct attr_wait *wait, const struct stat *wanted,
                          const struct stat *cached)
 {
-    if (wanted->st_size > cached->st_size && may_truncate_pages(repair->barrier, wait->attr.id, cached->st_size)) {
-        if (wait->is_read) { /* that worker waits for the page, so the size can grow only after the reply */
-            wait->parts = 0;
-            wait->result = ATTR_WAIT_TOO_SMALL;
-            attr_barrier_note(repair->barrier, wait->attr.id, INODE_MISWRITTEN);
-        }
+    if (wanted->st_size > cached->st_size && (may_truncate_pages(repair->barrier, wait->attr.id, cached->st_size) ||
+                                              has_old_last_page(repair->barrier, wait, (uint64_t)cached->st_size))) {
+        if (is_read(wait))
+            keep_size(repair->barrier, wait, (uint64_t)cached->st_size);
         return false;
     }
-    if (wait->is_read && wait->fetches >= READ_FETCHES_MAX) {
+    if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX) {
         wait->parts = 0;
         wait->result = cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE;
         return false;
     }
-    if (!wait->is_read && wanted->st_size != cached->st_size && S_ISREG(wanted->st_mode) &&
+    if (!is_read(wait) && wanted->st_size != cached->st_size && S_ISREG(wanted->st_mode) &&
         attr_barrier_state(repair->barrier, wait->attr.id)->contents == PART_STALE)
         wait->parts |= INODE_CONTENTS;
     return !(wait->parts & (INODE_CONTENTS | INODE_REPLY));
@@ -445,14 +550,15 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
     } else {
         kernel_reply_error(req, EALREADY);
     }
+    end_waits(barrier, 0);
 }
 
 /* Querying the store would lease a directory that the worker only traverses, and other clients would have to wait for
  * its recall. The notification makes the kernel discard the reply, and check the permissions that it has cached. */
-static void serve_traversal(struct fs *fs, struct kernel_request *req, uint64_t ino)
+static void serve_traversal(struct fs *fs, struct kernel_request *req, uint64_t ino, uint32_t type)
 {
     kernel_notify_attrs(fs->conn, ino);
-    kernel_reply_attr(req, &(struct stat){.st_mode = S_IFDIR}, 0);
+    kernel_reply_attr(req, &(struct stat){.st_mode = type}, 0);
 }
 
 /* The kernel must discard these attributes too, or the worker could block on a page while it holds the lock of
@@ -461,14 +567,14 @@ static void serve_alias(struct attr_repair *repair, struct kernel_request *req, 
 {
     struct fs *fs = repair->barrier->fs;
     uint64_t id = repair->worker.id;
-    const struct attr_wait *wait = find_first_wait(repair->barrier, id);
-    if (!wait || !fs_kernel_has_inode(fs, id) || kernel_notify_attrs(fs->conn, ino_of_id(id)) < 0 ||
+    const struct kv_attr attr = {.id = id, .mode = repair->type};
+    if (!fs_kernel_has_inode(fs, id) || kernel_notify_attrs(fs->conn, ino_of_id(id)) < 0 ||
         lookup_counts_add(&fs->inodes, id) < 0) {
         kernel_reply_error(req, ENOENT);
         return;
     }
     repair->worker.alias_dir = dir;
-    kernel_reply_entry(req, &(struct kernel_entry){.ino = ino_of_id(id), .attr = attr_to_stat(&wait->attr, &fs->view)});
+    kernel_reply_entry(req, &(struct kernel_entry){.ino = ino_of_id(id), .attr = attr_to_stat(&attr, &fs->view)});
 }
 
 /* A thread in another PID namespace has the id 0. */
@@ -489,11 +595,15 @@ bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req
     if (req->opcode == FUSE_GETATTR && attr_worker_peek(&repair->worker, &cached)) {
         serve_fetch(repair, req, &cached);
     } else if (req->opcode == FUSE_GETATTR) {
-        serve_traversal(barrier->fs, req, ino);
+        serve_traversal(barrier->fs, req, ino, ino == ino_of_id(repair->worker.id) ? repair->type : S_IFDIR);
     } else if (req->opcode == FUSE_LOOKUP && control_files_has_ino(ino)) {
         serve_alias(repair, req, ino);
     } else if (req->opcode == FUSE_LOOKUP && ino == ino_of_id(repair->worker.id)) {
-        kernel_reply_error(req, ESTALE); /* the kernel has forgotten the inode of the handle */
+        kernel_reply_error(req, ESTALE);   /* the kernel has forgotten the inode of the handle */
+    } else if (req->opcode == FUSE_OPEN) { /* a FLUSH would block the exit of a killed kvfs */
+        kernel_reply_open(req, &(struct kernel_file){.keep_cache = true, .noflush = true});
+    } else if (req->opcode == FUSE_FSYNC) {
+        kernel_reply_error(req, 0);
     } else if (req->opcode == FUSE_STATFS || req->opcode == FUSE_REMOVEXATTR) {
         repair->worker.is_recognized = true;
         barrier->doubts_thread_ids = false;

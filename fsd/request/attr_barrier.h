@@ -14,6 +14,9 @@
  * A READ whose end of file disagrees with the kernel's size waits in the same way, and takes precedence, because its
  * page is locked. The worker that stores the size then blocks on that page, so a timer checks the kernel's size too.
  *
+ * The reply to a write or setattr can raise the kernel's size, which would expose the null bytes of an old last page.
+ * Such a reply therefore waits until the stale pages are gone. A page that the write keeps locked has no valid data.
+ *
  * A worker may wait for a page or a lock that the waiting program holds. Two deadlines prevent a deadlock. After
  * ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that the kernel keeps discarding, unless it
  * requires them. After ATTR_BARRIER_DEADLINE_MS, or if the worker cannot open the inode, the reply is sent unverified,
@@ -34,24 +37,34 @@ enum {
 
 struct fs;
 
+enum attr_wait_kind {
+    ATTR_WAIT_INODE, /* for all stale parts */
+    ATTR_WAIT_READ,  /* for the size that belongs to the data of a READ */
+    ATTR_WAIT_STEP,  /* for only the required step: the lock, the drop of the pages, or their write-back */
+};
+
 enum attr_wait_result {
     ATTR_WAIT_DONE,
     ATTR_WAIT_UNVERIFIED, /* the reply must be sent although the repair has failed */
     ATTR_WAIT_OUTDATED,   /* a READ must be repeated, because this mount has changed the file meanwhile */
-    ATTR_WAIT_TOO_LARGE,  /* the kernel's size stays beyond the end of a READ, because a local write is in progress */
-    ATTR_WAIT_TOO_SMALL,  /* it cannot grow to the end of a READ until the page is unlocked */
+    ATTR_WAIT_TOO_LARGE,  /* the kernel's size is or may become too large, because a local write is in progress */
+    ATTR_WAIT_SIZE_KEPT,  /* the kernel's size cannot change until the READ's page is unlocked */
 };
 
 /* A reply that waits. The caller allocates it, sets the first group of fields and zeroes the rest. */
 struct attr_wait {
-    struct kv_attr attr; /* the newest attributes; for a READ, only the id, the type and the size */
-    bool is_read;
-    unsigned required; /* the parts on which the call is known to depend */
+    enum attr_wait_kind kind;
+    struct kv_attr
+        attr; /* ATTR_WAIT_INODE: the newest attributes; otherwise the barrier uses only the id, the type and the size */
+    uint64_t read_start, read_end; /* the pages that a READ has locked */
+    uint64_t write_end;            /* the end of a write that may keep its last page locked, or 0 */
+    unsigned required;             /* the parts on which the call is known to depend */
     void (*on_done)(struct attr_wait *wait);
 
     enum attr_wait_result result;
-    unsigned parts;   /* the parts that are still to be repaired */
-    unsigned fetches; /* attempts to store the attributes */
+    uint64_t kernel_bytes; /* the kernel's size, with ATTR_WAIT_SIZE_KEPT */
+    unsigned parts;        /* the parts that are still to be repaired */
+    unsigned fetches;      /* attempts to store the attributes */
     uint64_t number, since_ms;
     TAILQ_ENTRY(attr_wait) link;
 };
@@ -62,11 +75,13 @@ struct attr_repair {
     struct attr_worker worker; /* idle if its id is 0 */
     uv_work_t work;
     int error;
-    uint64_t last_wait; /* the number of the last wait that began before the worker */
-    unsigned blocking;  /* INODE_REPLY and INODE_CONTENTS, until the worker is known to have passed those steps */
-    unsigned results;   /* those of inode_state_step since the worker's start */
-    bool is_resizing;   /* the worker may still be applying a reply that changes the size */
-    off_t sent_size;    /* the size in the last reply to the worker, or -1 */
+    uint32_t type;       /* S_IFMT of the inode */
+    uint64_t first_wait; /* the number of the wait for which the worker was started */
+    uint64_t last_wait;  /* the number of the last wait that began before the worker */
+    unsigned blocking;   /* the parts other than attributes, until the worker is known to have passed those steps */
+    unsigned results;    /* those of inode_state_step since the worker's start */
+    bool is_resizing;    /* the worker may still be applying a reply that changes the size */
+    off_t sent_size;     /* the size in the last reply to the worker, or -1 */
     uint64_t sent_ms;
 };
 
@@ -103,6 +118,9 @@ void attr_barrier_on_notified(struct attr_barrier *barrier);
 
 /* Calls wait->on_done once the inode's stale parts are repaired, which may be immediately. */
 void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait);
+
+/* Returns whether a worker is giving the kernel a new size of the file, or is about to. */
+bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id);
 
 /* Replies and returns true if the request is one of a worker's, and needs no reply from the store. */
 bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req, uint64_t ino);

@@ -49,9 +49,20 @@ static int open_inode(struct attr_worker *worker)
     return fd;
 }
 
-static void drop_contents(const struct attr_worker *worker)
+/* The page that a write may keep locked comes last. */
+static void drop_contents(struct attr_worker *worker)
 {
-    kernel_notify_inode(worker->conn, ino_of_id(worker->id), 0, 0);
+    uint64_t ino = ino_of_id(worker->id);
+    int64_t start = 0, length = 0;
+    if (worker->write_end) {
+        length = getpagesize();
+        start = (int64_t)(worker->write_end - 1) / length * length;
+        kernel_notify_inode(worker->conn, ino, start + length, 0);
+        if (start)
+            kernel_notify_inode(worker->conn, ino, 0, start);
+        worker->is_at_last_page = true;
+    }
+    kernel_notify_inode(worker->conn, ino, start, length);
 }
 
 static int repair(struct attr_worker *worker)
@@ -59,8 +70,10 @@ static int repair(struct attr_worker *worker)
     int fd = open_inode(worker);
     if (fd < 0)
         return fd;
+    int rc = worker->parts & INODE_DIRTY ? inode_probe_write_back(fd) : 0;
     set_fd(worker, fd);
-    int rc = worker->parts & INODE_REPLY ? inode_probe_await_lock(fd) : 0;
+    if (rc == 0 && worker->parts & INODE_REPLY)
+        rc = inode_probe_await_lock(fd);
     if (rc == 0 && worker->parts & INODE_CONTENTS)
         drop_contents(worker);
     for (unsigned fetches = 0; rc == 0 && inode_probe_fetch(fd) == 0; fetches++)

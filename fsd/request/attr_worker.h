@@ -21,12 +21,14 @@ struct attr_worker {
     const char *mountpoint, *device_number;
     uint64_t id;
     unsigned parts;      /* the stale parts (inode_state.h) */
+    uint64_t write_end;  /* as in struct attr_wait */
     char path[PATH_MAX]; /* below the mount point; empty if unknown */
 
     /* Shared with the event loop. */
     atomic_int thread;           /* 0 unless attr_worker_run is running */
     atomic_bool is_recognized;   /* the thread's requests carry its id, which depends on the mount's PID namespace */
     _Atomic(uint64_t) alias_dir; /* the directory in which the loop has given the inode its second name, or 0 */
+    atomic_bool is_at_last_page; /* all pages are gone, except for the one before `write_end` */
     uv_mutex_t mutex;            /* keeps `fd` open for attr_worker_peek */
     int fd;                      /* -1 unless the inode is open */
 };

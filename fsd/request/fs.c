@@ -50,7 +50,7 @@ void fs_close(struct fs *fs)
     dentries_close(&fs->dentries);
     moved_dirs_close(fs);
     inode_refresh_close(&fs->refresh);
-    buf_close(&fs->last_read.data);
+    kept_reads_close(&fs->kept_reads);
     buf_close(&fs->scratch);
     buf_close(&fs->groups);
     uv_close((uv_handle_t *)&fs->deadlines.timer, NULL);

@@ -32,6 +32,7 @@
 #include "fsd/cache/attr.h"
 #include "fsd/cache/dentries.h"
 #include "fsd/cache/inuse_replies.h"
+#include "fsd/cache/kept_reads.h"
 #include "fsd/cache/lookup_counts.h"
 #include "fsd/cache/meta_cache.h"
 #include "fsd/cache/notifier.h"
@@ -132,14 +133,6 @@ struct fs_deadlines {
     uv_timer_t timer; /* fires at the earliest deadline */
 };
 
-/* The last READ whose pages the kernel may drop before their use (ops_read.c). */
-struct fs_last_read {
-    uint64_t id, offset, size;
-    uint64_t version; /* the newest version that was known when the data arrived */
-    uint64_t until_ms;
-    struct buf data;
-};
-
 /* The interface through which a write buffer (writeback.h) takes part in the calls of programs. */
 struct fs_buffer_ops {
     /* Runs before a request is sent. Returns true if the request has to wait for buffered changes. The request is then
@@ -198,7 +191,7 @@ struct fs {
     int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_mono_ms */
     struct attr_barrier barrier;
     struct inode_refresh refresh;
-    struct fs_last_read last_read;
+    struct kept_reads kept_reads;
     struct releases releases;
     struct inuse_replies inuse;
     struct kv_attr root; /* the root's last known attributes */
@@ -275,6 +268,9 @@ int fs_errno(const struct fs_call *call, int error);
 /* Replies with an entry and increments the inode's lookup count, or replies with an error if that fails. */
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
+/* Replies to a successful write, copy or fallocate of `size` bytes, once the file's stale pages are gone.
+ * `write_end` is as in struct attr_wait. */
+void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64_t write_end);
 /* Replies to a setattr. */
 void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *attr, bool leased);
 /* Replies to a getattr with attributes from the mount's cache. */

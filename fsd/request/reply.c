@@ -69,6 +69,12 @@ static const struct inode_state *record_reply(struct kernel_request *req, const 
     return attr_barrier_state(barrier, attr->id);
 }
 
+/* Returns whether the kernel must discard a lookup's new permissions, although chmod(2) uses them without a getattr. */
+static bool hides_perms(const struct inode_state *state)
+{
+    return inode_state_hides_reply(state) && inode_state_stale(state) & INODE_PERMS;
+}
+
 int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_entry *ret_entry)
 {
     struct fs *fs = call->fs;
@@ -85,6 +91,8 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
         is_unchecked(call->req) && (fs->backend->shared || state->reply != REPLY_APPLIED || !state->is_leased);
     if (inode_state_hides_reply(state))
         kernel_notify_attrs(fs->conn, ino_of_id(attr->id));
+    if (hides_perms(state))
+        timeout = 0;
     *ret_entry = (struct kernel_entry){
         .ino = ino_of_id(attr->id),
         .attr = attr_to_stat(attr, &fs->view),
@@ -153,28 +161,92 @@ double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry)
     return FS_NEGATIVE_CACHE_MS / 1000.0;
 }
 
+/* A reply that waits at the barrier. */
+struct delayed_reply {
+    struct attr_wait wait;
+    struct kernel_request *req;
+    struct kernel_entry entry;
+    size_t written_bytes;
+};
+
+static void send_written(struct kernel_request *req, size_t size)
+{
+    if (req->opcode == FUSE_FALLOCATE)
+        kernel_reply_error(req, 0);
+    else
+        kernel_reply_write(req, size);
+}
+
+static void on_repaired(struct attr_wait *wait)
+{
+    struct delayed_reply *delayed = container_of(wait, struct delayed_reply, wait);
+    struct kernel_request *req = delayed->req;
+    struct fs *fs = fs_of(req);
+    if (req->opcode == FUSE_GETATTR || req->opcode == FUSE_STATX || req->opcode == FUSE_SETATTR)
+        fs_reply_stat(req, &wait->attr, 0);
+    else if (!delayed->entry.ino)
+        send_written(req, delayed->written_bytes);
+    else if (kernel_reply_entry(req, &delayed->entry) < 0)
+        fs_forget(fs, wait->attr.id, 1);
+    free(delayed);
+}
+
+/* Returns false if memory runs out. */
+static bool delay_reply(struct delayed_reply reply)
+{
+    struct delayed_reply *delayed = malloc(sizeof *delayed);
+    if (!delayed)
+        return false;
+    *delayed = reply;
+    delayed->wait.on_done = on_repaired;
+    kernel_request_set_interrupt(reply.req, NULL, NULL); /* no server request is left to interrupt */
+    attr_barrier_wait(&fs_of(reply.req)->barrier, &delayed->wait);
+    return true;
+}
+
+static bool has_stale_pages(struct kernel_request *req, uint64_t id)
+{
+    const struct inode_state *state = attr_barrier_state(&fs_of(req)->barrier, id);
+    return state->is_file && inode_state_stale(state) & INODE_CONTENTS;
+}
+
+static struct attr_wait pages_wait(const struct kv_attr *attr, uint64_t write_end)
+{
+    return (struct attr_wait){ATTR_WAIT_STEP, *attr, .write_end = write_end, .required = INODE_CONTENTS};
+}
+
+void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64_t write_end)
+{
+    const struct kv_attr file = {.id = id, .mode = S_IFREG};
+    if (!has_stale_pages(req, id) ||
+        !delay_reply((struct delayed_reply){pages_wait(&file, write_end), req, .written_bytes = size}))
+        send_written(req, size);
+}
+
+/* Returns true if the reply waits at the barrier. */
+static bool delay_entry(struct kernel_request *req, const struct kv_attr *attr, const struct kernel_entry *entry)
+{
+    bool is_lookup = req->opcode == FUSE_LOOKUP;
+    if (is_lookup ? !hides_perms(attr_barrier_state(&fs_of(req)->barrier, attr->id)) : !has_stale_pages(req, attr->id))
+        return false;
+    struct delayed_reply reply = {pages_wait(attr, 0), req, .entry = *entry};
+    if (is_lookup)
+        reply.wait = (struct attr_wait){ATTR_WAIT_INODE, *attr, .required = INODE_PERMS | INODE_CONTENTS};
+    writeback_apply(fs_of(req), &reply.wait.attr);
+    reply.entry.entry_timeout_s = 0;
+    return delay_reply(reply);
+}
+
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
 {
     struct kernel_entry entry;
     int rc = fs_entry(call, attr, &entry);
     if (rc < 0)
         kernel_reply_error(call->req, -rc);
-    else if (kernel_reply_entry(call->req, &entry) < 0)
+    else if (!delay_entry(call->req, attr, &entry) && kernel_reply_entry(call->req, &entry) < 0)
         fs_forget(call->fs, attr->id, 1); /* the kernel has aborted the request */
     else
         fs_record_dentry(call->fs, call->target.dir ? &call->target : &call->dentry, attr->id);
-}
-
-struct delayed_getattr {
-    struct attr_wait wait;
-    struct kernel_request *req;
-};
-
-static void on_repaired(struct attr_wait *wait)
-{
-    struct delayed_getattr *getattr = container_of(wait, struct delayed_getattr, wait);
-    fs_reply_stat(getattr->req, &wait->attr, 0);
-    free(getattr);
 }
 
 /* Replies to a getattr once the kernel's inode is current. Only read(2) and lseek(2) name an open file, and only they
@@ -189,15 +261,9 @@ static void reply_getattr(struct kernel_request *req, const struct kv_attr *stor
         fs_reply_stat(req, &attr, timeout_s);
         return;
     }
-    struct delayed_getattr *delayed = malloc(sizeof *delayed);
-    if (!delayed) {
-        kernel_reply_error(req, ENOMEM);
-        return;
-    }
     unsigned required = INODE_PERMS | INODE_CONTENTS | (getattr->is_open_file ? INODE_SIZE : 0);
-    *delayed = (struct delayed_getattr){{.attr = attr, .required = required, .on_done = on_repaired}, req};
-    kernel_request_set_interrupt(req, NULL, NULL); /* no server request is left to interrupt */
-    attr_barrier_wait(&fs_of(req)->barrier, &delayed->wait);
+    if (!delay_reply((struct delayed_reply){{ATTR_WAIT_INODE, attr, .required = required}, .req = req}))
+        kernel_reply_error(req, ENOMEM);
 }
 
 void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, bool leased)
@@ -205,7 +271,8 @@ void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, 
     struct kv_attr attr = *stored;
     writeback_apply(fs_of(req), &attr);
     record_reply(req, &attr, leased);
-    fs_reply_stat(req, &attr, 0);
+    if (!has_stale_pages(req, attr.id) || !delay_reply((struct delayed_reply){pages_wait(&attr, 0), .req = req}))
+        fs_reply_stat(req, &attr, 0);
 }
 
 static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)

@@ -57,6 +57,37 @@ static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
     return true;
 }
 
+/* The kernel sends a write or setattr under the inode's lock, so it has applied the previous unchecked reply. */
+static void record_write_request(struct fs_call *call)
+{
+    struct fs *fs = call->fs;
+    const struct inode_event locked = {.kind = INODE_REPAIRED, .parts = INODE_REPLY};
+    kept_reads_drop(&fs->kept_reads, call->id);
+    call->version = attr_barrier_state(&fs->barrier, call->id)->version;
+    if (call->req && !call->is_mapped && (call->req->opcode == FUSE_WRITE || call->req->opcode == FUSE_SETATTR))
+        attr_barrier_record(&fs->barrier, call->id, &locked);
+}
+
+/* Returns whether a stat may give the kernel a new size for a file that a program may be reading. A READ may then need
+ * the value of that size (ops_read.c). */
+static bool needs_value(struct fs *fs, const struct kv_ref *ref)
+{
+    if (!fs->leased)
+        return false;
+    uint64_t id = ref->kind == KV_REF_NAME ? dentries_find(&fs->dentries, ref->id, ref->name) : ref->id;
+    return id && lookup_counts_paged(&fs->inodes, id) && !attr_barrier_state(&fs->barrier, id)->is_leased &&
+           (!fs_has_handles(fs) || fs_is_open(fs, id));
+}
+
+static void keep_value(const struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || reply->kind != KV_REPLY_ATTR || !reply->count || reply->attr.size >= KEPT_VALUE_BYTES ||
+        !lookup_counts_paged(&call->fs->inodes, reply->attr.id))
+        return;
+    const struct kept_read read = {.id = reply->attr.id, .size = KEPT_VALUE_BYTES, .version = reply->attr.version};
+    kept_reads_add(&call->fs->kept_reads, read, reply);
+}
+
 /* Sends a request to the store. Returns the reply if it is available immediately, or NULL. While the session has
  * leases, adds KV_OPT_LEASE so that the reply can be cached. A readdir sets that option itself. */
 static const struct kv_reply *send_now(struct fs_call *call, const struct kv_request *request)
@@ -64,10 +95,14 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
     struct fs *fs = call->fs;
     const struct kv_op_info *info = kv_op_info(request->op);
     call->recall_count = fs->recall_count;
-    if (call->id == fs->last_read.id && info->flags & KV_OP_W)
-        fs->last_read.until_ms = 0;
     if (call->id && info->flags & KV_OP_W)
-        call->version = attr_barrier_state(&fs->barrier, call->id)->version;
+        record_write_request(call);
+    if (request->op == KV_OP_STAT && needs_value(fs, &request->inode)) {
+        fs->request = *request;
+        fs->request.options |= KV_OPT_VALUE;
+        fs->request.limit = KEPT_VALUE_BYTES - 1;
+        request = &fs->request;
+    }
     if (is_synced(fs, request)) {
         fs->request = *request;
         fs->request.options |= KV_OPT_DURABILITY;
@@ -126,6 +161,7 @@ static bool advance(struct fs_call *call, const struct kv_reply *reply)
         const struct kv_request *next = fence_retry(call, reply);
         if (!reply->error)
             invalidate_changed_dirs(call);
+        keep_value(call, reply);
         if (!next)
             next = call->finish(call, reply);
         if (call->awaits_kernel)

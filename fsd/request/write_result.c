@@ -18,8 +18,7 @@ void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, u
     struct fs *fs = call->fs;
     struct kv_attr current;
     struct inode_event event = {.kind = INODE_WRITTEN, .end = end};
-    if (call->id == fs->last_read.id)
-        fs->last_read.until_ms = 0;
+    kept_reads_drop(&fs->kept_reads, call->id);
     if (reply->error)
         return;
     for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++) {

@@ -301,6 +301,12 @@ static bool is_cached(struct store_holder *holder, uint64_t id, bool recall)
     return true;
 }
 
+static bool is_busy(struct store_holder *holder, uint64_t id)
+{
+    struct embedded_hooks *hooks = container_of(holder, struct embedded, holder)->hooks;
+    return hooks && hooks->is_busy(hooks, id);
+}
+
 static void query_open_inodes(struct store_holder *holder)
 {
     struct embedded *embedded = container_of(holder, struct embedded, holder);
@@ -383,7 +389,7 @@ int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *c
     store_session_begin(&embedded->engine.store, &embedded->session);
     embedded->sink.on_effect = on_effect;
     store_add_sink(&embedded->engine.store, &embedded->sink);
-    embedded->holder = (struct store_holder){is_in_use, is_cached, query_open_inodes, &embedded->session};
+    embedded->holder = (struct store_holder){is_in_use, is_cached, query_open_inodes, &embedded->session, is_busy};
     embedded->engine.store.holder = &embedded->holder;
     *ret_embedded = embedded;
     return 0;

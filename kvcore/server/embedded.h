@@ -51,6 +51,8 @@ struct embedded_hooks {
     /* Memory is low. The mount should submit KV_OP_INUSE soon, but not from this callback. Called only if the mount has
      * submitted that operation before. */
     void (*on_inuse_query)(struct embedded_hooks *hooks);
+    /* Returns whether another client's write to the file must wait. The write is retried in each loop iteration. */
+    bool (*is_busy)(struct embedded_hooks *hooks, uint64_t id);
 };
 
 /* Borrows `hooks` until embedded_close. */

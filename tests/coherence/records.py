@@ -88,8 +88,7 @@ def check_journal(appends, reads, journal):
     last_append = running_max(appends, lambda call: index[call.token])
     for call in sorted(appends + reads, key=lambda call: call.end):
         first, seen = call.result or (index[call.token], ())
-        checked = without_null_tail(call, seen, appends)
-        if checked != journal[first : first + len(checked)]:
+        if seen != journal[first : first + len(seen)]:
             return f"the last call must see {list_of(journal[first : first + len(seen)])}", context(call)
         if (before := last_append(call.start)) and first + len(seen) <= index[before.token]:
             return f"the last call has missed the append of {text_of(before.token)}", context(call)
@@ -100,14 +99,10 @@ def local_appends(read, calls):
     return [call for call in calls if call.what == "append_record" and host_of(call) == host_of(read) and may_race(call, read)]
 
 
-def without_null_tail(read, seen, appends):
-    """Omits final records with null bytes, in the race for which mask_local_writes in search.py allows them."""
-    shown = len(seen)
-    while shown and text_of(HOLE) in text_of(seen[shown - 1]):
-        shown -= 1
-    is_allowed = shown < len(seen) and any(host_of(other) != host_of(read) and may_race(other, local)
-                                           for local in local_appends(read, appends) for other in appends)
-    return seen[:shown] if is_allowed else seen
+def without_cached_appends(calls):
+    """Omits the reads that may show a local append at an outdated offset (O_APPEND in kvfs(8)), unless they have holes."""
+    return [call for call in calls if call.what != "read_records" or not local_appends(call, calls)
+            or any(text_of(HOLE) in text_of(record) for record in call.result[1])]
 
 
 def without_buffered_views(calls):

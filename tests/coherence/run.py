@@ -74,8 +74,6 @@ class Workers:
                             mount.suspension if mount else never, "spread" in options.faults)
             if mount and who in self.readers:
                 worker.exclude(users.NOT_FOR_READERS)
-            if options.embedded and not mount:  # it could split a program's append: O_APPEND in kvfs(8)
-                worker.kinds_journal = []
             if mount:
                 mount.busy.append(worker.busy)
             multiprocessing.Process(target=worker_main, args=(worker, theirs), daemon=True).start()
@@ -166,6 +164,8 @@ def check_records(harness, workers, name):
     calls = workers.calls()
     if "writeback" in harness.mount_options.split(","):
         calls = records.without_buffered_views(calls)
+    if isinstance(harness, EmbeddedHarness):
+        calls = records.without_cached_appends(calls)
     stored = records.decode(harness.run_kv("get", name if name == records.JOURNAL else records.TABLE))
     if violation := records.find_violation(calls, stored):
         description, proof = violation

@@ -11,13 +11,11 @@ There is thus no need to partition the history by name, which rename and link wo
 import time
 from typing import NamedTuple
 
-from model import ANY, INITIAL_STATE, BYTES, HELD, MUTATIONS, HOLE, OVER, UNKNOWN, Call, explains, facts_used
+from model import ANY, INITIAL_STATE, BYTES, HELD, MUTATIONS, OVER, UNKNOWN, Call, explains, facts_used
 
 FOREVER = 1 << 62
 TWIN = 1 << 40  # greater than the number of any call
 REWRITES = ("write", "append")
-RESIZES = (*REWRITES, "truncate", "set")
-SET_KERNEL_SIZE = (*REWRITES, "truncate", "chmod", "link")
 UNREAD = b"unread".ljust(BYTES)
 DECIDE_S = 10  # CPU time after which the search is aborted
 MINIMIZE_S = 20  # CPU time for minimizing the report of a violation
@@ -98,28 +96,24 @@ def may_race(one, other):
 def mask_local_writes(calls):
     """Masks the tokens of a read that may come from a concurrent change on the same host instead of from the store.
 
-    Linux exposes written bytes before the store has them, and appended bytes at the end of file that it has cached. When
-    the change returns, it sets its size without a check. If another host has changed the size meanwhile, a read may end
-    in null bytes ("A write on the same host" in kvfs(8)). No other read may contain any.
+    Linux exposes written bytes before the store has them, and appended bytes at the end of file that it has cached.
     """
-    resizes, busy = [with_open_end(call) for call in calls if call.what in RESIZES], {}
+    busy = {}
     for call in calls:
-        if call.what in SET_KERNEL_SIZE:
+        if call.what in REWRITES:
             busy.setdefault(host_of(call), []).append(call)
     for call in calls:
         if call.what == "read" and not call.error:
             local = [change for change in busy.get(host_of(call), ()) if may_race(change, call)]
-            allows_holes = HOLE in call.result and any(
-                host_of(resize) != host_of(call) and may_race(resize, change) for change in local for resize in resizes)
-            call = call._replace(result=mask_tokens(call.result, local, allows_holes))
+            call = call._replace(result=mask_tokens(call.result, local))
         yield call
 
 
-def mask_tokens(result, local_changes, allows_holes):
+def mask_tokens(result, local_changes):
     kinds = {change.token: change.what for change in local_changes}
     result = tuple(ANY if kinds.get(token) == "append" else token for token in result)
     shown = len(result)
-    while shown and (result[shown - 1] is ANY or allows_holes and result[shown - 1] == HOLE):
+    while shown and result[shown - 1] is ANY:
         shown -= 1
     result = result[:shown] + (OVER,) * (ANY in result[shown:])
     if result and kinds.get(result[0]) == "write":

@@ -208,7 +208,7 @@ static bool read_whole(int client, struct file *file)
     (void)client;
     for (int i = 0; i < READS; i++) {
         char data[64];
-        ssize_t len = TEMP_FAILURE_RETRY(pread(file->fd, data, sizeof data, 0));
+        ssize_t len = pread(file->fd, data, sizeof data, 0);
         struct bytes value = bytes_make(data, len < 0 ? 0 : (size_t)len);
         is_whole &= bytes_equal(value, bytes_of(OLD)) || bytes_equal(value, bytes_of(NEW NEW));
         sched_yield();

@@ -169,13 +169,10 @@ def a_read_that_overlaps_a_write_sees_one_whole_value():
         expect_violation(*made, call(5, 6, "read", "a", value=value))
 
 
-def null_bytes_need_a_local_change_that_races_with_a_resize_on_another_host():
+def null_bytes_are_a_violation_even_beside_a_local_change():
     made, local = call(0, 1, "set", "e", value="x"), call(4, 9, "chmod", "e", who="A.1")
     resize, read = call(5, 6, "append", "e", value="y"), call(5, 8, "read", "e", who="A.2", value="x0")
-    expect_valid(made, local, resize, read)
-    expect_violation(made, local, read)
-    expect_violation(made, local._replace(path=("f",)), resize, read)
-    expect_violation(made, local, resize._replace(who="A.3", what="write"), read)
+    expect_violation(made, local, resize, read)
 
 
 def a_completed_write_is_visible_during_a_local_chmod():
@@ -299,7 +296,7 @@ def appended_records_are_whole_and_are_seen_where_they_landed():
         assert records.find_violation([*appends, wrong], (x, y))
     local = read(3, x, HOLE)._replace(who=appends[1].who)
     assert records.find_violation([*appends, local], (x, y))
-    assert not records.find_violation([appends[0]._replace(end=4), appends[1], local], (x, y))
+    assert records.find_violation(records.without_cached_appends([*appends, local]), (x, y))
 
 
 for name, test in list(globals().items()):

@@ -85,6 +85,8 @@ struct store_holder {
     /* Asks `session` for a new report (open_inodes.h). Called during a request, so the report must come later. */
     void (*query_open_inodes)(struct store_holder *holder);
     struct session *session; /* the session that holds these inodes */
+    /* Returns whether another session's write to the file must yield. */
+    bool (*is_busy)(struct store_holder *holder, uint64_t id);
 };
 
 /* Adds fields to the reply to `info`. */

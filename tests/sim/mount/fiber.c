@@ -28,7 +28,8 @@ struct coroutine {
     uint64_t due_us;
     unsigned stalls;      /* since fiber_set_stalls */
     unsigned events_left; /* until a stall ends early */
-    const void *awaited;  /* NULL unless blocked */
+    const struct fiber_lock *last_lock;
+    const void *awaited; /* NULL unless blocked */
     const char *reason;
     void (*run)(void *user);
     void *user;
@@ -185,6 +186,7 @@ void fiber_wake(const void *object)
 
 void fiber_lock(struct fiber_lock *lock, const char *reason)
 {
+    fibers.current->last_lock = lock;
     if (lock->has_writer || lock->readers)
         TRACE("  waits for %s", reason);
     lock->waiting_writers++;
@@ -196,6 +198,7 @@ void fiber_lock(struct fiber_lock *lock, const char *reason)
 
 void fiber_lock_shared(struct fiber_lock *lock, const char *reason)
 {
+    fibers.current->last_lock = lock;
     if (lock->has_writer || lock->waiting_writers)
         TRACE("  waits for %s", reason);
     while (lock->has_writer || lock->waiting_writers)
@@ -209,6 +212,14 @@ void fiber_unlock(struct fiber_lock *lock)
     lock->readers -= !lock->has_writer;
     lock->has_writer = false;
     fiber_wake(lock);
+}
+
+bool fiber_awaits_lock(uint32_t tid)
+{
+    for (const struct coroutine *at = fibers.all; at < fibers.all + fibers.count; at++)
+        if (at->fiber.tid == tid)
+            return at->awaited && at->awaited == at->last_lock;
+    return false;
 }
 
 void fiber_trace_blocked(void)

@@ -31,6 +31,7 @@ WRAP(inode_probe_close);
 WRAP(inode_probe_fetch);
 WRAP(inode_probe_peek);
 WRAP(inode_probe_await_lock);
+WRAP(inode_probe_check_blocked);
 
 static int add_descriptor(struct vfs_file *file)
 {
@@ -113,6 +114,8 @@ int __wrap_inode_probe_await_lock(int fd)
     CHECK(vfs_removexattr(descriptors[fd]->inode, "system.kvfs") < 0);
     return 0;
 }
+
+int __wrap_inode_probe_check_blocked(pid_t thread) { return fiber_awaits_lock((uint32_t)thread); }
 
 /* --- the mount point and the kernel --- */
 

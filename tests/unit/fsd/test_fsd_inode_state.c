@@ -140,6 +140,19 @@ static void read_waits_if_it_shows_another_end(void **state)
     }
 }
 
+static void read_waits_for_a_reply_that_would_raise_the_size(void **state)
+{
+    (void)state;
+    start(S_IFREG);
+    change_here(INODE_WRITTEN, 30);
+    change_elsewhere(20);
+    fetch(READER);
+    assert_true(inode_state_awaits_reply(&inode, 20));
+    assert_false(inode_state_awaits_reply(&inode, 40));
+    STEP(INODE_REPAIRED, .parts = INODE_REPLY);
+    assert_false(inode_state_awaits_reply(&inode, 20));
+}
+
 static void failed_write_makes_its_pages_stale(void **state)
 {
     (void)state;
@@ -206,6 +219,7 @@ int main(void)
         cmocka_unit_test(overtaken_reply_is_stale_until_it_has_been_applied),
         cmocka_unit_test(delayed_reply_does_not_replace_newer_attributes),
         cmocka_unit_test(read_waits_if_it_shows_another_end),
+        cmocka_unit_test(read_waits_for_a_reply_that_would_raise_the_size),
         cmocka_unit_test(failed_write_makes_its_pages_stale),
         cmocka_unit_test(only_another_threads_read_of_the_page_can_overtake_a_write),
         cmocka_unit_test(change_during_an_abandoned_listing_affects_a_limited_number),
