@@ -186,6 +186,15 @@ static bool exceeds_shared_limit(const struct route *route)
            route->router->request_bytes - route->bytes + route->rewritten.len > CLIENT_HELD_BYTES_MAX / 2;
 }
 
+/* A failed route is freed only after the other pages that are ready. If its keys counted until then, all concurrent
+ * commands could be rejected. */
+static void discard_keys(struct route *route)
+{
+    route->bytes -= route->rewritten.capacity;
+    route->router->request_bytes -= route->rewritten.capacity;
+    buf_close(&route->rewritten);
+}
+
 static void on_page(struct route *route, struct route *sub)
 {
     struct buf cursor = {0};
@@ -196,8 +205,10 @@ static void on_page(struct route *route, struct route *sub)
     if (rc < 0) {
         route_resp_finish_merged(route, rc, &cursor);
     } else if (route->rewritten.len > READ_BYTES_MAX) {
+        discard_keys(route);
         route_fail(route, -E2BIG, "the keys exceed the maximum size of a reply; use SCAN");
     } else if (exceeds_shared_limit(route)) {
+        discard_keys(route);
         route_fail(route, KV_BUSY, "the results of concurrent KEYS commands are too large; try again, or use SCAN");
     } else if (sub->request.map_version != route->router->map->version) {
         route_retry(route);
