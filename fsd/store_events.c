@@ -204,7 +204,7 @@ static void send_keep(void *user, uint64_t number, const struct kv_ref *refs, si
     struct kv_call *call = calloc(1, sizeof *call);
     if (!call)
         return; /* the query will time out at the server */
-    call->on_reply = free_call;
+    *call = (struct kv_call){.on_reply = free_call, .no_deadline = true};
     if (backend_submit(client_backend(events->client), &request, call))
         free(call);
 }

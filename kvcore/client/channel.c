@@ -276,6 +276,10 @@ static void on_up(struct primary_conn *link)
         pending_session_lost(&channel->table);
         schedule_callbacks(channel);
     }
+    if (link->restarted) {
+        pending_server_restarted(&channel->table);
+        schedule_callbacks(channel);
+    }
     channel->ever_up = true;
     channel->table.resumable = link->wants_session || link->session;
     if (link->restarted && channel->options.on_restart)

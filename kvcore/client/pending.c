@@ -128,7 +128,7 @@ static bool may_block(const struct pending_request *pending)
 bool pending_may_resend(const struct pending_table *table, const struct pending_request *pending)
 {
     unsigned flags = kv_op_info(pending->op)->flags;
-    return flags & KV_OP_I || (table->resumable && flags & KV_OP_W);
+    return flags & KV_OP_I || (table->resumable && (flags & KV_OP_W || pending->op == KV_OP_KEEP));
 }
 
 struct pending_request *pending_find(const struct pending_table *table, uint32_t id)
@@ -279,6 +279,15 @@ void pending_session_lost(struct pending_table *table)
         if (pending->withdrawn)
             pending_end(table, pending, -EINTR);
         else if (pending->was_tried && !(kv_op_info(pending->op)->flags & KV_OP_I))
+            pending_end(table, pending, KV_UNCERTAIN);
+    }
+}
+
+void pending_server_restarted(struct pending_table *table)
+{
+    for (struct pending_request *pending = TAILQ_FIRST(&table->waiting), *next; pending; pending = next) {
+        next = TAILQ_NEXT(pending, queue);
+        if (pending->op == KV_OP_KEEP && pending->was_tried)
             pending_end(table, pending, KV_UNCERTAIN);
     }
 }

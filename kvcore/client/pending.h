@@ -14,8 +14,8 @@
  * arrives or the connection ends. Otherwise that reply would look like a protocol error.
  *
  * The encoded request is kept until the reply. It is resent after a reconnect if the operation is idempotent (flag I),
- * or if it is a write (flag W) in a resumable session, for which the server caches replies. Any request may also have
- * to be rerouted if the node has just joined a cluster.
+ * or if it is a write (flag W) or a `keep` in a resumable session, where the server recognizes the repetition. Any
+ * request may also have to be rerouted if the node has just joined a cluster.
  *
  * Reply slots are never freed, but their buffers are. Above CLIENT_REQUESTS_MAX or CLIENT_HELD_BYTES_MAX, a request is
  * rejected with KV_BUSY.
@@ -116,6 +116,9 @@ void pending_connection_lost(struct pending_table *table, int resend_code, int64
 /* Handles the loss of the session at the server. Requests that were sent before fail with KV_UNCERTAIN, unless they are
  * idempotent. */
 void pending_session_lost(struct pending_table *table);
+/* Fails each `keep` that was sent before, because its number could complete another query of the new server. The caller
+ * reclaims the inodes instead. */
+void pending_server_restarted(struct pending_table *table);
 
 /* Fail the unsent requests, or all requests, with `code`. */
 void pending_end_waiting(struct pending_table *table, int code);

@@ -263,7 +263,7 @@ void store_release_unused(struct store *store)
 }
 
 /* A mount's reply to an in-use query, listing the inodes that it still uses. Only an existing, unlinked inode can be
- * held. */
+ * held. A request that is resent after a reconnect adds no second hold, which the mount would never release. */
 int exec_KEEP(struct exec *exec)
 {
     struct coherence *coherence = exec->store->coherence;
@@ -272,8 +272,11 @@ int exec_KEEP(struct exec *exec)
     if (!coherence || !session->lease_client.inuse.joined)
         return kv_reply_fail(exec->reply, -EINVAL,
                              "keep: only a resumable session with leases receives in-use queries; see hello");
+    bool is_resent = request->ticket && request->ticket <= session->lease_client.inuse.last_replied;
     for (size_t i = 0; i < request->inode_count; i++) {
         const struct kv_ref *ref = &request->inodes[i];
+        if (is_resent && radix_find(&session->held, ref->id))
+            continue;
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
         int rc = holds_of(inode) && inode_nlink(inode) == 0 && exec_is_visible(exec, inode)
                      ? exec_hold(exec, session, ref->id)

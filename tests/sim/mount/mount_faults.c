@@ -37,8 +37,6 @@ static const struct {
     {VIOLATION_LOOKUP_SIZE, ANY, ANY},
     /* A READDIRPLUS reply that is applied after a stuck recall gets the new epoch, until the notifier has the lock. */
     {VIOLATION_NAME, IN(LISTINGS) | IN(SLOW_LISTING) | IN(MIXED), SERVER},
-    /* A broken connection loses a `keep`, and the store then frees an unlinked file that is open. */
-    {VIOLATION_ESTALE, IN(MIXED), SERVER},
     /* A stuck recall starts an epoch. */
     {VIOLATION_DETACHED, ANY, SERVER},
     /* The kernel neither completes nor resets a partial listing that has lost its page or its last name. */

@@ -424,6 +424,18 @@ static void expect_release_frees(struct fixture *f, struct session *mount, uint6
     assert_null(tree_find(f->store.state.tree, id));
 }
 
+static void resent_keep_adds_no_second_hold(void **state)
+{
+    struct fixture *f = *state;
+    const struct kv_ref ref = kv_ref_id(leave_orphan(f));
+    const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = 1, .inodes = &ref, .inode_count = 1};
+    struct session *mount = hello(f, 0, "elsewhere");
+    f->coherence.inuse_queries.last_sealed = keep.ticket;
+    assert_int_equal(run(f, mount, &keep), 0);
+    assert_int_equal(run(f, mount, &keep), 0);
+    expect_release_frees(f, mount, ref.id);
+}
+
 static void replayed_reply_keeps_its_inode_held(void **state)
 {
     struct fixture *f = *state;
@@ -499,6 +511,7 @@ int main(void)
         TEST(after_a_restart_writes_wait_for_former_lease_holders),
         TEST(session_ids_are_unique_after_a_restart),
         TEST(only_reclaimed_orphans_survive_the_grace_period),
+        TEST(resent_keep_adds_no_second_hold),
         TEST(replayed_reply_keeps_its_inode_held),
         TEST(retried_release_frees_the_inode_of_a_cached_reply),
         TEST(inode_of_a_reply_that_is_never_replayed_is_freed),
