@@ -93,19 +93,42 @@ static bool depends_on(const struct write_buffer_change *later, const struct wri
     return may_extend_file(earlier) && padded_size(&later->request) > gap_start_of(earlier);
 }
 
-static bool has_dependency(const struct write_buffer_change *change)
+/* Returns the size that the file must get from the earlier writes, or 0 if the change depends on none. */
+static uint64_t required_size(const struct write_buffer_change *change)
 {
     const struct write_buffer_change *earlier = TAILQ_FIRST(&change->file->changes);
-    while (earlier != change && !depends_on(change, earlier))
-        earlier = TAILQ_NEXT(earlier, link);
-    return earlier != change;
+    uint64_t size = 0;
+    for (; earlier != change; earlier = TAILQ_NEXT(earlier, link))
+        if (depends_on(change, earlier))
+            size = MAX(size, earlier->request.offset + earlier->size);
+    return MIN(size, padded_size(&change->request));
+}
+
+/* Returns whether the file's contents depend on the order of the two changes. */
+static bool conflicts_with(const struct write_buffer_change *change, const struct write_buffer_change *write)
+{
+    const struct kv_request *request = &change->request;
+    if (request->op == KV_OP_APPEND || request->options & (KV_OPT_SIZE | KV_OPT_TRUNCATE))
+        return true;
+    return request->op == KV_OP_WRITE && request->offset < write->request.offset + write->size &&
+           write->request.offset < request->offset + change->size;
+}
+
+/* Returns whether the first unsent change must wait for a reply. Only a write can be conditional. */
+static bool must_wait(const struct write_buffer *buffer, const struct write_buffer_change *change)
+{
+    const struct write_buffer_change *earlier = TAILQ_FIRST(&change->file->changes);
+    bool is_serial = buffer->is_serial || change->request.op != KV_OP_WRITE;
+    for (; earlier != change; earlier = TAILQ_NEXT(earlier, link))
+        if ((is_serial && depends_on(change, earlier)) || (earlier->min_size && conflicts_with(change, earlier)))
+            return true;
+    return false;
 }
 
 /* Adds the file to the buffer's queues or removes it, after its changes have been modified. */
 static void update_queues(struct write_buffer *buffer, struct write_buffer_file *file)
 {
-    bool is_ready = file->unsent && file->unsent->is_due && !file->is_emptying &&
-                    !(buffer->is_serial && has_dependency(file->unsent));
+    bool is_ready = file->unsent && file->unsent->is_due && !file->is_emptying && !must_wait(buffer, file->unsent);
     if (is_ready && !file->is_ready)
         TAILQ_INSERT_TAIL(&buffer->ready, file, ready_link);
     else if (!is_ready && file->is_ready)
@@ -424,8 +447,15 @@ struct write_buffer_change *write_buffer_next(struct write_buffer *buffer)
     struct write_buffer_change *change = file->unsent;
     file->unsent = TAILQ_NEXT(change, link);
     file->is_emptying = empties_file(&change->request);
+    change->min_size = required_size(change);
     update_queues(buffer, file);
     return change;
+}
+
+int write_buffer_on_short_file(struct write_buffer_change *change)
+{
+    change->min_size = required_size(change);
+    return change->dependency_error;
 }
 
 void write_buffer_visit_dependents(const struct write_buffer_change *change,
@@ -561,6 +591,14 @@ static void discard_unsent(struct write_buffer *buffer, struct write_buffer_file
     }
 }
 
+static void mark_sent_dependents(const struct write_buffer_change *failed, int error)
+{
+    struct write_buffer_change *later = TAILQ_NEXT(failed, link);
+    for (; later != failed->file->unsent; later = TAILQ_NEXT(later, link))
+        if (depends_on(later, failed))
+            later->dependency_error = error;
+}
+
 static void discard_dependents(struct write_buffer *buffer, const struct write_buffer_change *failed, int error,
                                struct write_buffer_loss *loss)
 {
@@ -592,6 +630,7 @@ struct write_buffer_loss write_buffer_complete(struct write_buffer *buffer, stru
     if (error) {
         record_loss(buffer, change, &loss);
         record_error(file, change->number, error);
+        mark_sent_dependents(change, error);
     } else if (may_extend_file(change) && change->number >= file->resized_number) {
         file->stored_size = change->request.offset + change->size;
     }

@@ -26,6 +26,10 @@
  * A rejected write counts as a report once the program truncates the file or writes at a lower offset. A program that
  * ignores errors continues at the same offset or a higher one. There is no gap below the size that the store has
  * confirmed.
+ *
+ * A write that is sent before the reply to a write that it depends on is *conditional*: the store rejects it if the
+ * file lacks the size that the earlier write gives it. If no such write has failed, another client has truncated the
+ * file, and the write is sent again. So later changes to the same bytes or to the size wait for its reply.
  */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_H
 #define KV_FSD_CACHE_WRITE_BUFFER_H
@@ -50,12 +54,14 @@ struct write_buffer_change {
     struct kv_request request; /* `write`, `append` or `setattr` */
     size_t size;               /* bytes of data */
     uint64_t number;
-    void *user; /* for the sender */
+    uint64_t min_size; /* the condition with which to send a write, or 0 */
+    void *user;        /* for the sender */
     /* The fields below are private. */
     struct write_buffer_file *file;
     TAILQ_ENTRY(write_buffer_change) link;
     struct buf data, groups;
     bool is_due;
+    int dependency_error; /* a write that this change depends on has failed while both were in flight */
 };
 
 /* An open file description that may write. */
@@ -112,6 +118,10 @@ bool write_buffer_is_flushed(const struct write_buffer *buffer, uint64_t id, uin
 
 /* Returns the next change to send, or NULL. The caller sends it, and passes the outcome to write_buffer_complete. */
 struct write_buffer_change *write_buffer_next(struct write_buffer *buffer);
+
+/* Call this when the store has rejected a write because of its min_size. Returns the error with which to complete it,
+ * or 0 if the caller must send it again, with the updated min_size. */
+int write_buffer_on_short_file(struct write_buffer_change *change);
 
 /* Visits the later changes in flight that would leave null bytes if this change, which is in flight, failed. */
 void write_buffer_visit_dependents(const struct write_buffer_change *change,

@@ -82,6 +82,7 @@ static void report_loss(struct writeback *writeback, uint64_t id, struct write_b
 }
 
 static void advance(struct writeback *writeback, bool is_closing);
+static void send_change(struct writeback *writeback, struct write_buffer_change *change);
 
 static void cancel_change(const struct write_buffer_change *change, int error)
 {
@@ -95,6 +96,10 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     struct writeback *writeback = fs->writeback;
     int error = reply->error == -ENOENT ? -ESTALE : reply->error;
     struct write_buffer_loss sent = {.changes = 1, .bytes = call->change->size};
+    if (error == -ERANGE && call->change->min_size && !(error = write_buffer_on_short_file(call->change))) {
+        send_change(writeback, call->change);
+        return NULL;
+    }
     if (error == -ETIMEDOUT || error == -ENOTCONN) /* the backend would send the later writes after a reconnect */
         write_buffer_visit_dependents(call->change, cancel_change, error);
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
@@ -135,7 +140,12 @@ static void send_change(struct writeback *writeback, struct write_buffer_change 
     call->change = change;
     change->user = call;
     writeback->requests++;
-    fs_submit_buffered(call, &change->request);
+    struct kv_request request = change->request;
+    if (change->min_size) {
+        request.options |= KV_OPT_SIZE;
+        request.size = change->min_size;
+    }
+    fs_submit_buffered(call, &request);
 }
 
 /* Sends the changes that are due, and starts the timer for the others. Resumes no waiter. */

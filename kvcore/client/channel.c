@@ -143,7 +143,7 @@ static uint64_t unsupported_options(const struct channel *channel, enum kv_op op
     return (link->server.is_proxy ? 0 : KV_OPT_SPLIT) | (link->supports_traverse ? 0 : KV_OPT_TRAVERSE) |
            (link->supports_value ? 0 : KV_OPT_VALUE) |
            (op == KV_OP_STAT && !link->supports_descendants ? KV_OPT_LONG : 0) |
-           (lacks_fencing ? KV_FENCING_OPTIONS : 0);
+           (op == KV_OP_WRITE && !link->supports_min_size ? KV_OPT_SIZE : 0) | (lacks_fencing ? KV_FENCING_OPTIONS : 0);
 }
 
 static int append_request(const struct channel *channel, struct conn *conn, const struct pending_request *pending)

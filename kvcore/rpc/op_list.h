@@ -125,7 +125,8 @@
           KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED | KV_OPT_MAP,             \
       KV_OP_W | KV_OP_I, ATTR)                                                                                         \
     X(READ, "read", "nol", KV_OPT_LOCKED, KV_OP_I, BYTES)                                                              \
-    X(WRITE, "write", "nov", KV_OPT_TRUNCATE | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE,       \
+    X(WRITE, "write", "nov",                                                                                           \
+      KV_OPT_TRUNCATE | KV_OPT_SIZE | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE,                \
       KV_OP_W | KV_OP_I, UINT)                                                                                         \
     X(FALLOCATE, "fallocate", "nol",                                                                                   \
       KV_OPT_HOLE | KV_OPT_ZERO | KV_OPT_KEEP_SIZE | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED, \

@@ -103,6 +103,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
         reply.supports_traverse = number_of(&raw, "traverse", 1);
         reply.supports_value = number_of(&raw, "value", 1);
         reply.supports_descendants = number_of(&raw, "descendants", 1);
+        reply.supports_min_size = number_of(&raw, "min_size", 1);
         reply.supports_spread = number_of(&raw, "spread", 1);
         reply.has_fencing = number_of(&raw, "fencing", 1);
     }

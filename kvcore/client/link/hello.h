@@ -45,6 +45,7 @@ struct hello_reply {
     bool supports_traverse;
     bool supports_value;
     bool supports_descendants;
+    bool supports_min_size;
     bool supports_spread;
     bool has_fencing;
 };

@@ -150,6 +150,7 @@ static void establish(struct primary_conn *link, struct node_socket *sock)
     link->supports_traverse = reply->supports_traverse;
     link->supports_value = reply->supports_value;
     link->supports_descendants = reply->supports_descendants;
+    link->supports_min_size = reply->supports_min_size;
     link->supports_spread = reply->supports_spread;
     link->has_fencing = reply->has_fencing;
     link->poll_due_ms = link->up_ms + members_interval_ms(link);

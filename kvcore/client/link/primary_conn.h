@@ -122,6 +122,7 @@ struct primary_conn {
     bool supports_value;    /* the peer supports the option `value` */
     /* the peer supports the option `long` of stat */
     bool supports_descendants;
+    bool supports_min_size; /* the peer supports the option `size` of write */
     bool supports_spread;   /* the peer supports spread directories */
     bool has_fencing;       /* the peer supports KV_FENCING_OPTIONS */
     int64_t hello_sent_ms;  /* when `hello` was sent, on clock_now_ms */

@@ -38,6 +38,8 @@ int exec_WRITE(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct inode *inode;
     int rc = exec_find_file(exec, &request->inode, &inode);
+    if (rc == 0 && request->options & KV_OPT_SIZE && inode_size(inode) < request->size)
+        return kv_reply_fail(exec->reply, -ERANGE, "write: the file is shorter than the option size requires");
     if (rc == 0 && request->options & KV_OPT_TRUNCATE)
         return rewrite(exec, inode);
     if (rc == 0)

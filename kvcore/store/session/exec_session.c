@@ -483,6 +483,8 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "rounds", 1);
     if (is_resumable)
         fields_number(&fields, "fencing", 1);
+    if (is_resumable)
+        fields_number(&fields, "min_size", 1);
     if (expired || session->expired_locker.count || (session->resumable && session->resumable->awaiting_reclaim))
         fields_number(&fields, "restarted", 1);
     if (store->loading)

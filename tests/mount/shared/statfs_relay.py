@@ -1,4 +1,4 @@
-"""Relays one connection to a server, and overstates its free space: statfs_relay.py SOCKET SERVER_SOCKET
+"""Relays one connection to a server, and overstates its free space: statfs_relay.py SOCKET SERVER_SOCKET FREE_MIB
 
 For a mount, the effect is that of a store which fills up directly after each statfs.
 """
@@ -10,7 +10,7 @@ import threading
 
 import msgpack
 
-WRITABLE_BYTES = 64 << 20
+WRITABLE_BYTES = int(sys.argv[3]) << 20
 
 
 def forward_requests():

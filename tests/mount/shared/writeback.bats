@@ -25,7 +25,7 @@ mount_writeback() {
 mount_small_store() {
     needs_mount
     start_server --maxmemory 8M
-    /usr/bin/python3 "$BATS_TEST_DIRNAME/statfs_relay.py" "$T/relay" "${KV_STORE#*://}" 3>&- &
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/statfs_relay.py" "$T/relay" "${KV_STORE#*://}" "${FREE_MIB:-64}" 3>&- &
     wait_until test -S "$T/relay"
     RELAY=${KV_STORE%%://*}://$T/relay mount_writeback
 }
@@ -87,6 +87,13 @@ check() {
     is_long
     mount_small_store
     check rejected_write rejected_overwrite
+    grep -q tail "$T"/kvfs-unwritten-*
+}
+
+@test "a rejected write leaves no hole although the next one is in flight" {
+    is_long
+    FREE_MIB=1024 mount_small_store
+    check rejected_pipelined_write
     grep -q tail "$T"/kvfs-unwritten-*
 }
 

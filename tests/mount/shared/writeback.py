@@ -263,7 +263,11 @@ def full_store():
     assert error_of(os.close, file) == errno.ENOSPC
 
 
-def rejected_write():
+def rejected_pipelined_write():
+    rejected_write(is_pipelined=True)
+
+
+def rejected_write(is_pipelined=False):
     store.call("set", "spare", bytes(200000))
     file = create("gap")
     fill_store()
@@ -271,8 +275,11 @@ def rejected_write():
     os.write(file, b"head")
     os.fsync(file)
     with stopped(SERVER_PID):
+        requests = metric("writeback.requests")
         os.write(file, b"x" * (512 << 10))
         os.write(file, b"tail")
+        if is_pipelined:
+            wait_until(lambda: metric("writeback.requests") >= requests + 2)
     assert os.fstat(file).st_size == 4
     assert error_of(os.write, file, b"more") == errno.ENOSPC
     assert error_of(os.fsync, file) == errno.ENOSPC

@@ -196,6 +196,32 @@ static void add(struct write_buffer *buffer, struct kv_request request)
     assert_true(write_buffer_add(buffer, &request, 1, 0));
 }
 
+static struct write_buffer_change *send_write_at(struct write_buffer *buffer, uint64_t offset)
+{
+    add(buffer, write_of(FIRST_ID, offset, bytes_of("data")));
+    write_buffer_flush(buffer, FIRST_ID, true);
+    return write_buffer_next(buffer);
+}
+
+static void conditional_write_is_resent_unless_its_dependency_failed(void **state)
+{
+    (void)state;
+    struct write_buffer buffer;
+    start(&buffer);
+    struct write_buffer_change *first = send_write_at(&buffer, 0);
+    struct write_buffer_change *second = send_write_at(&buffer, 4);
+    struct write_buffer_change *third = send_write_at(&buffer, 20);
+    assert_true(first->min_size == 0 && second->min_size == 4 && third->min_size == 8);
+    assert_null(send_write_at(&buffer, 22));
+    write_buffer_complete(&buffer, first, 0);
+    assert_int_equal(write_buffer_on_short_file(second), 0);
+    assert_int_equal(second->min_size, 0);
+    write_buffer_complete(&buffer, second, -EDQUOT);
+    assert_int_equal(write_buffer_on_short_file(third), -EDQUOT);
+    write_buffer_complete(&buffer, third, -EDQUOT);
+    write_buffer_close(&buffer);
+}
+
 static void truncation_is_held_until_its_write_or_its_deadline(void **state)
 {
     (void)state;
@@ -391,6 +417,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(merged_changes_have_the_effect_of_the_original_ones),
+        cmocka_unit_test(conditional_write_is_resent_unless_its_dependency_failed),
         cmocka_unit_test(truncation_is_held_until_its_write_or_its_deadline),
         cmocka_unit_test(failed_rewrite_discards_later_changes_and_reaches_every_handle),
         cmocka_unit_test(gap_rejects_later_offsets_until_it_is_filled_or_closed),
