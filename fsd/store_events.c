@@ -273,6 +273,8 @@ static void on_drained(void *user)
 {
     struct store_events *events = user;
     attr_barrier_on_notified(&events->fs->barrier);
+    if (events->fs->lock_release)
+        lock_release_on_notified(events->fs->lock_release);
     fs_on_notified(events->fs);
     if (events->client) {
         recalls_on_notified(&events->recalls);

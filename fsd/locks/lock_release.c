@@ -72,6 +72,29 @@ struct kv_request lock_release_make_unlock(const struct kv_request *lock)
     return unlock;
 }
 
+void lock_release_defer(struct lock_release *release, const struct kv_request *unlock)
+{
+    if (buf_append(&release->deferred, unlock, sizeof *unlock) < 0)
+        log_error("cannot unlock a file: out of memory; it stays locked until it is closed");
+}
+
+bool lock_release_has_deferred(const struct lock_release *release, uint64_t id)
+{
+    const struct kv_request *unlocks = (const void *)release->deferred.data;
+    for (size_t i = 0; i < release->deferred.len / sizeof *unlocks; i++)
+        if (unlocks[i].inode.id == id)
+            return true;
+    return false;
+}
+
+void lock_release_on_notified(struct lock_release *release)
+{
+    const struct kv_request *unlocks = (const void *)release->deferred.data;
+    for (size_t i = 0; i < release->deferred.len / sizeof *unlocks; i++)
+        lock_release_end_lock(release, &unlocks[i]);
+    release->deferred.len = 0;
+}
+
 /* --- owners --- */
 
 int lock_release_add_owner(struct lock_release *release, uint64_t fh, const struct kv_request *lock)
@@ -213,6 +236,7 @@ void lock_release_init(struct lock_release *release, uv_loop_t *loop, const stru
 void lock_release_close(struct lock_release *release)
 {
     release->closing = true;
+    buf_close(&release->deferred);
     lock_check_close(&release->check);
     held_locks_close(&release->held);
 }

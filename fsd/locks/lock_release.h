@@ -25,6 +25,7 @@ struct lock_release {
     struct held_locks held;
     struct lock_calls lock_calls;
     struct lock_check check;
+    struct buf deferred; /* unlocks that wait for the notifier, as an array of struct kv_request */
     bool closing;
 };
 
@@ -57,5 +58,12 @@ void lock_release_unlock(struct lock_release *release, const struct kv_request *
 void lock_release_end_lock(struct lock_release *release, const struct kv_request *unlock);
 /* Records and sends an unlock that the mount has delayed. */
 void lock_release_resume_unlock(struct lock_release *release, const struct kv_request *unlock);
+
+/* Queues an unlock whose caller has stopped waiting for the notifier, which writes back the file's mappings. */
+void lock_release_defer(struct lock_release *release, const struct kv_request *unlock);
+/* Returns whether the file has such an unlock. A new request must wait for it, or the unlock could end the new lock. */
+bool lock_release_has_deferred(const struct lock_release *release, uint64_t id);
+/* Sends the deferred unlocks. Call this when the notifier has drained, before other requests resume. */
+void lock_release_on_notified(struct lock_release *release);
 
 #endif

@@ -242,6 +242,8 @@ static void dispatch(struct kernel_request *req, const struct kv_request *reques
 
 static const struct kv_request *finish_mappings(struct fs_call *call, const struct kv_reply *reply)
 {
+    if (reply->error && call->second.op == KV_OP_UNLOCK)
+        lock_release_defer(call->fs->lock_release, &call->second);
     if (reply->error || call->fs->conn->state != KERNEL_CONN_READY)
         return finish_none(call, reply);
     kernel_request_set_interrupt(call->req, NULL, NULL);
@@ -265,7 +267,9 @@ static bool may_leave_dirty_pages(struct fs *fs, const struct kv_request *reques
 static void run_request(struct kernel_request *req, const struct kv_request *request, bool waits)
 {
     struct fs *fs = fs_of(req);
-    if (!may_leave_dirty_pages(fs, request) || !notifier_inode(fs->notifier, request->inode.id, true)) {
+    bool must_wait =
+        may_leave_dirty_pages(fs, request) || lock_release_has_deferred(fs->lock_release, request->inode.id);
+    if (!must_wait || !notifier_inode(fs->notifier, request->inode.id, true)) {
         dispatch(req, request, waits);
         return;
     }

@@ -183,7 +183,7 @@ check() {
     is_long
     start_server
     mount_writeback
-    check aborted_unlock
+    check aborted_unlock aborted_unlock_of_mapping
 }
 
 @test "no change is buffered under a lock that is being released" {

@@ -412,6 +412,27 @@ def lost_lock():
     assert store.call("get", "lost") == b"new holder"
 
 
+def aborted_unlock_of_mapping():
+    """A signal ends the wait of an unlock for the write-back of a modified page."""
+    flock = ctypes.CDLL(None).flock  # fcntl.flock would retry
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    store.call("set", "mapped", "old")
+    file = create("mapped")
+
+    def interrupt(requests):
+        wait_until(lambda: metric("requests.total") > requests)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+
+    fcntl.flock(file, fcntl.LOCK_EX)
+    with mmap.mmap(file, 3) as mapping:
+        mapping[:] = b"new"
+        with stopped(SERVER_PID):
+            threading.Thread(target=interrupt, args=[metric("requests.total")]).start()
+            assert flock(file, fcntl.LOCK_UN) == -1
+        wait_until(lambda: not store.call("locks"))
+        assert store.call("get", "mapped") == b"new"
+
+
 def aborted_unlock():
     """A signal ends the wait of an unlock, or of a conversion, which also gives up the lock."""
     flock = ctypes.CDLL(None).flock  # fcntl.flock would retry
