@@ -179,32 +179,59 @@ void device_unmount(struct device *device)
         uv_timer_start(&device->timer, on_unmount_timeout, DEVICE_UNMOUNT_MS, 0);
 }
 
-static void on_poll_after_close(uv_poll_t *poll, int status, int events)
+static void reject_pending(struct device *device)
+{
+    for (struct kernel_request *req = LIST_FIRST(&device->conn.pending); req; req = LIST_NEXT(req, link))
+        kernel_conn_reject(&device->conn, req->unique, ENOTCONN);
+}
+
+static void reject_queued(struct device *device, struct kernel_conn *conn)
 {
     enum { REJECTED_MAX = 65536 }; /* a program may repeat its call indefinitely */
+    for (int i = 0; i < REJECTED_MAX && read(conn->fd, device->message, KERNEL_MESSAGE_BYTES) > 0; i++)
+        if (kernel_dispatch_needs_reply(device->message->opcode))
+            kernel_conn_reject(conn, device->message->unique, ENOTCONN);
+}
+
+static void on_poll_after_close(uv_poll_t *poll, int status, int events)
+{
     (void)status;
     (void)events;
     struct device *device = poll->data;
-    for (int i = 0; i < REJECTED_MAX && read(device->conn.fd, device->message, KERNEL_MESSAGE_BYTES) > 0; i++)
-        if (kernel_dispatch_needs_reply(device->message->opcode))
-            kernel_conn_reject(&device->conn, device->message->unique, ENOTCONN);
+    reject_queued(device, &device->conn);
 }
 
 /* Closing a passed device aborts no request while the program that has mounted it keeps a descriptor. A thread of kvfs
  * that is in a call on the mount would then block the exit. So requests are rejected for as long as the loop runs. */
 static void reject_requests(struct device *device)
 {
-    for (struct kernel_request *req = LIST_FIRST(&device->conn.pending); req; req = LIST_NEXT(req, link))
-        kernel_conn_reject(&device->conn, req->unique, ENOTCONN);
-    on_poll_after_close(&device->poll, 0, 0);
+    reject_pending(device);
+    reject_queued(device, &device->conn);
     uv_poll_start(&device->poll, UV_READABLE, on_poll_after_close);
     uv_unref((uv_handle_t *)&device->poll);
+}
+
+/* A thread that is in a notification keeps the device open, so the kernel would never abort the request whose page or
+ * lock the thread waits for. Makes new notifications fail, and rejects requests until the others have returned. */
+static void stop_writers(struct device *device)
+{
+    enum { POLL_US = 1000 };
+    struct kernel_conn spare = {.fd = fcntl(device->conn.fd, F_DUPFD_CLOEXEC, 0), .send = kernel_conn_write};
+    reject_pending(device);
+    mounter_disconnect_fd(device->conn.fd);
+    if (spare.fd < 0)
+        return;
+    while (device->conn.writers) {
+        reject_queued(device, &spare);
+        usleep(POLL_US);
+    }
+    close(spare.fd);
 }
 
 static void disconnect(struct device *device)
 {
     uv_close((uv_handle_t *)&device->poll, NULL);
-    mounter_disconnect_fd(device->conn.fd);
+    stop_writers(device);
     int status = 1;
     if (device->unmounter > 0 && waitpid(device->unmounter, &status, WNOHANG) == 0) {
         mounter_disconnect(device->session); /* the child is blocked until the device is closed */

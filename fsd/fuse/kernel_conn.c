@@ -15,7 +15,10 @@ void kernel_conn_close(struct kernel_conn *conn)
 /* The device accepts a message whole or not at all. */
 int kernel_conn_write(struct kernel_conn *conn, const struct iovec *parts, int count)
 {
-    return writev(conn->fd, parts, count) < 0 ? -errno : 0;
+    conn->writers++;
+    int rc = writev(conn->fd, parts, count) < 0 ? -errno : 0;
+    conn->writers--;
+    return rc;
 }
 
 bool kernel_conn_poll(const struct kernel_conn *conn)

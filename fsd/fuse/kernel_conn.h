@@ -79,6 +79,7 @@ struct kernel_conn {
     enum kernel_conn_state state;
     struct kernel_features features;
     atomic_uint_fast64_t bytes_out;
+    atomic_uint writers; /* threads that are in kernel_conn_write */
     LIST_HEAD(, kernel_request) pending;
 };
 
