@@ -6,6 +6,7 @@ load ../lib/expect
 load ../lib/shard
 load ../lib/sentinel
 load ../lib/cluster
+load ../lib/clocks
 
 setup() {
     if [[ $BATS_TEST_DESCRIPTION =~ keeps\ its\ sentinels|without\ a\ monitor ]]; then setup_sentinels; else setup_nodes; fi
@@ -108,7 +109,9 @@ interrupt() {
     kv set "$key" value
     is $'shard-1\nshard-2' bash -c "kv sentinel status --json | jq -r '.shards[].name'"
     exits 0 'shard-2 +ok' kv sentinel status 2
-    exits 3 'use kv:// instead of' kv --timeout 200ms -s "kv+hash://$(address_of n1b),$(address_of n2b)" get "$key"
+    make_idle_clock
+    exits 3 'use kv:// instead of' \
+        "${IDLE_CLOCK[@]}" kv --timeout 200ms -s "kv+hash://$(address_of n1b),$(address_of n2b)" get "$key"
     start_node open
     exits 4 "$(address_of open) has none" kv cluster add "$(address_of open)"
     kill_node n2a
@@ -165,7 +168,9 @@ interrupt() {
     kill_node mover
     exits 1 'fault +the migration from shard 4 to shard 1 is stuck' kv cluster check
     exits 0 '4 +down' kv cluster status
-    exits 3 'a shard of the cluster is down' kv --timeout 300ms dump "$T/dump"
+    make_idle_clock
+    exits 3 'a shard of the cluster is down' \
+        "${IDLE_CLOCK[@]}" kv --timeout 300ms dump "$T/dump"
     exits 0 'is cancelled' kv cluster cancel
     move_key "$(key_of 2)" 1
     exits 3 'shard 4 has no primary' kv --timeout 100ms cluster move --to 1 --key "$key"

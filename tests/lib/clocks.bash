@@ -17,3 +17,11 @@ fd = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT, 0o600)
 os.write(fd, struct.pack("qq", int(sys.argv[2]), int(sys.argv[3])))' "${3:-$T/clock}" "$1" "$2"; }
 
 with_clock() { MOVED_CLOCK=$T/clock LD_PRELOAD=$T/clock.so "$@"; }
+
+# make_idle_clock: sets IDLE_CLOCK to a command prefix for kv, with which waits for a live node do not count toward
+# --timeout.
+make_idle_clock() {
+    "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/idle_clock.so" "$KV_TOP/tests/lib/idle_clock.c"
+    # shellcheck disable=SC2034 # for the tests
+    IDLE_CLOCK=(env "LD_PRELOAD=$T/idle_clock.so" "ASAN_OPTIONS=${ASAN_OPTIONS:-}:verify_asan_link_order=0")
+}
