@@ -6,22 +6,43 @@
 #include <linux/capability.h>
 #include <stdio.h>
 
-/* Returns whether the process is in another user namespace, where any user may have all capabilities. */
+/* Returns false if either map is unreadable. */
+static bool has_our_uid_map(pid_t pid)
+{
+    char path[64];
+    snprintf(path, sizeof path, "/proc/%d/uid_map", (int)pid);
+    FILE *ours = fopen("/proc/self/uid_map", "re"), *theirs = fopen(path, "re");
+    bool is_equal = ours && theirs;
+    for (int byte = 0; is_equal && byte != EOF;) {
+        byte = getc(ours);
+        is_equal = byte == getc(theirs);
+    }
+    if (ours)
+        fclose(ours);
+    if (theirs)
+        fclose(theirs);
+    return is_equal;
+}
+
+/* Returns whether the process is in another user namespace, where any user may have all capabilities. Without ptrace
+ * access only its map is readable, but an unprivileged user cannot create a namespace that maps all ids. */
 static bool is_in_other_userns(const struct kernel_caller *context)
 {
     struct stat ours, theirs;
     char path[64];
     snprintf(path, sizeof path, "/proc/%d/ns/user", (int)context->pid);
-    if (stat("/proc/self/ns/user", &ours) != 0 || stat(path, &theirs) != 0)
+    if (stat("/proc/self/ns/user", &ours) != 0)
         return context->uid;
+    if (stat(path, &theirs) != 0)
+        return !has_our_uid_map(context->pid);
     return ours.st_ino != theirs.st_ino;
 }
 
-/* Root has all capabilities and others have none, unless the request shows otherwise. A chown clears set-id bits even
- * with CAP_FSETID. */
+/* Root has all capabilities and others have none, unless the request shows otherwise. A setattr does not always show
+ * whether its caller has CAP_FSETID, and clearing S_ISGID is the safe choice. */
 static uint64_t assume_capabilities(const struct kernel_request *req)
 {
-    bool lacks_fsetid = req->drops_setid && req->opcode != FUSE_SETATTR;
+    bool lacks_fsetid = req->drops_setid || req->opcode == FUSE_SETATTR;
     return req->caller.uid ? 0 : ~((uint64_t)lacks_fsetid << CAP_FSETID);
 }
 
