@@ -20,6 +20,10 @@ CLOCK_REALTIME_COARSE = 5
 RENAME_NOREPLACE, RENAME_EXCHANGE, RENAME_WHITEOUT = 1, 2, 4
 # Two users, and a group that both can join. The ids need no entries in the user database.
 ALICE, BOB, TEAM = 60001, 60002, 60100
+# An ordinary user plays every role.
+IS_ROOT = os.geteuid() == 0
+if not IS_ROOT:
+    ALICE, BOB, TEAM = os.geteuid(), os.geteuid(), os.getegid()
 # The namespace for ordinary extended attributes. shared_mount.bash picks one that the reference supports.
 USER_PREFIX = os.environ.get("KV_XATTR_PREFIX", "user.")
 
@@ -71,6 +75,13 @@ def touch(path, content=b"", mode=0o666):
     os.close(descriptor)
 
 
+def make_device(path, mode, major, minor):
+    """An ordinary user cannot create a device, and gets a socket instead."""
+    if not IS_ROOT:
+        mode = stat.S_IFSOCK | stat.S_IMODE(mode)
+    os.mknod(path, mode, os.makedev(major, minor))
+
+
 def read(path):
     with open(path, "rb") as file:
         return file.read()
@@ -95,9 +106,10 @@ def as_user(uid, gid, function, groups=()):
     if child == 0:
         status = 1
         try:
-            os.setgroups(list(groups))
-            os.setresgid(gid, gid, gid)
-            os.setresuid(uid, uid, uid)
+            if IS_ROOT:
+                os.setgroups(list(groups))
+                os.setresgid(gid, gid, gid)
+                os.setresuid(uid, uid, uid)
             function()
             status = 0
         except Exception:

@@ -37,9 +37,17 @@ start_shared_mount_and_tmpfs() {
     make_traversable "$LOCAL"
 }
 
+# start_shared_mount_beside_shm: for an ordinary user, who cannot mount a tmpfs. $LOCAL is a directory in /dev/shm.
+start_shared_mount_beside_shm() {
+    export NOT_SHARED="needs root, or a tmpfs at /dev/shm that has user attributes and allows programs" LOCAL=
+    [[ $(stat -fc %T /dev/shm) == tmpfs && $(findmnt -no OPTIONS -T /dev/shm) != *noexec* ]] || return 0
+    LOCAL=$(mktemp -d /dev/shm/kvtest.XXXXXX) && setfattr -n user.probe "$LOCAL" || return 0
+    start_shared_mount
+}
+
 stop_shared_mount() {
     T=$BATS_FILE_TMPDIR SERVER_PID=${SHARED_SERVER:-}
-    [ -z "${LOCAL:-}" ] || umount "$LOCAL" || true
+    [ -z "${LOCAL:-}" ] || umount "$LOCAL" || rm -rf "$LOCAL"
     teardown_kvfs
 }
 
@@ -53,6 +61,7 @@ setup_shared() {
 teardown_shared() {
     local status=0
     cd / || status=1
+    [[ -n $NOT_SHARED || -z ${LOCAL:-} || $EUID -eq 0 ]] || chmod -R u+rwX "$SHARED_M" "$LOCAL" || status=1
     [ -n "$NOT_SHARED" ] || find "$SHARED_M" ${LOCAL:+"$LOCAL"} -mindepth 1 -delete || status=1
     teardown_kvfs || status=1
     return $status

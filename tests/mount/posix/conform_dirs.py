@@ -5,7 +5,7 @@ import fcntl
 import os
 import struct
 
-from differential import as_user, call, libc, main, try_open, quiet, read, touch
+from differential import as_user, call, libc, main, make_device, try_open, quiet, read, touch
 
 
 class Dirent(ctypes.Structure):
@@ -50,7 +50,7 @@ def shapes():
     touch("d/file")
     os.symlink("x", "d/link")
     os.mkfifo("d/fifo")
-    os.mknod("d/char", 0o020600, 259)
+    make_device("d/char", 0o020600, 1, 3)
     for path in ("d", "d/dir"):
         for name, ino, kind in sorted(Listing(path).rest()):
             # The inode number of ".." is not the parent's: see LIMITS in kvfs(8).

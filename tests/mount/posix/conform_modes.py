@@ -5,11 +5,11 @@ import struct
 import sys
 
 from differential import (ALICE, as_user, BOB, call, checked, libc, main, try_open, quiet, read, show, format_stat,
-                          TEAM, touch, USER_PREFIX)
+                          TEAM, touch, USER_PREFIX, make_device, IS_ROOT)
 
 KINDS = {"file": lambda path: touch(path), "dir": os.mkdir, "fifo": os.mkfifo,
          "socket": lambda path: os.mknod(path, stat.S_IFSOCK | 0o666),
-         "char": lambda path: os.mknod(path, stat.S_IFCHR | 0o666, os.makedev(1, 3))}
+         "char": lambda path: make_device(path, stat.S_IFCHR | 0o666, 1, 3)}
 
 
 def masks():
@@ -35,7 +35,7 @@ def setgid_directories():
     os.mkdir("plain", 0o777)
     os.chmod("plain", 0o777)
     os.mkdir("team")
-    os.chown("team", 0, TEAM)
+    os.chown("team", -1, TEAM)
     os.chmod("team", 0o2777)
 
     def make(who):
@@ -94,7 +94,7 @@ def setid():
               "alice's for a stranger": (ALICE, BOB), "root's for alice": (0, ALICE)}
     for who, enter in (("root", lambda function: function()),
                        ("alice", lambda function: as_user(ALICE, ALICE, function, [TEAM]))):
-        for whose, (uid, gid) in owners.items():
+        for whose, (uid, gid) in owners.items() if IS_ROOT else [("alice's", (ALICE, TEAM))]:
             for action, function in actions.items():
                 if action == "chown nothing" and who == "alice" and uid != ALICE:
                     continue  # see LIMITS in kvfs(8)

@@ -4,7 +4,7 @@ import socket
 import stat
 
 from differential import (ALICE, as_user, BOB, call, main, try_open, quiet, read, RENAME_EXCHANGE, RENAME_NOREPLACE,
-                          renameat2, show, format_stat, TEAM, times, touch, USER_PREFIX, link_following)
+                          renameat2, show, format_stat, TEAM, times, touch, USER_PREFIX, link_following, make_device)
 
 LONG = "n" * 255
 TOO_LONG = "n" * 256
@@ -19,8 +19,8 @@ def make_kinds(parent="."):
     os.symlink("nowhere", at("dangling"))
     os.mkfifo(at("fifo"), 0o644)
     os.mknod(at("socket"), stat.S_IFSOCK | 0o600)
-    os.mknod(at("char"), stat.S_IFCHR | 0o640, os.makedev(1, 3))
-    os.mknod(at("block"), stat.S_IFBLK | 0o660, os.makedev(259, 70000))
+    make_device(at("char"), stat.S_IFCHR | 0o640, 1, 3)
+    make_device(at("block"), stat.S_IFBLK | 0o660, 259, 70000)
     return ["file", "dir", "link", "dangling", "fifo", "socket", "char", "block"]
 
 
@@ -263,7 +263,7 @@ def special_files():
     show("plain")
     call("mknod of a bad kind", os.mknod, "bad", 0o030000 | 0o640)
     for major, minor in ((0, 0), (255, 255), (4095, 1048575), (1, 256), (300, 65536)):
-        os.mknod(f"dev-{major}-{minor}", stat.S_IFCHR | 0o600, os.makedev(major, minor))
+        make_device(f"dev-{major}-{minor}", stat.S_IFCHR | 0o600, major, minor)
         show(f"dev-{major}-{minor}")
     os.mkfifo("pipe")
     reader = os.open("pipe", os.O_RDONLY | os.O_NONBLOCK)

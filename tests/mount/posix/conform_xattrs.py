@@ -42,7 +42,7 @@ def plain():
             log("remove", lambda: os.removexattr(kind, name, follow_symlinks=False))
     os.chmod("file", 0o666)
     for name in (USER_PREFIX + "a", "trusted.b", "security.c"):
-        os.setxattr("file", name, b"v")
+        call(f"set {name}", os.setxattr, "file", name, b"v")
 
     def as_other_user():
         call("names that others see", listed, "file")
@@ -182,7 +182,7 @@ def inherited():
                 show_acl(name + "-file")
                 os.mkdir(name + "-dir", mode)
                 show_acl(name + "-dir")
-                os.mkdir(name + "-dir/again", mode)
+                call("mkdir inside", os.mkdir, name + "-dir/again", mode)
                 show_acl(name + "-dir/again")
                 os.mknod(name + "-fifo", stat.S_IFIFO | mode)
                 show_acl(name + "-fifo")

@@ -6,7 +6,9 @@
 load ../../lib/common
 load ../../lib/shared_mount
 
-setup_file() { start_shared_mount_and_tmpfs; }
+setup_file() {
+    if [ "$EUID" -eq 0 ]; then start_shared_mount_and_tmpfs; else start_shared_mount_beside_shm; fi
+}
 
 # compare_case PROGRAM CASE...: runs the cases on both file systems in parallel and compares the output.
 compare_case() {
@@ -20,10 +22,23 @@ compare_case() {
         return 1
     fi
     [ -s "$T/last.out.local" ]
-    diff "$T/last.out.local" "$T/last.out.mnt"
+    "${COMPARE:-diff}" "$T/last.out.local" "$T/last.out.mnt"
 }
 
-needs_visible_callers() { skip_in sidecar "a sidecar cannot see a caller's groups and capabilities"; }
+# diff_privileges LOCAL MOUNT: like diff, but permits in a sidecar what "Hidden processes" in kvfs(8) describes: the
+# mount may clear more set-ID bits, and lists trusted.* by uid.
+diff_privileges() {
+    if [[ ,${KV_SETTING:-}, != *,sidecar,* ]]; then
+        diff "$@"
+        return
+    fi
+    paste "$@" | awk -F '\t' '
+        $1 == $2 || /^  sees: / { next }
+        { at = match($1, /[0-7][0-7][0-7][0-7] links/); wanted = substr($1, at, 1); found = substr($2, at, 1) }
+        at && (wanted found) ~ /^(20|60)$/ && $2 == substr($1, 1, at - 1) found substr($1, at + 1) { next }
+        { print; differs = 1 }
+        END { exit differs }'
+}
 
 run_case() {
     PYTHONDONTWRITEBYTECODE=1 timeout 400 /usr/bin/python3 -S "$BATS_TEST_DIRNAME/conform_$2.py" "$1" "${@:3}" 3>&-
@@ -50,12 +65,12 @@ run_case() {
 @test "a new file in a set-group-ID directory inherits the directory's group" { compare_case modes setgid_directories; }
 
 @test "write, truncate and chown clear set-user-ID and set-group-ID" {
-    needs_visible_callers
-    compare_case modes setid
+    COMPARE=diff_privileges compare_case modes setid
 }
 
 @test "another user clears set-ID bits by writing, but not by a chown that changes nothing" {
     local change group left mode
+    needs_root "to switch users"
     cd "$M"
     # Columns: group, initial mode, expected mode, and the call made by another user, who is in group 60100.
     while read -r group mode left change; do
@@ -79,24 +94,35 @@ CASES
 }
 
 @test "capabilities decide privileges, not uid 0" {
-    needs_visible_callers
-    skip_in only-admin "without ptrace access, kvfs cannot see a caller's user namespace"
-    compare_case modes capable
+    needs_root "to set capabilities"
+    COMPARE=diff_privileges compare_case modes capable
 }
 
 @test "root in a container is privileged for the files of the container's users" {
-    needs_visible_callers
+    needs_root "to map other users"
     unshare --user true || skip "user namespaces are forbidden here"
-    compare_case modes user_namespace
+    COMPARE=diff_privileges compare_case modes user_namespace
 }
 
-@test "unprivileged users change owners and modes only as chown(2) and chmod(2) allow" { compare_case modes owners; }
+@test "unprivileged users change owners and modes only as chown(2) and chmod(2) allow" {
+    needs_root "to switch users"
+    compare_case modes owners
+}
 
-@test "group membership is recognized for a user with hundreds of groups" { compare_case modes many_groups; }
+@test "group membership is recognized for a user with hundreds of groups" {
+    needs_root "to switch users"
+    compare_case modes many_groups
+}
 
-@test "only owners can remove entries from a sticky directory" { compare_case modes sticky; }
+@test "only owners can remove entries from a sticky directory" {
+    needs_root "to switch users"
+    compare_case modes sticky
+}
 
-@test "permission bits allow or deny each call" { compare_case modes access; }
+@test "permission bits allow or deny each call" {
+    needs_root "to switch users"
+    compare_case modes access
+}
 
 @test "each call updates exactly the timestamps that it should" { compare_case times updates; }
 
@@ -117,7 +143,10 @@ CASES
 
 @test "a new file inherits the default ACL and ignores the umask" { compare_case xattrs inherited; }
 
-@test "ACLs are enforced" { compare_case xattrs enforced; }
+@test "ACLs are enforced" {
+    needs_root "to switch users"
+    compare_case xattrs enforced
+}
 
 @test "a listing includes dot entries, inode numbers and file types" { compare_case dirs shapes; }
 
@@ -172,7 +201,7 @@ CASES
         "mv -T $M/dir $M/.kvfs" "ln $M/.kvfs/stats $M/stats"; do
         run $i
         [ "$status" -ne 0 ]
-        [[ $output == *"not permitted"* ]]
+        [[ $output == *"not permitted"* || ($EUID -ne 0 && $output == *"Permission denied"*) ]]
     done
     for i in "set .kvfs v" "set .kvfs/x v" "mkdir .kvfs" "mv dir .kvfs"; do
         run kv $i
