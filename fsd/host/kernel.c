@@ -49,6 +49,8 @@ static bool has_word(const char *path, const char *wanted)
     return is_found;
 }
 
+bool kernel_has_disabled(const char *path) { return has_word(path, "0"); }
+
 /* Until a policy is loaded, the context of every process is "kernel". A container has no /sys/fs/selinux to check. */
 bool kernel_has_selinux(void)
 {

@@ -17,6 +17,9 @@ unsigned kernel_request_timeout(const char *setting);
  * non-root users according to the size of its memory. */
 unsigned kernel_background_max(unsigned wanted);
 
+/* Returns whether a sysctl such as /proc/sys/fs/protected_regular is certainly 0. */
+bool kernel_has_disabled(const char *path);
+
 /* Returns whether SELinux is enabled and has a policy. Otherwise mount(2) rejects SELinux's options. */
 bool kernel_has_selinux(void);
 

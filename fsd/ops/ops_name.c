@@ -1,6 +1,7 @@
 /* FUSE operations that look up, create, rename and remove directory entries. */
 #include "fsd/ops/ops.h"
 
+#include "fsd/ops/open_check.h"
 #include "fsd/request/recalls.h"
 #include "kvcore/base/error.h"
 
@@ -104,21 +105,32 @@ static const struct kv_request *reply_created(struct fs_call *call, const struct
     return NULL;
 }
 
-/* Another client may have created the file after the kernel's lookup. The kernel assumes that the file is new and skips
- * the permission check for opening it. So unless the caller owns the file, the reply is ESTALE, which makes the kernel
- * repeat the lookup. */
+/* The setattr's lease does not cover the name, which may have been recalled since the create. */
+static const struct kv_request *finish_truncation(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct kv_reply unleased = *reply;
+    unleased.attr.leased = false;
+    return reply_created(call, &unleased);
+}
+
+static const struct kv_request *truncate_and_reply(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || !reply->attr.size || !(call->flags & O_TRUNC))
+        return reply_created(call, reply);
+    call->finish = finish_truncation;
+    call->second = (struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_SIZE, .inode = kv_ref_id(reply->attr.id)};
+    return &call->second;
+}
+
+/* Another client may have created the name after the kernel's lookup. ESTALE makes the kernel repeat the lookup. */
 static const struct kv_request *finish_create(struct fs_call *call, const struct kv_reply *reply)
 {
     static const struct kv_reply stale = {.error = -ESTALE};
     if (reply->error)
         return reply_created(call, reply->error == -EEXIST && !(call->flags & O_EXCL) ? &stale : reply);
     if (reply->attr.uid != call->req->caller.uid)
-        return reply_created(call, &stale);
-    if (!reply->attr.size || !(call->flags & O_TRUNC))
-        return reply_created(call, reply);
-    call->finish = reply_created;
-    call->second = (struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_SIZE, .inode = kv_ref_id(reply->attr.id)};
-    return &call->second;
+        return open_check_start(call, call->second.inode.id, &reply->attr, truncate_and_reply);
+    return truncate_and_reply(call, reply);
 }
 
 /* Replies to an O_TMPFILE create. The store holds the file like any unlinked inode, until the kernel forgets it. */
@@ -160,6 +172,7 @@ void op_create(struct kernel_request *req, uint64_t parent, const char *name, mo
     if (!call)
         return;
     call->flags = file->flags;
+    call->second.inode = kv_ref_id(id_of_ino(parent)); /* for finish_create */
     struct kv_request request = new_inode_request(req, KV_OP_CREATE, parent, name, mode);
     if (file->flags & O_EXCL)
         request.options |= KV_OPT_NX;

@@ -65,6 +65,37 @@ uint32_t acl_mode(struct bytes acl)
 
 bool acl_is_extended(struct bytes acl) { return find(acl, USER) || find(acl, GROUP) || find(acl, MASK); }
 
+static uint32_t read32(const char *data) { return read16(data) | read16(data + 2) << 16; }
+
+static bool is_member(const struct acl_user *user, uint32_t gid)
+{
+    for (size_t at = 0; at < user->groups.len; at += sizeof gid)
+        if (read32(user->groups.data + at) == gid)
+            return true;
+    return false;
+}
+
+bool acl_grants(struct bytes acl, uint32_t mode, uint32_t gid, const struct acl_user *user, unsigned wanted)
+{
+    bool mask_grants = (mode >> 3 & wanted) == wanted, others_grant = (mode & wanted) == wanted;
+    if (!acl.len)
+        return is_member(user, gid) ? mask_grants : others_grant && (user->has_all_groups || mask_grants);
+    for (const char *entry = acl.data + HEADER_BYTES; entry < acl.data + acl.len; entry += ENTRY_BYTES) {
+        unsigned tag = read16(entry);
+        bool grants = mask_grants && (permissions(entry) & wanted) == wanted;
+        if (tag == USER && read32(entry + 4) == user->uid)
+            return grants;
+        if (tag != OWNING_GROUP && tag != GROUP)
+            continue;
+        bool matches = is_member(user, tag == GROUP ? read32(entry + 4) : gid);
+        if (matches && grants)
+            return true;
+        if (!grants && (matches || !user->has_all_groups))
+            others_grant = false;
+    }
+    return others_grant;
+}
+
 void acl_chmod(char *acl, size_t len, uint32_t mode)
 {
     struct bytes all = bytes_make(acl, len);

@@ -19,6 +19,17 @@ uint32_t acl_mode(struct bytes acl);
 /* Returns whether the ACL has entries that permission bits cannot express. */
 bool acl_is_extended(struct bytes acl);
 
+/* A user who does not own the inode. */
+struct acl_user {
+    uint32_t uid;
+    struct bytes groups; /* 32-bit little-endian integers */
+    bool has_all_groups; /* otherwise the user may be in any other group too */
+};
+
+/* Returns whether the user certainly has the permissions `wanted` (0 to 7) for an inode with this mode and group. `acl`
+ * is empty if the inode has none. */
+bool acl_grants(struct bytes acl, uint32_t mode, uint32_t gid, const struct acl_user *user, unsigned wanted);
+
 /* Updates the ACL for a chmod(2) to `mode`. */
 void acl_chmod(char *acl, size_t len, uint32_t mode);
 

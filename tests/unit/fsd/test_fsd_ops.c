@@ -83,18 +83,76 @@ static void create_honors_o_excl_and_o_trunc(void **state)
     assert_int_equal(((const struct fuse_entry_out *)reply_body())->attr.size, 0);
 }
 
-/* The file was created after the kernel's lookup, and the kernel does not check open permissions on a create. */
-static void create_does_not_open_a_file_of_another_user(void **state)
+/* Returns the error of a create that finds a file of root. The caller's supplementary groups are unknown. */
+static int create_existing(uint32_t flags, uint32_t mode, uint32_t gid, struct bytes acl)
+{
+    struct fuse_create_in create = {.flags = O_CREAT | flags, .mode = 0600};
+    store.count = 0;
+    store.replies[0] = store.replies[4] = attr_of(44, S_IFREG | mode);
+    store.replies[0].attr.gid = gid;
+    store.replies[0].attr.size = 10;
+    store.replies[3] = store.replies[0];
+    store.replies[1] = attr_of(1, S_IFDIR | 0777);
+    store.replies[2] = acl.len ? (struct kv_reply){.pieces = &acl, .count = 1} : failure(-ENODATA);
+    send_message(FUSE_CREATE, 1, &create, sizeof create, "file");
+    assert_int_equal(store.requests[store.count - 1].op == KV_OP_SETATTR, flags & O_TRUNC && !reply_error());
+    return reply_error();
+}
+
+/* Returns an ACL with one named user and one named group. */
+static struct bytes acl_with(uint32_t uid, uint32_t user_bits, uint32_t gid, uint32_t group_bits)
+{
+    static uint32_t acl[13] = {0};
+    const uint32_t entries[][3] = {{1, 6, 0},  {2, user_bits, uid}, {4, 4, 0}, {8, group_bits, gid},
+                                   {16, 6, 0}, {32, 4, 0}};
+    acl[0] = htole32(2);
+    for (size_t i = 0; i < 6; i++) {
+        acl[1 + 2 * i] = htole32(entries[i][0] | entries[i][1] << 16);
+        acl[2 + 2 * i] = htole32(entries[i][2]);
+    }
+    return bytes_make((const char *)acl, sizeof acl);
+}
+
+/* The mode is from before the removal of an ACL that excluded the caller. */
+static void create_repeats_its_check_if_the_file_changes(void **state)
 {
     (void)state;
-    struct fuse_create_in create = {.flags = O_RDWR | O_CREAT | O_TRUNC, .mode = 0600};
-    store.replies[0] = attr_of(44, S_IFREG | 0600);
-    store.replies[0].attr.uid = 0;
-    store.replies[0].attr.size = 10;
-    send_message(FUSE_CREATE, 1, &create, sizeof create, "file");
-    assert_int_equal(reply_error(), ESTALE); /* makes the kernel repeat the lookup */
-    assert_int_equal(store.count, 1);
-    store.replies[1] = failure(-EEXIST); /* for example, a symbolic link */
+    struct fuse_create_in create = {.flags = O_CREAT | O_RDWR, .mode = 0600};
+    for (int is_permitted = 0; is_permitted < 2; is_permitted++) {
+        store.count = 0;
+        store.replies[0] = attr_of(44, S_IFREG | 0666);
+        store.replies[1] = attr_of(1, S_IFDIR | 0777);
+        store.replies[2] = store.replies[4] = failure(-ENODATA);
+        store.replies[3] = attr_of(44, S_IFREG | (is_permitted ? 0666 : 0600));
+        store.replies[3].attr.ctime_ns++;
+        store.replies[5] = store.replies[3];
+        send_message(FUSE_CREATE, 1, &create, sizeof create, "file");
+        assert_int_equal(store.count, 6);
+        assert_int_equal(reply_error(), is_permitted ? 0 : ESTALE);
+    }
+}
+
+/* The file was created after the kernel's lookup, and the kernel does not check open permissions on a create. */
+static void create_opens_a_file_of_another_user_only_with_permission(void **state)
+{
+    (void)state;
+    const struct bytes none = {0};
+    struct fuse_create_in create = {.flags = O_RDWR | O_CREAT, .mode = 0600};
+    assert_int_equal(create_existing(O_RDWR | O_TRUNC, 0666, 0, none), 0);
+    assert_int_equal(create_existing(O_RDWR, 0660, 1001, none), 0);
+    assert_int_equal(create_existing(O_RDONLY, 0644, 0, none), 0);
+    assert_int_equal(create_existing(O_RDWR | O_TRUNC, 0600, 0, none), ESTALE); /* the kernel repeats the lookup */
+    assert_int_equal(create_existing(O_RDONLY | O_TRUNC, 0644, 0, none), ESTALE);
+    assert_int_equal(create_existing(O_WRONLY | O_TRUNC, 04666, 0, none), ESTALE);
+    assert_int_equal(create_existing(O_RDWR, 0660, 0, none), ESTALE);
+    assert_int_equal(create_existing(O_RDWR, 0606, 0, none), ESTALE);
+    assert_int_equal(create_existing(O_RDWR, 0664, 0, acl_with(1000, 6, 5, 0)), 0);
+    assert_int_equal(create_existing(O_RDWR, 0664, 0, acl_with(5, 0, 1001, 6)), 0);
+    assert_int_equal(create_existing(O_RDONLY, 0664, 0, acl_with(5, 0, 5, 4)), 0);
+    assert_int_equal(create_existing(O_RDONLY, 0664, 0, acl_with(5, 0, 5, 0)), ESTALE);
+    assert_int_equal(create_existing(O_RDONLY, 0664, 0, acl_with(1000, 0, 1001, 6)), ESTALE);
+    assert_int_equal(create_existing(O_RDWR, 0664, 1001, acl_with(5, 6, 5, 6)), ESTALE);
+    store.replies[store.count] = failure(-EEXIST); /* for example, a symbolic link */
     send_message(FUSE_CREATE, 1, &create, sizeof create, "link");
     assert_int_equal(reply_error(), ESTALE);
 }
@@ -604,7 +662,8 @@ int main(void)
         TEST(overlong_name_is_rejected_locally),
         TEST(new_inode_is_owned_by_the_caller),
         TEST(create_honors_o_excl_and_o_trunc),
-        TEST(create_does_not_open_a_file_of_another_user),
+        TEST(create_opens_a_file_of_another_user_only_with_permission),
+        TEST(create_repeats_its_check_if_the_file_changes),
         TEST(missing_inode_is_stale),
         TEST(rename_forwards_supported_flags_and_rejects_others),
         TEST(unlinked_inode_is_released_when_the_kernel_forgets_it),

@@ -89,6 +89,21 @@ static void write_reply_is_not_cached(void **state)
     assert_int_equal(store.count, 2);
 }
 
+static void create_that_truncates_does_not_cache_the_name(void **state)
+{
+    (void)state;
+    struct fuse_create_in create = {.flags = O_WRONLY | O_TRUNC};
+    struct kv_reply file = attr_of(8, S_IFREG | 0600);
+    store.backend.shared = fs.leased = fs.caches_entries = file.attr.leased = true;
+    fs.lease_end_ms = INT64_MAX;
+    file.attr.uid = 1000;
+    store.replies[0] = store.replies[1] = file;
+    store.replies[0].attr.size = 1;
+    send_message(FUSE_CREATE, 1, &create, sizeof create, "file");
+    assert_int_equal(store.requests[1].op, KV_OP_SETATTR);
+    assert_int_equal(((const struct fuse_entry_out *)reply_body())->entry_valid, 0);
+}
+
 static void post_op_attributes_save_requests(void **state)
 {
     (void)state;
@@ -100,6 +115,7 @@ static void post_op_attributes_save_requests(void **state)
     meta_cache_set_enabled(&fs.meta_cache, true);
     dir.attr.leased = file.attr.leased = file.attr.no_xattrs = dir.has_post_op = file.has_post_op = true;
     dir.post_op_attrs = file.post_op_attrs = &dir.attr;
+    file.attr.uid = 1000;
     file.post_op_count = 1;
     store.replies[0] = dir;
     store.replies[1] = file;
@@ -190,6 +206,7 @@ int main(void)
         TEST(lock_on_a_replica_is_rejected_locally),
         TEST(stats_report_the_replication_lag),
         TEST(write_reply_is_not_cached),
+        TEST(create_that_truncates_does_not_cache_the_name),
         TEST(post_op_attributes_save_requests),
         TEST(getattr_of_a_recalled_open_file_waits_for_the_barrier),
         TEST(caller_without_a_pid_is_not_mistaken_for_a_worker),
