@@ -1,8 +1,9 @@
-/* Checks the permission to open a file that another client has created between the kernel's lookup and its create.
+/* Checks the permission to open a file, for requests that the kernel has not checked.
  *
- * The kernel assumes that the file is new, and skips its own check. The reply ESTALE makes it repeat the lookup, but
- * only once, and a lock file may be removed and created again in that time. So the mount opens the file if the caller
- * certainly has the permission, and leaves all other cases to the kernel's second attempt.
+ * If another client creates a file between the kernel's lookup and its create, the kernel assumes that the file is new.
+ * The reply ESTALE makes it repeat the lookup, but only once, and a lock file may be removed and created again in that
+ * time. So the mount opens the file if the caller certainly has the permission, and leaves all other cases to the
+ * kernel's second attempt.
  */
 #ifndef KV_FSD_OPS_OPEN_CHECK_H
 #define KV_FSD_OPS_OPEN_CHECK_H

@@ -2,12 +2,14 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/ops/caller.h"
+#include "fsd/ops/open_check.h"
 #include "fsd/ops/setattr.h"
 #include "fsd/request/control_files.h"
 #include "fsd/request/recalls.h"
 #include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 
+#include <fcntl.h>
 #include <linux/capability.h>
 #include <linux/fs.h>
 
@@ -72,10 +74,30 @@ static const struct kv_request *finish_setattr(struct fs_call *call, const struc
  * passed the permission check at open.
  */
 
+static const struct kv_request *finish_write_check(struct fs_call *call, const struct kv_reply *result)
+{
+    struct kv_reply shown = {.kind = KV_REPLY_ATTR, .attr = result->attr};
+    if (!result->error) {
+        shown.attr.mode = kv_mode_without_setid(shown.attr.mode);
+        lookup_counts_set_flag(&call->fs->inodes, call->id, LOOKUP_HIDDEN_SETID);
+    }
+    return finish_attr(call, &shown);
+}
+
+/* link(2) checks the set-id bits of even an expired mode, and the reply to a write has no mode. So this reply omits
+ * them if the caller could clear them by a write. op_link covers the case that no write follows. */
+static const struct kv_request *finish_deferred_setid(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || !S_ISREG(reply->attr.mode) || reply->attr.mode == kv_mode_without_setid(reply->attr.mode))
+        return finish_attr(call, reply);
+    call->flags = O_WRONLY;
+    return open_check_start(call, 0, &reply->attr, finish_write_check);
+}
+
 static const struct kv_request *defer_setid(struct fs_call *call)
 {
     call->fs->setid_pending_id = call->id;
-    call->finish = finish_attr;
+    call->finish = finish_deferred_setid;
     call->second = (struct kv_request){.op = KV_OP_SETATTR, .inode = kv_ref_id(call->id)};
     return &call->second;
 }

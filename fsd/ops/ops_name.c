@@ -1,11 +1,14 @@
 /* FUSE operations that look up, create, rename and remove directory entries. */
 #include "fsd/ops/ops.h"
 
+#include "fsd/host/kernel.h"
+#include "fsd/ops/caller.h"
 #include "fsd/ops/open_check.h"
 #include "fsd/request/recalls.h"
 #include "kvcore/base/error.h"
 
 #include <fcntl.h>
+#include <linux/capability.h>
 #include <stdio.h>
 
 /* Replies with ENAMETOOLONG and returns true if the name exceeds the store's limit. The kernel allows 1024 bytes. */
@@ -216,13 +219,50 @@ static const struct kv_request *finish_link(struct fs_call *call, const struct k
     return finish_entry(call, reply);
 }
 
+/* Applies the kernel's rule that only the owner may link a set-id file. */
+static bool is_link_forbidden(struct kernel_request *req, const struct kv_attr *attr)
+{
+    struct stat file = attr_to_stat(attr, &fs_of(req)->view);
+    struct caller_info caller;
+    if (file.st_mode == kv_mode_without_setid(file.st_mode) || file.st_uid == req->caller.uid)
+        return false;
+    caller_identify(req, &caller);
+    return !caller_has_cap_for(&caller, CAP_FOWNER, &file) && !kernel_has_disabled("/proc/sys/fs/protected_hardlinks");
+}
+
+static const struct kv_request *finish_stat_for_link(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || is_link_forbidden(call->req, &reply->attr))
+        return finish_none(call, reply->error ? reply : &(struct kv_reply){.error = -EPERM});
+    fs_run(call->req, finish_link, 0, &call->second); /* a call records only the names of its first request */
+    return NULL;
+}
+
+/* The kernel may have permitted the link because of a mode without the file's set-id bits. */
+static void run_checked_link(struct kernel_request *req, const struct kv_request *link)
+{
+    struct fs_call *call = fs_call(req, finish_stat_for_link);
+    if (!call)
+        return;
+    int rc = buf_append(&call->second_bytes, link->target.name.data, link->target.name.len);
+    call->second = *link;
+    call->second.target.name = buf_bytes(&call->second_bytes);
+    if (rc < 0)
+        fs_resume(call, NULL, rc);
+    else
+        fs_submit(call, &(struct kv_request){.op = KV_OP_STAT, .inode = link->inode});
+}
+
 void op_link(struct kernel_request *req, uint64_t ino, uint64_t parent, const char *name)
 {
     if (reject_long_name(req, name))
         return;
     struct kv_request request = {
         .op = KV_OP_LINK, .inode = kv_ref_id(id_of_ino(ino)), .target = name_ref(parent, name)};
-    fs_run(req, finish_link, 0, &request);
+    if (lookup_counts_has_flag(&fs_of(req)->inodes, request.inode.id, LOOKUP_HIDDEN_SETID))
+        run_checked_link(req, &request);
+    else
+        fs_run(req, finish_link, 0, &request);
 }
 
 /* Replies to readlink. The kernel rejects a target that is longer than its buffer. */

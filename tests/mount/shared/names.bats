@@ -39,3 +39,61 @@ load ../../lib/expect
     is new cat "$M/top/b/x/y/file"
     [ ! -e "$M/top/c/x/y" ]
 }
+
+# link_after_calls DIRECTORY: prints whether another user can link a set-id file after each of several calls.
+link_after_calls() {
+    mkdir -m 777 "$1"
+    /usr/bin/python3 - "$1" <<'PYTHON'
+import os, sys
+os.chdir(sys.argv[1])
+calls = {"write": lambda file: os.write(file, b"x"), "fallocate": lambda file: os.posix_fallocate(file, 0, 9),
+         "chown": lambda file: os.fchown(file, -1, -1)}
+for name in calls:
+    os.mknod(name)
+    os.chmod(name, 0o6777)
+os.setuid(65534)
+for name, call in calls.items():
+    try:
+        call(os.open(name, os.O_WRONLY))
+    except PermissionError:
+        pass
+    try:
+        os.link(name, name + ".link")
+    except PermissionError:
+        pass
+    print(name, os.stat(name).st_nlink, oct(os.stat(name).st_mode))
+PYTHON
+}
+
+@test "another user can link a set-id file exactly if a call has cleared the bits" {
+    is_long
+    needs_root "to switch users"
+    start_server
+    mount_kvfs "$KV_STORE" "$T/remote"
+    mount_kvfs "$T/data" "$T/embedded"
+    local expected
+    expected=$(link_after_calls "$T/local")
+    [ "$(link_after_calls "$T/remote/dir")" = "$expected" ]
+    [ "$(link_after_calls "$T/embedded/dir")" = "$expected" ]
+}
+
+@test "a user who may not write a file cannot hide its set-id bits" {
+    needs_root "to switch users"
+    mount_kvfs "$T/data" "$T/mnt"
+    touch "$T/mnt/file"
+    chmod 4775 "$T/mnt/file"
+    exec 5<"$T/mnt/file"
+    /usr/bin/python3 - "$T/mnt/file" <<'PYTHON'
+import os, sys
+file = os.open(sys.argv[1], os.O_RDONLY)
+os.setgroups([])
+os.setgid(65534)
+os.setuid(65534)
+try:
+    os.fchown(file, -1, -1)
+except PermissionError:
+    pass
+PYTHON
+    is 4775 stat -L --cached=always -c %a /proc/self/fd/5
+    exec 5<&-
+}

@@ -643,6 +643,7 @@ static void empty_setattr_by_a_non_owner_defers_clearing_setid_to_the_write(void
     (void)state;
     store.replies[0] = failure(-EPERM);
     store.replies[1] = attr_of(42, S_IFREG | 04755);
+    store.replies[1].attr.no_xattrs = true;
     send_message(FUSE_SETATTR, 42, &(struct fuse_setattr_in){0}, sizeof(struct fuse_setattr_in), NULL);
     assert_int_equal(reply_error(), 0);
     assert_int_equal(store.requests[0].options, KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS);
