@@ -35,6 +35,8 @@ void store_events_on_change(struct store_events *events, const struct kv_invalid
     if (change->kind == KV_INVAL_DATA)
         attr_barrier_note(&events->fs->barrier, change->id, INODE_DROP_QUEUED);
     events->fs->has_pending_names |= change->kind == KV_INVAL_ENTRY;
+    dir_follower_on_change(&events->follower, change);
+    events->is_notifying = true;
     pause_replies(events, true);
 }
 
@@ -76,9 +78,21 @@ void store_events_on_late_reply(struct store_events *events, enum kv_op op, cons
 
 /* --- a server --- */
 
+static void acknowledge_delayed(struct store_events *events)
+{
+    uint64_t recall_seq = events->delayed_seq;
+    events->delayed_seq = 0;
+    if (recall_seq)
+        client_recalled(events->client, recall_seq);
+}
+
 static void acknowledge(void *user, uint64_t recall_seq)
 {
-    client_recalled(((struct store_events *)user)->client, recall_seq);
+    struct store_events *events = user;
+    bool is_partial = events->recalls.recall_seq; /* the names of later recalls are still cached */
+    events->delayed_seq = recall_seq;
+    if (is_partial || !dir_follower_run(&events->follower))
+        acknowledge_delayed(events);
 }
 
 static void send_reclaim(void *user, const struct kv_request *request)
@@ -133,6 +147,7 @@ static void on_lease(void *user, bool held)
 {
     struct store_events *events = user;
     recalls_set_leased(&events->recalls, held);
+    acknowledge_delayed(events); /* the next connection has other sequence numbers */
     if (held)
         releases_send(&events->fs->releases);   /* inodes that the kernel forgot while the server was disconnected */
     else if (!client_is_routed(events->client)) /* in a cluster, the other shards' queries still need replies */
@@ -149,6 +164,8 @@ static void on_trust(void *user, int64_t until_ms)
 static void on_recall(void *user, const struct kv_recall *recall)
 {
     struct store_events *events = user;
+    for (size_t i = 0; i < recall->count; i++)
+        dir_follower_on_change(&events->follower, &recall->invalidations[i]);
     if (events->fs->backend)
         recalls_on_recall(&events->recalls, recall);
     else
@@ -278,6 +295,7 @@ static void on_drained(void *user)
     fs_on_notified(events->fs);
     if (events->client) {
         recalls_on_notified(&events->recalls);
+        dir_follower_run(&events->follower); /* for recalls that were acknowledged while the notifier was stuck */
         if (uv_timer_get_due_in(&events->unpin_timer) > INUSE_FORGET_MS &&
             uv_is_active((uv_handle_t *)&events->unpin_timer))
             uv_timer_start(&events->unpin_timer, on_unpinned, INUSE_FORGET_MS, 0);
@@ -285,7 +303,18 @@ static void on_drained(void *user)
     }
     events->fs->has_pending_names = false;
     control_watch_on_notified(events->fs);
-    pause_replies(events, false);
+    events->is_notifying = false;
+    if (!dir_follower_run(&events->follower))
+        pause_replies(events, false);
+}
+
+static void on_followed(void *user)
+{
+    struct store_events *events = user;
+    if (events->client)
+        acknowledge_delayed(events);
+    else if (!events->is_notifying)
+        pause_replies(events, false);
 }
 
 static bool has_inode(void *user, uint64_t id) { return fs_kernel_has_inode(((struct store_events *)user)->fs, id); }
@@ -324,6 +353,7 @@ void store_events_start(struct store_events *events, uv_loop_t *loop)
         recalls_start(&events->recalls, notifies);
     if (!notifies)
         return;
+    dir_follower_start(&events->follower, loop, fs, on_followed, events);
     int rc = watchdog_start(&events->watchdog, fs->conn->fd, fs->mountpoint, &fs->inodes, !fs->submounts);
     if (rc < 0)
         log_warning("cannot start the watchdog: %s; if kvfs is stopped or killed, the mount may show stale data",
@@ -344,6 +374,8 @@ void store_events_stop(struct store_events *events, void (*on_stopped)(void *use
 {
     events->on_stopped = on_stopped;
     events->stopped_user = user;
+    dir_follower_stop(&events->follower);
+    acknowledge_delayed(events);
     prefetcher_stop(&events->fs->prefetcher);
     if (events->client)
         client_abort(events->client);

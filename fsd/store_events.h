@@ -12,6 +12,7 @@
 #include "fsd/cache/notifier.h"
 #include "fsd/cache/watchdog.h"
 #include "fsd/host/open_reporter.h"
+#include "fsd/request/dir_follower.h"
 #include "fsd/request/recalls.h"
 #include "kvcore/client/client.h"
 
@@ -20,14 +21,17 @@ struct store_events {
     struct notifier notifier;
     struct watchdog watchdog;
     struct open_reporter reporter;
+    struct dir_follower follower;
     /* For an embedded store: */
     void (*pause_replies)(void *user, bool held);
     void *user;
     bool replies_paused;
     struct attr_wait append_wait; /* for the end of a program's append; idle if its id is 0 */
+    bool is_notifying; /* the paused replies wait for the notifier, and not only for the follower */
     /* For a server: */
     struct client *client; /* NULL for an embedded store */
     struct recalls recalls;
+    uint64_t delayed_seq;     /* the recall whose acknowledgement waits for the follower, or 0 */
     bool soft;                /* requests fail while the server is disconnected */
     int64_t lease_end_ms;     /* when the leases expire, on clock_mono_ms */
     uint64_t early_query;     /* the number of an in-use query that arrived before the mount was up, or 0 */

@@ -45,6 +45,7 @@ struct kernel_owner {
 
 enum lookup_flag {
     LOOKUP_HIDDEN_SETID = 1, /* a reply has omitted set-id bits that a write was about to clear (ops_inode.c) */
+    LOOKUP_DIRECTORY = 2,
 };
 
 struct lookup_entry {

@@ -188,6 +188,7 @@ struct fs {
     struct open_files open_files; /* empty unless fs_has_handles */
     struct dentries dentries;
     struct moved_dirs moved_dirs;
+    atomic_int follower_thread;  /* the worker of dir_follower.h while it is inside the mount, or 0 */
     int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_mono_ms */
     struct attr_barrier barrier;
     struct inode_refresh refresh;

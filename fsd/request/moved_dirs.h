@@ -1,4 +1,5 @@
 /* Lets rename(2) succeed on a directory that another host has moved, while the kernel still has its old dentry.
+ * That happens if no recall reports the move, or if dir_follower.h cannot reach the new name.
  *
  * A directory has a single dentry, so a lookup of the new name moves the old dentry. For that the kernel tries to take
  * the locks of a rename between directories, and fails with ESTALE if they are held, also by the caller itself

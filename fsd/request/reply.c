@@ -84,6 +84,8 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
     if (rc < 0)
         return rc;
     lookup_counts_record_owner(&fs->inodes, attr->id, (struct kernel_owner){attr->uid, attr->gid}, false);
+    if (S_ISDIR(attr->mode))
+        lookup_counts_set_flag(&fs->inodes, attr->id, LOOKUP_DIRECTORY);
     double timeout = timeout_of(call, attr);
     const struct inode_state *state = record_reply(call->req, attr, fs_is_leased(call, attr));
     /* An embedded store's clients wait until the kernel has created a new inode, and has then invalidated it. */

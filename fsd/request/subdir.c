@@ -22,8 +22,7 @@ int subdir_resolve(struct client *client, const struct address *store, struct er
     return reply->error ? reply->error : S_ISDIR(reply->attr.mode) ? 0 : -ENOTDIR;
 }
 
-/* Removes `subdir` and the following slash from the key. Returns false if the key is outside the directory. */
-static bool strip_prefix(struct bytes subdir, struct bytes *key)
+bool subdir_strip(struct bytes subdir, struct bytes *key)
 {
     if (!key->data || !subdir.len) /* subdir.data is NULL for a mount of the whole store */
         return key->data;
@@ -37,7 +36,7 @@ static bool strip_prefix(struct bytes subdir, struct bytes *key)
 
 bool subdir_translate_event(struct bytes subdir, struct event *event)
 {
-    bool has_key = strip_prefix(subdir, &event->key), has_to = strip_prefix(subdir, &event->to);
+    bool has_key = subdir_strip(subdir, &event->key), has_to = subdir_strip(subdir, &event->to);
     if (!event->to.data || (has_key && has_to))
         return has_key;
     bool exchanged = bytes_equal(event->kind, bytes_of("exchange"));

@@ -410,6 +410,9 @@ bool fs_submit(struct fs_call *call, const struct kv_request *request)
     call->may_return_inode = kind == KV_REPLY_ATTR || kind == KV_REPLY_ENTRIES;
     if (call->may_return_inode)
         call->generation = inuse_replies_begin_request(&call->fs->inuse);
+    /* The worker must not keep the mount busy. After another error than ENOMEM, the kernel would drop the dentry. */
+    if (call->req->caller.pid && call->req->caller.pid == call->fs->follower_thread)
+        fs_set_deadline(call, -ENOMEM);
     fs_allow_interrupt(call);
     return true;
 }

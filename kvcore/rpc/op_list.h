@@ -112,6 +112,7 @@
     X(MKDIR, "mkdir", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_PARENTS | KV_OPT_LEASE, KV_OP_W, ATTR)             \
     X(SYMLINK, "symlink", "nv", KV_OPT_UID | KV_OPT_GID | KV_OPT_LEASE, KV_OP_W, ATTR)                                 \
     X(READLINK, "readlink", "n", 0, KV_OP_I, BYTES)                                                                    \
+    X(DIRKEY, "dirkey", "n", 0, KV_OP_I, BYTES)                                                                        \
     X(LINK, "link", "nt", KV_OPT_LEASE | KV_OPT_SHARD, KV_OP_W, ATTR)                                                  \
     X(UNLINK, "unlink", "n", KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                                                \
     X(RMDIR, "rmdir", "n", KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                                                  \

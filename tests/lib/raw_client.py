@@ -158,6 +158,7 @@ def check_mount_operations(address):
     assert s.call("setattr", attr[0], {"size": 4, "mtime": 5})[9] == 5
     s.call("symlink", "dir/link", "file")
     assert s.call("readlink", "dir/link") == b"file"
+    assert s.call("dirkey", "dir") == b"dir"
     assert s.call("link", "dir/file", "dir/second")[5] == 2
     s.call("setxattr", "dir/file", "user.x", b"1")
     assert s.call("getxattr", "dir/file", "user.x") == b"1"

@@ -50,6 +50,7 @@ static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_LS] = {.node = PERM_TRAVERSE},
     [KV_OP_DU] = {.node = PERM_TRAVERSE},
     [KV_OP_STAT] = {.node = PERM_TRAVERSE},
+    [KV_OP_DIRKEY] = {.node = PERM_TRAVERSE},
     [KV_OP_READDIR] = {.node = PERM_TRAVERSE},
     [KV_OP_SYNC] = {.node = PERM_TRAVERSE},
     [KV_OP_GETXATTR] = {.node = PERM_TRAVERSE},

@@ -98,6 +98,20 @@ int exec_STAT(struct exec *exec)
     return 0;
 }
 
+int exec_DIRKEY(struct exec *exec)
+{
+    struct inode *dir;
+    int rc = find_directory(exec, &dir);
+    if (rc < 0)
+        return rc;
+    exec_record_read_all(exec); /* the key depends on every ancestor */
+    if (exec_is_dir_removed(exec, dir))
+        return -ENOENT;
+    char *key = alloc_page(exec, KEY_BYTES_MAX, 1);
+    int len = key ? tree_key_of(dir, key) : -ENOMEM;
+    return len < 0 ? len : exec_reply_bytes(exec, bytes_make(key, (size_t)len));
+}
+
 /* Creates an inode at an unused name, and replies with its attributes. */
 static int create_and_reply(struct exec *exec, uint32_t type, uint32_t default_mode, struct bytes value, uint64_t rdev)
 {

@@ -138,3 +138,16 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     start_node n1a
     wait_until cluster_check_passes
 }
+
+@test "a working directory follows a move in a cluster, also through a proxy" {
+    is_long
+    mount_twice
+    grep -qx 'cache.timeout: leased' "$M/.kvfs/stats" || skip "the kernel caches no names"
+    kv mkdir -p "$K2/old" "$K2/run"
+    path_is() { [ "$(readlink "/proc/self/fd/$1")" = "$2" ]; }
+    {
+        kv mv "$K2/old" "$K2/run/new"
+        wait_until path_is 5 "$M/$K2/run/new"
+        wait_until path_is 6 "$OTHER/$K2/run/new"
+    } 5<"$M/$K2/old" 6<"$OTHER/$K2/old"
+}

@@ -97,3 +97,52 @@ PYTHON
     is 4775 stat -L --cached=always -c %a /proc/self/fd/5
     exec 5<&-
 }
+
+needs_cached_names() { grep -qx 'cache.timeout: leased' "$T/mnt/.kvfs/stats" || skip "the kernel caches no names"; }
+
+# expect_cwd_to_follow PREFIX: moves the working directory with kv. $T/mnt shows the keys with this prefix.
+expect_cwd_to_follow() (
+    kv mkdir -p "$1new/job/sub" "$1run/host" "$1done"
+    cd "$T/mnt/new/job/sub"
+    cwd_is() { [ "$(readlink /proc/self/cwd)" = "$T/mnt/$1/sub" ]; }
+    kv mv "$1new/job" "$1run/host/job"
+    wait_until cwd_is run/host/job
+    kv mv "$1run/host" "$1run/other"
+    wait_until cwd_is run/other/job
+    mv "$T/mnt/run/other/job" "$T/mnt/done/job"
+    cwd_is done/job
+)
+
+@test "a working directory follows a move by another client" {
+    start_server
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    needs_cached_names
+    expect_cwd_to_follow ""
+}
+
+@test "a working directory follows a move in a mounted subdirectory" {
+    start_server --listen 127.0.0.1:0
+    kv mkdir top
+    mount_kvfs "$(tcp_address)/top" "$T/mnt"
+    needs_cached_names
+    expect_cwd_to_follow top/
+}
+
+@test "a working directory follows a move in an embedded store" {
+    mount_kvfs "$T/data" "$T/mnt"
+    KV_STORE=kv+unix://$T/data/kvfs.sock expect_cwd_to_follow ""
+}
+
+@test "a directory is not followed if it is unused or has not moved" {
+    start_server
+    mount_kvfs "$KV_STORE" "$T/remote" -o submounts
+    mount_kvfs "$T/data" "$T/embedded"
+    expect_no_dirkey() {
+        mkdir -p "$1/old/sub"
+        kv expire old 1h
+        kv mv old new
+        is 0 awk -F: '/^dirkey:/ { sum += $2 } END { print sum + 0 }' <(kv info calls)
+    }
+    expect_no_dirkey "$T/remote"
+    KV_STORE=kv+unix://$T/data/kvfs.sock expect_no_dirkey "$T/embedded"
+}

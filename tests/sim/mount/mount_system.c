@@ -123,6 +123,7 @@ WRAP(mountpoint_check);
 WRAP(mountpoint_open);
 WRAP(mountpoint_denies_write);
 WRAP(mountinfo_current_store);
+WRAP(mountinfo_current_path);
 WRAP(kernel_invalidates_negative);
 
 int __wrap_mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg)
@@ -153,6 +154,12 @@ bool __wrap_mountinfo_current_store(const char *store, char *ret_path, size_t pa
     (void)ret_path;
     (void)path_bytes;
     return false;
+}
+
+/* Keeps the worker of dir_follower.h out of the host's own mounts. */
+bool __wrap_mountinfo_current_path(const char *device, char *path, size_t path_bytes)
+{
+    return __wrap_mountinfo_current_store(device, path, path_bytes);
 }
 
 bool __wrap_kernel_invalidates_negative(const char *release)

@@ -75,6 +75,17 @@ static int deferred_result(void)
     return env.reply.error;
 }
 
+static void dirkey_does_not_reveal_a_hidden_key(void **state)
+{
+    (void)state;
+    put("rw/dir/f");
+    uint64_t id = env_id(&env, "rw/dir");
+    EXPECT(0, al, DIRKEY, ID(id));
+    EXPECT(0, env.root, RENAME, KEY("rw/dir"), TO("hid/dir"));
+    assert_true(RUN(al, DIRKEY, ID(id)) < 0);
+    assert_null(strstr(env.reply.text, "hid"));
+}
+
 static void user_without_permissions_can_run_only_session_operations(void **state)
 {
     struct session *nobody = env_login(&env, "nobody"), *ops = env_login(&env, "ops");
@@ -498,6 +509,7 @@ static void rename_that_revokes_nothing_checks_no_locks(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        TEST(dirkey_does_not_reveal_a_hidden_key),
         TEST(user_without_permissions_can_run_only_session_operations),
         TEST(traverse_only_directory_is_created_and_filtered),
         TEST(traverse_only_directory_inherits_its_parents_attributes),
