@@ -211,8 +211,9 @@ static bool lists_root(const struct meta_cache_request *sent)
 static void count_write(struct meta_cache *cache, const struct meta_cache_request *sent, bool starts)
 {
     const uint64_t keys[] = {sent->name, sent->created, sent->written};
-    if (sent->name || sent->created)
-        cache->name_writes = starts ? cache->name_writes + 1 : cache->name_writes - 1;
+    if (sent->name || sent->created || sent->op == KV_OP_SETATTR || sent->op == KV_OP_SETXATTR ||
+        sent->op == KV_OP_REMOVEXATTR)
+        cache->locking_writes = starts ? cache->locking_writes + 1 : cache->locking_writes - 1;
     for (size_t i = 0; i < sizeof keys / sizeof keys[0]; i++) {
         struct meta_cache_writes *writes = meta_cache_writes_of(cache, keys[i]);
         if (keys[i] && starts)

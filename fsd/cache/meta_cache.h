@@ -94,8 +94,8 @@ struct meta_cache_prefetch {
 };
 
 struct meta_cache {
-    uint64_t hits;      /* requests served without the server */
-    size_t name_writes; /* requests in flight that create, rename or remove a name */
+    uint64_t hits;         /* requests served without the server */
+    size_t locking_writes; /* writes in flight whose caller may hold a directory's lock */
     struct meta_cache_values values;
     /* The fields below are private. */
     bool enabled;

@@ -90,6 +90,7 @@ static bool enqueue(struct notifier *notifier, const struct kernel_notification 
         if (message->name_bytes)
             CHECK(buf_append(queue, name.data, name.len) == 0 && buf_append(queue, "", 1) == 0);
         notifier->unsent_entries += message->name_bytes > 0;
+        notifier->queued_entries += message->name_bytes > 0;
         uv_cond_signal(&notifier->work);
     }
     uv_mutex_unlock(&notifier->mutex);

@@ -41,6 +41,7 @@ struct notifier {
     bool ended; /* the thread is about to return */
     atomic_bool stopping;
     atomic_size_t unsent_entries; /* dentry notifications that are queued or being sent */
+    uint64_t queued_entries;      /* all dentry notifications so far */
     uv_async_t wakeup;            /* lets the thread wake the event loop */
     bool (*has_inode)(void *user, uint64_t id);
     void (*on_drained)(void *user);

@@ -56,7 +56,8 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
     if (reply->error == -ENOENT)
         fs_record_dentry(call->fs, &call->dentry, 0);
     if (reply->error != -ENOENT || call->id || !fs_may_cache(call, reply->leased) ||
-        (call->fs->backend->shared && !call->fs->caches_entries) || call->fs->no_negative_dentries)
+        (call->fs->backend->shared && !call->fs->caches_entries) || call->fs->no_negative_dentries ||
+        contended_dirs_has(call->fs, call->dentry.dir))
         return finish_entry(call, reply);
     struct kernel_entry none = {.entry_timeout_s = fs_cache_negative(call->fs, &call->dentry)};
     kernel_reply_entry(call->req, &none);
@@ -295,6 +296,8 @@ static const struct kv_request *finish_removal(struct fs_call *call, const struc
 {
     if (!reply->error) /* only an exchange leaves an inode under the old name */
         fs_record_dentry(call->fs, &call->dentry, call->flags & RENAME_EXCHANGE ? call->target.id : 0);
+    if (!reply->error && call->fs->recalls)
+        recalls_on_removal(call->fs->recalls);
     if (!reply->error && reply->uint)
         fs_hold(call->fs, reply->uint);
     return finish_none(call, reply);
@@ -303,7 +306,7 @@ static const struct kv_request *finish_removal(struct fs_call *call, const struc
 static const struct kv_request *finish_rename(struct fs_call *call, const struct kv_reply *reply)
 {
     if (!reply->error && call->fs->recalls)
-        recalls_on_rename(call->fs->recalls, call);
+        recalls_on_rename(call->fs->recalls, call, reply);
     if (!reply->error)
         fs_record_dentry(call->fs, &call->target, call->dentry.id);
     return finish_removal(call, reply);

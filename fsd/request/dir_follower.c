@@ -98,7 +98,7 @@ static void on_poll(uv_timer_t *timer)
         backend_cancel(follower->fs->backend, &follower->call, -ETIMEDOUT);
     }
     if (follower->state != DIR_FOLLOWER_AWAITED ||
-        (!follower->fs->meta_cache.name_writes && now_ms - follower->start_ms < DIR_FOLLOWER_WAIT_MS))
+        (!follower->fs->meta_cache.locking_writes && now_ms - follower->start_ms < DIR_FOLLOWER_WAIT_MS))
         return;
     follower->state = DIR_FOLLOWER_OVERDUE;
     follower->on_done(follower->user);

@@ -19,6 +19,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
     fs->deadlines.timer.data = &fs->deadlines;
     busy_poll_init(&fs->busy, loop);
     trace_init(&fs->trace, loop);
+    contended_dirs_init(fs, loop);
     moved_dirs_init(fs, loop);
     inode_refresh_init(&fs->refresh, loop, fs);
     attr_barrier_init(&fs->barrier, loop, fs);
@@ -48,6 +49,7 @@ void fs_close(struct fs *fs)
     lookup_counts_close(&fs->inodes);
     open_files_close(&fs->open_files);
     dentries_close(&fs->dentries);
+    contended_dirs_close(fs);
     moved_dirs_close(fs);
     inode_refresh_close(&fs->refresh);
     kept_reads_close(&fs->kept_reads);

@@ -42,6 +42,7 @@
 #include "fsd/locks/lock_calls.h"
 #include "fsd/locks/open_files.h"
 #include "fsd/request/attr_barrier.h"
+#include "fsd/request/contended_dirs.h"
 #include "fsd/request/control_files.h"
 #include "fsd/request/direct_io.h"
 #include "fsd/request/fence.h"
@@ -187,6 +188,7 @@ struct fs {
     struct lookup_counts inodes;
     struct open_files open_files; /* empty unless fs_has_handles */
     struct dentries dentries;
+    struct contended_dirs contended_dirs;
     struct moved_dirs moved_dirs;
     atomic_int follower_thread;  /* the worker of dir_follower.h while it is inside the mount, or 0 */
     int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_mono_ms */

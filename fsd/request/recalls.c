@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <xxhash.h>
 
-/* A collision only causes an unnecessary epoch. */
+/* A collision only blocks a directory unnecessarily. */
 static uint64_t hash_name(uint64_t dir, struct bytes name)
 {
     return XXH3_64bits_withSeed(name.data, name.len, dir) | 1;
@@ -48,7 +48,7 @@ static void refresh_open_files(struct recalls *recalls)
 static void clear_pending(struct recalls *recalls)
 {
     uv_timer_stop(&recalls->timer);
-    recalls->ids.len = 0;
+    recalls->ids.len = recalls->dirs.len = 0;
     hash_set_free(&recalls->names);
     recalls->nameless_seq = 0;
     recalls->waits = 0;
@@ -99,6 +99,7 @@ void recalls_close(struct recalls *recalls)
     recalls->started = false;
     acknowledge(recalls);
     buf_close(&recalls->ids);
+    buf_close(&recalls->dirs);
     overlay_close(&recalls->overlay);
     uv_close((uv_handle_t *)&recalls->timer, NULL);
     uv_close((uv_handle_t *)&recalls->expire_timer, NULL);
@@ -175,6 +176,15 @@ static void acknowledge_nameless(struct recalls *recalls)
     recalls->nameless_seq = 0;
 }
 
+static bool block_pending_dirs(struct recalls *recalls)
+{
+    const uint64_t *dirs = (const void *)recalls->dirs.data;
+    for (size_t i = 0; i < recalls->dirs.len / sizeof *dirs; i++)
+        if ((!i || dirs[i] != dirs[i - 1]) && !contended_dirs_block(recalls->fs, dirs[i]))
+            return false;
+    return true;
+}
+
 static void on_stuck(uv_timer_t *timer)
 {
     struct recalls *recalls = timer->data;
@@ -183,14 +193,14 @@ static void on_stuck(uv_timer_t *timer)
     bool has_names = recalls->uses_epochs && recalls->names && recalls->notifier->unsent_entries;
     /* A recall that only waits for a batch of an overlay's notifications must not cause an epoch. */
     bool is_expired = recalls->overlay.state != OVERLAY_EXPIRING && expire_pending_attrs(recalls);
-    if (recalls->waits < RECALLS_WAITS_MAX && (!is_expired || (has_names && !recalls->fs->meta_cache.name_writes))) {
+    if (recalls->waits < RECALLS_WAITS_MAX && (!is_expired || (has_names && !recalls->fs->meta_cache.locking_writes))) {
         recalls->waits++;
         uv_timer_start(timer, on_stuck, RECALLS_STUCK_MS, 0);
         if (is_expired)
             acknowledge_nameless(recalls);
         return;
     }
-    if (has_names || !is_expired)
+    if (!is_expired || (has_names && !block_pending_dirs(recalls)))
         expire_pending(recalls);
     else
         recalls->stuck++;
@@ -203,6 +213,8 @@ static bool queue_notification(struct recalls *recalls, const struct kv_invalida
     struct fs *fs = recalls->fs;
     bool named = kv_invalidation_has_name(change);
     if (named && !hash_set_add(&recalls->names, hash_name(change->id, change->name)))
+        return false;
+    if (named && buf_append(&recalls->dirs, &change->id, sizeof change->id) < 0)
         return false;
     if (!named && buf_append(&recalls->ids, &change->id, sizeof change->id) < 0) {
         expire_attrs(fs, change->id);
@@ -266,11 +278,32 @@ static bool is_pending(const struct recalls *recalls, const struct fs_dentry *de
     return hash_set_has(recalls->names, hash_name(dentry->dir, bytes_make(dentry->name, dentry->name_len)));
 }
 
-void recalls_on_rename(struct recalls *recalls, const struct fs_call *call)
+static bool has_changed_inode(const struct kv_reply *reply, uint64_t id)
 {
-    if (is_pending(recalls, &call->dentry) || (call->flags & RENAME_EXCHANGE && is_pending(recalls, &call->target)))
-        begin_epoch(recalls);
-    overlay_on_rename(&recalls->overlay, &call->target);
-    if (call->flags & RENAME_EXCHANGE)
-        overlay_on_rename(&recalls->overlay, &call->dentry);
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
+        if (reply->post_op_attrs[i].id == id)
+            return true;
+    return false;
 }
+
+static void on_dentry_moved(struct recalls *recalls, const struct fs_dentry *from, const struct fs_dentry *to,
+                            const struct kv_reply *reply)
+{
+    struct fs *fs = recalls->fs;
+    overlay_on_rename(&recalls->overlay, to);
+    if (!recalls->uses_epochs || contended_dirs_is_uncached(fs, from->dir))
+        return;
+    bool may_be_stale = is_pending(recalls, from) || contended_dirs_is_blocked(fs, from->dir);
+    if (!contended_dirs_on_rename(fs, from->dir, to, may_be_stale) ||
+        (may_be_stale && !has_changed_inode(reply, from->id)))
+        begin_epoch(recalls);
+}
+
+void recalls_on_rename(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply)
+{
+    on_dentry_moved(recalls, &call->dentry, &call->target, reply);
+    if (call->flags & RENAME_EXCHANGE)
+        on_dentry_moved(recalls, &call->target, &call->dentry, reply);
+}
+
+void recalls_on_removal(struct recalls *recalls) { expire_pending_attrs(recalls); }

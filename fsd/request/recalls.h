@@ -12,8 +12,9 @@
  * leases.
  *
  * Avoiding epochs: the kernel detaches a dentry of an older epoch until its new lookup returns, so getcwd(2) fails
- * below it. Stuck pages therefore cause no epoch. A stuck dentry causes one at once only while this mount is changing a
- * name. Otherwise the lock's holder is probably a lookup or a listing, which never waits for another mount.
+ * below it. Stuck pages therefore cause no epoch, and a stuck dentry only blocks its directory (contended_dirs.h). That
+ * happens at once only while this mount is changing a name or attributes. Otherwise the lock's holder is probably a
+ * lookup or a listing, which never waits for another mount.
  *
  * Inodes not yet created: a program may have received an older reply and not run since, so that the kernel has not
  * created the inode yet. The program would then open the file with stale attributes. So the acknowledgement waits for
@@ -31,7 +32,8 @@
  * Renames: another mount may change a name while this mount's rename is in flight. The notification for that recall
  * waits for the directory's lock, which the rename holds. The server moves the inode that the name refers to now, but
  * the kernel moves the inode that it had cached under the old name, and the notification then finds no such name. So if
- * a notification for the old name is pending when a rename completes, the epoch is incremented first.
+ * a notification for the old name is pending when a rename completes, the new name's directory is blocked first. That
+ * does not stop a call in progress, so the epoch is incremented too if the cached inode never had the new name.
  *
  * Lost leases: when the leases end, all dentries and attributes are invalidated in the same lock-free way.
  */
@@ -45,7 +47,7 @@
 
 enum {
     RECALLS_STUCK_MS = 5,
-    RECALLS_WAITS_MAX = 20, /* how many periods of RECALLS_STUCK_MS to wait before incrementing the epoch */
+    RECALLS_WAITS_MAX = 20, /* how many periods of RECALLS_STUCK_MS a stuck recall may wait */
 };
 
 struct watchdog;
@@ -62,6 +64,7 @@ struct recalls {
     bool started;            /* the notifier is running */
     uint64_t recall_seq;     /* the recall to acknowledge when the notifier has drained, or 0 */
     struct buf ids;          /* the inodes whose attributes the pending notifications invalidate */
+    struct buf dirs;         /* the directories of the dentries that they invalidate */
     struct hash_set *names;  /* the hashes of the dentries that they invalidate, or NULL */
     uint64_t nameless_seq;   /* the last pending recall before the first that has a dentry, or 0 */
     unsigned waits;          /* how often the timer was restarted without acknowledging */
@@ -89,6 +92,9 @@ void recalls_expire_soon(struct recalls *recalls);
 /* Call this when the notifier has drained its queue. Acknowledges the pending recall. */
 void recalls_on_notified(struct recalls *recalls);
 /* Call this after a successful rename, before replying to the kernel. */
-void recalls_on_rename(struct recalls *recalls, const struct fs_call *call);
+void recalls_on_rename(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply);
+/* Likewise, after a removal or rename. The store may have changed another inode than the one that the kernel had under
+ * that name, so the pending invalidations of attributes must precede the reply. */
+void recalls_on_removal(struct recalls *recalls);
 
 #endif

@@ -75,6 +75,18 @@ static bool hides_perms(const struct inode_state *state)
     return inode_state_hides_reply(state) && inode_state_stale(state) & INODE_PERMS;
 }
 
+static bool forbids_caching_attr(struct fs *fs, uint64_t id)
+{
+    return fence_forbids_caching(fs, id) || contended_dirs_is_blocked(fs, id);
+}
+
+static bool may_cache_name(const struct fs_call *call)
+{
+    struct fs *fs = call->fs;
+    uint64_t dir = call->target.dir ? call->target.dir : call->dentry.dir ? call->dentry.dir : call->id;
+    return (fs->caches_entries && !contended_dirs_has(fs, dir)) || fs->from_replica || !fs->backend->shared;
+}
+
 int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_entry *ret_entry)
 {
     struct fs *fs = call->fs;
@@ -99,8 +111,8 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
         .ino = ino_of_id(attr->id),
         .attr = attr_to_stat(attr, &fs->view),
         .attr_timeout_s =
-            is_dirty || may_be_old || inode_state_stale(state) || fence_forbids_caching(fs, attr->id) ? 0 : timeout,
-        .entry_timeout_s = fs->caches_entries || fs->from_replica || !fs->backend->shared ? timeout : 0,
+            is_dirty || may_be_old || inode_state_stale(state) || forbids_caching_attr(fs, attr->id) ? 0 : timeout,
+        .entry_timeout_s = may_cache_name(call) ? timeout : 0,
     };
     return 0;
 }
@@ -304,7 +316,7 @@ void fs_reply_cached(struct kernel_request *req, const struct fs_getattr_args *g
 void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, double timeout_s)
 {
     struct stat stat = attr_to_stat(attr, &fs_of(req)->view);
-    if (fence_forbids_caching(fs_of(req), attr->id))
+    if (forbids_caching_attr(fs_of(req), attr->id))
         timeout_s = 0;
     lookup_counts_record_owner(&fs_of(req)->inodes, attr->id, (struct kernel_owner){attr->uid, attr->gid},
                                req->opcode == FUSE_SETATTR);

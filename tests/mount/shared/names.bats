@@ -146,3 +146,21 @@ expect_cwd_to_follow() (
     expect_no_dirkey "$T/remote"
     KV_STORE=kv+unix://$T/data/kvfs.sock expect_no_dirkey "$T/embedded"
 }
+
+@test "contended names leave working directories and nested mounts alone" {
+    is_long
+    needs_root "to mount a tmpfs"
+    [ -z "${KV_SETTING:-}" ] && grep -q . /proc/self/stack || skip "kvfs cannot read kernel stacks"
+    start_server
+    kv mkdir -p project/volume spool1 spool3
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    mount_kvfs "$KV_STORE" "$T/other"
+    mount -t tmpfs none "$T/mnt/project/volume"
+    touch "$T/mnt/project/volume/file"
+    for writers in 1 3; do
+        env -C "$T/mnt/project" /usr/bin/python3 "$BATS_TEST_DIRNAME/contend_names.py" "$writers" \
+            "$T"/{mnt,other}/"spool$writers"
+        [ -e "$T/mnt/project/volume/file" ]
+    done
+    umount "$T/mnt/project/volume"
+}

@@ -222,6 +222,14 @@ bool fiber_awaits_lock(uint32_t tid)
     return false;
 }
 
+const struct fiber *fiber_find(uint32_t tid)
+{
+    for (const struct coroutine *at = fibers.all; at < fibers.all + fibers.count; at++)
+        if (at->fiber.tid == tid)
+            return &at->fiber;
+    return NULL;
+}
+
 void fiber_trace_blocked(void)
 {
     for (const struct coroutine *at = fibers.all; at < fibers.all + fibers.count; at++)

@@ -20,6 +20,7 @@ struct fiber {
     struct host *host;
     uint32_t tid, uid;
     bool is_program;
+    bool is_in_path_walk;
 };
 
 /* A read-write lock. As in the kernel, a waiting writer blocks new readers. */
@@ -32,6 +33,7 @@ struct fiber_lock {
 void fiber_init(void (*on_step)(void));
 struct fiber *fiber_start(struct host *host, const char *name, void (*run)(void *user), void *user);
 struct fiber *fiber_self(void);
+const struct fiber *fiber_find(uint32_t tid);
 
 /* Chooses new slow points, including `slow_point` unless that is NULL. With a `stall_us_max` of 0, nothing stalls. */
 void fiber_set_stalls(uint64_t stall_us_max, const char *slow_point);

@@ -9,7 +9,6 @@ enum {
     ANY = 0xffff,
     LOCAL_APPENDS = IN(APPEND) | IN(WRITEBACK) | IN(MIXED),
     LOCAL_RESIZES = LOCAL_APPENDS | IN(RESIZE),
-    LOCAL_RENAMES = IN(NAMES) | IN(LISTINGS) | IN(MIXED),
     SERVER = 1 << SETTING_ROOT | 1 << SETTING_USER,
     EMBEDDED = 1 << SETTING_EMBEDDED | 1 << SETTING_EMBEDDED_USER,
 };
@@ -29,16 +28,10 @@ static const struct {
     {VIOLATION_REFETCHED, ANY, EMBEDDED},
     {VIOLATION_NULLS, LOCAL_RESIZES | IN(SLOW_WRITE), EMBEDDED},
     {VIOLATION_UNWRITTEN, LOCAL_APPENDS, EMBEDDED},
-    /* An unlink or rename returns before the notifier has invalidated the inode that another host gave that name. */
-    {VIOLATION_OVERTAKING, LOCAL_RENAMES, SERVER},
     /* Without OPEN, an append goes through the page cache, and is split at a page that is not cached. */
     {VIOLATION_SPLIT, LOCAL_APPENDS, EMBEDDED},
     /* The kernel must apply a lookup with new permissions, and shows its size before it drops the pages. */
     {VIOLATION_LOOKUP_SIZE, ANY, ANY},
-    /* A READDIRPLUS reply that is applied after a stuck recall gets the new epoch, until the notifier has the lock. */
-    {VIOLATION_NAME, IN(LISTINGS) | IN(SLOW_LISTING) | IN(MIXED), SERVER},
-    /* A stuck recall starts an epoch. */
-    {VIOLATION_DETACHED, ANY, SERVER},
     /* The kernel neither completes nor resets a partial listing that has lost its page or its last name. */
     {VIOLATION_UNCACHED_LISTING, ANY, SERVER},
 };

@@ -4,6 +4,7 @@
 #include "fsd/host/kernel.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/mountpoint.h"
+#include "fsd/host/proc_stack.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/boottime_timer.h"
@@ -19,6 +20,15 @@ enum { DESCRIPTORS_MAX = 64 };
 static struct vfs_file *descriptors[DESCRIPTORS_MAX];
 
 static struct vfs *own_vfs(void) { return &fiber_self()->host->vfs; }
+
+WRAP(proc_stack_classify);
+
+enum proc_stack_call __wrap_proc_stack_classify(pid_t thread)
+{
+    if (!fiber_self()->host->is_privileged)
+        return PROC_STACK_UNKNOWN;
+    return fiber_find((uint32_t)thread)->is_in_path_walk ? PROC_STACK_PATH_WALK : PROC_STACK_LOCKED_DIR;
+}
 
 /* --- inode_probe.h --- */
 

@@ -43,6 +43,7 @@ static int setup_recalls(void **state)
     assert_int_equal(uv_sem_init(&permits, 0), 0);
     acknowledged = 0;
     store.backend.shared = true;
+    fs.notifier = &notifier;
     recalls_init(&recalls, &loop, &fs, &notifier, acknowledge, NULL);
     assert_int_equal(notifier_start(&notifier, &loop, &notified, has_inode, on_drained, NULL), 0);
     recalls_start(&recalls, true);
@@ -105,7 +106,7 @@ static void stuck_notification_is_acknowledged_after_lock_free_invalidation(void
     assert_true(notification->off < 0); /* attributes only; invalidating pages could block */
 }
 
-static void stuck_name_causes_an_epoch_only_after_a_wait(void **state)
+static void stuck_name_blocks_its_directory_only_after_a_wait(void **state)
 {
     (void)state;
     epoch_count = 0;
@@ -114,9 +115,10 @@ static void stuck_name_causes_an_epoch_only_after_a_wait(void **state)
     recall(6, KV_INVAL_ENTRY, 1, "other");
     loop_until(&loop, acknowledged);
     assert_int_equal(acknowledged, 5);
-    assert_int_equal(epoch_count, 0);
+    assert_false(contended_dirs_is_blocked(&fs, 1));
     loop_until(&loop, acknowledged == 6);
-    assert_int_equal(epoch_count, 1);
+    assert_true(contended_dirs_is_blocked(&fs, 1));
+    assert_int_equal(epoch_count, 0);
 }
 
 static void stuck_name_does_not_wait_for_a_change_of_names(void **state)
@@ -127,9 +129,10 @@ static void stuck_name_does_not_wait_for_a_change_of_names(void **state)
     send_message(FUSE_UNLINK, 1, NULL, 0, "file");
     recall(5, KV_INVAL_ENTRY, 1, "other");
     loop_until(&loop, acknowledged || recalls.waits);
-    assert_int_equal(epoch_count, 1);
+    assert_int_equal(acknowledged, 5);
+    assert_int_equal(epoch_count, 0);
     deliver(&(struct kv_reply){.error = -ENOENT});
-    assert_int_equal(fs.meta_cache.name_writes, 0);
+    assert_int_equal(fs.meta_cache.locking_writes, 0);
 }
 
 static void stuck_pages_after_an_invalidated_name_cause_no_epoch(void **state)
@@ -145,18 +148,62 @@ static void stuck_pages_after_an_invalidated_name_cause_no_epoch(void **state)
     assert_int_equal(epoch_count, 0);
 }
 
-static void rename_causes_an_epoch_only_if_it_moves_a_recalled_name(void **state)
+static void rename_blocks_its_directory_only_if_it_moves_a_recalled_name(void **state)
 {
     (void)state;
     const struct fs_dentry recalled = {.dir = 1, .name_len = 1, .name = "a"};
     const struct fs_dentry other = {.dir = 1, .name_len = 1, .name = "b"};
+    struct kv_attr moved = {.id = recalled.id};
+    const struct kv_reply reply = {.has_post_op = true, .post_op_attrs = &moved, .post_op_count = 1};
     epoch_count = 0;
     recall(5, KV_INVAL_ENTRY, 1, "a");
-    recalls_on_rename(&recalls, &(struct fs_call){.dentry = other, .target = recalled});
+    recalls_on_rename(&recalls, &(struct fs_call){.dentry = other, .target = recalled}, &reply);
+    assert_false(contended_dirs_is_blocked(&fs, 1));
+    recalls_on_rename(&recalls, &(struct fs_call){.dentry = other, .target = recalled, .flags = RENAME_EXCHANGE},
+                      &reply);
+    assert_true(contended_dirs_is_blocked(&fs, 1));
+    recalls_on_rename(&recalls, &(struct fs_call){.dentry = recalled, .target = {.dir = 7, .name_len = 1}}, &reply);
+    assert_true(contended_dirs_is_blocked(&fs, 7));
     assert_int_equal(epoch_count, 0);
-    recalls_on_rename(&recalls, &(struct fs_call){.dentry = recalled, .target = other});
-    recalls_on_rename(&recalls, &(struct fs_call){.dentry = other, .target = recalled, .flags = RENAME_EXCHANGE});
-    assert_int_equal(epoch_count, 2);
+    moved.id++;
+    recalls_on_rename(&recalls, &(struct fs_call){.dentry = recalled, .target = other}, &reply);
+    assert_int_equal(epoch_count, 1);
+}
+
+/* A chmod holds the directory's lock while a name is recalled. Then a path walk starts. */
+static void start_blocked_walk(void)
+{
+    epoch_count = 0;
+    store.defer_replies = fs.barrier.doubts_thread_ids = true;
+    send_message(FUSE_SETATTR, 1, &(struct fuse_setattr_in){.valid = FATTR_MODE}, sizeof(struct fuse_setattr_in), NULL);
+    recall(5, KV_INVAL_ENTRY, 1, "file");
+    loop_until(&loop, acknowledged || recalls.waits);
+    assert_int_equal(acknowledged, 5);
+    deliver(&(struct kv_reply){.error = -ENOENT});
+    store.defer_replies = false;
+    store.replies[1] = attr_of(1, S_IFDIR | 0755);
+    kernel_reply_count = 0;
+    send_message(FUSE_GETATTR, 1, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
+    assert_int_equal(kernel_reply_count, 0);
+}
+
+static void path_walk_waits_for_a_stuck_name(void **state)
+{
+    (void)state;
+    start_blocked_walk();
+    uv_sem_post(&permits);
+    while (notifier.unsent_entries)
+        sched_yield();
+    loop_until(&loop, kernel_reply_count);
+    assert_int_equal(epoch_count, 0);
+}
+
+static void path_walk_that_waits_too_long_causes_an_epoch(void **state)
+{
+    (void)state;
+    start_blocked_walk();
+    loop_until(&loop, kernel_reply_count);
+    assert_int_equal(epoch_count, 1);
 }
 
 /* The program would read the file with the stale attributes from its reply, possibly after the write has completed. */
@@ -241,10 +288,12 @@ int main(void)
         TEST_RECALL(recall_of_an_uncached_inode_needs_no_notification),
         TEST_RECALL(recall_is_acknowledged_after_the_kernel_is_notified),
         TEST_RECALL(stuck_notification_is_acknowledged_after_lock_free_invalidation),
-        TEST_RECALL(stuck_name_causes_an_epoch_only_after_a_wait),
+        TEST_RECALL(stuck_name_blocks_its_directory_only_after_a_wait),
         TEST_RECALL(stuck_name_does_not_wait_for_a_change_of_names),
         TEST_RECALL(stuck_pages_after_an_invalidated_name_cause_no_epoch),
-        TEST_RECALL(rename_causes_an_epoch_only_if_it_moves_a_recalled_name),
+        TEST_RECALL(rename_blocks_its_directory_only_if_it_moves_a_recalled_name),
+        TEST_RECALL(path_walk_waits_for_a_stuck_name),
+        TEST_RECALL(path_walk_that_waits_too_long_causes_an_epoch),
         TEST_RECALL(acknowledgement_waits_for_an_inode_being_created),
         TEST_RECALL(permission_recall_keeps_cached_names),
         TEST_RECALL(recall_of_a_whole_directory_is_acknowledged_immediately),
