@@ -6,8 +6,10 @@
 #include "fsd/locks/lock_release.h"
 #include "fsd/request/recalls.h"
 #include "fsd/request/writeback.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 
+#include <stdlib.h>
 #include <sys/file.h>
 
 /* The owner of a flock(2) lock is its handle, because the kernel may reuse its own number before it sends RELEASE. */
@@ -263,8 +265,8 @@ static bool may_leave_dirty_pages(struct fs *fs, const struct kv_request *reques
            held_locks_conflicts(&fs->lock_release->held, &reader);
 }
 
-/* The next holder must see those pages. The kernel writes them back before a FLUSH, and before it drops them. */
-static void run_request(struct kernel_request *req, const struct kv_request *request, bool waits)
+/* The kernel writes modified pages back before it drops them. */
+static void drop_and_dispatch(struct kernel_request *req, const struct kv_request *request, bool waits)
 {
     struct fs *fs = fs_of(req);
     bool must_wait =
@@ -280,6 +282,44 @@ static void run_request(struct kernel_request *req, const struct kv_request *req
     call->flags = waits;
     fs_await_kernel(call, false);
     fs_allow_interrupt(call);
+}
+
+struct delayed_unlock {
+    struct attr_wait wait;
+    struct kernel_request *req;
+    struct kv_request request;
+    bool waits;
+};
+
+static void on_written_back(struct attr_wait *wait)
+{
+    struct delayed_unlock *delayed = container_of(wait, struct delayed_unlock, wait);
+    struct fs *fs = fs_of(delayed->req);
+    if (fs->barrier.is_stopped)
+        kernel_reply_error(delayed->req, ENOTCONN);
+    else if (wait->result == ATTR_WAIT_DONE && !lock_release_has_deferred(fs->lock_release, wait->attr.id))
+        dispatch(delayed->req, &delayed->request, delayed->waits);
+    else
+        drop_and_dispatch(delayed->req, &delayed->request, delayed->waits);
+    free(delayed);
+}
+
+/* The next holder must see the pages that a mapping has modified. A large file is too expensive to read again, so a
+ * worker writes its pages back without dropping them, if it can. */
+static void run_request(struct kernel_request *req, const struct kv_request *request, bool waits)
+{
+    struct fs *fs = fs_of(req);
+    const struct kv_attr file = {.id = request->inode.id, .mode = S_IFREG};
+    bool keeps_pages = req->conn->features.can_skip_flush && may_leave_dirty_pages(fs, request) &&
+                       attr_barrier_state(&fs->barrier, file.id)->bytes > INODE_SMALL_BYTES;
+    struct delayed_unlock *delayed = keeps_pages ? malloc(sizeof *delayed) : NULL;
+    if (!delayed) {
+        drop_and_dispatch(req, request, waits);
+        return;
+    }
+    *delayed = (struct delayed_unlock){
+        {ATTR_WAIT_STEP, file, .required = INODE_DIRTY, .on_done = on_written_back}, req, *request, waits};
+    attr_barrier_wait(&fs->barrier, &delayed->wait);
 }
 
 void op_flock(struct kernel_request *req, uint64_t ino, struct kernel_file *file, int operation)

@@ -20,3 +20,10 @@ check() {
 @test "the holder of a lock sees the size and the mapped writes of the previous holder" { check locks; }
 
 @test "a large open file keeps its pages when this mount writes to it" { check own_writes; }
+
+@test "a large open file keeps its pages at an unlock" {
+    printf '5.16\n%s\n' "$(uname -r)" | sort -CV || skip "an unlock drops the pages before Linux 5.16"
+    check own_locked_writes
+}
+
+@test "the holder of a lock on a large file sees the mapped writes of the previous holder" { check large_locks; }

@@ -7,6 +7,7 @@ import sys
 import time
 
 PAGE = mmap.PAGESIZE
+LARGE_PAGES = 256
 HERE, THERE, CASE = sys.argv[1:]
 
 
@@ -51,36 +52,46 @@ def size():
         wait_until(lambda: sendfile(here, page * PAGE) == b"more")
 
 
-def locks():
-    files = open_both(1)
+def locks(pages=1):
+    files = open_both(pages)
     mappings = [mmap.mmap(fd, PAGE) for fd in files]
     for turn in range(8):
         lock = fcntl.flock if turn < 4 else fcntl.lockf
         fd, mapped = files[turn % 2], mappings[turn % 2]
         lock(fd, fcntl.LOCK_EX)
-        assert sendfile(fd, PAGE) == b"+" * turn
+        assert sendfile(fd, pages * PAGE) == b"+" * turn
         assert mapped[0] == turn
-        os.pwrite(fd, b"+", PAGE + turn)
+        os.pwrite(fd, b"+", pages * PAGE + turn)
         mapped[0] += 1
         if turn % 2:
             lock(fd, fcntl.LOCK_SH)
         lock(fd, fcntl.LOCK_UN)
 
 
-def own_writes():
-    pages = 256
+def own_writes(lock=lambda fd, operation: None):
+    pages = LARGE_PAGES
     here, there = open_both(pages)
     expected = bytearray(os.pread(here, pages * PAGE, 0))
     reads = count_reads()
     assert reads > 0
     for page in range(5):
+        lock(here, fcntl.LOCK_EX)
         os.pwrite(here, b"new", page * PAGE)
+        lock(here, fcntl.LOCK_UN)
         expected[page * PAGE:page * PAGE + 3] = b"new"
         assert os.fstat(here).st_mtime_ns == os.fstat(there).st_mtime_ns
         assert os.pread(here, pages * PAGE, 0) == expected
     assert count_reads() == reads
     os.pwrite(there, b"far", 0)
     assert os.pread(here, 3, 0) == b"far"
+
+
+def own_locked_writes():
+    own_writes(fcntl.lockf)
+
+
+def large_locks():
+    locks(LARGE_PAGES)
 
 
 globals()[CASE]()
