@@ -40,10 +40,8 @@ static bool end_call(const struct observer *observer, int rc, bool is_expected)
     TRACE("%s returns: %s", observer->call, text_of_error(rc));
     mount_run.result->calls++;
     if (rc < 0 && !is_expected)
-        run_fail(rc == -EINTR    ? VIOLATION_EINTR
-                 : rc == -ESTALE ? VIOLATION_ESTALE
-                                 : VIOLATION_ERROR,
-                 "%s on %c fails: %s", observer->call, observer->host->name, text_of_error(rc));
+        run_fail(rc == -ESTALE ? VIOLATION_ESTALE : VIOLATION_ERROR, "%s on %c fails: %s", observer->call,
+                 observer->host->name, text_of_error(rc));
     return rc == 0;
 }
 
@@ -93,6 +91,14 @@ void calls_close_files(struct program *program)
 
 /* --- reading --- */
 
+static bool end_read(const struct observer *call, const struct vfs_file *file, int rc)
+{
+    bool is_beside = rc == -EINTR && past_overlaps_change(call, id_of(file));
+    if (is_beside)
+        run_fail(VIOLATION_EINTR, "%s on %c fails beside a local change", call->call, call->host->name);
+    return end_call(call, rc, is_beside);
+}
+
 static void run_stat(struct program *program, struct vfs_file *file)
 {
     struct observer call = begin_file_call(program, "fstat", file);
@@ -115,7 +121,7 @@ static void run_read(struct program *program, struct vfs_file *file)
     struct cells cells = {.wanted = FILE_CELLS};
     if (!program->is_quiescent && run_one_in(4))
         cells = (struct cells){.offset = run_below(program->size_max), .wanted = 1};
-    if (!end_call(&call, vfs_read(file, &cells), false))
+    if (!end_read(&call, file, vfs_read(file, &cells)))
         return;
     past_check_cells(&call, id_of(file), &cells);
     if (cells.wanted == FILE_CELLS)
@@ -136,7 +142,7 @@ static void read_mapping(struct program *program, struct vfs_file *file, enum mo
     struct observer call = begin_file_call(program, "mapped read", file);
     struct cells cells = {.wanted = program->host->vfs.skips_open ? vfs_size(file->inode) : FILE_CELLS};
     call.kind = kind;
-    if (end_call(&call, vfs_read_mapping(file, &cells), false) && kind)
+    if (end_read(&call, file, vfs_read_mapping(file, &cells)) && kind)
         past_check_cells(&call, id_of(file), &cells);
 }
 

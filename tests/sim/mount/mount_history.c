@@ -297,12 +297,8 @@ static enum mount_violation classify(const struct observer *observer, const stru
         return VIOLATION_BESIDE;
     if (is_allowed(inode->newest, find_pending_write(observer, inode->newest), claim))
         return VIOLATION_OVERTAKING;
-    if (is_cell && observer->host->vfs.has_refetched)
-        return VIOLATION_REFETCHED;
-    if (is_cell && !claim.value && change && !next_allowed(inode->newest, observer->start))
-        return VIOLATION_LATE_NULLS;
     if (is_cell && !claim.value)
-        return change ? VIOLATION_BESIDE_NULLS : VIOLATION_NULLS;
+        return VIOLATION_NULLS;
     return is_cell && !is_allowed(inode->newest, find_last_use(inode, (char)claim.value), claim) ? VIOLATION_UNWRITTEN
                                                                                                  : stale;
 }
@@ -390,11 +386,14 @@ void past_check_cells(const struct observer *observer, uint64_t id, const struct
     }
     if (!kind && is_torn(observer, inode, cells))
         kind = VIOLATION_TORN;
-    if ((kind == VIOLATION_NULLS || kind == VIOLATION_TORN) && observer->host->vfs.has_lookup_size)
-        kind = VIOLATION_LOOKUP_SIZE;
     if (kind)
         report(observer, kind, inode->newest,
                run_format("%s at %u", text_of_cells(cells->data, cells->count), cells->offset));
+}
+
+bool past_overlaps_change(const struct observer *observer, uint64_t id)
+{
+    return find_overlap(observer, find_inode(id), 0);
 }
 
 void past_check_append(const struct observer *observer, uint64_t id, char value, unsigned count)

@@ -36,7 +36,7 @@ static void run_child(const struct mount_options *options, const char *dir, uint
         .result = result,
         .dir = short_dir,
         .first_line = first_line,
-        .tolerated = options->wanted ? ~(1u << options->wanted) : mount_faults_known(options),
+        .tolerated = options->wanted ? ~(1u << options->wanted) : MOUNT_EXCEPTIONS,
         .rng = {XXH3_64bits_withSeed(&options->seed, sizeof options->seed, options->workload) | 1},
     };
     programs_run();

@@ -48,11 +48,7 @@
     X(LASTING, "lasting")     /* a wrong result after all changes have returned and the mounts are idle */             \
     X(BESIDE, "beside-write") /* stale, but current when a concurrent change on the same host started */               \
     X(OVERTAKING,                                                                                                      \
-      "overtaking-write")           /* a host's write returns before it shows another host's earlier, pending write */ \
-    X(REFETCHED, "refetched-page")  /* stale data after a READ has overtaken a local WRITE of the same page */         \
-    X(LOOKUP_SIZE, "lookup-size")   /* wrong bytes after a lookup has stored a new mode and size beside old pages */   \
-    X(BESIDE_NULLS, "beside-nulls") /* null bytes during a change on the same host */                                  \
-    X(LATE_NULLS, "late-nulls")     /* likewise, although the newest write returned before the read began */           \
+      "overtaking-write") /* a host's write returns before it shows another host's earlier, pending write */           \
     X(NULLS, "null-bytes")                                                                                             \
     X(UNWRITTEN, "unwritten") /* other bytes that the file never had at that offset */                                 \
     X(TORN, "torn")           /* a read of one page mixes two values */                                                \
@@ -61,7 +57,7 @@
     X(DETACHED, "detached-dir") /* changes of a file drop the dentry of its directory, so getcwd(3) fails */           \
     X(UNCACHED, "uncached")     /* a repeated read sends a request to the server */                                    \
     X(UNCACHED_LISTING, "uncached-listing") /* likewise, but only until the kernel evicts the directory */             \
-    X(EINTR, "eintr")                                                                                                  \
+    X(EINTR, "eintr")                       /* a read fails during a change on the same host */                        \
     X(ESTALE, "estale")                                                                                                \
     X(ERROR, "error")                                                                                                  \
     X(STALL, "stall") /* only a deadline ends a wait */                                                                \
@@ -98,6 +94,9 @@ enum mount_violation { MOUNT_VIOLATION_LIST(X) MOUNT_VIOLATIONS };
 enum mount_bug { MOUNT_BUG_LIST(X) MOUNT_BUGS };
 #undef X
 
+/* The exceptions "A write on the same host" and "Page cache" of kvfs(8). They are counted, but do not fail a run. */
+enum { MOUNT_EXCEPTIONS = 1 << VIOLATION_BESIDE | 1 << VIOLATION_EINTR | 1 << VIOLATION_UNCACHED_LISTING };
+
 /* Each array ends with NULL. */
 extern const char *const mount_workload_names[], *const mount_setting_names[], *const mount_violation_names[],
                                                                                    *const mount_bug_names[];
@@ -107,7 +106,7 @@ struct mount_options {
     enum mount_workload workload;
     enum mount_setting setting;
     enum mount_bug bug;
-    /* If set, only this kind ends the run. Otherwise all do, except for the known faults (mount_faults.c). */
+    /* If set, only this kind ends the run. Otherwise all do, except for MOUNT_EXCEPTIONS. */
     enum mount_violation wanted;
 };
 
@@ -122,8 +121,5 @@ struct mount_result {
 void mount_sim_run(const struct mount_options *options, uint64_t first_line, struct mount_result *ret_result);
 /* Prints the violation, and the command that repeats the run. */
 void mount_sim_report(const struct mount_options *options, const struct mount_result *result);
-
-/* Returns the mask of the violations that kvfs is known to have in such a run. */
-unsigned mount_faults_known(const struct mount_options *options);
 
 #endif

@@ -1,5 +1,5 @@
 /* Runs many mount simulations (mount_sim.h), and prints how many runs had each kind of violation. Exits with 1 if there
- * was one that is not a known fault.
+ * was one that is not a documented exception.
  */
 #include "tests/sim/mount/mount_run.h"
 
@@ -8,13 +8,14 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-static const char usage[] = "Usage: simulate_mount [OPTION...] [SEEDS [FIRST_SEED]]\n"
-                            "       simulate_mount [OPTION...] --seconds N [FIRST_SEED]\n"
-                            "       simulate_mount [OPTION...] --seed SEED      prints the trace of one run\n"
-                            "  --workload NAME, --setting NAME   by default, the seeds cycle through all\n"
-                            "  --find VIOLATION                  report only this kind, even if it is a known fault\n"
-                            "  --bug NAME                        omit one rule of the protocol\n"
-                            "  --jobs N                          by default, one for each core\n";
+static const char usage[] =
+    "Usage: simulate_mount [OPTION...] [SEEDS [FIRST_SEED]]\n"
+    "       simulate_mount [OPTION...] --seconds N [FIRST_SEED]\n"
+    "       simulate_mount [OPTION...] --seed SEED      prints the trace of one run\n"
+    "  --workload NAME, --setting NAME   by default, the seeds cycle through all\n"
+    "  --find VIOLATION                  report only this kind, even if it is a documented exception\n"
+    "  --bug NAME                        omit one rule of the protocol\n"
+    "  --jobs N                          by default, one for each core\n";
 
 struct plan {
     struct mount_options options; /* MOUNT_WORKLOADS and MOUNT_SETTINGS mean all */
@@ -115,13 +116,12 @@ static void run_job(const struct plan *plan, uint64_t job, struct sums *sums)
 
 static void print_row(const struct sums *sums, enum mount_workload workload, enum mount_setting setting)
 {
-    unsigned known = mount_faults_known(&(struct mount_options){.workload = workload, .setting = setting});
     printf("%-10s %-13s %6u runs", mount_workload_names[workload], mount_setting_names[setting],
            (unsigned)sums->runs[workload][setting]);
     for (unsigned kind = 1; kind < MOUNT_VIOLATIONS; kind++)
         if (sums->violations[workload][setting][kind])
             printf(", %u %s%s", (unsigned)sums->violations[workload][setting][kind], mount_violation_names[kind],
-                   known & 1u << kind ? "*" : "");
+                   MOUNT_EXCEPTIONS & 1u << kind ? "*" : "");
     putchar('\n');
 }
 
@@ -150,7 +150,7 @@ int main(int argc, char **argv)
         for (unsigned setting = 0; setting < MOUNT_SETTINGS; setting++)
             if (sums->runs[workload][setting])
                 print_row(sums, workload, setting);
-    printf("%" PRIu64 " calls, %" PRIu64 " failed runs; * marks a known fault, which --find reports\n",
+    printf("%" PRIu64 " calls, %" PRIu64 " failed runs; * marks a documented exception, which --find reports\n",
            (uint64_t)sums->calls, (uint64_t)sums->failures);
     return sums->failures != 0;
 }

@@ -13,7 +13,7 @@ enum { TRACE_LINES = 150, SEARCH_SEEDS_MAX = 1000 };
 /* The runs that reveal each bug soonest. */
 static const struct mount_options searches[] = {
     {1, WORKLOAD_SLOW_CHMOD, SETTING_ROOT, BUG_LATE_SETATTR, VIOLATION_BESIDE},
-    {1, WORKLOAD_SLOW_WRITE, SETTING_ROOT, BUG_LATE_WRITE, VIOLATION_LATE_NULLS},
+    {1, WORKLOAD_SLOW_WRITE, SETTING_ROOT, BUG_LATE_WRITE, VIOLATION_NULLS},
     {1, WORKLOAD_OVERWRITE, SETTING_ROOT, BUG_UNLEASED_PAGES, VIOLATION_DATA},
     {1, WORKLOAD_OVERWRITE, SETTING_ROOT, BUG_HIDDEN_CHANGE, VIOLATION_DATA},
     {1, WORKLOAD_SLOW_STAT, SETTING_EMBEDDED, BUG_OLD_DIR_REPLY, VIOLATION_ATTRS},
@@ -46,7 +46,7 @@ static void expect_coherence(struct mount_options options)
     fail();
 }
 
-static void every_workload_has_only_known_faults(void **state)
+static void every_workload_is_coherent(void **state)
 {
     (void)state;
     unsigned runs = is_long_run() ? MOUNT_SETTINGS : 1;
@@ -91,7 +91,7 @@ static void every_omitted_rule_is_detected(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_workload_has_only_known_faults),
+        cmocka_unit_test(every_workload_is_coherent),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
     };

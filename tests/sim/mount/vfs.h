@@ -48,7 +48,6 @@ struct vfs_page {
     struct fiber_lock lock;
     bool is_uptodate;
     char data[PAGE_CELLS];
-    char written; /* the value of the last write to this page */
 };
 
 /* A directory's cached listing, which fits into one page. */
@@ -111,8 +110,6 @@ struct vfs {
     TAILQ_HEAD(, vfs_request) unread, unreplied;
     const void *reader;    /* fiber_wake gets this when there is a request */
     bool has_detached_dir; /* the dentry of a directory has failed its revalidation */
-    bool has_lookup_size;  /* a lookup has changed the mode and the size of a file with pages */
-    bool has_refetched;    /* a written page was dropped and requested again before its WRITE was queued */
     bool has_changed;      /* set when the caches gain contents */
 };
 

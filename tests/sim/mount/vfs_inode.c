@@ -80,10 +80,6 @@ struct vfs_inode *vfs_instantiate(struct vfs *vfs, const struct fuse_entry_out *
             until_us = 0;
     }
     inode->lookups++;
-    if (inode->attr_version <= sent.attr && entry->attr.size != inode->attr.size &&
-        entry->attr.mode != inode->attr.mode)
-        for (unsigned i = 0; i < FILE_PAGES; i++)
-            vfs->has_lookup_size |= inode->pages[i] != NULL;
     apply_attrs(inode, &entry->attr, until_us, sent.attr);
     return inode;
 }

@@ -193,10 +193,6 @@ static int send_write(struct vfs_file *file, unsigned offset, unsigned count, ch
     struct vfs_args args = {
         FUSE_WRITE, file->inode->nodeid, {BYTES_OF(in), bytes_make(bytes, in.size)}, &out, .out_bytes = sizeof out};
     fiber_yield("send a request");
-    for (unsigned at = offset; !in.lock_owner && at < offset + count; at++) {
-        const struct vfs_page *page = file->inode->pages[at / PAGE_CELLS];
-        file->inode->vfs->has_refetched |= page && page->written != value;
-    }
     int rc = vfs_call_now(file->inode->vfs, &args);
     CHECK(rc < 0 || out.size == in.size);
     return MIN(rc, 0);
@@ -214,7 +210,6 @@ static int write_through(struct vfs_file *file, unsigned offset, unsigned end, c
         struct vfs_page *page = lock_or_add_page(file->inode, at / PAGE_CELLS);
         unsigned count = MIN(end - at, PAGE_CELLS - at % PAGE_CELLS);
         memset(page->data + at % PAGE_CELLS, value, count);
-        page->written = value;
         at += count;
         page->is_uptodate |= count == PAGE_CELLS;
         bool keeps_lock = !page->is_uptodate;
