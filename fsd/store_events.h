@@ -27,7 +27,7 @@ struct store_events {
     void *user;
     bool replies_paused;
     struct attr_wait append_wait; /* for the end of a program's append; idle if its id is 0 */
-    bool is_notifying; /* the paused replies wait for the notifier, and not only for the follower */
+    bool is_notifying;            /* the paused replies wait for the notifier, and not only for the follower */
     /* For a server: */
     struct client *client; /* NULL for an embedded store */
     struct recalls recalls;

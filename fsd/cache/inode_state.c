@@ -149,7 +149,8 @@ static unsigned on_written(struct inode_state *state, const struct inode_event *
     if (event->is_delayed && !is_newest)
         return mark_contents_stale(state) | add_reply(state, REPLY_OVERTAKEN, event);
     state->reply = REPLY_APPLIED;
-    unsigned results = state->is_leased ? 0 : INODE_INVALIDATE; /* the notifier may not have done so yet */
+    /* The notifier may not have invalidated the attributes yet. */
+    unsigned results = state->is_leased && !inode_state_stale(state) ? 0 : INODE_INVALIDATE;
     results |= is_newest ? compare_attr(state, event) : 0;
     return results | add_reply(state, REPLY_PENDING, event);
 }

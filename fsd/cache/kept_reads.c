@@ -27,6 +27,9 @@ void kept_reads_add(struct kept_reads *kept, struct kept_read read, const struct
     struct kept_read *entry = &kept->entries[kept->added++ % KEPT_READS_MAX];
     int rc = 0;
     drop(entry);
+    for (size_t i = 0; reply->bytes > KEPT_LARGE_BYTES && i < KEPT_READS_MAX; i++)
+        if (kept->entries[i].data.len > KEPT_LARGE_BYTES)
+            drop(&kept->entries[i]);
     read.data = (struct buf){0};
     for (size_t i = 0; i < reply->count && rc == 0; i++)
         rc = buf_append(&read.data, reply->pieces[i].data, reply->pieces[i].len);
@@ -53,7 +56,7 @@ const struct kept_read *kept_reads_find(const struct kept_reads *kept, uint64_t 
 {
     for (size_t age = 0; age < KEPT_READS_MAX; age++) {
         const struct kept_read *read = entry_by_age(kept, age);
-        if (read->id == id && read->offset == offset)
+        if (read->id == id && read->offset == offset && read->until_ms)
             return read;
     }
     return NULL;

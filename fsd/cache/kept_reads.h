@@ -11,14 +11,15 @@
 
 enum {
     KEPT_READS_MAX = 32,
-    KEPT_VALUE_BYTES = 4096, /* a smaller value is in one page */
+    KEPT_LARGE_BYTES = 64 << 10, /* only one entry has more data */
+    KEPT_VALUE_BYTES = 4096,     /* a smaller value is in one page */
 };
 
 struct kept_read {
     uint64_t id;           /* 0 in a free entry */
     uint64_t offset, size; /* as requested; the data is shorter at the end of the file */
     uint64_t version;      /* the newest version that was known when the data arrived */
-    uint64_t until_ms;     /* when the data stops replacing a request to the store */
+    uint64_t until_ms;     /* when the data stops replacing a request to the store; 0 for the value of a stat */
     struct buf data;
 };
 

@@ -98,9 +98,12 @@ static uint64_t required_size(const struct write_buffer_change *change)
 {
     const struct write_buffer_change *earlier = TAILQ_FIRST(&change->file->changes);
     uint64_t size = 0;
-    for (; earlier != change; earlier = TAILQ_NEXT(earlier, link))
+    for (; earlier != change; earlier = TAILQ_NEXT(earlier, link)) {
+        if (earlier->request.options & (KV_OPT_SIZE | KV_OPT_TRUNCATE))
+            size = MIN(size, earlier->request.size);
         if (depends_on(change, earlier))
             size = MAX(size, earlier->request.offset + earlier->size);
+    }
     return MIN(size, padded_size(&change->request));
 }
 

@@ -120,11 +120,11 @@ int inode_probe_write_back(int fd)
     return rc;
 }
 
-int inode_probe_check_blocked(pid_t thread)
+int inode_probe_thread_state(pid_t thread)
 {
     struct proc_status status;
     int rc = proc_status_read(thread, &status, NULL);
-    return rc < 0 ? rc : status.state == 'D';
+    return rc < 0 ? rc : status.state;
 }
 
 void inode_probe_pause(void) { usleep(PAUSE_US); }

@@ -1,7 +1,8 @@
 /* System calls on an inode of kvfs's own mount, which read and update the kernel's copy of its attributes.
  *
- * Except for inode_probe_peek and inode_probe_check_blocked, they may send FUSE requests, so the event loop must not call them. Each returns a
- * negative errno on failure. The descriptors are opened with O_PATH, which needs no permission and sends no OPEN.
+ * Except for inode_probe_peek and inode_probe_thread_state, they may send FUSE requests, so the event loop must not
+ * call them. Each returns a negative errno on failure. The returned descriptors have O_PATH, which needs no permission
+ * and sends no OPEN.
  */
 #ifndef KV_FSD_HOST_INODE_PROBE_H
 #define KV_FSD_HOST_INODE_PROBE_H
@@ -33,8 +34,8 @@ int inode_probe_await_lock(int fd);
 /* Writes the modified pages back and keeps them. Needs read permission. The kernel sends OPEN, FSYNC and RELEASE. */
 int inode_probe_write_back(int fd);
 
-/* Returns 1 if the thread waits uninterruptibly, as for a page or a lock, and 0 if not. */
-int inode_probe_check_blocked(pid_t thread);
+/* Returns the letter that ps(1) shows: 'D' if the thread waits for a page or a lock, and 'R' if it is runnable. */
+int inode_probe_thread_state(pid_t thread);
 
 /* Sleeps before a fetch is repeated. */
 void inode_probe_pause(void);

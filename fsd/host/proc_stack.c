@@ -7,9 +7,10 @@
 
 enum proc_stack_call proc_stack_classify(pid_t thread)
 {
-    static const char *const locked[] = {" vfs_unlink",  " vfs_rmdir",   " vfs_rename",    " vfs_mkdir",
-                                         " vfs_mknod",   " vfs_symlink", " vfs_link",      " vfs_create",
-                                         " lookup_open", " iterate_dir", " notify_change", " vfs_setxattr"};
+    static const char *const locked[] = {" vfs_unlink",     " vfs_rmdir",   " vfs_rename",    " vfs_mkdir",
+                                         " vfs_mknod",      " vfs_symlink", " vfs_link",      " vfs_create",
+                                         " lookup_open",    " iterate_dir", " notify_change", " vfs_setxattr",
+                                         " vfs_removexattr"};
     char path[64], stack[4096];
     snprintf(path, sizeof path, "/proc/%d/stack", (int)thread);
     int fd = open(path, O_RDONLY | O_CLOEXEC);

@@ -289,7 +289,8 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
  * the caller is not root and lacks CAP_FSETID. */
 static void drop_unseen_setid(struct kernel_request *req, struct kv_request *request, uint64_t id)
 {
-    if (req->caller.uid || fs_of(req)->setid_pending_id == id)
+    if (req->caller.uid || fs_of(req)->setid_pending_id == id ||
+        lookup_counts_has_flag(&fs_of(req)->inodes, id, LOOKUP_HIDDEN_SETID))
         drop_setid(req, request, id);
 }
 

@@ -96,6 +96,10 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
         kernel_reply_error(call->req, fs_errno(call, rc));
         return NULL;
     }
+    if (is_last) {
+        fs_reply_listing_end(call->req, call->id);
+        return NULL;
+    }
     struct readdir_buffer listing = {fs->scratch.data, 0, call->size, call->flags};
     add_dots(&listing, call->id, call->offset);
     ssize_t shown = add_entries(call, &listing, reply->entries, reply->count);

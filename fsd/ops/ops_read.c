@@ -110,7 +110,7 @@ static void on_size_stored(struct attr_wait *wait)
     uint64_t size = wait->read_end - wait->read_start;
     bool is_short = read->data.len < size;
     const struct buf *data = is_short ? choose_data(fs_of(read->req), read) : &read->data;
-    if (is_short && wait->result == ATTR_WAIT_OUTDATED)
+    if (wait->result == ATTR_WAIT_OUTDATED)
         start_read(read->req, wait->attr.id, wait->read_start, size, false);
     else if (data)
         kernel_reply_data(read->req, data->data, data->len);

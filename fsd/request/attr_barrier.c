@@ -14,6 +14,7 @@
 
 enum {
     TICK_MS = 1,
+    PREEMPTION_MS = 200, /* how long a runnable writer may need to apply its reply */
     WARNING_INTERVAL_MS = 60000,
     READ_FETCHES_MAX = 100,
     OPTIONAL_FETCHES_MAX = 20,
@@ -23,6 +24,17 @@ enum {
 };
 
 static bool is_read(const struct attr_wait *wait) { return wait->kind == ATTR_WAIT_READ; }
+
+static bool is_drop(const struct attr_wait *wait)
+{
+    return wait->kind == ATTR_WAIT_STEP && wait->parts == INODE_CONTENTS;
+}
+
+static void set_result(struct attr_wait *wait, enum attr_wait_result result)
+{
+    wait->parts = 0;
+    wait->result = result;
+}
 
 static struct attr_wait *find_wait(const struct attr_barrier *barrier, uint64_t id, enum attr_wait_kind kind)
 {
@@ -65,10 +77,8 @@ static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct
         if (event->kind == INODE_REPAIRED)
             wait->parts &= ~(event->parts & INODE_REPLY);
         if (is_read(wait) && results & INODE_REPLY &&
-            (event->kind == INODE_SET ? event->attr->size != wait->attr.size : event->end > wait->attr.size)) {
-            wait->parts = 0;
-            wait->result = ATTR_WAIT_OUTDATED;
-        }
+            (event->kind == INODE_SET ? event->attr->size != wait->attr.size : event->end > wait->attr.size))
+            set_result(wait, ATTR_WAIT_OUTDATED);
     }
 }
 
@@ -192,8 +202,7 @@ static void abandon(struct attr_barrier *barrier, struct attr_wait *wait, const 
     struct logged_path path;
     uint64_t now_ms = uv_now(barrier->timer.loop);
     bool is_unverified = wait->parts & wait->required & ~INODE_DIRTY && !barrier->fs->from_replica;
-    wait->parts = 0;
-    wait->result = ATTR_WAIT_UNVERIFIED;
+    set_result(wait, ATTR_WAIT_UNVERIFIED);
     barrier->unverified_count += is_unverified;
     if (!is_unverified || now_ms < barrier->next_warning_ms)
         return;
@@ -292,6 +301,7 @@ static void start_worker(struct attr_barrier *barrier, const struct attr_wait *w
     repair->worker.id = wait->attr.id;
     repair->worker.parts = wait->parts;
     repair->worker.write_end = wait->write_end;
+    repair->worker.only_drops = is_drop(wait);
     repair->worker.is_at_last_page = false;
     repair->worker.is_recognized = !barrier->doubts_thread_ids;
     choose_path(barrier->fs, repair, wait);
@@ -357,34 +367,20 @@ static void on_work_done(uv_work_t *work, int status)
     (void)status;
     if (repair->error && !barrier->is_stopped)
         on_failed(repair);
+    if (repair->worker.only_drops && !barrier->is_stopped)
+        pass_blocking_steps(repair);
     repair->worker.id = 0;
     barrier->busy--;
     end_waits(barrier, id);
     start_workers(barrier);
 }
 
-/* Returns whether the worker of a READ or of a write is probably waiting for the page that this call has locked. */
-static bool is_deadlocked(struct attr_barrier *barrier, const struct attr_wait *wait)
-{
-    if (wait->kind == ATTR_WAIT_INODE || !(wait->parts & (is_read(wait) ? INODE_REPLY : INODE_CONTENTS)))
-        return false;
-    const struct attr_worker *worker = find_worker(barrier, wait);
-    bool is_overdue = age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS;
-    if (!worker)
-        return is_overdue;
-    pid_t thread = worker->thread;
-    if (!thread || inode_probe_check_blocked(thread) == 0)
-        return false;
-    if (is_read(wait))
-        return is_overdue || inode_probe_check_blocked((pid_t)attr_barrier_state(barrier, wait->attr.id)->writer) > 0;
-    return is_overdue || (worker->is_at_last_page && !find_wait(barrier, wait->attr.id, ATTR_WAIT_READ));
-}
+/* --- deadlocks --- */
 
 /* Ends the wait of a READ with the size that the kernel has, which can change only after the page is unlocked. */
 static void keep_size(struct attr_barrier *barrier, struct attr_wait *read, uint64_t kernel_bytes)
 {
-    read->parts = 0;
-    read->result = ATTR_WAIT_SIZE_KEPT;
+    set_result(read, ATTR_WAIT_SIZE_KEPT);
     read->kernel_bytes = kernel_bytes;
     attr_barrier_note(barrier, read->attr.id, INODE_MISWRITTEN);
 }
@@ -397,23 +393,50 @@ static bool is_reply_harmless(const struct inode_state *state, const struct attr
            (state->reply_bytes - 1) / page_bytes <= MAX(read->attr.size, read->read_start) / page_bytes;
 }
 
-static void end_deadlock(struct attr_barrier *barrier, struct attr_wait *wait)
+/* Without /proc, a worker counts as blocked once the wait is overdue. */
+static bool is_blocked(const struct attr_worker *worker, bool is_overdue)
 {
-    struct attr_worker *worker = find_worker(barrier, wait);
-    const struct inode_state *state = attr_barrier_state(barrier, wait->attr.id);
-    uint64_t reply_bytes = state->reply_bytes;
-    struct stat cached;
-    wait->parts = 0;
-    if (!is_read(wait))
-        return;
-    if (is_reply_harmless(state, wait))
-        wait->parts = INODE_SIZE;
-    else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
-             (uint64_t)cached.st_size == reply_bytes)
-        keep_size(barrier, wait, reply_bytes);
-    else
-        wait->result = ATTR_WAIT_TOO_LARGE;
+    pid_t thread = worker->thread;
+    int state = thread ? inode_probe_thread_state(thread) : 'R';
+    return state == 'D' || (state < 0 && is_overdue);
 }
+
+/* A READ waits for the inode's lock, whose holder may be waiting for the READ's page. */
+static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *read)
+{
+    const struct inode_state *state = attr_barrier_state(barrier, read->attr.id);
+    struct attr_worker *worker = find_worker(barrier, read);
+    struct stat cached;
+    bool is_overdue = age_ms(barrier, read) >= ATTR_BARRIER_OPTIONAL_MS;
+    if (worker ? !is_blocked(worker, is_overdue) : !is_overdue)
+        return;
+    int writer = inode_probe_thread_state((pid_t)state->writer);
+    if (writer != 'D' && age_ms(barrier, read) < (writer == 'S' ? ATTR_BARRIER_OPTIONAL_MS : PREEMPTION_MS))
+        return;
+    if ((writer != 'D' && writer != -ESRCH) || is_reply_harmless(state, read))
+        read->parts = INODE_SIZE;
+    else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
+             (uint64_t)cached.st_size == state->reply_bytes)
+        keep_size(barrier, read, state->reply_bytes);
+    else
+        set_result(read, ATTR_WAIT_TOO_LARGE);
+}
+
+/* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end. */
+static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *write)
+{
+    const struct attr_worker *worker = find_worker(barrier, write);
+    bool is_overdue = age_ms(barrier, write) >= ATTR_BARRIER_OPTIONAL_MS;
+    bool is_complete = worker && worker->is_at_last_page;
+    if (!worker || !(is_complete || is_overdue) || !is_blocked(worker, is_overdue))
+        return;
+    for (struct attr_wait *read; (read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ));)
+        set_result(read, is_complete ? ATTR_WAIT_OUTDATED : ATTR_WAIT_TOO_LARGE);
+    if (is_complete)
+        set_result(write, ATTR_WAIT_DONE);
+}
+
+/* --- waits --- */
 
 static void on_tick(uv_timer_t *timer)
 {
@@ -422,8 +445,10 @@ static void on_tick(uv_timer_t *timer)
         while (find_wait(barrier, repair->worker.id, ATTR_WAIT_READ) && verify(repair))
             continue;
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
-        if (is_deadlocked(barrier, wait))
-            end_deadlock(barrier, wait);
+        if (is_read(wait) && wait->parts & INODE_REPLY)
+            break_lock_deadlock(barrier, wait);
+        if (is_drop(wait))
+            break_drop_deadlock(barrier, wait);
         if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
             wait->parts &= wait->required | (wait->fetches < OPTIONAL_FETCHES_MAX ? INODE_SIZE : 0);
         if (wait->parts && age_ms(barrier, wait) >= ATTR_BARRIER_DEADLINE_MS)
@@ -457,7 +482,8 @@ bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id)
         if (wait->attr.id == id && wait->parts & INODE_SIZE && age_ms(barrier, wait) < ATTR_BARRIER_OPTIONAL_MS)
             return true;
     for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
-        if (barrier->repairs[i].worker.id == id && barrier->repairs[i].is_resizing)
+        if (barrier->repairs[i].worker.id == id && barrier->repairs[i].is_resizing &&
+            uv_now(barrier->timer.loop) - barrier->repairs[i].sent_ms < ATTR_BARRIER_DEADLINE_MS)
             return true;
     return false;
 }
@@ -518,8 +544,7 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
         return false;
     }
     if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX) {
-        wait->parts = 0;
-        wait->result = cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE;
+        set_result(wait, cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE);
         return false;
     }
     if (!is_read(wait) && wanted->st_size != cached->st_size && S_ISREG(wanted->st_mode) &&

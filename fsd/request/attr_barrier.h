@@ -20,7 +20,7 @@
  * A worker may wait for a page or a lock that the waiting program holds. Two deadlines prevent a deadlock. After
  * ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that the kernel keeps discarding, unless it
  * requires them. After ATTR_BARRIER_DEADLINE_MS, or if the worker cannot open the inode, the reply is sent unverified,
- * which is counted and logged.
+ * which is counted and logged. For READs and writes, the threads' states in /proc reveal a deadlock sooner.
  */
 #ifndef KV_FSD_REQUEST_ATTR_BARRIER_H
 #define KV_FSD_REQUEST_ATTR_BARRIER_H

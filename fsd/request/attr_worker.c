@@ -87,12 +87,12 @@ static int repair(struct attr_worker *worker)
 int attr_worker_run(struct attr_worker *worker)
 {
     worker->thread = gettid();
-    int rc = inode_probe_enter(worker->mountpoint, worker->device_number);
-    if (rc == 0) {
+    int rc = worker->only_drops ? 0 : inode_probe_enter(worker->mountpoint, worker->device_number);
+    if (rc == 0 && !worker->only_drops) {
         rc = repair(worker);
         inode_probe_leave();
     }
-    if (rc < 0 && worker->parts == INODE_CONTENTS)
+    if (worker->only_drops || (rc < 0 && worker->parts == INODE_CONTENTS))
         drop_contents(worker);
     worker->thread = 0;
     return rc;

@@ -118,7 +118,7 @@ static void unblock_by_epoch(struct fs *fs)
     if (!fs->notifier->no_epochs)
         kernel_notify_epoch(fs->conn);
     for (unsigned i = 0; i < fs->contended_dirs.count; i++)
-        fs->contended_dirs.dirs[i].blocked_seq = 0;
+        fs->contended_dirs.dirs[i].blocked_seq = fs->contended_dirs.dirs[i].expired_seq = 0;
 }
 
 static bool may_resume(struct fs *fs, struct deferred_walk *walk)

@@ -1,5 +1,6 @@
 #include "fsd/request/dir_follower.h"
 
+#include "fsd/host/inode_probe.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/request/recalls.h"
 #include "fsd/request/subdir.h"
@@ -12,11 +13,24 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-/* Other clients may change the path meanwhile, so the walk follows no symlink and stays inside the mount. */
-static void on_work(uv_work_t *work)
+enum { ATTEMPTS_MAX = 100 };
+
+/* Other clients may change the path meanwhile, so the walk follows no symlink and stays inside the mount. The kernel
+ * fails with ESTALE if it cannot lock the old parent at once. */
+static int open_moved(int root, const char *path)
 {
     static const struct open_how how = {.flags = O_PATH | O_CLOEXEC,
                                         .resolve = RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS | RESOLVE_NO_XDEV};
+    for (int attempt = 1;; attempt++) {
+        int dir = (int)syscall(SYS_openat2, root, path, &how, sizeof how);
+        if (dir >= 0 || errno != ESTALE || attempt == ATTEMPTS_MAX)
+            return dir;
+        inode_probe_pause();
+    }
+}
+
+static void on_work(uv_work_t *work)
+{
     const struct dir_follower *follower = work->data;
     struct fs *fs = follower->fs;
     char mountpoint[sizeof fs->mountpoint];
@@ -27,7 +41,7 @@ static void on_work(uv_work_t *work)
     if (root < 0)
         return;
     fs->follower_thread = gettid();
-    int dir = (int)syscall(SYS_openat2, root, follower->path, &how, sizeof how);
+    int dir = open_moved(root, follower->path);
     fs->follower_thread = 0;
     if (dir >= 0)
         close(dir);

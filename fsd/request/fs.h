@@ -113,7 +113,7 @@ struct fs_call {
     struct buf second_bytes;  /* memory that `second` points to, since it outlives the FUSE message */
     struct fence_call fence;  /* the request that was sent under a lock */
     struct lock_call lock;    /* used by lock requests */
-    fs_finish *saved_finish;  /* see caller_add_conditions */
+    fs_finish *saved_finish;  /* see caller_add_conditions and open_check_start */
     int end_code;             /* the error that ends the call at its deadline */
     int64_t deadline_ms;
     uint64_t interrupted_ms;         /* in loop time; valid if req->is_interrupted */
@@ -274,6 +274,8 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
 /* Replies to a successful write, copy or fallocate of `size` bytes, once the file's stale pages are gone.
  * `write_end` is as in struct attr_wait. */
 void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64_t write_end);
+/* Sends the empty last page of a listing, once the stale pages of the directory are gone. */
+void fs_reply_listing_end(struct kernel_request *req, uint64_t id);
 /* Replies to a setattr. */
 void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *attr, bool leased);
 /* Replies to a getattr with attributes from the mount's cache. */

@@ -183,9 +183,9 @@ struct delayed_reply {
     size_t written_bytes;
 };
 
-static void send_written(struct kernel_request *req, size_t size)
+static void send_success(struct kernel_request *req, size_t size)
 {
-    if (req->opcode == FUSE_FALLOCATE)
+    if (req->opcode == FUSE_FALLOCATE || req->opcode == FUSE_READDIR || req->opcode == FUSE_READDIRPLUS)
         kernel_reply_error(req, 0);
     else
         kernel_reply_write(req, size);
@@ -199,7 +199,7 @@ static void on_repaired(struct attr_wait *wait)
     if (req->opcode == FUSE_GETATTR || req->opcode == FUSE_STATX || req->opcode == FUSE_SETATTR)
         fs_reply_stat(req, &wait->attr, 0);
     else if (!delayed->entry.ino)
-        send_written(req, delayed->written_bytes);
+        send_success(req, delayed->written_bytes);
     else if (kernel_reply_entry(req, &delayed->entry) < 0)
         fs_forget(fs, wait->attr.id, 1);
     free(delayed);
@@ -234,7 +234,16 @@ void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64
     const struct kv_attr file = {.id = id, .mode = S_IFREG};
     if (!has_stale_pages(req, id) ||
         !delay_reply((struct delayed_reply){pages_wait(&file, write_end), req, .written_bytes = size}))
-        send_written(req, size);
+        send_success(req, size);
+}
+
+/* This reply completes the kernel's cached listing, in which other programs would then continue theirs. */
+void fs_reply_listing_end(struct kernel_request *req, uint64_t id)
+{
+    const struct kv_attr dir = {.id = id, .mode = S_IFDIR};
+    if (!(inode_state_stale(attr_barrier_state(&fs_of(req)->barrier, id)) & INODE_CONTENTS) ||
+        !delay_reply((struct delayed_reply){pages_wait(&dir, 0), .req = req}))
+        send_success(req, 0);
 }
 
 /* Returns true if the reply waits at the barrier. */
@@ -285,7 +294,8 @@ void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, 
     struct kv_attr attr = *stored;
     writeback_apply(fs_of(req), &attr);
     record_reply(req, &attr, leased);
-    if (!has_stale_pages(req, attr.id) || !delay_reply((struct delayed_reply){pages_wait(&attr, 0), .req = req}))
+    if (!attr.size || !has_stale_pages(req, attr.id) ||
+        !delay_reply((struct delayed_reply){pages_wait(&attr, 0), .req = req}))
         fs_reply_stat(req, &attr, 0);
 }
 

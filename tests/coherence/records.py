@@ -101,7 +101,7 @@ def local_appends(read, calls):
 
 def without_cached_appends(calls):
     """Omits the reads that may show a local append at an outdated offset (O_APPEND in kvfs(8)), unless they have holes."""
-    return [call for call in calls if call.what != "read_records" or not local_appends(call, calls)
+    return [call for call in calls if call.what != "read_records" or call.error or not local_appends(call, calls)
             or any(text_of(HOLE) in text_of(record) for record in call.result[1])]
 
 

@@ -245,7 +245,7 @@ static bool writes_busy_file(const struct exec *exec)
     for (size_t i = 0; i < request->inode_count; i++)
         if (is_busy_file(exec, &request->inodes[i]))
             return true;
-    return !request->inode_count && is_busy_file(exec, &request->inode);
+    return !request->inode_count && is_busy_file(exec, request->op == KV_OP_COPY ? &request->target : &request->inode);
 }
 
 static int call_handler(struct exec *exec)

@@ -214,12 +214,12 @@ void fiber_unlock(struct fiber_lock *lock)
     fiber_wake(lock);
 }
 
-bool fiber_awaits_lock(uint32_t tid)
+char fiber_state(uint32_t tid)
 {
     for (const struct coroutine *at = fibers.all; at < fibers.all + fibers.count; at++)
         if (at->fiber.tid == tid)
-            return at->awaited && at->awaited == at->last_lock;
-    return false;
+            return !at->awaited ? 'R' : at->awaited == at->last_lock ? 'D' : 'S';
+    return 'X';
 }
 
 const struct fiber *fiber_find(uint32_t tid)

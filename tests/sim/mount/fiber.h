@@ -51,7 +51,8 @@ void fiber_wake(const void *object);
 void fiber_lock(struct fiber_lock *lock, const char *reason);
 void fiber_lock_shared(struct fiber_lock *lock, const char *reason);
 void fiber_unlock(struct fiber_lock *lock);
-bool fiber_awaits_lock(uint32_t tid);
+/* Returns the letter that ps(1) would show. */
+char fiber_state(uint32_t tid);
 
 /* Traces what each blocked fiber waits for. */
 void fiber_trace_blocked(void);

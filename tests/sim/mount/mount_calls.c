@@ -93,10 +93,10 @@ void calls_close_files(struct program *program)
 
 static bool end_read(const struct observer *call, const struct vfs_file *file, int rc)
 {
-    bool is_beside = rc == -EINTR && past_overlaps_change(call, id_of(file));
-    if (is_beside)
-        run_fail(VIOLATION_EINTR, "%s on %c fails beside a local change", call->call, call->host->name);
-    return end_call(call, rc, is_beside);
+    bool is_exception = rc == -EINTR && past_has_changed(call, id_of(file));
+    if (is_exception)
+        run_fail(VIOLATION_EINTR, "%s on %c fails after a local change", call->call, call->host->name);
+    return end_call(call, rc, is_exception);
 }
 
 static void run_stat(struct program *program, struct vfs_file *file)

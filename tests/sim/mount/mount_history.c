@@ -295,7 +295,8 @@ static enum mount_violation classify(const struct observer *observer, const stru
         return VIOLATION_NONE;
     if (change && is_allowed(inode->newest, change->start, claim))
         return VIOLATION_BESIDE;
-    if (is_allowed(inode->newest, find_pending_write(observer, inode->newest), claim))
+    if (oldest_allowed(inode->newest, observer->start)->write->changes_names &&
+        is_allowed(inode->newest, find_pending_write(observer, inode->newest), claim))
         return VIOLATION_OVERTAKING;
     if (is_cell && !claim.value)
         return VIOLATION_NULLS;
@@ -380,9 +381,10 @@ void past_check_cells(const struct observer *observer, uint64_t id, const struct
 {
     const struct inode_history *inode = find_inode(id);
     enum mount_violation kind = VIOLATION_NONE;
-    for (unsigned i = 0; !kind && i < MIN(cells->count + 1, cells->wanted); i++) {
+    for (unsigned i = 0; (!kind || MOUNT_EXCEPTIONS & 1u << kind) && i < MIN(cells->count + 1, cells->wanted); i++) {
         struct claim claim = {i < cells->count ? CLAIM_CELL : CLAIM_END, (uint64_t)cells->data[i], cells->offset + i};
-        kind = classify(observer, inode, claim, VIOLATION_DATA);
+        enum mount_violation found = classify(observer, inode, claim, VIOLATION_DATA);
+        kind = found ? found : kind;
     }
     if (!kind && is_torn(observer, inode, cells))
         kind = VIOLATION_TORN;
@@ -391,9 +393,9 @@ void past_check_cells(const struct observer *observer, uint64_t id, const struct
                run_format("%s at %u", text_of_cells(cells->data, cells->count), cells->offset));
 }
 
-bool past_overlaps_change(const struct observer *observer, uint64_t id)
+bool past_has_changed(const struct observer *observer, uint64_t id)
 {
-    return find_overlap(observer, find_inode(id), 0);
+    return find_overlap(&(struct observer){.host = observer->host}, find_inode(id), 0);
 }
 
 void past_check_append(const struct observer *observer, uint64_t id, char value, unsigned count)

@@ -50,8 +50,8 @@ void past_acknowledge_inode(const struct observer *writer, uint64_t id);
 void past_acknowledge_name(const struct observer *writer, unsigned name);
 void past_acknowledge_last(const struct observer *writer);
 
-/* Returns whether the observer's host has been changing the inode during the call. */
-bool past_overlaps_change(const struct observer *observer, uint64_t id);
+/* Returns whether the observer's host has changed the inode. */
+bool past_has_changed(const struct observer *observer, uint64_t id);
 
 /* `id` is 0 for a missing name. */
 void past_check_name(const struct observer *observer, unsigned name, uint64_t id);

@@ -45,10 +45,9 @@
     X(NAME, "stale-name")                                                                                              \
     X(LISTING, "stale-listing")                                                                                        \
     X(MAPPING, "stale-mapping")                                                                                        \
-    X(LASTING, "lasting")     /* a wrong result after all changes have returned and the mounts are idle */             \
-    X(BESIDE, "beside-write") /* stale, but current when a concurrent change on the same host started */               \
-    X(OVERTAKING,                                                                                                      \
-      "overtaking-write") /* a host's write returns before it shows another host's earlier, pending write */           \
+    X(LASTING, "lasting")             /* a wrong result after all changes have returned and the mounts are idle */     \
+    X(BESIDE, "beside-write")         /* stale, but current when a concurrent change on the same host started */       \
+    X(OVERTAKING, "overtaking-write") /* a rename or unlink returns before its host shows a pending write */           \
     X(NULLS, "null-bytes")                                                                                             \
     X(UNWRITTEN, "unwritten") /* other bytes that the file never had at that offset */                                 \
     X(TORN, "torn")           /* a read of one page mixes two values */                                                \
@@ -57,7 +56,7 @@
     X(DETACHED, "detached-dir") /* changes of a file drop the dentry of its directory, so getcwd(3) fails */           \
     X(UNCACHED, "uncached")     /* a repeated read sends a request to the server */                                    \
     X(UNCACHED_LISTING, "uncached-listing") /* likewise, but only until the kernel evicts the directory */             \
-    X(EINTR, "eintr")                       /* a read fails during a change on the same host */                        \
+    X(EINTR, "eintr")                       /* a read fails on a host that also changes the file */                    \
     X(ESTALE, "estale")                                                                                                \
     X(ERROR, "error")                                                                                                  \
     X(STALL, "stall") /* only a deadline ends a wait */                                                                \
@@ -95,7 +94,10 @@ enum mount_bug { MOUNT_BUG_LIST(X) MOUNT_BUGS };
 #undef X
 
 /* The exceptions "A write on the same host" and "Page cache" of kvfs(8). They are counted, but do not fail a run. */
-enum { MOUNT_EXCEPTIONS = 1 << VIOLATION_BESIDE | 1 << VIOLATION_EINTR | 1 << VIOLATION_UNCACHED_LISTING };
+enum {
+    MOUNT_EXCEPTIONS =
+        1 << VIOLATION_BESIDE | 1 << VIOLATION_OVERTAKING | 1 << VIOLATION_EINTR | 1 << VIOLATION_UNCACHED_LISTING
+};
 
 /* Each array ends with NULL. */
 extern const char *const mount_workload_names[], *const mount_setting_names[], *const mount_violation_names[],

@@ -41,7 +41,7 @@ WRAP(inode_probe_close);
 WRAP(inode_probe_fetch);
 WRAP(inode_probe_peek);
 WRAP(inode_probe_await_lock);
-WRAP(inode_probe_check_blocked);
+WRAP(inode_probe_thread_state);
 
 static int add_descriptor(struct vfs_file *file)
 {
@@ -125,7 +125,7 @@ int __wrap_inode_probe_await_lock(int fd)
     return 0;
 }
 
-int __wrap_inode_probe_check_blocked(pid_t thread) { return fiber_awaits_lock((uint32_t)thread); }
+int __wrap_inode_probe_thread_state(pid_t thread) { return fiber_state((uint32_t)thread); }
 
 /* --- the mount point and the kernel --- */
 
