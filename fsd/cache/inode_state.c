@@ -71,6 +71,8 @@ static void compare_size(struct inode_state *state, uint64_t bytes)
 {
     if (bytes < state->bytes || (bytes > state->bytes && !state->is_leased))
         state->size = PART_STALE;
+    if (bytes > state->bytes && state->has_direct_write && state->contents != PART_ABSENT)
+        state->size = state->contents = PART_STALE;
     state->bytes = bytes;
 }
 
@@ -89,8 +91,10 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
         overtake_reply(state);
     if (mtime_hash != state->mtime_hash && state->listings && !state->suspect_listings)
         state->contents = PART_STALE; /* a later listing could continue in the pages of the one in progress */
-    if (has_changed && state->listings)
+    if (has_changed && state->listings) {
         state->suspect_listings = INODE_SUSPECT_LISTINGS;
+        state->idle_listings = state->listings;
+    }
     state->version = attr->version;
     state->perm_hash = perm_hash;
     state->mtime_hash = mtime_hash;
@@ -143,6 +147,7 @@ static unsigned on_written(struct inode_state *state, const struct inode_event *
     bool is_newest = event->attr && event->attr->version >= state->version;
     if (!event->end)
         return is_newest ? compare_attr(state, event) : 0;
+    state->has_direct_write = false;
     /* Without attributes, the write may also be newer than the newest reply. */
     if (event->end > state->bytes && (is_newest || !event->attr))
         compare_size(state, event->end);
@@ -207,8 +212,12 @@ static unsigned on_listed(struct inode_state *state, const struct inode_event *e
     state->listings -= event->is_last && state->listings;
     if (!state->suspect_listings)
         return results;
-    if (event->is_last && (!state->listings || --state->suspect_listings == 0))
-        state->listings = state->suspect_listings = 0;
+    if (state->listings < state->idle_listings)
+        state->idle_listings = state->listings;
+    if (event->is_last && (!state->listings || --state->suspect_listings == 0)) {
+        state->listings -= state->idle_listings;
+        state->suspect_listings = 0;
+    }
     state->contents = PART_STALE;
     return INODE_CONTENTS | INODE_NEW_CONTENTS | INODE_INVALIDATE;
 }
@@ -242,6 +251,9 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
         return on_listed(state, event);
     case INODE_NAME_CHANGED:
         return on_name_changed(state, event->thread);
+    case INODE_DIRECT_WRITE:
+        state->has_direct_write = true;
+        break;
     case INODE_APPEND_SPLIT:
         state->is_appending = true;
         return INODE_REPLY;

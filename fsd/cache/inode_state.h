@@ -73,13 +73,15 @@ struct inode_state {
      * for none, UINT32_MAX for several. */
     uint32_t reader;
     uint32_t read_pages;      /* those pages, as bits modulo 32 (rule 6) */
+    uint16_t hidden_replies;  /* how many more replies the kernel should discard, to keep its pages (rule 7) */
     uint16_t listings;        /* listings that have started and not ended */
+    uint16_t idle_listings;   /* the lowest value of `listings` since the last change; that many may be abandoned */
     uint8_t suspect_listings; /* at most this many more must end before a cached listing can be trusted */
     enum inode_part_state perms, size, contents;
     enum inode_reply_state reply;
-    uint16_t hidden_replies; /* how many more replies the kernel should discard, to keep its pages (rule 7) */
     bool reply_sets_size : 1;
-    bool is_appending : 1; /* the rest of a split append may follow (rule 8) */
+    bool is_appending : 1;     /* the rest of a split append may follow (rule 8) */
+    bool has_direct_write : 1; /* a write is in flight whose data is not in the cached pages */
     bool is_file : 1;
     bool is_leased : 1; /* the mount would have learned of any change by another client since the newest reply */
 };
@@ -91,6 +93,7 @@ enum inode_event_kind {
     INODE_MISWRITTEN,    /* a write has failed, or an append has not ended at `end`, as the kernel assumes */
     INODE_PAGES_READ,    /* the kernel is reading from `start` to `end` into its page cache */
     INODE_PAGES_WRITTEN, /* a write has put its data there, from `start` to `end` */
+    INODE_DIRECT_WRITE,  /* a write has started that bypasses the page cache */
     INODE_APPEND_SPLIT,  /* an append has filled the rest of a page, and may continue in another request */
     INODE_END_SEEN,      /* a read has shown that the file ends at `end` */
     INODE_LEASE_ENDED,   /* another client has changed the inode, or may do so without notice */

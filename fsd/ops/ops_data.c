@@ -20,6 +20,8 @@ static const struct kv_request *reply_to_write(struct fs_call *call, const struc
     if (reply->error) {
         fs_drop_unwritten(call->fs, call->id, call->offset, call->size);
         kernel_reply_error(call->req, fs_errno(call, reply->error));
+    } else if (!call->is_mapped && attr_barrier_may_zero(&call->fs->barrier, call->id)) {
+        fs_reply_write(call->req, call->id, call->size, 0);
     } else {
         kernel_reply_write(call->req, call->size);
     }
@@ -194,6 +196,8 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
                                       .end = (uint64_t)offset + size};
     if (!direct_io_is_direct(file) && !file->writepage)
         attr_barrier_record(&fs_of(req)->barrier, id_of_ino(ino), &paged);
+    if (direct_io_is_direct(file))
+        attr_barrier_note(&fs_of(req)->barrier, id_of_ino(ino), INODE_DIRECT_WRITE);
     if (!direct_io_is_direct(file) && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file, false)) {
         fs_reply_write(req, id_of_ino(ino), size, paged.end);
         return;

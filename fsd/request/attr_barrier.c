@@ -316,6 +316,38 @@ static void start_worker(struct attr_barrier *barrier, const struct attr_wait *w
     CHECK(uv_queue_work(barrier->timer.loop, &repair->work, on_work, on_work_done) == 0);
 }
 
+/* Without /proc, a worker counts as blocked once the wait is overdue. */
+static bool is_blocked(const struct attr_worker *worker, bool is_overdue)
+{
+    pid_t thread = worker->thread;
+    int state = thread ? inode_probe_thread_state(thread) : 'R';
+    return state == 'D' || (state < 0 && is_overdue);
+}
+
+/* A worker that has changed the size zeroes the rest of the last page whenever it resumes, even if that page was read
+ * or written later. */
+static bool may_zero(const struct attr_repair *repair, uint64_t id)
+{
+    return repair->worker.id == id && repair->is_resizing && repair->sent_size % getpagesize();
+}
+
+bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id)
+{
+    for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
+        if (may_zero(&barrier->repairs[i], id))
+            return true;
+    return false;
+}
+
+static bool is_behind_resize(const struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    for (size_t i = 0; is_drop(wait) && i < ATTR_BARRIER_THREADS; i++)
+        if (may_zero(&barrier->repairs[i], wait->attr.id) && barrier->repairs[i].sent_after < wait->number &&
+            !is_blocked(&barrier->repairs[i].worker, true))
+            return true;
+    return false;
+}
+
 static bool is_behind_read(const struct attr_barrier *barrier, const struct attr_wait *wait)
 {
     const struct attr_wait *read = find_wait(barrier, wait->attr.id, ATTR_WAIT_READ);
@@ -328,7 +360,7 @@ static void start_workers(struct attr_barrier *barrier)
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         unsigned reserved = wait->parts & LOCKING_PARTS ? 2 * RESERVED_THREADS : is_read(wait) ? 0 : RESERVED_THREADS;
         if (wait->parts && barrier->busy + reserved < ATTR_BARRIER_THREADS && !find_worker(barrier, wait) &&
-            !is_behind_read(barrier, wait))
+            !is_behind_read(barrier, wait) && !is_behind_resize(barrier, wait))
             start_worker(barrier, wait);
     }
 }
@@ -391,14 +423,6 @@ static bool is_reply_harmless(const struct inode_state *state, const struct attr
     uint64_t page_bytes = (uint64_t)getpagesize();
     return !state->reply_sets_size &&
            (state->reply_bytes - 1) / page_bytes <= MAX(read->attr.size, read->read_start) / page_bytes;
-}
-
-/* Without /proc, a worker counts as blocked once the wait is overdue. */
-static bool is_blocked(const struct attr_worker *worker, bool is_overdue)
-{
-    pid_t thread = worker->thread;
-    int state = thread ? inode_probe_thread_state(thread) : 'R';
-    return state == 'D' || (state < 0 && is_overdue);
 }
 
 /* A READ waits for the inode's lock, whose holder may be waiting for the READ's page. */
@@ -505,13 +529,11 @@ static void count_fetch(struct attr_barrier *barrier, uint64_t id)
         wait->fetches += wait->attr.id == id && !(is_read(wait) && may_be_truncating(barrier->fs->conn));
 }
 
-/* A worker that has changed the size zeroes the rest of the last page whenever it resumes, even if that page was read
- * later. Returns whether a worker may still do so at this size. */
 static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, off_t size)
 {
-    for (size_t i = 0; size % getpagesize() && i < ATTR_BARRIER_THREADS; i++) {
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
         const struct attr_repair *repair = &barrier->repairs[i];
-        if (repair->worker.id == id && repair->is_resizing && repair->sent_size == size)
+        if (may_zero(repair, id) && repair->sent_size == size)
             return true;
     }
     return false;
@@ -521,7 +543,8 @@ static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, 
 static void end_resize(struct attr_repair *repair, const struct stat *cached)
 {
     struct fs *fs = repair->barrier->fs;
-    if (repair->is_resizing && !fs->backend->shared && fs->notifier && cached->st_size > repair->sent_size)
+    off_t size = MAX(cached->st_size, (off_t)attr_barrier_state(repair->barrier, repair->worker.id)->bytes);
+    if (repair->is_resizing && !fs->backend->shared && fs->notifier && size > repair->sent_size)
         notifier_inode(fs->notifier, repair->worker.id, true);
     repair->is_resizing = false;
 }
@@ -567,6 +590,7 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
     if (wait && should_store(repair, wait, &wanted, cached)) {
         repair->sent_size = wanted.st_size;
         repair->is_resizing = wanted.st_size != cached->st_size;
+        repair->sent_after = barrier->wait_count;
         repair->sent_ms = uv_now(barrier->timer.loop);
         count_fetch(barrier, repair->worker.id);
         lookup_counts_record_owner(&barrier->fs->inodes, repair->worker.id,

@@ -83,6 +83,7 @@ struct attr_repair {
     bool is_resizing;    /* the worker may still be applying a reply that changes the size */
     off_t sent_size;     /* the size in the last reply to the worker, or -1 */
     uint64_t sent_ms;
+    uint64_t sent_after; /* the number of the last wait that began before that reply */
 };
 
 struct attr_barrier {
@@ -121,6 +122,9 @@ void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait);
 
 /* Returns whether a worker is giving the kernel a new size of the file, or is about to. */
 bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id);
+
+/* Returns whether a worker may still zero the end of a page, which a write that extends the file would expose. */
+bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id);
 
 /* Replies and returns true if the request is one of a worker's, and needs no reply from the store. */
 bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req, uint64_t ino);

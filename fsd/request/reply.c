@@ -19,12 +19,12 @@ bool fs_may_cache(const struct fs_call *call, bool leased)
     return !fs->backend->shared || (leased && fs_has_leases(fs) && call->recall_count == fs->recall_count);
 }
 
-/* Only the reply to a write can be older than a recall that arrived before it. */
+/* Only the reply to a write can be older than a recall that arrived before it. Buffered changes may hide another host's change. */
 bool fs_is_leased(const struct fs_call *call, const struct kv_attr *attr)
 {
     if (!call->fs->backend->shared)
         return call->recall_count == call->fs->recall_count;
-    return attr->leased && fs_has_leases(call->fs) &&
+    return attr->leased && fs_has_leases(call->fs) && !writeback_is_dirty(call->fs, attr->id) &&
            (!call->sent.is_write || call->recall_count == call->fs->recall_count);
 }
 
@@ -221,7 +221,8 @@ static bool delay_reply(struct delayed_reply reply)
 static bool has_stale_pages(struct kernel_request *req, uint64_t id)
 {
     const struct inode_state *state = attr_barrier_state(&fs_of(req)->barrier, id);
-    return state->is_file && inode_state_stale(state) & INODE_CONTENTS;
+    return state->is_file &&
+           (inode_state_stale(state) & INODE_CONTENTS || attr_barrier_may_zero(&fs_of(req)->barrier, id));
 }
 
 static struct attr_wait pages_wait(const struct kv_attr *attr, uint64_t write_end)

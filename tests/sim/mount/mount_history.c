@@ -307,8 +307,15 @@ static enum mount_violation classify(const struct observer *observer, const stru
 /* Returns whether the host may have renamed its cached inode `id`, which a pending write had replaced in the store. */
 static bool is_misrenamed(const struct observer *observer, unsigned name, uint64_t id)
 {
-    return oldest_allowed(past.names[name], observer->start)->write->host == observer->host->name &&
-           find_pending_write(observer, find_inode(id)->newest) < observer->start;
+    const struct state *own = past.names[name];
+    while (own && own->write->host != observer->host->name)
+        own = next_allowed(own, observer->start);
+    for (const struct state *state = find_inode(id)->newest; own && state; state = state->older)
+        if (state->write->host != observer->host->name && state->write->returned > observer->start &&
+            state->write->changes_names &&
+            state->write->executed < past.last_writes[(int)observer->host->name]->executed)
+            return true;
+    return false;
 }
 
 static void check_name(const struct observer *observer, unsigned name, uint64_t id, enum mount_violation kind)
