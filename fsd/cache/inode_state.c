@@ -41,7 +41,7 @@ static void add_reader(struct inode_state *state, uint32_t thread)
 static bool take_other_readers(struct inode_state *state, uint32_t thread)
 {
     bool has_others = state->reader && state->reader != thread;
-    state->reader = state->read_pages = 0;
+    state->reader = 0;
     return has_others;
 }
 
@@ -60,7 +60,8 @@ static unsigned add_reply(struct inode_state *state, enum inode_reply_state repl
     state->writer = event->thread;
     state->reply_sets_size = event->kind == INODE_SET;
     state->reply_bytes = state->reply_sets_size ? event->attr->size : event->end;
-    state->read_pages = 0;
+    if (state->is_file)
+        state->read_pages = 0;
     if (reply == REPLY_OVERTAKEN)
         overtake_reply(state);
     return INODE_REPLY;
@@ -175,6 +176,7 @@ static unsigned on_pages_written(struct inode_state *state, const struct inode_e
     uint64_t pages = state->bytes > INODE_SMALL_BYTES ? state->bytes / PAGE_BYTES : 0;
     state->hidden_replies = pages < UINT16_MAX ? (uint16_t)pages : UINT16_MAX;
     bool overlaps = state->read_pages && state->read_pages & page_bits(event);
+    state->read_pages = 0;
     if (!take_other_readers(state, event->thread) || !overlaps)
         return results;
     return results | INODE_DROP_RANGE | (state->bytes <= INODE_SMALL_BYTES ? mark_contents_stale(state) : 0);
@@ -205,11 +207,21 @@ static void on_repaired(struct inode_state *state, unsigned parts)
         state->contents = PART_CURRENT;
 }
 
+/* A listing may start in the kernel's cache, and send its first request later. */
+static void on_listing_begun(struct inode_state *state, const struct inode_event *event)
+{
+    uint32_t listers = state->listings ? state->listers : 0, lister = 1u << event->thread % 32;
+    if (!event->start || !(listers & lister))
+        state->listings += state->listings < UINT16_MAX;
+    state->listers = listers | lister;
+}
+
 /* The kernel uses only a complete listing. */
 static unsigned on_listed(struct inode_state *state, const struct inode_event *event)
 {
     unsigned results = event->is_last ? add_contents(state) : 0;
     state->listings -= event->is_last && state->listings;
+    state->listers &= ~((uint32_t)event->is_last << event->thread % 32);
     if (!state->suspect_listings)
         return results;
     if (state->listings < state->idle_listings)
@@ -275,7 +287,7 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
         on_repaired(state, event->parts);
         break;
     case INODE_LISTING_BEGUN:
-        state->listings += state->listings < UINT16_MAX;
+        on_listing_begun(state, event);
         break;
     }
     return 0;

@@ -72,7 +72,10 @@ struct inode_state {
     /* The thread that has fetched a directory's attributes, or read a file's pages, since this mount's last change; 0
      * for none, UINT32_MAX for several. */
     uint32_t reader;
-    uint32_t read_pages;      /* those pages, as bits modulo 32 (rule 6) */
+    union {
+        uint32_t read_pages; /* those pages, as bits modulo 32 (rule 6) */
+        uint32_t listers;    /* the threads that `listings` counts, as bits modulo 32 */
+    };
     uint16_t hidden_replies;  /* how many more replies the kernel should discard, to keep its pages (rule 7) */
     uint16_t listings;        /* listings that have started and not ended */
     uint16_t idle_listings;   /* the lowest value of `listings` since the last change; that many may be abandoned */
@@ -100,7 +103,7 @@ enum inode_event_kind {
     INODE_DROP_QUEUED,   /* the notifier will drop the contents */
     INODE_DROP_DONE,     /* the notifier has drained its queue */
     INODE_REPAIRED,      /* `parts` are current; INODE_NEW_CONTENTS means that pages have come since the drop */
-    INODE_LISTING_BEGUN, /* the kernel requests the first page of a listing */
+    INODE_LISTING_BEGUN, /* `thread` requests the page of a listing at `start` */
     INODE_LISTED,        /* the kernel gets a page of a listing; the last is empty or an error */
     INODE_NAME_CHANGED,  /* `thread` has changed a name in the directory */
 };

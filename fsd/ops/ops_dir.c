@@ -87,7 +87,9 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
 {
     struct fs *fs = call->fs;
     bool is_last = reply->error || (!reply->count && call->offset >= COOKIE_DOT_DOT);
-    attr_barrier_record(&fs->barrier, call->id, &(struct inode_event){.kind = INODE_LISTED, .is_last = is_last});
+    const struct inode_event listed = {
+        .kind = INODE_LISTED, .thread = (uint32_t)call->req->caller.pid, .is_last = is_last};
+    attr_barrier_record(&fs->barrier, call->id, &listed);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
@@ -129,8 +131,9 @@ static void run_readdir(struct kernel_request *req, uint64_t ino, size_t size, o
     call->offset = (uint64_t)offset;
     call->size = size;
     call->flags = plus;
-    if (!offset)
-        attr_barrier_note(&call->fs->barrier, call->id, INODE_LISTING_BEGUN);
+    const struct inode_event begun = {
+        .kind = INODE_LISTING_BEGUN, .thread = (uint32_t)req->caller.pid, .start = call->offset};
+    attr_barrier_record(&call->fs->barrier, call->id, &begun);
     size_t limit = size / (plus ? PLUS_BYTES_MIN : ENTRY_BYTES_MIN) + 1;
     if (limit < PAGE_ENTRIES_MIN)
         limit = PAGE_ENTRIES_MIN;

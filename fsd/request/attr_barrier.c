@@ -74,6 +74,8 @@ static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct
             continue;
         if (wait->kind == ATTR_WAIT_INODE && results & INODE_NEW_ATTR)
             wait->attr = *event->attr;
+        if (event->kind == INODE_PAGES_WRITTEN && event->start < wait->read_end && event->end > wait->read_start)
+            set_result(wait, ATTR_WAIT_OUTDATED);
         if (event->kind == INODE_REPAIRED)
             wait->parts &= ~(event->parts & INODE_REPLY);
         if (is_read(wait) && results & INODE_REPLY &&
@@ -568,6 +570,8 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
     }
     if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX) {
         set_result(wait, cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE);
+        /* The writer will overwrite the data beyond the kernel's size, and sends no request if it is killed. */
+        attr_barrier_note(repair->barrier, wait->attr.id, INODE_MISWRITTEN);
         return false;
     }
     if (!is_read(wait) && wanted->st_size != cached->st_size && S_ISREG(wanted->st_mode) &&

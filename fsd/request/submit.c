@@ -68,6 +68,11 @@ static void record_write_request(struct fs_call *call)
         attr_barrier_record(&fs->barrier, call->id, &locked);
 }
 
+static bool may_be_read(const struct fs *fs, uint64_t id)
+{
+    return fs_has_handles(fs) ? fs_is_open(fs, id) : lookup_counts_paged(&fs->inodes, id) != 0;
+}
+
 /* Returns whether a stat may give the kernel a new size for a file that a program may be reading. A READ may then need
  * the value of that size (ops_read.c). */
 static bool needs_value(struct fs *fs, const struct kv_ref *ref)
@@ -75,14 +80,13 @@ static bool needs_value(struct fs *fs, const struct kv_ref *ref)
     if (!fs->leased)
         return false;
     uint64_t id = ref->kind == KV_REF_NAME ? dentries_find(&fs->dentries, ref->id, ref->name) : ref->id;
-    return id && lookup_counts_paged(&fs->inodes, id) && !attr_barrier_state(&fs->barrier, id)->is_leased &&
-           (!fs_has_handles(fs) || fs_is_open(fs, id));
+    return id && may_be_read(fs, id) && !attr_barrier_state(&fs->barrier, id)->is_leased;
 }
 
 static void keep_value(const struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error || reply->kind != KV_REPLY_ATTR || !reply->count || reply->attr.size >= KEPT_VALUE_BYTES ||
-        !lookup_counts_paged(&call->fs->inodes, reply->attr.id))
+        !may_be_read(call->fs, reply->attr.id))
         return;
     const struct kept_read read = {.id = reply->attr.id, .size = KEPT_VALUE_BYTES, .version = reply->attr.version};
     kept_reads_add(&call->fs->kept_reads, read, reply);

@@ -209,6 +209,30 @@ static void changed_name_invalidates_the_replies_of_other_threads(void **state)
     assert_int_equal(STEP(INODE_NAME_CHANGED, .thread = 0), INODE_INVALIDATE);
 }
 
+static void listing_that_starts_in_the_cache_ends_no_other(void **state)
+{
+    (void)state;
+    start(S_IFDIR);
+    STEP(INODE_LISTING_BEGUN, .thread = READER);
+    STEP(INODE_LISTING_BEGUN, .thread = WRITER, .start = 5);
+    STEP(INODE_LISTED, .thread = WRITER, .is_last = true);
+    assert_true(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING);
+    STEP(INODE_LISTING_BEGUN, .thread = READER, .start = 5);
+    STEP(INODE_LISTED, .thread = READER, .is_last = true);
+    assert_false(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING);
+}
+
+static void size_of_a_direct_write_does_not_fit_the_cached_pages(void **state)
+{
+    (void)state;
+    start(S_IFREG);
+    STEP(INODE_PAGES_READ);
+    STEP(INODE_DIRECT_WRITE);
+    attr.size++;
+    fetch(READER);
+    assert_true(inode_state_hides_reply(&inode));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -223,6 +247,8 @@ int main(void)
         cmocka_unit_test(failed_write_makes_its_pages_stale),
         cmocka_unit_test(only_another_threads_read_of_the_page_can_overtake_a_write),
         cmocka_unit_test(change_during_an_abandoned_listing_affects_a_limited_number),
+        cmocka_unit_test(listing_that_starts_in_the_cache_ends_no_other),
+        cmocka_unit_test(size_of_a_direct_write_does_not_fit_the_cached_pages),
         cmocka_unit_test(changed_name_invalidates_the_replies_of_other_threads),
     };
     return cmocka_run_group_tests_name("fsd_inode_state", tests, NULL, NULL);
