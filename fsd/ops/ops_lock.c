@@ -166,10 +166,6 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
 
 static void lock(struct kernel_request *req, const struct kv_request *request, bool waits)
 {
-    if (fs_of(req)->from_replica) { /* only the primary manages locks */
-        kernel_reply_error(req, EROFS);
-        return;
-    }
     struct fs_call *call = fs_call(req, finish_lock);
     if (!call)
         return;
@@ -309,6 +305,10 @@ static void on_written_back(struct attr_wait *wait)
 static void run_request(struct kernel_request *req, const struct kv_request *request, bool waits)
 {
     struct fs *fs = fs_of(req);
+    if (fs->from_replica && request->op == KV_OP_LOCK) { /* only the primary manages locks */
+        kernel_reply_error(req, EROFS);
+        return;
+    }
     const struct kv_attr file = {.id = request->inode.id, .mode = S_IFREG};
     bool keeps_pages = req->conn->features.can_skip_flush && may_leave_dirty_pages(fs, request) &&
                        attr_barrier_state(&fs->barrier, file.id)->bytes > INODE_SMALL_BYTES;

@@ -11,6 +11,7 @@ WRAP(inode_state_step);
 WRAP(inode_state_delays_read);
 WRAP(inode_refresh_soon);
 WRAP(inode_refresh_is_current);
+WRAP(fs_reply_listing_end);
 WRAP(kernel_reply_open);
 WRAP(recalls_on_recall);
 WRAP(open_files_find_inode);
@@ -42,7 +43,7 @@ unsigned __wrap_inode_state_step(struct inode_state *state, const struct inode_e
         state->reply = REPLY_APPLIED;
     if (run_has_bug(BUG_LATE_WRITE) && event->kind == INODE_WRITTEN)
         state->reply = REPLY_APPLIED;
-    if (run_has_bug(BUG_SECOND_LISTING) && event->kind == INODE_LISTING_BEGUN)
+    if (run_has_bug(BUG_SECOND_LISTING) && event->kind == INODE_LISTING_BEGUN && !event->start)
         state->contents = PART_ABSENT;
     return results;
 }
@@ -61,6 +62,15 @@ void __wrap_inode_refresh_soon(struct inode_refresh *refresh, uint64_t id)
 bool __wrap_inode_refresh_is_current(const struct fs *fs, uint64_t id)
 {
     return run_has_bug(BUG_STALE_LOCK) || __real_inode_refresh_is_current(fs, id);
+}
+
+/* The drop at the end of a stale listing would mask this bug. */
+void __wrap_fs_reply_listing_end(struct kernel_request *req, uint64_t id)
+{
+    if (run_has_bug(BUG_SECOND_LISTING))
+        kernel_reply_data(req, NULL, 0);
+    else
+        __real_fs_reply_listing_end(req, id);
 }
 
 int __wrap_kernel_reply_open(struct kernel_request *req, const struct kernel_file *file)
