@@ -184,6 +184,7 @@ static unsigned on_pages_written(struct inode_state *state, const struct inode_e
 
 static unsigned on_miswritten(struct inode_state *state, uint64_t end)
 {
+    state->has_direct_write = false;
     if (end)
         state->reply_bytes = end;
     state->size = PART_STALE;
@@ -208,7 +209,7 @@ static void on_repaired(struct inode_state *state, unsigned parts)
 }
 
 /* A listing may start in the kernel's cache, and send its first request later. */
-static void on_listing_begun(struct inode_state *state, const struct inode_event *event)
+static void on_listing_requested(struct inode_state *state, const struct inode_event *event)
 {
     uint32_t listers = state->listings ? state->listers : 0, lister = 1u << event->thread % 32;
     if (!event->start || !(listers & lister))
@@ -286,8 +287,8 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
     case INODE_REPAIRED:
         on_repaired(state, event->parts);
         break;
-    case INODE_LISTING_BEGUN:
-        on_listing_begun(state, event);
+    case INODE_LISTING_REQUESTED:
+        on_listing_requested(state, event);
         break;
     }
     return 0;

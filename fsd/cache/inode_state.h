@@ -90,22 +90,22 @@ struct inode_state {
 };
 
 enum inode_event_kind {
-    INODE_FETCHED,       /* the store has returned `attr` */
-    INODE_SET,           /* the kernel gets `attr` in an unchecked reply */
-    INODE_WRITTEN,       /* a write up to `end` has succeeded; `attr` may be NULL */
-    INODE_MISWRITTEN,    /* a write has failed, or an append has not ended at `end`, as the kernel assumes */
-    INODE_PAGES_READ,    /* the kernel is reading from `start` to `end` into its page cache */
-    INODE_PAGES_WRITTEN, /* a write has put its data there, from `start` to `end` */
-    INODE_DIRECT_WRITE,  /* a write has started that bypasses the page cache */
-    INODE_APPEND_SPLIT,  /* an append has filled the rest of a page, and may continue in another request */
-    INODE_END_SEEN,      /* a read has shown that the file ends at `end` */
-    INODE_LEASE_ENDED,   /* another client has changed the inode, or may do so without notice */
-    INODE_DROP_QUEUED,   /* the notifier will drop the contents */
-    INODE_DROP_DONE,     /* the notifier has drained its queue */
-    INODE_REPAIRED,      /* `parts` are current; INODE_NEW_CONTENTS means that pages have come since the drop */
-    INODE_LISTING_BEGUN, /* `thread` requests the page of a listing at `start` */
-    INODE_LISTED,        /* the kernel gets a page of a listing; the last is empty or an error */
-    INODE_NAME_CHANGED,  /* `thread` has changed a name in the directory */
+    INODE_FETCHED,           /* the store has returned `attr` */
+    INODE_SET,               /* the kernel gets `attr` in an unchecked reply */
+    INODE_WRITTEN,           /* a write up to `end` has succeeded; `attr` may be NULL */
+    INODE_MISWRITTEN,        /* a write has failed, or an append has not ended at `end`, as the kernel assumes */
+    INODE_PAGES_READ,        /* the kernel is reading from `start` to `end` into its page cache */
+    INODE_PAGES_WRITTEN,     /* a write has put its data there, from `start` to `end` */
+    INODE_DIRECT_WRITE,      /* a write has started that bypasses the page cache */
+    INODE_APPEND_SPLIT,      /* an append has filled the rest of a page, and may continue in another request */
+    INODE_END_SEEN,          /* a read has shown that the file ends at `end` */
+    INODE_LEASE_ENDED,       /* another client has changed the inode, or may do so without notice */
+    INODE_DROP_QUEUED,       /* the notifier will drop the contents */
+    INODE_DROP_DONE,         /* the notifier has drained its queue */
+    INODE_REPAIRED,          /* `parts` are current; INODE_NEW_CONTENTS means that pages have come since the drop */
+    INODE_LISTING_REQUESTED, /* `thread` requests the page of a listing at `start` */
+    INODE_LISTED,            /* the kernel gets a page of a listing; the last is empty or an error */
+    INODE_NAME_CHANGED,      /* `thread` has changed a name in the directory */
 };
 
 struct inode_event {

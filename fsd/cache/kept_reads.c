@@ -27,9 +27,9 @@ void kept_reads_add(struct kept_reads *kept, struct kept_read read, const struct
     struct kept_read *entry = &kept->entries[kept->added++ % KEPT_READS_MAX];
     int rc = 0;
     drop(entry);
-    for (size_t i = 0; reply->bytes > KEPT_LARGE_BYTES && i < KEPT_READS_MAX; i++)
-        if (kept->entries[i].data.len > KEPT_LARGE_BYTES)
-            drop(&kept->entries[i]);
+    struct kept_read *older = &kept->entries[(kept->added - 1 - KEPT_LARGE_READS) % KEPT_READS_MAX];
+    if (older->data.len > KEPT_LARGE_BYTES)
+        drop(older);
     read.data = (struct buf){0};
     for (size_t i = 0; i < reply->count && rc == 0; i++)
         rc = buf_append(&read.data, reply->pieces[i].data, reply->pieces[i].len);

@@ -11,8 +11,9 @@
 
 enum {
     KEPT_READS_MAX = 32,
-    KEPT_LARGE_BYTES = 64 << 10, /* only one entry has more data */
-    KEPT_VALUE_BYTES = 4096,     /* a smaller value is in one page */
+    KEPT_LARGE_BYTES = 64 << 10,
+    KEPT_LARGE_READS = 8,    /* only this many of the newest entries have more data */
+    KEPT_VALUE_BYTES = 4096, /* a smaller value is in one page */
 };
 
 struct kept_read {

@@ -8,6 +8,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <sched.h>
+#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/statfs.h>
@@ -124,6 +125,8 @@ int inode_probe_thread_state(pid_t thread)
 {
     struct proc_status status;
     int rc = proc_status_read(thread, &status, NULL);
+    if (rc == -ENOENT && kill(thread, 0) != 0 && errno == ESRCH)
+        return 'X';
     return rc < 0 ? rc : status.state;
 }
 

@@ -34,7 +34,8 @@ int inode_probe_await_lock(int fd);
 /* Writes the modified pages back and keeps them. Needs read permission. The kernel sends OPEN, FSYNC and RELEASE. */
 int inode_probe_write_back(int fd);
 
-/* Returns the letter that ps(1) shows: 'D' if the thread waits for a page or a lock, and 'R' if it is runnable. */
+/* Returns the letter that ps(1) shows: 'D' if the thread waits for a page or a lock, 'R' if it is runnable,
+ * and 'X' if it has exited. Fails if /proc does not show the thread. */
 int inode_probe_thread_state(pid_t thread);
 
 /* Sleeps before a fetch is repeated. */

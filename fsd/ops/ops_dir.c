@@ -131,9 +131,9 @@ static void run_readdir(struct kernel_request *req, uint64_t ino, size_t size, o
     call->offset = (uint64_t)offset;
     call->size = size;
     call->flags = plus;
-    const struct inode_event begun = {
-        .kind = INODE_LISTING_BEGUN, .thread = (uint32_t)req->caller.pid, .start = call->offset};
-    attr_barrier_record(&call->fs->barrier, call->id, &begun);
+    const struct inode_event requested = {
+        .kind = INODE_LISTING_REQUESTED, .thread = (uint32_t)req->caller.pid, .start = call->offset};
+    attr_barrier_record(&call->fs->barrier, call->id, &requested);
     size_t limit = size / (plus ? PLUS_BYTES_MIN : ENTRY_BYTES_MIN) + 1;
     if (limit < PAGE_ENTRIES_MIN)
         limit = PAGE_ENTRIES_MIN;

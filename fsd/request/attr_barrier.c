@@ -67,6 +67,14 @@ const struct inode_state *attr_barrier_state(const struct attr_barrier *barrier,
     return state ? state : &absent;
 }
 
+/* A write beyond a full READ leaves its data valid. */
+static void end_read_after_resize(struct attr_wait *read, const struct inode_event *event)
+{
+    read->parts = 0;
+    if (event->kind == INODE_SET || read->read_end > read->attr.size)
+        read->result = ATTR_WAIT_OUTDATED;
+}
+
 static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct inode_event *event, unsigned results)
 {
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
@@ -80,7 +88,7 @@ static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct
             wait->parts &= ~(event->parts & INODE_REPLY);
         if (is_read(wait) && results & INODE_REPLY &&
             (event->kind == INODE_SET ? event->attr->size != wait->attr.size : event->end > wait->attr.size))
-            set_result(wait, ATTR_WAIT_OUTDATED);
+            end_read_after_resize(wait, event);
     }
 }
 
@@ -133,6 +141,43 @@ void attr_barrier_on_notified(struct attr_barrier *barrier)
 
 /* --- the progress of a repair --- */
 
+static uint64_t age_ms(const struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    return uv_now(barrier->timer.loop) - wait->since_ms;
+}
+
+/* Without /proc, a worker counts as blocked once the wait is overdue. */
+static bool is_blocked(const struct attr_worker *worker, bool is_overdue)
+{
+    pid_t thread = worker->thread;
+    int state = thread ? inode_probe_thread_state(thread) : 'R';
+    return state == 'D' || (state < 0 && is_overdue);
+}
+
+/* A worker that has changed the size zeroes the rest of the last page whenever it resumes, even if that page was read
+ * or written later. */
+static bool may_zero(const struct attr_repair *repair, uint64_t id)
+{
+    return repair->worker.id == id && repair->is_resizing && repair->sent_size % getpagesize();
+}
+
+bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id)
+{
+    for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
+        if (may_zero(&barrier->repairs[i], id))
+            return true;
+    return false;
+}
+
+static bool is_behind_resize(const struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    for (size_t i = 0; is_drop(wait) && i < ATTR_BARRIER_THREADS; i++)
+        if (may_zero(&barrier->repairs[i], wait->attr.id) && barrier->repairs[i].sent_after < wait->number &&
+            !is_blocked(&barrier->repairs[i].worker, age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS))
+            return true;
+    return false;
+}
+
 static void record_repaired(struct attr_barrier *barrier, uint64_t id, unsigned parts)
 {
     attr_barrier_record(barrier, id, &(struct inode_event){.kind = INODE_REPAIRED, .parts = parts});
@@ -149,7 +194,7 @@ static void pass_blocking_steps(struct attr_repair *repair)
         repair->blocking & ~(repair->results & (INODE_REPLY | (new_contents ? INODE_CONTENTS : 0))) & ~INODE_DIRTY;
     record_repaired(barrier, repair->worker.id, lasting | new_contents);
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
-        if (wait->attr.id == repair->worker.id)
+        if (wait->attr.id == repair->worker.id && !is_behind_resize(barrier, wait))
             wait->parts &= ~(wait->number <= repair->last_wait ? repair->blocking : lasting);
     repair->blocking = 0;
 }
@@ -318,38 +363,6 @@ static void start_worker(struct attr_barrier *barrier, const struct attr_wait *w
     CHECK(uv_queue_work(barrier->timer.loop, &repair->work, on_work, on_work_done) == 0);
 }
 
-/* Without /proc, a worker counts as blocked once the wait is overdue. */
-static bool is_blocked(const struct attr_worker *worker, bool is_overdue)
-{
-    pid_t thread = worker->thread;
-    int state = thread ? inode_probe_thread_state(thread) : 'R';
-    return state == 'D' || (state < 0 && is_overdue);
-}
-
-/* A worker that has changed the size zeroes the rest of the last page whenever it resumes, even if that page was read
- * or written later. */
-static bool may_zero(const struct attr_repair *repair, uint64_t id)
-{
-    return repair->worker.id == id && repair->is_resizing && repair->sent_size % getpagesize();
-}
-
-bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id)
-{
-    for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
-        if (may_zero(&barrier->repairs[i], id))
-            return true;
-    return false;
-}
-
-static bool is_behind_resize(const struct attr_barrier *barrier, const struct attr_wait *wait)
-{
-    for (size_t i = 0; is_drop(wait) && i < ATTR_BARRIER_THREADS; i++)
-        if (may_zero(&barrier->repairs[i], wait->attr.id) && barrier->repairs[i].sent_after < wait->number &&
-            !is_blocked(&barrier->repairs[i].worker, true))
-            return true;
-    return false;
-}
-
 static bool is_behind_read(const struct attr_barrier *barrier, const struct attr_wait *wait)
 {
     const struct attr_wait *read = find_wait(barrier, wait->attr.id, ATTR_WAIT_READ);
@@ -365,11 +378,6 @@ static void start_workers(struct attr_barrier *barrier)
             !is_behind_read(barrier, wait) && !is_behind_resize(barrier, wait))
             start_worker(barrier, wait);
     }
-}
-
-static uint64_t age_ms(const struct attr_barrier *barrier, const struct attr_wait *wait)
-{
-    return uv_now(barrier->timer.loop) - wait->since_ms;
 }
 
 /* Ends the complete waits. If possible, a wait lasts until its worker has left the mount, so that an unmount directly
@@ -411,6 +419,14 @@ static void on_work_done(uv_work_t *work, int status)
 
 /* --- deadlocks --- */
 
+static bool has_pending(const struct kernel_conn *conn, uint32_t opcode)
+{
+    const struct kernel_request *req = LIST_FIRST(&conn->pending);
+    while (req && req->opcode != opcode)
+        req = LIST_NEXT(req, link);
+    return req;
+}
+
 /* Ends the wait of a READ with the size that the kernel has, which can change only after the page is unlocked. */
 static void keep_size(struct attr_barrier *barrier, struct attr_wait *read, uint64_t kernel_bytes)
 {
@@ -437,9 +453,10 @@ static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *
     if (worker ? !is_blocked(worker, is_overdue) : !is_overdue)
         return;
     int writer = inode_probe_thread_state((pid_t)state->writer);
-    if (writer != 'D' && age_ms(barrier, read) < (writer == 'S' ? ATTR_BARRIER_OPTIONAL_MS : PREEMPTION_MS))
+    if (writer != 'D' &&
+        age_ms(barrier, read) < (writer == 'R' || writer < 0 ? PREEMPTION_MS : ATTR_BARRIER_OPTIONAL_MS))
         return;
-    if ((writer != 'D' && writer != -ESRCH) || is_reply_harmless(state, read))
+    if ((writer != 'D' && writer > 0) || is_reply_harmless(state, read))
         read->parts = INODE_SIZE;
     else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
              (uint64_t)cached.st_size == state->reply_bytes)
@@ -448,7 +465,8 @@ static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *
         set_result(read, ATTR_WAIT_TOO_LARGE);
 }
 
-/* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end. */
+/* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end.
+ * A truncation also blocks the write-back of a modified page, and then drops all pages itself. */
 static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *write)
 {
     const struct attr_worker *worker = find_worker(barrier, write);
@@ -458,7 +476,8 @@ static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *
         return;
     for (struct attr_wait *read; (read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ));)
         set_result(read, is_complete ? ATTR_WAIT_OUTDATED : ATTR_WAIT_TOO_LARGE);
-    if (is_complete)
+    if (is_complete || (has_pending(barrier->fs->conn, FUSE_SETATTR) && !has_pending(barrier->fs->conn, FUSE_READ) &&
+                        !has_pending(barrier->fs->conn, FUSE_WRITE)))
         set_result(write, ATTR_WAIT_DONE);
 }
 
@@ -517,18 +536,10 @@ bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id)
 /* --- the workers' requests --- */
 
 /* The kernel discards all fetches during a truncation, but that needs no page until it has stored its own size. */
-static bool may_be_truncating(const struct kernel_conn *conn)
-{
-    const struct kernel_request *req = LIST_FIRST(&conn->pending);
-    while (req && req->opcode != FUSE_SETATTR)
-        req = LIST_NEXT(req, link);
-    return req;
-}
-
 static void count_fetch(struct attr_barrier *barrier, uint64_t id)
 {
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
-        wait->fetches += wait->attr.id == id && !(is_read(wait) && may_be_truncating(barrier->fs->conn));
+        wait->fetches += wait->attr.id == id && !(is_read(wait) && has_pending(barrier->fs->conn, FUSE_SETATTR));
 }
 
 static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, off_t size)

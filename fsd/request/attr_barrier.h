@@ -54,8 +54,8 @@ enum attr_wait_result {
 /* A reply that waits. The caller allocates it, sets the first group of fields and zeroes the rest. */
 struct attr_wait {
     enum attr_wait_kind kind;
-    struct kv_attr
-        attr; /* ATTR_WAIT_INODE: the newest attributes; otherwise the barrier uses only the id, the type and the size */
+    /* For ATTR_WAIT_INODE, the newest attributes. Otherwise the barrier uses only the id, the type and the size. */
+    struct kv_attr attr;
     uint64_t read_start, read_end; /* the pages that a READ has locked */
     uint64_t write_end;            /* the end of a write that may keep its last page locked, or 0 */
     unsigned required;             /* the parts on which the call is known to depend */

@@ -19,7 +19,8 @@ bool fs_may_cache(const struct fs_call *call, bool leased)
     return !fs->backend->shared || (leased && fs_has_leases(fs) && call->recall_count == fs->recall_count);
 }
 
-/* Only the reply to a write can be older than a recall that arrived before it. Buffered changes may hide another host's change. */
+/* Only the reply to a write can be older than a recall that arrived before it. Buffered changes may hide another
+ * host's change. */
 bool fs_is_leased(const struct fs_call *call, const struct kv_attr *attr)
 {
     if (!call->fs->backend->shared)

@@ -21,7 +21,7 @@ static bool hides_open_files;
 static bool is_ignored(const struct inode_event *event)
 {
     return (run_has_bug(BUG_OLD_DIR_REPLY) && event->kind == INODE_NAME_CHANGED) ||
-           (run_has_bug(BUG_OVERTAKEN_LISTING) && event->kind == INODE_LISTING_BEGUN);
+           (run_has_bug(BUG_OVERTAKEN_LISTING) && event->kind == INODE_LISTING_REQUESTED);
 }
 
 /* Returns whether the bug leaves contents alone that this event has marked as stale. */
@@ -43,7 +43,7 @@ unsigned __wrap_inode_state_step(struct inode_state *state, const struct inode_e
         state->reply = REPLY_APPLIED;
     if (run_has_bug(BUG_LATE_WRITE) && event->kind == INODE_WRITTEN)
         state->reply = REPLY_APPLIED;
-    if (run_has_bug(BUG_SECOND_LISTING) && event->kind == INODE_LISTING_BEGUN && !event->start)
+    if (run_has_bug(BUG_SECOND_LISTING) && event->kind == INODE_LISTING_REQUESTED && !event->start)
         state->contents = PART_ABSENT;
     return results;
 }

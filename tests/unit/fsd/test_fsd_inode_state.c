@@ -179,7 +179,7 @@ static void only_another_threads_read_of_the_page_can_overtake_a_write(void **st
 static bool list_is_suspect(void)
 {
     STEP(INODE_REPAIRED, .parts = INODE_CONTENTS);
-    STEP(INODE_LISTING_BEGUN);
+    STEP(INODE_LISTING_REQUESTED);
     STEP(INODE_LISTED, .is_last = true);
     return inode_state_stale(&inode);
 }
@@ -188,7 +188,7 @@ static void change_during_an_abandoned_listing_affects_a_limited_number(void **s
 {
     (void)state;
     start(S_IFDIR);
-    STEP(INODE_LISTING_BEGUN);
+    STEP(INODE_LISTING_REQUESTED);
     assert_false(list_is_suspect());
     attr.mtime_ns++; /* as by a change at another shard */
     fetch(READER);
@@ -213,11 +213,11 @@ static void listing_that_starts_in_the_cache_ends_no_other(void **state)
 {
     (void)state;
     start(S_IFDIR);
-    STEP(INODE_LISTING_BEGUN, .thread = READER);
-    STEP(INODE_LISTING_BEGUN, .thread = WRITER, .start = 5);
+    STEP(INODE_LISTING_REQUESTED, .thread = READER);
+    STEP(INODE_LISTING_REQUESTED, .thread = WRITER, .start = 5);
     STEP(INODE_LISTED, .thread = WRITER, .is_last = true);
     assert_true(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING);
-    STEP(INODE_LISTING_BEGUN, .thread = READER, .start = 5);
+    STEP(INODE_LISTING_REQUESTED, .thread = READER, .start = 5);
     STEP(INODE_LISTED, .thread = READER, .is_last = true);
     assert_false(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING);
 }
