@@ -32,6 +32,7 @@ LOCK_BAR_US = 250  # or the time of two bare round trips, if that is longer
 WARM_FILES = 5000
 WARM = [("stat", WARM_FILES), ("read", WARM_FILES), ("list", WARM_FILES)]
 WARM_BAR = 1 / 3
+WARM_OPEN_BARS = "passthrough_ll", 1, 3  # a mount of a server gets OPEN, FLUSH and RELEASE
 WARM_TIMES = 3  # consecutive runs warm all caches
 
 TITLES = {
@@ -89,7 +90,7 @@ class Mounts:
 
     def warm_round(self):
         """Measures each load on the last of several consecutive runs."""
-        subjects = {"tmpfs": self.tmpfs, "embedded": self.subjects["embedded"], "server": self.subjects["server"]}
+        subjects = {"tmpfs": self.tmpfs, **{name: self.subjects[name] for name in ("passthrough_ll", "embedded", "server")}}
         for subject in subjects.values():
             self.runner.run(self.fsload, subject.path, "create", self.size(subject, WARM_FILES))
         for load, count in WARM:
@@ -133,10 +134,10 @@ class Mounts:
         for who in ("embedded", "server"):
             for load, _ in WARM:
                 key = ("warm " + load, who)
-                report.add(f"{who} / tmpfs: {WARM_TITLES[load]}", self.took[key], self.took["warm " + load, "tmpfs"],
-                           WARM_BAR)
+                other, bar, calls = WARM_OPEN_BARS if key == ("warm read", "server") else ("tmpfs", WARM_BAR, 0)
+                report.add(f"{who} / {other}: {WARM_TITLES[load]}", self.took[key], self.took["warm " + load, other], bar)
                 report.at_most(f"{who}: {WARM_TITLES[load]}: calls to the daemon",
-                               statistics.median(cost[0] for cost in self.costs[key]), 0.001, digits=3)
+                               statistics.median(cost[0] for cost in self.costs[key]), calls + 0.001, digits=3)
         report.table("Warm, beside tmpfs itself: microseconds; calls per operation", first)
 
     def report_server(self, report):
