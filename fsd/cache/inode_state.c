@@ -319,7 +319,4 @@ bool inode_state_awaits_reply(const struct inode_state *state, uint64_t end)
            (state->reply_bytes > end || (state->reply_sets_size && state->reply_bytes < end && state->reply_bytes));
 }
 
-bool inode_state_hides_reply(const struct inode_state *state)
-{
-    return state->is_file && state->size == PART_STALE && state->contents != PART_ABSENT;
-}
+bool inode_state_hides_reply(const struct inode_state *state) { return state->is_file && state->size == PART_STALE; }

@@ -132,7 +132,8 @@ bool inode_state_delays_read(const struct inode_state *state, bool is_short);
 /* Returns whether an unchecked reply may still put null bytes into or after the data of a file that ends at `end`. */
 bool inode_state_awaits_reply(const struct inode_state *state, uint64_t end);
 
-/* Returns whether the kernel must discard a reply that cannot wait, because its size does not fit the cached pages. */
+/* Returns whether the kernel must discard a reply that cannot wait. Its size may not fit the cached pages, and its
+ * thread would zero the rest of the last page at an unknown time. */
 bool inode_state_hides_reply(const struct inode_state *state);
 
 #endif

@@ -15,6 +15,7 @@ struct kernel_features kernel_init_features(const struct abi_init_in *init)
         .can_expire_entries = init->minor >= MINOR_OF_EXPIRE || offered_flags(init) & FUSE_HAS_EXPIRE_ONLY,
         .has_setxattr_ext = init->flags & FUSE_SETXATTR_EXT,
         .has_killpriv_v2 = init->flags & FUSE_HANDLE_KILLPRIV_V2,
+        .detects_evictions = init->minor >= 42,
         .can_skip_flush = init->minor >= 35,
         .can_map_direct = offered_flags(init) & FUSE_DIRECT_IO_ALLOW_MMAP,
     };

@@ -20,6 +20,8 @@ enum {
 struct kernel_features {
     /* A dentry can be expired instead of dropped (Linux 6.2). Dropping a dentry unmounts whatever is mounted on it. */
     bool can_expire_entries;
+    /* The kernel distrusts the reply to a lookup if it has evicted the inode since the request (Linux 6.14). */
+    bool detects_evictions;
     bool has_killpriv_v2;  /* a write, truncate or chown states whether it clears set-id bits (Linux 5.11) */
     bool can_skip_flush;   /* the kernel knows FOPEN_NOFLUSH (Linux 5.16) */
     bool can_map_direct;   /* a file with FOPEN_DIRECT_IO can have shared mappings (Linux 6.6) */

@@ -104,6 +104,8 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
     /* An embedded store's clients wait until the kernel has created a new inode, and has then invalidated it. */
     bool may_be_old =
         is_unchecked(call->req) && (fs->backend->shared || state->reply != REPLY_APPLIED || !state->is_leased);
+    /* The removal of another link may change and evict the inode before the kernel applies this reply. */
+    may_be_old |= !S_ISDIR(attr->mode) && attr->nlink > 1 && !fs->conn->features.detects_evictions;
     if (inode_state_hides_reply(state))
         kernel_notify_attrs(fs->conn, ino_of_id(attr->id));
     if (hides_perms(state))
