@@ -2,8 +2,8 @@
 
 #include "fsd/host/kernel.h"
 #include "fsd/ops/caller.h"
+#include "kvcore/base/acl.h"
 #include "kvcore/base/error.h"
-#include "kvcore/containers/acl.h"
 
 #include <fcntl.h>
 #include <linux/capability.h>

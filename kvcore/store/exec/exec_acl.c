@@ -2,9 +2,9 @@
  * changes the mode. Such a request has one version but several effects. The effect that may run out of memory comes
  * first, and is undone if a later one fails.
  */
+#include "kvcore/base/acl.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/containers/acl.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/exec.h"
 

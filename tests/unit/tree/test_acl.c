@@ -1,6 +1,6 @@
 /* Tests the validation of binary POSIX ACLs and their mapping to file modes. */
+#include "kvcore/base/acl.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/containers/acl.h"
 
 #include <errno.h>
 #include <setjmp.h>

@@ -7,7 +7,7 @@
  * user or group must have a mask, which limits the permissions of the named entries and of the owning group. A mask, if
  * present, supplies the group bits of the mode.
  */
-#include "kvcore/containers/acl.h"
+#include "kvcore/base/acl.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"

@@ -4,8 +4,8 @@
  * The kernel enforces ACLs. The file system only has to keep an inode's mode consistent with its access ACL, and to
  * make new inodes inherit their directory's default ACL.
  */
-#ifndef KV_CONTAINERS_ACL_H
-#define KV_CONTAINERS_ACL_H
+#ifndef KV_BASE_ACL_H
+#define KV_BASE_ACL_H
 
 #include "kvcore/base/bytes.h"
 
