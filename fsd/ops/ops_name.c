@@ -291,13 +291,23 @@ void op_readlink(struct kernel_request *req, uint64_t ino)
         fs_run(req, finish_readlink, id_of_ino(ino), &request);
 }
 
+/* The store may have removed another inode than the one that the kernel had under that name. */
+static void expire_pending_inodes(struct fs *fs)
+{
+    const uint64_t *ids = (const void *)fs->pending_ids.data;
+    for (size_t i = 0; i < fs->pending_ids.len / sizeof *ids; i++)
+        kernel_notify_attrs(fs->conn, ino_of_id(ids[i]));
+    if (fs->recalls)
+        recalls_on_removal(fs->recalls);
+}
+
 /* Replies to unlink, rmdir and rename. reply->uint is the id of the inode that has lost its last link, or 0. */
 static const struct kv_request *finish_removal(struct fs_call *call, const struct kv_reply *reply)
 {
     if (!reply->error) /* only an exchange leaves an inode under the old name */
         fs_record_dentry(call->fs, &call->dentry, call->flags & RENAME_EXCHANGE ? call->target.id : 0);
-    if (!reply->error && call->fs->recalls)
-        recalls_on_removal(call->fs->recalls);
+    if (!reply->error)
+        expire_pending_inodes(call->fs);
     if (!reply->error && reply->uint)
         fs_hold(call->fs, reply->uint);
     return finish_none(call, reply);

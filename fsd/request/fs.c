@@ -53,6 +53,7 @@ void fs_close(struct fs *fs)
     moved_dirs_close(fs);
     inode_refresh_close(&fs->refresh);
     kept_reads_close(&fs->kept_reads);
+    buf_close(&fs->pending_ids);
     buf_close(&fs->scratch);
     buf_close(&fs->groups);
     uv_close((uv_handle_t *)&fs->deadlines.timer, NULL);

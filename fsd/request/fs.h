@@ -154,8 +154,9 @@ struct fs {
     struct notifier *notifier;
     /* another client of an embedded store has changed a name, and the notifier has not drained since */
     bool has_pending_names;
-    bool leased;         /* the kernel may cache replies that the server marks as leased, until they are recalled */
-    bool caches_entries; /* the kernel may also cache dentries (recalls.h) */
+    struct buf pending_ids; /* the inodes that such clients have changed since */
+    bool leased;            /* the kernel may cache replies that the server marks as leased, until they are recalled */
+    bool caches_entries;    /* the kernel may also cache dentries (recalls.h) */
     /* The mount reads from a replica, which lags slightly and sends no recalls. The kernel therefore caches each reply
      * only for FS_REPLICA_CACHE_MS. */
     bool from_replica;

@@ -356,6 +356,8 @@ static void remove_name(struct program *program, struct change change)
     const char *path = past_paths[change.name];
     struct observer call = begin_call(program, change.call == CALL_RENAME ? "rename" : "unlink", path);
     int rc = change.call == CALL_RENAME ? vfs_rename(vfs, path, past_paths[change.target]) : vfs_unlink(vfs, path);
+    if (rc == 0 && change.call == CALL_RENAME)
+        past_record_rename(&call, change.target);
     if (end_call(&call, rc, rc == -ENOENT))
         past_acknowledge_name(&call, change.name);
     else if (rc == -ENOENT)

@@ -37,6 +37,7 @@ static struct {
     uint64_t tick;
     char writer; /* of the request that is being executed */
     struct write *last_writes['Z' + 1];
+    uint64_t renames['Z' + 1][NAMES]; /* when a host's last rename to the name returned */
     const struct state *names[NAMES];
     struct inode_history *inodes;
     unsigned file_count;
@@ -183,6 +184,11 @@ void past_acknowledge_name(const struct observer *writer, unsigned name)
     acknowledge_states(writer, past.names[name], true);
 }
 
+void past_record_rename(const struct observer *writer, unsigned target)
+{
+    past.renames[(int)writer->host->name][target] = past_tick();
+}
+
 void past_acknowledge_last(const struct observer *writer)
 {
     acknowledge(writer, past.last_writes[(int)writer->host->name]);
@@ -307,13 +313,10 @@ static enum mount_violation classify(const struct observer *observer, const stru
 /* Returns whether the host may have renamed its cached inode `id`, which a pending write had replaced in the store. */
 static bool is_misrenamed(const struct observer *observer, unsigned name, uint64_t id)
 {
-    const struct state *own = past.names[name];
-    while (own && own->write->host != observer->host->name)
-        own = next_allowed(own, observer->start);
-    for (const struct state *state = find_inode(id)->newest; own && state; state = state->older)
+    uint64_t renamed = past.renames[(int)observer->host->name][name];
+    for (const struct state *state = find_inode(id)->newest; state; state = state->older)
         if (state->write->host != observer->host->name && state->write->returned > observer->start &&
-            state->write->changes_names &&
-            state->write->executed < past.last_writes[(int)observer->host->name]->executed)
+            state->write->changes_names && state->write->executed < renamed)
             return true;
     return false;
 }

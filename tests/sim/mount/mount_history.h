@@ -49,6 +49,8 @@ struct local_change *past_begin_change(const struct observer *writer, uint64_t i
 void past_acknowledge_inode(const struct observer *writer, uint64_t id);
 void past_acknowledge_name(const struct observer *writer, unsigned name);
 void past_acknowledge_last(const struct observer *writer);
+/* Call this when a rename has succeeded, even if the store had nothing to change. */
+void past_record_rename(const struct observer *writer, unsigned target);
 
 /* Returns whether the observer's host has changed the inode. */
 bool past_has_changed(const struct observer *observer, uint64_t id);
