@@ -267,9 +267,26 @@ static bool may_have_capability(struct kernel_request *req)
     return !inode->has_no_capability;
 }
 
+/* Fails the write and returns true if the kernel may have zeroed a part of its data (recent_resizes.h). */
+static bool reject_zeroed(struct kernel_request *req, uint64_t id, uint64_t offset, struct bytes data)
+{
+    struct fs *fs = fs_of(req);
+    bool is_zeroed = recent_resizes_has_zeroed(&fs->barrier.resizes, id, (uint32_t)req->caller.pid, offset, data);
+    if (!attr_barrier_may_zero(&fs->barrier, id))
+        recent_resizes_drop(&fs->barrier.resizes, id);
+    if (!is_zeroed)
+        return false;
+    fs_drop_unwritten(fs, id, offset, data.len);
+    kernel_reply_error(req, EINTR);
+    return true;
+}
+
 void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
               struct kernel_file *file)
 {
+    if (!direct_io_is_direct(file) && !file->writepage &&
+        reject_zeroed(req, id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)))
+        return;
     if (!is_direct_handle(req) || !may_have_capability(req)) {
         write_data(req, ino, data, size, offset, file);
         return;

@@ -52,6 +52,14 @@ static const struct kv_request *finish_getxattr(struct fs_call *call, const stru
     return NULL;
 }
 
+static const struct kv_request *finish_get_capability(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error != -ENODATA)
+        return finish_getxattr(call, reply);
+    fs_reply_no_capability(call->req, call->id);
+    return NULL;
+}
+
 /* The user.kv.* attributes expose the store's metadata for an inode. They are not listed and do not count as xattrs. */
 static bool is_virtual(const char *name) { return starts_with(name, "user.kv."); }
 
@@ -59,12 +67,16 @@ void op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, siz
 {
     if (reject_namespace(req, name) || control_files_getxattr(req, ino))
         return;
+    bool is_capability = strcmp(name, "security.capability") == 0;
     if (!is_virtual(name) && fs_has_leases(fs_of(req)) &&
         meta_cache_has_no_xattrs(&fs_of(req)->meta_cache, id_of_ino(ino))) {
-        kernel_reply_error(req, ENODATA);
+        if (is_capability)
+            fs_reply_no_capability(req, id_of_ino(ino));
+        else
+            kernel_reply_error(req, ENODATA);
         return;
     }
-    struct fs_call *call = fs_call(req, finish_getxattr);
+    struct fs_call *call = fs_call(req, is_capability ? finish_get_capability : finish_getxattr);
     if (!call)
         return;
     call->id = id_of_ino(ino);

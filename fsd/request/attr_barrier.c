@@ -374,8 +374,8 @@ static void start_workers(struct attr_barrier *barrier)
 {
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         unsigned reserved = wait->parts & LOCKING_PARTS ? 2 * RESERVED_THREADS : is_read(wait) ? 0 : RESERVED_THREADS;
-        if (wait->parts && barrier->busy + reserved < ATTR_BARRIER_THREADS && !find_worker(barrier, wait) &&
-            !is_behind_read(barrier, wait) && !is_behind_resize(barrier, wait))
+        if (wait->parts & ~INODE_ZEROING && barrier->busy + reserved < ATTR_BARRIER_THREADS &&
+            !find_worker(barrier, wait) && !is_behind_read(barrier, wait) && !is_behind_resize(barrier, wait))
             start_worker(barrier, wait);
     }
 }
@@ -387,6 +387,8 @@ static void end_waits(struct attr_barrier *barrier, uint64_t finished)
     struct attr_wait *wait = TAILQ_FIRST(&barrier->waits);
     while (wait) {
         uint64_t id = wait->attr.id;
+        if (wait->parts == INODE_ZEROING && !attr_barrier_may_zero(barrier, id))
+            wait->parts = 0;
         if (wait->parts ||
             !(wait->kind != ATTR_WAIT_INODE || id == finished || age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)) {
             wait = TAILQ_NEXT(wait, link);
@@ -607,6 +609,9 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
         repair->is_resizing = wanted.st_size != cached->st_size;
         repair->sent_after = barrier->wait_count;
         repair->sent_ms = uv_now(barrier->timer.loop);
+        if (may_zero(repair, repair->worker.id))
+            recent_resizes_add(&barrier->resizes, repair->worker.id, (uint64_t)wanted.st_size,
+                               (uint64_t)roundup(wanted.st_size, getpagesize()));
         count_fetch(barrier, repair->worker.id);
         lookup_counts_record_owner(&barrier->fs->inodes, repair->worker.id,
                                    (struct kernel_owner){wanted.st_uid, wanted.st_gid}, false);

@@ -26,6 +26,7 @@
 #define KV_FSD_REQUEST_ATTR_BARRIER_H
 
 #include "fsd/cache/inode_state.h"
+#include "fsd/cache/recent_resizes.h"
 #include "fsd/request/attr_worker.h"
 #include "kvcore/base/buf.h"
 
@@ -40,7 +41,7 @@ struct fs;
 enum attr_wait_kind {
     ATTR_WAIT_INODE, /* for all stale parts */
     ATTR_WAIT_READ,  /* for the size that belongs to the data of a READ */
-    ATTR_WAIT_STEP,  /* for only the required step: the lock, the drop of the pages, or their write-back */
+    ATTR_WAIT_STEP,  /* for only the required step: the lock, or the drop, write-back or zeroing of pages */
 };
 
 enum attr_wait_result {
@@ -92,8 +93,9 @@ struct attr_barrier {
     unsigned busy;                 /* the number of workers that are running */
     TAILQ_HEAD(, attr_wait) waits; /* oldest first */
     struct buf dropping;           /* the ids of the inodes whose contents the notifier is dropping */
-    uv_timer_t timer;              /* runs while replies wait */
-    bool doubts_thread_ids;        /* another program has mounted, perhaps in another PID namespace */
+    struct recent_resizes resizes;
+    uv_timer_t timer;       /* runs while replies wait */
+    bool doubts_thread_ids; /* another program has mounted, perhaps in another PID namespace */
     bool is_stopped;
     uint64_t wait_count, unverified_count;
     uint64_t next_warning_ms;

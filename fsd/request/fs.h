@@ -275,6 +275,8 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
 /* Replies to a successful write, copy or fallocate of `size` bytes, once the file's stale pages are gone.
  * `write_end` is as in struct attr_wait. */
 void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64_t write_end);
+/* Replies with ENODATA to a getxattr of security.capability, once no worker may zero a page of the file. */
+void fs_reply_no_capability(struct kernel_request *req, uint64_t id);
 /* Sends the empty last page of a listing, once the stale pages of the directory are gone. */
 void fs_reply_listing_end(struct kernel_request *req, uint64_t id);
 /* Replies to a setattr. */

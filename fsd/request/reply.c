@@ -194,6 +194,14 @@ static void send_success(struct kernel_request *req, size_t size)
         kernel_reply_write(req, size);
 }
 
+static void send_no_capability(struct kernel_request *req, uint64_t id)
+{
+    struct attr_barrier *barrier = &fs_of(req)->barrier;
+    if (!attr_barrier_may_zero(barrier, id))
+        recent_resizes_on_write_start(&barrier->resizes, id, (uint32_t)req->caller.pid);
+    kernel_reply_error(req, ENODATA);
+}
+
 static void on_repaired(struct attr_wait *wait)
 {
     struct delayed_reply *delayed = container_of(wait, struct delayed_reply, wait);
@@ -201,6 +209,8 @@ static void on_repaired(struct attr_wait *wait)
     struct fs *fs = fs_of(req);
     if (req->opcode == FUSE_GETATTR || req->opcode == FUSE_STATX || req->opcode == FUSE_SETATTR)
         fs_reply_stat(req, &wait->attr, 0);
+    else if (req->opcode == FUSE_GETXATTR)
+        send_no_capability(req, wait->attr.id);
     else if (!delayed->entry.ino)
         send_success(req, delayed->written_bytes);
     else if (kernel_reply_entry(req, &delayed->entry) < 0)
@@ -239,6 +249,14 @@ void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64
     if (!has_stale_pages(req, id) ||
         !delay_reply((struct delayed_reply){pages_wait(&file, write_end), req, .written_bytes = size}))
         send_success(req, size);
+}
+
+/* After it has stored new attributes, the kernel sends this request before the next write copies its data. */
+void fs_reply_no_capability(struct kernel_request *req, uint64_t id)
+{
+    if (!attr_barrier_may_zero(&fs_of(req)->barrier, id) ||
+        !delay_reply((struct delayed_reply){{ATTR_WAIT_STEP, {.id = id}, .required = INODE_ZEROING}, .req = req}))
+        send_no_capability(req, id);
 }
 
 /* This reply completes the kernel's cached listing, in which other programs would then continue theirs. */

@@ -12,6 +12,8 @@ WRAP(inode_state_delays_read);
 WRAP(inode_refresh_soon);
 WRAP(inode_refresh_is_current);
 WRAP(fs_reply_listing_end);
+WRAP(attr_barrier_may_zero);
+WRAP(recent_resizes_add);
 WRAP(kernel_reply_open);
 WRAP(recalls_on_recall);
 WRAP(open_files_find_inode);
@@ -71,6 +73,17 @@ void __wrap_fs_reply_listing_end(struct kernel_request *req, uint64_t id)
         kernel_reply_data(req, NULL, 0);
     else
         __real_fs_reply_listing_end(req, id);
+}
+
+bool __wrap_attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id)
+{
+    return !run_has_bug(BUG_ZEROED_WRITE) && __real_attr_barrier_may_zero(barrier, id);
+}
+
+void __wrap_recent_resizes_add(struct recent_resizes *resizes, uint64_t id, uint64_t start, uint64_t end)
+{
+    if (!run_has_bug(BUG_ZEROED_WRITE))
+        __real_recent_resizes_add(resizes, id, start, end);
 }
 
 int __wrap_kernel_reply_open(struct kernel_request *req, const struct kernel_file *file)

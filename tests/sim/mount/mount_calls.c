@@ -91,7 +91,7 @@ void calls_close_files(struct program *program)
 
 /* --- reading --- */
 
-static bool end_read(const struct observer *call, const struct vfs_file *file, int rc)
+static bool end_io(const struct observer *call, const struct vfs_file *file, int rc)
 {
     bool is_exception = rc == -EINTR && past_has_changed(call, id_of(file));
     if (is_exception)
@@ -121,7 +121,7 @@ static void run_read(struct program *program, struct vfs_file *file)
     struct cells cells = {.wanted = FILE_CELLS};
     if (!program->is_quiescent && run_one_in(4))
         cells = (struct cells){.offset = run_below(program->size_max), .wanted = 1};
-    if (!end_read(&call, file, vfs_read(file, &cells)))
+    if (!end_io(&call, file, vfs_read(file, &cells)))
         return;
     past_check_cells(&call, id_of(file), &cells);
     if (cells.wanted == FILE_CELLS)
@@ -142,7 +142,7 @@ static void read_mapping(struct program *program, struct vfs_file *file, enum mo
     struct observer call = begin_file_call(program, "mapped read", file);
     struct cells cells = {.wanted = program->host->vfs.skips_open ? vfs_size(file->inode) : FILE_CELLS};
     call.kind = kind;
-    if (end_read(&call, file, vfs_read_mapping(file, &cells)) && kind)
+    if (end_io(&call, file, vfs_read_mapping(file, &cells)) && kind)
         past_check_cells(&call, id_of(file), &cells);
 }
 
@@ -329,7 +329,7 @@ static void change_inode(struct program *program, struct vfs_file *file, enum ca
     struct change change = choose_change(program, kind, id);
     struct observer call = begin_file_call(program, names[change.call] ? names[change.call] : "pwrite", file);
     struct local_change *local = past_begin_change(&call, id, change.value);
-    bool succeeded = end_call(&call, apply_change(file, &change), false);
+    bool succeeded = end_io(&call, file, apply_change(file, &change));
     if (program->host->buffers_writes)
         calls_close_files(program);
     if (succeeded)

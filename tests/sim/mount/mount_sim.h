@@ -51,12 +51,13 @@
     X(NULLS, "null-bytes")                                                                                             \
     X(UNWRITTEN, "unwritten") /* other bytes that the file never had at that offset */                                 \
     X(TORN, "torn")           /* a read of one page mixes two values */                                                \
+    X(ZEROED, "zeroed-write")                                                                                          \
     X(SPLIT, "split-append")                                                                                           \
     X(LOCK, "lock")             /* a lock has two holders, or its holder has stale data */                             \
     X(DETACHED, "detached-dir") /* changes of a file drop the dentry of its directory, so getcwd(3) fails */           \
     X(UNCACHED, "uncached")     /* a repeated read sends a request to the server */                                    \
     X(UNCACHED_LISTING, "uncached-listing") /* likewise, but only until the kernel evicts the directory */             \
-    X(EINTR, "eintr")                       /* a read fails on a host that also changes the file */                    \
+    X(EINTR, "eintr")                       /* a read or write fails on a host that also changes the file */           \
     X(ESTALE, "estale")                                                                                                \
     X(ERROR, "error")                                                                                                  \
     X(STALL, "stall") /* only a deadline ends a wait */                                                                \
@@ -78,6 +79,7 @@
     X(NO_REFRESH, "no-refresh")               /* an open file is not fetched again after a recall */                   \
     X(STALE_LOCK, "stale-lock")               /* a lock is granted without a refresh */                                \
     X(CACHED_APPEND, "cached-append")         /* an append goes through the page cache */                              \
+    X(ZEROED_WRITE, "zeroed-write")           /* a write neither waits for a resize nor is checked after one */        \
     X(SHORT_READ, "short-read")               /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,

@@ -179,7 +179,8 @@ int vfs_read(struct vfs_file *file, struct cells *cells)
 
 /* --- writing --- */
 
-static int send_write(struct vfs_file *file, unsigned offset, unsigned count, char value)
+/* A cached write sends what its pages contain by then. `pages` is NULL for a direct write. */
+static int send_write(struct vfs_file *file, unsigned offset, unsigned count, char value, struct vfs_page *const *pages)
 {
     char bytes[FILE_CELLS * CELL_BYTES];
     struct fuse_write_in in = {file->opened.fh, (uint64_t)offset * CELL_BYTES, count * CELL_BYTES,
@@ -189,11 +190,17 @@ static int send_write(struct vfs_file *file, unsigned offset, unsigned count, ch
         in.write_flags = FUSE_WRITE_LOCKOWNER;
         in.lock_owner = fiber_self()->tid;
     }
-    memset(bytes, value, in.size);
     struct vfs_args args = {
         FUSE_WRITE, file->inode->nodeid, {BYTES_OF(in), bytes_make(bytes, in.size)}, &out, .out_bytes = sizeof out};
     fiber_yield("send a request");
+    for (unsigned at = offset; at < offset + count; at++)
+        memset(bytes + (size_t)(at - offset) * CELL_BYTES,
+               pages ? pages[at / PAGE_CELLS]->data[at % PAGE_CELLS] : value, CELL_BYTES);
     int rc = vfs_call_now(file->inode->vfs, &args);
+    if (rc >= 0 && memchr(bytes, 0, in.size))
+        run_fail(VIOLATION_ZEROED, "a write has stored null bytes in place of its data");
+    for (unsigned at = offset; rc < 0 && pages && at < offset + count; at++)
+        pages[at / PAGE_CELLS]->is_uptodate = false;
     CHECK(rc < 0 || out.size == in.size);
     return MIN(rc, 0);
 }
@@ -203,11 +210,12 @@ static int send_write(struct vfs_file *file, unsigned offset, unsigned count, ch
 static int write_through(struct vfs_file *file, unsigned offset, unsigned end, char value)
 {
     int rc = 0;
+    struct vfs_page *pages[FILE_PAGES];
     vfs_check_privileges(file->inode);
     file->inode->has_no_privileges = file->inode->vfs->flags & FUSE_HANDLE_KILLPRIV_V2;
     file->inode->is_size_unstable = end > vfs_size(file->inode);
     for (unsigned at = offset; rc == 0 && at < end;) {
-        struct vfs_page *page = lock_or_add_page(file->inode, at / PAGE_CELLS);
+        struct vfs_page *page = pages[at / PAGE_CELLS] = lock_or_add_page(file->inode, at / PAGE_CELLS);
         unsigned count = MIN(end - at, PAGE_CELLS - at % PAGE_CELLS);
         memset(page->data + at % PAGE_CELLS, value, count);
         at += count;
@@ -216,7 +224,7 @@ static int write_through(struct vfs_file *file, unsigned offset, unsigned end, c
         if (!keeps_lock)
             fiber_unlock(&page->lock);
         if (keeps_lock || at == end) {
-            rc = send_write(file, offset, at - offset, value);
+            rc = send_write(file, offset, at - offset, value, pages);
             offset = at;
         }
         if (keeps_lock)
@@ -231,7 +239,7 @@ static int write_direct(struct vfs_file *file, unsigned offset, unsigned count, 
     bool invalidates = !file->inode->vfs->is_old;
     if (invalidates)
         vfs_invalidate_pages(file->inode, (uint64_t)offset * CELL_BYTES, (uint64_t)count * CELL_BYTES);
-    int rc = send_write(file, offset, count, value);
+    int rc = send_write(file, offset, count, value, NULL);
     if (invalidates && rc == 0)
         vfs_invalidate_pages(file->inode, (uint64_t)offset * CELL_BYTES, (uint64_t)count * CELL_BYTES);
     return rc;
