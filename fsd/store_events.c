@@ -35,6 +35,8 @@ void store_events_on_change(struct store_events *events, const struct kv_invalid
     if (change->kind == KV_INVAL_DATA)
         attr_barrier_note(&events->fs->barrier, change->id, INODE_DROP_QUEUED);
     events->fs->has_pending_names |= change->kind == KV_INVAL_ENTRY;
+    if (change->kind == KV_INVAL_ENTRY)
+        pending_names_add(&events->fs->pending_names, change->id, change->name);
     if (events->fs->has_pending_names && change->kind == KV_INVAL_ATTR)
         (void)buf_append(&events->fs->pending_ids, &change->id, sizeof change->id); /* the notifier follows anyway */
     dir_follower_on_change(&events->follower, change);
@@ -305,6 +307,7 @@ static void on_drained(void *user)
     }
     events->fs->has_pending_names = false;
     events->fs->pending_ids.len = 0;
+    pending_names_clear(&events->fs->pending_names);
     control_watch_on_notified(events->fs);
     events->is_notifying = false;
     if (!dir_follower_run(&events->follower))

@@ -4,21 +4,36 @@
 
 static size_t count_of(const struct recent_resizes *resizes) { return MIN(resizes->added, RECENT_RESIZES_MAX); }
 
-void recent_resizes_add(struct recent_resizes *resizes, uint64_t id, uint64_t start, uint64_t end)
+/* A free entry has the id 0 and the start 0. */
+static struct recent_resize *find(struct recent_resizes *resizes, uint64_t id, uint64_t start)
 {
-    size_t i = 0;
-    while (i < count_of(resizes) && (resizes->entries[i].id != id || resizes->entries[i].start != start))
-        i++;
-    if (i == count_of(resizes))
-        i = resizes->added++ % RECENT_RESIZES_MAX;
-    resizes->entries[i] = (struct recent_resize){id, start, end, .safe_thread = -1};
+    for (size_t i = 0; i < count_of(resizes); i++)
+        if (resizes->entries[i].id == id && resizes->entries[i].start == start)
+            return &resizes->entries[i];
+    return NULL;
+}
+
+bool recent_resizes_add(struct recent_resizes *resizes, uint64_t id, uint64_t start, uint64_t end)
+{
+    struct recent_resize *old = find(resizes, id, start), *entry = old ? old : find(resizes, 0, 0);
+    if (!entry)
+        entry = &resizes->entries[resizes->added++ % RECENT_RESIZES_MAX];
+    *entry = (struct recent_resize){.id = id, .start = start, .end = end};
+    return !old;
+}
+
+void recent_resizes_cancel(struct recent_resizes *resizes, uint64_t id, uint64_t start)
+{
+    struct recent_resize *entry = find(resizes, id, start);
+    if (entry)
+        *entry = (struct recent_resize){0};
 }
 
 void recent_resizes_on_write_start(struct recent_resizes *resizes, uint64_t id, uint32_t thread)
 {
     for (size_t i = 0; i < count_of(resizes); i++)
         if (resizes->entries[i].id == id)
-            resizes->entries[i].safe_thread = thread;
+            resizes->entries[i].safe_threads |= 1ull << thread % 64;
 }
 
 static bool is_zeroed(const struct recent_resize *resize, uint64_t offset, struct bytes data)
@@ -34,7 +49,7 @@ bool recent_resizes_has_zeroed(const struct recent_resizes *resizes, uint64_t id
                                struct bytes data)
 {
     for (const struct recent_resize *resize = resizes->entries; resize < resizes->entries + count_of(resizes); resize++)
-        if (resize->id == id && resize->safe_thread != thread && is_zeroed(resize, offset, data))
+        if (resize->id == id && !(resize->safe_threads & 1ull << thread % 64) && is_zeroed(resize, offset, data))
             return true;
     return false;
 }
@@ -43,5 +58,5 @@ void recent_resizes_drop(struct recent_resizes *resizes, uint64_t id)
 {
     for (size_t i = 0; i < count_of(resizes); i++)
         if (resizes->entries[i].id == id)
-            resizes->entries[i].id = 0;
+            resizes->entries[i] = (struct recent_resize){0};
 }

@@ -25,6 +25,18 @@ static struct kv_ref name_ref(uint64_t parent, const char *name)
     return kv_ref_name(id_of_ino(parent), bytes_of(name));
 }
 
+/* Replies with ESTALE and returns true if the kernel must look up the name again (pending_names.h). */
+static bool reject_pending_name(struct kernel_request *req, uint64_t parent, const char *name)
+{
+    struct fs *fs = fs_of(req);
+    const struct kv_ref ref = name_ref(parent, name);
+    if (fs->recalls ||
+        !pending_names_reject(&fs->pending_names, &ref, (uint32_t)req->caller.pid, uv_now(fs->deadlines.timer.loop)))
+        return false;
+    kernel_reply_error(req, ESTALE);
+    return true;
+}
+
 /* Returns a request that creates an inode owned by the caller. */
 static struct kv_request new_inode_request(struct kernel_request *req, enum kv_op op, uint64_t parent, const char *name,
                                            mode_t mode)
@@ -256,7 +268,7 @@ static void run_checked_link(struct kernel_request *req, const struct kv_request
 
 void op_link(struct kernel_request *req, uint64_t ino, uint64_t parent, const char *name)
 {
-    if (reject_long_name(req, name))
+    if (reject_long_name(req, name) || reject_pending_name(req, parent, name))
         return;
     struct kv_request request = {
         .op = KV_OP_LINK, .inode = kv_ref_id(id_of_ino(ino)), .target = name_ref(parent, name)};
@@ -359,6 +371,8 @@ void op_rename(struct kernel_request *req, uint64_t parent, const char *name, ui
         .inode = name_ref(parent, name),
         .target = name_ref(new_parent, new_name),
     };
+    if (reject_pending_name(req, parent, name))
+        return;
     struct fs_call *call = fs_call(req, finish_rename);
     if (!call)
         return;

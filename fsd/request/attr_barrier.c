@@ -276,7 +276,7 @@ static void on_failed(struct attr_repair *repair)
                       kernel_notify_attrs(barrier->fs->conn, ino_of_id(repair->worker.id)) == -ENOENT;
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         if (wait->attr.id != repair->worker.id || !wait->parts || wait->number > repair->last_wait ||
-            (repair->worker.parts ^ wait->parts) & INODE_DIRTY)
+            (repair->worker.parts ^ wait->parts) & (INODE_DIRTY | INODE_ZEROING))
             continue;
         if (is_evicted)
             wait->required = 0;
@@ -554,6 +554,18 @@ static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, 
     return false;
 }
 
+/* The kernel discards the size to which a local write is extending the file. */
+static void record_resize(struct attr_repair *repair, const struct stat *cached)
+{
+    const struct inode_state *state = attr_barrier_state(repair->barrier, repair->worker.id);
+    uint64_t size = (uint64_t)repair->sent_size, page_bytes = (uint64_t)getpagesize();
+    bool is_own = state->reply != REPLY_APPLIED && state->reply_bytes == size && cached->st_size < repair->sent_size;
+    repair->previous_size = -1;
+    if (may_zero(repair, repair->worker.id) && !is_own &&
+        recent_resizes_add(&repair->barrier->resizes, repair->worker.id, size, roundup(size, page_bytes)))
+        repair->previous_size = cached->st_size;
+}
+
 /* Drops the pages if the worker may have zeroed valid data, because the size has grown before it resumed. */
 static void end_resize(struct attr_repair *repair, const struct stat *cached)
 {
@@ -561,7 +573,10 @@ static void end_resize(struct attr_repair *repair, const struct stat *cached)
     off_t size = MAX(cached->st_size, (off_t)attr_barrier_state(repair->barrier, repair->worker.id)->bytes);
     if (repair->is_resizing && !fs->backend->shared && fs->notifier && size > repair->sent_size)
         notifier_inode(fs->notifier, repair->worker.id, true);
+    bool is_discarded = repair->is_resizing && cached->st_size == repair->previous_size;
     repair->is_resizing = false;
+    if (is_discarded && !may_truncate_pages(repair->barrier, repair->worker.id, repair->sent_size))
+        recent_resizes_cancel(&repair->barrier->resizes, repair->worker.id, (uint64_t)repair->sent_size);
 }
 
 /* Returns whether the kernel's size ends in a stale page other than those of the READ. */
@@ -588,7 +603,7 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
         return false;
     }
     if (!is_read(wait) && wanted->st_size != cached->st_size && S_ISREG(wanted->st_mode) &&
-        attr_barrier_state(repair->barrier, wait->attr.id)->contents == PART_STALE)
+        inode_state_stale(attr_barrier_state(repair->barrier, wait->attr.id)) & INODE_CONTENTS)
         wait->parts |= INODE_CONTENTS;
     return !(wait->parts & (INODE_CONTENTS | INODE_REPLY));
 }
@@ -609,9 +624,7 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
         repair->is_resizing = wanted.st_size != cached->st_size;
         repair->sent_after = barrier->wait_count;
         repair->sent_ms = uv_now(barrier->timer.loop);
-        if (may_zero(repair, repair->worker.id))
-            recent_resizes_add(&barrier->resizes, repair->worker.id, (uint64_t)wanted.st_size,
-                               (uint64_t)roundup(wanted.st_size, getpagesize()));
+        record_resize(repair, cached);
         count_fetch(barrier, repair->worker.id);
         lookup_counts_record_owner(&barrier->fs->inodes, repair->worker.id,
                                    (struct kernel_owner){wanted.st_uid, wanted.st_gid}, false);

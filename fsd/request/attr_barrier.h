@@ -83,6 +83,7 @@ struct attr_repair {
     unsigned results;    /* those of inode_state_step since the worker's start */
     bool is_resizing;    /* the worker may still be applying a reply that changes the size */
     off_t sent_size;     /* the size in the last reply to the worker, or -1 */
+    off_t previous_size; /* the kernel's size before that reply, if the reply has added a recent resize, or -1 */
     uint64_t sent_ms;
     uint64_t sent_after; /* the number of the last wait that began before that reply */
 };

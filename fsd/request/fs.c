@@ -53,6 +53,7 @@ void fs_close(struct fs *fs)
     moved_dirs_close(fs);
     inode_refresh_close(&fs->refresh);
     kept_reads_close(&fs->kept_reads);
+    pending_names_clear(&fs->pending_names);
     buf_close(&fs->pending_ids);
     buf_close(&fs->scratch);
     buf_close(&fs->groups);

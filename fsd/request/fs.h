@@ -36,6 +36,7 @@
 #include "fsd/cache/lookup_counts.h"
 #include "fsd/cache/meta_cache.h"
 #include "fsd/cache/notifier.h"
+#include "fsd/cache/pending_names.h"
 #include "fsd/cache/releases.h"
 #include "fsd/fuse/kernel_notify.h"
 #include "fsd/fuse/kernel_reply.h"
@@ -154,6 +155,7 @@ struct fs {
     struct notifier *notifier;
     /* another client of an embedded store has changed a name, and the notifier has not drained since */
     bool has_pending_names;
+    struct pending_names pending_names;
     struct buf pending_ids; /* the inodes that such clients have changed since */
     bool leased;            /* the kernel may cache replies that the server marks as leased, until they are recalled */
     bool caches_entries;    /* the kernel may also cache dentries (recalls.h) */

@@ -80,10 +80,9 @@ bool __wrap_attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t i
     return !run_has_bug(BUG_ZEROED_WRITE) && __real_attr_barrier_may_zero(barrier, id);
 }
 
-void __wrap_recent_resizes_add(struct recent_resizes *resizes, uint64_t id, uint64_t start, uint64_t end)
+bool __wrap_recent_resizes_add(struct recent_resizes *resizes, uint64_t id, uint64_t start, uint64_t end)
 {
-    if (!run_has_bug(BUG_ZEROED_WRITE))
-        __real_recent_resizes_add(resizes, id, start, end);
+    return !run_has_bug(BUG_ZEROED_WRITE) && __real_recent_resizes_add(resizes, id, start, end);
 }
 
 int __wrap_kernel_reply_open(struct kernel_request *req, const struct kernel_file *file)

@@ -370,13 +370,13 @@ int vfs_open_handle(struct vfs *vfs, uint64_t nodeid, struct vfs_file **ret_file
     return 0;
 }
 
-int vfs_link(struct vfs_inode *inode, const char *path)
+static int link_once(struct vfs_inode *inode, const char *path, unsigned flags)
 {
     struct path_end end;
     struct vfs_dentry *dentry = NULL;
     struct fuse_link_in in = {inode->nodeid};
     struct fuse_entry_out out;
-    int rc = walk(inode->vfs, path, 0, &end);
+    int rc = walk(inode->vfs, path, flags, &end);
     struct vfs_args args = {
         FUSE_LINK, end.dir->nodeid, {BYTES_OF(in), vfs_name_bytes(end.name)}, &out, .out_bytes = sizeof out};
     fiber_lock(&end.dir->lock, "the directory's lock");
@@ -391,6 +391,12 @@ int vfs_link(struct vfs_inode *inode, const char *path)
     vfs_put_dentry(dentry);
     vfs_put_inode(end.dir);
     return rc;
+}
+
+int vfs_link(struct vfs_inode *inode, const char *path)
+{
+    int rc = link_once(inode, path, 0);
+    return rc == -ESTALE ? link_once(inode, path, LOOKUP_REVALIDATE) : rc;
 }
 
 /* fuse_entry_unlinked. The inode is the cached one, which need not be the one that the store has unlinked. */
@@ -468,15 +474,15 @@ static int move_name(struct vfs_dentry *from, struct vfs_dentry *to)
     return rc;
 }
 
-int vfs_rename(struct vfs *vfs, const char *from, const char *to)
+static int rename_once(struct vfs *vfs, const char *from, const char *to, unsigned flags)
 {
     struct path_end source, target = {0};
     struct vfs_dentry *old = NULL, *new = NULL;
-    int rc = walk(vfs, from, 0, &source);
+    int rc = walk(vfs, from, flags, &source);
     if (rc == 0)
-        rc = walk(vfs, to, 0, &target);
+        rc = walk(vfs, to, flags, &target);
     lock_pair(source.dir, target.dir);
-    if (rc == 0 && (rc = look_up_positive(source, LOOKUP_LOCKED, &old)) == 0)
+    if (rc == 0 && (rc = look_up_positive(source, LOOKUP_LOCKED | flags, &old)) == 0)
         rc = look_up(target, LOOKUP_LOCKED | LOOKUP_REVALIDATE, &new);
     if (rc == 0 && old->inode != new->inode && (rc = vfs_access(source.dir, S_IWUSR)) == 0 &&
         (rc = vfs_access(target.dir, S_IWUSR)) == 0)
@@ -487,4 +493,10 @@ int vfs_rename(struct vfs *vfs, const char *from, const char *to)
     vfs_put_inode(source.dir);
     vfs_put_inode(target.dir);
     return rc;
+}
+
+int vfs_rename(struct vfs *vfs, const char *from, const char *to)
+{
+    int rc = rename_once(vfs, from, to, 0);
+    return rc == -ESTALE ? rename_once(vfs, from, to, LOOKUP_REVALIDATE) : rc;
 }

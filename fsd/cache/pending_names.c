@@ -1,0 +1,34 @@
+#include "fsd/cache/pending_names.h"
+
+#include <xxhash.h>
+
+static uint64_t hash_of(uint64_t dir, struct bytes name) { return XXH3_64bits_withSeed(name.data, name.len, dir) | 1; }
+
+void pending_names_add(struct pending_names *pending, uint64_t dir, struct bytes name)
+{
+    (void)hash_set_add(&pending->hashes, hash_of(dir, name));
+}
+
+void pending_names_clear(struct pending_names *pending) { hash_set_free(&pending->hashes); }
+
+bool pending_names_reject(struct pending_names *pending, const struct kv_ref *name, uint32_t thread, uint64_t now_ms)
+{
+    uint64_t hash = hash_of(name->id, name->name);
+    struct pending_retry *unused = NULL;
+    for (struct pending_retry *retry = pending->retries; retry < pending->retries + PENDING_NAMES_RETRIES_MAX;
+         retry++) {
+        if (retry->until_ms > now_ms && retry->thread == thread && retry->hash == hash) {
+            if (thread) /* hidden threads all have the id 0, so another may be the one that retries */
+                retry->until_ms = 0;
+            return false;
+        }
+        if (thread && retry->thread == thread) /* the thread has started another call */
+            retry->until_ms = 0;
+        if (retry->until_ms <= now_ms)
+            unused = retry;
+    }
+    if (!unused || !hash_set_has(pending->hashes, hash))
+        return false;
+    *unused = (struct pending_retry){thread, hash, now_ms + PENDING_NAMES_RETRY_MS};
+    return true;
+}

@@ -1,0 +1,35 @@
+/* The names that other clients of an embedded store have changed, and that the kernel may still cache. Does no I/O.
+ *
+ * A local rename or link holds the directory's lock, for which the notification waits. The kernel would then move the
+ * inode that it has cached, and the store another one. So the call fails with ESTALE, which makes the kernel look up
+ * its names again and repeat the call. The kernel does so only once. A zeroed struct is empty.
+ */
+#ifndef KV_FSD_CACHE_PENDING_NAMES_H
+#define KV_FSD_CACHE_PENDING_NAMES_H
+
+#include "kvcore/base/hash_set.h"
+#include "kvcore/rpc/request.h"
+
+enum {
+    PENDING_NAMES_RETRIES_MAX = 64,
+    PENDING_NAMES_RETRY_MS = 10000, /* a retry ends without a request if its lookup fails */
+};
+
+struct pending_names {
+    struct hash_set *hashes; /* NULL if no name is pending */
+    struct pending_retry {
+        uint32_t thread;
+        uint64_t hash;
+        uint64_t until_ms; /* in the past in a free entry */
+    } retries[PENDING_NAMES_RETRIES_MAX];
+};
+
+/* Omits the name if memory runs out. */
+void pending_names_add(struct pending_names *pending, uint64_t dir, struct bytes name);
+/* Call this when the notifier has drained its queue. Frees all memory. */
+void pending_names_clear(struct pending_names *pending);
+
+/* Returns whether the thread's call on this name must fail with ESTALE. */
+bool pending_names_reject(struct pending_names *pending, const struct kv_ref *name, uint32_t thread, uint64_t now_ms);
+
+#endif
