@@ -23,8 +23,20 @@ static void pause_replies(struct store_events *events, bool paused)
     events->replies_paused = paused;
 }
 
+/* No dentry has the name ".", so its notification only waits for the directory's lock (pending_names.h). */
+static void await_own_names(struct store_events *events)
+{
+    for (uint64_t dir; (dir = pending_names_take_own(&events->fs->pending_names));) {
+        if (fs_kernel_has_inode(events->fs, dir) && notifier_entry(&events->notifier, dir, bytes_of("."))) {
+            events->is_notifying = true;
+            pause_replies(events, true);
+        }
+    }
+}
+
 void store_events_on_change(struct store_events *events, const struct kv_invalidation *change)
 {
+    await_own_names(events);
     if (change->kind == KV_INVAL_PERMS && !events->fs->conn->features.can_expire_entries)
         return; /* the attributes get their own notification, and the store also checks the owner */
     events->fs->recall_count++;

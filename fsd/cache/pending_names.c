@@ -11,6 +11,21 @@ void pending_names_add(struct pending_names *pending, uint64_t dir, struct bytes
 
 void pending_names_clear(struct pending_names *pending) { hash_set_free(&pending->hashes); }
 
+void pending_names_add_own(struct pending_names *pending, uint64_t dir)
+{
+    size_t count = 0;
+    for (size_t i = pending->own_dir_count == PENDING_NAMES_DIRS_MAX; i < pending->own_dir_count; i++)
+        if (pending->own_dirs[i] != dir)
+            pending->own_dirs[count++] = pending->own_dirs[i];
+    pending->own_dirs[count] = dir;
+    pending->own_dir_count = count + 1;
+}
+
+uint64_t pending_names_take_own(struct pending_names *pending)
+{
+    return pending->own_dir_count ? pending->own_dirs[--pending->own_dir_count] : 0;
+}
+
 bool pending_names_reject(struct pending_names *pending, const struct kv_ref *name, uint32_t thread, uint64_t now_ms)
 {
     uint64_t hash = hash_of(name->id, name->name);

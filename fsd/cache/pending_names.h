@@ -2,7 +2,12 @@
  *
  * A local rename or link holds the directory's lock, for which the notification waits. The kernel would then move the
  * inode that it has cached, and the store another one. So the call fails with ESTALE, which makes the kernel look up
- * its names again and repeat the call. The kernel does so only once. A zeroed struct is empty.
+ * its names again and repeat the call. The kernel does so only once.
+ *
+ * The kernel also applies the mount's own change of a name only when the calling thread resumes. Another client's write
+ * by the new name must not return before that, and so waits for the locks of the recently changed directories.
+ *
+ * A zeroed struct is empty.
  */
 #ifndef KV_FSD_CACHE_PENDING_NAMES_H
 #define KV_FSD_CACHE_PENDING_NAMES_H
@@ -11,6 +16,7 @@
 #include "kvcore/rpc/request.h"
 
 enum {
+    PENDING_NAMES_DIRS_MAX = 32,
     PENDING_NAMES_RETRIES_MAX = 64,
     PENDING_NAMES_RETRY_MS = 10000, /* a retry ends without a request if its lookup fails */
 };
@@ -22,12 +28,19 @@ struct pending_names {
         uint64_t hash;
         uint64_t until_ms; /* in the past in a free entry */
     } retries[PENDING_NAMES_RETRIES_MAX];
+    uint64_t own_dirs[PENDING_NAMES_DIRS_MAX]; /* oldest first */
+    size_t own_dir_count;
 };
 
 /* Omits the name if memory runs out. */
 void pending_names_add(struct pending_names *pending, uint64_t dir, struct bytes name);
 /* Call this when the notifier has drained its queue. Frees all memory. */
 void pending_names_clear(struct pending_names *pending);
+
+/* Records that the mount changes a name in the directory. */
+void pending_names_add_own(struct pending_names *pending, uint64_t dir);
+/* Removes and returns such a directory, or returns 0. */
+uint64_t pending_names_take_own(struct pending_names *pending);
 
 /* Returns whether the thread's call on this name must fail with ESTALE. */
 bool pending_names_reject(struct pending_names *pending, const struct kv_ref *name, uint32_t thread, uint64_t now_ms);

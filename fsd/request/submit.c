@@ -400,6 +400,9 @@ static void record_changed_dirs(struct fs_call *call, const struct kv_request *r
         call->changed_dirs[0] = request->inode.id;
     if (request->target.kind == KV_REF_NAME && request->target.id != call->changed_dirs[0])
         call->changed_dirs[1] = request->target.id;
+    uint64_t dir = call->changed_dirs[1] ? call->changed_dirs[1] : call->changed_dirs[0];
+    if (dir && !call->fs->recalls)
+        pending_names_add_own(&call->fs->pending_names, dir);
 }
 
 bool fs_submit(struct fs_call *call, const struct kv_request *request)
