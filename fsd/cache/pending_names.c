@@ -14,9 +14,11 @@ void pending_names_clear(struct pending_names *pending) { hash_set_free(&pending
 void pending_names_add_own(struct pending_names *pending, uint64_t dir)
 {
     size_t count = 0;
-    for (size_t i = pending->own_dir_count == PENDING_NAMES_DIRS_MAX; i < pending->own_dir_count; i++)
+    for (size_t i = 0; i < pending->own_dir_count; i++)
         if (pending->own_dirs[i] != dir)
             pending->own_dirs[count++] = pending->own_dirs[i];
+    if (count == PENDING_NAMES_DIRS_MAX)
+        memmove(pending->own_dirs, pending->own_dirs + 1, --count * sizeof *pending->own_dirs);
     pending->own_dirs[count] = dir;
     pending->own_dir_count = count + 1;
 }
@@ -28,7 +30,7 @@ uint64_t pending_names_take_own(struct pending_names *pending)
 
 bool pending_names_reject(struct pending_names *pending, const struct kv_ref *name, uint32_t thread, uint64_t now_ms)
 {
-    uint64_t hash = hash_of(name->id, name->name);
+    uint64_t hash = hash_of(0, name->name); /* the retry may find another parent */
     struct pending_retry *unused = NULL;
     for (struct pending_retry *retry = pending->retries; retry < pending->retries + PENDING_NAMES_RETRIES_MAX;
          retry++) {
@@ -42,7 +44,7 @@ bool pending_names_reject(struct pending_names *pending, const struct kv_ref *na
         if (retry->until_ms <= now_ms)
             unused = retry;
     }
-    if (!unused || !hash_set_has(pending->hashes, hash))
+    if (!unused || !hash_set_has(pending->hashes, hash_of(name->id, name->name)))
         return false;
     *unused = (struct pending_retry){thread, hash, now_ms + PENDING_NAMES_RETRY_MS};
     return true;

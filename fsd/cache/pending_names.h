@@ -1,8 +1,8 @@
 /* The names that other clients of an embedded store have changed, and that the kernel may still cache. Does no I/O.
  *
- * A local rename or link holds the directory's lock, for which the notification waits. The kernel would then move the
+ * A local rename holds the directory's lock, for which the notification waits. The kernel would then move the
  * inode that it has cached, and the store another one. So the call fails with ESTALE, which makes the kernel look up
- * its names again and repeat the call. The kernel does so only once.
+ * its names again and repeat the call. The kernel does so only once. A link to such a name is repeated likewise.
  *
  * The kernel also applies the mount's own change of a name only when the calling thread resumes. Another client's write
  * by the new name must not return before that, and so waits for the locks of the recently changed directories.

@@ -377,6 +377,15 @@ static const struct kv_request *finish_seek(struct fs_call *call, const struct k
     return NULL;
 }
 
+/* The notifier may wait for a directory whose holder waits for the seek. A hole may always be reported as data. */
+static const struct kv_request *finish_notified_seek(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (!call->is_aborted || reply->error != -ETIMEDOUT)
+        return finish_seek(call, reply);
+    bool is_inside = call->second.offset < attr_barrier_state(&call->fs->barrier, call->id)->bytes;
+    return finish_seek(call, &(struct kv_reply){.error = is_inside ? 0 : -ENXIO, .uint = call->second.offset});
+}
+
 /* The store may not have the pages that a program has modified through a mapping, and the kernel does not write them
  * back for an lseek. So before a hole is skipped, its range is written back. Otherwise cp(1) would omit that data. */
 static const struct kv_request *finish_seek_data(struct fs_call *call, const struct kv_reply *reply)
@@ -386,8 +395,10 @@ static const struct kv_request *finish_seek_data(struct fs_call *call, const str
     bool skips = reply->error ? reply->error == -ENXIO : skipped > 0;
     if (!skips || !notifier || !notifier_range(notifier, call->id, offset, skipped))
         return finish_seek(call, reply);
-    call->finish = finish_seek;
+    call->finish = finish_notified_seek;
     fs_await_kernel(call, true);
+    if (!call->fs->recalls)
+        fs_set_deadline(call, -ETIMEDOUT);
     return NULL;
 }
 

@@ -18,7 +18,7 @@ enum {
     WARNING_INTERVAL_MS = 60000,
     READ_FETCHES_MAX = 100,
     OPTIONAL_FETCHES_MAX = 20,
-    RESERVED_THREADS = 2, /* for READs, and as many again for repairs that take no lock */
+    RESERVED_THREADS = 2, /* for READs and writes, and as many again for repairs that take no lock */
     ATTRS = INODE_PERMS | INODE_SIZE,
     LOCKING_PARTS = INODE_REPLY | INODE_DIRTY, /* their repair takes the inode's lock */
 };
@@ -374,6 +374,8 @@ static void start_workers(struct attr_barrier *barrier)
 {
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         unsigned reserved = wait->parts & LOCKING_PARTS ? 2 * RESERVED_THREADS : is_read(wait) ? 0 : RESERVED_THREADS;
+        if (is_drop(wait))
+            reserved = 1;
         if (wait->parts & ~INODE_ZEROING && barrier->busy + reserved < ATTR_BARRIER_THREADS &&
             !find_worker(barrier, wait) && !is_behind_read(barrier, wait) && !is_behind_resize(barrier, wait))
             start_worker(barrier, wait);
