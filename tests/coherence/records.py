@@ -7,6 +7,7 @@ JOURNAL is appended to and read without a lock. Each record must land once and i
 where they have landed, including all whose append returned before it started.
 """
 import itertools
+import re
 from typing import NamedTuple, Optional
 
 from model import BYTES, HOLE
@@ -88,11 +89,19 @@ def check_journal(appends, reads, journal):
     last_append = running_max(appends, lambda call: index[call.token])
     for call in sorted(appends + reads, key=lambda call: call.end):
         first, seen = call.result or (index[call.token], ())
+        seen = without_partial_record(seen, journal[first:])
         if seen != journal[first : first + len(seen)]:
             return f"the last call must see {list_of(journal[first : first + len(seen)])}", context(call)
         if (before := last_append(call.start)) and first + len(seen) <= index[before.token]:
             return f"the last call has missed the append of {text_of(before.token)}", context(call)
     return None
+
+
+def without_partial_record(seen, journal):
+    """Omits a last record of which only the start was read. A local disk, too, shows an append page by page."""
+    is_partial = 0 < len(seen) <= len(journal) and re.fullmatch(
+        re.escape(text_of(journal[len(seen) - 1]).encode()) + rb":\d+", seen[-1])
+    return seen[:-1] if is_partial else seen
 
 
 def local_appends(read, calls):

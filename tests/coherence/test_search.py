@@ -292,7 +292,9 @@ def appended_records_are_whole_and_are_seen_where_they_landed():
     assert not records.find_violation([*appends, read(3, x), read(10, x, y)], records.decode(data))
     for stored in ((x,), (y, x), (x, y, y), records.decode(data[BYTES:] + x)):
         assert records.find_violation(appends, stored)
-    for wrong in (read(10, x), read(3, y), read(3, x, HOLE)):
+    partial = records.decode(data[:-BYTES])
+    assert not records.find_violation([*appends, read(3, *partial)], (x, y))
+    for wrong in (read(10, *partial), read(10, x), read(3, y), read(3, x, HOLE)):
         assert records.find_violation([*appends, wrong], (x, y))
     local = read(3, x, HOLE)._replace(who=appends[1].who)
     assert records.find_violation([*appends, local], (x, y))

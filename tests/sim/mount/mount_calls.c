@@ -327,6 +327,8 @@ static void change_inode(struct program *program, struct vfs_file *file, enum ca
                                              [CALL_UTIMES_DIR] = "futimens"};
     uint64_t id = id_of(file);
     struct change change = choose_change(program, kind, id);
+    if (change.call == CALL_APPEND && vfs_size(file->inode) >= 2 * FULL_CELLS) /* an outdated size grows too */
+        change.call = CALL_TRUNCATE;
     struct observer call = begin_file_call(program, names[change.call] ? names[change.call] : "pwrite", file);
     struct local_change *local = past_begin_change(&call, id, change.value);
     bool succeeded = end_io(&call, file, apply_change(file, &change));
