@@ -382,7 +382,7 @@ static const struct kv_request *finish_notified_seek(struct fs_call *call, const
 {
     if (!call->is_aborted || reply->error != -ETIMEDOUT)
         return finish_seek(call, reply);
-    bool is_inside = call->second.offset < attr_barrier_state(&call->fs->barrier, call->id)->bytes;
+    bool is_inside = call->size || call->second.offset < attr_barrier_state(&call->fs->barrier, call->id)->bytes;
     return finish_seek(call, &(struct kv_reply){.error = is_inside ? 0 : -ENXIO, .uint = call->second.offset});
 }
 
@@ -395,9 +395,10 @@ static const struct kv_request *finish_seek_data(struct fs_call *call, const str
     bool skips = reply->error ? reply->error == -ENXIO : skipped > 0;
     if (!skips || !notifier || !notifier_range(notifier, call->id, offset, skipped))
         return finish_seek(call, reply);
+    call->size = skipped;
     call->finish = finish_notified_seek;
     fs_await_kernel(call, true);
-    if (!call->fs->recalls)
+    if (!call->fs->recalls) /* the deadline would also apply to the next request, which must outlast an outage */
         fs_set_deadline(call, -ETIMEDOUT);
     return NULL;
 }

@@ -13,7 +13,7 @@
  *
  * Calls between the files go one way:
  *
- *   ops_*.c, fs.c -> writeback.c -> write_result.c -> inode_refresh.c -> submit.c -> reply.c -> fence.c, attr_barrier.c
+ *   ops_*.c, lifecycle.c -> writeback.c -> write_result.c -> inode_refresh.c -> submit.c -> reply.c -> attr_barrier.c
  *
  * Interrupts: the kernel sends FUSE_INTERRUPT for any signal, but only once per request and without the signal number.
  * On a local file system, unlink(2) and fsync(2) never fail with EINTR, and few programs handle it. A program with
