@@ -219,11 +219,11 @@ def a_read_may_see_a_local_write_before_the_store_has_it():
     expect_violation(*made, call(3, 4, "read", "a", who="B.1", value="y"), last)
 
 
-def a_local_write_may_extend_the_cached_size_after_a_truncation():
+def a_local_write_after_a_truncation_excuses_no_null_bytes():
     made = (call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y"),
             call(4, 9, "write", "a", who="A.1", value="z"), call(5, 6, "truncate", "a"),
             call(10, 11, "read", "a", value=""))
-    expect_valid(*made, call(7, 8, "read", "a", who="A.2", value="0"))
+    expect_violation(*made, call(7, 8, "read", "a", who="A.2", value="0"))
     expect_violation(*made[:-1], call(7, 8, "read", "a", who="B.1", value="0"))
     expect_violation(*made, call(12, 13, "read", "a", who="A.2", value="0"))
 
@@ -235,16 +235,10 @@ def a_read_may_see_a_local_append_at_the_old_end_of_file():
     expect_violation(*made, call(5, 6, "read", "a", who="B.1", value="y"))
 
 
-def a_local_append_may_appear_before_a_hole():
-    made = call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y"), call(4, 5, "append", "a", value="z")
-    expect_valid(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
-                 call(7, 8, "read", "a", who="A.2", value="wv0"))
-
-
-def only_the_appending_host_may_see_a_hole_up_to_its_cached_size():
+def no_host_may_see_a_hole_up_to_its_cached_size():
     made = call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y")
-    expect_valid(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
-                 call(7, 8, "read", "a", who="A.2", value="wv0"), call(10, 11, "stat", "a", result=file(7, size=2)))
+    expect_violation(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
+                     call(7, 8, "read", "a", who="A.2", value="wv0"))
     expect_violation(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
                      call(7, 8, "read", "a", who="B.1", value="wv0"))
 
