@@ -69,6 +69,9 @@ void op_opendir(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
 void op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
+    /* The caller may have created the inode from an old reply after a reconnect, when no recall waits for it. */
+    if (fs->recalls && !inode_refresh_is_current(fs, id_of_ino(ino)))
+        kernel_notify_attrs(fs->conn, ino);
     int rc = fs_has_handles(fs) ? ops_open_file(req, id_of_ino(ino), file) : -ENOSYS;
     if (rc < 0)
         kernel_reply_error(req, -rc);
