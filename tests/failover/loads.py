@@ -13,7 +13,11 @@ from harness import wait_until
 LINE = b"%011d\n"
 LINE_BYTES = 12
 LINES = 1000  # lines per key
-DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]  # command prefix: the command dies with its parent
+
+
+def die_with_parent():
+    """Returns a command prefix. The shell covers a parent that is killed before setpriv has requested the signal."""
+    return ["setpriv", "--pdeathsig", "KILL", "sh", "-c", f'[ $PPID = {os.getpid()} ] && exec "$@"', "sh"]
 
 
 def shared(kind="q"):
@@ -74,7 +78,7 @@ class Counter(Load):
         self.store = store
 
     def step(self):
-        ran = subprocess.run(DIE_WITH_PARENT + [f"{BIN}/kv", *self.store, "--timeout", "2m", "incr", self.name],
+        ran = subprocess.run(die_with_parent() + [f"{BIN}/kv", *self.store, "--timeout", "2m", "incr", self.name],
                              capture_output=True, text=True, check=False)
         if ran.returncode:
             raise OSError(f"kv incr ended with {ran.returncode}: {ran.stderr}")
@@ -266,7 +270,7 @@ class Watcher(Load):
         self.counter, self.command, self.index = counter, command, 0
 
     def begin(self):
-        self.lines = subprocess.Popen(DIE_WITH_PARENT + self.command, stdout=subprocess.PIPE, text=True).stdout
+        self.lines = subprocess.Popen(die_with_parent() + self.command, stdout=subprocess.PIPE, text=True).stdout
 
     def step(self):
         line = next(self.lines, "")

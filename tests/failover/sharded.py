@@ -72,8 +72,8 @@ class Cluster:
         self.links.mount(self, self.address, self.address)
 
     def run(self, *command, given=None):
-        return subprocess.run(loads.DIE_WITH_PARENT + [f"{BIN}/kv", "-s", self.brief, *command], input=given, capture_output=True,
-                              text=True, check=False, timeout=2 * TIMEOUT_S)
+        return subprocess.run(loads.die_with_parent() + [f"{BIN}/kv", "-s", self.brief, *command], input=given,
+                              capture_output=True, text=True, check=False, timeout=2 * TIMEOUT_S)
 
     def kv(self, *command, given=None):
         ran = self.run(*command, given=given)
