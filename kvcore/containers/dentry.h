@@ -15,7 +15,7 @@ enum dentry_kind {
 
 /* One name of an inode. Packed, because padding would push small files into the next size class. */
 struct dentry {
-    struct inode *dir; /* the parent directory; NULL for the root and for an unlinked inode */
+    struct inode *dir; /* the parent directory; NULL in an embedded dentry that is not in use */
     uint8_t name_len;
     uint8_t kind : 1;   /* enum dentry_kind */
     uint8_t lrulfu : 7; /* the inode's LRU/LFU counter (lrulfu.h); used only in the dentry embedded in the inode */

@@ -5,145 +5,215 @@
 #include "kvcore/base/prefetch.h"
 #include "kvcore/containers/dentry.h"
 #include "kvcore/containers/dir_hash.h"
-#include "kvcore/containers/dir_order.h"
-#include "kvcore/containers/dir_sort.h"
+#include "kvcore/containers/dir_runs.h"
 
 #include <malloc.h>
 
-/* If order.root points to a tree, both indexes contain the same dentries. */
-struct dir {
+struct dir_index {
     struct dir_hash hash;
-    struct dir_order order;
+    struct dir_runs *runs;   /* the name index, or NULL */
+    size_t unlisted_changes; /* insertions and removals since the name index was last needed */
 };
 
-/* order.root points here during a bulk load. A separate flag would enlarge every directory. */
-static char loading;
+static struct dir_index *index_of(const struct dir *dir) { return dir->first ? NULL : dir->index; }
 
-static struct order_node *loading_root(void) { return (struct order_node *)&loading; }
+void dir_init(struct dir *dir, uint64_t hash_seed) { *dir = (struct dir){.seed = hash_seed}; }
 
-struct dir *dir_new(struct mem *mem, uint64_t hash_seed) { return dir_new_with_hash(mem, hash_seed, NULL); }
-
-struct dir *dir_new_with_hash(struct mem *mem, uint64_t hash_seed,
-                              uint64_t (*name_hash)(uint64_t seed, struct bytes name))
+int dir_init_with_hash(struct dir *dir, struct mem *mem, uint64_t hash_seed,
+                       uint64_t (*name_hash)(uint64_t seed, struct bytes name))
 {
-    struct dir *dir = mem_calloc(mem, sizeof(*dir));
-    if (dir)
-        dir_hash_init(&dir->hash, hash_seed, name_hash);
-    return dir;
-}
-
-void dir_free(struct dir *dir, struct mem *mem)
-{
-    if (!dir)
-        return;
-    if (dir_has_order(dir))
-        dir_order_close(&dir->order, mem);
-    dir_hash_close(&dir->hash, mem);
-    mem_free(mem, dir);
-}
-
-bool dir_is_loading(const struct dir *dir) { return dir->order.root == loading_root(); }
-
-bool dir_has_order(const struct dir *dir) { return dir->order.root && !dir_is_loading(dir); }
-
-uint64_t dir_order_cost(const struct dir *dir, size_t added)
-{
-    enum { ENTRY_BYTES = 10 };
-    return !dir->order.root && dir_count(dir) + added > DIR_UNORDERED_MAX ? dir_count(dir) * ENTRY_BYTES : 0;
-}
-
-void dir_load_begin(struct dir *dir, struct mem *mem)
-{
-    if (dir_has_order(dir))
-        dir_order_close(&dir->order, mem);
-    dir->order.root = loading_root();
-}
-
-int dir_load_end(struct dir *dir, struct mem *mem)
-{
-    if (dir_count(dir) > DIR_UNORDERED_MAX)
-        return dir_build_order(dir, mem);
-    if (dir_is_loading(dir))
-        dir->order.root = NULL;
+    dir_init(dir, hash_seed);
+    dir->index = mem_calloc(mem, sizeof *dir->index);
+    if (!dir->index)
+        return -ENOMEM;
+    dir_hash_init(&dir->index->hash, hash_seed, name_hash);
     return 0;
 }
 
-int dir_build_order(struct dir *dir, struct mem *mem)
+void dir_close(struct dir *dir, struct mem *mem)
 {
-    if (dir_has_order(dir))
-        return 0;
-    size_t count = dir_count(dir);
-    struct dir_order order = {0};
-    struct dentry **list = mem_alloc(mem, (count + 1) * sizeof(*list));
-    if (!list)
-        return -ENOMEM;
-    dir_hash_collect(&dir->hash, list);
-    int rc = dir_sort(mem, list, count);
-    if (rc == 0)
-        rc = dir_order_build(&order, mem, list, count);
-    mem_free(mem, list);
-    if (rc == 0)
-        dir->order = order;
-    return rc;
+    struct dir_index *index = index_of(dir);
+    if (index) {
+        dir_runs_free(index->runs);
+        dir_hash_close(&index->hash, mem);
+        mem_free(mem, index);
+    }
+    dir_init(dir, dir->seed);
 }
 
-size_t dir_count(const struct dir *dir) { return dir->hash.count; }
+size_t dir_count(const struct dir *dir)
+{
+    if (dir->first)
+        return dir->second ? 2 : 1;
+    return dir->index ? dir->index->hash.count : 0;
+}
 
 uint64_t dir_memory_bytes(const struct dir *dir)
 {
-    enum { BUCKET_BYTES_PER_10 = 103, ORDER_BYTES_PER_10 = 95 };
-    const struct dir_hash *hash = &dir->hash;
-    uint64_t bytes_per_10 = (hash->depth ? BUCKET_BYTES_PER_10 : 0) + (dir_has_order(dir) ? ORDER_BYTES_PER_10 : 0);
-    return malloc_usable_size((void *)(uintptr_t)dir) +
-           (hash->depth ? malloc_usable_size(hash->table) : malloc_usable_size(hash->only)) +
-           hash->count * bytes_per_10 / 10;
+    enum { BUCKET_BYTES_PER_10 = 103 };
+    struct dir_index *index = index_of(dir);
+    if (!index)
+        return 0;
+    if (index->hash.depth == 0)
+        return malloc_usable_size(index) + malloc_usable_size(index->hash.only);
+    return malloc_usable_size(index) + malloc_usable_size(index->hash.table) +
+           index->hash.count * BUCKET_BYTES_PER_10 / 10;
 }
 
-struct dentry *dir_find(const struct dir *dir, struct bytes name) { return dir_hash_find(&dir->hash, name); }
+struct dentry *dir_find(const struct dir *dir, struct bytes name)
+{
+    if (!dir->first)
+        return dir->index ? dir_hash_find(&dir->index->hash, name) : NULL;
+    if (bytes_equal(dentry_name(dir->first), name))
+        return dir->first;
+    return dir->second && bytes_equal(dentry_name(dir->second), name) ? dir->second : NULL;
+}
 
 void dir_find_many(struct dir_lookup *lookups, size_t count)
 {
     const struct dir_hash *hashes[DIR_FIND_MANY_MAX];
     CHECK(count <= DIR_FIND_MANY_MAX);
-    for (size_t i = 0; i < count; i++)
-        hashes[i] = &lookups[i].dir->hash;
+    for (size_t i = 0; i < count; i++) {
+        const struct dir *dir = lookups[i].dir;
+        hashes[i] = index_of(dir) ? &dir->index->hash : NULL;
+        if (dir->first)
+            prefetch_line(dir->first->name);
+        if (dir->second) /* or the index */
+            prefetch_line(dir->second);
+    }
     if (count)
         dir_hash_find_many(hashes, lookups, count);
+    for (size_t i = 0; i < count; i++)
+        if (!hashes[i])
+            lookups[i].dentry = dir_find(lookups[i].dir, lookups[i].name);
+}
+
+/* --- changing the entries --- */
+
+/* Moves the two entries of a small directory, and a third, to a hash index. */
+static int add_index(struct dir *dir, struct mem *mem, struct dentry *third)
+{
+    struct dentry *const entries[] = {dir->first, dir->second, third};
+    struct dir large;
+    int rc = dir_init_with_hash(&large, mem, dir->seed, NULL);
+    for (size_t i = 0; rc == 0 && i < 3; i++)
+        rc = dir_hash_insert(&large.index->hash, mem, entries[i]);
+    if (rc < 0)
+        dir_close(&large, mem);
+    else
+        *dir = large;
+    return rc;
+}
+
+static void drop_order(struct dir_index *index)
+{
+    dir_runs_free(index->runs);
+    index->runs = NULL;
+}
+
+/* Counts a change. Returns whether there is a name index that is still worth updating. */
+static bool keeps_order(struct dir_index *index)
+{
+    if (index->runs && ++index->unlisted_changes > index->hash.count / 2)
+        drop_order(index);
+    return index->runs;
 }
 
 int dir_insert(struct dir *dir, struct mem *mem, struct dentry *dentry)
 {
-    int rc = dir_hash_insert(&dir->hash, mem, dentry);
-    if (rc < 0 || dir_is_loading(dir))
+    struct dir_index *index = index_of(dir);
+    if (index) {
+        int rc = dir_hash_insert(&index->hash, mem, dentry);
+        if (rc == 0 && keeps_order(index) && dir_runs_insert(index->runs, dentry) < 0)
+            drop_order(index);
         return rc;
-    if (dir_has_order(dir))
-        rc = dir_order_insert(&dir->order, mem, dentry);
-    else if (dir_count(dir) > DIR_UNORDERED_MAX)
-        rc = dir_build_order(dir, mem);
-    if (rc < 0)
-        dir_hash_remove(&dir->hash, mem, dentry);
-    return rc;
+    }
+    CHECK(!dir_find(dir, dentry_name(dentry)));
+    if (dir->second)
+        return add_index(dir, mem, dentry);
+    *(dir->first ? &dir->second : &dir->first) = dentry;
+    return 0;
 }
 
 void dir_remove(struct dir *dir, struct mem *mem, struct dentry *dentry)
 {
-    if (dir_has_order(dir))
-        dir_order_remove(&dir->order, mem, dentry);
-    dir_hash_remove(&dir->hash, mem, dentry);
+    struct dir_index *index = index_of(dir);
+    if (!index) {
+        CHECK(dentry == dir->first || dentry == dir->second);
+        dir->first = dentry == dir->first ? dir->second : dir->first;
+        dir->second = NULL;
+        return;
+    }
+    if (keeps_order(index))
+        dir_runs_remove(index->runs, dentry);
+    dir_hash_remove(&index->hash, mem, dentry);
+    if (index->hash.count <= 1 && !index->hash.name_hash) {
+        struct dentry *last = dir_hash_next(&index->hash, NULL);
+        dir_close(dir, mem);
+        dir->first = last;
+    }
 }
 
 void dir_replace(struct dir *dir, const struct dentry *old, struct dentry *replacement)
 {
-    dir_hash_replace(&dir->hash, old, replacement);
-    if (dir_has_order(dir))
-        dir_order_replace(&dir->order, old, replacement);
+    struct dir_index *index = index_of(dir);
+    if (!index) {
+        CHECK(old == dir->first || old == dir->second);
+        *(old == dir->first ? &dir->first : &dir->second) = replacement;
+        return;
+    }
+    dir_hash_replace(&index->hash, old, replacement);
+    if (index->runs)
+        dir_runs_replace(index->runs, old, replacement);
 }
 
-uint64_t dir_cookie(const struct dir *dir, struct bytes name) { return dir_hash_cookie(&dir->hash, name); }
+/* --- listing in hash order --- */
+
+uint64_t dir_cookie(const struct dir *dir, struct bytes name)
+{
+    return dir_hash_cookie(index_of(dir) ? &dir->index->hash : &(struct dir_hash){.seed = dir->seed}, name);
+}
 
 size_t dir_scan(const struct dir *dir, uint64_t after, struct dir_scan_entry *found, size_t max)
 {
-    return dir_hash_scan(&dir->hash, after, found, max);
+    if (index_of(dir))
+        return dir_hash_scan(&dir->index->hash, after, found, max);
+    size_t count = 0;
+    for (struct dentry *dentry = NULL; (dentry = dir_next(dir, dentry));) {
+        found[count] = (struct dir_scan_entry){dir_cookie(dir, dentry_name(dentry)), dentry};
+        count += found[count].cookie > after;
+    }
+    if (count == 2 && found[0].cookie > found[1].cookie) {
+        struct dir_scan_entry lower = found[1];
+        found[1] = found[0];
+        found[0] = lower;
+    }
+    return count;
+}
+
+struct dentry *dir_next(const struct dir *dir, const struct dentry *previous)
+{
+    if (index_of(dir))
+        return dir_hash_next(&dir->index->hash, previous);
+    return !previous ? dir->first : previous == dir->first ? dir->second : NULL;
+}
+
+/* --- listing in name order --- */
+
+bool dir_has_order(const struct dir *dir)
+{
+    return index_of(dir) && dir->index->runs && dir_runs_are_sorted(dir->index->runs);
+}
+
+int dir_prepare_list(struct dir *dir, struct mem *mem, size_t step_entries)
+{
+    struct dir_index *index = index_of(dir);
+    if (dir_count(dir) <= DIR_UNORDERED_MAX)
+        return 0;
+    index->unlisted_changes = 0;
+    if (!index->runs)
+        index->runs = dir_runs_new(&index->hash, mem, step_entries);
+    return index->runs ? dir_runs_sort_next(index->runs) : -ENOMEM;
 }
 
 /* Like dir_list, by an insertion sort that keeps only the lowest `max` names. */
@@ -153,7 +223,10 @@ static size_t list_unordered(const struct dir *dir, struct bytes after, struct d
     struct dentry *all[DIR_UNORDERED_MAX];
     size_t total = dir_count(dir), count = 0;
     CHECK(total <= DIR_UNORDERED_MAX);
-    dir_hash_collect(&dir->hash, all);
+    all[0] = dir->first;
+    all[1] = dir->second;
+    if (index_of(dir))
+        total = dir_hash_collect(&dir->index->hash, 0, 0, all);
     for (size_t i = 0; i < total && max; i++) {
         if (i + PREFETCH_DISTANCE < total)
             prefetch_line(all[i + PREFETCH_DISTANCE]->name);
@@ -178,15 +251,6 @@ static size_t list_unordered(const struct dir *dir, struct bytes after, struct d
 
 size_t dir_list(const struct dir *dir, struct bytes after, struct dentry **found, size_t max)
 {
-    CHECK(!dir_is_loading(dir));
-    return dir_has_order(dir) ? dir_order_list(&dir->order, after, found, max) : list_unordered(dir, after, found, max);
-}
-
-struct dentry *dir_next(const struct dir *dir, const struct dentry *previous)
-{
-    struct dentry *next = NULL;
-    if (!dir_has_order(dir))
-        return dir_hash_next(&dir->hash, previous);
-    dir_order_list(&dir->order, previous ? dentry_name(previous) : (struct bytes){0}, &next, 1);
-    return next;
+    return dir_has_order(dir) ? dir_runs_list(dir->index->runs, after, found, max)
+                              : list_unordered(dir, after, found, max);
 }

@@ -1,13 +1,14 @@
 /* The index of one directory: looks up dentries by name, and lists them in hash order or in name order.
  *
+ *   no index     Up to two entries are stored in struct dir itself, so a small directory needs no allocation.
  *   hash index   Extendible hashing: a table of 2^depth pointers to unsorted buckets of up to DIR_BUCKET_MAX
  *                dentries, each with a one-byte tag. A lookup reads one bucket and, thanks to the tag, usually one
  *                dentry. The top bits of the hash select the bucket, so buckets are in hash order and a readdir
  *                cookie is a hash, as in ext4's htree: it stays valid across insertions and removals, and needs no
  *                state on the server. A full bucket splits on its own, which bounds the longest pause.
- *   name order   A B+tree of dentry pointers, for sorted listings that start at any name. A mount never needs it, so a
- *                directory gets one only when it exceeds DIR_UNORDERED_MAX entries and sorting it for each listing
- *                would take too long. The directory then keeps it until it is empty.
+ *   name index   For sorted listings that start at any name (dir_runs.h). Lookups and mounts never need it, so it is a
+ *                cache: a directory of more than DIR_UNORDERED_MAX entries builds it when it is listed, and drops it
+ *                when half of the entries have changed without a listing. A smaller one is sorted for each listing.
  *
  * Buckets and leaves grow one size class at a time, to minimize the memory per key: each index takes about 10 bytes per
  * entry.
@@ -22,20 +23,29 @@
 #include "kvcore/base/mem.h"
 
 struct dentry;
-struct dir;
+struct dir_index;
+
+/* The members are private. */
+struct dir {
+    uint64_t seed;
+    struct dentry *first;
+    union {
+        struct dentry *second;   /* if `first` is set; may be NULL */
+        struct dir_index *index; /* otherwise; may be NULL */
+    };
+};
 
 /* Cookies 0, 1 and 2 are reserved for the start of a listing and for the mount's "." and "..". */
 #define DIR_COOKIE_FIRST 3u
 
 enum { DIR_FIND_MANY_MAX = 16, DIR_UNORDERED_MAX = 1024 };
 
-/* Allocates an empty directory index. Returns NULL if out of memory. */
-struct dir *dir_new(struct mem *mem, uint64_t hash_seed);
-/* Frees the index, not the dentries. Accepts NULL. */
-void dir_free(struct dir *dir, struct mem *mem);
+void dir_init(struct dir *dir, uint64_t hash_seed);
+/* Frees the indexes, not the dentries. */
+void dir_close(struct dir *dir, struct mem *mem);
 
 size_t dir_count(const struct dir *dir);
-/* Returns the memory of the indexes, without the dentries. For more than one bucket, it is an estimate. */
+/* Returns the memory of the hash index, without the dentries. For more than one bucket, it is an estimate. */
 uint64_t dir_memory_bytes(const struct dir *dir);
 
 /* Returns the dentry with this name, or NULL if absent. */
@@ -54,21 +64,6 @@ void dir_find_many(struct dir_lookup *lookups, size_t count);
 /* Adds a dentry, which is borrowed until dir_remove. Asserts that the name is new. Returns -ENOMEM, with the directory
  * unchanged, if out of memory. */
 int dir_insert(struct dir *dir, struct mem *mem, struct dentry *dentry);
-
-bool dir_has_order(const struct dir *dir);
-/* Returns the memory that the existing entries need in the name order if `added` more names make the directory build
- * it, otherwise 0. */
-uint64_t dir_order_cost(const struct dir *dir, size_t added);
-/* Builds the name order, if there is none, to speed up dir_list. Returns -ENOMEM, with the directory unchanged, if out
- * of memory. */
-int dir_build_order(struct dir *dir, struct mem *mem);
-
-/* Bulk loading: between begin and end, the directory has no name order whatever its size, and dir_list fails an
- * assertion. One sort at the end is much cheaper than inserting the names one by one. If dir_load_end returns -ENOMEM,
- * the load is still in progress. */
-void dir_load_begin(struct dir *dir, struct mem *mem);
-bool dir_is_loading(const struct dir *dir);
-int dir_load_end(struct dir *dir, struct mem *mem);
 
 /* Removes a dentry. Asserts that it is in the directory. Never fails. */
 void dir_remove(struct dir *dir, struct mem *mem, struct dentry *dentry);
@@ -91,9 +86,15 @@ struct dir_scan_entry {
  * them. `max` must be at least 64. */
 size_t dir_scan(const struct dir *dir, uint64_t after, struct dir_scan_entry *found, size_t max);
 
+/* Makes dir_list available until the directory changes. If that needs the name index, sorts about `step_entries` more
+ * entries into it, and borrows `mem` for as long as the index exists. Returns 0, -EINPROGRESS if more steps remain, or
+ * -ENOMEM. The directory may change between steps. */
+int dir_prepare_list(struct dir *dir, struct mem *mem, size_t step_entries);
+/* Returns whether the name index is complete. */
+bool dir_has_order(const struct dir *dir);
+
 /* Stores up to `max` dentries with a name greater than `after` in `found`, in name order. Returns their number, or 0 at
- * the end of the directory. Starts at the first name if after.data is NULL. Without a name order, each call reads all
- * names. */
+ * the end of the directory. Starts at the first name if after.data is NULL. Requires dir_prepare_list. */
 size_t dir_list(const struct dir *dir, struct bytes after, struct dentry **found, size_t max);
 
 /* Returns the dentry after `previous`, the first one if that is NULL, or NULL at the end. The order is unspecified, and

@@ -41,7 +41,7 @@ static uint64_t hash_xxh3(uint64_t seed, struct bytes name) { return XXH3_64bits
 
 uint64_t dir_hash_cookie(const struct dir_hash *hash, struct bytes name)
 {
-    uint64_t cookie = hash->name_hash(hash->seed, name) >> 1;
+    uint64_t cookie = (hash->name_hash ? hash->name_hash(hash->seed, name) : hash_xxh3(hash->seed, name)) >> 1;
     return cookie < DIR_COOKIE_FIRST ? DIR_COOKIE_FIRST : cookie;
 }
 
@@ -232,7 +232,7 @@ static bool merge_bucket(struct dir_hash *hash, struct mem *mem, uint64_t cookie
 
 void dir_hash_init(struct dir_hash *hash, uint64_t seed, uint64_t (*name_hash)(uint64_t seed, struct bytes name))
 {
-    *hash = (struct dir_hash){.seed = seed, .name_hash = name_hash ? name_hash : hash_xxh3};
+    *hash = (struct dir_hash){.seed = seed, .name_hash = name_hash};
 }
 
 void dir_hash_close(struct dir_hash *hash, struct mem *mem)
@@ -248,11 +248,10 @@ void dir_hash_close(struct dir_hash *hash, struct mem *mem)
     dir_hash_init(hash, hash->seed, hash->name_hash);
 }
 
-struct dentry *dir_hash_find(const struct dir_hash *hash, struct bytes name)
+static inline struct dentry *find_by_cookie(const struct dir_hash *hash, uint64_t cookie, struct bytes name)
 {
     if (hash->count == 0)
         return NULL;
-    uint64_t cookie = dir_hash_cookie(hash, name);
     const struct dir_bucket *bucket = bucket_of(hash, cookie);
     struct dentry **entries = dir_bucket_entries(bucket);
     size_t at = dir_bucket_find_tag(bucket, tag_of(cookie), 0);
@@ -261,6 +260,11 @@ struct dentry *dir_hash_find(const struct dir_hash *hash, struct bytes name)
             return entries[at];
     }
     return NULL;
+}
+
+struct dentry *dir_hash_find(const struct dir_hash *hash, struct bytes name)
+{
+    return find_by_cookie(hash, dir_hash_cookie(hash, name), name);
 }
 
 /* The state of one lookup of dir_hash_find_many. */
@@ -304,7 +308,7 @@ void dir_hash_find_many(const struct dir_hash *const *hashes, struct dir_lookup 
     size_t pending = 0;
     for (size_t i = 0; i < count; i++) {
         lookups[i].dentry = NULL;
-        if (hashes[i]->count == 0)
+        if (!hashes[i] || hashes[i]->count == 0)
             continue;
         uint64_t cookie = dir_hash_cookie(hashes[i], lookups[i].name);
         struct dir_bucket **cell = &cells_of(hashes[i])[cell_of(hashes[i], cookie)];
@@ -321,8 +325,8 @@ void dir_hash_find_many(const struct dir_hash *const *hashes, struct dir_lookup 
 
 int dir_hash_insert(struct dir_hash *hash, struct mem *mem, struct dentry *dentry)
 {
-    CHECK(!dir_hash_find(hash, dentry_name(dentry)));
     uint64_t cookie = cookie_of(hash, dentry);
+    CHECK(!find_by_cookie(hash, cookie, dentry_name(dentry)));
     int rc = reserve_entry(hash, mem, cookie);
     if (rc < 0)
         return rc;
@@ -438,13 +442,26 @@ struct dentry *dir_hash_next(const struct dir_hash *hash, const struct dentry *p
     return NULL;
 }
 
-void dir_hash_collect(const struct dir_hash *hash, struct dentry **ret_list)
+size_t dir_hash_prefix(const struct dir_hash *hash, const struct dentry *dentry, unsigned bits)
 {
-    size_t run = 1;
-    for (size_t i = 0; hash->count && i < cell_count(hash); i += run) {
-        const struct dir_bucket *bucket = cells_of(hash)[i];
-        run = cells_per_bucket(hash, bucket->depth);
-        memcpy(ret_list, dir_bucket_entries(bucket), bucket->count * sizeof(*ret_list));
-        ret_list += bucket->count;
+    return cookie_of(hash, dentry) >> (COOKIE_BITS - bits);
+}
+
+size_t dir_hash_collect(const struct dir_hash *hash, unsigned bits, size_t prefix, struct dentry **list)
+{
+    uint64_t span = (uint64_t)1 << (COOKIE_BITS - bits);
+    size_t count = 0, last = cell_of(hash, (prefix + 1) * span - 1);
+    for (size_t cell = cell_of(hash, prefix * span); hash->count && cell <= last;) {
+        const struct dir_bucket *bucket = cells_of(hash)[cell];
+        struct dentry **entries = dir_bucket_entries(bucket);
+        for (size_t i = 0; i < bucket->count; i++) {
+            if (bucket->depth < bits && dir_hash_prefix(hash, entries[i], bits) != prefix)
+                continue;
+            if (list)
+                list[count] = entries[i];
+            count++;
+        }
+        cell += cells_per_bucket(hash, bucket->depth);
     }
+    return count;
 }

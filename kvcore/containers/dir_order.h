@@ -1,4 +1,4 @@
-/* The name index of a directory (dir.h): a B+tree of dentries, sorted by bytes_compare. */
+/* One run of a directory's name index (dir_runs.h): a B+tree of dentries, sorted by bytes_compare. */
 #ifndef KV_CONTAINERS_DIR_ORDER_H
 #define KV_CONTAINERS_DIR_ORDER_H
 

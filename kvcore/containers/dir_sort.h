@@ -1,4 +1,4 @@
-/* Sorts a large list of dentries by name, to rebuild a directory's name index after bulk loading. */
+/* Sorts a large list of dentries by name, to build a directory's name index. */
 #ifndef KV_CONTAINERS_DIR_SORT_H
 #define KV_CONTAINERS_DIR_SORT_H
 

@@ -21,6 +21,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/popcount.h"
 #include "kvcore/base/prefetch.h"
 #include "kvcore/containers/size_class.h"
 
@@ -55,12 +56,12 @@ static unsigned digit_of(uint64_t key, unsigned level) { return (unsigned)digits
 
 static bool has_child(const struct branch *branch, uint64_t digit) { return branch->present >> digit & 1; }
 
-static unsigned child_count(const struct branch *branch) { return (unsigned)__builtin_popcountll(branch->present); }
+static unsigned child_count(const struct branch *branch) { return popcount(branch->present); }
 
 /* Returns the index in child[] at which the digit's child is stored or would be inserted. */
 static unsigned child_index(const struct branch *branch, uint64_t digit)
 {
-    return (unsigned)__builtin_popcountll(branch->present & (((uint64_t)1 << digit) - 1));
+    return popcount(branch->present & (((uint64_t)1 << digit) - 1));
 }
 
 static size_t branch_bytes(unsigned children)

@@ -17,9 +17,9 @@
 struct chunk;
 
 struct rope {
-    uint64_t size;   /* logical length, holes included */
-    uint64_t stored; /* total capacity of the chunks */
-    bool chunked;
+    uint64_t size;        /* logical length, holes included */
+    uint64_t stored : 63; /* total capacity of the chunks */
+    bool chunked : 1;
     union {
         struct chunk *block; /* if !chunked; NULL if the value is one hole */
         struct radix chunks; /* if chunked: chunk number -> struct chunk * */

@@ -288,7 +288,7 @@ static void restore_expiry_clock(struct engine *engine)
 
 static uint64_t history_id_at(const struct engine *engine, uint64_t base)
 {
-    const uint64_t identity[] = {base, (uint64_t)engine->store.state.tree->root->btime_ns};
+    const uint64_t identity[] = {base, (uint64_t)inode_btime_ns(engine->store.state.tree->root)};
     return engine->role.is_member ? XXH3_64bits(identity, sizeof identity) : engine->loading.conf.node_id;
 }
 

@@ -21,8 +21,8 @@ int startup_identify(struct engine_loading *loading, struct disk *disk)
 static struct initial_state initial_state_of(const struct tree *tree)
 {
     const struct inode *root = tree->root;
-    return (struct initial_state){tree->hash_seed, tree->base_sequence, root->btime_ns,
-                                  root->uid,       root->gid,           root->mode & 07777u};
+    return (struct initial_state){tree->hash_seed,       tree->base_sequence,   inode_btime_ns(root),
+                                  inode_owner(root).uid, inode_owner(root).gid, root->mode & 07777u};
 }
 
 /* Derives the initial state from the current tree, if node.conf does not have it. The ids of an empty store start at a

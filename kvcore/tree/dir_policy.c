@@ -8,8 +8,7 @@ enum { DURATION_TEXT_BYTES = 64 };
 
 static bool get(const struct inode *dir, const char *name, struct bytes *ret_value)
 {
-    const struct xattrs *xattrs = inode_ext(dir)->xattrs;
-    return xattrs && xattrs_get(xattrs, bytes_of(name), ret_value);
+    return inode_get_xattr(dir, bytes_of(name), ret_value);
 }
 
 static const struct inode *parent_of(const struct inode *dir)
@@ -47,7 +46,8 @@ bool dir_policy_is_valid(struct bytes name, struct bytes value)
 bool dir_policy_has_setting(const struct inode *dir)
 {
     struct bytes value;
-    return get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value) || get(dir, XATTR_SET, &value);
+    return dir->flags & INODE_EXT &&
+           (get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value) || get(dir, XATTR_SET, &value));
 }
 
 unsigned dir_policy_flags(const struct inode *dir)
@@ -80,7 +80,7 @@ void dir_policy_index(struct tree *tree, const struct inode *inode)
 
 void dir_policy_index_transient(struct tree *tree, const struct inode *dir)
 {
-    if (inode_ext(dir)->xattrs && !dir_count(inode_dir(dir)) && dir_policy_flags(dir) & DIR_TRANSIENT)
+    if (!dir_count(inode_dir(dir)) && dir_policy_flags(dir) & DIR_TRANSIENT)
         (void)radix_set(&tree->empty_transient, &tree->mem, dir->id, tree);
 }
 

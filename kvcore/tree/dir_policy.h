@@ -15,8 +15,6 @@
 
 #include "kvcore/tree/tree.h"
 
-#define XATTR_DIR_FLAGS "user.kv.marks"
-
 enum dir_flag {
     DIR_IMPLICIT = 1,  /* created as a missing parent by a key operation */
     DIR_EMPTIED = 2,   /* emptied by expiry or eviction at least once */

@@ -105,6 +105,8 @@ struct effect {
 
     /* Optional and not encoded: the inode with this `id`, if the caller has just looked it up. */
     struct inode *cached_inode;
+    /* Optional and not encoded: an EXPIRE follows this CREATE, so the inode is allocated with space for the time. */
+    bool will_expire;
 
     /* Results, which are not encoded:
      * - ret_inode: the inode that was created, linked, renamed or modified. After an unlink, its current address, or

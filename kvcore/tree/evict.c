@@ -14,8 +14,8 @@ enum {
      * need one pass each to count, probe, count again and evict. */
     PASSES_BEFORE_LAST = 5,
     PASSES_MAX = PASSES_BEFORE_LAST + 2,
-    EMPTIED_SHARE = 8,    /* volatile-ttl evicts emptied directories first once they exceed 1/8 of the inodes */
-    EXPIRING_SORTED = 31, /* the top five levels of the heap are compared by time; the rest are taken in heap order */
+    EMPTIED_SHARE = 8,   /* volatile-ttl evicts emptied directories first once they exceed 1/8 of the inodes */
+    EARLIEST_LEAVES = 3, /* volatile-ttl searches these leaves of the expiry index first, and the rest round-robin */
 };
 
 enum inode_class {
@@ -391,23 +391,37 @@ static struct inode *next_emptied(const struct evict_search *search, struct tree
     return NULL;
 }
 
-static struct inode *expiring_victim(const struct evict_search *search, size_t at)
+/* Returns the victim that expires first in the leaf at *position, or NULL. Advances *position, wrapping around, and
+ * adds the leaf's inodes to *visited. */
+static struct inode *victim_in_leaf(const struct evict_search *search, struct expiry_key *position, uint64_t *visited)
 {
-    return victim_for(search, tree_find(search->tree, search->tree->expiry.files.entries[at].id));
+    size_t count;
+    struct inode *const *files = expiry_index_next_leaf(&search->tree->expiry.files, position, &count);
+    struct inode *victim = NULL, *inode;
+    int64_t victim_ns = INT64_MAX;
+    for (size_t i = 0; i < count; i++)
+        if (inode_expires_ns(files[i]) < victim_ns && (inode = victim_for(search, files[i]))) {
+            victim = inode;
+            victim_ns = inode_expires_ns(files[i]);
+        }
+    if (position->expires_ns == INT64_MAX)
+        *position = EXPIRY_START;
+    *visited += count;
+    return victim;
 }
 
 static struct inode *next_expiring(const struct evict_search *search, uint64_t *steps)
 {
-    const struct expiry_heap *heap = &search->tree->expiry.files;
-    struct inode *victim = NULL, *inode;
-    int64_t victim_ns = INT64_MAX;
-    for (size_t at = 0; at < heap->count && at < EXPIRING_SORTED; at++)
-        if (heap->entries[at].expires_ns < victim_ns && (inode = expiring_victim(search, at))) {
-            victim = inode;
-            victim_ns = heap->entries[at].expires_ns;
-        }
-    for (size_t left = heap->count; !victim && left > 0 && *steps > 0; left--, (*steps)--)
-        victim = expiring_victim(search, search->evict->next_expiring++ % heap->count);
+    struct expiry_key position = EXPIRY_START;
+    struct inode *victim = NULL;
+    uint64_t visited = 0, count = search->tree->expiry.files.count;
+    for (int i = 0; !victim && visited < count && i < EARLIEST_LEAVES; i++)
+        victim = victim_in_leaf(search, &position, &visited);
+    position = search->evict->next_expiring;
+    for (visited = 0; !victim && visited < count && visited < *steps;)
+        if (!(victim = victim_in_leaf(search, &position, &visited)))
+            search->evict->next_expiring = position;
+    *steps -= visited < *steps ? visited : *steps;
     return victim;
 }
 

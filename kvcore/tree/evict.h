@@ -70,7 +70,7 @@ struct evict {
     bool exhausted;                  /* the last search found no victim, and no candidate has appeared since */
     uint64_t next_id;                /* an inode to consider before the hand advances, or 0 */
     uint64_t next_emptied;           /* cursor in tree->emptied */
-    size_t next_expiring;            /* cursor in the expiry heap of files */
+    struct expiry_key next_expiring; /* cursor in the expiry index of files */
     uint64_t blocked[2]
                     /* volatile-ttl: ids of exempt units; [true] if exempt even as a last resort */
                     [EVICT_BLOCKED_MAX];

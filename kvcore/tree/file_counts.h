@@ -12,7 +12,7 @@
 static inline struct file_counts file_counts_of(const struct inode *inode)
 {
     if (inode_is_dir(inode))
-        return inode_ext(inode)->below;
+        return inode_dir_state(inode)->below;
     bool is_file = inode_is_file(inode);
     return (struct file_counts){is_file, is_file && inode->flags & INODE_EXPIRES};
 }
@@ -22,11 +22,12 @@ static inline void file_counts_add(struct inode *dir, struct file_counts counts,
 {
     if (!counts.files && !counts.expiring)
         return;
-    for (struct inode_ext *ext = inode_ext(dir);; ext = inode_ext(ext->links->dentry.dir)) {
-        ext->below.files += (uint64_t)sign * counts.files;
-        ext->below.expiring += (uint64_t)sign * counts.expiring;
-        if (!ext->links)
-            return;
+    while (dir) {
+        const struct dentry *name = inode_first_dentry(dir);
+        struct file_counts *below = &inode_dir_state(dir)->below;
+        below->files += (uint64_t)sign * counts.files;
+        below->expiring += (uint64_t)sign * counts.expiring;
+        dir = name ? name->dir : NULL;
     }
 }
 

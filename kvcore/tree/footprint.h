@@ -6,7 +6,7 @@
 
 #include "kvcore/tree/tree.h"
 
-/* Includes an inline value, the xattrs, a directory's indexes, and a share of the id map and the expiry heap. Excludes
+/* Includes an inline value, the xattrs, a directory's hash index, and a share of the id map and the expiry index. Excludes
  * a rope (rope_add_memory) and separately allocated names. */
 uint64_t footprint_of_inode(const struct tree *tree, const struct inode *inode);
 

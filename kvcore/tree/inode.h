@@ -1,19 +1,23 @@
-/* The in-memory layout of inodes and their dentries.
+/* The in-memory layout of inodes and their dentries. inode_alloc.h creates and reshapes them.
  *
- * Most of a store consists of small files with one link, so such a file is a single allocation:
+ * A small file and a small directory are each a single allocation:
  *
- *   fixed fields                                    | embedded dentry          | [ext] | [inline value]
- *   id version mtime btime uid gid mode flags inline| dir name_len kind name.. | 8     | inline_len bytes
- *   44 bytes                                        | 10 bytes and the name    |       |
+ *   id version mtime mode flags short_len | dir name_len kind name.. | optional fields | inline value, or dir_state
+ *   28 bytes                              | 10 bytes and the name    | 8 bytes each    |
  *
- * A file with a 10-byte name and a 64-byte value takes 128 bytes. Everything that such a file does not need is in the
- * extension, struct inode_ext, which is allocated on demand: a ctime or atime that differs from the mtime or btime, a
- * large value, xattrs, hard links, an expiry time, and a directory's index.
+ * A file with a 10-byte name and a 64-byte value takes 112 bytes. An optional field is added when the attribute first
+ * differs from its default:
  *
- * Reallocation: an inode with an embedded dentry may be reallocated when its name or inline value changes length, which
- * invalidates all pointers to the inode and its dentry. Only value.c and names.c do this, and they update the id map
- * and the parent directory. A directory is never reallocated: its dentry is a separate struct inode_link. So are the
- * dentries of an inode with several links.
+ *   expiry time   never              ctime   the mtime
+ *   btime         the mtime          atime   the btime
+ *   owner         dir_state.owner of the parent, or of the directory itself
+ *
+ * Rare properties are in the extension, struct inode_ext: a long value, xattrs, hard links, holds and a device number.
+ * An inode with an extension keeps all optional attributes there, and its only field is the pointer to the extension.
+ *
+ * Reallocation: an effect may reallocate any inode but a directory, which invalidates all pointers to the inode and its
+ * embedded dentry. A directory stays in place, because its entries point to it. It always has exactly one field, the
+ * btime or the extension, and gets a separate struct inode_link when it is renamed.
  *
  * Timestamps are 64-bit nanoseconds since 1970, which covers the years 1677 to 2262.
  */
@@ -23,43 +27,64 @@
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/mem.h"
+#include "kvcore/base/popcount.h"
 #include "kvcore/containers/dentry.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/containers/rope.h"
 
 #include <sys/stat.h>
 
-struct dir;
 struct xattrs;
 
+/* The xattr that every implicitly created directory has (dir_policy.h). It needs no extension. */
+#define XATTR_DIR_FLAGS "user.kv.marks"
+
 enum inode_flag {
-    INODE_EXT = 1 << 0, /* a pointer to the extension follows the name */
-    /* The inode's names, if any, are in the list ext->links, and the embedded dentry is unused. */
-    INODE_LINKED = 1 << 1,
-    INODE_ROPE = 1 << 2, /* the value is ext->rope, not inline */
-    INODE_EXPIRES = 1 << 3,
-    INODE_TMPFILE = 1 << 4, /* created unlinked (O_TMPFILE) and never linked, so link(2) is still allowed */
-    INODE_PROBED = 1 << 5,  /* eviction invalidated the attributes in an embedded mount; not accessed since */
+    /* The optional fields, in the order in which they are stored. With INODE_EXT, only INODE_EXPIRES may be set. */
+    INODE_EXPIRES = 1 << 0,
+    INODE_BTIME = 1 << 1,
+    INODE_CTIME = 1 << 2,
+    INODE_ATIME = 1 << 3,
+    INODE_OWNER = 1 << 4,
+    INODE_FIELDS = (1 << 5) - 1,
+
+    INODE_EXT = 1 << 5,
+    INODE_ROPE = 1 << 6,   /* the value is ext->rope, not inline */
+    INODE_PROBED = 1 << 7, /* eviction invalidated the attributes in an embedded mount; not accessed since */
+};
+
+enum {
+    INODE_FIELD_BYTES = 8,
+    INODE_LONG_INLINE = UINT8_MAX, /* as short_len: the length is in the two bytes before the value */
 };
 
 struct inode {
     uint64_t id;
     uint64_t version;
     int64_t mtime_ns;
-    int64_t btime_ns;
-    uint32_t uid;
-    uint32_t gid;
-    uint16_t mode; /* file type and permissions, as in st_mode */
-    uint8_t flags; /* enum inode_flag */
-    uint8_t inline_len;
-    struct dentry dentry; /* must be last: followed by the name, the extension pointer and the inline value */
+    uint16_t mode;        /* file type and permissions, as in st_mode */
+    uint8_t flags;        /* enum inode_flag */
+    uint8_t short_len;    /* see inode_inline_len */
+    struct dentry dentry; /* must be last */
 };
 
-/* A separately allocated dentry, for a directory or an inode with several hard links. Except for a directory, which has
- * only one link, the name is followed by a back pointer into the list, so that removal takes constant time. */
+/* A separately allocated dentry. The name is followed by a back pointer into the inode's list, so that removal takes
+ * constant time. */
 struct inode_link {
     struct inode *inode;
     struct inode_link *next; /* the inode's next link */
     struct dentry dentry;    /* must be last */
+};
+
+struct inode_owner {
+    uint32_t uid, gid;
+};
+
+/* The attributes that have a default. */
+struct inode_attrs {
+    int64_t expires_ns; /* INT64_MAX for never */
+    int64_t btime_ns, ctime_ns, atime_ns;
+    struct inode_owner owner;
 };
 
 /* See file_counts.h. */
@@ -68,34 +93,41 @@ struct file_counts {
     uint64_t expiring; /* those of the files that have a TTL of their own */
 };
 
-struct inode_ext {
-    int64_t ctime_ns;
-    int64_t atime_ns;
-    int64_t expires_ns;    /* valid with INODE_EXPIRES */
-    uint32_t expiry_index; /* index in the expiry heap */
+struct dir_state {
+    struct dir entries;
+    struct file_counts below;
+    struct inode_owner owner; /* a default, so it changes only while no inode relies on it */
     uint32_t nlink;
-    uint32_t holds;           /* references that keep the inode allocated while it is unlinked (EFFECT_HOLD) */
-    struct inode_link *links; /* valid with INODE_LINKED */
+    char flags; /* without an extension: the value of XATTR_DIR_FLAGS, or 0 if that is absent */
+};
+
+struct inode_ext {
+    struct inode_attrs attrs;
+    uint32_t nlink;           /* not used by directories */
+    uint32_t holds : 31;      /* references that keep the inode allocated while it is unlinked (EFFECT_HOLD) */
+    uint32_t is_tmpfile : 1;  /* created unlinked (O_TMPFILE) and never linked, so link(2) is still allowed */
+    struct inode_link *links; /* the names, unless the embedded dentry is used */
     struct xattrs *xattrs;
     union {
         struct rope rope; /* files and symlinks with INODE_ROPE */
-        struct {          /* directories */
-            struct dir *dir;
-            struct file_counts below;
-        };
-        uint64_t rdev; /* devices */
+        uint64_t rdev;    /* devices */
     };
 };
 
 static inline bool inode_is_dir(const struct inode *inode) { return S_ISDIR(inode->mode); }
 static inline bool inode_is_file(const struct inode *inode) { return S_ISREG(inode->mode); }
 
-/* Returns the inode that a dentry refers to. */
-static inline struct inode *dentry_inode(const struct dentry *dentry)
+/* --- the parts of the allocation --- */
+
+static inline char *inode_fields(const struct inode *inode)
 {
-    if (dentry->kind == DENTRY_EMBEDDED)
-        return container_of(dentry, struct inode, dentry);
-    return container_of(dentry, struct inode_link, dentry)->inode;
+    return (char *)inode->dentry.name + inode->dentry.name_len;
+}
+
+/* Returns the length of the optional fields of an inode with these flags. */
+static inline size_t inode_fields_bytes(unsigned flags)
+{
+    return (size_t)INODE_FIELD_BYTES * (flags & INODE_EXT ? 1 : popcount(flags & INODE_FIELDS));
 }
 
 /* Returns the inode's extension, or NULL if it has none. */
@@ -103,81 +135,115 @@ static inline struct inode_ext *inode_ext(const struct inode *inode)
 {
     struct inode_ext *ext = NULL;
     if (inode->flags & INODE_EXT)
-        memcpy(&ext, inode->dentry.name + inode->dentry.name_len, sizeof ext);
+        memcpy(&ext, inode_fields(inode), sizeof ext);
     return ext;
 }
 
 /* Returns the address of the inline value. */
 static inline char *inode_inline(const struct inode *inode)
 {
-    size_t ext_bytes = inode->flags & INODE_EXT ? sizeof(struct inode_ext *) : 0;
-    return (char *)inode->dentry.name + inode->dentry.name_len + ext_bytes;
+    size_t length_bytes = inode->short_len == INODE_LONG_INLINE ? sizeof(uint16_t) : 0;
+    return inode_fields(inode) + inode_fields_bytes(inode->flags) + length_bytes;
 }
 
-static inline struct dir *inode_dir(const struct inode *inode) { return inode_ext(inode)->dir; }
+static inline size_t inode_inline_len(const struct inode *inode)
+{
+    uint16_t len = inode->short_len;
+    if (len == INODE_LONG_INLINE)
+        memcpy(&len, inode_inline(inode) - sizeof len, sizeof len);
+    return len;
+}
 
-/* Attribute accessors that work with and without an extension. */
-uint64_t inode_size(const struct inode *inode);
-uint64_t inode_stored_bytes(const struct inode *inode);
-int64_t inode_ctime_ns(const struct inode *inode);
-int64_t inode_atime_ns(const struct inode *inode);
-uint32_t inode_nlink(const struct inode *inode);
+static inline size_t inode_dir_state_offset(size_t name_len)
+{
+    return (offsetof(struct inode, dentry.name) + name_len + INODE_FIELD_BYTES + 7) & ~(size_t)7;
+}
+
+static inline struct dir_state *inode_dir_state(const struct inode *dir)
+{
+    return (void *)((char *)dir + inode_dir_state_offset(dir->dentry.name_len));
+}
+
+static inline struct dir *inode_dir(const struct inode *dir) { return &inode_dir_state(dir)->entries; }
+
+/* --- attributes --- */
+
+struct inode_attrs inode_attrs(const struct inode *inode);
+/* Stores the attributes for which the inode has a field (inode_missing_fields). Only expiry_set changes the expiry
+ * time of an inode in a tree. */
+void inode_set_attrs(struct inode *inode, const struct inode_attrs *attrs);
+/* Sets the ctime, unless the inode has no field for it. */
+void inode_set_ctime(struct inode *inode, int64_t ctime_ns);
+
+/* Returns the optional fields that these attributes need, given the two values from which the defaults derive. */
+unsigned inode_needed_fields(const struct inode_attrs *attrs, int64_t mtime_ns, struct inode_owner default_owner);
+/* Returns the fields that the inode needs for these attributes and this mtime, but lacks. */
+unsigned inode_missing_fields(const struct inode *inode, const struct inode_attrs *attrs, int64_t mtime_ns);
+
+static inline int64_t inode_btime_ns(const struct inode *inode) { return inode_attrs(inode).btime_ns; }
+static inline int64_t inode_ctime_ns(const struct inode *inode) { return inode_attrs(inode).ctime_ns; }
+static inline int64_t inode_atime_ns(const struct inode *inode) { return inode_attrs(inode).atime_ns; }
+static inline struct inode_owner inode_owner(const struct inode *inode) { return inode_attrs(inode).owner; }
+
 /* Returns the expiry time, or INT64_MAX if the inode does not expire. */
-int64_t inode_expires_ns(const struct inode *inode);
+static inline int64_t inode_expires_ns(const struct inode *inode)
+{
+    int64_t expires_ns;
+    if (!(inode->flags & INODE_EXPIRES))
+        return INT64_MAX;
+    if (inode->flags & INODE_EXT)
+        return inode_ext(inode)->attrs.expires_ns;
+    memcpy(&expires_ns, inode_fields(inode), sizeof expires_ns);
+    return expires_ns;
+}
 
 static inline bool inode_has_expired(const struct inode *inode, int64_t now_ns)
 {
-    return inode->flags & INODE_EXPIRES && inode_ext(inode)->expires_ns <= now_ns;
+    return inode->flags & INODE_EXPIRES && inode_expires_ns(inode) <= now_ns;
 }
 
-/* Estimates the memory of the inode, its value and one name, excluding xattrs and a directory's entries. */
-uint64_t inode_memory_bytes(const struct inode *inode);
-/* Returns the same estimate for an inode that has yet to be created. */
-uint64_t inode_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires);
-/* Return the memory of one more hard link, and the most that adding an extension costs, respectively. */
-uint64_t inode_link_cost(size_t name_len);
-uint64_t inode_ext_cost(const struct inode *inode);
+static inline uint32_t inode_nlink(const struct inode *inode)
+{
+    if (inode_is_dir(inode))
+        return inode_dir_state(inode)->nlink;
+    return inode->dentry.dir ? 1 : inode_ext(inode)->nlink;
+}
 
-/* Returns the inode's first dentry, or NULL if it is unlinked. */
-const struct dentry *inode_first_dentry(const struct inode *inode);
+static inline bool inode_is_tmpfile(const struct inode *inode)
+{
+    return inode_ext(inode) && inode_ext(inode)->is_tmpfile;
+}
 
-/* Returns a directory's only dentry, or NULL for the root or an unlinked directory. `inode` must be a directory. */
-struct dentry *inode_dir_dentry(const struct inode *inode);
+uint64_t inode_size(const struct inode *inode);
+uint64_t inode_stored_bytes(const struct inode *inode);
 
-/* Returns whether the inode is `top`, or its first name is below `top`. Returns false if either is NULL. */
-bool inode_is_within(const struct inode *inode, const struct inode *top);
+/* Like xattrs_get and xattrs_next (xattr.h), for any inode. */
+bool inode_get_xattr(const struct inode *inode, struct bytes name, struct bytes *ret_value);
+bool inode_next_xattr(const struct inode *inode, size_t *at, struct bytes *ret_name, struct bytes *ret_value);
 
-/* Allocates an inode with an embedded name and space for an inline value of inline_len bytes, which the caller fills.
- * Does not add it to any index. Returns NULL if out of memory. */
-struct inode *inode_new(struct mem *mem, uint64_t id, uint16_t mode, struct bytes name, size_t inline_len);
+/* --- names --- */
 
-/* Frees the inode with its extension, value and xattrs. The inode must have no links and no children. */
-void inode_free(struct inode *inode, struct mem *mem);
-
-/* Changes the embedded name and the length of the inline value. Preserves the leading bytes of the value; added bytes
- * are undefined. Returns the inode's address, which may have changed, or NULL if out of memory, in which case nothing
- * has changed. */
-struct inode *inode_reshape(struct inode *inode, struct mem *mem, struct bytes name, size_t inline_len);
-
-/* Adds an extension, unless the inode has one, and initializes its ctime, atime and nlink. Returns like
- * inode_reshape. */
-struct inode *inode_extend(struct inode *inode, struct mem *mem);
-
-/* Allocates a copy of the inode whose embedded dentry is `name` in `dir`. The two share the extension, so one of them
- * must be freed with mem_free instead of inode_free. Returns NULL if out of memory. */
-struct inode *inode_copy(const struct inode *inode, struct mem *mem, struct inode *dir, struct bytes name);
-
-/* Allocates a separate dentry for `inode`, which the caller adds to the inode's list. Returns NULL if out of memory. */
-struct inode_link *inode_link_new(struct mem *mem, struct inode *inode, struct inode *dir, struct bytes name);
-
-/* Inserts a link into its inode's list. `at` points to ext->links, or to the `next` field of a link in that list. */
-void inode_link_insert(struct inode_link **at, struct inode_link *link);
-/* Removes a link from its inode's list, and frees it. */
-void inode_link_free(struct inode_link *link, struct mem *mem);
+/* Returns whether the embedded dentry is the inode's only name. Otherwise the names, if any, are in ext->links. */
+static inline bool inode_embeds_name(const struct inode *inode) { return inode->dentry.dir; }
 
 static inline struct inode_link *inode_link_of(const struct dentry *dentry)
 {
     return container_of(dentry, struct inode_link, dentry);
+}
+
+/* Returns the inode that a dentry refers to. */
+static inline struct inode *dentry_inode(const struct dentry *dentry)
+{
+    return dentry->kind == DENTRY_EMBEDDED ? container_of(dentry, struct inode, dentry) : inode_link_of(dentry)->inode;
+}
+
+/* Returns the inode's first dentry, or NULL if it is unlinked. */
+static inline const struct dentry *inode_first_dentry(const struct inode *inode)
+{
+    if (inode_embeds_name(inode))
+        return &inode->dentry;
+    const struct inode_ext *ext = inode_ext(inode);
+    return ext && ext->links ? &ext->links->dentry : NULL;
 }
 
 /* Returns the next dentry of the same inode, or NULL after the last. */
@@ -186,5 +252,11 @@ static inline const struct dentry *inode_next_dentry(const struct dentry *dentry
     const struct inode_link *next = dentry->kind == DENTRY_LINK ? inode_link_of(dentry)->next : NULL;
     return next ? &next->dentry : NULL;
 }
+
+/* Returns a directory's only dentry, or NULL for the root or an unlinked directory. `inode` must be a directory. */
+struct dentry *inode_dir_dentry(const struct inode *inode);
+
+/* Returns whether the inode is `top`, or its first name is below `top`. Returns false if either is NULL. */
+bool inode_is_within(const struct inode *inode, const struct inode *top);
 
 #endif

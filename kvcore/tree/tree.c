@@ -5,7 +5,6 @@
 #include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/tree/bulk.h"
 #include "kvcore/tree/id_map.h"
 #include "kvcore/tree/walk_cache.h"
 
@@ -22,29 +21,17 @@ struct tree *tree_new(uint64_t hash_seed, uint32_t root_uid, uint32_t root_gid, 
     tree->hash_seed = hash_seed;
     for (unsigned slot = 0; slot < SLOTS; slot++)
         tree->slots[slot].next_sequence = 1;
-    struct inode *root =
-        inode_new(&tree->mem, ROOT_ID, (uint16_t)(S_IFDIR | (root_mode & 07777)), (struct bytes){0}, 0);
-    if (!root)
+    tree->root = inode_new(&tree->mem, &(struct inode_spec){.id = ROOT_ID,
+                                                            .mtime_ns = time_ns,
+                                                            .mode = S_IFDIR | (root_mode & 07777),
+                                                            .attrs = inode_initial_attrs(time_ns, root_uid, root_gid),
+                                                            .hash_seed = hash_seed});
+    if (!tree->root)
         goto err_tree;
-    root->uid = root_uid;
-    root->gid = root_gid;
-    root->mtime_ns = root->btime_ns = time_ns;
-    struct inode *extended = inode_extend(root, &tree->mem);
-    if (!extended)
-        goto err_root;
-    root = extended;
-    root->flags |= INODE_LINKED;
-    inode_ext(root)->nlink = 2;
-    inode_ext(root)->dir = dir_new(&tree->mem, hash_seed);
-    if (!inode_ext(root)->dir)
-        goto err_root;
     tree->slots[0].next_sequence = ROOT_ID + 1;
-    tree->root = root;
     tree->inode_count = 1;
     return tree;
 
-err_root:
-    inode_free(root, &tree->mem);
 err_tree:
     free(tree->path);
     free(tree);
@@ -76,10 +63,9 @@ void tree_free(struct tree *tree)
     id_map_close(tree);
     radix_close(&tree->emptied, &tree->mem);
     radix_close(&tree->empty_transient, &tree->mem);
-    mem_free(&tree->mem, tree->expiry.files.entries);
-    mem_free(&tree->mem, tree->expiry.dirs.entries);
-    bulk_free(tree);
-    CHECK(tree->mem.used == 0);
+    expiry_index_close(&tree->expiry.files, &tree->mem);
+    expiry_index_close(&tree->expiry.dirs, &tree->mem);
+    CHECK(tree->mem.used == 0 && tree->order_mem.used == 0);
     free(tree->path);
     free(tree);
 }
@@ -405,10 +391,10 @@ size_t tree_value(const struct inode *inode, uint64_t offset, uint64_t length, s
     if (inode->flags & INODE_ROPE)
         return rope_pieces(&inode_ext(inode)->rope, offset, length, pieces, max, ret_bytes);
     *ret_bytes = 0;
-    if (offset >= inode->inline_len || length == 0)
+    if (offset >= inode_inline_len(inode) || length == 0)
         return 0;
     CHECK(max > 0);
-    uint64_t left = inode->inline_len - offset;
+    uint64_t left = inode_inline_len(inode) - offset;
     *ret_bytes = length < left ? length : left;
     pieces[0] = (struct bytes){inode_inline(inode) + offset, *ret_bytes};
     return 1;
@@ -418,15 +404,18 @@ int tree_seek(const struct inode *inode, uint64_t offset, bool hole, uint64_t *r
 {
     if (inode->flags & INODE_ROPE)
         return rope_seek(&inode_ext(inode)->rope, offset, hole, ret_offset);
-    if (offset >= inode->inline_len)
+    if (offset >= inode_inline_len(inode))
         return -ENXIO;
-    *ret_offset = hole ? inode->inline_len : offset;
+    *ret_offset = hole ? inode_inline_len(inode) : offset;
     return 0;
 }
 
 uint64_t tree_set_cost(const struct inode *inode, uint64_t length)
 {
-    uint64_t before = inode->flags & INODE_ROPE ? rope_memory_bytes(&inode_ext(inode)->rope, false) : inode->inline_len;
+    if (length <= INLINE_BYTES_MAX && !(inode->flags & INODE_ROPE))
+        return inode_resize_cost(inode, length);
+    uint64_t before =
+        inode->flags & INODE_ROPE ? rope_memory_bytes(&inode_ext(inode)->rope, false) : inode_inline_len(inode);
     uint64_t after = length > INLINE_BYTES_MAX ? rope_cost(length) + inode_ext_cost(inode) : length;
     return after > before ? after - before : 0;
 }
@@ -440,7 +429,7 @@ uint64_t tree_write_cost(const struct inode *inode, uint64_t offset, uint64_t le
     uint64_t end = offset + length;
     if (end > INLINE_BYTES_MAX)
         return rope_write_cost(&(struct rope){0}, offset, length) + inode_ext_cost(inode);
-    return end > inode->inline_len ? end - inode->inline_len : 0;
+    return inode_resize_cost(inode, end);
 }
 
 uint64_t tree_truncate_cost(const struct inode *inode, uint64_t offset)

@@ -16,7 +16,7 @@
  * - nlink is the number of names. For a directory it is 2 plus the number of subdirectories, or 0 if unlinked.
  * - A directory's file counts are the sum over its entries (file_counts.h).
  * - An unlinked inode has a hold and no expiry time.
- * - The expiry heaps contain exactly the inodes with INODE_EXPIRES.
+ * - The expiry index contains exactly the inodes with INODE_EXPIRES.
  */
 #ifndef KV_TREE_TREE_H
 #define KV_TREE_TREE_H
@@ -28,7 +28,7 @@
 #include "kvcore/tree/dir_path.h"
 #include "kvcore/tree/effect.h"
 #include "kvcore/tree/expiry.h"
-#include "kvcore/tree/inode.h"
+#include "kvcore/tree/inode_alloc.h"
 #include "kvcore/tree/walk_batch.h"
 
 struct tree_slot {
@@ -38,6 +38,7 @@ struct tree_slot {
 
 struct tree {
     struct mem mem;
+    struct mem order_mem; /* the name indexes (dir.h); separate, so that a listing never fills the store */
     uint64_t hash_seed;
     uint64_t base_sequence;  /* lower bound for the sequence number of every inode except the root */
     uint64_t first_sequence; /* lower bound for the sequence numbers of new inodes */
@@ -48,7 +49,6 @@ struct tree {
     bool has_set_setting;               /* the same for user.kv.set alone */
     struct radix emptied;               /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
     struct radix empty_transient;       /* ids of empty directories with DIR_TRANSIENT; the values are the store's */
-    struct bulk *bulk;                  /* NULL unless a bulk load is in progress */
     struct cow_hook *cow_hook;          /* NULL unless a snapshot is in progress (cow_hook.h) */
     struct dir_path *path;              /* a cache, which read-only functions also update */
     struct walk_batch batch;            /* the resolved keys of pipelined requests */
@@ -155,12 +155,6 @@ struct tree_walk_hook {
 /* Like tree_walk_within, but calls `hook` before each step. */
 int tree_walk_hooked(const struct tree *tree, const struct slot_set *slots, struct tree_walk_hook *hook,
                      struct bytes key, bool follow, int64_t now_ns, struct lookup_result *ret_result);
-
-/* Bulk loading: between begin and end, directories do not maintain their name index, so listing by name and tree_verify
- * are unavailable. Bulk loads do not nest. If begin returns -ENOMEM, no load has started. If end returns -ENOMEM, the
- * load is still in progress and end may be retried. tree_free may be called during a load. */
-int tree_bulk_begin(struct tree *tree);
-int tree_bulk_end(struct tree *tree);
 
 /* Returns the id for a new inode named `name` in `dir`: the key's hash slot, and that slot's next sequence number. */
 uint64_t tree_next_id(const struct tree *tree, const struct inode *dir, struct bytes name);

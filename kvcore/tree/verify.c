@@ -5,30 +5,37 @@
 
 enum { PAGE = 64 };
 
+static void verify_name_order(const struct dir *dir)
+{
+    struct dentry *page[PAGE];
+    size_t seen = 0, count;
+    for (struct bytes after = {0}; (count = dir_list(dir, after, page, PAGE)); seen += count)
+        for (size_t i = 0; i < count; i++) {
+            CHECK(!after.data || bytes_compare(after, dentry_name(page[i])) < 0);
+            after = dentry_name(page[i]);
+            CHECK(dir_find(dir, after) == page[i]);
+        }
+    CHECK(seen == dir_count(dir));
+}
+
 /* Verifies both indexes of a directory, and that each dentry is consistent with its inode. Returns the number of
  * subdirectories. */
 static uint32_t verify_dir(const struct tree *tree, const struct inode *dir)
 {
-    struct dentry *page[PAGE];
     uint32_t subdirs = 0;
     struct file_counts sum = {0};
     size_t seen = 0, count;
-    for (struct bytes after = {0}; (count = dir_list(inode_dir(dir), after, page, PAGE));) {
-        for (size_t i = 0; i < count; i++) {
-            struct bytes name = dentry_name(page[i]);
-            CHECK(!after.data || bytes_compare(after, name) < 0);
-            CHECK(page[i]->dir == dir);
-            CHECK(dir_find(inode_dir(dir), name) == page[i]);
-            struct inode *inode = dentry_inode(page[i]);
-            CHECK(tree_find(tree, inode->id) == inode);
-            CHECK(((inode->flags & INODE_LINKED) != 0) == (page[i]->kind == DENTRY_LINK));
-            subdirs += inode_is_dir(inode);
-            sum.files += file_counts_of(inode).files;
-            sum.expiring += file_counts_of(inode).expiring;
-            after = name;
-        }
-        seen += count;
+    for (const struct dentry *name = NULL; (name = dir_next(inode_dir(dir), name)); seen++) {
+        const struct inode *inode = dentry_inode(name);
+        CHECK(name->dir == dir && dir_find(inode_dir(dir), dentry_name(name)) == name);
+        CHECK(tree_find(tree, inode->id) == inode);
+        CHECK(inode_embeds_name(inode) == (name->kind == DENTRY_EMBEDDED));
+        subdirs += inode_is_dir(inode);
+        sum.files += file_counts_of(inode).files;
+        sum.expiring += file_counts_of(inode).expiring;
     }
+    if (dir_has_order(inode_dir(dir)))
+        verify_name_order(inode_dir(dir));
     CHECK(seen == dir_count(inode_dir(dir)));
     CHECK(sum.files == file_counts_of(dir).files && sum.expiring == file_counts_of(dir).expiring);
     CHECK(seen == 0 || !radix_find(&tree->empty_transient, dir->id));
@@ -42,8 +49,8 @@ static uint32_t verify_dir(const struct tree *tree, const struct inode *dir)
 /* Verifies the inode's names, and returns their number. */
 static uint32_t verify_names(const struct inode *inode)
 {
-    if (!(inode->flags & INODE_LINKED)) {
-        CHECK(!inode_is_dir(inode) && inode->dentry.dir && inode_nlink(inode) == 1);
+    if (inode_embeds_name(inode)) {
+        CHECK(!inode_ext(inode) || (inode_ext(inode)->nlink == 1 && !inode_ext(inode)->links));
         CHECK(dir_find(inode_dir(inode->dentry.dir), dentry_name(&inode->dentry)) == &inode->dentry);
         return 1;
     }
@@ -55,30 +62,18 @@ static uint32_t verify_names(const struct inode *inode)
     }
     CHECK(inode_is_dir(inode) ? names <= 1 : ext->nlink == names);
     CHECK(names > 0 || inode->id == ROOT_ID || (ext->holds > 0 && !(inode->flags & INODE_EXPIRES)));
-    CHECK(names == 0 || !(inode->flags & INODE_TMPFILE));
+    CHECK(names == 0 || !ext->is_tmpfile);
     return names;
 }
 
 static void verify_inode(const struct tree *tree, const struct inode *inode)
 {
-    struct inode_ext *ext = inode_ext(inode);
-    CHECK(!(inode->flags & (INODE_LINKED | INODE_ROPE | INODE_EXPIRES)) || ext);
+    CHECK(inode_ext(inode) || (inode_embeds_name(inode) && !(inode->flags & INODE_ROPE)));
+    CHECK((inode_attrs(inode).expires_ns != INT64_MAX) == ((inode->flags & INODE_EXPIRES) != 0));
     if (inode_is_dir(inode)) {
         uint32_t subdirs = verify_dir(tree, inode);
-        CHECK(ext->nlink == (ext->links || inode->id == ROOT_ID ? 2 + subdirs : 0));
+        CHECK(inode_nlink(inode) == (inode_dir_dentry(inode) || inode->id == ROOT_ID ? 2 + subdirs : 0));
     }
-    if (inode->flags & INODE_EXPIRES) {
-        const struct expiry_heap *heap = inode_is_dir(inode) ? &tree->expiry.dirs : &tree->expiry.files;
-        CHECK(ext->expiry_index < heap->count);
-        CHECK(heap->entries[ext->expiry_index].id == inode->id);
-        CHECK(heap->entries[ext->expiry_index].expires_ns == ext->expires_ns);
-    }
-}
-
-static void verify_heap(const struct expiry_heap *heap)
-{
-    for (size_t i = 1; i < heap->count; i++)
-        CHECK(heap->entries[(i - 1) / 2].expires_ns <= heap->entries[i].expires_ns);
 }
 
 void tree_verify(const struct tree *tree)
@@ -103,6 +98,6 @@ void tree_verify(const struct tree *tree)
     CHECK(names == entries);
     CHECK(expiring == expiry_count(&tree->expiry));
     CHECK(expiring_dirs == tree->expiry.dirs.count);
-    verify_heap(&tree->expiry.files);
-    verify_heap(&tree->expiry.dirs);
+    expiry_index_verify(&tree->expiry.files);
+    expiry_index_verify(&tree->expiry.dirs);
 }

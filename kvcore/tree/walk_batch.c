@@ -21,16 +21,13 @@ static void find_components(struct walker *walkers, struct dir_lookup *lookups, 
     for (size_t i = 0; i < count; i++) {
         struct walker *walker = &walkers[i];
         const struct walk_batch_entry *entry = walker->entry;
-        prefetch_line(&inode_ext(entry->dir)->dir);
+        lookups[i].dir = inode_dir(entry->dir);
+        prefetch_line(lookups[i].dir);
         size_t left = (size_t)(entry->key.data + entry->key.len - walker->at);
         const char *slash = memchr(walker->at, '/', left);
         lookups[i].name = bytes_make(walker->at, slash ? (size_t)(slash - walker->at) : left);
         walker->at = slash ? slash + 1 : NULL;
         walker->may_expire |= entry->dir->flags & INODE_EXPIRES;
-    }
-    for (size_t i = 0; i < count; i++) {
-        lookups[i].dir = inode_dir(walkers[i].entry->dir);
-        prefetch_line(lookups[i].dir);
     }
     dir_find_many(lookups, count);
     for (size_t i = 0; i < count; i++)
@@ -49,7 +46,7 @@ static size_t advance(struct walker *walkers, const struct dir_lookup *lookups, 
         struct walk_batch_entry *entry = walkers[i].entry;
         if (!walkers[i].at) {
             prefetch_line(inode->flags & INODE_EXT ? (void *)inode_ext(inode)
-                                                   : inode_inline(inode) + inode->inline_len / 2);
+                                                   : inode_inline(inode) + inode->short_len / 2);
             entry->name = lookups[i].name;
             entry->inode = walkers[i].may_expire || S_ISLNK(inode->mode) ? NULL : inode;
         } else if (inode_is_dir(inode)) {
@@ -116,8 +113,6 @@ void walk_batch_prefetch_ids(const struct tree *tree, const uint64_t *ids, size_
 {
     enum { TAIL_OFFSET = sizeof(struct inode) + 32 }; /* just after a typical name, where the inline value starts */
     struct radix_lookup lookups[WALK_BATCH_MAX];
-    const struct inode *dirs[WALK_BATCH_MAX];
-    size_t dir_count = 0;
     CHECK(count <= WALK_BATCH_MAX);
     for (size_t i = 0; i < count; i++)
         lookups[i] = (struct radix_lookup){.radix = &tree->slots[id_slot(ids[i])].inodes,
@@ -129,13 +124,7 @@ void walk_batch_prefetch_ids(const struct tree *tree, const uint64_t *ids, size_
     }
     for (size_t i = 0; i < count; i++) {
         const struct inode *inode = lookups[i].value;
-        if (inode && !(inode->flags & INODE_LINKED)) {
-            dirs[dir_count++] = inode->dentry.dir;
+        if (inode && inode_embeds_name(inode))
             prefetch_line(&inode->dentry.dir->dentry);
-        }
     }
-    for (size_t i = 0; i < dir_count; i++)
-        prefetch_line(&inode_ext(dirs[i])->links);
-    for (size_t i = 0; i < dir_count; i++)
-        prefetch_line(inode_dir_dentry(dirs[i]));
 }

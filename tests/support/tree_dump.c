@@ -4,7 +4,6 @@
 #include "kvcore/base/crc32c.h"
 #include "kvcore/containers/chunk.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/containers/xattr.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -18,60 +17,58 @@ static void dump_name(FILE *out, const char *what, const struct dentry *dentry)
 
 static void dump_names(FILE *out, const struct inode *inode)
 {
-    if (!(inode->flags & INODE_LINKED)) {
-        dump_name(out, "name", &inode->dentry);
-        return;
-    }
-    for (const struct inode_link *link = inode_ext(inode)->links; link; link = link->next)
-        dump_name(out, "name", &link->dentry);
+    for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name))
+        dump_name(out, "name", name);
+}
+
+/* A value that was a rope may be inline after a load, and then stores zeros that a rope omits at the end of chunk 0. */
+static void dump_chunk(FILE *out, uint64_t number, const char *bytes, size_t len)
+{
+    while (number == 0 && len > 0 && len <= INLINE_BYTES_MAX && bytes[len - 1] == 0)
+        len--;
+    if (len)
+        fprintf(out, " %" PRIu64 ":%zu:%08x", number, len, crc32c(0, bytes, len));
 }
 
 static void dump_value(FILE *out, const struct inode *inode)
 {
+    const struct chunk *chunk;
     if (!(inode->flags & INODE_ROPE)) {
-        fprintf(out, " inline %u %08x", inode->inline_len, crc32c(0, inode_inline(inode), inode->inline_len));
+        dump_chunk(out, 0, inode_inline(inode), inode_inline_len(inode));
         return;
     }
-    const struct rope *rope = &inode_ext(inode)->rope;
-    const struct chunk *chunk;
-    fprintf(out, " rope %" PRIu64, rope->size);
-    for (uint64_t number = 0; (chunk = rope_next_chunk(rope, number, &number)); number++)
-        fprintf(out, " %" PRIu64 ":%u:%08x", number, chunk->length, crc32c(0, chunk->bytes, chunk->length));
+    for (uint64_t number = 0; (chunk = rope_next_chunk(&inode_ext(inode)->rope, number, &number)); number++)
+        dump_chunk(out, number, chunk->bytes, chunk->length);
 }
 
 static void dump_dir(FILE *out, const struct inode *inode)
 {
     const struct dir *dir = inode_dir(inode);
-    struct dentry *page[PAGE];
     struct dir_scan_entry found[PAGE];
     size_t count;
     for (uint64_t after = 0; (count = dir_scan(dir, after, found, PAGE)); after = found[count - 1].cookie)
         for (size_t i = 0; i < count; i++)
             fprintf(out, "\n  %" PRIx64 " at %" PRIx64, dentry_inode(found[i].dentry)->id, found[i].cookie);
-
-    for (struct bytes after = {0}; (count = dir_list(dir, after, page, PAGE)); after = dentry_name(page[count - 1]))
-        for (size_t i = 0; i < count; i++)
-            fprintf(out, "\n  %.*s", page[i]->name_len, page[i]->name);
 }
 
 static void dump_xattrs(FILE *out, const struct inode *inode)
 {
     struct bytes name, value;
-    for (size_t at = 0; xattrs_next(inode_ext(inode)->xattrs, &at, &name, &value);)
+    for (size_t at = 0; inode_next_xattr(inode, &at, &name, &value);)
         fprintf(out, " xattr %.*s=%zu:%08x", (int)name.len, name.data, value.len, crc32c(0, value.data, value.len));
 }
 
 static void dump_inode(FILE *out, const struct inode *inode)
 {
     fprintf(out, "%" PRIx64 " version %" PRIu64 " mode %o owner %u:%u nlink %u size %" PRIu64, inode->id,
-            inode->version, inode->mode, inode->uid, inode->gid, inode_nlink(inode), inode_size(inode));
+            inode->version, inode->mode, inode_owner(inode).uid, inode_owner(inode).gid, inode_nlink(inode),
+            inode_size(inode));
     fprintf(out, " m %" PRId64 " c %" PRId64 " a %" PRId64 " b %" PRId64 " expires %" PRId64, inode->mtime_ns,
-            inode_ctime_ns(inode), inode_atime_ns(inode), inode->btime_ns, inode_expires_ns(inode));
+            inode_ctime_ns(inode), inode_atime_ns(inode), inode_btime_ns(inode), inode_expires_ns(inode));
     fprintf(out, " holds %u%s", inode_ext(inode) ? inode_ext(inode)->holds : 0,
-            inode->flags & INODE_TMPFILE ? " unnamed" : "");
+            inode_is_tmpfile(inode) ? " unnamed" : "");
     dump_names(out, inode);
-    if (inode_ext(inode))
-        dump_xattrs(out, inode);
+    dump_xattrs(out, inode);
     if (inode_is_dir(inode))
         dump_dir(out, inode);
     else if (S_ISREG(inode->mode) || S_ISLNK(inode->mode))

@@ -103,10 +103,10 @@ static void compare_inode(const struct model *model, const struct tree *tree, co
     assert_int_equal(inode->id, expected->id);
     assert_int_equal(inode->version, expected->version);
     assert_int_equal(inode->mode, expected->mode);
-    assert_int_equal(inode->uid, expected->uid);
-    assert_int_equal(inode->gid, expected->gid);
+    assert_int_equal(inode_owner(inode).uid, expected->uid);
+    assert_int_equal(inode_owner(inode).gid, expected->gid);
     assert_int_equal(inode->mtime_ns, expected->mtime_ns);
-    assert_int_equal(inode->btime_ns, expected->btime_ns);
+    assert_int_equal(inode_btime_ns(inode), expected->btime_ns);
     assert_int_equal(inode_ctime_ns(inode), expected->ctime_ns);
     assert_int_equal(inode_atime_ns(inode), expected->atime_ns);
     assert_int_equal(inode_expires_ns(inode), expected->expires_ns);

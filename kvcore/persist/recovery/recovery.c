@@ -277,12 +277,6 @@ static int check_log_end(struct recovery_run *run, int replayed, struct log_tail
     return 0;
 }
 
-static int end_bulk(struct recovery_run *run)
-{
-    int rc = run->tree->bulk ? tree_bulk_end(run->tree) : 0;
-    return rc < 0 ? fail_on(run, "the data", rc) : 0;
-}
-
 static void fill_result(struct recovery_run *run, const struct log_tail *tail, struct recovery *recovery)
 {
     const struct replay *replay = &run->replay;
@@ -315,15 +309,11 @@ static int run_all(struct recovery_run *run, struct recovery *ret_recovery)
     int rc = load_snapshot(run);
     if (rc == 0)
         rc = make_tree(run);
-    if (rc == 0 && !run->tree->bulk)
-        rc = tree_bulk_begin(run->tree) < 0 ? fail_on(run, "the data", -ENOMEM) : 0;
     if (rc < 0)
         return rc;
     rc = replay_log(run);
     if (rc == 0 || rc == -EBADMSG)
         rc = check_log_end(run, rc, &tail);
-    if (rc == 0)
-        rc = end_bulk(run);
     if (rc == 0)
         fill_result(run, &tail, ret_recovery);
     return rc;

@@ -179,14 +179,31 @@ int block_queue_put_slots(struct block_queue *blocks, const uint64_t next_sequen
     return 0;
 }
 
+static int put_inline_as_chunk(struct block_queue *blocks, const struct inode_record *record)
+{
+    char *at = reserve(blocks, CODEC_CHUNK_HEADER_MAX + record->value.len);
+    if (!at)
+        return blocks->error;
+    at = inode_codec_put_chunk_header(at, record->id, 0, record->value.len);
+    commit(blocks, mempcpy(at, record->value.data, record->value.len));
+    blocks->counts.chunks++;
+    return 0;
+}
+
 int block_queue_put_inode(struct block_queue *blocks, const struct inode *inode)
 {
     struct inode_record record;
     const struct inode_link *more;
-    char *at = reserve(blocks, inode_codec_bytes_max(inode));
+    /* The loader restores an inline value only from the same block. */
+    char *at = reserve(blocks, inode_codec_bytes_max(inode) + CODEC_CHUNK_HEADER_MAX + inode_inline_len(inode));
     if (!at)
         return blocks->error;
     inode_record_fill(inode, &record);
+    bool needs_chunk = record.value.len > CODEC_VALUE_BYTES_MAX;
+    if (needs_chunk) {
+        record.is_rope = true;
+        record.size = record.value.len;
+    }
     commit(blocks, inode_codec_put(at, &blocks->base, inode, &record, &more));
     blocks->counts.inodes++;
     blocks->counts.names += record.name_count;
@@ -196,7 +213,7 @@ int block_queue_put_inode(struct block_queue *blocks, const struct inode *inode)
             return blocks->error;
         commit(blocks, inode_codec_put_names(at, &more));
     }
-    return 0;
+    return needs_chunk ? put_inline_as_chunk(blocks, &record) : 0;
 }
 
 /* Adds a reference to a chunk at the end of the open block. Returns -ENOMEM on failure. */

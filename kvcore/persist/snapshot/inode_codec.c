@@ -4,7 +4,6 @@
 #include "kvcore/persist/snapshot/inode_codec.h"
 
 #include "kvcore/base/limits.h"
-#include "kvcore/containers/xattr.h"
 #include "kvcore/tree/tree.h"
 
 enum delta_field {
@@ -50,14 +49,11 @@ static char *put_bytes(char *at, struct bytes bytes)
 
 size_t inode_codec_bytes_max(const struct inode *inode)
 {
-    const struct inode_ext *ext = inode_ext(inode);
-    size_t bytes = 3 + VARINTS_MAX * VARINT_BYTES_MAX + NAME_BYTES_MAX + INLINE_BYTES_MAX, at = 0;
+    size_t bytes = 3 + VARINTS_MAX * VARINT_BYTES_MAX + NAME_BYTES_MAX + CODEC_VALUE_BYTES_MAX, at = 0;
     struct bytes name, value;
-    if (!ext)
-        return bytes;
-    while (xattrs_next(ext->xattrs, &at, &name, &value))
+    while (inode_next_xattr(inode, &at, &name, &value))
         bytes += name.len + value.len + 2 * VARINT_BYTES_MAX;
-    return inode->flags & INODE_LINKED ? bytes + CODEC_NAMES_MAX * CODEC_NAME_BYTES_MAX : bytes;
+    return inode_embeds_name(inode) ? bytes : bytes + CODEC_NAMES_MAX * CODEC_NAME_BYTES_MAX;
 }
 
 static unsigned delta_fields(const struct inode_codec_base *base, const struct inode_record *record, unsigned extra)
@@ -141,14 +137,14 @@ static char *put_extra(char *at, unsigned extra, const struct inode_record *reco
     return extra & EXTRA_ROPE ? put_varint(at, record->size) : at;
 }
 
-static char *put_xattrs(char *at, const struct xattrs *xattrs)
+static char *put_xattrs(char *at, const struct inode *inode)
 {
     struct bytes name, value;
     uint64_t count = 0;
-    for (size_t i = 0; xattrs_next(xattrs, &i, &name, &value);)
+    for (size_t i = 0; inode_next_xattr(inode, &i, &name, &value);)
         count++;
     at = put_varint(at, count);
-    for (size_t i = 0; xattrs_next(xattrs, &i, &name, &value);)
+    for (size_t i = 0; inode_next_xattr(inode, &i, &name, &value);)
         at = put_bytes(put_bytes(at, name), value);
     return at;
 }
@@ -171,7 +167,7 @@ char *inode_codec_put(char *at, struct inode_codec_base *base, const struct inod
     set_base(base, record);
     if (*ret_next)
         at = put_links(at, ret_next, record->name_count < CODEC_NAMES_MAX ? record->name_count : CODEC_NAMES_MAX);
-    return extra & EXTRA_XATTRS ? put_xattrs(at, inode_ext(inode)->xattrs) : at;
+    return extra & EXTRA_XATTRS ? put_xattrs(at, inode) : at;
 }
 
 char *inode_codec_put_names(char *at, const struct inode_link **next)
@@ -294,4 +290,20 @@ void inode_codec_get_chunk(struct decode *decode, struct chunk_record *ret_chunk
     ret_chunk->id = get_id(decode);
     ret_chunk->number = decode_varint_to(decode, VALUE_BYTES_MAX / CHUNK_BYTES);
     ret_chunk->data = decode_bytes(decode);
+}
+
+bool inode_codec_get_inline(struct decode *decode, struct inode_record *record)
+{
+    struct decode ahead = *decode;
+    struct chunk_record chunk;
+    if (!record->is_rope || record->size == 0 || record->size > INLINE_BYTES_MAX || record->name_count != 1 ||
+        record->has_xattrs || inode_codec_get_kind(&ahead) != CODEC_CHUNK)
+        return false;
+    inode_codec_get_chunk(&ahead, &chunk);
+    if (ahead.bad || chunk.id != record->id || chunk.number != 0 || chunk.data.len != record->size)
+        return false;
+    record->is_rope = false;
+    record->value = chunk.data;
+    *decode = ahead;
+    return true;
 }

@@ -18,7 +18,8 @@ enum codec_kind {
 };
 
 enum {
-    CODEC_NAMES_MAX = 64, /* most names in one record */
+    CODEC_VALUE_BYTES_MAX = 255, /* a longer value follows its inode in chunk records, however it is stored in memory */
+    CODEC_NAMES_MAX = 64,        /* most names in one record */
     CODEC_NAME_BYTES_MAX = 2 * VARINT_BYTES_MAX + 2 + NAME_BYTES_MAX,
     CODEC_CHUNK_HEADER_MAX = 1 + 4 * VARINT_BYTES_MAX,
 };
@@ -58,5 +59,8 @@ void inode_codec_get_name(struct decode *decode, uint64_t *ret_dir, struct bytes
 uint64_t inode_codec_get_count(struct decode *decode, uint64_t max);
 void inode_codec_get_xattr(struct decode *decode, struct bytes *ret_name, struct bytes *ret_value);
 void inode_codec_get_chunk(struct decode *decode, struct chunk_record *ret_chunk);
+/* If the next record is a chunk with the whole value of this inode, and the value fits inline, moves it into *record
+ * and returns true. Otherwise consumes nothing. */
+bool inode_codec_get_inline(struct decode *decode, struct inode_record *record);
 
 #endif

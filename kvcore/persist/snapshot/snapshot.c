@@ -144,7 +144,8 @@ uint64_t snapshot_overhead_bytes(struct snapshot *snapshot)
 uint64_t snapshot_bytes_max(const struct tree *tree)
 {
     enum { FIXED_BYTES = 384 << 10 }; /* the header, the slots and end blocks, and the last inode block */
-    uint64_t bytes = tree->mem.used - tree->mem.retained + tree->mem.shared;
+    enum { INODE_EXCESS_BYTES = 24 }; /* a record spells out attributes that have a default in memory */
+    uint64_t bytes = tree->mem.used - tree->mem.retained + tree->mem.shared + tree->inode_count * INODE_EXCESS_BYTES;
     return bytes + bytes / 32 + FIXED_BYTES;
 }
 

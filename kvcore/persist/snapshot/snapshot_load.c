@@ -52,6 +52,7 @@ static int load_inode(struct snapshot_loader *loader, struct decode *decode, str
     if (decode->bad)
         return 0;
     loader->counts.inodes++;
+    loader->counts.chunks += inode_codec_get_inline(decode, &record);
     int rc = loader->build ? forward_error(loader, tree_loader_add_inode(loader->build, &record)) : 0;
     if (record.name_count == 1)
         loader->counts.names++;

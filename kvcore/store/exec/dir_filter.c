@@ -200,7 +200,7 @@ int dir_filter_scan(const struct exec *exec, const struct inode *dir, uint64_t a
     struct buf page = {0};
     filter_init(&filter, exec, dir);
     int rc = gather_by_scan(&filter, after, max, FIRST_SCAN_PAGES * max, &page);
-    if (rc == ABORTED)
+    if (rc == ABORTED && (rc = exec_prepare_list(exec, dir)) == 0)
         rc = gather_by_name(&filter, after, (size_t)sqrt((double)max * (double)dir_count(filter.dir)), &page);
     if (rc == ABORTED)
         rc = gather_by_scan(&filter, after, max, SIZE_MAX, &page);

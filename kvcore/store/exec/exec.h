@@ -48,6 +48,7 @@ struct exec {
     int64_t redis_work;      /* done by the request's slow Redis commands (redis/call.h) */
     bool is_admitted;        /* exec_admit has succeeded */
     bool keeps_access;       /* a file passes through a temporary name, which must not revoke any user's access */
+    bool sets_expiry;        /* the file that is being created will get a time to live */
     bool changed;
     bool has_effects;         /* the request has changed the tree, not only sessions */
     bool wants_post_op_attrs; /* changed inodes are collected in store->post_op_attrs */
@@ -133,6 +134,9 @@ void exec_set_time(struct exec *exec);
  * exec_begin. */
 void exec_refresh(struct exec *exec);
 void exec_end(struct exec *exec);
+
+/* Prepares a directory for dir_list. Returns 0, -ENOMEM, or -EINPROGRESS if the request must yield. */
+int exec_prepare_list(const struct exec *exec, const struct inode *dir);
 
 /* Returns the lease duration: how long a session may be unresponsive before it loses what it holds. */
 static inline int64_t store_lease_ms(const struct store *store)

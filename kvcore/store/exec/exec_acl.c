@@ -50,7 +50,7 @@ uint32_t exec_permitted_mode(const struct exec *exec, const struct inode *inode,
         return mode;
     for (size_t at = 0; at + sizeof group <= groups.len; at += sizeof group) {
         memcpy(&group, groups.data + at, sizeof group);
-        if (le32toh(group) == inode->gid)
+        if (le32toh(group) == inode_owner(inode).gid)
             return mode;
     }
     return mode & ~(uint32_t)S_ISGID;

@@ -6,7 +6,7 @@
 #include "kvcore/store/exec/exec.h"
 
 enum {
-    CHECK_BATCH = 64,
+    CHECK_BATCH = 256,
     SKIPPED_MAX = 1024,    /* expired inodes that a search may skip because they are migrating */
     CHECKED_MAX = 1 << 19, /* entries of one directory; checking this many takes about 50 ms */
 };
@@ -57,18 +57,16 @@ int exec_expire(struct exec *exec, struct inode *inode)
 
 int exec_check_children_expired(const struct exec *exec, const struct inode *dir)
 {
-    struct dentry *found[CHECK_BATCH];
-    struct bytes after = {0};
+    struct dir_scan_entry found[CHECK_BATCH];
     size_t count;
     if (!expiry_due(exec->tree, exec->expiry_now_ns) || dir_count(inode_dir(dir)) > CHECKED_MAX)
         return -ENOTEMPTY;
-    for (; (count = dir_list(inode_dir(dir), after, found, CHECK_BATCH)); after = dentry_name(found[count - 1])) {
-        for (size_t i = 0; i < count; i++) /* inodes are scattered in memory, so prefetch them all */
-            prefetch_line(found[i]);
+    for (uint64_t after = 0; (count = dir_scan(inode_dir(dir), after, found, CHECK_BATCH));
+         after = found[count - 1].cookie) {
         for (size_t i = 0; i < count; i++)
-            prefetch_line(inode_ext(dentry_inode(found[i])));
+            prefetch_line(inode_ext(dentry_inode(found[i].dentry)));
         for (size_t i = 0; i < count; i++)
-            if (!inode_has_expired(dentry_inode(found[i]), exec->expiry_now_ns))
+            if (!inode_has_expired(dentry_inode(found[i].dentry), exec->expiry_now_ns))
                 return -ENOTEMPTY;
     }
     return 0;

@@ -57,23 +57,24 @@ static void subtract_foreign_copies(const struct exec *exec, const struct inode 
 void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct kv_attr *ret_attr)
 {
     const struct inode_ext *ext = inode_ext(inode);
+    const struct inode_attrs attrs = inode_attrs(inode);
     bool expires = inode->flags & INODE_EXPIRES && !inode_has_expired(inode, exec->expiry_now_ns);
     bool device = S_ISBLK(inode->mode) || S_ISCHR(inode->mode);
     *ret_attr = (struct kv_attr){
         .id = inode->id,
         .version = inode->version,
         .mode = inode->mode,
-        .uid = inode->uid,
-        .gid = inode->gid,
+        .uid = attrs.owner.uid,
+        .gid = attrs.owner.gid,
         .nlink = nlink_of(exec, inode),
         .size = inode_size(inode),
         .stored = inode_stored_bytes(inode),
-        .atime_ns = inode_atime_ns(inode),
+        .atime_ns = attrs.atime_ns,
         .mtime_ns = inode->mtime_ns,
-        .ctime_ns = inode_ctime_ns(inode),
-        .btime_ns = inode->btime_ns,
+        .ctime_ns = attrs.ctime_ns,
+        .btime_ns = attrs.btime_ns,
         .rdev = device ? ext->rdev : 0,
-        .expires_ns = expires ? ext->expires_ns + exec->store->expiry_clock.wall_offset_ns : 0,
+        .expires_ns = expires ? attrs.expires_ns + exec->store->expiry_clock.wall_offset_ns : 0,
         .no_xattrs = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(inode),
     };
     if (exec->tree->spreads && tree_spread_of(exec->tree, inode))

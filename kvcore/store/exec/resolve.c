@@ -239,7 +239,7 @@ int exec_find_inode(struct exec *exec, const struct kv_ref *ref, struct inode **
     int rc = find_inode(exec, ref, &inode);
     if (rc < 0)
         return rc;
-    if (exec->request->options & KV_OPT_IF_OWNER && inode->uid != exec->request->if_owner)
+    if (exec->request->options & KV_OPT_IF_OWNER && inode_owner(inode).uid != exec->request->if_owner)
         return -EPERM;
     *ret_inode = inode;
     return 0;
@@ -301,7 +301,8 @@ uint64_t exec_create_cost(const struct exec *exec, const struct lookup_result *l
 {
     struct bytes name = lookup->name, rest = lookup->rest;
     int64_t ttl_ms;
-    bool expires = exec->request->options & KV_OPT_TTL || dir_policy_default_ttl(exec->tree, lookup->dir, &ttl_ms);
+    bool expires = exec->sets_expiry || exec->request->options & KV_OPT_TTL ||
+                   dir_policy_default_ttl(exec->tree, lookup->dir, &ttl_ms);
     uint64_t bytes = exec_inherited_cost(lookup->dir, type);
     for (; rest.len; key_next(&rest, &name))
         bytes += exec_parent_cost(lookup, name.len);
@@ -317,8 +318,8 @@ int exec_make_parent(struct exec *exec, struct lookup_result *lookup)
     effect.name = lookup->name;
     effect.id = tree_next_id(exec->tree, lookup->dir, lookup->name);
     effect.mode = S_IFDIR | 0755 | (lookup->dir->mode & S_ISGID);
-    effect.uid = lookup->dir->uid;
-    effect.gid = lookup->dir->gid;
+    effect.uid = inode_owner(lookup->dir).uid;
+    effect.gid = inode_owner(lookup->dir).gid;
     int rc = exec_admit(exec, 0);
     if (rc == 0 && exec_inherits_acl(lookup->dir, S_IFDIR))
         rc = exec_create_inheriting(exec, lookup->dir, &effect, &dir);
@@ -339,21 +340,22 @@ static struct effect create_effect(const struct exec *exec, const struct inode *
                                    uint32_t default_mode)
 {
     const struct kv_request *request = exec->request;
+    struct inode_owner owner = inode_owner(dir);
     struct effect effect = exec_effect(exec, EFFECT_CREATE);
     effect.dir = dir->id;
     effect.name = name;
     effect.id = tree_next_id(exec->tree, dir, name);
     effect.mode = type | ((request->options & KV_OPT_MODE ? request->mode : default_mode) & 07777);
-    effect.uid = request->options & KV_OPT_UID ? request->uid : dir->uid;
-    effect.gid = request->options & KV_OPT_GID ? request->gid : dir->gid;
+    effect.uid = request->options & KV_OPT_UID ? request->uid : owner.uid;
+    effect.gid = request->options & KV_OPT_GID ? request->gid : owner.gid;
     /* other users' keys will be stored in this directory too */
     if (exec->authz.is_above_writable && type == S_IFDIR) {
         effect.mode = dir->mode;
-        effect.uid = dir->uid;
-        effect.gid = dir->gid;
+        effect.uid = owner.uid;
+        effect.gid = owner.gid;
     }
     if (dir->mode & S_ISGID) { /* inode(7): a new inode gets the directory's group */
-        effect.gid = dir->gid;
+        effect.gid = owner.gid;
         effect.mode |= type == S_IFDIR ? S_ISGID : 0;
     }
     return effect;
@@ -380,9 +382,8 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
     if (!lookup->dir) /* a reference by id, or the root: the inode exists */
         return -EEXIST;
     int rc = exec_check_key(exec, lookup);
-    uint64_t order_bytes = dir_order_cost(inode_dir(lookup->dir), 1);
     if (rc == 0)
-        rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, lookup, type, value.len) + order_bytes);
+        rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, lookup, type, value.len));
     if (rc == 0)
         rc = exec_remove_expired(exec, lookup);
     while (rc == 0 && lookup->rest.len)
@@ -392,6 +393,7 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
     struct effect effect = create_effect(exec, lookup->dir, lookup->name, type, default_mode);
     effect.value = value;
     effect.rdev = rdev;
+    effect.will_expire = exec->sets_expiry || exec->request->options & KV_OPT_TTL;
     rc = create(exec, lookup->dir, &effect, ret_inode);
     return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_inode);
 }

@@ -49,8 +49,8 @@ static int create_copy(struct exec *exec, const struct spread_dir *dir)
     create.id = dir->id;
     create.dir = parent->id;
     create.mode = parent->mode;
-    create.uid = parent->uid;
-    create.gid = parent->gid;
+    create.uid = inode_owner(parent).uid;
+    create.gid = inode_owner(parent).gid;
     /* If all shards were lost, no migration has given this one the cluster's base sequence. */
     int rc = align.length < exec->tree->base_sequence ? exec_apply(exec, &align) : 0;
     return rc < 0 ? rc : exec_apply(exec, &create);

@@ -90,14 +90,14 @@ static int scan_page(struct exec *exec, const struct spread_dir *spread)
 static int empty_dir(struct exec *exec, const struct spread_dir *spread, const struct inode *dir)
 {
     struct purge_cursor *cursor = &exec->store->runtime.purge;
-    struct dentry *found[PAGE];
-    size_t count = dir_list(inode_dir(dir), (struct bytes){0}, found, PAGE);
+    struct dir_scan_entry found[PAGE];
+    size_t count = dir_scan(inode_dir(dir), 0, found, PAGE);
     const struct inode *above = inode_dir_dentry(dir)->dir;
     int rc = 0;
     if (count == 0)
         cursor->dir = above->id == spread->id ? 0 : above->id;
     for (size_t i = 0; rc == 0 && i < count && cursor->dir == dir->id; i++)
-        rc = remove_or_enter(exec, found[i]);
+        rc = remove_or_enter(exec, found[i].dentry);
     return rc;
 }
 

@@ -46,7 +46,7 @@ static int check_source(struct exec *exec, const struct lookup_result *from)
     const struct kv_request *request = exec->request;
     const struct inode *inode = from->inode;
     bool is_link = request->op == KV_OP_LINK;
-    if (!inode || (is_link && inode_nlink(inode) == 0 && !(inode->flags & INODE_TMPFILE)))
+    if (!inode || (is_link && inode_nlink(inode) == 0 && !inode_is_tmpfile(inode)))
         return -ENOENT;
     if (!is_link && !from->dir)
         return inode->id == ROOT_ID ? -EBUSY : -EINVAL;

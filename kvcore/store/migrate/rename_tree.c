@@ -32,7 +32,7 @@ static uint64_t content_bytes(const struct inode *inode)
     uint64_t size = inode_is_dir(inode) ? 0 : inode_size(inode), stored = inode_stored_bytes(inode);
     uint64_t bytes = size < stored ? size : stored;
     struct bytes name, value;
-    for (size_t at = 0; inode_ext(inode) && xattrs_next(inode_ext(inode)->xattrs, &at, &name, &value);)
+    for (size_t at = 0; inode_next_xattr(inode, &at, &name, &value);)
         bytes += name.len + value.len;
     return bytes;
 }

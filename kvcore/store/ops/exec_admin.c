@@ -88,6 +88,8 @@ void store_add_info(struct store *store, struct kv_fields *fields)
     fields_gauge(fields, "memory.used_bytes", store->state.tree->mem.used, "Memory used by inodes, names and values.");
     fields_gauge(fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store),
                  "Used memory that is about to be freed, and does not count against the limit.");
+    fields_gauge(fields, "memory.name_index_bytes", store->state.tree->order_mem.used,
+                 "Memory for sorted listings of large directories, in addition to the used memory.");
     fields_gauge(fields, "memory.max_bytes", store->options.memory_bytes_max, "The limit for used memory.");
     fields_identity(fields, "memory.policy", evict_policy_names[store->evict.policy], "The setting maxmemory-policy.");
     fields_gauge(fields, "keyspace.nodes", store->state.tree->inode_count, "Inodes, including the root.");

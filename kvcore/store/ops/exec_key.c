@@ -31,8 +31,7 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_
     *ret_inode = lookup.inode;
     if (lookup.inode)
         return exec_admit_growth(exec, lookup.inode, tree_write_cost(lookup.inode, offset, length));
-    rc = exec_admit(exec, exec_create_cost(exec, &lookup, S_IFREG, offset % CHUNK_BYTES + length) +
-                              dir_order_cost(inode_dir(lookup.dir), 1));
+    rc = exec_admit(exec, exec_create_cost(exec, &lookup, S_IFREG, offset % CHUNK_BYTES + length));
     return rc < 0 ? rc : exec_create(exec, &lookup, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
 }
 

@@ -30,12 +30,11 @@ struct planned_key {
     size_t parent_count;  /* missing parents */
     uint64_t parent_cost; /* minimum memory for one missing parent */
     const struct planned_key *prefix; /* after sorting: the longest other key that is a prefix of this one */
-    const struct dir *growing;        /* the existing directory that gets a new name, or NULL */
 };
 
 struct planned_key exec_plan_key(struct bytes key, const struct lookup_result *lookup);
-/* Admits the keys together, given the sum of the memory that each needs alone: shared parents are created once, and
- * directories may build their name order. Overwrites the keys. Returns the result of exec_admit, or -E2BIG with a
+/* Admits the keys together, given the sum of the memory that each needs alone: shared parents are created once.
+ * Sorts the keys. Returns the result of exec_admit, or -E2BIG with a
  * message beyond NEW_PARENTS_MAX. */
 int exec_admit_planned(struct exec *exec, struct planned_key *keys, size_t count, uint64_t sum_bytes);
 

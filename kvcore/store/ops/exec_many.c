@@ -126,7 +126,6 @@ int exec_MGET(struct exec *exec)
 struct planned_key exec_plan_key(struct bytes key, const struct lookup_result *lookup)
 {
     struct planned_key planned = {.key = key, .missing_from = key.len};
-    planned.growing = lookup->inode ? NULL : inode_dir(lookup->dir);
     for (struct bytes rest = lookup->rest, name; rest.len; key_next(&rest, &name))
         planned.parent_count++;
     if (lookup->rest.len && lookup->name.data >= key.data && lookup->name.data < key.data + key.len) { /* no symlink */
@@ -218,31 +217,6 @@ static size_t count_shared_parents(const struct planned_key *planned, struct byt
     return count;
 }
 
-static int compare_growing(const void *a, const void *b)
-{
-    uintptr_t left = (uintptr_t)((const struct planned_key *)a)->growing;
-    uintptr_t right = (uintptr_t)((const struct planned_key *)b)->growing;
-    liveness_report(sizeof(struct planned_key));
-    return (left > right) - (left < right);
-}
-
-/* Returns the memory for the name orders that the keys may make their directories build. Overwrites the keys. */
-static uint64_t name_orders_cost(struct planned_key *keys, size_t count)
-{
-    size_t kept = 0;
-    uint64_t bytes = 0;
-    for (size_t i = 0; i < count; i++)
-        if (keys[i].growing && dir_order_cost(keys[i].growing, count))
-            keys[kept++] = keys[i];
-    qsort(keys, kept, sizeof *keys, compare_growing);
-    for (size_t first = 0, end = 0; first < kept; first = end) {
-        while (end < kept && keys[end].growing == keys[first].growing)
-            end++;
-        bytes += dir_order_cost(keys[first].growing, end - first);
-    }
-    return bytes;
-}
-
 /* A parent takes two bytes of a key but as long to create as a file, so the size of the request does not limit the time
  * for which it stalls other clients. The operation mset has no such limit, because existing clients may exceed it. */
 static int admit_sorted(struct exec *exec, struct planned_key *keys, size_t count, uint64_t sum_bytes)
@@ -256,7 +230,7 @@ static int admit_sorted(struct exec *exec, struct planned_key *keys, size_t coun
     if (parents > NEW_PARENTS_MAX && exec->request->op != KV_OP_MSET)
         return kv_reply_fail(exec->reply, -E2BIG,
                              "the keys need more than %d new directories; set fewer keys at a time", NEW_PARENTS_MAX);
-    return exec_admit(exec, sum_bytes + name_orders_cost(keys, count));
+    return exec_admit(exec, sum_bytes);
 }
 
 int exec_admit_planned(struct exec *exec, struct planned_key *keys, size_t count, uint64_t sum_bytes)

@@ -235,7 +235,7 @@ int exec_LINK(struct exec *exec)
         rc = -ENOENT;
     if (rc == 0) /* the first name becomes a separate link, too */
         rc = exec_admit(exec, inode_ext_cost(inode) + inode_link_cost(inode->dentry.name_len) +
-                                  inode_link_cost(lookup.name.len) + dir_order_cost(inode_dir(lookup.dir), 1));
+                                  inode_link_cost(lookup.name.len));
     if (rc < 0)
         return rc;
     struct effect effect = exec_effect(exec, EFFECT_LINK);
@@ -424,6 +424,8 @@ int exec_LS(struct exec *exec)
         reply_entries(exec, NULL, 0, KV_ENTRY_NAME);
         return 0;
     }
+    if ((rc = exec_prepare_list(exec, dir)) < 0)
+        return rc;
     size_t max = page_size(request, 1), filled = 0;
     struct dentry **found = alloc_page(exec, max, sizeof *found);
     struct kv_entry *entries = found ? exec_entries(exec, max) : NULL;
@@ -477,8 +479,8 @@ int exec_READDIR(struct exec *exec)
     for (size_t count = 1; count && !filled;) { /* as in ls: an empty page would mean the end */
         if (!exec->authz.is_traverse_only)
             count = dir_scan(inode_dir(dir), after, found, max);
-        else if (dir_filter_scan(exec, dir, after, found, max, &count) < 0)
-            return -ENOMEM;
+        else if ((rc = dir_filter_scan(exec, dir, after, found, max, &count)) < 0)
+            return rc;
         for (size_t i = 0; i < count; i++) {
             prefetch_entries(found, i, count, with_attrs);
             add_entry(exec, found[i].dentry, found[i].cookie, with_attrs, entries, &filled);

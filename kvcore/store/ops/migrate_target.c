@@ -139,7 +139,7 @@ static int merge_into_copy(struct exec *exec, struct effect *effect)
         return 0;
     effect->flags |= EFFECT_MIGRATING;
     effect->version = copy->version;
-    effect->btime_ns = copy->btime_ns;
+    effect->btime_ns = inode_btime_ns(copy);
     effect->atime_ns = inode_atime_ns(copy);
     effect->mtime_ns = later(effect->mtime_ns, copy->mtime_ns);
     effect->time_ns = later(effect->time_ns, inode_ctime_ns(copy));

@@ -102,8 +102,8 @@ static int replace_inode(struct exec *exec, const struct lookup_result *lookup, 
     struct effect create = name_effect(exec, EFFECT_CREATE, dir, temporary);
     create.id = tree_next_id(exec->tree, dir, lookup->name);
     create.mode = old->mode;
-    create.uid = old->uid;
-    create.gid = old->gid;
+    create.uid = inode_owner(old).uid;
+    create.gid = inode_owner(old).gid;
     create.value = value;
     int rc = exec_apply(exec, &create);
     if (rc < 0)

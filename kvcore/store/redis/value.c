@@ -1,6 +1,5 @@
 #include "kvcore/store/redis/value.h"
 
-#include "kvcore/containers/dir.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/overwrite.h"
@@ -21,8 +20,7 @@ bool redis_value_equals(const struct inode *file, struct bytes value)
 static int admit_create(struct redis_call *call, const struct redis_key *key, uint64_t bytes)
 {
     int rc = redis_key_check_create(call, key);
-    const struct inode *dir = key->lookup.dir;
-    return rc < 0 ? rc : exec_admit(call->exec, bytes + (dir ? dir_order_cost(inode_dir(dir), 1) : 0));
+    return rc < 0 ? rc : exec_admit(call->exec, bytes);
 }
 
 /* Removes a key that was created for a command whose next step has failed. Returns `error`. */
@@ -43,9 +41,9 @@ uint64_t redis_value_expiry_cost(const struct redis_key *key)
 /* A key must not stay without its time to live: if it is a lock, nothing would release it. */
 static int create_expiring(struct redis_call *call, struct redis_key *key, struct bytes value, int64_t expires_ns)
 {
-    int rc = admit_create(call, key, redis_key_create_cost(call, key, value.len) + redis_value_expiry_cost(key));
-    if (rc == 0)
-        rc = redis_key_create(call, key, value);
+    call->exec->sets_expiry = true;
+    int rc = redis_key_create(call, key, value);
+    call->exec->sets_expiry = false;
     if (rc < 0)
         return rc;
     rc = exec_set_expiry(call->exec, &key->inode, expires_ns);

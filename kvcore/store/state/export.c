@@ -104,7 +104,7 @@ static void send_inode(struct exporter *exporter, const struct inode *inode)
 {
     bool is_created = false;
     for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
-        if (inode->flags & INODE_LINKED && tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name)) < 0)
+        if (!inode_embeds_name(inode) && tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name)) < 0)
             continue; /* the name is in an expired directory */
         int rc = is_created ? inode_stream_put_name(&exporter->stream, inode, name)
                             : inode_stream_put_inode(&exporter->stream, inode, name);

@@ -170,13 +170,10 @@ static void record_inode(struct history *history, const struct tree *tree, const
     history->last_kind = kind;
     if (inode->id == ROOT_ID) {
         append_event(history, effect, kind, true, &key, (struct bytes){0});
-    } else if (!(inode->flags & INODE_LINKED)) {
-        if (find_key(tree, inode->dentry.dir, dentry_name(&inode->dentry), &key))
-            append_event(history, effect, kind, false, &key, (struct bytes){0});
     } else {
-        const struct inode_link *link = inode_ext(inode)->links;
-        for (int left = HISTORY_NAMES_MAX; link && left > 0; left--, link = link->next)
-            if (find_key(tree, link->dentry.dir, dentry_name(&link->dentry), &key))
+        const struct dentry *name = inode_first_dentry(inode);
+        for (int left = HISTORY_NAMES_MAX; name && left > 0; left--, name = inode_next_dentry(name))
+            if (find_key(tree, name->dir, dentry_name(name), &key))
                 append_event(history, effect, kind, inode_is_dir(inode), &key, (struct bytes){0});
     }
 }

@@ -1,7 +1,6 @@
 #include "kvcore/store/state/inode_stream.h"
 
 #include "kvcore/containers/chunk.h"
-#include "kvcore/containers/xattr.h"
 #include "kvcore/tree/mutate/effect_codec.h"
 
 static const struct effect_base base = {0, 0};
@@ -26,7 +25,7 @@ int inode_stream_put_stamp(struct buf *out, const struct inode *inode)
                                                   .time_ns = inode_ctime_ns(inode),
                                                   .mtime_ns = inode->mtime_ns,
                                                   .atime_ns = inode_atime_ns(inode),
-                                                  .btime_ns = inode->btime_ns});
+                                                  .btime_ns = inode_btime_ns(inode)});
 }
 
 int inode_stream_put_name(struct buf *out, const struct inode *inode, const struct dentry *name)
@@ -41,8 +40,7 @@ static int put_xattrs(struct buf *out, const struct inode *inode)
 {
     struct effect xattr = quiet_effect(EFFECT_SET_XATTR, inode);
     int rc = 0;
-    for (size_t at = 0;
-         rc == 0 && inode_ext(inode) && xattrs_next(inode_ext(inode)->xattrs, &at, &xattr.name, &xattr.value);)
+    for (size_t at = 0; rc == 0 && inode_next_xattr(inode, &at, &xattr.name, &xattr.value);)
         rc = inode_stream_put(out, &xattr);
     return rc;
 }
@@ -53,8 +51,8 @@ int inode_stream_put_attrs(struct buf *out, const struct inode *inode)
                                                     .id = inode->id,
                                                     .mask = EFFECT_MODE | EFFECT_UID | EFFECT_GID,
                                                     .mode = inode->mode,
-                                                    .uid = inode->uid,
-                                                    .gid = inode->gid});
+                                                    .uid = inode_owner(inode).uid,
+                                                    .gid = inode_owner(inode).gid});
     return rc < 0 ? rc : put_xattrs(out, inode);
 }
 
@@ -78,10 +76,10 @@ int inode_stream_put_inode(struct buf *out, const struct inode *inode, const str
     create.name = name ? dentry_name(name) : (struct bytes){0};
     create.value.len = is_long ? 0 : create.value.len;
     create.version = inode->version;
-    create.time_ns = inode->btime_ns;
+    create.time_ns = inode_btime_ns(inode);
     create.mode = inode->mode;
-    create.uid = inode->uid;
-    create.gid = inode->gid;
+    create.uid = inode_owner(inode).uid;
+    create.gid = inode_owner(inode).gid;
     create.rdev = has_value || inode_is_dir(inode) ? 0 : inode_ext(inode)->rdev;
     more.offset = inode_size(inode);
     int rc = inode_stream_put(out, &create);
@@ -93,7 +91,7 @@ int inode_stream_put_inode(struct buf *out, const struct inode *inode, const str
     more.expires_ns = inode_expires_ns(inode);
     if (rc == 0 && name && more.expires_ns != INT64_MAX)
         rc = inode_stream_put(out, &more);
-    if (rc == 0 && (inode->flags & INODE_EXT || inode->mtime_ns != inode->btime_ns))
+    if (rc == 0 && inode->flags & (INODE_EXT | INODE_BTIME | INODE_CTIME | INODE_ATIME))
         rc = inode_stream_put_stamp(out, inode);
     return rc < 0 ? rc : is_long;
 }

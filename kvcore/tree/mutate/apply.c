@@ -19,24 +19,35 @@ static bool preserves_times(const struct tree *tree, const struct effect *effect
     return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MIGRATING && tree_spread_of(tree, inode));
 }
 
-/* Updates the mtime, ctime and version after a change to the contents or entries. */
+/* Updates the mtime, ctime and version after a change to the contents or entries. The inode must have a field for the btime, or the mtime must stay the same. */
 static void touch(const struct tree *tree, struct inode *inode, const struct effect *effect)
 {
     if (preserves_times(tree, effect, inode))
         return;
     inode->mtime_ns = effect->time_ns;
     inode->version = effect->version;
-    if (inode->flags & INODE_EXT)
-        inode_ext(inode)->ctime_ns = effect->time_ns;
+    if (inode->flags & (INODE_CTIME | INODE_EXT))
+        inode_set_ctime(inode, effect->time_ns);
 }
 
-/* Updates the ctime and version after a change to the attributes. The inode must have an extension. */
+/* Updates the ctime and version after a change to the attributes. The inode must have a field for the ctime. */
 static void touch_attr(const struct tree *tree, struct inode *inode, const struct effect *effect)
 {
     if (preserves_times(tree, effect, inode))
         return;
     inode->version = effect->version;
-    inode_ext(inode)->ctime_ns = effect->time_ns;
+    inode_set_ctime(inode, effect->time_ns);
+}
+
+/* Sets the mtime and the optional attributes, adding the fields that they need. */
+static int set_attrs(struct tree *tree, struct inode **inode, const struct inode_attrs *attrs, int64_t mtime_ns)
+{
+    int rc = value_add_fields(tree, inode, inode_missing_fields(*inode, attrs, mtime_ns));
+    if (rc < 0)
+        return rc;
+    (*inode)->mtime_ns = mtime_ns;
+    inode_set_attrs(*inode, attrs);
+    return 0;
 }
 
 /* Looks up a directory to which entries can be added, which excludes an unlinked directory. */
@@ -47,7 +58,7 @@ static int find_dir(const struct tree *tree, uint64_t id, struct inode **ret_dir
         return -ENOENT;
     if (!inode_is_dir(dir))
         return -ENOTDIR;
-    if (inode_ext(dir)->nlink == 0)
+    if (inode_nlink(dir) == 0)
         return -ENOENT;
     *ret_dir = dir;
     return 0;
@@ -87,62 +98,47 @@ static int check_file(const struct inode *inode)
 
 static bool has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
 
-/* Initializes the type-specific part of a new inode: its value, directory index or device number. */
-static int init_contents(struct tree *tree, struct inode **inode, const struct effect *effect)
+/* Creates the inode that the effect describes, with its name in `dir`, or without a name if `dir` is NULL. */
+static int create_inode(struct tree *tree, struct effect *effect, struct inode *dir)
 {
-    if (has_value(effect->mode) && effect->value.len <= INLINE_BYTES_MAX) {
-        if (effect->value.len)
-            memcpy(inode_inline(*inode), effect->value.data, effect->value.len);
-        return 0;
-    }
-    struct inode *extended = inode_extend(*inode, &tree->mem);
-    if (!extended)
-        return -ENOMEM;
-    *inode = extended;
-    struct inode_ext *ext = inode_ext(extended);
-    if (has_value(effect->mode)) {
-        extended->flags |= INODE_ROPE;
-        return rope_write(&ext->rope, &tree->mem, 0, effect->value);
-    }
-    if (S_ISDIR(effect->mode)) {
-        ext->dir = dir_new(&tree->mem, tree->hash_seed);
-        extended->flags |= INODE_LINKED;
-        ext->nlink = 2;
-        return ext->dir ? 0 : -ENOMEM;
-    }
-    ext->rdev = effect->rdev;
-    return 0;
-}
-
-/* Allocates the inode that the effect describes, without adding it to any index. */
-static int make_inode(struct tree *tree, const struct effect *effect, struct inode **ret_inode)
-{
-    struct bytes embedded = effect->name;
-    if (S_ISDIR(effect->mode)) /* a directory's name is a separate link */
-        embedded.len = 0;
-    bool is_inline = has_value(effect->mode) && effect->value.len <= INLINE_BYTES_MAX;
-    struct inode *inode =
-        inode_new(&tree->mem, effect->id, (uint16_t)effect->mode, embedded, is_inline ? effect->value.len : 0);
+    bool is_rope = has_value(effect->mode) && effect->value.len > INLINE_BYTES_MAX;
+    const struct inode_spec spec = {
+        .id = effect->id,
+        .version = effect->version,
+        .mtime_ns = effect->time_ns,
+        .mode = effect->mode,
+        .needs_ext = is_rope,
+        .will_expire = effect->will_expire,
+        .attrs = inode_initial_attrs(effect->time_ns, effect->uid, effect->gid),
+        .dir = dir,
+        .name = effect->name,
+        .value = has_value(effect->mode) && !is_rope ? effect->value : (struct bytes){0},
+        .hash_seed = tree->hash_seed,
+    };
+    struct inode *inode = inode_new(&tree->mem, &spec);
     if (!inode)
         return -ENOMEM;
-    inode->uid = effect->uid;
-    inode->gid = effect->gid;
-    inode->mtime_ns = inode->btime_ns = effect->time_ns;
-    inode->version = effect->version;
-    int rc = init_contents(tree, &inode, effect);
-    if (rc < 0) {
-        inode_free(inode, &tree->mem);
-        return rc;
+    int rc = 0;
+    if (is_rope) {
+        inode->flags |= INODE_ROPE;
+        rc = rope_write(&inode_ext(inode)->rope, &tree->mem, 0, effect->value);
+    } else if (!has_value(effect->mode) && !inode_is_dir(inode)) {
+        inode_ext(inode)->rdev = effect->rdev;
     }
-    *ret_inode = inode;
-    return 0;
+    if (rc == 0)
+        rc = names_insert(tree, inode);
+    if (rc < 0)
+        inode_free(inode, &tree->mem);
+    else
+        effect->ret_inode = inode;
+    return rc;
 }
 
 /* Creates an unlinked inode, like open(2) with O_TMPFILE. The directory only determines the origin slot, and is not
  * modified. */
 static int create_tmpfile(struct tree *tree, struct effect *effect)
 {
-    struct inode *inode, *dir = tree_find(tree, effect->dir);
+    const struct inode *dir = tree_find(tree, effect->dir);
     if (!dir)
         return -ENOENT;
     if (!inode_is_dir(dir))
@@ -150,16 +146,12 @@ static int create_tmpfile(struct tree *tree, struct effect *effect)
     if (S_ISDIR(effect->mode)) /* an unlinked directory would be useless, because it cannot be linked */
         return -EPERM;
     effect->name.len = 0;
-    int rc = make_inode(tree, effect, &inode);
+    int rc = create_inode(tree, effect, NULL);
     if (rc < 0)
         return rc;
-    rc = names_insert_tmpfile(tree, &inode);
-    if (rc < 0) {
-        inode_free(inode, &tree->mem);
-        return rc;
-    }
-    effect->ret_inode = inode;
-    effect->ret_held = inode->id;
+    inode_ext(effect->ret_inode)->is_tmpfile = true;
+    inode_ext(effect->ret_inode)->holds = 1;
+    effect->ret_held = effect->id;
     return 0;
 }
 
@@ -170,32 +162,25 @@ static int apply_create(struct tree *tree, struct effect *effect)
         tree->cow_hook->before_import(tree->cow_hook, effect->id);
     if (effect->flags & EFFECT_HOLD)
         return create_tmpfile(tree, effect);
-    struct inode *dir, *inode;
+    struct inode *dir;
     int rc = find_dir(tree, effect->dir, &dir);
     if (rc < 0)
         return rc;
     if (dir_find(inode_dir(dir), effect->name))
         return -EEXIST;
-    if (S_ISDIR(effect->mode) && inode_ext(dir)->nlink >= LINKS_MAX)
+    if (S_ISDIR(effect->mode) && inode_nlink(dir) >= LINKS_MAX)
         return -EMLINK;
-    rc = make_inode(tree, effect, &inode);
-    if (rc < 0)
-        return rc;
     cow_hook_notify(tree, dir);
-    rc = names_insert(tree, inode, dir, effect->name);
-    if (rc < 0) {
-        inode_free(inode, &tree->mem);
-        return rc;
-    }
-    touch(tree, dir, effect);
-    effect->ret_inode = inode;
-    return 0;
+    rc = create_inode(tree, effect, dir);
+    if (rc == 0)
+        touch(tree, dir, effect);
+    return rc;
 }
 
 static int apply_link(struct tree *tree, struct effect *effect)
 {
     struct inode *dir, *inode = find_inode(tree, effect);
-    if (!inode || (inode_nlink(inode) == 0 && !(inode->flags & INODE_TMPFILE)))
+    if (!inode || (inode_nlink(inode) == 0 && !inode_is_tmpfile(inode)))
         return -ENOENT;
     if (inode_is_dir(inode))
         return -EPERM;
@@ -241,7 +226,7 @@ static int apply_unlink(struct tree *tree, struct effect *effect)
         return inode_is_dir(inode) ? -EISDIR : -ENOTDIR;
     if (effect->kind == EFFECT_RMDIR && dir_count(inode_dir(inode)))
         return -ENOTEMPTY;
-    uint64_t id = inode->id;
+    uint64_t id = inode->id, count = tree->inode_count;
     cow_hook_notify(tree, dir);
     cow_hook_notify(tree, inode);
     rc = names_remove(tree, dentry, detaches || effect->flags & EFFECT_HOLD);
@@ -249,7 +234,7 @@ static int apply_unlink(struct tree *tree, struct effect *effect)
         return rc;
     touch(tree, dir, effect);
     effect->ret_other = id;
-    effect->ret_inode = touch_survivor(tree, id, effect);
+    effect->ret_inode = tree->inode_count < count ? NULL : touch_survivor(tree, id, effect);
     return 0;
 }
 
@@ -318,22 +303,6 @@ static void notify_rename(const struct tree *tree, const struct rename_args *arg
         cow_hook_notify(tree, dentry_inode(args->target));
 }
 
-/* Adds an extension to the renamed inodes, because their ctime will change. This may reallocate them, so the dentries
- * are looked up again. */
-static int extend_renamed(struct tree *tree, const struct effect *effect, struct rename_args *args)
-{
-    struct inode *source = dentry_inode(args->source);
-    bool both = effect->flags & EFFECT_EXCHANGE;
-    if (source->flags & INODE_EXT && !both)
-        return 0;
-    int rc = value_extend(tree, &source);
-    if (rc == 0 && both) {
-        struct inode *target = dentry_inode(args->target);
-        rc = value_extend(tree, &target);
-    }
-    return rc < 0 ? rc : resolve_rename(tree, effect, args);
-}
-
 static int exchange(struct tree *tree, struct effect *effect, const struct rename_args *args)
 {
     int rc = names_exchange(tree, args->source, args->target);
@@ -373,9 +342,6 @@ static int apply_rename(struct tree *tree, struct effect *effect)
     if (rc < 0)
         return rc;
     notify_rename(tree, &args);
-    rc = extend_renamed(tree, effect, &args);
-    if (rc < 0)
-        return rc;
     rc = effect->flags & EFFECT_EXCHANGE ? exchange(tree, effect, &args) : move_name(tree, effect, &args);
     if (rc < 0)
         return rc;
@@ -415,7 +381,11 @@ static int apply_value(struct tree *tree, struct effect *effect)
     if (rc < 0)
         return rc;
     cow_hook_notify(tree, inode);
-    rc = change_value(tree, &inode, effect);
+    if (!(inode->flags & (INODE_BTIME | INODE_EXT)) && effect->time_ns != inode->mtime_ns &&
+        !preserves_times(tree, effect, inode))
+        rc = value_add_fields(tree, &inode, INODE_BTIME);
+    if (rc == 0)
+        rc = change_value(tree, &inode, effect);
     if (rc < 0)
         return rc;
     touch(tree, inode, effect);
@@ -429,19 +399,22 @@ static int apply_attr(struct tree *tree, struct effect *effect)
     if (!inode)
         return -ENOENT;
     cow_hook_notify(tree, inode);
-    int rc = value_extend(tree, &inode);
+    struct inode_attrs attrs = inode_attrs(inode);
+    if (effect->mask & EFFECT_UID)
+        attrs.owner.uid = effect->uid;
+    if (effect->mask & EFFECT_GID)
+        attrs.owner.gid = effect->gid;
+    if (effect->mask & EFFECT_ATIME)
+        attrs.atime_ns = effect->atime_ns;
+    if (!preserves_times(tree, effect, inode))
+        attrs.ctime_ns = effect->time_ns;
+    int rc = set_attrs(tree, &inode, &attrs, effect->mask & EFFECT_MTIME ? effect->mtime_ns : inode->mtime_ns);
     if (rc < 0)
         return rc;
     if (effect->mask & EFFECT_MODE)
         inode->mode = (uint16_t)((inode->mode & S_IFMT) | (effect->mode & 07777));
-    if (effect->mask & EFFECT_UID)
-        inode->uid = effect->uid;
-    if (effect->mask & EFFECT_GID)
-        inode->gid = effect->gid;
-    if (effect->mask & EFFECT_ATIME)
-        inode_ext(inode)->atime_ns = effect->atime_ns;
-    if (effect->mask & EFFECT_MTIME)
-        inode->mtime_ns = effect->mtime_ns;
+    if (inode_is_dir(inode) && dir_count(inode_dir(inode)) == 0)
+        inode_dir_state(inode)->owner = attrs.owner;
     touch_attr(tree, inode, effect);
     effect->ret_inode = inode;
     return 0;
@@ -452,15 +425,18 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
     struct inode *inode = find_inode(tree, effect);
     if (!inode)
         return -ENOENT;
-    if (effect->kind == EFFECT_REMOVE_XATTR && !inode_ext(inode))
+    bool removes = effect->kind == EFFECT_REMOVE_XATTR;
+    struct bytes old;
+    if (removes && !inode_get_xattr(inode, effect->name, &old))
         return -ENODATA;
     cow_hook_notify(tree, inode);
-    int rc = value_extend(tree, &inode);
-    if (rc < 0)
-        return rc;
-    struct xattrs **xattrs = &inode_ext(inode)->xattrs;
-    rc = effect->kind == EFFECT_SET_XATTR ? xattrs_set(xattrs, &tree->mem, effect->name, effect->value)
-                                          : xattrs_remove(xattrs, &tree->mem, effect->name);
+    int rc = 0;
+    if (removes || !preserves_times(tree, effect, inode) ||
+        inode_xattr_needs_ext(inode->mode, effect->name, effect->value))
+        rc = value_add_fields(tree, &inode, INODE_EXT);
+    if (rc == 0)
+        rc = removes ? xattrs_remove(&inode_ext(inode)->xattrs, &tree->mem, effect->name)
+                     : inode_set_xattr(inode, &tree->mem, effect->name, effect->value);
     if (rc < 0)
         return rc;
     if (dir_policy_is_setting(effect->name))
@@ -485,7 +461,7 @@ static int apply_expire(struct tree *tree, struct effect *effect)
     if (inode_is_dir(inode))
         walk_batch_clear(&tree->batch);
     int change = (effect->expires_ns != INT64_MAX) - ((inode->flags & INODE_EXPIRES) != 0);
-    int rc = effect->expires_ns == INT64_MAX ? 0 : value_extend(tree, &inode);
+    int rc = effect->expires_ns == INT64_MAX ? 0 : value_add_fields(tree, &inode, INODE_EXPIRES);
     if (rc == 0)
         rc = expiry_set(tree, inode, effect->expires_ns);
     if (rc < 0)
@@ -505,17 +481,14 @@ static int apply_restore_times(struct tree *tree, struct effect *effect)
     if (!inode)
         return -ENOENT;
     cow_hook_notify(tree, inode);
-    bool is_plain = effect->time_ns == effect->mtime_ns && effect->atime_ns == effect->btime_ns;
-    int rc = is_plain ? 0 : value_extend(tree, &inode);
+    struct inode_attrs attrs = inode_attrs(inode);
+    attrs.btime_ns = effect->btime_ns;
+    attrs.ctime_ns = effect->time_ns;
+    attrs.atime_ns = effect->atime_ns;
+    int rc = set_attrs(tree, &inode, &attrs, effect->mtime_ns);
     if (rc < 0)
         return rc;
     inode->version = effect->version;
-    inode->mtime_ns = effect->mtime_ns;
-    inode->btime_ns = effect->btime_ns;
-    if (inode->flags & INODE_EXT) {
-        inode_ext(inode)->ctime_ns = effect->time_ns;
-        inode_ext(inode)->atime_ns = effect->atime_ns;
-    }
     effect->ret_inode = inode;
     return 0;
 }
@@ -527,11 +500,7 @@ static int apply_align(struct tree *tree, const struct effect *effect)
     if (tree->hash_seed != effect->offset || (tree->base_sequence > effect->length && tree->inode_count == 1)) {
         if (tree->inode_count > 1)
             return -ENOTEMPTY;
-        struct dir *dir = dir_new(&tree->mem, effect->offset);
-        if (!dir)
-            return -ENOMEM;
-        dir_free(inode_dir(tree->root), &tree->mem);
-        inode_ext(tree->root)->dir = dir;
+        dir_init(inode_dir(tree->root), effect->offset);
         tree->hash_seed = effect->offset;
         tree->base_sequence = effect->length < tree->base_sequence ? effect->length : tree->base_sequence;
     }

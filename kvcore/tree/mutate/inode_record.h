@@ -22,7 +22,7 @@ struct inode_record {
     struct bytes name; /* the name, if name_count is 1 */
     bool is_rope;
     bool has_xattrs;
-    bool is_tmpfile;    /* the flag INODE_TMPFILE; only if name_count is 0 */
+    bool is_tmpfile;    /* see inode_is_tmpfile; only if name_count is 0 */
     uint64_t size;      /* size of the value, if is_rope */
     struct bytes value; /* inline value of a file or symlink, if !is_rope */
     uint64_t rdev;      /* device number, for devices, FIFOs and sockets */

@@ -3,7 +3,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/tree/bulk.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 #include "kvcore/tree/id_map.h"
@@ -19,14 +18,16 @@ struct staged_dentry {
 static int stage_dentry(struct tree *tree, struct inode *inode, struct inode *dir, struct bytes name,
                         struct staged_dentry *ret)
 {
-    if (inode->flags & INODE_LINKED) {
+    if (inode_is_dir(inode) && value_add_fields(tree, &inode, INODE_EXT) < 0)
+        return -ENOMEM;
+    if (inode_is_dir(inode) || !inode_embeds_name(inode)) {
         struct inode_link *link = inode_link_new(&tree->mem, inode, dir, name);
         if (!link)
             return -ENOMEM;
         *ret = (struct staged_dentry){NULL, &link->dentry};
         return 0;
     }
-    struct inode *copy = inode_copy(inode, &tree->mem, dir, name);
+    struct inode *copy = inode_copy(inode, &tree->mem, dir, name, INODE_CTIME);
     if (!copy)
         return -ENOMEM;
     *ret = (struct staged_dentry){copy, &copy->dentry};
@@ -37,8 +38,6 @@ static void discard_staged(struct tree *tree, const struct staged_dentry *staged
 {
     mem_free(&tree->mem, staged->copy ? (void *)staged->copy : (void *)inode_link_of(staged->dentry));
 }
-
-static void id_map_replace(struct tree *tree, struct inode *inode) { CHECK(id_map_set(tree, inode) == 0); }
 
 static void push_link(struct inode *inode, struct inode_link *link)
 {
@@ -51,20 +50,21 @@ static struct inode *commit_staged(struct tree *tree, struct dentry *old, const 
 {
     struct inode *inode = dentry_inode(old);
     if (staged->copy) {
-        id_map_replace(tree, staged->copy);
+        value_update_indexes(tree, inode, staged->copy);
         mem_free(&tree->mem, inode);
         return staged->copy;
     }
     if (inode_is_dir(inode))
         dir_path_invalidate(tree);
-    inode_link_free(inode_link_of(old), &tree->mem);
+    if (old->kind == DENTRY_LINK)
+        inode_link_free(inode_link_of(old), &tree->mem);
+    inode->dentry.dir = NULL;
     push_link(inode, inode_link_of(staged->dentry));
     return inode;
 }
 
 static int insert_dentry(struct tree *tree, struct inode *dir, struct dentry *dentry)
 {
-    bulk_before_insert(tree, dir);
     int rc = dir_insert(inode_dir(dir), &tree->mem, dentry);
     if (rc == 0 && tree->empty_transient.count)
         radix_remove(&tree->empty_transient, &tree->mem, dir->id);
@@ -82,13 +82,13 @@ static void remove_dentry(struct tree *tree, struct inode *dir, struct dentry *d
 static void adjust_parent(struct inode *dir, const struct inode *child, int change)
 {
     file_counts_add(dir, file_counts_of(child), change);
-    if (inode_is_dir(child) && inode_ext(dir)->nlink)
-        inode_ext(dir)->nlink += (uint32_t)change;
+    if (inode_is_dir(child) && inode_dir_state(dir)->nlink)
+        inode_dir_state(dir)->nlink += (uint32_t)change;
 }
 
 static int insert_id(struct tree *tree, struct inode *inode)
 {
-    if (tree_find(tree, inode->id))
+    if (id_sequence(inode->id) < tree->slots[id_slot(inode->id)].next_sequence && tree_find(tree, inode->id))
         return -EEXIST;
     return id_map_set(tree, inode);
 }
@@ -102,56 +102,28 @@ static void count_new(struct tree *tree, uint64_t id)
     tree->inode_count++;
 }
 
-int names_insert(struct tree *tree, struct inode *inode, struct inode *dir, struct bytes name)
+int names_insert(struct tree *tree, struct inode *inode)
 {
-    struct inode_link *link = NULL;
-    if (inode_is_dir(inode)) { /* a directory is never reallocated, so its name is a separate link */
-        link = inode_link_new(&tree->mem, inode, dir, name);
-        if (!link)
-            return -ENOMEM;
-    }
+    struct inode *dir = inode->dentry.dir;
     int rc = insert_id(tree, inode);
     if (rc < 0)
-        goto err_link;
-    inode->dentry.dir = link ? NULL : dir;
-    rc = insert_dentry(tree, dir, link ? &link->dentry : &inode->dentry);
-    if (rc < 0)
-        goto err_id;
-    if (link)
-        push_link(inode, link);
-    count_new(tree, inode->id);
-    adjust_parent(dir, inode, 1);
-    return 0;
-
-err_id:
-    id_map_remove(tree, inode->id);
-err_link:
-    mem_free(&tree->mem, link);
-    return rc;
-}
-
-int names_insert_tmpfile(struct tree *tree, struct inode **inode)
-{
-    struct inode *extended = (*inode)->flags & INODE_EXT ? *inode : inode_extend(*inode, &tree->mem);
-    if (!extended)
-        return -ENOMEM;
-    *inode = extended;
-    int rc = insert_id(tree, extended);
-    if (rc < 0)
         return rc;
-    extended->flags |= INODE_LINKED | INODE_TMPFILE;
-    inode_ext(extended)->nlink = 0;
-    inode_ext(extended)->holds = 1;
-    count_new(tree, extended->id);
+    if (dir && (rc = insert_dentry(tree, dir, &inode->dentry)) < 0) {
+        id_map_remove(tree, inode->id);
+        return rc;
+    }
+    count_new(tree, inode->id);
+    if (dir)
+        adjust_parent(dir, inode, 1);
     return 0;
 }
 
 /* Replaces the embedded dentry with a separate link, so that the inode can have several names. */
 static int to_linked(struct tree *tree, struct inode **inode)
 {
-    if ((*inode)->flags & INODE_LINKED)
+    if (!inode_embeds_name(*inode))
         return 0;
-    int rc = value_extend(tree, inode);
+    int rc = value_add_fields(tree, inode, INODE_EXT);
     if (rc < 0)
         return rc;
     struct dentry *embedded = &(*inode)->dentry;
@@ -160,7 +132,6 @@ static int to_linked(struct tree *tree, struct inode **inode)
         return -ENOMEM;
     dir_replace(inode_dir(embedded->dir), embedded, &link->dentry);
     embedded->dir = NULL;
-    (*inode)->flags |= INODE_LINKED;
     push_link(*inode, link);
     return 0;
 }
@@ -181,14 +152,14 @@ int names_link(struct tree *tree, struct inode **inode, struct inode *dir, struc
     push_link(*inode, link);
     adjust_parent(dir, *inode, 1);
     inode_ext(*inode)->nlink++;
-    (*inode)->flags &= (uint8_t)~INODE_TMPFILE;
+    inode_ext(*inode)->is_tmpfile = false;
     return 0;
 }
 
 static void free_inode(struct tree *tree, struct inode *inode)
 {
     if (inode->flags & INODE_EXPIRES)
-        expiry_set(tree, inode, INT64_MAX);
+        expiry_index_remove(expiry_index_for(&tree->expiry, inode), &tree->mem, inode);
     if (inode_is_dir(inode)) {
         radix_remove(&tree->emptied, &tree->mem, inode->id);
         radix_remove(&tree->empty_transient, &tree->mem, inode->id);
@@ -206,7 +177,7 @@ static int prepare_hold(struct tree *tree, struct dentry **dentry)
     struct inode *inode = dentry_inode(*dentry);
     if ((*dentry)->kind == DENTRY_LINK)
         return 0;
-    int rc = value_extend(tree, &inode);
+    int rc = value_add_fields(tree, &inode, INODE_EXT);
     *dentry = &inode->dentry;
     return rc;
 }
@@ -227,9 +198,8 @@ static void drop_dentry(struct tree *tree, struct dentry *dentry, bool hold)
         ext->nlink--;
     } else if (kept) {
         expiry_set(tree, inode, INT64_MAX);
-        inode->flags |= INODE_LINKED;
         inode->dentry.dir = NULL;
-        ext->nlink = 0;
+        *(inode_is_dir(inode) ? &inode_dir_state(inode)->nlink : &ext->nlink) = 0;
         ext->holds += hold;
     } else {
         free_inode(tree, inode);

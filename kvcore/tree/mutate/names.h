@@ -8,24 +8,19 @@
 
 #include "kvcore/tree/tree.h"
 
-/* Inserts a new inode into `dir` and the id map. The inode comes from inode_new, with its name embedded; a directory
- * must already have its extension and index. Returns -EEXIST if the id is in use. On error the caller still owns the
- * inode. */
-int names_insert(struct tree *tree, struct inode *inode, struct inode *dir, struct bytes name);
-
-/* Inserts a new unlinked inode, with one hold, into the id map. Not for directories. On error the caller still owns the
- * inode, which may have been reallocated. */
-int names_insert_tmpfile(struct tree *tree, struct inode **inode);
+/* Inserts a new inode (inode_new) into the id map and, if it has a name, into its directory. Returns -EEXIST if the id
+ * is in use. On error the caller still owns the inode. */
+int names_insert(struct tree *tree, struct inode *inode);
 
 /* Adds a hard link to a non-directory. */
 int names_link(struct tree *tree, struct inode **inode, struct inode *dir, struct bytes name);
 
-/* Removes a name. After its last name the inode is freed, or is kept with a hold if `hold` is set. A kept inode must
- * have an extension, as every inode with several names does. A non-empty directory requires `hold`. */
+/* Removes a name. After its last name the inode is freed, or is kept with a hold if `hold` is set.
+ * A non-empty directory requires `hold`. */
 int names_remove(struct tree *tree, struct dentry *dentry, bool hold);
 
 /* Renames `source` to `to_name` in `to_dir`. `target` is the dentry that currently has that name, or NULL; it is
- * removed as by names_remove. */
+ * removed as by names_remove. This function and the next give the renamed inodes a field for the ctime. */
 int names_move(struct tree *tree, struct dentry *source, struct inode *to_dir, struct bytes to_name,
                struct dentry *target, bool hold, struct inode **ret_inode);
 

@@ -1,7 +1,6 @@
 /* Each inode is allocated in its final form: a small file takes one allocation and one entry in the id map. Only the
  * insertion of its name is deferred. Inserting into a large directory takes three cache misses, so the dentry waits in
- * a queue of TREE_LOADER_QUEUE_MAX names, whose misses then overlap (dir_find_many). The name indexes are built at the
- * end (tree_bulk_end).
+ * a queue of TREE_LOADER_QUEUE_MAX names, whose misses then overlap (dir_find_many).
  *
  * Directories are also recorded in a list for the final checks. Their LRU/LFU counter is unused during the load, so it
  * stores the state of these checks.
@@ -12,8 +11,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/containers/xattr.h"
-#include "kvcore/tree/bulk.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 #include "kvcore/tree/id_map.h"
@@ -36,13 +33,20 @@ static bool is_allocated_id(const struct tree *tree, uint64_t id)
     return sequence > 0 && sequence < tree->slots[id_slot(id)].next_sequence;
 }
 
-static int insert_id(struct tree_loader *loader, struct inode *inode)
+/* Allocates an inode and adds it to the id map, which then owns it. */
+static int make_inode(struct tree_loader *loader, const struct inode_spec *spec, struct inode **ret_inode)
 {
-    struct tree *tree = loader->tree;
-    int rc = id_map_set(tree, inode);
-    if (rc == 0)
-        tree->inode_count++;
-    return rc;
+    struct inode *inode = inode_new(mem_of(loader), spec);
+    if (!inode)
+        return -ENOMEM;
+    int rc = id_map_set(loader->tree, inode);
+    if (rc < 0) {
+        inode_free(inode, mem_of(loader));
+        return rc;
+    }
+    loader->tree->inode_count++;
+    *ret_inode = inode;
+    return 0;
 }
 
 /* --- the queue of names to insert --- */
@@ -52,12 +56,12 @@ static int insert_dentry(struct tree_loader *loader, struct dentry *dentry)
     struct dir *dir = inode_dir(dentry->dir);
     if (dir_find(dir, dentry_name(dentry)))
         return fail_corrupt(loader, "duplicate name in a directory");
+    inode_dir_state(dentry->dir)->nlink += inode_is_dir(dentry_inode(dentry));
     if (inode_is_file(dentry_inode(dentry))) { /* the ancestors may not be loaded yet: see sum_file_counts */
-        struct file_counts *below = &inode_ext(dentry->dir)->below;
+        struct file_counts *below = &inode_dir_state(dentry->dir)->below;
         below->files++;
         below->expiring += file_counts_of(dentry_inode(dentry)).expiring;
     }
-    bulk_before_insert(loader->tree, dentry->dir);
     return dir_insert(dir, mem_of(loader), dentry);
 }
 
@@ -86,7 +90,7 @@ static int enqueue_dentry(struct tree_loader *loader, struct dentry *dentry)
 
 /* --- directories --- */
 
-static int track_dir(struct tree_loader *loader, struct inode *dir)
+static int track_dir(struct tree_loader *loader, struct inode *dir, bool is_placeholder)
 {
     if (loader->dir_count == loader->dir_capacity) {
         size_t capacity = loader->dir_capacity ? 2 * loader->dir_capacity : 64;
@@ -97,8 +101,8 @@ static int track_dir(struct tree_loader *loader, struct inode *dir)
         loader->dir_capacity = capacity;
     }
     loader->dirs[loader->dir_count++] = dir;
-    dir->dentry.lrulfu = DIR_PLACEHOLDER;
-    loader->placeholder_count++;
+    dir->dentry.lrulfu = is_placeholder ? DIR_PLACEHOLDER : DIR_LOADED;
+    loader->placeholder_count += is_placeholder;
     return 0;
 }
 
@@ -107,27 +111,12 @@ static int make_placeholder_dir(struct tree_loader *loader, uint64_t id, struct 
 {
     if (!is_allocated_id(loader->tree, id))
         return fail_corrupt(loader, "a directory has an id that was never allocated");
-    struct inode *dir = inode_new(mem_of(loader), id, S_IFDIR, (struct bytes){0}, 0);
-    struct inode *extended = dir ? inode_extend(dir, mem_of(loader)) : NULL;
-    if (!extended)
-        goto err_dir;
-    dir = extended;
-    dir->flags |= INODE_LINKED;
-    inode_ext(dir)->nlink = 2;
-    inode_ext(dir)->dir = dir_new(mem_of(loader), loader->tree->hash_seed);
-    if (!inode_ext(dir)->dir || track_dir(loader, dir) < 0)
-        goto err_dir;
-    if (insert_id(loader, dir) < 0) {
-        loader->dir_count--;
-        goto err_dir;
-    }
-    *ret_dir = dir;
-    return 0;
-
-err_dir:
-    if (dir)
-        inode_free(dir, mem_of(loader));
-    return -ENOMEM;
+    const struct inode_spec spec = {.id = id,
+                                    .mode = S_IFDIR,
+                                    .attrs = inode_initial_attrs(0, loader->owner.uid, loader->owner.gid),
+                                    .hash_seed = loader->tree->hash_seed};
+    int rc = make_inode(loader, &spec, ret_dir);
+    return rc < 0 ? rc : track_dir(loader, *ret_dir, true);
 }
 
 /* Finds or creates the parent directory of a name. It is usually the same as for the previous name. */
@@ -162,6 +151,8 @@ static int check_record(struct tree_loader *loader, const struct inode_record *r
         return fail_corrupt(loader, "an inode has too many names");
     if (record->name_count == 0 && record->id != ROOT_ID && (record->holds == 0 || record->expires_ns != INT64_MAX))
         return fail_corrupt(loader, "an unlinked inode has no hold, or has a TTL");
+    if (record->holds > INT32_MAX)
+        return fail_corrupt(loader, "an inode has too many holds");
     if (record->is_tmpfile && (record->name_count || is_dir))
         return fail_corrupt(loader, "an O_TMPFILE inode has a name or is a directory");
     if (record->expires_ns != INT64_MAX && record->id == ROOT_ID)
@@ -174,38 +165,57 @@ static int check_record(struct tree_loader *loader, const struct inode_record *r
     return 0;
 }
 
-static bool needs_ext(const struct inode_record *record)
+static struct inode_attrs attrs_of(const struct inode_record *record)
 {
-    return record->is_rope || record->name_count != 1 || record->holds || record->has_xattrs ||
-           record->expires_ns != INT64_MAX || record->ctime_ns != record->mtime_ns ||
-           record->atime_ns != record->btime_ns || !inode_record_has_value(record->mode);
+    return (struct inode_attrs){
+        record->expires_ns, record->btime_ns, record->ctime_ns, record->atime_ns, {record->uid, record->gid}};
 }
 
-static void set_attributes(struct inode *inode, const struct inode_record *record)
+static int add_new(struct tree_loader *loader, const struct inode_record *record, struct inode *dir)
 {
-    inode->mode = (uint16_t)record->mode;
-    inode->uid = record->uid;
-    inode->gid = record->gid;
-    inode->version = record->version;
-    inode->mtime_ns = record->mtime_ns;
-    inode->btime_ns = record->btime_ns;
+    const struct inode_spec spec = {
+        .id = record->id,
+        .version = record->version,
+        .mtime_ns = record->mtime_ns,
+        .mode = record->mode,
+        .needs_ext = record->is_rope || record->holds || (record->has_xattrs && !S_ISDIR(record->mode)),
+        .attrs = attrs_of(record),
+        .dir = dir,
+        .name = dir ? record->name : (struct bytes){0},
+        .value = record->value,
+        .hash_seed = loader->tree->hash_seed,
+    };
+    int rc = make_inode(loader, &spec, &loader->inode);
+    if (rc == 0 && S_ISDIR(record->mode))
+        rc = track_dir(loader, loader->inode, false);
+    return rc == 0 && dir ? enqueue_dentry(loader, &loader->inode->dentry) : rc;
+}
+
+static int fill_placeholder(struct tree_loader *loader, const struct inode_record *record, struct inode *dir)
+{
+    if (!S_ISDIR(record->mode) || !inode_is_dir(dir) || dir->dentry.lrulfu != DIR_PLACEHOLDER)
+        return fail_corrupt(loader, "duplicate inode id");
+    const struct inode_attrs attrs = attrs_of(record);
+    dir->mode = (uint16_t)record->mode;
+    dir->version = record->version;
+    dir->mtime_ns = record->mtime_ns;
+    inode_set_attrs(dir, &attrs);
+    inode_set_expires(dir, attrs.expires_ns);
+    dir->dentry.lrulfu = DIR_LOADED;
+    loader->placeholder_count--;
+    loader->inode = dir;
+    return 0;
+}
+
+/* Initializes the remaining members of the last inode's extension. */
+static int fill_ext(struct tree_loader *loader, const struct inode_record *record)
+{
+    struct inode *inode = loader->inode;
     struct inode_ext *ext = inode_ext(inode);
-    if (!ext)
-        return;
-    ext->ctime_ns = record->ctime_ns;
-    ext->atime_ns = record->atime_ns;
     ext->holds = record->holds;
-}
-
-/* Initializes the remaining fields of a non-directory's extension. */
-static int init_contents(struct tree_loader *loader, struct inode *inode, const struct inode_record *record)
-{
-    struct inode_ext *ext = inode_ext(inode);
-    ext->nlink = record->name_count == 1;
-    if (record->name_count != 1)
-        inode->flags |= INODE_LINKED;
-    if (record->is_tmpfile)
-        inode->flags |= INODE_TMPFILE;
+    ext->is_tmpfile = record->is_tmpfile;
+    loader->names_left = inode_embeds_name(inode) ? 0 : record->name_count;
+    loader->tail = &ext->links;
     if (inode_record_has_rdev(record->mode))
         ext->rdev = record->rdev;
     if (!record->is_rope)
@@ -214,82 +224,11 @@ static int init_contents(struct tree_loader *loader, struct inode *inode, const 
     return rope_truncate(&ext->rope, mem_of(loader), record->size);
 }
 
-/* Allocates a file, symlink, FIFO, socket or device, without adding it to any index. */
-static int make_inode(struct tree_loader *loader, const struct inode_record *record, struct inode **ret_inode)
-{
-    struct bytes embedded = record->name_count == 1 ? record->name : (struct bytes){0};
-    struct inode *inode = inode_new(mem_of(loader), record->id, (uint16_t)record->mode, embedded, record->value.len);
-    if (!inode)
-        return -ENOMEM;
-    if (record->value.len)
-        memcpy(inode_inline(inode), record->value.data, record->value.len);
-    int rc = 0;
-    if (needs_ext(record)) {
-        struct inode *extended = inode_extend(inode, mem_of(loader));
-        inode = extended ? extended : inode;
-        rc = extended ? init_contents(loader, inode, record) : -ENOMEM;
-    }
-    if (rc < 0) {
-        inode_free(inode, mem_of(loader));
-        return rc;
-    }
-    set_attributes(inode, record);
-    *ret_inode = inode;
-    return 0;
-}
-
-static int add_non_dir(struct tree_loader *loader, const struct inode_record *record)
-{
-    struct inode *inode = NULL, *dir = NULL;
-    int rc = record->name_count == 1 ? find_dir(loader, record->dir, &dir) : 0;
-    /* This check must follow find_dir, which may have created a placeholder with this id. */
-    if (rc == 0 && tree_find(loader->tree, record->id))
-        rc = fail_corrupt(loader, "duplicate inode id");
-    if (rc == 0)
-        rc = make_inode(loader, record, &inode);
-    if (rc < 0)
-        return rc;
-    rc = insert_id(loader, inode);
-    if (rc < 0) {
-        inode_free(inode, mem_of(loader));
-        return rc;
-    }
-    loader->inode = inode;
-    if (record->name_count != 1) {
-        loader->names_left = record->name_count;
-        loader->tail = &inode_ext(inode)->links;
-    }
-    inode->dentry.dir = dir;
-    if (record->expires_ns != INT64_MAX)
-        rc = expiry_set(loader->tree, inode, record->expires_ns);
-    return rc == 0 && dir ? enqueue_dentry(loader, &inode->dentry) : rc;
-}
-
-static int add_dir(struct tree_loader *loader, const struct inode_record *record)
-{
-    struct inode *dir = tree_find(loader->tree, record->id);
-    if (dir && (!inode_is_dir(dir) || dir->dentry.lrulfu != DIR_PLACEHOLDER))
-        return fail_corrupt(loader, "duplicate inode id");
-    int rc = dir ? 0 : make_placeholder_dir(loader, record->id, &dir);
-    if (rc < 0)
-        return rc;
-    set_attributes(dir, record);
-    dir->dentry.lrulfu = DIR_LOADED;
-    loader->placeholder_count--;
-    loader->inode = dir;
-    loader->names_left = record->name_count;
-    loader->tail = &inode_ext(dir)->links;
-    if (record->expires_ns != INT64_MAX && (rc = expiry_set(loader->tree, dir, record->expires_ns)) < 0)
-        return rc;
-    return record->name_count ? tree_loader_add_name(loader, record->dir, record->name) : 0;
-}
-
 int tree_loader_begin(struct tree_loader *loader, struct tree *tree)
 {
     *loader = (struct tree_loader){.tree = tree};
     CHECK(tree->inode_count == 1 && dir_count(inode_dir(tree->root)) == 0);
-    int rc = tree_bulk_begin(tree);
-    return rc < 0 ? rc : track_dir(loader, tree->root);
+    return track_dir(loader, tree->root, true);
 }
 
 int tree_loader_add_inode(struct tree_loader *loader, const struct inode_record *record)
@@ -299,7 +238,20 @@ int tree_loader_add_inode(struct tree_loader *loader, const struct inode_record 
         rc = name_check(record->name, NULL) < 0 ? fail_corrupt(loader, "invalid file name") : 0;
     if (rc < 0)
         return rc;
-    return S_ISDIR(record->mode) ? add_dir(loader, record) : add_non_dir(loader, record);
+    struct tree *tree = loader->tree;
+    struct inode *dir = NULL;
+    loader->owner = attrs_of(record).owner;
+    if (!loader->inode)
+        inode_dir_state(tree->root)->owner = loader->owner;
+    if (record->name_count == 1 && (rc = find_dir(loader, record->dir, &dir)) < 0)
+        return rc;
+    struct inode *existing = tree_find(tree, record->id); /* find_dir may have created a placeholder with this id */
+    rc = existing ? fill_placeholder(loader, record, existing) : add_new(loader, record, dir);
+    if (rc == 0 && inode_ext(loader->inode))
+        rc = fill_ext(loader, record);
+    if (rc == 0 && record->expires_ns != INT64_MAX)
+        rc = expiry_index_insert(expiry_index_for(&tree->expiry, loader->inode), &tree->mem, loader->inode);
+    return rc == 0 && existing && dir ? tree_loader_add_name(loader, record->dir, record->name) : rc;
 }
 
 int tree_loader_add_name(struct tree_loader *loader, uint64_t dir_id, struct bytes name)
@@ -318,21 +270,20 @@ int tree_loader_add_name(struct tree_loader *loader, uint64_t dir_id, struct byt
     inode_link_insert(loader->tail, link);
     loader->tail = &link->next;
     loader->names_left--;
-    if (inode_is_dir(inode))
-        inode_ext(dir)->nlink++;
-    else
-        inode_ext(inode)->nlink++;
+    inode_ext(inode)->nlink++;
     return enqueue_dentry(loader, &link->dentry);
 }
 
 int tree_loader_add_xattr(struct tree_loader *loader, struct bytes name, struct bytes value)
 {
-    struct inode_ext *ext = loader->inode ? inode_ext(loader->inode) : NULL;
+    struct inode *inode = loader->inode;
     struct bytes existing;
-    if (!ext || name.len == 0 || name.len > XATTR_NAME_BYTES_MAX || value.len > XATTR_VALUE_BYTES_MAX ||
-        xattrs_get(ext->xattrs, name, &existing))
+    if (!inode || !(inode_ext(inode) || inode_is_dir(inode)) || name.len == 0 || name.len > XATTR_NAME_BYTES_MAX ||
+        value.len > XATTR_VALUE_BYTES_MAX || inode_get_xattr(inode, name, &existing))
         return fail_corrupt(loader, "invalid or duplicate xattr");
-    int rc = xattrs_set(&ext->xattrs, mem_of(loader), name, value);
+    if (inode_xattr_needs_ext(inode->mode, name, value) && !inode_add_fields(inode, mem_of(loader), INODE_EXT))
+        return -ENOMEM;
+    int rc = inode_set_xattr(inode, mem_of(loader), name, value);
     dir_policy_index(loader->tree, loader->inode);
     return rc == -ENOSPC ? fail_corrupt(loader, "an inode's xattrs exceed the size limit") : rc;
 }
@@ -384,7 +335,7 @@ static void finalize_dirs(struct tree_loader *loader)
         struct inode *dir = loader->dirs[i];
         dir->dentry.lrulfu = 0;
         if (!inode_dir_dentry(dir) && dir->id != ROOT_ID)
-            inode_ext(dir)->nlink = 0;
+            inode_dir_state(dir)->nlink = 0;
         if (dir_count(inode_dir(dir))) /* its flags may have been loaded before its entries */
             radix_remove(&loader->tree->empty_transient, mem_of(loader), dir->id);
     }
@@ -404,7 +355,7 @@ int tree_loader_end(struct tree_loader *loader)
     if (rc < 0)
         return rc;
     finalize_dirs(loader);
-    return tree_bulk_end(loader->tree);
+    return 0;
 }
 
 void tree_loader_close(struct tree_loader *loader)

@@ -20,6 +20,7 @@ struct tree_loader {
     struct tree *tree;
     const char *error;          /* the reason for -EBADMSG; a static string */
     struct inode *inode;        /* the most recently added inode, which will not be reallocated */
+    struct inode_owner owner;   /* of the most recent record; the default for the entries of a new placeholder */
     struct inode *dir;          /* the directory of the most recently added name */
     struct inode_link **tail;   /* where to append the inode's next link */
     uint64_t names_left;        /* names that the inode has yet to receive */
@@ -43,7 +44,7 @@ int tree_loader_add_xattr(struct tree_loader *loader, struct bytes name, struct 
 /* Adds one chunk to the rope of a previously added inode. */
 int tree_loader_add_chunk(struct tree_loader *loader, uint64_t id, uint64_t number, struct bytes data);
 
-/* Finishes the load after the last record: sorts the directories, and runs the checks that need the whole tree. */
+/* Finishes the load after the last record: runs the checks that need the whole tree. */
 int tree_loader_end(struct tree_loader *loader);
 
 /* Frees the loader's own memory, but not the tree. May be called without tree_loader_end. */

@@ -5,14 +5,23 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/id_map.h"
 
-/* Updates all pointers to an inode that was reallocated from `old` to `moved`. */
-static void update_pointers(struct tree *tree, const struct inode *old, struct inode *moved)
+/* A truncation is not checked against the memory limit, so only this many of its zeros may be stored. */
+enum { INLINE_ZEROS_MAX = 255 };
+
+void value_update_indexes(struct tree *tree, const struct inode *old, struct inode *moved)
+{
+    walk_batch_clear(&tree->batch);
+    CHECK(id_map_set(tree, moved) == 0);
+    if (inode_expires_ns(moved) != INT64_MAX)
+        expiry_index_replace(expiry_index_for(&tree->expiry, moved), old, moved);
+}
+
+void value_update_pointers(struct tree *tree, const struct inode *old, struct inode *moved)
 {
     if (old == moved)
         return;
-    walk_batch_clear(&tree->batch);
-    CHECK(id_map_set(tree, moved) == 0);
-    if (!(moved->flags & INODE_LINKED)) {
+    value_update_indexes(tree, old, moved);
+    if (inode_embeds_name(moved)) {
         dir_replace(inode_dir(moved->dentry.dir), &old->dentry, &moved->dentry);
         return;
     }
@@ -22,20 +31,22 @@ static void update_pointers(struct tree *tree, const struct inode *old, struct i
 
 static int reshape(struct tree *tree, struct inode **inode, size_t inline_len)
 {
-    struct inode *moved = inode_reshape(*inode, &tree->mem, dentry_name(&(*inode)->dentry), inline_len);
+    if (inline_len == inode_inline_len(*inode))
+        return 0;
+    struct inode *moved = inode_resize(*inode, &tree->mem, inline_len);
     if (!moved)
         return -ENOMEM;
-    update_pointers(tree, *inode, moved);
+    value_update_pointers(tree, *inode, moved);
     *inode = moved;
     return 0;
 }
 
-int value_extend(struct tree *tree, struct inode **inode)
+int value_add_fields(struct tree *tree, struct inode **inode, unsigned fields)
 {
-    struct inode *moved = inode_extend(*inode, &tree->mem);
+    struct inode *moved = inode_add_fields(*inode, &tree->mem, fields);
     if (!moved)
         return -ENOMEM;
-    update_pointers(tree, *inode, moved);
+    value_update_pointers(tree, *inode, moved);
     *inode = moved;
     return 0;
 }
@@ -45,8 +56,7 @@ static void adopt_rope(struct tree *tree, struct inode **inode, const struct rop
 {
     (*inode)->flags |= INODE_ROPE;
     inode_ext(*inode)->rope = *rope;
-    (void)reshape(tree, inode, 0); /* frees the inline bytes; a failure only wastes memory */
-    (*inode)->inline_len = 0;
+    CHECK(reshape(tree, inode, 0) == 0);
 }
 
 static void drop_rope(struct tree *tree, struct inode *inode)
@@ -78,7 +88,7 @@ int value_set(struct tree *tree, struct inode **inode, struct bytes value)
     if (fits_exactly(*inode, value.len))
         return rope_write(&inode_ext(*inode)->rope, &tree->mem, 0, value);
     struct rope rope = {0};
-    int rc = value_extend(tree, inode);
+    int rc = value_add_fields(tree, inode, INODE_EXT);
     if (rc == 0)
         rc = rope_write(&rope, &tree->mem, 0, value);
     if (rc < 0)
@@ -94,9 +104,9 @@ static int to_rope(struct tree *tree, struct inode **inode)
     if ((*inode)->flags & INODE_ROPE)
         return 0;
     struct rope rope = {0};
-    int rc = value_extend(tree, inode);
-    if (rc == 0 && (*inode)->inline_len)
-        rc = rope_write(&rope, &tree->mem, 0, bytes_make(inode_inline(*inode), (*inode)->inline_len));
+    int rc = value_add_fields(tree, inode, INODE_EXT);
+    if (rc == 0 && inode_inline_len(*inode))
+        rc = rope_write(&rope, &tree->mem, 0, bytes_make(inode_inline(*inode), inode_inline_len(*inode)));
     if (rc < 0)
         return rc;
     adopt_rope(tree, inode, &rope);
@@ -106,7 +116,7 @@ static int to_rope(struct tree *tree, struct inode **inode)
 /* Truncates or zero-extends an inline value to `size` <= INLINE_BYTES_MAX. */
 static int inline_resize(struct tree *tree, struct inode **inode, size_t size)
 {
-    size_t before = (*inode)->inline_len;
+    size_t before = inode_inline_len(*inode);
     int rc = reshape(tree, inode, size);
     if (rc == 0 && size > before)
         memset(inode_inline(*inode) + before, 0, size - before);
@@ -126,7 +136,7 @@ int value_write(struct tree *tree, struct inode **inode, uint64_t offset, struct
         return 0;
     uint64_t end = offset + data.len;
     if (!((*inode)->flags & INODE_ROPE) && end <= INLINE_BYTES_MAX) {
-        int rc = end > (*inode)->inline_len ? inline_resize(tree, inode, end) : 0;
+        int rc = end > inode_inline_len(*inode) ? inline_resize(tree, inode, end) : 0;
         if (rc < 0)
             return rc;
         memcpy(inode_inline(*inode) + offset, data.data, data.len);
@@ -144,7 +154,7 @@ int value_truncate(struct tree *tree, struct inode **inode, uint64_t size)
         return -EFBIG;
     if (size == 0)
         return value_set(tree, inode, (struct bytes){0});
-    if (!((*inode)->flags & INODE_ROPE) && size <= INLINE_BYTES_MAX)
+    if (!((*inode)->flags & INODE_ROPE) && (size <= INLINE_ZEROS_MAX || size <= inode_inline_len(*inode)))
         return inline_resize(tree, inode, size);
     int rc = to_rope(tree, inode);
     if (rc < 0)
@@ -154,9 +164,9 @@ int value_truncate(struct tree *tree, struct inode **inode, uint64_t size)
 
 static void inline_punch(struct inode *inode, uint64_t offset, uint64_t length)
 {
-    if (offset >= inode->inline_len)
+    if (offset >= inode_inline_len(inode))
         return;
-    size_t left = inode->inline_len - (size_t)offset;
+    size_t left = inode_inline_len(inode) - (size_t)offset;
     memset(inode_inline(inode) + offset, 0, length < left ? (size_t)length : left);
 }
 

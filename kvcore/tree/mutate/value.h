@@ -9,8 +9,13 @@
 
 #include "kvcore/tree/tree.h"
 
-/* Adds an extension (struct inode_ext) to the inode, unless it has one. */
-int value_extend(struct tree *tree, struct inode **inode);
+/* Adds optional fields or the extension (inode_add_fields), unless the inode has them. */
+int value_add_fields(struct tree *tree, struct inode **inode, unsigned fields);
+
+/* Updates the id map and the expiry index after an inode was copied from `old` to `moved`. Never dereferences `old`. */
+void value_update_indexes(struct tree *tree, const struct inode *old, struct inode *moved);
+/* Like value_update_indexes, and also updates the inode's names. */
+void value_update_pointers(struct tree *tree, const struct inode *old, struct inode *moved);
 
 /* Replaces the whole value. */
 int value_set(struct tree *tree, struct inode **inode, struct bytes value);

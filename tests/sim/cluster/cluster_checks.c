@@ -36,7 +36,7 @@ static uint32_t digest_value(uint32_t digest, const struct inode *inode)
 {
     const struct chunk *chunk;
     if (!(inode->flags & INODE_ROPE))
-        return digest_chunk(digest, 0, inode_inline(inode), inode->inline_len);
+        return digest_chunk(digest, 0, inode_inline(inode), inode_inline_len(inode));
     for (uint64_t number = 0; (chunk = rope_next_chunk(&inode_ext(inode)->rope, number, &number)); number++)
         digest = digest_chunk(digest, number, chunk->bytes, chunk->length);
     return digest;
@@ -50,7 +50,7 @@ static uint32_t digest_inode(const struct inode *inode)
         inode->gid,      inode_nlink(inode),    inode_size(inode),     inode->mtime_ns,
         inode->btime_ns, inode_ctime_ns(inode), inode_atime_ns(inode), inode->flags & INODE_EXPIRES};
     uint32_t digest = crc32c(0, attrs, sizeof attrs);
-    for (size_t at = 0; inode_ext(inode) && xattrs_next(inode_ext(inode)->xattrs, &at, &xattr, &value);)
+    for (size_t at = 0; inode_next_xattr(inode, &at, &xattr, &value);)
         digest = crc32c(crc32c(digest, xattr.data, xattr.len), value.data, value.len);
     return (S_ISREG(inode->mode) || S_ISLNK(inode->mode) ? digest_value(digest, inode) : digest) | 1;
 }

@@ -1,6 +1,7 @@
 /* Tests which cache entries each kind of effect invalidates. */
 #include "kvcore/coherence/invalidations.h"
 #include "kvcore/tree/inode.h"
+#include "kvcore/tree/inode_alloc.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -74,7 +75,8 @@ static void permission_change_invalidates_each_name(void **state)
 {
     (void)state;
     struct mem mem = {0};
-    struct inode dir = {.id = 3}, *file = inode_new(&mem, 5, S_IFREG, bytes_of("a"), 0);
+    struct inode dir = {.id = 3},
+                 *file = inode_new(&mem, &(struct inode_spec){.id = 5, .mode = S_IFREG, .name = bytes_of("a")});
     struct effect effect = {.kind = EFFECT_ATTR, .id = 5, .mask = EFFECT_UID, .ret_inode = file};
     expect_invalidations(&effect, "i5"); /* the file has no name yet */
     file->dentry.dir = &dir;

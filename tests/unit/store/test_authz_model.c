@@ -122,7 +122,7 @@ static bool model_walk(const char *key, bool follow, struct resolved *ret)
         if (S_ISLNK(inode->mode) && (*rest || follow)) {
             if (++links > SYMLINK_DEPTH_MAX || inode_inline(inode)[0] == '/')
                 return false;
-            assert_true(snprintf(next, sizeof next, "%.*s%s%s", inode->inline_len, inode_inline(inode),
+            assert_true(snprintf(next, sizeof next, "%.*s%s%s", (int)inode_inline_len(inode), inode_inline(inode),
                                  *rest ? "/" : "", rest) < PATH_BYTES);
             rest = strcpy(path, next);
             ret->key[dir_len] = '\0';

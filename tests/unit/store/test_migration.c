@@ -25,7 +25,7 @@ static void describe(struct buf *out, const struct inode *inode)
     buf_printf(out, "%lu v%lu %o %u:%u n%u %lu m%ld c%ld a%ld b%ld %lx\n", inode->id, inode->version, inode->mode,
                inode->uid, inode->gid, inode_nlink(inode), inode_size(inode), inode->mtime_ns, inode_ctime_ns(inode),
                inode_atime_ns(inode), inode->btime_ns, hash);
-    for (size_t at = 0; inode_ext(inode) && xattrs_next(inode_ext(inode)->xattrs, &at, &name, &value);)
+    for (size_t at = 0; inode_next_xattr(inode, &at, &name, &value);)
         buf_printf(out, " %.*s=%.*s\n", (int)name.len, name.data, (int)value.len, value.data);
     size_t count = inode_is_dir(inode) ? dir_scan(inode_dir(inode), 0, found, 512) : 0;
     for (size_t i = 0; i < count; i++) {

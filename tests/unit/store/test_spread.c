@@ -75,7 +75,7 @@ static void set_xattr(struct side *side, const char *key, const char *name, cons
 static bool has_xattr(const struct side *side, const char *key, const char *name)
 {
     struct bytes value;
-    return xattrs_get(inode_ext(inode_at(side, key))->xattrs, bytes_of(name), &value);
+    return inode_get_xattr(inode_at(side, key), bytes_of(name), &value);
 }
 
 static void expect_listing(struct side *side, const char *key, const char *only_name)

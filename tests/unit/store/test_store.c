@@ -694,40 +694,21 @@ static void fill_directory(struct fixture *fixture, const char *dir, int count)
     }
 }
 
-/* Expects the request to be rejected until the store has space for the name orders of `count` directories. */
-static void expect_order_cost(struct fixture *fixture, struct kv_request request, uint64_t count)
-{
-    struct store *store = &fixture->store;
-    store->options.memory_bytes_max = store_used(store) + count * 8000;
-    assert_int_equal(run(fixture, &request), -ENOSPC);
-    store->options.memory_bytes_max = store_used(store) + count * 12000;
-    assert_int_equal(run(fixture, &request), 0);
-    assert_true(store_used(store) <= store->options.memory_bytes_max);
-}
-
-static void name_order_is_checked_against_maxmemory(void **state)
+static void a_large_directory_is_sorted_in_slices_even_in_a_full_store(void **state)
 {
     struct fixture *fixture = *state;
-    fill_directory(fixture, "set", DIR_UNORDERED_MAX);
-    expect_order_cost(fixture, on_key(KV_OP_SET, "set/parent/new"), 1);
-    fill_directory(fixture, "append", DIR_UNORDERED_MAX);
-    expect_order_cost(fixture, on_key(KV_OP_APPEND, "append/new"), 1);
-    fill_directory(fixture, "link", DIR_UNORDERED_MAX);
-    struct kv_request link = on_key(KV_OP_LINK, "link/0");
-    link.target = kv_ref_key(bytes_of("link/new"));
-    expect_order_cost(fixture, link, 1);
-
-    enum { KEYS = 5 };
-    const char *keys[KEYS] = {"a/x", "b/x", "c/x", "a/y", "b/y"};
-    struct kv_ref refs[KEYS];
-    struct bytes values[KEYS] = {0};
-    for (int i = 0; i < KEYS; i++)
-        refs[i] = kv_ref_key(bytes_of(keys[i]));
-    fill_directory(fixture, "a", DIR_UNORDERED_MAX);
-    fill_directory(fixture, "b", DIR_UNORDERED_MAX - 1);
-    fill_directory(fixture, "c", DIR_UNORDERED_MAX - 1); /* stays without a name order */
-    expect_order_cost(fixture,
-                      (struct kv_request){.op = KV_OP_MSET, .inodes = refs, .values = values, .inode_count = KEYS}, 2);
+    struct store *store = &fixture->store;
+    struct kv_request ls = on_key(KV_OP_LS, "large");
+    fill_directory(fixture, "large", 70000);
+    assert_int_equal(store->state.tree->order_mem.used, 0);
+    store->options.memory_bytes_max = store_used(store);
+    fixture->session.may_yield = true;
+    assert_int_equal(run(fixture, &ls), -EINPROGRESS);
+    assert_int_equal(run(fixture, &ls), 0);
+    assert_int_equal(fixture->reply.count, LISTING_DEFAULT);
+    assert_true(bytes_equal(fixture->reply.entries[5].name, bytes_of("10000")));
+    assert_int_equal(store_used(store), store->options.memory_bytes_max);
+    assert_in_range(store->state.tree->order_mem.used, 70000 * 8, 70000 * 9);
 }
 
 static void ttl_starts_after_a_stall_in_admission(void **state)
@@ -774,7 +755,7 @@ int main(void)
         TEST(partial_copy_stops_at_a_chunk_boundary),
         TEST(copy_on_write_is_checked_against_maxmemory),
         TEST(ls_sorts_without_using_memory_of_the_store),
-        TEST(name_order_is_checked_against_maxmemory),
+        TEST(a_large_directory_is_sorted_in_slices_even_in_a_full_store),
         TEST(ttl_starts_after_a_stall_in_admission),
     };
     return cmocka_run_group_tests_name("store", tests, NULL, NULL);

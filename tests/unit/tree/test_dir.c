@@ -11,12 +11,12 @@
 
 #include <cmocka.h>
 
-enum { POOL = 2000, PAGE_MAX = 4000 };
+enum { POOL = 2000, PAGE_MAX = 4000, STEP_ENTRIES = 300 };
 
 /* A sorted pool of names, and which of them are in the directory. */
 struct model {
     struct mem mem;
-    struct dir *dir;
+    struct dir dir[1];
     size_t count;   /* names in the pool */
     size_t present; /* names in the directory */
     struct dentry *dentries[POOL];
@@ -119,13 +119,15 @@ static void model_init(struct model *model, struct rng *rng, name_hash *hash)
         else
             model->dentries[model->count++] = model->dentries[i];
     }
-    model->dir = dir_new_with_hash(&model->mem, rng_next(rng), hash);
-    assert_non_null(model->dir);
+    if (hash)
+        assert_int_equal(dir_init_with_hash(model->dir, &model->mem, rng_next(rng), hash), 0);
+    else
+        dir_init(model->dir, rng_next(rng));
 }
 
 static void model_close(struct model *model)
 {
-    dir_free(model->dir, &model->mem);
+    dir_close(model->dir, &model->mem);
     assert_int_equal(model->mem.used, 0);
     for (size_t i = 0; i < model->count; i++)
         dentry_free(model->dentries[i]);
@@ -162,6 +164,12 @@ static size_t index_of(const struct model *model, struct dentry *dentry)
     assert_non_null(at);
     assert_ptr_equal(*at, dentry);
     return (size_t)(at - model->dentries);
+}
+
+static void prepare_list(struct dir *dir, struct mem *mem, size_t step_entries)
+{
+    for (int rc; (rc = dir_prepare_list(dir, mem, step_entries));)
+        assert_int_equal(rc, -EINPROGRESS);
 }
 
 static void expect_listing(const struct model *model, size_t page)
@@ -218,6 +226,7 @@ static void expect_same(struct model *model)
     for (size_t i = 0; i < model->count; i++)
         assert_ptr_equal(dir_find(model->dir, dentry_name(model->dentries[i])),
                          model->is_present[i] ? model->dentries[i] : NULL);
+    prepare_list(model->dir, &model->mem, STEP_ENTRIES);
     expect_listing(model, PAGE_MAX);
     expect_listing(model, dir_has_order(model->dir) ? 7 : 7 + model->present / 4);
     expect_scan(model, PAGE_MAX);
@@ -244,7 +253,8 @@ static void empty_directory_has_no_entries(void **state)
 {
     (void)state;
     struct mem mem = {0};
-    struct dir *dir = dir_new(&mem, 1);
+    struct dir dir[1];
+    dir_init(dir, 1);
     struct dentry *found[64];
     struct dir_scan_entry scanned[64];
     assert_int_equal(dir_count(dir), 0);
@@ -252,8 +262,7 @@ static void empty_directory_has_no_entries(void **state)
     assert_int_equal(dir_scan(dir, 0, scanned, 64), 0);
     assert_int_equal(dir_list(dir, (struct bytes){0}, found, 64), 0);
     assert_int_equal(dir_list(dir, bytes_of("a"), found, 64), 0);
-    dir_free(dir, &mem);
-    dir_free(NULL, &mem);
+    dir_close(dir, &mem);
     assert_int_equal(mem.used, 0);
 }
 
@@ -290,51 +299,53 @@ static void behaves_as_a_sorted_list_under_random_operations(void **state)
     }
 }
 
-static void bulk_inserted_names_are_sorted_afterwards(void **state)
+/* Inserts, removes or relocates one of the first `count` names. */
+static void change_one(struct model *model, struct rng *rng, size_t count)
+{
+    size_t i = rng_below(rng, count);
+    if (!model->is_present[i])
+        add_name(model, i);
+    else if (rng_below(rng, 2))
+        remove_name(model, i);
+    else
+        relocate(model, i);
+}
+
+static void a_directory_may_change_while_its_name_index_is_built(void **state)
 {
     (void)state;
     struct rng rng = rng_start(__func__);
     static struct model model;
-    for (size_t round = 0; round < 40; round++) {
+    for (size_t round = 0; round < 4 * HASHES; round++) {
+        size_t steps = 0;
         model_init(&model, &rng, hashes[round % HASHES]);
-        for (uint64_t left = rng_below(&rng, 2) * rng_below(&rng, 500); left; left--) {
-            size_t i = rng_below(&rng, model.count);
-            if (!model.is_present[i])
-                add_name(&model, i);
-        }
-        dir_load_begin(model.dir, &model.mem);
-        assert_true(dir_is_loading(model.dir));
-        uint64_t steps = round < 10 ? round * 3 : rng_below(&rng, 8000);
-        for (unsigned removes = (unsigned)rng_below(&rng, 120); steps; steps--) {
-            size_t i = rng_below(&rng, model.count);
-            if (!model.is_present[i])
-                add_name(&model, i);
-            else if (rng_below(&rng, 100) < removes)
-                remove_name(&model, i);
-            else
-                relocate(&model, i);
-        }
-        expect_scan(&model, PAGE_MAX);
-        for (int64_t nth = 1; nth < 4; nth++) {
-            model.mem.fail_after = nth;
-            int rc = dir_load_end(model.dir, &model.mem);
-            model.mem.fail_after = 0;
-            assert_true(rc == 0 || dir_is_loading(model.dir));
-        }
-        assert_int_equal(dir_load_end(model.dir, &model.mem), 0);
+        for (size_t i = 0; i < model.count; i++)
+            add_name(&model, i);
+        for (; dir_prepare_list(model.dir, &model.mem, (size_t)4 << round % 4 * 2) == -EINPROGRESS; steps++)
+            for (int i = 0; i < 20; i++)
+                change_one(&model, &rng, model.count / 2);
+        assert_true(steps >= 7 && dir_has_order(model.dir));
         expect_same(&model);
-        for (uint64_t left = 300; left; left--) { /* the directory then works normally */
-            size_t i = rng_below(&rng, model.count);
-            if (model.is_present[i])
-                remove_name(&model, i);
-            else
-                add_name(&model, i);
-        }
-        expect_same(&model);
-        if (rng_below(&rng, 2))
-            dir_load_begin(model.dir, &model.mem);
         model_close(&model);
     }
+}
+
+static void a_small_directory_needs_no_allocation(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start(__func__);
+    static struct model model;
+    model_init(&model, &rng, NULL);
+    add_name(&model, 0);
+    add_name(&model, 1);
+    assert_int_equal(model.mem.used, 0);
+    for (int step = 0; step < 200; step++) {
+        change_one(&model, &rng, 3);
+        assert_true(model.present > 1 || model.mem.used == 0);
+        expect_same(&model);
+        expect_find_many_and_next(&model);
+    }
+    model_close(&model);
 }
 
 static void building_the_order_can_be_retried_after_enomem(void **state)
@@ -344,22 +355,20 @@ static void building_the_order_can_be_retried_after_enomem(void **state)
     static struct model model;
     int64_t nth = 1;
     model_init(&model, &rng, NULL);
-    dir_load_begin(model.dir, &model.mem);
     for (size_t i = 0; i < model.count; i++)
         add_name(&model, i);
     for (int rc = -1; rc < 0; nth++) {
-        size_t used = model.mem.used;
         model.mem.fail_after = nth;
-        rc = dir_load_end(model.dir, &model.mem);
+        rc = dir_prepare_list(model.dir, &model.mem, POOL);
         model.mem.fail_after = 0;
-        assert_true(rc == 0 || (rc == -ENOMEM && model.mem.used == used && dir_is_loading(model.dir)));
+        assert_true(rc == 0 || (rc == -ENOMEM && !dir_has_order(model.dir)));
     }
     assert_true(nth > 20);
     expect_same(&model);
     model_close(&model);
 }
 
-static void only_a_large_directory_gets_a_name_order_by_itself(void **state)
+static void only_a_large_directory_that_is_listed_has_a_name_index(void **state)
 {
     (void)state;
     struct rng rng = rng_start(__func__);
@@ -367,22 +376,17 @@ static void only_a_large_directory_gets_a_name_order_by_itself(void **state)
     model_init(&model, &rng, NULL);
     for (size_t i = 0; i < DIR_UNORDERED_MAX; i++)
         add_name(&model, i);
-    assert_false(dir_has_order(model.dir));
+    expect_same(&model);
+    add_name(&model, DIR_UNORDERED_MAX);
     assert_true(model.mem.used < DIR_UNORDERED_MAX * 13);
     expect_same(&model);
-    for (model.mem.fail_after = 3; dir_insert(model.dir, &model.mem, model.dentries[DIR_UNORDERED_MAX]) < 0;) {
-        assert_false(dir_has_order(model.dir));
-        expect_same(&model);
-        model.mem.fail_after = 0;
-    }
-    assert_int_equal(model.mem.fail_after, 0);
-    assert_true(dir_has_order(model.dir));
-    model.is_present[model.present++] = true;
-    expect_same(&model);
-    for (size_t i = 0; i <= DIR_UNORDERED_MAX; i++)
+    for (size_t i = 0; i < DIR_UNORDERED_MAX / 4; i++) {
         remove_name(&model, i);
-    add_name(&model, 0);
-    assert_false(dir_has_order(model.dir));
+        add_name(&model, i);
+    }
+    assert_true(dir_has_order(model.dir));
+    remove_name(&model, 0);
+    assert_true(model.mem.used < DIR_UNORDERED_MAX * 13);
     model_close(&model);
 }
 
@@ -397,8 +401,9 @@ static void listing_begins_after_any_name(void **state)
             add_name(&model, i);
     }
     for (int step = 0; step < 20000; step++) {
-        if (step == 1000)
-            assert_int_equal(dir_build_order(model.dir, &model.mem), 0);
+        while (step == 1000 && model.present <= DIR_UNORDERED_MAX)
+            change_one(&model, &rng, model.count);
+        prepare_list(model.dir, &model.mem, STEP_ENTRIES);
         char buffer[NAME_BYTES_MAX + 1];
         struct bytes after = random_name(&rng, buffer);
         if (step % 2)
@@ -494,7 +499,8 @@ static void cookies_stay_in_range(void **state)
 {
     (void)state;
     struct mem mem = {0};
-    struct dir *dir = dir_new_with_hash(&mem, 0, hash_zero_to_seven_or_most);
+    struct dir dir[1];
+    assert_int_equal(dir_init_with_hash(dir, &mem, 0, hash_zero_to_seven_or_most), 0);
     struct dir_scan_entry found[64];
     assert_int_equal(dir_cookie(dir, bytes_of("0")), DIR_COOKIE_FIRST);
     assert_int_equal(dir_cookie(dir, bytes_of("5")), DIR_COOKIE_FIRST);
@@ -504,7 +510,7 @@ static void cookies_stay_in_range(void **state)
     assert_int_equal(dir_scan(dir, INT64_MAX - 1, found, 64), 1);
     assert_int_equal(dir_scan(dir, INT64_MAX, found, 64), 0);
     assert_int_equal(dir_scan(dir, UINT64_MAX, found, 64), 0);
-    dir_free(dir, &mem);
+    dir_close(dir, &mem);
     dentry_free(last);
 }
 
@@ -512,15 +518,16 @@ static void cookies_depend_only_on_seed_and_name(void **state)
 {
     (void)state;
     struct mem mem = {0};
-    struct dir *a = dir_new(&mem, 7), *b = dir_new(&mem, 7), *c = dir_new(&mem, 8);
+    struct dir a[1], b[1], c[1];
+    dir_init(a, 7);
+    assert_int_equal(dir_init_with_hash(b, &mem, 7, NULL), 0);
+    dir_init(c, 8);
     assert_int_equal(dir_cookie(a, bytes_of("name")), dir_cookie(b, bytes_of("name")));
     assert_int_not_equal(dir_cookie(a, bytes_of("name")), dir_cookie(c, bytes_of("name")));
     assert_int_not_equal(dir_cookie(a, bytes_of("name")), dir_cookie(a, bytes_of("eman")));
-    dir_free(a, &mem);
-    dir_free(b, &mem);
-    dir_free(c, &mem);
-    struct mem none = {.fail_after = 1};
-    assert_null(dir_new(&none, 7));
+    dir_close(a, &mem);
+    dir_close(b, &mem);
+    dir_close(c, &mem);
 }
 
 static void failed_allocation_leaves_the_directory_unchanged(void **state)
@@ -532,12 +539,11 @@ static void failed_allocation_leaves_the_directory_unchanged(void **state)
         model_init(&model, &rng, hashes[h]);
         size_t failures = 0;
         add_name(&model, 0);
-        if (h % 2)
-            assert_int_equal(dir_build_order(model.dir, &model.mem), 0);
         for (size_t step = 0; step < model.count; step++) {
             size_t i = rng_below(&rng, model.count);
             if (model.is_present[i])
                 continue;
+            prepare_list(model.dir, &model.mem, STEP_ENTRIES);
             for (int64_t nth = 1;; nth++) {
                 model.mem.fail_after = nth;
                 int rc = dir_insert(model.dir, &model.mem, model.dentries[i]);
@@ -551,7 +557,7 @@ static void failed_allocation_leaves_the_directory_unchanged(void **state)
             model.is_present[i] = true;
             model.present++;
         }
-        assert_true(failures > (h % 2 ? 100 : 20));
+        assert_true(failures > 20);
         expect_same(&model);
         model_close(&model);
     }
@@ -626,11 +632,14 @@ static void both_indexes_together_take_about_twenty_bytes_an_entry(void **state)
     size_t used[2];
     for (int round = 0; round < 2; round++) {
         struct mem mem = {0};
-        struct dir *dir = dir_new(&mem, rng_next(&rng));
-        for (size_t i = 0; i < MANY; i++)
+        struct dir dir[1];
+        dir_init(dir, rng_next(&rng));
+        for (size_t i = 0; i < MANY; i++) {
             assert_int_equal(dir_insert(dir, &mem, dentries[i]), 0);
+            prepare_list(dir, &mem, MANY);
+        }
         used[round] = mem.used;
-        dir_free(dir, &mem);
+        dir_close(dir, &mem);
         assert_int_equal(mem.used, 0);
         shuffle(dentries, &rng);
     }
@@ -646,13 +655,15 @@ static void shrinking_directory_frees_memory(void **state)
     struct rng rng = rng_start(__func__);
     static struct dentry *dentries[MANY];
     struct mem mem = {0};
-    struct dir *dir = dir_new(&mem, rng_next(&rng));
+    struct dir dir[1];
+    dir_init(dir, rng_next(&rng));
     for (unsigned i = 0; i < MANY; i++) {
         dentries[i] = numbered(i);
         assert_int_equal(dir_insert(dir, &mem, dentries[i]), 0);
     }
     shuffle(dentries, &rng);
     for (size_t left = MANY; left > 10; left--) {
+        prepare_list(dir, &mem, MANY);
         dir_remove(dir, &mem, dentries[left - 1]);
         if (left == MANY / 10 || left == MANY / 100)
             assert_true(mem.used < left * (size_t)29);
@@ -663,7 +674,7 @@ static void shrinking_directory_frees_memory(void **state)
         dir_remove(dir, &mem, dentries[i]);
     }
     assert_true(mem.used < 100);
-    dir_free(dir, &mem);
+    dir_close(dir, &mem);
     assert_int_equal(mem.used, 0);
     for (unsigned i = 0; i < MANY; i++)
         dentry_free(dentries[i]);
@@ -674,9 +685,10 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(empty_directory_has_no_entries),
         cmocka_unit_test(behaves_as_a_sorted_list_under_random_operations),
-        cmocka_unit_test(bulk_inserted_names_are_sorted_afterwards),
+        cmocka_unit_test(a_directory_may_change_while_its_name_index_is_built),
+        cmocka_unit_test(a_small_directory_needs_no_allocation),
         cmocka_unit_test(building_the_order_can_be_retried_after_enomem),
-        cmocka_unit_test(only_a_large_directory_gets_a_name_order_by_itself),
+        cmocka_unit_test(only_a_large_directory_that_is_listed_has_a_name_index),
         cmocka_unit_test(listing_begins_after_any_name),
         cmocka_unit_test(scan_returns_stable_entries_exactly_once_under_churn),
         cmocka_unit_test(equal_cookies_are_not_split_across_pages),

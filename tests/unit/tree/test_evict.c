@@ -44,8 +44,7 @@ static struct inode *create(struct tree *tree, struct bytes name, uint32_t mode,
 static int key_of(const struct inode *inode)
 {
     char name[NAME_BYTES_MAX + 1] = "";
-    struct dentry *dentry =
-        inode->flags & INODE_LINKED ? &inode_ext(inode)->links->dentry : (struct dentry *)&inode->dentry;
+    const struct dentry *dentry = inode_first_dentry(inode);
     memcpy(name, dentry->name, dentry->name_len);
     return atoi(name + 1);
 }

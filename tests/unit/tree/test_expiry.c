@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-enum { FILES = 300 };
+enum { FILES = 2000 }; /* enough for three levels */
 
 struct expiring {
     uint64_t id; /* 0 if absent */
@@ -190,7 +190,7 @@ static void setting_expiry_needs_memory_but_clearing_does_not(void **state)
     (void)state;
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
     assert_non_null(tree);
-    uint64_t id = create(tree, bytes_of("a"));
+    uint64_t id = create(tree, bytes_of("ab")); /* fills the allocation */
     int64_t nth = 1;
     for (int rc = -ENOMEM; rc < 0; nth++) {
         tree->mem.fail_after = nth;

@@ -51,39 +51,6 @@ static void equals_a_naive_model_under_random_effects(void **state)
     tree_free(tree);
 }
 
-static void a_tree_that_was_loaded_in_bulk_equals_the_model(void **state)
-{
-    (void)state;
-    enum { ROUNDS = 60, EFFECTS_PER_ROUND = 150 };
-    const struct model_params params = {.names_max = 300, .long_value_period = 40};
-    static struct model model;
-    struct rng rng = rng_start(__func__);
-    struct tree *tree = tree_new(rng_next(&rng), 10, 20, 0755, 1000);
-    assert_non_null(tree);
-    model_init(&model, tree);
-    for (unsigned i = 0; i < ROUNDS * EFFECTS_PER_ROUND; i++) {
-        struct effect effect;
-        if (i % EFFECTS_PER_ROUND == 0)
-            assert_int_equal(tree_bulk_begin(tree), 0);
-        model_random_effect(&model, tree, &rng, &params, &effect);
-        model_check_effect(&model, tree, &effect, tree_apply(tree, &effect));
-        if (i % EFFECTS_PER_ROUND < EFFECTS_PER_ROUND - 1)
-            continue;
-        for (int64_t nth = 1 + (int64_t)rng_below(&rng, 5);; nth++) {
-            tree->mem.fail_after = nth;
-            int rc = tree_bulk_end(tree);
-            tree->mem.fail_after = 0;
-            if (rc == 0)
-                break;
-            assert_int_equal(rc, -ENOMEM);
-        }
-        model_expect_equal(&model, tree);
-    }
-    assert_int_equal(tree_bulk_begin(tree), 0);
-    model_close(&model);
-    tree_free(tree);
-}
-
 static void link_count_is_bounded(void **state)
 {
     (void)state;
@@ -99,11 +66,11 @@ static void link_count_is_bounded(void **state)
     link.name = bytes_of("c");
     assert_int_equal(tree_apply(tree, &link), -EMLINK);
     inode_ext(tree_find(tree, link.id))->nlink = 2;
-    inode_ext(tree->root)->nlink = LINKS_MAX;
+    inode_dir_state(tree->root)->nlink = LINKS_MAX;
     effect.name = bytes_of("d");
     effect.mode = S_IFDIR;
     assert_int_equal(tree_apply(tree, &effect), -EMLINK);
-    inode_ext(tree->root)->nlink = 2;
+    inode_dir_state(tree->root)->nlink = 2;
     tree_verify(tree);
     tree_free(tree);
 }
@@ -125,7 +92,6 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(equals_a_naive_model_under_random_effects),
-        cmocka_unit_test(a_tree_that_was_loaded_in_bulk_equals_the_model),
         cmocka_unit_test(link_count_is_bounded),
         cmocka_unit_test(effect_of_unknown_kind_is_rejected),
     };
