@@ -366,3 +366,52 @@ void *radix_next(const struct radix *radix, uint64_t from, uint64_t *ret_key)
         *ret_key = key;
     return value;
 }
+
+struct range {
+    uint64_t from, end;
+    void **values;
+    size_t count, max;
+};
+
+/* `base` is the lowest key that the subtree can have. */
+static void collect(const void *ref, uint64_t base, struct range *range)
+{
+    unsigned level = level_of(ref);
+    uint64_t first = range->from > base ? digits_from(range->from - base, level) : 0;
+    if (first >= FANOUT)
+        return;
+    const struct branch *branch = branch_at(ref);
+    void *const *child = is_full(ref) ? (void *const *)branch + first : branch->child + child_index(branch, first);
+    uint64_t remaining = (is_full(ref) ? UINT64_MAX : branch->present) & UINT64_MAX << first;
+    for (; remaining && range->count < range->max; remaining &= remaining - 1, child++) {
+        uint64_t key = base | (uint64_t)__builtin_ctzll(remaining) << (DIGIT_BITS * level);
+        if (key >= range->end)
+            return;
+        if (level > 0) {
+            collect(*child, key, range);
+        } else {
+            range->values[range->count++] = *child;
+            range->from = key + 1;
+        }
+    }
+}
+
+size_t radix_next_many(const struct radix *radix, uint64_t *from, uint64_t end, void **values, size_t max)
+{
+    struct range range = {*from, end, values, 0, max};
+    if (radix->root)
+        collect(radix->root, 0, &range);
+    *from = range.from;
+    return range.count;
+}
+
+void radix_prefetch(const struct radix *radix, bool children)
+{
+    enum { CHILDREN_PER_LINE = 7 };
+    const struct branch *root = branch_at(radix->root);
+    if (root && !children)
+        prefetch_branch(radix->root, CHILDREN_PER_LINE);
+    for (unsigned i = 0;
+         root && children && level_of(radix->root) > 0 && i < child_count(root) && i < CHILDREN_PER_LINE; i++)
+        prefetch_line(root->child[i]);
+}

@@ -47,4 +47,11 @@ void *radix_remove(struct radix *radix, struct mem *mem, uint64_t key);
 /* Returns the value with the lowest key >= `from` and stores that key in *ret_key. Returns NULL if there is none. */
 void *radix_next(const struct radix *radix, uint64_t from, uint64_t *ret_key);
 
+/* Stores the values of up to `max` keys in [*from, end) in `values`, in key order, and advances *from past them.
+ * Returns their number. */
+size_t radix_next_many(const struct radix *radix, uint64_t *from, uint64_t end, void **values, size_t max);
+
+/* Prefetches the root branch or, with `children`, reads that branch and prefetches the first branches below it. */
+void radix_prefetch(const struct radix *radix, bool children);
+
 #endif

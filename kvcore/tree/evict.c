@@ -1,11 +1,13 @@
 #include "kvcore/tree/evict.h"
 
+#include "kvcore/base/prefetch.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
 
 enum {
     CUTOFF_UNKNOWN = LRULFU_MAX + 1,
     PROBE_AGE_MIN = 2,
+    LRU_VICTIM_SHARE = 4, /* one pass evicts up to a quarter of the candidates */
     LFU_PROBE_PERIOD = 4, /* average number of passes between two probes of a file */
     DECAY_TURNOVERS = 2,  /* LFU counters drop by one while the whole cache is replaced this many times */
     SHARERS_MAX = 1024,   /* a directory's memory divided among this many inodes is less than a byte */
@@ -102,6 +104,8 @@ static bool is_excluded_by_policy(const struct evict *evict, const struct inode 
 static enum inode_class classify(const struct evict *evict, const struct tree *tree, const struct inode *inode)
 {
     const struct inode *unit;
+    if (!tree->has_settings && inode_is_file(inode) && inode_embeds_name(inode))
+        return is_excluded_by_policy(evict, inode) ? CLASS_PROTECTED : CLASS_CANDIDATE;
     if (inode->id == ROOT_ID)
         return CLASS_OTHER;
     if (inode_nlink(inode) == 0)
@@ -132,15 +136,15 @@ static uint64_t secondary_bytes(const struct inode *inode)
     return bytes;
 }
 
-static bool is_protected(enum inode_class kind, struct evict_owner *owner, const struct inode *inode)
+static enum evict_priority priority_of(enum inode_class kind, struct evict_owner *owner, const struct inode *inode)
 {
-    return kind == CLASS_PROTECTED || owner->priority(owner, inode) == EVICT_LOCKED;
+    return kind == CLASS_PROTECTED ? EVICT_LOCKED : owner->priority(owner, inode);
 }
 
 bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
                         const struct inode *inode)
 {
-    return is_protected(classify(evict, tree, inode), owner, inode);
+    return priority_of(classify(evict, tree, inode), owner, inode) == EVICT_LOCKED;
 }
 
 uint64_t evict_protected_bytes(const struct evict *evict)
@@ -149,10 +153,14 @@ uint64_t evict_protected_bytes(const struct evict *evict)
     return current > last ? current : last;
 }
 
+static bool allows(const struct evict_search *search, enum evict_priority priority)
+{
+    return priority == EVICT_NORMAL || (priority == EVICT_LAST && search->is_last_resort);
+}
+
 static bool is_allowed(const struct evict_search *search, const struct inode *inode)
 {
-    enum evict_priority priority = search->owner->priority(search->owner, inode);
-    return priority == EVICT_NORMAL || (priority == EVICT_LAST && search->is_last_resort);
+    return allows(search, search->owner->priority(search->owner, inode));
 }
 
 /* Under LRU and LFU, a unit that is being written has a low idleness. Under volatile-ttl, only its ctimes reveal
@@ -200,12 +208,22 @@ static void advance_ages(struct evict *evict)
     }
 }
 
+/* Returns the idleness that the idlest 1/share of the candidates reach. */
+static unsigned idleness_of_share(const struct evict *evict, unsigned share)
+{
+    unsigned idleness = CUTOFF_UNKNOWN;
+    for (uint64_t colder = 0; evict->current.candidates && colder <= evict->current.candidates / share;)
+        colder += evict->counts[--idleness];
+    return idleness;
+}
+
 static void end_pass(struct evict *evict)
 {
-    uint64_t colder = 0, wanted = evict->current.candidates / EVICT_STEPS_PER_VICTIM + 1;
-    evict->cutoff = CUTOFF_UNKNOWN;
-    while (evict->current.candidates && colder < wanted)
-        colder += evict->counts[--evict->cutoff];
+    evict->cutoff = idleness_of_share(evict, EVICT_STEPS_PER_VICTIM);
+    if (evict->policy == EVICT_LRU) {
+        unsigned wider = idleness_of_share(evict, LRU_VICTIM_SHARE), least = evict->cutoff - evict->cutoff / 3;
+        evict->cutoff = wider > least ? wider : least;
+    }
     evict->last = evict->current;
     evict->current = (struct evict_pass){0};
     memset(evict->counts, 0, sizeof evict->counts);
@@ -224,7 +242,7 @@ static bool is_probe_due(struct evict *evict, const struct inode *inode)
     if (evict->policy == EVICT_LFU)
         return lrulfu_one_in(&evict->lrulfu, LFU_PROBE_PERIOD);
     unsigned age = lrulfu_idleness(&evict->lrulfu, inode);
-    return age >= PROBE_AGE_MIN && (evict->cutoff == CUTOFF_UNKNOWN || age >= evict->cutoff / 3);
+    return age >= PROBE_AGE_MIN && (evict->cutoff == CUTOFF_UNKNOWN || age >= evict->cutoff / 4);
 }
 
 /* Gives clients time to access a probed inode. Under LFU they have only until the hand returns. */
@@ -241,12 +259,18 @@ static void count_candidate(struct evict *evict, unsigned idleness)
     evict->exhausted = false;
 }
 
+static bool is_due(const struct evict_search *search, const struct inode *inode)
+{
+    const struct evict *evict = search->evict;
+    return search->evicts && (search->is_last_resort || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff);
+}
+
 /* Returns whether the candidate is the victim. A victim is counted as the new file that will replace it; otherwise a
  * pass that evicts many files would move the next cutoff into the hot files. */
-static bool visit_candidate(const struct evict_search *search, struct inode *inode)
+static bool visit_candidate(const struct evict_search *search, struct inode *inode, enum evict_priority priority)
 {
     struct evict *evict = search->evict;
-    if (search->evicts && (search->is_last_resort || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff)) {
+    if (is_due(search, inode)) {
         enum victim_check check = check_victim(search, inode);
         if (check != CHECK_PROBED) {
             if (check == CHECK_BLOCKED && evict->policy == EVICT_LRU) /* a locked unit is in use */
@@ -258,7 +282,7 @@ static bool visit_candidate(const struct evict_search *search, struct inode *ino
             return true;
         }
         defer_eviction(evict, inode);
-    } else if (!is_allowed(search, inode)) {
+    } else if (!allows(search, priority)) {
         return false;
     } else if (is_probe_due(evict, inode)) {
         search->owner->probe(search->owner, inode);
@@ -272,33 +296,85 @@ static bool visit(const struct evict_search *search, struct inode *inode)
 {
     struct evict *evict = search->evict;
     enum inode_class kind = classify(evict, search->tree, inode);
-    if (is_protected(kind, search->owner, inode)) {
+    enum evict_priority priority = priority_of(kind, search->owner, inode);
+    if (priority == EVICT_LOCKED) {
         evict->current.protected_bytes += inode_memory_bytes(inode);
         return false;
     }
     if (evict->lrulfu.kind == LRULFU_NONE)
         return false;
-    if (evict->last.victims)
+    if (evict->policy == EVICT_LFU && evict->last.victims)
         lrulfu_decay(&evict->lrulfu, inode, (unsigned)(DECAY_TURNOVERS * evict->last.candidates / evict->last.victims));
     if (kind == CLASS_SECONDARY)
         evict->current.secondary_bytes += secondary_bytes(inode);
     if (kind == CLASS_UNIT_MEMBER && is_probe_due(evict, inode))
         search->owner->probe(search->owner, inode);
     return (kind == CLASS_CANDIDATE || (kind == CLASS_SECONDARY && has_excess_secondary(search))) &&
-           visit_candidate(search, inode);
+           visit_candidate(search, inode, priority);
+}
+
+/* Prefetches the entries of the indexes from which these inodes would be removed. */
+static void prefetch_removals(const struct tree *tree, struct inode *const *inodes, size_t count)
+{
+    struct dir_lookup lookups[DIR_FIND_MANY_MAX];
+    size_t named = 0;
+    for (size_t i = 0; i < count && named < DIR_FIND_MANY_MAX; i++) {
+        const struct inode *inode = inodes[i];
+        if (inode->flags & INODE_EXPIRES && !inode_is_dir(inode))
+            expiry_index_prefetch(&tree->expiry.files, inode);
+        if (inode_embeds_name(inode))
+            lookups[named++] =
+                (struct dir_lookup){.dir = inode_dir(inode->dentry.dir), .name = dentry_name(&inode->dentry)};
+    }
+    dir_find_many(lookups, named);
+}
+
+/* Moves the hand over a batch of inodes. Queues those that are due, and visits the others. The queue must be empty.
+ * Returns false at the end of a pass. */
+static bool advance_hand(const struct evict_search *search, uint64_t *steps)
+{
+    struct evict *evict = search->evict;
+    struct evict_search scan = *search;
+    struct inode *inodes[TREE_CURSOR_BATCH];
+    size_t count = tree_cursor_next(search->tree, &evict->hand, *steps, inodes), due = 0;
+    scan.evicts = false;
+    for (size_t i = 0; i < count; i++) {
+        if (is_due(search, inodes[i])) {
+            prefetch_line(inode_fields(inodes[i]));
+            evict->queue[due] = inodes[i]->id;
+            inodes[due++] = inodes[i];
+        } else {
+            visit(&scan, inodes[i]);
+        }
+    }
+    prefetch_removals(search->tree, inodes, due);
+    evict->queue_at = 0;
+    evict->queue_end = due;
+    *steps -= count ? count - due : 1;
+    return count;
+}
+
+/* Visits the queued inodes up to the first victim, and returns that, or NULL. */
+static struct inode *visit_queued(const struct evict_search *search, uint64_t *steps)
+{
+    struct evict *evict = search->evict;
+    while (evict->queue_at<evict->queue_end && * steps> 0) {
+        struct inode *inode = tree_find(search->tree, evict->queue[evict->queue_at++]);
+        (*steps)--;
+        if (inode && visit(search, inode))
+            return inode;
+    }
+    return NULL;
 }
 
 void evict_scan(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps)
 {
     const struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
     advance_ages(evict);
-    for (; steps > 0; steps--) {
-        struct inode *inode = tree_cursor_next(tree, &evict->hand);
-        if (inode)
-            visit(&search, inode);
-        else
+    visit_queued(&search, &steps);
+    while (steps > 0)
+        if (!advance_hand(&search, &steps))
             end_pass(evict);
-    }
 }
 
 void evict_record_emptied(struct evict *evict, struct inode *dir, bool was_cached)
@@ -331,11 +407,10 @@ static struct inode *next_by_idleness(struct evict_search *search, uint64_t *ste
 {
     struct evict *evict = search->evict;
     for (unsigned passes = 0; *steps > 0;) {
-        struct inode *inode = tree_cursor_next(search->tree, &evict->hand);
-        (*steps)--;
-        if (inode && visit(search, inode))
-            return inode;
-        if (inode)
+        struct inode *victim = visit_queued(search, steps);
+        if (victim || *steps == 0)
+            return victim;
+        if (advance_hand(search, steps))
             continue;
         end_pass(evict);
         if (++passes > 1 && passes < PASSES_BEFORE_LAST && !evict->last.candidates && !has_excess_secondary(search))

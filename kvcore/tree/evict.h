@@ -7,12 +7,17 @@
  * quarter of the memory, and never at the top level.
  *
  * LRU and LFU: as in CLOCK, a hand sweeps over all inodes in id order, and builds a histogram of the candidates'
- * idleness (lrulfu.h). The idlest sixteenth determines the cutoff, and the next pass evicts the candidates at or beyond
- * it. Finding a victim thus takes about 16 steps, and nothing is evicted from a long run of hot files. Rejected: random
- * sampling as in Redis, because ids have gaps; and a pool of the idlest inodes seen, which drains during such a run.
+ * idleness (lrulfu.h). The histogram determines a cutoff, and the next pass evicts the candidates at or beyond it. They
+ * are the idlest sixteenth and, under LRU, those of the idlest quarter that have at least two thirds of that age. A
+ * victim thus takes four to six steps, or up to 16 if nearly all files are hot. The hand reads inodes in batches, so
+ * that their cache misses overlap.
+ *
+ * Rejected: random sampling as in Redis, because ids have gaps; a pool of the idlest inodes seen, which drains during a
+ * long run of hot files; and SIEVE, whose one bit gives a new or probed file no minimum time, because ids are in
+ * creation order only within a slot.
  *
  * Probes: a kernel reads a cached file without sending a request, so the file looks idle while it is in use. When a
- * cached file reaches a third of the cutoff age, its lease is recalled, which makes the next read visible. A file that
+ * cached file reaches a quarter of the cutoff age, its lease is recalled, which makes the next read visible. A file that
  * is still cached at the cutoff is probed, and its eviction is deferred. Access through a mount and access by key are
  * thus ranked alike.
  *
@@ -63,6 +68,8 @@ struct evict {
     enum evict_policy policy;
     struct lrulfu lrulfu;
     struct tree_cursor hand;
+    uint64_t queue[TREE_CURSOR_BATCH]; /* ids of probable victims that the hand has passed, but not yet visited */
+    size_t queue_at, queue_end;
     struct evict_pass current, last; /* the pass in progress, and the last complete pass */
     uint64_t counts[LRULFU_MAX + 1]; /* the current pass's candidates by idleness */
     unsigned cutoff;                 /* minimum idleness of a victim; above LRULFU_MAX if unknown */

@@ -1,6 +1,7 @@
 #include "kvcore/tree/id_map.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/prefetch.h"
 
 static struct radix *map_of(struct tree *tree, uint64_t id) { return &tree->slots[id_slot(id)].inodes; }
 
@@ -43,4 +44,33 @@ struct inode *tree_next(const struct tree *tree, unsigned slot, uint64_t from, u
     if (inode)
         *ret_sequence += tree->base_sequence;
     return inode;
+}
+
+size_t tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor, uint64_t max, struct inode **inodes)
+{
+    enum { SLOTS_AHEAD = 6 }; /* flat keys leave few inodes in each slot */
+    void *found[TREE_CURSOR_BATCH];
+    size_t count = 0;
+    max = max < TREE_CURSOR_BATCH ? max : TREE_CURSOR_BATCH;
+    for (; cursor->slot < SLOTS; *cursor = (struct tree_cursor){.slot = cursor->slot + 1}) {
+        const struct tree_slot *slot = &tree->slots[cursor->slot];
+        if (!slot->inodes.count)
+            continue;
+        if (!cursor->end) {
+            cursor->end = slot->next_sequence - tree->base_sequence;
+            radix_prefetch(&tree->slots[(cursor->slot + 2 * SLOTS_AHEAD) % SLOTS].inodes, false);
+            radix_prefetch(&tree->slots[(cursor->slot + SLOTS_AHEAD) % SLOTS].inodes, true);
+        }
+        size_t end = count + radix_next_many(&slot->inodes, &cursor->key, cursor->end, found + count, max - count);
+        for (; count < end; count++) {
+            inodes[count] = found[count];
+            prefetch_line(inodes[count]);
+            prefetch_line(inodes[count]->dentry.name);
+        }
+        if (count == max)
+            break;
+    }
+    if (count == 0)
+        cursor->slot = 0;
+    return count;
 }

@@ -3,8 +3,9 @@
 enum {
     TICK_SHARE = 16, /* a tick ends when 1/16 of the inodes have been accessed */
     FIRST_TICK = 16, /* inodes loaded from a snapshot have counter 0, and must look older than any accessed later */
-    AGING_BATCH = 16,
-    NAMES_MAX = 64, /* maximum number of a file's hard links whose ancestors are updated */
+    AGING_BATCH = TREE_CURSOR_BATCH / 2,
+    AGING_DELAY = TICK_SHARE / 2, /* ticks by which an age may exceed LRULFU_AGE_MAX before the cursor starts */
+    NAMES_MAX = 64,               /* maximum number of a file's hard links whose ancestors are updated */
 };
 
 static_assert(LRULFU_AGE_MAX + 2 * TICK_SHARE <= LRULFU_MAX, "the aging cursor passes each inode before its age wraps");
@@ -62,6 +63,23 @@ static void update_ancestors(const struct lrulfu *lrulfu, const struct inode *in
             lrulfu_cap_idleness(lrulfu, up->dir, idleness);
 }
 
+/* Caps the ages of `count` inodes. After a pass, the cursor rests until the oldest inode needs it again, which in a
+ * full cache is most of the time. */
+static void advance_aging(struct lrulfu *lrulfu, const struct tree *tree, size_t count)
+{
+    struct inode *inodes[TREE_CURSOR_BATCH];
+    count = tree_cursor_next(tree, &lrulfu->aging, count, inodes);
+    for (size_t i = 0; i < count; i++) {
+        lrulfu_cap_idleness(lrulfu, inodes[i], LRULFU_AGE_MAX);
+        if (age_of(lrulfu, inodes[i]) > lrulfu->ticks - lrulfu->oldest_tick)
+            lrulfu->oldest_tick = lrulfu->ticks - age_of(lrulfu, inodes[i]);
+    }
+    if (count)
+        return;
+    uint64_t due = lrulfu->oldest_tick + LRULFU_AGE_MAX + AGING_DELAY;
+    lrulfu->oldest_tick = lrulfu->aging_from = due > lrulfu->ticks ? due : lrulfu->ticks;
+}
+
 /* Counts one more inode accessed in this tick. Advances the aging cursor at twice that rate, because some of the
  * accessed inodes are new. */
 static void count_use(struct lrulfu *lrulfu, const struct tree *tree)
@@ -69,11 +87,8 @@ static void count_use(struct lrulfu *lrulfu, const struct tree *tree)
     bool tick_ends = ++lrulfu->used > tree->inode_count / TICK_SHARE;
     if (!tick_ends && lrulfu->used % AGING_BATCH)
         return;
-    for (uint64_t left = 2 * ((lrulfu->used - 1) % AGING_BATCH + 1); left > 0; left--) {
-        struct inode *inode = tree_cursor_next(tree, &lrulfu->aging);
-        if (inode)
-            lrulfu_cap_idleness(lrulfu, inode, LRULFU_AGE_MAX);
-    }
+    if (lrulfu->ticks >= lrulfu->aging_from)
+        advance_aging(lrulfu, tree, 2 * ((lrulfu->used - 1) % AGING_BATCH + 1));
     if (tick_ends) {
         lrulfu->used = 0;
         lrulfu->ticks++;

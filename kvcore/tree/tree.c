@@ -111,24 +111,6 @@ bool tree_is_outside(const struct tree *tree, const struct slot_set *slots, cons
     return spread && !slot_set_has(slots, spread_name_slot(spread, name));
 }
 
-struct inode *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor)
-{
-    for (; cursor->slot < SLOTS; *cursor = (struct tree_cursor){.slot = cursor->slot + 1}) {
-        const struct tree_slot *slot = &tree->slots[cursor->slot];
-        if (!slot->inodes.count && cursor->slot != id_slot(ROOT_ID))
-            continue;
-        uint64_t sequence;
-        struct inode *inode = tree_next(tree, cursor->slot, cursor->sequence, &sequence);
-        cursor->end = cursor->end ? cursor->end : slot->next_sequence;
-        if (inode && sequence < cursor->end) {
-            cursor->sequence = sequence + 1;
-            return inode;
-        }
-    }
-    cursor->slot = 0;
-    return NULL;
-}
-
 const struct dentry *tree_next_in_subtree(const struct inode *top, const struct dentry *name)
 {
     const struct dentry *next = inode_is_dir(dentry_inode(name)) ? dir_next(inode_dir(dentry_inode(name)), NULL) : NULL;

@@ -76,15 +76,18 @@ struct inode *tree_find(const struct tree *tree, uint64_t id);
 /* Returns the first inode of this origin slot with a sequence number >= `from`, or NULL if there is none. */
 struct inode *tree_next(const struct tree *tree, unsigned slot, uint64_t from, uint64_t *ret_sequence);
 
-/* A cursor over all inodes, ordered by slot and sequence number. A zeroed cursor is at the start. */
+/* A cursor over all inodes but the root, ordered by slot and sequence number. A zeroed cursor is at the start. */
 struct tree_cursor {
     unsigned slot;
-    uint64_t sequence;
+    uint64_t key; /* in the slot's map */
     uint64_t end; /* inodes created after the cursor entered the slot are left for the next pass */
 };
 
-/* Returns the inode at the cursor, and advances the cursor. At the end, returns NULL and rewinds the cursor. */
-struct inode *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor);
+enum { TREE_CURSOR_BATCH = 32 };
+
+/* Stores and prefetches the next inodes, at most `max` (> 0) and at most TREE_CURSOR_BATCH, and returns their number. At
+ * the end, returns 0 and rewinds the cursor. */
+size_t tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor, uint64_t max, struct inode **inodes);
 
 /* Returns the dentry after `name` in a depth-first traversal of the directory `top`, or NULL at the end. The traversal
  * starts with top's own dentry. */

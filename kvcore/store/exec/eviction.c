@@ -469,6 +469,8 @@ void eviction_prepare(struct store *store)
     if (used > peak && eviction->scan_steps < tree->inode_count) /* same pace as eviction in a full store */
         eviction->scan_steps += (uint64_t)((double)(used - peak) / (double)pass_bytes * (double)tree->inode_count) + 1;
     uint64_t steps = eviction->scan_steps < SCAN_STEPS_MAX ? eviction->scan_steps : SCAN_STEPS_MAX;
+    if (steps == 0)
+        return;
     struct chooser chooser = chooser_of(store, NULL);
     eviction->scan_steps -= steps;
     evict_scan(&store->evict, tree, &chooser.owner, steps);

@@ -153,7 +153,7 @@ static void lru_hits_nearly_as_often_as_an_exact_one(void **state)
     unsigned exact = exact_lru_hits(uses);
     print_message("hits: %u of %d, exact %u\n", cache.hits, USES, exact);
     assert_true(cache.hits > exact * 99 / 100);
-    assert_true(cache.steps < (USES - cache.hits) * 2ull * EVICT_STEPS_PER_VICTIM);
+    assert_true(cache.steps < (USES - cache.hits) * 6ull);
     cache_free(&cache);
 }
 
