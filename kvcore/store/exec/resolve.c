@@ -29,9 +29,24 @@ static void record_read(struct exec *exec, const struct lookup_result *lookup)
         exec_record_read(exec, inode->version);
 }
 
-static bool only_observes(const struct kv_request *request)
+/* A mount reports reads from its caches with `stat` and `exists`, but never by key. */
+static bool only_observes(const struct exec *exec)
 {
-    return request->options & KV_OPT_PEEK || request->op == KV_OP_DU || request->op == KV_OP_LOCKS;
+    const struct kv_request *request = exec->request;
+    switch (request->op) {
+    case KV_OP_DU:
+    case KV_OP_LOCKS:
+    case KV_OP_TTL:
+        return true;
+    case KV_OP_STAT:
+    case KV_OP_GETXATTR:
+    case KV_OP_LISTXATTR:
+        return request->inode.kind == KV_REF_KEY;
+    case KV_OP_EXISTS:
+        return request->inodes[0].kind == KV_REF_KEY;
+    default:
+        return request->options & KV_OPT_PEEK || exec->only_inspects;
+    }
 }
 
 /* A mount sends several requests for one write, so under LFU they must not count as several uses. */
@@ -41,7 +56,7 @@ static void record_use(struct exec *exec, struct inode *inode, bool by_id)
     bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
     if (writes) /* if memory runs out here, the inode may be evicted just before the write */
         (void)buf_append(&exec->store->eviction.request_ids, &inode->id, sizeof inode->id);
-    if (!(evict->policy == EVICT_LFU && by_id && writes) && !only_observes(exec->request))
+    if (!(evict->policy == EVICT_LFU && by_id && writes) && !only_observes(exec))
         evict_record_access(evict, exec->tree, inode);
 }
 

@@ -46,6 +46,20 @@ static const uint8_t counted_as[RESP_CMD_COUNT] = {
     [RESP_CMD_PTTL] = KV_OP_TTL,          [RESP_CMD_RENAME] = KV_OP_RENAME,     [RESP_CMD_RENAMENX] = KV_OP_RENAME,
 };
 
+/* The commands that describe a key without using it. As in Redis, they do not protect the key from eviction. */
+static const bool only_inspects[RESP_CMD_COUNT] = {
+    [RESP_CMD_TYPE] = true,
+    [RESP_CMD_EXISTS] = true,
+    [RESP_CMD_TTL] = true,
+    [RESP_CMD_PTTL] = true,
+    [RESP_CMD_EXPIRETIME] = true,
+    [RESP_CMD_PEXPIRETIME] = true,
+    [RESP_CMD_OBJECT_ENCODING] = true,
+    [RESP_CMD_OBJECT_REFCOUNT] = true,
+    [RESP_CMD_MEMORY_USAGE] = true,
+    [RESP_CMD_WATCH] = true,
+};
+
 /* Moves the request's count to the command's operation. May be repeated when the request runs again. */
 static inline void label_request(struct exec *exec, const struct resp_spec *spec)
 {
@@ -97,6 +111,7 @@ static inline int select_command(struct redis_call *call, const struct kv_comman
     if (command->info->flags & RESP_WRITE && request->op != KV_OP_RESP)
         return reject(call->exec, "a command that writes needs the operation resp");
     call->spec = command->info;
+    call->exec->only_inspects = only_inspects[call->spec->id];
     call->argv = command->argv;
     call->argc = command->argc;
     call->path_count = resp_spec_key_count(call->spec, call->argc);

@@ -24,7 +24,7 @@ int redis_DEL(struct redis_call *call)
     return 0;
 }
 
-/* Also TOUCH: every lookup counts as a use for eviction. */
+/* Also TOUCH: unlike EXISTS, it counts as a use for eviction. */
 int redis_EXISTS(struct redis_call *call)
 {
     struct redis_key key;
