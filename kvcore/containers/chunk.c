@@ -13,19 +13,31 @@ enum { PINS_MAX = (1 << 24) - 1 };
 /* jemalloc has no size class between 7/8 of a chunk and a full one, so above this size a full chunk costs no more. */
 enum { WHOLE_FROM_BYTES = CHUNK_BYTES / 8 * 7 - sizeof(struct chunk) };
 
-static struct chunk *new_whole(struct mem *mem)
+static size_t separate_cost(size_t capacity)
+{
+    return size_class_ceil(sizeof(struct chunk)) + size_class_ceil(capacity);
+}
+
+static bool is_separate(size_t capacity)
+{
+    return separate_cost(capacity) < size_class_ceil(sizeof(struct chunk) + capacity);
+}
+
+static struct chunk *new_separate(struct mem *mem, size_t capacity)
 {
     struct chunk *chunk = mem_alloc(mem, sizeof *chunk);
     if (!chunk)
         return NULL;
-    char *bytes = mem_alloc(mem, CHUNK_BYTES);
+    char *bytes = mem_alloc(mem, capacity);
     if (!bytes) {
         mem_free(mem, chunk);
         return NULL;
     }
-    mem_prefault(bytes, CHUNK_BYTES);
-    liveness_report(CHUNK_BYTES);
-    *chunk = (struct chunk){.references = 1, .capacity = CHUNK_BYTES, .bytes = bytes};
+    if (capacity == CHUNK_BYTES) {
+        mem_prefault(bytes, CHUNK_BYTES);
+        liveness_report(CHUNK_BYTES);
+    }
+    *chunk = (struct chunk){.references = 1, .capacity = (uint32_t)capacity, .bytes = bytes};
     return chunk;
 }
 
@@ -33,7 +45,9 @@ struct chunk *chunk_new(struct mem *mem, size_t capacity)
 {
     CHECK(capacity > 0 && capacity <= CHUNK_BYTES);
     if (capacity > WHOLE_FROM_BYTES)
-        return new_whole(mem);
+        capacity = CHUNK_BYTES;
+    if (is_separate(capacity))
+        return new_separate(mem, capacity);
     struct chunk *chunk = mem_alloc(mem, sizeof *chunk + capacity);
     if (chunk)
         *chunk = (struct chunk){.references = 1, .capacity = (uint32_t)capacity, .bytes = (char *)(chunk + 1)};
@@ -53,13 +67,15 @@ struct chunk *chunk_copy(const struct chunk *chunk, struct mem *mem, size_t leng
 
 size_t chunk_memory_bytes(const struct chunk *chunk)
 {
-    return malloc_usable_size((void *)chunk) + (chunk->capacity == CHUNK_BYTES ? malloc_usable_size(chunk->bytes) : 0);
+    return malloc_usable_size((void *)chunk) + (is_separate(chunk->capacity) ? malloc_usable_size(chunk->bytes) : 0);
 }
 
 size_t chunk_cost(size_t capacity)
 {
     if (capacity > WHOLE_FROM_BYTES)
-        return size_class_ceil(sizeof(struct chunk)) + CHUNK_BYTES;
+        capacity = CHUNK_BYTES;
+    if (capacity && is_separate(capacity))
+        return separate_cost(capacity);
     return capacity ? size_class_ceil(sizeof(struct chunk) + capacity) : 0;
 }
 
@@ -96,7 +112,7 @@ void chunk_release(struct chunk *chunk, struct mem *mem)
     }
     if (chunk->references || chunk->pins)
         return;
-    if (chunk->capacity == CHUNK_BYTES)
+    if (is_separate(chunk->capacity))
         mem_free(mem, chunk->bytes);
     mem_free(mem, chunk);
 }
@@ -110,4 +126,13 @@ void chunk_write(struct chunk *chunk, size_t from, struct bytes data)
     liveness_report(data.len);
     if (from + data.len > chunk->length)
         chunk->length = (uint32_t)(from + data.len);
+}
+
+struct chunk *chunk_move(struct chunk *chunk, struct mem_mover *mover)
+{
+    if (chunk_is_shared(chunk))
+        return chunk;
+    chunk = mover->move(mover, chunk);
+    chunk->bytes = is_separate(chunk->capacity) ? mover->move(mover, chunk->bytes) : (char *)(chunk + 1);
+    return chunk;
 }

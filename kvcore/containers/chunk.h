@@ -1,8 +1,7 @@
 /* A reference-counted buffer of up to CHUNK_BYTES, the unit in which a rope (rope.h) stores file data.
  *
- *   capacity below CHUNK_BYTES   one allocation of the requested size:  | struct chunk | bytes          |
- *   capacity of CHUNK_BYTES      two allocations, so that the data fills a size class exactly; together with the
- *                                struct it would need the next class (80 KiB instead of 64 KiB in jemalloc)
+ * The bytes follow the struct in one allocation, unless the struct would push them into the next size class, as it does
+ * for every power of two. They are then allocated separately.
  *
  * Only the first `length` bytes are valid. The rest of the chunk's range in the file reads as zeros without being
  * stored, so a new chunk need not be zeroed before it is written. Truncated bytes cannot reappear, because a write
@@ -47,5 +46,8 @@ size_t chunk_cost(size_t capacity);
 
 /* Writes `data` at offset `from`. Asserts that the data fits and that the chunk is not shared. */
 void chunk_write(struct chunk *chunk, size_t from, struct bytes data);
+
+/* Offers the chunk to the mover, unless it is shared. Returns its address. */
+struct chunk *chunk_move(struct chunk *chunk, struct mem_mover *mover);
 
 #endif

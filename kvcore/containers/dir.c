@@ -167,6 +167,15 @@ void dir_replace(struct dir *dir, const struct dentry *old, struct dentry *repla
         dir_runs_replace(index->runs, old, replacement);
 }
 
+void dir_move(struct dir *dir, const struct dentry *dentry, struct mem_mover *mover)
+{
+    if (!index_of(dir))
+        return;
+    if (dir->index->hash.depth == 0 && !dir->index->runs) /* the name index points to the hash index */
+        dir->index = mover->move(mover, dir->index);
+    dir_hash_move(&dir->index->hash, dentry, mover);
+}
+
 /* --- listing in hash order --- */
 
 uint64_t dir_cookie(const struct dir *dir, struct bytes name)

@@ -72,6 +72,9 @@ void dir_remove(struct dir *dir, struct mem *mem, struct dentry *dentry);
  * Never dereferences `old`, which may already be freed. Never fails. */
 void dir_replace(struct dir *dir, const struct dentry *old, struct dentry *replacement);
 
+/* Offers a part of the hash index to the mover. Calls for all entries together offer each bucket. */
+void dir_move(struct dir *dir, const struct dentry *dentry, struct mem_mover *mover);
+
 /* Returns the position of a name in hash order, in the range DIR_COOKIE_FIRST..INT64_MAX. */
 uint64_t dir_cookie(const struct dir *dir, struct bytes name);
 

@@ -363,6 +363,14 @@ void dir_hash_replace(struct dir_hash *hash, const struct dentry *old, struct de
     dir_bucket_entries(bucket)[dir_bucket_index_of(bucket, tag_of(cookie), old)] = replacement;
 }
 
+void dir_hash_move(struct dir_hash *hash, const struct dentry *dentry, struct mem_mover *mover)
+{
+    uint64_t cookie = cookie_of(hash, dentry);
+    struct dir_bucket *bucket = bucket_of(hash, cookie);
+    if (dir_bucket_entries(bucket)[0] == dentry)
+        set_cells(hash, cookie, mover->move(mover, bucket));
+}
+
 /* --- scanning --- */
 
 /* Returns the index of the first of `count` sorted entries whose cookie is greater than `cookie`. */

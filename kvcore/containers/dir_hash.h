@@ -33,6 +33,7 @@ void dir_hash_find_many(const struct dir_hash *const *hashes, struct dir_lookup 
 int dir_hash_insert(struct dir_hash *hash, struct mem *mem, struct dentry *dentry);
 void dir_hash_remove(struct dir_hash *hash, struct mem *mem, struct dentry *dentry);
 void dir_hash_replace(struct dir_hash *hash, const struct dentry *old, struct dentry *replacement);
+void dir_hash_move(struct dir_hash *hash, const struct dentry *dentry, struct mem_mover *mover);
 uint64_t dir_hash_cookie(const struct dir_hash *hash, struct bytes name);
 size_t dir_hash_scan(const struct dir_hash *hash, uint64_t after, struct dir_scan_entry *found, size_t max);
 struct dentry *dir_hash_next(const struct dir_hash *hash, const struct dentry *previous);

@@ -415,3 +415,15 @@ void radix_prefetch(const struct radix *radix, bool children)
          root && children && level_of(radix->root) > 0 && i < child_count(root) && i < CHILDREN_PER_LINE; i++)
         prefetch_line(root->child[i]);
 }
+
+void radix_move(struct radix *radix, uint64_t key, struct mem_mover *mover)
+{
+    for (void **where = &radix->root;;) {
+        unsigned level = level_of(*where);
+        struct branch *branch = mover->move(mover, branch_at(*where));
+        *where = make_ref(branch, (uintptr_t)*where & TAG_MASK);
+        if (level == 0)
+            return;
+        where = &branch->child[child_index(branch, digit_of(key, level))];
+    }
+}

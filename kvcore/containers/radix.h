@@ -54,4 +54,7 @@ size_t radix_next_many(const struct radix *radix, uint64_t *from, uint64_t end, 
 /* Prefetches the root branch or, with `children`, reads that branch and prefetches the first branches below it. */
 void radix_prefetch(const struct radix *radix, bool children);
 
+/* Offers the branches on the path to an existing key to the mover. */
+void radix_move(struct radix *radix, uint64_t key, struct mem_mover *mover);
+
 #endif

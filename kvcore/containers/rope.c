@@ -560,3 +560,13 @@ int rope_restore(struct rope *rope, struct mem *mem, uint64_t number, struct byt
     chunk_write(chunk, 0, data);
     return put_chunk(rope, mem, number, chunk);
 }
+
+void rope_move(struct rope *rope, struct mem *mem, struct mem_mover *mover)
+{
+    uint64_t number = rope->size / CHUNK_BYTES;
+    struct chunk *chunk = chunk_at(rope, number);
+    if (chunk && rope->chunked)
+        CHECK(radix_set(&rope->chunks, mem, number, chunk_move(chunk, mover)) == 0);
+    else if (chunk)
+        rope->block = chunk_move(chunk, mover);
+}

@@ -97,4 +97,7 @@ struct chunk *rope_next_chunk(const struct rope *rope, uint64_t from, uint64_t *
  */
 int rope_restore(struct rope *rope, struct mem *mem, uint64_t number, struct bytes data);
 
+/* Offers the last chunk to the mover. The others are usually full, and then share no page with other data. */
+void rope_move(struct rope *rope, struct mem *mem, struct mem_mover *mover);
+
 #endif

@@ -6,7 +6,7 @@
 
 #include <errno.h>
 
-enum { SHRINK_SLICE_NS = 2000000, SHRINK_PAUSE_MS = 1, SHRINK_RETRY_MS = 100 };
+enum { SHRINK_SLICE_NS = 2000000, SHRINK_PAUSE_MS = 1, SHRINK_RETRY_MS = 100, EXCESS_SHARE = 32 };
 
 static void read_limits(struct memory *memory, uint64_t used)
 {
@@ -80,11 +80,23 @@ static uint64_t shrink(struct memory *memory)
     return MEMORY_POLL_MS;
 }
 
+static bool has_outgrown_limit(const struct memory *memory)
+{
+    const struct store *store = memory->store;
+    uint64_t used = store_used(store), limit = store_limit(store);
+    return store->evict.policy != EVICT_NONE && !store->evict.exhausted && store->last_write &&
+           used > memory->last_used && used - used / EXCESS_SHARE > limit;
+}
+
 static void on_timer(uv_timer_t *timer)
 {
     struct memory *memory = timer->data;
+    struct store *store = memory->store;
+    memory->is_shrinking |= has_outgrown_limit(memory);
     uint64_t delay_ms = memory->is_shrinking ? shrink(memory) : MEMORY_POLL_MS;
-    if (uv_now(timer->loop) >= memory->next_poll_ms || !memory->is_shrinking) {
+    if (!store->loading && defragmenter_run(&memory->defragmenter, store->state.tree, store->options.memory_bytes_max))
+        delay_ms = SHRINK_PAUSE_MS;
+    if (uv_now(timer->loop) >= memory->next_poll_ms || delay_ms == MEMORY_POLL_MS) {
         memory->next_poll_ms = uv_now(timer->loop) + MEMORY_POLL_MS;
         update_limit(memory);
         log_rejections(memory, (int64_t)uv_now(timer->loop));
@@ -106,6 +118,7 @@ void memory_configure(struct memory *memory, uint64_t configured_bytes, enum evi
 void memory_begin(struct memory *memory, uv_loop_t *loop, struct store *store)
 {
     memory->store = store;
+    defragmenter_init(&memory->defragmenter);
     uv_timer_init(loop, &memory->timer);
     memory->timer.data = memory;
     uv_timer_start(&memory->timer, on_timer, MEMORY_POLL_MS, 0);
@@ -125,10 +138,19 @@ void memory_track(struct memory *memory)
         heap_set_tight(memory->tight = tight);
     if (used > memory->last_used + MEMORY_STEP_BYTES && !memory->is_configured)
         update_limit(memory);
+    if (defragmenter_track(&memory->defragmenter, memory->store->state.tree, memory->store->options.memory_bytes_max))
+        uv_timer_start(&memory->timer, on_timer, 0, 0);
 }
 
 void memory_add_info(const struct memory *memory, struct kv_fields *fields)
 {
+    uint64_t resident = heap_resident_bytes();
+    if (resident)
+        fields_gauge(fields, "memory.resident_bytes", resident, "Resident memory of the process.");
+    fields_gauge(fields, "memory.fragmented_bytes", heap_read_usage().fragmented_bytes,
+                 "Free space between allocated blocks, which only defragmentation returns to the system.");
+    fields_counter(fields, "memory.defragmented_bytes", memory->defragmenter.mover.moved_bytes,
+                   "Memory that defragmentation has moved.");
     fields_text(fields, "memory.max_source", "%s", memory->is_configured ? "maxmemory" : "limit");
     fields_gauge(fields, "memory.limit_bytes", memory->budget.limit_bytes, "The memory of the machine or container.");
     fields_text(fields, "memory.limit_source", "%s", memory->budget.source);

@@ -3,11 +3,13 @@
  * If the user has set maxmemory, that is the limit, and a warning is logged if the machine or container allows less.
  * Otherwise memory_limit.h recomputes the limit once a second, and whenever the data has grown by MEMORY_STEP_BYTES.
  *
- * If the operator lowers the limit below the usage, the store evicts in time slices until the data fits.
+ * If the operator lowers the limit below the usage, the store evicts in time slices until the data fits. It does
+ * the same if attributes, which a full store never rejects, have taken it well above the limit.
  */
 #ifndef KV_ENGINE_MEMORY_H
 #define KV_ENGINE_MEMORY_H
 
+#include "kvcore/engine/defragmenter.h"
 #include "kvcore/engine/memory_limit.h"
 #include "kvcore/store/exec/store.h"
 
@@ -18,15 +20,16 @@ enum { MEMORY_STEP_BYTES = 8 << 20, MEMORY_POLL_MS = 1000, MEMORY_LOG_INTERVAL_M
 struct memory {
     struct store *store;
     bool is_configured;         /* the user has set maxmemory */
-    bool is_shrinking;          /* the settings have changed, and the store may be above its limit */
+    bool is_shrinking;          /* the store may be above its limit */
     bool tight;                 /* memory usage is so high that freed memory must be returned quickly */
     uint64_t last_used;         /* memory usage at the last check */
-    uint64_t next_poll_ms;      /* when the limits are read next while the store is shrinking */
+    uint64_t next_poll_ms;      /* when the limits are read next */
     uint64_t logged_rejections; /* number of rejected writes already logged */
     int64_t logged_ms;          /* when they were last logged, or 0 */
     const char *logged_advice;  /* the advice in that log message */
     struct memory_limit limit;
     struct memory_budget budget; /* result of the last check */
+    struct defragmenter defragmenter;
     uv_timer_t timer;
 };
 

@@ -107,7 +107,12 @@ static void print_size(const struct admin_call *call, const char *name, const st
 
 static void print_memory(const struct admin_call *call, struct buf *text)
 {
-    print_size(call, "used_memory", admin_field(call, "memory.used_bytes"), text);
+    const struct kv_field *used = admin_field(call, "memory.used_bytes");
+    const struct kv_field *resident = admin_field(call, "memory.resident_bytes");
+    print_size(call, "used_memory", used, text);
+    print_size(call, "used_memory_rss", resident, text);
+    if (used && used->number && resident)
+        ADMIN_PRINT(call, text, "mem_fragmentation_ratio:%.2f\r\n", (double)resident->number / (double)used->number);
     print_size(call, "maxmemory", admin_field(call, "memory.max_bytes"), text);
     print_size(call, "total_system_memory", admin_field(call, "memory.limit_bytes"), text);
 }
@@ -226,8 +231,10 @@ static const struct section {
      (const struct equivalent[]){
          {"connected_clients", "clients.connections"}, {"maxclients", "clients.connections_max"}, {0}}},
     {"memory", "Memory", ON_SERVERS, print_memory,
-     (const struct equivalent[]){
-         {"maxmemory_policy", "memory.policy"}, {"mem_not_counted_for_evict", "memory.not_counted_bytes"}, {0}}},
+     (const struct equivalent[]){{"maxmemory_policy", "memory.policy"},
+                                 {"mem_not_counted_for_evict", "memory.not_counted_bytes"},
+                                 {"allocator_frag_bytes", "memory.fragmented_bytes"},
+                                 {0}}},
     {"persistence", "Persistence", ON_SERVERS, print_persistence,
      (const struct equivalent[]){{"loading_loaded_perc", "persistence.loaded_percent"},
                                  {"rdb_bgsave_in_progress", "persistence.snapshot_running"},

@@ -274,6 +274,13 @@ void expiry_index_replace(struct expiry_index *index, const struct inode *old, s
         index->first = moved;
 }
 
+void expiry_index_move(struct expiry_index *index, const struct inode *inode, struct mem_mover *mover)
+{
+    struct expiry_node *leaf = (struct expiry_node *)leaf_for(index, key_of(inode));
+    if (leaf->inodes[0] == inode)
+        leaf->items = mover->move(mover, leaf->items);
+}
+
 void expiry_index_verify(const struct expiry_index *index)
 {
     size_t total = 0, count;

@@ -51,6 +51,8 @@ int expiry_index_update(struct expiry_index *index, struct mem *mem, struct inod
 void expiry_index_remove(struct expiry_index *index, struct mem *mem, const struct inode *inode);
 /* Updates the address of a reallocated inode. Never dereferences `old`. */
 void expiry_index_replace(struct expiry_index *index, const struct inode *old, struct inode *moved);
+/* Offers the leaf of an inode in the set to the mover, if the inode is the first in that leaf. */
+void expiry_index_move(struct expiry_index *index, const struct inode *inode, struct mem_mover *mover);
 /* Prefetches the leaf of an inode in the set. */
 void expiry_index_prefetch(const struct expiry_index *index, const struct inode *inode);
 

@@ -17,6 +17,11 @@ struct inode *id_map_remove(struct tree *tree, uint64_t id)
     return radix_remove(map_of(tree, id), &tree->mem, id_sequence(id) - tree->base_sequence);
 }
 
+void id_map_move(struct tree *tree, uint64_t id, struct mem_mover *mover)
+{
+    radix_move(map_of(tree, id), id_sequence(id) - tree->base_sequence, mover);
+}
+
 void id_map_close(struct tree *tree)
 {
     for (unsigned slot = 0; slot < SLOTS; slot++)

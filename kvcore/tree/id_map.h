@@ -12,6 +12,7 @@
  * the base sequence, and -ENOMEM if out of memory. An update never fails. */
 int id_map_set(struct tree *tree, struct inode *inode);
 struct inode *id_map_remove(struct tree *tree, uint64_t id);
+void id_map_move(struct tree *tree, uint64_t id, struct mem_mover *mover);
 void id_map_close(struct tree *tree);
 
 #endif

@@ -17,7 +17,8 @@
  *
  * Reallocation: an effect may reallocate any inode but a directory, which invalidates all pointers to the inode and its
  * embedded dentry. A directory stays in place, because its entries point to it. It always has exactly one field, the
- * btime or the extension, and gets a separate struct inode_link when it is renamed.
+ * btime or the extension, and gets a separate struct inode_link when it is renamed. Between requests,
+ * defragmentation may move any inode but the root (mutate/defrag.h).
  *
  * Timestamps are 64-bit nanoseconds since 1970, which covers the years 1677 to 2262.
  */

@@ -279,6 +279,26 @@ void inode_link_free(struct inode_link *link, struct mem *mem)
     mem_free(mem, link);
 }
 
+void inode_move_ext(struct inode *inode, struct mem *mem, struct mem_mover *mover)
+{
+    struct inode_ext *ext = mover->move(mover, inode_ext(inode));
+    if (!ext)
+        return;
+    memcpy(inode_fields(inode), &ext, sizeof ext);
+    ext->xattrs = mover->move(mover, ext->xattrs);
+    if (inode->flags & INODE_ROPE)
+        rope_move(&ext->rope, mem, mover);
+    struct inode_link **at = &ext->links;
+    for (int left = INODE_MOVABLE_LINKS_MAX; *at && left > 0; left--, at = &(*at)->next) {
+        const struct dentry *old = &(*at)->dentry;
+        *at = mover->move(mover, *at);
+        set_back_pointer(*at, at);
+        if (&(*at)->dentry != old)
+            dir_replace(inode_dir((*at)->dentry.dir), old, &(*at)->dentry);
+    }
+    set_back_pointer(*at, at);
+}
+
 /* --- estimates --- */
 
 static uint64_t shape_cost(uint32_t mode, size_t name_len, unsigned flags, size_t inline_len)

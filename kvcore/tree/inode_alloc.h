@@ -1,10 +1,10 @@
-/* Allocates, reshapes and frees inodes and links (inode.h), and estimates their memory. Updates no index. */
+/* Allocates, reshapes and frees inodes and links (inode.h), and estimates their memory. */
 #ifndef KV_TREE_INODE_ALLOC_H
 #define KV_TREE_INODE_ALLOC_H
 
 #include "kvcore/tree/inode.h"
 
-/* An inode with more links, or a directory with more entries, has too many pointers to it to be moved often. */
+/* An inode with more links has too many pointers to it to be moved often. */
 enum { INODE_MOVABLE_LINKS_MAX = 16 };
 
 /* Describes a new inode. */
@@ -63,6 +63,9 @@ struct inode_link *inode_link_new(struct mem *mem, struct inode *inode, struct i
 void inode_link_insert(struct inode_link **at, struct inode_link *link);
 /* Removes a link from its inode's list, and frees it. */
 void inode_link_free(struct inode_link *link, struct mem *mem);
+
+/* Offers the extension, the xattrs, the value and the first links to the mover, and updates the links' directories. */
+void inode_move_ext(struct inode *inode, struct mem *mem, struct mem_mover *mover);
 
 /* Estimates the memory of the inode, its value and one name, excluding xattrs and a directory's entries. */
 uint64_t inode_memory_bytes(const struct inode *inode);

@@ -7,8 +7,8 @@
  *
  * An inode's id consists of its origin slot, which is the hash slot of its key at creation, and a sequence number.
  *
- * Only tree_apply modifies the inodes (effect.h). An inode pointer is valid until the next tree_apply; to refer to an
- * inode for longer, store its id.
+ * Only tree_apply modifies the inodes (effect.h). An inode pointer is valid until the next tree_apply or
+ * defrag_step; to refer to an inode for longer, store its id.
  *
  * Invariants, checked by tree_verify:
  * - Every inode except the root is in the id map under its own id.

@@ -1,0 +1,71 @@
+#include "kvcore/engine/defragmenter.h"
+
+#include "kvcore/tree/mutate/defrag.h"
+
+#include <sys/param.h>
+#include <uv.h>
+
+enum {
+    TOLERANCE_SHARE = 14, /* of the limit, for fragmentation and again for dirty pages */
+    TOLERANCE_BYTES_MIN = 2 << 20,
+    SLICE_NS = 1000000,
+    URGENT_SLICE_NS = 10000000,
+    /* A larger purge would stall clients. A store with a higher tolerance does not free that much before the
+     * allocator's background thread returns it. */
+    PURGE_BYTES_MAX = 128 << 20,
+};
+
+static uint64_t tolerance_bytes(uint64_t limit_bytes)
+{
+    return MAX(limit_bytes / TOLERANCE_SHARE, TOLERANCE_BYTES_MIN);
+}
+
+void defragmenter_init(struct defragmenter *defragmenter)
+{
+    *defragmenter = (struct defragmenter){0};
+    defragmenter->is_available = heap_mover_init(&defragmenter->mover);
+}
+
+bool defragmenter_track(struct defragmenter *defragmenter, const struct tree *tree, uint64_t limit_bytes)
+{
+    uint64_t used = tree->mem.used, tolerance = tolerance_bytes(limit_bytes);
+    defragmenter->turnover_bytes += MAX(used, defragmenter->last_used) - MIN(used, defragmenter->last_used);
+    defragmenter->last_used = used;
+    if (defragmenter->turnover_bytes < tolerance / 2 || defragmenter->is_running)
+        return false;
+    defragmenter->turnover_bytes = 0;
+    return heap_resident_bytes() > MAX(limit_bytes, defragmenter->resident_bytes + tolerance / 4);
+}
+
+/* Returns whether the pass continues. */
+static bool run_slice(struct defragmenter *defragmenter, struct tree *tree, uint64_t slice_ns)
+{
+    for (uint64_t end_ns = uv_hrtime() + slice_ns;
+         defrag_step(tree, &defragmenter->cursor, &defragmenter->mover.mover);)
+        if (uv_hrtime() >= end_ns)
+            return true;
+    return false;
+}
+
+bool defragmenter_run(struct defragmenter *defragmenter, struct tree *tree, uint64_t limit_bytes)
+{
+    struct heap_usage usage = heap_read_usage();
+    uint64_t tolerance = tolerance_bytes(limit_bytes);
+    bool is_over = usage.allocated_bytes + usage.fragmented_bytes + usage.dirty_bytes > limit_bytes;
+    if (is_over && usage.dirty_bytes > tolerance && usage.dirty_bytes <= PURGE_BYTES_MAX)
+        heap_purge();
+    defragmenter->resident_bytes = heap_resident_bytes();
+
+    defragmenter->unmovable_bytes = MIN(defragmenter->unmovable_bytes, usage.fragmented_bytes);
+    uint64_t waste = usage.fragmented_bytes - defragmenter->unmovable_bytes;
+    if (!defragmenter->is_running && (waste <= tolerance || !defragmenter->is_available))
+        return false;
+    defragmenter->is_running =
+        run_slice(defragmenter, tree, is_over && waste > tolerance / 2 * 3 ? URGENT_SLICE_NS : SLICE_NS);
+    if (!defragmenter->is_running) {
+        bool is_fruitless = defragmenter->mover.moved_bytes - defragmenter->moved_before_pass < tolerance / 16;
+        defragmenter->unmovable_bytes = is_fruitless ? usage.fragmented_bytes : 0;
+        defragmenter->moved_before_pass = defragmenter->mover.moved_bytes;
+    }
+    return true;
+}
