@@ -146,6 +146,14 @@ class Runner:
         wait_for_process(lambda: is_listening(process, port), process, f"{PEER} does not listen")
         return port, process
 
+    def memcached(self, memory_bytes):
+        """Starts memcached with one worker thread. Returns the port and process."""
+        port = free_port()
+        process = self.start("memcached", "-l", "127.0.0.1", "-p", str(port), "-t", "1", "-m", str(memory_bytes >> 20),
+                             "-u", "nobody")
+        wait_for_process(lambda: is_listening(process, port), process, "memcached does not listen")
+        return port, process
+
     def passthrough(self):
         daemon = self.build(PASSTHROUGH, "-D_FILE_OFFSET_BITS=64", "-w")
         return self.mount("passthrough", daemon, "-f", "-o", f"source={self.workdir('passthrough.src')}")
@@ -211,6 +219,12 @@ def cpu_ns(pid: int) -> int:
             with open(f"/proc/{pid}/task/{thread}/children", encoding="ascii") as file:
                 total += sum(cpu_ns(int(child)) for child in file.read().split())
     return total
+
+
+def exited_children_cpu_ns(pid: int) -> int:
+    with open(f"/proc/{pid}/stat", encoding="ascii") as file:
+        cutime, cstime = file.read().rpartition(")")[2].split()[13:15]
+    return (int(cutime) + int(cstime)) * 10**9 // os.sysconf("SC_CLK_TCK")
 
 
 def resident_bytes(pid: int, field: str = "VmRSS") -> int:
