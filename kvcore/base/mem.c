@@ -6,11 +6,12 @@
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
 /* Accounts for a block whose size has changed from `before` to `after`. */
-static void account(struct mem *mem, size_t before, size_t after)
+static inline void account(struct mem *mem, size_t before, size_t after)
 {
     if (mem->parent) {
         mem = mem->parent;
@@ -50,10 +51,24 @@ void *mem_calloc(struct mem *mem, size_t bytes)
     return block;
 }
 
+/* jemalloc's realloc has no fast path, and cannot resize a small block in place anyway. */
+static void *resize(void *block, size_t before, size_t bytes)
+{
+    enum { SMALL_BYTES_MAX = 1024 };
+    if (!block || bytes > SMALL_BYTES_MAX)
+        return realloc(block, bytes);
+    void *moved = malloc(bytes);
+    if (moved) {
+        memcpy(moved, block, before < bytes ? before : bytes);
+        free(block);
+    }
+    return moved;
+}
+
 void *mem_realloc(struct mem *mem, void *block, size_t bytes)
 {
     size_t before = malloc_usable_size(block);
-    void *moved = should_fail(mem) ? NULL : realloc(block, bytes);
+    void *moved = should_fail(mem) ? NULL : resize(block, before, bytes);
     if (moved)
         account(mem, before, malloc_usable_size(moved));
     return moved;

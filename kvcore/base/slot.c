@@ -1,16 +1,38 @@
 #include "kvcore/base/slot.h"
 
-/* CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected. The shifts apply the polynomial to a whole byte. */
-#define CRC_SHIFTS(carry) (uint16_t)((carry) << 12 ^ (carry) << 5 ^ (carry))
-#define CRC_1(byte)       CRC_SHIFTS((byte) ^ (byte) >> 4)
-#define CRC_4(byte)       CRC_1(byte), CRC_1(byte + 1), CRC_1(byte + 2), CRC_1(byte + 3)
-#define CRC_16(byte)      CRC_4(byte), CRC_4(byte + 4), CRC_4(byte + 8), CRC_4(byte + 12)
-#define CRC_64(byte)      CRC_16(byte), CRC_16(byte + 16), CRC_16(byte + 32), CRC_16(byte + 48)
+enum { CRC_STEP_BYTES = 8 };
 
-static uint16_t crc_add(uint16_t crc, char byte)
+/* CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected. crc_tables[n][byte] is the CRC of the byte followed
+ * by n zeros, so that the lookups for CRC_STEP_BYTES bytes are independent of each other. */
+static uint16_t crc_tables[CRC_STEP_BYTES][256];
+
+static uint16_t crc_add(uint16_t crc, unsigned char byte)
 {
-    static const uint16_t table[256] = {CRC_64(0), CRC_64(64), CRC_64(128), CRC_64(192)};
-    return (uint16_t)(crc << 8 ^ table[crc >> 8 ^ (unsigned char)byte]);
+    return (uint16_t)(crc << 8 ^ crc_tables[0][crc >> 8 ^ byte]);
+}
+
+__attribute__((constructor)) static void init_crc_tables(void)
+{
+    for (unsigned byte = 0; byte < 256; byte++) {
+        unsigned carry = byte ^ byte >> 4; /* the shifts apply the polynomial to a whole byte */
+        crc_tables[0][byte] = (uint16_t)(carry << 12 ^ carry << 5 ^ carry);
+    }
+    for (unsigned zeros = 1; zeros < CRC_STEP_BYTES; zeros++)
+        for (unsigned byte = 0; byte < 256; byte++)
+            crc_tables[zeros][byte] = crc_add(crc_tables[zeros - 1][byte], 0);
+}
+
+static uint16_t crc_of(struct bytes text)
+{
+    const unsigned char *at = (const unsigned char *)text.data;
+    uint16_t crc = 0;
+    for (; text.len >= CRC_STEP_BYTES; text.len -= CRC_STEP_BYTES, at += CRC_STEP_BYTES)
+        crc = crc_tables[0][at[7]] ^ crc_tables[1][at[6]] ^ crc_tables[2][at[5]] ^ crc_tables[3][at[4]] ^
+              crc_tables[4][at[3]] ^ crc_tables[5][at[2]] ^ crc_tables[6][at[1] ^ (crc & 0xff)] ^
+              crc_tables[7][at[0] ^ crc >> 8];
+    for (size_t i = 0; i < text.len; i++)
+        crc = crc_add(crc, at[i]);
+    return crc;
 }
 
 /* Returns the text between the first '{' and the next '}', or the whole component if it has no tag. */
@@ -24,31 +46,12 @@ static struct bytes hash_tag(struct bytes component)
     return close && close > tag ? bytes_make(tag, (size_t)(close - tag)) : component;
 }
 
-unsigned redis_key_slot(struct bytes key)
-{
-    struct bytes tag = hash_tag(key);
-    uint16_t crc = 0;
-    for (size_t i = 0; i < tag.len; i++)
-        crc = crc_add(crc, tag.data[i]);
-    return crc % SLOTS;
-}
+unsigned redis_key_slot(struct bytes key) { return key.len ? crc_of(hash_tag(key)) % SLOTS : 0; }
 
-static unsigned tagged_slot(struct bytes key)
-{
-    const char *slash = memchr(key.data, '/', key.len);
-    return redis_key_slot(bytes_make(key.data, slash ? (size_t)(slash - key.data) : key.len));
-}
-
-/* In a cluster this runs for every request on both client and server, so a name without a brace takes a single pass. */
 unsigned key_slot(struct bytes key)
 {
-    uint16_t crc = 0;
-    for (size_t i = 0; i < key.len && key.data[i] != '/'; i++) {
-        if (key.data[i] == '{')
-            return tagged_slot(key);
-        crc = crc_add(crc, key.data[i]);
-    }
-    return crc % SLOTS;
+    const char *slash = key.len ? memchr(key.data, '/', key.len) : NULL;
+    return redis_key_slot(bytes_make(key.data, slash ? (size_t)(slash - key.data) : key.len));
 }
 
 unsigned slot_set_count(const struct slot_set *set)

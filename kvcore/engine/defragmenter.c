@@ -26,11 +26,10 @@ void defragmenter_init(struct defragmenter *defragmenter)
     defragmenter->is_available = heap_mover_init(&defragmenter->mover);
 }
 
-bool defragmenter_track(struct defragmenter *defragmenter, const struct tree *tree, uint64_t limit_bytes)
+bool defragmenter_track(struct defragmenter *defragmenter, uint64_t bytes, uint64_t limit_bytes)
 {
-    uint64_t used = tree->mem.used, tolerance = tolerance_bytes(limit_bytes);
-    defragmenter->turnover_bytes += MAX(used, defragmenter->last_used) - MIN(used, defragmenter->last_used);
-    defragmenter->last_used = used;
+    uint64_t tolerance = tolerance_bytes(limit_bytes);
+    defragmenter->turnover_bytes += bytes;
     if (defragmenter->turnover_bytes < tolerance / 2 || defragmenter->is_running)
         return false;
     defragmenter->turnover_bytes = 0;

@@ -19,15 +19,14 @@ struct defragmenter {
     bool is_available, is_running;
     uint64_t moved_before_pass; /* mover.moved_bytes when the pass started */
     uint64_t unmovable_bytes;   /* fragmentation that the last pass could not reduce */
-    uint64_t last_used;         /* the tree's memory after the last mutation */
     uint64_t turnover_bytes;    /* allocated or freed since resident memory was last read */
     uint64_t resident_bytes;    /* after the last slice */
 };
 
 void defragmenter_init(struct defragmenter *defragmenter);
 
-/* Call this for each mutation. Returns true if resident memory has grown so much that defragmenter_run is due now. */
-bool defragmenter_track(struct defragmenter *defragmenter, const struct tree *tree, uint64_t limit_bytes);
+/* Counts memory that the tree has allocated or freed. Returns true if resident memory has grown so much that defragmenter_run is due now. */
+bool defragmenter_track(struct defragmenter *defragmenter, uint64_t bytes, uint64_t limit_bytes);
 
 /* Checks the allocator, and works for one time slice if necessary. Call this periodically, between requests. Returns
  * whether the next slice should follow soon. */

@@ -29,7 +29,7 @@ static void on_expiry_timer(uv_timer_t *timer);
 
 static bool has_empty_transient_dirs(const struct engine *engine)
 {
-    return engine->store.state.tree->empty_transient.count;
+    return engine->store.state.tree->empty_transient.count || engine->store.state.tree->pending_transient;
 }
 
 /* Like engine_schedule_expiry, but the timer fires no sooner than `min_ms` from now. The delay never exceeds

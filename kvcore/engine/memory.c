@@ -132,13 +132,19 @@ void memory_end(struct memory *memory) { uv_close((uv_handle_t *)&memory->timer,
  * takes time. */
 void memory_track(struct memory *memory)
 {
+    enum { CHANGE_BYTES_MIN = 2048 };
+    uint64_t bytes = memory->store->state.tree->mem.used;
+    uint64_t change = bytes > memory->tracked_bytes ? bytes - memory->tracked_bytes : memory->tracked_bytes - bytes;
+    if (change < CHANGE_BYTES_MIN)
+        return;
+    memory->tracked_bytes = bytes;
     uint64_t used = store_used(memory->store), half = memory->store->options.memory_bytes_max / 2;
     bool tight = used > (memory->tight ? half / 4 * 3 : half);
     if (tight != memory->tight)
         heap_set_tight(memory->tight = tight);
     if (used > memory->last_used + MEMORY_STEP_BYTES && !memory->is_configured)
         update_limit(memory);
-    if (defragmenter_track(&memory->defragmenter, memory->store->state.tree, memory->store->options.memory_bytes_max))
+    if (defragmenter_track(&memory->defragmenter, change, memory->store->options.memory_bytes_max))
         uv_timer_start(&memory->timer, on_timer, 0, 0);
 }
 

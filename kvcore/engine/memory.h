@@ -23,6 +23,7 @@ struct memory {
     bool is_shrinking;          /* the store may be above its limit */
     bool tight;                 /* memory usage is so high that freed memory must be returned quickly */
     uint64_t last_used;         /* memory usage at the last check */
+    uint64_t tracked_bytes;     /* the tree's memory when memory_track last reacted */
     uint64_t next_poll_ms;      /* when the limits are read next */
     uint64_t logged_rejections; /* number of rejected writes already logged */
     int64_t logged_ms;          /* when they were last logged, or 0 */

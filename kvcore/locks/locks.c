@@ -53,7 +53,7 @@ static struct lock_file *file_find(const struct locks *locks, uint64_t inode)
     return found ? *found : NULL;
 }
 
-bool locks_has(const struct locks *locks, uint64_t inode) { return file_find(locks, inode); }
+bool locks_has(const struct locks *locks, uint64_t inode) { return locks->tree && file_find(locks, inode); }
 
 static struct lock_file *file_get(struct locks *locks, uint64_t inode)
 {

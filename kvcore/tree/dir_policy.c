@@ -53,6 +53,8 @@ bool dir_policy_has_setting(const struct inode *dir)
 unsigned dir_policy_flags(const struct inode *dir)
 {
     struct bytes value;
+    if (inode_is_dir(dir) && !(dir->flags & INODE_EXT))
+        return (unsigned char)inode_dir_part(dir)->flags;
     return get(dir, XATTR_DIR_FLAGS, &value) && value.len ? (unsigned char)value.data[0] : 0;
 }
 
@@ -80,8 +82,25 @@ void dir_policy_index(struct tree *tree, const struct inode *inode)
 
 void dir_policy_index_transient(struct tree *tree, const struct inode *dir)
 {
-    if (!dir_count(inode_dir(dir)) && dir_policy_flags(dir) & DIR_TRANSIENT)
-        (void)radix_set(&tree->empty_transient, &tree->mem, dir->id, tree);
+    if (dir_count(inode_dir(dir)) || !(dir_policy_flags(dir) & DIR_TRANSIENT))
+        return;
+    dir_policy_flush_transient(tree);
+    tree->pending_transient = dir->id;
+}
+
+void dir_policy_unindex_transient(struct tree *tree, const struct inode *dir)
+{
+    if (tree->pending_transient == dir->id)
+        tree->pending_transient = 0;
+    if (tree->empty_transient.count)
+        radix_remove(&tree->empty_transient, &tree->mem, dir->id);
+}
+
+void dir_policy_flush_transient(struct tree *tree)
+{
+    if (tree->pending_transient)
+        (void)radix_set(&tree->empty_transient, &tree->mem, tree->pending_transient, tree);
+    tree->pending_transient = 0;
 }
 
 /* A spread directory cannot be evicted, so where it would be a unit, its entries are the units. */

@@ -45,6 +45,10 @@ bool dir_policy_has_other_xattrs(const struct inode *inode);
 void dir_policy_index(struct tree *tree, const struct inode *inode);
 /* Updates only tree->empty_transient. Must be called when a directory has lost an entry. */
 void dir_policy_index_transient(struct tree *tree, const struct inode *dir);
+/* Must be called when a directory gets an entry or is freed. */
+void dir_policy_unindex_transient(struct tree *tree, const struct inode *dir);
+/* Completes tree->empty_transient. The last addition is postponed, because the next effect usually undoes it. */
+void dir_policy_flush_transient(struct tree *tree);
 
 /* Returns the inode's eviction scope. Sets *ret_unit to the enclosing unit for SCOPE_UNIT and SCOPE_UNIT_MEMBER, and to
  * `inode` otherwise. */

@@ -16,6 +16,7 @@
 
 #include "kvcore/base/bytes.h"
 
+struct dentry;
 struct inode;
 
 enum effect_kind {
@@ -105,17 +106,22 @@ struct effect {
 
     /* Optional and not encoded: the inode with this `id`, if the caller has just looked it up. */
     struct inode *cached_inode;
+    /* Optional and not encoded, for a caller that has just looked up `name`: the directory of a CREATE, and the dentry that an UNLINK, RMDIR or DETACH removes. */
+    struct inode *cached_dir;
+    struct dentry *cached_dentry;
     /* Optional and not encoded: an EXPIRE follows this CREATE, so the inode is allocated with space for the time. */
     bool will_expire;
 
     /* Results, which are not encoded:
      * - ret_inode: the inode that was created, linked, renamed or modified. After an unlink, its current address, or
      *   NULL if it was freed.
+     * - ret_dir: the directory that has gained or lost `name`, except after a rename.
      * - ret_held: the id of an inode that the effect left unlinked and held, or 0.
      * - ret_other: after a rename, the id of the replaced or exchanged inode, or 0. After an unlink or rmdir, the id of
      *   the inode that had the name.
      */
     struct inode *ret_inode;
+    struct inode *ret_dir;
     uint64_t ret_held;
     uint64_t ret_other;
 };

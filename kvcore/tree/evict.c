@@ -338,6 +338,9 @@ static bool advance_hand(const struct evict_search *search, uint64_t *steps)
     struct inode *inodes[TREE_CURSOR_BATCH];
     size_t count = tree_cursor_next(search->tree, &evict->hand, *steps, inodes), due = 0;
     scan.evicts = false;
+    for (size_t i = 0; i < count; i++)
+        if (inode_is_dir(inodes[i]))
+            prefetch_line(&inode_dir_part(inodes[i])->nlink);
     for (size_t i = 0; i < count; i++) {
         if (is_due(search, inodes[i])) {
             prefetch_line(inode_fields(inodes[i]));

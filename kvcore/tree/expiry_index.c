@@ -15,10 +15,9 @@ static struct expiry_key key_of(const struct inode *inode)
     return (struct expiry_key){inode_expires_ns(inode), inode->id};
 }
 
-/* Has no branches, because a search could not predict them. */
 static bool is_before(struct expiry_key a, struct expiry_key b)
 {
-    return (a.expires_ns < b.expires_ns) | ((a.expires_ns == b.expires_ns) & (a.id < b.id));
+    return a.expires_ns != b.expires_ns ? a.expires_ns < b.expires_ns : a.id < b.id;
 }
 
 static size_t item_bytes(const struct expiry_node *node)
@@ -49,13 +48,15 @@ void expiry_index_close(struct expiry_index *index, struct mem *mem)
 
 /* --- searching --- */
 
+/* Searches backwards, because most new keys expire last. A binary search is slower, since its loads cannot overlap. */
 static size_t child_for(const struct expiry_node *node, struct expiry_key key)
 {
-    size_t at = 0;
-    if (!is_before(key, node->children[node->count - 1].low)) /* most new keys expire last */
-        return node->count - 1;
-    for (size_t left = node->count; left > 1; left -= left / 2)
-        at += !is_before(key, node->children[at + left / 2].low) * (left / 2);
+    enum { STRIDE = 4 };
+    size_t at = node->count - 1;
+    while (at > STRIDE && is_before(key, node->children[at - STRIDE].low))
+        at -= STRIDE + 1;
+    while (at > 0 && is_before(key, node->children[at].low))
+        at--;
     return at;
 }
 

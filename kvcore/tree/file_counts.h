@@ -12,7 +12,7 @@
 static inline struct file_counts file_counts_of(const struct inode *inode)
 {
     if (inode_is_dir(inode))
-        return inode_dir_state(inode)->below;
+        return inode_dir_part(inode)->below;
     bool is_file = inode_is_file(inode);
     return (struct file_counts){is_file, is_file && inode->flags & INODE_EXPIRES};
 }
@@ -24,7 +24,7 @@ static inline void file_counts_add(struct inode *dir, struct file_counts counts,
         return;
     while (dir) {
         const struct dentry *name = inode_first_dentry(dir);
-        struct file_counts *below = &inode_dir_state(dir)->below;
+        struct file_counts *below = &inode_dir_part(dir)->below;
         below->files += (uint64_t)sign * counts.files;
         below->expiring += (uint64_t)sign * counts.expiring;
         dir = name ? name->dir : NULL;

@@ -15,7 +15,7 @@ enum { DIR_SIZE_BYTES = 4096 };
 /* The inode must have no extension. */
 static struct inode_owner default_owner_of(const struct inode *inode)
 {
-    return inode_dir_state(inode_is_dir(inode) ? inode : inode->dentry.dir)->owner;
+    return inode_dir_part(inode_is_dir(inode) ? inode : inode->dentry.dir)->owner;
 }
 
 /* Both functions copy the field at `at` if it is present, and return the address of the next field. */
@@ -100,9 +100,9 @@ bool inode_get_xattr(const struct inode *inode, struct bytes name, struct bytes 
     const struct inode_ext *ext = inode_ext(inode);
     if (ext)
         return ext->xattrs && xattrs_get(ext->xattrs, name, ret_value);
-    if (!inode_is_dir(inode) || !inode_dir_state(inode)->flags || !bytes_equal(name, bytes_of(XATTR_DIR_FLAGS)))
+    if (!inode_is_dir(inode) || !inode_dir_part(inode)->flags || !bytes_equal(name, bytes_of(XATTR_DIR_FLAGS)))
         return false;
-    *ret_value = bytes_make(&inode_dir_state(inode)->flags, 1);
+    *ret_value = bytes_make(&inode_dir_part(inode)->flags, 1);
     return true;
 }
 

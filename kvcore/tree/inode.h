@@ -2,7 +2,7 @@
  *
  * A small file and a small directory are each a single allocation:
  *
- *   id version mtime mode flags short_len | dir name_len kind name.. | optional fields | inline value, or dir_state
+ *   id version mtime mode flags short_len | dir name_len kind name.. | optional fields | inline value, or dir_part
  *   28 bytes                              | 10 bytes and the name    | 8 bytes each    |
  *
  * A file with a 10-byte name and a 64-byte value takes 112 bytes. An optional field is added when the attribute first
@@ -10,7 +10,7 @@
  *
  *   expiry time   never              ctime   the mtime
  *   btime         the mtime          atime   the btime
- *   owner         dir_state.owner of the parent, or of the directory itself
+ *   owner         dir_part.owner of the parent, or of the directory itself
  *
  * Rare properties are in the extension, struct inode_ext: a long value, xattrs, hard links, holds and a device number.
  * An inode with an extension keeps all optional attributes there, and its only field is the pointer to the extension.
@@ -94,7 +94,7 @@ struct file_counts {
     uint64_t expiring; /* those of the files that have a TTL of their own */
 };
 
-struct dir_state {
+struct dir_part {
     struct dir entries;
     struct file_counts below;
     struct inode_owner owner; /* a default, so it changes only while no inode relies on it */
@@ -155,17 +155,17 @@ static inline size_t inode_inline_len(const struct inode *inode)
     return len;
 }
 
-static inline size_t inode_dir_state_offset(size_t name_len)
+static inline size_t inode_dir_part_offset(size_t name_len)
 {
     return (offsetof(struct inode, dentry.name) + name_len + INODE_FIELD_BYTES + 7) & ~(size_t)7;
 }
 
-static inline struct dir_state *inode_dir_state(const struct inode *dir)
+static inline struct dir_part *inode_dir_part(const struct inode *dir)
 {
-    return (void *)((char *)dir + inode_dir_state_offset(dir->dentry.name_len));
+    return (void *)((char *)dir + inode_dir_part_offset(dir->dentry.name_len));
 }
 
-static inline struct dir *inode_dir(const struct inode *dir) { return &inode_dir_state(dir)->entries; }
+static inline struct dir *inode_dir(const struct inode *dir) { return &inode_dir_part(dir)->entries; }
 
 /* --- attributes --- */
 
@@ -206,7 +206,7 @@ static inline bool inode_has_expired(const struct inode *inode, int64_t now_ns)
 static inline uint32_t inode_nlink(const struct inode *inode)
 {
     if (inode_is_dir(inode))
-        return inode_dir_state(inode)->nlink;
+        return inode_dir_part(inode)->nlink;
     return inode->dentry.dir ? 1 : inode_ext(inode)->nlink;
 }
 

@@ -28,7 +28,7 @@ static size_t file_bytes(size_t name_len, unsigned flags, size_t inline_len)
     return MAX(bytes, sizeof(struct inode)); /* the struct ends in padding */
 }
 
-static size_t dir_bytes(size_t name_len) { return inode_dir_state_offset(name_len) + sizeof(struct dir_state); }
+static size_t dir_bytes(size_t name_len) { return inode_dir_part_offset(name_len) + sizeof(struct dir_part); }
 
 static size_t link_bytes(size_t name_len)
 {
@@ -81,7 +81,7 @@ static void set_name(struct dentry *dentry, struct inode *dir, struct bytes name
 static unsigned initial_flags(const struct inode_spec *spec)
 {
     bool is_dir = S_ISDIR(spec->mode);
-    struct inode_owner owner = is_dir || !spec->dir ? spec->attrs.owner : inode_dir_state(spec->dir)->owner;
+    struct inode_owner owner = is_dir || !spec->dir ? spec->attrs.owner : inode_dir_part(spec->dir)->owner;
     unsigned flags = inode_needed_fields(&spec->attrs, spec->mtime_ns, owner) | (is_dir ? INODE_BTIME : 0);
     bool fits = is_dir ? flags == INODE_BTIME : has_value(spec->mode);
     return fits && spec->dir && !spec->needs_ext ? flags : with_ext(flags);
@@ -109,7 +109,7 @@ struct inode *inode_new(struct mem *mem, const struct inode_spec *spec)
     set_name(&inode->dentry, spec->dir, spec->name);
     write_layout(inode, &layout);
     if (inode_is_dir(inode)) {
-        *inode_dir_state(inode) = (struct dir_state){.owner = spec->attrs.owner, .nlink = 2};
+        *inode_dir_part(inode) = (struct dir_part){.owner = spec->attrs.owner, .nlink = 2};
         dir_init(inode_dir(inode), spec->hash_seed);
     }
     return inode;
@@ -221,7 +221,7 @@ struct inode *inode_copy(const struct inode *inode, struct mem *mem, struct inod
 {
     struct layout layout = layout_of(inode);
     if (!layout.ext)
-        layout.flags |= fields | inode_needed_fields(&layout.attrs, inode->mtime_ns, inode_dir_state(dir)->owner);
+        layout.flags |= fields | inode_needed_fields(&layout.attrs, inode->mtime_ns, inode_dir_part(dir)->owner);
     struct inode *copy = copy_as(inode, mem, file_bytes(name.len, layout.flags, layout.inline_len), name, &layout);
     if (copy)
         copy->dentry.dir = dir;
@@ -238,7 +238,7 @@ int inode_set_xattr(struct inode *inode, struct mem *mem, struct bytes name, str
     if (inode->flags & INODE_EXT)
         return xattrs_set(&inode_ext(inode)->xattrs, mem, name, value);
     CHECK(!inode_xattr_needs_ext(inode->mode, name, value));
-    inode_dir_state(inode)->flags = value.data[0];
+    inode_dir_part(inode)->flags = value.data[0];
     return 0;
 }
 

@@ -49,6 +49,7 @@ struct tree {
     bool has_set_setting;               /* the same for user.kv.set alone */
     struct radix emptied;               /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
     struct radix empty_transient;       /* ids of empty directories with DIR_TRANSIENT; the values are the store's */
+    uint64_t pending_transient;         /* an id that has yet to be added to empty_transient (dir_policy.h), or 0 */
     struct cow_hook *cow_hook;          /* NULL unless a snapshot is in progress (cow_hook.h) */
     struct dir_path *path;              /* a cache, which read-only functions also update */
     struct walk_batch batch;            /* the resolved keys of pipelined requests */

@@ -109,6 +109,25 @@ bool walk_batch_find(struct walk_batch *batch, struct bytes key, int64_t now_ns,
     return true;
 }
 
+void walk_batch_prefetch_inserts(const struct tree *tree)
+{
+    const struct tree_slot *slots[WALK_BATCH_MAX];
+    struct radix_lookup lookups[WALK_BATCH_MAX];
+    size_t count = 0;
+    for (size_t i = 0; i < tree->batch.count; i++) {
+        const struct walk_batch_entry *entry = &tree->batch.entries[i];
+        if (entry->inode || entry->dir != tree->root || entry->key.len > NAME_BYTES_MAX)
+            continue;
+        slots[count] = &tree->slots[key_slot(entry->key)];
+        prefetch_line(&slots[count++]->inodes);
+    }
+    for (size_t i = 0; i < count; i++)
+        lookups[i] =
+            (struct radix_lookup){.radix = &slots[i]->inodes, .key = slots[i]->next_sequence - 1 - tree->base_sequence};
+    if (count)
+        radix_find_many(lookups, count);
+}
+
 void walk_batch_prefetch_ids(const struct tree *tree, const uint64_t *ids, size_t count)
 {
     enum { TAIL_OFFSET = sizeof(struct inode) + 32 }; /* just after a typical name, where the inline value starts */

@@ -32,6 +32,9 @@ struct walk_batch {
  * next call or walk_batch_clear. */
 void walk_batch_run(struct tree *tree, const struct bytes *keys, size_t count);
 
+/* Prefetches the places in the id map where the batch's missing top-level names would be inserted. */
+void walk_batch_prefetch_inserts(const struct tree *tree);
+
 /* Prefetches up to WALK_BATCH_MAX inodes, which need not exist, and the names of their directories. A replica calls
  * this for the effects that it is about to apply. */
 void walk_batch_prefetch_ids(const struct tree *tree, const uint64_t *ids, size_t count);

@@ -76,12 +76,12 @@ static uint64_t digest_inode(uint64_t sum, const struct inode *inode)
     sum = mix_number(sum, inode->id);
     sum = mix_number(sum, inode->version);
     sum = mix_number(sum, (uint64_t)inode->mtime_ns);
-    sum = mix_number(sum, (uint64_t)inode->btime_ns);
+    sum = mix_number(sum, (uint64_t)inode_btime_ns(inode));
     sum = mix_number(sum, (uint64_t)inode_ctime_ns(inode));
     sum = mix_number(sum, (uint64_t)inode_atime_ns(inode));
     sum = mix_number(sum, (uint64_t)inode_expires_ns(inode));
-    sum = mix_number(sum, inode->uid);
-    sum = mix_number(sum, inode->gid);
+    sum = mix_number(sum, inode_owner(inode).uid);
+    sum = mix_number(sum, inode_owner(inode).gid);
     sum = mix_number(sum, inode->mode);
     sum = mix_number(sum, inode_nlink(inode));
     sum = mix_number(sum, inode_is_dir(inode) ? 0 : inode_size(inode));

@@ -110,8 +110,9 @@ void model_init(struct model *model, const struct tree *tree)
 {
     *model = (struct model){0};
     const struct inode *root = tree->root;
-    struct model_inode inode = {.id = ROOT_ID, .mode = root->mode, .uid = root->uid, .gid = root->gid};
-    inode.mtime_ns = inode.ctime_ns = inode.atime_ns = inode.btime_ns = root->btime_ns;
+    struct model_inode inode = {
+        .id = ROOT_ID, .mode = root->mode, .uid = inode_owner(root).uid, .gid = inode_owner(root).gid};
+    inode.mtime_ns = inode.ctime_ns = inode.atime_ns = inode.btime_ns = inode_btime_ns(root);
     inode.expires_ns = INT64_MAX;
     add_inode(model, &inode);
     add_name(model, strdup(""), ROOT_ID);

@@ -102,7 +102,7 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
     const struct chooser *chooser = (struct chooser *)owner;
     const struct store *store = chooser->store;
     const struct buf *request_ids = &store->eviction.request_ids;
-    if (locks_has(&store->locks, inode->id) || store_is_pinned(store, inode))
+    if (locks_has(&store->locks, inode->id) || (inode_is_dir(inode) && store_is_pinned(store, inode)))
         return EVICT_LOCKED;
     if (chooser->need && request_ids->len &&
         bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))
@@ -181,10 +181,11 @@ static int remove_victim(struct store *store, struct inode *victim)
 {
     struct inode *parent = inode_first_dentry(victim)->dir;
     uint64_t names = count_names(victim);
-    bool is_dir = inode_is_dir(victim), was_cached = is_cached(store, parent);
+    bool is_dir = inode_is_dir(victim), was_cached = dir_count(inode_dir(parent)) <= names && is_cached(store, parent);
     if (!store_has_log_space(store, (is_dir && names > UNIT_NAMES_MAX ? 1 : names) * VICTIM_RECORD_BYTES))
         return -EDQUOT;
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    struct exec exec;
+    exec_init(&exec, store, NULL, NULL, NULL);
     exec_set_time(&exec);
     int rc;
     if (is_dir && names <= UNIT_NAMES_MAX) {

@@ -176,7 +176,8 @@ int exec_apply(struct exec *exec, struct effect *effect)
     exec->changed = exec->has_effects = true;
     exec->effect_bytes += EFFECT_BASE_BYTES + effect->name.len + effect->value.len;
     exec->held = effect->ret_held ? effect->ret_held : exec->held;
-    effect->cached_inode = NULL; /* the effect may have moved or freed the inode */
+    effect->cached_inode = effect->cached_dir = NULL; /* the effect may have moved or freed the inode */
+    effect->cached_dentry = NULL;
     eviction_after_effect(exec->store, effect, !exec->session);
     if (exec->wants_post_op_attrs && exec->session)
         post_op_attrs_collect(&exec->store->post_op_attrs, effect);

@@ -15,9 +15,11 @@ enum {
 int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_kind kind, uint32_t flags)
 {
     char copy[NAME_BYTES_MAX];
-    struct effect effect = exec_effect(exec, kind);
+    struct effect effect;
+    exec_effect_init(&effect, exec, kind);
     effect.flags = flags;
     effect.dir = name->dir->id;
+    effect.cached_dentry = (struct dentry *)name;
     effect.name = bytes_make(memcpy(copy, name->name, name->name_len), name->name_len);
     return exec_remove(exec, &effect);
 }
@@ -119,7 +121,8 @@ int exec_set_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns)
     /* the inode was named by id, and behaves like an unlinked file */
     if (inode_has_expired(*inode, exec->expiry_now_ns))
         return expires_ns == INT64_MAX ? 0 : -ENOENT;
-    struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
+    struct effect effect;
+    exec_effect_init(&effect, exec, EFFECT_EXPIRE);
     effect.id = (*inode)->id;
     effect.cached_inode = *inode;
     effect.expires_ns = expires_ns;

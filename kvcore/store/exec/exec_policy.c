@@ -44,7 +44,8 @@ int exec_check_setting(struct exec *exec, const struct inode *inode, struct byte
 static int set_dir_flags(struct exec *exec, struct inode *dir, unsigned flags)
 {
     const char all = (char)flags;
-    struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
+    struct effect effect;
+    exec_effect_init(&effect, exec, EFFECT_SET_XATTR);
     effect.flags = EFFECT_QUIET;
     effect.id = dir->id;
     effect.cached_inode = dir;

@@ -42,7 +42,7 @@ void open_inodes_refresh(struct store *store)
 
 bool open_inodes_has(const struct store *store, uint64_t id)
 {
-    if (radix_find(&store->open_inodes.counts, id))
+    if (store->open_inodes.counts.count && radix_find(&store->open_inodes.counts, id))
         return true;
     if (!store->open_inodes.awaited || !store->state.sessions.awaiting_reclaim)
         return false;

@@ -328,13 +328,16 @@ int exec_make_parent(struct exec *exec, struct lookup_result *lookup)
 {
     CHECK(!lookup->inode);
     struct inode *dir;
-    struct effect effect = exec_effect(exec, EFFECT_CREATE);
+    struct inode_owner owner = inode_owner(lookup->dir);
+    struct effect effect;
+    exec_effect_init(&effect, exec, EFFECT_CREATE);
     effect.dir = lookup->dir->id;
+    effect.cached_dir = lookup->dir;
     effect.name = lookup->name;
     effect.id = tree_next_id(exec->tree, lookup->dir, lookup->name);
     effect.mode = S_IFDIR | 0755 | (lookup->dir->mode & S_ISGID);
-    effect.uid = inode_owner(lookup->dir).uid;
-    effect.gid = inode_owner(lookup->dir).gid;
+    effect.uid = owner.uid;
+    effect.gid = owner.gid;
     int rc = exec_admit(exec, 0);
     if (rc == 0 && exec_inherits_acl(lookup->dir, S_IFDIR))
         rc = exec_create_inheriting(exec, lookup->dir, &effect, &dir);
@@ -349,31 +352,30 @@ int exec_make_parent(struct exec *exec, struct lookup_result *lookup)
     return exec_check_key(exec, lookup);
 }
 
-/* Returns the effect that creates an inode in this directory. Owner and mode come from the request or the directory;
+/* Builds the effect that creates an inode in this directory. Owner and mode come from the request or the directory;
  * the umask is applied later. */
-static struct effect create_effect(const struct exec *exec, const struct inode *dir, struct bytes name, uint32_t type,
-                                   uint32_t default_mode)
+static void init_create(struct effect *effect, const struct exec *exec, const struct inode *dir, struct bytes name,
+                        uint32_t type, uint32_t default_mode)
 {
     const struct kv_request *request = exec->request;
     struct inode_owner owner = inode_owner(dir);
-    struct effect effect = exec_effect(exec, EFFECT_CREATE);
-    effect.dir = dir->id;
-    effect.name = name;
-    effect.id = tree_next_id(exec->tree, dir, name);
-    effect.mode = type | ((request->options & KV_OPT_MODE ? request->mode : default_mode) & 07777);
-    effect.uid = request->options & KV_OPT_UID ? request->uid : owner.uid;
-    effect.gid = request->options & KV_OPT_GID ? request->gid : owner.gid;
+    exec_effect_init(effect, exec, EFFECT_CREATE);
+    effect->dir = dir->id;
+    effect->name = name;
+    effect->id = tree_next_id(exec->tree, dir, name);
+    effect->mode = type | ((request->options & KV_OPT_MODE ? request->mode : default_mode) & 07777);
+    effect->uid = request->options & KV_OPT_UID ? request->uid : owner.uid;
+    effect->gid = request->options & KV_OPT_GID ? request->gid : owner.gid;
     /* other users' keys will be stored in this directory too */
     if (exec->authz.is_above_writable && type == S_IFDIR) {
-        effect.mode = dir->mode;
-        effect.uid = owner.uid;
-        effect.gid = owner.gid;
+        effect->mode = dir->mode;
+        effect->uid = owner.uid;
+        effect->gid = owner.gid;
     }
     if (dir->mode & S_ISGID) { /* inode(7): a new inode gets the directory's group */
-        effect.gid = owner.gid;
-        effect.mode |= type == S_IFDIR ? S_ISGID : 0;
+        effect->gid = owner.gid;
+        effect->mode |= type == S_IFDIR ? S_ISGID : 0;
     }
-    return effect;
 }
 
 static int create(struct exec *exec, const struct inode *dir, struct effect *effect, struct inode **ret_inode)
@@ -405,9 +407,11 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
         rc = exec_make_parent(exec, lookup);
     if (rc < 0)
         return rc;
-    struct effect effect = create_effect(exec, lookup->dir, lookup->name, type, default_mode);
+    struct effect effect;
+    init_create(&effect, exec, lookup->dir, lookup->name, type, default_mode);
     effect.value = value;
     effect.rdev = rdev;
+    effect.cached_dir = lookup->dir;
     effect.will_expire = exec->sets_expiry || exec->request->options & KV_OPT_TTL;
     rc = create(exec, lookup->dir, &effect, ret_inode);
     return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_inode);
@@ -419,7 +423,8 @@ int exec_create_unnamed(struct exec *exec, struct inode *dir, struct inode **ret
         exec_admit(exec, inode_cost(S_IFREG, 0, 0, false) + inode_ext_cost(NULL) + exec_inherited_cost(dir, S_IFREG));
     if (rc < 0)
         return rc;
-    struct effect effect = create_effect(exec, dir, (struct bytes){0}, S_IFREG, 0644);
+    struct effect effect;
+    init_create(&effect, exec, dir, (struct bytes){0}, S_IFREG, 0644);
     effect.flags = EFFECT_HOLD;
     return create(exec, dir, &effect, ret_inode);
 }

@@ -79,6 +79,7 @@ size_t transient_dirs_sweep(struct store *store, size_t max)
 {
     struct store_reaper *reaper = &store->reaper;
     const struct radix *index = &store->state.tree->empty_transient;
+    dir_policy_flush_transient(store->state.tree);
     if (!index->count || !is_pass_due(store) || !store_has_log_space(store, 2 * max * RECORD_NAME_BYTES))
         return 0;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);

@@ -148,7 +148,7 @@ static void record_name(struct history *history, const struct tree *tree, const 
 {
     struct split_key key;
     struct bytes to = {history->other_key, effect->kind == EFFECT_RMDIR ? history->other_key_len : 0};
-    if (find_key(tree, tree_find(tree, effect->dir), effect->name, &key))
+    if (find_key(tree, effect->ret_dir, effect->name, &key))
         append_event(history, effect, to.len ? HISTORY_RENAME : kind, dir, &key, to);
 }
 

@@ -162,8 +162,8 @@ static int apply_create(struct tree *tree, struct effect *effect)
         tree->cow_hook->before_import(tree->cow_hook, effect->id);
     if (effect->flags & EFFECT_HOLD)
         return create_tmpfile(tree, effect);
-    struct inode *dir;
-    int rc = find_dir(tree, effect->dir, &dir);
+    struct inode *dir = effect->cached_dir;
+    int rc = dir && inode_nlink(dir) ? 0 : find_dir(tree, effect->dir, &dir);
     if (rc < 0)
         return rc;
     if (dir_find(inode_dir(dir), effect->name))
@@ -172,9 +172,11 @@ static int apply_create(struct tree *tree, struct effect *effect)
         return -EMLINK;
     cow_hook_notify(tree, dir);
     rc = create_inode(tree, effect, dir);
-    if (rc == 0)
-        touch(tree, dir, effect);
-    return rc;
+    if (rc < 0)
+        return rc;
+    touch(tree, dir, effect);
+    effect->ret_dir = dir;
+    return 0;
 }
 
 static int apply_link(struct tree *tree, struct effect *effect)
@@ -197,6 +199,7 @@ static int apply_link(struct tree *tree, struct effect *effect)
     if (rc < 0)
         return rc;
     touch(tree, dir, effect);
+    effect->ret_dir = dir;
     touch_attr(tree, inode, effect);
     effect->ret_inode = inode;
     return 0;
@@ -216,8 +219,8 @@ static struct inode *touch_survivor(const struct tree *tree, uint64_t id, struct
 
 static int apply_unlink(struct tree *tree, struct effect *effect)
 {
-    struct dentry *dentry;
-    int rc = find_dentry(tree, effect->dir, effect->name, &dentry);
+    struct dentry *dentry = effect->cached_dentry;
+    int rc = dentry ? 0 : find_dentry(tree, effect->dir, effect->name, &dentry);
     if (rc < 0)
         return rc;
     struct inode *dir = dentry->dir, *inode = dentry_inode(dentry);
@@ -233,6 +236,7 @@ static int apply_unlink(struct tree *tree, struct effect *effect)
     if (rc < 0)
         return rc;
     touch(tree, dir, effect);
+    effect->ret_dir = dir;
     effect->ret_other = id;
     effect->ret_inode = tree->inode_count < count ? NULL : touch_survivor(tree, id, effect);
     return 0;
@@ -414,7 +418,7 @@ static int apply_attr(struct tree *tree, struct effect *effect)
     if (effect->mask & EFFECT_MODE)
         inode->mode = (uint16_t)((inode->mode & S_IFMT) | (effect->mode & 07777));
     if (inode_is_dir(inode) && dir_count(inode_dir(inode)) == 0)
-        inode_dir_state(inode)->owner = attrs.owner;
+        inode_dir_part(inode)->owner = attrs.owner;
     touch_attr(tree, inode, effect);
     effect->ret_inode = inode;
     return 0;
@@ -522,7 +526,7 @@ static int apply_release(struct tree *tree, struct effect *effect)
 
 int tree_apply(struct tree *tree, struct effect *effect)
 {
-    effect->ret_inode = NULL;
+    effect->ret_inode = effect->ret_dir = NULL;
     effect->ret_held = effect->ret_other = 0;
     switch (effect->kind) {
     case EFFECT_CREATE:

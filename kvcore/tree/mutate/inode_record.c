@@ -22,7 +22,7 @@ void inode_record_fill(const struct inode *inode, struct inode_record *ret_recor
     record.atime_ns = attrs.atime_ns;
     record.expires_ns = attrs.expires_ns;
     record.holds = ext ? ext->holds : 0;
-    record.has_xattrs = ext ? ext->xattrs != NULL : inode_is_dir(inode) && inode_dir_state(inode)->flags;
+    record.has_xattrs = ext ? ext->xattrs != NULL : inode_is_dir(inode) && inode_dir_part(inode)->flags;
     record.is_tmpfile = inode_is_tmpfile(inode);
     record.name_count = count_names(inode);
     if (record.name_count == 1) {

@@ -66,8 +66,8 @@ static struct inode *commit_staged(struct tree *tree, struct dentry *old, const 
 static int insert_dentry(struct tree *tree, struct inode *dir, struct dentry *dentry)
 {
     int rc = dir_insert(inode_dir(dir), &tree->mem, dentry);
-    if (rc == 0 && tree->empty_transient.count)
-        radix_remove(&tree->empty_transient, &tree->mem, dir->id);
+    if (rc == 0)
+        dir_policy_unindex_transient(tree, dir);
     return rc;
 }
 
@@ -82,8 +82,8 @@ static void remove_dentry(struct tree *tree, struct inode *dir, struct dentry *d
 static void adjust_parent(struct inode *dir, const struct inode *child, int change)
 {
     file_counts_add(dir, file_counts_of(child), change);
-    if (inode_is_dir(child) && inode_dir_state(dir)->nlink)
-        inode_dir_state(dir)->nlink += (uint32_t)change;
+    if (inode_is_dir(child) && inode_dir_part(dir)->nlink)
+        inode_dir_part(dir)->nlink += (uint32_t)change;
 }
 
 static int insert_id(struct tree *tree, struct inode *inode)
@@ -162,7 +162,7 @@ static void free_inode(struct tree *tree, struct inode *inode)
         expiry_index_remove(expiry_index_for(&tree->expiry, inode), &tree->mem, inode);
     if (inode_is_dir(inode)) {
         radix_remove(&tree->emptied, &tree->mem, inode->id);
-        radix_remove(&tree->empty_transient, &tree->mem, inode->id);
+        dir_policy_unindex_transient(tree, inode);
     }
     if (tree->path->dir == inode)
         dir_path_invalidate(tree);
@@ -199,7 +199,7 @@ static void drop_dentry(struct tree *tree, struct dentry *dentry, bool hold)
     } else if (kept) {
         expiry_set(tree, inode, INT64_MAX);
         inode->dentry.dir = NULL;
-        *(inode_is_dir(inode) ? &inode_dir_state(inode)->nlink : &ext->nlink) = 0;
+        *(inode_is_dir(inode) ? &inode_dir_part(inode)->nlink : &ext->nlink) = 0;
         ext->holds += hold;
     } else {
         free_inode(tree, inode);

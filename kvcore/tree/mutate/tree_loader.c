@@ -56,9 +56,9 @@ static int insert_dentry(struct tree_loader *loader, struct dentry *dentry)
     struct dir *dir = inode_dir(dentry->dir);
     if (dir_find(dir, dentry_name(dentry)))
         return fail_corrupt(loader, "duplicate name in a directory");
-    inode_dir_state(dentry->dir)->nlink += inode_is_dir(dentry_inode(dentry));
+    inode_dir_part(dentry->dir)->nlink += inode_is_dir(dentry_inode(dentry));
     if (inode_is_file(dentry_inode(dentry))) { /* the ancestors may not be loaded yet: see sum_file_counts */
-        struct file_counts *below = &inode_dir_state(dentry->dir)->below;
+        struct file_counts *below = &inode_dir_part(dentry->dir)->below;
         below->files++;
         below->expiring += file_counts_of(dentry_inode(dentry)).expiring;
     }
@@ -242,7 +242,7 @@ int tree_loader_add_inode(struct tree_loader *loader, const struct inode_record 
     struct inode *dir = NULL;
     loader->owner = attrs_of(record).owner;
     if (!loader->inode)
-        inode_dir_state(tree->root)->owner = loader->owner;
+        inode_dir_part(tree->root)->owner = loader->owner;
     if (record->name_count == 1 && (rc = find_dir(loader, record->dir, &dir)) < 0)
         return rc;
     struct inode *existing = tree_find(tree, record->id); /* find_dir may have created a placeholder with this id */
@@ -335,9 +335,9 @@ static void finalize_dirs(struct tree_loader *loader)
         struct inode *dir = loader->dirs[i];
         dir->dentry.lrulfu = 0;
         if (!inode_dir_dentry(dir) && dir->id != ROOT_ID)
-            inode_dir_state(dir)->nlink = 0;
+            inode_dir_part(dir)->nlink = 0;
         if (dir_count(inode_dir(dir))) /* its flags may have been loaded before its entries */
-            radix_remove(&loader->tree->empty_transient, mem_of(loader), dir->id);
+            dir_policy_unindex_transient(loader->tree, dir);
     }
 }
 

@@ -45,10 +45,18 @@ static uint32_t digest_value(uint32_t digest, const struct inode *inode)
 static uint32_t digest_inode(const struct inode *inode)
 {
     struct bytes xattr, value;
-    const uint64_t attrs[] = {
-        inode->id,       inode->version,        inode->mode,           inode->uid,
-        inode->gid,      inode_nlink(inode),    inode_size(inode),     inode->mtime_ns,
-        inode->btime_ns, inode_ctime_ns(inode), inode_atime_ns(inode), inode->flags & INODE_EXPIRES};
+    const uint64_t attrs[] = {inode->id,
+                              inode->version,
+                              inode->mode,
+                              inode_owner(inode).uid,
+                              inode_owner(inode).gid,
+                              inode_nlink(inode),
+                              inode_size(inode),
+                              inode->mtime_ns,
+                              inode_btime_ns(inode),
+                              inode_ctime_ns(inode),
+                              inode_atime_ns(inode),
+                              inode->flags & INODE_EXPIRES};
     uint32_t digest = crc32c(0, attrs, sizeof attrs);
     for (size_t at = 0; inode_next_xattr(inode, &at, &xattr, &value);)
         digest = crc32c(crc32c(digest, xattr.data, xattr.len), value.data, value.len);
@@ -262,7 +270,7 @@ static uint32_t digest_shared_attrs(const struct inode *inode)
     struct bytes value = bytes_of("");
     if (inode_ext(inode))
         xattrs_get(inode_ext(inode)->xattrs, bytes_of("user.x"), &value);
-    return crc32c(inode->mode ^ inode->uid << 16, value.data, value.len);
+    return crc32c(inode->mode ^ inode_owner(inode).uid << 16, value.data, value.len);
 }
 
 /* Returns whether each write to the directory has been acknowledged. */

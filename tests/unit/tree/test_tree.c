@@ -66,11 +66,11 @@ static void link_count_is_bounded(void **state)
     link.name = bytes_of("c");
     assert_int_equal(tree_apply(tree, &link), -EMLINK);
     inode_ext(tree_find(tree, link.id))->nlink = 2;
-    inode_dir_state(tree->root)->nlink = LINKS_MAX;
+    inode_dir_part(tree->root)->nlink = LINKS_MAX;
     effect.name = bytes_of("d");
     effect.mode = S_IFDIR;
     assert_int_equal(tree_apply(tree, &effect), -EMLINK);
-    inode_dir_state(tree->root)->nlink = 2;
+    inode_dir_part(tree->root)->nlink = 2;
     tree_verify(tree);
     tree_free(tree);
 }
