@@ -350,7 +350,7 @@ $(BUILD)/tests/%: $(BUILD)/obj/tests/%.o $(LIBTESTS) $(LIBKVFS) $(LIBKVCORE)
 
 $(UNIT_TESTS): EXTRA_LIBS = $(TEST_LIBS) $(FUSE_LIBS)
 # Measures memory with the allocator that the programs use.
-$(call test_programs,test_tree_memory): EXTRA_LIBS += $(MALLOC_LIBS)
+$(call test_programs,test_key_memory): EXTRA_LIBS += $(MALLOC_LIBS)
 # Injects allocation failures.
 $(call test_programs,test_server): EXTRA_LIBS += -Wl,--wrap=calloc
 # Replaces the name service.

@@ -215,8 +215,8 @@ void model_random_effect(const struct model *model, const struct tree *tree, str
     effect.time_ns = (int64_t)rng_below(rng, 1u << 30);
     effect.atime_ns = (int64_t)rng_below(rng, 1u << 30);
     effect.mtime_ns = -(int64_t)rng_below(rng, 1u << 30);
-    effect.uid = (uint32_t)rng_next(rng);
-    effect.gid = (uint32_t)rng_next(rng);
+    effect.uid = rng_below(rng, 4) ? 0 : (uint32_t)rng_next(rng);
+    effect.gid = rng_below(rng, 4) ? 0 : (uint32_t)rng_next(rng);
     effect.mode = (uint32_t)rng_next(rng);
     effect.mask = (uint32_t)rng_below(rng, 32);
     effect.id = random_id(model, rng);

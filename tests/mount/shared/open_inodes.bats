@@ -188,6 +188,16 @@ second_node_queries() {
 # write_megabytes COUNT: writes new files through the mount, 64 KB each.
 write_megabytes() { head -c "$1M" /dev/zero | split -b 64K -a 3 - "$(mktemp -d "$M/cache/XXXXXX")/"; }
 
+# write_until_evicted KEY: an emptied directory that a mount has cached is deferred for as long as each probe finds it
+# cached, so the amount of writing that evicts it varies.
+write_until_evicted() {
+    for _ in {1..8}; do
+        kv stat "$1" &>/dev/null || break
+        write_megabytes 2
+    done
+    fails kv stat "$1"
+}
+
 has_reports() { ! is_in_use "$KV_STORE" 0; }
 
 # expect_open_inodes_survive: KV_STORE is an LRU cache of 4 MB. Each inode in use has an unused counterpart, which must be
@@ -201,11 +211,12 @@ expect_open_inodes_survive() {
     write_megabytes 3
     wait_until has_reports
     write_megabytes 8
+    fails kv stat cache/closed
+    fails kv stat cache/unused/f
+    write_until_evicted cache/unused
+    write_until_evicted units/unused
 
     is "" kv ls cache/cwd
-    fails kv stat cache/unused
-    fails kv stat cache/closed
-    fails kv stat units/unused
     is first kv get units/cwd/f
     echo second >>"/proc/${PROGRAMS[1]}/fd/4"
     is $'first\nsecond' kv get cache/written
@@ -238,7 +249,7 @@ expect_open_inodes_survive() {
     mount_kvfs "$(tcp_address)/cache/mounted" "$T/sub"
     wait_until has_reports
     write_megabytes 12
-    fails kv stat cache/unused
+    write_until_evicted cache/unused
     is "" ls "$T/sub"
     echo new >"$T/sub/g"
     is new kv get cache/mounted/g

@@ -21,8 +21,7 @@ static void open_full(enum evict_policy policy)
 }
 
 /* Asserts that the store evicted enough for the last write, and at most 5 % more. The estimate of a write's cost is an
- * upper bound: it includes size classes, which a sanitizer's allocator lacks, and a name order, which small directories
- * lack. */
+ * upper bound: it includes size classes, which a sanitizer's allocator lacks. */
 static void expect_just_full(void)
 {
     assert_in_range(store_used(&cache.store), LIMIT - LIMIT / 20, LIMIT + LIMIT / 50);

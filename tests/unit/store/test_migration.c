@@ -23,8 +23,8 @@ static void describe(struct buf *out, const struct inode *inode)
         for (size_t i = 0; i < value.len; i++)
             hash += value.data[i] ? XXH3_64bits_withSeed(&value.data[i], 1, at + i) : 0;
     buf_printf(out, "%lu v%lu %o %u:%u n%u %lu m%ld c%ld a%ld b%ld %lx\n", inode->id, inode->version, inode->mode,
-               inode->uid, inode->gid, inode_nlink(inode), inode_size(inode), inode->mtime_ns, inode_ctime_ns(inode),
-               inode_atime_ns(inode), inode->btime_ns, hash);
+               inode_owner(inode).uid, inode_owner(inode).gid, inode_nlink(inode), inode_size(inode), inode->mtime_ns,
+               inode_ctime_ns(inode), inode_atime_ns(inode), inode_btime_ns(inode), hash);
     for (size_t at = 0; inode_next_xattr(inode, &at, &name, &value);)
         buf_printf(out, " %.*s=%.*s\n", (int)name.len, name.data, (int)value.len, value.data);
     size_t count = inode_is_dir(inode) ? dir_scan(inode_dir(inode), 0, found, 512) : 0;

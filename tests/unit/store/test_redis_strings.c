@@ -64,6 +64,41 @@ static void a_key_is_the_file_of_its_path(void **state)
     EXPECT("INCR n", "-ERR value is not an integer or out of range");
 }
 
+static bool is_idle(const char *name)
+{
+    return lrulfu_idleness(&cache.store.evict.lrulfu, tree_lookup(cache.store.state.tree->root, bytes_of(name))) > 0;
+}
+
+static void inspecting_a_key_is_no_use_of_it(void **state)
+{
+    (void)state;
+    static const char *const inspections[] = {"TYPE k",
+                                              "EXISTS k",
+                                              "TTL k",
+                                              "PTTL k",
+                                              "EXPIRETIME k",
+                                              "PEXPIRETIME k",
+                                              "OBJECT ENCODING k",
+                                              "MEMORY USAGE k",
+                                              "EXEC;GET other;TTL k"};
+    static const char *const uses[] = {"GET k", "TOUCH k", "STRLEN k", "EXEC;TTL other;GET k"};
+    const struct kv_ref ref = kv_ref_key(bytes_of("k"));
+    fill(CAPACITY / 2);
+    EXPECT("SET k v", "+OK");
+    for (size_t use = 0; use < sizeof uses / sizeof *uses; use++) {
+        for (uint64_t ticks = cache.store.evict.lrulfu.ticks; cache.store.evict.lrulfu.ticks == ticks;)
+            fill(1);
+        for (size_t i = 0; i < sizeof inspections / sizeof *inspections; i++)
+            assert_int_not_equal(redis(inspections[i])[0], '-');
+        DO(TTL, ref);
+        DO(STAT, ref);
+        DO(EXISTS, ref, .inodes = &ref, .inode_count = 1);
+        assert_true(is_idle("k"));
+        redis(uses[use]);
+        assert_false(is_idle("k"));
+    }
+}
+
 static void a_read_writes_no_record(void **state)
 {
     (void)state;
@@ -422,6 +457,7 @@ static void the_xattrs_of_a_renamed_key_are_admitted(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(inspecting_a_key_is_no_use_of_it, setup_lru, teardown),
         TEST(a_key_is_the_file_of_its_path),
         TEST(a_read_writes_no_record),
         TEST(a_transaction_is_one_record_and_sees_its_own_writes),

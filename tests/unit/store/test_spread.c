@@ -389,7 +389,7 @@ static void attributes_migrate_with_the_name(void **state)
     }
     pair_run_until_idle(pair);
     const struct inode *copy = inode_at(second, "d");
-    assert_true(copy->mode == (S_IFDIR | 0700) && copy->uid == 0700 && copy->version > version);
+    assert_true(copy->mode == (S_IFDIR | 0700) && inode_owner(copy).uid == 0700 && copy->version > version);
     assert_true(!has_xattr(second, "d", "user.a") && has_xattr(second, "d", "user.bb"));
     assert_true(xattrs_get(inode_ext(copy)->xattrs, bytes_of("user.c"), &value) && bytes_equal(value, bytes_of("new")));
     put(pair, "d/{" FAR "}2", "x");

@@ -1,8 +1,10 @@
-/* Tests the tree against a naive model (tree_model.h) with random effects of every kind. */
+/* Tests the tree against a naive model (tree_model.h) with random effects of every kind, and defragmentation. */
 #include "kvcore/base/error.h"
 #include "kvcore/tree/mutate/apply.h"
+#include "kvcore/tree/mutate/defrag.h"
 #include "tests/support/tree_model.h"
 
+#include <malloc.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -21,6 +23,26 @@ static void assert_coverage(const unsigned done[KINDS], const bool seen[CODES])
         assert_true(seen[codes[i]]);
 }
 
+/* Moves every block, and overwrites the old one, so that a stale pointer is noticed. */
+struct eager_mover {
+    struct mem_mover mover; /* must be first */
+    struct mem *mem;
+};
+
+static void *move_block(struct mem_mover *mover, void *block)
+{
+    struct mem *mem = ((struct eager_mover *)mover)->mem;
+    if (!block)
+        return NULL;
+    size_t bytes = malloc_usable_size(block);
+    void *moved = mem_alloc(mem, bytes);
+    assert_non_null(moved);
+    memcpy(moved, block, bytes);
+    memset(block, 0xdd, bytes);
+    mem_free(mem, block);
+    return moved;
+}
+
 static void equals_a_naive_model_under_random_effects(void **state)
 {
     (void)state;
@@ -34,6 +56,8 @@ static void equals_a_naive_model_under_random_effects(void **state)
     assert_non_null(tree);
     tree_set_base_sequence(tree, rng_below(&rng, 1ull << 39));
     model_init(&model, tree);
+    struct eager_mover mover = {{move_block}, &tree->mem};
+    struct tree_cursor cursor = {0};
     for (unsigned i = 1; i <= EFFECTS; i++) {
         struct effect effect;
         model_random_effect(&model, tree, &rng, &params, &effect);
@@ -43,6 +67,8 @@ static void equals_a_naive_model_under_random_effects(void **state)
         model_check_effect(&model, tree, &effect, rc);
         done[effect.kind] += rc == 0;
         seen[-rc] = true;
+        if (rng_below(&rng, 8) == 0)
+            defrag_step(tree, &cursor, &mover.mover);
         if (i % EFFECTS_PER_CHECK == 0)
             model_expect_equal(&model, tree);
     }

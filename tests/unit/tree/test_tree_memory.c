@@ -268,38 +268,6 @@ static void range_changes_are_atomic_under_allocation_failure(void **state)
     pair_close(&pair);
 }
 
-static struct inode *create(struct tree *tree, const struct inode *dir, const char *name, uint32_t mode,
-                            size_t value_len)
-{
-    static const char value[INLINE_BYTES_MAX];
-    struct effect effect = {.kind = EFFECT_CREATE, .dir = dir->id, .name = bytes_of(name), .mode = mode};
-    effect.value = bytes_make(value, value_len);
-    effect.id = tree_next_id(tree, dir, effect.name);
-    assert_int_equal(tree_apply(tree, &effect), 0);
-    return effect.ret_inode;
-}
-
-static void a_small_key_takes_no_more_than_in_redis(void **state)
-{
-    (void)state;
-    enum { DIRS = 1000, KEYS = 1000 * 1000, VALUE_BYTES = 64, REDIS_BYTES = 168 };
-    struct tree *tree = tree_new(1, 0, 0, 0755, 0);
-    assert_non_null(tree);
-    for (int i = 0, k = 0; i < DIRS; i++) {
-        char name[16];
-        snprintf(name, sizeof name, "dir%03d", i);
-        const struct inode *dir = create(tree, tree->root, name, S_IFDIR | 0755, 0);
-        for (int last = k + KEYS / DIRS; k < last; k++) {
-            snprintf(name, sizeof name, "file%06d", k);
-            create(tree, dir, name, S_IFREG | 0644, VALUE_BYTES);
-        }
-    }
-    double bytes = (double)tree->mem.used / KEYS;
-    fprintf(stderr, "# %.1f bytes per key (17 bytes of key, %d of value)\n", bytes, VALUE_BYTES);
-    assert_true(bytes <= REDIS_BYTES);
-    tree_free(tree);
-}
-
 static void set_of_the_same_length_allocates_only_for_a_shared_chunk(void **state)
 {
     (void)state;
@@ -326,7 +294,6 @@ int main(void)
         cmocka_unit_test(inode_changes_are_atomic_under_allocation_failure),
         cmocka_unit_test(range_changes_are_atomic_under_allocation_failure),
         cmocka_unit_test(set_of_the_same_length_allocates_only_for_a_shared_chunk),
-        cmocka_unit_test(a_small_key_takes_no_more_than_in_redis),
     };
     return cmocka_run_group_tests_name("tree_memory", tests, NULL, NULL);
 }
