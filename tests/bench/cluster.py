@@ -1,5 +1,5 @@
-"""Cluster benchmarks: kvproxy against nutcracker, a shard against a single node, slot migration against Redis
-Cluster, and a spread directory against an ordinary one.
+"""Cluster benchmarks: a shard against a single node, slot migration against Redis Cluster, and a spread directory
+against an ordinary one.
 
 The kvcored nodes write a log to the file system of KV_BENCH_DISK. The peers write none.
 """
@@ -7,7 +7,6 @@ import binascii
 import functools
 import itertools
 import os
-import shutil
 import socket
 import statistics
 import struct
@@ -22,9 +21,10 @@ import harness
 import keyload
 from durable import Disk, kv, kvcored, redis, stop
 from replicas import wait_until, stop_all
-from report import Report, ratio_of
+from report import Report
 from harness import Runner, progress
 from keyload import Case
+from proxies import kvproxy
 from stores import PER_DIRECTORY, VALUE, fill, key_of
 
 SHARDS = 3
@@ -32,48 +32,8 @@ MOVED_KEYS, MOVE_ROUNDS_MAX, LOAD_SECONDS = 100000, 3, 3
 USERS_RATE = 1000  # writes per second to the migrating slot
 SPREAD_KEYS, SPREAD_FILES, SPREAD_LOAD_SECONDS = 100000, 3000, 5
 SPREAD_RATE_BAR, SPREAD_TRIPS_BAR, LISTING_BAR, SHARE_BAR_PERCENT = 0.95, 0.99, 0.8, 10
-PROXY_BAR, TRIPS_BAR, TIME_BAR, MOVE_BAR, IDLE_BAR, PAUSE_BAR_MS = 0.8, 1.001, 1.05, 3, 0.5, 100
+TRIPS_BAR, TIME_BAR, MOVE_BAR, IDLE_BAR, PAUSE_BAR_MS = 1.001, 1.05, 3, 0.5, 100
 CASES = [Case(test, pipeline, None) for pipeline in (1, 16) for test in ("set", "get")]
-
-
-# --- through a proxy ---
-
-def kvproxy(runner: Runner, store: str) -> tuple[str, subprocess.Popen]:
-    process = runner.start(os.path.join(harness.BIN, "kvproxy"), "--listen", "127.0.0.1:0", store)
-    return process.stdout.readline().split()[-1], process
-
-
-def nutcracker(runner: Runner, redis_port: int) -> tuple[int, subprocess.Popen]:
-    port, config = harness.free_port(), os.path.join(runner.temp, "nutcracker.yml")
-    with open(config, "w", encoding="ascii") as file:
-        file.write(f"bench:\n  listen: 127.0.0.1:{port}\n  redis: true\n  distribution: ketama\n"
-                   f"  servers:\n   - 127.0.0.1:{redis_port}:1\n")
-    process = runner.start(shutil.which("nutcracker") or "/usr/sbin/nutcracker", "-c", config,
-                           "-a", "127.0.0.1", "-s", str(harness.free_port()))
-    harness.wait_for_process(lambda: harness.is_listening(process, port), process, "nutcracker does not listen")
-    return port, process
-
-
-def proxies(runner: Runner, disk: Disk, options: Namespace, report: Report) -> None:
-    first = len(report.rows)
-    direct, node = runner.kvcored()
-    through, proxy = kvproxy(runner, direct)
-    their_direct, their_node = redis(runner, disk.workdir("redis"))
-    their_through, their_proxy = nutcracker(runner, their_direct)
-    servers = [keyload.kvcored(through, [proxy, node]), keyload.kvcored(direct, [node]),
-               keyload.peer(their_through, [their_proxy, their_node]), keyload.peer(their_direct, [their_node])]
-    for server in servers[1::2]:
-        keyload.fill(runner, server)
-    for case in CASES:
-        progress(f"cluster: {case.test} through a proxy, pipeline {case.pipeline}")
-        ours, ours_direct, *others = keyload.measure(runner, options, servers, case)
-        theirs, theirs_direct = ([result.rate for result in rounds] for rounds in others)
-        keyload.add_row(report, f"kvproxy / direct: {case.test} 64 B, pipeline {case.pipeline}", ours, ours_direct,
-                        PROXY_BAR, f"nutcracker / direct: {statistics.median(theirs):,.0f} / "
-                                   f"{statistics.median(theirs_direct):,.0f} = {ratio_of(theirs_direct, theirs):.2f}")
-    progress("")
-    report.table("Through a proxy: requests per second, 50 connections", first)
-    stop_all(runner, [proxy, node, their_proxy, their_node])
 
 
 # --- a request in a cluster ---
@@ -407,7 +367,6 @@ def spread_directories(runner: Runner, options: Namespace, report: Report) -> No
 def run(runner: Runner, options: Namespace, report: Report) -> None:
     disk = Disk()
     try:
-        proxies(runner, disk, options, report)
         cluster = Cluster(runner, disk)
         requests(runner, disk, cluster, options, report)
         if not runner.pinned:
