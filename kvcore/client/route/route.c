@@ -1,5 +1,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/utf8.h"
+#include "kvcore/base/zero.h"
 #include "kvcore/client/route/router_internal.h"
 #include "kvcore/client/route/subtree_root.h"
 
@@ -34,15 +35,16 @@ struct route *route_new(struct router *router, struct route *parent, const struc
     struct kv_ref *refs = (struct kv_ref *)(route + 1);
     struct bytes *values = (struct bytes *)(refs + count);
     uint32_t *positions = (uint32_t *)(values + count);
-    *route = (struct route){
-        .shard_call = {.on_reply = on_shard_reply, .no_deadline = parent && parent->shard_call.no_deadline},
-        .router = router,
-        .request = *request,
-        .sequence = parent ? parent->sequence : ++router->sequence,
-        .parent = parent,
-        .queues.indexes = (uint16_t *)(positions + count),
-        .positions = positions,
-        .bytes = parent ? 0 : bytes};
+    zero_struct(route, sizeof *route);
+    route->shard_call.on_reply = on_shard_reply;
+    route->shard_call.no_deadline = parent && parent->shard_call.no_deadline;
+    route->router = router;
+    route->request = *request;
+    route->sequence = parent ? parent->sequence : ++router->sequence;
+    route->parent = parent;
+    route->queues.indexes = (uint16_t *)(positions + count);
+    route->positions = positions;
+    route->bytes = parent ? 0 : bytes;
     route_request_copy(&route->request, refs, values, (char *)route->queues.indexes + queues);
     assign_queues(route);
     TAILQ_INIT(&route->subrequests);
