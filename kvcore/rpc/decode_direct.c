@@ -1,6 +1,7 @@
 /* Decodes the most common requests in one pass, without a scan and without msgpack-c's object tree: those that have no
- * options, and whose arguments are only keys, ids, values, names, offsets and lengths. This file never rejects a
- * message. It leaves everything else, including every error, to frame_scan and message_decode.
+ * option except `round`, and whose arguments are only keys, ids, values, names, offsets and lengths, or a Redis command
+ * with one key that kvproxy has forwarded. This file never rejects a message. It leaves everything else, including
+ * every error, to frame_scan and message_decode.
  */
 #include "kvcore/base/zero.h"
 #include "kvcore/rpc/message.h"
@@ -24,7 +25,7 @@ struct input {
     const unsigned char *at, *end;
 };
 
-/* Each function below consumes one object. It returns false if the object has another type or is incomplete, and the
+/* Each function below consumes its objects. It returns false if an object has another type or is incomplete, and the
  * input is then undefined. */
 
 static inline bool take_big_endian(struct input *input, size_t width, uint64_t *ret_number)
@@ -89,6 +90,51 @@ static inline bool take_argument(struct input *input, char letter, struct kv_req
     return (letter == 'o' || letter == 'l') && take_uint(input, letter == 'o' ? &request->offset : &request->length);
 }
 
+/* Every write has this option once a client's message ids have wrapped, as those of a busy kvproxy soon do. */
+static inline bool take_round(struct input *input, struct kv_request *request)
+{
+    static const char start[] = "\x81\xa5round"; /* a map with one entry, and its key */
+    const size_t len = sizeof start - 1;
+    uint64_t round;
+    if (!(kv_op_info(request->op)->options & KV_OPT_ROUND) || (size_t)(input->end - input->at) < len ||
+        memcmp(input->at, start, len) != 0)
+        return false;
+    input->at += len;
+    if (!take_uint(input, &round) || round > UINT32_MAX)
+        return false;
+    request->options = KV_OPT_ROUND;
+    request->round = (uint32_t)round;
+    return true;
+}
+
+static inline bool take_resp_arguments(struct input *input, struct message *message)
+{
+    struct kv_request *request = &message->request;
+    message->single_key = (struct kv_ref){0};
+    request->inodes = &message->single_key;
+    request->inode_count = 1;
+    return take_bytes(input, &request->value) && take_uint(input, &request->database) &&
+           take_uint(input, &request->resp_flags) && take_bytes(input, &request->name) &&
+           take_ref(input, &message->single_key);
+}
+
+static inline bool take_parameters(struct input *input, unsigned count, struct message *message)
+{
+    enum { RESP_ARGUMENTS = 5 };
+    struct kv_request *request = &message->request;
+    unsigned taken = 0;
+    if (kv_op_is_resp(request->op)) {
+        if (!take_resp_arguments(input, message))
+            return false;
+        taken = RESP_ARGUMENTS;
+    } else {
+        for (const char *letters = kv_op_info(request->op)->args; letters[taken]; taken++)
+            if (!take_argument(input, letters[taken], request))
+                return false;
+    }
+    return count == taken || (count == taken + 1 && take_round(input, request));
+}
+
 size_t message_decode_direct(struct bytes data, struct message *ret_message)
 {
     const unsigned char *start = (const unsigned char *)data.data;
@@ -104,16 +150,12 @@ size_t message_decode_direct(struct bytes data, struct message *ret_message)
     enum kv_op op = kv_op_from_name(method);
     if (count > FIXARRAY_LEN_MAX || op == KV_OP_COUNT)
         return 0;
-    const char *letters = kv_op_info(op)->args;
     zero_struct(&ret_message->request, sizeof ret_message->request);
-    for (unsigned i = 0; i < count; i++)
-        if (!take_argument(&input, letters[i], &ret_message->request))
-            return 0;
-    if (letters[count])
+    ret_message->request.op = op;
+    if (!take_parameters(&input, count, ret_message))
         return 0;
     ret_message->type = MESSAGE_REQUEST;
     ret_message->id = (uint32_t)id;
-    ret_message->request.op = op;
     ret_message->is_recall = ret_message->is_inuse_query = ret_message->is_open_inodes_query = false;
     ret_message->error = 0;
     ret_message->text[0] = '\0';

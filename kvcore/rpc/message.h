@@ -50,6 +50,7 @@ struct message {
     enum message_type type;
     uint32_t id;               /* requests and responses */
     struct kv_request request; /* requests and notifications */
+    struct kv_ref single_key;  /* request.inodes may point here, so a message must not be copied */
     bool is_recall;            /* the notification `recall`: `recall` is set instead of `request` */
     struct kv_recall recall;
     bool is_inuse_query; /* the notification `gone`: `inuse_query` is set instead of `request` */

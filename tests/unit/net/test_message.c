@@ -691,8 +691,47 @@ static bool decoders_agree(const char *data, size_t len)
     assert_int_equal(message_decode(decoder, bytes_make(data, frame_bytes), &general), 0);
     assert_true(message_has_request(&direct) && direct.type == general.type && direct.id == general.id);
     assert_true(direct.error == 0 && general.error == 0 && direct.text[0] == '\0');
-    assert_true(same_request(&direct.request, &general.request));
+    assert_true(same_request(&direct.request, &general.request) && direct.request.round == general.request.round);
     return true;
+}
+
+static void compare_decoders_on_mutations(struct buf *message, int first_byte, int step)
+{
+    for (size_t at = 0; at < message->len; at++) {
+        assert_false(decoders_agree(message->data, at));
+        char original = message->data[at];
+        for (int byte = first_byte; byte < 256; byte += step) {
+            message->data[at] = (char)byte;
+            decoders_agree(message->data, message->len);
+        }
+        message->data[at] = original;
+    }
+}
+
+static void check_direct_decoding(const struct kv_request *request, bool is_direct)
+{
+    struct buf out = {0};
+    assert_int_equal(encode_request(&out, 7, request), 0);
+    assert_int_equal(decoders_agree(out.data, out.len), is_direct);
+    compare_decoders_on_mutations(&out, 0, 1);
+    buf_close(&out);
+}
+
+static void forwarded_requests_with_one_key_are_decoded_directly(void **state)
+{
+    (void)state;
+    const struct kv_ref keys[] = {kv_ref_key(bytes_of("a")), kv_ref_key(bytes_of("b"))};
+    const enum kv_op ops[] = {KV_OP_RESP, KV_OP_RESP_READ, KV_OP_SET, KV_OP_GET};
+    struct kv_request request = {.inodes = keys, .value = bytes_of("v"), .database = 3, .resp_flags = 1, .round = 300};
+    for (size_t i = 0; i < sizeof ops / sizeof *ops; i++)
+        for (request.inode_count = 0; request.inode_count <= 2; request.inode_count++) {
+            bool has_one_key = !kv_op_is_resp(ops[i]) || request.inode_count == 1;
+            request.op = ops[i];
+            request.options = 0;
+            check_direct_decoding(&request, has_one_key);
+            request.options = KV_OPT_ROUND;
+            check_direct_decoding(&request, has_one_key && kv_op_info(ops[i])->flags & KV_OP_W);
+        }
 }
 
 static void direct_decoder_agrees_with_the_general_one(void **state)
@@ -708,16 +747,9 @@ static void direct_decoder_agrees_with_the_general_one(void **state)
             assert_int_equal(encode_request(&out, (uint32_t)random_uint(&random_state), &request), 0);
             bool is_direct = decoders_agree(out.data, out.len);
             if (op == KV_OP_GET || op == KV_OP_SET || op == KV_OP_READ || op == KV_OP_WRITE)
-                assert_int_equal(is_direct, !request.options && request.inode.kind != KV_REF_NAME);
-            for (size_t at = 0; is_direct && out.len < 200 && at < out.len; at++) {
-                assert_false(decoders_agree(out.data, at));
-                char original = out.data[at];
-                for (int byte = round % 8; byte < 256; byte += 8) {
-                    out.data[at] = (char)byte;
-                    decoders_agree(out.data, out.len);
-                }
-                out.data[at] = original;
-            }
+                assert_int_equal(is_direct, !(request.options & ~KV_OPT_ROUND) && request.inode.kind != KV_REF_NAME);
+            if (is_direct && out.len < 200)
+                compare_decoders_on_mutations(&out, round % 8, 8);
         }
     buf_close(&out);
 }
@@ -738,6 +770,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_operation_is_found_by_its_name),
         cmocka_unit_test(requests_of_every_operation_round_trip),
+        cmocka_unit_test(forwarded_requests_with_one_key_are_decoded_directly),
         cmocka_unit_test(direct_decoder_agrees_with_the_general_one),
         cmocka_unit_test(earlier_messages_stay_valid_while_more_are_decoded),
         cmocka_unit_test(replies_of_every_operation_round_trip),
