@@ -12,7 +12,6 @@ struct shape {
     uint64_t bytes_max;
 };
 
-/* docs/reference/performance.md lists some of these. */
 static const struct shape shapes[] = {
     {"key", 10, 64, 0, 135},
     {"key with a time to live", 10, 64, TTL, 165},
