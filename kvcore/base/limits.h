@@ -23,7 +23,7 @@
 
 /* Values */
 #define VALUE_BYTES_MAX  (1ull << 44) /* logical size: 16 TiB */
-#define INLINE_BYTES_MAX 3584         /* longest value that is stored in the inode itself */
+#define INLINE_BYTES_MAX 4096         /* longest value that needs no rope (kvcore/tree/inode.h) */
 #define CHUNK_BYTES      65536        /* longer values are split into chunks of this size */
 
 /* Memory of a store */

@@ -35,9 +35,20 @@ static bool should_fail(struct mem *mem)
     return true;
 }
 
+/* jemalloc starts a block beyond its slab sizes at a random offset, so that the block occupies one more page: a fifth
+ * more for 20,000 bytes. An aligned block leaves that page untouched. Release 5.3 has no working option for this. */
+static void *allocate(size_t bytes)
+{
+    enum { SLAB_BLOCK_BYTES_MAX = 14 << 10, PAGE_BYTES = 4096 };
+    void *block;
+    if (bytes <= SLAB_BLOCK_BYTES_MAX)
+        return malloc(bytes);
+    return posix_memalign(&block, PAGE_BYTES, bytes) == 0 ? block : NULL;
+}
+
 void *mem_alloc(struct mem *mem, size_t bytes)
 {
-    void *block = should_fail(mem) ? NULL : malloc(bytes);
+    void *block = should_fail(mem) ? NULL : allocate(bytes);
     if (block)
         account(mem, 0, malloc_usable_size(block));
     return block;

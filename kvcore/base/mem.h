@@ -37,8 +37,8 @@ void mem_prefault(void *block, size_t bytes);
 /* Accepts NULL. */
 void mem_free(struct mem *mem, void *block);
 
-/* For defragmentation: may copy a block to a new one of the same size and free the old one. Returns the block's address.
- * Accepts NULL. */
+/* For defragmentation: may copy a block to a new one of the same size and free the old one. Returns the block's
+ * address. Accepts NULL. */
 struct mem_mover {
     void *(*move)(struct mem_mover *mover, void *block);
 };

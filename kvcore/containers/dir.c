@@ -187,16 +187,16 @@ size_t dir_scan(const struct dir *dir, uint64_t after, struct dir_scan_entry *fo
 {
     if (index_of(dir))
         return dir_hash_scan(&dir->index->hash, after, found, max);
+    struct dir_scan_entry both[2];
     size_t count = 0;
     for (struct dentry *dentry = NULL; (dentry = dir_next(dir, dentry));) {
-        found[count] = (struct dir_scan_entry){dir_cookie(dir, dentry_name(dentry)), dentry};
-        count += found[count].cookie > after;
+        both[count] = (struct dir_scan_entry){dir_cookie(dir, dentry_name(dentry)), dentry};
+        count += both[count].cookie > after;
     }
-    if (count == 2 && found[0].cookie > found[1].cookie) {
-        struct dir_scan_entry lower = found[1];
-        found[1] = found[0];
-        found[0] = lower;
-    }
+    size_t lowest = count == 2 && both[1].cookie < both[0].cookie;
+    count = count < max ? count : max;
+    for (size_t i = 0; i < count; i++)
+        found[i] = both[i ^ lowest];
     return count;
 }
 

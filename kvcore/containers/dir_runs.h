@@ -1,7 +1,7 @@
 /* The name index of a large directory (dir.h), which is built in steps while the directory keeps changing.
  *
- * The top bits of the cookie divide the entries into runs. Each step sorts one run into a B+tree (dir_order.h), which is
- * then kept up to date. A listing merges the runs.
+ * The top bits of the cookie divide the entries into runs. Each step sorts one run into a B+tree (dir_order.h), which
+ * is then kept up to date. A listing merges the runs.
  *
  * Rejected: one tree that receives the names one by one. Each insertion takes several cache misses, so the first
  * listing would wait many times as long.

@@ -1,9 +1,9 @@
 /* Keeps resident memory close to the memory limit when the sizes of values shift.
  *
- * The allocator keeps blocks of one size together in slabs, and a few hot values of an earlier size can occupy all slabs
- * of that size. When the free space in slabs exceeds a tolerance, the defragmenter makes a pass over the tree in time
- * slices (kvcore/tree/mutate/defrag.h). The slices are longer while the waste keeps growing, which slows the writes that
- * cause it.
+ * The allocator keeps blocks of one size together in slabs, and a few hot values of an earlier size can occupy all
+ * slabs of that size. When the free space in slabs exceeds a tolerance, the defragmenter makes a pass over the tree in
+ * time slices (kvcore/tree/mutate/defrag.h). The slices are longer while the waste keeps growing, which slows the
+ * writes that cause it.
  *
  * Some blocks cannot move. If a pass has moved almost nothing, the remaining waste is added to the tolerance.
  */
@@ -25,7 +25,8 @@ struct defragmenter {
 
 void defragmenter_init(struct defragmenter *defragmenter);
 
-/* Counts memory that the tree has allocated or freed. Returns true if resident memory has grown so much that defragmenter_run is due now. */
+/* Counts memory that the tree has allocated or freed. Returns true if resident memory has grown so much that
+ * defragmenter_run is due now. */
 bool defragmenter_track(struct defragmenter *defragmenter, uint64_t bytes, uint64_t limit_bytes);
 
 /* Checks the allocator, and works for one time slice if necessary. Call this periodically, between requests. Returns

@@ -9,8 +9,6 @@
  *                         while.
  *    slab_sizes           Also in malloc_conf. A slab has 128 bytes of metadata, which is 3% of the single page that
  *                         jemalloc would use for inodes of 64, 128 or 256 bytes.
- *    cache_oblivious      Also in malloc_conf. By default each block of 16 KiB or more gets another page, so that its
- *                         start can be randomized. A value of 20,000 bytes would take 24 KiB.
  *    oversize_threshold   An extent that has coalesced to 8 MiB would be returned immediately. Arena 0, which the
  *                         store uses, ignores the option of this name (jemalloc 5.3), so it is set for that arena.
  *    thread.arena         The recovery thread allocates from the store's arena. Otherwise the loaded data would be
@@ -39,7 +37,7 @@
 #pragma weak sdallocx
 
 extern const char *malloc_conf;
-const char *malloc_conf = "lg_extent_max_active_fit:16,dirty_decay_ms:60000,cache_oblivious:false,"
+const char *malloc_conf = "lg_extent_max_active_fit:16,dirty_decay_ms:60000,"
                           "slab_sizes:64-64:4|128-128:4|256-256:4|512-512:4";
 
 enum { DECAY_MS = 60000, TIGHT_DECAY_MS = 1000 };

@@ -1,5 +1,5 @@
-/* The interface to jemalloc: configures how long it keeps the store's freed memory for reuse (at most a minute), reports
- * unused memory, and moves blocks out of sparse slabs.
+/* The interface to jemalloc: configures how long it keeps the store's freed memory for reuse (at most a minute),
+ * reports unused memory, and moves blocks out of sparse slabs.
  */
 #ifndef KV_ENGINE_HEAP_H
 #define KV_ENGINE_HEAP_H

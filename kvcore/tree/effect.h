@@ -106,7 +106,8 @@ struct effect {
 
     /* Optional and not encoded: the inode with this `id`, if the caller has just looked it up. */
     struct inode *cached_inode;
-    /* Optional and not encoded, for a caller that has just looked up `name`: the directory of a CREATE, and the dentry that an UNLINK, RMDIR or DETACH removes. */
+    /* Optional and not encoded, for a caller that has just looked up `name`: the directory of a CREATE, and the dentry
+     * that an UNLINK, RMDIR or DETACH removes. */
     struct inode *cached_dir;
     struct dentry *cached_dentry;
     /* Optional and not encoded: an EXPIRE follows this CREATE, so the inode is allocated with space for the time. */

@@ -21,8 +21,8 @@ static uint64_t id_map_share(const struct tree *tree, const struct inode *inode)
 uint64_t footprint_of_inode(const struct tree *tree, const struct inode *inode)
 {
     const struct inode_ext *ext = inode_ext(inode);
-    uint64_t bytes =
-        block_bytes(inode) + id_map_share(tree, inode) + (inode->flags & INODE_EXPIRES ? EXPIRY_ENTRY_BYTES : 0);
+    uint64_t bytes = block_bytes(inode) + block_bytes(inode_value_block(inode)) + id_map_share(tree, inode) +
+                     (inode->flags & INODE_EXPIRES ? EXPIRY_ENTRY_BYTES : 0);
     if (ext)
         bytes += block_bytes(ext) + xattrs_memory_bytes(ext->xattrs);
     return bytes + (inode_is_dir(inode) ? dir_memory_bytes(inode_dir(inode)) : 0);

@@ -6,8 +6,8 @@
 
 #include "kvcore/tree/tree.h"
 
-/* Includes an inline value, the xattrs, a directory's hash index, and a share of the id map and the expiry index. Excludes
- * a rope (rope_add_memory) and separately allocated names. */
+/* Includes an inline value, the xattrs, a directory's hash index, and a share of the id map and the expiry index.
+ * Excludes a rope (rope_add_memory) and separately allocated names. */
 uint64_t footprint_of_inode(const struct tree *tree, const struct inode *inode);
 
 /* Returns 0 for NULL, and for a name that is embedded in its inode. */

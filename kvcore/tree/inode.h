@@ -12,7 +12,10 @@
  *   btime         the mtime          atime   the btime
  *   owner         dir_part.owner of the parent, or of the directory itself
  *
- * Rare properties are in the extension, struct inode_ext: a long value, xattrs, hard links, holds and a device number.
+ * An inline value of 255 bytes or more starts with its length. It gets a block of its own if the inode would otherwise
+ * push it into a much larger size class, as it would a value of 1,000 or 4,096 bytes.
+ *
+ * Rare properties are in the extension, struct inode_ext: a rope, xattrs, hard links, holds and a device number.
  * An inode with an extension keeps all optional attributes there, and its only field is the pointer to the extension.
  *
  * Reallocation: an effect may reallocate any inode but a directory, which invalidates all pointers to the inode and its
@@ -56,7 +59,8 @@ enum inode_flag {
 
 enum {
     INODE_FIELD_BYTES = 8,
-    INODE_LONG_INLINE = UINT8_MAX, /* as short_len: the length is in the two bytes before the value */
+    INODE_LONG_INLINE = UINT8_MAX, /* as short_len: the length is in the two bytes after the fields */
+    INODE_OWN_BLOCK = 1 << 15,     /* in those two bytes: a pointer to the value follows, instead of the value */
 };
 
 struct inode {
@@ -104,7 +108,7 @@ struct dir_part {
 
 struct inode_ext {
     struct inode_attrs attrs;
-    uint32_t nlink;           /* not used by directories */
+    uint32_t nlink;           /* number of names; see inode_nlink */
     uint32_t holds : 31;      /* references that keep the inode allocated while it is unlinked (EFFECT_HOLD) */
     uint32_t is_tmpfile : 1;  /* created unlinked (O_TMPFILE) and never linked, so link(2) is still allowed */
     struct inode_link *links; /* the names, unless the embedded dentry is used */
@@ -117,6 +121,9 @@ struct inode_ext {
 
 static inline bool inode_is_dir(const struct inode *inode) { return S_ISDIR(inode->mode); }
 static inline bool inode_is_file(const struct inode *inode) { return S_ISREG(inode->mode); }
+
+/* Returns whether an inode of this mode has a value: the contents of a file, or the target of a symlink. */
+static inline bool inode_mode_has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
 
 /* --- the parts of the allocation --- */
 
@@ -140,19 +147,40 @@ static inline struct inode_ext *inode_ext(const struct inode *inode)
     return ext;
 }
 
-/* Returns the address of the inline value. */
-static inline char *inode_inline(const struct inode *inode)
+static inline char *inode_tail(const struct inode *inode)
 {
-    size_t length_bytes = inode->short_len == INODE_LONG_INLINE ? sizeof(uint16_t) : 0;
-    return inode_fields(inode) + inode_fields_bytes(inode->flags) + length_bytes;
+    return inode_fields(inode) + inode_fields_bytes(inode->flags);
+}
+
+/* Returns the length of the inline value, together with INODE_OWN_BLOCK. */
+static inline unsigned inode_inline_header(const struct inode *inode)
+{
+    uint16_t header = inode->short_len;
+    if (header == INODE_LONG_INLINE)
+        memcpy(&header, inode_tail(inode), sizeof header);
+    return header;
 }
 
 static inline size_t inode_inline_len(const struct inode *inode)
 {
-    uint16_t len = inode->short_len;
-    if (len == INODE_LONG_INLINE)
-        memcpy(&len, inode_inline(inode) - sizeof len, sizeof len);
-    return len;
+    return inode_inline_header(inode) & ~INODE_OWN_BLOCK;
+}
+
+/* Returns the inline value's own block, or NULL if it has none. */
+static inline char *inode_value_block(const struct inode *inode)
+{
+    char *block = NULL;
+    if (inode_inline_header(inode) & INODE_OWN_BLOCK)
+        memcpy(&block, inode_tail(inode) + sizeof(uint16_t), sizeof block);
+    return block;
+}
+
+/* Returns the address of the inline value. */
+static inline char *inode_inline(const struct inode *inode)
+{
+    if (inode->short_len < INODE_LONG_INLINE)
+        return inode_tail(inode);
+    return inode_value_block(inode) ? inode_value_block(inode) : inode_tail(inode) + sizeof(uint16_t);
 }
 
 static inline size_t inode_dir_part_offset(size_t name_len)

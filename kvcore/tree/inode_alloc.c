@@ -8,24 +8,30 @@
 #include <malloc.h>
 #include <sys/param.h>
 
-static_assert(INLINE_BYTES_MAX <= UINT16_MAX, "the length of an inline value fits in two bytes");
+static_assert(INLINE_BYTES_MAX < INODE_OWN_BLOCK, "the length of an inline value fits in two bytes");
 
 /* Constants for memory estimates: an inode's share of its parent's hash index and of the id map, and of the expiry
  * index. */
 enum { INDEX_COST_BYTES = 24, EXPIRY_COST_BYTES = 16 };
 
-/* A full store accepts overwrites, and the first one adds the btime. Above this size the next size class is much
- * larger, so the space for the btime is allocated from the start. */
-enum { EXACT_BYTES_MAX = 256 };
-
-/* Returns the size to allocate for a non-directory. */
-static size_t file_bytes(size_t name_len, unsigned flags, size_t inline_len)
+/* Returns the size of a non-directory, without the value if that has its own block. */
+static size_t file_bytes(size_t name_len, unsigned flags, size_t inline_len, bool has_block)
 {
     size_t bytes = offsetof(struct inode, dentry.name) + name_len + inode_fields_bytes(flags) +
-                   (inline_len >= INODE_LONG_INLINE ? sizeof(uint16_t) : 0) + inline_len;
-    if (bytes >= EXACT_BYTES_MAX && !(flags & (INODE_BTIME | INODE_EXT)))
-        bytes += INODE_FIELD_BYTES;
+                   (inline_len >= INODE_LONG_INLINE ? sizeof(uint16_t) : 0) + (has_block ? sizeof(char *) : inline_len);
     return MAX(bytes, sizeof(struct inode)); /* the struct ends in padding */
+}
+
+static size_t file_cost(size_t name_len, unsigned flags, size_t inline_len, bool has_block)
+{
+    return size_class_ceil(file_bytes(name_len, flags, inline_len, has_block)) +
+           (has_block ? size_class_ceil(inline_len) : 0);
+}
+
+static bool is_block_cheaper(size_t name_len, unsigned flags, size_t inline_len)
+{
+    return inline_len >= INODE_LONG_INLINE &&
+           file_cost(name_len, flags, inline_len, true) < file_cost(name_len, flags, inline_len, false);
 }
 
 static size_t dir_bytes(size_t name_len) { return inode_dir_part_offset(name_len) + sizeof(struct dir_part); }
@@ -34,8 +40,6 @@ static size_t link_bytes(size_t name_len)
 {
     return offsetof(struct inode_link, dentry.name) + name_len + sizeof(struct inode_link **);
 }
-
-static bool has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
 
 static unsigned with_ext(unsigned flags) { return (flags & (~INODE_FIELDS | INODE_EXPIRES)) | INODE_EXT; }
 
@@ -46,24 +50,29 @@ struct layout {
     struct inode_attrs attrs;
     struct bytes value; /* the bytes to keep, which may be in the inode itself */
     size_t inline_len;
+    char *block; /* the value's own block, or NULL */
 };
 
 static struct layout layout_of(const struct inode *inode)
 {
     size_t len = inode_inline_len(inode);
-    return (struct layout){inode->flags, inode_ext(inode), inode_attrs(inode), {inode_inline(inode), len}, len};
+    return (struct layout){inode->flags, inode_ext(inode),        inode_attrs(inode), {inode_inline(inode), len},
+                           len,          inode_value_block(inode)};
 }
 
 static void write_layout(struct inode *inode, const struct layout *layout)
 {
-    uint16_t len = (uint16_t)layout->inline_len;
+    uint16_t header = (uint16_t)(layout->inline_len | (layout->block ? INODE_OWN_BLOCK : 0));
+    bool is_long = layout->inline_len >= INODE_LONG_INLINE;
     inode->flags = (uint8_t)layout->flags;
-    inode->short_len = (uint8_t)MIN(len, INODE_LONG_INLINE);
-    char *value = inode_inline(inode);
+    inode->short_len = is_long ? INODE_LONG_INLINE : (uint8_t)header;
+    char *tail = inode_tail(inode), *value = layout->block ? layout->block : tail + (is_long ? sizeof header : 0);
     if (layout->value.len && layout->value.data != value)
         memmove(value, layout->value.data, layout->value.len);
-    if (len >= INODE_LONG_INLINE)
-        memcpy(value - sizeof len, &len, sizeof len);
+    if (is_long)
+        memcpy(tail, &header, sizeof header);
+    if (layout->block)
+        memcpy(tail + sizeof header, &layout->block, sizeof layout->block);
     if (layout->ext)
         memcpy(inode_fields(inode), &layout->ext, sizeof layout->ext);
     inode_set_attrs(inode, &layout->attrs);
@@ -83,14 +92,14 @@ static unsigned initial_flags(const struct inode_spec *spec)
     bool is_dir = S_ISDIR(spec->mode);
     struct inode_owner owner = is_dir || !spec->dir ? spec->attrs.owner : inode_dir_part(spec->dir)->owner;
     unsigned flags = inode_needed_fields(&spec->attrs, spec->mtime_ns, owner) | (is_dir ? INODE_BTIME : 0);
-    bool fits = is_dir ? flags == INODE_BTIME : has_value(spec->mode);
+    bool fits = is_dir ? flags == INODE_BTIME : inode_mode_has_value(spec->mode);
     return fits && spec->dir && !spec->needs_ext ? flags : with_ext(flags);
 }
 
 struct inode *inode_new(struct mem *mem, const struct inode_spec *spec)
 {
-    CHECK(spec->value.len <= (has_value(spec->mode) ? INLINE_BYTES_MAX : 0));
-    struct layout layout = {initial_flags(spec), NULL, spec->attrs, spec->value, spec->value.len};
+    CHECK(spec->value.len <= (inode_mode_has_value(spec->mode) ? INLINE_BYTES_MAX : 0));
+    struct layout layout = {initial_flags(spec), NULL, spec->attrs, spec->value, spec->value.len, NULL};
     if (layout.flags & INODE_EXT) {
         layout.ext = mem_calloc(mem, sizeof *layout.ext);
         if (!layout.ext)
@@ -98,12 +107,14 @@ struct inode *inode_new(struct mem *mem, const struct inode_spec *spec)
         layout.ext->nlink = spec->dir != NULL;
     }
     unsigned reserved = layout.flags | (spec->will_expire ? INODE_EXPIRES : 0);
-    struct inode *inode = mem_alloc(mem, S_ISDIR(spec->mode) ? dir_bytes(spec->name.len)
-                                                             : file_bytes(spec->name.len, reserved, spec->value.len));
-    if (!inode) {
-        mem_free(mem, layout.ext);
-        return NULL;
-    }
+    if (is_block_cheaper(spec->name.len, reserved, spec->value.len) &&
+        !(layout.block = mem_alloc(mem, spec->value.len)))
+        goto err_ext;
+    size_t bytes = S_ISDIR(spec->mode) ? dir_bytes(spec->name.len)
+                                       : file_bytes(spec->name.len, reserved, spec->value.len, layout.block);
+    struct inode *inode = mem_alloc(mem, bytes);
+    if (!inode)
+        goto err_block;
     *inode = (struct inode){
         .id = spec->id, .version = spec->version, .mtime_ns = spec->mtime_ns, .mode = (uint16_t)spec->mode};
     set_name(&inode->dentry, spec->dir, spec->name);
@@ -113,6 +124,12 @@ struct inode *inode_new(struct mem *mem, const struct inode_spec *spec)
         dir_init(inode_dir(inode), spec->hash_seed);
     }
     return inode;
+
+err_block:
+    mem_free(mem, layout.block);
+err_ext:
+    mem_free(mem, layout.ext);
+    return NULL;
 }
 
 void inode_free(struct inode *inode, struct mem *mem)
@@ -127,6 +144,7 @@ void inode_free(struct inode *inode, struct mem *mem)
         xattrs_free(ext->xattrs, mem);
         mem_free(mem, ext);
     }
+    mem_free(mem, inode_value_block(inode));
     mem_free(mem, inode);
 }
 
@@ -144,15 +162,21 @@ static struct inode *copy_as(const struct inode *inode, struct mem *mem, size_t 
     return copy;
 }
 
-/* Gives a non-directory a new layout, in place if that wastes little memory. A file with many links never shrinks, and
- * grows by doubling. */
-static struct inode *reshape(struct inode *inode, struct mem *mem, const struct layout *layout)
+static bool fits_closely(size_t bytes, size_t usable)
 {
-    size_t bytes = file_bytes(inode->dentry.name_len, layout->flags, layout->inline_len);
+    return bytes <= usable && size_class_ceil(bytes) >= usable / 4 * 3;
+}
+
+/* Writes the layout in place if that wastes little memory, and otherwise moves the inode. A pinned inode moves at most
+ * once more, to an allocation with space for any layout. */
+static struct inode *place(struct inode *inode, struct mem *mem, const struct layout *layout, bool is_pinned)
+{
+    struct bytes name = dentry_name(&inode->dentry);
+    size_t bytes = file_bytes(name.len, layout->flags, layout->inline_len, layout->block);
     size_t usable = malloc_usable_size(inode);
-    bool is_pinned = inode_nlink(inode) > INODE_MOVABLE_LINKS_MAX;
-    if (bytes > usable || (!is_pinned && size_class_ceil(bytes) < usable / 4 * 3)) {
-        struct inode *copy = copy_as(inode, mem, is_pinned ? 2 * bytes : bytes, dentry_name(&inode->dentry), layout);
+    if (is_pinned ? bytes > usable : !fits_closely(bytes, usable)) {
+        size_t capacity = is_pinned ? file_bytes(name.len, layout->flags, INODE_LONG_INLINE, false) : bytes;
+        struct inode *copy = copy_as(inode, mem, capacity, name, layout);
         if (copy)
             mem_free(mem, inode);
         if (copy || bytes > usable)
@@ -160,6 +184,22 @@ static struct inode *reshape(struct inode *inode, struct mem *mem, const struct 
     }
     write_layout(inode, layout);
     return inode;
+}
+
+/* Gives a non-directory a new layout, for which it chooses the value's block. */
+static struct inode *reshape(struct inode *inode, struct mem *mem, struct layout *layout)
+{
+    char *old_block = layout->block;
+    size_t len = layout->inline_len;
+    bool is_pinned = inode_nlink(inode) > INODE_MOVABLE_LINKS_MAX;
+    if (is_pinned ? len < INODE_LONG_INLINE : !is_block_cheaper(inode->dentry.name_len, layout->flags, len))
+        layout->block = NULL;
+    else if (!fits_closely(len, malloc_usable_size(old_block)) && !(layout->block = mem_alloc(mem, len)))
+        return NULL;
+    struct inode *moved = place(inode, mem, layout, is_pinned);
+    if (layout->block != old_block)
+        mem_free(mem, moved ? old_block : layout->block);
+    return moved;
 }
 
 struct inode *inode_resize(struct inode *inode, struct mem *mem, size_t inline_len)
@@ -222,7 +262,8 @@ struct inode *inode_copy(const struct inode *inode, struct mem *mem, struct inod
     struct layout layout = layout_of(inode);
     if (!layout.ext)
         layout.flags |= fields | inode_needed_fields(&layout.attrs, inode->mtime_ns, inode_dir_part(dir)->owner);
-    struct inode *copy = copy_as(inode, mem, file_bytes(name.len, layout.flags, layout.inline_len), name, &layout);
+    struct inode *copy =
+        copy_as(inode, mem, file_bytes(name.len, layout.flags, layout.inline_len, layout.block), name, &layout);
     if (copy)
         copy->dentry.dir = dir;
     return copy;
@@ -279,8 +320,11 @@ void inode_link_free(struct inode_link *link, struct mem *mem)
     mem_free(mem, link);
 }
 
-void inode_move_ext(struct inode *inode, struct mem *mem, struct mem_mover *mover)
+void inode_move_parts(struct inode *inode, struct mem *mem, struct mem_mover *mover)
 {
+    char *block = mover->move(mover, inode_value_block(inode));
+    if (block)
+        memcpy(inode_tail(inode) + sizeof(uint16_t), &block, sizeof block);
     struct inode_ext *ext = mover->move(mover, inode_ext(inode));
     if (!ext)
         return;
@@ -301,16 +345,25 @@ void inode_move_ext(struct inode *inode, struct mem *mem, struct mem_mover *move
 
 /* --- estimates --- */
 
-static uint64_t shape_cost(uint32_t mode, size_t name_len, unsigned flags, size_t inline_len)
+/* Returns the memory of the extension and of the index entries. */
+static uint64_t outside_cost(unsigned flags)
 {
-    return size_class_ceil(S_ISDIR(mode) ? dir_bytes(name_len) : file_bytes(name_len, flags, inline_len)) +
-           INDEX_COST_BYTES + (flags & INODE_EXT ? size_class_ceil(sizeof(struct inode_ext)) : 0) +
+    return INDEX_COST_BYTES + (flags & INODE_EXT ? size_class_ceil(sizeof(struct inode_ext)) : 0) +
            (flags & INODE_EXPIRES ? EXPIRY_COST_BYTES : 0);
+}
+
+static uint64_t shape_cost(size_t name_len, unsigned flags, size_t inline_len)
+{
+    return file_cost(name_len, flags, inline_len, is_block_cheaper(name_len, flags, inline_len)) + outside_cost(flags);
 }
 
 uint64_t inode_memory_bytes(const struct inode *inode)
 {
-    return shape_cost(inode->mode, inode->dentry.name_len, inode->flags, inode_inline_len(inode)) +
+    size_t name_len = inode->dentry.name_len;
+    return (inode_is_dir(inode)
+                ? size_class_ceil(dir_bytes(name_len))
+                : file_cost(name_len, inode->flags, inode_inline_len(inode), inode_value_block(inode))) +
+           outside_cost(inode->flags) +
            (inode->flags & INODE_ROPE ? rope_memory_bytes(&inode_ext(inode)->rope, true) : 0);
 }
 
@@ -318,10 +371,10 @@ uint64_t inode_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool exp
 {
     unsigned flags = expires ? INODE_EXPIRES : 0;
     if (S_ISDIR(mode))
-        return shape_cost(mode, name_len, 0, 0);
-    if (has_value(mode) && value_len <= INLINE_BYTES_MAX)
-        return shape_cost(mode, name_len, flags, value_len);
-    return shape_cost(mode, name_len, flags | INODE_EXT, 0) + rope_cost(value_len);
+        return size_class_ceil(dir_bytes(name_len)) + outside_cost(0);
+    if (inode_mode_has_value(mode) && value_len <= INLINE_BYTES_MAX)
+        return shape_cost(name_len, flags, value_len);
+    return shape_cost(name_len, flags | INODE_EXT, 0) + rope_cost(value_len);
 }
 
 uint64_t inode_resize_cost(const struct inode *inode, size_t inline_len)
@@ -329,9 +382,14 @@ uint64_t inode_resize_cost(const struct inode *inode, size_t inline_len)
     size_t before = inode_inline_len(inode), name_len = inode->dentry.name_len;
     if (inline_len <= before)
         return 0;
-    size_t rounded = size_class_ceil(file_bytes(name_len, inode->flags | INODE_BTIME, inline_len)) -
-                     size_class_ceil(file_bytes(name_len, inode->flags, before));
-    return MAX(rounded, inline_len - before);
+    uint64_t old_cost = shape_cost(name_len, inode->flags, before);
+    return MAX(shape_cost(name_len, inode->flags | INODE_BTIME, inline_len), old_cost + inline_len - before) - old_cost;
+}
+
+uint64_t inode_expiry_cost(size_t name_len, uint64_t value_len)
+{
+    size_t inline_len = value_len <= INLINE_BYTES_MAX ? value_len : 0;
+    return shape_cost(name_len, INODE_FIELDS, inline_len) - shape_cost(name_len, 0, inline_len);
 }
 
 uint64_t inode_link_cost(size_t name_len) { return size_class_ceil(link_bytes(name_len)) + INDEX_COST_BYTES; }

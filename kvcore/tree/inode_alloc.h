@@ -34,7 +34,7 @@ struct inode *inode_new(struct mem *mem, const struct inode_spec *spec);
 void inode_free(struct inode *inode, struct mem *mem);
 
 /* Changes the length of the inline value. Preserves the leading bytes; added bytes are undefined. Returns the inode's
- * address, which may have changed, or NULL if out of memory, in which case nothing has changed. Shrinking never
+ * address, which may have changed, or NULL if out of memory, in which case nothing has changed. A length of 0 never
  * fails. */
 struct inode *inode_resize(struct inode *inode, struct mem *mem, size_t inline_len);
 
@@ -47,8 +47,8 @@ struct inode *inode_add_fields(struct inode *inode, struct mem *mem, unsigned fi
 void inode_set_expires(struct inode *inode, int64_t expires_ns);
 
 /* Allocates a copy of a non-directory whose embedded dentry is `name` in `dir`, with more optional fields. The two
- * share the extension, so one of them must be freed with mem_free instead of inode_free. Returns NULL if out of
- * memory. */
+ * share the extension and the value's block, so one of them must be freed with mem_free instead of inode_free. Returns
+ * NULL if out of memory. */
 struct inode *inode_copy(const struct inode *inode, struct mem *mem, struct inode *dir, struct bytes name,
                          unsigned fields);
 
@@ -65,14 +65,16 @@ void inode_link_insert(struct inode_link **at, struct inode_link *link);
 void inode_link_free(struct inode_link *link, struct mem *mem);
 
 /* Offers the extension, the xattrs, the value and the first links to the mover, and updates the links' directories. */
-void inode_move_ext(struct inode *inode, struct mem *mem, struct mem_mover *mover);
+void inode_move_parts(struct inode *inode, struct mem *mem, struct mem_mover *mover);
 
 /* Estimates the memory of the inode, its value and one name, excluding xattrs and a directory's entries. */
 uint64_t inode_memory_bytes(const struct inode *inode);
-/* Returns the same estimate for an inode that has yet to be created. */
+/* Estimates the same for an inode that has yet to be created. */
 uint64_t inode_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires);
 /* Returns the memory that an inline value adds if it gets this length. */
 uint64_t inode_resize_cost(const struct inode *inode, size_t inline_len);
+/* Returns the most memory that an expiry time adds to a file with a name and a value of these lengths. */
+uint64_t inode_expiry_cost(size_t name_len, uint64_t value_len);
 /* Return the memory of one more hard link, and the most that adding an extension costs, respectively. */
 uint64_t inode_link_cost(size_t name_len);
 uint64_t inode_ext_cost(const struct inode *inode);

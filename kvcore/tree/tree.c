@@ -398,7 +398,9 @@ uint64_t tree_set_cost(const struct inode *inode, uint64_t length)
         return inode_resize_cost(inode, length);
     uint64_t before =
         inode->flags & INODE_ROPE ? rope_memory_bytes(&inode_ext(inode)->rope, false) : inode_inline_len(inode);
-    uint64_t after = length > INLINE_BYTES_MAX ? rope_cost(length) + inode_ext_cost(inode) : length;
+    uint64_t after = length > INLINE_BYTES_MAX            ? rope_cost(length) + inode_ext_cost(inode)
+                     : length > inode_stored_bytes(inode) ? inode_resize_cost(inode, length)
+                                                          : length;
     return after > before ? after - before : 0;
 }
 

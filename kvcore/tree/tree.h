@@ -86,8 +86,8 @@ struct tree_cursor {
 
 enum { TREE_CURSOR_BATCH = 32 };
 
-/* Stores and prefetches the next inodes, at most `max` (> 0) and at most TREE_CURSOR_BATCH, and returns their number. At
- * the end, returns 0 and rewinds the cursor. */
+/* Stores and prefetches the next inodes, at most `max` (> 0) and at most TREE_CURSOR_BATCH, and returns their number.
+ * At the end, returns 0 and rewinds the cursor. */
 size_t tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor, uint64_t max, struct inode **inodes);
 
 /* Returns the dentry after `name` in a depth-first traversal of the directory `top`, or NULL at the end. The traversal

@@ -46,7 +46,7 @@ static size_t advance(struct walker *walkers, const struct dir_lookup *lookups, 
         struct walk_batch_entry *entry = walkers[i].entry;
         if (!walkers[i].at) {
             prefetch_line(inode->flags & INODE_EXT ? (void *)inode_ext(inode)
-                                                   : inode_inline(inode) + inode->short_len / 2);
+                                                   : inode_tail(inode) + inode->short_len % INODE_LONG_INLINE / 2);
             entry->name = lookups[i].name;
             entry->inode = walkers[i].may_expire || S_ISLNK(inode->mode) ? NULL : inode;
         } else if (inode_is_dir(inode)) {
@@ -57,13 +57,15 @@ static size_t advance(struct walker *walkers, const struct dir_lookup *lookups, 
     return remaining;
 }
 
-/* Prefetches the start of each value that is stored in a single chunk. Prefetching the whole value is slower. */
+/* Prefetches the start of each value that is outside its inode. Prefetching the whole value is slower. */
 static void prefetch_values(const struct walk_batch *batch)
 {
     for (size_t i = 0; i < batch->count; i++) {
         const struct inode *inode = batch->entries[i].inode;
         if (inode && inode->flags & INODE_ROPE && !inode_ext(inode)->rope.chunked)
             prefetch_line(inode_ext(inode)->rope.block);
+        else if (inode && inode->short_len == INODE_LONG_INLINE)
+            prefetch_line(inode_inline(inode));
     }
 }
 

@@ -9,7 +9,8 @@ static const char *const plain_names[] = {"a",      "b",   "c",        "dd",    
                                           "{tag}2", "...", "\xc3\xa9", "a b\n", "zz-top"};
 
 /* Lengths at which the storage layout of a value changes. */
-static const uint64_t boundaries[] = {254, 255, 256, 4095, 65535, 65536, 65537, 131071, 131072, 131073, 200000};
+static const uint64_t boundaries[] = {254,   255,   256,    4095,   4096,   4097,  65535,
+                                      65536, 65537, 131071, 131072, 131073, 200000};
 
 enum {
     PLAIN_NAMES = sizeof plain_names / sizeof plain_names[0],
@@ -101,7 +102,7 @@ static uint64_t random_length(struct rng *rng, const struct model_params *params
 {
     if (rng_below(rng, params->long_value_period) == 0)
         return boundaries[rng_below(rng, BOUNDARIES)];
-    return rng_below(rng, 10) ? rng_below(rng, 300) : 0;
+    return rng_below(rng, 10) ? rng_below(rng, rng_below(rng, 4) ? 300 : 1100) : 0;
 }
 
 static struct bytes random_bytes(struct rng *rng, uint64_t len)

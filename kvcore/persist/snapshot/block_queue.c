@@ -179,15 +179,11 @@ int block_queue_put_slots(struct block_queue *blocks, const uint64_t next_sequen
     return 0;
 }
 
-static int put_inline_as_chunk(struct block_queue *blocks, const struct inode_record *record)
+static void put_inline_as_chunk(struct block_queue *blocks, char *at, const struct inode_record *record)
 {
-    char *at = reserve(blocks, CODEC_CHUNK_HEADER_MAX + record->value.len);
-    if (!at)
-        return blocks->error;
     at = inode_codec_put_chunk_header(at, record->id, 0, record->value.len);
     commit(blocks, mempcpy(at, record->value.data, record->value.len));
     blocks->counts.chunks++;
-    return 0;
 }
 
 int block_queue_put_inode(struct block_queue *blocks, const struct inode *inode)
@@ -195,7 +191,8 @@ int block_queue_put_inode(struct block_queue *blocks, const struct inode *inode)
     struct inode_record record;
     const struct inode_link *more;
     /* The loader restores an inline value only from the same block. */
-    char *at = reserve(blocks, inode_codec_bytes_max(inode) + CODEC_CHUNK_HEADER_MAX + inode_inline_len(inode));
+    size_t chunk_bytes = CODEC_CHUNK_HEADER_MAX + inode_inline_len(inode);
+    char *at = reserve(blocks, inode_codec_bytes_max(inode) + chunk_bytes);
     if (!at)
         return blocks->error;
     inode_record_fill(inode, &record);
@@ -204,16 +201,20 @@ int block_queue_put_inode(struct block_queue *blocks, const struct inode *inode)
         record.is_rope = true;
         record.size = record.value.len;
     }
-    commit(blocks, inode_codec_put(at, &blocks->base, inode, &record, &more));
+    at = inode_codec_put(at, &blocks->base, inode, &record, &more);
+    commit(blocks, at);
     blocks->counts.inodes++;
     blocks->counts.names += record.name_count;
     while (more) {
-        at = reserve(blocks, VARINT_BYTES_MAX + CODEC_NAMES_MAX * CODEC_NAME_BYTES_MAX);
+        at = reserve(blocks, VARINT_BYTES_MAX + CODEC_NAMES_MAX * CODEC_NAME_BYTES_MAX + chunk_bytes);
         if (!at)
             return blocks->error;
-        commit(blocks, inode_codec_put_names(at, &more));
+        at = inode_codec_put_names(at, &more);
+        commit(blocks, at);
     }
-    return needs_chunk ? put_inline_as_chunk(blocks, &record) : 0;
+    if (needs_chunk)
+        put_inline_as_chunk(blocks, at, &record);
+    return 0;
 }
 
 /* Adds a reference to a chunk at the end of the open block. Returns -ENOMEM on failure. */

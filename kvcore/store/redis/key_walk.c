@@ -98,12 +98,13 @@ static int open_path(struct key_walk *walk, struct buf *stack, struct bytes path
 
 static int read_entries(struct key_walk *walk, struct frame *frame)
 {
-    int rc;
+    int rc = 0;
     frame->at = 0;
     if (frame->is_readable)
         frame->count = dir_scan(inode_dir(frame->dir), frame->after, frame->entries, SCAN_ENTRIES);
-    else if ((rc = dir_filter_scan(walk->exec, frame->dir, frame->after, frame->entries, SCAN_ENTRIES, &frame->count)) <
-             0)
+    else
+        rc = dir_filter_scan(walk->exec, frame->dir, frame->after, frame->entries, SCAN_ENTRIES, &frame->count);
+    if (rc < 0)
         return rc;
     walk->work -= frame->is_readable ? 1 : FILTER_WORK;
     frame->after = frame->count ? frame->entries[frame->count - 1].cookie : 0;

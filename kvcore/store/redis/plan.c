@@ -88,11 +88,11 @@ static int add_key(struct redis_plan *plan, size_t index, const struct redis_key
     case RESP_CMD_SET:
     case RESP_CMD_SETNX:
     case RESP_CMD_GETSET:
-        plan->bytes += plan->call->argc > 4 ? redis_value_expiry_cost(key) : 0;
+        plan->bytes += plan->call->argc > 4 ? redis_value_expiry_cost(key, argv[2].len) : 0;
         return redis_plan_set(plan, key, argv[2].len);
     case RESP_CMD_SETEX:
     case RESP_CMD_PSETEX:
-        plan->bytes += redis_value_expiry_cost(key);
+        plan->bytes += redis_value_expiry_cost(key, argv[3].len);
         return redis_plan_set(plan, key, argv[3].len);
     case RESP_CMD_MSET:
     case RESP_CMD_MSETNX:

@@ -1,5 +1,6 @@
 #include "kvcore/store/redis/value.h"
 
+#include "kvcore/containers/key.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/overwrite.h"
@@ -31,11 +32,13 @@ static int undo_create(struct redis_call *call, struct redis_key *key, int error
     return error;
 }
 
-uint64_t redis_value_expiry_cost(const struct redis_key *key)
+uint64_t redis_value_expiry_cost(const struct redis_key *key, uint64_t value_len)
 {
     if (key->inode && key->inode->flags & INODE_EXPIRES)
         return 0;
-    return inode_cost(S_IFREG, 0, 0, true) - inode_cost(S_IFREG, 0, 0, false);
+    struct bytes name;
+    key_parent(key->path->name, &name);
+    return inode_expiry_cost(name.len, value_len);
 }
 
 /* A key must not stay without its time to live: if it is a lock, nothing would release it. */

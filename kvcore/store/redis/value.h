@@ -36,7 +36,7 @@ uint64_t redis_value_write_cost(const struct redis_call *call, const struct redi
                                 uint64_t length);
 
 /* Returns the most memory that giving the key an expiry time needs. */
-uint64_t redis_value_expiry_cost(const struct redis_key *key);
+uint64_t redis_value_expiry_cost(const struct redis_key *key, uint64_t value_len);
 
 /* Changes an existing key's expiry time. REDIS_NO_EXPIRY removes the expiry, and a time that has passed the key. */
 int redis_value_expire(struct redis_call *call, struct redis_key *key, int64_t expires_ns);

@@ -19,7 +19,8 @@ static bool preserves_times(const struct tree *tree, const struct effect *effect
     return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MIGRATING && tree_spread_of(tree, inode));
 }
 
-/* Updates the mtime, ctime and version after a change to the contents or entries. The inode must have a field for the btime, or the mtime must stay the same. */
+/* Updates the mtime, ctime and version after a change to the contents or entries. The inode must have a field for the
+ * btime, or the mtime must stay the same. */
 static void touch(const struct tree *tree, struct inode *inode, const struct effect *effect)
 {
     if (preserves_times(tree, effect, inode))
@@ -96,12 +97,10 @@ static int check_file(const struct inode *inode)
     return inode_is_file(inode) ? 0 : -EINVAL;
 }
 
-static bool has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
-
 /* Creates the inode that the effect describes, with its name in `dir`, or without a name if `dir` is NULL. */
 static int create_inode(struct tree *tree, struct effect *effect, struct inode *dir)
 {
-    bool is_rope = has_value(effect->mode) && effect->value.len > INLINE_BYTES_MAX;
+    bool is_rope = inode_mode_has_value(effect->mode) && effect->value.len > INLINE_BYTES_MAX;
     const struct inode_spec spec = {
         .id = effect->id,
         .version = effect->version,
@@ -112,7 +111,7 @@ static int create_inode(struct tree *tree, struct effect *effect, struct inode *
         .attrs = inode_initial_attrs(effect->time_ns, effect->uid, effect->gid),
         .dir = dir,
         .name = effect->name,
-        .value = has_value(effect->mode) && !is_rope ? effect->value : (struct bytes){0},
+        .value = inode_mode_has_value(effect->mode) && !is_rope ? effect->value : (struct bytes){0},
         .hash_seed = tree->hash_seed,
     };
     struct inode *inode = inode_new(&tree->mem, &spec);
@@ -122,7 +121,7 @@ static int create_inode(struct tree *tree, struct effect *effect, struct inode *
     if (is_rope) {
         inode->flags |= INODE_ROPE;
         rc = rope_write(&inode_ext(inode)->rope, &tree->mem, 0, effect->value);
-    } else if (!has_value(effect->mode) && !inode_is_dir(inode)) {
+    } else if (!inode_mode_has_value(effect->mode) && !inode_is_dir(inode)) {
         inode_ext(inode)->rdev = effect->rdev;
     }
     if (rc == 0)

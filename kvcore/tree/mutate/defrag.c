@@ -29,7 +29,7 @@ bool defrag_step(struct tree *tree, struct tree_cursor *cursor, struct mem_mover
     size_t count = tree_cursor_next(tree, cursor, TREE_CURSOR_BATCH, inodes);
     for (size_t i = 0; i < count; i++) {
         struct inode *inode = move_inode(tree, inodes[i], mover);
-        inode_move_ext(inode, &tree->mem, mover);
+        inode_move_parts(inode, &tree->mem, mover);
         id_map_move(tree, inode->id, mover);
         const struct dentry *name = inode_first_dentry(inode);
         if (name)

@@ -29,7 +29,7 @@ struct inode_record {
 };
 
 /* Return whether an inode of this mode has a value, or a device number. A directory has neither. */
-static inline bool inode_record_has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
+static inline bool inode_record_has_value(uint32_t mode) { return inode_mode_has_value(mode); }
 static inline bool inode_record_has_rdev(uint32_t mode) { return !inode_record_has_value(mode) && !S_ISDIR(mode); }
 
 /* Fills the record, which borrows from the inode. */

@@ -199,7 +199,9 @@ static void drop_dentry(struct tree *tree, struct dentry *dentry, bool hold)
     } else if (kept) {
         expiry_set(tree, inode, INT64_MAX);
         inode->dentry.dir = NULL;
-        *(inode_is_dir(inode) ? &inode_dir_part(inode)->nlink : &ext->nlink) = 0;
+        ext->nlink = 0;
+        if (inode_is_dir(inode))
+            inode_dir_part(inode)->nlink = 0;
         ext->holds += hold;
     } else {
         free_inode(tree, inode);
@@ -271,6 +273,6 @@ void names_release(struct tree *tree, struct inode *inode)
 {
     struct inode_ext *ext = inode_ext(inode);
     CHECK(ext && ext->holds > 0);
-    if (--ext->holds == 0 && ext->nlink == 0)
+    if (--ext->holds == 0 && inode_nlink(inode) == 0)
         free_inode(tree, inode);
 }

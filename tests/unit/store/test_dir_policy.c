@@ -109,7 +109,7 @@ static void units_are_evicted_atomically_under_every_policy(void **state)
             write_unit(unit, KV_OPT_TTL);
         for (int unit = 0; unit < 400; unit++)
             count += has_unit(unit);
-        assert_in_range(count, 70, 110);
+        assert_in_range(count, 85, 125);
     }
 }
 

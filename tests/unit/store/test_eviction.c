@@ -81,10 +81,10 @@ static void every_kind_of_write_evicts_what_it_needs_and_no_more(void **state)
 static void a_store_with_free_memory_accepts_a_large_batch_of_small_keys(void **state)
 {
     cache_open(EVICT_NONE);
-    assert_int_equal(mset(12000, 100), 0);
+    assert_int_equal(mset(16000, 100), 0);
     assert_true(store_used(&cache.store) > LIMIT / 2);
-    assert_int_equal(mset(12001, 100), -ENOSPC);
-    assert_false(exists(key("m12001")));
+    assert_int_equal(mset(16001, 100), -ENOSPC);
+    assert_false(exists(key("m16001")));
     cache_close(state);
 }
 
@@ -294,7 +294,7 @@ static void without_a_policy_only_implicit_directories_are_reclaimed_and_only_wh
     DO(SET, key("users/made/file"), .options = KV_OPT_TTL, .ttl_ms = 1);
     DO(SET, key("users/deleted/file"));
     DO(UNLINK, key("users/deleted/file"));
-    for (int n = 0; n < 20000; n++) {
+    for (int n = 0; n < 25000; n++) {
         DO(SET, key("users/%d/deep/profile", n), .options = KV_OPT_TTL, .ttl_ms = 1);
         advance_ms(1);
         if (store_used(&cache.store) < LIMIT - LIMIT / 100)

@@ -390,6 +390,7 @@ static void index_with_more_events_than_fit_a_reply_is_dropped(void **state)
     struct fixture *fixture = *state;
     struct history_cursor cursor;
     struct effect effect = {.kind = EFFECT_UNLINK, .version = 1, .dir = ROOT_ID, .name = bytes_of("x")};
+    effect.ret_dir = fixture->store.state.tree->root;
     history_close(&fixture->history);
     assert_int_equal(history_init(&fixture->history, 64 << 20), 0);
     for (int i = 0; i <= HISTORY_EVENTS_OF_INDEX_MAX; i++)

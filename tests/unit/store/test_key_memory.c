@@ -24,8 +24,9 @@ static const struct shape shapes[] = {
     {"the same in its own directory", 29, 101, TTL | OWN_DIR, 350},
     {"medium cache entry", 35, 224, TTL, 355},
     {"value of 300 bytes", 17, 300, TTL, 420},
+    {"value of 1,000 bytes", 17, 1000, TTL, 1140},
     {"large cache entry", 17, 1936, TTL, 2085},
-    {"file of one page", 10, 4096, OVERWRITTEN, 4315},
+    {"file of one page", 10, 4096, OVERWRITTEN, 4200},
     {"value of 20,000 bytes", 17, 20000, TTL, 20680},
 };
 

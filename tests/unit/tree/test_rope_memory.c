@@ -86,7 +86,8 @@ static void appends_to_a_long_value_move_a_chunk_once_at_most(void **state)
     struct mem mem = {0};
     struct rope rope = {0};
     assert_int_equal(rope_truncate(&rope, &mem, CHUNK_BYTES), 0);
-    assert_in_range(allocations_of_appends(&rope, &mem, 4096, 64 * CHUNK_BYTES / 4096), 64, 64 * 3 + 64);
+    /* The first size and the full size of a chunk each take two allocations. */
+    assert_in_range(allocations_of_appends(&rope, &mem, 4096, 64 * CHUNK_BYTES / 4096), 64, 64 * 4 + 63);
     rope_close(&rope, &mem);
     assert_int_equal(mem.used, 0);
 }

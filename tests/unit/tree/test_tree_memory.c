@@ -11,11 +11,13 @@
 
 enum { KINDS = EFFECT_DETACH + 1 };
 
-/* Deletes must succeed without allocating, or a full store could never free memory. */
+/* Deletes must succeed without allocating, or a full store could never free memory. A hold keeps the inode, and needs
+ * its extension. */
 static bool needs_no_memory(const struct effect *effect)
 {
-    return effect->kind == EFFECT_RMDIR || effect->kind == EFFECT_DETACH || effect->kind == EFFECT_RELEASE ||
-           effect->kind == EFFECT_REMOVE_XATTR || (effect->kind == EFFECT_UNLINK && !(effect->flags & EFFECT_HOLD)) ||
+    if (effect->kind == EFFECT_UNLINK || effect->kind == EFFECT_RMDIR)
+        return !(effect->flags & EFFECT_HOLD);
+    return effect->kind == EFFECT_RELEASE || effect->kind == EFFECT_REMOVE_XATTR ||
            (effect->kind == EFFECT_EXPIRE && effect->expires_ns == INT64_MAX);
 }
 
@@ -230,7 +232,10 @@ static void inode_changes_are_atomic_under_allocation_failure(void **state)
         struct effect effect = {.kind = cases[i].kind, .id = cases[i].id, .offset = cases[i].offset, .expires_ns = 7};
         effect.value = bytes_make(noise, cases[i].len);
         effect.name = model_xattr_name(0);
-        effect.mask = EFFECT_UID | EFFECT_ATIME;
+        effect.mask = EFFECT_UID | EFFECT_ATIME | EFFECT_MTIME; /* needs four more fields */
+        effect.uid = 7;
+        effect.atime_ns = 8;
+        effect.mtime_ns = 9;
         fail_every_allocation_of(effect);
     }
     pair_close(&pair);
