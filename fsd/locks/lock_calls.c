@@ -29,13 +29,44 @@ bool lock_calls_check_grant(struct lock_call *call, struct held_locks *held)
     return !held_locks_conflicts(held, call->request) || ++call->conflicts > LOCK_CALL_CONFLICTS_MAX;
 }
 
+static bool may_convert(const struct kv_request *one, const struct kv_request *other)
+{
+    return (one->options ^ other->options) & KV_OPT_SHARED && held_locks_overlap(one, other);
+}
+
+static void downgrade_part(void *held, const struct kv_request *part, bool is_held)
+{
+    if (is_held)
+        held_locks_record(held, part);
+}
+
+void lock_calls_record_downgrade(struct lock_calls *calls, const struct kv_request *granted, struct held_locks *held)
+{
+    struct lock_call *other;
+    if (!(granted->options & KV_OPT_SHARED) || !(granted->options & KV_OPT_OFFSET))
+        return;
+    held_locks_split(held, granted, downgrade_part, held);
+    TAILQ_FOREACH(other, calls, link)
+        other->is_superseded |= may_convert(other->request, granted);
+}
+
+static bool ranges_overlap(const struct kv_request *one, const struct kv_request *other)
+{
+    struct kv_request same_owner = *other;
+    same_owner.owner = one->owner;
+    return held_locks_overlap(one, &same_owner);
+}
+
 void lock_calls_record_grant(struct lock_calls *calls, const struct lock_call *call, struct held_locks *held)
 {
-    for (struct lock_call *earlier = TAILQ_FIRST(calls); earlier != call; earlier = TAILQ_NEXT(earlier, link))
-        if ((earlier->request->options ^ call->request->options) & KV_OPT_SHARED)
-            earlier->is_superseded |= held_locks_overlap(earlier->request, call->request);
+    struct lock_call *other;
     held_locks_record(held, call->request);
-    for (const struct lock_call *later = TAILQ_NEXT(call, link); later; later = TAILQ_NEXT(later, link))
-        if (held_locks_overlap(later->request, call->request))
-            held_locks_record_conversion(held, later->request);
+    TAILQ_FOREACH(other, calls, link) {
+        if (ranges_overlap(other->request, call->request))
+            other->conflicts = 0;
+        if (!may_convert(other->request, call->request))
+            continue;
+        other->is_superseded = other->has_unrecorded_grant = true;
+        held_locks_record_conversion(held, other->request);
+    }
 }

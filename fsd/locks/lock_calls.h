@@ -9,13 +9,14 @@
  * The reply does not show which of the two happened. So the unlock marks the request, and a marked request that was
  * granted is sent again. If it then fails, the mount unlocks whatever the first grant may have left in the store.
  *
- * The reply to a later request of the owner can also overtake the reply to a request that waited. If their modes
- * differ, the later grant marks the earlier request in the same way. It does so when its reply arrives, not when it is
- * sent, because otherwise two requests could mark each other forever.
+ * The mount also cannot tell in which order the store grants two requests of one owner: a request may wait in the
+ * store, replies overtake each other, and a grant may wait for the file's attributes. So when the mount accepts a
+ * grant, it treats each of the owner's requests in flight for the other mode as a later conversion, and marks it.
+ * Sending a request marks no other request, because two requests could then mark each other forever.
  *
- * Such a late grant may also conflict with a lock that the store granted to another owner after a conversion. So a
+ * A late grant may also conflict with a lock that the store granted to another owner after a conversion. So a
  * grant that conflicts with a recorded lock is requested again, too. The recorded lock counts as lost only if the
- * conflict persists.
+ * conflict persists while no other grant is recorded in that range.
  */
 #ifndef KV_FSD_LOCKS_LOCK_CALLS_H
 #define KV_FSD_LOCKS_LOCK_CALLS_H
@@ -31,14 +32,14 @@ struct lock_call {
     TAILQ_ENTRY(lock_call) link;
     const struct kv_request *request; /* borrowed; NULL if not in flight */
     bool is_superseded;        /* the owner has unlocked or converted part of the range since the request was sent */
-    bool has_unrecorded_grant; /* an earlier attempt was granted, and was not recorded */
+    bool has_unrecorded_grant; /* the store may have a lock in the range that is not recorded */
     unsigned conflicts;        /* grants that conflicted with a recorded lock */
     /* for lock_release_should_retry */
     uint64_t released_owners; /* open_inode.released_owners when the request was sent */
     unsigned retries, queue_retries;
 };
 
-TAILQ_HEAD(lock_calls, lock_call); /* in the order in which they were sent */
+TAILQ_HEAD(lock_calls, lock_call);
 
 /* Call this each time the request is sent, including retries. */
 void lock_calls_add(struct lock_calls *calls, struct lock_call *call, const struct kv_request *request);
@@ -49,8 +50,10 @@ void lock_calls_remove(struct lock_calls *calls, struct lock_call *call);
 void lock_calls_record_unlock(struct lock_calls *calls, const struct kv_request *unlock);
 /* Validates a grant. Returns false if the request must be sent again. */
 bool lock_calls_check_grant(struct lock_call *call, struct held_locks *held);
-/* Records the call's grant, and then the conversions of that lock which the owner has requested since. Marks the
- * earlier requests that the grant may have converted. */
+/* Call this as soon as a grant arrives. A shared record lock has downgraded the owner's exclusive locks in its range,
+ * even if the mount accepts the grant later or never. */
+void lock_calls_record_downgrade(struct lock_calls *calls, const struct kv_request *granted, struct held_locks *held);
+/* Records the call's grant, and then the conversions of that lock that are in flight, which it marks. */
 void lock_calls_record_grant(struct lock_calls *calls, const struct lock_call *call, struct held_locks *held);
 
 #endif

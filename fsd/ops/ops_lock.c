@@ -36,12 +36,6 @@ static void unlock_gap(void *release, const struct kv_request *part, bool is_hel
         lock_release_unlock(release, &unlock);
 }
 
-static void record_downgrade(void *held, const struct kv_request *part, bool is_held)
-{
-    if (is_held)
-        held_locks_record(held, part);
-}
-
 /* A failed flock(2) also loses the lock that the process held before. Only -EAGAIN on the first attempt proves that the
  * store has no lock. After any other failure it may have granted the new lock or kept the old one. */
 static void fail_lock(struct fs_call *call, int rc)
@@ -51,7 +45,9 @@ static void fail_lock(struct fs_call *call, int rc)
     bool is_flock = !(request->options & KV_OPT_OFFSET);
     if (is_flock) {
         struct kv_request unlock = lock_release_make_unlock(request);
-        lock_release_record_unlock(release, &unlock);
+        lock_calls_record_unlock(&release->lock_calls, &unlock);
+        if (rc != -EAGAIN) /* after a conflict, a recorded lock is from a later grant whose reply arrived first */
+            held_locks_record(&release->held, &unlock);
     }
     if (rc != -EAGAIN || call->lock.has_unrecorded_grant)
         held_locks_split(&release->held, request, unlock_gap, release);
@@ -74,15 +70,6 @@ static void accept_grant(struct fs_call *call, const struct kv_attr *attr)
         kernel_reply_error(call->req, 0);
 }
 
-/* The owner may have undone this grant (lock_calls.h). The downgrade of a range has taken effect in any case. */
-static void discard_grant(struct fs_call *call)
-{
-    struct held_locks *held = &call->fs->lock_release->held;
-    call->lock.has_unrecorded_grant = true;
-    if (call->second.options & KV_OPT_SHARED && call->second.options & KV_OPT_OFFSET)
-        held_locks_split(held, &call->second, record_downgrade, held);
-}
-
 /* `attr` is NULL unless the file has been fetched since the grant. */
 static const struct kv_request *complete_lock(struct fs_call *call, int rc, const struct kv_attr *attr)
 {
@@ -101,7 +88,7 @@ static const struct kv_request *complete_lock(struct fs_call *call, int rc, cons
     } else if (lock_calls_check_grant(&call->lock, &release->held)) {
         accept_grant(call, attr);
     } else {
-        discard_grant(call);
+        call->lock.has_unrecorded_grant = true;
         if (!call->waits || !call->req->is_interrupted)
             return request;
         fail_lock(call, -EINTR);
@@ -118,7 +105,7 @@ static const struct kv_request *finish_refresh(struct fs_call *call, const struc
     struct fs *fs = call->fs;
     call->finish = finish_lock;
     if (reply->error || call->lock.lost_leases != fs->recalls->lost || (fs->leased && !fs_has_leases(fs))) {
-        discard_grant(call);
+        call->lock.has_unrecorded_grant = true;
         int rc = call->waits && call->req->is_interrupted ? -EINTR : reply->error;
         return rc ? complete_lock(call, rc, NULL) : &call->second;
     }
@@ -144,6 +131,8 @@ static bool is_conversion(const struct fs_call *call)
 static const struct kv_request *finish_lock(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
+    if (!reply->error)
+        lock_calls_record_downgrade(&fs->lock_release->lock_calls, &call->second, &fs->lock_release->held);
     if (reply->error || !fs->recalls || inode_refresh_is_current(fs, call->id) || is_conversion(call))
         return complete_lock(call, reply->error, NULL);
     call->finish = finish_refresh;

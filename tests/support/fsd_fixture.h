@@ -39,6 +39,7 @@ static struct fs fs;
 static uv_loop_t loop;
 static struct kernel_conn conn;
 static uint64_t unique;
+static uint32_t caller_pid;
 /* The last message written to the kernel. */
 static _Alignas(uint64_t) char kernel_reply[1 << 17];
 static size_t kernel_reply_len;
@@ -117,7 +118,8 @@ static inline void send_message(uint32_t opcode, uint64_t id, const void *body, 
                                     .unique = unique,
                                     .nodeid = ino_of_id(id),
                                     .uid = 1000,
-                                    .gid = 1001};
+                                    .gid = 1001,
+                                    .pid = caller_pid};
     memcpy(message, &header, sizeof header);
     if (body_len)
         memcpy(message + sizeof header, body, body_len);
