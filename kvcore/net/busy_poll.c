@@ -2,13 +2,16 @@
 
 #include <sched.h>
 
-enum { BACKOFF_NS_MAX = 1000 * 1000 * 1000 };
+enum { BACKOFF_NS_MAX = 1000 * 1000 * 1000, MISSES_MAX = 8 };
 
 bool poll_state_on_served(struct poll_state *state, uint64_t now_ns)
 {
     if (!state->is_polling && now_ns < state->backoff_until_ns)
         return false;
+    if (state->is_polling && state->has_polled)
+        state->misses = 0;
     state->is_polling = true;
+    state->has_polled = false;
     state->served_ns = now_ns;
     return true;
 }
@@ -16,8 +19,10 @@ bool poll_state_on_served(struct poll_state *state, uint64_t now_ns)
 bool poll_state_on_idle(struct poll_state *state, uint64_t now_ns)
 {
     uint64_t waited_ns = now_ns - state->served_ns;
+    state->has_polled = true;
     if (waited_ns > BUSY_POLL_WAIT_NS) {
-        uint64_t backoff_ns = waited_ns * BUSY_POLL_BACKOFF;
+        uint64_t backoff_ns = (waited_ns + (uint64_t)state->misses * BUSY_POLL_WAIT_NS) * BUSY_POLL_BACKOFF;
+        state->misses += state->misses < MISSES_MAX;
         state->is_polling = false;
         state->backoff_until_ns = now_ns + (backoff_ns < BACKOFF_NS_MAX ? backoff_ns : BACKOFF_NS_MAX);
     }

@@ -8,6 +8,7 @@
  * Polling gains nothing if no request arrives or other processes occupy the CPU. Both cases show as a wait longer than
  * BUSY_POLL_WAIT_NS. After such a wait, polling is disabled for BUSY_POLL_BACKOFF times as long, so it wastes at most
  * 1/BUSY_POLL_BACKOFF of the time. The backoff is limited to a second, because a longer wait means a stopped process.
+ * For a lightly loaded server that would still be a tenth of its CPU time, so consecutive misses lengthen the backoff.
  */
 #ifndef KV_NET_BUSY_POLL_H
 #define KV_NET_BUSY_POLL_H
@@ -22,7 +23,9 @@ enum { BUSY_POLL_WAIT_NS = 50 * 1000, BUSY_POLL_BACKOFF = 32 };
 struct poll_state {
     uint64_t served_ns;        /* when the last request or reply was served; valid while polling */
     uint64_t backoff_until_ns; /* no polling before this time; valid while not polling */
+    unsigned misses;           /* waits that were too long, since polling last found a request */
     bool is_polling;
+    bool has_polled; /* since served_ns */
 };
 
 /* Call this after serving a request or reply. Returns whether to poll. */

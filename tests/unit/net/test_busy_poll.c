@@ -36,6 +36,26 @@ static void long_wait_causes_a_proportional_backoff(void **state)
     }
 }
 
+static uint64_t miss(struct poll_state *polling, uint64_t now_ns)
+{
+    assert_true(poll_state_on_served(polling, now_ns));
+    assert_false(poll_state_on_idle(polling, now_ns + BUSY_POLL_WAIT_NS + 1));
+    return polling->backoff_until_ns - now_ns;
+}
+
+static void consecutive_misses_lengthen_the_backoff_until_a_poll_succeeds(void **state)
+{
+    (void)state;
+    struct poll_state polling = {0};
+    uint64_t first_ns = miss(&polling, START_NS), last_ns = 0;
+    for (int i = 0; i < 100; i++)
+        last_ns = miss(&polling, polling.backoff_until_ns);
+    assert_in_range(last_ns, 8 * first_ns, 9 * first_ns);
+    assert_true(poll_state_on_served(&polling, polling.backoff_until_ns));
+    assert_true(poll_state_on_idle(&polling, polling.backoff_until_ns + 1));
+    assert_int_equal(miss(&polling, polling.backoff_until_ns + 2), first_ns);
+}
+
 static void backoff_lasts_at_most_a_second(void **state)
 {
     (void)state;
@@ -77,6 +97,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(polling_continues_while_requests_arrive_quickly),
         cmocka_unit_test(long_wait_causes_a_proportional_backoff),
+        cmocka_unit_test(consecutive_misses_lengthen_the_backoff_until_a_poll_succeeds),
         cmocka_unit_test(backoff_lasts_at_most_a_second),
         cmocka_unit_test(loop_polls_and_then_sleeps),
     };

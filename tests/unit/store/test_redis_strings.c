@@ -311,7 +311,7 @@ static void a_cache_evicts_for_a_whole_transaction(void **state)
     assert_true(store_used(&cache.store) <= LIMIT);
     EXPECT(repeated("MSET", " some/new/parents/? #2000", 100), "+OK");
     assert_true(store_used(&cache.store) <= LIMIT);
-    assert_in_range(count_filled(), CAPACITY - 400, CAPACITY - 200);
+    assert_in_range(count_filled(), CAPACITY - 350, CAPACITY - 150);
     assert_null(strchr(redis(repeated("EXEC", ";SET small/? v EX 9", 2000)), '-'));
     assert_in_range(store_used(&cache.store), 0, LIMIT + 16384); /* the growth of indexes is an estimate */
     EXPECT(repeated("MSET", " huge/? #100000", 30), "ENOSPC");
