@@ -6,10 +6,11 @@
 #include <uv.h>
 
 enum {
-    TOLERANCE_SHARE = 14, /* of the limit, for fragmentation and again for dirty pages */
-    TOLERANCE_BYTES_MIN = 2 << 20,
+    TOLERANCE_SHARE = 20, /* of the limit, for fragmentation and again for dirty pages */
+    TOLERANCE_BYTES_MIN = 1 << 20,
     SLICE_NS = 1000000,
     URGENT_SLICE_NS = 10000000,
+    PURGE_BYTES_MIN = 4 << 20, /* the buffers of large requests are reused */
     /* A larger purge would stall clients. A store with a higher tolerance does not free that much before the
      * allocator's background thread returns it. */
     PURGE_BYTES_MAX = 128 << 20,
@@ -51,7 +52,7 @@ bool defragmenter_run(struct defragmenter *defragmenter, struct tree *tree, uint
     struct heap_usage usage = heap_read_usage();
     uint64_t tolerance = tolerance_bytes(limit_bytes);
     bool is_over = usage.allocated_bytes + usage.fragmented_bytes + usage.dirty_bytes > limit_bytes;
-    if (is_over && usage.dirty_bytes > tolerance && usage.dirty_bytes <= PURGE_BYTES_MAX)
+    if (is_over && usage.dirty_bytes > MAX(tolerance, PURGE_BYTES_MIN) && usage.dirty_bytes <= PURGE_BYTES_MAX)
         heap_purge();
     defragmenter->resident_bytes = heap_resident_bytes();
 
@@ -60,9 +61,9 @@ bool defragmenter_run(struct defragmenter *defragmenter, struct tree *tree, uint
     if (!defragmenter->is_running && (waste <= tolerance || !defragmenter->is_available))
         return false;
     defragmenter->is_running =
-        run_slice(defragmenter, tree, is_over && waste > tolerance / 2 * 3 ? URGENT_SLICE_NS : SLICE_NS);
+        run_slice(defragmenter, tree, is_over && waste > 2 * tolerance ? URGENT_SLICE_NS : SLICE_NS);
     if (!defragmenter->is_running) {
-        bool is_fruitless = defragmenter->mover.moved_bytes - defragmenter->moved_before_pass < tolerance / 16;
+        bool is_fruitless = defragmenter->mover.moved_bytes - defragmenter->moved_before_pass < tolerance;
         defragmenter->unmovable_bytes = is_fruitless ? usage.fragmented_bytes : 0;
         defragmenter->moved_before_pass = defragmenter->mover.moved_bytes;
     }

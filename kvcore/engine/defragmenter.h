@@ -5,7 +5,7 @@
  * time slices (kvcore/tree/mutate/defrag.h). The slices are longer while the waste keeps growing, which slows the
  * writes that cause it.
  *
- * Some blocks cannot move. If a pass has moved almost nothing, the remaining waste is added to the tolerance.
+ * Some blocks cannot move. If a pass has moved little, the remaining waste is added to the tolerance.
  */
 #ifndef KV_ENGINE_DEFRAGMENTER_H
 #define KV_ENGINE_DEFRAGMENTER_H

@@ -80,14 +80,24 @@ static size_t read_size(const char *name)
     return mallctl(name, &value, &len, NULL, 0) == 0 ? value : 0;
 }
 
+/* Returns the pages that follow the store's large blocks (kvcore/base/mem.c). They count as active, but are unused. */
+static size_t padding_pages(void)
+{
+    bool has_padding = false;
+    size_t len = sizeof has_padding;
+    (void)mallctl("config.cache_oblivious", &has_padding, &len, NULL, 0);
+    return has_padding ? read_size("stats.arenas.0.large.nmalloc") - read_size("stats.arenas.0.large.ndalloc") : 0;
+}
+
 struct heap_usage heap_read_usage(void)
 {
     uint64_t epoch = 1; /* writing it refreshes the statistics */
     if (!mallctl || mallctl("epoch", NULL, NULL, &epoch, sizeof epoch) != 0)
         return (struct heap_usage){0};
     size_t allocated = read_size("stats.allocated"), active = read_size("stats.active");
-    return (struct heap_usage){allocated, active > allocated ? active - allocated : 0,
-                               read_size("stats.arenas.0.pdirty") * read_size("arenas.page")};
+    size_t page_bytes = read_size("arenas.page"), needed = allocated + padding_pages() * page_bytes;
+    return (struct heap_usage){allocated, active > needed ? active - needed : 0,
+                               read_size("stats.arenas.0.pdirty") * page_bytes};
 }
 
 uint64_t heap_resident_bytes(void)
