@@ -78,8 +78,10 @@ void dir_find_many(struct dir_lookup *lookups, size_t count)
         hashes[i] = index_of(dir) ? &dir->index->hash : NULL;
         if (dir->first)
             prefetch_line(dir->first->name);
-        if (dir->second) /* or the index */
-            prefetch_line(dir->second);
+        if (hashes[i])
+            prefetch_line(hashes[i]);
+        else if (dir->second)
+            prefetch_line(dir->second->name);
     }
     if (count)
         dir_hash_find_many(hashes, lookups, count);
@@ -111,12 +113,11 @@ static void drop_order(struct dir_index *index)
     index->runs = NULL;
 }
 
-/* Counts a change. Returns whether there is a name index that is still worth updating. */
-static bool keeps_order(struct dir_index *index)
+/* Counts a change, and drops a name index that is no longer worth updating. */
+static void count_change(struct dir_index *index)
 {
     if (index->runs && ++index->unlisted_changes > index->hash.count / 2)
         drop_order(index);
-    return index->runs;
 }
 
 int dir_insert(struct dir *dir, struct mem *mem, struct dentry *dentry)
@@ -124,7 +125,8 @@ int dir_insert(struct dir *dir, struct mem *mem, struct dentry *dentry)
     struct dir_index *index = index_of(dir);
     if (index) {
         int rc = dir_hash_insert(&index->hash, mem, dentry);
-        if (rc == 0 && keeps_order(index) && dir_runs_insert(index->runs, dentry) < 0)
+        count_change(index);
+        if (rc == 0 && index->runs && dir_runs_insert(index->runs, dentry) < 0)
             drop_order(index);
         return rc;
     }
@@ -144,7 +146,8 @@ void dir_remove(struct dir *dir, struct mem *mem, struct dentry *dentry)
         dir->second = NULL;
         return;
     }
-    if (keeps_order(index))
+    count_change(index);
+    if (index->runs)
         dir_runs_remove(index->runs, dentry);
     dir_hash_remove(&index->hash, mem, dentry);
     if (index->hash.count <= 1 && !index->hash.name_hash) {

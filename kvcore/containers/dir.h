@@ -6,7 +6,7 @@
  *                dentry. The top bits of the hash select the bucket, so buckets are in hash order and a readdir
  *                cookie is a hash, as in ext4's htree: it stays valid across insertions and removals, and needs no
  *                state on the server. A full bucket splits on its own, which bounds the longest pause.
- *   name index   For sorted listings that start at any name (dir_runs.h). Lookups and mounts never need it, so it is a
+ *   name index   For sorted listings that start at any name (dir_runs.h). Few other requests need it, so it is a
  *                cache: a directory of more than DIR_UNORDERED_MAX entries builds it when it is listed, and drops it
  *                when half of the entries have changed without a listing. A smaller one is sorted for each listing.
  *

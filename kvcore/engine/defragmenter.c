@@ -60,11 +60,13 @@ bool defragmenter_run(struct defragmenter *defragmenter, struct tree *tree, uint
     uint64_t waste = usage.fragmented_bytes - defragmenter->unmovable_bytes;
     if (!defragmenter->is_running && (waste <= tolerance || !defragmenter->is_available))
         return false;
+    if (!defragmenter->is_running || usage.fragmented_bytes < defragmenter->least_bytes)
+        defragmenter->least_bytes = usage.fragmented_bytes;
     defragmenter->is_running =
         run_slice(defragmenter, tree, is_over && waste > 2 * tolerance ? URGENT_SLICE_NS : SLICE_NS);
     if (!defragmenter->is_running) {
         bool is_fruitless = defragmenter->mover.moved_bytes - defragmenter->moved_before_pass < tolerance;
-        defragmenter->unmovable_bytes = is_fruitless ? usage.fragmented_bytes : 0;
+        defragmenter->unmovable_bytes = is_fruitless ? defragmenter->least_bytes : 0;
         defragmenter->moved_before_pass = defragmenter->mover.moved_bytes;
     }
     return true;

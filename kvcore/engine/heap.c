@@ -131,7 +131,7 @@ static void *move_block(struct mem_mover *base, void *block)
     struct heap_mover *mover = (struct heap_mover *)base;
     struct slab_usage slab;
     size_t len = sizeof slab;
-    if (!block || mallctlbymib(mover->query, 3, &slab, &len, &block, sizeof block) != 0 ||
+    if (!block || mallctlbymib(mover->query, HEAP_QUERY_PARTS, &slab, &len, &block, sizeof block) != 0 ||
         slab.free_blocks * SPARSE_SHARE <= slab.blocks || slab.class_free_blocks < slab.blocks ||
         (uintptr_t)block - (uintptr_t)slab.filling < slab.bytes)
         return block;
@@ -147,7 +147,7 @@ static void *move_block(struct mem_mover *base, void *block)
 
 bool heap_mover_init(struct heap_mover *mover)
 {
-    size_t len = 3;
+    size_t len = HEAP_QUERY_PARTS;
     *mover = (struct heap_mover){.mover.move = move_block};
     return mallctl && mallctlnametomib("experimental.utilization.query", mover->query, &len) == 0;
 }

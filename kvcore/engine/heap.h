@@ -33,10 +33,12 @@ uint64_t heap_resident_bytes(void);
 /* Returns the dirty pages to the system now. */
 void heap_purge(void);
 
+enum { HEAP_QUERY_PARTS = 3 };
+
 /* Moves blocks from sparse slabs to the slab that jemalloc is filling. */
 struct heap_mover {
-    struct mem_mover mover; /* must be first */
-    size_t query[3];        /* the translated name of jemalloc's query for a block's slab */
+    struct mem_mover mover;         /* must be first */
+    size_t query[HEAP_QUERY_PARTS]; /* the translated name of jemalloc's query for a block's slab */
     uint64_t moved_bytes;
 };
 

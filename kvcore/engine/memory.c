@@ -6,7 +6,7 @@
 
 #include <errno.h>
 
-enum { SHRINK_SLICE_NS = 2000000, SHRINK_PAUSE_MS = 1, SHRINK_RETRY_MS = 100, EXCESS_SHARE = 32 };
+enum { SHRINK_SLICE_NS = 2000000, SLICE_PAUSE_MS = 1, SHRINK_RETRY_MS = 100, EXCESS_SHARE = 32 };
 
 static void read_limits(struct memory *memory, uint64_t used)
 {
@@ -70,7 +70,7 @@ static uint64_t shrink(struct memory *memory)
         rc = eviction_shrink(store);
     while (rc == -EINPROGRESS && uv_hrtime() - start < SHRINK_SLICE_NS);
     if (rc < 0)
-        return rc == -EINPROGRESS ? SHRINK_PAUSE_MS : SHRINK_RETRY_MS;
+        return rc == -EINPROGRESS ? SLICE_PAUSE_MS : SHRINK_RETRY_MS;
     memory->is_shrinking = false;
     if (store_used(store) > store_limit(store))
         log_warning("the store uses %llu bytes, more than its limit of %llu, and can evict nothing under %s: delete "
@@ -95,7 +95,7 @@ static void on_timer(uv_timer_t *timer)
     memory->is_shrinking |= has_outgrown_limit(memory);
     uint64_t delay_ms = memory->is_shrinking ? shrink(memory) : MEMORY_POLL_MS;
     if (!store->loading && defragmenter_run(&memory->defragmenter, store->state.tree, store->options.memory_bytes_max))
-        delay_ms = SHRINK_PAUSE_MS;
+        delay_ms = SLICE_PAUSE_MS;
     if (uv_now(timer->loop) >= memory->next_poll_ms || delay_ms == MEMORY_POLL_MS) {
         memory->next_poll_ms = uv_now(timer->loop) + MEMORY_POLL_MS;
         update_limit(memory);

@@ -359,7 +359,7 @@ void requests_on_lookahead(struct conn *conn, const struct message *messages, si
     const struct client_conn *client = conn->owner;
     struct bytes keys[CONN_LOOKAHEAD] = {0};
     size_t key_count = 0;
-    bool may_create = false;
+    bool has_writes = false;
     if (!client->auth.is_authenticated)
         return;
     for (const struct message *message = messages; message < messages + count; message++) {
@@ -370,9 +370,9 @@ void requests_on_lookahead(struct conn *conn, const struct message *messages, si
             request->inode_count == 1 && kv_op_is_resp(request->op) ? request->inodes : &request->inode;
         if (ref->kind == KV_REF_KEY)
             keys[key_count++] = ref->name;
-        may_create |= request->op == KV_OP_SET || request->op == KV_OP_RESP;
+        has_writes |= request->op == KV_OP_SET || request->op == KV_OP_RESP;
     }
     walk_batch_run(client->server->store->state.tree, keys, key_count);
-    if (may_create)
-        walk_batch_prefetch_inserts(client->server->store->state.tree);
+    if (has_writes)
+        walk_batch_prefetch_writes(client->server->store->state.tree);
 }

@@ -51,6 +51,7 @@ void store_adopt(struct store *store, struct store_state *from)
     struct store_state *state = &store->state;
     CHECK(state->index == 0 && state->history.events == 0);
     tree_free(state->tree);
+    evict_init(&store->evict, store->evict.policy); /* the counters of the new inodes are 0 */
     history_close(&state->history);
     traverse_dirs_close(&state->traverse_dirs);
     state->history = from->history;

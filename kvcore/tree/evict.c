@@ -17,7 +17,7 @@ enum {
     PASSES_BEFORE_LAST = 5,
     PASSES_MAX = PASSES_BEFORE_LAST + 2,
     EMPTIED_SHARE = 8,   /* volatile-ttl evicts emptied directories first once they exceed 1/8 of the inodes */
-    EARLIEST_LEAVES = 3, /* volatile-ttl searches these leaves of the expiry index first, and the rest round-robin */
+    EARLIEST_LEAVES = 3, /* volatile-ttl searches these leaves of the expiry index for every victim */
 };
 
 enum inode_class {
@@ -361,7 +361,7 @@ static bool advance_hand(const struct evict_search *search, uint64_t *steps)
 static struct inode *visit_queued(const struct evict_search *search, uint64_t *steps)
 {
     struct evict *evict = search->evict;
-    while (evict->queue_at<evict->queue_end && * steps> 0) {
+    while (*steps && evict->queue_at != evict->queue_end) {
         struct inode *inode = tree_find(search->tree, evict->queue[evict->queue_at++]);
         (*steps)--;
         if (inode && visit(search, inode))
@@ -488,17 +488,27 @@ static struct inode *victim_in_leaf(const struct evict_search *search, struct ex
     return victim;
 }
 
+/* A cursor skips the exempt files that expire first. New files may be inserted among those, so it rewinds after as many
+ * victims as it has skipped leaves. */
 static struct inode *next_expiring(const struct evict_search *search, uint64_t *steps)
 {
+    struct evict *evict = search->evict;
     struct expiry_key position = EXPIRY_START;
     struct inode *victim = NULL;
     uint64_t visited = 0, count = search->tree->expiry.files.count;
     for (int i = 0; !victim && visited < count && i < EARLIEST_LEAVES; i++)
         victim = victim_in_leaf(search, &position, &visited);
-    position = search->evict->next_expiring;
-    for (visited = 0; !victim && visited < count && visited < *steps;)
-        if (!(victim = victim_in_leaf(search, &position, &visited)))
-            search->evict->next_expiring = position;
+    if (victim)
+        return victim;
+    if (evict->victims_until_rewind == 0)
+        evict->next_expiring = EXPIRY_START;
+    position = evict->next_expiring;
+    for (visited = 0; visited < count && visited < *steps; evict->next_expiring = position) {
+        if ((victim = victim_in_leaf(search, &position, &visited)))
+            break;
+        evict->victims_until_rewind += evict->victims_until_rewind <= count / EXPIRY_NODE_MAX;
+    }
+    evict->victims_until_rewind -= victim && evict->victims_until_rewind;
     *steps -= visited < *steps ? visited : *steps;
     return victim;
 }

@@ -78,6 +78,7 @@ struct evict {
     uint64_t next_id;                /* an inode to consider before the hand advances, or 0 */
     uint64_t next_emptied;           /* cursor in tree->emptied */
     struct expiry_key next_expiring; /* cursor in the expiry index of files */
+    uint64_t victims_until_rewind;   /* of that cursor */
     uint64_t blocked[2]
                     /* volatile-ttl: ids of exempt units; [true] if exempt even as a last resort */
                     [EVICT_BLOCKED_MAX];

@@ -63,7 +63,7 @@ static void update_ancestors(const struct lrulfu *lrulfu, const struct inode *in
             lrulfu_cap_idleness(lrulfu, up->dir, idleness);
 }
 
-/* Caps the ages of `count` inodes. After a pass, the cursor rests until the oldest inode needs it again, which in a
+/* Caps the ages of `count` inodes. After a pass, the cursor pauses until the oldest inode needs it again, which in a
  * full cache is most of the time. */
 static void advance_aging(struct lrulfu *lrulfu, const struct tree *tree, size_t count)
 {

@@ -26,7 +26,7 @@ struct lrulfu {
     uint64_t used;            /* inodes accessed in the current tick */
     struct tree_cursor aging; /* the next inode whose age will be capped */
     uint64_t oldest_tick;     /* of the inodes that this pass of the cursor has seen */
-    uint64_t aging_from;      /* the cursor rests until this tick */
+    uint64_t aging_from;      /* the cursor pauses until this tick */
     uint32_t random;          /* state of a non-cryptographic random generator */
 };
 

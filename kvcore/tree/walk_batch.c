@@ -45,8 +45,8 @@ static size_t advance(struct walker *walkers, const struct dir_lookup *lookups, 
         struct inode *inode = dentry_inode(lookups[i].dentry);
         struct walk_batch_entry *entry = walkers[i].entry;
         if (!walkers[i].at) {
-            prefetch_line(inode->flags & INODE_EXT ? (void *)inode_ext(inode)
-                                                   : inode_tail(inode) + inode->short_len % INODE_LONG_INLINE / 2);
+            prefetch_line(inode_tail(inode) + inode->short_len - 1);
+            prefetch_line(inode->flags & INODE_EXT ? (void *)inode_ext(inode) : inode_fields(inode));
             entry->name = lookups[i].name;
             entry->inode = walkers[i].may_expire || S_ISLNK(inode->mode) ? NULL : inode;
         } else if (inode_is_dir(inode)) {
@@ -111,21 +111,35 @@ bool walk_batch_find(struct walk_batch *batch, struct bytes key, int64_t now_ns,
     return true;
 }
 
-void walk_batch_prefetch_inserts(const struct tree *tree)
+void walk_batch_replace(struct walk_batch *batch, const struct inode *old, struct inode *moved)
 {
-    const struct tree_slot *slots[WALK_BATCH_MAX];
+    if (inode_is_dir(moved))
+        walk_batch_clear(batch);
+    for (size_t i = 0; i < batch->count; i++)
+        if (batch->entries[i].inode == old)
+            batch->entries[i].inode = moved;
+}
+
+void walk_batch_prefetch_writes(const struct tree *tree)
+{
+    uint64_t ids[WALK_BATCH_MAX]; /* with sequence number 0 for a new inode */
     struct radix_lookup lookups[WALK_BATCH_MAX];
     size_t count = 0;
     for (size_t i = 0; i < tree->batch.count; i++) {
         const struct walk_batch_entry *entry = &tree->batch.entries[i];
-        if (entry->inode || entry->dir != tree->root || entry->key.len > NAME_BYTES_MAX)
+        if (entry->inode && !(entry->inode->flags & (INODE_BTIME | INODE_EXT)))
+            ids[count] = entry->inode->id;
+        else if (!entry->inode && entry->dir == tree->root && entry->key.len <= NAME_BYTES_MAX)
+            ids[count] = id_make(key_slot(entry->key), 0);
+        else
             continue;
-        slots[count] = &tree->slots[key_slot(entry->key)];
-        prefetch_line(&slots[count++]->inodes);
+        prefetch_line(&tree->slots[id_slot(ids[count++])].inodes);
     }
-    for (size_t i = 0; i < count; i++)
-        lookups[i] =
-            (struct radix_lookup){.radix = &slots[i]->inodes, .key = slots[i]->next_sequence - 1 - tree->base_sequence};
+    for (size_t i = 0; i < count; i++) {
+        const struct tree_slot *slot = &tree->slots[id_slot(ids[i])];
+        uint64_t sequence = id_sequence(ids[i]) ? id_sequence(ids[i]) : slot->next_sequence - 1;
+        lookups[i] = (struct radix_lookup){.radix = &slot->inodes, .key = sequence - tree->base_sequence};
+    }
     if (count)
         radix_find_many(lookups, count);
 }

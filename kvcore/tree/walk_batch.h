@@ -32,15 +32,19 @@ struct walk_batch {
  * next call or walk_batch_clear. */
 void walk_batch_run(struct tree *tree, const struct bytes *keys, size_t count);
 
-/* Prefetches the places in the id map where the batch's missing top-level names would be inserted. */
-void walk_batch_prefetch_inserts(const struct tree *tree);
+/* Prefetches the parts of the id map that writes to the batch's keys would change: for a missing top-level name, and
+ * for a file that may move because it is overwritten for the first time. */
+void walk_batch_prefetch_writes(const struct tree *tree);
 
 /* Prefetches up to WALK_BATCH_MAX inodes, which need not exist, and the names of their directories. A replica calls
  * this for the effects that it is about to apply. */
 void walk_batch_prefetch_ids(const struct tree *tree, const uint64_t *ids, size_t count);
 
-/* Forgets the results. Must be called when an inode is reallocated or loses a name, or a directory's expiry is set. */
+/* Forgets the results. Must be called when an inode loses a name, or a directory's expiry is set. */
 static inline void walk_batch_clear(struct walk_batch *batch) { batch->count = batch->next = 0; }
+
+/* Must be called when an inode is reallocated. Never dereferences `old`. */
+void walk_batch_replace(struct walk_batch *batch, const struct inode *old, struct inode *moved);
 
 /* If the batch has a result for the key at this address, fills *ret_result as tree_walk would, and returns true. The
  * key is then known to be valid. */

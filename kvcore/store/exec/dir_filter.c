@@ -121,6 +121,16 @@ static size_t list(struct dir_filter *filter, struct bytes after, struct dentry 
     return count;
 }
 
+int dir_filter_prepare(const struct exec *exec, const struct inode *dir)
+{
+    struct dir_filter filter;
+    filter_init(&filter, exec, dir);
+    for (size_t i = 0; i < filter.span_count; i++)
+        if (filter.spans[i].is_prefix)
+            return exec_prepare_list(exec, dir);
+    return 0;
+}
+
 size_t dir_filter_list(const struct exec *exec, const struct inode *dir, struct bytes after, struct dentry **found,
                        size_t max)
 {
@@ -200,7 +210,7 @@ int dir_filter_scan(const struct exec *exec, const struct inode *dir, uint64_t a
     struct buf page = {0};
     filter_init(&filter, exec, dir);
     int rc = gather_by_scan(&filter, after, max, FIRST_SCAN_PAGES * max, &page);
-    if (rc == ABORTED && (rc = exec_prepare_list(exec, dir)) == 0)
+    if (rc == ABORTED && (rc = dir_filter_prepare(exec, dir)) == 0)
         rc = gather_by_name(&filter, after, (size_t)sqrt((double)max * (double)dir_count(filter.dir)), &page);
     if (rc == ABORTED)
         rc = gather_by_scan(&filter, after, max, SIZE_MAX, &page);

@@ -12,9 +12,12 @@
  * count becomes 1, which programs interpret as "not counted". */
 void dir_filter_attr(const struct exec *exec, const struct inode *dir, struct kv_attr *attr);
 
+/* Like exec_prepare_list, for dir_filter_list. */
+int dir_filter_prepare(const struct exec *exec, const struct inode *dir);
+
 /* Like dir_list and dir_scan, but return only the visible entries. The cost of dir_filter_list does not depend on the
  * number of hidden entries, and that of dir_filter_scan grows at most with its square root. dir_filter_scan fails
- * like exec_prepare_list, which dir_filter_list requires. */
+ * like dir_filter_prepare. */
 size_t dir_filter_list(const struct exec *exec, const struct inode *dir, struct bytes after, struct dentry **found,
                        size_t max);
 int dir_filter_scan(const struct exec *exec, const struct inode *dir, uint64_t after, struct dir_scan_entry *found,

@@ -83,7 +83,7 @@ void exec_end(struct exec *exec)
 
 int exec_prepare_list(const struct exec *exec, const struct inode *dir)
 {
-    enum { STEP_ENTRIES = 1 << 16 }; /* sorting this many names takes about 10 ms */
+    enum { STEP_ENTRIES = 1 << 17 }; /* sorting this many names takes about 20 ms */
     const struct kv_request *request = exec->request;
     bool is_transaction = kv_op_is_resp(request->op) && request->resp_flags & KV_RESP_EXEC;
     bool may_yield = exec->session->may_yield && !exec->changed && !is_transaction;

@@ -424,7 +424,8 @@ int exec_LS(struct exec *exec)
         reply_entries(exec, NULL, 0, KV_ENTRY_NAME);
         return 0;
     }
-    if ((rc = exec_prepare_list(exec, dir)) < 0)
+    rc = exec->authz.is_traverse_only ? dir_filter_prepare(exec, dir) : exec_prepare_list(exec, dir);
+    if (rc < 0)
         return rc;
     size_t max = page_size(request, 1), filled = 0;
     struct dentry **found = alloc_page(exec, max, sizeof *found);

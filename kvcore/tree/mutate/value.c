@@ -10,7 +10,7 @@ enum { INLINE_ZEROS_MAX = 255 };
 
 void value_update_indexes(struct tree *tree, const struct inode *old, struct inode *moved)
 {
-    walk_batch_clear(&tree->batch);
+    walk_batch_replace(&tree->batch, old, moved);
     CHECK(id_map_set(tree, moved) == 0);
     if (inode_expires_ns(moved) != INT64_MAX)
         expiry_index_replace(expiry_index_for(&tree->expiry, moved), old, moved);

@@ -289,7 +289,8 @@ static void exclusive_grant_is_not_recorded_after_its_downgrade(void **state)
     close_handles();
 }
 
-/* In each round, owner 0 downgrades its exclusive grant, and owner 1 records a shared lock before that grant arrives. */
+/* In each round, owner 0 downgrades its exclusive grant, and owner 1 records a shared lock before that grant
+ * arrives. */
 static void conflicts_with_successive_locks_do_not_add_up(void **state)
 {
     (void)state;

@@ -699,7 +699,7 @@ static void a_large_directory_is_sorted_in_slices_even_in_a_full_store(void **st
     struct fixture *fixture = *state;
     struct store *store = &fixture->store;
     struct kv_request ls = on_key(KV_OP_LS, "large");
-    fill_directory(fixture, "large", 70000);
+    fill_directory(fixture, "large", 132000);
     assert_int_equal(store->state.tree->order_mem.used, 0);
     store->options.memory_bytes_max = store_used(store);
     fixture->session.may_yield = true;
@@ -708,7 +708,7 @@ static void a_large_directory_is_sorted_in_slices_even_in_a_full_store(void **st
     assert_int_equal(fixture->reply.count, LISTING_DEFAULT);
     assert_true(bytes_equal(fixture->reply.entries[5].name, bytes_of("10000")));
     assert_int_equal(store_used(store), store->options.memory_bytes_max);
-    assert_in_range(store->state.tree->order_mem.used, 70000 * 8, 70000 * 9);
+    assert_in_range(store->state.tree->order_mem.used, 132000 * 8, 132000 * 9);
 }
 
 static void ttl_starts_after_a_stall_in_admission(void **state)

@@ -263,6 +263,33 @@ static void ttl_policy_evicts_only_expiring_files_earliest_first(void **state)
     cache_free(&cache);
 }
 
+static void add_expiring(struct cache *cache, int key, int64_t expires_ns)
+{
+    access_key(cache, key);
+    struct effect effect = {.kind = EFFECT_EXPIRE, .id = cache->ids[key], .expires_ns = expires_ns};
+    assert_int_equal(tree_apply(cache->tree, &effect), 0);
+}
+
+static void ttl_policy_finds_new_files_after_many_locked_ones(void **state)
+{
+    (void)state;
+    enum { LOCKED = 400, LATE = 1000 };
+    struct cache cache = cache_new(EVICT_TTL);
+    for (int key = 0; key < LOCKED; key += 2)
+        add_expiring(&cache, key, key);
+    for (int key = LATE + 1; key < 2 * LATE; key += 2)
+        add_expiring(&cache, key, key);
+    for (int i = 0; i < 100; i++)
+        assert_int_equal(evict_one(&cache, EVICT_LOCKED), LATE + 1 + 2 * i);
+    for (int key = LOCKED + 1; key < LOCKED + 200; key += 2)
+        add_expiring(&cache, key, key);
+    unsigned late_victims = 0;
+    for (int i = 0; i < 100; i++)
+        late_victims += evict_one(&cache, EVICT_LOCKED) > LATE;
+    assert_in_range(late_victims, 0, 15);
+    cache_free(&cache);
+}
+
 static void only_unlocked_regular_files_are_evicted(void **state)
 {
     (void)state;
@@ -312,6 +339,7 @@ int main(void)
         cmocka_unit_test(lfu_keeps_popular_files_through_a_scan),
         cmocka_unit_test(lfu_eventually_evicts_formerly_popular_files),
         cmocka_unit_test(ttl_policy_evicts_only_expiring_files_earliest_first),
+        cmocka_unit_test(ttl_policy_finds_new_files_after_many_locked_ones),
         cmocka_unit_test(evict_last_files_are_evicted_after_all_others),
         cmocka_unit_test(only_unlocked_regular_files_are_evicted),
         cmocka_unit_test(nothing_is_evicted_without_a_policy),

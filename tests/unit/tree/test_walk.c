@@ -393,11 +393,26 @@ static void batch_does_not_resolve_expired_keys(void **state)
     assert_false(walk_batch_find(&tree->batch, key, 10, &found));
 }
 
+static void batch_follows_a_reallocated_inode(void **state)
+{
+    static const char value[INLINE_BYTES_MAX / 2 + 100];
+    struct tree *tree = *state;
+    struct lookup_result found;
+    const struct bytes key = bytes_of("d/e/f");
+    walk_batch_run(tree, &key, 1);
+    assert_true(walk_batch_find(&tree->batch, key, 0, &found));
+    struct effect set = {.kind = EFFECT_SET, .id = found.inode->id, .value = {value, sizeof value}};
+    assert_int_equal(tree_apply(tree, &set), 0);
+    assert_true(walk_batch_find(&tree->batch, key, 0, &found));
+    assert_ptr_equal(found.inode, set.ret_inode);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, make_tree, free_tree)
     const struct CMUnitTest tests[] = {
         TEST(key_resolves_to_its_inode),
+        TEST(batch_follows_a_reallocated_inode),
         TEST(the_empty_key_is_the_root),
         TEST(missing_key_reports_parent_name_and_remainder),
         TEST(only_a_final_symlink_can_be_left_unfollowed),
