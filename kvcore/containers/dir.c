@@ -50,7 +50,7 @@ size_t dir_count(const struct dir *dir)
 
 uint64_t dir_memory_bytes(const struct dir *dir)
 {
-    enum { BUCKET_BYTES_PER_10 = 103 };
+    enum { BUCKET_BYTES_PER_10 = 80 };
     struct dir_index *index = index_of(dir);
     if (!index)
         return 0;

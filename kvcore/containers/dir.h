@@ -10,7 +10,7 @@
  *                cache: a directory of more than DIR_UNORDERED_MAX entries builds it when it is listed, and drops it
  *                when half of the entries have changed without a listing. A smaller one is sorted for each listing.
  *
- * Buckets and leaves grow one size class at a time, to minimize the memory per key: each index takes about 10 bytes per
+ * Buckets and leaves grow one size class at a time, to minimize the memory per key: each index takes 8 to 10 bytes per
  * entry.
  *
  * The hash is XXH3 (xxhash.h) with a per-tree seed. The seed is replicated with the data, so a cookie is valid on every

@@ -135,7 +135,7 @@ static int split_bucket(struct dir_hash *hash, struct mem *mem, struct dir_bucke
     uint64_t cookie = 0;
     dir_bucket_prefetch(low);
     for (size_t i = low->count; i-- > 0;) {
-        struct dentry *dentry = dir_bucket_entries(low)[i];
+        struct dentry *dentry = dir_bucket_get(low, i);
         cookie = cookie_of(hash, dentry);
         if (cookie & bit) {
             dir_bucket_append(high, tag_of(cookie), dentry);
@@ -219,7 +219,7 @@ static bool merge_bucket(struct dir_hash *hash, struct mem *mem, uint64_t cookie
         bucket = bucket_of(hash, cookie);
     }
     for (size_t i = 0; i < buddy->count; i++)
-        dir_bucket_append(bucket, buddy->tags[i], dir_bucket_entries(buddy)[i]);
+        dir_bucket_append(bucket, buddy->tags[i], dir_bucket_get(buddy, i));
     mem_free(mem, buddy);
     if (bucket->depth == hash->depth)
         hash->deepest -= 2;
@@ -253,11 +253,10 @@ static inline struct dentry *find_by_cookie(const struct dir_hash *hash, uint64_
     if (hash->count == 0)
         return NULL;
     const struct dir_bucket *bucket = bucket_of(hash, cookie);
-    struct dentry **entries = dir_bucket_entries(bucket);
     size_t at = dir_bucket_find_tag(bucket, tag_of(cookie), 0);
     for (; at < bucket->count; at = dir_bucket_find_tag(bucket, tag_of(cookie), at + 1)) {
-        if (bytes_equal(dentry_name(entries[at]), name))
-            return entries[at];
+        if (bytes_equal(dentry_name(dir_bucket_get(bucket, at)), name))
+            return dir_bucket_get(bucket, at);
     }
     return NULL;
 }
@@ -288,12 +287,12 @@ static size_t compare_next(struct probe *probes, size_t count)
             probes[candidates++] = (struct probe){probes[i].lookup, probes[i].cell, at, probes[i].tag};
     }
     for (size_t i = 0; i < candidates; i++) {
-        const struct dentry *dentry = dir_bucket_entries(*probes[i].cell)[probes[i].at];
+        const struct dentry *dentry = dir_bucket_get(*probes[i].cell, probes[i].at);
         prefetch_line(dentry);
         prefetch_line(dentry->name + probes[i].lookup->name.len);
     }
     for (size_t i = 0; i < candidates; i++) {
-        struct dentry *dentry = dir_bucket_entries(*probes[i].cell)[probes[i].at];
+        struct dentry *dentry = dir_bucket_get(*probes[i].cell, probes[i].at);
         if (bytes_equal(dentry_name(dentry), probes[i].lookup->name))
             probes[i].lookup->dentry = dentry;
         else
@@ -360,14 +359,14 @@ void dir_hash_replace(struct dir_hash *hash, const struct dentry *old, struct de
     CHECK(hash->count > 0);
     uint64_t cookie = cookie_of(hash, replacement);
     struct dir_bucket *bucket = bucket_of(hash, cookie);
-    dir_bucket_entries(bucket)[dir_bucket_index_of(bucket, tag_of(cookie), old)] = replacement;
+    dir_bucket_set(bucket, dir_bucket_index_of(bucket, tag_of(cookie), old), replacement);
 }
 
 void dir_hash_move(struct dir_hash *hash, const struct dentry *dentry, struct mem_mover *mover)
 {
     uint64_t cookie = cookie_of(hash, dentry);
     struct dir_bucket *bucket = bucket_of(hash, cookie);
-    if (dir_bucket_entries(bucket)[0] == dentry)
+    if (dir_bucket_get(bucket, 0) == dentry)
         set_cells(hash, cookie, mover->move(mover, bucket));
 }
 
@@ -397,7 +396,7 @@ static size_t scan_bucket(const struct dir_hash *hash, const struct dir_bucket *
     uint64_t cut = UINT64_MAX;
     dir_bucket_prefetch(bucket);
     for (size_t i = 0; i < bucket->count; i++) {
-        struct dentry *dentry = dir_bucket_entries(bucket)[i];
+        struct dentry *dentry = dir_bucket_get(bucket, i);
         uint64_t cookie = cookie_of(hash, dentry);
         if (cookie <= after || cookie >= cut)
             continue;
@@ -444,7 +443,7 @@ struct dentry *dir_hash_next(const struct dir_hash *hash, const struct dentry *p
     for (; hash->count && cell < cell_count(hash); at = 0) {
         const struct dir_bucket *bucket = cells_of(hash)[cell];
         if (at < bucket->count)
-            return dir_bucket_entries(bucket)[at];
+            return dir_bucket_get(bucket, at);
         cell = (cell | (cells_per_bucket(hash, bucket->depth) - 1)) + 1;
     }
     return NULL;
@@ -461,12 +460,11 @@ size_t dir_hash_collect(const struct dir_hash *hash, unsigned bits, size_t prefi
     size_t count = 0, last = cell_of(hash, (prefix + 1) * span - 1);
     for (size_t cell = cell_of(hash, prefix * span); hash->count && cell <= last;) {
         const struct dir_bucket *bucket = cells_of(hash)[cell];
-        struct dentry **entries = dir_bucket_entries(bucket);
         for (size_t i = 0; i < bucket->count; i++) {
-            if (bucket->depth < bits && dir_hash_prefix(hash, entries[i], bits) != prefix)
+            if (bucket->depth < bits && dir_hash_prefix(hash, dir_bucket_get(bucket, i), bits) != prefix)
                 continue;
             if (list)
-                list[count] = entries[i];
+                list[count] = dir_bucket_get(bucket, i);
             count++;
         }
         cell += cells_per_bucket(hash, bucket->depth);

@@ -13,7 +13,7 @@ struct shape {
 };
 
 static const struct shape shapes[] = {
-    {"key", 10, 64, 0, 135},
+    {"key", 10, 64, 0, 129},
     {"key with a time to live", 10, 64, TTL, 165},
     {"overwritten key", 10, 64, OVERWRITTEN, 150},
     {"key of another user", 10, 64, OTHER_OWNER, 150},
