@@ -60,13 +60,17 @@ static bool ranges_overlap(const struct kv_request *one, const struct kv_request
 void lock_calls_record_grant(struct lock_calls *calls, const struct lock_call *call, struct held_locks *held)
 {
     struct lock_call *other;
+    bool is_later = false;
     held_locks_record(held, call->request);
     TAILQ_FOREACH(other, calls, link) {
+        is_later |= other == call;
         if (ranges_overlap(other->request, call->request))
             other->conflicts = 0;
         if (!may_convert(other->request, call->request))
             continue;
         other->is_superseded = other->has_unrecorded_grant = true;
-        held_locks_record_conversion(held, other->request);
+        /* An earlier request for a range may have failed. If it is granted, its reply records the downgrade. */
+        if (is_later || !(other->request->options & KV_OPT_OFFSET))
+            held_locks_record_conversion(held, other->request);
     }
 }

@@ -39,7 +39,7 @@ struct lock_call {
     unsigned retries, queue_retries;
 };
 
-TAILQ_HEAD(lock_calls, lock_call);
+TAILQ_HEAD(lock_calls, lock_call); /* in the order in which they were sent */
 
 /* Call this each time the request is sent, including retries. */
 void lock_calls_add(struct lock_calls *calls, struct lock_call *call, const struct kv_request *request);
@@ -50,6 +50,12 @@ void lock_calls_remove(struct lock_calls *calls, struct lock_call *call);
 void lock_calls_record_unlock(struct lock_calls *calls, const struct kv_request *unlock);
 /* Validates a grant. Returns false if the request must be sent again. */
 bool lock_calls_check_grant(struct lock_call *call, struct held_locks *held);
+/* Returns whether a request that met a conflict must be sent again, because the owner may have been granted the lock
+ * since. Failing would release that lock. */
+static inline bool lock_calls_is_conflict_outdated(const struct lock_call *call)
+{
+    return call->is_superseded && call->has_unrecorded_grant;
+}
 /* Call this as soon as a grant arrives. A shared record lock has downgraded the owner's exclusive locks in its range,
  * even if the mount accepts the grant later or never. */
 void lock_calls_record_downgrade(struct lock_calls *calls, const struct kv_request *granted, struct held_locks *held);

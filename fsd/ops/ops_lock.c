@@ -81,7 +81,8 @@ static const struct kv_request *complete_lock(struct fs_call *call, int rc, cons
         if (rc != KV_LOCKLOST || call->lock.has_unrecorded_grant)
             lock_release_unlock(release, &unlock);
         kernel_reply_error(call->req, EIO);
-    } else if (rc == -EAGAIN && lock_release_should_retry(release, call->req, request, &call->lock)) {
+    } else if (rc == -EAGAIN && (lock_calls_is_conflict_outdated(&call->lock) ||
+                                 lock_release_should_retry(release, call->req, request, &call->lock))) {
         return request;
     } else if (rc) {
         fail_lock(call, rc);

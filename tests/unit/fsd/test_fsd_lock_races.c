@@ -258,6 +258,38 @@ static void flock_is_not_recorded_while_a_waiting_request_can_convert_it(void **
     close_handles();
 }
 
+static void late_conflict_does_not_release_a_later_flock_grant(void **state)
+{
+    (void)state;
+    kind = LOCK_FLOCK;
+    open_handles();
+    lock_on_other_host(F_WRLCK, 0);
+    send_lock(0, FUSE_SETLK, F_RDLCK, 0, 0);
+    execute_all();
+    lock_on_other_host(F_UNLCK, 0);
+    send_lock(0, FUSE_SETLK, F_WRLCK, 0, 0);
+    execute_all();
+    deliver_reply(1, false);
+    drain();
+    assert_true(locks_is_held_by(&table, ID, &session) && locks_has(&release.held.locks, ID));
+    close_handles();
+}
+
+static void failed_shared_request_leaves_a_later_range_exclusive(void **state)
+{
+    (void)state;
+    kind = LOCK_POSIX;
+    open_handles();
+    lock_on_other_host(F_WRLCK, 1);
+    send_lock(0, FUSE_SETLKW, F_RDLCK, 0, 1);
+    send_lock(0, FUSE_SETLK, F_WRLCK, 0, 0);
+    drain();
+    interrupt_oldest();
+    drain();
+    assert_non_null(locks_test(&release.held.locks, ID, &(struct lock_spec){.kind = kind, .shared = true}));
+    close_handles();
+}
+
 static void downgraded_range_is_shared_while_its_grant_awaits_the_attributes(void **state)
 {
     (void)state;
@@ -374,6 +406,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         LOCK_TEST(flock_grants_accepted_in_reverse_order_lose_no_lock),
         LOCK_TEST(flock_is_not_recorded_while_a_waiting_request_can_convert_it),
+        LOCK_TEST(late_conflict_does_not_release_a_later_flock_grant),
+        LOCK_TEST(failed_shared_request_leaves_a_later_range_exclusive),
         LOCK_TEST(downgraded_range_is_shared_while_its_grant_awaits_the_attributes),
         LOCK_TEST(exclusive_grant_is_not_recorded_after_its_downgrade),
         LOCK_TEST(conflicts_with_successive_locks_do_not_add_up),
