@@ -190,9 +190,11 @@ static struct inode *place(struct inode *inode, struct mem *mem, const struct la
 static struct inode *reshape(struct inode *inode, struct mem *mem, struct layout *layout)
 {
     char *old_block = layout->block;
-    size_t len = layout->inline_len;
+    size_t len = layout->inline_len, name_len = inode->dentry.name_len;
     bool is_pinned = inode_nlink(inode) > INODE_MOVABLE_LINKS_MAX;
-    if (is_pinned ? len < INODE_LONG_INLINE : !is_block_cheaper(inode->dentry.name_len, layout->flags, len))
+    if (is_pinned
+            ? len < INODE_LONG_INLINE || file_bytes(name_len, layout->flags, len, false) <= malloc_usable_size(inode)
+            : !is_block_cheaper(name_len, layout->flags, len))
         layout->block = NULL;
     else if (!fits_closely(len, malloc_usable_size(old_block)) && !(layout->block = mem_alloc(mem, len)))
         return NULL;
