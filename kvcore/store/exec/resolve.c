@@ -39,6 +39,7 @@ static bool only_observes(const struct exec *exec)
     case KV_OP_TTL:
         return true;
     case KV_OP_STAT:
+    case KV_OP_LS:
     case KV_OP_GETXATTR:
     case KV_OP_LISTXATTR:
         return request->inode.kind == KV_REF_KEY;

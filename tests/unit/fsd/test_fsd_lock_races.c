@@ -280,11 +280,14 @@ static void failed_shared_request_leaves_a_later_range_exclusive(void **state)
     (void)state;
     kind = LOCK_POSIX;
     open_handles();
-    lock_on_other_host(F_WRLCK, 1);
-    send_lock(0, FUSE_SETLKW, F_RDLCK, 0, 1);
-    send_lock(0, FUSE_SETLK, F_WRLCK, 0, 0);
-    drain();
+    lock_on_other_host(F_WRLCK, 0);
+    send_lock(0, FUSE_SETLKW, F_RDLCK, 0, 0);
+    execute_all();
     interrupt_oldest();
+    lock_on_other_host(F_UNLCK, 0);
+    send_lock(0, FUSE_SETLK, F_WRLCK, 0, 0);
+    execute_all();
+    deliver_reply(1, false);
     drain();
     assert_non_null(locks_test(&release.held.locks, ID, &(struct lock_spec){.kind = kind, .shared = true}));
     close_handles();

@@ -69,7 +69,7 @@ static bool is_idle(const char *name)
     return lrulfu_idleness(&cache.store.evict.lrulfu, tree_lookup(cache.store.state.tree->root, bytes_of(name))) > 0;
 }
 
-static void inspecting_a_key_is_no_use_of_it(void **state)
+static void inspecting_a_key_does_not_count_as_an_access(void **state)
 {
     (void)state;
     static const char *const inspections[] = {"TYPE k",
@@ -92,6 +92,7 @@ static void inspecting_a_key_is_no_use_of_it(void **state)
             assert_int_not_equal(redis(inspections[i])[0], '-');
         DO(TTL, ref);
         DO(STAT, ref);
+        assert_int_equal(RUN(LS, ref), -ENOTDIR);
         DO(EXISTS, ref, .inodes = &ref, .inode_count = 1);
         assert_true(is_idle("k"));
         redis(uses[use]);
@@ -457,7 +458,7 @@ static void the_xattrs_of_a_renamed_key_are_admitted(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(inspecting_a_key_is_no_use_of_it, setup_lru, teardown),
+        cmocka_unit_test_setup_teardown(inspecting_a_key_does_not_count_as_an_access, setup_lru, teardown),
         TEST(a_key_is_the_file_of_its_path),
         TEST(a_read_writes_no_record),
         TEST(a_transaction_is_one_record_and_sees_its_own_writes),
