@@ -190,7 +190,7 @@ size_t dir_scan(const struct dir *dir, uint64_t after, struct dir_scan_entry *fo
 {
     if (index_of(dir))
         return dir_hash_scan(&dir->index->hash, after, found, max);
-    struct dir_scan_entry both[2];
+    struct dir_scan_entry both[2] = {0};
     size_t count = 0;
     for (struct dentry *dentry = NULL; (dentry = dir_next(dir, dentry));) {
         both[count] = (struct dir_scan_entry){dir_cookie(dir, dentry_name(dentry)), dentry};
