@@ -48,12 +48,13 @@ static bool run_slice(struct defragmenter *defragmenter, struct tree *tree, uint
 }
 
 /* Moving few blocks can free many sparse slabs, so only a pass that has moved almost nothing proves that much waste is
- * unmovable. */
-static uint64_t estimate_unmovable(uint64_t moved_bytes, uint64_t least_bytes, uint64_t tolerance)
+ * unmovable. Otherwise the estimate rises in steps, so that the passes still end. */
+static uint64_t estimate_unmovable(const struct defragmenter *defragmenter, uint64_t tolerance)
 {
-    if (moved_bytes < tolerance / 16)
-        return least_bytes;
-    return moved_bytes < tolerance ? MIN(least_bytes, tolerance) : 0;
+    uint64_t moved = defragmenter->mover.moved_bytes - defragmenter->moved_before_pass;
+    if (moved < tolerance / 16)
+        return defragmenter->least_bytes;
+    return moved < tolerance ? MIN(defragmenter->least_bytes, defragmenter->unmovable_bytes + tolerance) : 0;
 }
 
 bool defragmenter_run(struct defragmenter *defragmenter, struct tree *tree, uint64_t limit_bytes)
@@ -74,8 +75,7 @@ bool defragmenter_run(struct defragmenter *defragmenter, struct tree *tree, uint
     defragmenter->is_running =
         run_slice(defragmenter, tree, is_over && waste > 2 * tolerance ? URGENT_SLICE_NS : SLICE_NS);
     if (!defragmenter->is_running) {
-        uint64_t moved = defragmenter->mover.moved_bytes - defragmenter->moved_before_pass;
-        defragmenter->unmovable_bytes = estimate_unmovable(moved, defragmenter->least_bytes, tolerance);
+        defragmenter->unmovable_bytes = estimate_unmovable(defragmenter, tolerance);
         defragmenter->moved_before_pass = defragmenter->mover.moved_bytes;
     }
     return true;
