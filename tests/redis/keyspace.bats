@@ -195,8 +195,8 @@ END
 @test "eviction leaves no transient directories, and a full store can be flushed" {
     is_long
     start --maxmemory 4mb --maxmemory-policy allkeys-lru
-    fill 'page/%g/body' 15000 -n 1
-    [ "$(rcli -n 1 dbsize)" -lt 15000 ]
+    fill 'page/%g/body' 25000 -n 1
+    [ "$(rcli -n 1 dbsize)" -lt 25000 ]
     has_no_empty_page() { [ "$(kv ls @db1/page | wc -l)" = "$(rcli -n 1 dbsize)" ]; }
     wait_until has_no_empty_page
     kv config set maxmemory-policy noeviction
