@@ -71,7 +71,7 @@ has_size() { [ "$(df_mib size "$2")" -eq "$1" ]; }
     for name in "${names[@]}"; do fill "$name" 100; done
     ln "$M/${names[0]}/k0" "$M/${names[15]}/link"
     wait_until warns_of "\`kv cluster rebalance --by memory\` moves"
-    on n1a config --node set maxmemory 7mb
+    on n1a config --node set maxmemory 6800kb
     wait_until exits 0 '"remedy": ?"[^"]*Other shards have room' kv top --json -n 1
     on n1a config --node set maxmemory 16mb
     map=$(cluster_status .map)
