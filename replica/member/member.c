@@ -246,13 +246,15 @@ static void set_own_address(const struct member *member, struct membership *memb
 }
 
 /* Returns whether this disconnected member has left the shard, or another member is connected from its address. In the
- * second case the member has lost its disk, and its id will not return. */
+ * second case the member has lost its disk, and its id will not return. A node that disconnects just before its first
+ * admission is gone too: its address is unknown, so a restarted primary would wait for it and could never poll it. */
 static bool is_gone(const struct member *member, const struct membership *membership, uint32_t at)
 {
     const struct shard_config *config = &membership->config;
+    const struct shard_member *before = shard_config_find(&member->shard.config, config->members[at].node);
     struct member_replica replica;
     if (config->members[at].in_sync)
-        return false;
+        return !membership->addresses[at][0] && !(before && before->in_sync);
     for (uint32_t i = 0; i < config->count; i++)
         if (member->host->find_replica(member->host, config->members[i].node, &replica) &&
             strcmp(replica.address, membership->addresses[at]) == 0)
