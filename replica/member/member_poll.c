@@ -206,6 +206,7 @@ static void on_start(struct member *member)
 {
     struct member_poll *poll = &member->poll;
     struct election_result result;
+    bool must_wait = awaits_promotion(member); /* that wait also elapses while the election is blocked */
     election_after_restart(poll->replies, poll->reply_count, member_random(member), &result);
     if (result.outcome == ELECTION_BLOCKED) {
         if (strncmp(poll->awaited, result.errmsg.text, sizeof poll->awaited - 1) != 0)
@@ -213,7 +214,7 @@ static void on_start(struct member *member)
         errmsg_copy(&result.errmsg, poll->awaited, sizeof poll->awaited);
         return;
     }
-    if (result.outcome == ELECTION_ELECTED && awaits_promotion(member))
+    if (result.outcome == ELECTION_ELECTED && must_wait)
         return;
     poll->awaited[0] = '\0';
     member_install_membership(member, &result.membership, result.may_lose_writes);
