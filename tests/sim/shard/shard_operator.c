@@ -168,11 +168,14 @@ static void allow_truncation(int at)
     (void)member_allow_truncation(&sim.nodes[at].member);
 }
 
+/* A node that has been removed from the membership does not count, because it cannot be elected. */
 static bool are_all_outdated(void)
 {
-    for (int i = 0; i < sim.node_count; i++)
-        if (!is_running(i) || sim.nodes[i].member.file.state != DISK_OUTDATED)
+    for (uint32_t i = 0; i < sim.membership->config.count; i++) {
+        int at = sim_node_of(sim.membership->config.members[i].node);
+        if (!is_running(at) || sim.nodes[at].member.file.state != DISK_OUTDATED)
             return false;
+    }
     return true;
 }
 
@@ -186,6 +189,6 @@ void sim_operator_repair(void)
     if (sim.now_ms >= promote_ms && are_all_outdated()) {
         promote_ms = sim.now_ms + PROMOTE_AFTER_MS;
         sim.is_forced = true;
-        sim_promote(0, true);
+        sim_promote(sim_node_of(sim.membership->config.members[0].node), true);
     }
 }
