@@ -254,3 +254,23 @@ void shard_sim_run(uint64_t seed, enum shard_bug bug, bool traces, struct shard_
     ret_result->counts.virtual_ms = (uint64_t)sim.now_ms;
     sim_sentinels_close();
 }
+
+void shard_sim_run_script(const struct shard_script *script, uint64_t seed, struct shard_result *ret_result)
+{
+    *ret_result = (struct shard_result){0};
+    sim_reset(seed);
+    sim.result = ret_result;
+    choose_settings(0, true);
+    sim.node_count = 3;
+    sim.sentinel_count = script->sentinel_count;
+    sim.min_in_sync = sim.sentinel_count ? 1 : 2;
+    choose_network();
+    sim.loss = sim.repeats = sim.slow = 0;
+    bootstrap_shard();
+    start_all();
+    sim_faults_begin(0);
+    sim_operator_begin();
+    script->run();
+    run_recovery_phase();
+    sim_sentinels_close();
+}

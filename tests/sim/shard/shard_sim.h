@@ -110,6 +110,18 @@ struct shard_result {
 /* Runs one simulation. With `traces`, prints its history. */
 void shard_sim_run(uint64_t seed, enum shard_bug bug, bool traces, struct shard_result *ret_result);
 
+/* A fixed sequence of faults that replaces the fault phase. */
+struct shard_script {
+    const char *name;
+    int sentinel_count;
+    void (*run)(void);
+};
+
+extern const struct shard_script shard_scripts[]; /* ends with a zeroed entry */
+
+/* Runs a script with default settings. The seed varies only the timing. */
+void shard_sim_run_script(const struct shard_script *script, uint64_t seed, struct shard_result *ret_result);
+
 const struct shard_bug_info *shard_bug_info(enum shard_bug bug);
 
 #endif

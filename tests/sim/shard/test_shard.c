@@ -1,4 +1,4 @@
-/* Tests of replication. The first two simulate whole shards (shard_sim.h): the real code must pass every seed, and each
+/* Tests of replication. The first three simulate whole shards (shard_sim.h): the real code must pass every seed, and each
  * injected bug must be detected. The others give a single member input that the simulator does not produce.
  */
 #include "replica/sync/shard.h"
@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-enum { CORRECT_SEEDS = 200, BUG_SEEDS = 3000 };
+enum { CORRECT_SEEDS = 200, SCRIPT_SEEDS = 3, BUG_SEEDS = 3000 };
 
 static void a_shard_loses_and_duplicates_no_write(void **state)
 {
@@ -22,6 +22,20 @@ static void a_shard_loses_and_duplicates_no_write(void **state)
         shard_sim_run(seed, SHARD_NO_BUG, false, &result);
         if (result.violation[0])
             fail_msg("seed %llu: %s", (unsigned long long)seed, result.violation);
+    }
+}
+
+static void a_shard_recovers_from_each_script(void **state)
+{
+    struct rng rng = rng_start("test_shard");
+    struct shard_result result;
+    (void)state;
+    for (const struct shard_script *script = shard_scripts; script->name; script++) {
+        for (int i = 0; i < SCRIPT_SEEDS; i++) {
+            shard_sim_run_script(script, rng_next(&rng), &result);
+            if (result.violation[0])
+                fail_msg("%s: %s", script->name, result.violation);
+        }
     }
 }
 
@@ -666,6 +680,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_shard_loses_and_duplicates_no_write),
+        cmocka_unit_test(a_shard_recovers_from_each_script),
         cmocka_unit_test(every_injected_bug_is_detected),
         cmocka_unit_test(an_impossible_acknowledgement_changes_nothing),
         cmocka_unit_test(an_implausibly_large_epoch_is_not_promised),

@@ -1,0 +1,122 @@
+/* Scripted fault phases, for sequences that random faults produce only once in many thousand runs. Each script starts
+ * with a healthy shard of three nodes whose primary is n0, and the usual recovery phase follows it.
+ */
+#include "tests/sim/shard/shard_internal.h"
+
+/* Advances the time until the condition holds, which must happen within the fault phase. */
+#define AWAIT(condition)                                                                                               \
+    while (!(condition) && advance_or_fail(#condition))                                                                \
+    continue
+
+static bool advance_or_fail(const char *condition)
+{
+    if (sim.now_ms >= FAULT_PHASE_MS)
+        sim_fail("the script timed out waiting for %s", condition);
+    sim_advance_1ms();
+    return !sim.result->violation[0];
+}
+
+static void pass(int64_t ms)
+{
+    int64_t end_ms = sim.now_ms + ms;
+    AWAIT(sim.now_ms >= end_ms);
+}
+
+static void kill_node(int at) { sim_end_process(at, true, FAULT_PHASE_MS); }
+static void start_node(int at) { sim_schedule(sim.now_ms, &(struct message){.kind = START, .to = at}); }
+static const struct shard_member *entry_of(int at) { return shard_config_find(&sim.membership->config, sim_id_of(at)); }
+static bool is_in_sync(int at) { return entry_of(at) && entry_of(at)->in_sync; }
+
+static void await_writes(void)
+{
+    int64_t start_ms = sim.now_ms;
+    AWAIT(sim.written_ms > start_ms + 300 && (!sim.sentinel_count || sim_sentinels_agree()));
+}
+
+/* The primary removes n2 from the membership, because n1 connects from the address of n2. */
+static void displace_n2(void)
+{
+    await_writes();
+    kill_node(1);
+    kill_node(2);
+    sim_swap_addresses(1, 2);
+    start_node(1);
+    AWAIT(!entry_of(2) && is_in_sync(1));
+}
+
+/* The connection closes between the acknowledgement that qualifies n2 and the tick that would admit it. */
+static void disconnect_before_admission(void)
+{
+    const struct link *link = &sim.nodes[0].links[2];
+    displace_n2();
+    start_node(2);
+    AWAIT(link->id && link->ack.matched >= sim.nodes[0].member.shard.committed);
+    sim_on_node(0, &(struct message){.kind = DISCONNECT, .from = 2, .op = link->id, .reply_run = link->run});
+    kill_node(2);
+    pass(SHARD_TICK_MS + 1);
+    kill_node(0);
+}
+
+/* The promise of a failed `kv promote` must not delay an election that has already waited longer for a member. */
+static void restart_after_failed_promotion(void)
+{
+    struct member_status status;
+    await_writes();
+    sim_end_process(0, false, FAULT_PHASE_MS);
+    kill_node(2);
+    pass(2 * SHARD_LEASE_MS);
+    const struct status_request request = {.epoch = 2 * ELECTION_PROMOTION_EPOCHS, .membership = *sim.membership};
+    member_handle_status_request(&sim.nodes[1].member, &request, sim_clock_ms(1), &status);
+    start_node(0);
+    pass(4000);
+    start_node(2);
+    pass(2000);
+    if (sim.membership->config.epoch <= request.epoch)
+        sim_fail("the election still waits for a promotion that has failed");
+}
+
+/* Both members end up outdated, so the shard needs `kv promote --force`. n2 is not outdated, but is no member. */
+static void outdate_all_members(void)
+{
+    displace_n2();
+    kill_node(1);
+    await_writes();
+    sim_take_image(0);
+    uint64_t incarnation = entry_of(0)->incarnation;
+    sim_end_process(0, true, sim.now_ms + 1);
+    AWAIT(entry_of(0)->incarnation != incarnation);
+    sim_restore_image(IMAGE_FILES, sim.now_ms + 1);
+    AWAIT(sim.nodes[0].member.file.state == DISK_OUTDATED);
+    sim_cut_off(1, FIRST_CLIENT, ENDPOINTS, FAULT_PHASE_MS); /* a write at n1 would make the logs diverge */
+    start_node(1);
+    AWAIT(sim.nodes[1].member.file.state == DISK_OUTDATED);
+}
+
+/* Cuts the power as if no periodic sync had run since `synced`. */
+static void lose_records_after(int at, uint32_t synced)
+{
+    sim_end_process(at, false, sim.now_ms + 1);
+    sim.nodes[at].disk.tail = sim.nodes[at].disk.synced = synced;
+}
+
+/* The second member of the in-sync set loses power as soon as the first has rebooted and elected it. */
+static void cut_power_in_turn(void)
+{
+    await_writes();
+    kill_node(1);
+    AWAIT(!is_in_sync(1));
+    uint32_t synced = sim.top;
+    await_writes();
+    lose_records_after(0, synced);
+    AWAIT(sim_primary() == 2);
+    lose_records_after(2, synced);
+    AWAIT(sim.membership->config.cause == CAUSE_UNCLEAN_FAILOVER);
+}
+
+const struct shard_script shard_scripts[] = {
+    {"a new member disconnects before its admission", 0, disconnect_before_admission},
+    {"the primary reboots after a failed promotion", 0, restart_after_failed_promotion},
+    {"all members are outdated, but a former member is not", 3, outdate_all_members},
+    {"the in-sync members lose power in turn", 0, cut_power_in_turn},
+    {0},
+};
