@@ -190,10 +190,13 @@ static uint64_t disk_space(struct store_storage *backing)
     return engine->has_writer ? disk_budget_for_data(&engine->snapshots.budget) : UINT64_MAX;
 }
 
+enum disk_health engine_disk_health(const struct engine *engine) { return engine->snapshots.disk_monitor.health; }
+
 static void describe(struct store_info_source *source, struct node_condition *condition)
 {
     const struct engine *engine = container_of(source, struct engine, info);
     condition->log_error = engine->has_writer ? aof_writer_error(&engine->writer) : 0;
+    condition->disk_health = engine_disk_health(engine);
 }
 
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
@@ -212,6 +215,9 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
                  "Log records replayed at startup.");
     fields_gauge(fields, "persistence.torn_bytes", loading ? 0 : recovery->torn_bytes,
                  "Torn log tail that was discarded at startup.");
+    if (engine->disk)
+        fields_state(fields, "persistence.disk_health", disk_health_name(engine_disk_health(engine)), DISK_HEALTH_NAMES,
+                     "The state of the disk of the data directory.");
     if (engine->has_writer)
         aof_writer_add_info(&engine->writer, fields);
     if (engine->has_snapshots)

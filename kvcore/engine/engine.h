@@ -115,6 +115,8 @@ bool engine_is_copied(const struct engine *engine);
 /* Returns whether loading has proved that no write was lost. */
 bool engine_is_complete(const struct engine *engine);
 
+enum disk_health engine_disk_health(const struct engine *engine);
+
 /* Puts the live settings of `config` into effect. */
 void engine_configure(struct engine *engine, const struct store_config *config);
 

@@ -8,6 +8,7 @@
 #include <libgen.h>
 #include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
@@ -78,6 +79,7 @@ void daemon_init_process(void)
     stdio_fds_ensure_open();
     signal(SIGPIPE, SIG_IGN);
     signal(SIGUSR1, SIG_IGN);
+    setenv("UV_THREADPOOL_SIZE", "16", false); /* calls that wait for a hung disk must leave threads for other work */
 }
 
 void daemon_raise_file_limit(void)

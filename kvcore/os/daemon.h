@@ -36,8 +36,8 @@ int reload_signal_start(struct reload_signal *reload, uv_loop_t *loop, void (*on
 /* Ignores the signal from now on. Accepts a zeroed struct, which must stay valid until the loop has ended. */
 void reload_signal_close(struct reload_signal *reload);
 
-/* The first call of a daemon: opens any closed standard descriptor, ignores SIGPIPE, and ignores SIGUSR1 until there is
- * something to reload. */
+/* The first call of a daemon: opens any closed standard descriptor, ignores SIGPIPE, ignores SIGUSR1 until there is
+ * something to reload, and sizes the thread pool. */
 void daemon_init_process(void);
 
 /* Raises the soft limit on open files to the hard limit. */

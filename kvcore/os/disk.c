@@ -12,6 +12,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -239,7 +240,7 @@ int disk_system(const char *path, struct disk **ret_disk)
     struct system_disk *disk = malloc(sizeof *disk);
     if (!disk)
         return -ENOMEM;
-    *disk = (struct system_disk){.disk = {&system_ops}, .fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)};
+    *disk = (struct system_disk){.disk = {.ops = &system_ops}, .fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)};
     if (disk->fd < 0) {
         int rc = -errno;
         free(disk);
@@ -271,14 +272,46 @@ int64_t disk_read(struct disk_file *file, uint64_t offset, void *bytes, size_t l
     return file->disk->ops->read(file, offset, bytes, length);
 }
 
+/* Returns the call's entry in disk->calls, or NULL if older calls occupy all entries. */
+static _Atomic uint64_t *begin_call(struct disk *disk)
+{
+    uint64_t number = atomic_fetch_add(&disk->call_count, 1) + 1;
+    for (int i = 0; i < DISK_TRACKED_CALLS; i++) {
+        uint64_t unused = 0;
+        if (atomic_compare_exchange_strong(&disk->calls[i], &unused, number))
+            return &disk->calls[i];
+    }
+    return NULL;
+}
+
+static int end_call(_Atomic uint64_t *entry, int rc)
+{
+    if (entry)
+        atomic_store_explicit(entry, 0, memory_order_release);
+    return rc;
+}
+
+uint64_t disk_oldest_call(const struct disk *disk)
+{
+    uint64_t oldest = 0;
+    for (int i = 0; i < DISK_TRACKED_CALLS; i++) {
+        uint64_t number = atomic_load(&disk->calls[i]);
+        if (number && (!oldest || number < oldest))
+            oldest = number;
+    }
+    return oldest;
+}
+
 int disk_write(struct disk_file *file, uint64_t offset, const void *bytes, size_t length)
 {
-    return file->disk->ops->write(file, offset, bytes, length);
+    _Atomic uint64_t *call = begin_call(file->disk);
+    return end_call(call, file->disk->ops->write(file, offset, bytes, length));
 }
 
 int disk_allocate(struct disk_file *file, uint64_t offset, uint64_t length)
 {
-    return file->disk->ops->allocate(file, offset, length);
+    _Atomic uint64_t *call = begin_call(file->disk);
+    return end_call(call, file->disk->ops->allocate(file, offset, length));
 }
 
 int disk_truncate(struct disk_file *file, uint64_t size) { return file->disk->ops->truncate(file, size); }
@@ -287,12 +320,23 @@ int disk_birth_time(struct disk_file *file, int64_t *ret_time_ns)
 {
     return file->disk->ops->birth_time(file, ret_time_ns);
 }
-int disk_sync(struct disk_file *file) { return file->disk->ops->sync(file); }
+
+int disk_sync(struct disk_file *file)
+{
+    _Atomic uint64_t *call = begin_call(file->disk);
+    return end_call(call, file->disk->ops->sync(file));
+}
 
 int disk_rename(struct disk *disk, const char *from, const char *to) { return disk->ops->rename(disk, from, to); }
 int disk_remove(struct disk *disk, const char *name) { return disk->ops->remove(disk, name); }
 
 int disk_list(struct disk *disk, disk_on_name *on_name, void *user) { return disk->ops->list(disk, on_name, user); }
-int disk_sync_names(struct disk *disk) { return disk->ops->sync_names(disk); }
+
+int disk_sync_names(struct disk *disk)
+{
+    _Atomic uint64_t *call = begin_call(disk);
+    return end_call(call, disk->ops->sync_names(disk));
+}
+
 uint64_t disk_free_bytes(struct disk *disk) { return disk->ops->free_bytes(disk); }
 uint64_t disk_boot_id(struct disk *disk) { return disk->ops->boot_id(disk); }

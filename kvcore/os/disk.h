@@ -55,8 +55,12 @@ struct disk_ops {
     void (*free)(struct disk *disk);
 };
 
+enum { DISK_TRACKED_CALLS = 16 };
+
 struct disk {
     const struct disk_ops *ops;
+    /* For disk_oldest_call: the number of calls so far, and the numbers of those in progress. */
+    _Atomic uint64_t call_count, calls[DISK_TRACKED_CALLS];
 };
 
 /* Opens an existing directory in the real file system. */
@@ -89,6 +93,9 @@ int disk_remove(struct disk *disk, const char *name);
  * modified during the listing. */
 int disk_list(struct disk *disk, disk_on_name *on_name, void *user);
 int disk_sync_names(struct disk *disk);
+/* Returns a number that identifies the oldest write, allocation or sync in progress in any thread, or 0 if there is
+ * none. Does not block. */
+uint64_t disk_oldest_call(const struct disk *disk);
 /* Returns the free space in bytes, or UINT64_MAX if unknown. */
 uint64_t disk_free_bytes(struct disk *disk);
 /* Returns an id for the current boot and mount, or 0 if unknown. While the id is unchanged, no written data has been

@@ -45,6 +45,10 @@ bool readiness_of_node(const struct node_condition *node, struct errmsg *reason)
         return fail(reason, "the replica has not been admitted to its shard", node->detail);
     if (node->log_error)
         return fail(reason, "the log cannot be written", error_text(node->log_error));
+    if (node->disk_health != DISK_HEALTHY) {
+        errmsg_set(reason, 0, "the disk is %s", disk_health_name(node->disk_health));
+        return false;
+    }
     if (is_set(node->suspended_reason))
         return fail(reason, node->suspended_reason, NULL);
     return node->role == READINESS_REPLICA ? check_replica(node, reason) : check_primary(node, reason);

@@ -8,6 +8,7 @@
 #define KV_TOPOLOGY_READINESS_H
 
 #include "kvcore/base/errmsg.h"
+#include "kvcore/os/disk_health.h"
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -19,7 +20,8 @@ enum readiness_link { READINESS_LINK_DOWN, READINESS_LINK_FULL_SYNC, READINESS_L
 struct node_condition {
     bool is_stopping, is_loading;
     unsigned loaded_percent;
-    int log_error;                /* the error that keeps the log from being written, or 0 */
+    int log_error; /* the error that keeps the log from being written, or 0 */
+    enum disk_health disk_health;
     const char *suspended_reason; /* why a standalone node rejects all requests */
     enum readiness_role role;
     const char *detail; /* what replication knows about the cause of its problem */

@@ -279,6 +279,7 @@ static void on_timer(uv_timer_t *timer)
     if (snapshots->store->loading) /* a replica is about to reload its data */
         return;
     snapshots_update_budget(snapshots);
+    snapshots_sample_disk(snapshots);
     if (snapshots->current || snapshots->working || reclaim_if_short(snapshots))
         return;
     enum snapshot_reason reason = snapshots_due(&snapshots->policy, current_state(snapshots), now_ms(snapshots));

@@ -36,6 +36,7 @@
 #include "kvcore/engine/writer/disk_budget.h"
 #include "kvcore/engine/writer/retention.h"
 #include "kvcore/engine/writer/session_walk.h"
+#include "kvcore/os/disk_health.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 
 #include <stdatomic.h>
@@ -137,7 +138,9 @@ struct snapshots {
     bool working;
     int work_rc;
     int open_handles;
-    int end_error; /* after closing: 0, or why the final snapshot failed */
+    struct disk_monitor disk_monitor;
+    uint64_t rejected_bytes; /* size of the last write that was rejected, until there is space for it */
+    int end_error;           /* after closing: 0, or why the final snapshot failed */
     void (*on_closed)(void *user);
     void *user;
 };
@@ -160,6 +163,9 @@ uint64_t snapshots_overhead_max(const struct snapshots *snapshots);
 
 /* Queries the file system, and updates snapshots->budget. */
 void snapshots_update_budget(struct snapshots *snapshots);
+
+/* Updates snapshots->disk_monitor from the budget and the log. Call this every SNAPSHOTS_PERIOD_MS. */
+void snapshots_sample_disk(struct snapshots *snapshots);
 
 /* Call this when a snapshot has ended. Takes space for the next one back from the log if necessary: the data may have
  * grown meanwhile, and the log may have preallocated all space that the last snapshot did not need. */

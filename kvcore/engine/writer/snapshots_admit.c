@@ -12,7 +12,8 @@ enum {
     LOG_INTERVAL_MS = 60000,
     RECHECK_DIVISOR = 8, /* this fraction of the remaining space may be used before the next check */
     ROUNDED_BYTES = 8192,
-    CACHED_REPLY_BYTES = 256, /* estimated size of a short cached reply (session_log.h) */
+    ORDINARY_WRITE_BYTES = 1 << 20, /* a disk that rejects only larger writes is not full */
+    CACHED_REPLY_BYTES = 256,       /* estimated size of a short cached reply (session_log.h) */
 };
 
 uint64_t snapshots_overhead_max(const struct snapshots *snapshots)
@@ -213,7 +214,40 @@ int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t
     }
     if (!fits || !admits) {
         snapshots->writer->full |= fits; /* a snapshot frees space, whatever has used it up */
+        snapshots->rejected_bytes = data_bytes < ORDINARY_WRITE_BYTES ? data_bytes : ORDINARY_WRITE_BYTES;
         return reject(snapshots, fits, reply);
     }
     return 0;
+}
+
+/* Returns the error that a write would get now, or 0. Needs no write, so it also works on a replica. */
+static int probe_admission(struct snapshots *snapshots)
+{
+    const struct aof_writer *writer = snapshots->writer;
+    struct disk_budget budget = snapshots->budget;
+    uint64_t bytes = snapshots->rejected_bytes ? snapshots->rejected_bytes : ROUNDED_BYTES;
+    bool fits = disk_budget_fits(&budget, bytes);
+    if (aof_writer_error(writer) < 0)
+        return aof_writer_error(writer);
+    if (budget.free < UINT64_MAX) { /* admission releases the preallocated space if necessary */
+        budget.free += budget.preallocated;
+        budget.preallocated = 0;
+    }
+    if (!fits || !disk_budget_admits(&budget, bytes, bytes, AOF_WRITER_RESERVE_BYTES))
+        return -ENOSPC;
+    snapshots->rejected_bytes = 0;
+    /* The free space does not show a quota. */
+    return writer->last_error ? aof_reserve(writer->aof, ROUNDED_BYTES + AOF_WRITER_RESERVE_BYTES) : 0;
+}
+
+void snapshots_sample_disk(struct snapshots *snapshots)
+{
+    struct disk_monitor *monitor = &snapshots->disk_monitor;
+    enum disk_health before = monitor->health;
+    disk_monitor_sample(monitor, disk_oldest_call(snapshots->disk), snapshots->writer ? probe_admission(snapshots) : 0,
+                        (int64_t)uv_now(snapshots->loop));
+    if (monitor->health != before && monitor->health != DISK_HEALTHY)
+        log_warning("the disk of the data directory is %s", disk_health_name(monitor->health));
+    else if (monitor->health != before)
+        log_info("the disk of the data directory has recovered");
 }
