@@ -229,7 +229,7 @@ cluster-faults: all
 # Simulates shards under virtual time. SEED=n is the first seed.
 SEEDS ?= 10000
 simulate: $(call test_programs,simulate$(addprefix _,$(filter cluster mount,$(KIND))))
-	@$< $(if $(and $(filter cluster mount,$(KIND)),$(SECONDS)),--seconds '$(SECONDS)','$(SEEDS)') '$(RUN_SEED)'
+	@$< $(if $(SECONDS),--seconds '$(SECONDS)','$(SEEDS)') '$(RUN_SEED)'
 
 # Not part of check, because it bootstraps whole Debian systems. RELEASES="trixie" selects some.
 check-packages: | packages
@@ -372,7 +372,7 @@ $(call test_programs,test_mount_sim simulate_mount): EXTRA_LIBS += $(FUSE_LIBS) 
 
 # tests/sim/models/paxos_bugs.c injects bugs into Paxos by wrapping these functions.
 $(call test_programs,test_paxos_search test_paxos_faults): EXTRA_LIBS += \
-	$(foreach name,acceptor_handle proposer_handle_reply members_drop file_save,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names
+	$(foreach name,acceptor_handle proposer_handle_reply members_drop save_run,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names
 $(FUZZERS): EXTRA_LIBS = -fsanitize=fuzzer $(FUSE_LIBS)
 # Benchmarks use the same allocator as the programs.
 $(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)

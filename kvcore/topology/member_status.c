@@ -48,7 +48,9 @@ int member_status_encode(struct buf *out, const struct member_status *status)
         rc = peer_codec_put_bytes(out, bytes_of(status->address));
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, status->used_bytes, status->max_bytes, status->max_is_derived);
-    return rc < 0 ? rc : peer_codec_put_expiry(out, status->tls_expiry);
+    if (rc == 0)
+        rc = peer_codec_put_expiry(out, status->tls_expiry);
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, status->disk_health, status->is_busy, status->is_synced);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -81,5 +83,10 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
     ret_status->max_bytes = decode_varint(&decode);
     ret_status->max_is_derived = decode_varint_to(&decode, 1);
     ret_status->tls_expiry = peer_codec_get_expiry(&decode);
+    if (!peer_codec_has_more(&decode))
+        return peer_codec_end(&decode);
+    ret_status->disk_health = (enum disk_health)decode_varint_to(&decode, DISK_HUNG);
+    ret_status->is_busy = decode_varint_to(&decode, 1);
+    ret_status->is_synced = decode_varint_to(&decode, 1);
     return peer_codec_end(&decode);
 }

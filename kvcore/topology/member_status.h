@@ -5,6 +5,7 @@
 #ifndef KV_TOPOLOGY_MEMBER_STATUS_H
 #define KV_TOPOLOGY_MEMBER_STATUS_H
 
+#include "kvcore/os/disk_health.h"
 #include "kvcore/tls/link.h"
 #include "kvcore/topology/membership.h"
 
@@ -49,6 +50,10 @@ struct member_status {
     uint64_t used_bytes, max_bytes; /* its data and its memory limit */
     bool max_is_derived;            /* the limit follows the available memory, because maxmemory is not set */
     struct tls_expiry tls_expiry;
+    /* The state of its disk; all 0 from a release that does not send it: */
+    enum disk_health disk_health;
+    bool is_busy;   /* its next step waits only for a sync: its own, a replica's or the register's */
+    bool is_synced; /* its log is durable up to `tail` */
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

@@ -29,6 +29,14 @@ static bool has_primary(const struct shard_config *config)
     return primary && primary->in_sync;
 }
 
+uint32_t shard_config_count_in_sync(const struct shard_config *config)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < config->count; i++)
+        count += config->members[i].in_sync;
+    return count;
+}
+
 const char *membership_address(const struct membership *membership, uint64_t node)
 {
     uint32_t i = index_of(&membership->config, node);

@@ -51,6 +51,8 @@ struct shard_config {
 /* Returns the member with this id, or NULL. */
 const struct shard_member *shard_config_find(const struct shard_config *config, uint64_t node);
 
+uint32_t shard_config_count_in_sync(const struct shard_config *config);
+
 struct sentinel_list {
     uint32_t count;
     char addresses[SENTINELS_MAX][MEMBER_ADDRESS_BYTES]; /* HOST:PORT */

@@ -38,4 +38,7 @@ int register_request_encode(struct buf *out, const struct register_request *requ
 int register_value_decode(struct bytes bytes, struct register_value *ret_value);
 int register_request_decode(struct bytes bytes, struct register_request *ret_request);
 
+/* How long a change of a register may wait for slow disks. */
+enum { REGISTER_SLOW_DISK_MS = 15000 };
+
 #endif

@@ -73,7 +73,7 @@ void replication_on_part_closed(void *user)
 static bool has_lease(void *user)
 {
     struct replication *replication = user;
-    bool is_valid = member_can_read(&replication->member, clock_now_ms());
+    bool is_valid = member_is_serving(&replication->member, clock_now_ms());
     replication->lease_expired |= !is_valid;
     return is_valid;
 }
@@ -112,12 +112,6 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
     for (uint32_t i = 0; i < config->count; i++)
         senders_retain_log(&replication->senders, config->members[i].node, before.index, clock_now_ms());
     return 0;
-}
-
-static int save(struct member_host *host)
-{
-    struct replication *replication = replication_of(host);
-    return shard_file_save(replication->engine->disk, &replication->member.file);
 }
 
 /* An error is ignored: the file then keeps an earlier commit position, which only protects fewer records. */
@@ -171,7 +165,17 @@ static void write_log(struct member_host *host, enum log_level level, const char
     log_line(level, "%s", text);
 }
 
-static bool is_loading(const struct member_host *host) { return engine_is_loading(replication_of(host)->engine); }
+/* A node that is leaving or closing must not act in its shard either. */
+static bool is_loading(const struct member_host *host)
+{
+    const struct replication *replication = replication_of(host);
+    return engine_is_loading(replication->engine) || replication->leave || replication->on_closed;
+}
+
+static enum disk_health disk_health(const struct member_host *host)
+{
+    return engine_disk_health(replication_of(host)->engine);
+}
 
 static bool has_primary(const struct member_host *host)
 {
@@ -193,8 +197,7 @@ static bool find_replica(const struct member_host *host, uint64_t node, struct m
     return link;
 }
 
-static const struct member_host host_functions = {.save = save,
-                                                  .save_committed = save_committed,
+static const struct member_host host_functions = {.save_committed = save_committed,
                                                   .restore_id = restore_id,
                                                   .stop = stop,
                                                   .sync = sync_log,
@@ -210,6 +213,7 @@ static const struct member_host host_functions = {.save = save,
                                                   .is_loading = is_loading,
                                                   .has_primary = has_primary,
                                                   .last_write = last_write,
+                                                  .disk_health = disk_health,
                                                   .find_replica = find_replica};
 
 static void release_replies(struct replication *replication)
@@ -245,16 +249,18 @@ static void schedule_commit_push(struct replication *replication)
 
 void replication_finish_step(struct replication *replication)
 {
+    replication_start_save(replication);
     if (!replication->member.in_shard)
         return;
     release_replies(replication);
-    if (replication->lease_expired && member_can_read(&replication->member, clock_now_ms())) {
+    if (replication->lease_expired && member_is_serving(&replication->member, clock_now_ms())) {
         replication->lease_expired = false;
         replication->server.on_lease_renewed(replication->server.user);
     }
     replication->engine->store.blocked_reason =
         replication->member.blocked_reason[0] ? replication->member.blocked_reason : NULL;
     if (member_is_primary(&replication->member)) {
+        replication_close_link(replication);
         schedule_commit_push(replication);
         return;
     }
@@ -297,9 +303,11 @@ static void on_log(void *user)
     struct log_end end = engine_log_end(replication->engine);
     if (replication->primary_link)
         primary_link_report_synced(replication->primary_link, engine_log_synced(replication->engine));
-    if (!member_is_primary(&replication->member) || !replication->member.shard.first_index)
+    if (!replication->member.in_shard || engine_is_loading(replication->engine))
         return;
     member_advance_log(&replication->member, end.index, engine_log_synced(replication->engine), clock_now_ms());
+    if (!member_is_primary(&replication->member) || !replication->member.shard.first_index)
+        return;
     replication_push(replication, false);
     replication_finish_step(replication);
 }
@@ -325,6 +333,11 @@ static void on_tick(uv_timer_t *timer)
     struct replication *replication = timer->data;
     replication_poll_switchover(replication);
     replication_identify_expire(replication, clock_now_ms());
+    replication_advance_leave(replication);
+    replication_retry_deferred(replication);
+    if (replication->leave)
+        return;
+    replication_start_save(replication);
     replication_search_tick(replication);
     replication_update_join_status(replication);
     if (!replication->member.in_shard || engine_is_loading(replication->engine))
@@ -402,13 +415,21 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
     return 0;
 }
 
-/* Starts a node that is not a member of any shard. */
-static int start_standalone(struct replication *replication, struct errmsg *errmsg)
+static void on_started_standalone(struct replication *replication, int rc, const struct status_request *notice)
 {
-    int rc = replication_leave(replication);
-    return rc < 0
-               ? errmsg_set(errmsg, rc, "the node belongs to no shard, and cannot start standalone: %s", error_text(rc))
-               : rc;
+    struct errmsg errmsg;
+    (void)notice;
+    if (rc == 0)
+        return;
+    errmsg_set(&errmsg, rc, "the node belongs to no shard, and cannot start standalone: %s", error_text(rc));
+    stop(&replication->host, errmsg.text);
+}
+
+/* Starts a node that is not a member of any shard. */
+static int start_standalone(struct replication *replication)
+{
+    replication_leave(replication, on_started_standalone);
+    return 0;
 }
 
 int replication_start(struct replication *replication, struct errmsg *errmsg)
@@ -433,11 +454,11 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
     }
     if (is_copy && replication->options.is_restored) {
         log_warning("this data directory is a copy of a member's: starting standalone, outside any shard");
-        return start_standalone(replication, errmsg);
+        return start_standalone(replication);
     }
     if (rc == -ENOENT && replication->engine->store.is_replica && !(replica_of && replica_of[0]))
         /* the first save of shard.conf never completed, so no replica was accepted */
-        return start_standalone(replication, errmsg);
+        return start_standalone(replication);
     if (rc == 0) {
         struct member_log log = replication_log(replication);
         /* an earlier run may have exited before recording the loss */
@@ -459,8 +480,10 @@ void replication_close(struct replication *replication, void (*on_closed)(void *
     replication->user = user;
     replication->closing += 4;
     replication_identify_expire(replication, INT64_MAX);
+    replication_reject_deferred(replication, -ECANCELED);
     if (replication->member.identity.committed_is_unsaved)
-        save_committed(&replication->host);
+        member_save(&replication->member);
+    replication_start_save(replication);
     engine_watch_log(replication->engine, NULL, NULL);
     liveness_observe((struct liveness_observer){0});
     store_remove_info_source(&replication->engine->store, &replication->info);

@@ -73,6 +73,18 @@ struct primary_progress {
     int64_t caught_up_ms; /* when this replica was last caught up */
 };
 
+/* The job in the thread pool that writes or removes shard.conf. */
+struct shard_file_job {
+    uv_work_t work;
+    struct shard_file file;
+    int rc;
+};
+
+enum leave_phase { LEAVE_NONE, LEAVE_DUE, LEAVE_REMOVING, LEAVE_PROMOTING };
+
+/* After an error, the node is still a member. `notice` tells the former shard that this node has left. */
+typedef void replication_on_left(struct replication *replication, int rc, const struct status_request *notice);
+
 struct replication {
     struct service service; /* registered with the server */
     struct store_info_source info;
@@ -102,6 +114,11 @@ struct replication {
     uint64_t link_primary;              /* id of the primary that primary_link is connected to or looking for */
     char join_status[ERROR_TEXT_BYTES]; /* the error that clients get while this node is joining */
     uint64_t link_incarnation;          /* the incarnation that primary_link sent in its sync request */
+    struct shard_file_job save;
+    bool is_bootstrapping; /* the node is saving the shard.conf of a new shard, and is still standalone */
+    enum leave_phase leave;
+    replication_on_left *on_left;
+    LIST_HEAD(deferred_requests, deferred_request) deferred; /* requests that wait for a save */
     struct suspension suspension;
     struct register_call register_calls[SENTINELS_MAX][2];
     uint64_t rejected_writes;   /* the engine's count of rejected writes at the last tick */

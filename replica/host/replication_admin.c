@@ -144,7 +144,12 @@ static void add_member(struct replication *replication, struct kv_fields *fields
     if (link && link->state == REPLICA_LINK_FULL_SYNC && link->snapshot_bytes)
         fields_number(fields, "copied_percent", link->ack.received * 100 / link->snapshot_bytes);
     fields_number(fields, "connected_s", link ? (uint64_t)(now_ms - link->connected_ms) / 1000 : 0);
-    if (link && link->blocked_reason[0])
+    enum disk_health health = is_self ? member_disk_health(&replication->member)
+                              : link  ? link->ack.disk_health
+                                      : DISK_HEALTHY;
+    if (health != DISK_HEALTHY)
+        fields_text(fields, "note", "its disk is %s", disk_health_name(health));
+    else if (link && link->blocked_reason[0])
         fields_text(fields, "note", "it cannot take over: %s", link->blocked_reason);
     else if (link && replication_explain_slow(replication, link, slow))
         fields_text(fields, "note", "%s", slow);
@@ -194,6 +199,18 @@ static bool is_in_slot_map(const struct replication *replication)
     return placement->map && slot_map_shard(placement->map, placement->number);
 }
 
+static void on_left(struct replication *replication, int rc, const struct status_request *notice)
+{
+    char text[ERROR_TEXT_BYTES] = "this node is standalone now, and keeps its data";
+    if (rc < 0) {
+        snprintf(text, sizeof text, "the node cannot leave its shard: %s", error_text(rc));
+    } else {
+        suspension_end(&replication->suspension);
+        member_broadcast(&replication->member, replication_id(replication), notice);
+    }
+    replication_admin_done(&replication->host, rc, text);
+}
+
 static void leave(struct replication *replication, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &replication->member.file.membership.config;
@@ -232,26 +249,15 @@ static void leave(struct replication *replication, struct conn *conn, uint32_t i
         replication_reject(conn, id, KV_BUSY, "replicaof: another admin command is in progress; try again");
         return;
     }
-    const struct status_request notice = {.leaving_node = replication->member.file.node,
-                                          .membership = replication->member.file.membership};
-    int rc = replication_leave(replication);
-    if (rc < 0) {
-        replication_reject(conn, id, rc, "replicaof: the node cannot leave its shard: %s", error_text(rc));
-        return;
-    }
-    suspension_end(&replication->suspension);
-    member_broadcast(&replication->member, replication_id(replication), &notice);
-    reply_text(conn, id, "this node is standalone now, and keeps its data");
+    replication->pending = (struct pending_command){conn, id, KV_OP_REPLICAOF};
+    replication_leave(replication, on_left);
 }
 
 static void allow_truncation(struct replication *replication, struct conn *conn, uint32_t id)
 {
-    int rc = member_allow_truncation(&replication->member);
-    if (rc < 0)
-        replication_reject(conn, id, rc, "replicaof: " SHARD_FILE_NAME " cannot be written: %s", error_text(rc));
-    else
-        reply_text(conn, id,
-                   "this node belongs to that shard already; it will discard any records that the primary lacks");
+    member_allow_truncation(&replication->member);
+    replication_finish_step(replication);
+    reply_text(conn, id, "this node belongs to that shard already; it will discard any records that the primary lacks");
 }
 
 static void replicaof(struct replication *replication, struct conn *conn, const struct message *message)
@@ -364,10 +370,12 @@ static void reject_target(const struct replication *replication, struct conn *co
     const struct membership *membership = &replication->member.file.membership;
     char members[ERROR_TEXT_BYTES] = "";
     for (const struct replica_link *link = replication->senders.first; link; link = link->next)
-        if (link->conn && link->blocked_reason[0] &&
+        if (link->conn && (link->blocked_reason[0] || link->ack.disk_health != DISK_HEALTHY) &&
             (!name.len || is_named(name, link->replica.node, link->replica.address))) {
-            replication_reject(conn, id, -ENOENT, "failover: %s cannot take over: %s", link->replica.address,
-                               link->blocked_reason);
+            replication_reject(conn, id, -ENOENT, "failover: %s cannot take over: %s%s", link->replica.address,
+                               link->blocked_reason[0] ? "" : "its disk is ",
+                               link->blocked_reason[0] ? link->blocked_reason
+                                                       : disk_health_name(link->ack.disk_health));
             return;
         }
     if (!name.len) {
@@ -446,7 +454,7 @@ static void promote(struct replication *replication, struct conn *conn, const st
         reply_text(conn, message->id, "no sentinels monitor this shard");
     } else if (reason) {
         replication_reject(conn, message->id, -EBUSY, "%s: %s", name, reason);
-    } else if (replication->pending.conn || replication->member.promotion.is_swapping) {
+    } else if (replication->pending.conn || member_is_promoting(&replication->member)) {
         replication_reject(conn, message->id, KV_BUSY, "%s: another admin command is in progress; try again", name);
     } else {
         replication->pending = (struct pending_command){conn, message->id, op};
@@ -461,6 +469,9 @@ void replication_run_command(struct replication *replication, struct conn *conn,
     conn->internal = true; /* the reply must be sent even if the command closes all client connections */
     if (message->request.op == KV_OP_REPLICAS)
         list_members(replication, conn, message->id);
+    else if (replication->leave || replication->is_bootstrapping)
+        replication_reject(conn, message->id, KV_BUSY, "%s: this node is %s a shard; try again",
+                           kv_op_info(message->request.op)->name, replication->leave ? "leaving" : "creating");
     else if (message->request.op == KV_OP_REPLICAOF)
         replicaof(replication, conn, message);
     else if (message->request.op == KV_OP_FAILOVER)

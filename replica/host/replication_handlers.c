@@ -8,6 +8,40 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+enum {
+    DEFERRED_REQUESTS_MAX = 4 * SHARD_MEMBERS_MAX,
+    STATUS_DEFER_MS = 500, /* half the timeout of a poll */
+};
+
+/* A `follow` or `member` request whose reply waits for a save. */
+struct deferred_request {
+    LIST_ENTRY(deferred_request) list;
+    struct conn *conn;
+    uint32_t id;
+    enum kv_op op;
+    int64_t received_ms;
+    size_t len;
+    char value[];
+};
+
+/* Returns false if too many requests are waiting. */
+static bool defer(struct replication *replication, struct conn *conn, const struct message *message,
+                  int64_t received_ms)
+{
+    struct bytes value = message->request.value;
+    struct deferred_request *request;
+    unsigned count = 0;
+    LIST_FOREACH(request, &replication->deferred, list)
+        count++;
+    if (count == DEFERRED_REQUESTS_MAX || !(request = malloc(sizeof *request + value.len)))
+        return false;
+    *request = (struct deferred_request){
+        .conn = conn, .id = message->id, .op = message->request.op, .received_ms = received_ms, .len = value.len};
+    memcpy(request->value, value.data, value.len);
+    LIST_INSERT_HEAD(&replication->deferred, request, list);
+    return true;
+}
+
 /* Writes HOST:PORT, where HOST is the local or the remote end of the connection. */
 static void format_endpoint(const struct conn *conn, bool is_remote, int port, char address[MEMBER_ADDRESS_BYTES])
 {
@@ -93,15 +127,21 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     }
     replication_local_address(replication, conn, own);
     const struct member_log log = replication_log(replication);
-    bool was_in_shard = replication->member.in_shard;
-    int rc = replication->member.in_shard
-                 ? 0
-                 : member_bootstrap(&replication->member, replication_id(replication), own, &log, clock_now_ms());
-    replication_finish_step(replication);
-    if (rc == 0 && !was_in_shard)
-        suspension_lift(&replication->suspension);
+    if (!replication->member.in_shard && !replication->is_bootstrapping && !replication->leave) {
+        replication_close_link(replication);
+        replication->is_joining = false;
+        replication->is_bootstrapping = true;
+        member_bootstrap(&replication->member, replication_id(replication), own, &log, clock_now_ms());
+        replication_finish_step(replication);
+    }
+    if (replication->is_bootstrapping || replication->leave ||
+        (member_is_primary(&replication->member) && !replication->member.shard.first_index)) {
+        if (!defer(replication, conn, message, clock_now_ms()))
+            replication_reject(conn, message->id, KV_BUSY, "this node is waiting for its disk; try again");
+        return;
+    }
     bool can_send = member_is_primary(&replication->member) || (replica.is_sub && replication->primary.committed);
-    if (rc == 0 && !can_send) {
+    if (!can_send) {
         replication_reject(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
         return;
     }
@@ -109,7 +149,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     if (strcmp(own, membership_address(&replication->member.file.membership, replication->member.file.node)) != 0)
         peer_search_hint(&replication->search, own, clock_now_ms());
     conn->internal = true;
-    const char *reason = rc == 0 ? member_check_replica(&replication->member, &replica, clock_now_ms()) : NULL;
+    const char *reason = member_check_replica(&replication->member, &replica, clock_now_ms());
     if (reason) {
         replication_reject(conn, message->id, -EEXIST, "%s", reason);
         replication_finish_step(replication);
@@ -117,8 +157,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     }
     replication_push(replication, false);
     const struct aof_writer *writer = replication_aof_writer(replication);
-    if (rc == 0)
-        rc = senders_add(&replication->senders, conn, message->id, &replica,
+    int rc = senders_add(&replication->senders, conn, message->id, &replica,
                          writer ? aof_offset_index(writer->aof) : NULL, clock_now_ms());
     if (rc < 0)
         replication_reject(conn, message->id, rc, "cannot accept the replica: %s", error_text(rc));
@@ -142,7 +181,16 @@ static void on_ack(struct replication *replication, struct conn *conn, const str
     replication_finish_step(replication);
 }
 
-static void on_status_request(struct replication *replication, struct conn *conn, const struct message *message)
+/* Members of earlier releases do not know `is_busy`. They would take an unsaved promise for a refusal, and an unsaved
+ * incarnation for an empty log. Sentinels repeat their requests anyway. */
+static bool awaits_save(const struct status_request *request, const struct member_status *status)
+{
+    return status->is_busy && request->membership.shard && !request->invitation.registers_id &&
+           (request->epoch ? !status->granted && status->promised == request->epoch : !status->tail.index);
+}
+
+static void on_status_request(struct replication *replication, struct conn *conn, const struct message *message,
+                              int64_t received_ms)
 {
     struct status_request status_request;
     struct buf bytes = {0};
@@ -158,6 +206,9 @@ static void on_status_request(struct replication *replication, struct conn *conn
     replication_finish_step(replication);
     replication_search_request(replication, conn, &status_request);
     replication_find_primary(replication);
+    if (awaits_save(&status_request, &status) && clock_now_ms() - received_ms < STATUS_DEFER_MS &&
+        defer(replication, conn, message, received_ms))
+        return;
     status.host = host_id();
     status.time_ms = clock_real_ns(clock_system()) / 1000000;
     status.is_loading = engine_is_loading(replication->engine);
@@ -177,9 +228,9 @@ static void on_status_request(struct replication *replication, struct conn *conn
     buf_close(&bytes);
 }
 
-void replication_on_message(struct service *service, struct conn *conn, const struct message *message)
+static void dispatch(struct replication *replication, struct conn *conn, const struct message *message,
+                     int64_t received_ms)
 {
-    struct replication *replication = (struct replication *)service;
     int op = message->request.op;
     if (engine_is_loading(replication->engine) && op != KV_OP_FEED && op != KV_OP_MEMBER && op != KV_OP_REPLICAS) {
         replication_reject(conn, message->id, KV_LOADING, "this node is loading its data; try again later");
@@ -193,10 +244,40 @@ void replication_on_message(struct service *service, struct conn *conn, const st
         on_ack(replication, conn, message);
         break;
     case KV_OP_MEMBER:
-        on_status_request(replication, conn, message);
+        on_status_request(replication, conn, message, received_ms);
         break;
     default:
         replication_admin_request(replication, conn, message);
+    }
+}
+
+void replication_on_message(struct service *service, struct conn *conn, const struct message *message)
+{
+    dispatch((struct replication *)service, conn, message, clock_now_ms());
+}
+
+/* A request that is deferred again goes to the head of the list, which the loop has passed. */
+void replication_retry_deferred(struct replication *replication)
+{
+    for (struct deferred_request *request = LIST_FIRST(&replication->deferred), *next; request; request = next) {
+        const struct message message = {
+            .type = MESSAGE_REQUEST,
+            .id = request->id,
+            .request = {.op = request->op, .value = bytes_make(request->value, request->len)}};
+        next = LIST_NEXT(request, list);
+        LIST_REMOVE(request, list);
+        if (request->conn && !request->conn->closing)
+            dispatch(replication, request->conn, &message, request->received_ms);
+        free(request);
+    }
+}
+
+void replication_reject_deferred(struct replication *replication, int error)
+{
+    for (struct deferred_request *request; (request = LIST_FIRST(&replication->deferred)); free(request)) {
+        LIST_REMOVE(request, list);
+        if (request->conn)
+            replication_reject(request->conn, request->id, error, "cannot accept the replica: %s", error_text(error));
     }
 }
 
@@ -211,6 +292,10 @@ void replication_on_conn_closed(struct service *service, struct conn *conn)
         if (!senders_find_node(&replication->senders, node))
             shard_handle_disconnect(&replication->member.shard, node, clock_now_ms());
     }
+    for (struct deferred_request *request = LIST_FIRST(&replication->deferred); request;
+         request = LIST_NEXT(request, list))
+        if (request->conn == conn)
+            request->conn = NULL;
     replication_admin_conn_closed(replication, conn);
     if (replication->pending.conn == conn)
         replication->pending.conn = NULL;

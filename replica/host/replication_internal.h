@@ -47,8 +47,15 @@ void replication_finish_step(struct replication *replication);
 /* Starts to join the shard of the node at HOST:PORT. With `discards_data`, a full sync replaces this node's data. */
 int replication_join(struct replication *replication, const char *address, bool discards_data, bool is_sub,
                      struct errmsg *errmsg);
-/* Leaves the shard and makes this node standalone. After an error, the node is still a member. */
-int replication_leave(struct replication *replication);
+
+/* --- replication_save.c --- */
+
+/* Starts a save of shard.conf if one is due. */
+void replication_start_save(struct replication *replication);
+/* Leaves the shard and makes this node standalone. on_left fires later, unless replication is closed first. */
+void replication_leave(struct replication *replication, replication_on_left *on_left);
+/* Call this every tick. */
+void replication_advance_leave(struct replication *replication);
 
 /* --- replication_replica.c --- */
 
@@ -75,6 +82,9 @@ bool replication_call_register(struct member_host *host, uint32_t sentinel, uint
 /* The callbacks of struct service, which the server calls. */
 void replication_on_message(struct service *service, struct conn *conn, const struct message *message);
 void replication_on_conn_closed(struct service *service, struct conn *conn);
+/* Handles the requests that have waited for a save again. */
+void replication_retry_deferred(struct replication *replication);
+void replication_reject_deferred(struct replication *replication, int error);
 /* If `address` is ":PORT", prepends the remote host of this connection. */
 void replication_complete_address(const struct conn *conn, char address[MEMBER_ADDRESS_BYTES]);
 

@@ -69,8 +69,7 @@ static const char *on_sync_reply(struct primary_link *link, const struct sync_re
             return "it has data of its own";
         }
         const struct member_log log = replication_log(replication);
-        if (member_join(&replication->member, &sync_reply->membership, &log, clock_now_ms()) < 0)
-            return SHARD_FILE_NAME " cannot be written";
+        member_join(&replication->member, &sync_reply->membership, &log, clock_now_ms());
         engine_demote(replication->engine, replication_primary_address(replication));
         replication->server.close_clients(replication->server.user);
         replication->is_joining = false;
@@ -78,6 +77,8 @@ static const char *on_sync_reply(struct primary_link *link, const struct sync_re
     } else if (sync_reply->membership.shard != replication->member.file.membership.shard) {
         return "the primary belongs to another shard now";
     }
+    if (!replication->member.file.saves) /* without shard.conf, a restart would take the records for its own data */
+        primary_link_pause(link);
     const char *reason = member_accept_primary(&replication->member, sync_reply, clock_now_ms());
     replication_finish_step(replication);
     replication->link_primary = sync_reply->membership.config.primary;
@@ -135,6 +136,12 @@ static void on_append(struct primary_link *link, const struct append *append, st
     replication_finish_step(replication);
 }
 
+static void limit_ack(struct primary_link *link, const struct ack *previous, struct ack *ack)
+{
+    const struct replication *replication = link->owner;
+    member_limit_ack(&replication->member, previous, ack);
+}
+
 static void on_reload(struct primary_link *link, bool loaded, bool is_full_sync)
 {
     struct replication *replication = link->owner;
@@ -154,6 +161,7 @@ static void on_reload(struct primary_link *link, bool loaded, bool is_full_sync)
 static const struct primary_link_events link_events = {.fill_sync_request = fill_sync_request,
                                                        .on_sync_reply = on_sync_reply,
                                                        .on_append = on_append,
+                                                       .limit_ack = limit_ack,
                                                        .on_reload = on_reload};
 
 static int connect_to_primary(struct replication *replication, const char *addresses, struct errmsg *errmsg)
@@ -186,7 +194,7 @@ void replication_find_primary(struct replication *replication)
     bool has_new_primary = !replication->member.file.is_sub && membership->config.primary != replication->link_primary;
     enum primary_link_state state =
         replication->primary_link ? replication->primary_link->state : PRIMARY_LINK_CONNECTING;
-    if (replication->on_closed || replication->member.shard.role != ROLE_REPLICA ||
+    if (replication->on_closed || replication->leave || replication->member.shard.role != ROLE_REPLICA ||
         membership->config.primary == replication->member.file.node || state == PRIMARY_LINK_LOADING ||
         (state != PRIMARY_LINK_CONNECTING && !has_new_primary))
         return;
@@ -201,6 +209,9 @@ void replication_find_primary(struct replication *replication)
     replication->link_primary = membership->config.primary;
     if (connect_to_primary(replication, addresses, &errmsg) < 0)
         log_error("cannot look for the primary at %s: %s", addresses, errmsg.text);
+    else if (has_new_primary &&
+             membership->config.cause != CAUSE_RESTART) /* the primary may still be saving its epoch */
+        replication->primary_link->primary.fast_retry_until_ms += DISK_HUNG_MS;
 }
 
 int replication_join(struct replication *replication, const char *address, bool discards_data, bool is_sub,
@@ -236,26 +247,4 @@ void replication_update_join_status(struct replication *replication)
     snprintf(replication->join_status, sizeof replication->join_status, NOT_ACCEPTED_TEXT " %.80s yet: %.190s",
              replication->member.file.source, reason[0] ? reason : "no reply so far");
     store->blocked_reason = replication->join_status;
-}
-
-int replication_leave(struct replication *replication)
-{
-    struct engine *engine = replication->engine;
-    uint64_t index;
-    int rc = shard_file_remove(engine->disk);
-    if (rc == 0 && (replication->member.in_shard || engine->store.is_replica))
-        rc = engine_promote(engine, engine_log_end(engine).epoch + 1, true, &index);
-    if (rc < 0) {
-        if (replication->member.in_shard)
-            (void)member_save(&replication->member); /* the node is still a member */
-        return rc;
-    }
-    engine_leave_shard(engine);
-    replication_close_link(replication);
-    member_leave(&replication->member);
-    replication->is_joining = false;
-    engine->store.members = engine->store.readonly_reason = engine->store.blocked_reason = NULL;
-    aof_writer_set_replicated(replication_aof_writer(replication), false);
-    replication->server.set_lease_check(replication->server.user, NULL, NULL);
-    return 0;
 }

@@ -113,6 +113,15 @@ static void check_seeds(struct replication *replication, int64_t now_ms)
 
 /* --- a node that is joining --- */
 
+/* After an error, the next tick retries. */
+static void on_bootstrapped(struct replication *replication, int rc, const struct status_request *notice)
+{
+    (void)notice;
+    if (rc == 0)
+        log_info("replica-of leads to this node itself (%s), and no shard was found: it is the first primary",
+                 replication->search.seeds[0].address);
+}
+
 static void join_through_seeds(struct replication *replication, int64_t now_ms)
 {
     struct errmsg errmsg = {0};
@@ -130,9 +139,8 @@ static void join_through_seeds(struct replication *replication, int64_t now_ms)
         replication_close_link(replication);
         replication->engine->store.blocked_reason =
             "the first node in replica-of is checking for an existing shard before it becomes the primary";
-    } else if (replication_leave(replication) == 0) {
-        log_info("replica-of leads to this node itself (%s), and no shard was found: it is the first primary",
-                 replication->search.seeds[0].address);
+    } else {
+        replication_leave(replication, on_bootstrapped);
     }
 }
 

@@ -48,29 +48,7 @@ void member_set_blocked(struct member *member, const char *text)
     snprintf(member->blocked_reason, sizeof member->blocked_reason, "%s", text);
 }
 
-int member_save(struct member *member)
-{
-    if (member->shard.promised > member->file.promised)
-        member->file.promised = member->shard.promised;
-    if (member->in_shard)
-        member->file.promised_lease_ms = member->shard.promised_lease_ms;
-    int rc = member->host->save(member->host);
-    if (rc < 0 && !member->unsaved)
-        member_log(member, LOG_LEVEL_ERROR, "cannot write %s: %s; this node acknowledges nothing until it can",
-                   SHARD_FILE_NAME, error_text(rc));
-    member->unsaved = rc < 0;
-    return rc;
-}
-
 /* --- queries --- */
-
-static uint32_t count_in_sync(const struct shard_config *config)
-{
-    uint32_t count = 0;
-    for (uint32_t i = 0; i < config->count; i++)
-        count += config->members[i].in_sync;
-    return count;
-}
 
 uint32_t member_count_in_sync(const struct member *member)
 {
@@ -143,7 +121,10 @@ struct member_status member_get_status(const struct member *member)
                                   .membership = member->file.membership,
                                   .priority = member->options.priority,
                                   .min_in_sync = member->options.min_in_sync,
-                                  .register_unreachable = member_is_register_unreachable(member)};
+                                  .register_unreachable = member_is_register_unreachable(member),
+                                  .disk_health = member_disk_health(member),
+                                  .is_busy = member_is_busy(member),
+                                  .is_synced = member->shard.synced >= member->shard.tail.index};
 }
 
 /* --- the register --- */
@@ -186,8 +167,8 @@ void member_read_register(struct member *member)
 void member_swap_register(struct member *member, uint64_t expected, const struct membership *membership)
 {
     struct register_actions actions = {0};
-    bool shrinks_to_one = member_is_primary(member) && count_in_sync(&membership->config) == 1 &&
-                          count_in_sync(&member->shard.config) > 1;
+    bool shrinks_to_one = member_is_primary(member) && shard_config_count_in_sync(&membership->config) == 1 &&
+                          shard_config_count_in_sync(&member->shard.config) > 1;
     register_client_swap(&member->register_client, &member->file.membership, membership->config.version, shrinks_to_one,
                          member->now_ms, &actions);
     call_sentinels(member, &actions, expected, membership);
@@ -318,7 +299,14 @@ static void publish(struct member *member, const struct membership *before, stru
     for (uint32_t i = 0; member_is_primary(member) && i < membership->config.count; i++) {
         const struct shard_member *now = &membership->config.members[i],
                                   *then = shard_config_find(&before->config, now->node);
-        if (now->in_sync != (then && then->in_sync))
+        struct member_replica replica;
+        if (now->in_sync == (then && then->in_sync))
+            continue;
+        if (!now->in_sync && member->host->find_replica(member->host, now->node, &replica) &&
+            replica.ack.disk_health != DISK_HEALTHY)
+            member_log(member, LOG_LEVEL_WARNING, "%s is no longer in sync, because its disk is %s",
+                       membership->addresses[i], disk_health_name(replica.ack.disk_health));
+        else
             member_log(member, LOG_LEVEL_INFO, "%s is %s", membership->addresses[i],
                        now->in_sync ? "in sync" : "no longer in sync");
     }
@@ -326,17 +314,19 @@ static void publish(struct member *member, const struct membership *before, stru
         shard_set_config(&member->shard, &membership->config, member->now_ms, next);
 }
 
-/* Without a register, the configuration has changed once the primary has saved it. The caller retries an error. */
-static void commit_locally(struct member *member, const struct membership *membership, struct shard_actions *next)
+/* Without a register, the configuration has changed once the primary has saved it. */
+static void apply_staged(struct member *member)
 {
     const struct membership before = member->file.membership;
-    member->file.membership = *membership;
-    if (member_save(member) < 0) {
-        member->file.membership = before;
-        return;
-    }
-    identity_check_membership(member, membership);
-    publish(member, &before, next);
+    struct shard_actions actions = {0};
+    member->save.stage = STAGED_NONE;
+    member->file.membership = member->save.staged;
+    identity_check_membership(member, &member->file.membership);
+    publish(member, &before, &actions);
+    member_run_actions(member, &actions);
+    if (member_is_primary(member))
+        member->host->heartbeat(member->host); /* carries the membership */
+    switchover_advance(member);
 }
 
 void member_install_membership(struct member *member, const struct membership *membership, bool may_lose_writes)
@@ -354,9 +344,14 @@ void member_install_membership(struct member *member, const struct membership *m
     member->first_record_failed &= membership->config.primary == member->file.node;
     if (membership->config.version <= member->shard.config.version)
         member_reset_shard(member); /* an old disk has forked the configuration, and its versions do not compare */
+    member_unstage(member);
     identity_check_membership(member, membership);
     member->file.membership = *membership;
-    (void)member_save(member);
+    if (member_is_monitored(member) && membership->group.registers_id == before.group.registers_id &&
+        membership->group.since == before.group.since)
+        member_save_soon(member);
+    else
+        member_save(member);
     publish(member, &before, &actions);
     member_run_actions(member, &actions);
 }
@@ -393,17 +388,18 @@ static void step_down(struct member *member)
     member->host->step_down(member->host);
 }
 
-/* Writes the epoch's first record. After a failure, the next tick retries. */
+/* Writes the epoch's first record. If that fails or has to wait, the next save or tick retries. */
 static void become_primary(struct member *member, struct shard_actions *next)
 {
     struct shard *shard = &member->shard;
     uint64_t index = 0;
     member->may_lose_writes |= shard->config.cause == CAUSE_UNCLEAN_FAILOVER;
-    int rc = member->unsaved ? member_save(member) : 0; /* a restart must not forget this epoch */
-    if (rc == 0)
-        rc = identity_record_takeover(member);
-    if (rc == 0)
-        rc = member->host->become_primary(member->host, member->may_lose_writes, &index);
+    identity_record_takeover(member);
+    if (member->unsaved) /* a restart must not forget this epoch */
+        return;
+    int rc = member->host->become_primary(member->host, member->may_lose_writes, &index);
+    if (rc == -EINPROGRESS)
+        return;
     if (rc < 0 && !member->first_record_failed)
         member_log(member, LOG_LEVEL_ERROR, "this node was elected primary, but cannot write to its log: %s",
                    error_text(rc));
@@ -437,7 +433,7 @@ static bool needs_poll(const struct shard *shard)
 }
 
 /* If the configuration does not change, shard_tick proposes it again. */
-static void propose(struct member *member, struct shard_actions *next)
+static void propose(struct member *member)
 {
     struct membership membership;
     build_membership(member, &membership);
@@ -449,7 +445,7 @@ static void propose(struct member *member, struct shard_actions *next)
     if (member_is_monitored(member))
         member_swap_register(member, member->shard.config.version, &membership);
     else if (!needs_poll(&member->shard) || member->poll.cleared == membership.config.version)
-        commit_locally(member, &membership, next);
+        member_stage(member, &membership);
     else if (member_is_primary(member)) /* otherwise POLL_START is due */
         poll_start(member, POLL_REMOVAL, 0);
 }
@@ -474,11 +470,10 @@ void member_set_min_in_sync(struct member *member, uint32_t count)
 void member_run_actions(struct member *member, const struct shard_actions *first)
 {
     struct shard_actions actions = *first;
-    bool has_proposed = false;
     while (actions.save || actions.sync || actions.step_down || actions.become_primary || actions.propose) {
         struct shard_actions next = {0};
         if (actions.save)
-            (void)member_save(member);
+            member_save(member);
         if (actions.sync)
             member->host->sync(member->host);
         if (actions.step_down)
@@ -486,14 +481,20 @@ void member_run_actions(struct member *member, const struct shard_actions *first
         if (actions.become_primary)
             become_primary(member, &next);
         if (actions.propose)
-            propose(member, &next);
-        has_proposed |= actions.propose;
+            propose(member);
         actions = next;
     }
     check_min_in_sync(member);
     identity_record_commit(member);
-    if (has_proposed && !member_is_primary(member))
-        member->host->heartbeat(member->host); /* carries the membership to the new primary */
+}
+
+void member_continue_after_save(struct member *member)
+{
+    if (member->save.stage == STAGED_SAVED)
+        apply_staged(member);
+    if (member_is_primary(member) && !member->shard.first_index)
+        member_run_actions(member, &(struct shard_actions){.become_primary = true});
+    promotion_advance(member);
 }
 
 bool member_promise(struct member *member, uint64_t epoch)
@@ -521,6 +522,7 @@ void member_reset_shard(struct member *member)
 {
     if (member_is_primary(member))
         step_down(member);
+    member_unstage(member);
     member->first_record_failed = false;
     member->poll.due_ms = 0;
     init_shard(member, member->shard.tail, member->shard.synced);
@@ -556,7 +558,9 @@ void member_reload_log(struct member *member, const struct member_log *log, int6
         identity_lose_log(member);
     if (log_position_is_after(member->file.committed, log->tail))
         member->file.committed = log->tail;
-    (void)member_save(member);
+    if (log->tail.epoch > member->file.promised) /* a replica logs records while it saves the promise of their epoch */
+        member->file.promised = log->tail.epoch;
+    member_save(member);
     restart_shard(member, log);
 }
 
@@ -564,7 +568,6 @@ void member_begin_full_sync(struct member *member, int64_t now_ms)
 {
     member->now_ms = now_ms;
     identity_lose_log(member);
-    (void)member_save(member);
 }
 
 void member_start(struct member *member, const struct member_log *log, bool is_file_copy, int64_t now_ms)
@@ -575,16 +578,15 @@ void member_start(struct member *member, const struct member_log *log, bool is_f
     identity_tick(member);
 }
 
-int member_bootstrap(struct member *member, uint64_t node, const char *address, const struct member_log *log,
-                     int64_t now_ms)
+void member_bootstrap(struct member *member, uint64_t node, const char *address, const struct member_log *log,
+                      int64_t now_ms)
 {
     struct shard_file *file = &member->file;
     struct shard_config *config = &file->membership.config;
-    struct shard_actions actions = {0};
     member->now_ms = now_ms;
     *file = (struct shard_file){.node = node,
                                 .incarnation = member_next_incarnation(member, file->incarnation, now_ms),
-                                .promised = log->tail.epoch};
+                                .promised = log->tail.epoch + 1};
     while (file->membership.shard == 0)
         file->membership.shard = member_random(member);
     CHECK(membership_set_address(&file->membership, node, file->incarnation, address));
@@ -592,27 +594,27 @@ int member_bootstrap(struct member *member, uint64_t node, const char *address, 
     config->primary = node;
     config->epoch = log->tail.epoch + 1;
     config->version = shard_config_next_version(config, config->epoch);
-    int rc = member_save(member);
-    if (rc < 0)
-        return rc;
-    restart_shard(member, log);
-    shard_set_config(&member->shard, config, now_ms, &actions);
-    member_run_actions(member, &actions);
-    return 0;
+    member_save(member);
 }
 
-int member_join(struct member *member, const struct membership *membership, const struct member_log *log,
-                int64_t now_ms)
+void member_finish_bootstrap(struct member *member, const struct member_log *log, int64_t now_ms)
+{
+    struct shard_actions actions = {0};
+    member->now_ms = now_ms;
+    restart_shard(member, log);
+    shard_set_config(&member->shard, &member->file.membership.config, now_ms, &actions);
+    member_run_actions(member, &actions);
+}
+
+void member_join(struct member *member, const struct membership *membership, const struct member_log *log,
+                 int64_t now_ms)
 {
     member->now_ms = now_ms;
     member->file.membership = *membership;
-    int rc = member_save(member);
-    if (rc < 0)
-        return rc;
+    member_save(member);
     restart_shard(member, log);
     if (membership->group.registers_id)
         log_sentinel_group(member);
-    return 0;
 }
 
 void member_leave(struct member *member)
@@ -620,6 +622,7 @@ void member_leave(struct member *member)
     member->in_shard = member->unsaved = member->first_record_failed = member->rejects_writes = false;
     member->file = (struct shard_file){.incarnation = member->file.incarnation};
     member->shard = (struct shard){0};
+    member->save = (struct member_save){0};
     member->blocked_reason[0] = '\0';
     member->identity = (struct member_identity){0};
     register_client_reset(&member->register_client);
@@ -631,7 +634,8 @@ void member_advance_log(struct member *member, uint64_t index, uint64_t synced, 
 {
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
-    if (!member_is_primary(member) || !member->shard.first_index)
+    member->shard.synced = synced;
+    if (!member_is_primary(member))
         return;
     actions.sync = shard_commits_synced(&member->shard) && synced < index;
     shard_advance_log(&member->shard, index, synced, now_ms, &actions);
@@ -649,7 +653,7 @@ bool member_accept_append(struct member *member, const struct append *append, in
     if (!accepts)
         return false;
     member_run_actions(member, &actions);
-    return !member->unsaved || member_save(member) == 0;
+    return true;
 }
 
 void member_handle_ack(struct member *member, const struct sync_request *replica, const struct ack *ack, int64_t now_ms)
@@ -659,7 +663,9 @@ void member_handle_ack(struct member *member, const struct sync_request *replica
                                     .matched = ack->matched,
                                     .heartbeat_ms = ack->heartbeat_ms,
                                     .lease_ms = ack->lease_ms,
-                                    .partial_bytes = ack->partial_bytes};
+                                    .partial_bytes = ack->partial_bytes,
+                                    .disk_health = ack->disk_health,
+                                    .is_saving = ack->is_saving};
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
     if (ack->promised > ack->epoch && member_is_monitored(member)) {
@@ -678,7 +684,6 @@ void member_handle_ack(struct member *member, const struct sync_request *replica
  * enroll. */
 static void handle_invitation(struct member *member, const struct sentinel_group *invitation)
 {
-    struct shard_actions actions = {0};
     if (invitation->registers_id && invitation->registers_id == member->file.membership.group.registers_id)
         member->register_client.probed_ms = member->now_ms;
     if (!invitation->since || !invitation->registers_id || member_is_monitored(member) ||
@@ -690,8 +695,7 @@ static void handle_invitation(struct member *member, const struct sentinel_group
         invitation->since > membership.config.version ? invitation->since : membership.config.version + 1;
     membership.group = *invitation;
     membership.group.since = membership.config.version;
-    commit_locally(member, &membership, &actions);
-    member_run_actions(member, &actions);
+    member_stage(member, &membership);
 }
 
 void member_handle_status_request(struct member *member, const struct status_request *request, int64_t now_ms,
@@ -717,6 +721,7 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
     member->ticks++;
+    member->save.is_due |= member->save.error && !member->save.is_running;
     if (!member->in_shard || member->host->is_loading(member->host))
         return;
     if (member->identity.is_unverified) {
@@ -724,13 +729,13 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
         return;
     }
     tick_register(member);
-    if (member->identity.committed_is_unsaved && member->ticks % TICKS_PER_COMMIT_SAVE == 0) {
+    if (member->identity.committed_is_unsaved && !member->save.is_running &&
+        member->ticks % TICKS_PER_COMMIT_SAVE == 0) {
         member->identity.committed_is_unsaved = false;
         member->host->save_committed(member->host);
     }
-    if (member->unsaved)
-        (void)member_save(member);
-    actions.become_primary = member->first_record_failed && member_is_primary(member);
+    member_continue_after_save(member);
+    member->shard.disk_health = member_disk_health(member);
     shard_tick(&member->shard, now_ms, &actions);
     if ((member->file.next_incarnation && !member->unsaved) ||
         (member->ticks % TICKS_PER_SECOND == 0 && is_membership_stale(member)))
@@ -738,8 +743,7 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     member_run_actions(member, &actions);
     if (member->ticks % TICKS_PER_HEARTBEAT == 0)
         member->host->heartbeat(member->host);
-    switchover_check_log(member, log_fails);
+    switchover_check_disk(member, log_fails);
     switchover_advance(member);
-    promotion_advance(member);
     poll_start_if_due(member);
 }

@@ -8,10 +8,11 @@
  *    member_addresses.c    corrects the addresses of members that have moved
  *    member_identity.c     clones, restored disks, and committed records that must not be discarded
  *    member_progress.c     heartbeats during a long operation
+ *    member_save.c         the saves of shard.conf, which run in the background
  *    register_client.h     the sentinels' record of the membership
  *
  * Side effects go through struct member_host, as in sentinel/paxos/paxos.h, and not into a list of actions: the next
- * decision often depends on whether shard.conf or the first record of an epoch could be written.
+ * decision often depends on whether the first record of an epoch could be written.
  *
  * Without sentinels, the primary owns the configuration. It saves each change in its shard.conf and sends it to the
  * other members. Before it removes a member from the in-sync set it polls all members, because it may have been
@@ -56,18 +57,17 @@ struct member_replica {
 
 /* The I/O that a member needs from its host. None of these functions may call back into a step of the member. */
 struct member_host {
-    /* Writes member->file, and syncs it. Returns -errno on failure. */
-    int (*save)(struct member_host *host);
     /* Writes member->file.committed, without a sync. */
     void (*save_committed)(struct member_host *host);
-    /* Restores the id member->file.node in a data directory that was copied file by file. Returns -errno on failure. */
+    /* Restores the id member->file.node in a data directory that was copied file by file. Returns -errno on failure,
+     * and -EINPROGRESS if the call must be repeated later. */
     int (*restore_id)(struct member_host *host);
     /* Stops the process with this error message. */
     void (*stop)(struct member_host *host, const char *text);
     /* Starts to sync the log; member_advance_log reports the result. */
     void (*sync)(struct member_host *host);
     /* Closes the link to the old primary, and writes the first record of member->shard.epoch. `may_lose_writes` is true
-     * if acknowledged writes may be missing before that record. Returns -errno on failure. */
+     * if acknowledged writes may be missing before that record. Returns the errors of restore_id. */
     int (*become_primary)(struct member_host *host, bool may_lose_writes, uint64_t *ret_index);
     /* Makes the store read-only, and disconnects its clients. */
     void (*step_down)(struct member_host *host);
@@ -90,6 +90,7 @@ struct member_host {
     bool (*is_loading)(const struct member_host *host);     /* the end of the log is unknown while loading */
     bool (*has_primary)(const struct member_host *host);    /* a primary has accepted this node's connection */
     uint64_t (*last_write)(const struct member_host *host); /* index of the last write that this process executed */
+    enum disk_health (*disk_health)(const struct member_host *host);
     bool (*find_replica)(const struct member_host *host, uint64_t node, struct member_replica *ret_replica);
 };
 
@@ -122,9 +123,16 @@ struct member_poll {
     char awaited[ERROR_TEXT_BYTES]; /* the members that the start is waiting for, as last logged */
 };
 
+enum promotion_phase {
+    PROMOTION_NONE,      /* also while one of its polls is running */
+    PROMOTION_DUE,       /* an operator has requested it, and the next poll decides */
+    PROMOTION_PROMISING, /* members are saving their promises, and must be polled again */
+    PROMOTION_SWAPPING,  /* `result` is being proposed to the register */
+    PROMOTION_SAVING,    /* this node is the primary, and is saving that */
+};
+
 struct member_promotion {
-    bool is_due;      /* an operator has requested it, and the next poll decides */
-    bool is_swapping; /* `result` is being proposed to the register */
+    enum promotion_phase phase;
     bool forced;
     bool unmonitors; /* the shard also detaches from its sentinels */
     int64_t deadline_ms;
@@ -157,6 +165,16 @@ struct member_identity {
     bool committed_is_unsaved;
 };
 
+enum save_stage { STAGED_NONE, STAGED_DUE, STAGED_SAVING, STAGED_SAVED };
+
+struct member_save {
+    bool is_due, is_running;
+    bool covers_unsaved; /* the running save includes every change that must be waited for */
+    int error;           /* result of the last save */
+    enum save_stage stage;
+    struct membership staged;
+};
+
 /* The values of heartbeat_ms to send during a long operation. */
 struct member_heartbeats {
     int64_t to_replicas_ms; /* 0 if the heartbeat requests no lease */
@@ -170,10 +188,11 @@ struct member {
     bool in_shard;    /* `shard` is valid */
     struct shard_file file;
     struct shard shard;
-    bool unsaved;        /* shard.conf could not be written: nothing is promised or acknowledged until it has been */
-    bool rejects_writes; /* fewer than min_in_sync members have been in sync for a while */
+    bool unsaved;                          /* nothing is promised or acknowledged until shard.conf has been saved */
+    bool rejects_writes;                   /* fewer than min_in_sync members have been in sync for a while */
     char blocked_reason[ERROR_TEXT_BYTES]; /* why this node serves no client; "" if no reason is known */
     struct register_client register_client;
+    struct member_save save;
     struct member_identity identity;
     struct member_poll poll;
     struct member_promotion promotion;
@@ -200,19 +219,29 @@ void member_init(struct member *member, struct member_host *host, const struct m
 
 /* Starts a member whose member->file was loaded from disk. `is_file_copy` is true if the data directory was copied. */
 void member_start(struct member *member, const struct member_log *log, bool is_file_copy, int64_t now_ms);
-/* Makes this node the primary of a new shard. Returns -errno if shard.conf could not be written. */
-int member_bootstrap(struct member *member, uint64_t node, const char *address, const struct member_log *log,
-                     int64_t now_ms);
+/* Prepares member->file for a new shard with this node as its primary. Call member_finish_bootstrap once the file is
+ * saved, or member_leave if that has failed. */
+void member_bootstrap(struct member *member, uint64_t node, const char *address, const struct member_log *log,
+                      int64_t now_ms);
+void member_finish_bootstrap(struct member *member, const struct member_log *log, int64_t now_ms);
 /* Returns a new incarnation that is greater than `before`. */
 uint64_t member_next_incarnation(const struct member *member, uint64_t before, int64_t now_ms);
-/* Enters the shard of a primary that has accepted this node. member->file must have been prepared for joining. Returns
- * -errno if shard.conf could not be written. */
-int member_join(struct member *member, const struct membership *membership, const struct member_log *log,
-                int64_t now_ms);
+/* Enters the shard of a primary that has accepted this node. member->file must have been prepared for joining. The
+ * caller must not modify the log until the file is saved. */
+void member_join(struct member *member, const struct membership *membership, const struct member_log *log,
+                 int64_t now_ms);
 /* Discards all state of the shard. The caller must have removed shard.conf. */
 void member_leave(struct member *member);
-/* Saves member->file. Returns -errno on failure. */
-int member_save(struct member *member);
+
+/* --- shard.conf --- */
+
+/* Schedules a save of member->file, and sets member->unsaved until then. */
+void member_save(struct member *member);
+/* Call this after each step. If it returns true, save *ret_file in the background, and then call member_end_save. */
+bool member_begin_save(struct member *member, struct shard_file *ret_file);
+void member_end_save(struct member *member, const struct shard_file *file, int rc, int64_t now_ms);
+/* Call this on every acknowledgement before it is sent. `previous` is the last one sent on that connection. */
+void member_limit_ack(const struct member *member, const struct ack *previous, struct ack *ack);
 
 /* --- steps --- */
 
@@ -223,7 +252,7 @@ void member_find_moved(struct member *member, struct peer_search *search, int64_
 /* Reports that a long operation has made progress. Returns true if heartbeats are due. May interrupt another step, and
  * causes no effects on the host. */
 bool member_report_progress(struct member *member, int64_t now_ms, struct member_heartbeats *ret_heartbeats);
-/* Reports that more of a primary's log is written or synced. */
+/* Reports that more of the log is written or synced. */
 void member_advance_log(struct member *member, uint64_t index, uint64_t synced, int64_t now_ms);
 /* Reports that a full sync is about to replace the log. */
 void member_begin_full_sync(struct member *member, int64_t now_ms);
@@ -260,9 +289,8 @@ void member_promote(struct member *member, bool forced, bool unmonitors, int64_t
 /* Starts a switchover to `node`, or to the best replica if `node` is 0. Returns false if no such replica can take
  * over. */
 bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms);
-/* Allows this replica to discard committed records that its primary lacks. Returns -errno if shard.conf could not be
- * written. */
-int member_allow_truncation(struct member *member);
+/* Allows this replica to discard committed records that its primary lacks. */
+void member_allow_truncation(struct member *member);
 /* Sends the request to all members in request->membership except `self`, and ignores the replies. */
 void member_broadcast(struct member *member, uint64_t self, const struct status_request *request);
 
@@ -281,7 +309,7 @@ static inline bool member_is_monitored(const struct member *member)
 
 static inline bool member_is_promoting(const struct member *member)
 {
-    return member->promotion.is_due || member->promotion.is_swapping || member->poll.kind == POLL_PROMOTION ||
+    return member->promotion.phase != PROMOTION_NONE || member->poll.kind == POLL_PROMOTION ||
            member->poll.kind == POLL_PROMISES;
 }
 
@@ -298,6 +326,7 @@ bool member_can_read(const struct member *member, int64_t now_ms);
 bool member_is_serving(const struct member *member, int64_t now_ms);
 /* Returns whether this node is a serving primary or is connected to a primary. */
 bool member_has_primary(const struct member *member, int64_t now_ms);
+enum disk_health member_disk_health(const struct member *member);
 /* Returns the number of members that are in sync in both the current and the proposed configuration. */
 uint32_t member_count_in_sync(const struct member *member);
 /* Returns the index up to which a primary may release replies, or 0. `session_only_end` comes from

@@ -25,6 +25,7 @@
  */
 #include "replica/member/member_internal.h"
 
+#include <errno.h>
 #include <stdio.h>
 
 enum {
@@ -70,6 +71,7 @@ static uint64_t generate_incarnation(struct member *member)
     uint64_t last = file->unlisted_count ? file->unlisted[file->unlisted_count - 1] : 0;
     uint64_t incarnation = member_next_incarnation(member, last > listed ? last : listed, member->now_ms);
     remember(file, incarnation);
+    member_save(member);
     return incarnation;
 }
 
@@ -129,6 +131,7 @@ void identity_check_membership(struct member *member, const struct membership *m
     const struct shard_member *listed = own_entry(member, membership);
     if (identity_is_superseded_by(member, membership)) {
         file->state = DISK_SUPERSEDED;
+        member_save(member);
         begin_check(member, membership);
         member_reset_shard(member);
     } else if (file->state == DISK_SUPERSEDED) {
@@ -150,7 +153,6 @@ static void become_outdated(struct member *member)
 {
     member->file.state = DISK_OUTDATED;
     identity_lose_log(member);
-    (void)member_save(member);
     member_reset_shard(member);
 }
 
@@ -186,7 +188,12 @@ static void finish_check(struct member *member, bool is_self)
     bool passes = is_self || (member->file.state == DISK_SUPERSEDED ? may_return : !identity->is_file_copy);
     char text[ERROR_TEXT_BYTES];
     identity->was_at_own_address |= is_self;
-    if (passes && (!identity->is_file_copy || member->host->restore_id(member->host) == 0)) {
+    int rc = passes && identity->is_file_copy ? member->host->restore_id(member->host) : 0;
+    if (rc == -EINPROGRESS) {
+        identity->due_ms = member->now_ms;
+        return;
+    }
+    if (passes && rc == 0) {
         pass_check(member);
         return;
     }
@@ -263,13 +270,21 @@ void identity_record_commit(struct member *member)
         record_committed(member, (struct log_position){member->shard.epoch, member->shard.committed});
 }
 
-int identity_record_takeover(struct member *member)
+/* A failover that loses no writes does not wait for this save: the records that its takeover excludes were never
+ * committed. */
+void identity_record_takeover(struct member *member)
 {
+    const struct lineage before = member->file.lineage;
     if (member->identity.has_taken_over)
-        return 0;
+        return;
     member->identity.inherited = member->shard.tail;
     lineage_add(&member->file.lineage, (struct takeover){member->shard.tail, member->shard.epoch});
-    return member_save(member);
+    if (lineage_equal(&before, &member->file.lineage))
+        return;
+    if (member->unsaved || member->may_lose_writes)
+        member_save(member);
+    else
+        member_save_soon(member);
 }
 
 /* If this primary's log certainly lacks the record, returns the epoch at which the logs diverge. Otherwise returns
@@ -315,7 +330,7 @@ static void renew_as_replica(struct member *member)
         (listed && listed->in_sync && membership->config.epoch == member->identity.start_epoch))
         return;
     set_incarnation(member, member->file.next_incarnation);
-    (void)member_save(member);
+    member_save(member);
 }
 
 const char *member_accept_primary(struct member *member, const struct sync_reply *sync_reply, int64_t now_ms)
@@ -331,16 +346,19 @@ const char *member_accept_primary(struct member *member, const struct sync_reply
                  (sync_reply->common.epoch < file->committed.epoch || sync_reply->common.index < file->committed.index);
     if (loses && sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
         return MEMBER_DIVERGED_TEXT;
-    has_changed |= !lineage_equal(&file->lineage, &sync_reply->lineage);
+    const struct shard_member *listed = own_entry(member, &file->membership);
+    bool has_new_lineage = !lineage_equal(&file->lineage, &sync_reply->lineage);
     file->lineage = sync_reply->lineage;
-    if (has_changed)
-        (void)member_save(member);
+    if (has_changed || (has_new_lineage && !(listed && listed->in_sync)))
+        member_save(member);
+    else if (has_new_lineage)
+        member_save_soon(member);
     renew_as_replica(member);
     return NULL;
 }
 
-int member_allow_truncation(struct member *member)
+void member_allow_truncation(struct member *member)
 {
     member->file.committed = (struct log_position){0};
-    return member_save(member);
+    member_save(member);
 }

@@ -23,13 +23,27 @@ void member_run_actions(struct member *member, const struct shard_actions *actio
 void member_install_membership(struct member *member, const struct membership *membership, bool may_lose_writes);
 /* Puts the current configuration into effect, once the register or a poll has shown that there is no newer one. */
 void member_confirm(struct member *member);
-/* Promises this epoch, and saves the promise. Returns false if the member cannot promise it. */
+/* Promises this epoch. Returns false if the member cannot promise it, or has not saved the promise yet. */
 bool member_promise(struct member *member, uint64_t epoch);
 void member_read_register(struct member *member);
 /* Sends a compare-and-swap. Repeat the call until the membership's version is above `expected`. */
 void member_swap_register(struct member *member, uint64_t expected, const struct membership *membership);
 bool member_is_register_unreachable(const struct member *member);
 void member_explain_register(const struct member *member, char ret_text[ERROR_TEXT_BYTES]);
+/* Takes the steps that have waited for shard.conf or node.conf. */
+void member_continue_after_save(struct member *member);
+
+/* --- member_save.c --- */
+
+/* Schedules a save for which nothing waits. */
+void member_save_soon(struct member *member);
+/* Saves this membership in place of the current one, unless another is staged already. */
+void member_stage(struct member *member, const struct membership *membership);
+void member_unstage(struct member *member);
+/* Returns whether the register is reachable, and is still writing this version. */
+bool member_awaits_register(const struct member *member, uint64_t version);
+/* See struct member_status. */
+bool member_is_busy(const struct member *member);
 
 /* --- member_identity.c --- */
 
@@ -46,8 +60,8 @@ void identity_check_membership(struct member *member, const struct membership *m
 void identity_propose(const struct member *member, struct shard_config *config);
 /* Begins a new incarnation, because records that this member has acknowledged may be missing. */
 void identity_lose_log(struct member *member);
-/* Call this before writing the first record of an epoch. Returns -errno if shard.conf could not be written. */
-int identity_record_takeover(struct member *member);
+/* Call this before writing the first record of an epoch. May set member->unsaved. */
+void identity_record_takeover(struct member *member);
 void identity_record_commit(struct member *member);
 
 /* --- member_poll.c --- */
@@ -55,13 +69,13 @@ void identity_record_commit(struct member *member);
 /* Starts a poll, unless one is in progress. `epoch` is the epoch that the members should promise, or 0. */
 void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch);
 void poll_start_if_due(struct member *member);
-/* If a promotion is waiting for the register, checks its progress. */
+/* If a promotion is waiting for the register or for a save, checks its progress. */
 void promotion_advance(struct member *member);
 
 /* --- member_switchover.c --- */
 
 /* If a switchover is in progress, takes its next step. */
 void switchover_advance(struct member *member);
-void switchover_check_log(struct member *member, bool log_fails);
+void switchover_check_disk(struct member *member, bool log_fails);
 
 #endif

@@ -53,7 +53,7 @@ void member_promote(struct member *member, bool forced, bool unmonitors, int64_t
     member->now_ms = now_ms;
     promotion->forced = forced;
     promotion->unmonitors = unmonitors;
-    promotion->is_due = true;
+    promotion->phase = PROMOTION_DUE;
     promotion->deadline_ms = now_ms + shard_scale_ms(&member->options.times, PROMOTION_TIMEOUT_MS);
     poll_start_if_due(member);
 }
@@ -66,9 +66,29 @@ static void fail_promotion(struct member *member, const char *text)
 /* Retries until the deadline, because the old primary's lease may still bind this node or the others. */
 static void retry_promotion(struct member *member, const char *text)
 {
-    member->promotion.is_due = member->now_ms < member->promotion.deadline_ms;
-    if (!member->promotion.is_due)
+    if (member->now_ms < member->promotion.deadline_ms)
+        member->promotion.phase = PROMOTION_DUE;
+    else
         fail_promotion(member, text);
+}
+
+static bool is_saving(const struct member_status *status)
+{
+    return status->is_busy && status->disk_health != DISK_HUNG;
+}
+
+/* A member reports an empty log until it has saved a new incarnation. */
+static bool awaits_incarnation(const struct member_poll *poll)
+{
+    for (size_t i = 0; i < poll->reply_count; i++)
+        if (is_saving(&poll->replies[i]) && !poll->replies[i].tail.index)
+            return true;
+    return false;
+}
+
+static bool is_saving_promise(const struct member *member, const struct member_status *status)
+{
+    return is_saving(status) && status->promised == member->promotion.result.membership.config.epoch;
 }
 
 /* Returns whether the old primary may still serve reads under a lease that this node granted. */
@@ -85,9 +105,24 @@ static void finish_promotion(struct member *member)
     }
     if (member->promotion.forced) {
         member->file.forced_epoch = config->epoch;
-        (void)member_save(member);
+        member_save(member);
     }
-    member->host->admin_done(member->host, 0, member->promotion.unmonitors ? result->errmsg.text : NULL);
+    member->promotion.phase = PROMOTION_SAVING;
+}
+
+static void await_first_record(struct member *member)
+{
+    struct member_promotion *promotion = &member->promotion;
+    const struct member_status own = member_get_status(member);
+    if ((member->unsaved || !member->shard.first_index) && is_saving(&own))
+        return;
+    promotion->phase = PROMOTION_NONE;
+    if (member->unsaved || member->first_record_failed)
+        member->host->admin_done(member->host, KV_UNCERTAIN,
+                                 "this node was elected, but cannot write to its disk; repair the disk, or stop the "
+                                 "node and promote another");
+    else
+        member->host->admin_done(member->host, 0, promotion->unmonitors ? promotion->result.errmsg.text : NULL);
 }
 
 static void promote_without_register(struct member *member)
@@ -100,11 +135,15 @@ void promotion_advance(struct member *member)
 {
     struct member_promotion *promotion = &member->promotion;
     char text[ERROR_TEXT_BYTES];
-    if (!promotion->is_swapping)
+    if (promotion->phase == PROMOTION_SAVING)
+        await_first_record(member);
+    if (promotion->phase != PROMOTION_SWAPPING)
         return;
     bool is_decided = member->file.membership.config.version > promotion->expected;
-    promotion->is_swapping = !is_decided && member_is_monitored(member) && member->now_ms < promotion->deadline_ms;
-    if (promotion->is_swapping) {
+    bool is_in_time = member->now_ms < promotion->deadline_ms ||
+                      member_awaits_register(member, promotion->result.membership.config.version);
+    promotion->phase = !is_decided && member_is_monitored(member) && is_in_time ? PROMOTION_SWAPPING : PROMOTION_NONE;
+    if (promotion->phase == PROMOTION_SWAPPING) {
         member_swap_register(member, promotion->expected, &promotion->result.membership);
     } else if (is_decided) {
         finish_promotion(member);
@@ -119,12 +158,16 @@ static void promote_with_register(struct member *member)
 {
     char text[ERROR_TEXT_BYTES] = "this node cannot promise a new epoch now";
     if (!member_promise(member, member->promotion.result.membership.config.epoch)) {
+        const struct member_status own = member_get_status(member);
         if (member_is_register_unreachable(member))
             member_explain_register(member, text);
-        retry_promotion(member, text);
+        if (member->unsaved && is_saving_promise(member, &own))
+            member->promotion.phase = PROMOTION_PROMISING;
+        else
+            retry_promotion(member, text);
         return;
     }
-    member->promotion.is_swapping = true;
+    member->promotion.phase = PROMOTION_SWAPPING;
     member->promotion.deadline_ms = member->now_ms + SWAP_TIMEOUT_MS;
     promotion_advance(member);
 }
@@ -145,7 +188,9 @@ static void on_promotion(struct member *member)
     struct election_result *result = &member->promotion.result;
     member->promotion.expected = member->file.membership.config.version;
     decide_promotion(member, result);
-    if (result->outcome == ELECTION_BLOCKED)
+    if (awaits_incarnation(&member->poll))
+        member->promotion.phase = PROMOTION_DUE;
+    else if (result->outcome == ELECTION_BLOCKED)
         fail_promotion(member, result->errmsg.text);
     else if (member_is_serving(member, member->now_ms)) /* it stays the primary, so no promises are needed */
         promote_without_register(member);
@@ -162,7 +207,14 @@ static void on_promises(struct member *member)
     for (size_t i = 1; i < poll->reply_count; i++) {
         if (poll->replies[i].granted)
             continue;
-        snprintf(text, sizeof text, "%s still receives heartbeats from the primary",
+        if (is_saving_promise(member, &poll->replies[i])) {
+            member->promotion.phase = PROMOTION_PROMISING;
+            return;
+        }
+        snprintf(text, sizeof text,
+                 poll->replies[i].disk_health >= DISK_FAILING
+                     ? "%s cannot write to its disk; stop that node, and try again"
+                     : "%s still receives heartbeats from the primary",
                  membership_address(&member->file.membership, poll->replies[i].node));
         retry_promotion(member, text);
         return;
@@ -207,6 +259,10 @@ static void on_start(struct member *member)
     struct member_poll *poll = &member->poll;
     struct election_result result;
     bool must_wait = awaits_promotion(member); /* that wait also elapses while the election is blocked */
+    if (awaits_incarnation(poll)) {
+        poll->due_ms = member->now_ms + FAST_TIMEOUT_MS;
+        return;
+    }
     election_after_restart(poll->replies, poll->reply_count, member_random(member), &result);
     if (result.outcome == ELECTION_BLOCKED) {
         if (strncmp(poll->awaited, result.errmsg.text, sizeof poll->awaited - 1) != 0)
@@ -334,15 +390,20 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
 void poll_start_if_due(struct member *member)
 {
     bool is_listed_primary = member->file.membership.config.primary == member->file.node;
-    if (member->poll.kind != POLL_NONE || member->promotion.is_swapping)
+    enum promotion_phase phase = member->promotion.phase;
+    if (member->poll.kind != POLL_NONE || phase == PROMOTION_SWAPPING)
         return;
-    if (member->promotion.is_due) {
-        member->promotion.is_due = false;
+    if (phase == PROMOTION_DUE) {
+        member->promotion.phase = PROMOTION_NONE;
         poll_start(member, POLL_PROMOTION, 0);
+    } else if (phase == PROMOTION_PROMISING) {
+        member->promotion.phase = PROMOTION_NONE;
+        poll_start(member, POLL_PROMISES, member->promotion.result.membership.config.epoch);
     } else if (member->now_ms < member->poll.due_ms) {
         return;
     } else if (is_listed_primary && !member_is_primary(member) && !member_is_monitored(member)) {
-        if (!member->unsaved) /* an incarnation that is not on disk must not enter the membership */
+        /* an incarnation that is not on disk must not enter the membership */
+        if (!member->unsaved && member->save.stage == STAGED_NONE)
             poll_start(member, POLL_START, 0);
     } else if (is_listed_primary || !member->host->has_primary(member->host)) {
         poll_start(member, POLL_MEMBERSHIP, 0);

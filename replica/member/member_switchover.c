@@ -11,25 +11,27 @@
 
 enum {
     SWITCHOVER_TIMEOUT_MS = 2000,
-    LOG_FAILURE_MS = 1000,            /* time for a snapshot to free disk space */
-    LOG_SWITCHOVER_PERIOD_MS = 60000, /* minimum time between such switchovers: all disks may be full */
+    LOG_SWITCHOVER_PERIOD_MS = 60000, /* between switchovers for a write that may be too large for any disk */
 };
 
 static bool is_better(const struct member_replica *a, const struct member_replica *b)
 {
+    if (a->ack.disk_health != b->ack.disk_health)
+        return a->ack.disk_health < b->ack.disk_health;
     return a->priority != b->priority ? a->priority < b->priority : a->ack.matched > b->ack.matched;
 }
 
-/* Returns `node` if that replica can take over. If `node` is 0, returns the replica with the best priority, then the
- * longest log. Returns 0 if no replica qualifies. */
-static uint64_t choose_target(const struct member *member, uint64_t node)
+/* Returns `node` if that replica can take over. If `node` is 0, returns the replica with the best disk, priority and
+ * log. Returns 0 if no replica qualifies. `worst` is the worst acceptable disk. */
+static uint64_t choose_target(const struct member *member, uint64_t node, enum disk_health worst)
 {
     const struct shard_config *config = &member->shard.config;
     struct member_replica replica, best = {0};
     uint64_t target = 0;
     for (const struct shard_member *entry = config->members; entry < config->members + config->count; entry++) {
         if (!entry->in_sync || !member->host->find_replica(member->host, entry->node, &replica) ||
-            replica.blocked_reason[0] || (node ? entry->node != node : !replica.priority))
+            replica.blocked_reason[0] || replica.ack.disk_health > worst ||
+            (node ? entry->node != node : !replica.priority))
             continue;
         if (!target || is_better(&replica, &best)) {
             target = entry->node;
@@ -43,7 +45,8 @@ bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms)
 {
     struct member_switchover *switchover = &member->switchover;
     member->now_ms = now_ms;
-    if (!member_is_primary(member) || switchover->target || !(switchover->target = choose_target(member, node)))
+    if (!member_is_primary(member) || switchover->target ||
+        !(switchover->target = choose_target(member, node, member_disk_health(member))))
         return false;
     switchover->start_ms = now_ms;
     switchover->deadline_ms = now_ms + shard_scale_ms(&member->options.times, SWITCHOVER_TIMEOUT_MS);
@@ -69,12 +72,15 @@ static void await_membership(struct member *member)
     const struct membership *membership = &member->file.membership;
     char text[ERROR_TEXT_BYTES] = "the shard's configuration could not be saved yet";
     bool has_changed = membership->config.version > member->switchover.stepped_down;
+    bool is_saving =
+        member_awaits_register(member, member->shard.proposed.version) ||
+        (member->save.stage != STAGED_NONE && !member->save.error && member_disk_health(member) != DISK_HUNG);
     if (has_changed && membership->config.primary != member->file.node) {
         member_broadcast(member, member->file.node, &(struct status_request){.membership = *membership});
         finish(member, 0, membership_address(membership, membership->config.primary));
     } else if (has_changed) {
         finish(member, -EBUSY, "the shard has changed meanwhile; try again");
-    } else if (member->now_ms > member->switchover.deadline_ms) {
+    } else if (member->now_ms > member->switchover.deadline_ms && !is_saving) {
         if (member_is_monitored(member))
             member_explain_register(member, text);
         finish(member, KV_UNCERTAIN, text);
@@ -113,6 +119,9 @@ static void await_target(struct member *member)
     } else if (!member_is_primary(member) || member->now_ms > member->switchover.deadline_ms || !entry ||
                !entry->in_sync || !member->host->find_replica(member->host, entry->node, &target)) {
         finish(member, -EBUSY, "the replica has not caught up yet, or does not reply");
+    } else if (!member_is_monitored(member) && member_disk_health(member) == DISK_HUNG) {
+        finish(member, -EBUSY,
+               "this node's disk is hung, so it cannot save the change; stop it, and run `kv promote` at a replica");
     } else if (target.blocked_reason[0]) {
         finish(member, -EBUSY, target.blocked_reason);
     } else {
@@ -128,20 +137,25 @@ void switchover_advance(struct member *member)
         await_membership(member);
 }
 
-/* A primary whose disk is full or broken still serves reads, so the sentinels would never replace it. */
-void switchover_check_log(struct member *member, bool log_fails)
+/* A primary whose disk is full, failing or hung still serves reads, so the sentinels would never replace it. */
+void switchover_check_disk(struct member *member, bool log_fails)
 {
     struct member_switchover *switchover = &member->switchover;
-    int64_t now_ms = member->now_ms;
-    if (!log_fails || !member_is_primary(member) || !member_is_monitored(member))
+    enum disk_health health = member_disk_health(member);
+    bool is_healthy = health == DISK_HEALTHY;
+    int64_t now_ms = member->now_ms, period_ms = is_healthy ? LOG_SWITCHOVER_PERIOD_MS : 2 * SWITCHOVER_TIMEOUT_MS;
+    if ((!log_fails && is_healthy) || !member_is_primary(member) || !member_is_monitored(member))
         return;
     if (!switchover->log_failed_ms || now_ms - switchover->log_failed_ms > LOG_SWITCHOVER_PERIOD_MS)
         switchover->log_failed_ms = now_ms;
-    if (now_ms - switchover->log_failed_ms < LOG_FAILURE_MS ||
-        (switchover->log_switchover_ms && now_ms - switchover->log_switchover_ms < LOG_SWITCHOVER_PERIOD_MS) ||
-        member_is_register_unreachable(member) || member_is_promoting(member) || !member_switch_over(member, 0, now_ms))
+    if ((is_healthy && now_ms - switchover->log_failed_ms < DISK_ERROR_MS) ||
+        (switchover->log_switchover_ms && now_ms - switchover->log_switchover_ms < period_ms) ||
+        member_is_register_unreachable(member) || member_is_promoting(member))
+        return;
+    uint64_t target = choose_target(member, 0, is_healthy ? DISK_HEALTHY : health - 1);
+    if (!target || !member_switch_over(member, target, now_ms))
         return;
     switchover->log_switchover_ms = now_ms;
-    member_log(member, LOG_LEVEL_WARNING,
-               "this primary rejects writes because its disk is full or broken: switching over to a replica");
+    member_log(member, LOG_LEVEL_WARNING, "this primary's disk is %s: switching over to a replica",
+               is_healthy ? "full or failing" : disk_health_name(health));
 }

@@ -1,9 +1,12 @@
 #include "replica/member/register_client.h"
 
+#include "kvcore/os/disk_health.h"
+
 #include <stdio.h>
 
 enum {
     HEDGE_MS = 150,
+    SLOW_SWAP_MS = 40,  /* from then on, reads show whether the sentinels are reachable */
     READ_MS = 5000,     /* the sentinels announce changes; this period only detects that they are unreachable */
     READ_SOON_MS = 250, /* while the member has no primary, or a call has no reply */
     READ_START_MS = 60, /* before the first reply, without which the member may not act */
@@ -44,6 +47,10 @@ void register_client_tick(struct register_client *client, const struct membershi
         period_ms = UNREACHABLE_MS;
     if (!client->reply_ms && !register_client_is_unreachable(client, now_ms))
         period_ms = READ_START_MS;
+    bool is_swap_slow = client->swap_version > own->config.version && now_ms - client->swap_ms < REGISTER_TIMEOUT_MS &&
+                        now_ms - client->first_swap_ms >= SLOW_SWAP_MS;
+    if (is_swap_slow && period_ms > READ_START_MS)
+        period_ms = client->read_ms <= client->first_swap_ms ? 0 : READ_SOON_MS;
     if (now_ms - client->read_ms >= period_ms)
         register_client_read(client, own, now_ms, actions);
 }
@@ -76,6 +83,7 @@ void register_client_swap(struct register_client *client, const struct membershi
         return;
     client->sentinels[at].swaps = true;
     client->swap_at = (uint32_t)at;
+    client->first_swap_ms = version == client->swap_version ? client->first_swap_ms : now_ms;
     client->swap_version = version;
     client->swap_ms = now_ms;
     actions->swaps |= 1u << at;
@@ -123,6 +131,13 @@ bool register_client_has_majority(const struct register_client *client, const st
     for (uint32_t i = 0; i < count; i++)
         replied += client->sentinels[i].reply_ms >= client->shrink_ms;
     return replied > count / 2;
+}
+
+/* A read may have to wait for one sync. */
+bool register_client_is_swapping(const struct register_client *client, uint64_t version, int64_t now_ms)
+{
+    return version && version == client->swap_version && now_ms - client->first_swap_ms < REGISTER_SLOW_DISK_MS &&
+           client->reply_ms >= client->first_swap_ms && now_ms - client->reply_ms < DISK_HUNG_MS && !client->error[0];
 }
 
 bool register_client_is_unreachable(const struct register_client *client, int64_t now_ms)

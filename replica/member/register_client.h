@@ -31,6 +31,7 @@ struct register_client {
     uint32_t preferred;         /* the sentinel that gets the next compare-and-swap */
     uint32_t swap_at;           /* the sentinel that got the last compare-and-swap */
     uint64_t swap_version;
+    int64_t first_swap_ms; /* when swap_version was first sent */
     int64_t swap_ms, read_ms;
     uint64_t shrink_version;      /* the version that would leave this node alone in sync */
     int64_t shrink_ms;            /* when shrink_version was first proposed */
@@ -75,6 +76,8 @@ bool register_client_reply(struct register_client *client, const struct membersh
 
 /* Returns whether a majority of the sentinels has replied since shrink_version was first proposed. */
 bool register_client_has_majority(const struct register_client *client, const struct membership *own);
+/* Returns whether the compare-and-swap of this version is only slow: the sentinels reply to reads meanwhile. */
+bool register_client_is_swapping(const struct register_client *client, uint64_t version, int64_t now_ms);
 /* Returns whether calls have gone without any valid reply for a second or more. */
 bool register_client_is_unreachable(const struct register_client *client, int64_t now_ms);
 /* Writes a message for the operator that explains why the shard is waiting for its sentinels. */

@@ -32,7 +32,7 @@ static bool has_intact_log(const struct shard_config *config, const struct membe
 }
 
 /* Returns the member with the most up-to-date log, optionally only among members that are in sync or have an intact
- * log. On a tie the first one wins, unless it is a replica with priority 0. */
+ * log. On a tie the first one wins, unless it is a replica with priority 0 or a worse disk. */
 static const struct member_status *most_up_to_date(const struct shard_config *config,
                                                    const struct member_status *members, size_t count, bool in_sync,
                                                    bool intact)
@@ -41,8 +41,9 @@ static const struct member_status *most_up_to_date(const struct shard_config *co
     for (size_t i = 0; i < count; i++) {
         const struct shard_member *member = shard_config_find(config, members[i].node);
         bool is_eligible = member && (!in_sync || member->in_sync) && (!intact || has_intact_log(config, &members[i]));
-        bool wins_tie =
-            best && best != members && !best->priority && !log_position_is_after(best->tail, members[i].tail);
+        bool wins_tie = best && best != members &&
+                        (!best->priority || (members[i].priority && members[i].disk_health < best->disk_health)) &&
+                        !log_position_is_after(best->tail, members[i].tail);
         if (is_eligible && (!best || wins_tie || log_position_is_after(members[i].tail, best->tail)))
             best = &members[i];
     }
@@ -183,13 +184,28 @@ static bool can_promote_monitored(const struct membership *latest, const struct 
     return !result->errmsg.text[0];
 }
 
+/* Returns false, and sets `errmsg`, if a member with a healthy disk could be promoted in place of this one. */
+static bool check_disk(const struct membership *latest, const struct member_status *members, size_t count,
+                       struct election_result *result)
+{
+    for (size_t i = 1; members[0].disk_health != DISK_HEALTHY && i < count; i++) {
+        if (members[i].disk_health != DISK_HEALTHY || !most_up_to_date(&latest->config, &members[i], 1, true, true) ||
+            log_position_is_after(members[0].tail, members[i].tail))
+            continue;
+        errmsg_append(&result->errmsg, "this node's disk is %s; promote %s", disk_health_name(members[0].disk_health),
+                      membership_address(latest, members[i].node));
+        return false;
+    }
+    return true;
+}
+
 void election_promote(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
                       uint64_t random, struct election_result *ret_result)
 {
     const struct membership *latest = newest_membership(members, count);
     uint32_t missing = latest->config.count;
     *ret_result = (struct election_result){.outcome = ELECTION_BLOCKED};
-    if (!can_promote(latest, members, count, ret_result))
+    if (!can_promote(latest, members, count, ret_result) || !check_disk(latest, members, count, ret_result))
         return;
     if (latest->group.registers_id) {
         if (can_promote_monitored(latest, members, count, forced, ret_result))

@@ -132,7 +132,7 @@ static void on_sync_reply(struct primary_link *link, const struct message *messa
         return;
     }
     link->received = link->copied = 0;
-    link->ack = (struct ack){0};
+    link->ack = link->sent_ack = (struct ack){0};
     link->skipped = false;
     if (sync_reply.mode == SYNC_TRUNCATE) {
         link->truncate_at = (struct log_end){sync_reply.common.epoch, sync_reply.common.index};
@@ -186,12 +186,15 @@ static void write_snapshot_chunk(struct primary_link *link, const struct append 
     disconnect(link, rc, "cannot save the snapshot");
 }
 
-static void acknowledge(struct primary_link *link, const struct ack *ack)
+static void acknowledge(struct primary_link *link)
 {
+    struct ack ack = link->ack;
     struct buf bytes = {0};
     struct conn *conn = primary_conn_socket(&link->primary);
     struct kv_request request = {.op = KV_OP_FEED};
-    int rc = ack_encode(&bytes, ack);
+    link->events->limit_ack(link, &link->sent_ack, &ack);
+    link->sent_ack = ack;
+    int rc = ack_encode(&bytes, &ack);
     request.value = buf_bytes(&bytes);
     if (rc == 0)
         rc = encode_notification(&conn->out, &request);
@@ -202,13 +205,24 @@ static void acknowledge(struct primary_link *link, const struct ack *ack)
         conn_flush_soon(conn);
 }
 
+void primary_link_pause(struct primary_link *link) { conn_pause(primary_conn_socket(&link->primary), true); }
+
+void primary_link_resume(struct primary_link *link)
+{
+    if (!primary_conn_is_up(&link->primary))
+        return;
+    conn_pause(primary_conn_socket(&link->primary), false);
+    if (link->state == PRIMARY_LINK_STREAMING && link->ack.epoch)
+        acknowledge(link);
+}
+
 void primary_link_report_synced(struct primary_link *link, uint64_t synced)
 {
     if (link->state != PRIMARY_LINK_STREAMING || !primary_conn_is_up(&link->primary) || synced <= link->ack.synced ||
         link->to_sync <= link->ack.synced)
         return;
     link->ack.synced = synced;
-    acknowledge(link, &link->ack);
+    acknowledge(link);
 }
 
 void primary_link_report_progress(struct primary_link *link, int64_t heartbeat_ms)
@@ -220,6 +234,7 @@ void primary_link_report_progress(struct primary_link *link, int64_t heartbeat_m
     link->ack.partial_bytes++;
     struct ack ack = link->ack;
     ack.heartbeat_ms = heartbeat_ms;
+    link->events->limit_ack(link, &link->sent_ack, &ack);
     /* Errors are ignored: the caller is in the middle of an operation, and the next acknowledgement will fail too. */
     if (ack.epoch && ack_encode(&bytes, &ack) == 0 &&
         encode_notification(&conn->out, &(struct kv_request){.op = KV_OP_FEED, .value = buf_bytes(&bytes)}) == 0)
@@ -234,7 +249,7 @@ void primary_link_tick(struct primary_link *link, const struct shard_times *time
     if (link->state == PRIMARY_LINK_LOADING || !primary_conn_is_up(&link->primary))
         return;
     uint64_t bytes_in = primary_conn_socket(&link->primary)->bytes_in;
-    if (bytes_in != link->bytes_in)
+    if (bytes_in != link->bytes_in || primary_conn_socket(&link->primary)->paused_by_owner)
         link->idle_ticks = 0;
     link->bytes_in = bytes_in;
     if (++link->idle_ticks > timeout_ms / SHARD_TICK_MS)
@@ -275,7 +290,7 @@ static void on_message(struct primary_conn *primary, const struct message *messa
             primary_conn_reset_backoff(primary);
             link->last_error[0] = '\0';
         }
-        acknowledge(link, &ack);
+        acknowledge(link);
     }
     if (primary_conn_is_up(primary) && append.snapshot.len)
         write_snapshot_chunk(link, &append);

@@ -27,6 +27,8 @@ struct primary_link_events {
     /* Records, a new membership or a heartbeat have arrived. Fills in the acknowledgement, except for the byte
      * counts. */
     void (*on_append)(struct primary_link *link, const struct append *append, struct ack *ret_ack);
+    /* Removes from an acknowledgement whatever may not be acknowledged yet. `previous` is the last one sent. */
+    void (*limit_ack)(struct primary_link *link, const struct ack *previous, struct ack *ack);
     /* Called before the store is reloaded, with `loaded` false, and again afterwards, when the log has a new end. After
      * a full sync, records that this node acknowledged earlier may be missing. */
     void (*on_reload)(struct primary_link *link, bool loaded, bool is_full_sync);
@@ -51,9 +53,9 @@ struct primary_link {
     bool is_open;      /* `primary` has been started and is not closed yet */
     /* The fields below are private. */
     uint64_t received;
-    struct ack ack;   /* the last acknowledgement sent */
-    uint64_t to_sync; /* the primary is waiting for the log to be synced up to this index */
-    bool skipped;     /* records of an epoch that this node rejects were dropped */
+    struct ack ack, sent_ack; /* the last acknowledgement, before and after limit_ack */
+    uint64_t to_sync;         /* the primary is waiting for the log to be synced up to this index */
+    bool skipped;             /* records of an epoch that this node rejects were dropped */
     struct log_end truncate_at;
     bool needs_full_sync; /* the log could not be truncated at truncate_at */
     struct full_sync_target *copy;
@@ -70,6 +72,10 @@ int primary_link_open(struct primary_link *link, uv_loop_t *loop, struct engine 
                       void *owner, struct errmsg *errmsg);
 /* Reports that the log is synced up to this index, and notifies the primary if it is waiting for that. */
 void primary_link_report_synced(struct primary_link *link, uint64_t synced);
+/* Stops handling the primary's messages. Call this only from on_sync_reply. */
+void primary_link_pause(struct primary_link *link);
+/* Ends any pause, and sends the acknowledgement that limit_ack has held back. */
+void primary_link_resume(struct primary_link *link);
 /* Breaks the connection because the caller cannot process what the primary sent. The link reconnects later. */
 void primary_link_abort(struct primary_link *link, int code, const char *reason);
 /* Call this every SHARD_TICK_MS. Reconnects if nothing arrives on an open connection: the primary's host may be down or

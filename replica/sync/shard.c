@@ -155,18 +155,28 @@ static bool is_in_record(const struct shard_peer *peer, int64_t duration_ms, int
     return peer->partial_bytes && now_ms - peer->record_ms >= duration_ms;
 }
 
+static bool has_worse_disk(const struct shard *shard, const struct shard_peer *peer)
+{
+    return peer->disk_health > shard->disk_health &&
+           shard_config_count_in_sync(&shard->config) - (in_sync(&shard->config, peer->node) != NULL) >=
+               shard->min_in_sync;
+}
+
 static bool is_joining(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
     return shard->first_index && peer->incarnation && now_ms - peer->progress_ms < timeout_of(shard, peer) &&
-           !peer->late_ms && !is_on_hold(peer, now_ms) && !is_in_record(peer, timeout_of(shard, peer), now_ms) &&
-           peer->matched >= shard->first_index && peer->matched + close_records(peer, now_ms) >= shard->tail.index;
+           !peer->is_saving && !has_worse_disk(shard, peer) && !peer->late_ms && !is_on_hold(peer, now_ms) &&
+           !is_in_record(peer, timeout_of(shard, peer), now_ms) && peer->matched >= shard->first_index &&
+           peer->matched + close_records(peer, now_ms) >= shard->tail.index;
 }
 
 static void commit(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
     if (shard->role != ROLE_PRIMARY || !shard->first_index)
         return;
-    uint64_t index = shard_commits_synced(shard) ? lower(shard->tail.index, shard->synced) : shard->tail.index;
+    /* A last replica that still acknowledges could never be removed if commits stayed ahead of the syncs. */
+    bool needs_sync = shard_commits_synced(shard) || shard->drops_last_replica;
+    uint64_t index = needs_sync ? lower(shard->tail.index, shard->synced) : shard->tail.index;
     for (uint32_t i = 0; i < shard->peer_count; i++) {
         const struct shard_peer *peer = &shard->peers[i];
         uint64_t incarnation = required_incarnation(shard, peer);
@@ -231,8 +241,6 @@ static void begin_epoch(struct shard *shard, int64_t now_ms, struct shard_action
         if (shard->config.members[i].node != shard->node)
             shard->peers[shard->peer_count++] = (struct shard_peer){
                 .node = shard->config.members[i].node, .heartbeat_ms = NEVER_MS, .progress_ms = now_ms};
-    if (shard->config.cause == CAUSE_FAILOVER) /* the old primary has already timed out */
-        shard_handle_disconnect(shard, shard->config.old_primary, now_ms);
     actions->become_primary = true;
 }
 
@@ -276,6 +284,10 @@ void shard_set_first_index(struct shard *shard, uint64_t index, int64_t now_ms, 
     CHECK(shard->role == ROLE_PRIMARY && !shard->first_index && index > shard->tail.index);
     shard->tail = (struct log_position){shard->epoch, index};
     shard->first_index = index;
+    for (uint32_t i = 0; i < shard->peer_count; i++)
+        shard->peers[i].progress_ms = now_ms;
+    if (shard->config.cause == CAUSE_FAILOVER) /* the old primary has already timed out */
+        shard_handle_disconnect(shard, shard->config.old_primary, now_ms);
     commit(shard, now_ms, actions);
 }
 
@@ -323,7 +335,9 @@ void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_pe
     /* A member whose disk is full still replies, and may receive the same bytes repeatedly. That is not progress. */
     bool has_more =
         ack->matched > peer->matched || (ack->matched == peer->matched && ack->partial_bytes > peer->partial_bytes);
-    if (has_more || ack->matched == shard->tail.index)
+    peer->disk_health = ack->disk_health;
+    peer->is_saving = ack->is_saving;
+    if (has_more || ack->matched == shard->tail.index || ack->is_saving)
         record_progress(shard, peer, ack->matched, now_ms);
     if (ack->matched > peer->matched || ack->matched == shard->tail.index || !peer->record_ms)
         peer->record_ms = now_ms;
@@ -514,6 +528,14 @@ void shard_restore_promise(struct shard *shard, int64_t promised_lease_ms, int64
     shard->lease_until_ms = longer(shard->lease_until_ms, now_ms + with_drift(promised_lease_ms));
 }
 
+/* Returns false if the log is already synced up to this index. */
+static bool await_sync(struct shard *shard, uint64_t index, struct shard_actions *actions)
+{
+    shard->awaited_sync = index;
+    actions->sync |= shard->synced < index;
+    return shard->synced < index;
+}
+
 bool shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_actions *actions)
 {
     if (epoch < shard->promised || epoch <= shard->epoch || !is_plausible_epoch(shard, epoch) ||
@@ -525,7 +547,22 @@ bool shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct s
     promise(shard, epoch, actions);
     if (shard->role == ROLE_PRIMARY)
         step_down(shard, actions);
+    /* The only replica can be elected without the old primary in the set, once its log is durable. */
+    if (shard->config.primary != shard->node && in_sync(&shard->config, shard->node) &&
+        shard_config_count_in_sync(&shard->config) == 2)
+        (void)await_sync(shard, shard->tail.index, actions);
     return true;
+}
+
+bool shard_awaits_disks(const struct shard *shard, int64_t now_ms)
+{
+    for (uint32_t i = 0; shard->role == ROLE_PRIMARY && i < shard->peer_count; i++) {
+        const struct shard_peer *peer = &shard->peers[i];
+        if (peer->is_saving && required_incarnation(shard, peer) &&
+            now_ms - peer->progress_ms < timeout_of(shard, peer))
+            return true;
+    }
+    return shard->synced < shard->awaited_sync && shard->disk_health != DISK_FAILING;
 }
 
 /* Sets the state of one member, and adds the member if necessary. Returns false if the configuration is full. */
@@ -544,10 +581,8 @@ static bool set_member(struct shard_config *config, uint64_t node, uint64_t inca
 /* Returns whether writes have waited too long for one large record, and may continue without this member. */
 static bool delays_writes(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
-    uint32_t count = 0;
-    for (uint32_t i = 0; i < shard->config.count; i++)
-        count += shard->config.members[i].in_sync;
-    return count > shard->min_in_sync && is_in_record(peer, shard_scale_ms(&shard->times, SHARD_RECORD_MS), now_ms);
+    return shard_config_count_in_sync(&shard->config) > shard->min_in_sync &&
+           is_in_record(peer, shard_scale_ms(&shard->times, SHARD_RECORD_MS), now_ms);
 }
 
 /* Proposes to remove the peer from the in-sync set or to readmit it, if either is due. Returns true if it did. */
@@ -559,14 +594,14 @@ static bool update_in_sync(struct shard *shard, struct shard_peer *peer, int64_t
     if (member && !peer->late_ms)
         peer->is_slow = false; /* the member recovered before it could be removed */
     if (member && !is_timed_out && !peer->is_slow && !delays_writes(shard, peer, now_ms) &&
-        (!peer->incarnation || peer->incarnation == member->incarnation))
+        !has_worse_disk(shard, peer) && (!peer->incarnation || peer->incarnation == member->incarnation))
         return false;
     if (member) {
         set_member(&config, peer->node, member->incarnation, false);
-        if (is_alone(&config, shard->node) && shard->synced < higher(shard->committed, shard->first_index)) {
-            actions->sync = true; /* afterwards only this node has the committed records, so sync them first */
+        /* Afterwards only this node has the committed records, so it syncs them first. */
+        shard->drops_last_replica = is_alone(&config, shard->node);
+        if (shard->drops_last_replica && await_sync(shard, higher(shard->committed, shard->first_index), actions))
             return false;
-        }
     } else if (!is_joining(shard, peer, now_ms) || peer->matched < shard->committed ||
                !set_member(&config, peer->node, peer->incarnation, true)) {
         return false;
@@ -594,6 +629,7 @@ static void discount_stall(struct shard *shard, int64_t now_ms)
 void shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
     discount_stall(shard, now_ms);
+    shard->drops_last_replica = false;
     if (shard->proposed.version) {
         if (now_ms - shard->proposed_ms >= SHARD_RETRY_MS) {
             shard->proposed_ms = now_ms;

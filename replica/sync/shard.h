@@ -36,6 +36,10 @@
  * admitted, and replicates without delaying any client. To prevent flapping, the limit for admission is stricter than
  * the limit for removal, and a member that was late must meet it for a hold time, which doubles with each relapse.
  *
+ * Disks: a member that is saving a promise is making progress. A member whose disk is in a worse state than the
+ * primary's is kept out of the set, unless min_in_sync requires that member. If the primary's disk is no better,
+ * removing the member would only lose a copy.
+ *
  * Mixed settings: each member promises its own lease_ms and reports it with every acknowledgement. The primary relies
  * on the shorter of that and its own. The duration is saved with the promised epoch, so a restart with a lower setting
  * does not shorten a promise.
@@ -91,6 +95,8 @@ struct shard_peer {
     int64_t near_ms;            /* out of sync: when the peer first came near the end of the log; 0 if it has not */
     int64_t lease_ms;           /* the lease that the peer promises; 0 for the same as the primary's */
     uint64_t partial_bytes;     /* bytes that the peer has received or processed since `matched` last advanced */
+    enum disk_health disk_health;
+    bool is_saving; /* see struct ack */
     /* The fields below are not part of an acknowledgement. */
     int64_t record_ms;     /* when `matched` last advanced or was at the end of the log */
     int64_t round_trip_ms; /* the last round trip that was too long */
@@ -102,16 +108,19 @@ struct shard_peer {
 
 struct shard {
     struct shard_times times;
-    uint32_t min_in_sync; /* the setting min-in-sync; the caller sets it after shard_init */
+    uint32_t min_in_sync;         /* the setting min-in-sync; the caller sets it after shard_init */
+    enum disk_health disk_health; /* of this member; the caller sets it before each shard_tick */
+    uint64_t awaited_sync;        /* the next step waits until the log is synced up to this index */
     uint64_t node, incarnation;
     uint64_t promised;        /* no lower epoch is accepted; the caller keeps it on disk */
     struct log_position tail; /* the last record passed to write(2) */
     uint64_t synced;          /* the log is durable up to this index */
     enum shard_role role;
-    uint64_t epoch;       /* the epoch in which this member is the primary or a replica */
-    uint64_t first_index; /* on a primary: index of the epoch's first record; 0 until that is written */
-    uint64_t committed;   /* the commit index; never decreases within an epoch */
-    bool proposes_first;  /* set by the caller: write a new configuration before beginning any epoch */
+    uint64_t epoch;          /* the epoch in which this member is the primary or a replica */
+    uint64_t first_index;    /* on a primary: index of the epoch's first record; 0 until that is written */
+    uint64_t committed;      /* the commit index; never decreases within an epoch */
+    bool drops_last_replica; /* as of the last tick, the primary is about to be alone in the in-sync set */
+    bool proposes_first;     /* set by the caller: write a new configuration before beginning any epoch */
     struct shard_config config;
     struct shard_config proposed; /* the change that awaits the register's reply; version 0 for none */
     int64_t proposed_ms;          /* when `proposed` was last sent */
@@ -129,7 +138,7 @@ struct shard {
 
 /* The actions that the caller must perform, in this order. Zeroed means none. */
 struct shard_actions {
-    bool save;      /* write shard->promised to disk before any other action or reply */
+    bool save;      /* write shard->promised to disk before any reply, and before the first record */
     bool sync;      /* sync the log, then call shard_advance_log; an unresponsive member stays in the set until then */
     bool step_down; /* this member is no longer the primary: redirect waiting clients to the new one */
     bool become_primary; /* write the first record of shard->epoch, then call shard_set_first_index */
@@ -150,8 +159,7 @@ void shard_set_config(struct shard *shard, const struct shard_config *config, in
 
 /* --- as a primary --- */
 
-/* Reports that the epoch's first record is written. Call this before reporting any other event, which might end the
- * epoch. */
+/* Reports that the epoch's first record is written. The members' timeouts start now. */
 void shard_set_first_index(struct shard *shard, uint64_t index, int64_t now_ms, struct shard_actions *actions);
 /* Reports that the primary has appended records, or that more of its log is synced. */
 void shard_advance_log(struct shard *shard, uint64_t index, uint64_t synced, int64_t now_ms,
@@ -216,6 +224,9 @@ void shard_set_tail(struct shard *shard, struct log_position tail, uint64_t sync
 /* Asks this member to reject all epochs below `epoch`, so that another primary can be elected. Returns true if the
  * member promises that. Once `save` is done, the caller replies with shard->tail and the incarnation. */
 bool shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_actions *actions);
+
+/* Returns whether this member is waiting for a sync of its log or, as a primary, for a member to save its promise. */
+bool shard_awaits_disks(const struct shard *shard, int64_t now_ms);
 
 /* Call shard_tick every SHARD_TICK_MS. It removes unresponsive members from the set and readmits recovered ones. */
 enum { SHARD_TICK_MS = 20 };

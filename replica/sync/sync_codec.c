@@ -110,7 +110,8 @@ int append_decode(struct bytes bytes, struct append *ret_append)
 int ack_encode(struct buf *out, const struct ack *ack)
 {
     return PEER_CODEC_PUT(out, PEER_CODEC_VERSION, ack->epoch, ack->promised, ack->matched, ack->synced, ack->received,
-                          (uint64_t)ack->heartbeat_ms, (uint64_t)ack->lease_ms, ack->partial_bytes);
+                          (uint64_t)ack->heartbeat_ms, (uint64_t)ack->lease_ms, ack->partial_bytes, ack->disk_health,
+                          ack->is_saving);
 }
 
 int ack_decode(struct bytes bytes, struct ack *ret_ack)
@@ -124,5 +125,8 @@ int ack_decode(struct bytes bytes, struct ack *ret_ack)
     ret_ack->heartbeat_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
     ret_ack->lease_ms = peer_codec_has_more(&decode) ? (int64_t)decode_varint_to(&decode, INT32_MAX) : SHARD_LEASE_MS;
     ret_ack->partial_bytes = peer_codec_has_more(&decode) ? decode_varint(&decode) : 0;
+    ret_ack->disk_health =
+        peer_codec_has_more(&decode) ? (enum disk_health)decode_varint_to(&decode, DISK_HUNG) : DISK_HEALTHY;
+    ret_ack->is_saving = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     return peer_codec_end(&decode);
 }

@@ -66,6 +66,8 @@ struct ack {
     int64_t heartbeat_ms;
     int64_t lease_ms;       /* the lease that the replica promises */
     uint64_t partial_bytes; /* see struct shard_peer */
+    enum disk_health disk_health;
+    bool is_saving; /* the replica acknowledges more once it has saved shard.conf */
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

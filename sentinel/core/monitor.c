@@ -136,6 +136,8 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
                                 .epoch = status->membership.config.epoch,
                                 .role = status->role,
                                 .is_serving = status->is_serving,
+                                .is_busy = status->is_busy,
+                                .disk_health = status->disk_health,
                                 .register_unreachable = status->register_unreachable,
                                 .is_unmonitored = !group->registers_id,
                                 .is_foreign = group->registers_id && !is_ours,
@@ -155,6 +157,20 @@ bool monitor_is_ours(const struct monitor *monitor, const struct node_status *st
 {
     return status->shard == monitor->membership.shard && !status->is_unmonitored && !status->is_foreign &&
            shard_config_find(&monitor->membership.config, status->node);
+}
+
+static bool is_making_progress(const struct monitor *monitor, uint32_t at, int64_t now_ms)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    const struct monitor_node *node = &monitor->nodes[at];
+    if (!node->last.is_busy || !monitor_is_responsive(monitor, at, now_ms) ||
+        now_ms - node->last_recv_ms >= monitor->settings->down_after_ms)
+        return false;
+    for (uint32_t i = 0; node->last.disk_health == DISK_HUNG && i < config->count; i++)
+        if (config->members[i].in_sync && monitor_is_responsive(monitor, i, now_ms) &&
+            monitor->nodes[i].last.disk_health != DISK_HUNG)
+            return false;
+    return true;
 }
 
 static void record_serving(struct monitor *monitor, int64_t now_ms)
@@ -188,10 +204,12 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
     }
     if (status->is_serving && status->node == config->primary && node->last.epoch == config->epoch)
         record_serving(monitor, now_ms);
+    else if (status->node == config->primary && status->role != ROLE_NONE && is_making_progress(monitor, at, now_ms))
+        monitor->served_ms = now_ms;
     /* A reply from before the member's present incarnation would look as if the member had lost its log. */
     if (status->granted && monitor->phase == MONITOR_PREPARE && epoch == monitor->epoch &&
         status->incarnation >= config->members[at].incarnation)
-        node->promise = (struct epoch_promise){true, status->incarnation, status->tail};
+        node->promise = (struct epoch_promise){true, status->incarnation, status->tail, status->is_synced};
     return node;
 }
 
@@ -294,9 +312,23 @@ static void step_sdown(struct monitor *monitor, int64_t now_ms)
     enter(monitor, MONITOR_READ_CONFIG, now_ms);
 }
 
+/* An unclean failover also waits for the members outside the in-sync set, because one may have the longest log. */
+static bool awaits_replica_disks(const struct monitor *monitor, int candidate, int64_t now_ms)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    bool is_unclean = candidate >= 0 && !monitor_has_all_writes(monitor, (uint32_t)candidate);
+    for (uint32_t i = 0; i < config->count; i++)
+        if ((config->members[i].in_sync || is_unclean) && i != monitor_primary_index(monitor) &&
+            is_making_progress(monitor, i, now_ms))
+            return true;
+    return false;
+}
+
 static void step_prepare(struct monitor *monitor, int64_t now_ms, struct monitor_actions *actions)
 {
     int candidate = monitor_candidate(monitor);
+    if (awaits_replica_disks(monitor, candidate, now_ms))
+        return;
     if (candidate < 0) {
         if (is_due(actions, monitor->phase_ms + ROUND_MS, now_ms))
             enter(monitor, MONITOR_SDOWN, now_ms);
@@ -318,7 +350,7 @@ static int64_t period_of(const struct monitor *monitor, uint32_t i, int64_t now_
 {
     if (monitor->nodes[i].reported_ms)
         return CANDIDATE_MS;
-    if (monitor->phase == MONITOR_PREPARE && !monitor->nodes[i].promise.is_given)
+    if (monitor->phase == MONITOR_PREPARE && (!monitor->nodes[i].promise.is_given || monitor->nodes[i].last.is_busy))
         return fast_poll_ms(monitor, now_ms);
     if (!monitor_has_membership(monitor))
         return monitor_is_inactive(monitor) ? SLOW_MS : probe_ms(monitor);

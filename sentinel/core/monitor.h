@@ -14,8 +14,12 @@
  * Safety: a member promises a higher epoch only after the primary's lease has expired (replica/sync/shard.h), and then
  * acknowledges nothing from the old epoch. The old primary cannot commit without that member, and cannot remove it from
  * the in-sync set without changing the version that the swap expects. Every in-sync member that has promised and has
- * kept its incarnation therefore has every acknowledged write. Among those, the best priority wins, then the longest
- * log.
+ * kept its incarnation therefore has every acknowledged write. Among those, the healthiest disk wins, then the best
+ * priority, then the longest log.
+ *
+ * Slow disks: a member reports when it waits only for a sync. Such a primary is not considered down, and a failover
+ * waits for such a replica, unless that member's disk is hung and another one's is not. The election also removes the
+ * old primary from the in-sync set, which saves the new one a change of the register.
  *
  * Unclean failover: if every in-sync member has replied and none has kept its incarnation, the member with the longest
  * log is promoted, and the membership records that writes may be lost. A member with an empty log is never promoted
@@ -46,7 +50,8 @@ enum monitor_phase { MONITOR_IDLE, MONITOR_SDOWN, MONITOR_READ_CONFIG, MONITOR_P
 struct node_status {
     uint64_t node, shard, epoch;
     enum shard_role role;
-    bool is_serving, register_unreachable;
+    bool is_serving, register_unreachable, is_busy;
+    enum disk_health disk_health;
     bool is_unmonitored; /* no sentinels monitor the node's shard */
     bool is_foreign;     /* other sentinels monitor it, or these do under another name */
     uint64_t promised;
@@ -64,6 +69,7 @@ struct epoch_promise {
     bool is_given;
     uint64_t incarnation;
     struct log_position tail;
+    bool is_synced;
 };
 
 struct monitor_node {

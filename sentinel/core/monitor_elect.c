@@ -3,8 +3,7 @@
  */
 #include "sentinel/core/monitor_internal.h"
 
-/* Returns whether the member has promised and has every acknowledged write. */
-static bool has_all_writes(const struct monitor *monitor, uint32_t i)
+bool monitor_has_all_writes(const struct monitor *monitor, uint32_t i)
 {
     const struct shard_member *member = &monitor->membership.config.members[i];
     const struct epoch_promise *promise = &monitor->nodes[i].promise;
@@ -17,12 +16,14 @@ static bool is_eligible(const struct monitor *monitor, uint32_t i)
     return monitor->nodes[i].last.priority || i == monitor_primary_index(monitor);
 }
 
-/* The old primary ranks last, because its failure may recur. A member that cannot reach the register ranks next to
- * last, for the same reason. */
+/* Among equal disks, the old primary ranks last, because its failure may recur. A member that cannot reach the register
+ * ranks next to last, for the same reason. */
 static bool is_better(const struct monitor *monitor, uint32_t a, uint32_t b)
 {
     const struct monitor_node *first = &monitor->nodes[a], *second = &monitor->nodes[b];
     uint32_t primary = monitor_primary_index(monitor);
+    if (first->last.disk_health != second->last.disk_health)
+        return first->last.disk_health < second->last.disk_health;
     if (a == primary || b == primary)
         return b == primary;
     if (first->last.register_unreachable != second->last.register_unreachable)
@@ -36,7 +37,7 @@ static bool has_lost_all(const struct monitor *monitor)
 {
     const struct shard_config *config = &monitor->membership.config;
     for (uint32_t i = 0; i < config->count; i++)
-        if (config->members[i].in_sync && (!monitor->nodes[i].promise.is_given || has_all_writes(monitor, i)))
+        if (config->members[i].in_sync && (!monitor->nodes[i].promise.is_given || monitor_has_all_writes(monitor, i)))
             return false;
     return true;
 }
@@ -66,7 +67,7 @@ int monitor_candidate(const struct monitor *monitor)
     if (has_lost_all(monitor))
         return pick_unclean_candidate(monitor);
     for (uint32_t i = 0; i < monitor->membership.config.count; i++)
-        if (has_all_writes(monitor, i) && is_eligible(monitor, i) &&
+        if (monitor_has_all_writes(monitor, i) && is_eligible(monitor, i) &&
             (best < 0 || is_better(monitor, i, (uint32_t)best)))
             best = (int)i;
     return best;
@@ -76,12 +77,23 @@ bool monitor_has_all_promises(const struct monitor *monitor, uint32_t candidate)
 {
     const struct shard_config *config = &monitor->membership.config;
     for (uint32_t i = 0; i < config->count; i++) {
-        bool counts =
-            !has_all_writes(monitor, candidate) || (config->members[i].in_sync && i != monitor_primary_index(monitor));
+        bool counts = !monitor_has_all_writes(monitor, candidate) ||
+                      (config->members[i].in_sync && i != monitor_primary_index(monitor));
         if (counts && !monitor->nodes[i].promise.is_given)
             return false;
     }
     return true;
+}
+
+/* A candidate that would be alone in the in-sync set must have synced its log. It must also be able to serve, because
+ * no other member could replace it. */
+static bool drops_old_primary(const struct monitor *monitor, uint32_t candidate)
+{
+    const struct monitor_node *node = &monitor->nodes[candidate];
+    if (monitor->nodes[monitor_primary_index(monitor)].promise.is_given)
+        return false;
+    return shard_config_count_in_sync(&monitor->membership.config) > 2 ||
+           (node->promise.is_synced && node->last.disk_health == DISK_HEALTHY && !node->last.register_unreachable);
 }
 
 void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct membership *ret_membership)
@@ -89,7 +101,7 @@ void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct mem
     const struct shard_config *before = &monitor->membership.config;
     const struct epoch_promise *promise = &monitor->nodes[candidate].promise;
     struct shard_config *config = &ret_membership->config;
-    bool is_unclean = !has_all_writes(monitor, candidate);
+    bool is_unclean = !monitor_has_all_writes(monitor, candidate);
     bool loss_not_logged =
         /* no log record marks the earlier loss yet */
         before->cause == CAUSE_UNCLEAN_FAILOVER && promise->tail.epoch < before->epoch;
@@ -101,5 +113,7 @@ void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct mem
     config->primary = before->members[candidate].node;
     for (uint32_t i = 0; is_unclean && i < config->count; i++)
         config->members[i].in_sync = false;
+    if (drops_old_primary(monitor, candidate))
+        config->members[monitor_primary_index(monitor)].in_sync = false;
     config->members[candidate] = (struct shard_member){config->primary, promise->incarnation, true};
 }

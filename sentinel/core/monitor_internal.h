@@ -53,6 +53,8 @@ void monitor_update_sentinel_list(struct monitor *monitor, int64_t now_ms);
 
 /* Returns the index of the best member to promote, given the promises so far, or -1 if there is none. */
 int monitor_candidate(const struct monitor *monitor);
+/* Returns whether config.members[i] has promised and has every acknowledged write. */
+bool monitor_has_all_writes(const struct monitor *monitor, uint32_t i);
 /* Returns whether every member that could be a better choice than `candidate` has promised. */
 bool monitor_has_all_promises(const struct monitor *monitor, uint32_t candidate);
 /* Builds the membership in which `candidate` is the primary. */

@@ -134,6 +134,12 @@ static void describe_stall(const struct monitor *monitor, struct errmsg *reason,
     uint32_t primary = monitor_primary_index(monitor), missing = 0;
     for (uint32_t i = 0; i < config->count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
+        if (config->members[i].in_sync && monitor_is_responsive(monitor, i, now_ms) && !node->promise.is_given &&
+            (node->last.is_busy || node->last.disk_health >= DISK_FAILING)) {
+            errmsg_append(reason, "the failover waits for %s, whose disk is %s", node->address,
+                          node->last.disk_health >= DISK_FAILING ? disk_health_name(node->last.disk_health) : "slow");
+            return;
+        }
         if (config->members[i].in_sync && i != primary && monitor_is_responsive(monitor, i, now_ms) &&
             node->last.promised <= config->epoch) {
             errmsg_append(

@@ -10,9 +10,9 @@
  * Members: the list of sentinels is stored with the registers. The configured list is used only for the very first
  * start. After that, members are added and removed one at a time, while the registers stay in use.
  *
- * Callbacks fire exactly once, on the loop's thread, never inside the submitting call, and within REGISTER_TIMEOUT_MS,
- * or REGISTER_CHANGE_MS for `add` and `remove`. A call that returns an error (-ENOMEM, KV_BUSY) gets no callback.
- * Arguments are copied.
+ * Callbacks fire exactly once, on the loop's thread, never inside the submitting call, and within REGISTER_CALL_MS,
+ * or REGISTER_CHANGE_MS for `add` and `remove`. Slow disks may add up to REGISTER_SLOW_DISK_MS. A call that returns an
+ * error (-ENOMEM, KV_BUSY) gets no callback. Arguments are copied.
  */
 #ifndef KV_SENTINEL_CORE_REGISTERS_H
 #define KV_SENTINEL_CORE_REGISTERS_H

@@ -52,6 +52,12 @@ static void publish_state(struct paxos *paxos)
     errmsg_copy(&errmsg, paxos->registers.last_error, sizeof paxos->registers.last_error);
 }
 
+static void start_saves(struct paxos *paxos)
+{
+    for (struct paxos_save *save; !paxos->is_closing && (save = paxos_acceptor_begin_save(&paxos->acceptor));)
+        paxos->host->save(paxos->host, save);
+}
+
 void paxos_learn(struct paxos *paxos, const struct paxos_members *members)
 {
     paxos_acceptor_learn(&paxos->acceptor, members);
@@ -69,6 +75,15 @@ static void notify_watchers(struct paxos *paxos, const char *name, uint64_t vers
         watch->is_due = true;
         paxos_wake(paxos);
     }
+}
+
+void paxos_end_save(struct paxos *paxos, struct paxos_save *save)
+{
+    const struct paxos_vote *vote = paxos_acceptor_find(&paxos->acceptor, save->name);
+    paxos_acceptor_end_save(&paxos->acceptor, save);
+    if (vote && !vote->save.is_unsaved)
+        notify_watchers(paxos, vote->name, vote->value.version, false);
+    paxos_wake(paxos);
 }
 
 void paxos_observe_value(struct paxos *paxos, const char *name, const struct register_value *value)
@@ -94,8 +109,7 @@ static int handle_request(struct paxos *paxos, struct bytes bytes, struct paxos_
     paxos_acceptor_handle(&paxos->acceptor, &request, ret_reply);
     if (request.kind == PAXOS_HELLO && !paxos->members->registers_id)
         ret_reply->configured = paxos_addresses_hash(&paxos->configured);
-    if (request.kind == PAXOS_ACCEPT && ret_reply->result == PAXOS_GRANTED)
-        notify_watchers(paxos, request.name, request.value.version, false);
+    start_saves(paxos);
     publish_state(paxos);
     return 0;
 }
@@ -110,7 +124,9 @@ static void record_contact(struct paxos *paxos, const struct paxos_message *repl
     bool is_vote = reply->kind >= PAXOS_PREPARE;
     contact->serial = paxos->serial;
     /* A full disk still grants requests that need no write, which must not hide the failed vote. */
-    if (is_vote || !vote_failed || reply->result != PAXOS_GRANTED)
+    if (reply->is_saving && reply->result == PAXOS_DISK_ERROR)
+        contact->result = PAXOS_GRANTED;
+    else if (is_vote || !vote_failed || reply->result != PAXOS_GRANTED)
         contact->result = reply->result;
 }
 
@@ -172,6 +188,10 @@ int64_t paxos_tick(struct paxos *paxos, int64_t now_ms)
     paxos_locate_tick(paxos);
     paxos_reconfig_tick(paxos);
     paxos_proposer_tick(paxos);
+    start_saves(paxos);
+    disk_monitor_sample(&paxos->disk_monitor, disk_oldest_call(paxos->acceptor.disk), 0, now_ms);
+    if (paxos->acceptor.running_saves)
+        paxos_is_due(paxos, now_ms + DISK_SAMPLE_MS);
     publish_state(paxos);
     LIST_FOREACH(watch, &paxos->watches, list) {
         bool is_due = watch->is_due && !paxos->is_closing;

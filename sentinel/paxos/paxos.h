@@ -27,16 +27,18 @@
 enum { PAXOS_PING_MS = 2000 };
 
 struct paxos;
+struct paxos_save;
 
 /* The I/O that the core needs. None of these functions may call back into the core. */
 struct paxos_host {
-    /* Sends a request, which is borrowed for the call. The host should transmit it before the next tick, in which the
-     * local acceptor blocks on its disk. */
+    /* Sends a request, which is borrowed for the call. */
     void (*send)(struct paxos_host *host, const char *address, struct bytes request);
     /* Requests an immediate tick, regardless of the time that the last tick returned. */
     void (*wake)(struct paxos_host *host);
     /* Implements registers->ops->free, and must call paxos_free later. May be NULL if that operation is never used. */
     void (*close)(struct paxos_host *host, void (*on_closed)(void *user), void *user);
+    /* Takes a save, calls paxos_save_run (paxos_acceptor.h) in the background, and then paxos_end_save. */
+    void (*save)(struct paxos_host *host, struct paxos_save *save);
 };
 
 /* Loads the acceptor's state from `disk`. Borrows `host` and `disk`. All randomness comes from `seed`, which must
@@ -52,6 +54,9 @@ struct registers *paxos_registers(struct paxos *paxos);
 
 /* Handles the reply to a request that the host has sent. Returns -EPROTO if the reply is malformed. */
 int paxos_deliver(struct paxos *paxos, struct bytes reply);
+
+/* Takes back a save that the host has run. */
+void paxos_end_save(struct paxos *paxos, struct paxos_save *save);
 
 /* Records that the server at `address` rejected a request. The reason is used only in error messages. Returns false if
  * the address was only a guess at a moved member's location. */

@@ -1,7 +1,8 @@
 #include "sentinel/paxos/paxos_acceptor.h"
 
 #include "kvcore/base/error.h"
-#include "sentinel/paxos/paxos_file.h"
+
+#include "kvcore/base/check.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -38,6 +39,7 @@ static struct paxos_vote *vote_new(const char *name)
 static void vote_free(struct paxos_vote *vote)
 {
     buf_close(&vote->content);
+    buf_close(&vote->saved);
     free(vote);
 }
 
@@ -68,44 +70,121 @@ static void vote_drop(struct paxos_acceptor *acceptor, struct paxos_vote *vote)
     vote_free(vote);
 }
 
-/* Updates the vote in memory only after the new vote is on disk. */
-static int save_vote(struct paxos_acceptor *acceptor, const char *name, struct paxos_ballot promised,
-                     struct paxos_ballot accepted, const struct register_value *value)
+static void mark_unsaved(struct paxos_save_state *save) { save->is_unsaved = save->is_due = true; }
+
+static void retry_save(struct paxos_save_state *save) { save->is_due |= save->error && !save->is_running; }
+
+/* Takes `content`, which must be valid. */
+static void vote_set_content(struct paxos_vote *vote, struct buf content)
 {
-    char file[FILE_NAME_BYTES];
-    struct paxos_vote *old = find(acceptor, name), *vote = vote_new(name);
-    if (!vote)
-        return -ENOMEM;
-    snprintf(file, sizeof file, VOTE_PREFIX "%s", name);
-    int rc = PEER_CODEC_PUT(&vote->content, PEER_CODEC_VERSION, promised.counter, promised.run, accepted.counter,
+    buf_close(&vote->content);
+    vote->content = content;
+    CHECK(vote_decode(vote) == 0);
+}
+
+static int set_vote(struct paxos_acceptor *acceptor, const char *name, struct paxos_ballot promised,
+                    struct paxos_ballot accepted, const struct register_value *value)
+{
+    struct paxos_vote *vote = find(acceptor, name);
+    struct buf content = {0};
+    int rc = PEER_CODEC_PUT(&content, PEER_CODEC_VERSION, promised.counter, promised.run, accepted.counter,
                             accepted.run, value->version, value->request);
     if (rc == 0)
-        rc = peer_codec_put_bytes(&vote->content, value->bytes);
-    if (rc == 0)
-        rc = vote_decode(vote);
-    if (rc == 0)
-        rc = acceptor->disk_error = paxos_file_save(acceptor->disk, file, buf_bytes(&vote->content));
-    if (rc < 0) {
-        vote_free(vote);
-        return rc;
+        rc = peer_codec_put_bytes(&content, value->bytes);
+    if (rc == 0 && !vote && (vote = vote_new(name))) {
+        vote->is_new = true;
+        vote_link(acceptor, vote);
     }
-    if (old)
-        vote_drop(acceptor, old);
-    vote_link(acceptor, vote);
+    if (rc < 0 || !vote) {
+        buf_close(&content);
+        return -ENOMEM;
+    }
+    vote_set_content(vote, content);
+    mark_unsaved(&vote->save);
     return 0;
 }
 
-static int save_acceptor(struct paxos_acceptor *acceptor)
+/* --- saving --- */
+
+static bool can_begin(const struct paxos_save_state *save) { return save->is_due && !save->is_running; }
+
+/* `vote` is NULL for the id and the member list. Returns NULL if out of memory. */
+static struct paxos_save *begin_save(struct paxos_acceptor *acceptor, struct paxos_vote *vote)
 {
-    struct buf content = {0};
-    int rc = PEER_CODEC_PUT(&content, PEER_CODEC_VERSION, acceptor->id);
-    if (rc == 0)
-        rc = paxos_members_encode(&content, &acceptor->members);
-    if (rc == 0)
-        rc = acceptor->disk_error = paxos_file_save(acceptor->disk, ACCEPTOR_FILE, buf_bytes(&content));
-    acceptor->members_are_saved |= rc == 0;
-    buf_close(&content);
-    return rc;
+    struct paxos_save_state *state = vote ? &vote->save : &acceptor->save;
+    struct paxos_save *save = calloc(1, sizeof *save);
+    if (!save)
+        return NULL;
+    save->disk = acceptor->disk;
+    if (vote) {
+        memcpy(save->name, vote->name, sizeof save->name);
+        save->location = vote->location;
+        save->rc = buf_append(&save->content, vote->content.data, vote->content.len);
+    } else if ((save->rc = PEER_CODEC_PUT(&save->content, PEER_CODEC_VERSION, acceptor->id)) == 0) {
+        save->rc = paxos_members_encode(&save->content, &acceptor->members);
+    }
+    state->is_due = false;
+    state->is_running = true;
+    acceptor->running_saves++;
+    return save;
+}
+
+struct paxos_save *paxos_acceptor_begin_save(struct paxos_acceptor *acceptor)
+{
+    struct paxos_vote *vote, *next = NULL;
+    if (acceptor->running_saves == PAXOS_SAVES_MAX)
+        return NULL;
+    if (can_begin(&acceptor->save))
+        return begin_save(acceptor, NULL);
+    LIST_FOREACH(vote, &acceptor->votes, list)
+        if (can_begin(&vote->save) && (!next || vote->save.is_unsaved))
+            next = vote;
+    return next ? begin_save(acceptor, next) : NULL;
+}
+
+void paxos_save_run(struct paxos_save *save)
+{
+    char file[FILE_NAME_BYTES];
+    snprintf(file, sizeof file, VOTE_PREFIX "%s", save->name);
+    if (save->rc == 0 && save->name[0])
+        save->rc = paxos_file_save_alternating(save->disk, file, buf_bytes(&save->content), &save->location);
+    else if (save->rc == 0)
+        save->rc = paxos_file_save(save->disk, ACCEPTOR_FILE, buf_bytes(&save->content));
+}
+
+void paxos_acceptor_end_save(struct paxos_acceptor *acceptor, struct paxos_save *save)
+{
+    struct paxos_vote *vote = find(acceptor, save->name);
+    struct paxos_save_state *state = vote ? &vote->save : &acceptor->save;
+    acceptor->running_saves--;
+    acceptor->disk_error = state->error = save->rc;
+    state->is_running = false;
+    state->is_unsaved &= save->rc < 0 || state->is_due;
+    if (vote)
+        vote->location = save->location;
+    if (vote && save->rc == 0) {
+        buf_close(&vote->saved);
+        vote->saved = save->content;
+        save->content = (struct buf){0};
+    }
+    paxos_save_free(save);
+}
+
+void paxos_save_free(struct paxos_save *save)
+{
+    buf_close(&save->content);
+    free(save);
+}
+
+void paxos_acceptor_retry(struct paxos_acceptor *acceptor)
+{
+    struct paxos_vote *vote;
+    retry_save(&acceptor->save);
+    LIST_FOREACH(vote, &acceptor->votes, list) {
+        bool is_between_rounds = paxos_ballot_compare(vote->promised, vote->accepted) == 0 && !vote->save.is_running;
+        vote->save.is_due |= is_between_rounds && vote->location != PAXOS_FILE_MAIN;
+        retry_save(&vote->save);
+    }
 }
 
 /* --- loading --- */
@@ -136,11 +215,57 @@ static int load_acceptor(struct paxos_acceptor *acceptor)
         struct decode decode = peer_codec_begin(buf_bytes(&content));
         acceptor->id = decode_varint(&decode);
         paxos_members_decode(&decode, &acceptor->members);
-        acceptor->members_are_saved = true;
         rc = decode.bad || !acceptor->id ? -EBADMSG : 0;
     }
     buf_close(&content);
     return rc;
+}
+
+static int create_acceptor(struct paxos_acceptor *acceptor)
+{
+    struct paxos_save *save = begin_save(acceptor, NULL);
+    if (!save)
+        return -ENOMEM;
+    paxos_save_run(save);
+    paxos_acceptor_end_save(acceptor, save);
+    return acceptor->disk_error;
+}
+
+static int read_vote(struct disk *disk, const char *file, struct paxos_vote *vote)
+{
+    int rc = paxos_file_load(disk, file, &vote->content);
+    return rc < 0 ? rc : vote_decode(vote);
+}
+
+static bool is_later(const struct paxos_vote *a, const struct paxos_vote *b)
+{
+    int order = paxos_ballot_compare(a->promised, b->promised);
+    return (order ? order : paxos_ballot_compare(a->accepted, b->accepted)) > 0;
+}
+
+/* If the spare file has content, a save may have been interrupted. The vote then counts only once it is saved again. */
+static int load_vote(struct disk *disk, const char *file, struct paxos_vote *vote)
+{
+    char spare_file[PAXOS_FILE_NAME_BYTES];
+    struct paxos_vote spare = {0};
+    snprintf(spare_file, sizeof spare_file, PAXOS_SPARE_PREFIX "%s", file);
+    int rc = read_vote(disk, file, vote), spare_rc = read_vote(disk, spare_file, &spare);
+    if (spare_rc == 0 && (rc == -EBADMSG || rc == -ENODATA || (rc == 0 && is_later(&spare, vote)))) {
+        vote_set_content(vote, spare.content);
+        rc = 0;
+    } else {
+        buf_close(&spare.content);
+    }
+    if (spare_rc < 0 && spare_rc != -EBADMSG && spare_rc != -ENODATA && spare_rc != -ENOENT)
+        return spare_rc;
+    if (rc < 0)
+        return rc;
+    if (spare_rc == 0 || spare_rc == -EBADMSG) {
+        mark_unsaved(&vote->save);
+        return 0;
+    }
+    vote->location = spare_rc == -ENODATA ? PAXOS_FILE_MAIN : PAXOS_FILE_UNKNOWN;
+    return buf_append(&vote->saved, vote->content.data, vote->content.len);
 }
 
 static int load(struct acceptor_loader *loader)
@@ -156,14 +281,12 @@ static int load(struct acceptor_loader *loader)
     snprintf(loader->file, sizeof loader->file, ACCEPTOR_FILE);
     rc = load_acceptor(acceptor);
     if (rc == -ENOENT && LIST_EMPTY(&acceptor->votes))
-        return save_acceptor(acceptor);
+        return create_acceptor(acceptor);
     for (vote = LIST_FIRST(&acceptor->votes); vote && rc == 0; vote = LIST_NEXT(vote, list)) {
         snprintf(loader->file, sizeof loader->file, VOTE_PREFIX "%s", vote->name);
-        rc = paxos_file_load(acceptor->disk, loader->file, &vote->content);
-        if (rc == 0)
-            rc = vote_decode(vote);
+        rc = load_vote(acceptor->disk, loader->file, vote);
     }
-    return rc;
+    return rc == -ENODATA ? -EBADMSG : rc;
 }
 
 int paxos_acceptor_open(struct paxos_acceptor *acceptor, struct disk *disk, uint64_t new_id, struct errmsg *errmsg)
@@ -201,14 +324,7 @@ void paxos_acceptor_learn(struct paxos_acceptor *acceptor, const struct paxos_me
     if (members->version <= known->version || (known->registers_id && members->registers_id != known->registers_id))
         return;
     acceptor->members = *members;
-    acceptor->members_are_saved = false;
-    save_acceptor(acceptor);
-}
-
-void paxos_acceptor_retry(struct paxos_acceptor *acceptor)
-{
-    if (acceptor->disk_error || !acceptor->members_are_saved)
-        save_acceptor(acceptor);
+    mark_unsaved(&acceptor->save);
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
@@ -227,7 +343,18 @@ static enum paxos_result check_request(struct paxos_acceptor *acceptor, const st
         return PAXOS_OUTDATED;
     if (paxos_members_find(ours, acceptor->id) < 0)
         return PAXOS_WRONG_ID;
-    return acceptor->members_are_saved || save_acceptor(acceptor) == 0 ? PAXOS_GRANTED : PAXOS_DISK_ERROR;
+    return PAXOS_GRANTED;
+}
+
+/* Returns `result`, except that a grant waits until this state is on disk. */
+static enum paxos_result await_save(struct paxos_save_state *save, enum paxos_result result,
+                                    struct paxos_message *reply)
+{
+    reply->is_saving = save->is_unsaved && !save->error;
+    if (!save->is_unsaved || result != PAXOS_GRANTED)
+        return result;
+    retry_save(save);
+    return PAXOS_DISK_ERROR;
 }
 
 /* Includes registers that have only a promise, because the promised round may still write a value. */
@@ -254,22 +381,31 @@ static enum paxos_result cast_vote(struct paxos_acceptor *acceptor, const struct
         return PAXOS_PREEMPTED;
     if (paxos_ballot_compare(request->ballot, accepts ? vote->accepted : vote->promised) == 0)
         return PAXOS_GRANTED;
-    int rc = accepts ? save_vote(acceptor, request->name, request->ballot, request->ballot, &request->value)
-                     : save_vote(acceptor, request->name, request->ballot, vote->accepted, &vote->value);
+    int rc = accepts ? set_vote(acceptor, request->name, request->ballot, request->ballot, &request->value)
+                     : set_vote(acceptor, request->name, request->ballot, vote->accepted, &vote->value);
     return rc < 0 ? PAXOS_DISK_ERROR : PAXOS_GRANTED;
 }
 
+/* A read sees the last saved vote, so it does not wait for a slow disk. A repeated ACCEPT whose value is on disk is
+ * granted even if a higher ballot has been promised since. */
 static enum paxos_result handle_register_request(struct paxos_acceptor *acceptor, const struct paxos_message *request,
                                                  struct paxos_message *reply)
 {
     enum paxos_result result = request->kind == PAXOS_READ ? PAXOS_GRANTED : cast_vote(acceptor, request);
-    const struct paxos_vote *vote = find(acceptor, request->name);
-    if (vote) {
-        reply->ballot = vote->promised;
-        reply->accepted = vote->accepted;
-    }
-    if (vote && result == PAXOS_GRANTED && request->kind != PAXOS_ACCEPT)
-        reply->value = vote->value;
+    struct paxos_vote *vote = find(acceptor, request->name);
+    if (!vote)
+        return result;
+    struct paxos_vote saved = {.content = vote->saved};
+    CHECK(!saved.content.len || vote_decode(&saved) == 0);
+    result = await_save(&vote->save, result, reply);
+    if (request->kind == PAXOS_READ
+            ? saved.content.len || vote->is_new
+            : request->kind == PAXOS_ACCEPT && paxos_ballot_compare(request->ballot, saved.accepted) == 0)
+        result = PAXOS_GRANTED;
+    reply->ballot = vote->promised;
+    reply->accepted = saved.accepted;
+    if (result == PAXOS_GRANTED && request->kind != PAXOS_ACCEPT)
+        reply->value = saved.value;
     return result;
 }
 
@@ -281,6 +417,7 @@ void paxos_acceptor_handle(struct paxos_acceptor *acceptor, const struct paxos_m
                                         .addressee = request->addressee,
                                         .result = check_request(acceptor, request),
                                         .acceptor = acceptor->id};
+    ret_reply->result = await_save(&acceptor->save, ret_reply->result, ret_reply);
     ret_reply->members = acceptor->members;
     memcpy(ret_reply->address, request->address, sizeof ret_reply->address);
     memcpy(ret_reply->name, request->name, sizeof ret_reply->name);

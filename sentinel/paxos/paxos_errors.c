@@ -45,8 +45,9 @@ int paxos_errors_describe_failure(const struct paxos *paxos, uint64_t serial, st
         members_with_result(paxos, serial, PAXOS_WRONG_ID) | members_with_result(paxos, serial, PAXOS_FOREIGN);
     unsigned unresponsive = ((1u << list->count) - 1) & ~(healthy | full | disk_failed | replaced);
     if (paxos_members_are_majority(paxos->members, healthy))
-        return errmsg_set(errmsg, -ETIMEDOUT,
-                          "timed out waiting for the sentinels to agree, because they are slow or busy: try again");
+        return errmsg_set(
+            errmsg, -ETIMEDOUT,
+            "timed out waiting for the sentinels to agree, because they or their disks are slow: try again");
     if (paxos_members_are_majority(paxos->members, healthy | full))
         return errmsg_set(errmsg, -ENOSPC, "the sentinels already store %d names, which is the limit: use one of those",
                           REGISTERS_MAX);
@@ -63,6 +64,8 @@ void paxos_errors_describe_state(const struct paxos *paxos, struct errmsg *errms
     errmsg->text[0] = '\0';
     if (!paxos->members->registers_id)
         errmsg_append(errmsg, "the registers are not bootstrapped yet: %s", bootstrap->blocked_reason.text);
+    else if (paxos->disk_monitor.health == DISK_HUNG)
+        errmsg_append(errmsg, "this sentinel's disk is hung, so it cannot vote; repair the disk");
     else if (paxos->acceptor.disk_error)
         errmsg_append(errmsg, "this sentinel cannot write to its directory: %s; free space or repair the disk",
                       error_text(paxos->acceptor.disk_error));

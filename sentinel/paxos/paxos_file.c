@@ -5,9 +5,9 @@
 #include "kvcore/base/varint.h"
 
 #include <errno.h>
+#include <stdio.h>
 
-#define MAGIC     "KVFPAXOS"
-#define TEMPORARY "next.tmp"
+#define MAGIC "KVFPAXOS"
 
 enum {
     VERSION = 1,
@@ -23,10 +23,14 @@ static uint32_t crc_of(const char *name, const char *header, struct bytes conten
     return crc32c(crc32c(crc32c(0, name, strlen(name)), header, CRC_AT), content.data, content.len);
 }
 
-static int write_temporary(struct disk *disk, const char *header, struct bytes content)
+/* Writes and syncs `path`, which will be read under `name`. */
+static int write_file(struct disk *disk, const char *path, unsigned flags, const char *name, struct bytes content)
 {
+    char header[HEADER_BYTES] = MAGIC;
     struct disk_file *file;
-    int rc = disk_open(disk, TEMPORARY, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, &file);
+    put_u32(header + MAGIC_BYTES, VERSION);
+    put_u32(header + CRC_AT, crc_of(name, header, content));
+    int rc = disk_open(disk, path, DISK_WRITE | DISK_TRUNCATE | flags, &file);
     if (rc < 0)
         return rc;
     rc = disk_write(file, 0, header, HEADER_BYTES);
@@ -40,13 +44,38 @@ static int write_temporary(struct disk *disk, const char *header, struct bytes c
 
 int paxos_file_save(struct disk *disk, const char *name, struct bytes content)
 {
-    char header[HEADER_BYTES] = MAGIC;
-    put_u32(header + MAGIC_BYTES, VERSION);
-    put_u32(header + CRC_AT, crc_of(name, header, content));
-    int rc = write_temporary(disk, header, content);
+    char temporary[PAXOS_FILE_NAME_BYTES];
+    snprintf(temporary, sizeof temporary, "next-%s.tmp", name);
+    int rc = write_file(disk, temporary, DISK_CREATE, name, content);
     if (rc == 0)
-        rc = disk_rename(disk, TEMPORARY, name);
+        rc = disk_rename(disk, temporary, name);
     return rc < 0 ? rc : disk_sync_names(disk);
+}
+
+static int open_and_close(struct disk *disk, const char *name, unsigned flags)
+{
+    struct disk_file *file = NULL;
+    int rc = disk_open(disk, name, DISK_WRITE | flags, &file);
+    disk_close(file);
+    return rc;
+}
+
+int paxos_file_save_alternating(struct disk *disk, const char *name, struct bytes content,
+                                enum paxos_file_location *location)
+{
+    char spare[PAXOS_FILE_NAME_BYTES];
+    bool uses_spare = *location == PAXOS_FILE_MAIN;
+    const char *target = uses_spare ? spare : name;
+    int rc;
+    snprintf(spare, sizeof spare, PAXOS_SPARE_PREFIX "%s", name);
+    if (*location != PAXOS_FILE_UNKNOWN)
+        rc = write_file(disk, target, 0, target, content);
+    else if ((rc = open_and_close(disk, spare, DISK_CREATE)) == 0)
+        rc = paxos_file_save(disk, name, content);
+    if (rc == 0)
+        rc = open_and_close(disk, uses_spare ? name : spare, DISK_TRUNCATE);
+    *location = rc < 0 ? PAXOS_FILE_UNKNOWN : uses_spare ? PAXOS_FILE_SPARE : PAXOS_FILE_MAIN;
+    return rc;
 }
 
 static int read_whole(struct disk_file *file, struct buf *out)
@@ -71,8 +100,8 @@ int paxos_file_load(struct disk *disk, const char *name, struct buf *content)
         return rc;
     rc = read_whole(file, content);
     disk_close(file);
-    if (rc < 0)
-        return rc;
+    if (rc < 0 || !content->len)
+        return rc < 0 ? rc : -ENODATA;
     const char *header = content->data;
     if (content->len < HEADER_BYTES || memcmp(header, MAGIC, MAGIC_BYTES) != 0 ||
         get_u32(header + CRC_AT) !=

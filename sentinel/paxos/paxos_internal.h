@@ -3,6 +3,7 @@
 #define KV_SENTINEL_PAXOS_PAXOS_INTERNAL_H
 
 #include "kvcore/base/error.h"
+#include "kvcore/os/disk_health.h"
 #include "kvcore/topology/locator.h"
 #include "sentinel/paxos/paxos.h"
 #include "sentinel/paxos/paxos_acceptor.h"
@@ -12,9 +13,10 @@ enum { PAXOS_CALLS_MAX = 4096 /* pending gets and swaps */, PAXOS_REJECTION_BYTE
 /* A request broadcast to all members. It is resent to each member until that member grants or preempts it. */
 struct paxos_poll {
     uint64_t tag;
-    uint64_t version;            /* member list version; replies count only while it is current */
-    unsigned granted, preempted; /* one bit per list index */
-    int64_t repeat_ms, pause_ms;
+    uint64_t version;                    /* member list version; replies count only while it is current */
+    unsigned granted, preempted, saving; /* one bit per list index */
+    int64_t begin_ms, sent_ms, repeat_ms, pause_ms;
+    bool repeats_soon; /* a member has replied that it is saving since the request was last sent */
 };
 
 /* The last reply from a member. */
@@ -57,6 +59,7 @@ struct paxos {
     struct paxos_host *host;
     struct sentinel_list configured;
     struct paxos_acceptor acceptor;
+    struct disk_monitor disk_monitor;
     const struct paxos_members *members; /* points to acceptor.members */
     struct paxos_members published;      /* the list that `registers` and `contacts` reflect */
     struct paxos_contact contacts[SENTINELS_MAX];
@@ -92,6 +95,8 @@ void paxos_poll_send(struct paxos *paxos, struct paxos_poll *poll, struct paxos_
 /* Returns whether the reply belongs to this poll and is a grant that paxos_poll_count has not counted yet. */
 bool paxos_poll_is_grant(const struct paxos *paxos, const struct paxos_poll *poll, const struct paxos_message *reply);
 void paxos_poll_count(const struct paxos *paxos, struct paxos_poll *poll, const struct paxos_message *reply);
+/* Returns whether a majority has replied, but only with members that are still saving. */
+bool paxos_poll_awaits_disks(const struct paxos *paxos, const struct paxos_poll *poll);
 
 /* paxos_proposer.c */
 enum paxos_call_kind { PAXOS_GET, PAXOS_SWAP, PAXOS_REWRITE /* a get that always writes the value back */ };

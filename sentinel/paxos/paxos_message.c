@@ -24,7 +24,9 @@ int paxos_message_encode(struct buf *out, const struct paxos_message *message)
         rc = peer_codec_put_bytes(out, bytes_of(message->address));
     if (rc == 0)
         rc = peer_codec_put_bytes(out, bytes_of(message->name));
-    return rc < 0 ? rc : peer_codec_put_bytes(out, message->value.bytes);
+    if (rc == 0)
+        rc = peer_codec_put_bytes(out, message->value.bytes);
+    return rc < 0 || !message->is_saving ? rc : PEER_CODEC_PUT(out, true);
 }
 
 /* Limits the counter to INT64_MAX, so that incrementing it cannot overflow. */
@@ -52,6 +54,7 @@ int paxos_message_decode(struct bytes bytes, struct paxos_message *ret_message)
     peer_codec_get_text(&decode, ret_message->address, sizeof ret_message->address);
     peer_codec_get_text(&decode, ret_message->name, sizeof ret_message->name);
     ret_message->value.bytes = decode_bytes(&decode);
+    ret_message->is_saving = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     decode.bad |= ret_message->value.bytes.len > REGISTER_VALUE_BYTES_MAX;
     decode.bad |= ret_message->kind >= PAXOS_READ && !paxos_name_is_valid(ret_message->name);
     return peer_codec_end(&decode);

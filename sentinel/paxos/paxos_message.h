@@ -31,7 +31,7 @@ enum paxos_result {
     PAXOS_OUTDATED,   /* the acceptor has a newer member list */
     PAXOS_WRONG_ID,   /* the acceptor is not the addressee, or not a member */
     PAXOS_FOREIGN,    /* the acceptor belongs to another group of registers */
-    PAXOS_DISK_ERROR, /* the acceptor cannot write to its disk */
+    PAXOS_DISK_ERROR, /* the vote is not on disk: the save has failed, unless `is_saving` */
     PAXOS_FULL,       /* the acceptor already has REGISTERS_MAX other registers */
 };
 
@@ -49,6 +49,7 @@ struct paxos_message {
     enum paxos_result result;
     uint64_t acceptor; /* id of the replying acceptor */
     struct paxos_ballot accepted;
+    bool is_saving;      /* the acceptor is saving its member list, or a vote on this register */
     uint64_t configured; /* HELLO: paxos_addresses_hash of the replier's `sentinels` setting */
 };
 

@@ -6,6 +6,7 @@
 #include <stdio.h>
 
 enum { PAUSE_FIRST_MS = 60, PAUSE_LAST_MS = 240 }; /* resend interval; doubles each time */
+enum { SAVING_PAUSE_MS_MAX = 20 };                 /* the same while a member is saving; grows with the wait */
 
 static void queue_local_request(struct paxos *paxos, struct bytes request)
 {
@@ -33,14 +34,22 @@ void paxos_poll_begin(struct paxos *paxos, struct paxos_poll *poll)
 {
     *poll = (struct paxos_poll){.tag = paxos_random(paxos),
                                 .version = paxos->members->version,
+                                .begin_ms = paxos->now_ms,
                                 .repeat_ms = paxos->now_ms,
                                 .pause_ms = PAUSE_FIRST_MS};
 }
 
 void paxos_poll_send(struct paxos *paxos, struct paxos_poll *poll, struct paxos_message *request)
 {
+    if (poll->repeats_soon) {
+        int64_t pause_ms = 1 + (poll->sent_ms - poll->begin_ms) / 4;
+        poll->repeat_ms = poll->sent_ms + (pause_ms < SAVING_PAUSE_MS_MAX ? pause_ms : SAVING_PAUSE_MS_MAX);
+        poll->pause_ms = PAUSE_FIRST_MS;
+    }
     if (!paxos_is_due(paxos, poll->repeat_ms))
         return;
+    poll->repeats_soon = false;
+    poll->sent_ms = paxos->now_ms;
     request->tag = poll->tag;
     for (unsigned i = 0; i < paxos->members->list.count; i++)
         if (!((poll->granted | poll->preempted) >> i & 1))
@@ -64,8 +73,18 @@ bool paxos_poll_is_grant(const struct paxos *paxos, const struct paxos_poll *pol
 
 void paxos_poll_count(const struct paxos *paxos, struct paxos_poll *poll, const struct paxos_message *reply)
 {
+    unsigned voter = voter_of(paxos, poll, reply);
+    poll->saving = reply->is_saving ? poll->saving | voter : poll->saving & ~voter;
     if (reply->result == PAXOS_GRANTED)
-        poll->granted |= voter_of(paxos, poll, reply);
+        poll->granted |= voter;
     else if (reply->result == PAXOS_PREEMPTED)
-        poll->preempted |= voter_of(paxos, poll, reply);
+        poll->preempted |= voter;
+    else
+        poll->repeats_soon |= voter && reply->is_saving;
+}
+
+bool paxos_poll_awaits_disks(const struct paxos *paxos, const struct paxos_poll *poll)
+{
+    return paxos_members_are_majority(paxos->members, poll->granted | poll->saving) &&
+           !paxos_members_are_majority(paxos->members, poll->granted & ~poll->saving);
 }

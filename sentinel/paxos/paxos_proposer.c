@@ -1,5 +1,5 @@
 /* The Paxos proposer, which executes gets and swaps. Calls are queued per register, and one round at a time serves the
- * first call in the queue.
+ * first call in the queue. Gets have a queue of their own, so that they do not wait for the disks.
  *
  *             get                the newest ballot stays with a minority
  *    IDLE ──────────> READING ──────────────────────────────────┐
@@ -11,6 +11,10 @@
  * before a majority has accepted it. A quorum read (READING) writes nothing and preempts no proposer. If it sees a swap
  * in progress, it is retried so that the swap can finish. Both phases of a round must use the same member list; a newer
  * list restarts the round.
+ *
+ * On slow disks a round takes seconds, and proposers that preempt each other would never finish. So a swap that finds
+ * another round in progress, or is preempted by one that is being saved, waits in READING until that round has ended or
+ * stalled. If the register has passed the expected version by then, the swap writes nothing.
  */
 #include "sentinel/paxos/paxos_internal.h"
 
@@ -22,6 +26,7 @@ enum {
     READ_RETRY_MS = 10,
     READ_STUCK_MS = 60, /* a ballot that only a minority has accepted for this long counts as abandoned */
     READING_MS_MAX = 300,
+    SAVING_MS = 500,      /* a round that has waited for disks within this time does not time out */
     BACKOFF_FIRST_MS = 8, /* maximum backoff after the first preemption */
     BACKOFF_DOUBLINGS = 4,
 };
@@ -44,36 +49,41 @@ enum round_phase { IDLE, READING, PREPARING, ACCEPTING };
 struct paxos_round {
     TAILQ_ENTRY(paxos_round) list;
     char name[REGISTER_NAME_BYTES];
+    bool has_gets; /* otherwise swaps and rewrites */
     TAILQ_HEAD(call_queue, paxos_call) calls;
     enum round_phase phase;
     struct paxos_poll poll;
     uint64_t serial; /* calls up to this serial were submitted before the round started */
     struct paxos_ballot ballot;
-    struct paxos_ballot newest;  /* highest accepted ballot among the replies */
-    unsigned holders;            /* members that have accepted `newest`, one bit each */
-    struct register_value value; /* the value of `newest`; while ACCEPTING, the value to write */
-    struct buf bytes;            /* storage for the value of `newest` */
+    struct paxos_ballot newest;   /* highest accepted ballot among the replies */
+    struct paxos_ballot promised; /* highest promised ballot among the replies */
+    unsigned holders;             /* members that have accepted `newest`, one bit each */
+    struct register_value value;  /* the value of `newest`; while ACCEPTING, the value to write */
+    struct buf bytes;             /* storage for the value of `newest` */
     int64_t retry_ms;
     unsigned retries;
     struct paxos_ballot stuck; /* `newest` of the last quorum read, unchanged since stuck_ms */
-    int64_t stuck_ms, read_end_ms;
+    int64_t stuck_ms, read_start_ms, read_end_ms;
+    bool has_new_reply; /* since the last tick */
+    int64_t saving_until_ms;
 };
 
-static struct paxos_round *find_round(const struct paxos *paxos, const char *name)
+static struct paxos_round *find_round(const struct paxos *paxos, const char *name, bool has_gets)
 {
     struct paxos_round *round;
     TAILQ_FOREACH(round, &paxos->rounds, list)
-        if (strcmp(round->name, name) == 0)
+        if (round->has_gets == has_gets && strcmp(round->name, name) == 0)
             break;
     return round;
 }
 
-static struct paxos_round *round_new(struct paxos *paxos, const char *name)
+static struct paxos_round *round_new(struct paxos *paxos, const char *name, bool has_gets)
 {
     struct paxos_round *round = calloc(1, sizeof *round);
     if (!round)
         return NULL;
     snprintf(round->name, sizeof round->name, "%s", name);
+    round->has_gets = has_gets;
     TAILQ_INIT(&round->calls);
     TAILQ_INSERT_TAIL(&paxos->rounds, round, list);
     return round;
@@ -94,9 +104,9 @@ int paxos_proposer_call(struct paxos *paxos, enum paxos_call_kind kind, const ch
     if (paxos->call_count == PAXOS_CALLS_MAX)
         return KV_BUSY;
     size_t len = value ? value->bytes.len : 0;
-    struct paxos_round *round = find_round(paxos, name);
+    struct paxos_round *round = find_round(paxos, name, kind == PAXOS_GET);
     struct paxos_call *call = malloc(sizeof *call + len);
-    if (!call || (!round && !(round = round_new(paxos, name)))) {
+    if (!call || (!round && !(round = round_new(paxos, name, kind == PAXOS_GET)))) {
         free(call);
         return -ENOMEM;
     }
@@ -150,6 +160,8 @@ static void end_overdue_calls(struct paxos *paxos, struct paxos_round *round)
     for (; call && call->end_ms == NEVER; call = TAILQ_PREV(call, call_queue, list))
         call->end_ms = paxos->now_ms + CALL_MS;
     while ((call = TAILQ_FIRST(&round->calls)) && paxos_is_due(paxos, call->end_ms)) {
+        if (!paxos_is_due(paxos, round->saving_until_ms) && !paxos_is_due(paxos, call->end_ms + REGISTER_SLOW_DISK_MS))
+            return;
         round->phase = IDLE;
         end_call(paxos, round, call, paxos_errors_describe_failure(paxos, call->serial, &errmsg), errmsg.text);
     }
@@ -165,7 +177,7 @@ static void enter(struct paxos *paxos, struct paxos_round *round, enum round_pha
     if (phase == ACCEPTING)
         return;
     round->serial = paxos->serial;
-    round->newest = (struct paxos_ballot){0};
+    round->newest = round->promised = (struct paxos_ballot){0};
     round->holders = 0;
     round->value = (struct register_value){0};
 }
@@ -181,32 +193,63 @@ static void prepare(struct paxos *paxos, struct paxos_round *round)
     enter(paxos, round, PREPARING);
 }
 
+static void begin_reading(struct paxos *paxos, struct paxos_round *round)
+{
+    round->stuck = (struct paxos_ballot){0};
+    round->stuck_ms = round->read_start_ms = paxos->now_ms;
+    round->read_end_ms = paxos->now_ms + READING_MS_MAX;
+    enter(paxos, round, READING);
+}
+
+static bool is_obsolete_swap(const struct paxos_round *round, uint64_t version)
+{
+    const struct paxos_call *call = TAILQ_FIRST(&round->calls);
+    return call->kind == PAXOS_SWAP && version > call->expected;
+}
+
 static void begin(struct paxos *paxos, struct paxos_round *round)
 {
+    const struct paxos_vote *own = paxos_acceptor_find(&paxos->acceptor, round->name);
     round->retries = 0;
-    round->stuck = (struct paxos_ballot){0};
-    round->read_end_ms = paxos->now_ms + READING_MS_MAX;
-    if (TAILQ_FIRST(&round->calls)->kind == PAXOS_GET)
-        enter(paxos, round, READING);
+    if (round->has_gets || (own && (own->save.is_unsaved || paxos_ballot_compare(own->promised, own->accepted) > 0 ||
+                                    is_obsolete_swap(round, own->value.version))))
+        begin_reading(paxos, round);
     else
         prepare(paxos, round);
 }
 
-/* A majority has replied, but with different ballots. */
+/* A majority has replied, and another round has not ended. The longer the wait, the more time distant members and a
+ * distant proposer get. */
 static void retry_read(struct paxos *paxos, struct paxos_round *round)
 {
+    int64_t extra_ms = round->saving_until_ms ? (paxos->now_ms - round->read_start_ms) / 8 : 0;
+    extra_ms = extra_ms < SAVING_MS / 4 ? extra_ms : SAVING_MS / 4;
     if (round->retry_ms == NEVER)
-        round->retry_ms = paxos->now_ms + READ_RETRY_MS;
+        round->retry_ms = paxos->now_ms + READ_RETRY_MS + extra_ms;
     if (!paxos_is_due(paxos, round->retry_ms))
         return;
-    if (paxos_ballot_compare(round->newest, round->stuck) != 0) {
+    bool awaits_disks = paxos_poll_awaits_disks(paxos, &round->poll);
+    if (awaits_disks || paxos_ballot_compare(round->newest, round->stuck) != 0) {
         round->stuck = round->newest;
-        round->stuck_ms = paxos->now_ms;
+        round->stuck_ms = paxos->now_ms + extra_ms;
     }
+    if (awaits_disks && extra_ms)
+        round->read_end_ms = paxos->now_ms + READING_MS_MAX;
     if (paxos->now_ms >= round->stuck_ms + READ_STUCK_MS || paxos->now_ms >= round->read_end_ms)
         prepare(paxos, round);
     else
         enter(paxos, round, READING);
+}
+
+static void advance_read(struct paxos *paxos, struct paxos_round *round)
+{
+    bool is_agreed = paxos_members_are_majority(paxos->members, round->holders);
+    if (is_agreed && (round->has_gets || is_obsolete_swap(round, round->value.version)))
+        succeed(paxos, round);
+    else if (is_agreed && paxos_ballot_compare(round->promised, round->newest) <= 0)
+        prepare(paxos, round);
+    else
+        retry_read(paxos, round);
 }
 
 /* An acceptor has promised a higher ballot. The other acceptors may still form a majority during the backoff. */
@@ -218,7 +261,10 @@ static void back_off(struct paxos *paxos, struct paxos_round *round)
     if (!paxos_is_due(paxos, round->retry_ms))
         return;
     round->retries++;
-    prepare(paxos, round);
+    if (round->poll.saving)
+        begin_reading(paxos, round);
+    else
+        prepare(paxos, round);
 }
 
 static void propose(struct paxos *paxos, struct paxos_round *round)
@@ -232,13 +278,15 @@ static void propose(struct paxos *paxos, struct paxos_round *round)
 static void advance(struct paxos *paxos, struct paxos_round *round)
 {
     bool has_majority = paxos_members_are_majority(paxos->members, round->poll.granted);
-    bool is_agreed = paxos_members_are_majority(paxos->members, round->holders);
+    if (round->has_new_reply && paxos_poll_awaits_disks(paxos, &round->poll))
+        round->saving_until_ms = paxos->now_ms + SAVING_MS;
+    round->has_new_reply = false;
     if (round->poll.version != paxos->members->version)
         round->phase = IDLE;
-    else if ((round->phase == READING && is_agreed) || (round->phase == ACCEPTING && has_majority))
+    else if (round->phase == ACCEPTING && has_majority)
         succeed(paxos, round);
     else if (round->phase == READING && has_majority)
-        retry_read(paxos, round);
+        advance_read(paxos, round);
     else if (has_majority)
         propose(paxos, round);
     else if (round->poll.preempted)
@@ -298,7 +346,9 @@ static int record_value(struct paxos *paxos, struct paxos_round *round, const st
 
 void paxos_proposer_handle_reply(struct paxos *paxos, const struct paxos_message *reply)
 {
-    struct paxos_round *round = find_round(paxos, reply->name);
+    struct paxos_round *round = find_round(paxos, reply->name, true);
+    if (!round || reply->tag != round->poll.tag)
+        round = find_round(paxos, reply->name, false);
     if (reply->ballot.counter > paxos->ballot.counter)
         paxos->ballot.counter = reply->ballot.counter;
     if (!round || round->phase == IDLE || reply->tag != round->poll.tag)
@@ -306,7 +356,10 @@ void paxos_proposer_handle_reply(struct paxos *paxos, const struct paxos_message
     bool brings_value = round->phase != ACCEPTING && paxos_poll_is_grant(paxos, &round->poll, reply);
     if (brings_value && record_value(paxos, round, reply) < 0)
         return;
+    if (paxos_ballot_compare(reply->ballot, round->promised) > 0)
+        round->promised = reply->ballot;
     paxos_poll_count(paxos, &round->poll, reply);
+    round->has_new_reply = true;
     paxos_wake(paxos);
 }
 

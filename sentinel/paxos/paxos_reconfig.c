@@ -411,5 +411,7 @@ void paxos_reconfig_handle_reply(struct paxos *paxos, const struct paxos_message
     if (brings_names && merge_names(&reconfig->names, reply->value.bytes) < 0)
         return;
     paxos_poll_count(paxos, &reconfig->poll, reply);
+    if (reply->is_saving && paxos_poll_awaits_disks(paxos, &reconfig->poll))
+        reconfig->progress_ms = paxos->now_ms;
     paxos_wake(paxos);
 }

@@ -1,15 +1,15 @@
 /* Implements struct paxos_host (paxos.h) with a directory, a timer and RPCs to the other sentinels.
  *
- * Ticks run from an idle handle, so there is at most one per loop iteration. Connections are also flushed from an idle
- * handle, and libuv runs the most recently started handle first. The messages of one tick are therefore sent before the
- * next tick blocks on the disk.
+ * Ticks run from an idle handle, so there is at most one per loop iteration. Saves run in the thread pool.
  */
 #include "sentinel/paxos/paxos_uv.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/peers.h"
 #include "kvcore/os/random.h"
 #include "sentinel/paxos/paxos.h"
+#include "sentinel/paxos/paxos_acceptor.h"
 
 #include <fcntl.h>
 #include <limits.h>
@@ -21,6 +21,11 @@
 
 enum { WARNING_INTERVAL_MS = 60000 }; /* minimum time between two warnings about rejected requests */
 
+struct save_work {
+    uv_work_t work;          /* must be first; its `data` is the struct paxos_uv */
+    struct paxos_save *save; /* NULL if this entry is unused */
+};
+
 struct paxos_uv {
     struct paxos_host host; /* must be first: cast to struct paxos_uv */
     struct paxos *paxos;
@@ -30,8 +35,9 @@ struct paxos_uv {
     struct peers peers;
     uv_timer_t timer;
     uv_idle_t idle;
+    struct save_work saves[PAXOS_SAVES_MAX];
     uint64_t next_warning_ms; /* earliest time for the next warning */
-    unsigned closing;         /* number of handles and connection sets that are still closing */
+    unsigned closing;         /* number of handles, connection sets and saves that are still closing */
     void (*on_closed)(void *user);
     void *user;
 };
@@ -164,6 +170,31 @@ static void host_send(struct paxos_host *host, const char *address, struct bytes
         free(rpc);
 }
 
+static void on_part_closed(void *part_of);
+
+static void work_save(uv_work_t *work) { paxos_save_run(((struct save_work *)work)->save); }
+
+static void on_saved(uv_work_t *work, int status)
+{
+    struct paxos_uv *driver = work->data;
+    struct save_work *entry = (struct save_work *)work;
+    (void)status;
+    paxos_end_save(driver->paxos, entry->save);
+    entry->save = NULL;
+    if (driver->closing)
+        on_part_closed(driver);
+}
+
+static void host_save(struct paxos_host *host, struct paxos_save *save)
+{
+    struct paxos_uv *driver = (struct paxos_uv *)host;
+    struct save_work *entry = driver->saves;
+    while (entry->save)
+        entry++;
+    *entry = (struct save_work){.work.data = driver, .save = save};
+    CHECK(uv_queue_work(driver->timer.loop, &entry->work, work_save, on_saved) == 0);
+}
+
 /* --- startup and shutdown --- */
 
 static void driver_free(struct paxos_uv *driver)
@@ -196,6 +227,8 @@ static void host_close(struct paxos_host *host, void (*on_closed)(void *user), v
     driver->on_closed = on_closed;
     driver->user = user;
     driver->closing = 3;
+    for (int i = 0; i < PAXOS_SAVES_MAX; i++)
+        driver->closing += driver->saves[i].save != NULL;
     uv_close((uv_handle_t *)&driver->timer, on_handle_closed);
     uv_close((uv_handle_t *)&driver->idle, on_handle_closed);
     peers_close(&driver->peers, on_part_closed, driver);
@@ -214,7 +247,7 @@ int paxos_uv_registers_new(uv_loop_t *loop, const struct settings *settings, str
     struct paxos_uv *driver = malloc(sizeof *driver);
     if (!driver)
         return errmsg_set(errmsg, -ENOMEM, "cannot set up the registers: %s", error_text(-ENOMEM));
-    *driver = (struct paxos_uv){.host = {host_send, host_wake, host_close}, .lock_fd = -1};
+    *driver = (struct paxos_uv){.host = {host_send, host_wake, host_close, host_save}, .lock_fd = -1};
     int rc = auth_config_login(&settings->auth, &driver->login, errmsg);
     if (rc == 0)
         rc = open_directory(driver, settings->dir, errmsg);

@@ -8,7 +8,7 @@
 WRAPPED(paxos_acceptor_handle);
 WRAPPED(paxos_proposer_handle_reply);
 WRAPPED(paxos_members_drop);
-WRAPPED(paxos_file_save);
+WRAPPED(paxos_save_run);
 WRAPPED(disk_sync_names);
 
 static enum paxos_bug injected;
@@ -65,12 +65,14 @@ void __wrap_paxos_members_drop(struct paxos_members *members, unsigned index)
     members->version--;
 }
 
-int __wrap_paxos_file_save(struct disk *disk, const char *name, struct bytes content)
+/* With the bug, each vote is saved by a rename, which is not synced. */
+void __wrap_paxos_save_run(struct paxos_save *save)
 {
-    skips_sync = injected == BUG_NO_SYNC && strcmp(name, "acceptor") != 0;
-    int rc = __real_paxos_file_save(disk, name, content);
+    skips_sync = injected == BUG_NO_SYNC && save->name[0];
+    if (skips_sync)
+        save->location = PAXOS_FILE_UNKNOWN;
+    __real_paxos_save_run(save);
     skips_sync = false;
-    return rc;
 }
 
 int __wrap_disk_sync_names(struct disk *disk) { return skips_sync ? 0 : __real_disk_sync_names(disk); }

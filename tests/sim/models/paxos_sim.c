@@ -9,11 +9,24 @@ struct paxos_packet {
     int64_t arrival_ms;
     unsigned from, to;
     bool is_reply;
+    struct paxos_save *save; /* if set, this is the end of a save, and no message */
     size_t len;
     char bytes[];
 };
 
 static bool happens(struct paxos_sim *sim, unsigned percent) { return rng_below(&sim->rng, 100) < percent; }
+
+static void enqueue(struct paxos_sim *sim, struct paxos_packet *packet)
+{
+    struct paxos_packet *before;
+    TAILQ_FOREACH(before, &sim->packets, list)
+        if (before->arrival_ms > packet->arrival_ms)
+            break;
+    if (before)
+        TAILQ_INSERT_BEFORE(before, packet, list);
+    else
+        TAILQ_INSERT_TAIL(&sim->packets, packet, list);
+}
 
 static void post(struct paxos_sim *sim, unsigned from, unsigned to, bool is_reply, struct bytes bytes)
 {
@@ -21,7 +34,7 @@ static void post(struct paxos_sim *sim, unsigned from, unsigned to, bool is_repl
         if (sim->cut[from][to] || happens(sim, sim->loss_percent))
             continue;
         uint64_t delay_ms = rng_below(&sim->rng, happens(sim, sim->late_percent) ? 2000 : sim->delay_ms);
-        struct paxos_packet *packet = malloc(sizeof *packet + bytes.len), *before;
+        struct paxos_packet *packet = malloc(sizeof *packet + bytes.len);
         CHECK(packet);
         *packet = (struct paxos_packet){.arrival_ms = sim->now_ms + 1 + (int64_t)delay_ms,
                                         .from = from,
@@ -29,13 +42,7 @@ static void post(struct paxos_sim *sim, unsigned from, unsigned to, bool is_repl
                                         .is_reply = is_reply,
                                         .len = bytes.len};
         memcpy(packet->bytes, bytes.data, bytes.len);
-        TAILQ_FOREACH(before, &sim->packets, list)
-            if (before->arrival_ms > packet->arrival_ms)
-                break;
-        if (before)
-            TAILQ_INSERT_BEFORE(before, packet, list);
-        else
-            TAILQ_INSERT_TAIL(&sim->packets, packet, list);
+        enqueue(sim, packet);
     } while (happens(sim, sim->repeat_percent));
 }
 
@@ -56,6 +63,16 @@ static void host_wake(struct paxos_host *host)
 {
     struct paxos_machine *machine = (struct paxos_machine *)host;
     machine->wake_ms = machine->sim->now_ms;
+}
+
+static void host_save(struct paxos_host *host, struct paxos_save *save)
+{
+    struct paxos_machine *machine = (struct paxos_machine *)host;
+    struct paxos_packet *packet = malloc(sizeof *packet);
+    CHECK(packet);
+    *packet = (struct paxos_packet){
+        .arrival_ms = machine->sim->now_ms + machine->save_ms, .to = machine->index, .save = save};
+    enqueue(machine->sim, packet);
 }
 
 void paxos_machine_configure(struct paxos_machine *machine, unsigned count)
@@ -79,6 +96,14 @@ int paxos_machine_start(struct paxos_machine *machine)
 
 void paxos_machine_stop(struct paxos_machine *machine)
 {
+    for (struct paxos_packet *packet = TAILQ_FIRST(&machine->sim->packets), *next; packet; packet = next) {
+        next = TAILQ_NEXT(packet, list);
+        if (!packet->save || packet->to != machine->index)
+            continue;
+        TAILQ_REMOVE(&machine->sim->packets, packet, list);
+        paxos_save_free(packet->save);
+        free(packet);
+    }
     paxos_free(machine->paxos);
     machine->paxos = NULL;
     machine->registers = NULL;
@@ -97,8 +122,10 @@ void paxos_sim_init(struct paxos_sim *sim, uint64_t seed, unsigned initial_count
     TAILQ_INIT(&sim->packets);
     for (unsigned i = 0; i < PAXOS_MACHINES; i++) {
         struct paxos_machine *machine = &sim->machines[i];
-        *machine = (struct paxos_machine){
-            .host = {host_send, host_wake, NULL}, .sim = sim, .index = i, .address = {(char)('a' + i), ':', '1'}};
+        *machine = (struct paxos_machine){.host = {host_send, host_wake, NULL, host_save},
+                                          .sim = sim,
+                                          .index = i,
+                                          .address = {(char)('a' + i), ':', '1'}};
         paxos_machine_configure(machine, initial_count);
         paxos_machine_wipe(machine);
     }
@@ -127,10 +154,14 @@ static void deliver(struct paxos_sim *sim, struct paxos_packet *packet)
     struct bytes bytes = bytes_make(packet->bytes, packet->len);
     struct buf reply = {0};
     TAILQ_REMOVE(&sim->packets, packet, list);
-    if (machine->paxos && packet->is_reply)
+    if (packet->save) {
+        paxos_save_run(packet->save);
+        paxos_end_save(machine->paxos, packet->save);
+    } else if (machine->paxos && packet->is_reply) {
         CHECK(paxos_deliver(machine->paxos, bytes) == 0);
-    else if (machine->paxos)
+    } else if (machine->paxos) {
         CHECK(machine->registers->ops->serve(machine->registers, bytes, &reply) == 0);
+    }
     if (disk_sim_is_off(machine->disk))
         paxos_machine_stop(machine);
     else if (reply.len)

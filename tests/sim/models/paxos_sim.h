@@ -20,6 +20,7 @@ struct paxos_machine {
     struct paxos *paxos;         /* NULL while the machine is down */
     struct registers *registers; /* the interface of `paxos` */
     int64_t wake_ms;
+    unsigned save_ms;     /* how long a save takes */
     struct errmsg errmsg; /* the error of a failed start */
 };
 

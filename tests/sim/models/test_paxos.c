@@ -108,7 +108,7 @@ static uint64_t writes(void)
 {
     uint64_t count = 0;
     for (unsigned i = 0; i < PAXOS_MACHINES; i++)
-        count += disk_sim_calls(sim.machines[i].disk, DISK_SIM_RENAME);
+        count += disk_sim_calls(sim.machines[i].disk, DISK_SIM_SYNC);
     return count;
 }
 
@@ -194,7 +194,7 @@ static void a_dead_member_adds_no_latency_and_a_get_writes_nothing(void **state)
     (void)state;
     bootstrap(3);
     stop_machine(C);
-    assert_in_range(swap(A, "r", 0).took_ms, 4, 5);
+    assert_in_range(swap(A, "r", 0).took_ms, 4, 8); /* each phase is repeated once the vote is saved */
     assert_int_equal(swap(B, "r", 0).request, 100 + A);
     uint64_t written = writes();
     struct outcome got = get(B, "r");
@@ -483,6 +483,7 @@ static void an_unsafe_reconfiguration_is_rejected(void **state)
     assert_int_equal(at(A)->sentinels.count, 3);
     assert_int_equal(remove_member(A, "c:1").rc, 0);
     stop_machine(B);
+    paxos_sim_run(&sim, 10); /* its last replies arrive */
     assert_contains(remove_member(A, "b:1").text, "does not reply: start b:1");
 }
 
@@ -537,6 +538,7 @@ static void a_corrupt_file_prevents_the_start(void **state)
     static const char *const files[] = {"acceptor", "register-r"};
     bootstrap(1);
     swap(A, "r", 0);
+    paxos_sim_run(&sim, PAXOS_PING_MS); /* the vote moves out of its spare file */
     stop_machine(A);
     struct disk *intact = sim.machines[A].disk;
     for (unsigned i = 0; i < 2; i++) {
@@ -562,6 +564,51 @@ static void a_corrupt_file_prevents_the_start(void **state)
     assert_start_fails("'register-s' is damaged");
     assert_int_equal(disk_remove(intact, "acceptor"), 0);
     assert_start_fails("'acceptor' is missing");
+}
+
+static void a_corrupt_spare_file_does_not_restore_an_earlier_vote(void **state)
+{
+    size_t len;
+    (void)state;
+    bootstrap(1);
+    swap(A, "r", 0);
+    stop_machine(A);
+    char *bytes = disk_sim_bytes(sim.machines[A].disk, "spare-register-r", &len);
+    assert_true(len > 0);
+    bytes[len - 1] ^= 1;
+    assert_start_fails("register-r");
+    bytes[len - 1] ^= 1;
+    start(A);
+    assert_int_equal(get(A, "r").version, 1);
+}
+
+static void competing_swaps_on_slow_disks_take_at_most_three_saves(void **state)
+{
+    enum { SAVE_MS = 2000 };
+    struct outcome outcomes[3] = {0};
+    (void)state;
+    bootstrap(3);
+    for (unsigned i = A; i <= C; i++) {
+        const struct register_value value = {.version = 1, .request = 100 + i};
+        sim.machines[i].save_ms = SAVE_MS;
+        assert_int_equal(at(i)->ops->swap(at(i), "r", 0, &value, on_value, &outcomes[i]), 0);
+    }
+    paxos_sim_run(&sim, SAVE_MS / 2);
+    assert_in_range(get(A, "r").took_ms, 1, 3);
+    paxos_sim_run(&sim, 3 * SAVE_MS);
+    for (unsigned i = A; i <= C; i++)
+        assert_true(outcomes[i].version == 1 && outcomes[i].request == outcomes[A].request);
+}
+
+static void a_hung_disk_delays_no_swap(void **state)
+{
+    (void)state;
+    bootstrap(3);
+    sim.machines[A].save_ms = 1000000;
+    for (uint64_t version = 0; version < 6; version++) {
+        struct outcome swapped = swap(version % 3, "r", version);
+        assert_true(swapped.version == version + 1 && swapped.took_ms < 20);
+    }
 }
 
 static struct buf captured;
@@ -642,6 +689,9 @@ int main(void)
         TEST(an_eighth_member_is_rejected),
         cmocka_unit_test(each_disk_call_may_fail),
         TEST(a_corrupt_file_prevents_the_start),
+        TEST(a_corrupt_spare_file_does_not_restore_an_earlier_vote),
+        TEST(competing_swaps_on_slow_disks_take_at_most_three_saves),
+        TEST(a_hung_disk_delays_no_swap),
         TEST(truncated_messages_are_rejected_and_corrupt_ones_do_no_harm),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

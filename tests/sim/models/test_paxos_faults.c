@@ -71,7 +71,8 @@ static void on_value(void *user, int rc, const struct register_value *value, con
 {
     struct client *client = user;
     struct run *run = client->run;
-    CHECK(client->is_calling && run->sim.now_ms - client->started_ms <= REGISTER_CALL_MS && !rc == !errmsg[0]);
+    CHECK(client->is_calling && run->sim.now_ms - client->started_ms <= REGISTER_CALL_MS + REGISTER_SLOW_DISK_MS &&
+          !rc == !errmsg[0]);
     client->is_calling = false;
     client->rc = rc;
     totals.failures += rc < 0;
@@ -158,7 +159,7 @@ static bool is_dispensable(const struct run *run, const struct paxos_machine *vi
     const struct paxos_members *members = NULL;
     unsigned voters = 0;
     for (const struct paxos_machine *other = run->sim.machines; other < run->sim.machines + MACHINES; other++) {
-        if (other == victim || !other->paxos || !other->paxos->acceptor.members_are_saved ||
+        if (other == victim || !other->paxos || other->paxos->acceptor.save.is_unsaved ||
             other->paxos->members->version != run->proposed_list)
             continue;
         members = other->paxos->members;
@@ -185,7 +186,7 @@ static void inject_fault(struct run *run)
 {
     struct paxos_sim *sim = &run->sim;
     struct paxos_machine *machine = some_machine(run);
-    switch (below(run, 16)) {
+    switch (below(run, 17)) {
     case 0:
     case 1:
     case 2:
@@ -219,6 +220,9 @@ static void inject_fault(struct run *run)
     case 12:
         if (is_dispensable(run, machine))
             lose_disk(run, machine);
+        break;
+    case 13:
+        machine->save_ms = (unsigned)below(run, below(run, 4) ? 10 : 500);
         break;
     default:
         for (unsigned i = 0; i < MACHINES; i++)
@@ -259,6 +263,7 @@ static void heal(struct run *run)
     paxos_sim_split(sim, 0);
     for (struct paxos_machine *machine = sim->machines; machine < sim->machines + MACHINES; machine++) {
         disk_sim_set_budget(machine->disk, 0);
+        machine->save_ms = 0;
         if (!disk_sim_is_off(machine->disk))
             disk_sim_restart(machine->disk); /* cancels the pending disk failures */
         if (!machine->paxos)

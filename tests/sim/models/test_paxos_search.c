@@ -112,6 +112,11 @@ static uint32_t play_acceptor(struct search *search, struct paxos_acceptor *acce
         play_acceptor(search, acceptor, search->votes.origins[last.from]);
     const struct paxos_message request = message_of(search, last.input, 0);
     paxos_acceptor_handle(acceptor, &request, &reply);
+    for (struct paxos_save *save; (save = paxos_acceptor_begin_save(acceptor));) {
+        paxos_save_run(save);
+        paxos_acceptor_end_save(acceptor, save);
+        paxos_acceptor_handle(acceptor, &request, &reply);
+    }
     return digest_of(search, &reply);
 }
 
@@ -162,6 +167,13 @@ static void on_send(struct paxos_host *host, const char *address, struct bytes b
 }
 
 static void on_wake(struct paxos_host *host) { (void)host; }
+
+/* A proposer is no member here, so nothing waits for its own acceptor. */
+static void on_save(struct paxos_host *host, struct paxos_save *save)
+{
+    (void)host;
+    paxos_save_free(save);
+}
 
 static void on_value(void *user, int rc, const struct register_value *value, const char *errmsg)
 {
@@ -218,7 +230,7 @@ static uint32_t step_proposer(struct search *search, uint32_t state, uint32_t in
     uint32_t known = search->proposer_steps.count, number = number_of(&search->proposer_steps, &step, step);
     if (number < known)
         return search->proposer_steps.origins[number].from;
-    struct player player = {.host = {on_send, on_wake, NULL}, .search = search};
+    struct player player = {.host = {on_send, on_wake, NULL, on_save}, .search = search};
     struct disk *disk = disk_sim_new(1);
     struct errmsg errmsg;
     player.proposer.id = ((const struct proposer_state *)item_of(&search->proposers, state))->id;

@@ -149,14 +149,6 @@ static void forget_beyond(uint32_t tail)
         sim.clients[i].floor = sim_record_at(sim_common(sim.clients[i].floor, tail))->last_write;
 }
 
-static unsigned count_in_sync(const struct shard_config *config)
-{
-    unsigned count = 0;
-    for (uint32_t i = 0; i < config->count; i++)
-        count += config->members[i].in_sync;
-    return count;
-}
-
 /* A primary that is alone in the in-sync set syncs before it commits, so even an unclean failover then loses nothing.
  * The exceptions are `kv promote` and an election without sentinels, which may leave the new primary alone in the set
  * with unsynced records. */
@@ -171,7 +163,7 @@ static void check_unclean_failover(const struct shard_config *before, const stru
     if (sim.nodes[primary].disk.is_old && !sim.is_forced &&
         has_incarnation(primary, shard_config_find(config, config->primary)))
         sim_fail("n%d is elected with an old image of its disk", primary);
-    sim.may_lose |= count_in_sync(before) > 1 || sim.was_promoted;
+    sim.may_lose |= shard_config_count_in_sync(before) > 1 || sim.was_promoted;
     if (!sim.may_lose)
         return;
     sim.unclean_epoch = config->epoch;
@@ -190,9 +182,13 @@ static void check_epoch(const struct shard_config *before, const struct shard_co
     if (is_another && config->cause != CAUSE_SWITCHOVER && is_stored && !sim.was_promoted &&
         !sim.nodes[sim_node_of(config->primary)].priority)
         sim_fail("n%d is elected, although its priority is 0", sim_node_of(config->primary));
+    const struct shard_member *primary = shard_config_find(config, config->primary);
+    if (is_another && is_stored && config->cause == CAUSE_FAILOVER && shard_config_count_in_sync(config) == 1 &&
+        has_all_records(primary) && !sim_holds(sim.nodes[sim_holder_of(primary)].disk.synced, sim.top))
+        sim_fail("n%d is elected alone, but has not synced all committed records", sim_holder_of(primary));
     if (config->cause == CAUSE_UNCLEAN_FAILOVER)
         check_unclean_failover(before, config);
-    else if (is_another && !is_stored && count_in_sync(config) == 1)
+    else if (is_another && !is_stored && shard_config_count_in_sync(config) == 1)
         sim.may_lose = true; /* until the new primary commits, which it does only after a sync or with a replica */
 }
 

@@ -134,6 +134,111 @@ static void all_nodes_move(void)
     expect_write(SEARCH_MS, "all nodes had moved");
 }
 
+/* --- slow, hung and full disks --- */
+
+enum { SYNC_MS_MIN = 300, SYNC_MS_MAX = 2000, FAILOVER_SYNCS = 6, HUNG_MS = 5000 };
+
+/* A member that has kept its incarnation through a restart renews it in the next epoch, which takes further changes of
+ * the register. A switchover completes those first. */
+static void settle(void)
+{
+    sim_switch_over(sim_primary(), any_replica());
+    pass(PAXOS_PING_MS + GAP_MS);
+}
+
+static int slow_down_disks(void)
+{
+    unsigned sync_ms = SYNC_MS_MIN + sim_below(SYNC_MS_MAX - SYNC_MS_MIN);
+    sim_disks_slow_down(sync_ms, HORIZON_MS);
+    pass(sim_below(sync_ms));
+    return (int)sync_ms;
+}
+
+/* Waits until a primary serves under a newer configuration, and then for a write. A client's write and the one before
+ * it may each wait for the running sync and for the next. */
+static void expect_one_change(int sync_ms, const char *fault)
+{
+    uint64_t version = sim.membership->config.version;
+    int64_t end_ms = sim.now_ms + FAILOVER_MS + FAILOVER_SYNCS * sync_ms;
+    while (!sim.result->violation[0] && (sim.membership->config.version == version || !sim_node_serves(sim_primary()) ||
+                                         !sim.nodes[sim_primary()].member.shard.committed)) {
+        if (sim.now_ms == end_ms)
+            sim_fail("no primary serves 1 s and %d syncs of %d ms after %s", FAILOVER_SYNCS, sync_ms, fault);
+        sim_advance_1ms();
+    }
+    expect_write(FAILOVER_MS + 4 * sync_ms, fault);
+    if (sim.membership->config.version != version + 1)
+        sim_fail("%s has changed the configuration more than once", fault);
+}
+
+static void failover_on_slow_disks(void)
+{
+    int kept = any_replica();
+    bool keeps_one = sim.min_in_sync == 1 && sim_maybe(400);
+    for (int i = 0; keeps_one && i < sim.node_count; i++)
+        if (i != kept && i != sim_primary())
+            sim_end_process(i, true, HORIZON_MS);
+    pass(keeps_one ? PAXOS_PING_MS + GAP_MS : 0);
+    int sync_ms = slow_down_disks();
+    sim_end_process(sim_primary(), sim_maybe(500), HORIZON_MS);
+    if (sim_maybe(500))
+        sim_end_process(FIRST_SENTINEL, sim_maybe(500), HORIZON_MS);
+    expect_one_change(sync_ms, "a failure of the primary on slow disks");
+}
+
+static void replica_fails_on_slow_disks(void)
+{
+    int sync_ms = slow_down_disks();
+    sim_end_process(any_replica(), sim_maybe(500), HORIZON_MS);
+    expect_one_change(sync_ms, "a failure of a replica on slow disks");
+}
+
+static void switchover_on_slow_disks(void)
+{
+    int sync_ms = slow_down_disks();
+    sim_switch_over(sim_primary(), any_replica());
+    expect_one_change(sync_ms, "a switchover on slow disks");
+}
+
+/* A node in a cluster shares its disk with a sentinel. */
+static void hung_disk(void)
+{
+    sim.is_durability_synced = true;
+    sim_disk_hang(sim_maybe(500) ? sim_primary() : any_replica(), HORIZON_MS);
+    if (sim_maybe(500))
+        sim_disk_hang(FIRST_SENTINEL, HORIZON_MS);
+    expect_write(HUNG_MS, "a disk had hung");
+}
+
+/* min-in-sync keeps the replica in the set, and it has the best priority. */
+static void failover_beside_full_disk(void)
+{
+    int full = any_replica();
+    member_set_min_in_sync(&sim.nodes[sim_primary()].member, (uint32_t)sim.node_count);
+    sim.nodes[full].member.options.priority = 1;
+    sim_disk_limit(full, RESERVED_RECORDS - 1, HORIZON_MS);
+    pass(OBSERVE_MS);
+    sim_end_process(sim_primary(), true, HORIZON_MS);
+    for (uint64_t epoch = sim.membership->config.epoch;
+         sim.membership->config.epoch == epoch && sim.now_ms < HORIZON_MS - RESTART_MS;)
+        sim_advance_1ms();
+    if (sim_primary() == full)
+        sim_fail("n%d is elected, although its disk is full", full);
+    expect_write(FAILOVER_MS, "a failover beside a full disk");
+}
+
+static void check_bad_disks(void)
+{
+    static void (*const checks[])(void) = {failover_on_slow_disks,
+                                           failover_on_slow_disks,
+                                           replica_fails_on_slow_disks,
+                                           switchover_on_slow_disks,
+                                           hung_disk,
+                                           failover_beside_full_disk};
+    settle();
+    checks[sim_below(sizeof checks / sizeof *checks)]();
+}
+
 void sim_run_failover_check(unsigned profile)
 {
     static void (*const of_disks[])(void) = {live_clone, live_clone, file_copy_elsewhere, primary_rolled_back};
@@ -142,7 +247,9 @@ void sim_run_failover_check(unsigned profile)
     bool is_either = profile == SHARD_PROFILE_NO_SENTINELS;
     pass(sim_below(100));
     sim.result->counts.faults++;
-    if (profile == SHARD_PROFILE_DISKS || (is_either && sim_maybe(500)))
+    if (profile == SHARD_PROFILE_SLOW_DISKS)
+        check_bad_disks();
+    else if (profile == SHARD_PROFILE_DISKS || (is_either && sim_maybe(500)))
         of_disks[sim_below(sizeof of_disks / sizeof *of_disks)]();
     else if (profile == SHARD_PROFILE_LINKS || is_either)
         of_links[sim_below(sizeof of_links / sizeof *of_links)]();

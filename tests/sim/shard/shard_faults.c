@@ -47,6 +47,8 @@ void sim_end_process(int endpoint, bool has_power, int64_t start_ms)
     if (!process->alive)
         return;
     sim_trace("* %c%d %s", endpoint < NODES ? 'n' : 's', endpoint % NODES, has_power ? "is killed" : "loses power");
+    if (endpoint < NODES)
+        sim_disk_interrupt(endpoint);
     if (endpoint < NODES && has_power)
         sim_links_close(endpoint);
     *process =
@@ -166,7 +168,7 @@ static void raise_false_alarm(void)
 void sim_faults_on_promise(int at)
 {
     if (sim.now_ms < plan.kills_until_ms)
-        sim_schedule(sim.now_ms + 1, &(struct message){.kind = KILL, .to = at});
+        sim_schedule(sim.now_ms + 1 + sim_below(30), &(struct message){.kind = KILL, .to = at});
 }
 
 static void restart_set(void)
@@ -248,6 +250,19 @@ static void slow_down_link(void)
     sim_trace("* n%d receives a large record until %" PRId64, at, sim.transfer_until_ms[at]);
 }
 
+static int pick_disk(void) { return sim.sentinel_count && sim_maybe(300) ? pick_sentinel() : pick_node(); }
+static unsigned pick_sync_ms(void) { return 20 + sim_below(sim_maybe(700) ? 400 : 2000); }
+static void slow_down_disks(void) { sim_disks_slow_down(pick_sync_ms(), sim_after(sim_below(8000))); }
+static void hang_disk(void) { sim_disk_hang(pick_disk(), sim_after(sim_below(2 * DISK_HUNG_MS))); }
+static void limit_disk(void) { sim_disk_limit(pick_node(), sim_below(100), sim_after(sim_below(5000))); }
+
+static void slow_down_disk(void)
+{
+    int endpoint = pick_disk();
+    sim_disk_slow_down(endpoint, pick_sync_ms(), true, sim_after(sim_below(8000)));
+    sim_trace("* a sync of %s takes up to %u ms", sim_address_of(endpoint), sim.disks[endpoint].sync_ms);
+}
+
 static void arm_sentinel_power_loss(void)
 {
     int endpoint = pick_sentinel();
@@ -321,39 +336,43 @@ static void disconnect_mount(void)
 }
 
 /* The weight of each fault in each profile. The profiles are: everything, processes, machines, false alarms, sentinels,
- * switchovers, the network, failovers, disk images, addresses and latency, no sentinels. */
+ * switchovers, the network, failovers, disk images, addresses and latency, no sentinels, slow disks. */
 static const struct {
     void (*cause)(void);
     unsigned weights[SHARD_PROFILES];
 } kinds[] = {
-    {kill_node, {4, 20, 4, 2, 4, 4, 4, 10, 4, 3, 10}},
-    {restart_node, {3, 1, 12, 1, 2, 2, 1, 6, 3, 1, 4}},
-    {stop_node, {4, 4, 1, 6, 2, 3, 3, 10, 1, 2, 6}},
-    {fill_node, {2, 2, 2, 1, 1, 2, 1, 1, 1, 1, 2}},
-    {isolate_node, {3, 3, 2, 4, 2, 3, 8, 10, 3, 2, 6}},
-    {cut_one_way, {4, 4, 2, 2, 4, 4, 16, 1, 1, 2, 4}},
-    {raise_false_alarm, {3, 2, 1, 20, 2, 2, 3, 4, 1, 1, 0}},
-    {restart_set, {1, 0, 7, 0, 0, 0, 0, 0, 2, 0, 2}},
-    {kill_replicas, {1, 3, 8, 0, 1, 1, 1, 0, 3, 0, 2}},
-    {switch_over, {3, 2, 2, 1, 6, 30, 2, 1, 2, 2, 6}},
-    {kill_sentinel, {2, 2, 1, 1, 8, 1, 1, 1, 1, 1, 0}},
-    {arm_sentinel_power_loss, {1, 0, 1, 0, 6, 1, 0, 0, 0, 0, 0}},
-    {stop_sentinel, {2, 4, 1, 2, 4, 2, 2, 1, 0, 0, 0}},
-    {fill_sentinel, {1, 1, 0, 0, 4, 1, 0, 0, 0, 0, 0}},
-    {isolate_sentinel, {1, 2, 0, 1, 6, 1, 4, 0, 0, 0, 0}},
-    {kill_majority, {1, 1, 1, 0, 3, 1, 0, 0, 0, 0, 0}},
-    {lose_disk, {1, 0, 0, 0, 6, 0, 1, 0, 0, 0, 0}},
-    {disconnect_mount, {2, 1, 1, 2, 0, 2, 12, 2, 0, 0, 1}},
-    {stop_primary_for_long, {1, 0, 0, 1, 0, 1, 0, 10, 0, 0, 0}},
-    {await_swap, {2, 10, 1, 1, 1, 1, 1, 1, 0, 0, 0}},
-    {lose_deciding_disk, {1, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0}},
-    {promote, {1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 4}},
-    {replace_primary_manually, {1, 0, 0, 0, 0, 0, 0, 1, 0, 0, 10}},
-    {take_image, {1, 0, 1, 0, 0, 0, 0, 0, 16, 0, 0}},
-    {swap_addresses, {1, 0, 0, 0, 0, 0, 0, 0, 0, 8, 2}},
-    {move_node, {1, 0, 0, 0, 0, 0, 0, 0, 0, 8, 2}},
-    {add_latency, {1, 0, 0, 0, 0, 0, 2, 0, 0, 6, 2}},
-    {slow_down_link, {1, 0, 0, 0, 0, 0, 2, 0, 0, 6, 2}},
+    {kill_node, {4, 20, 4, 2, 4, 4, 4, 10, 4, 3, 10, 4}},
+    {restart_node, {3, 1, 12, 1, 2, 2, 1, 6, 3, 1, 4, 3}},
+    {stop_node, {4, 4, 1, 6, 2, 3, 3, 10, 1, 2, 6, 4}},
+    {fill_node, {2, 2, 2, 1, 1, 2, 1, 1, 1, 1, 2, 2}},
+    {isolate_node, {3, 3, 2, 4, 2, 3, 8, 10, 3, 2, 6, 3}},
+    {cut_one_way, {4, 4, 2, 2, 4, 4, 16, 1, 1, 2, 4, 4}},
+    {raise_false_alarm, {3, 2, 1, 20, 2, 2, 3, 4, 1, 1, 0, 3}},
+    {restart_set, {1, 0, 7, 0, 0, 0, 0, 0, 2, 0, 2, 1}},
+    {kill_replicas, {1, 3, 8, 0, 1, 1, 1, 0, 3, 0, 2, 1}},
+    {switch_over, {3, 2, 2, 1, 6, 30, 2, 1, 2, 2, 6, 3}},
+    {kill_sentinel, {2, 2, 1, 1, 8, 1, 1, 1, 1, 1, 0, 2}},
+    {arm_sentinel_power_loss, {1, 0, 1, 0, 6, 1, 0, 0, 0, 0, 0, 1}},
+    {stop_sentinel, {2, 4, 1, 2, 4, 2, 2, 1, 0, 0, 0, 2}},
+    {fill_sentinel, {1, 1, 0, 0, 4, 1, 0, 0, 0, 0, 0, 1}},
+    {isolate_sentinel, {1, 2, 0, 1, 6, 1, 4, 0, 0, 0, 0, 1}},
+    {kill_majority, {1, 1, 1, 0, 3, 1, 0, 0, 0, 0, 0, 1}},
+    {lose_disk, {1, 0, 0, 0, 6, 0, 1, 0, 0, 0, 0, 1}},
+    {disconnect_mount, {2, 1, 1, 2, 0, 2, 12, 2, 0, 0, 1, 2}},
+    {stop_primary_for_long, {1, 0, 0, 1, 0, 1, 0, 10, 0, 0, 0, 1}},
+    {await_swap, {2, 10, 1, 1, 1, 1, 1, 1, 0, 0, 0, 2}},
+    {lose_deciding_disk, {1, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 1}},
+    {promote, {1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 4, 1}},
+    {replace_primary_manually, {1, 0, 0, 0, 0, 0, 0, 1, 0, 0, 10, 1}},
+    {take_image, {1, 0, 1, 0, 0, 0, 0, 0, 16, 0, 0, 1}},
+    {swap_addresses, {1, 0, 0, 0, 0, 0, 0, 0, 0, 8, 2, 1}},
+    {move_node, {1, 0, 0, 0, 0, 0, 0, 0, 0, 8, 2, 1}},
+    {add_latency, {1, 0, 0, 0, 0, 0, 2, 0, 0, 6, 2, 1}},
+    {slow_down_link, {1, 0, 0, 0, 0, 0, 2, 0, 0, 6, 2, 1}},
+    {slow_down_disks, {1, 1, 1, 1, 1, 1, 0, 1, 1, 0, 3, 10}},
+    {slow_down_disk, {1, 1, 1, 1, 1, 1, 0, 1, 1, 0, 3, 6}},
+    {hang_disk, {1, 1, 1, 1, 1, 1, 0, 1, 1, 0, 2, 8}},
+    {limit_disk, {1, 0, 1, 0, 0, 1, 0, 1, 0, 0, 1, 5}},
 };
 
 enum { KINDS = sizeof kinds / sizeof *kinds };

@@ -30,10 +30,11 @@ enum {
     FAULT_PHASE_MS = 12000,
     STEADY_MS = 2200, /* time after the fault phase for delayed messages and calls to finish */
     RECOVERY_MS = 12000,
-    HORIZON_MS = 40000, /* longer than any run */
+    HORIZON_MS = 60000, /* longer than any run */
     WAITS_MAX = CLIENTS * 4,
     CALLS_MAX = 64,
-    FAR_MS_MAX = 400, /* the maximum one-way latency */
+    RESERVED_RECORDS = 500, /* a disk with less space counts as full, as if a snapshot did not fit */
+    FAR_MS_MAX = 400,       /* the maximum one-way latency */
 };
 
 #define WALL_START_MS 1700000000000
@@ -55,6 +56,7 @@ enum kind {
     TICK,
     STEP, /* a monitor's timer */
     START,
+    DISK_DONE, /* the end of the job `op` */
     /* Scheduled faults: */
     KILL,
     RESTART,
@@ -97,7 +99,7 @@ struct message {
     uint32_t record, op;
     uint64_t epoch, promised, node, incarnation;
     /* SWAP: the expected version. VOTE_REPLY: the sentinel's id. STATUS_REPLY: the process id. SYNC_REPLY: the forced
-     * epoch. APPEND: the commit index. ACKNOWLEDGE: the bytes received of a partial record. */
+     * epoch. APPEND: the commit index. */
     uint64_t number;
     struct log_position position; /* STATUS_REPLY: the end of the log. SYNC_REQUEST: the commit position */
     const char *address;          /* the sender's address; static */
@@ -106,7 +108,9 @@ struct message {
     /* STATUS_REPLY: the promise is granted. REQUEST: a read. REPLY: includes a lease. STEP: a failover. DISCONNECT:
      * sent by the primary. USE_IMAGE: start a clone. */
     bool flag;
-    bool serves, register_unreachable;
+    bool serves, register_unreachable, is_busy, is_synced;
+    enum disk_health disk_health;
+    struct ack ack; /* ACKNOWLEDGE */
     enum shard_role role;
     const struct membership *membership; /* from sim_intern; NULL in VALUE or STATUS_REPLY means failure */
     const struct membership *invitation; /* STATUS_REQUEST: `group` is the sender's sentinel group */
@@ -119,6 +123,13 @@ struct process {
     bool has_power; /* for a dead process: the machine is up and refuses connections */
     uint32_t run;
     int64_t stopped_until_ms, full_until_ms;
+};
+
+struct disk_faults {
+    int64_t slow_until_ms, hung_until_ms, limited_until_ms;
+    unsigned sync_ms;
+    bool is_erratic;   /* sync_ms is only the maximum */
+    uint64_t capacity; /* of the log, in records */
 };
 
 struct waiter {
@@ -160,6 +171,7 @@ struct primary_link_model {
     int endpoint;
     uint64_t incarnation, primary; /* the replica's incarnation and the primary's id when they connected */
     int64_t last_attempt_ms, last_recv_ms;
+    struct ack ack, sent_ack; /* see struct primary_link */
 };
 
 struct disk_image {
@@ -182,7 +194,15 @@ struct node {
     uint32_t priority;
     /* A start resets the fields below. */
     const struct membership *membership; /* member.file.membership, from sim_intern */
-    bool is_paused, is_syncing, must_stop;
+    bool is_paused, wants_sync, must_stop;
+    struct {
+        uint32_t job, knows_committed; /* `job` is 0 if none is running */
+        struct shard_file file;
+    } saving;
+    struct {
+        uint32_t job, tail;
+    } syncing;
+    struct disk_monitor disk_monitor;
     int64_t old_clock_ms;
     uint64_t last_committed, last_epoch, last_write;
     uint32_t knows_committed; /* the last record that a primary has reported as committed */
@@ -218,6 +238,8 @@ extern struct sim {
     bool has_clone;
     uint32_t min_in_sync;
     struct process processes[FIRST_CLIENT];
+    struct disk_faults disks[FIRST_CLIENT];
+    bool is_durability_synced;
     struct node nodes[NODES];
     struct client clients[CLIENTS];
     struct shard_times times;
@@ -261,7 +283,6 @@ static inline int64_t sim_clock_ms(int endpoint)
 {
     return 1000000 + (int64_t)((double)sim.now_ms * sim.clock_rate[endpoint]);
 }
-static inline bool sim_is_full(int endpoint) { return sim.processes[endpoint].full_until_ms > sim.now_ms; }
 
 /* Both return a copy that is valid until the end of the run. Equal memberships share one copy. */
 const struct membership *sim_intern(const struct membership *membership);
@@ -331,6 +352,23 @@ uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions
 /* Returns the content of a STATUS_REPLY, valid until the next call, or NULL if the connection was refused. */
 const struct member_status *sim_status_in(const struct message *message);
 
+/* --- shard_disks.c --- */
+
+bool sim_is_full(int endpoint);
+void sim_disk_slow_down(int endpoint, unsigned sync_ms, bool is_erratic, int64_t end_ms);
+/* Slows down the disks of all nodes and sentinels. */
+void sim_disks_slow_down(unsigned sync_ms, int64_t end_ms);
+void sim_disk_hang(int endpoint, int64_t end_ms);
+/* Leaves space for this many more records. */
+void sim_disk_limit(int at, uint64_t records, int64_t end_ms);
+void sim_disk_begin_job(int endpoint, uint32_t job, unsigned syncs);
+/* Starts the node's jobs that are due. */
+void sim_disk_begin_jobs(int at);
+void sim_disk_end_job(int at, uint32_t job);
+/* Call before the node's process ends. A running save may or may not take effect. */
+void sim_disk_interrupt(int at);
+void sim_disk_tick(int at);
+
 /* --- shard_requests.c --- */
 
 void sim_on_request(int at, const struct message *message);
@@ -343,6 +381,8 @@ void sim_requests_redirect(int at);
 
 void sim_on_link(int at, const struct message *message);
 void sim_links_tick(int at);
+/* Sends the last acknowledgement again, with the present state of the disk. */
+void sim_links_acknowledge(int at);
 /* Closes the connections that no longer match the node's role or incarnation. */
 void sim_links_close_stale(int at);
 /* Sends the log and a heartbeat to each replica. */

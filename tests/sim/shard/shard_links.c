@@ -86,14 +86,14 @@ static void on_acknowledge(int at, const struct message *message)
     struct node *node = &sim.nodes[at];
     struct link *link = &node->links[message->from];
     if (link->id != message->op || link->run != message->reply_run ||
-        (message->promised > message->epoch && sim_has_bug(SHARD_IGNORES_REJECTION)))
+        (message->ack.promised > message->ack.epoch && sim_has_bug(SHARD_IGNORES_REJECTION)))
         return;
-    link->ack = (struct ack){.epoch = message->epoch,
-                             .promised = message->promised,
-                             .matched = sim_record_at(message->record)->index,
-                             .heartbeat_ms = message->sent_ms,
-                             .lease_ms = sim.times.lease_ms,
-                             .partial_bytes = sim_has_bug(SHARD_COUNTS_ONLY_RECORDS) ? 0 : message->number};
+    link->ack = message->ack;
+    link->ack.is_saving &= !sim_has_bug(SHARD_DROPS_SAVING_REPLICA);
+    if (sim_has_bug(SHARD_COUNTS_ONLY_RECORDS))
+        link->ack.partial_bytes = 0;
+    if (sim_has_bug(SHARD_KEEPS_HUNG_REPLICA))
+        link->ack.disk_health = DISK_HEALTHY;
     link->ack_ms = sim_clock_ms(at);
     member_handle_ack(&node->member, &link->request, &link->ack, sim_clock_ms(at));
 }
@@ -171,7 +171,7 @@ static void on_sync_reply(int at, const struct message *message)
     if (reason) {
         sim_operator_on_rejection(at, reason);
         sim_links_leave_primary(at);
-    } else if (truncates && node->primary_link.is_accepted) {
+    } else if (truncates && !member_is_primary(&node->member)) {
         truncate_log(at, common);
         sim_links_leave_primary(at);
         member_reload_log(&node->member, &(struct member_log){sim_position_of(common), sim_synced_index(at), true},
@@ -199,34 +199,54 @@ static uint32_t receive_records(int at, uint32_t end)
     return end;
 }
 
+void sim_links_acknowledge(int at)
+{
+    struct node *node = &sim.nodes[at];
+    struct primary_link_model *link = &node->primary_link;
+    struct ack ack = link->ack;
+    if (!link->is_accepted || !ack.epoch)
+        return;
+    ack.synced = sim_synced_index(at);
+    if (!sim_has_bug(SHARD_ACKS_UNSAVED))
+        member_limit_ack(&node->member, &link->sent_ack, &ack);
+    if ((ack.heartbeat_ms || ack.matched > link->sent_ack.matched) && node->disk.file.promised < ack.epoch)
+        sim_fail("n%d acknowledges epoch %" PRIu64 ", but that promise is not on its disk", at, ack.epoch);
+    link->sent_ack = ack;
+    sim_send((struct message){.kind = ACKNOWLEDGE,
+                              .from = at,
+                              .to = link->endpoint,
+                              .op = link->id,
+                              .reply_run = sim.processes[at].run,
+                              .ack = ack});
+}
+
 static void on_append(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
     struct member *member = &node->member;
     const struct append append = {
         .epoch = message->epoch, .heartbeat_ms = message->sent_ms, .committed = message->number};
-    struct message reply = {
-        .kind = ACKNOWLEDGE, .from = at, .to = message->from, .op = message->op, .reply_run = sim.processes[at].run};
     struct ack ack = {0};
     if (!node->primary_link.is_accepted || node->primary_link.id != message->op ||
         node->primary_link.endpoint != message->from)
         return;
     node->primary_link.last_recv_ms = sim_clock_ms(at);
     if (member_accept_append(member, &append, sim_clock_ms(at), &ack)) {
-        reply.record = receive_records(at, message->record);
-        reply.sent_ms = message->sent_ms;
-        reply.number = sim.transfer_until_ms[at] > sim.now_ms ? (uint64_t)sim.now_ms : 0; /* bytes so far */
+        uint32_t matched = receive_records(at, message->record);
+        node->wants_sync |= sim.is_durability_synced && sim_record_at(matched)->last_write > node->disk.synced;
+        ack.matched = sim_record_at(matched)->index;
+        ack.heartbeat_ms = message->sent_ms;
+        ack.partial_bytes = sim.transfer_until_ms[at] > sim.now_ms ? (uint64_t)sim.now_ms : 0; /* bytes so far */
         shard_set_tail(&member->shard, sim_position_of(node->disk.tail), sim_synced_index(at));
         member_adopt(member, message->membership, sim_clock_ms(at));
         if (node->primary_link.is_accepted)
             member_finish_append(member, &append);
-        uint32_t committed = sim_up_to(reply.record, append.committed);
+        uint32_t committed = sim_up_to(matched, append.committed);
         if (node->primary_link.is_accepted && sim.min_in_sync == 1 && committed > node->knows_committed)
             node->knows_committed = committed;
     }
-    reply.epoch = ack.epoch;
-    reply.promised = ack.promised;
-    sim_send(reply);
+    node->primary_link.ack = ack;
+    sim_links_acknowledge(at);
 }
 
 /* --- both sides --- */
@@ -268,8 +288,10 @@ void sim_links_close_stale(int at)
     struct node *node = &sim.nodes[at];
     const struct member *member = &node->member;
     const struct primary_link_model *primary_link = &node->primary_link;
-    if (member_is_primary(member))
+    if (member_is_primary(member)) {
+        sim_links_leave_primary(at);
         return;
+    }
     close_replicas(at);
     if (primary_link->id &&
         (!member_can_keep_link(member, primary_link->incarnation) ||

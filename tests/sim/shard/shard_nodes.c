@@ -30,30 +30,13 @@ static void save_committed(struct member_host *host)
     node->disk.knows_committed = node->knows_committed;
 }
 
-static int save(struct member_host *host)
-{
-    struct node *node = (struct node *)host;
-    uint64_t promised = node->disk.file.promised;
-    if (sim_is_full(endpoint_of(host)))
-        return -ENOSPC;
-    node->disk.file = node->member.file;
-    node->disk.knows_committed = node->knows_committed;
-    node->disk.may_be_truncated = false;
-    if (sim_has_bug(SHARD_FORGETS_PROMISE))
-        node->disk.file.promised = promised;
-    const struct membership *membership = &node->disk.file.membership;
-    if (!membership->group.registers_id || membership->config.version == membership->group.since)
-        sim_check_membership(sim_intern(membership), false);
-    return 0;
-}
-
 static int restore_id(struct member_host *host)
 {
     ((struct node *)host)->disk.is_file_copy = false;
     return 0;
 }
 
-static void start_sync(struct member_host *host) { ((struct node *)host)->is_syncing = true; }
+static void start_sync(struct member_host *host) { ((struct node *)host)->wants_sync = true; }
 
 static void add_record(int at, uint32_t client, uint32_t op, unsigned sessions)
 {
@@ -64,6 +47,7 @@ static void add_record(int at, uint32_t client, uint32_t op, unsigned sessions)
                                                      .client = client,
                                                      .op = op,
                                                      .sessions = sessions});
+    node->wants_sync |= client && sim.is_durability_synced;
     if (client)
         node->last_write = sim_record_at(node->disk.tail)->index;
 }
@@ -239,7 +223,10 @@ static void on_status_request(int at, const struct message *message)
     member_handle_status_request(&node->member, &request, sim_clock_ms(at), &status);
     if (message->address)
         peer_search_hint(&node->search, message->address, sim_clock_ms(at));
-    if (status.granted && status.promised > promised) {
+    status.granted |= sim_has_bug(SHARD_GRANTS_UNSAVED) && status.promised > promised;
+    if (status.granted && node->disk.file.promised < request.epoch && !sim_has_bug(SHARD_NO_PROMISE))
+        sim_fail("n%d grants epoch %" PRIu64 ", but that promise is not on its disk", at, request.epoch);
+    if (status.promised > promised) {
         sim_trace("n%d promises epoch %" PRIu64, at, message->epoch);
         sim_faults_on_promise(at);
     }
@@ -257,6 +244,10 @@ static void on_status_request(int at, const struct message *message)
                               .number = status.process,
                               .serves = status.is_serving,
                               .register_unreachable = status.register_unreachable,
+                              .disk_health = sim_has_bug(SHARD_ELECTS_FULL_DISK) ? DISK_HEALTHY : status.disk_health,
+                              .is_busy = status.is_busy && !sim_has_bug(SHARD_IGNORES_PROGRESS) &&
+                                         !sim_has_bug(SHARD_ELECTS_UNSYNCED),
+                              .is_synced = status.is_synced || sim_has_bug(SHARD_ELECTS_UNSYNCED),
                               .role = status.role,
                               .promised = status.promised,
                               .incarnation = status.incarnation,
@@ -274,6 +265,9 @@ const struct member_status *sim_status_in(const struct message *message)
     status->incarnation = message->incarnation;
     status->role = message->role;
     status->is_serving = message->serves;
+    status->disk_health = message->disk_health;
+    status->is_busy = message->is_busy;
+    status->is_synced = message->is_synced;
     status->granted = message->flag;
     status->promised = message->promised;
     status->tail = message->position;
@@ -293,6 +287,13 @@ static bool has_primary(const struct member_host *host)
 static uint64_t last_write(const struct member_host *host) { return ((const struct node *)host)->last_write; }
 static void heartbeat(struct member_host *host) { sim_links_send(endpoint_of(host)); }
 
+static enum disk_health disk_health(const struct member_host *host)
+{
+    const struct node *node = (const struct node *)host;
+    return sim_has_bug(SHARD_KEEPS_HUNG_PRIMARY) && member_is_primary(&node->member) ? DISK_HEALTHY
+                                                                                     : node->disk_monitor.health;
+}
+
 static bool find_replica(const struct member_host *host, uint64_t node, struct member_replica *ret_replica)
 {
     return sim_links_find(endpoint_of(host), node, ret_replica);
@@ -307,10 +308,7 @@ static void on_tick(int at)
     for (struct call *call = node->calls; call < node->calls + CALLS_MAX; call++)
         if (call->id && sim_clock_ms(at) >= call->deadline_ms)
             end_call(at, call, NULL);
-    if (sim_maybe(node->is_syncing ? 700 : 60)) {
-        node->disk.synced = node->disk.tail;
-        node->is_syncing = false;
-    }
+    sim_disk_tick(at);
     report_log(at);
     member_tick(&node->member, sim_is_full(at), sim_clock_ms(at));
     search_for_members(at);
@@ -321,8 +319,16 @@ static void on_tick(int at)
         sim_links_send(at); /* in place of TCP's retransmissions */
 }
 
+static void on_disk_done(int at, uint32_t job)
+{
+    sim_disk_end_job(at, job);
+    report_log(at);
+    sim_links_acknowledge(at);
+}
+
 void sim_node_flush(int at)
 {
+    sim_disk_begin_jobs(at);
     sim_check_commit(at);
     sim_requests_release(at);
     sim_links_close_stale(at);
@@ -332,8 +338,7 @@ void sim_node_flush(int at)
 
 void sim_node_start(int at)
 {
-    static const struct member_host host = {.save = save,
-                                            .save_committed = save_committed,
+    static const struct member_host host = {.save_committed = save_committed,
                                             .restore_id = restore_id,
                                             .stop = stop,
                                             .sync = start_sync,
@@ -349,6 +354,7 @@ void sim_node_start(int at)
                                             .is_loading = is_loading,
                                             .has_primary = has_primary,
                                             .last_write = last_write,
+                                            .disk_health = disk_health,
                                             .find_replica = find_replica};
     struct node *node = &sim.nodes[at];
     const struct disk_image *disk = &node->disk;
@@ -372,6 +378,8 @@ void sim_on_node(int at, const struct message *message)
 {
     if (message->kind == TICK)
         on_tick(at);
+    else if (message->kind == DISK_DONE)
+        on_disk_done(at, message->op);
     else if (message->kind == STATUS_REQUEST)
         on_status_request(at, message);
     else if (message->kind == VALUE || message->kind == STATUS_REPLY)

@@ -165,7 +165,7 @@ static void allow_truncation(int at)
     is_diverged[at] = false;
     sim.nodes[at].knows_committed = 0;
     sim.result->counts.divergences++;
-    (void)member_allow_truncation(&sim.nodes[at].member);
+    member_allow_truncation(&sim.nodes[at].member);
 }
 
 /* A node that has been removed from the membership does not count, because it cannot be elected. */

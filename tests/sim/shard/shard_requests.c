@@ -14,6 +14,8 @@ static bool can_reply(int at, const struct waiter *waiter)
     uint64_t committed = member_releasable_index(member, 0);
     bool is_committed = (committed && sim_record_at(waiter->record)->index <= committed) ||
                         sim_has_bug(waiter->reads ? SHARD_READS_EARLY : SHARD_REPLIES_EARLY);
+    if (!waiter->reads && sim.is_durability_synced)
+        is_committed &= sim_record_at(waiter->record)->index <= member_synced_by_all(member, sim_synced_index(at));
     if (!waiter->reads)
         return is_committed && sim_leases_allow(at, waiter->record);
     return is_committed && (sim_has_bug(SHARD_READS_UNLEASED) || member_can_read(member, lease_clock_ms(at)));

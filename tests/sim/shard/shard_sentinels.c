@@ -24,6 +24,7 @@ struct sentinel {
     struct disk *synced; /* for SHARD_VOTES_UNSYNCED: the disk contents after a power loss */
     bool is_full, is_ending;
     struct paxos *paxos;
+    struct paxos_save *saves[PAXOS_SAVES_MAX]; /* indexed by job */
     struct monitor monitor;
     struct timer tick, step;
     struct {
@@ -91,6 +92,32 @@ static void host_send(struct paxos_host *host, const char *address, struct bytes
 }
 
 static void host_wake(struct paxos_host *host) { set_timer((struct sentinel *)host, TICK, 0); }
+
+static void host_save(struct paxos_host *host, struct paxos_save *save)
+{
+    struct sentinel *sentinel = (struct sentinel *)host;
+    uint32_t job = 0;
+    while (sentinel->saves[job])
+        job++;
+    sentinel->saves[job] = save;
+    sim_disk_begin_job(sentinel->endpoint, job, save->location == PAXOS_FILE_UNKNOWN ? 2 : 1);
+}
+
+static void end_save(struct sentinel *sentinel, uint32_t job)
+{
+    paxos_save_run(sentinel->saves[job]);
+    paxos_end_save(sentinel->paxos, sentinel->saves[job]);
+    sentinel->saves[job] = NULL;
+}
+
+static void on_paxos_reply(struct sentinel *sentinel, struct bytes bytes)
+{
+    struct paxos_message reply;
+    if (sim_has_bug(SHARD_PREEMPTS_SLOW_ROUND) && paxos_message_decode(bytes, &reply) == 0 && reply.is_saving &&
+        reply.result != PAXOS_DISK_ERROR)
+        bytes.len--; /* is_saving is the last byte */
+    CHECK(paxos_deliver(sentinel->paxos, bytes) == 0);
+}
 
 static void on_change(void *user)
 {
@@ -347,7 +374,9 @@ void sim_on_sentinel(int endpoint, const struct message *message)
     else if (message->kind == PAXOS_REQUEST)
         on_paxos_request(sentinel, message);
     else if (message->kind == PAXOS_REPLY)
-        CHECK(paxos_deliver(sentinel->paxos, message->bytes) == 0);
+        on_paxos_reply(sentinel, message->bytes);
+    else if (message->kind == DISK_DONE)
+        end_save(sentinel, message->op);
     else if (message->kind == STATUS_REPLY)
         on_status_reply(sentinel, message);
     else
@@ -362,7 +391,7 @@ void sim_sentinel_start(int endpoint)
 {
     struct sentinel *sentinel = sentinel_at(endpoint);
     struct errmsg errmsg;
-    *sentinel = (struct sentinel){.host = {host_send, host_wake, NULL},
+    *sentinel = (struct sentinel){.host = {host_send, host_wake, NULL, host_save},
                                   .endpoint = endpoint,
                                   .id = rng_next(&sim.rng) | 1ull << 32,
                                   .disk = sentinel->disk,
@@ -381,6 +410,12 @@ void sim_sentinel_start(int endpoint)
 static void end_core(struct sentinel *sentinel)
 {
     sentinel->is_ending = true;
+    for (struct paxos_save **save = sentinel->saves; save < sentinel->saves + PAXOS_SAVES_MAX; *save++ = NULL) {
+        if (*save && sim_maybe(500))
+            paxos_save_run(*save);
+        if (*save)
+            paxos_save_free(*save);
+    }
     paxos_free(sentinel->paxos);
     sentinel->paxos = NULL;
 }
@@ -446,7 +481,7 @@ bool sim_sentinels_are_complete(void)
 {
     for (int i = 0; i < sim.sentinel_count; i++) {
         const struct paxos *paxos = sentinels[i].paxos;
-        if (!paxos || !paxos->acceptor.members_are_saved || paxos->members->list.count != configured.count ||
+        if (!paxos || paxos->acceptor.save.is_unsaved || paxos->members->list.count != configured.count ||
             paxos_members_find(paxos->members, paxos->acceptor.id) < 0)
             return false;
     }

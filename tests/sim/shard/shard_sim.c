@@ -68,6 +68,8 @@ static void deliver_to_process(const struct message *message)
             refuse(message);
     } else if (process->stopped_until_ms > sim.now_ms) {
         sim_schedule(process->stopped_until_ms, message);
+    } else if (message->kind == DISK_DONE && sim.disks[message->to].hung_until_ms > sim.now_ms) {
+        sim_schedule(sim.disks[message->to].hung_until_ms, message);
     } else if (message->to >= FIRST_SENTINEL) {
         sim_on_sentinel(message->to, message);
     } else {
@@ -120,6 +122,7 @@ static void choose_settings(unsigned profile, bool are_default)
     sim.times = (struct shard_times){SHARD_LEASE_MS, SHARD_TIMEOUT_MS};
     sim.settings = (struct monitor_settings){.name = SIM_NAME, .down_after_ms = DOWN_AFTER_MS_DEFAULT, .node_count = 1};
     snprintf(sim.settings.nodes[0], MEMBER_ADDRESS_BYTES, "%s", sim_name_of((int)sim_below(3)));
+    sim.is_durability_synced = profile == SHARD_PROFILE_SLOW_DISKS && sim_maybe(500);
     sim.mount_lease_ms = 300 + sim_below(2000);
     if (are_default)
         return;
@@ -196,6 +199,8 @@ static const char *find_problem(void)
         if (!member || !member->in_sync || member->incarnation != sim.nodes[i].member.file.incarnation ||
             !sim.processes[i].alive)
             return "a node is not in sync";
+        if (sim.nodes[i].disk_monitor.health != DISK_HEALTHY)
+            return "a disk has not recovered";
         if (strcmp(membership_address(sim.nodes[sim_primary()].membership, member->node), sim_address_of(i)) != 0)
             return "the membership has an old address";
     }

@@ -1,6 +1,7 @@
 /* Runs many shard simulations (shard_sim.h) on all cores, and prints statistics.
  *
  *      simulate [SEEDS [FIRST_SEED]]    prints each violation with its seed; exits with 1 if there was any
+ *      simulate --seconds N FIRST_SEED  the same, until the time is over
  *      simulate --seed SEED [BUG]       prints the history of one run, optionally with an injected bug
  *      simulate --bugs [SEEDS [BUG]]    prints how often each bug is detected, and a seed for SHARD_BUG_LIST
  */
@@ -12,14 +13,16 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
+#include <time.h>
 #include <unistd.h>
 
 struct sums {
     struct shard_counts counts;
-    uint64_t violations;
+    uint64_t seeds, violations;
 };
 
 static char crash_message[64];
+static time_t deadline; /* 0 for none */
 
 static void add(struct shard_counts *sums, const struct shard_counts *counts)
 {
@@ -53,7 +56,8 @@ static void work(uint64_t first, uint64_t end, uint64_t step, int out)
     struct shard_result result;
     signal(SIGABRT, on_crash);
     signal(SIGSEGV, on_crash);
-    for (uint64_t seed = first; seed < end; seed += step) {
+    for (uint64_t seed = first; seed < end && !(deadline && time(NULL) >= deadline); seed += step) {
+        sums.seeds++;
         snprintf(crash_message, sizeof crash_message, "seed %" PRIu64 ": the process has crashed\n", seed);
         shard_sim_run(seed, SHARD_NO_BUG, false, &result);
         add(&sums.counts, &result.counts);
@@ -66,11 +70,11 @@ static void work(uint64_t first, uint64_t end, uint64_t step, int out)
     _exit(write(out, &sums, sizeof sums) != sizeof sums);
 }
 
-static void report(uint64_t seeds, const struct sums *sums)
+static void report(const struct sums *sums)
 {
     const struct shard_counts *all = &sums->counts;
-    printf("%" PRIu64 " shards, %" PRIu64 " s of virtual time, %" PRIu64 " faults\n", seeds, all->virtual_ms / 1000,
-           all->faults);
+    printf("%" PRIu64 " shards, %" PRIu64 " s of virtual time, %" PRIu64 " faults\n", sums->seeds,
+           all->virtual_ms / 1000, all->faults);
     printf("%" PRIu64 " failovers by sentinels (%" PRIu64 " unclean), %" PRIu64 " changes of primary, %" PRIu64
            " sentinels replaced\n",
            all->failovers, all->unclean_failovers, all->primaries, all->replacements);
@@ -96,13 +100,14 @@ static int run_all(uint64_t seeds, uint64_t first)
     close(ends[1]);
     for (; read(ends[0], &sums, sizeof sums) == sizeof sums; ended++) {
         add(&all.counts, &sums.counts);
+        all.seeds += sums.seeds;
         all.violations += sums.violations;
     }
     while (wait(NULL) > 0)
         continue;
     if (ended < cores)
         return 2;
-    report(seeds, &all);
+    report(&all);
     return all.violations != 0;
 }
 
@@ -136,6 +141,10 @@ static enum shard_bug bug_named(const char *symbol)
 int main(int argc, char **argv)
 {
     struct shard_result result;
+    if (argc > 3 && strcmp(argv[1], "--seconds") == 0) {
+        deadline = time(NULL) + atol(argv[2]);
+        return run_all(UINT32_MAX, strtoull(argv[3], NULL, 0));
+    }
     enum shard_bug named = argc > 3 ? bug_named(argv[3]) : SHARD_NO_BUG;
     if (argc > 2 && strcmp(argv[1], "--seed") == 0) {
         setvbuf(stdout, NULL, _IOLBF, 0);

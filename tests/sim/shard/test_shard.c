@@ -1,5 +1,5 @@
-/* Tests of replication. The first three simulate whole shards (shard_sim.h): the real code must pass every seed, and each
- * injected bug must be detected. The others give a single member input that the simulator does not produce.
+/* Tests of replication. The first three simulate whole shards (shard_sim.h): the real code must pass every seed, and
+ * each injected bug must be detected. The others give a single member input that the simulator does not produce.
  */
 #include "replica/sync/shard.h"
 #include "tests/sim/shard/shard_sim.h"
