@@ -246,7 +246,8 @@ static void on_status_request(int at, const struct message *message)
                               .register_unreachable = status.register_unreachable,
                               .disk_health = sim_has_bug(SHARD_ELECTS_FULL_DISK) ? DISK_HEALTHY : status.disk_health,
                               .is_busy = status.is_busy && !sim_has_bug(SHARD_IGNORES_PROGRESS) &&
-                                         !sim_has_bug(SHARD_ELECTS_UNSYNCED),
+                                         !(sim_has_bug(SHARD_ELECTS_UNSYNCED) && status.granted &&
+                                           shard_config_count_in_sync(&status.membership.config) == 2),
                               .is_synced = status.is_synced || sim_has_bug(SHARD_ELECTS_UNSYNCED),
                               .role = status.role,
                               .promised = status.promised,

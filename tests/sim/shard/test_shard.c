@@ -178,8 +178,10 @@ static void a_primary_proposes_nothing_before_its_first_record(void **state)
     assert_false(actions.propose);
     shard_set_first_index(&shard, FIRST_INDEX, late_ms, &actions);
     shard_advance_log(&shard, FIRST_INDEX, FIRST_INDEX, late_ms, &actions);
-    shard_tick(&shard, late_ms, &actions);
-    assert_true(actions.propose);
+    for (int64_t ms = 0; ms <= SHARD_TIMEOUT_MS; ms += SHARD_TICK_MS) {
+        shard_tick(&shard, late_ms + ms, &actions);
+        assert_int_equal(actions.propose, ms == SHARD_TIMEOUT_MS); /* the timeout starts with the first record */
+    }
 }
 
 static void a_restarted_primary_proposes_a_new_epoch(void **state)
