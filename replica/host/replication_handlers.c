@@ -182,9 +182,12 @@ static void on_ack(struct replication *replication, struct conn *conn, const str
 }
 
 /* Members of earlier releases do not know `is_busy`. They would take an unsaved promise for a refusal, and an unsaved
- * incarnation for an empty log. Sentinels repeat their requests anyway. */
+ * incarnation for an empty log. Sentinels repeat their requests anyway, but must learn of an enrollment no later
+ * than the replicas, in case this node fails next. */
 static bool awaits_save(const struct status_request *request, const struct member_status *status)
 {
+    if (request->invitation.since)
+        return status->is_busy && status->is_serving && !status->membership.group.registers_id;
     return status->is_busy && request->membership.shard && !request->invitation.registers_id &&
            (request->epoch ? !status->granted && status->promised == request->epoch : !status->tail.index);
 }
