@@ -271,7 +271,7 @@ static const struct command commands[] = {
      "Create and manage a cluster of several shards",
      "  status                       show shards, members, slots, memory, spread directories, migrations and\n"
      "                               sentinels (the default)\n"
-     "  check                        check that each slot has one serving owner; exit code 1 if not\n"
+     "  check                        check the slots, members and sentinels; exit code 1 on a fault\n"
      "  locate KEY...                show the slot and the shard of each key\n"
      "  create NODES...              create a cluster from running nodes; only the first shard may have data\n"
      "  add NODES...                 add shards, or add replicas to a shard\n"

@@ -6,8 +6,9 @@
 
 static bool is_monitoring(enum kv_op op)
 {
-    static const enum kv_op ops[] = {KV_OP_HELLO,    KV_OP_INFO,     KV_OP_CLIENTS, KV_OP_LOCKS,   KV_OP_SLOWLOG,
-                                     KV_OP_PREFIXES, KV_OP_SLOT_MAP, KV_OP_READY,   KV_OP_MOUNTED, KV_OP_SUPPORTS};
+    static const enum kv_op ops[] = {KV_OP_HELLO,   KV_OP_INFO,     KV_OP_CLIENTS,  KV_OP_LOCKS,
+                                     KV_OP_SLOWLOG, KV_OP_PREFIXES, KV_OP_SLOT_MAP, KV_OP_READY,
+                                     KV_OP_MOUNTED, KV_OP_SUPPORTS, KV_OP_CONFIG};
     for (size_t i = 0; i < sizeof ops / sizeof ops[0]; i++)
         if (op == ops[i])
             return true;

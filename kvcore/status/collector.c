@@ -7,11 +7,13 @@
 #include "kvcore/client/link/peers.h"
 #include "kvcore/status/findings.h"
 #include "kvcore/status/summary.h"
+#include "kvcore/topology/register_value.h"
 
 #include <stdlib.h>
 #include <time.h>
 
-enum { BATCH_MS = 2 }; /* replies that arrive within this time share one discovery */
+enum { BATCH_MS = 2 };        /* replies that arrive within this time share one discovery */
+enum { DISCOVERY_STEPS = 5 }; /* bounds the consecutive timeouts in a round with options.wait_ms */
 
 struct collector {
     struct collector_options options;
@@ -53,11 +55,13 @@ static struct kv_request request_for(const struct target *target, enum query que
         [QUERY_LOCKS] = {.op = KV_OP_LOCKS, .options = KV_OPT_LIMIT, .limit = STATUS_ROWS_MAX},
         [QUERY_SLOWLOG] = {.op = KV_OP_SLOWLOG, .options = KV_OPT_LIMIT, .limit = STATUS_ROWS_MAX},
         [QUERY_PREFIXES] = {.op = KV_OP_PREFIXES, .length = 1, .options = KV_OPT_LIMIT, .limit = STATUS_ROWS_MAX},
+        [QUERY_CONFIG] = {.op = KV_OP_CONFIG, .name = bytes_of("get"), .value = bytes_of("*")},
         [QUERY_SENTINELS] = {.op = KV_OP_SENTINELS},
         [QUERY_SHARDS] = {.op = KV_OP_SHARDS},
         [QUERY_NODES] = {.op = KV_OP_NODES},
         [QUERY_ADVICE] = {.op = KV_OP_ADVICE},
         [QUERY_EVENTS] = {.op = KV_OP_EVENTS},
+        [QUERY_REGISTER] = {.op = KV_OP_REGISTER},
         [QUERY_ANY_NODE] = {.op = KV_OP_HELLO, .options = KV_OPT_MONITOR, .after = bytes_of(CLUSTER_REGISTER)},
     };
     struct kv_request request = requests[query];
@@ -70,6 +74,24 @@ static struct kv_request request_for(const struct target *target, enum query que
     return request;
 }
 
+static int send_query(struct collector *collector, struct target *target, enum query query)
+{
+    struct kv_request request = request_for(target, query);
+    uint32_t timeout_ms = collector->options.wait_ms ? collector->options.wait_ms : STATUS_TIMEOUT_MS;
+    struct buf value = {0};
+    int rc = 0;
+    if (query == QUERY_REGISTER) {
+        const struct register_request read = {.name = CLUSTER_REGISTER,
+                                              .registers_id = collector->discovery.map->group.registers_id};
+        rc = register_request_encode(&value, &read);
+        request.value = buf_bytes(&value);
+    }
+    if (rc == 0)
+        rc = peers_call(&collector->peers, target->address, &request, timeout_ms, on_reply, &target->samples[query]);
+    buf_close(&value);
+    return rc;
+}
+
 /* Sends the queries that this round still lacks. Returns whether the round awaits a reply. */
 static bool poll_target(struct collector *collector, struct target *target, int64_t now_ms)
 {
@@ -78,10 +100,9 @@ static bool poll_target(struct collector *collector, struct target *target, int6
         struct sample *sample = &target->samples[query];
         if (!sample->is_pending && sample->sent_ms < collector->round_ms && !collector->is_reported &&
             discovery_needs(&collector->discovery, target, query)) {
-            struct kv_request request = request_for(target, query);
             sample->sent_ms = now_ms;
             sample->is_pending = true;
-            int rc = peers_call(&collector->peers, target->address, &request, STATUS_TIMEOUT_MS, on_reply, sample);
+            int rc = send_query(collector, target, query);
             if (rc < 0)
                 target_record(target, query, &(struct kv_reply){.error = rc}, now_ms);
         }
@@ -124,6 +145,7 @@ static void on_timer(uv_timer_t *timer)
         awaits |= poll_target(collector, discovery->targets[i], now_ms);
     /* the first round waits longer, so that each daemon that it discovers is either up or down by then */
     int64_t due_ms = collector->round_ms + STATUS_ROUND_MS + (collector->status ? 0 : STATUS_OVERDUE_MS);
+    due_ms += DISCOVERY_STEPS * collector->options.wait_ms;
     bool reports = !collector->is_reported && (!awaits || now_ms >= due_ms);
     collector->is_reported |= reports;
     if (collector->is_reported)
@@ -138,11 +160,18 @@ int collector_new(uv_loop_t *loop, const struct address *address, const struct c
                   struct collector **ret_collector)
 {
     struct collector *collector = calloc(1, sizeof *collector);
-    int rc = collector ? peers_open(&collector->peers, loop, options->name, &address->login) : -ENOMEM;
+    struct slot_map *map = options->map ? slot_map_next(options->map) : NULL;
+    int rc = collector && (map || !options->map) ? peers_open(&collector->peers, loop, options->name, &address->login)
+                                                 : -ENOMEM;
     if (rc < 0) {
+        slot_map_free(map);
         free(collector);
         return rc;
     }
+    if (map)
+        map->version = options->map->version;
+    collector->discovery.map = map;
+    collector->discovery.keeps_map = map != NULL;
     collector->options = *options;
     collector->discovery.address = *address;
     collector->discovery.this_node = options->this_node;

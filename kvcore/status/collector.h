@@ -1,5 +1,5 @@
 /* Polls every member, shard and sentinel of a store, and summarizes the replies in one JSON document: the status. `kv
- * top` and the status page both display it. docs/reference/status.md describes its fields.
+ * top` and the status page display it, and the check commands evaluate it. docs/reference/status.md has its fields.
  *
  * The collector starts from one address, which may name nodes, a proxy or sentinels, and discovers the rest. It has one
  * connection to each daemon and polls them independently, so a daemon that is down or paused delays nothing. Such a
@@ -19,12 +19,16 @@
 #include <uv.h>
 
 struct collector;
+struct slot_map;
 
 struct collector_options {
     const char *name;     /* name in the nodes' client lists; a static string */
     uint32_t interval_ms; /* time between two polls, over which rates and percentiles are computed */
     bool this_node;       /* poll only the node or proxy at the address, and discover nothing */
     bool skips_tls;       /* connect to the address itself without TLS; discovered daemons still get the login's */
+    /* If not 0, a status waits until each request has its reply or has timed out after this time. */
+    uint32_t wait_ms;
+    const struct slot_map *map; /* the cluster to poll, if the caller already knows it; copied */
     /* Called once in each interval with the new status, which is borrowed; json_incref keeps it. The first call comes
      * as soon as discovery has finished, and has no rates yet. The callback may call collector_free. */
     void (*on_status)(void *user, json_t *status);

@@ -1,6 +1,7 @@
 #include "kvcore/status/discovery.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/topology/register_value.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -210,7 +211,7 @@ static bool is_in_cluster(const struct target *target, const struct slot_map *ma
 /* Drops the map when nodes reply but none of them is in that cluster any more, and no other node may be. */
 static void check_map(struct discovery *discovery, int64_t now_ms)
 {
-    if (!discovery->map)
+    if (!discovery->map || discovery->keeps_map)
         return;
     for (size_t i = 0; i < discovery->map->shard_count; i++) {
         char address[MEMBER_ADDRESS_BYTES];
@@ -353,28 +354,65 @@ bool discovery_needs(const struct discovery *discovery, const struct target *tar
     if (query == QUERY_ANY_NODE)
         return target->kind == TARGET_SENTINEL && !map && !discovery->monitor[0] && !discovery->this_node;
     if (query >= QUERY_SENTINELS)
-        return target->kind == TARGET_SENTINEL;
+        return target->kind == TARGET_SENTINEL && (query != QUERY_REGISTER || map);
     if (target->kind != TARGET_NODE)
         return false;
     if (query == QUERY_MAP)
         return !discovery->this_node && row_number(info, "cluster.id") > 0 &&
-               (!map || (is_in_cluster(target, map) && row_number(info, "cluster.map") > (double)map->version));
+               (!map || (is_in_cluster(target, map) && row_number(info, "cluster.map") != (double)target->map_version));
     return query != QUERY_LOCKS || !row_is(info, "replication.role", "replica");
+}
+
+/* Takes `map`. */
+static void keep_newer_map(struct discovery *discovery, struct slot_map *map)
+{
+    struct slot_map *old = discovery->map;
+    bool is_newer = map->cluster && (!old || (old->cluster == map->cluster && old->version < map->version));
+    slot_map_free(is_newer ? old : map);
+    discovery->map = is_newer ? map : old;
+}
+
+static void record_slots(struct target *node, const struct slot_map *map)
+{
+    uint32_t number = (uint32_t)json_integer_value(json_object_get(target_last(node, QUERY_INFO), "cluster.number"));
+    const struct map_migration *migration = slot_map_migration_of(map, number);
+    node->map_version = map->version;
+    node->migrating_slots = migration ? migration->slots : (struct slot_set){0};
+    slot_map_slots_of(map, number, &node->owned_slots);
+}
+
+/* Returns the new sample of QUERY_REGISTER. */
+static json_t *record_register(struct discovery *discovery, const struct kv_reply *reply)
+{
+    struct register_value value;
+    struct slot_map *map;
+    if (reply->error)
+        return json_pack("{s:o}", "error", row_string(bytes_of(reply->text)));
+    if (register_value_decode(kv_reply_bytes(reply), &value) < 0 || !value.bytes.len ||
+        slot_map_decode(value.bytes, &map) < 0)
+        return json_pack("{s:s}", "error", "the sentinels have no slot map");
+    bool is_foreign = map->cluster != discovery->map->cluster;
+    keep_newer_map(discovery, map);
+    return is_foreign ? json_pack("{s:s}", "error", "the sentinels store the map of another cluster")
+                      : json_pack("{s:I}", "version", (json_int_t)value.version);
 }
 
 void discovery_record(struct discovery *discovery, struct target *target, enum query query,
                       const struct kv_reply *reply)
 {
-    struct slot_map *map, *old = discovery->map;
+    struct slot_map *map;
+    if (query == QUERY_REGISTER && discovery->map) {
+        json_decref(target->samples[query].now);
+        target->samples[query].now = record_register(discovery, reply);
+    }
     if (query == QUERY_ANY_NODE && reply->error == KV_MOVED && reply->primary.len) {
         json_decref(target->samples[query].now);
         target->samples[query].now = json_pack("{s:o*}", "primary", row_string(reply->primary));
     }
     if (query != QUERY_MAP || reply->error || slot_map_decode(kv_reply_bytes(reply), &map) < 0)
         return;
-    bool is_newer = map->cluster && (!old || (old->cluster == map->cluster && old->version < map->version));
-    slot_map_free(is_newer ? old : map);
-    discovery->map = is_newer ? map : old;
+    record_slots(target, map);
+    keep_newer_map(discovery, map);
 }
 
 const struct target *discovery_sentinel(const struct discovery *discovery, int64_t now_ms)

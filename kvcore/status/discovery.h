@@ -29,7 +29,8 @@ struct discovery {
     struct address address; /* as given */
     bool this_node;         /* discover nothing */
     void *owner;            /* for the targets */
-    struct slot_map *map;   /* the newest that a node has sent; NULL outside a cluster */
+    struct slot_map *map;   /* the newest that a node or sentinel has sent; NULL outside a cluster */
+    bool keeps_map;         /* even if no node is in that cluster */
     struct target *targets[STATUS_TARGETS_MAX];
     size_t target_count;
     /* The result of discovery_update. It borrows from the targets' replies, so any reply invalidates it. */
@@ -47,7 +48,7 @@ void discovery_update(struct discovery *discovery, int64_t now_ms);
 /* Returns whether this query should be sent to the target in the current interval. */
 bool discovery_needs(const struct discovery *discovery, const struct target *target, enum query query);
 
-/* Takes the information from a reply to QUERY_MAP or QUERY_ANY_NODE. */
+/* Takes the information from a reply to QUERY_MAP, QUERY_REGISTER or QUERY_ANY_NODE. */
 void discovery_record(struct discovery *discovery, struct target *target, enum query query,
                       const struct kv_reply *reply);
 

@@ -1,304 +1,159 @@
 #include "kvcore/status/findings.h"
 
 #include "kvcore/base/limits.h"
-#include "kvcore/status/row.h"
-#include "kvcore/text/duration.h"
-#include "kvcore/text/progress.h"
+#include "kvcore/status/rules.h"
 
-#include <stdarg.h>
+#include <ctype.h>
 #include <stdio.h>
 
+enum { RETRY_MS = 1 /* one more poll */, STALL_WAIT_MS = 600000 /* a stall normally becomes a fault much earlier */ };
+
+/* The rows of the status that a rule is applied to. */
+enum scope {
+    SCOPE_STORE = 1,
+    SCOPE_SHARD = 2,
+    SCOPE_MEMBER = 4,
+    SCOPE_PROXY = 8,
+    SCOPE_SENTINEL = 16,
+    SCOPE_MOUNT = 32,
+    SCOPE_CHECK = 64,
+    SCOPE_DAEMON = SCOPE_MEMBER | SCOPE_PROXY | SCOPE_SENTINEL,
+};
+
+enum severity {
+    SEVERITY_NOTE,
+    SEVERITY_PRECAUTION, /* about the next failure, not a present one */
+    SEVERITY_WARNING,
+    SEVERITY_UNVERIFIED, /* `kv cluster check` cannot confirm that some slots are served */
+    SEVERITY_FAULT,
+};
+
+/* The level in each view, or NULL if that view omits the finding. */
+static const char *const levels[][VIEW_COUNT] = {
+    [SEVERITY_NOTE] = {NULL, "ok", NULL},
+    [SEVERITY_PRECAUTION] = {"warning", "warning", "warning"},
+    [SEVERITY_WARNING] = {"warning", "warning", "warning"},
+    [SEVERITY_UNVERIFIED] = {"warning", "fault", "warning"},
+    [SEVERITY_FAULT] = {"danger", "fault", "danger"},
+};
+
 enum {
-    RECALL_SLOW_MS = 500, /* a healthy mount acknowledges a recall within milliseconds */
-    LAG_MS = 250,
-    LOOKUPS_MIN_PER_S = 5, /* fewer lookups give no meaningful hit ratio */
-    HIT_RATIO_LOW_PERCENT = 80,
-    ALMOST_FULL_PERCENT = 90,
+    RULE_RACY = 1, /* daemons reply at different times, so the status lists it only if two polls in a row find it */
+    RULE_NO_LINGER = 2,         /* the status drops it as soon as it has ended */
+    RULE_SEEN_BY_SENTINELS = 4, /* `kv sentinel check` leaves it to the sentinels if they monitor the subject */
 };
 
-#define MOUNT_REMEDY                                                                                                   \
-    "Check whether its kvfs process is stopped, or its host is overloaded or cut off. Writers wait until its leases "  \
-    "expire."
-
-/* One finding. `kind` and `subject` identify it across statuses. */
-struct finding {
-    const char *level, *kind, *subject;
-    double age_ms; /* above 0 if it has already ended */
+static const struct rule {
+    const char *kind;
+    enum scope scope;
+    rule_condition *condition;
+    enum severity severity;
+    unsigned flags;
+    int64_t grace_ms; /* how long a check waits for the finding to end */
+} rules[] = {
+    {"mount-delays-writers", SCOPE_MOUNT, rule_mount_blocks_writers, SEVERITY_FAULT, 0, RETRY_MS},
+    {"too-few-in-sync", SCOPE_SHARD, rule_too_few_in_sync, SEVERITY_FAULT, 0, 0},
+    {"shard-down", SCOPE_SHARD, rule_shard_down, SEVERITY_FAULT, RULE_SEEN_BY_SENTINELS, 0},
+    {"shard-down", SCOPE_SHARD, rule_shard_lost, SEVERITY_FAULT, 0, 0},
+    {"two-primaries", SCOPE_SHARD, rule_two_primaries, SEVERITY_FAULT, RULE_RACY, CONVERGE_MS},
+    {"map-outdated", SCOPE_SHARD, rule_map_outdated, SEVERITY_FAULT, RULE_RACY, CONVERGE_MS},
+    {"rename-stalled", SCOPE_SHARD, rule_rename_stalled, SEVERITY_FAULT, 0, CONVERGE_MS},
+    {"migration-stalled", SCOPE_SHARD, rule_migration_stuck, SEVERITY_FAULT, 0, 0},
+    {"migration-stalled", SCOPE_SHARD, rule_migration_stalled, SEVERITY_WARNING, RULE_RACY, STALL_WAIT_MS},
+    {"migration", SCOPE_SHARD, rule_migration_advances, SEVERITY_NOTE, 0, 0},
+    {"spread-unfinished", SCOPE_SHARD, rule_spread_unfinished, SEVERITY_WARNING, RULE_NO_LINGER, 0},
+    {"no-failover", SCOPE_SHARD, rule_no_failover, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
+    {"member-down", SCOPE_MEMBER, rule_primary_down, SEVERITY_FAULT, RULE_SEEN_BY_SENTINELS, 0},
+    {"member-down", SCOPE_DAEMON, rule_daemon_down, SEVERITY_WARNING, RULE_SEEN_BY_SENTINELS, 0},
+    {"unreachable", SCOPE_MEMBER, rule_primary_unreachable, SEVERITY_UNVERIFIED, RULE_NO_LINGER, RETRY_MS},
+    {"unreachable", SCOPE_DAEMON, rule_daemon_unreachable, SEVERITY_WARNING, RULE_NO_LINGER, RETRY_MS},
+    {"log-failed", SCOPE_MEMBER, rule_disk_unhealthy, SEVERITY_FAULT, 0, 0},
+    {"snapshot-failed", SCOPE_MEMBER, rule_snapshot_failed, SEVERITY_WARNING, 0, 0},
+    {"cache-too-small", SCOPE_MEMBER, rule_cache_too_small, SEVERITY_WARNING, 0, 0},
+    {"store-full", SCOPE_MEMBER, rule_store_full, SEVERITY_FAULT, 0, 0},
+    {"store-full", SCOPE_MEMBER, rule_store_almost_full, SEVERITY_WARNING, 0, 0},
+    {"replica-lags", SCOPE_MEMBER, rule_replica_lags, SEVERITY_WARNING, 0, 0},
+    {"mount-delays-writers", SCOPE_MEMBER, rule_mount_idle, SEVERITY_FAULT, 0, RETRY_MS},
+    {"users-differ", SCOPE_MEMBER, rule_users_differ, SEVERITY_FAULT, 0, 0},
+    {"replica-too-small", SCOPE_MEMBER, rule_limit_below_data, SEVERITY_FAULT, RULE_NO_LINGER, 0},
+    {"replica-too-small", SCOPE_MEMBER, rule_limit_below_primary, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
+    {"settings-differ", SCOPE_MEMBER, rule_settings_differ, SEVERITY_WARNING, RULE_NO_LINGER, 0},
+    {"slot-owners", SCOPE_STORE, rule_slot_owners, SEVERITY_FAULT, RULE_RACY, CONVERGE_MS},
+    {"map-unreadable", SCOPE_STORE, rule_map_unreadable, SEVERITY_FAULT, RULE_RACY, RETRY_MS},
+    {"unreachable", SCOPE_STORE, rule_store_not_found, SEVERITY_FAULT, RULE_NO_LINGER, 0},
+    {"unreachable", SCOPE_STORE, rule_view_truncated, SEVERITY_WARNING, RULE_NO_LINGER, 0},
+    {"mount-delays-writers", SCOPE_STORE, rule_mount_delayed_writers, SEVERITY_WARNING, 0, 0},
+    {"sentinel-check", SCOPE_CHECK, rule_sentinel_fault, SEVERITY_FAULT, RULE_NO_LINGER, 0},
+    {"sentinel-check", SCOPE_CHECK, rule_sentinel_warning, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
+    {"sentinel-check", SCOPE_CHECK, rule_sentinel_ok, SEVERITY_NOTE, 0, 0},
 };
 
-static json_t *find(const json_t *findings, const char *kind, const char *subject)
-{
-    for (size_t i = 0; i < json_array_size(findings); i++) {
-        json_t *row = json_array_get(findings, i);
-        if (row_is(row, "kind", kind) && row_is(row, "subject", subject))
-            return row;
-    }
-    return NULL;
-}
+enum { RULES = sizeof rules / sizeof rules[0] };
 
-/* Appends a finding. The formatted text is the cause, a newline, and the remedy. */
-__attribute__((format(printf, 3, 4))) static void add(json_t *findings, struct finding finding, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    json_t *both = json_vsprintf(format, args);
-    va_end(args);
-    const char *text = both ? json_string_value(both) : "";
-    size_t len = strcspn(text, "\n");
-    json_array_append_new(findings, json_pack("{s:s,s:s,s:s,s:b,s:I,s:s%,s:s}", "level", finding.level, "kind",
-                                              finding.kind, "subject", finding.subject, "active", !finding.age_ms,
-                                              "age_ms", (json_int_t)finding.age_ms, "text", text, len, "remedy",
-                                              text + len + (text[len] == '\n')));
-    json_decref(both);
-}
+/* --- applying the rules --- */
 
-static struct size_text size_of(const json_t *row, const char *field)
+static void apply_to_row(struct rule_input input, enum scope scope, const json_t *row)
 {
-    return progress_size((uint64_t)json_integer_value(json_object_get(row, field)));
-}
-
-/* --- mounts --- */
-
-/* An older mount has no label, and only its address tells it from the others. */
-static const char *mount_subject(const char *name, const char *address)
-{
-    return strcmp(name, "kvfs") == 0 ? address : name;
-}
-
-static void add_blocking_mounts(json_t *findings, const json_t *mounts)
-{
-    for (size_t i = 0; i < json_array_size(mounts); i++) {
-        const json_t *mount = json_array_get(mounts, i);
-        const char *address = row_text(mount, "address"), *subject = mount_subject(row_text(mount, "client"), address);
-        if (row_number(mount, "recall_ms") >= RECALL_SLOW_MS)
-            add(findings, (struct finding){"danger", "mount-delays-writers", subject, 0},
-                "The mount %s (%s) delays writers on %s: it has not acknowledged a recall for %s.\n" MOUNT_REMEDY,
-                row_text(mount, "client"), address, row_text(mount, "node"),
-                duration_format(row_number(mount, "recall_ms") * 1000).text);
+    input.row = row;
+    input.subject = row_text(row, scope == SCOPE_SHARD ? "name" : scope == SCOPE_CHECK ? "shard" : "address");
+    for (input.rule = 0; input.rule < RULES; input.rule++) {
+        input.kind = rules[input.rule].kind;
+        if (rules[input.rule].scope & scope)
+            rules[input.rule].condition(&input);
     }
 }
 
-/* The slow log also reveals delays that ended before the first poll, or between two polls. It is sorted by time. */
-static void add_past_delays(json_t *findings, const json_t *status)
+static void apply_to_list(struct rule_input input, enum scope scope, const char *field)
 {
-    const json_t *slowlog = json_object_get(status, "slowlog");
-    for (size_t i = 0; i < json_array_size(slowlog); i++) {
-        const json_t *entry = json_array_get(slowlog, i);
-        const char *address = row_text(entry, "mount_address"),
-                   *subject = mount_subject(row_text(entry, "mount"), address);
-        double age_ms = row_number(status, "time_ms") - row_number(entry, "time_ms");
-        if (row_number(entry, "recall_us") >= RECALL_SLOW_MS * 1000 && row_number(entry, "mount_session") > 0 &&
-            age_ms < STATUS_LINGER_MS && !find(findings, "mount-delays-writers", subject))
-            add(findings, (struct finding){"warning", "mount-delays-writers", subject, age_ms < 1 ? 1 : age_ms},
-                "The mount %s (%s) delayed writers on %s for %s: it did not acknowledge a recall.\n" MOUNT_REMEDY,
-                row_text(entry, "mount"), address, row_text(entry, "node"),
-                duration_format(row_number(entry, "recall_us")).text);
-    }
+    const json_t *rows = json_object_get(input.shard ? input.shard : input.status, field);
+    for (size_t i = 0; i < json_array_size(rows); i++)
+        apply_to_row(input, scope, json_array_get(rows, i));
 }
 
-/* An older node does not report whom writers wait for. A running mount renews its leases three times in each lease
- * duration, so one that has been idle for longer is suspect. */
-static void add_idle_mounts(json_t *findings, const json_t *mounts, const json_t *member)
-{
-    for (size_t i = 0; row_number(member, "writers_waiting") > 0 && i < json_array_size(mounts); i++) {
-        const json_t *mount = json_array_get(mounts, i);
-        const char *address = row_text(mount, "address");
-        if (row_is(mount, "node", row_text(member, "address")) && isnan(row_number(mount, "recall_ms")) &&
-            row_number(mount, "idle_s") > row_number(member, "lease_ms") / 3000 + 0.5)
-            add(findings, (struct finding){"danger", "mount-delays-writers", address, 0},
-                "The mount %s (%s) probably delays writers on %s: they wait for a recall, and it has sent nothing for "
-                "%.0f s.\n" MOUNT_REMEDY,
-                row_text(mount, "client"), address, row_text(mount, "node"), row_number(mount, "idle_s"));
-    }
-}
-
-/* --- members --- */
-
-/* Such as "The replica 10.0.0.2:7400 of shard-1". */
-struct title {
-    char text[700];
-};
-
-static struct title title_of(const json_t *shard, const json_t *daemon)
-{
-    struct title title;
-    const char *name = row_is(shard, "name", row_text(daemon, "address")) ? "" : row_text(shard, "name");
-    bool is_alone = shard && !json_is_boolean(json_object_get(daemon, "in_sync"));
-    snprintf(title.text, sizeof title.text, "The %s %s%s%s", is_alone ? "node" : row_text(daemon, "role"),
-             row_text(daemon, "address"), name[0] ? " of " : "", name);
-    return title;
-}
-
-/* Such as "lags by 120 records (3.1 s) and is out of sync"; empty if the member is not behind. */
-static struct title lag_of(const json_t *member)
-{
-    struct title lag = {""};
-    char time[32] = "";
-    double records = row_number(member, "behind_records"), ms = row_number(member, "behind_ms");
-    bool is_out = row_is(member, "role", "replica") && json_is_false(json_object_get(member, "in_sync"));
-    const char *effect = is_out ? " and is out of sync" : row_flag(member, "in_sync") ? " and delays writers" : "";
-    if (ms > 0)
-        snprintf(time, sizeof time, " (%s)", duration_format(ms * 1000).text);
-    if (records > 0 && (is_out || ms >= LAG_MS))
-        snprintf(lag.text, sizeof lag.text, "lags by %.0f record%s%s%s", records, records == 1 ? "" : "s", time,
-                 effect);
-    else if (is_out)
-        snprintf(lag.text, sizeof lag.text, "is out of sync");
-    return lag;
-}
-
-/* `shard` is NULL for a proxy or a sentinel. */
-static void check_reachability(json_t *findings, const json_t *shard, const json_t *daemon)
-{
-    const char *address = row_text(daemon, "address"), *error = row_text(daemon, "error");
-    struct title title = title_of(shard, daemon), lag = lag_of(daemon);
-    bool is_silent = row_is(daemon, "error_code", "ETIMEDOUT");
-    if (row_is(daemon, "state", "unreachable"))
-        add(findings, (struct finding){"warning", "unreachable", address, 0},
-            "%s is running, but cannot be polled from here: %s.\nCheck that this address is reachable, and that the "
-            "same login and TLS settings are valid there, with the permission `monitor`.",
-            title.text, error);
-    if (row_is(daemon, "state", "down"))
-        add(findings,
-            (struct finding){row_is(daemon, "role", "primary") ? "danger" : "warning", "member-down", address, 0},
-            "%s is down: %s.%s%s%s\n%s%s", title.text, error, lag.text[0] ? " It " : "", lag.text,
-            lag.text[0] ? "." : "",
-            is_silent ? "Check whether its process is stopped, its disk stalls, or its host is overloaded or cut off."
-                      : "Read its log, and start it again.",
-            row_is(daemon, "role", "replica") ? " If it is lost, remove it with `kv forget`." : "");
-    if (row_flag(daemon, "restricted"))
-        add(findings, (struct finding){"warning", "unreachable", address, 0},
-            "%s does not show its clients and slow requests to this user.\nGive the user the permission `monitor`.",
-            title.text);
-}
-
-static void check_lag(json_t *findings, const json_t *shard, const json_t *member)
-{
-    const struct finding finding = {"warning", "replica-lags", row_text(member, "address"), 0};
-    struct title title = title_of(shard, member), lag = lag_of(member);
-    if (!lag.text[0] || row_is(member, "state", "down") || row_is(member, "state", "connecting"))
-        return;
-    if (row_is(member, "state", "copying") || row_is(member, "state", "loading"))
-        add(findings, finding, "%s %s: it is %s.\nWait until it has finished. It cannot take over before then.",
-            title.text, lag.text, row_is(member, "state", "copying") ? "receiving a full sync" : "loading its data");
-    else if (row_text(member, "note")[0])
-        add(findings, finding, "%s %s: %s.\n`kv replicas` shows its state, and its log has the details.", title.text,
-            lag.text, row_text(member, "note"));
-    else if (row_is(member, "state", "following") || row_is(member, "state", "joining") || !row_flag(member, "up"))
-        add(findings, finding,
-            "%s %s: it receives or stores writes more slowly than the primary.\nCheck its disk and CPU, and the "
-            "network between it and the primary.",
-            title.text, lag.text);
-    else
-        add(findings, finding,
-            "%s %s: it is running, but is not connected to the primary.\nCheck the network between the two. Its log "
-            "has the reason.",
-            title.text, lag.text);
-}
-
-/* If so, the evictions and rejections of the last interval happened at the old limit, and say nothing about the new. */
-static bool was_limit_raised(const json_t *member, const json_t *previous)
-{
-    const json_t *shards = json_object_get(previous, "shards");
-    for (size_t i = 0; i < json_array_size(shards); i++) {
-        const json_t *members = json_object_get(json_array_get(shards, i), "members");
-        const json_t *before = row_find(members, "address", row_text(member, "address"));
-        if (before)
-            return row_number(member, "max_bytes") > row_number(before, "max_bytes");
-    }
-    return false;
-}
-
-/* Returns a sentence that starts the remedy for a full shard if another one is at most half as full, or else "". */
-static const char *imbalance_hint(const json_t *status, const json_t *member)
+/* Returns a new array of the rules' matches (rule_report). */
+static json_t *apply_rules(const json_t *status, const json_t *previous)
 {
     const json_t *shards = json_object_get(status, "shards");
-    double fill = row_number(member, "used_bytes") / row_number(member, "max_bytes");
-    for (size_t i = 0; row_is(status, "kind", "cluster") && i < json_array_size(shards); i++) {
-        const json_t *primary = row_find(json_object_get(json_array_get(shards, i), "members"), "role", "primary");
-        if (row_number(primary, "used_bytes") / row_number(primary, "max_bytes") <= fill / 2)
-            return "Other shards have room: `kv cluster check` names the cause, and the command that uses them. ";
+    struct rule_input input = {.status = status, .previous = previous, .matches = json_array()};
+    apply_to_list(input, SCOPE_MOUNT, "mounts");
+    for (size_t i = 0; (input.shard = json_array_get(shards, i)); i++) {
+        apply_to_row(input, SCOPE_SHARD, input.shard);
+        apply_to_list(input, SCOPE_MEMBER, "members");
     }
-    return "";
+    apply_to_list(input, SCOPE_PROXY, "proxies");
+    apply_to_list(input, SCOPE_SENTINEL, "sentinels");
+    apply_to_row(input, SCOPE_STORE, status);
+    apply_to_list(input, SCOPE_CHECK, "checks");
+    return input.matches;
 }
 
-static void check_memory(json_t *findings, const json_t *shard, const json_t *member, const char *hint)
+static const struct rule *rule_of(const json_t *match)
 {
-    const char *address = row_text(member, "address");
-    struct title title = title_of(shard, member);
-    double percent = 100 * row_number(member, "used_bytes") / row_number(member, "max_bytes");
-    double lookups = row_number(member, "hits_per_s") + row_number(member, "misses_per_s");
-    double hit_percent = 100 * row_number(member, "hit_ratio"), evictions = row_number(member, "evictions_per_s");
-    bool evicts = !row_is(member, "policy", "noeviction");
-    if (evictions > 0 && lookups >= LOOKUPS_MIN_PER_S && hit_percent < HIT_RATIO_LOW_PERCENT)
-        add(findings, (struct finding){"warning", "cache-too-small", address, 0},
-            "The cache on %s is too small: at its limit of %s it evicts %.*f keys/s, and only %.0f%% of reads hit.\n"
-            "%sRaise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
-            address, size_of(member, "max_bytes").text, evictions < 1 ? 2 : 0, evictions, hit_percent, hint);
-    if (row_number(member, "rejected_per_s") > 0)
-        add(findings, (struct finding){"danger", "store-full", address, 0},
-            "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.\n"
-            "%sRaise the limit with `kv config set maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
-            title.text, size_of(member, "used_bytes").text, size_of(member, "max_bytes").text,
-            row_text(member, "policy"), evicts ? "finds nothing to evict" : "evicts nothing", hint);
-    else if (!evicts && isfinite(percent) && percent >= ALMOST_FULL_PERCENT && row_is(member, "role", "primary"))
-        add(findings, (struct finding){"warning", "store-full", address, 0},
-            "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.\n"
-            "%sRaise the limit with `kv config set maxmemory SIZE`, or delete keys; `kv du` shows the largest.",
-            title.text, percent, size_of(member, "used_bytes").text, size_of(member, "max_bytes").text, hint);
+    return &rules[json_integer_value(json_object_get(match, "rule"))];
 }
 
-static void check_disk(json_t *findings, const json_t *shard, const json_t *member)
+static bool contains(const json_t *rows, const json_t *row)
 {
-    const char *address = row_text(member, "address");
-    if (row_text(member, "log_error")[0])
-        add(findings, (struct finding){"danger", "log-failed", address, 0},
-            "%s cannot write its log, and rejects writes: %s.\nFree space on its disk, or repair the disk.",
-            title_of(shard, member).text, row_text(member, "log_error"));
-    if (row_text(member, "snapshot_error")[0])
-        add(findings, (struct finding){"warning", "snapshot-failed", address, 0},
-            "%s failed to write a snapshot: %s.\nFree space on its disk, or repair the disk.",
-            title_of(shard, member).text, row_text(member, "snapshot_error"));
+    return rule_has_match(rows, row_text(row, "kind"), row_text(row, "subject"));
 }
 
-static void check_shard(json_t *findings, const json_t *shard, bool is_complete)
+/* --- the status --- */
+
+static void add_finding(json_t *findings, const json_t *match, enum severity severity, double age_ms)
 {
-    const json_t *members = json_object_get(shard, "members"), *primary = row_find(members, "role", "primary");
-    const char *name = row_text(shard, "name"), *note = row_text(shard, "note");
-    const struct finding finding = {"danger", "shard-down", name, 0};
-    double in_sync = 0;
-    for (size_t i = 0; i < json_array_size(members); i++)
-        in_sync += row_flag(json_array_get(members, i), "in_sync");
-    if (is_complete && row_is(primary, "state", "serving") && in_sync && in_sync < row_number(primary, "min_in_sync"))
-        add(findings, (struct finding){"danger", "too-few-in-sync", name, 0},
-            "%s rejects writes: min-in-sync is %.0f, but only %.0f member%s in sync.\nBring a replica back, or lower "
-            "the setting with `kv config set min-in-sync N`.",
-            title_of(shard, primary).text, row_number(primary, "min_in_sync"), in_sync, in_sync == 1 ? " is" : "s are");
-    if (!row_is(shard, "state", "down") && !row_is(shard, "state", "failing-over"))
-        return;
-    if (row_is(primary, "state", "loading"))
-        add(findings, finding, "%s serves no clients: it is loading its data.\nWait until it has finished.",
-            title_of(shard, primary).text);
-    else if (json_array_size(members) != 1 || row_flag(primary, "up"))
-        add(findings, finding, "The shard %s%shas no serving primary%s%s.\n%s", name, name[0] ? " " : "",
-            note[0] ? ": " : "", note,
-            row_flag(shard, "monitored")
-                ? "The sentinels promote a replica if they can; `kv sentinel status` shows what they wait for."
-                : "Start the members that are down. If the primary is lost, run `kv promote` on an in-sync replica.");
+    json_array_append_new(findings,
+                          json_pack("{s:s,s:s,s:s,s:b,s:I,s:s,s:s,s:b}", "level", levels[severity][VIEW_STATUS], "kind",
+                                    row_text(match, "kind"), "subject", row_text(match, "subject"), "active", !age_ms,
+                                    "age_ms", (json_int_t)age_ms, "text", row_text(match, "text"), "remedy",
+                                    row_text(match, "remedy"), "precaution", severity == SEVERITY_PRECAUTION));
 }
 
-/* --- the list --- */
-
-/* Unless it reports a fault, a check is about what the next failure would cause, which is no danger yet. */
-static void add_checks(json_t *findings, const json_t *checks)
+static bool lingers(const json_t *finding)
 {
-    for (size_t i = 0; i < json_array_size(checks); i++) {
-        const json_t *check = json_array_get(checks, i);
-        const char *shard = row_text(check, "shard");
-        if (!row_is(check, "level", "ok"))
-            add(findings, (struct finding){row_flag(check, "fault") ? "danger" : "warning", "sentinel-check", shard, 0},
-                "%s%s%s", shard, shard[0] ? ": " : "", row_text(check, "text"));
-    }
+    for (const struct rule *rule = rules; rule < rules + RULES; rule++)
+        if (row_is(finding, "kind", rule->kind))
+            return !(rule->flags & RULE_NO_LINGER);
+    return false;
 }
 
 static void add_lingering(json_t *findings, const json_t *status, const json_t *previous)
@@ -307,17 +162,14 @@ static void add_lingering(json_t *findings, const json_t *status, const json_t *
     double elapsed_ms = row_number(status, "time_ms") - row_number(previous, "time_ms");
     for (size_t i = 0; i < json_array_size(earlier); i++) {
         const json_t *row = json_array_get(earlier, i);
-        const char *kind = row_text(row, "kind"), *subject = row_text(row, "subject");
         double age_ms = row_number(row, "age_ms") + (elapsed_ms > 1 ? elapsed_ms : 1);
-        if (age_ms < STATUS_LINGER_MS && !find(findings, kind, subject) && strcmp(kind, "sentinel-check") != 0 &&
-            strcmp(kind, "unreachable") != 0)
-            add(findings, (struct finding){"warning", kind, subject, age_ms}, "%s\n%s", row_text(row, "text"),
-                row_text(row, "remedy"));
+        if (age_ms < STATUS_LINGER_MS && lingers(row) && !contains(findings, row))
+            add_finding(findings, row, SEVERITY_WARNING, age_ms);
     }
 }
 
-/* Sorts active findings first, by level, and then those that have ended, newest first. The sentinels' checks are mostly
- * about the setup and would hide the cause of a recent fault, so they come last unless they are a danger. */
+/* Sorts active findings first, by level, and then those that have ended, newest first. Precautions are about the setup
+ * and would hide the cause of a recent fault, so they come last. */
 static void sort(json_t *status)
 {
     const json_t *findings = json_object_get(status, "findings");
@@ -325,9 +177,10 @@ static void sort(json_t *status)
     for (size_t i = 0; i < json_array_size(findings); i++) {
         json_t *row = json_array_get(findings, i);
         bool is_danger = row_is(row, "level", "danger"), is_check = row_is(row, "kind", "sentinel-check");
-        double rank = !row_flag(row, "active") ? -row_number(row, "age_ms")
-                      : is_check               ? (is_danger ? 1 : -STATUS_LINGER_MS)
-                                               : 2 + is_danger;
+        double rank = !row_flag(row, "active")      ? -row_number(row, "age_ms")
+                      : row_flag(row, "precaution") ? -STATUS_LINGER_MS
+                      : is_check                    ? 1
+                                                    : 2 + is_danger;
         row_set_real(row, "rank", rank);
         if (row_flag(row, "active") && strcmp(health, "danger") != 0)
             health = is_danger ? "danger" : "warning";
@@ -341,37 +194,83 @@ static void sort(json_t *status)
 
 void findings_add(json_t *status, const json_t *previous)
 {
-    const json_t *shards = json_object_get(status, "shards"), *mounts = json_object_get(status, "mounts");
-    json_t *findings = json_array();
-    add_blocking_mounts(findings, mounts);
-    for (size_t i = 0; i < json_array_size(shards); i++) {
-        const json_t *shard = json_array_get(shards, i), *members = json_object_get(shard, "members");
-        check_shard(findings, shard, !row_is(status, "kind", "node"));
-        for (size_t j = 0; j < json_array_size(members); j++) {
-            const json_t *member = json_array_get(members, j);
-            check_reachability(findings, shard, member);
-            check_disk(findings, shard, member);
-            if (!was_limit_raised(member, previous))
-                check_memory(findings, shard, member, imbalance_hint(status, member));
-            check_lag(findings, shard, member);
-            add_idle_mounts(findings, mounts, member);
-        }
+    json_t *findings = json_array(), *matches = apply_rules(status, previous), *earlier = NULL;
+    for (size_t i = 0; i < json_array_size(matches); i++) {
+        const json_t *match = json_array_get(matches, i);
+        const struct rule *rule = rule_of(match);
+        if (rule->flags & RULE_RACY && !earlier)
+            earlier = apply_rules(previous, NULL);
+        if (levels[rule->severity][VIEW_STATUS] && (!(rule->flags & RULE_RACY) || contains(earlier, match)))
+            add_finding(findings, match, rule->severity, row_number(match, "age_ms"));
     }
-    for (int i = 0; i < 2; i++) {
-        const json_t *daemons = json_object_get(status, i ? "sentinels" : "proxies");
-        for (size_t j = 0; j < json_array_size(daemons); j++)
-            check_reachability(findings, NULL, json_array_get(daemons, j));
-    }
-    if (row_is(status, "error_code", "ENXIO"))
-        add(findings, (struct finding){"danger", "unreachable", "", 0},
-            "The store cannot be found: %s.\n`kv sentinel status` shows the names.", row_text(status, "error"));
-    if (row_flag(status, "truncated"))
-        add(findings, (struct finding){"warning", "unreachable", "", 0},
-            "The view is incomplete: at most %d daemons are polled.\nWatch the other nodes with `kv top --node`.",
-            STATUS_TARGETS_MAX);
-    add_past_delays(findings, status);
-    add_checks(findings, json_object_get(status, "checks"));
+    json_decref(matches);
+    json_decref(earlier);
     add_lingering(findings, status, previous);
     json_object_set_new(status, "findings", findings);
     sort(status);
+}
+
+/* --- the checks --- */
+
+/* A counter that is still 0 has no rate, so most checks need only one poll. */
+static bool needs_rates(const json_t *status)
+{
+    const json_t *shard, *member;
+    for (size_t i = 0; (shard = json_array_get(json_object_get(status, "shards"), i)); i++)
+        for (size_t j = 0; (member = json_array_get(json_object_get(shard, "members"), j)); j++)
+            if (row_number(member, "rejected") > 0 || row_number(member, "evicted") > 0 ||
+                row_number(member, "snapshots_failed") > 0)
+                return true;
+    return false;
+}
+
+static bool is_in_check(const json_t *status, const json_t *match, const struct findings_check *check)
+{
+    const struct rule *rule = rule_of(match);
+    const char *name = row_text(match, "shard");
+    bool is_monitored = !name[0] || row_flag(row_find(json_object_get(status, "shards"), "name", name), "monitored");
+    /* that command prints the sentinels' own rows unchanged */
+    if (check->view == VIEW_SENTINEL_CHECK &&
+        (rule->scope == SCOPE_CHECK || (rule->flags & RULE_SEEN_BY_SENTINELS && is_monitored)))
+        return false;
+    return levels[rule->severity][check->view] && row_number(match, "age_ms") == 0 &&
+           (!check->shard[0] || !name[0] || strcmp(name, check->shard) == 0);
+}
+
+/* Turns the sentences "Cause." and "Remedy." into "cause: remedy", the form of the sentinels' rows. */
+static json_t *format_line(const json_t *match)
+{
+    const char *text = row_text(match, "text"), *remedy = row_text(match, "remedy");
+    if (!remedy[0])
+        return json_string(text);
+    return json_sprintf("%c%.*s%s %c%.*s", tolower((unsigned char)text[0]), (int)strlen(text) - 2, text + 1,
+                        strstr(text, ": ") ? ";" : ":", tolower((unsigned char)remedy[0]), (int)strlen(remedy) - 2,
+                        remedy + 1);
+}
+
+static json_t *format_row(const json_t *match, enum findings_view view)
+{
+    enum severity severity = rule_of(match)->severity;
+    bool is_sentinel = view == VIEW_SENTINEL_CHECK;
+    return json_pack("{s:s*,s:s,s:o,s:o*}", "name", is_sentinel ? row_text(match, "shard") : NULL, "level",
+                     levels[severity][view], "text", format_line(match), "fault",
+                     is_sentinel && severity == SEVERITY_FAULT ? json_integer(1) : NULL);
+}
+
+json_t *findings_for_check(const json_t *status, const json_t *previous, const struct findings_check *check)
+{
+    json_t *rows = json_array(), *matches = apply_rules(status, previous);
+    bool is_final = previous || !needs_rates(status);
+    for (size_t i = 0; i < json_array_size(matches); i++) {
+        const json_t *match = json_array_get(matches, i);
+        if (!is_in_check(status, match, check))
+            continue;
+        is_final &= check->elapsed_ms >= rule_of(match)->grace_ms;
+        json_array_append_new(rows, format_row(match, check->view));
+    }
+    json_decref(matches);
+    if (is_final)
+        return rows;
+    json_decref(rows);
+    return NULL;
 }

@@ -2,6 +2,8 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/status/activity.h"
+#include "kvcore/status/shared_settings.h"
+#include "kvcore/status/summary_cluster.h"
 
 #include <stdio.h>
 
@@ -46,12 +48,6 @@ static void set_measures(json_t *row, const double values[MEASURES])
 
 /* --- daemons --- */
 
-/* Returns whether the daemon is running, but rejects the collector. */
-static bool is_denied(int error)
-{
-    return error == KV_NOAUTH || error == KV_TLS || error == -EACCES || error == -EPERM;
-}
-
 /* Returns a row with the fields that all kinds of daemon have. */
 static json_t *describe_daemon(const struct summary *summary, const struct target *target)
 {
@@ -60,10 +56,10 @@ static json_t *describe_daemon(const struct summary *summary, const struct targe
     json_t *row = json_object();
     row_set_text(row, "address", discovery_name(summary->discovery, target));
     row_set_text(row, "state",
-                 is_up                     ? "serving"
-                 : is_denied(probe->error) ? "unreachable"
-                 : is_down                 ? "down"
-                                           : "connecting");
+                 is_up                                  ? "serving"
+                 : target_error_is_denial(probe->error) ? "unreachable"
+                 : is_down                              ? "down"
+                                                        : "connecting");
     json_object_set_new(row, "up", json_boolean(is_up));
     bool is_silent = is_down && (!probe->error || probe->error == -ETIMEDOUT);
     row_set_text(row, "error", is_silent ? "no reply" : is_down ? target->error_text : "");
@@ -125,6 +121,8 @@ static void describe_replication(const struct summary *summary, const struct lay
     row_set_text(row, "role", role);
     if (row_flag(row, "up") && row_number(info, "persistence.loading") > 0)
         row_set_text(row, "state", "loading");
+    else if (row_flag(row, "up") && !own && row_number(info, "replication.serving") > 0)
+        row_set_text(row, "state", "serving");
     else if (row_flag(row, "up") && seen)
         row_set_text(row, "state", row_text(own && strcmp(role, "primary") == 0 ? own : seen, "state"));
     else if (row_flag(row, "up") && node->samples[QUERY_REPLICAS].error == -EBUSY)
@@ -139,6 +137,16 @@ static void describe_replication(const struct summary *summary, const struct lay
     row_set_text(row, "note", row_text(member->row, "note"));
 }
 
+static void describe_configuration(json_t *row, const json_t *info, const json_t *config)
+{
+    unsigned long long fingerprint =
+        (unsigned long long)json_integer_value(json_object_get(info, "clients.users_mark"));
+    json_object_set_new(row, "settings", shared_settings_read(config, info));
+    row_set_integer(row, "users", row_number(info, "clients.users"));
+    json_object_set_new(row, "users_fingerprint", fingerprint ? json_sprintf("%llx", fingerprint) : json_null());
+    row_set_text(row, "users_error", row_text(info, "clients.users_trouble"));
+}
+
 static json_t *describe_member(struct summary *summary, const struct layout_shard *shard,
                                const struct layout_member *member)
 {
@@ -149,13 +157,19 @@ static json_t *describe_member(struct summary *summary, const struct layout_shar
     describe_replication(summary, shard, member, row);
     describe_load(row, info, values);
     row_set_text(row, "policy", row_text(info->now, "memory.policy"));
+    describe_configuration(row, info->now, target_current(member->target, QUERY_CONFIG, summary->now_ms)->now);
+    row_set_integer(row, "rejected", row_number(info->now, "keyspace.refused"));
+    row_set_integer(row, "evicted", row_number(info->now, "keyspace.evicted"));
+    row_set_integer(row, "snapshots_failed", row_number(info->now, "persistence.snapshots_failed"));
+    row_set_text(row, "disk_health", row_text(info->now, "persistence.disk_health"));
     row_set_text(row, "log_error", strcmp(log_state, "ok") == 0 ? "" : log_state);
     row_set_text(
         row, "snapshot_error",
         sample_rate(info, "persistence.snapshots_failed") > 0 ? row_text(info->now, "persistence.snapshot_error") : "");
     row_set_integer(row, "lease_ms", row_number(info->now, "leases.term_ms"));
     row_set_integer(row, "min_in_sync", row_number(info->now, "replication.min_in_sync"));
-    json_object_set_new(row, "restricted", json_boolean(is_denied(member->target->samples[QUERY_CLIENTS].error)));
+    json_object_set_new(row, "restricted",
+                        json_boolean(target_error_is_denial(member->target->samples[QUERY_CLIENTS].error)));
     for (int i = 0; i < MEASURES; i++)
         if (!measures[i].is_replicated || shard->count == 1 || row_is(row, "role", "primary"))
             summary->totals[i] = row_sum(summary->totals[i], values[i]);
@@ -389,6 +403,8 @@ json_t *summary_build(const struct discovery *discovery, const struct summary_ti
         summary.totals[i] = NAN;
     for (size_t i = 0; i < discovery->shard_count; i++)
         add_shard(&summary, &discovery->shards[i]);
+    if (discovery->map)
+        summary_cluster_add(summary.status, previous, discovery, time->now_ms);
     add_other_daemons(&summary);
     add_totals(&summary);
     activity_finish(summary.status);

@@ -127,6 +127,11 @@ bool target_is_up(const struct target *target, int64_t now_ms)
     return target_probe(target)->now && !target_is_down(target, now_ms);
 }
 
+bool target_error_is_denial(int error)
+{
+    return error == KV_NOAUTH || error == KV_TLS || error == -EACCES || error == -EPERM;
+}
+
 const struct sample *target_current(const struct target *target, enum query query, int64_t now_ms)
 {
     static const struct sample empty;

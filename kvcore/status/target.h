@@ -6,6 +6,7 @@
 #include "kvcore/rpc/request.h"
 #include "kvcore/status/row.h"
 #include "kvcore/topology/member_address.h"
+#include "kvcore/topology/slot_map.h"
 
 enum target_kind { TARGET_UNKNOWN, TARGET_NODE, TARGET_PROXY, TARGET_SENTINEL };
 
@@ -17,11 +18,13 @@ enum query {
     QUERY_LOCKS,
     QUERY_SLOWLOG,
     QUERY_PREFIXES,
+    QUERY_CONFIG,
     QUERY_SENTINELS,
     QUERY_SHARDS,
     QUERY_NODES,
     QUERY_ADVICE,
     QUERY_EVENTS,
+    QUERY_REGISTER, /* reads the authoritative slot map; the sample has the field `version` or `error` */
     QUERY_ANY_NODE, /* asks a sentinel for any node of its cluster */
     QUERY_COUNT
 };
@@ -44,6 +47,9 @@ struct target {
     bool is_wanted;                    /* the last discovery has found it */
     char error_text[ERROR_TEXT_BYTES]; /* why target_probe last failed */
     struct sample samples[QUERY_COUNT];
+    /* From a node's own copy of the slot map: */
+    uint64_t map_version;
+    struct slot_set owned_slots, migrating_slots;
 };
 
 /* Returns NULL if out of memory. */
@@ -60,6 +66,9 @@ const struct sample *target_probe(const struct target *target);
 bool target_is_up(const struct target *target, int64_t now_ms);
 /* Returns whether the last poll failed or the current one is overdue. A new target is neither up nor down. */
 bool target_is_down(const struct target *target, int64_t now_ms);
+
+/* Returns whether an error means that the daemon is running, but rejects the collector. */
+bool target_error_is_denial(int error);
 
 /* Returns the last successful reply, however old. */
 static inline json_t *target_last(const struct target *target, enum query query) { return target->samples[query].now; }

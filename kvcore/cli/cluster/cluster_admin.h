@@ -67,12 +67,10 @@ struct node_view {
     bool is_loading;  /* loading its data; the fields below are then unknown */
     bool has_log;     /* writes an AOF */
     uint64_t node_id; /* identifies its data directory */
-    uint64_t inodes, used_bytes, max_bytes, lease_ms;
-    uint64_t users, users_fingerprint;
-    char users_error[ERROR_TEXT_BYTES];
+    uint64_t inodes, used_bytes, max_bytes;
     /* The `cluster` section of `info`; all zero if the node is in no cluster. */
-    uint64_t cluster, number, map, migration, sent_inodes, sent_bytes, failed_migration, purging, renames, pins;
-    char stage[16], failure[ERROR_TEXT_BYTES], rename_error[ERROR_TEXT_BYTES];
+    uint64_t cluster, number, map, migration, sent_inodes, sent_bytes, failed_migration, purging, renames;
+    char stage[16], failure[ERROR_TEXT_BYTES];
 };
 
 /* --- cluster_calls.c --- */

@@ -184,10 +184,6 @@ static void parse_info(const struct kv_reply *info, struct node_view *view)
     view->inodes = kv_reply_number(info, "keyspace.nodes");
     view->used_bytes = kv_reply_number(info, "memory.used_bytes");
     view->max_bytes = kv_reply_number(info, "memory.max_bytes");
-    view->lease_ms = kv_reply_number(info, "leases.term_ms");
-    view->users = kv_reply_number(info, "clients.users");
-    view->users_fingerprint = kv_reply_number(info, "clients.users_mark");
-    reply_text(info, "clients.users_trouble", view->users_error, sizeof view->users_error);
     view->cluster = kv_reply_number(info, "cluster.id");
     view->number = kv_reply_number(info, "cluster.number");
     view->map = kv_reply_number(info, "cluster.map");
@@ -197,10 +193,8 @@ static void parse_info(const struct kv_reply *info, struct node_view *view)
     view->failed_migration = kv_reply_number(info, "cluster.failed_move");
     view->purging = kv_reply_number(info, "cluster.sweeping");
     view->renames = kv_reply_number(info, "cluster.transfers");
-    view->pins = kv_reply_number(info, "cluster.pins");
     reply_text(info, "cluster.stage", view->stage, sizeof view->stage);
     reply_text(info, "cluster.failure", view->failure, sizeof view->failure);
-    reply_text(info, "cluster.trouble", view->rename_error, sizeof view->rename_error);
 }
 
 int cluster_query_node(struct cluster_admin *admin, const char *address, struct node_view *ret_view)

@@ -4,6 +4,7 @@
 #ifndef KV_CLI_CLUSTER_CLUSTER_PLAN_H
 #define KV_CLI_CLUSTER_CLUSTER_PLAN_H
 
+#include "kvcore/text/slots.h"
 #include "kvcore/topology/slot_map.h"
 
 enum {
@@ -68,7 +69,5 @@ void plan_sentinels(struct plan_node *nodes, size_t count, uint32_t others);
 /* Parses a comma-separated list of slots and ranges, such as "7,10-99", and adds them to `slots`. Returns false if the
  * text is invalid. */
 bool slots_parse(const char *text, struct slot_set *slots);
-/* Appends the slots as "0-99,200", with "..." after `ranges_max` ranges. Returns -ENOMEM on failure. */
-int slots_text(struct buf *out, const struct slot_set *slots, unsigned ranges_max);
 
 #endif

@@ -3,6 +3,7 @@
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/address_match.h"
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/health.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
 #include "kvcore/topology/member_address.h"
@@ -94,24 +95,15 @@ static int run_health_check(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     json_t *rows;
-    bool is_safe = true;
     args_parse_operands(&args, cli, argc, argv, 0, 1);
     int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     if (exit_code == EXIT_OK)
         exit_code = sentinels_query(cli, KV_OP_ADVICE, &rows);
     if (exit_code != EXIT_OK)
         return exit_code;
-    for (size_t i = 0; i < json_array_size(rows); i++) {
-        const json_t *row = json_array_get(rows, i);
-        const char *name = sentinels_text(row, "name"), *level = sentinels_text(row, "level");
-        is_safe &= strcmp(level, "danger") != 0;
-        if (!cli->json)
-            output_line("%-7s  %s%s%s", level, name, name[0] ? ": " : "", sentinels_text(row, "text"));
-    }
-    if (cli->json)
-        output_json(json_incref(rows));
-    json_decref(rows);
-    return is_safe ? EXIT_OK : EXIT_NO;
+    cli_disconnect(cli);
+    json_decref(health_collect(cli, VIEW_SENTINEL_CHECK, NULL, rows));
+    return health_print(cli, rows);
 }
 
 /* --- admin commands --- */

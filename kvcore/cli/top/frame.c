@@ -208,8 +208,8 @@ static int count_lines(const struct frame *frame, const json_t *finding, bool wi
     return counter.lines;
 }
 
-/* Shows the first finding in full, then as many causes as fit, and then their remedies. The sentinels' checks get less
- * room, because they are mostly about the setup and stay for long. */
+/* Shows the first finding in full, then as many causes as fit, and then their remedies. Precautions get less
+ * room, because they are about the setup and stay for long. */
 static void add_findings(struct frame *frame, const json_t *findings)
 {
     int space = frame->lines_max - frame->lines, room = space * FINDINGS_PERCENT / 100, used = 1; /* for "and N more" */
@@ -218,7 +218,7 @@ static void add_findings(struct frame *frame, const json_t *findings)
     for (; shown < count; shown++) {
         const json_t *finding = json_array_get(findings, shown);
         int lines = count_lines(frame, finding, shown == 0);
-        if (shown && used + lines > (row_is(finding, "kind", "sentinel-check") ? room / 2 : room))
+        if (shown && used + lines > (row_flag(finding, "precaution") ? room / 2 : room))
             break;
         used += lines;
     }

@@ -38,12 +38,12 @@ function rateColumn(rows) {
 export const hasDetails = status =>
     !status.error && !(membersOf(status).length > 0 && membersOf(status).every(member => member.restricted));
 
-// A warning of the sentinel check is about the next failure, not about a present one.
-const isPrecaution = finding => finding.kind === "sentinel-check" && finding.level !== "danger";
+// These findings are also listed in the section of the sentinel check.
+const isSentinelPrecaution = finding => finding.kind === "sentinel-check" && finding.precaution;
 
 export function headline(status) {
     const active = (status.findings ?? []).filter(finding => finding.active);
-    const problems = active.filter(finding => !isPrecaution(finding));
+    const problems = active.filter(finding => !finding.precaution);
     if (status.error)
         return {level: "danger", text: "The store does not reply"};
     if (active.length === 0)
@@ -70,7 +70,7 @@ function describeStore(status) {
 export function findings(status) {
     const {level, text} = headline(status);
     const all = status.findings ?? [];
-    const [precaution, ...morePrecautions] = all.filter(isPrecaution);
+    const [precaution, ...morePrecautions] = all.filter(isSentinelPrecaution);
     const [shown, button] = shorten("findings", all.filter(finding => !morePrecautions.includes(finding)), 5);
     const item = finding => html("li", {class: finding.active ? finding.level : "ended"},
         finding.active ? badge(finding.level, LEVEL_NAMES[finding.level]) :

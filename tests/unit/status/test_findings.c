@@ -16,7 +16,8 @@ static json_t *status_with(long long time_ms, const char *member, const char *ot
     char text[2000];
     snprintf(text, sizeof text,
              "{'time_ms': %lld, 'kind': 'shard', %s 'shards': [{'name': 'cache', 'state': 'ok', 'members': ["
-             "{'address': 'a:1', 'role': 'primary', 'state': 'serving', 'up': true, 'in_sync': true},"
+             "{'address': 'a:1', 'role': 'primary', 'state': 'serving', 'up': true, 'in_sync': true,"
+             " 'used_bytes': 500, 'max_bytes': 1000, 'settings': {'lease': '10s'}},"
              "{'address': 'b:1', 'role': 'replica', 'state': 'following', 'up': true, 'in_sync': true, %s}]}]}",
              time_ms, others, member);
     for (char *quote; (quote = strchr(text, '\''));)
@@ -30,6 +31,15 @@ static json_t *status_with(long long time_ms, const char *member, const char *ot
 static const json_t *finding_at(const json_t *status, size_t index)
 {
     return json_array_get(json_object_get(status, "findings"), index);
+}
+
+/* Returns whether the check is final and has a row of this level. */
+static bool check_has(const json_t *status, enum findings_view view, int64_t elapsed_ms, const char *level)
+{
+    json_t *rows = findings_for_check(status, NULL, &(struct findings_check){view, "", elapsed_ms});
+    bool has_level = row_find(rows, "level", level);
+    json_decref(rows);
+    return has_level;
 }
 
 static void each_condition_has_its_threshold(void **state)
@@ -52,6 +62,18 @@ static void each_condition_has_its_threshold(void **state)
         {"'role': 'primary', 'policy': 'noeviction', 'used_bytes': 90, 'max_bytes': 0", "", ""},
         {"'role': 'primary', 'policy': 'noeviction', 'used_bytes': 90, 'max_bytes': 100", "store-full", "90% full"},
         {"'log_error': 'disk broken'", "log-failed", "disk broken"},
+        {"'disk_health': 'ok'", "", ""},
+        {"'disk_health': 'hung'", "log-failed", "its disk is hung"},
+        {"'disk_health': 'failing'", "log-failed", "I/O errors"},
+        {"'disk_health': 'full', 'log_error': 'no space'", "log-failed", "disk is full, and rejects writes: no space"},
+        {"'rejected_per_s': 1", "store-full", "is full and rejects writes"},
+        {"'users_fingerprint': '1f', 'settings': {'lease': '10s'}", "users-differ", "a:1 and b:1"},
+        {"'settings': {'lease': '10s', 'save': 'unknown to the primary'}", "", ""},
+        {"'settings': {'lease': '5s'}", "settings-differ", "lease is 5s instead of 10s"},
+        {"'settings': {'lease': '5s'}, 'role': 'sub-replica'", "", ""},
+        {"'max_bytes': 750", "", ""},
+        {"'max_bytes': 749", "replica-too-small", "may outgrow it"},
+        {"'max_bytes': 499", "replica-too-small", "of data"},
         {"'snapshot_error': 'no space'", "snapshot-failed", "no space"},
         {"'state': 'connecting', 'up': false, 'in_sync': false", "", ""},
         {"'state': 'unreachable', 'error': 'no route'", "unreachable", "cannot be polled from here: no route"},
@@ -63,6 +85,9 @@ static void each_condition_has_its_threshold(void **state)
         assert_int_equal(row_is(status, "health", "ok"), !cases[i].kind[0]);
         assert_int_equal(row_is(finding_at(status, 0), "remedy", ""), !cases[i].kind[0]);
         assert_null(finding_at(status, 1));
+        assert_int_equal(check_has(status, VIEW_CLUSTER_CHECK, 1, "fault"), row_is(status, "health", "danger"));
+        assert_int_equal(check_has(status, VIEW_CLUSTER_CHECK, 1, "warning"), row_is(status, "health", "warning"));
+        assert_int_equal(check_has(status, VIEW_SENTINEL_CHECK, 1, row_text(status, "health")), cases[i].kind[0] != 0);
         json_decref(status);
     }
 }
@@ -116,6 +141,49 @@ static void faults_come_before_advice_on_the_setup(void **state)
     json_decref(status);
 }
 
+static void an_unhealthy_disk_is_the_cause_of_being_out_of_sync(void **state)
+{
+    (void)state;
+    json_t *status = status_with(0, "'in_sync': false, 'disk_health': 'hung'", "", NULL);
+    assert_string_equal(row_text(finding_at(status, 0), "kind"), "log-failed");
+    assert_string_equal(row_text(finding_at(status, 1), "text"),
+                        "The replica b:1 of cache is out of sync: its disk is hung.");
+    json_decref(status);
+}
+
+static void slots_without_an_owner_count_only_if_that_persists(void **state)
+{
+    (void)state;
+    json_t *first = status_with(0, "'keys': 0", "'cluster': {'unserved_slots': '1-9'},", NULL);
+    json_t *other = status_with(1000, "'keys': 0", "'cluster': {'unserved_slots': '20'},", first);
+    json_t *same = status_with(2000, "'keys': 0", "'cluster': {'unserved_slots': '20'},", other);
+    assert_null(finding_at(first, 0));
+    assert_null(finding_at(other, 0));
+    assert_string_equal(row_text(same, "health"), "danger");
+    assert_null(findings_for_check(same, other, &(struct findings_check){VIEW_CLUSTER_CHECK, "", 5999}));
+    assert_true(check_has(same, VIEW_CLUSTER_CHECK, 6000, "fault"));
+    json_decref(first);
+    json_decref(other);
+    json_decref(same);
+}
+
+static void a_check_waits_until_a_migration_advances_or_is_stuck(void **state)
+{
+    (void)state;
+    json_t *migration = json_object();
+    json_t *status = json_pack("{s:[{s:[s],s:b,s:o,s:[{s:s,s:i}]}]}", "shards", "served_by", "a:1", "enrolled", true,
+                               "migration", migration, "members", "role", "primary", "lease_ms", 10000);
+    const struct findings_check check = {VIEW_CLUSTER_CHECK, "", 0};
+    assert_null(findings_for_check(status, NULL, &check));
+    row_set_integer(migration, "stalled_ms", 0);
+    assert_true(check_has(status, VIEW_CLUSTER_CHECK, 0, "ok"));
+    row_set_integer(migration, "stalled_ms", 15999);
+    assert_null(findings_for_check(status, NULL, &check));
+    row_set_integer(migration, "stalled_ms", 16000);
+    assert_true(check_has(status, VIEW_CLUSTER_CHECK, 0, "fault"));
+    json_decref(status);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -123,6 +191,9 @@ int main(void)
         cmocka_unit_test(an_ended_fault_stays_listed_for_a_while),
         cmocka_unit_test(evictions_are_not_blamed_on_a_limit_that_was_just_raised),
         cmocka_unit_test(faults_come_before_advice_on_the_setup),
+        cmocka_unit_test(an_unhealthy_disk_is_the_cause_of_being_out_of_sync),
+        cmocka_unit_test(slots_without_an_owner_count_only_if_that_persists),
+        cmocka_unit_test(a_check_waits_until_a_migration_advances_or_is_stuck),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

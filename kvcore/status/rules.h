@@ -1,0 +1,56 @@
+/* The conditions of the health rules. Each examines one row of a status, and reports the cause and the remedy if it
+ * matches. The table in findings.c gives each its kind, its rows and its level. No I/O.
+ */
+#ifndef KV_STATUS_RULES_H
+#define KV_STATUS_RULES_H
+
+#include "kvcore/status/row.h"
+#include "kvcore/text/progress.h"
+
+enum { CONVERGE_MS = 6000 }; /* a primary reads the slot map from the sentinels every 5 s */
+
+struct rule_input {
+    const json_t *status, *previous; /* `previous` may be NULL */
+    const json_t *shard;             /* NULL unless `row` is a shard or a member */
+    const json_t *row;
+    int rule;                   /* index in the table */
+    const char *kind, *subject; /* identify a finding across statuses */
+    double age_ms;              /* above 0 for a finding that has already ended */
+    json_t *matches;
+};
+
+typedef void rule_condition(const struct rule_input *input);
+
+/* rules_availability.c */
+rule_condition rule_disk_unhealthy, rule_snapshot_failed, rule_replica_lags, rule_too_few_in_sync, rule_primary_down,
+    rule_daemon_down, rule_primary_unreachable, rule_daemon_unreachable, rule_shard_down, rule_store_not_found,
+    rule_view_truncated, rule_sentinel_fault, rule_sentinel_warning, rule_sentinel_ok;
+
+/* rules_cluster.c */
+rule_condition rule_slot_owners, rule_map_unreadable, rule_map_outdated, rule_shard_lost, rule_two_primaries,
+    rule_no_failover, rule_rename_stalled, rule_spread_unfinished, rule_migration_stuck, rule_migration_stalled,
+    rule_migration_advances;
+
+/* rules_load.c */
+rule_condition rule_mount_blocks_writers, rule_mount_delayed_writers, rule_mount_idle, rule_cache_too_small,
+    rule_store_full, rule_store_almost_full;
+
+/* rules_settings.c */
+rule_condition rule_users_differ, rule_limit_below_data, rule_limit_below_primary, rule_settings_differ;
+
+/* Appends a match. The text is the cause, a newline and the remedy, both as sentences; or one line in any form. */
+void rule_report(const struct rule_input *input, const char *format, ...) __attribute__((format(printf, 2, 3)));
+bool rule_has_match(const json_t *matches, const char *kind, const char *subject);
+
+/* Returns NULL if the shard has no primary. */
+const json_t *rule_primary(const json_t *shard);
+struct size_text rule_size(const json_t *row, const char *field);
+
+struct title {
+    char text[700];
+};
+
+/* Such as "The replica 10.0.0.2:7400 of shard-1". `shard` is NULL for a proxy or a sentinel. */
+struct title rule_title(const json_t *shard, const json_t *daemon);
+
+#endif

@@ -1,0 +1,223 @@
+/* The rules about disks, replication, and daemons or shards that are down. */
+#include "kvcore/base/limits.h"
+#include "kvcore/status/rules.h"
+#include "kvcore/text/duration.h"
+
+#include <stdio.h>
+
+enum { LAG_MS = 250 };
+
+/* --- disks --- */
+
+struct disk_fault {
+    const char *health, *cause, *remedy;
+};
+
+/* Returns NULL if the disk is healthy. An older node reports only the error of its log. */
+static const struct disk_fault *disk_fault_of(const json_t *member)
+{
+    static const struct disk_fault faults[] = {
+        {"hung", "its disk is hung", "Check the device or volume of its data directory, and the kernel's log."},
+        {"full", "its disk is full", "Free space on its disk, or enlarge the disk."},
+        {"failing", "its disk is failing with I/O errors", "Repair or replace its disk."},
+    };
+    static const struct disk_fault other = {"", "its disk is full or failing",
+                                            "Free space on its disk, or repair the disk."};
+    for (size_t i = 0; i < sizeof faults / sizeof faults[0]; i++)
+        if (row_is(member, "disk_health", faults[i].health))
+            return &faults[i];
+    return row_text(member, "log_error")[0] ? &other : NULL;
+}
+
+void rule_disk_unhealthy(const struct rule_input *input)
+{
+    const struct disk_fault *disk = disk_fault_of(input->row);
+    const char *error = row_text(input->row, "log_error");
+    if (disk)
+        rule_report(input, "%s cannot write its log, because %s%s%s.\n%s", rule_title(input->shard, input->row).text,
+                    disk->cause, error[0] ? ", and rejects writes: " : "", error, disk->remedy);
+}
+
+void rule_snapshot_failed(const struct rule_input *input)
+{
+    const json_t *member = input->row;
+    if (row_text(member, "snapshot_error")[0])
+        rule_report(input, "%s failed to write a snapshot: %s.\nFree space on its disk, or repair the disk.",
+                    rule_title(input->shard, member).text, row_text(member, "snapshot_error"));
+}
+
+/* --- replication --- */
+
+/* Such as "lags by 120 records (3.1 s) and is out of sync"; empty if the member is not behind. */
+static struct title lag_of(const json_t *member)
+{
+    struct title lag = {""};
+    char time[32] = "";
+    double records = row_number(member, "behind_records"), ms = row_number(member, "behind_ms");
+    bool is_out = row_is(member, "role", "replica") && json_is_false(json_object_get(member, "in_sync"));
+    const char *effect = is_out ? " and is out of sync" : row_flag(member, "in_sync") ? " and delays writers" : "";
+    if (ms > 0)
+        snprintf(time, sizeof time, " (%s)", duration_format(ms * 1000).text);
+    if (records > 0 && (is_out || ms >= LAG_MS))
+        snprintf(lag.text, sizeof lag.text, "lags by %.0f record%s%s%s", records, records == 1 ? "" : "s", time,
+                 effect);
+    else if (is_out)
+        snprintf(lag.text, sizeof lag.text, "is out of sync");
+    return lag;
+}
+
+void rule_replica_lags(const struct rule_input *input)
+{
+    const json_t *member = input->row;
+    const struct disk_fault *disk = disk_fault_of(member);
+    struct title title = rule_title(input->shard, member), lag = lag_of(member);
+    if (!lag.text[0] || row_is(member, "state", "down") || row_is(member, "state", "connecting"))
+        return;
+    if (disk)
+        rule_report(input, "%s %s: %s.\n%s", title.text, lag.text, disk->cause, disk->remedy);
+    else if (row_is(member, "state", "copying") || row_is(member, "state", "loading"))
+        rule_report(input, "%s %s: it is %s.\nWait until it has finished. It cannot take over before then.", title.text,
+                    lag.text, row_is(member, "state", "copying") ? "receiving a full sync" : "loading its data");
+    else if (row_text(member, "note")[0])
+        rule_report(input, "%s %s: %s.\n`kv replicas` shows its state, and its log has the details.", title.text,
+                    lag.text, row_text(member, "note"));
+    else if (row_is(member, "state", "following") || row_is(member, "state", "joining") || !row_flag(member, "up"))
+        rule_report(
+            input,
+            "%s %s: it receives or stores writes more slowly than the primary.\nCheck its disk and CPU, and the "
+            "network between it and the primary.",
+            title.text, lag.text);
+    else
+        rule_report(
+            input,
+            "%s %s: it is running, but is not connected to the primary.\nCheck the network between the two. Its log "
+            "has the reason.",
+            title.text, lag.text);
+}
+
+void rule_too_few_in_sync(const struct rule_input *input)
+{
+    const json_t *members = json_object_get(input->shard, "members"), *primary = rule_primary(input->shard);
+    bool is_complete = !row_is(input->status, "kind", "node");
+    double in_sync = 0;
+    for (size_t i = 0; i < json_array_size(members); i++)
+        in_sync += row_flag(json_array_get(members, i), "in_sync");
+    if (is_complete && row_is(primary, "state", "serving") && in_sync && in_sync < row_number(primary, "min_in_sync"))
+        rule_report(
+            input,
+            "%s rejects writes: min-in-sync is %.0f, but only %.0f member%s in sync.\nBring a replica back, or lower "
+            "the setting with `kv config set min-in-sync N`.",
+            rule_title(input->shard, primary).text, row_number(primary, "min_in_sync"), in_sync,
+            in_sync == 1 ? " is" : "s are");
+}
+
+/* --- reachability --- */
+
+static void report_down(const struct rule_input *input)
+{
+    const json_t *daemon = input->row;
+    struct title title = rule_title(input->shard, daemon), lag = lag_of(daemon);
+    bool is_silent = row_is(daemon, "error_code", "ETIMEDOUT");
+    rule_report(input, "%s is down: %s.%s%s%s\n%s%s", title.text, row_text(daemon, "error"), lag.text[0] ? " It " : "",
+                lag.text, lag.text[0] ? "." : "",
+                is_silent
+                    ? "Check whether its process is stopped, its disk stalls, or its host is overloaded or cut off."
+                    : "Read its log, and start it again.",
+                row_is(daemon, "role", "replica") ? " If it is lost, remove it with `kv forget`." : "");
+}
+
+void rule_primary_down(const struct rule_input *input)
+{
+    if (row_is(input->row, "state", "down") && row_is(input->row, "role", "primary"))
+        report_down(input);
+}
+
+void rule_daemon_down(const struct rule_input *input)
+{
+    if (row_is(input->row, "state", "down") && !row_is(input->row, "role", "primary"))
+        report_down(input);
+}
+
+static void report_unreachable(const struct rule_input *input)
+{
+    rule_report(
+        input,
+        "%s is running, but cannot be polled from here: %s.\nCheck that this address is reachable, and that the "
+        "same login and TLS settings are valid there, with the permission `monitor`.",
+        rule_title(input->shard, input->row).text, row_text(input->row, "error"));
+}
+
+void rule_primary_unreachable(const struct rule_input *input)
+{
+    if (row_is(input->row, "state", "unreachable") && row_is(input->row, "role", "primary"))
+        report_unreachable(input);
+}
+
+void rule_daemon_unreachable(const struct rule_input *input)
+{
+    if (row_is(input->row, "state", "unreachable") && !row_is(input->row, "role", "primary"))
+        report_unreachable(input);
+    if (row_flag(input->row, "restricted"))
+        rule_report(
+            input,
+            "%s does not show its clients and slow requests to this user.\nGive the user the permission `monitor`.",
+            rule_title(input->shard, input->row).text);
+}
+
+void rule_shard_down(const struct rule_input *input)
+{
+    const json_t *shard = input->shard, *members = json_object_get(shard, "members"), *primary = rule_primary(shard);
+    const char *name = row_text(shard, "name"), *note = row_text(shard, "note");
+    if (!row_is(shard, "state", "down") && !row_is(shard, "state", "failing-over"))
+        return;
+    if (row_is(primary, "state", "loading"))
+        rule_report(input, "%s serves no clients: it is loading its data.\nWait until it has finished.",
+                    rule_title(input->shard, primary).text);
+    else if (json_array_size(members) != 1 || row_flag(primary, "up"))
+        rule_report(
+            input, "The shard %s%shas no serving primary%s%s.\n%s", name, name[0] ? " " : "", note[0] ? ": " : "", note,
+            row_flag(shard, "monitored")
+                ? "The sentinels promote a replica if they can; `kv sentinel status` shows what they wait for."
+                : "Start the members that are down. If the primary is lost, run `kv promote` on an in-sync replica.");
+}
+
+void rule_store_not_found(const struct rule_input *input)
+{
+    if (row_is(input->status, "error_code", "ENXIO"))
+        rule_report(input, "The store cannot be found: %s.\n`kv sentinel status` shows the names.",
+                    row_text(input->status, "error"));
+}
+
+void rule_view_truncated(const struct rule_input *input)
+{
+    if (row_flag(input->status, "truncated"))
+        rule_report(
+            input,
+            "The view is incomplete: at most %d daemons are polled.\nWatch the other nodes with `kv top --node`.",
+            STATUS_TARGETS_MAX);
+}
+
+/* --- the sentinels' own checks --- */
+
+static void report_check(const struct rule_input *input)
+{
+    rule_report(input, "%s%s%s", input->subject, input->subject[0] ? ": " : "", row_text(input->row, "text"));
+}
+
+void rule_sentinel_fault(const struct rule_input *input)
+{
+    if (row_flag(input->row, "fault"))
+        report_check(input);
+}
+
+void rule_sentinel_warning(const struct rule_input *input)
+{
+    if (!row_flag(input->row, "fault") && !row_is(input->row, "level", "ok"))
+        report_check(input);
+}
+
+void rule_sentinel_ok(const struct rule_input *input)
+{
+    if (row_is(input->row, "level", "ok"))
+        report_check(input);
+}

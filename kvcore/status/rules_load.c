@@ -1,0 +1,163 @@
+/* The rules about mounts that delay writers, and about memory. */
+#include "kvcore/base/limits.h"
+#include "kvcore/status/rules.h"
+#include "kvcore/text/duration.h"
+
+enum {
+    RECALL_SLOW_MS = 500,  /* a healthy mount acknowledges a recall within milliseconds */
+    LOOKUPS_MIN_PER_S = 5, /* fewer lookups give no meaningful hit ratio */
+    HIT_RATIO_LOW_PERCENT = 80,
+    ALMOST_FULL_PERCENT = 90,
+    FULL_PERCENT = 99,
+    FULL_ROOM_BYTES = 1 << 20,
+};
+
+#define MOUNT_REMEDY                                                                                                   \
+    "Check whether its kvfs process is stopped, or its host is overloaded or cut off. Writers wait until its leases "  \
+    "expire."
+#define FULL_REMEDY "Raise the limit with `kv config set maxmemory SIZE`, or delete keys; `kv du` shows the largest."
+
+/* --- mounts --- */
+
+/* An older mount has no label, and only its address tells it from the others. */
+static const char *mount_subject(const char *name, const char *address)
+{
+    return strcmp(name, "kvfs") == 0 ? address : name;
+}
+
+void rule_mount_blocks_writers(const struct rule_input *input)
+{
+    const json_t *mount = input->row;
+    struct rule_input about = *input;
+    about.subject = mount_subject(row_text(mount, "client"), row_text(mount, "address"));
+    if (row_number(mount, "recall_ms") >= RECALL_SLOW_MS)
+        rule_report(&about,
+                    "The mount %s (%s) delays writers on %s: it has not acknowledged a recall for %s.\n" MOUNT_REMEDY,
+                    row_text(mount, "client"), row_text(mount, "address"), row_text(mount, "node"),
+                    duration_format(row_number(mount, "recall_ms") * 1000).text);
+}
+
+/* The slow log also reveals delays that ended before the first poll, or between two polls. It is sorted by time. */
+void rule_mount_delayed_writers(const struct rule_input *input)
+{
+    const json_t *slowlog = json_object_get(input->status, "slowlog");
+    struct rule_input about = *input;
+    for (size_t i = 0; i < json_array_size(slowlog); i++) {
+        const json_t *entry = json_array_get(slowlog, i);
+        const char *address = row_text(entry, "mount_address");
+        double age_ms = row_number(input->status, "time_ms") - row_number(entry, "time_ms");
+        about.subject = mount_subject(row_text(entry, "mount"), address);
+        about.age_ms = age_ms < 1 ? 1 : age_ms;
+        if (row_number(entry, "recall_us") >= RECALL_SLOW_MS * 1000 && row_number(entry, "mount_session") > 0 &&
+            age_ms < STATUS_LINGER_MS && !rule_has_match(input->matches, input->kind, about.subject))
+            rule_report(
+                &about,
+                "The mount %s (%s) delayed writers on %s for %s: it did not acknowledge a recall.\n" MOUNT_REMEDY,
+                row_text(entry, "mount"), address, row_text(entry, "node"),
+                duration_format(row_number(entry, "recall_us")).text);
+    }
+}
+
+/* An older node does not report whom writers wait for. A running mount renews its leases three times in each lease
+ * duration, so one that has been idle for longer is suspect. */
+void rule_mount_idle(const struct rule_input *input)
+{
+    const json_t *member = input->row, *mounts = json_object_get(input->status, "mounts");
+    struct rule_input about = *input;
+    for (size_t i = 0; row_number(member, "writers_waiting") > 0 && i < json_array_size(mounts); i++) {
+        const json_t *mount = json_array_get(mounts, i);
+        about.subject = row_text(mount, "address");
+        if (row_is(mount, "node", row_text(member, "address")) && isnan(row_number(mount, "recall_ms")) &&
+            row_number(mount, "idle_s") > row_number(member, "lease_ms") / 3000 + 0.5)
+            rule_report(
+                &about,
+                "The mount %s (%s) probably delays writers on %s: they wait for a recall, and it has sent nothing for "
+                "%.0f s.\n" MOUNT_REMEDY,
+                row_text(mount, "client"), about.subject, row_text(mount, "node"), row_number(mount, "idle_s"));
+    }
+}
+
+/* --- memory --- */
+
+/* If so, the evictions and rejections of the last interval happened at the old limit, and say nothing about the new. */
+static bool was_limit_raised(const json_t *member, const json_t *previous)
+{
+    const json_t *shards = json_object_get(previous, "shards");
+    for (size_t i = 0; i < json_array_size(shards); i++) {
+        const json_t *members = json_object_get(json_array_get(shards, i), "members");
+        const json_t *before = row_find(members, "address", row_text(member, "address"));
+        if (before)
+            return row_number(member, "max_bytes") > row_number(before, "max_bytes");
+    }
+    return false;
+}
+
+/* Returns a sentence that starts the remedy for a full shard if another one is at most half as full, or else "". */
+static const char *imbalance_hint(const json_t *status, const json_t *member)
+{
+    const json_t *shards = json_object_get(status, "shards");
+    double fill = row_number(member, "used_bytes") / row_number(member, "max_bytes");
+    for (size_t i = 0; row_is(status, "kind", "cluster") && i < json_array_size(shards); i++) {
+        const json_t *primary = rule_primary(json_array_get(shards, i));
+        if (row_number(primary, "used_bytes") / row_number(primary, "max_bytes") <= fill / 2)
+            return "Other shards have room: `kv cluster check` names the cause, and the command that uses them. ";
+    }
+    return "";
+}
+
+void rule_cache_too_small(const struct rule_input *input)
+{
+    const json_t *member = input->row;
+    double lookups = row_number(member, "hits_per_s") + row_number(member, "misses_per_s");
+    double hit_percent = 100 * row_number(member, "hit_ratio"), evictions = row_number(member, "evictions_per_s");
+    if (evictions > 0 && lookups >= LOOKUPS_MIN_PER_S && hit_percent < HIT_RATIO_LOW_PERCENT &&
+        !was_limit_raised(member, input->previous))
+        rule_report(
+            input,
+            "The cache on %s is too small: at its limit of %s it evicts %.*f keys/s, and only %.0f%% of reads hit.\n"
+            "%sRaise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
+            input->subject, rule_size(member, "max_bytes").text, evictions < 1 ? 2 : 0, evictions, hit_percent,
+            imbalance_hint(input->status, member));
+}
+
+static double used_percent(const json_t *member)
+{
+    return 100 * row_number(member, "used_bytes") / row_number(member, "max_bytes");
+}
+
+static bool is_almost_full(const json_t *member)
+{
+    return row_is(member, "policy", "noeviction") && row_is(member, "role", "primary") &&
+           isfinite(used_percent(member)) && used_percent(member) >= ALMOST_FULL_PERCENT;
+}
+
+/* A node that has rejected writes and still has no room counts even if no client has tried in the last interval. */
+static bool is_full(const struct rule_input *input)
+{
+    const json_t *member = input->row;
+    double room = row_number(member, "max_bytes") - row_number(member, "used_bytes");
+    if (row_number(member, "rejected_per_s") > 0 && !was_limit_raised(member, input->previous))
+        return true;
+    return row_number(member, "rejected") > 0 && is_almost_full(member) &&
+           (used_percent(member) >= FULL_PERCENT || room < FULL_ROOM_BYTES);
+}
+
+void rule_store_full(const struct rule_input *input)
+{
+    const json_t *member = input->row;
+    if (is_full(input))
+        rule_report(input, "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.\n%s" FULL_REMEDY,
+                    rule_title(input->shard, member).text, rule_size(member, "used_bytes").text,
+                    rule_size(member, "max_bytes").text, row_text(member, "policy"),
+                    row_is(member, "policy", "noeviction") ? "evicts nothing" : "finds nothing to evict",
+                    imbalance_hint(input->status, member));
+}
+
+void rule_store_almost_full(const struct rule_input *input)
+{
+    const json_t *member = input->row;
+    if (is_almost_full(member) && !is_full(input))
+        rule_report(input, "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.\n%s" FULL_REMEDY,
+                    rule_title(input->shard, member).text, used_percent(member), rule_size(member, "used_bytes").text,
+                    rule_size(member, "max_bytes").text, imbalance_hint(input->status, member));
+}

@@ -1,0 +1,55 @@
+#include "kvcore/status/shared_settings.h"
+
+#include "kvcore/status/row.h"
+
+static const struct shared_setting {
+    const char *name;
+    const char *info_field;   /* has the value on a node that predates `config` */
+    const char *default_from; /* the setting whose value applies if this one is unset */
+    bool is_cluster_wide;
+} settings[] = {
+    {.name = "maxmemory"},
+    {.name = "maxmemory-policy", .info_field = "memory.policy", .is_cluster_wide = true},
+    {.name = "durability", .info_field = "persistence.durability", .is_cluster_wide = true},
+    {.name = "persistence", .info_field = "persistence.mode"},
+    {.name = "redis-allow-flush", .is_cluster_wide = true},
+    {.name = "primary-lease", .default_from = "replica-timeout"},
+    {.name = "replica-timeout"},
+    {.name = "min-in-sync"},
+    {.name = "lease"},
+    {.name = "save"},
+    {.name = "keep-snapshots"},
+    {.name = "keep-history"},
+    {.name = "snapshot-at-exit"},
+    {.name = "watch-history"},
+    {.name = "max-connections"},
+    {.name = "tls-protocols"},
+    {.name = "tls-auth-clients"},
+    {.name = "tls-plaintext"},
+    {.name = "tls-replication"},
+};
+
+enum { SETTINGS = sizeof settings / sizeof settings[0] };
+
+json_t *shared_settings_read(const json_t *config, const json_t *info)
+{
+    json_t *values = json_object();
+    for (const struct shared_setting *setting = settings; setting < settings + SETTINGS; setting++) {
+        const json_t *row = row_find(config, "name", setting->name);
+        if (row && row_is(row, "value", "") && setting->default_from)
+            row = row_find(config, "name", setting->default_from);
+        json_t *value =
+            row || !setting->info_field ? json_object_get(row, "value") : json_object_get(info, setting->info_field);
+        if (json_is_string(value))
+            json_object_set(values, setting->name, value);
+    }
+    return values;
+}
+
+bool shared_settings_is_cluster_wide(const char *name)
+{
+    for (const struct shared_setting *setting = settings; setting < settings + SETTINGS; setting++)
+        if (strcmp(setting->name, name) == 0)
+            return setting->is_cluster_wide;
+    return false;
+}
