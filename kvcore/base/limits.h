@@ -125,10 +125,11 @@
 
 /* The HTTP server (kvcore/http/http.h) */
 #define HTTP_LISTEN_MAX           4
-#define HTTP_TIMEOUT_MS           10000 /* from accepting a connection to the end of its response */
-#define HTTP_REQUEST_BYTES_MAX    32768 /* the request line and the headers, with the parser's overhead */
-#define HTTP_INPUT_BYTES_MAX      (4 * HTTP_REQUEST_BYTES_MAX) /* all input of a connection, also what is discarded */
-#define HTTP_OUTPUT_BYTES_MAX     (64u << 20)                  /* unsent responses of all connections */
+#define HTTP_TIMEOUT_MS           10000       /* from accepting a connection to the end of its response */
+#define HTTP_REQUEST_BYTES_MAX    32768       /* the request line and the headers */
+#define HTTP_FIELDS_MAX           512         /* lines, query parameters and cookies of a request */
+#define HTTP_INPUT_BYTES_MAX      (16u << 20) /* all input of a connection, also what is discarded */
+#define HTTP_OUTPUT_BYTES_MAX     (64u << 20) /* unsent responses of all connections */
 #define HTTP_CONNECTIONS_MAX      64
 #define HTTP_CONNECTIONS_MIN      3  /* the limit while the process is short of descriptors; each takes up to three */
 #define HTTP_PEER_CONNECTIONS_MAX 32 /* from one address */

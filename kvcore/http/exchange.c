@@ -22,6 +22,7 @@
 
 enum {
     READ_BYTES = 65536,
+    PARSER_BYTES = 8 * HTTP_REQUEST_BYTES_MAX, /* enough for any request that header_limits_check accepts */
     RUNS_MAX = 256, /* consecutive runs of libmicrohttpd; each reads once, into a buffer that grows in small steps */
 };
 
@@ -84,10 +85,10 @@ static size_t keep_escapes(void *user, struct MHD_Connection *parser, char *text
 
 int exchange_start(struct http_server *server)
 {
-    server->daemon = MHD_start_daemon(
-        MHD_USE_EPOLL | MHD_USE_NO_LISTEN_SOCKET | MHD_ALLOW_SUSPEND_RESUME, 0, NULL, NULL, on_headers, server,
-        MHD_OPTION_NOTIFY_CONNECTION, on_parser_event, server, MHD_OPTION_UNESCAPE_CALLBACK, keep_escapes, NULL,
-        MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)HTTP_REQUEST_BYTES_MAX, MHD_OPTION_END);
+    server->daemon =
+        MHD_start_daemon(MHD_USE_EPOLL | MHD_USE_NO_LISTEN_SOCKET | MHD_ALLOW_SUSPEND_RESUME, 0, NULL, NULL, on_headers,
+                         server, MHD_OPTION_NOTIFY_CONNECTION, on_parser_event, server, MHD_OPTION_UNESCAPE_CALLBACK,
+                         keep_escapes, NULL, MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)PARSER_BYTES, MHD_OPTION_END);
     return server->daemon ? 0 : -ENOMEM;
 }
 
@@ -143,6 +144,16 @@ void exchange_on_drained(struct conn *conn)
     conn_pause(conn, false);
 }
 
+static void send_output(struct http_request *request)
+{
+    struct conn *conn = &request->conn;
+    exchange_detach(request);
+    request->state = HTTP_SENDING;
+    conn_pause(conn, true);
+    conn_flush(conn);
+    exchange_on_drained(conn);
+}
+
 /* Runs libmicrohttpd and collects its output. It ends every response by closing its socket. */
 static void collect_output(struct http_request *request)
 {
@@ -159,11 +170,7 @@ static void collect_output(struct http_request *request)
     } while (count > 0);
     if (count < 0 && errno == EAGAIN)
         return;
-    exchange_detach(request);
-    request->state = HTTP_SENDING;
-    conn_pause(conn, true);
-    conn_flush(conn);
-    exchange_on_drained(conn);
+    send_output(request);
 }
 
 static bool add_headers(struct MHD_Response *reply, const struct http_header *headers)
@@ -212,6 +219,15 @@ static int open_parser(struct http_request *request)
     return is_added ? 0 : -ENOMEM;
 }
 
+static void reject_oversized(struct http_request *request, unsigned status)
+{
+    if (buf_printf(&request->conn.out, "HTTP/1.1 %u %s\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", status,
+                   MHD_get_reason_phrase_for(status)) < 0)
+        http_request_close(request, -ENOMEM);
+    else
+        send_output(request);
+}
+
 void exchange_on_bytes(struct conn *conn, struct bytes bytes)
 {
     struct http_request *request = conn->owner;
@@ -219,6 +235,11 @@ void exchange_on_bytes(struct conn *conn, struct bytes bytes)
     int rc = request->input_bytes > HTTP_INPUT_BYTES_MAX ? -E2BIG : 0;
     if (rc == 0 && request->state != HTTP_READING)
         return;
+    unsigned status = rc == 0 ? header_limits_check(&request->limits, bytes) : 0;
+    if (status) {
+        reject_oversized(request, status);
+        return;
+    }
     if (rc == 0 && request->near_fd < 0)
         rc = open_parser(request);
     if (rc == 0 && send(request->near_fd, bytes.data, bytes.len, MSG_NOSIGNAL) != (ssize_t)bytes.len)

@@ -2,13 +2,14 @@
 #ifndef KV_HTTP_HTTP_INTERNAL_H
 #define KV_HTTP_HTTP_INTERNAL_H
 
+#include "kvcore/http/header_limits.h"
 #include "kvcore/http/http.h"
 #include "kvcore/net/listeners.h"
 
 enum { HTTP_ROUTES_MAX = 24, HTTP_URL_BYTES = 280 };
 
 /*    READING ──headers complete──> RECEIVED ──dispatch──> HANDLING ──http_reply──> REPLYING
- *       └───────────────────libmicrohttpd rejects the request──────────────────────────┴──> SENDING ──> LINGERING
+ *       └───────────────────the request is malformed or too large──────────────────────┴──> SENDING ──> LINGERING
  */
 enum http_state { HTTP_READING, HTTP_RECEIVED, HTTP_HANDLING, HTTP_REPLYING, HTTP_SENDING, HTTP_LINGERING };
 
@@ -27,6 +28,7 @@ struct http_request {
     /* Used by exchange.c: */
     int near_fd, far_fd; /* our end of the socket pair and libmicrohttpd's, or -1 */
     size_t input_bytes;
+    struct header_limits limits;
     struct MHD_Connection *parser;
     void **parser_context;      /* where libmicrohttpd stores its pointer to this struct */
     const char *method, *path;  /* valid until the reply is sent or the request is detached */
