@@ -65,6 +65,17 @@ bool utf8_is_control(struct bytes text, size_t at)
     return *byte < 0x20 || *byte == 0x7f || (*byte == 0xc2 && at + 1 < text.len && byte[1] < 0xa0);
 }
 
+bool utf8_is_bidi_control(struct bytes text, size_t at)
+{
+    const unsigned char *byte = (const unsigned char *)text.data + at;
+    size_t len = utf8_len(text, at);
+    int code = len == 2   ? (byte[0] & 0x1f) << 6 | (byte[1] & 0x3f)
+               : len == 3 ? (byte[0] & 0x0f) << 12 | (byte[1] & 0x3f) << 6 | (byte[2] & 0x3f)
+                          : 0;
+    return code == 0x061c || code == 0x200e || code == 0x200f || (code >= 0x202a && code <= 0x202e) ||
+           (code >= 0x2066 && code <= 0x2069);
+}
+
 void utf8_escape_message(char *message, size_t capacity)
 {
     redact_message(message);
@@ -73,13 +84,13 @@ void utf8_escape_message(char *message, size_t capacity)
     size_t at = 0;
     while (at < text.len) {
         size_t len = utf8_len(text, at);
-        if (len && !utf8_is_control(text, at)) {
+        if (len && !utf8_is_control(text, at) && !utf8_is_bidi_control(text, at)) {
             at += len;
             continue;
         }
         if (at + ESCAPE_LEN >= capacity)
             break;
-        /* The second byte of a C1 control is then invalid, and is escaped next. */
+        /* The other bytes of a multibyte control are then invalid, and are escaped next. */
         char escape[ESCAPE_LEN + 1];
         size_t rest = text.len - at - 1, room = capacity - 1 - at - ESCAPE_LEN;
         rest = rest < room ? rest : room;

@@ -18,7 +18,7 @@ static enum quoting quoting_of(struct bytes name)
     enum quoting quoting = name.len && !may_expand_braces(name) ? QUOTE_NONE : QUOTE_PLAIN;
     for (size_t at = 0, len; at < name.len; at += len) {
         len = utf8_len(name, at);
-        if (len == 0 || utf8_is_control(name, at))
+        if (len == 0 || utf8_is_control(name, at) || utf8_is_bidi_control(name, at))
             return QUOTE_ESCAPED;
         if (strchr(" \"'`$&*()|;<>?[]\\!#~", name.data[at]))
             quoting = QUOTE_PLAIN;
@@ -37,13 +37,13 @@ static void quote_plain(FILE *out, struct bytes name)
     fputc('\'', out);
 }
 
-void quote_escaped(FILE *out, struct bytes name)
+static void write_escaped(FILE *out, struct bytes name, bool escapes_bidi)
 {
     static const char letters[] = "abtnvfr"; /* escapes for the bytes 7 to 13 */
     fputs("$'", out);
     for (size_t at = 0, len; at < name.len; at += len) {
         unsigned char byte = (unsigned char)name.data[at];
-        len = utf8_len(name, at);
+        len = escapes_bidi && utf8_is_bidi_control(name, at) ? 0 : utf8_len(name, at);
         if (byte >= 7 && byte <= 13)
             fprintf(out, "\\%c", letters[byte - 7]);
         else if (byte == '\'' || byte == '\\')
@@ -58,6 +58,8 @@ void quote_escaped(FILE *out, struct bytes name)
     }
     fputc('\'', out);
 }
+
+void quote_escaped(FILE *out, struct bytes name) { write_escaped(out, name, false); }
 
 /* Decodes the escape sequence at `text`, which points after the backslash. Returns its length, or 0 if it is
  * invalid. */
@@ -104,14 +106,20 @@ bool quote_unescape(char *text, size_t *len)
 
 bool quote_is_escaped(struct bytes text) { return text.len >= 2 && memcmp(text.data, "$'", 2) == 0; }
 
-bool quote_needs_escapes(struct bytes name) { return quoting_of(name) == QUOTE_ESCAPED; }
+bool quote_needs_escapes(struct bytes name)
+{
+    for (size_t at = 0, len; at < name.len; at += len)
+        if ((len = utf8_len(name, at)) == 0 || utf8_is_control(name, at))
+            return true;
+    return false;
+}
 
 bool quote_needed(struct bytes name) { return quoting_of(name) != QUOTE_NONE; }
 
 void quote_name(FILE *out, struct bytes name)
 {
     if (quoting_of(name) == QUOTE_ESCAPED)
-        quote_escaped(out, name);
+        write_escaped(out, name, true);
     else
         quote_plain(out, name);
 }

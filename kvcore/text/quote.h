@@ -1,5 +1,6 @@
 /* Quotes names safely for a terminal and a shell, as ls(1) does: 'it'\''s', or $'a\nb' for a name with control
- * characters or invalid UTF-8.
+ * characters or invalid UTF-8. quote_needed and quote_name are for human readers, and also cover bidirectional
+ * controls. The other functions serve machine-readable formats, which keep those characters.
  */
 #ifndef KV_TEXT_QUOTE_H
 #define KV_TEXT_QUOTE_H

@@ -223,3 +223,16 @@ for path in sys.argv[1:]:
     exits 2 'too many arguments' kv promote a:7400
     exits 2 'kv://a,b names several nodes: name a single node' kv -s kv://a,b promote
 }
+
+@test "bidirectional controls are escaped for people, and kept for programs" {
+    local escaped='a\330\234\342\200\217\342\200\256\342\201\246z' key
+    # shellcheck disable=SC2059
+    printf -v key "$escaped"
+    kv set "$key" value
+    [[ $(kv ls -l) == *"\$'$escaped'" ]]
+    [[ $(kv get "$key/missing" 2>&1) == *"$escaped"* ]]
+    [[ $(kv help "$key" 2>&1) == *"$escaped"* ]]
+    is "$key" kv ls
+    is "$key"$'\tvalue' kv export --lines
+    [[ $(kv --json ls) == *"$key"* ]]
+}

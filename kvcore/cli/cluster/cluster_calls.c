@@ -60,7 +60,7 @@ void cluster_report(struct cluster_admin *admin, const char *format, ...)
     json_array_append_new(admin->steps, output_json_bytes(bytes_of(text)));
     if (!admin->cli->json && !admin->quiet) {
         progress_clear(&admin->progress);
-        puts(text);
+        output_line("%s", text);
         fflush(stdout);
     }
     free(text);

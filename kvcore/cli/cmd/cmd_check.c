@@ -224,7 +224,7 @@ static void print_result(struct check_run *check)
         printf("%s: a store can start from it: up to record %" PRIu64 ", %" PRIu64 " inodes%s%s\n", check->path,
                recovery.index, recovery.tree->inode_count, recovery.report[0] ? "; " : "", recovery.report);
     else
-        printf("%s: a store cannot start from it: %s\n", check->path, errmsg.text);
+        output_line("%s: a store cannot start from it: %s", check->path, errmsg.text);
     if (starts)
         tree_free(recovery.tree);
 }

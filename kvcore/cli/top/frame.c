@@ -173,6 +173,7 @@ static void add_wrapped(struct frame *frame, struct bytes text)
     int width = frame->size.height ? frame->size.width - LABEL_WIDTH : INT_MAX;
     while (text.len && width > 1) {
         size_t len = line_fit(text, width);
+        len = len ? len : text.len; /* an escape is wider than the terminal, so the rest is cut */
         const char *space = len < text.len ? memrchr(text.data, ' ', len + 1) : NULL;
         len = space && space > text.data ? (size_t)(space - text.data) : len;
         line_pad(&frame->line, LABEL_WIDTH);

@@ -3,30 +3,38 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/utf8.h"
 
+#include <stdio.h>
 #include <wchar.h>
 
 struct glyph {
-    struct bytes shown;
+    char shown[16];
     size_t len; /* bytes of the input */
     int width;
 };
 
-/* These would reverse the rest of the line in a terminal that supports right-to-left text. */
-static bool is_direction_control(wchar_t code)
+static struct glyph escape_glyph(const char *bytes, size_t len)
 {
-    return (code >= 0x202a && code <= 0x202e) || (code >= 0x2066 && code <= 0x2069);
+    struct glyph glyph = {.len = len};
+    for (size_t i = 0; i < len; i++)
+        glyph.width += snprintf(glyph.shown + glyph.width, sizeof glyph.shown - (size_t)glyph.width, "\\%03o",
+                                (unsigned char)bytes[i]);
+    return glyph;
 }
 
 static struct glyph glyph_at(struct bytes text, size_t at)
 {
     size_t len = utf8_len(text, at);
+    if (utf8_is_bidi_control(text, at))
+        return escape_glyph(text.data + at, len);
     wchar_t code = len > 1 ? (unsigned char)text.data[at] & (0xff >> (len + 1)) : (unsigned char)text.data[at];
     for (size_t i = 1; i < len; i++)
         code = code << 6 | (text.data[at + i] & 0x3f);
-    int width = len && code && !is_direction_control(code) ? wcwidth(code) : -1;
+    int width = len && code ? wcwidth(code) : -1;
     if (width < 0)
-        return (struct glyph){bytes_of("?"), len ? len : 1, 1};
-    return (struct glyph){bytes_make(text.data + at, len), len, width};
+        return (struct glyph){"?", len ? len : 1, 1};
+    struct glyph glyph = {.len = len, .width = width};
+    memcpy(glyph.shown, text.data + at, len);
+    return glyph;
 }
 
 int line_width_of(struct bytes text)
@@ -63,7 +71,7 @@ void line_add(struct line *line, enum style style, struct bytes text, int width)
         CHECK(buf_printf(&line->text, "\033[%sm", codes[style]) == 0);
     for (size_t at = 0, end = is_cut ? line_fit(text, width - 1) : text.len; at < end;) {
         struct glyph glyph = glyph_at(text, at);
-        CHECK(buf_append(&line->text, glyph.shown.data, glyph.shown.len) == 0);
+        CHECK(buf_append(&line->text, glyph.shown, strlen(glyph.shown)) == 0);
         line->width += glyph.width;
         at += glyph.len;
     }

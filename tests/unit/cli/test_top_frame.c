@@ -58,6 +58,7 @@ static void a_frame_fits_any_terminal_and_is_only_text(void **state)
         buf_close(&out);
     }
     assert_int_equal(line_width_of(bytes_of("日本語e\u0301")), 7);
+    assert_int_equal(line_width_of(bytes_of("\u200f")), strlen("\\342\\200\\217"));
     json_decref(status);
 }
 
