@@ -532,6 +532,16 @@ static bool needs_store(const struct command *command)
     return command->run != run_help && command->run != run_passwd && !exec_helper_handles(command);
 }
 
+/* These commands open their own connections, which the options do not reach. */
+static void warn_of_ignored_options(const struct cli *cli)
+{
+    command_run *run = cli->command->run;
+    if (cli->durability && (run == run_bench || run == run_cluster || run == run_config))
+        cli_error(cli, "--durability has no effect on this command");
+    if (cli->replica && (run == run_top || run == run_cluster))
+        cli_error(cli, "--replica has no effect on this command");
+}
+
 static int command_start(struct cli *cli, const char *store, struct connect_options *connection, int argc, char **argv)
 {
     cli->command = command_find(argv[0]);
@@ -542,6 +552,7 @@ static int command_start(struct cli *cli, const char *store, struct connect_opti
         if (exit_code)
             return exit_code;
     }
+    warn_of_ignored_options(cli);
     int exit_code = cli->command->run(cli, argc, argv);
     cli_close(cli);
     tls_free(cli->address.login.tls);

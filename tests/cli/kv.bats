@@ -477,3 +477,12 @@ completed() {
     [ "$(completed 'kv get e/')" = 'e/a\ \$b' ] # readline does not quote a dollar sign
     [ "$(completed 'kv get e/a\ \$')" = 'e/a\ \$b' ]
 }
+
+@test "an option that has no effect is reported" {
+    exits 0 'no effect without --count' kv ping -i 1s
+    exits 0 'no effect with --index' kv watch --index --since 0
+    exits 0 'no effect with reset' kv slowlog -n 1 reset
+    exits 0 'no effect with --json' kv ls -0 --json
+    exits 0 'durability has no effect' kv --durability synced bench -t set -c 1 -n 1
+    exits 1 'kill 998 has no effect' kv clients --kill 998 --kill 999
+}

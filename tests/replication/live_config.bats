@@ -45,7 +45,17 @@ teardown() {
     rejects() { on a --timeout 500ms set other value 2>&1 | grep -q 'min-in-sync requires (2)'; }
     wait_until rejects
     exits 3 'Set on 1 of 2 members' on a config set min-in-sync 1
+    grep -q 'may now differ' "$T/last.out"
     wait_until on a set key two
+}
+
+@test "set names a sub-replica that it leaves out" {
+    is_long
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    start_node c --replica-of "$(address_of b)" --sub-replica=yes
+    wait_until exits 0 "sub-replica $(address_of c) .* unchanged" on a config set maxmemory 32mb
 }
 
 @test "a lower maxmemory reaches all shards, and replicas apply their primary's evictions" {

@@ -435,6 +435,8 @@ static void parse_options(struct cluster_args *cmdline)
 {
     for (int option; (option = args_next(&cmdline->args)) != ARGS_END;) {
         unsigned with = option == 'q' ? WITH_QUIET : (unsigned)(option - OPTION_FIRST);
+        if (cmdline->options & with & (WITH_TO | WITH_SENTINELS))
+            cli_error(cmdline->args.cli, "only the last --%s applies", with == WITH_TO ? "to" : "sentinels");
         cmdline->options |= with;
         if (with == WITH_SENTINELS)
             parse_sentinels(cmdline, optarg);

@@ -23,7 +23,7 @@ struct sorted_row {
 struct query {
     struct kv_request request;
     const char *sort_field;
-    bool only_node;
+    bool only_node, has_limit;
     size_t limit;
     struct buf rows; /* array of struct sorted_row */
 };
@@ -178,13 +178,15 @@ static struct args parse(struct cli *cli, int argc, char **argv, struct query *q
     static const struct option longs[] = {
         {"limit", required_argument, NULL, 'n'}, {"node", no_argument, NULL, 'N'}, ARGS_COMMON};
     struct args args;
-    query->limit = ROWS_DEFAULT;
     args_begin(&args, cli, argc, argv, "n:", longs);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         if (option == 'N')
             query->only_node = true;
         else
             query->limit = (size_t)args_integer(&args, "COUNT", optarg, 1, INT32_MAX);
+    query->has_limit = query->limit != 0;
+    if (!query->has_limit)
+        query->limit = ROWS_DEFAULT;
     args_expect(&args, 0, 1);
     if (query->only_node && cli->address.by_hash)
         args_fail(&args, "--node needs the address of one node: -s kv://SERVER");
@@ -197,6 +199,8 @@ int run_slowlog(struct cli *cli, int argc, char **argv)
     struct args args = parse(cli, argc, argv, &query);
     if (args.count && strcmp(args.operands[0], "reset") != 0)
         args_fail(&args, "the only operand is 'reset'; to show more or fewer requests, use -n COUNT");
+    if (args.count && query.has_limit)
+        cli_error(cli, "--limit has no effect with reset, which empties the whole log");
     if (args.count)
         query.request.op = KV_OP_SLOWLOG_RESET;
     int exit_code = query_run(cli, &query);

@@ -336,7 +336,7 @@ int run_ping(struct cli *cli, int argc, char **argv)
     static const struct option options[] = {
         {"count", required_argument, NULL, 'c'}, {"interval", required_argument, NULL, 'i'}, ARGS_COMMON};
     struct args args;
-    int64_t count = 0, interval_ms = 1000;
+    int64_t count = 0, interval_ms = -1;
     args_begin(&args, cli, argc, argv, "c:i:", options);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         if (option == 'c')
@@ -345,7 +345,9 @@ int run_ping(struct cli *cli, int argc, char **argv)
             interval_ms = args_duration_ms(&args, optarg);
     args_expect(&args, 0, 0);
     if (count)
-        return ping_many(cli, count, interval_ms);
+        return ping_many(cli, count, interval_ms < 0 ? 1000 : interval_ms);
+    if (interval_ms >= 0)
+        cli_error(cli, "--interval has no effect without --count");
     struct kv_request request = {.op = KV_OP_PING};
     int exit_code = cli_check(cli, NULL, cli_call(cli, &request));
     if (exit_code == EXIT_OK)

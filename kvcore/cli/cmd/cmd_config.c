@@ -107,6 +107,8 @@ static int find_targets(struct config_run *run)
         return EXIT_OK;
     add_listed(run, reply);
     reply = cli_call(cli, &(struct kv_request){.op = KV_OP_SLOT_MAP});
+    if (reply->error && cli->client && client_in_cluster(cli->client))
+        cli_error(cli, "cannot read the slot map (%s), so the other shards are left out", error_text(reply->error));
     if (!reply->error && reply->count && slot_map_decode(reply->pieces[0], &map) == 0 && map->shard_count > 1) {
         json_array_clear(run->targets);
         for (uint32_t i = 0; i < map->shard_count; i++)
@@ -168,6 +170,23 @@ static int validate_on_all(struct config_run *run, struct bytes lines)
     return EXIT_OK;
 }
 
+/* Only its parent lists a sub-replica. */
+static void report_sub_replicas(struct config_run *run, size_t index)
+{
+    const struct kv_request request = {.op = KV_OP_REPLICAS};
+    const struct kv_reply *reply = json_array_size(run->targets)
+                                       ? cluster_call(&run->admin, name_target(run, index), &request, CLUSTER_QUERY_MS)
+                                       : NULL;
+    json_t *rows = reply && !reply->error ? rows_json(reply) : NULL;
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const json_t *row = json_array_get(rows, i);
+        if (strcmp(sentinels_text(row, "role"), "sub-replica") == 0)
+            cli_error(run->cli, "the sub-replica %s is not a member and is unchanged; name it with -s",
+                      sentinels_text(row, "address"));
+    }
+    json_decref(rows);
+}
+
 static int execute_on_all(struct config_run *run, const char *action, struct bytes value)
 {
     int exit_code = EXIT_OK;
@@ -188,6 +207,8 @@ static int execute_on_all(struct config_run *run, const char *action, struct byt
             json_array_append(run->rows, row);
         }
         json_decref(rows);
+        if (strcmp(action, "get") != 0)
+            report_sub_replicas(run, i);
     }
     return exit_code;
 }
@@ -314,6 +335,8 @@ static int execute_and_print(struct config_run *run, const char *action, struct 
         print_settings(run);
     else
         print_changes(run, strcmp(action, "reload") == 0);
+    if (exit_code != EXIT_OK && !is_get && json_array_size(run->replied))
+        cli_error(run->cli, "the members may now differ; repeat the command when the errors above are resolved");
     if (exit_code != EXIT_OK || !is_get || json_array_size(run->rows))
         return exit_code;
     cli_error(run->cli, "no setting matches '%.*s'", (int)value.len, value.data);

@@ -182,6 +182,8 @@ int run_ls(struct cli *cli, int argc, char **argv)
             break;
         }
     args_expect(&args, 0, 1);
+    if (cli->json && !ls.terminator)
+        cli_error(cli, "--null has no effect with --json");
     ls.quoted = (output_is_terminal() || ls.long_form) && ls.terminator == '\n';
     return ls_directory(&ls, args.count ? args_directory(args.operands[0]) : "");
 }

@@ -86,11 +86,14 @@ int run_clients(struct cli *cli, int argc, char **argv)
     int64_t kill = 0;
     bool all = cli->address.by_hash;
     args_begin(&args, cli, argc, argv, "", longs);
-    for (int option; (option = args_next(&args)) != ARGS_END;)
+    for (int option; (option = args_next(&args)) != ARGS_END;) {
+        if (option == 'k' && kill)
+            cli_error(cli, "--kill %lld has no effect: only the last --kill applies", (long long)kill);
         if (option == 'a')
             all = true;
         else
             kill = args_integer(&args, "SESSION", optarg, 1, INT64_MAX);
+    }
     args_expect(&args, 0, 0);
     if (kill && all)
         args_fail(&args, "session ids are local to each node: name the session's node with -s kv://SERVER");

@@ -133,6 +133,8 @@ int run_replicaof(struct cli *cli, int argc, char **argv)
     expect_one_node(&args);
     if (strcmp(args.operands[0], "none") != 0)
         read_address(&args, args.operands[0], address);
+    else if (options & KV_OPT_SUB)
+        cli_error(cli, "--sub has no effect with none");
     const struct kv_request request = {.op = KV_OP_REPLICAOF, .name = bytes_of(address), .options = options};
     return run_admin_request(cli, &request);
 }

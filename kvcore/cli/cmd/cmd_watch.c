@@ -160,7 +160,7 @@ static int follow(struct watch_command *watch)
 /* Prints the store's current position, for a later --since. */
 static int print_index(struct watch_command *watch)
 {
-    const struct kv_reply *reply = cli_call(watch->cli, &watch->request);
+    const struct kv_reply *reply = cli_call(watch->cli, &(struct kv_request){.op = KV_OP_WATCH});
     int exit_code = cli_check(watch->cli, NULL, reply);
     struct event last;
     size_t at = 0;
@@ -220,6 +220,8 @@ int run_watch(struct cli *cli, int argc, char **argv)
             break;
         }
     args_expect(&args, 0, -1);
+    if (only_index && (watch.count || timeout_ms || watch.request.options))
+        cli_error(cli, "--since, --count and --timeout have no effect with --index");
     if (only_index)
         return print_index(&watch);
     for (int i = 0; i < args.count; i++)
