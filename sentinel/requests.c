@@ -3,7 +3,6 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
-#include "kvcore/net/endpoint.h"
 #include "kvcore/net/socket_address.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/config_op.h"
@@ -209,19 +208,25 @@ static void on_value(void *user, int rc, const struct register_value *value, con
     pending_free(pending);
 }
 
+/* Completes an address of the form ":PORT" with the host that the client has connected from. */
+static void complete_address(const struct sentinel_conn *client, char address[MEMBER_ADDRESS_BYTES])
+{
+    union socket_address peer;
+    char host[INET6_ADDRSTRLEN];
+    if (address[0] != ':' || socket_address_of_peer(&client->conn.handle, &peer) < 0)
+        return;
+    socket_address_host(&peer, host);
+    member_address_format(host, atoi(address + 1), address);
+}
+
 /* Reports the requesting member's address to its shard's monitor. */
-static void report_member_address(const struct sentinel_conn *client, const struct register_request *request)
+static void report_member_address(const struct sentinel_conn *client, struct register_request *request)
 {
     struct monitor_io *io = sentinel_find(client->sentinel, bytes_of(request->name));
-    char address[MEMBER_ADDRESS_BYTES] = "", *port;
-    uv_os_fd_t fd;
-    if (!io || !request->node || uv_fileno(&client->conn.handle, &fd) < 0)
+    if (!io || !request->node)
         return;
-    if (request->address[0] == ':')
-        endpoint_of_peer(fd, address, sizeof address);
-    port = strrchr(address, ':') ? strrchr(address, ':') : address;
-    snprintf(port, (size_t)(address + sizeof address - port), "%s", request->address);
-    monitor_on_address(&io->monitor, request->node, address, clock_now_ms());
+    complete_address(client, request->address);
+    monitor_on_address(&io->monitor, request->node, request->address, clock_now_ms());
 }
 
 static void on_register(struct sentinel_conn *client, const struct message *message)
@@ -310,6 +315,10 @@ static void on_vote_request(struct sentinel_conn *client, const struct message *
     struct vote_reply vote;
     struct buf bytes = {0};
     int rc = vote_request_decode(message->request.value, &query);
+    if (rc == 0 && query.clone.original[0]) {
+        complete_address(client, query.clone.address);
+        sentinel_peers_record_clone(client->sentinel, &query.clone);
+    }
     if (rc == 0) {
         sentinel_peers_build_reply(client->sentinel, &query, &vote);
         rc = vote_reply_encode(&bytes, &vote);
@@ -440,6 +449,12 @@ static void dispatch(struct sentinel_conn *client, const struct message *message
     }
 }
 
+/* A clone may run at another member's address, where it is sent requests for votes. */
+static bool needs_member(enum kv_op op)
+{
+    return op == KV_OP_ACCEPTOR || op == KV_OP_OPINION || op == KV_OP_ENROLL || op == KV_OP_DISMISS;
+}
+
 void requests_on_message(struct conn *conn, const struct message *message)
 {
     struct sentinel_conn *client = conn->owner;
@@ -454,6 +469,8 @@ void requests_on_message(struct conn *conn, const struct message *message)
                    observation_matches(&message->request)
                        ? needs_monitor
                        : "a sentinel only redirects users to the primary; this request needs admin=/");
+    else if (client->sentinel->registers->clone_of[0] && needs_member(message->request.op))
+        send_error(client, message->id, -EBUSY, client->sentinel->registers->last_error);
     else
         dispatch(client, message);
 }

@@ -77,6 +77,7 @@ struct sentinel {
     uint64_t last_client_id;
     struct sentinel_peers peer_table;
     uv_timer_t ping_timer;
+    int64_t clone_seen_ms;               /* when peer_table.clone last sent a ping */
     char logged_error[ERROR_TEXT_BYTES]; /* the registers' error that was last logged */
     struct event_log events;
     struct buf rows, text; /* scratch buffers for replies */
@@ -123,6 +124,8 @@ void sentinel_peers_start(struct sentinel *sentinel);
 void sentinel_peers_sync_list(struct sentinel *sentinel);
 /* Asks the other sentinels whether they consider this shard's primary down. */
 void sentinel_peers_request_votes(struct monitor_io *io);
+/* Records the ping of a clone, for the events and the health check. */
+void sentinel_peers_record_clone(struct sentinel *sentinel, const struct sentinel_clone *clone);
 void sentinel_peers_build_reply(struct sentinel *sentinel, const struct vote_request *query,
                                 struct vote_reply *ret_vote);
 

@@ -2,6 +2,7 @@
  * sentinel status` and `kv sentinel check`.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/net/socket_address.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/host_id.h"
 #include "sentinel/sentinel_internal.h"
@@ -10,6 +11,7 @@
 #include <stdlib.h>
 
 enum { PING_MS = 1000, FAST_PING_MS = 250 /* while a sentinel is unreachable or unhealthy */ };
+enum { CLONE_EXPIRY_MS = 3 * PING_MS };
 
 static const char not_pinged[] = "not contacted yet";
 
@@ -112,6 +114,38 @@ static void log_peer_event(struct sentinel *sentinel, const char *event, const c
     sentinel_log_event(sentinel, "", event, text);
 }
 
+/* Of several clones, the first is reported until it stops. */
+void sentinel_peers_record_clone(struct sentinel *sentinel, const struct sentinel_clone *clone)
+{
+    struct sentinel_clone *known = &sentinel->peer_table.clone;
+    char detail[ERROR_TEXT_BYTES];
+    if (!known->original[0]) {
+        *known = *clone;
+        snprintf(detail, sizeof detail, "it is a clone of %.200s, and does not vote", clone->original);
+        log_peer_event(sentinel, "clone", clone->address, detail);
+    }
+    if (strcmp(known->address, clone->address) == 0)
+        sentinel->clone_seen_ms = clock_now_ms();
+}
+
+/* Updates the known clone. Returns this sentinel's own description if it is a clone, and an empty one otherwise. */
+static struct sentinel_clone refresh_clone(struct sentinel *sentinel)
+{
+    const union socket_address *bound = &sentinel->listeners.bound[0];
+    struct sentinel_clone self = {0};
+    char host[INET6_ADDRSTRLEN] = "";
+    if (clock_now_ms() - sentinel->clone_seen_ms >= CLONE_EXPIRY_MS)
+        sentinel->peer_table.clone = self;
+    if (!sentinel->registers->clone_of[0])
+        return self;
+    if (!socket_address_is_wildcard(bound))
+        socket_address_host(bound, host);
+    member_address_format(host, socket_address_port(bound), self.address);
+    memcpy(self.original, sentinel->registers->clone_of, sizeof self.original);
+    sentinel_peers_record_clone(sentinel, &self);
+    return self;
+}
+
 static void on_ping_reply(void *user, const struct kv_reply *reply)
 {
     struct ping_rpc *call = user;
@@ -172,7 +206,7 @@ static bool are_healthy(const struct sentinel_peers *all)
 static void on_ping_timer(uv_timer_t *timer)
 {
     struct sentinel *sentinel = timer->data;
-    const struct vote_request query = {0};
+    const struct vote_request query = {.clone = refresh_clone(sentinel)};
     if (sentinel->peer_table.count) /* skipped at startup, when the registers cannot be ready yet */
         log_register_state(sentinel);
     rebuild_peers(sentinel);

@@ -2,6 +2,7 @@
 
 #include "kvcore/text/progress.h"
 #include "kvcore/topology/slot_map.h"
+#include "sentinel/core/registers.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -162,6 +163,10 @@ bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields
     bool lacks_etcd = !peers->are_acceptors && !available.count;
     for (uint32_t i = 0; i < peers->count; i++)
         check_peer(&report, peers, &peers->entries[i], lacks_etcd ? LEVEL_FAULT : LEVEL_WARNING);
+    if (peers->clone.original[0])
+        add_finding(&report, LEVEL_WARNING,
+                    "the sentinel at %s is a clone of %s, and does not vote: " REGISTERS_CLONE_REMEDY,
+                    peers->clone.address, peers->clone.original);
     if (available.count <= needed)
         add_finding(&report, LEVEL_DANGER, "%u of %u %s available, and the minimum is %u: %s; %s", available.count,
                     peers->count, peers->count == 1 ? "sentinel is" : "sentinels are", needed,

@@ -12,7 +12,8 @@
 struct sentinel_peers {
     struct sentinel_peer entries[SENTINELS_MAX];
     uint32_t count;
-    bool are_acceptors; /* the sentinels store the registers themselves, so a majority is needed */
+    bool are_acceptors;          /* the sentinels store the registers themselves, so a majority is needed */
+    struct sentinel_clone clone; /* a clone that is running */
 };
 
 /* Returns an earlier entry whose address leads to the same sentinel as `peer`, or NULL if there is none. */

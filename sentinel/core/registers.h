@@ -22,6 +22,8 @@
 
 enum { REGISTER_CALL_MS = 1000, REGISTER_CHANGE_MS = 30000 };
 
+#define REGISTERS_CLONE_REMEDY "stop the clone and empty its directory; to use it, start it and run `kv sentinel add`"
+
 struct registers;
 
 /* If rc is 0, `value` is the register's value, after the swap if that was applied. Otherwise `reason` is an error
@@ -65,6 +67,9 @@ struct registers {
      * not a member, or its disk is full. "" if it is healthy. */
     char last_error[ERROR_TEXT_BYTES];
     bool has_missing_members; /* a member does not reply at its listed address */
+    /* If not "", this sentinel runs on a copy of the directory of the member at this address. All calls then fail, and
+     * the caller must not use `serve`. */
+    char clone_of[MEMBER_ADDRESS_BYTES];
 };
 
 #endif

@@ -7,7 +7,12 @@
 int vote_request_encode(struct buf *out, const struct vote_request *request)
 {
     int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, request->epoch);
-    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(request->name));
+    if (rc == 0)
+        rc = peer_codec_put_bytes(out, bytes_of(request->name));
+    if (rc < 0 || !request->clone.original[0])
+        return rc;
+    rc = peer_codec_put_bytes(out, bytes_of(request->clone.original));
+    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(request->clone.address));
 }
 
 int vote_request_decode(struct bytes bytes, struct vote_request *ret_request)
@@ -15,6 +20,11 @@ int vote_request_decode(struct bytes bytes, struct vote_request *ret_request)
     struct decode decode = peer_codec_begin(bytes);
     ret_request->epoch = decode_varint(&decode);
     peer_codec_get_text(&decode, ret_request->name, sizeof ret_request->name);
+    ret_request->clone = (struct sentinel_clone){0};
+    if (peer_codec_has_more(&decode)) {
+        peer_codec_get_text(&decode, ret_request->clone.original, MEMBER_ADDRESS_BYTES);
+        peer_codec_get_text(&decode, ret_request->clone.address, MEMBER_ADDRESS_BYTES);
+    }
     return peer_codec_end(&decode);
 }
 

@@ -8,11 +8,18 @@
 #include "kvcore/tls/link.h"
 #include "kvcore/topology/membership.h"
 
+/* A sentinel that runs on a copy of a running member's directory. Both addresses are "" for none. */
+struct sentinel_clone {
+    char original[MEMBER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES]; /* HOST:PORT; in a request also ":PORT", for the request's source host */
+};
+
 /* Asks whether the receiver considers the primary of this shard and epoch down. With an empty name, the request is a
  * ping. */
 struct vote_request {
     char name[REGISTER_NAME_BYTES];
     uint64_t epoch;
+    struct sentinel_clone clone; /* set in a clone's pings */
 };
 
 struct vote_reply {

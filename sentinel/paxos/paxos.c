@@ -107,6 +107,8 @@ static int handle_request(struct paxos *paxos, struct bytes bytes, struct paxos_
     if (rc < 0)
         return rc;
     paxos_acceptor_handle(&paxos->acceptor, &request, ret_reply);
+    if (request.kind == PAXOS_HELLO)
+        ret_reply->ballot.run = paxos->ballot.run;
     if (request.kind == PAXOS_HELLO && !paxos->members->registers_id)
         ret_reply->configured = paxos_addresses_hash(&paxos->configured);
     start_saves(paxos);
@@ -136,6 +138,7 @@ static void dispatch_reply(struct paxos *paxos, const struct paxos_message *repl
         paxos_learn(paxos, &reply->members);
     record_contact(paxos, reply);
     if (reply->kind == PAXOS_HELLO) {
+        paxos_clone_handle_reply(paxos, reply);
         paxos_bootstrap_handle_reply(paxos, reply);
         paxos_locate_handle_reply(paxos, reply);
     }
@@ -294,6 +297,7 @@ int paxos_new(struct paxos_host *host, struct disk *disk, const struct sentinel_
         free(paxos);
         return rc;
     }
+    paxos_clone_init(paxos);
     publish_state(paxos);
     paxos->is_ticking = false;
     *ret_paxos = paxos;

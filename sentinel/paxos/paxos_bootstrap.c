@@ -93,6 +93,7 @@ static void start_ping_round(struct paxos *paxos)
     memset(bootstrap->ids, 0, sizeof bootstrap->ids);
     memset(bootstrap->rejections, 0, sizeof bootstrap->rejections);
     paxos_acceptor_retry(&paxos->acceptor);
+    paxos_clone_start_round(paxos);
     paxos_locate_start_round(paxos);
     ping_all(paxos);
 }

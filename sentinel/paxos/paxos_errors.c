@@ -32,7 +32,7 @@ int paxos_errors_describe_failure(const struct paxos *paxos, uint64_t serial, st
 {
     const struct sentinel_list *list = &paxos->members->list;
     const char *separator = ": ";
-    if (!paxos->members->registers_id) {
+    if (!paxos->members->registers_id || paxos->registers.clone_of[0]) {
         paxos_errors_describe_state(paxos, errmsg);
         return -ETIMEDOUT;
     }
@@ -66,6 +66,9 @@ void paxos_errors_describe_state(const struct paxos *paxos, struct errmsg *errms
         errmsg_append(errmsg, "the registers are not bootstrapped yet: %s", bootstrap->blocked_reason.text);
     else if (paxos->disk_monitor.health == DISK_HUNG)
         errmsg_append(errmsg, "this sentinel's disk is hung, so it cannot vote; repair the disk");
+    else if (paxos->registers.clone_of[0])
+        errmsg_append(errmsg, "this sentinel is a clone of %s, and does not vote: " REGISTERS_CLONE_REMEDY,
+                      paxos->registers.clone_of);
     else if (paxos->acceptor.disk_error)
         errmsg_append(errmsg, "this sentinel cannot write to its directory: %s; free space or repair the disk",
                       error_text(paxos->acceptor.disk_error));

@@ -45,6 +45,13 @@ struct paxos_search {
     int64_t tick_ms, retry_ms;   /* when to probe next, and when to retry updating the list */
 };
 
+/* State of the check whether another process has this sentinel's identity. */
+struct paxos_clone_check {
+    bool is_unverified;        /* requests to the own acceptor go to its listed address */
+    int64_t deadline_ms;       /* when that ends without a reply; 0 before the first tick */
+    uint64_t verified_version; /* the last member list whose address has led to this process */
+};
+
 struct paxos_watch {
     LIST_ENTRY(paxos_watch) list;
     char name[REGISTER_NAME_BYTES];
@@ -65,6 +72,7 @@ struct paxos {
     struct paxos_contact contacts[SENTINELS_MAX];
     struct paxos_bootstrap bootstrap;
     struct paxos_search search;
+    struct paxos_clone_check clone_check;
     struct paxos_reconfig *reconfig; /* NULL if none is in progress */
     TAILQ_HEAD(, paxos_round) rounds;
     LIST_HEAD(, paxos_watch) watches;
@@ -109,6 +117,14 @@ void paxos_proposer_close(struct paxos *paxos);
 /* paxos_bootstrap.c */
 void paxos_bootstrap_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
 void paxos_bootstrap_tick(struct paxos *paxos);
+
+/* paxos_clone.c */
+/* Call this once the acceptor is loaded. */
+void paxos_clone_init(struct paxos *paxos);
+/* Called at the start of each ping round. */
+void paxos_clone_start_round(struct paxos *paxos);
+/* Handles a reply to PAXOS_HELLO. */
+void paxos_clone_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
 
 /* paxos_locate.c */
 /* Returns the member list with the discovered addresses of members that have moved. */

@@ -42,7 +42,8 @@ struct paxos_message {
     char address[MEMBER_ADDRESS_BYTES]; /* HELLO: the address that the request was sent to */
     struct paxos_members members;       /* the sender's member list */
     char name[REGISTER_NAME_BYTES];
-    struct paxos_ballot ballot;  /* in a request the round's ballot, in a reply the promised ballot */
+    /* In a request the round's ballot, in a reply the promised ballot. HELLO returns the replier's `run`. */
+    struct paxos_ballot ballot;
     bool may_create;             /* PREPARE: set for a swap, to which REGISTERS_MAX applies */
     struct register_value value; /* proposed or accepted value; in a NAMES reply, the encoded names */
     /* Set only in replies: */

@@ -18,12 +18,14 @@ static void queue_local_request(struct paxos *paxos, struct bytes request)
 void paxos_send(struct paxos *paxos, const char *address, uint64_t addressee, struct paxos_message *request)
 {
     struct buf bytes = {0};
+    if (paxos->registers.clone_of[0])
+        return;
     request->addressee = addressee;
     request->members = *paxos->members;
     if (request->kind == PAXOS_HELLO)
         snprintf(request->address, sizeof request->address, "%s", address);
     int rc = paxos_message_encode(&bytes, request);
-    if (rc == 0 && addressee == paxos->acceptor.id)
+    if (rc == 0 && addressee == paxos->acceptor.id && !paxos->clone_check.is_unverified)
         queue_local_request(paxos, buf_bytes(&bytes));
     else if (rc == 0)
         paxos->host->send(paxos->host, address, buf_bytes(&bytes));

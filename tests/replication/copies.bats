@@ -295,3 +295,21 @@ replace_log_by_snapshots() {
     wait_until in_sync a b
     is value on a get key
 }
+
+@test "a clone of a sentinel is reported, and does not replace a lost sentinel's vote" {
+    is_long
+    start_monitored_shard
+    kill_node s3
+    rm -r "$T/s3"
+    kill -STOP "${NODE_PID[s1]}"
+    for name in s3 s4; do cp -a "$T/s1" "$T/$name"; done
+    kill -CONT "${NODE_PID[s1]}"
+    configure_sentinel s4
+    start_sentinel s4
+    wait_until sentinel_reports s2 advice "sentinel at $(address_of s4) is a clone of $(address_of s1)"
+    start_sentinel s3
+    wait_until sentinel_reports s2 advice "$(address_of s3) .*this sentinel is a clone of $(address_of s1)"
+    wait_until sentinel_reports s2 advice '2 of 3 sentinels are available'
+    kill_node a
+    kv -s "$SENTINEL_STORE" set key value
+}

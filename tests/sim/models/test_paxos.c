@@ -660,6 +660,54 @@ static void truncated_messages_are_rejected_and_corrupt_ones_do_no_harm(void **s
     buf_close(&captured);
 }
 
+/* Starts D on a copy of A's disk. */
+static void start_clone(void)
+{
+    disk_free(sim.machines[D].disk);
+    sim.machines[D].disk = disk_sim_clone(sim.machines[A].disk);
+    start(D);
+}
+
+static void a_clone_does_not_vote_and_a_restarted_original_does(void **state)
+{
+    (void)state;
+    bootstrap(3);
+    stop_machine(C);
+    start_clone();
+    struct outcome outcome = swap(D, "r", 0);
+    assert_contains(outcome.text, "is a clone of a:1");
+    assert_null(paxos_acceptor_find(&sim.machines[D].paxos->acceptor, "r"));
+    stop_machine(A);
+    assert_int_equal(swap(D, "r", 0).rc, -ETIMEDOUT);
+    start(A);
+    assert_int_equal(swap(A, "r", 0).request, 100 + A);
+}
+
+static void a_clone_is_detected_when_it_first_reaches_the_original(void **state)
+{
+    (void)state;
+    bootstrap(3);
+    paxos_sim_split(&sim, 1u << D);
+    start_clone();
+    paxos_sim_run(&sim, 3 * PAXOS_PING_MS);
+    paxos_sim_split(&sim, 0);
+    paxos_sim_run(&sim, PAXOS_PING_MS + SOON_MS);
+    assert_string_equal(at(D)->clone_of, "a:1");
+    assert_string_equal(at(A)->clone_of, "");
+}
+
+static void a_member_that_cannot_reach_its_own_address_votes_after_a_delay(void **state)
+{
+    (void)state;
+    bootstrap(3);
+    stop_machine(C);
+    stop_machine(A);
+    sim.cut[A][A] = true;
+    start(A);
+    paxos_sim_run(&sim, PAXOS_PING_MS);
+    assert_int_equal(swap(A, "r", 0).rc, 0);
+}
+
 #define TEST(test) cmocka_unit_test_teardown(test, end)
 
 int main(void)
@@ -686,6 +734,9 @@ int main(void)
         TEST(a_reconfiguration_that_loses_its_majority_fails_and_can_be_retried),
         TEST(a_reconfiguration_fails_if_the_stored_list_is_missing),
         TEST(an_unsafe_reconfiguration_is_rejected),
+        TEST(a_clone_does_not_vote_and_a_restarted_original_does),
+        TEST(a_clone_is_detected_when_it_first_reaches_the_original),
+        TEST(a_member_that_cannot_reach_its_own_address_votes_after_a_delay),
         TEST(an_eighth_member_is_rejected),
         cmocka_unit_test(each_disk_call_may_fail),
         TEST(a_corrupt_file_prevents_the_start),
