@@ -65,21 +65,22 @@ static void monitor_shard(struct sentinel *sentinel, const struct map_shard *sha
     if (!io && monitor_io_add(sentinel, &settings) < 0)
         log_warning("cannot monitor %s: %s", settings.name, error_text(-ENOMEM));
     io = io ? io : find_monitor(sentinel, &settings);
-    if (!io || !io->settings.is_discovered)
+    if (!io)
         return;
-    monitor_io_reconfigure(io, &settings);
-    io->is_in_map = true;
+    if (io->settings.is_discovered)
+        monitor_io_reconfigure(io, &settings);
+    io->monitor.map_entry = (struct monitor_map_entry){sentinel->discovery.map->cluster, shard->number};
 }
 
 static void sync_monitors(struct sentinel *sentinel)
 {
     const struct slot_map *map = sentinel->discovery.map;
     for (uint32_t i = 0; i < sentinel->monitor_count; i++)
-        sentinel->monitors[i]->is_in_map = false;
+        sentinel->monitors[i]->monitor.map_entry = (struct monitor_map_entry){0};
     for (uint32_t i = 0; map && i < map->shard_count; i++)
         monitor_shard(sentinel, &map->shards[i]);
     for (uint32_t i = 0; i < sentinel->monitor_count; i++)
-        if (sentinel->monitors[i]->settings.is_discovered && !sentinel->monitors[i]->is_in_map)
+        if (sentinel->monitors[i]->settings.is_discovered && !sentinel->monitors[i]->monitor.map_entry.number)
             monitor_io_retire(sentinel->monitors[i]);
 }
 

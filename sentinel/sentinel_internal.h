@@ -21,7 +21,6 @@ struct monitor_io {
     uv_timer_t timer;
     struct failover_counts counts;
     bool is_retired; /* the shard has left the slot map, so the monitor is stopped and hidden */
-    bool is_in_map;  /* scratch flag for discovery.c */
     /* What subscribers were last told about the primary: */
     char published_primary[MEMBER_ADDRESS_BYTES];
     bool is_published_down;

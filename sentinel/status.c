@@ -62,6 +62,10 @@ static void add_nodes(const struct monitor *monitor, struct kv_fields *fields)
         fields_text(fields, "state", "%s", state_of_node(monitor, i, is_primary, now_ms));
         fields_number(fields, "in_sync", config->members[i].in_sync);
         fields_text(fields, "note", "%s", monitor_is_responsive(monitor, i, now_ms) ? "" : node->last_error);
+        if (monitor->map_entry.cluster)
+            fields_number(fields, "in_cluster", 1);
+        if (monitor_is_other_store(monitor, node))
+            fields_number(fields, "other_store", 1);
         if (node->last.node != config->members[i].node)
             continue;
         fields_number(fields, "index", node->last.tail.index);

@@ -255,13 +255,16 @@ static const struct command commands[] = {
      "Fails if the primary still responds, or if acknowledged writes could be lost.\n\n"
      "  --force    accept the loss of acknowledged writes\n\n" NODE_HELP,
      run_promote},
-    {"sentinel", "[status|events|check|failover|add|remove|release] [ARGUMENTS]", "Inspect and manage the sentinels",
+    {"sentinel", "[status|events|check|failover|add|remove|adopt|release] [ARGUMENTS]",
+     "Inspect and manage the sentinels",
      "  status [NAME]              show the shards, their nodes and the sentinels (the default)\n"
      "  events [--follow] [NAME]   show recent events and their causes; with -f or --follow, wait for more\n"
      "  check [NAME]               check that the next failure would be survived; exit code 1 if not\n"
      "  failover [NAME [NODE]]     switch the primary role to a replica, like kv failover\n"
      "  add ADDRESS                add a running sentinel\n"
      "  remove ADDRESS             remove a sentinel\n"
+     "  adopt [--force] [NAME]     abandon a shard whose data is lost, and monitor the new one at its addresses;\n"
+     "                             with --force, even if a former member does not reply\n"
      "  release [--force]          detach a shard from permanently lost sentinels, and make the node that -s names\n"
      "                             its primary; with --force, even if acknowledged writes could be lost\n\n"
      "-s names the sentinels (kv+sentinel://HOST,HOST,HOST, optionally with /NAME), or with kv:// one sentinel or\n"

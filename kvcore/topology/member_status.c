@@ -50,7 +50,9 @@ int member_status_encode(struct buf *out, const struct member_status *status)
         rc = PEER_CODEC_PUT(out, status->used_bytes, status->max_bytes, status->max_is_derived);
     if (rc == 0)
         rc = peer_codec_put_expiry(out, status->tls_expiry);
-    return rc < 0 ? rc : PEER_CODEC_PUT(out, status->disk_health, status->is_busy, status->is_synced);
+    if (rc == 0)
+        rc = PEER_CODEC_PUT(out, status->disk_health, status->is_busy, status->is_synced);
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, status->cluster, status->shard_number);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -88,5 +90,8 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
     ret_status->disk_health = (enum disk_health)decode_varint_to(&decode, DISK_HUNG);
     ret_status->is_busy = decode_varint_to(&decode, 1);
     ret_status->is_synced = decode_varint_to(&decode, 1);
+    ret_status->reports_store = true;
+    ret_status->cluster = decode_varint(&decode);
+    ret_status->shard_number = (uint32_t)decode_varint_to(&decode, UINT32_MAX);
     return peer_codec_end(&decode);
 }

@@ -54,6 +54,9 @@ struct member_status {
     enum disk_health disk_health;
     bool is_busy;   /* its next step waits only for a sync: its own, a replica's or the register's */
     bool is_synced; /* its log is durable up to `tail` */
+    bool reports_store;    /* false from a release that does not send the following fields */
+    uint64_t cluster;      /* the cluster that its data belongs to; 0 for none, and while it is loading */
+    uint32_t shard_number; /* its shard's number in that cluster */
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

@@ -220,6 +220,9 @@ static void on_status_request(struct replication *replication, struct conn *conn
     status.max_is_derived = !replication->engine->memory.is_configured;
     status.tls_expiry = tls_expiry_earlier(replication->server.tls_expiry(replication->server.user),
                                            tls_expiry_of(replication->options.login.tls));
+    const struct slot_ownership *ownership = &replication->engine->store.state.ownership;
+    status.cluster = !status.is_loading && ownership->map ? ownership->map->cluster : 0;
+    status.shard_number = status.cluster ? ownership->number : 0;
     replication_local_address(replication, conn, status.address);
     int rc = member_status_encode(&bytes, &status);
     struct bytes piece = buf_bytes(&bytes);

@@ -94,7 +94,8 @@ void register_client_swap(struct register_client *client, const struct membershi
 static const char *check_value(const struct membership *own, const struct membership *value)
 {
     if (!value->shard && value->config.version > own->config.version)
-        return "`kv cluster add --force` has discarded this shard's data; start this node with an empty directory";
+        return "`kv cluster add --force` or `kv sentinel adopt` has discarded this shard's data; start this node with "
+               "an empty directory";
     if (value->shard != own->shard || value->config.version < own->group.since)
         return "their register does not hold this shard; `kv sentinel status` says why";
     return NULL;

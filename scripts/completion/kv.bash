@@ -53,8 +53,8 @@ _kv_sentinel() {
     local word args=() table column=1
     for word in "${@:1:$#-1}"; do [[ $word == -* ]] || args+=("$word"); done
     case ${#args[@]}:${args[0]:-} in
-    0:) echo status events check failover add remove release && return ;;
-    1:status | 1:events | 1:check | 1:failover) table='^SHARD +STATE' ;;
+    0:) echo status events check failover add remove adopt release && return ;;
+    1:status | 1:events | 1:check | 1:failover | 1:adopt) table='^SHARD +STATE' ;;
     2:failover) table='^SHARD +NODE' column=2 ;;
     1:remove) table='^SENTINEL' ;;
     *) return ;;

@@ -57,7 +57,8 @@ bool monitor_is_inactive(const struct monitor *monitor)
     if (!monitor->settings->is_discovered || monitor_has_membership(monitor))
         return false;
     for (uint32_t i = 0; i < monitor->node_count; i++)
-        if (monitor->nodes[i].last.shard && !monitor->nodes[i].last.is_foreign)
+        if (monitor->nodes[i].last.shard && !monitor->nodes[i].last.is_foreign &&
+            monitor_matches_map(monitor, &monitor->nodes[i].last))
             return false;
     return true;
 }
@@ -65,7 +66,8 @@ bool monitor_is_inactive(const struct monitor *monitor)
 const char *monitor_client_address(const struct monitor *monitor)
 {
     for (uint32_t i = 0; monitor_is_inactive(monitor) && i < monitor->node_count; i++)
-        if (monitor->nodes[i].last_recv_ms && !monitor->nodes[i].last_error[0])
+        if (monitor->nodes[i].last_recv_ms && !monitor->nodes[i].last_error[0] &&
+            !monitor_is_other_store(monitor, &monitor->nodes[i]))
             return monitor->nodes[i].address;
     return monitor_primary(monitor);
 }
@@ -141,6 +143,10 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
                                 .register_unreachable = status->register_unreachable,
                                 .is_unmonitored = !group->registers_id,
                                 .is_foreign = group->registers_id && !is_ours,
+                                .is_loading = status->is_loading,
+                                .reports_store = status->reports_store,
+                                .cluster = status->cluster,
+                                .shard_number = status->shard_number,
                                 .promised = status->promised,
                                 .tail = status->tail,
                                 .priority = status->priority,
@@ -187,7 +193,8 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
                                        const struct member_status *status, int64_t now_ms)
 {
     const struct shard_config *config = &monitor->membership.config;
-    monitor_check_membership(monitor, &status->membership, now_ms);
+    const struct node_status summary = summarize_status(monitor, status);
+    monitor_check_membership(monitor, &summary, &status->membership, now_ms);
     struct monitor_node *node = find_responder(monitor, address, status->node);
     if (!node)
         return NULL;
@@ -195,7 +202,7 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
         node->same_since_ms = now_ms;
     node->last_recv_ms = now_ms;
     node->last_error[0] = '\0';
-    node->last = summarize_status(monitor, status);
+    node->last = summary;
     uint32_t at = (uint32_t)(node - monitor->nodes);
     monitor_collect_addresses(monitor, status, now_ms);
     if (at >= config->count || config->members[at].node != status->node || !monitor_is_ours(monitor, &node->last)) {
@@ -353,7 +360,7 @@ static int64_t period_of(const struct monitor *monitor, uint32_t i, int64_t now_
     if (monitor->phase == MONITOR_PREPARE && (!monitor->nodes[i].promise.is_given || monitor->nodes[i].last.is_busy))
         return fast_poll_ms(monitor, now_ms);
     if (!monitor_has_membership(monitor))
-        return monitor_is_inactive(monitor) ? SLOW_MS : probe_ms(monitor);
+        return probe_ms(monitor);
     if (i != monitor_primary_index(monitor))
         return SLOW_MS;
     return monitor->has_served || monitor->phase != MONITOR_IDLE ? probe_ms(monitor) : FAST_POLL_MS;

@@ -28,7 +28,8 @@
  * Enrollment: while the register is empty, the monitor probes the configured nodes and invites their primary. The
  * primary creates a single membership that names this sentinel group, and the monitor stores it in the register
  * (replica/member/member.h). A tombstone (kvcore/topology/membership.h) counts as empty, but prevents any older
- * membership from being accepted.
+ * membership from being accepted. Only an operator writes a tombstone: another shard at the members' addresses may be
+ * the same machines without their volumes. In a cluster, only a node that has joined as this shard is invited.
  *
  * Address changes: the primary writes its replicas' addresses into the membership. While no primary serves, or if the
  * primary itself has moved, a sentinel does so (monitor_locate.c).
@@ -54,6 +55,9 @@ struct node_status {
     enum disk_health disk_health;
     bool is_unmonitored; /* no sentinels monitor the node's shard */
     bool is_foreign;     /* other sentinels monitor it, or these do under another name */
+    bool is_loading, reports_store;
+    uint64_t cluster;
+    uint32_t shard_number;
     uint64_t promised;
     struct log_position tail;
     uint32_t priority, min_in_sync;
@@ -85,6 +89,12 @@ struct monitor_node {
     bool is_seed; /* the candidate comes only from the settings, where it may be an alias for any member */
 };
 
+/* The shard's entry in the slot map. Zeroed if the shard is not in a cluster. */
+struct monitor_map_entry {
+    uint64_t cluster;
+    uint32_t number;
+};
+
 struct monitor_vote {
     uint64_t sentinel;
     int64_t given_ms;
@@ -100,6 +110,7 @@ struct monitor {
     void *user;
     struct sentinel_group group;  /* this sentinel's group; `since` is unused */
     struct membership membership; /* the newest value that the register is known to have held; version 0 if none */
+    struct monitor_map_entry map_entry; /* set by the caller */
     enum monitor_phase phase;
     struct monitor_node nodes[MONITOR_NODES_MAX]; /* the members come first, in the order of the membership */
     uint32_t node_count;
@@ -186,11 +197,13 @@ static inline bool monitor_considers_down(const struct monitor *monitor, uint64_
 /* Returns the primary's address if it is serving, or else "". */
 const char *monitor_primary(const struct monitor *monitor);
 /* Returns whether there is nothing to monitor: a shard of a cluster may be a single node, or be monitored under another
- * name. An inactive monitor probes rarely and reports no problems. */
+ * name. An inactive monitor reports no problems. */
 bool monitor_is_inactive(const struct monitor *monitor);
 /* Returns the address to redirect clients to: the serving primary, or for an inactive monitor any node that replies.
  * Returns "" if there is none. */
 const char *monitor_client_address(const struct monitor *monitor);
+/* Returns whether a node that does not belong to the shard replies at this address. */
+bool monitor_is_other_store(const struct monitor *monitor, const struct monitor_node *node);
 /* Returns how many sentinels must consider the primary down before a failover. */
 uint32_t monitor_quorum(const struct monitor *monitor);
 /* Returns whether config.members[i] has recently replied at its address with its own node id. */

@@ -41,7 +41,10 @@ void monitor_locate_members(struct monitor *monitor, int64_t now_ms);
 /* Adopts a membership that the register has held, if it is newer than the current one. */
 void monitor_learn(struct monitor *monitor, const struct membership *membership, int64_t now_ms);
 /* Handles the membership in a node's status reply, which may be newer or ready for enrollment. */
-void monitor_check_membership(struct monitor *monitor, const struct membership *membership, int64_t now_ms);
+void monitor_check_membership(struct monitor *monitor, const struct node_status *status,
+                              const struct membership *membership, int64_t now_ms);
+/* Returns false if the shard is in a cluster, and the node reports that it has not joined as this shard. */
+bool monitor_matches_map(const struct monitor *monitor, const struct node_status *status);
 /* Appends a node. The array must not be full. */
 struct monitor_node *monitor_add_node(struct monitor *monitor, const char *address);
 /* Returns whether nodes[i] is the primary that should be invited to enroll its shard. */

@@ -79,31 +79,37 @@ void monitor_learn(struct monitor *monitor, const struct membership *membership,
     }
 }
 
-/* Returns whether every member's address now leads to a member of another shard, which means that the store was
- * re-created. */
-static bool is_shard_replaced(const struct monitor *monitor)
+bool monitor_matches_map(const struct monitor *monitor, const struct node_status *status)
 {
-    for (uint32_t i = 0; i < monitor->membership.config.count; i++) {
-        const struct monitor_node *node = &monitor->nodes[i];
-        if (node->last_error[0] || !node->last.shard || node->last.shard == monitor->membership.shard)
-            return false;
-    }
-    return true;
+    const struct monitor_map_entry *entry = &monitor->map_entry;
+    return !entry->cluster || !status->reports_store ||
+           (status->cluster == entry->cluster && status->shard_number == entry->number);
 }
 
-/* Returns whether a shard in this epoch may be enrolled. The shard that is already in the register may enroll again in
- * a later epoch, after the operator has released it. */
-static bool can_enroll(const struct monitor *monitor, uint64_t shard, uint64_t epoch)
+bool monitor_is_other_store(const struct monitor *monitor, const struct monitor_node *node)
 {
-    if (!monitor->has_read || !shard)
+    if (!node->last_recv_ms || node->last_error[0] || node->last.is_loading)
         return false;
-    return shard == monitor->membership.shard ? epoch > monitor->membership.config.epoch : is_shard_replaced(monitor);
+    return monitor_has_membership(monitor) ? node->last.shard != monitor->membership.shard
+                                           : !monitor_matches_map(monitor, &node->last);
 }
 
-void monitor_check_membership(struct monitor *monitor, const struct membership *membership, int64_t now_ms)
+/* Returns whether the node's shard may be enrolled. The shard that is already in the register may enroll again in a
+ * later epoch, after the operator has released it. */
+static bool can_enroll(const struct monitor *monitor, const struct node_status *status)
+{
+    if (!monitor->has_read || !status->shard)
+        return false;
+    if (!monitor_has_membership(monitor))
+        return monitor_matches_map(monitor, status);
+    return status->shard == monitor->membership.shard && status->epoch > monitor->membership.config.epoch;
+}
+
+void monitor_check_membership(struct monitor *monitor, const struct node_status *status,
+                              const struct membership *membership, int64_t now_ms)
 {
     const struct sentinel_group *group = &membership->group;
-    bool is_enrollable = can_enroll(monitor, membership->shard, membership->config.epoch);
+    bool is_enrollable = can_enroll(monitor, status);
     if (!group->registers_id && is_enrollable)
         add_primary(monitor, membership);
     if (!group->registers_id || group->registers_id != monitor->group.registers_id ||
@@ -123,8 +129,7 @@ bool monitor_should_invite(const struct monitor *monitor, uint32_t i)
 {
     for (uint32_t at = 0; at <= i; at++) {
         const struct monitor_node *node = &monitor->nodes[at];
-        if (!node->last_error[0] && node->last.is_serving && !node->last.is_foreign &&
-            can_enroll(monitor, node->last.shard, node->last.epoch))
+        if (!node->last_error[0] && node->last.is_serving && !node->last.is_foreign && can_enroll(monitor, &node->last))
             return at == i && node->last.is_unmonitored;
     }
     return false;

@@ -99,7 +99,7 @@ static const char *describe_node(const struct monitor *monitor, const struct mon
         return monitor_has_membership(monitor) ? "it is loading its data, has lost it, or has left the shard"
                                                : "it is a standalone node, or is loading its data";
     if (monitor_has_membership(monitor) && node->last.shard != monitor->membership.shard)
-        return "it now belongs to another shard; monitor that under another name";
+        return "a node of another shard has its address";
     if (node->last.register_unreachable)
         return "it cannot reach the sentinels";
     return node->last.is_serving ? "no reply" : "it replies but does not serve";
@@ -156,8 +156,33 @@ static void describe_stall(const struct monitor *monitor, struct errmsg *reason,
     errmsg_append(reason, "%s`kv -s kv://NODE promote`", missing ? ", or " : "");
 }
 
+/* Returns a member's address at which another store replies. Returns NULL if there is none, or if a member replies. */
+static const char *find_replaced(const struct monitor *monitor, int64_t now_ms)
+{
+    const char *address = NULL;
+    for (uint32_t i = 0; i < monitor->node_count; i++) {
+        const struct monitor_node *node = &monitor->nodes[i];
+        bool is_other = monitor_is_other_store(monitor, node);
+        if (!is_other && monitor_has_replied(node, now_ms))
+            return NULL;
+        if (is_other && !address && i < monitor->membership.config.count)
+            address = node->address;
+    }
+    return address;
+}
+
+static void describe_replaced(const struct monitor *monitor, const char *address, struct errmsg *reason)
+{
+    errmsg_append(reason, "another store is at %s: start the members with their data, or abandon it with ", address);
+    if (monitor->map_entry.cluster)
+        errmsg_append(reason, "`kv cluster add --force %s`", address);
+    else
+        errmsg_append(reason, "`kv sentinel adopt %s`", monitor->settings->name);
+}
+
 static void build_blocked_reason(const struct monitor *monitor, uint32_t votes, int64_t now_ms, struct errmsg *reason)
 {
+    const char *replaced = find_replaced(monitor, now_ms);
     if (monitor->register_error[0])
         errmsg_append(reason, "%s", monitor->register_error);
     else if (monitor->is_behind)
@@ -167,6 +192,8 @@ static void build_blocked_reason(const struct monitor *monitor, uint32_t votes, 
         describe_search(monitor, reason);
     else if (monitor->phase == MONITOR_IDLE || now_ms - monitor->suspected_ms < BLOCKED_AFTER_MS)
         return;
+    else if (replaced)
+        describe_replaced(monitor, replaced, reason);
     else if (votes < monitor_quorum(monitor))
         errmsg_append(reason,
                       "%u of %u sentinels consider the primary down, and the quorum is %u; see `kv sentinel status`",

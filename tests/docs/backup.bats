@@ -33,6 +33,7 @@ kv_by_names() {
             for host in ${hosts//,/ }; do word+=$(address_of "$host"),; done
         fi
         [ "$word" != a:27400 ] || word=$SENTINEL_OF_A
+        [[ $word != kv+sentinel://* ]] || word=$SENTINEL_STORE
         words+=("${word%,}")
     done
     kv "${words[@]}"

@@ -237,7 +237,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v store get key
 }
 
-@test "a store that is recreated at the same addresses is monitored under the same name" {
+@test "a store that is recreated at the same addresses can be adopted under the same name" {
     is_long
     start_monitored_shard
     for name in a b c; do pause $name; done
@@ -249,6 +249,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_node b --replica-of "$(address_of a)"
     start_node c --replica-of "$(address_of a)"
     wait_until in_sync a b c
+    wait_until kv -s "$SENTINEL_STORE" sentinel adopt
     wait_until shard_is_healthy 3 s1 s2 s3
     store set key v
     kill_node a

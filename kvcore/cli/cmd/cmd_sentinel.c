@@ -182,7 +182,7 @@ int run_sentinel(struct cli *cli, int argc, char **argv)
         command_run *run;
     } verbs[] = {{"status", run_status},       {"events", run_events}, {"check", run_health_check},
                  {"failover", run_switchover}, {"add", run_add},       {"remove", run_remove},
-                 {"release", run_release}};
+                 {"release", run_release},     {"adopt", run_adopt}};
     int at = 1;
     while (at < argc && argv[at][0] == '-') /* no option takes a value */
         at++;

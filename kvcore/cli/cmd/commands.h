@@ -39,7 +39,7 @@ command_run run_replicas, run_replicaof, run_failover, run_forget, run_promote, 
 /* Sends an admin request and prints its text reply. Returns an exit code. */
 int run_admin_request(struct cli *cli, const struct kv_request *request);
 /* cmd_sentinel.c, cmd_sentinel_events.c */
-command_run run_sentinel, run_events;
+command_run run_sentinel, run_events, run_adopt;
 /* cmd_disk.c */
 command_run run_snapshot, run_sync;
 /* cmd_users.c */

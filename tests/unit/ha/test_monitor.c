@@ -127,6 +127,49 @@ static void discovered_shard_is_monitored_once_it_has_a_membership_without_senti
     assert_string_equal(f.monitor.blocked_reason, "");
 }
 
+static bool is_invited(int node)
+{
+    struct status_request request;
+    monitor_build_request(&f.monitor, (uint32_t)node, &request);
+    return request.invitation.since;
+}
+
+static void only_a_node_that_has_joined_as_this_shard_is_invited(void **state)
+{
+    (void)state;
+    monitor_init(&f.monitor, &settings, NULL, NULL, f.now_ms);
+    f.monitor.map_entry = (struct monitor_map_entry){.cluster = 2, .number = 2};
+    step();
+    monitor_on_register_value(&f.monitor, &(struct membership){0}, f.now_ms);
+    f.nodes[A].membership.group = (struct sentinel_group){0};
+    receive_status(A, 0);
+    assert_true(is_invited(A)); /* an older release does not report its cluster */
+    f.nodes[A].reports_store = true;
+    for (uint32_t i = 0; i < 9; i++) {
+        f.nodes[A].cluster = i / 3;
+        f.nodes[A].shard_number = i % 3;
+        receive_status(A, 0);
+        assert_int_equal(is_invited(A), i == 8);
+    }
+}
+
+static void another_shard_at_all_addresses_is_invited_only_after_a_tombstone(void **state)
+{
+    (void)state;
+    advance(1600);
+    for (int i = 0; i < NODES; i++) {
+        f.nodes[i].membership.shard++;
+        f.nodes[i].membership.group = (struct sentinel_group){0};
+        assert_null(strstr(f.monitor.blocked_reason, "adopt"));
+        receive_status(i, 0);
+    }
+    assert_false(is_invited(A));
+    assert_non_null(strstr(f.monitor.blocked_reason, "`kv sentinel adopt cache`"));
+    membership_make_tombstone(&f.membership);
+    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
+    assert_true(is_invited(A));
+}
+
 /* --- failover --- */
 
 static void primary_is_considered_down_exactly_after_down_after(void **state)
@@ -483,6 +526,8 @@ int main(void)
 #define TEST(name) cmocka_unit_test_setup(name, set_up)
     const struct CMUnitTest tests[] = {
         TEST(discovered_shard_is_monitored_once_it_has_a_membership_without_sentinels),
+        TEST(only_a_node_that_has_joined_as_this_shard_is_invited),
+        TEST(another_shard_at_all_addresses_is_invited_only_after_a_tombstone),
         TEST(primary_is_considered_down_exactly_after_down_after),
         TEST(paused_sentinel_does_not_consider_the_primary_down),
         TEST(primary_of_another_epoch_is_considered_down),

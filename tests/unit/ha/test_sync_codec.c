@@ -109,11 +109,28 @@ static void status_request_and_member_status_round_trip(void **state)
     (void)state;
     struct status_request request = {9, 8, sample_membership(), sample_membership().group, ":1", "t:2", true},
                           request_to;
-    struct member_status status = {1,     10, ROLE_PRIMARY, true,
-                                   false, 4,  {2, 3},       sample_membership(),
-                                   7,     2,  true,         11,
-                                   12,    13, true,         "a:3",
-                                   14,    15, true,         {16, TLS_PART_AUTHORITY}},
+    struct member_status status = {1,
+                                   10,
+                                   ROLE_PRIMARY,
+                                   true,
+                                   false,
+                                   4,
+                                   {2, 3},
+                                   sample_membership(),
+                                   7,
+                                   2,
+                                   true,
+                                   11,
+                                   12,
+                                   13,
+                                   true,
+                                   "a:3",
+                                   14,
+                                   15,
+                                   true,
+                                   {16, TLS_PART_AUTHORITY},
+                                   .cluster = 17,
+                                   .shard_number = 18},
                          status_to;
     struct buf buf = {0};
     assert_int_equal(status_request_encode(&buf, &request), 0);
@@ -135,7 +152,8 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_string_equal(status_to.address, "a:3");
     assert_true(status_to.used_bytes == 14 && status_to.max_bytes == 15 && status_to.max_is_derived);
     assert_true(status_to.tls_expiry.at_s == 16 && status_to.tls_expiry.part == TLS_PART_AUTHORITY);
-    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 4);
+    assert_true(status_to.reports_store && status_to.cluster == 17 && status_to.shard_number == 18);
+    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 5);
 }
 
 static void invalid_membership_is_rejected(void **state)
