@@ -57,6 +57,15 @@ static struct monitor_io *find_monitor(const struct sentinel *sentinel, const st
     return NULL;
 }
 
+/* Only the first shard of a new cluster gets slots before it has joined. */
+static bool has_joined(const struct slot_map *map, const struct map_shard *shard)
+{
+    for (unsigned slot = 0; map->shard_count > 1 && slot < SLOTS; slot++)
+        if (map->owners[slot] == shard->number)
+            return true;
+    return false;
+}
+
 static void monitor_shard(struct sentinel *sentinel, const struct map_shard *shard)
 {
     struct monitor_settings settings;
@@ -69,7 +78,8 @@ static void monitor_shard(struct sentinel *sentinel, const struct map_shard *sha
         return;
     if (io->settings.is_discovered)
         monitor_io_reconfigure(io, &settings);
-    io->monitor.map_entry = (struct monitor_map_entry){sentinel->discovery.map->cluster, shard->number};
+    io->monitor.map_entry = (struct monitor_map_entry){sentinel->discovery.map->cluster, shard->number,
+                                                       has_joined(sentinel->discovery.map, shard)};
 }
 
 static void sync_monitors(struct sentinel *sentinel)

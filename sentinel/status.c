@@ -118,7 +118,7 @@ void status_add_rows(struct sentinel *sentinel, const struct kv_request *request
             continue;
         if (!only && monitor_is_inactive(monitor)) {
             if (request->op == KV_OP_ADVICE)
-                health_check_certificates(monitor, fields);
+                health_check_nodes(monitor, fields);
         } else if (request->op == KV_OP_SHARDS) {
             add_shard(monitor, fields);
         } else if (request->op == KV_OP_NODES) {

@@ -69,6 +69,8 @@ static const struct setting rows[] = {
     {"replica-of", SETTING_CUSTOM, FIELD(replica_of), .parse = parse_replica_of, .format = setting_format_string,
      .placeholder = "HOST:PORT,...",
      .help = "join the shard of these nodes, unless this node already belongs to a shard"},
+    {"shard-member", SETTING_TRISTATE, FIELD(shard_member),
+     .help = "this node belongs to a shard or cluster, so it never serves as an empty store by itself"},
     {"sub-replica", SETTING_BOOL, FIELD(sub_replica),
      .help = "serve reads only, replicating from exactly that node, even a replica, without joining its shard"},
     {"announce", SETTING_CUSTOM, FIELD(announce), .parse = parse_node, .format = setting_format_string,
@@ -224,6 +226,8 @@ int config_check(const struct config *config, struct errmsg *errmsg)
         rc = http_settings_check(&config->http, &config->auth, errmsg);
     if (rc == 0 && config->min_in_sync > 1)
         rc = check_log(config, "min-in-sync", errmsg);
+    if (rc == 0 && config->shard_member == TRISTATE_YES)
+        rc = check_log(config, "shard-member", errmsg);
     if (rc == 0 && config->replica_of[0])
         rc = check_log(config, "replica-of", errmsg);
     if (rc == 0 && config->replica_of[0])

@@ -28,6 +28,7 @@ struct config {
     char replica_of[REPLICA_OF_BYTES];   /* comma-separated HOST:PORT of a shard's members, or "" */
     enum tristate io_uring;              /* unless no, replies are sent through io_uring if it is available */
     enum tristate busy_poll;             /* unless no, the event loop polls briefly after a reply */
+    enum tristate shard_member;          /* whether a start without data means that a disk is missing */
     bool sub_replica;                    /* replicate from exactly that node, without joining its shard */
     char announce[MEMBER_ADDRESS_BYTES]; /* HOST:PORT at which peers reach this node; "" to use the observed address */
     uint32_t min_in_sync;                /* a primary rejects writes while fewer members are in sync */

@@ -287,6 +287,14 @@ static void on_replication_error(void *user, const char *text)
     daemon->stopping = true;
 }
 
+static bool has_fixed_port(const struct config *config)
+{
+    for (unsigned i = 0; i < config->listen_count; i++)
+        if (config->listen[i].port)
+            return true;
+    return false;
+}
+
 /* Opens replication, which lets the node be or become a member of a shard. */
 static int open_replication(struct kvcored *daemon, const struct config *config)
 {
@@ -302,6 +310,8 @@ static int open_replication(struct kvcored *daemon, const struct config *config)
         .replica_of = config->replica_of,
         .is_sub = config->sub_replica,
         .is_restored = config->restored,
+        .shard_member = config->shard_member,
+        .has_fixed_address = has_fixed_port(config),
         .announce = config->announce,
         .login = daemon->login,
         .min_in_sync = config->min_in_sync,

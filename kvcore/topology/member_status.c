@@ -13,7 +13,7 @@ int status_request_encode(struct buf *out, const struct status_request *request)
         rc = peer_codec_put_bytes(out, bytes_of(request->sender_address));
     if (rc == 0)
         rc = peer_codec_put_bytes(out, bytes_of(request->target_address));
-    return rc < 0 ? rc : PEER_CODEC_PUT(out, request->sender_is_serving);
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, request->sender_is_serving, request->expects_slot_owner);
 }
 
 int status_request_decode(struct bytes bytes, struct status_request *ret_request)
@@ -31,6 +31,7 @@ int status_request_decode(struct bytes bytes, struct status_request *ret_request
         peer_codec_get_text(&decode, ret_request->target_address, MEMBER_ADDRESS_BYTES);
     }
     ret_request->sender_is_serving = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
+    ret_request->expects_slot_owner = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     return peer_codec_end(&decode);
 }
 
@@ -52,7 +53,9 @@ int member_status_encode(struct buf *out, const struct member_status *status)
         rc = peer_codec_put_expiry(out, status->tls_expiry);
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, status->disk_health, status->is_busy, status->is_synced);
-    return rc < 0 ? rc : PEER_CODEC_PUT(out, status->cluster, status->shard_number);
+    return rc < 0 ? rc
+                  : PEER_CODEC_PUT(out, status->cluster, status->shard_number, status->is_shard_member,
+                                   status->empty_state);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -93,5 +96,7 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
     ret_status->reports_store = true;
     ret_status->cluster = decode_varint(&decode);
     ret_status->shard_number = (uint32_t)decode_varint_to(&decode, UINT32_MAX);
+    ret_status->is_shard_member = decode_varint_to(&decode, 1);
+    ret_status->empty_state = (enum empty_node_state)decode_varint_to(&decode, EMPTY_AWAITS_OPERATOR);
     return peer_codec_end(&decode);
 }

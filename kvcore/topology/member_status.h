@@ -13,6 +13,16 @@ enum shard_role { ROLE_NONE, ROLE_REPLICA, ROLE_PRIMARY };
 
 enum { SHARD_PRIORITY_DEFAULT = 100 };
 
+/* How often members and sentinels probe the address of a missing member, where an empty node may start. */
+enum { MISSING_MEMBER_PROBE_MS = 100 };
+
+/* What a node that has started without data waits for before it serves. The numbers are sent to peers. */
+enum empty_node_state {
+    EMPTY_NOT_WAITING,
+    EMPTY_AWAITS_POLL,     /* it holds requests briefly, in case a shard polls it as a member */
+    EMPTY_AWAITS_OPERATOR, /* shard-member is set: it may join a shard or cluster, but does not become a new store */
+};
+
 struct status_request {
     uint64_t epoch;               /* the epoch that the receiver should promise; 0 for none */
     uint64_t leaving_node;        /* id of a member that is leaving the shard; 0 for none */
@@ -24,6 +34,7 @@ struct status_request {
     char sender_address[MEMBER_ADDRESS_BYTES]; /* if the sender is a member: its HOST:PORT, or ":PORT" */
     char target_address[MEMBER_ADDRESS_BYTES]; /* if the sender is a sentinel: the address it sent this to */
     bool sender_is_serving;                    /* the sender is a serving primary */
+    bool expects_slot_owner; /* the sender is a sentinel, whose slot map has a shard with data at this address */
 };
 
 /* A member's own view of its state. */
@@ -52,11 +63,13 @@ struct member_status {
     struct tls_expiry tls_expiry;
     /* The state of its disk; all 0 from a release that does not send it: */
     enum disk_health disk_health;
-    bool is_busy;   /* its next step waits only for a sync: its own, a replica's or the register's */
-    bool is_synced; /* its log is durable up to `tail` */
+    bool is_busy;          /* its next step waits only for a sync: its own, a replica's or the register's */
+    bool is_synced;        /* its log is durable up to `tail` */
     bool reports_store;    /* false from a release that does not send the following fields */
     uint64_t cluster;      /* the cluster that its data belongs to; 0 for none, and while it is loading */
     uint32_t shard_number; /* its shard's number in that cluster */
+    bool is_shard_member;  /* its setting shard-member is yes */
+    enum empty_node_state empty_state;
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

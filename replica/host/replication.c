@@ -73,7 +73,7 @@ void replication_on_part_closed(void *user)
 static bool has_lease(void *user)
 {
     struct replication *replication = user;
-    bool is_valid = member_is_serving(&replication->member, clock_now_ms());
+    bool is_valid = !replication->suspension.hold_ticks && member_is_serving(&replication->member, clock_now_ms());
     replication->lease_expired |= !is_valid;
     return is_valid;
 }
@@ -331,6 +331,9 @@ static bool is_log_failing(struct replication *replication)
 static void on_tick(uv_timer_t *timer)
 {
     struct replication *replication = timer->data;
+    if (suspension_tick(&replication->suspension)) /* only a primary keeps the check that has held the requests */
+        replication->server.set_lease_check(replication->server.user,
+                                            member_is_primary(&replication->member) ? has_lease : NULL, replication);
     replication_poll_switchover(replication);
     replication_identify_expire(replication, clock_now_ms());
     replication_advance_leave(replication);
@@ -432,6 +435,17 @@ static int start_standalone(struct replication *replication)
     return 0;
 }
 
+static void start_suspension(struct replication *replication, bool has_shard)
+{
+    const struct empty_node_settings settings = {.shard_member = replication->options.shard_member,
+                                                 .has_seeds = replication->search.seed_count,
+                                                 .has_log = replication_aof_writer(replication),
+                                                 .has_fixed_address = replication->options.has_fixed_address};
+    suspension_start(&replication->suspension, has_shard, &settings);
+    if (replication->suspension.hold_ticks)
+        replication->server.set_lease_check(replication->server.user, has_lease, replication);
+}
+
 int replication_start(struct replication *replication, struct errmsg *errmsg)
 {
     const char *replica_of = replication->options.replica_of;
@@ -446,7 +460,7 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
     liveness_observe((struct liveness_observer){replication_on_progress, replication});
     uv_timer_start(&replication->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
     bool is_copy = rc == 0 && file->node != replication_id(replication);
-    suspension_start(&replication->suspension, rc == 0, replication->is_joining);
+    start_suspension(replication, rc == 0);
     if (is_copy && !replication->options.is_restored && !shard_config_find(&file->membership.config, file->node)) {
         /* the original's id is not in the membership, as with a sub-replica */
         file->node = replication_id(replication);

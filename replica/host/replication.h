@@ -46,6 +46,8 @@ struct replication_options {
     struct login login;     /* credentials for other members and for sentinels */
     int port;               /* the server's TCP port; 0 if it has none */
     struct listen_addresses listens;
+    enum tristate shard_member;
+    bool has_fixed_address; /* see struct empty_node_settings */
     uint32_t min_in_sync;
     uint32_t priority; /* see struct member_status */
     struct shard_times times;
@@ -116,6 +118,7 @@ struct replication {
     uint64_t link_incarnation;          /* the incarnation that primary_link sent in its sync request */
     struct shard_file_job save;
     bool is_bootstrapping; /* the node is saving the shard.conf of a new shard, and is still standalone */
+    char first_replica[MEMBER_ADDRESS_BYTES]; /* the node whose request has started that bootstrap */
     enum leave_phase leave;
     replication_on_left *on_left;
     LIST_HEAD(deferred_requests, deferred_request) deferred; /* requests that wait for a save */
@@ -133,6 +136,7 @@ struct replication {
     unsigned seeds_checked; /* number of seeds that turned out not to be members */
     int64_t scan_ms;        /* when to probe more addresses of the slot map */
     unsigned scan_cursor;   /* for peer_search_scan */
+    int64_t probe_ms;       /* when to probe the missing members again */
     /* on a cluster node without replicas: the group that the sentinels last reported */
     struct sentinel_group sentinel_group;
     LIST_HEAD(, identification) identifications;

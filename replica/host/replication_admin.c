@@ -355,7 +355,8 @@ static bool start_switchover(struct replication *replication, struct bytes name)
 
 void replication_switch_over(struct replication *replication, void (*on_switched)(void *user), void *user)
 {
-    if (replication->member.in_shard &&
+    /* The replica of a suspended node would serve the empty store. */
+    if (replication->member.in_shard && !replication->engine->store.suspended_reason &&
         (replication->member.switchover.target || start_switchover(replication, (struct bytes){0}))) {
         replication->on_switched = on_switched;
         replication->switched_user = user;

@@ -116,7 +116,8 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
             "the replica has data of its own; `kv replicaof --force ADDRESS` discards the data and joins");
         return;
     }
-    if (suspension_is_polled_by_primary(&replication->suspension)) {
+    if (replication->suspension.state == EMPTY_AWAITS_OPERATOR ||
+        suspension_is_polled_by_primary(&replication->suspension)) {
         replication_reject(conn, message->id, -EBUSY, "its primary reports: %s", replication->suspension.reason);
         return;
     }
@@ -127,10 +128,12 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     }
     replication_local_address(replication, conn, own);
     const struct member_log log = replication_log(replication);
+    replication_complete_address(conn, replica.address);
     if (!replication->member.in_shard && !replication->is_bootstrapping && !replication->leave) {
         replication_close_link(replication);
         replication->is_joining = false;
         replication->is_bootstrapping = true;
+        memcpy(replication->first_replica, replica.address, sizeof replication->first_replica);
         member_bootstrap(&replication->member, replication_id(replication), own, &log, clock_now_ms());
         replication_finish_step(replication);
     }
@@ -145,7 +148,6 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         replication_reject(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
         return;
     }
-    replication_complete_address(conn, replica.address);
     if (strcmp(own, membership_address(&replication->member.file.membership, replication->member.file.node)) != 0)
         peer_search_hint(&replication->search, own, clock_now_ms());
     conn->internal = true;
@@ -223,6 +225,8 @@ static void on_status_request(struct replication *replication, struct conn *conn
     const struct slot_ownership *ownership = &replication->engine->store.state.ownership;
     status.cluster = !status.is_loading && ownership->map ? ownership->map->cluster : 0;
     status.shard_number = status.cluster ? ownership->number : 0;
+    status.is_shard_member = replication->options.shard_member == TRISTATE_YES;
+    status.empty_state = replication->suspension.state;
     replication_local_address(replication, conn, status.address);
     int rc = member_status_encode(&bytes, &status);
     struct bytes piece = buf_bytes(&bytes);

@@ -71,6 +71,8 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
     const struct shard *shard = &replication->member.shard;
     const struct membership *membership = &replication->member.file.membership;
     fields_state(fields, "replication.role", role_of(replication), "alone primary replica", "The role of this node.");
+    fields_gauge(fields, "replication.shard_member", replication->options.shard_member == TRISTATE_YES,
+                 "1 if the setting shard-member is yes.");
     if (!replication->member.in_shard)
         return;
     uint64_t end = member_is_primary(&replication->member) ? shard->tail.index : replication->primary.end;

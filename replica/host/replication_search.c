@@ -60,6 +60,36 @@ static void send_probes(struct replication *replication, int64_t now_ms)
     }
 }
 
+/* --- missing members --- */
+
+static void on_missing_reply(void *user, const struct kv_reply *reply)
+{
+    struct replication *replication = user;
+    struct member_status status;
+    if (!reply->error && member_status_decode(kv_reply_bytes(reply), &status) == 0 &&
+        status.empty_state == EMPTY_AWAITS_POLL)
+        replication->member.poll.due_ms = 0;
+}
+
+/* An empty node at a member's address starts to serve unless it is polled soon. The polls themselves stay rare, because
+ * one that is in flight delays the removal of a failed replica. */
+static void probe_missing_members(struct replication *replication, int64_t now_ms)
+{
+    const struct member *member = &replication->member;
+    const struct membership *membership = &member->file.membership;
+    if (!member->in_shard || member->file.is_sub || now_ms < replication->probe_ms ||
+        (!member_is_primary(member) && member_has_primary(member, now_ms)))
+        return;
+    replication->probe_ms = now_ms + MISSING_MEMBER_PROBE_MS - SHARD_TICK_MS / 2;
+    for (uint32_t i = 0; i < membership->config.count; i++) {
+        uint64_t node = membership->config.members[i].node;
+        if (node != member->file.node && membership->addresses[i][0] && !senders_find_node(&replication->senders, node))
+            (void)replication_probe(replication, membership->addresses[i], false,
+                                    (uint32_t)shard_scale_ms(&member->options.times, LOCATOR_PROBE_MS),
+                                    on_missing_reply, replication);
+    }
+}
+
 /* --- in a cluster --- */
 
 /* Returns the addresses that the slot map lists for this node's shard, or "" if the node is not in a cluster. */
@@ -139,6 +169,11 @@ static void join_through_seeds(struct replication *replication, int64_t now_ms)
         replication_close_link(replication);
         replication->engine->store.blocked_reason =
             "the first node in replica-of is checking for an existing shard before it becomes the primary";
+    } else if (replication->suspension.state == EMPTY_AWAITS_OPERATOR) {
+        replication_close_link(replication);
+        if (replication->engine->store.blocked_reason != replication->suspension.reason)
+            log_warning("%s", replication->suspension.reason);
+        replication->engine->store.blocked_reason = replication->suspension.reason;
     } else {
         replication_leave(replication, on_bootstrapped);
     }
@@ -175,6 +210,7 @@ void replication_search_tick(struct replication *replication)
     member_find_moved(&replication->member, &replication->search, now_ms);
     scan_if_lost(replication, now_ms);
     send_probes(replication, now_ms);
+    probe_missing_members(replication, now_ms);
 }
 
 void replication_search_request(struct replication *replication, const struct conn *conn,

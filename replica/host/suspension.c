@@ -10,22 +10,37 @@
 
 enum { FIRST_POLL_MS = 3000 }; /* members and sentinels poll a missing member at least once a second */
 
-static void suspend(struct suspension *suspension, bool is_joining)
+static void update_reason(struct suspension *suspension, bool is_in_cluster)
 {
-    struct store *store = &suspension->engine->store;
-    struct disk_file *file = NULL;
     if (suspension->member->in_shard)
+        snprintf(suspension->reason, sizeof suspension->reason,
+                 "this node and its replica started without data at the addresses of another shard's members. Restart "
+                 "them with their data, or empty with replica-of set to a running member (last known primary: %.64s). "
+                 "To keep them apart, run `kv replicaof none` here",
+                 suspension->polling_primary[0] ? suspension->polling_primary : "none");
+    else if (is_in_cluster)
         snprintf(
             suspension->reason, sizeof suspension->reason,
-            "this node and its replica started without data at the addresses of another shard's members. To rejoin "
-            "it, start both empty with replica-of = \"%.64s\". To keep them apart, run `kv replicaof none` here",
-            suspension->polling_primary);
+            "this node started without data at the address of a cluster's shard. Restart it with its data, abandon "
+            "that data with `kv cluster add --force ADDRESS`, or run `kv replicaof none` here for a separate store");
+    else if (suspension->state == EMPTY_AWAITS_OPERATOR && !suspension->polling_primary[0])
+        snprintf(suspension->reason, sizeof suspension->reason,
+                 "this node started without data, and has shard-member = yes. For a new shard, run `kv replicaof none` "
+                 "here, or `kv cluster create`. Otherwise restart it with its data, or run `kv replicaof MEMBER`");
     else
         snprintf(suspension->reason, sizeof suspension->reason,
                  "this node started without data at the address of a shard's member, whose disk was probably lost. Run "
                  "`kv replicaof MEMBER` here to rejoin (last known primary: %.64s), or `kv replicaof none` for a "
                  "separate store",
                  suspension->polling_primary[0] ? suspension->polling_primary : "none");
+}
+
+static void suspend(struct suspension *suspension, bool is_joining)
+{
+    struct store *store = &suspension->engine->store;
+    struct disk_file *file = NULL;
+    if (suspension->state == EMPTY_AWAITS_POLL)
+        suspension->state = EMPTY_NOT_WAITING;
     if (store->suspended_reason)
         return;
     store->suspended_reason = suspension->reason;
@@ -36,7 +51,7 @@ static void suspend(struct suspension *suspension, bool is_joining)
     disk_close(file);
 }
 
-void suspension_start(struct suspension *suspension, bool has_shard, bool is_joining)
+void suspension_start(struct suspension *suspension, bool has_shard, const struct empty_node_settings *settings)
 {
     struct engine *engine = suspension->engine;
     struct disk_file *file = NULL;
@@ -44,8 +59,35 @@ void suspension_start(struct suspension *suspension, bool has_shard, bool is_joi
     disk_close(file);
     if (was_suspended || (!has_shard && !engine->store.state.index))
         suspension->empty_since_ms = clock_now_ms();
-    if (was_suspended && !engine->store.state.ownership.map)
-        suspend(suspension, is_joining);
+    if (!suspension->empty_since_ms || engine->store.state.ownership.map)
+        return;
+    suspension->state = has_shard ? EMPTY_NOT_WAITING : empty_node_initial_state(settings);
+    update_reason(suspension, false);
+    if (was_suspended || (suspension->state == EMPTY_AWAITS_OPERATOR && !settings->has_seeds))
+        suspend(suspension, false);
+    if (suspension->state == EMPTY_AWAITS_POLL)
+        suspension->hold_ticks = EMPTY_NODE_HOLD_MS / SHARD_TICK_MS;
+}
+
+bool suspension_tick(struct suspension *suspension)
+{
+    /* Only an operator makes a node join a cluster, or lets sentinels adopt it in place of another shard. */
+    if (suspension->empty_since_ms &&
+        (suspension->engine->store.state.ownership.map || member_is_monitored(suspension->member)))
+        suspension_end(suspension);
+    if (!suspension->hold_ticks || (suspension->state == EMPTY_AWAITS_POLL && --suspension->hold_ticks))
+        return false;
+    suspension->hold_ticks = 0;
+    suspension->state = EMPTY_NOT_WAITING;
+    return true;
+}
+
+static bool lists_address(const struct membership *membership, const char *address)
+{
+    for (uint32_t i = 0; i < membership->config.count; i++)
+        if (strcmp(address, membership->addresses[i]) == 0)
+            return true;
+    return false;
 }
 
 /* Two members that lost their disks may form a new shard before the first poll. The polling shard then lists the
@@ -53,9 +95,8 @@ void suspension_start(struct suspension *suspension, bool has_shard, bool is_joi
 static bool lists_a_replica(const struct senders *senders, const struct membership *membership)
 {
     for (const struct replica_link *link = senders->first; link; link = link->next)
-        for (uint32_t i = 0; i < membership->config.count; i++)
-            if (strcmp(link->replica.address, membership->addresses[i]) == 0)
-                return true;
+        if (lists_address(membership, link->replica.address))
+            return true;
     return false;
 }
 
@@ -64,16 +105,17 @@ void suspension_handle_poll(struct suspension *suspension, const struct status_r
     const struct store *store = &suspension->engine->store;
     const struct membership *membership = &poll->membership;
     bool is_young = clock_now_ms() - suspension->empty_since_ms < FIRST_POLL_MS;
-    if (!suspension->empty_since_ms || !membership->shard ||
-        membership->shard == suspension->member->file.membership.shard || poll->leaving_node ||
+    if (!suspension->empty_since_ms || !empty_node_is_expected(poll, suspension->member->file.membership.shard) ||
         store->state.ownership.map || (store->last_write && !is_young && !store->suspended_reason))
         return;
-    if (suspension->member->in_shard && !(poll->sender_is_serving && lists_a_replica(suspension->senders, membership)))
+    if (suspension->member->in_shard && !lists_a_replica(suspension->senders, membership))
         return;
     if (poll->sender_is_serving)
         suspension->polled_ms = clock_now_ms();
     snprintf(suspension->polling_primary, sizeof suspension->polling_primary, "%s",
              membership_address(membership, membership->config.primary));
+    suspension->polling_shard = *membership;
+    update_reason(suspension, !membership->shard);
     suspend(suspension, is_joining);
 }
 
@@ -83,15 +125,22 @@ bool suspension_is_polled_by_primary(const struct suspension *suspension)
            clock_now_ms() - suspension->polled_ms < FIRST_POLL_MS;
 }
 
-void suspension_lift(struct suspension *suspension)
+static void lift(struct suspension *suspension)
 {
     if (suspension->engine->store.suspended_reason && suspension->engine->disk)
         (void)disk_remove(suspension->engine->disk, SUSPENDED_FILE);
     suspension->engine->store.suspended_reason = NULL;
 }
 
+void suspension_handle_bootstrap(struct suspension *suspension, const char *replica_address)
+{
+    if (!lists_address(&suspension->polling_shard, replica_address))
+        lift(suspension);
+}
+
 void suspension_end(struct suspension *suspension)
 {
-    suspension_lift(suspension);
+    lift(suspension);
+    suspension->state = EMPTY_NOT_WAITING;
     suspension->empty_since_ms = suspension->polled_ms = 0;
 }

@@ -4,11 +4,15 @@
  * The node must not become a second store, so it serves no keys until an operator decides. It does not join
  * automatically, because it may be a new store at a reused address. Writes just after the start do not prevent the
  * suspension, since they may arrive before the first poll.
+ *
+ * Before that poll, the node holds requests briefly. With the setting shard-member it is suspended from its start, and
+ * accepts no replica, because the whole shard may be down or empty (replica/member/empty_node.h).
  */
 #ifndef KV_REPLICA_HOST_SUSPENSION_H
 #define KV_REPLICA_HOST_SUSPENSION_H
 
 #include "kvcore/engine/engine.h"
+#include "replica/member/empty_node.h"
 #include "replica/member/member.h"
 #include "replica/sync/senders.h"
 
@@ -17,6 +21,9 @@ struct suspension {
     struct engine *engine;
     const struct member *member;
     const struct senders *senders;
+    enum empty_node_state state;
+    unsigned hold_ticks; /* requests are held for this many more ticks; time in which the node stalls does not count */
+    struct membership polling_shard; /* from the last poll that has suspended the node */
     int64_t empty_since_ms; /* when the node started without data or shard; 0 if it did not, or has joined a shard */
     int64_t polled_ms;      /* when a serving primary last polled this empty node; 0 if never */
     char polling_primary[MEMBER_ADDRESS_BYTES]; /* primary of the shard that lists this empty node as a member */
@@ -24,15 +31,19 @@ struct suspension {
 };
 
 /* Restores a suspension from disk, and records whether the node started empty. Call this once the engine has loaded.
- * Here and below, `is_joining` suppresses the warning in the log. */
-void suspension_start(struct suspension *suspension, bool has_shard, bool is_joining);
-/* Suspends the node if it started empty and the poll comes from a shard that lists it as a member. */
+ * While hold_ticks is not 0, the caller must hold clients' requests. */
+void suspension_start(struct suspension *suspension, bool has_shard, const struct empty_node_settings *settings);
+/* Call this every SHARD_TICK_MS. Returns true when the caller must release the held requests. */
+bool suspension_tick(struct suspension *suspension);
+/* Suspends the node if it started empty and the poll comes from a shard that lists it as a member. `is_joining`
+ * suppresses the warning in the log. */
 void suspension_handle_poll(struct suspension *suspension, const struct status_request *poll, bool is_joining);
 /* Returns whether this is an empty node that a serving primary polled recently. If so, it must not bootstrap a
  * shard. */
 bool suspension_is_polled_by_primary(const struct suspension *suspension);
-/* Lifts the suspension because the node has bootstrapped a shard. Another poll may suspend the node again. */
-void suspension_lift(struct suspension *suspension);
+/* Lifts the suspension because the node has bootstrapped a shard, unless the replica is also at the address of a
+ * member. Another poll may suspend the node again. */
+void suspension_handle_bootstrap(struct suspension *suspension, const char *replica_address);
 /* Ends the suspension permanently, because the node has joined a shard or the operator has decided. */
 void suspension_end(struct suspension *suspension);
 

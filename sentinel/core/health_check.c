@@ -284,6 +284,19 @@ static void check_node(struct health_report *report, const struct monitor_node *
                     node->address);
 }
 
+static void check_shard_member(struct health_report *report, const struct monitor *monitor)
+{
+    struct errmsg addresses = {0};
+    for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + monitor->node_count; node++)
+        if (node->last.reports_store && !node->last.is_shard_member && !node->last_error[0] && !node->reported_ms &&
+            !monitor_is_other_store(monitor, node))
+            errmsg_append(&addresses, "%s%s", addresses.text[0] ? ", " : "", node->address);
+    if (addresses.text[0])
+        add_finding(report, LEVEL_WARNING,
+                    "a node that starts without its data could serve as an empty store: set `shard-member = yes` on %s",
+                    addresses.text);
+}
+
 static void check_members(struct health_report *report, const struct monitor *monitor, int64_t now_ms)
 {
     const struct shard_config *config = &monitor->membership.config;
@@ -318,14 +331,16 @@ static void check_members(struct health_report *report, const struct monitor *mo
                     "%u members are in sync, and min-in-sync is %u: after a failure writes would be rejected; add a "
                     "replica, or lower min-in-sync",
                     in_sync, min_in_sync);
+    check_shard_member(report, monitor);
 }
 
-void health_check_certificates(const struct monitor *monitor, struct kv_fields *fields)
+void health_check_nodes(const struct monitor *monitor, struct kv_fields *fields)
 {
     struct health_report report = {fields, monitor->settings->name, true};
     for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + monitor->node_count; node++)
         if (node->last_recv_ms && !node->last_error[0] && !node->reported_ms)
             check_expiry(&report, "node", node->address, node->last.tls_expiry, node->last.time_ms);
+    check_shard_member(&report, monitor);
 }
 
 bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,
@@ -339,7 +354,7 @@ bool health_check_shard(const struct monitor *monitor, const struct sentinel_pee
     if (monitor_primary(monitor)[0])
         check_members(&report, monitor, now_ms);
     else
-        health_check_certificates(monitor, fields);
+        health_check_nodes(monitor, fields);
     check_quorum(&report, monitor, peers, sentinels_are_safe);
     if (report.is_safe && sentinels_are_safe)
         add_finding(&report, LEVEL_OK, "the loss of any one machine would be survived, with every acknowledged write");

@@ -27,8 +27,8 @@ uint32_t health_check_count_available(const struct sentinel_peers *peers);
 bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields *fields);
 bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,
                         int64_t now_ms, struct kv_fields *fields);
-/* Checks only the nodes' certificates, for a shard that cannot fail over anyway. */
-void health_check_certificates(const struct monitor *monitor, struct kv_fields *fields);
+/* Checks only the nodes' certificates and settings, for a shard that cannot fail over anyway. */
+void health_check_nodes(const struct monitor *monitor, struct kv_fields *fields);
 /* Reports an unfinished `kv cluster create`. `value` is that of CLUSTER_CREATION_REGISTER, and may be empty. */
 void health_check_creation(struct bytes value, struct kv_fields *fields);
 

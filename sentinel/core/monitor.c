@@ -145,6 +145,7 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
                                 .is_foreign = group->registers_id && !is_ours,
                                 .is_loading = status->is_loading,
                                 .reports_store = status->reports_store,
+                                .is_shard_member = status->is_shard_member,
                                 .cluster = status->cluster,
                                 .shard_number = status->shard_number,
                                 .promised = status->promised,
@@ -203,6 +204,7 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
     node->last_recv_ms = now_ms;
     node->last_error[0] = '\0';
     node->last = summary;
+    monitor->was_in_cluster |= summary.cluster && monitor_matches_map(monitor, &summary);
     uint32_t at = (uint32_t)(node - monitor->nodes);
     monitor_collect_addresses(monitor, status, now_ms);
     if (at >= config->count || config->members[at].node != status->node || !monitor_is_ours(monitor, &node->last)) {
@@ -366,12 +368,23 @@ static int64_t period_of(const struct monitor *monitor, uint32_t i, int64_t now_
     return monitor->has_served || monitor->phase != MONITOR_IDLE ? probe_ms(monitor) : FAST_POLL_MS;
 }
 
+/* An empty node at a member's address starts to serve unless it is probed soon. While the primary runs, it detects a
+ * replica's exit before the sentinels do, and probes that address itself. */
+static bool may_restart_empty(const struct monitor *monitor, const struct monitor_node *node)
+{
+    return monitor_has_membership(monitor) && !node->reported_ms &&
+           (node->last_error[0] || node->last.is_loading ||
+            monitor->nodes[monitor_primary_index(monitor)].last_error[0]);
+}
+
 /* A probe that is almost due is sent with the others, which saves a wakeup. */
 static void schedule_probes(struct monitor *monitor, int64_t now_ms, struct monitor_actions *actions)
 {
     for (uint32_t i = 0; i < monitor->node_count; i++) {
         struct monitor_node *node = &monitor->nodes[i];
         int64_t period_ms = period_of(monitor, i, now_ms);
+        if (may_restart_empty(monitor, node))
+            period_ms = earlier(period_ms, MISSING_MEMBER_PROBE_MS);
         if (!node->address[0])
             continue;
         if (!node->last_send_ms || now_ms - node->last_send_ms >= period_ms - period_ms / 10) {
@@ -459,6 +472,8 @@ void monitor_build_request(const struct monitor *monitor, uint32_t node, struct 
     if (!monitor->nodes[node].reported_ms || monitor_is_ours(monitor, &monitor->nodes[node].last)) {
         ret_request->epoch = monitor->phase == MONITOR_PREPARE ? monitor->epoch : 0;
         ret_request->membership = monitor->membership;
+        ret_request->expects_slot_owner =
+            monitor->map_entry.cluster && (monitor->map_entry.has_joined || monitor->was_in_cluster);
     }
     if (monitor_should_invite(monitor, node))
         ret_request->invitation.since = monitor_version(monitor) + 1;

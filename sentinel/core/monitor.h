@@ -55,7 +55,7 @@ struct node_status {
     enum disk_health disk_health;
     bool is_unmonitored; /* no sentinels monitor the node's shard */
     bool is_foreign;     /* other sentinels monitor it, or these do under another name */
-    bool is_loading, reports_store;
+    bool is_loading, reports_store, is_shard_member;
     uint64_t cluster;
     uint32_t shard_number;
     uint64_t promised;
@@ -93,6 +93,7 @@ struct monitor_node {
 struct monitor_map_entry {
     uint64_t cluster;
     uint32_t number;
+    bool has_joined; /* the map shows that the shard has joined; a shard is listed before it joins */
 };
 
 struct monitor_vote {
@@ -117,6 +118,7 @@ struct monitor {
     char blocked_reason[ERROR_TEXT_BYTES]; /* what the shard is waiting for, and the remedy; "" if nothing */
     /* The fields below are private. */
     uint64_t tombstone_version; /* version of the latest membership if it is a tombstone, else 0 */
+    bool was_in_cluster;        /* a node has reported that it has joined as this shard */
     int64_t wake_ms;
     int64_t phase_ms;     /* when the current phase started */
     int64_t served_ms;    /* when the primary last reported that it serves, or when its epoch was first seen */

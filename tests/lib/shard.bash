@@ -14,6 +14,8 @@
 # shellcheck source=tests/lib/ports.bash
 . "${BASH_SOURCE[0]%/*}/ports.bash"
 
+BUILT_BIN=$KV_BIN
+
 setup_nodes() {
     setup_kvfs
     declare -gA NODE_PID=() NODE_PORT=()
@@ -63,12 +65,14 @@ start_node() {
 
 # launch_node NAME [ARGUMENT...]: starts a node without waiting for it.
 launch_node() {
-    local name=$1 port
+    local name=$1 port new=()
+    # At a new port, a node need not hold its first requests. Older releases lack the setting.
+    [[ -n ${NODE_PORT[$name]:-} || $KV_BIN != "$BUILT_BIN" ]] || new=(--shard-member no)
     port=${NODE_PORT[$name]:-$(reserve_ports 127.0.0.1)}
     shift
     # Discard the previous run's output, so that its ready line is not mistaken for the new one.
     : >"$T/$name.out"
-    "$KV_BIN/kvcored" --dir "$T/$name" --listen "127.0.0.1:$port" "${NODE_ARGUMENTS[@]}" "$@" \
+    "$KV_BIN/kvcored" --dir "$T/$name" --listen "127.0.0.1:$port" "${new[@]}" "${NODE_ARGUMENTS[@]}" "$@" \
         >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
     NODE_PID[$name]=$!
 }

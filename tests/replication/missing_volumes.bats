@@ -84,3 +84,102 @@ adopt() { exits "$1" "$2" kv -s "$SENTINEL_STORE" sentinel adopt "${@:3}"; }
     on x info replication >"$T/info"
     fails grep monitor: "$T/info"
 }
+
+# rejects_lock NAME: succeeds if the node rejects both a Redis client and kv.
+rejects_lock() {
+    use_redis_at "$(address_of "$1")"
+    [[ $(rcli set key stolen nx) == *'started without data'* ]] || return 1
+    exits 4 'started without data' on "$1" set --nx key stolen
+}
+
+# The bound is a lower one, which a slow machine cannot break.
+@test "an empty node at a fixed port holds its first request, and then serves" {
+    NODE_PORT[a]=$(reserve_ports 127.0.0.1)
+    use_redis_at "127.0.0.1:${NODE_PORT[a]}"
+    local start_us=${EPOCHREALTIME/[.,]/}
+    start_node a
+    is OK rcli set key value
+    ((${EPOCHREALTIME/[.,]/} - start_us >= 250000))
+}
+
+@test "two emptied members do not serve although they form a shard" {
+    start_monitored_pair
+    swap_volumes a b
+    start_node a
+    wait_until grep -q 'started without data' "$T/a.log"
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    rejects_lock a
+    stop_node a
+    start_node a
+    wait_until in_sync a b
+    rejects_lock a
+}
+
+@test "the emptied node of a shard without replicas does not serve" {
+    start_cluster 3
+    swap_volumes n3a
+    start_node n3a
+    wait_until grep -q 'kv cluster add --force' "$T/n3a.log"
+    rejects_lock n3a
+    wait_until exits 1 "shard-1: .*shard-member = yes.*$(address_of n1a)" on n1a cluster check
+}
+
+@test "with shard-member, an empty node serves only after an operator's command" {
+    start_pair --shard-member yes
+    exits 0 'shard_member:1' on a info replication
+    wait_until grep -q 'kv replicaof none' "$T/b.log"
+    rejects_lock a
+    fails on a ready
+    on a replicaof none
+    wait_until in_sync a b
+    on a set key ours
+    swap_volumes a b
+    for _ in 1 2; do
+        kill_node a
+        start_node a --shard-member yes
+        rejects_lock a
+    done
+    kill_node a
+    rm -r "$T/a"
+    mv "$T/a.other" "$T/a"
+    start_node a --shard-member yes
+    wait_until on a promote --force
+    is ours on a get key
+}
+
+@test "with shard-member, the first node in replica-of waits for an operator or for its shard" {
+    start_pair
+    swap_volumes a b
+    NODE_ARGUMENTS=(--shard-member yes --replica-of "$(address_of a),$(address_of b)")
+    for name in a b; do start_node $name; done
+    stop_node a
+    start_node a
+    wait_until grep -q 'kv replicaof none' "$T/a.log"
+    wait_until exits 3 'kv replicaof none' on a --timeout 300ms get key
+    on a replicaof none
+    wait_until in_sync a b
+    on a set key ours
+    on a failover
+    kill_node a
+    rm -r "$T/a"
+    start_node a
+    wait_until node_has a key ours
+}
+
+@test "nodes with shard-member form a cluster, and replace a lost shard only with --force" {
+    NODE_ARGUMENTS=(--shard-member yes)
+    CLUSTER_OPTIONS=--empty start_cluster 3
+    start_shard 4 1
+    kv cluster add --quiet --empty "$(members_of 4)"
+    move_key key 4
+    kv set key ours
+    wait_until cluster_check_passes
+    fails grep shard-member "$T/check.out"
+    swap_volumes n4a n4b
+    start_shard 4 1
+    exits 4 'cluster add --force' kv cluster add --empty "$(members_of 4)"
+    rejects_lock n4a
+    kv cluster add --quiet --empty --force "$(members_of 4)"
+    kv set key new
+}

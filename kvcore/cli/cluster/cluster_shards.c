@@ -232,12 +232,29 @@ static int await_replica(struct cluster_admin *admin, const struct map_shard *sh
                         admin->last_error);
 }
 
+/* An empty node with the setting shard-member accepts replicas only after it has been declared a new store. */
+static int confirm_new_store(struct cluster_admin *admin, const struct node_view *primary)
+{
+    const struct kv_request request = {.op = KV_OP_REPLICAOF, .name = bytes_of("none")};
+    if (primary->status.empty_state != EMPTY_AWAITS_OPERATOR || primary->cluster)
+        return 0;
+    for (uint32_t i = 0; admin->map && i < admin->map->shard_count; i++)
+        if (cluster_addresses_match(admin, admin->map->shards[i].addresses, primary->address))
+            return cluster_fail(
+                admin, -EEXIST,
+                "%s is empty: start shard %u with its data, or abandon the data with `kv cluster add --force`",
+                primary->address, admin->map->shards[i].number);
+    return cluster_call(admin, primary->address, &request, CLUSTER_COMMAND_MS)->error;
+}
+
 /* Makes the named nodes replicas of their primary. Uses `force`, because a node without keys may still have a log. */
 static int form_shard(struct cluster_admin *admin, const struct map_shard *shard)
 {
     struct node_view primary, view;
     char address[MEMBER_ADDRESS_BYTES];
     int rc = find_named_primary(admin, shard, &primary);
+    if (rc == 0)
+        rc = confirm_new_store(admin, &primary);
     for (const char *rest = shard->addresses; rc == 0 && addresses_next(&rest, address);) {
         const struct kv_request request = {
             .op = KV_OP_REPLICAOF, .name = bytes_of(primary.address), .options = KV_OPT_FORCE};

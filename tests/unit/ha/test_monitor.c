@@ -481,6 +481,26 @@ static void certificates_warn_for_two_weeks_and_then_are_critical(void **state)
     assert_false(health_check_reports("ok", ""));
 }
 
+static void shard_member_is_advised_without_failing_the_check(void **state)
+{
+    (void)state;
+    f.nodes[B].reports_store = true;
+    receive_status(B, 0);
+    assert_true(health_check_reports("warning", "`shard-member = yes` on b:1"));
+    assert_false(health_check_reports("danger", ""));
+    f.nodes[B].is_shard_member = true;
+    receive_status(B, 0);
+    assert_false(health_check_reports("warning", ""));
+}
+
+static void a_missing_replica_is_probed_before_an_empty_node_serves(void **state)
+{
+    (void)state;
+    monitor_on_node_error(&f.monitor, "b:1", "connection refused");
+    advance(MISSING_MEMBER_PROBE_MS);
+    assert_int_equal(f.actions.probes, 1u << A | 1u << B);
+}
+
 static void a_replica_with_less_memory_is_reported(void **state)
 {
     (void)state;
@@ -549,6 +569,8 @@ int main(void)
         TEST(two_of_three_sentinels_on_one_machine_is_critical),
         TEST(a_missing_sentinel_leaves_none_to_spare),
         TEST(certificates_warn_for_two_weeks_and_then_are_critical),
+        TEST(shard_member_is_advised_without_failing_the_check),
+        TEST(a_missing_replica_is_probed_before_an_empty_node_serves),
         TEST(a_replica_with_less_memory_is_reported),
         TEST(replicas_that_cannot_take_over_are_reported),
         TEST(event_log_keeps_the_latest_events_in_order),

@@ -107,7 +107,7 @@ static void ack_of_an_older_replica_implies_the_default_lease(void **state)
 static void status_request_and_member_status_round_trip(void **state)
 {
     (void)state;
-    struct status_request request = {9, 8, sample_membership(), sample_membership().group, ":1", "t:2", true},
+    struct status_request request = {9, 8, sample_membership(), sample_membership().group, ":1", "t:2", true, true},
                           request_to;
     struct member_status status = {1,
                                    10,
@@ -140,8 +140,8 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_string_equal(request_to.invitation.sentinels.addresses[1], "t:27400");
     assert_string_equal(request_to.sender_address, ":1");
     assert_string_equal(request_to.target_address, "t:2");
-    assert_true(request_to.sender_is_serving);
-    ASSERT_REJECTS_TRUNCATION(status_request_decode, buf, request_to, 4);
+    assert_true(request_to.sender_is_serving && request_to.expects_slot_owner);
+    ASSERT_REJECTS_TRUNCATION(status_request_decode, buf, request_to, 5);
     assert_int_equal(member_status_encode(&buf, &status), 0);
     assert_int_equal(member_status_decode(buf_bytes(&buf), &status_to), 0);
     assert_true(status_to.is_serving && !status_to.granted && status_to.role == ROLE_PRIMARY);

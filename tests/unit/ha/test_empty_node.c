@@ -1,0 +1,45 @@
+/* Tests the rules for a node that starts without data. */
+#include "replica/member/empty_node.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+static void only_a_possible_member_waits_unless_the_setting_decides(void **state)
+{
+    enum { SEEDS = 1, LOG = 2, FIXED = 4 };
+    (void)state;
+    for (unsigned bits = 0; bits <= (SEEDS | LOG | FIXED); bits++) {
+        struct empty_node_settings settings = {TRISTATE_UNSET, bits & SEEDS, bits & LOG, bits & FIXED};
+        assert_int_equal(empty_node_initial_state(&settings),
+                         bits == (LOG | FIXED) ? EMPTY_AWAITS_POLL : EMPTY_NOT_WAITING);
+        settings.shard_member = TRISTATE_YES;
+        assert_int_equal(empty_node_initial_state(&settings), EMPTY_AWAITS_OPERATOR);
+        settings.shard_member = TRISTATE_NO;
+        assert_int_equal(empty_node_initial_state(&settings), EMPTY_NOT_WAITING);
+    }
+}
+
+static void only_another_shard_or_a_cluster_expects_a_member(void **state)
+{
+    struct status_request poll = {.invitation.registers_id = 1};
+    (void)state;
+    assert_false(empty_node_is_expected(&poll, 0));
+    poll.expects_slot_owner = true;
+    assert_true(empty_node_is_expected(&poll, 0));
+    poll.membership.shard = 7;
+    assert_true(empty_node_is_expected(&poll, 0) && empty_node_is_expected(&poll, 8));
+    assert_false(empty_node_is_expected(&poll, 7));
+    poll.leaving_node = 1;
+    assert_false(empty_node_is_expected(&poll, 0));
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(only_a_possible_member_waits_unless_the_setting_decides),
+        cmocka_unit_test(only_another_shard_or_a_cluster_expects_a_member),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
