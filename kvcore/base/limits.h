@@ -74,6 +74,13 @@
 #define SNAPSHOT_RULES_MAX  16           /* rules of the option `save` */
 #define SNAPSHOTS_KEPT_MAX  1000         /* largest value of the option `keep-snapshots` */
 
+/* Snapshots that are streamed to `kv dump`. */
+#define DUMPS_MAX        16u        /* open dumps on one node */
+#define DUMP_IDLE_MS     60000      /* a node closes a dump that gets no request for this long */
+#define DUMP_PAUSE_MS    10000      /* the longest time that a dump delays cross-shard renames and migrations */
+#define DUMP_REPLY_BYTES (2u << 20) /* no block is added to a reply of this size */
+#define DUMP_ATTEMPTS    7          /* how often `kv dump` starts the snapshots, if they are aborted */
+
 /* Leases on cached data (kvcore/coherence/coherence.h) */
 #define LEASE_MS_DEFAULT        10000
 #define LEASE_MS_MIN            100

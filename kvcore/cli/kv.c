@@ -151,8 +151,8 @@ static const struct command commands[] = {
      run_export},
     {"dump", "[-q] FILE", "Write the whole store to one file",
      "FILE is a tar archive (pax, lz4) that tar can read; '-' is standard output. The dump is named FILE.part until\n"
-     "it is complete. It is not a point-in-time snapshot: keys that change during the dump appear as they were at\n"
-     "some moment during it. Each small file is read atomically.\n\n" QUIET_HELP,
+     "it is complete. It shows each shard at one instant, or warns if that is not possible. The data is first\n"
+     "stored uncompressed in $TMPDIR, or else beside FILE (for '-', in /var/tmp).\n\n" QUIET_HELP,
      run_dump},
     {"load", "[-q] [--merge | --check] FILE", "Restore a dump into the store",
      "The whole FILE is verified before anything is written, unless it is '-' (standard input).\n\n"

@@ -89,6 +89,8 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 {
     (void)from;
     struct engine *engine = container_of(sink, struct engine, sink);
+    if (engine->dumps.count)
+        dumps_limit_memory(&engine->dumps);
     memory_track(&engine->memory);
     reservations_track(&engine->reservations, effect);
     if (effect->kind == EFFECT_ALIGN && engine->role.is_member)
@@ -287,6 +289,7 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     }
     uv_timer_init(loop, &engine->expiry_timer);
     uv_timer_init(loop, &engine->load_timer);
+    dumps_init(&engine->dumps, loop, &engine->store);
     memory_begin(&engine->memory, loop, &engine->store);
     uv_unref((uv_handle_t *)&engine->expiry_timer); /* this timer alone does not keep the loop running */
     engine->expiry_timer.data = engine->load_timer.data = engine->load_work.data = engine;
@@ -350,6 +353,7 @@ void engine_close(struct engine *engine, void (*on_closed)(void *user), void *us
     datadir_announce_close(&engine->datadir);
     uv_timer_stop(&engine->expiry_timer);
     uv_timer_stop(&engine->load_timer);
+    dumps_close(&engine->dumps);
     memory_end(&engine->memory);
     engine_role_close(engine);
     engine_close_files(engine, on_files_closed);

@@ -17,6 +17,7 @@
 #include "kvcore/engine/reservations.h"
 #include "kvcore/engine/store_config.h"
 #include "kvcore/engine/writer/aof_writer.h"
+#include "kvcore/engine/writer/dumps.h"
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/recovery/recovery.h"
 #include "kvcore/store/exec/store.h"
@@ -78,6 +79,7 @@ struct engine {
     struct reservations reservations;
     struct expiry_checkpoint checkpoint; /* as last saved */
     struct snapshots snapshots;
+    struct dumps dumps;
     struct engine_role role; /* used if the node belongs to a shard */
     bool has_writer, has_snapshots, closing;
     struct memory memory;

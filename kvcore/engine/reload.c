@@ -28,6 +28,7 @@ void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk
 {
     CHECK(engine->role.is_member);
     engine_demote(engine, engine->store.primary);
+    dumps_abort(&engine->dumps);
     engine->store.loading = true;
     engine->store.loaded_percent = 0;
     engine->role.error = 0;

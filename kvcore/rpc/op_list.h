@@ -157,6 +157,7 @@
     X(JOIN, "join", "v", KV_OPT_SHARD, KV_OP_W | KV_OP_I, NIL)                                                         \
     X(CARRY, "carry", "v", 0, KV_OP_W, BYTES)                                                                          \
     X(PIN, "pin", "n", KV_OPT_MAP, KV_OP_W | KV_OP_I, UINT)                                                            \
+    X(DUMP, "dump", "xk?l", KV_OPT_SHARD, KV_OP_I, BYTES)                                                              \
     X(SUPPORTS, "supports", "x", 0, KV_OP_I | KV_OP_L, NIL)
 
 /* The table of options: X(SYMBOL, "name", TYPE, field of struct kv_request). A BOOL option has no field: true sets its

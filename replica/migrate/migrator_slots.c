@@ -181,6 +181,8 @@ static const char *freeze_blocker(struct migrator *migrator, const struct migrat
         return "the slots are written faster than the target can import them";
     if (has_rename(migrator, migrating))
         return "a file is still being renamed to another shard";
+    if (migrator->store->runtime.is_paused_for_dump)
+        return "a dump is waiting for another shard";
     if (migrator->migration.has_expired)
         return "expired keys are still being removed";
     return store_is_reaping(migrator->store) ? "expired directories are still being removed" : NULL;

@@ -8,6 +8,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/copy.h"
+#include "kvcore/cli/copy/download.h"
 #include "kvcore/cli/copy/redis_import.h"
 
 #include <inttypes.h>
@@ -311,6 +312,24 @@ static void note_spread_directories(struct cli *cli)
     slot_map_free(map);
 }
 
+/* Writes the store to the sink, and frees the sink. `file` is NULL if the dump is a stream. */
+static int dump_store(struct copy *copy, struct item_sink *sink, const char *file, FILE *summary)
+{
+    struct download download = {0};
+    struct errmsg errmsg;
+    int exit_code = download_run(&download, copy, file, &errmsg);
+    if (exit_code == EXIT_OK) {
+        exit_code = copy_all(copy, source_download_new(copy->cli, &download), sink, summary);
+    } else if (exit_code == DOWNLOAD_UNAVAILABLE) {
+        cli_error(copy->cli, "warning: this dump is not a point-in-time copy: %s", errmsg.text);
+        exit_code = copy_all(copy, source_store_new(copy->cli, "", NULL), sink, summary);
+    } else {
+        sink->close(sink);
+    }
+    download_close(&download);
+    return exit_code;
+}
+
 int run_dump(struct cli *cli, int argc, char **argv)
 {
     struct args args;
@@ -326,7 +345,7 @@ int run_dump(struct cli *cli, int argc, char **argv)
     struct item_sink *sink = sink_archive_new(cli, part);
     if (!sink)
         return EXIT_FAILED;
-    int exit_code = copy_all(&copy, source_store_new(cli, "", NULL), sink, to_stdout ? stderr : stdout);
+    int exit_code = dump_store(&copy, sink, in_place ? NULL : file, to_stdout ? stderr : stdout);
     if (exit_code == EXIT_OK && !in_place && rename(part, file) < 0) {
         cli_error(cli, "%s: %s", file, strerror(errno));
         exit_code = EXIT_FAILED;

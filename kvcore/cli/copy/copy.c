@@ -28,6 +28,21 @@ void copy_report_error(struct copy *copy, const char *path, int rc, const char *
         copy->fatal_error = rc;
 }
 
+bool copy_set_path(struct copy *copy, char path[KEY_BYTES_MAX + 1], size_t dir_len, struct bytes name)
+{
+    size_t slash = dir_len > 0;
+    if (dir_len + slash + name.len > KEY_BYTES_MAX) {
+        path[dir_len] = '\0';
+        copy_report_error(copy, path, -ENAMETOOLONG, "an entry of this directory has a key that is too long");
+        return false;
+    }
+    if (slash)
+        path[dir_len] = '/';
+    memcpy(path + dir_len + slash, name.data, name.len);
+    path[dir_len + slash + name.len] = '\0';
+    return true;
+}
+
 static bool is_below(const char *path, const char *dir)
 {
     size_t len = strlen(dir);

@@ -21,6 +21,8 @@
 /* The error of an item that changed while it was being read. -ESTALE means that the item was removed. */
 enum { COPY_CHANGED = KV_VERSION };
 
+enum { COPY_EXTENTS_MAX = 65536 }; /* a source reads holes beyond this many extents as zeros */
+
 struct item_xattr {
     struct bytes name, value;
 };
@@ -49,6 +51,7 @@ struct copy_item {
 };
 
 struct copy;
+struct download;
 
 /* The interface of a source. Unless noted otherwise, its functions return 0 on success. If the whole source has failed,
  * they print a message and return a negative error. */
@@ -100,6 +103,10 @@ int copy_one(struct copy *copy, struct item_source *source, struct item_sink *si
 /* Reports and counts a failed item. */
 void copy_report_error(struct copy *copy, const char *path, int rc, const char *text);
 
+/* Appends `name` to the directory in the first `dir_len` bytes of `path`. Returns false after reporting an error if
+ * renames have made the result longer than a key. */
+bool copy_set_path(struct copy *copy, char path[KEY_BYTES_MAX + 1], size_t dir_len, struct bytes name);
+
 /* The constructors below return NULL if out of memory. Those for archives also return NULL after reporting an error. */
 
 /* Creates a source for the tree below `key` in the store; "" is the root. `destination` is the local directory that
@@ -108,6 +115,8 @@ struct item_source *source_store_new(struct cli *cli, const char *key, const cha
 /* Returns the key of a new store source, which must not be a directory, as a single item. Use this instead of
  * `next`. */
 int source_store_single(struct item_source *source, struct copy_item *ret_item);
+/* Creates a source for the snapshots in `download`, which it borrows. Also returns NULL after reporting an error. */
+struct item_source *source_download_new(struct cli *cli, const struct download *download);
 /* Creates a sink that writes below `key` in the store. `empty` promises that nothing exists there yet, which saves the
  * lookups. `sorted` promises that items arrive in name order, each directory directly followed by all its contents.
  * Borrows `map`, which is NULL if the store is a single node or shard. */

@@ -27,7 +27,6 @@ enum {
     PAGE_ENTRIES = 128,
     PAGE_VALUE_BYTES = 65536, /* values up to this size are prefetched with their page */
     READ_CHUNK_BYTES = 1 << 20,
-    EXTENTS_MAX = 65536, /* holes beyond this many extents are read as zeros */
 };
 
 /* A directory that is being read, and its current page. */
@@ -199,19 +198,6 @@ static int first_item(struct source_store *store, struct copy *copy, struct copy
     return rc < 0 ? rc : 1;
 }
 
-/* Sets the path to that of an entry. Returns false if renames have made it longer than the maximum key length. */
-static bool path_set(struct source_store *store, size_t dir_len, struct bytes name)
-{
-    size_t slash = dir_len > 0;
-    if (dir_len + slash + name.len >= sizeof store->path)
-        return false;
-    if (slash)
-        store->path[dir_len] = '/';
-    memcpy(store->path + dir_len + slash, name.data, name.len);
-    store->path[dir_len + slash + name.len] = '\0';
-    return true;
-}
-
 /* Corrects the attributes of a file whose size changed between the listing and the prefetch. The copy then has the
  * value of a single instant, neither truncated nor padded with zeros. */
 static int update_size(struct source_store *store)
@@ -236,11 +222,8 @@ static int entry_to_item(struct source_store *store, struct copy *copy, size_t a
 {
     struct dir_level *level = store->level;
     const struct kv_entry *entry = &level->listing.page.reply.entries[at];
-    size_t dir_len = level->path_len;
-    if (!path_set(store, dir_len, entry->name)) {
-        copy_report_error(copy, store->path, -ENAMETOOLONG, "an entry of this directory has a key that is too long");
+    if (!copy_set_path(copy, store->path, level->path_len, entry->name))
         return 0;
-    }
     store->name = kv_ref_name(level->id, entry->name);
     store->attr = entry->attr;
     store->value = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_VALUE);
@@ -398,7 +381,7 @@ static int find_extents(struct source_store *store)
         if (rc == -ENXIO) /* only a hole follows */
             return 0;
         hole = size;
-        if (rc == 0 && store->extent_count < EXTENTS_MAX - 1)
+        if (rc == 0 && store->extent_count < COPY_EXTENTS_MAX - 1)
             rc = seek(store, data, true, &hole);
         if (rc < 0)
             return rc;

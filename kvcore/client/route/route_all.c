@@ -158,6 +158,17 @@ static void send_du_of_dir(struct route *route, const struct merged_dir *dir)
         route_await_subrequests(route, on_copy_replied, 0);
 }
 
+static void send_dump(struct route *route)
+{
+    const struct kv_request *request = &route->request;
+    if (!(request->options & KV_OPT_SHARD))
+        route_fail(route, -EINVAL, "dump: the store has several shards; name one with the option shard");
+    else if (!slot_map_shard(route->router->map, request->shard))
+        route_fail(route, -ENOENT, "dump: there is no shard %u", request->shard);
+    else if (route_add_subrequest(route, request, router_shard(route->router, request->shard)))
+        route_await_subrequests(route, on_subrequest, 0);
+}
+
 /* Replies with the client's own map, because independent nodes have none. */
 static void reply_with_map(struct route *route)
 {
@@ -206,6 +217,9 @@ bool all_begin(struct route *route)
         if (!dir || !(dir->is_divided || route->request.options & KV_OPT_SHARD))
             return false;
         send_du_of_dir(route, dir);
+        return true;
+    case KV_OP_DUMP:
+        send_dump(route);
         return true;
     case KV_OP_RESP:
     case KV_OP_RESP_READ:

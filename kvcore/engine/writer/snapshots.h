@@ -159,7 +159,7 @@ int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t
  * the disk, but briefly enough that the primary does not time the replica out. */
 void snapshots_throttle_replica(struct snapshots *snapshots);
 /* Returns the limit on the memory overhead of a running snapshot. */
-uint64_t snapshots_overhead_max(const struct snapshots *snapshots);
+uint64_t snapshots_overhead_max(const struct store *store);
 
 /* Queries the file system, and updates snapshots->budget. */
 void snapshots_update_budget(struct snapshots *snapshots);

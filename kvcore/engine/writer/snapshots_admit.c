@@ -16,9 +16,9 @@ enum {
     CACHED_REPLY_BYTES = 256,       /* estimated size of a short cached reply (session_log.h) */
 };
 
-uint64_t snapshots_overhead_max(const struct snapshots *snapshots)
+uint64_t snapshots_overhead_max(const struct store *store)
 {
-    uint64_t part = snapshots->store->options.memory_bytes_max / OVERHEAD_DIVISOR;
+    uint64_t part = store->options.memory_bytes_max / OVERHEAD_DIVISOR;
     return part < OVERHEAD_BYTES_MIN ? OVERHEAD_BYTES_MIN : part > OVERHEAD_BYTES_MAX ? OVERHEAD_BYTES_MAX : part;
 }
 
@@ -81,7 +81,7 @@ void snapshots_reserve_space(struct snapshots *snapshots)
  * longer than `timeout_ms`. Returns immediately if the thread is idle, because only the loop can give it more work. */
 static void wait_for_writer(struct snapshots *snapshots, int timeout_ms)
 {
-    uint64_t max = snapshots_overhead_max(snapshots);
+    uint64_t max = snapshots_overhead_max(snapshots->store);
     for (int waited_ms = 0; snapshots->walk >= 0 && snapshot_overhead_bytes(snapshots->current) > max; waited_ms++) {
         if (!atomic_load(&snapshots->busy))
             return;

@@ -27,8 +27,6 @@ struct snapshot {
 int snapshot_start(struct tree *tree, struct disk *disk, const struct snapshot_info *info,
                    struct snapshot **ret_snapshot)
 {
-    if (tree->cow_hook)
-        return -EBUSY;
     uint64_t bytes_max = snapshot_bytes_max(tree);
     struct mem mem = {.parent = &tree->mem};
     struct snapshot *snapshot = mem_alloc(&mem, sizeof *snapshot);

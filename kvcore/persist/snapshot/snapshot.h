@@ -30,8 +30,8 @@ struct snapshot_info {
 
 struct snapshot;
 
-/* Starts a snapshot of the tree's current state, with the epoch, index and time in `info`. Installs the tree's
- * copy-on-write hook, and opens no file yet. Returns -EBUSY if a hook is already installed, -errno or -ENOMEM. */
+/* Starts a snapshot of the tree's current state, with the epoch, index and time in `info`. Installs a
+ * copy-on-write hook in the tree, and opens no file yet. Returns -errno or -ENOMEM on failure. */
 int snapshot_start(struct tree *tree, struct disk *disk, const struct snapshot_info *info,
                    struct snapshot **ret_snapshot);
 

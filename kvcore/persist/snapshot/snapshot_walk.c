@@ -65,8 +65,15 @@ static bool is_created_later(const struct snapshot_walk *walk, uint64_t id)
     return id_sequence(id) >= walk->next_sequence[id_slot(id)];
 }
 
+static bool is_omitted(const struct snapshot_walk *walk, const struct inode *inode)
+{
+    return walk->omits_unlinked && inode->id != ROOT_ID && !inode_first_dentry(inode);
+}
+
 static int save(struct snapshot_walk *walk, const struct inode *inode)
 {
+    if (is_omitted(walk, inode))
+        return id_set_add(&walk->saved, walk->blocks->mem, inode->id);
     int rc = put_inode(walk, inode);
     if (rc == 0)
         rc = id_set_add(&walk->saved, walk->blocks->mem, inode->id);
@@ -175,7 +182,7 @@ static uint64_t step_inodes(struct snapshot_walk *walk)
         const struct inode *inode = inodes[i];
         walk->sequence = id_sequence(inode->id) + 1;
         drop_passed_page(walk, inode->id);
-        if (id_set_has(&walk->saved, inode->id))
+        if (id_set_has(&walk->saved, inode->id) || is_omitted(walk, inode))
             continue;
         if (put_inode(walk, inode) == 0 && has_long_value(inode)) {
             walk->value_id = inode->id;
@@ -187,10 +194,9 @@ static uint64_t step_inodes(struct snapshot_walk *walk)
 
 int snapshot_walk_start(struct snapshot_walk *walk, struct tree *tree, struct block_queue *blocks)
 {
-    CHECK(!tree->cow_hook);
     walk->tree = tree;
     walk->blocks = blocks;
-    walk->watcher = (struct cow_hook){before_change, before_import};
+    walk->watcher = (struct cow_hook){before_change, before_import, tree->cow_hook};
     for (unsigned slot = 0; slot < SLOTS; slot++)
         walk->next_sequence[slot] = tree->slots[slot].next_sequence;
     tree->cow_hook = &walk->watcher;
@@ -217,8 +223,10 @@ void snapshot_walk_stop(struct snapshot_walk *walk)
 {
     if (!walk->tree)
         return;
-    if (walk->tree->cow_hook == &walk->watcher)
-        walk->tree->cow_hook = NULL;
+    struct cow_hook **link = &walk->tree->cow_hook;
+    while (*link != &walk->watcher)
+        link = &(*link)->next;
+    *link = walk->watcher.next;
     while (walk->kept)
         drop_kept(walk);
     id_set_close(&walk->saved, walk->blocks->mem);

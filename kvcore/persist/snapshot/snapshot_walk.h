@@ -40,6 +40,7 @@ struct snapshot_walk {
     uint64_t kept_bytes; /* capacity of the chunks that `kept` refers to */
     struct id_set saved; /* inodes that were encoded ahead of the cursor */
     uint64_t saved_page; /* the page of `saved` that contains the cursor */
+    bool omits_unlinked; /* option: inodes without a name are not encoded */
     bool ended;
     uint64_t next_sequence[SLOTS]; /* the slots' id counters at the start */
 };

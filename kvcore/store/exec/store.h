@@ -75,6 +75,13 @@ struct store_storage {
     uint64_t (*free_bytes)(struct store_storage *storage);
 };
 
+/* The interface to the snapshots that are streamed to clients. */
+struct store_dumper {
+    /* Executes a `dump` request, and appends its result to `out`. May set a message in the reply on failure. */
+    int (*execute)(struct store_dumper *dumper, const struct kv_request *request, struct kv_reply *reply,
+                   struct buf *out);
+};
+
 /* The interface to an embedded mount, which holds the inodes that it uses when another session removes their last name.
  * `wants` is called before each such effect, and returns whether the inode is in use. */
 struct store_holder {
@@ -188,6 +195,7 @@ struct store {
     const struct users *users;   /* borrowed; NULL if there are no users */
     struct radix queried_inodes; /* with users: id of each inode in an in-use query -> the query's number */
     struct store_reaper reaper;
+    struct store_dumper *dumper;   /* borrowed; if NULL, `dump` is rejected */
     struct store_storage *storage; /* borrowed; NULL if the store is only in memory */
     /* the log is replicated, so replies wait until the replicas have the writes that they report (aof_writer.h) */
     bool is_replicated;

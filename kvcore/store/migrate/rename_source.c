@@ -75,7 +75,8 @@ static bool must_wait(const struct store *store, const struct inode *inode)
     bool is_freezing =
         store->runtime.is_freezing && ownership->migration &&
         store_is_migrating(store, &(struct migrating_set){.slots = &ownership->migration->slots}, inode->id);
-    return is_freezing || store->runtime.renames_paused || ownership->intent_count == CROSS_RENAMES_MAX;
+    return is_freezing || store->runtime.renames_paused || store->runtime.is_paused_for_dump ||
+           ownership->intent_count == CROSS_RENAMES_MAX;
 }
 
 /* Both parts only increase. The map version lifts the number above any that this shard used before losing its disks,

@@ -45,6 +45,7 @@ static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_STATFS] = {.flags = ANY_USER},
     [KV_OP_SLOT_MAP] = {.flags = ANY_USER},
     [KV_OP_SLOT_LIST] = {.flags = ANY_USER},
+    [KV_OP_DUMP] = {.flags = ANY_USER}, /* the handler requires read=/ */
 
     [KV_OP_EXISTS] = {.node = PERM_TRAVERSE},
     [KV_OP_LS] = {.node = PERM_TRAVERSE},

@@ -175,6 +175,17 @@ int exec_SNAPSHOT(struct exec *exec)
     return rc;
 }
 
+int exec_DUMP(struct exec *exec)
+{
+    struct store_dumper *dumper = exec->store->dumper;
+    struct buf *out = &exec->store->scratch[1];
+    if (exec->user && permissions_for_key(&exec->user->permissions, bytes_of("")) < PERM_READ)
+        return kv_reply_fail(exec->reply, -EACCES, "dump: this operation needs the permission read=/");
+    out->len = 0;
+    int rc = dumper ? dumper->execute(dumper, exec->request, exec->reply, out) : -ENOTSUP;
+    return rc < 0 ? rc : exec_reply_bytes(exec, out->len ? buf_bytes(out) : bytes_of(""));
+}
+
 /* Free space is the smaller of free memory and the disk space for the log. The total is derived from it, so that total
  * minus free is what the store contains. */
 int exec_STATFS(struct exec *exec)

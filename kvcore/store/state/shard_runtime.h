@@ -30,6 +30,8 @@ struct shard_runtime {
     /* the migrating slots are about to freeze, so no cross-shard rename may start from them */
     bool is_freezing;
     bool renames_paused; /* two cross-shard renames have conflicted, so new ones back off briefly */
+    /* the shards are starting the snapshots of a dump, so no cross-shard rename may start and no slot may freeze */
+    bool is_paused_for_dump;
     /* a client knows a newer slot map; the migrator must reload the map */
     bool map_is_stale;
     bool has_old_replica; /* a replica could not complete the rename of a directory after a failover */

@@ -158,7 +158,8 @@ static int apply_create(struct tree *tree, struct effect *effect)
 {
     CHECK(!S_ISLNK(effect->mode) || (effect->value.len > 0 && effect->value.len <= SYMLINK_BYTES_MAX));
     if (effect->flags & EFFECT_MIGRATING && tree->cow_hook && !tree_find(tree, effect->id))
-        tree->cow_hook->before_import(tree->cow_hook, effect->id);
+        for (struct cow_hook *hook = tree->cow_hook; hook; hook = hook->next)
+            hook->before_import(hook, effect->id);
     if (effect->flags & EFFECT_HOLD)
         return create_tmpfile(tree, effect);
     struct inode *dir = effect->cached_dir;

@@ -1,5 +1,5 @@
-/* A copy-on-write hook, through which a snapshot in progress saves inodes before they are modified. A tree has at most
- * one hook. Without a hook, the cost is one branch per change.
+/* A copy-on-write hook, through which a snapshot in progress saves inodes before they are modified. A tree has one
+ * hook for each such snapshot. Without a hook, the cost is one branch per change.
  */
 #ifndef KV_TREE_MUTATE_COW_HOOK_H
 #define KV_TREE_MUTATE_COW_HOOK_H
@@ -12,12 +12,13 @@ struct cow_hook {
     void (*before_change)(struct cow_hook *hook, const struct inode *inode);
     /* Called before an inode from another shard is created. Its id may be lower than existing ids in this tree. */
     void (*before_import)(struct cow_hook *hook, uint64_t id);
+    struct cow_hook *next;
 };
 
 static inline void cow_hook_notify(const struct tree *tree, const struct inode *inode)
 {
-    if (__builtin_expect(tree->cow_hook != NULL, 0))
-        tree->cow_hook->before_change(tree->cow_hook, inode);
+    for (struct cow_hook *hook = tree->cow_hook; __builtin_expect(hook != NULL, 0); hook = hook->next)
+        hook->before_change(hook, inode);
 }
 
 #endif

@@ -459,14 +459,16 @@ static void snapshot_memory_stays_bounded_when_writes_outrun_the_disk(void **sta
     snapshots_request(snapshots);
     await_snapshot_start();
     loop_sim_set_pool_ms(20);
-    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_overhead_max(snapshots) + (1 << 20));
+    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20,
+                    snapshots_overhead_max(snapshots->store) + (1 << 20));
     node_sim_run_until_idle(&f.node);
     assert_int_equal(snapshots->taken, 1);
     /* A stalled disk: the snapshot is aborted, and writes continue. */
     snapshots_request(snapshots);
     await_snapshot_start();
     loop_sim_set_pool_ms(1 << 30);
-    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_overhead_max(snapshots) + (1 << 20));
+    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20,
+                    snapshots_overhead_max(snapshots->store) + (1 << 20));
     node_sim_run_until_idle(&f.node);
     assert_int_equal(snapshots->taken, 1);
     assert_int_equal(snapshots->failed, 1);

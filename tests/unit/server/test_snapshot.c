@@ -640,7 +640,8 @@ static void aborted_snapshot_leaves_no_file_or_memory(void **state)
     uint64_t used = f.tree->mem.used;
     struct snapshot *snapshot, *second;
     assert_int_equal(snapshot_start(f.tree, f.disk, &sample_info, &snapshot), 0);
-    assert_int_equal(snapshot_start(f.tree, f.disk, &sample_info, &second), -EBUSY);
+    assert_int_equal(snapshot_start(f.tree, f.disk, &sample_info, &second), 0);
+    snapshot_end(second);
     while (!count_files(f.disk)) {
         assert_int_equal(snapshot_slice(snapshot, 100000), SNAPSHOT_WALKING);
         assert_int_equal(snapshot_write(snapshot), 0);
