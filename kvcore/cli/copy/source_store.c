@@ -8,6 +8,9 @@
  * A set or a rename may replace a listed inode. The entry is then read by name, with one request for the whole value,
  * so further replacements need no retry. An archive cannot retract an entry, so a value of up to READ_BYTES_MAX is read
  * completely before the sink gets the item. A longer value is streamed, and its replacement fails the item.
+ *
+ * An inode is missed or copied twice only if a directory changes after it was first seen. The source therefore checks
+ * all directories again at the end, and warns.
  */
 #include "kvcore/cli/copy/copy.h"
 
@@ -41,6 +44,11 @@ struct dir_level {
     size_t path_len;    /* length of the directory's path */
 };
 
+struct seen_dir {
+    uint64_t id;
+    int64_t ctime_ns;
+};
+
 struct source_store {
     struct item_source source; /* must be first */
     struct cli *cli;
@@ -58,6 +66,7 @@ struct source_store {
     char *buffer;                         /* a value that was read in chunks */
     struct bytes loaded;                  /* the current file's whole value, unless it is streamed */
     struct id_paths links;
+    struct buf seen_dirs; /* array of struct seen_dir */
     struct item_xattr *xattrs;
     size_t xattr_count;
     struct item_extent *extents;
@@ -79,6 +88,9 @@ static void level_free(struct dir_level *level)
 
 static int level_enter(struct source_store *store, struct kv_ref dir, size_t path_len)
 {
+    const struct seen_dir seen = {dir.id, store->attr.ctime_ns};
+    if (buf_append(&store->seen_dirs, &seen, sizeof seen) < 0)
+        return -ENOMEM;
     struct dir_level *level = calloc(1, sizeof *level);
     if (!level || batch_init(&level->batch, store->cli, PAGE_ENTRIES * SLOTS_PER_ENTRY) < 0) {
         free(level);
@@ -144,6 +156,31 @@ static int level_next(struct dir_level *level, size_t *ret_at)
         level->in_dir_pass = false;
         prefetch_page(level);
     }
+}
+
+static int warn_of_changed_dirs(struct source_store *store, struct copy *copy)
+{
+    const struct seen_dir *dirs = (const void *)store->seen_dirs.data;
+    size_t total = store->seen_dirs.len / sizeof *dirs;
+    bool has_changed = false;
+    struct batch batch;
+    if (batch_init(&batch, store->cli, PAGE_ENTRIES) < 0)
+        return -ENOMEM;
+    for (size_t first = 0; first < total && !has_changed; first += PAGE_ENTRIES) {
+        size_t count = MIN(total - first, PAGE_ENTRIES);
+        for (size_t i = 0; i < count; i++)
+            batch_submit(&batch, i, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(dirs[first + i].id)});
+        batch_wait(&batch);
+        for (size_t i = 0; i < count; i++) {
+            const struct kv_reply *reply = batch_reply(&batch, i);
+            has_changed |= reply->error || reply->attr.ctime_ns != dirs[first + i].ctime_ns;
+        }
+    }
+    batch_close(&batch);
+    progress_clear(&copy->progress);
+    if (has_changed)
+        cli_error(store->cli, "warning: directories changed meanwhile; a renamed file may be missing or appear twice");
+    return 0;
 }
 
 /* --- items --- */
@@ -289,7 +326,7 @@ static int store_next(struct item_source *source, struct copy *copy, struct copy
         }
         level_leave(store);
     }
-    return 0;
+    return copy->failed ? 0 : warn_of_changed_dirs(store, copy);
 }
 
 /* --- xattrs --- */
@@ -548,6 +585,7 @@ static void store_close(struct item_source *source)
     xattrs_clear(store);
     reply_copy_close(&store->single);
     id_paths_close(&store->links);
+    buf_close(&store->seen_dirs);
     free(store->buffer);
     free(store->extents);
     free(store);
