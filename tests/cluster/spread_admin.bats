@@ -329,7 +329,7 @@ PYTHON
     wait_until top_shows_all_shards
 }
 
-@test "load warns if a shard evicts, and its advice restores everything" {
+@test "load fails if a shard evicts, and its advice restores everything" {
     is_long
     start_quickly 2
     fill cache 300 "$(printf 'x%.0s' {1..20000})"
@@ -340,7 +340,7 @@ PYTHON
         on $node config set maxmemory 5mb
         on $node config set maxmemory-policy allkeys-lru
     done
-    exits 0 'warning: a shard was full and evicted [0-9]+ files.*--merge' kv load "$T/dump"
+    exits 4 'a shard was full and evicted [0-9]+ files.*--merge' kv load "$T/dump"
     kv cluster spread -q cache
     kv load --merge "$T/dump" 2>"$T/err"
     [ ! -s "$T/err" ]

@@ -148,7 +148,7 @@ copy_equals() {
     fill_redis a 5000 k 8000
     exits 4 'the store is full, so the copy is incomplete' kv import "$REDIS_URL"
     kv config set maxmemory-policy allkeys-lru
-    exits 0 'warning: the store was full and evicted' kv import "$REDIS_URL"
+    exits 4 'the store was full and evicted' kv import "$REDIS_URL"
 }
 
 @test "a source that is down, a wrong password, and an ACL" {

@@ -155,36 +155,6 @@ static int store_has_keys(struct cli *cli)
     return reply->count > 0;
 }
 
-/* Returns how many files all shards have evicted so far, or -1 if the store does not report that to this user.
- * `map` may be NULL. */
-static int64_t count_evictions(struct cli *cli, const struct slot_map *map)
-{
-    const struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("keyspace")};
-    bool is_routed = map && cli->client && client_is_routed(cli->client);
-    int64_t count = 0;
-    for (uint32_t i = 0; count >= 0 && i < (is_routed ? map->shard_count : 1); i++) {
-        cli->shard = is_routed ? map->shards[i].number : 0;
-        const struct kv_reply *info = cli_call(cli, &request);
-        count = info->error ? -1 : count + (int64_t)kv_reply_number(info, "keyspace.evicted");
-    }
-    cli->shard = 0;
-    return count;
-}
-
-/* A full store with an eviction policy accepts every write, so the totals of a copy do not show what was lost. */
-static void warn_of_evictions(struct cli *cli, const struct slot_map *map, int64_t before, const char *source,
-                              const char *next_step)
-{
-    int64_t evicted = before < 0 ? 0 : count_evictions(cli, map) - before;
-    if (evicted <= 0)
-        return;
-    fflush(stdout);
-    cli_error(cli, "warning: %s was full and evicted %" PRId64 " file%s, so parts of the %s may be missing; %s, and %s",
-              cli_in_cluster(cli) ? "a shard" : "the store", evicted, evicted == 1 ? "" : "s", source,
-              cli_in_cluster(cli) ? "follow the advice of `kv cluster check` or raise maxmemory" : "raise maxmemory",
-              next_step);
-}
-
 static int import_redis(struct copy *copy, struct args *args, struct redis_import_options *options)
 {
     struct cli *cli = copy->cli;
@@ -208,13 +178,12 @@ static int import_redis(struct copy *copy, struct args *args, struct redis_impor
     int exit_code = shards_fetch_map(cli, &map);
     if (exit_code != EXIT_OK)
         return exit_code;
-    int64_t evictions = count_evictions(cli, map);
+    evictions_begin(&copy->evictions, cli, map);
     options->directory = directory && *directory == '/' ? directory + 1 : directory;
     exit_code = redis_import_run(copy, options);
     if (exit_code <= EXIT_NO || copy->items)
         print_summary(copy, stdout);
-    if (exit_code <= EXIT_NO)
-        warn_of_evictions(cli, map, evictions, "copy", "import again");
+    exit_code = evictions_end_by_count(&copy->evictions, exit_code, "import again");
     slot_map_free(map);
     return exit_code;
 }
@@ -246,8 +215,10 @@ int run_import(struct cli *cli, int argc, char **argv)
     if (exit_code != EXIT_OK)
         return exit_code;
     char *resolved = shards_resolve_key(cli, map, key, false);
+    evictions_begin(&copy.evictions, cli, map);
     exit_code = copy_all(&copy, source_disk_new(cli, args.operands[0], resolved),
                          sink_store_new(cli, map, resolved, false, true), stdout);
+    exit_code = evictions_end(&copy.evictions, exit_code, "import again");
     free(resolved);
     slot_map_free(map);
     return exit_code;
@@ -406,12 +377,11 @@ int run_load(struct cli *cli, int argc, char **argv)
     struct slot_map *map;
     int exit_code = shards_fetch_map(cli, &map);
     if (exit_code == EXIT_OK) {
-        int64_t evictions = count_evictions(cli, map);
+        evictions_begin(&copy.evictions, cli, map);
         struct item_source *source = source_archive_new(cli, file);
         exit_code =
             source ? copy_all(&copy, source, sink_store_new(cli, map, "", !has_keys, false), stdout) : EXIT_FAILED;
-        if (exit_code == EXIT_OK)
-            warn_of_evictions(cli, map, evictions, "dump", "load with --merge");
+        exit_code = evictions_end(&copy.evictions, exit_code, "load with --merge");
     }
     slot_map_free(map);
     return exit_code;

@@ -23,6 +23,11 @@ void copy_report_error(struct copy *copy, const char *path, int rc, const char *
     fprintf(stderr, "kv: %s ", copy->cli->command->name);
     output_name(stderr, bytes_of(*path ? path : "."), true);
     fprintf(stderr, ": %s (%s)\n", text && *text ? text : error_text(rc), error_name(rc));
+    copy_count_error(copy, rc);
+}
+
+void copy_count_error(struct copy *copy, int rc)
+{
     copy->failed++;
     if (rc == -ECONNREFUSED || rc == -ETIMEDOUT || rc == -ECONNRESET)
         copy->fatal_error = rc;

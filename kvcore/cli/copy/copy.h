@@ -15,6 +15,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/cli.h"
+#include "kvcore/cli/copy/evictions.h"
 #include "kvcore/cli/copy/text_format.h"
 #include "kvcore/text/progress.h"
 
@@ -89,6 +90,7 @@ struct item_sink {
 struct copy {
     struct cli *cli;
     struct progress progress;
+    struct evictions evictions;
     uint64_t items, unchanged, failed; /* numbers of items copied, skipped as identical, and failed */
     uint64_t bytes;                    /* bytes copied, excluding holes */
     int fatal_error;                   /* error that ends the copy, such as an unreachable store; otherwise 0 */
@@ -102,6 +104,9 @@ int copy_one(struct copy *copy, struct item_source *source, struct item_sink *si
 
 /* Reports and counts a failed item. */
 void copy_report_error(struct copy *copy, const char *path, int rc, const char *text);
+
+/* Counts a failed item without reporting it. */
+void copy_count_error(struct copy *copy, int rc);
 
 /* Appends `name` to the directory in the first `dir_len` bytes of `path`. Returns false after reporting an error if
  * renames have made the result longer than a key. */

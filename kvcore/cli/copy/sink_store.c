@@ -25,6 +25,7 @@
 #include "kvcore/cli/copy/id_paths.h"
 #include "kvcore/resp/keymap.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -36,6 +37,7 @@ enum {
     /* Kept small because a request's timeout includes the time spent on the requests queued before it. */
     PUT_BYTES_MAX = 4 << 20,
     TEMPORARY_BYTES = 64,
+    REPORTS_MAX = 10, /* further items that the store rejects are only counted */
 };
 
 /* A request in flight. */
@@ -56,6 +58,7 @@ struct target_dir {
     bool is_new; /* this copy created the directory, so it was empty */
     char *key;
     size_t path_len;
+    int64_t expires_ns; /* the earliest expiry time of the directory and its ancestors, or 0 */
 };
 
 struct sink_store {
@@ -75,6 +78,8 @@ struct sink_store {
     struct target_dir *dirs;
     struct id_paths copies; /* keys that became copies instead of links, by their slot and the original's id */
     size_t puts, put_bytes;
+    uint64_t rejected_items[PUTS_MAX]; /* recently rejected items, indexed by their number modulo the size */
+    uint64_t rejected_count;
     char key[KEY_BYTES_MAX + 1];                    /* key of the current item */
     char temp_key[KEY_BYTES_MAX + TEMPORARY_BYTES]; /* temporary key of the current file */
 };
@@ -89,6 +94,20 @@ static bool creates_name(enum kv_op op)
            op == KV_OP_SYMLINK;
 }
 
+/* Only an item's first error counts, because its later requests fail as a consequence. */
+static void reject_item(const struct put *put, const struct kv_reply *reply)
+{
+    struct sink_store *store = put->store;
+    uint64_t *rejected = &store->rejected_items[put->item % PUTS_MAX];
+    if (*rejected == put->item)
+        return;
+    *rejected = put->item;
+    if (store->rejected_count++ < REPORTS_MAX)
+        copy_report_error(store->copy, put->path, reply->error, reply->text);
+    else
+        copy_count_error(store->copy, reply->error);
+}
+
 static void on_put(struct kv_call *call, const struct kv_reply *reply)
 {
     struct put *put = (struct put *)call;
@@ -97,7 +116,7 @@ static void on_put(struct kv_call *call, const struct kv_reply *reply)
     put->store->puts--;
     put->store->put_bytes -= put->bytes;
     if (reply->error && reply->error != put->ignored_error) {
-        copy_report_error(copy, put->path, reply->error, reply->text);
+        reject_item(put, reply);
         put->store->has_failed |= put->item == put->store->item;
         copy->items -= creates_name(put->op); /* the item was counted when the request was sent */
     }
@@ -177,6 +196,13 @@ static void find_existing(struct sink_store *store, const struct copy_item *item
         store->exists = cli_stat(store->cli, store->key, 0, &store->existing) == 0;
 }
 
+/* Returns when the item expires, by itself or with a directory above it, or 0. */
+static int64_t earliest_expiry_ns(const struct sink_store *store, const struct copy_item *item)
+{
+    int64_t dir_ns = store->dirs ? store->dirs->expires_ns : 0;
+    return dir_ns && (!item->expires_ns || dir_ns < item->expires_ns) ? dir_ns : item->expires_ns;
+}
+
 static int dir_enter(struct sink_store *store, const struct copy_item *item, bool is_new)
 {
     struct target_dir *dir = calloc(1, sizeof *dir);
@@ -188,6 +214,7 @@ static int dir_enter(struct sink_store *store, const struct copy_item *item, boo
     }
     dir->key = key;
     dir->is_new = is_new;
+    dir->expires_ns = earliest_expiry_ns(store, item);
     dir->path_len = strlen(item->path);
     listing_begin(&dir->listing, store->cli, cli_ref(key), true);
     dir->parent = store->dirs;
@@ -213,6 +240,7 @@ static bool store_has(struct item_sink *sink, struct copy *copy, const struct co
     store->copy = copy;
     if (set_key(store, item->path) < 0)
         return false; /* store_make reports the error */
+    evictions_add_key(&copy->evictions, bytes_of(store->key), earliest_expiry_ns(store, item));
     find_existing(store, item);
     if (!store->exists || (attr->mode ^ item->mode) & S_IFMT || attr->mtime_ns != item->mtime_ns)
         return false;
@@ -473,8 +501,11 @@ static int store_leave(struct item_sink *sink, struct copy *copy, const struct c
 
 static int store_finish(struct item_sink *sink, struct copy *copy)
 {
-    (void)copy;
-    wait_for((struct sink_store *)sink, 0, 0);
+    struct sink_store *store = (struct sink_store *)sink;
+    wait_for(store, 0, 0);
+    progress_clear(&copy->progress);
+    if (store->rejected_count > REPORTS_MAX)
+        cli_error(store->cli, "%" PRIu64 " more failed, and are not listed", store->rejected_count - REPORTS_MAX);
     return 0;
 }
 

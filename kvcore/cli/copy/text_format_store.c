@@ -152,6 +152,7 @@ static int set_some(struct import *import, size_t *at)
         for (size_t row = from; !reply->error && row < from + lens[i]; row++) {
             copy->bytes += import->values[row].len;
             copy->items++;
+            evictions_add_key(&copy->evictions, import->refs[row].name, 0);
         }
     }
     return exit_code;
@@ -161,6 +162,7 @@ static int set_all(struct import *import)
 {
     size_t count = text_table_count(import->table);
     int exit_code = EXIT_OK;
+    evictions_begin(&import->copy->evictions, import->copy->cli, import->map);
     for (size_t at = 0; exit_code == EXIT_OK && at < count;) {
         exit_code = set_some(import, &at);
         progress_show(&import->copy->progress, import->copy->items, at, count);
@@ -169,7 +171,7 @@ static int set_all(struct import *import)
     if (exit_code != EXIT_OK && import->copy->items)
         cli_error(import->copy->cli, "%" PRIu64 " of %zu keys were set; repeating the import sets all of them again",
                   import->copy->items, count);
-    return exit_code;
+    return evictions_end(&import->copy->evictions, exit_code, "import again");
 }
 
 static int compare_slots(const void *a, const void *b, void *map)
