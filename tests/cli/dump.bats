@@ -171,7 +171,38 @@ interleave() {
     return "${PIPESTATUS[0]}"
 }
 
-@test "a dump has the keys that are replaced after their listing" {
+@test "a rename during a dump has no effect on it, and one during an export causes a warning" {
+    random_file "$T/long" 16000000
+    kv set m/long <"$T/long"
+    kv mset a/first 1 z/project/file 2
+    rename_project() { kv mv z/project a/project; }
+    interleave rename_project dump -q -
+    start_other
+    kv -s "$OTHER" load -q "$T/output"
+    is 2 kv -s "$OTHER" get z/project/file
+    kv mv a/project z/project
+    seq 100000 | kv set m/long
+    interleave rename_project export --json 2>"$T/err"
+    grep -q 'warning: .*a renamed file may be missing' "$T/err"
+}
+
+@test "a snapshot and the live tree give the same dump" {
+    fill
+    for offset in 5 200000 3000000; do kv setrange sparse $offset data; done
+    for i in {1..70}; do kv ln a/b/c "a/link$i"; done
+    kv ln -s "$(printf 'long/%.0s' {1..200})" symlink
+    kv policy --evict never a
+    kv dump "$T/snapshot.dump"
+    exits 0 'warning: this dump is not a point-in-time copy: .*TMPDIR' env TMPDIR="$T/none" kv dump "$T/live.dump"
+    for kind in snapshot live; do
+        kv load --check "$T/$kind.dump"
+        mkdir "$T/$kind"
+        lz4 -d <"$T/$kind.dump" | tar -C "$T/$kind" -xf -
+    done
+    is '' rsync --dry-run --itemize-changes --checksum -aHO --delete "$T/live/" "$T/snapshot/"
+}
+
+@test "a dump of the live tree has the keys that are replaced after their listing" {
     is_long
     random_file "$T/old" 16000000
     kv set a <"$T/old"
@@ -181,7 +212,7 @@ interleave() {
         for key in a b link; do kv set --replace $key "new $key"; done
         kv del removed
     }
-    interleave replace_keys dump -q -
+    TMPDIR=$T/none interleave replace_keys dump -q -
     start_other
     kv -s "$OTHER" load -q "$T/output"
     is $'a\nb\nlink' kv -s "$OTHER" ls
@@ -189,7 +220,7 @@ interleave() {
     for key in b link; do is "new $key" kv -s "$OTHER" get $key; done
 }
 
-@test "dump and get fail if a value too long for one reply is replaced or removed while they read it" {
+@test "a live dump and get fail if a value too long for one reply is replaced or removed while they read it" {
     is_long
     random_file "$T/old" 16000000
     replace_key() { kv set --replace long new; }
@@ -200,7 +231,27 @@ interleave() {
         run interleave "$@"
         [[ $status == 4 && $output == *'changed while it was being read'* ]]
     }
-    fails_after replace_key dump -q -
-    fails_after remove_key dump -q -
+    TMPDIR=$T/none fails_after replace_key dump -q -
+    TMPDIR=$T/none fails_after remove_key dump -q -
     fails_after replace_key get long
+}
+
+@test "a load or import whose keys are rejected or evicted fails with a few lines" {
+    printf 'd/k%d %020000d\n' {1..600} >"$T/table"
+    kv import --lines "$T/table"
+    kv dump "$T/dump"
+    kv export "$T/tree"
+    kv rm -r d
+    kv config set maxmemory 3mb
+    exits 4 'more failed' kv load "$T/dump"
+    is 12 grep -c '' "$T/last.out"
+    grep -q ", $((300 - $(kv ls d | wc -l))) failed$" "$T/last.out"
+    kv config set maxmemory-policy allkeys-lru
+    exits 4 'evicted [0-9]+ files of this copy' kv load --merge "$T/dump"
+    exits 4 'evicted [0-9]+ files of this copy' kv import "$T/tree"
+    kv mkdir kept
+    kv policy --evict never kept
+    mkdir "$T/few"
+    cp "$T"/tree/d/k1? "$T/few"
+    kv import "$T/few" kept
 }

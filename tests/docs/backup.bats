@@ -6,6 +6,8 @@ load ../lib/expect
 load ../lib/shard
 load ../lib/sentinel
 load ../lib/cluster
+load ../lib/proxy
+load ../lib/dump
 
 setup() {
     setup_sentinels
@@ -151,14 +153,21 @@ restore_shard_from_directory() {
     wait_until shard_is_healthy 3 s1 s2 s3
 }
 
-@test "a cluster is restored from a dump" {
+@test "a cluster is restored from a dump that was taken under load" {
     is_long
     for host in a b c d e f; do start_node $host; done
     kv_by_names cluster create --quiet a,b c,d e,f
     write_keys a
+    KV_STORE=kv://$(address_of a)
+    export KV_STORE
+    start_proxy p "$KV_STORE"
+    start_renames p "$(key_of 1)" "$(key_of 2)" "$(key_of 3)"
     follow_steps 'Take a dump'
+    stop_load renames
+    stop_node p
     modify_keys a
     follow_steps 'Restore a cluster from a dump'
+    kv export --json | jq -r 'keys[]' | has_each_file_once
     is_restored "kv://$(address_of e)"
 }
 

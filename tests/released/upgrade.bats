@@ -274,3 +274,13 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     is new kv get conf/web
     is web kv ls conf
 }
+
+@test "a node of 5609303 is dumped with a warning" {
+    use_release 5609303
+    start_node old
+    KV_BIN=$NEW_BIN start_node new
+    on old set from/old 1
+    exits 0 'not a point-in-time copy: .*too old' "$NEW_BIN/kv" -s "kv://$(address_of old)" dump "$T/dump"
+    "$NEW_BIN/kv" -s "kv://$(address_of new)" load "$T/dump"
+    node_has new from/old 1
+}
