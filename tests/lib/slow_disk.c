@@ -1,0 +1,104 @@
+/* An LD_PRELOAD library that delays or fails fsync(2) and fdatasync(2), and reports syncs on an event loop.
+ *
+ * The file named by SLOW_DISK holds the duration of each sync in milliseconds, or `hang`, or `fail` for EIO. A missing
+ * or empty file means a healthy disk. A waiting sync rereads the file, so a new value also releases it. A sync that
+ * hangs appends the name of its file to SLOW_DISK.hung.
+ *
+ * A thread that has waited in epoll counts as an event loop. Each of its syncs appends a line to the file named by
+ * SLOW_DISK_REPORT.
+ */
+#ifndef _GNU_SOURCE
+#define _GNU_SOURCE
+#endif
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/epoll.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+enum { POLL_US = 5000, SETTING_BYTES = 16 };
+
+static _Thread_local bool is_event_loop;
+static int (*next_epoll_pwait)(int, struct epoll_event *, int, int, const sigset_t *);
+
+__attribute__((constructor)) static void find_epoll(void)
+{
+    *(void **)&next_epoll_pwait = dlsym(RTLD_NEXT, "epoll_pwait");
+}
+
+int epoll_pwait(int fd, struct epoll_event *events, int count, int timeout_ms, const sigset_t *signals)
+{
+    is_event_loop = true;
+    return next_epoll_pwait(fd, events, count, timeout_ms, signals);
+}
+
+int epoll_wait(int fd, struct epoll_event *events, int count, int timeout_ms)
+{
+    return epoll_pwait(fd, events, count, timeout_ms, NULL);
+}
+
+static void report_sync(const char *report, const char *suffix, int fd)
+{
+    char path[PATH_MAX], name[PATH_MAX];
+    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
+    ssize_t len = readlink(path, name, sizeof name);
+    snprintf(path, sizeof path, "%s%s", report, suffix);
+    int out = open(path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
+    if (out < 0)
+        return;
+    dprintf(out, "%s syncs %.*s\n", program_invocation_short_name, len < 0 ? 0 : (int)len, name);
+    close(out);
+}
+
+static void read_setting(const char *control, char ret_setting[SETTING_BYTES])
+{
+    int fd = open(control, O_RDONLY | O_CLOEXEC);
+    ssize_t len = fd < 0 ? 0 : read(fd, ret_setting, SETTING_BYTES - 1);
+    ret_setting[len < 0 ? 0 : len] = '\0';
+    if (fd >= 0)
+        close(fd);
+}
+
+static long long now_ms(void)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000LL + now.tv_nsec / 1000000;
+}
+
+/* Returns false if the sync must fail. */
+static bool wait_for_disk(const char *control, int fd)
+{
+    bool has_hung = false;
+    for (long long start_ms = now_ms();; usleep(POLL_US)) {
+        char setting[SETTING_BYTES];
+        read_setting(control, setting);
+        bool hangs = setting[0] == 'h';
+        if (!hangs && now_ms() - start_ms >= atoi(setting))
+            return setting[0] != 'f';
+        if (hangs && !has_hung)
+            report_sync(control, ".hung", fd);
+        has_hung |= hangs;
+    }
+}
+
+static int sync_file(long call, int fd)
+{
+    const char *control = getenv("SLOW_DISK"), *report = getenv("SLOW_DISK_REPORT");
+    if (report && is_event_loop)
+        report_sync(report, "", fd);
+    if (!control || wait_for_disk(control, fd))
+        return (int)syscall(call, fd);
+    errno = EIO;
+    return -1;
+}
+
+int fsync(int fd) { return sync_file(SYS_fsync, fd); }
+
+int fdatasync(int fd) { return sync_file(SYS_fdatasync, fd); }
