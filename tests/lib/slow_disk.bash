@@ -23,7 +23,7 @@ with_disk() {
         ASAN_OPTIONS=${ASAN_OPTIONS:-}:verify_asan_link_order=0 "${@:2}"
 }
 
-# set_disk DISK MILLISECONDS|hang|fail: applies to later syncs, and to those that are waiting.
+# set_disk DISK 'MILLISECONDS|hang|fail [PART-OF-PATH]': applies to later syncs, and to those that are waiting.
 set_disk() {
     rm -f "$T/$1.disk.hung"
     echo "$2" >"$T/$1.disk.new"

@@ -2,7 +2,7 @@
  *
  * The file named by SLOW_DISK holds the duration of each sync in milliseconds, or `hang`, or `fail` for EIO. A missing
  * or empty file means a healthy disk. A waiting sync rereads the file, so a new value also releases it. A sync that
- * hangs appends the name of its file to SLOW_DISK.hung.
+ * hangs appends the name of its file to SLOW_DISK.hung. A second word limits the setting to paths that contain it.
  *
  * A thread that has waited in epoll counts as an event loop. Each of its syncs appends a line to the file named by
  * SLOW_DISK_REPORT.
@@ -17,12 +17,13 @@
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
-enum { POLL_US = 5000, SETTING_BYTES = 16 };
+enum { POLL_US = 5000, SETTING_BYTES = 64 };
 
 static _Thread_local bool is_event_loop;
 static int (*next_epoll_pwait)(int, struct epoll_event *, int, int, const sigset_t *);
@@ -43,16 +44,14 @@ int epoll_wait(int fd, struct epoll_event *events, int count, int timeout_ms)
     return epoll_pwait(fd, events, count, timeout_ms, NULL);
 }
 
-static void report_sync(const char *report, const char *suffix, int fd)
+static void report_sync(const char *report, const char *suffix, const char *name)
 {
-    char path[PATH_MAX], name[PATH_MAX];
-    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
-    ssize_t len = readlink(path, name, sizeof name);
+    char path[PATH_MAX];
     snprintf(path, sizeof path, "%s%s", report, suffix);
     int out = open(path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
     if (out < 0)
         return;
-    dprintf(out, "%s syncs %.*s\n", program_invocation_short_name, len < 0 ? 0 : (int)len, name);
+    dprintf(out, "%s syncs %s\n", program_invocation_short_name, name);
     close(out);
 }
 
@@ -61,6 +60,7 @@ static void read_setting(const char *control, char ret_setting[SETTING_BYTES])
     int fd = open(control, O_RDONLY | O_CLOEXEC);
     ssize_t len = fd < 0 ? 0 : read(fd, ret_setting, SETTING_BYTES - 1);
     ret_setting[len < 0 ? 0 : len] = '\0';
+    ret_setting[strcspn(ret_setting, "\n")] = '\0';
     if (fd >= 0)
         close(fd);
 }
@@ -73,17 +73,20 @@ static long long now_ms(void)
 }
 
 /* Returns false if the sync must fail. */
-static bool wait_for_disk(const char *control, int fd)
+static bool wait_for_disk(const char *control, const char *name)
 {
     bool has_hung = false;
     for (long long start_ms = now_ms();; usleep(POLL_US)) {
         char setting[SETTING_BYTES];
         read_setting(control, setting);
+        const char *filter = strchr(setting, ' ');
+        if (filter && !strstr(name, filter + 1))
+            return true;
         bool hangs = setting[0] == 'h';
         if (!hangs && now_ms() - start_ms >= atoi(setting))
             return setting[0] != 'f';
         if (hangs && !has_hung)
-            report_sync(control, ".hung", fd);
+            report_sync(control, ".hung", name);
         has_hung |= hangs;
     }
 }
@@ -91,9 +94,13 @@ static bool wait_for_disk(const char *control, int fd)
 static int sync_file(long call, int fd)
 {
     const char *control = getenv("SLOW_DISK"), *report = getenv("SLOW_DISK_REPORT");
+    char link[PATH_MAX], name[PATH_MAX];
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    ssize_t len = readlink(link, name, sizeof name - 1);
+    name[len < 0 ? 0 : len] = '\0';
     if (report && is_event_loop)
-        report_sync(report, "", fd);
-    if (!control || wait_for_disk(control, fd))
+        report_sync(report, "", name);
+    if (!control || wait_for_disk(control, name))
         return (int)syscall(call, fd);
     errno = EIO;
     return -1;
