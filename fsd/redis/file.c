@@ -117,19 +117,19 @@ static struct description describe(struct redis_fs *fs, struct redis_inode *inod
 }
 
 /* Returns -errno on failure. */
-static int save(struct bytes data, char path[PATH_MAX])
+static int save(uv_loop_t *loop, struct bytes data, char path[PATH_MAX])
 {
     int fd = recovery_file_create(path);
     if (fd < 0)
         return fd;
     FILE *out = fdopen(fd, "w");
-    int rc = out && (!data.len || fwrite(data.data, data.len, 1, out) == 1) && fflush(out) == 0 && fsync(fd) == 0
-                 ? 0
-                 : -errno;
+    int rc = out && (!data.len || fwrite(data.data, data.len, 1, out) == 1) && fflush(out) == 0 ? 0 : -errno;
     if (out)
         fclose(out);
     else
         close(fd);
+    if (rc == 0)
+        recovery_file_sync(loop, path);
     return rc;
 }
 
@@ -139,7 +139,7 @@ static void save_and_log(struct redis_fs *fs, const struct redis_file *file, con
     char path[PATH_MAX];
     struct description key = describe(fs, file->inode);
     size_t len = file->value->buf.len;
-    int rc = save(buf_bytes(&file->value->buf), path);
+    int rc = save(fs->loop, buf_bytes(&file->value->buf), path);
     if (rc < 0)
         log_error("cannot store %s (%zu bytes): %s; cannot save the value in %s either: %s", key.text, len, reason,
                   path, error_text(rc));

@@ -1,5 +1,6 @@
 #include "fsd/request/recovery_file.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/rpc/message.h"
@@ -28,6 +29,39 @@ static int create_in(const char *directory, char ret_path[PATH_MAX])
 }
 
 int recovery_file_create(char ret_path[PATH_MAX]) { return create_in(find_directory(), ret_path); }
+
+struct sync_job {
+    uv_work_t work; /* must be first */
+    char path[PATH_MAX];
+};
+
+static void work_sync(uv_work_t *work)
+{
+    const char *path = ((struct sync_job *)work)->path;
+    int fd = open(path, O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC);
+    if (fd < 0 ? errno != ENOENT : fsync(fd) < 0) /* the operator may have removed the file */
+        log_error("cannot sync %s: %s", path, error_text(-errno));
+    if (fd >= 0)
+        close(fd);
+}
+
+static void on_synced(uv_work_t *work, int status)
+{
+    (void)status;
+    free(work);
+}
+
+/* Takes a path, because jobs that wait for a slow disk could otherwise use up the descriptors. */
+void recovery_file_sync(uv_loop_t *loop, const char *path)
+{
+    struct sync_job *job = malloc(sizeof *job);
+    if (!job) {
+        log_error("cannot sync %s: %s", path, error_text(-ENOMEM));
+        return;
+    }
+    snprintf(job->path, sizeof job->path, "%s", path);
+    CHECK(uv_queue_work(loop, &job->work, work_sync, on_synced) == 0);
+}
 
 /* Resolves one component at a time and stops at the mount point, because realpath(3) would enter the mount. A path that
  * is too long to check counts as being on the mount. */
@@ -122,11 +156,10 @@ bool recovery_file_is_full(struct recovery_file *file)
     return file->size >= RECOVERY_FILE_FULL_BYTES;
 }
 
-void recovery_file_close(struct recovery_file *file)
+void recovery_file_close(struct recovery_file *file, uv_loop_t *loop)
 {
     if (!file->is_open)
         return;
-    if (fsync(file->fd) < 0)
-        log_error("cannot save buffered changes in %s: %s", file->path, error_text(-errno));
+    recovery_file_sync(loop, file->path);
     close_descriptor(file);
 }

@@ -8,6 +8,7 @@
 
 #include <limits.h>
 #include <sys/types.h>
+#include <uv.h>
 
 enum { RECOVERY_FILE_FULL_BYTES = 1 << 30 };
 
@@ -22,12 +23,14 @@ struct recovery_file {
 
 /* Creates an empty file with a new name. Returns its descriptor, or -errno. */
 int recovery_file_create(char ret_path[PATH_MAX]);
+/* Syncs such a file in the thread pool, and logs any error. The loop does not end before that. */
+void recovery_file_sync(uv_loop_t *loop, const char *path);
 
 /* Appends the whole request, or appends nothing and returns -errno. */
 int recovery_file_append(struct recovery_file *file, uint32_t number, const struct kv_request *request);
 /* Returns whether the caller must stop buffering changes. A full file still accepts those that are already buffered. */
 bool recovery_file_is_full(struct recovery_file *file);
-/* Syncs and closes the file, if there is one. */
-void recovery_file_close(struct recovery_file *file);
+/* Closes the file and starts syncing it, if there is one. */
+void recovery_file_close(struct recovery_file *file, uv_loop_t *loop);
 
 #endif

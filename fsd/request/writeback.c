@@ -580,7 +580,7 @@ void writeback_close(struct fs *fs)
         return;
     advance(writeback, true);
     free_space_close(&writeback->space);
-    recovery_file_close(&writeback->recovery);
+    recovery_file_close(&writeback->recovery, writeback->timer.loop);
     write_buffer_close(&writeback->buffer);
     uv_close((uv_handle_t *)&writeback->timer, NULL);
     uv_close((uv_handle_t *)&writeback->stop_timer, NULL);
