@@ -1,7 +1,9 @@
 #include "sentinel/hosted_sentinel.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/net/resolver.h"
+#include "kvcore/os/host_id.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/topology/peer_codec.h"
 #include "sentinel/embedded_sentinel.h"
@@ -15,7 +17,7 @@
 
 #define STATE_FILE "duty"
 
-enum { RETRY_MS = 1000, PORT_TRIES = 8 };
+enum { RETRY_MS = 1000, PORT_TRIES = 8, REQUESTS_MAX = 16 };
 
 /* The contents of STATE_FILE. */
 struct hosted_state {
@@ -23,6 +25,28 @@ struct hosted_state {
     /* list for the first start: itself if it bootstraps the registers, else the others */
     struct sentinel_list sentinels;
     int listen_port; /* differs from the port in `address` with port forwarding */
+};
+
+enum action { ACTION_QUERY, ACTION_CREATE, ACTION_REMOVE, ACTION_RESTART };
+
+/* A `duty` request that has no reply yet. */
+struct duty_request {
+    struct conn *conn; /* NULL if it has closed */
+    uint32_t id;
+    enum action action;
+    char host[MEMBER_ADDRESS_BYTES]; /* for ACTION_CREATE, like `sentinels` */
+    struct sentinel_list sentinels;
+};
+
+/* An action in the thread pool. It works on copies of what the node's loop reads or changes meanwhile. */
+struct hosted_job {
+    uv_work_t work;
+    enum action action;
+    struct auth_config auth;
+    struct hosted_state state;
+    struct embedded_sentinel *sentinel;
+    int rc;
+    struct errmsg errmsg;
 };
 
 struct hosted_sentinel {
@@ -33,6 +57,10 @@ struct hosted_sentinel {
     struct embedded_sentinel *sentinel; /* NULL if not running */
     struct errmsg last_error;           /* why the saved sentinel is not running */
     uv_timer_t retry;
+    struct duty_request requests[REQUESTS_MAX]; /* executed one at a time, in order */
+    unsigned request_count;
+    struct hosted_job job; /* for the first request, or for `retry` */
+    bool has_job;
 };
 
 /* --- state file --- */
@@ -121,8 +149,7 @@ static int remove_directory(const struct hosted_sentinel *hosted)
 
 /* --- the sentinel ------------------------------------------------------------------------------------------------- */
 
-/* The sentinel starts on the node's loop, which a DNS lookup would block. Host names are therefore replaced by the
- * addresses that the node has bound. */
+/* Host names are replaced by the addresses that the node has bound, so that the start needs no DNS lookup. */
 static void listen_as_node(const struct hosted_sentinel_options *options, int port, struct settings *settings)
 {
     struct resolver_result numeric;
@@ -147,25 +174,11 @@ static int run_sentinel(struct hosted_sentinel *hosted, const struct hosted_stat
     settings_init(settings);
     listen_as_node(&hosted->options, state->listen_port, settings);
     snprintf(settings->dir, sizeof settings->dir, "%s", hosted->dir);
-    settings->auth = *hosted->options.auth;
+    settings->auth = hosted->job.auth;
     settings->sentinels = state->sentinels;
-    int rc = embedded_sentinel_start(settings, &hosted->sentinel, errmsg);
+    int rc = embedded_sentinel_start(settings, &hosted->job.sentinel, errmsg);
     free(settings);
     return rc;
-}
-
-static void on_retry(uv_timer_t *timer)
-{
-    struct hosted_sentinel *hosted = timer->data;
-    struct errmsg errmsg;
-    if (run_sentinel(hosted, &hosted->state, &errmsg) == 0) {
-        hosted->last_error.text[0] = '\0';
-        return;
-    }
-    if (strcmp(errmsg.text, hosted->last_error.text) != 0)
-        log_warning("the sentinel of this node cannot start; retrying every second: %s", errmsg.text);
-    hosted->last_error = errmsg;
-    uv_timer_start(timer, on_retry, RETRY_MS, 0);
 }
 
 /* Tests whether the address can be bound at `port`, or at an ephemeral port if `port` is 0. Returns the port, or a
@@ -226,7 +239,7 @@ static int create_sentinel(struct hosted_sentinel *hosted, struct hosted_state s
             rc = run_sentinel(hosted, &state, errmsg);
     }
     if (rc == 0) {
-        hosted->state = state;
+        hosted->job.state = state;
         return 0;
     }
     char path[sizeof hosted->dir + sizeof STATE_FILE];
@@ -234,6 +247,79 @@ static int create_sentinel(struct hosted_sentinel *hosted, struct hosted_state s
     unlink(path);
     return rc;
 }
+
+static int remove_sentinel(struct hosted_sentinel *hosted, struct errmsg *errmsg)
+{
+    embedded_sentinel_free(hosted->job.sentinel);
+    hosted->job.sentinel = NULL;
+    int rc = remove_directory(hosted);
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "cannot remove '%.200s': %s", hosted->dir, error_text(rc));
+    log_info("this node no longer runs a sentinel");
+    hosted->job.state = (struct hosted_state){0};
+    return 0;
+}
+
+/* --- jobs --- */
+
+static void on_retry(uv_timer_t *timer);
+static void finish_request(struct hosted_sentinel *hosted, int rc, const char *error);
+static void run_requests(struct hosted_sentinel *hosted);
+
+static void prepare_job(struct hosted_sentinel *hosted, enum action action)
+{
+    hosted->job = (struct hosted_job){.work.data = hosted,
+                                      .action = action,
+                                      .auth = *hosted->options.auth,
+                                      .state = hosted->state,
+                                      .sentinel = hosted->sentinel};
+    hosted->sentinel = NULL;
+    hosted->has_job = true;
+    uv_timer_stop(&hosted->retry);
+}
+
+static void work_job(uv_work_t *work)
+{
+    struct hosted_sentinel *hosted = work->data;
+    struct hosted_job *job = &hosted->job;
+    const struct duty_request *request = &hosted->requests[0];
+    if (job->action == ACTION_CREATE)
+        job->rc = create_sentinel(hosted, (struct hosted_state){.sentinels = request->sentinels}, request->host,
+                                  &job->errmsg);
+    else if (job->action == ACTION_REMOVE)
+        job->rc = remove_sentinel(hosted, &job->errmsg);
+    else
+        job->rc = run_sentinel(hosted, &job->state, &job->errmsg);
+}
+
+static void on_job_done(uv_work_t *work, int status)
+{
+    struct hosted_sentinel *hosted = work->data;
+    const struct hosted_job *job = &hosted->job;
+    (void)status;
+    hosted->has_job = false;
+    hosted->state = job->state;
+    hosted->sentinel = job->sentinel;
+    if (uv_is_closing((uv_handle_t *)&hosted->retry))
+        return;
+    if (job->action == ACTION_RESTART && job->rc < 0) {
+        if (strcmp(job->errmsg.text, hosted->last_error.text) != 0)
+            log_warning("the sentinel of this node cannot start; retrying every second: %s", job->errmsg.text);
+        uv_timer_start(&hosted->retry, on_retry, RETRY_MS, 0);
+    }
+    hosted->last_error = job->rc < 0 && job->state.address[0] ? job->errmsg : (struct errmsg){0};
+    if (job->action != ACTION_RESTART)
+        finish_request(hosted, job->rc, job->errmsg.text);
+    run_requests(hosted);
+}
+
+static void start_job(struct hosted_sentinel *hosted, enum action action)
+{
+    prepare_job(hosted, action);
+    CHECK(uv_queue_work(hosted->retry.loop, &hosted->job.work, work_job, on_job_done) == 0);
+}
+
+static void on_retry(uv_timer_t *timer) { start_job(timer->data, ACTION_RESTART); }
 
 /* --- the operation `duty` --- */
 
@@ -253,12 +339,12 @@ static int parse_sentinels(struct bytes text, struct sentinel_list *list, struct
     return 0;
 }
 
-static int enable(struct hosted_sentinel *hosted, const struct kv_request *request, struct errmsg *errmsg)
+static int parse_create(const struct hosted_sentinel *hosted, const struct kv_request *request,
+                        struct duty_request *duty, struct errmsg *errmsg)
 {
     char given[MEMBER_ADDRESS_BYTES], node[MEMBER_ADDRESS_BYTES];
-    struct hosted_state state = {0};
     struct address parsed;
-    if (hosted->state.address[0])
+    if (hosted->state.address[0] && !hosted->request_count)
         return 0;
     if (!hosted->options.dir[0] || !hosted->options.listen_count)
         return errmsg_set(errmsg, -ENOTSUP,
@@ -269,38 +355,25 @@ static int enable(struct hosted_sentinel *hosted, const struct kv_request *reque
         return rc;
     member_address_normalize(node);
     rc = address_parse_host_port(node, &parsed, errmsg);
-    if (rc == 0)
-        rc = parse_sentinels(request->value, &state.sentinels, errmsg);
-    return rc < 0 ? rc : create_sentinel(hosted, state, parsed.host, errmsg);
-}
-
-static int disable(struct hosted_sentinel *hosted, struct errmsg *errmsg)
-{
-    if (!hosted->state.address[0])
-        return 0;
-    uv_timer_stop(&hosted->retry);
-    embedded_sentinel_free(hosted->sentinel);
-    hosted->sentinel = NULL;
-    int rc = remove_directory(hosted);
-    if (rc < 0) {
-        errmsg_set(errmsg, rc, "cannot remove '%.200s': %s", hosted->dir, error_text(rc));
-        hosted->last_error = *errmsg;
+    if (rc < 0)
         return rc;
-    }
-    log_info("this node no longer runs a sentinel");
-    hosted->state = (struct hosted_state){0};
-    hosted->last_error.text[0] = '\0';
-    return 0;
+    duty->action = ACTION_CREATE;
+    snprintf(duty->host, sizeof duty->host, "%.250s", parsed.host);
+    return parse_sentinels(request->value, &duty->sentinels, errmsg);
 }
 
-static int execute(struct hosted_sentinel *hosted, const struct kv_request *request, struct errmsg *errmsg)
+static int parse_request(const struct hosted_sentinel *hosted, const struct kv_request *request,
+                         struct duty_request *duty, struct errmsg *errmsg)
 {
     if (!request->name.len)
         return 0;
     if (hosted->options.settings[0])
         return errmsg_set(errmsg, -EEXIST, "this node runs the sentinel of its configuration, %.200s",
                           hosted->options.settings);
-    return bytes_equal(request->name, bytes_of("none")) ? disable(hosted, errmsg) : enable(hosted, request, errmsg);
+    if (!bytes_equal(request->name, bytes_of("none")))
+        return parse_create(hosted, request, duty, errmsg);
+    duty->action = ACTION_REMOVE;
+    return 0;
 }
 
 static const char *state_of(const struct hosted_sentinel *hosted)
@@ -310,28 +383,61 @@ static const char *state_of(const struct hosted_sentinel *hosted)
     return !hosted->state.address[0] ? "none" : hosted->sentinel ? "running" : "failed";
 }
 
-static void handle_request(struct hosted_sentinel *hosted, struct conn *conn, const struct message *message)
+static void send_reply(const struct hosted_sentinel *hosted, struct conn *conn, uint32_t id, int rc, const char *error)
 {
     struct buf rows = {0}, text = {0};
     struct kv_fields fields = {.rows = &rows, .text = &text};
     struct kv_reply reply = {0};
-    struct errmsg errmsg = {0};
-    int rc = execute(hosted, &message->request, &errmsg);
     fields_text(&fields, "state", "%s", state_of(hosted));
     fields_bytes(&fields, "address", bytes_of(hosted->state.address));
     fields_bytes(&fields, "note", bytes_of(hosted->last_error.text));
     if (rc == 0)
         rc = fields_finish(&fields, &reply);
     if (rc < 0)
-        kv_reply_fail(&reply, rc, "duty: %s", errmsg.text[0] ? errmsg.text : error_text(rc));
-    conn->internal = true; /* the reply contains no store data */
-    rc = encode_reply(&conn->out, message->id, &reply);
+        kv_reply_fail(&reply, rc, "duty: %s", error[0] ? error : error_text(rc));
+    rc = encode_reply(&conn->out, id, &reply);
     if (rc < 0)
         conn_close(conn, rc);
     else
         conn_flush_soon(conn);
     buf_close(&rows);
     buf_close(&text);
+}
+
+static void finish_request(struct hosted_sentinel *hosted, int rc, const char *error)
+{
+    struct duty_request *first = hosted->requests;
+    if (first->conn && !first->conn->closing)
+        send_reply(hosted, first->conn, first->id, rc, error);
+    hosted->request_count--;
+    memmove(first, first + 1, hosted->request_count * sizeof *first);
+}
+
+static void run_requests(struct hosted_sentinel *hosted)
+{
+    while (hosted->request_count && !hosted->has_job) {
+        enum action action = hosted->requests[0].action;
+        if (action == (hosted->state.address[0] ? ACTION_REMOVE : ACTION_CREATE))
+            start_job(hosted, action);
+        else
+            finish_request(hosted, 0, "");
+    }
+}
+
+static void handle_request(struct hosted_sentinel *hosted, struct conn *conn, const struct message *message)
+{
+    struct duty_request duty = {.conn = conn, .id = message->id, .action = ACTION_QUERY};
+    struct errmsg errmsg = {0};
+    conn->internal = true; /* the reply contains no store data */
+    int rc = parse_request(hosted, &message->request, &duty, &errmsg);
+    if (rc == 0 && hosted->request_count == REQUESTS_MAX)
+        rc = errmsg_set(&errmsg, KV_BUSY, "too many requests are waiting for the sentinel's disk; try again");
+    if (rc < 0) {
+        send_reply(hosted, conn, message->id, rc, errmsg.text);
+        return;
+    }
+    hosted->requests[hosted->request_count++] = duty;
+    run_requests(hosted);
 }
 
 static void on_message(struct service *service, struct conn *conn, const struct message *message)
@@ -345,8 +451,11 @@ static void on_message(struct service *service, struct conn *conn, const struct 
 
 static void on_close(struct service *service, struct conn *conn)
 {
-    struct service *other = ((struct hosted_sentinel *)service)->options.other;
-    other->on_close(other, conn);
+    struct hosted_sentinel *hosted = (struct hosted_sentinel *)service;
+    for (unsigned i = 0; i < hosted->request_count; i++)
+        if (hosted->requests[i].conn == conn)
+            hosted->requests[i].conn = NULL;
+    hosted->options.other->on_close(hosted->options.other, conn);
 }
 
 /* --- startup and shutdown --- */
@@ -370,11 +479,14 @@ static void apply_port_settings(struct hosted_sentinel *hosted)
 static void restore_sentinel(struct hosted_sentinel *hosted)
 {
     int rc = hosted->options.dir[0] ? load_state(hosted->dir, &hosted->state) : -ENOENT;
-    if (rc == 0)
+    if (rc == 0) { /* may block, because the loop is not running yet */
         apply_port_settings(hosted);
-    if (rc == 0)
-        on_retry(&hosted->retry);
-    else if (rc != -ENOENT && rc != -ENOTDIR)
+        prepare_job(hosted, ACTION_RESTART);
+        work_job(&hosted->job.work);
+        on_job_done(&hosted->job.work, 0);
+        return;
+    }
+    if (rc != -ENOENT && rc != -ENOTDIR)
         log_warning("this node runs no sentinel, since '%s/" STATE_FILE
                     "' cannot be read: %s; remove that directory, and see `kv cluster check`",
                     hosted->dir, error_text(rc));
@@ -388,6 +500,7 @@ int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *o
         return errmsg_set(errmsg, -ENOMEM, "%s", error_text(-ENOMEM));
     hosted->service = (struct service){on_message, on_close};
     hosted->options = *options;
+    (void)host_boot_id(); /* the first call is not thread-safe */
     snprintf(hosted->dir, sizeof hosted->dir, "%.4000s/sentinel", options->dir);
     snprintf(hosted->trash_dir, sizeof hosted->trash_dir, "%s.gone", hosted->dir);
     int rc = options->settings[0]

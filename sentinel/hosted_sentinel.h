@@ -9,6 +9,8 @@
  *
  * If `port` or `announced_port` is set, an ephemeral port is never used, because port forwarding and firewall rules
  * would not cover it.
+ *
+ * Starting and removing a sentinel sync files, so both run in the thread pool.
  */
 #ifndef KV_SENTINEL_HOSTED_SENTINEL_H
 #define KV_SENTINEL_HOSTED_SENTINEL_H

@@ -48,7 +48,7 @@ struct kvcored {
     struct store_info_source sentinel_info;
     struct login login; /* credentials for connections to other nodes and sentinels */
     struct buf ready;   /* listening addresses, kept until the ready line is printed */
-    /* A copy of the listeners' addresses, because replication outlives the server. */
+    /* A copy of the listeners' addresses, because replication and the sentinel outlive the server. */
     union socket_address bound[LISTEN_MAX];
     bool stopping;
     int exit_code;
@@ -94,7 +94,7 @@ static void on_signal(void *user)
 {
     struct kvcored *daemon = user;
     if (engine_is_loading(&daemon->engine))
-        exit(0); /* loading cannot be aborted, and does not modify the disk */
+        exit(0); /* loading cannot be aborted, and its changes to the disk are crash-safe */
     if (daemon->stopping)
         return;
     daemon->stopping = daemon->engine.store.is_stopping = true;
@@ -155,7 +155,7 @@ static int open_hosted_sentinel(struct kvcored *daemon, const struct config *con
                                                     .auth = &config->auth,
                                                     .listen = config->listen,
                                                     .listen_count = config->listen_count,
-                                                    .bound = server_listeners(daemon->server)->bound,
+                                                    .bound = daemon->bound,
                                                     .port = config->sentinel_port,
                                                     .announced_port = config->announce_sentinel_port,
                                                     .votes_are_stale =
