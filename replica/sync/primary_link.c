@@ -72,10 +72,22 @@ static int prepare_truncation(void *user, struct disk *disk, struct errmsg *errm
     return link->needs_full_sync ? 0 : rc;
 }
 
+/* If the snapshot cannot be saved, the old store is loaded again. */
 static int prepare_full_sync(void *user, struct disk *disk, struct errmsg *errmsg)
 {
-    (void)user;
-    return full_sync_install(disk, errmsg);
+    struct primary_link *link = user;
+    link->copy_rc = full_sync_end(link->copy);
+    link->copy = NULL;
+    return link->copy_rc < 0 ? 0 : full_sync_install(disk, errmsg);
+}
+
+/* Discards the snapshot of a full sync, unless it has been saved. */
+static void end_copy(struct primary_link *link, int rc)
+{
+    full_sync_abort(link->copy);
+    link->copy = NULL;
+    if (rc < 0)
+        primary_link_abort(link, rc, "cannot save the snapshot of the full sync");
 }
 
 static void on_reloaded(void *user, int rc, const char *reason, bool is_full_sync)
@@ -91,7 +103,13 @@ static void on_reloaded(void *user, int rc, const char *reason, bool is_full_syn
 }
 
 static void on_truncated(void *user, int rc, const char *reason) { on_reloaded(user, rc, reason, false); }
-static void on_full_sync_loaded(void *user, int rc, const char *reason) { on_reloaded(user, rc, reason, true); }
+
+static void on_full_sync_loaded(void *user, int rc, const char *reason)
+{
+    struct primary_link *link = user;
+    end_copy(link, link->copy_rc);
+    on_reloaded(link, rc, reason, link->copy_rc == 0);
+}
 
 static void reload(struct primary_link *link, bool is_full_sync)
 {
@@ -171,19 +189,10 @@ static void write_snapshot_chunk(struct primary_link *link, const struct append 
                  : -EPROTO;
     link->copied += append->snapshot.len;
     log_progress(link);
-    if (rc == 0 && link->copied < link->snapshot_bytes)
-        return;
-    if (rc == 0)
-        rc = full_sync_end(link->copy);
-    else
-        full_sync_abort(link->copy);
-    link->copy = NULL;
-    if (rc == 0) {
+    if (rc < 0)
+        end_copy(link, rc);
+    else if (link->copied == link->snapshot_bytes)
         reload(link, true);
-        return;
-    }
-    set_error(link, "cannot save the snapshot of the full sync: %s", error_text(rc));
-    disconnect(link, rc, "cannot save the snapshot");
 }
 
 static void acknowledge(struct primary_link *link)
@@ -329,8 +338,9 @@ static void on_down(struct primary_conn *primary, int code, bool was_up, bool is
     (void)is_rejected;
     if (!was_up && link->state == PRIMARY_LINK_CONNECTING)
         set_error(link, "%s", primary->last_error);
-    if (link->state != PRIMARY_LINK_LOADING)
-        link->state = PRIMARY_LINK_CONNECTING;
+    if (link->state == PRIMARY_LINK_LOADING) /* the thread pool may be using link->copy */
+        return;
+    link->state = PRIMARY_LINK_CONNECTING;
     full_sync_abort(link->copy);
     link->copy = NULL;
 }

@@ -59,6 +59,7 @@ struct primary_link {
     struct log_end truncate_at;
     bool needs_full_sync; /* the log could not be truncated at truncate_at */
     struct full_sync_target *copy;
+    int copy_rc;         /* result of full_sync_end */
     unsigned idle_ticks; /* ticks since the last byte from the primary */
     uint64_t bytes_in;   /* the connection's byte count at the last tick */
     bool closing;
