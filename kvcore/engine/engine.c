@@ -165,10 +165,23 @@ static int make_store(struct engine *engine, const struct engine_options *option
 
 static struct engine *engine_of(struct store_storage *backing) { return container_of(backing, struct engine, backing); }
 
+/* The records that the store writes on its own have no reply, and issue no ids. */
+static int admit_ids(struct engine *engine, const struct storage_need *need, struct kv_reply *reply)
+{
+    int rc = reservations_admit(&engine->reservations, reply ? need->record_bytes / RECORD_INODE_BYTES : 0);
+    if (rc == 0 || !reply)
+        return rc;
+    if (rc != -EINPROGRESS)
+        return kv_reply_fail(reply, rc, "the store cannot write %s in its data directory to reserve more ids: %s",
+                             NODECONF_NAME, error_text(rc));
+    engine->store.awaits_ids = true;
+    return kv_reply_fail(reply, KV_BUSY, "the store is waiting for its disk to reserve more ids; try again");
+}
+
 static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
 {
     struct engine *engine = engine_of(backing);
-    int rc = reservations_admit(&engine->reservations, need->record_bytes / RECORD_INODE_BYTES, reply);
+    int rc = admit_ids(engine, need, reply);
     if (rc == 0 && !need->shrinks)
         rc = snapshots_admit(&engine->snapshots, need->record_bytes, need->data_bytes, reply);
     if (rc == 0 && engine->has_writer)

@@ -55,6 +55,9 @@ struct engine_loading {
     uint64_t former_bases[HISTORY_FORMER_IDS_MAX];
     size_t former_base_count;
     int placement_rc; /* result of decoding the snapshot's cluster metadata */
+    /* For opening the files: the log's epoch, conf.last_segment as it was found, and the result of saving `conf`. */
+    uint64_t log_epoch, found_segment;
+    int save_rc;
     /* For engine_reload: the callback that modifies the directory before recovery, and the store's previous state. */
     int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg);
     void *prepare_user;
@@ -76,6 +79,7 @@ struct engine {
     struct disk *disk;        /* NULL if nothing is written to disk */
     bool borrows_disk, rejects_cluster_copy;
     struct aof_writer writer; /* valid if has_writer */
+    struct aof *pool_aof;     /* the log while the thread pool opens or closes it */
     struct reservations reservations;
     struct expiry_checkpoint checkpoint; /* as last saved */
     struct snapshots snapshots;

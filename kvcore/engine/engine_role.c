@@ -260,7 +260,7 @@ int engine_apply(struct engine *engine, uint64_t index)
     }
     if (index >= role->uncommitted_index)
         engine->store.has_uncommitted = false;
-    reservations_advance(&engine->reservations);
+    (void)reservations_admit(&engine->reservations, 0); /* so that a promotion need not wait for higher limits */
     snapshots_throttle_replica(&engine->snapshots);
     return rc;
 }
@@ -365,6 +365,7 @@ static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch
 int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index)
 {
     struct store *store = &engine->store;
+    uint64_t committed = store->has_uncommitted ? 0 : store->state.index;
     int rc = store->is_replica ? engine_apply(engine, UINT64_MAX) : aof_writer_flush(&engine->writer);
     if (rc < 0)
         return rc;
@@ -373,11 +374,14 @@ int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *r
     struct epoch_start start = {.sequence = store->state.tree->first_sequence};
     bool scopes_valid = !lost && (store->is_replica || store->is_replicated);
     unsigned flags = (store->is_replica ? EPOCH_TAKEN_OVER : 0) | (scopes_valid ? EPOCH_SCOPES_VALID : 0);
-    rc = reservations_start_epoch(&engine->reservations, epoch, lost, &start);
+    rc = reservations_plan_epoch(&engine->reservations, epoch, lost, &start);
     if (rc == 0)
         rc = begin_epoch(engine, epoch, &start, flags);
+    if (rc < 0 && store->is_replica && store->state.index > committed) /* the promotion may never finish */
+        mark_uncommitted(engine);
     if (rc < 0)
         return rc;
+    reservations_start_epoch(&engine->reservations, epoch);
     *ret_index = start.index;
     engine->role.is_member = true;
     watches_set_id(&engine->watches, engine_history_id(engine));
@@ -390,7 +394,7 @@ int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *r
 
 int engine_restore_id(struct engine *engine, uint64_t node_id)
 {
-    int rc = reservations_set_node_id(&engine->reservations, node_id);
+    int rc = engine->store.loading ? -EINPROGRESS : reservations_set_node_id(&engine->reservations, node_id);
     if (rc == 0)
         engine->store.node_id = engine->loading.conf.node_id = node_id;
     return rc;

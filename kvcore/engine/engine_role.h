@@ -70,13 +70,13 @@ bool engine_is_corrupt(const struct engine *engine);
  * epoch. `lost` means that acknowledged writes may be missing here, so that new ids and indexes must start far above
  * the old ones.
  *
- * Returns the errors of engine_append and engine_apply, or the error from saving node.conf. The store then keeps its
- * role.
+ * Returns the errors of engine_append and engine_apply, the error from saving node.conf, or -EINPROGRESS while that
+ * save is in progress. The store then keeps its role, and the caller may repeat the call, also with a higher epoch.
  */
 int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index);
 
 /* Restores the original node id in a copied data directory, which was given a new id, so that the copy replaces the
- * original. Returns -errno on failure. */
+ * original. Returns -errno on failure, or -EINPROGRESS if the call must be repeated when node.conf has been saved. */
 int engine_restore_id(struct engine *engine, uint64_t node_id);
 
 /* Called when the node has left its shard. Gives `watch` clients the history id that will be valid after a restart. */

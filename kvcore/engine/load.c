@@ -128,22 +128,20 @@ static void on_log_failure(struct aof_writer *writer)
 static int open_log(struct engine *engine, struct errmsg *errmsg)
 {
     const struct recovery *recovery = &engine->loading.recovery;
-    uint64_t epoch = engine->role.is_member ? recovery->last_epoch : engine->loading.conf.promised_epoch;
+    uint64_t epoch = engine->loading.log_epoch;
     struct aof_options options = {.segment_bytes = SEGMENT_BYTES, .epoch = epoch};
     struct aof_end end = {recovery->index, recovery->segment[0] ? recovery->segment : NULL, recovery->segment_bytes,
                           recovery->synced, &recovery->offsets};
     struct aof *aof = NULL;
     int rc = aof_open(engine->disk, &options, &end, &aof);
     if (rc == 0 && engine->loading.epoch_record.len)
-        rc = aof_begin_epoch(aof, epoch, engine->store.state.index, buf_bytes(&engine->loading.epoch_record));
+        rc = aof_begin_epoch(aof, epoch, engine->loading.conf.last_index, buf_bytes(&engine->loading.epoch_record));
     if (rc < 0) {
         errmsg_set(errmsg, rc, "cannot open the log for writing: %s", error_text(rc));
         aof_close(aof);
         return rc;
     }
-    aof_writer_open(&engine->writer, engine->loop, &engine->store, aof, epoch);
-    engine->writer.on_failure = on_log_failure;
-    engine->has_writer = true;
+    engine->pool_aof = aof;
     return 0;
 }
 
@@ -168,23 +166,37 @@ static uint64_t current_segment(const struct engine *engine)
 static int open_files(struct engine *engine, struct errmsg *errmsg)
 {
     struct nodeconf *conf = &engine->loading.conf;
-    uint64_t before = conf->last_segment, now = current_segment(engine);
     temp_files_remove(engine->disk, "");
-    conf->last_segment = now;
-    int rc = now < before ? nodeconf_save(engine->disk, conf) : 0;
-    if (rc == 0 && now) {
+    int rc = conf->last_segment && conf->last_segment < engine->loading.found_segment
+                 ? nodeconf_save(engine->disk, conf)
+                 : 0;
+    if (rc == 0 && conf->last_segment) {
         rc = open_log(engine, errmsg);
         if (rc < 0)
             return rc;
     }
-    if (rc == 0)
-        rc = reservations_open(&engine->reservations, engine->loop, engine->disk, &engine->store, conf);
-    if (rc < 0)
-        errmsg_set(errmsg, rc, "cannot write %s in the data directory: %s", NODECONF_NAME, error_text(rc));
-    if (rc == 0 || engine->loading.is_new)
-        return rc;
-    log_warning("%s", errmsg->text);
-    return 0;
+    if (rc == 0) {
+        rc = engine->loading.save_rc = nodeconf_save(engine->disk, conf);
+        if (rc == 0 || !engine->loading.is_new)
+            return 0;
+    }
+    aof_close(engine->pool_aof);
+    engine->pool_aof = NULL;
+    return errmsg_set(errmsg, rc, "cannot write %s in the data directory: %s", NODECONF_NAME, error_text(rc));
+}
+
+/* Hands the files of open_files over to the loop. */
+static void start_writing(struct engine *engine)
+{
+    const struct engine_loading *loading = &engine->loading;
+    reservations_open(&engine->reservations, engine->loop, engine->disk, &engine->store, &loading->conf,
+                      loading->save_rc);
+    if (!engine->pool_aof)
+        return;
+    aof_writer_open(&engine->writer, engine->loop, &engine->store, engine->pool_aof, loading->log_epoch);
+    engine->pool_aof = NULL;
+    engine->writer.on_failure = on_log_failure;
+    engine->has_writer = true;
 }
 
 /* Describes the snapshot that recovery has loaded. */
@@ -316,8 +328,8 @@ bool engine_is_copied(const struct engine *engine)
     return rc == -ENOENT || (rc == 0 && conf.is_copy);
 }
 
-/* Installs the recovered state in the store, and opens the files for writing. */
-static int finish_load(struct engine *engine, struct errmsg *errmsg)
+/* Checks the result of recovery, and decides what open_files writes. */
+static int plan_start(struct engine *engine, struct errmsg *errmsg)
 {
     struct engine_loading *loading = &engine->loading;
     if (loading->rc < 0)
@@ -335,15 +347,25 @@ static int finish_load(struct engine *engine, struct errmsg *errmsg)
             "owner. If its shard has another member, start an empty node with --replica-of instead. If no other "
             "node has the shard's data, and no slot has moved since the copy, start kvcored once with --restored=yes");
     bool replies_after_write = engine->store.options.durability != DURABILITY_MEMORY;
-    int planned = startup_plan_epoch(loading, engine->disk, replies_after_write, engine->role.is_member),
-        adopted = adopt(engine), rc = planned < 0 ? planned : adopted;
+    int rc = startup_plan_epoch(loading, engine->disk, replies_after_write, engine->role.is_member);
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "%s", error_text(rc));
+    log_loaded(engine);
+    loading->log_epoch = engine->role.is_member ? loading->recovery.last_epoch : loading->conf.promised_epoch;
+    loading->found_segment = loading->conf.last_segment;
+    loading->conf.last_segment = current_segment(engine);
+    return 0;
+}
+
+/* Installs the recovered state in the store, once the files are open. */
+static int finish_load(struct engine *engine, struct errmsg *errmsg)
+{
+    const struct engine_loading *loading = &engine->loading;
+    int rc = adopt(engine);
+    start_writing(engine); /* also after a failure, so that engine_close_files closes the log */
     if (rc < 0)
         return errmsg_set(errmsg, rc, "%s", error_text(rc));
     continue_history(engine);
-    log_loaded(engine);
-    rc = open_files(engine, errmsg);
-    if (rc < 0)
-        return rc;
     restore_expiry_clock(engine);
     struct snapshot_info last = last_snapshot(engine);
     snapshots_open(&engine->snapshots, engine->loop, &engine->store, engine->disk,
@@ -375,6 +397,21 @@ static void work_load(uv_work_t *work)
     heap_switch(before);
 }
 
+static void work_open(uv_work_t *work)
+{
+    struct engine *engine = work->data;
+    engine->loading.rc = open_files(engine, &engine->loading.errmsg);
+}
+
+static void on_opened(uv_work_t *work, int status)
+{
+    (void)status;
+    struct engine *engine = work->data;
+    struct errmsg errmsg = engine->loading.errmsg;
+    int rc = engine->loading.rc < 0 ? engine->loading.rc : finish_load(engine, &errmsg);
+    engine->on_loaded(engine->loaded_user, rc, rc < 0 ? errmsg.text : "");
+}
+
 static void on_load_end(uv_work_t *work, int status)
 {
     (void)status;
@@ -382,8 +419,11 @@ static void on_load_end(uv_work_t *work, int status)
     struct errmsg errmsg = {0};
     uv_timer_stop(&engine->load_timer);
     progress_clear(&engine->bar);
-    int rc = finish_load(engine, &errmsg);
-    engine->on_loaded(engine->loaded_user, rc, errmsg.text);
+    int rc = plan_start(engine, &errmsg);
+    if (rc < 0)
+        engine->on_loaded(engine->loaded_user, rc, errmsg.text);
+    else
+        CHECK(uv_queue_work(engine->loop, work, work_open, on_opened) == 0);
 }
 
 bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *error), void *user)
@@ -413,7 +453,10 @@ int engine_load_now(struct engine *engine, struct errmsg *errmsg)
     engine->loading.progress.on_progress = on_progress_now;
     recover(engine);
     progress_clear(&engine->bar);
-    return finish_load(engine, errmsg);
+    int rc = plan_start(engine, errmsg);
+    if (rc == 0)
+        rc = open_files(engine, errmsg);
+    return rc < 0 ? rc : finish_load(engine, errmsg);
 }
 
 bool engine_is_loading(const struct engine *engine) { return engine->store.loading; }
@@ -430,16 +473,39 @@ static void on_reservations_closed(void *user)
     engine->on_files_closed(engine);
 }
 
-static void on_writer_closed(void *user)
+static void work_close_log(uv_work_t *work)
+{
+    struct engine *engine = work->data;
+    int rc = aof_close(engine->pool_aof);
+    engine->pool_aof = NULL;
+    if (rc < 0)
+        log_error("the last records could not be saved in the log: %s", error_text(rc));
+    if (engine->end_error == 0)
+        engine->end_error = rc;
+}
+
+static void close_reservations(struct engine *engine, bool has_all_writes)
+{
+    reservations_close(&engine->reservations, engine->last_index, has_all_writes && engine->end_error == 0,
+                       on_reservations_closed, engine);
+}
+
+static void on_log_closed(uv_work_t *work, int status)
+{
+    (void)status;
+    close_reservations(work->data, true);
+}
+
+static void on_writer_closed(void *user, struct aof *aof)
 {
     struct engine *engine = user;
-    bool is_clean = engine->has_writer || engine->snapshots.state.last_index == engine->store.state.index;
-    if (engine->has_writer && engine->end_error == 0)
-        engine->end_error = engine->writer.end_error;
     engine->has_writer = false;
     engine->store.storage = NULL;
-    reservations_close(&engine->reservations, engine->last_index, is_clean && engine->end_error == 0,
-                       on_reservations_closed, engine);
+    engine->pool_aof = aof;
+    if (aof)
+        CHECK(uv_queue_work(engine->loop, &engine->load_work, work_close_log, on_log_closed) == 0);
+    else
+        close_reservations(engine, engine->snapshots.state.last_index == engine->store.state.index);
 }
 
 static void on_snapshots_closed(void *user)
@@ -452,7 +518,7 @@ static void on_snapshots_closed(void *user)
     if (engine->has_writer)
         aof_writer_close(&engine->writer, on_writer_closed, engine);
     else
-        on_writer_closed(engine);
+        on_writer_closed(engine, NULL);
 }
 
 /* The snapshots are closed first, because a final snapshot starts a new log segment. */

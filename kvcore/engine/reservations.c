@@ -1,81 +1,65 @@
 #include "kvcore/engine/reservations.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/startup_epoch.h"
 #include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
+#include "kvcore/store/migrate/exec_cluster.h"
 
 enum { INDEX_SLACK = 1 << 20 }; /* headroom for writes that the store makes without reservations_admit */
 
-/* Adopts the limits that are on disk. The next save is due halfway to them. */
-static void load_limits(struct reservations *reservations)
+static uint64_t halfway(uint64_t from, uint64_t limit) { return from < limit ? limit - (limit - from) / 2 : limit; }
+
+static void set_due(struct reservations *reservations)
 {
-    pthread_mutex_lock(&reservations->lock);
-    reservations->sequence_limit = reservations->conf.sequence_limit;
-    reservations->index_limit = reservations->conf.index_limit;
-    pthread_mutex_unlock(&reservations->lock);
-    reservations->sequence_due =
-        reservations->sequence_limit - (reservations->sequence_limit - reservations->sequence) / 2;
-    reservations->index_due =
-        reservations->index_limit - (reservations->index_limit - reservations->store->state.index) / 2;
+    reservations->sequence_due = halfway(reservations->sequence, reservations->saved.sequence_limit);
+    reservations->index_due = halfway(reservations->store->state.index, reservations->saved.index_limit);
 }
 
-/* Saves node.conf with limits of at least `target`. May be called from either thread. */
-static int save(struct reservations *reservations, const struct reservation_target *target)
-{
-    pthread_mutex_lock(&reservations->lock);
-    struct nodeconf conf = reservations->conf;
-    conf.sequence_limit = target->sequence > conf.sequence_limit ? target->sequence : conf.sequence_limit;
-    conf.index_limit = target->index > conf.index_limit ? target->index : conf.index_limit;
-    conf.boot_id = atomic_load(&reservations->is_unclean) ? 0 : conf.boot_id;
-    int rc = nodeconf_save(reservations->disk, &conf);
-    if (rc == 0)
-        reservations->conf = conf;
-    pthread_mutex_unlock(&reservations->lock);
-    return rc;
-}
-
-/* Returns the next limits. The more ids have been issued, the larger the reservation, so that the ids wasted by an
- * unclean shutdown stay proportional to those used. */
-static struct reservation_target next_target(const struct reservations *reservations, uint64_t inodes)
-{
-    return (struct reservation_target){reservations->sequence + inodes + 4 * reservations->issued + EPOCH_SEQUENCES,
-                                       reservations->store->state.index + 2ull * EPOCH_INDEXES};
-}
+/* --- saving --- */
 
 static void work_save(uv_work_t *work)
 {
     struct reservations *reservations = work->data;
-    int rc = save(reservations, &reservations->target);
-    if (rc < 0 && reservations->save_rc == 0)
-        log_warning("cannot write %s in the data directory: %s; retrying", NODECONF_NAME, error_text(rc));
-    reservations->save_rc = rc;
+    reservations->work_rc = nodeconf_save(reservations->disk, &reservations->work_conf);
 }
 
-static void finish(struct reservations *reservations);
 static void on_saved(uv_work_t *work, int status);
 
-static void start_save(struct reservations *reservations, const struct reservation_target *target)
+/* Saves `conf`, after any save that is in progress. */
+static void save(struct reservations *reservations)
 {
+    reservations->saves_again = reservations->saving;
     if (reservations->saving)
         return;
-    reservations->target = *target;
-    reservations->saving = uv_queue_work(reservations->loop, &reservations->work, work_save, on_saved) == 0;
+    uv_timer_stop(&reservations->timer);
+    reservations->saving = true;
+    reservations->work_conf = reservations->conf;
+    CHECK(uv_queue_work(reservations->loop, &reservations->work, work_save, on_saved) == 0);
 }
 
-/* Returns whether node.conf still claims that the log is complete although it is not. Must not be called while
- * `saving`. */
-static bool must_save_unclean(const struct reservations *reservations)
+static void on_timer(uv_timer_t *timer) { save(timer->data); }
+
+static void record_result(struct reservations *reservations, int rc)
 {
-    return atomic_load(&reservations->is_unclean) && reservations->conf.boot_id;
+    if (rc < 0 && reservations->save_rc == 0 && !reservations->on_closed)
+        log_warning("cannot write %s in the data directory: %s; retrying", NODECONF_NAME, error_text(rc));
+    reservations->save_rc = rc;
+    if (rc < 0) {
+        uv_timer_start(&reservations->timer, on_timer, RESERVATIONS_RETRY_MS, 0);
+        return;
+    }
+    reservations->saved = reservations->work_conf;
+    set_due(reservations);
 }
 
-static void on_timer(uv_timer_t *timer)
+static void on_timer_closed(uv_handle_t *timer)
 {
     struct reservations *reservations = timer->data;
-    if (!reservations->saving && must_save_unclean(reservations))
-        start_save(reservations, &reservations->target);
+    reservations->disk = NULL;
+    reservations->on_closed(reservations->user);
 }
 
 static void on_saved(uv_work_t *work, int status)
@@ -83,117 +67,116 @@ static void on_saved(uv_work_t *work, int status)
     struct reservations *reservations = work->data;
     (void)status;
     reservations->saving = false;
-    load_limits(reservations);
-    if (reservations->closing)
-        finish(reservations);
-    else if (must_save_unclean(reservations))
-        uv_timer_start(&reservations->timer, on_timer, reservations->save_rc < 0 ? RESERVATIONS_RETRY_MS : 0, 0);
+    record_result(reservations, reservations->work_rc);
+    if (reservations->saves_again)
+        save(reservations);
+    else if (reservations->on_closed)
+        uv_close((uv_handle_t *)&reservations->timer, on_timer_closed);
+    if (!reservations->on_closed)
+        store_wake_parked(reservations->store);
 }
 
-void reservations_mark_unclean(struct reservations *reservations)
+/* Returns the result for a caller whose change is not on disk yet. */
+static int unsaved_error(const struct reservations *reservations)
 {
-    if (!reservations->disk || atomic_exchange(&reservations->is_unclean, true))
-        return;
-    start_save(reservations, &reservations->target);
+    return reservations->save_rc < 0 ? reservations->save_rc : -EINPROGRESS;
 }
 
-static int save_now(struct reservations *reservations, const struct reservation_target *target, struct kv_reply *reply)
+/* --- limits --- */
+
+static void raise_limits(struct reservations *reservations, uint64_t sequence, uint64_t index)
 {
-    int rc = save(reservations, target);
-    if (rc == 0)
-        load_limits(reservations);
-    else if (reply)
-        kv_reply_fail(reply, rc, "the store cannot write %s in its data directory to reserve more ids: %s",
-                      NODECONF_NAME, error_text(rc));
-    return rc;
+    struct nodeconf *conf = &reservations->conf;
+    conf->sequence_limit = sequence > conf->sequence_limit ? sequence : conf->sequence_limit;
+    conf->index_limit = index > conf->index_limit ? index : conf->index_limit;
+    save(reservations);
 }
 
-int reservations_admit(struct reservations *reservations, uint64_t inodes, struct kv_reply *reply)
+/* The more ids have been issued, the larger the reservation, so that the ids wasted by an unclean shutdown stay
+ * proportional to those used. */
+int reservations_admit(struct reservations *reservations, uint64_t inodes)
 {
     uint64_t sequence = reservations->sequence + inodes, index = reservations->store->state.index;
     if (!reservations->disk || (sequence < reservations->sequence_due && index < reservations->index_due))
         return 0;
-    struct reservation_target target = next_target(reservations, inodes);
-    if (sequence >= reservations->sequence_limit || index + INDEX_SLACK >= reservations->index_limit)
-        return save_now(reservations, &target, reply);
-    start_save(reservations, &target);
+    if (!reservations->saving && reservations->save_rc == 0)
+        raise_limits(reservations, sequence + 4 * reservations->issued + EPOCH_SEQUENCES, index + 2ull * EPOCH_INDEXES);
+    bool has_ids = inodes == 0 || sequence < reservations->saved.sequence_limit;
+    return has_ids && index + INDEX_SLACK < reservations->saved.index_limit ? 0 : unsaved_error(reservations);
+}
+
+/* Saves only higher limits, which are harmless if the promotion is abandoned. */
+int reservations_plan_epoch(struct reservations *reservations, uint64_t epoch, bool lost, struct epoch_start *start)
+{
+    const struct store_state *state = &reservations->store->state;
+    const struct recovered_state found = {epoch, state->index, tree_next_sequence(state->tree), 0, false};
+    struct epoch_start *plan = &reservations->plan;
+    if (!lost && !reservations->conf.lost_writes) {
+        *plan = (struct epoch_start){0};
+        start->index = found.index + 1;
+        return reservations_admit(reservations, 0);
+    }
+    if (plan->index <= found.index || plan->sequence < found.next_sequence || (lost && !reservations->plan_is_random)) {
+        struct nodeconf conf = reservations->conf;
+        plan->index = epoch_plan_promotion(&conf, &found, epoch, lost, random_nonzero());
+        plan->sequence = conf.first_sequence;
+        reservations->plan_is_random = lost;
+        reservations->conf.promised_epoch = conf.promised_epoch;
+        raise_limits(reservations, conf.sequence_limit, conf.index_limit);
+    }
+    if (reservations->saved.index_limit < plan->index + EPOCH_INDEXES ||
+        reservations->saved.sequence_limit < plan->sequence + EPOCH_SEQUENCES)
+        return unsaved_error(reservations);
+    *start = *plan;
     return 0;
 }
 
-void reservations_advance(struct reservations *reservations)
+/* Nothing waits for this save. After a crash before it, the next epoch merely starts above the limits again. */
+void reservations_start_epoch(struct reservations *reservations, uint64_t epoch)
 {
-    struct reservation_target target;
-    if (reservations->sequence < reservations->sequence_due &&
-        reservations->store->state.index < reservations->index_due)
+    struct nodeconf *conf = &reservations->conf;
+    conf->promised_epoch = epoch > conf->promised_epoch ? epoch : conf->promised_epoch;
+    if (!reservations->plan.index)
         return;
-    target = next_target(reservations, 0);
-    start_save(reservations, &target);
+    conf->first_sequence = reservations->sequence = reservations->plan.sequence;
+    conf->last_index = reservations->plan.index;
+    conf->lost_writes = false;
+    reservations->plan = (struct epoch_start){0};
+    save(reservations);
 }
 
-int reservations_start_epoch(struct reservations *reservations, uint64_t epoch, bool lost, struct epoch_start *start)
-{
-    const struct tree *tree = reservations->store->state.tree;
-    const struct recovered_state found = {epoch, reservations->store->state.index, tree_next_sequence(tree), 0, false};
-    uint64_t random = random_nonzero();
-    pthread_mutex_lock(&reservations->lock);
-    struct nodeconf conf = reservations->conf;
-    bool skips = lost || conf.lost_writes;
-    start->index = epoch_plan_promotion(&conf, &found, epoch, lost, random);
-    int rc = skips ? nodeconf_save(reservations->disk, &conf) : 0;
-    if (rc == 0)
-        reservations->conf = conf;
-    pthread_mutex_unlock(&reservations->lock);
-    if (rc < 0 || !skips)
-        return rc < 0 ? rc : reservations_admit(reservations, 0, NULL);
-    start->sequence = reservations->sequence = conf.first_sequence;
-    load_limits(reservations);
-    return 0;
-}
+/* --- the other contents of node.conf --- */
 
 int reservations_set_node_id(struct reservations *reservations, uint64_t node_id)
 {
-    pthread_mutex_lock(&reservations->lock);
-    reservations->conf.node_id = node_id;
-    pthread_mutex_unlock(&reservations->lock);
-    return save(reservations, &(struct reservation_target){0});
+    if (reservations->conf.node_id != node_id) {
+        reservations->conf.node_id = node_id;
+        save(reservations);
+    }
+    return reservations->saved.node_id == node_id ? 0 : unsaved_error(reservations);
 }
 
-int reservations_open(struct reservations *reservations, uv_loop_t *loop, struct disk *disk, const struct store *store,
-                      const struct nodeconf *conf)
+void reservations_mark_unclean(struct reservations *reservations)
+{
+    if (!reservations->disk || !reservations->conf.boot_id)
+        return;
+    reservations->conf.boot_id = 0;
+    save(reservations);
+}
+
+void reservations_open(struct reservations *reservations, uv_loop_t *loop, struct disk *disk, struct store *store,
+                       const struct nodeconf *conf, int save_rc)
 {
     *reservations =
-        (struct reservations){.loop = loop, .disk = disk, .store = store, .conf = *conf, .work.data = reservations};
+        (struct reservations){.loop = loop, .disk = disk, .store = store, .conf = *conf, .work_conf = *conf};
     reservations->sequence = conf->sequence_limit - EPOCH_SEQUENCES;
-    pthread_mutex_init(&reservations->lock, NULL);
     uv_timer_init(loop, &reservations->timer);
     uv_unref((uv_handle_t *)&reservations->timer);
-    reservations->timer.data = reservations;
-    int rc = save(reservations, &reservations->target);
-    if (rc == 0)
-        load_limits(reservations);
-    return rc;
+    reservations->timer.data = reservations->work.data = reservations;
+    record_result(reservations, save_rc);
 }
 
-static void on_timer_closed(uv_handle_t *timer)
-{
-    struct reservations *reservations = timer->data;
-    reservations->on_closed(reservations->user);
-}
-
-/* Saves whether the shutdown was clean. If it was not, the log may lack writes even without a reboot, so the boot id is
- * cleared. */
-static void finish(struct reservations *reservations)
-{
-    reservations->conf.clean_shutdown = reservations->is_clean;
-    reservations->conf.boot_id = 0;
-    reservations->conf.last_index = reservations->last_index;
-    if (reservations->sequence_limit)
-        (void)save(reservations, &reservations->target);
-    pthread_mutex_destroy(&reservations->lock);
-    reservations->disk = NULL;
-    uv_close((uv_handle_t *)&reservations->timer, on_timer_closed);
-}
-
+/* If the shutdown is not clean, the log may lack writes even without a reboot, so the boot id is cleared. */
 void reservations_close(struct reservations *reservations, uint64_t last_index, bool is_clean,
                         void (*on_closed)(void *user), void *user)
 {
@@ -203,9 +186,11 @@ void reservations_close(struct reservations *reservations, uint64_t last_index, 
     }
     reservations->on_closed = on_closed;
     reservations->user = user;
-    reservations->closing = true;
-    reservations->is_clean = is_clean;
-    reservations->last_index = last_index;
-    if (!reservations->saving)
-        finish(reservations);
+    reservations->conf.clean_shutdown = is_clean;
+    reservations->conf.boot_id = 0;
+    reservations->conf.last_index = last_index;
+    if (reservations->saving || nodeconf_has_reservations(&reservations->saved))
+        save(reservations);
+    else
+        uv_close((uv_handle_t *)&reservations->timer, on_timer_closed);
 }

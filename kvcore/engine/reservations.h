@@ -4,9 +4,9 @@
  *
  *    issued ........ due ........ limit        from `due` on, a higher limit is saved in the thread pool
  *
- * The store blocks on the disk only if it reaches the limit before that save has finished, which takes millions of
- * writes. While node.conf cannot be written, writes that would exceed the limit are rejected. After the log has lost
- * data (reservations_mark_unclean), saving this fact is retried every RESERVATIONS_RETRY_MS until it succeeds.
+ * No function blocks on the disk. One that needs a save to finish returns -EINPROGRESS, and the caller repeats the call
+ * later. A write waits like this only at the limit: after millions of writes during one save, or when a migration has
+ * skipped ids. A failed save is retried every RESERVATIONS_RETRY_MS, and its error replaces -EINPROGRESS meanwhile.
  */
 #ifndef KV_ENGINE_RESERVATIONS_H
 #define KV_ENGINE_RESERVATIONS_H
@@ -15,15 +15,13 @@
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/store/exec/store.h"
 
-#include <pthread.h>
-#include <stdatomic.h>
 #include <uv.h>
 
 enum { RESERVATIONS_RETRY_MS = 1000 };
 
-/* The limits to save next. */
-struct reservation_target {
-    uint64_t sequence, index;
+/* The index of an epoch's first record, and the lowest sequence number for its ids. */
+struct epoch_start {
+    uint64_t index, sequence;
 };
 
 struct reservations {
@@ -31,29 +29,27 @@ struct reservations {
     /* The fields below are private. */
     struct disk *disk; /* NULL if the store is not persistent, and then there is no limit */
     uv_loop_t *loop;
-    const struct store *store;
+    struct store *store;
     uint64_t issued; /* how often `sequence` has risen, so skipped numbers do not count */
     uint64_t sequence_due, index_due;
-    uint64_t sequence_limit, index_limit; /* the limits that are known to be on disk */
-    /* the log has lost data, so it no longer proves that the store is complete */
-    atomic_bool is_unclean;
-    pthread_mutex_t lock; /* protects `conf` and the file */
-    struct nodeconf conf;
+    struct nodeconf conf;    /* with all changes so far */
+    struct nodeconf saved;   /* known to be on disk; zeroed until a save succeeds */
+    struct epoch_start plan; /* of a promotion that skips ids and indexes; zeroed if there is none */
+    bool plan_is_random;     /* the plan also avoids what other nodes may have issued */
     uv_work_t work;
-    struct reservation_target target; /* the limits that `work` saves */
-    int save_rc; /* result of the last background save; the thread pool may modify this while `saving` */
-    bool saving;
-    uv_timer_t timer;       /* retries saving the unclean state */
-    bool closing, is_clean; /* whether reservations_close was called, and its argument */
-    uint64_t last_index;
+    struct nodeconf work_conf; /* belongs to the thread pool while `saving`, like work_rc */
+    int work_rc;
+    int save_rc; /* result of the last finished save */
+    bool saving, saves_again;
+    uv_timer_t timer; /* retries a failed save */
     void (*on_closed)(void *user);
     void *user;
 };
 
-/* Copies `conf`, and saves it as node.conf. Returns -errno if saving fails, and no id or index can then be issued until
- * a later attempt succeeds. */
-int reservations_open(struct reservations *reservations, uv_loop_t *loop, struct disk *disk, const struct store *store,
-                      const struct nodeconf *conf);
+/* Copies `conf`, which the caller has saved as node.conf with the result `save_rc`. After a failure, no id or index can
+ * be issued until a later attempt succeeds. */
+void reservations_open(struct reservations *reservations, uv_loop_t *loop, struct disk *disk, struct store *store,
+                       const struct nodeconf *conf, int save_rc);
 
 /* Tracks the highest sequence number in use. Call it for each effect. */
 static inline void reservations_track(struct reservations *reservations, const struct effect *effect)
@@ -67,23 +63,18 @@ static inline void reservations_track(struct reservations *reservations, const s
     reservations->sequence = sequence;
 }
 
-/* Admits a write that creates up to `inodes` inodes, and extends the reservations if necessary. On failure, returns
- * -errno and sets it in `reply`, which may be NULL. */
-int reservations_admit(struct reservations *reservations, uint64_t inodes, struct kv_reply *reply);
+/* Admits a write that creates up to `inodes` inodes, and extends the reservations if that is due. Returns -EINPROGRESS
+ * or another -errno at the limit. The store's parked requests are woken after each save. */
+int reservations_admit(struct reservations *reservations, uint64_t inodes);
 
-/* Extends a replica's reservations beyond the records that it has applied. Never blocks on the disk. */
-void reservations_advance(struct reservations *reservations);
-/* The index of an epoch's first record, and the lowest sequence number for its ids. */
-struct epoch_start {
-    uint64_t index, sequence;
-};
+/* Determines where `epoch` starts on a store that is being promoted (epoch_plan_promotion). On entry, start->sequence
+ * must be the current lowest sequence number for new ids. Returns -EINPROGRESS or another -errno until the reservations
+ * on disk cover that start. The caller may abandon the promotion, or continue it with a higher epoch. */
+int reservations_plan_epoch(struct reservations *reservations, uint64_t epoch, bool lost, struct epoch_start *start);
+/* Records that the first record of the planned epoch is in the log. */
+void reservations_start_epoch(struct reservations *reservations, uint64_t epoch);
 
-/* Determines where `epoch` starts on a store that is being promoted (epoch_plan_promotion), and ensures that the
- * reservations on disk cover it. On entry, start->sequence must be the current lowest sequence number for new ids.
- * Returns -errno on failure. */
-int reservations_start_epoch(struct reservations *reservations, uint64_t epoch, bool lost, struct epoch_start *start);
-
-/* Saves node.conf with a different node id. Returns -errno on failure. */
+/* Changes the node id. Returns -EINPROGRESS or another -errno until node.conf has it. */
 int reservations_set_node_id(struct reservations *reservations, uint64_t node_id);
 
 /* Records that the log could not be written, so that the next start does not trust it to be complete even if the

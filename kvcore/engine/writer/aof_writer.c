@@ -378,20 +378,18 @@ static void on_handle_closed(uv_handle_t *handle)
         finish_close(writer);
 }
 
-/* Called after each handle has closed and after a running sync has finished. The last of these calls closes the log. */
+/* Called after each handle has closed and after a running sync has finished. Only the last of these calls acts. */
 static void finish_close(struct aof_writer *writer)
 {
     if (writer->syncing || writer->open_handles)
         return;
-    writer->end_error = aof_close(writer->aof);
+    struct aof *aof = writer->aof;
     writer->aof = NULL;
-    if (writer->end_error < 0)
-        log_error("the last records could not be saved in the log: %s", error_text(writer->end_error));
     record_builder_close(&writer->builder);
-    writer->on_closed(writer->user);
+    writer->on_closed(writer->user, aof);
 }
 
-void aof_writer_close(struct aof_writer *writer, void (*on_closed)(void *user), void *user)
+void aof_writer_close(struct aof_writer *writer, void (*on_closed)(void *user, struct aof *aof), void *user)
 {
     writer->on_closed = on_closed;
     writer->user = user;

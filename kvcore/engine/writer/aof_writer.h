@@ -63,17 +63,16 @@ struct aof_writer {
     int sync_error;
     uint64_t sync_ns; /* how long the last sync took; set in the thread pool, like sync_error */
     int open_handles;
-    int end_error; /* after closing: 0, or why the last records are not durable */
-    void (*on_closed)(void *user);
+    void (*on_closed)(void *user, struct aof *aof);
     void *user;
 };
 
 /* Starts logging all writes to the store. Takes ownership of `aof`, which must end at the store's current index. */
 void aof_writer_open(struct aof_writer *writer, uv_loop_t *loop, struct store *store, struct aof *aof, uint64_t epoch);
 
-/* Writes and syncs all records; the store must not be modified any more. Replies that still wait fail with -ECANCELED.
- * Calls on_closed when the loop no longer uses the writer. */
-void aof_writer_close(struct aof_writer *writer, void (*on_closed)(void *user), void *user);
+/* Stops logging; the store must not be modified any more. Replies that still wait fail with -ECANCELED. Calls on_closed
+ * when the loop no longer uses the writer. on_closed takes the log, whose last records are durable after aof_close. */
+void aof_writer_close(struct aof_writer *writer, void (*on_closed)(void *user, struct aof *aof), void *user);
 
 /* Reserves disk space for a record of `bytes`. Only a request that `shrinks` the store may use the last
  * AOF_WRITER_RESERVE_BYTES. On failure, returns a negative error and sets it in `reply`, which may be NULL. */

@@ -45,7 +45,7 @@ uint64_t epoch_plan(struct nodeconf *conf, const struct recovered_state *found, 
 bool epoch_plan_member(struct nodeconf *conf, const struct recovered_state *found, uint64_t random);
 /* Plans the start of `epoch` in a running shard member, and returns the index of the epoch's first record. `lost` means
  * that other nodes may have issued any number of ids and indexes unknown to this node. If `lost` or conf->lost_writes
- * is set, new ids start at conf->first_sequence, and the caller must save `conf` before writing the record. */
+ * is set, new ids start at conf->first_sequence, and the caller must save the limits before writing the record. */
 uint64_t epoch_plan_promotion(struct nodeconf *conf, const struct recovered_state *found, uint64_t epoch, bool lost,
                               uint64_t random);
 

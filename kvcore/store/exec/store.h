@@ -210,6 +210,7 @@ struct store {
      * changes the data (kvcore/engine/engine_role.h). */
     bool is_replica;
     bool has_uncommitted; /* the replica has writes that may never be committed, so clients may not read yet */
+    bool awaits_ids;      /* set by storage->admit: its KV_BUSY for the current request lasts until store_wake_parked */
     /* If not NULL, why all reads and writes are rejected: a shard regards this node as a member whose disk was lost. */
     const char *suspended_reason;
     uint64_t last_write;             /* index of the last request with effects that this process has executed, or 0 */
@@ -266,7 +267,7 @@ struct store_outcome {
     /* If not empty, the request is a retransmission and this is the complete cached reply message; `reply` is empty.
      * Valid until the next request. */
     struct bytes replayed;
-    /* The request must wait for a migrating slot or file, and can safely run again. When state.ownership.generation
+    /* The request must wait for a migration or for ids, and can safely run again. When state.ownership.generation
      * changes, the caller executes it again before any newer request, and then calls store_finish_unparking. A caller
      * that cannot park requests sends the reply, which is KV_BUSY. */
     bool parks;

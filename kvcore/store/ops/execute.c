@@ -311,6 +311,13 @@ static void count_lookups(struct store_stats *stats, const struct kv_request *re
     stats->misses += request->inode_count - found;
 }
 
+/* Only the final run of a request that yields counts. */
+static void uncount_request(struct store *store, const struct kv_request *request)
+{
+    store->stats.requests--;
+    store->stats.op_counts[activity_label(store, request).op]--;
+}
+
 /* Runs the handler, with the steps that every request needs around it. */
 static void run_handler(struct exec *exec, enum durability level)
 {
@@ -334,8 +341,7 @@ static void run_handler(struct exec *exec, enum durability level)
     exec_end(exec);
     if (rc == -EINPROGRESS) {
         exec->outcome->yields = true;
-        store->stats.requests--; /* only the final run of the request counts */
-        store->stats.op_counts[activity_label(store, request).op]--;
+        uncount_request(store, request);
     }
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
@@ -345,6 +351,18 @@ static void run_handler(struct exec *exec, enum durability level)
     if (exec->wants_post_op_attrs)
         post_op_attrs_add_to_reply(exec, reply);
     exec->outcome->commit_wait = commit_wait_of(exec, level);
+}
+
+/* Makes a request wait instead of failing while the storage reserves more ids. Yielding is preferred, because it also
+ * holds back the session's later requests. */
+static void wait_for_ids(struct store *store, const struct session *session, const struct kv_request *request,
+                         struct store_outcome *outcome)
+{
+    store->awaits_ids = false;
+    outcome->yields = session->may_yield;
+    outcome->parks = !session->may_yield && !store->runtime.is_parking_full;
+    if (outcome->yields)
+        uncount_request(store, request);
 }
 
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
@@ -394,7 +412,10 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         store->request_value = (struct bytes){0};
         if (exec.has_effects)
             eviction_prepare(store);
+        store->awaits_ids &= !exec.changed; /* it must not run twice */
     }
+    if (store->awaits_ids)
+        wait_for_ids(store, session, request, &outcome);
     if (session->has_pending_recalls && !outcome.yields)
         coherence_await_visible(store->coherence);
     if (store->coherence)

@@ -105,11 +105,21 @@ void members_stop(struct members *members, unsigned nth)
     members->is_running[nth] = false;
 }
 
-static void promote(struct members *members, unsigned nth)
+uint64_t members_start_epoch(struct members *members, unsigned nth, bool lost)
 {
     uint64_t index = 0;
+    int rc;
+    members->epoch++;
+    while ((rc = engine_promote(members_engine(members, nth), members->epoch, lost, &index)) == -EINPROGRESS)
+        assert_true(loop_sim_work(0));
+    assert_int_equal(rc, 0);
+    return index;
+}
+
+static void promote(struct members *members, unsigned nth)
+{
     members->primary = nth;
-    assert_int_equal(engine_promote(members_engine(members, nth), ++members->epoch, false, &index), 0);
+    uint64_t index = members_start_epoch(members, nth, false);
     assert_int_equal(index, members_engine(members, nth)->store.state.index);
 }
 

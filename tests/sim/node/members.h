@@ -51,6 +51,8 @@ void members_fail_over(struct members *members, unsigned next);
 /* Kills the primary's process, or cuts its power, and promotes the member with the most recent log. */
 void members_crash(struct members *members, bool power);
 void members_stop(struct members *members, unsigned nth);
+/* Calls engine_promote with the next epoch until it succeeds. Returns the index of the epoch's first record. */
+uint64_t members_start_epoch(struct members *members, unsigned nth, bool lost);
 void members_start(struct members *members, unsigned nth);
 
 /* Both reload a member: after truncating the records that the primary lacks, or after a full sync from `from`. */

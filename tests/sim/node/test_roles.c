@@ -75,10 +75,9 @@ static void create_some(void)
 
 static void promote(unsigned nth, bool lost)
 {
-    uint64_t index;
     f.primary = nth;
     f.mounts[0].session = 0;
-    assert_int_equal(engine_promote(members_engine(&f, nth), ++f.epoch, lost, &index), 0);
+    members_start_epoch(&f, nth, lost);
     mount_connect(&f, &f.mounts[0]);
 }
 
@@ -121,6 +120,43 @@ static void no_id_is_reused_after_a_power_loss(void **state)
     assert_true(engine_is_complete(members_engine(&f, 0)));
     promote(0, false);
     create_some();
+}
+
+static void no_id_is_reused_after_an_abandoned_promotion(void **state)
+{
+    (void)state;
+    uint64_t index;
+    create_some();
+    kill_primary(true);
+    members_start(&f, 0);
+    assert_int_equal(engine_promote(members_engine(&f, 0), ++f.epoch, false, &index), -EINPROGRESS);
+    node_sim_run_until_idle(&f.nodes[0]);
+    assert_true(members_engine(&f, 0)->store.is_replica);
+    members_stop(&f, 0);
+    members_start(&f, 0);
+    promote(0, false);
+    create_some();
+}
+
+static void a_promotion_continues_with_a_higher_epoch_without_another_save(void **state)
+{
+    (void)state;
+    uint64_t index;
+    catch_up();
+    kill_primary(false);
+    assert_int_equal(engine_promote(members_engine(&f, 1), ++f.epoch, true, &index), -EINPROGRESS);
+    node_sim_run_until_idle(&f.nodes[1]);
+    assert_int_equal(engine_promote(members_engine(&f, 1), ++f.epoch, true, &index), 0);
+}
+
+static void a_promotion_without_lost_writes_waits_for_no_save(void **state)
+{
+    (void)state;
+    uint64_t index;
+    create_some();
+    catch_up();
+    kill_primary(false);
+    assert_int_equal(engine_promote(members_engine(&f, 1), ++f.epoch, false, &index), 0);
 }
 
 /* The next primary has only the data of a full sync. */
@@ -283,6 +319,9 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(no_id_is_reused_by_a_replica_that_lacks_writes, begin, end),
         cmocka_unit_test_setup_teardown(no_id_is_reused_after_a_power_loss, begin, end),
+        cmocka_unit_test_setup_teardown(no_id_is_reused_after_an_abandoned_promotion, begin, end),
+        cmocka_unit_test_setup_teardown(a_promotion_continues_with_a_higher_epoch_without_another_save, begin, end),
+        cmocka_unit_test_setup_teardown(a_promotion_without_lost_writes_waits_for_no_save, begin, end),
         cmocka_unit_test_setup_teardown(no_id_is_reused_after_a_full_sync, begin, end),
         cmocka_unit_test_setup_teardown(a_switchover_skips_no_id_and_no_index, begin, end),
         cmocka_unit_test_setup_teardown(watchers_resume_at_the_next_primary, begin, end),

@@ -224,6 +224,53 @@ static void no_id_is_reused_if_node_conf_was_temporarily_unwritable(void **state
     fail_log_and_kill_node(true);
 }
 
+/* Skips ids beyond the reservation, as a slot migration does. */
+static void exceed_reservation(void)
+{
+    struct reservations *reservations = &f.node.engine.reservations;
+    reservations_track(reservations,
+                       &(struct effect){.kind = EFFECT_ALIGN, .source_offset = reservations->sequence + (1 << 30)});
+}
+
+static void a_write_at_the_limit_waits_for_the_save_while_reads_continue(void **state)
+{
+    (void)state;
+    const struct kv_request set = request_set("a", bytes_of("1"), NULL), get = request_get("a");
+    struct client_sim reader;
+    begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
+    client_sim_open(&reader, &f.node);
+    exceed_reservation();
+    client_sim_send(&f.client, &set);
+    for (int save = 0; save < 2; save++) {
+        node_sim_step(&f.node);
+        client_sim_send(&reader, &get);
+        while (!client_sim_receive(&reader))
+            node_sim_step(&f.node);
+        assert_int_equal(reader.reply.error, -ENOENT);
+        assert_false(client_sim_receive(&f.client));
+        if (save == 0) /* the limit that is being saved is then too low */
+            exceed_reservation();
+        assert_true(loop_sim_work(0));
+    }
+    node_sim_run_until_idle(&f.node);
+    assert_true(client_sim_receive(&f.client));
+    assert_int_equal(f.client.reply.error, 0);
+    client_sim_close(&reader);
+}
+
+static void a_write_at_the_limit_fails_until_node_conf_is_saved(void **state)
+{
+    (void)state;
+    const struct kv_request set = request_set("a", bytes_of("1"), NULL);
+    begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
+    exceed_reservation();
+    disk_sim_fail(f.node.disk, DISK_SIM_SYNC, 1, -EIO, false);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &set), -EIO);
+    loop_sim_advance(RESERVATIONS_RETRY_MS);
+    node_sim_run_until_idle(&f.node);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &set), 0);
+}
+
 /* After a failed sync, the kernel may drop written data even without a reboot (fsync(2)). */
 static void a_shutdown_whose_last_sync_fails_is_unclean(void **state)
 {
@@ -374,6 +421,8 @@ int main(void)
         cmocka_unit_test_teardown(indexes_are_contiguous_if_nothing_was_lost, clean),
         cmocka_unit_test_teardown(no_id_is_reused_after_a_log_failure_and_a_kill, clean),
         cmocka_unit_test_teardown(no_id_is_reused_if_node_conf_was_temporarily_unwritable, clean),
+        cmocka_unit_test_teardown(a_write_at_the_limit_waits_for_the_save_while_reads_continue, clean),
+        cmocka_unit_test_teardown(a_write_at_the_limit_fails_until_node_conf_is_saved, clean),
         cmocka_unit_test_teardown(a_shutdown_whose_last_sync_fails_is_unclean, clean),
         cmocka_unit_test_teardown(a_new_epoch_starts_on_a_full_disk, clean),
         cmocka_unit_test_teardown(a_watch_from_a_lost_index_fails, clean),
