@@ -62,6 +62,7 @@ class Daemon:
         self.host, self.kind, self.port, self.command, self.process = host, kind, port, command, None
         self.disk = f"{host.workdir}/{host.name}.{kind}"
         self.log = f"{host.logs}/{host.name}.{kind}.log"
+        self.disk_faults = []
         os.mkdir(self.disk)
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK}", "tmpfs", self.disk], check=True)
 
@@ -72,7 +73,19 @@ class Daemon:
         if not self.process:
             with open(self.log, "a", encoding="utf-8") as log:
                 self.process = subprocess.Popen(self.host.there + self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                                                group=self.port)
+                                                group=self.port, env=self.environment())
+
+    def environment(self):
+        """Preloads tests/lib/slow_disk.c, which rounds.bash has built."""
+        return dict(os.environ, LD_PRELOAD=f"{self.host.workdir}/slow_disk.so", SLOW_DISK=f"{self.disk}.disk",
+                    SLOW_DISK_REPORT=f"{self.host.workdir}/loop-syncs",
+                    ASAN_OPTIONS=os.environ.get("ASAN_OPTIONS", "") + ":verify_asan_link_order=0")
+
+    def apply_disk_faults(self):
+        """Applies the worst of `disk_faults`, each of which is "hang" or the milliseconds that a sync takes."""
+        with open(f"{self.disk}.new", "w", encoding="ascii") as file:
+            print("hang" if "hang" in self.disk_faults else max(self.disk_faults, default=0), file=file)
+        os.rename(file.name, f"{self.disk}.disk")
 
     def check(self):
         if self.process and self.process.poll() is not None:

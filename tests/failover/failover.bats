@@ -14,10 +14,12 @@ teardown() { teardown_rounds; }
 run_rounds() {
     local faults
     read -ra faults <<<"${KV_FAILOVER_FAULTS:+--faults $KV_FAILOVER_FAULTS}"
+    [ -n "${KV_FAILOVER_ROUNDS:-}${KV_FAILOVER_FAULTS:-}" ] || faults=(--quick)
     PYTHONDONTWRITEBYTECODE=1 at clients /usr/bin/python3 "$KV_TOP/tests/failover/rounds.py" --workdir "$T" --logs "$LOGS" \
         --hosts "a=${HOSTS[a]}" "b=${HOSTS[b]}" "c=${HOSTS[c]}" --seed "$KV_TEST_SEED" "${faults[@]}" \
         ${KV_FAILOVER_TLS:+--tls} --rounds "$@" >"$LOGS/output" 2>&1 3>&- || { cat "$LOGS/output" && return 1; }
     sed 's/^/# /' "$LOGS/output" >&3
+    no_loop_has_synced
 }
 
 # A quarter of the rounds go to the second test.
@@ -28,4 +30,10 @@ run_rounds() {
 
 @test "a shard whose nodes host the sentinels recovers from each fault without loss" {
     run_rounds $(((${KV_FAILOVER_ROUNDS:-4} + 3) / 4)) --inside
+}
+
+@test "a shard recovers from slow and hung disks without loss" {
+    [ -z "${KV_FAILOVER_ROUNDS:-}" ] || skip "the other tests include these faults"
+    is_long
+    KV_FAILOVER_FAULTS="hang slow" run_rounds 2
 }

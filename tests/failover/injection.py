@@ -5,6 +5,9 @@
     restart   SIGTERM or SIGKILL, followed by an immediate restart
     cut       all packets are dropped; deaf: only incoming packets; mute: only outgoing packets
     full      the disk is full
+    hang      no sync returns
+  for the primary only:
+    slow      like kill, while each sync of every node and sentinel takes 0.3 to 2 s
   for hosts only:
     link      the host and one other host cannot reach each other, but all others reach both
     isolate   the host reaches only the clients, so a primary on it cannot learn that it has been replaced
@@ -43,7 +46,7 @@ def pause(fault):
 
 def restart(fault):
     for daemon in fault.daemons:
-        daemon.end(fault.signal)
+        daemon.end(signal.SIGKILL if "hang" in daemon.disk_faults else fault.signal)  # a shutdown needs the disk
         daemon.start()
     yield
 
@@ -108,6 +111,27 @@ def full(fault):
         os.truncate(f"{daemon.disk}/filler", 0)
 
 
+@contextlib.contextmanager
+def disk_fault(daemons, setting):
+    for daemon in daemons:
+        daemon.disk_faults.append(setting)
+        daemon.apply_disk_faults()
+    yield
+    for daemon in daemons:
+        daemon.disk_faults.remove(setting)
+        daemon.apply_disk_faults()
+
+
+def hang(fault):
+    with disk_fault(fault.daemons, "hang"):
+        yield
+
+
+def slow(fault):
+    with disk_fault(fault.cluster.daemons, fault.sync_ms):
+        yield from kill(fault)
+
+
 def power(fault):
     with contextlib.contextmanager(cut)(fault):
         for daemon in fault.daemons:
@@ -139,15 +163,20 @@ def renumber(host):
 
 
 OF_DAEMONS = ("kill", "pause", "restart", "cut", "deaf", "mute", "full")
-KINDS = OF_DAEMONS + ("link", "isolate", "power", "move")
+OF_HOSTS = ("link", "isolate", "power", "move")
+QUICK_KINDS = OF_DAEMONS + OF_HOSTS
+KINDS = QUICK_KINDS + ("hang", "slow")
 
 
 class Fault:
-    def __init__(self, rng, kind, cluster, primary, at_primary):
+    def __init__(self, rng, kind, cluster, primary, at_primary, target=None):
+        if kind == "slow":
+            at_primary, target = True, rng.choice(("node", "host"))
+        self.cluster, self.sync_ms = cluster, rng.randint(300, 2000) if kind == "slow" else 0
         others = [host for host in cluster.hosts if host is not primary]
         self.kind, self.host = kind, primary if at_primary else rng.choice(others)
-        self.target = rng.choice(("node", "node", "sentinel", "host", "host"))
-        if cluster.inside or kind not in OF_DAEMONS:
+        self.target = target or rng.choice(("node", "node", "sentinel", "host", "host"))
+        if cluster.inside or kind in OF_HOSTS:
             self.target = "host"
         self.daemons = self.host.daemons if self.target == "host" else [getattr(self.host, self.target)]
         self.other = rng.choice([host for host in cluster.hosts if host is not self.host])
@@ -156,7 +185,8 @@ class Fault:
         self.steps = globals()[kind](self)
 
     def __str__(self):
-        detail = {"link": f" to {self.other.name}", "restart": f" by {self.signal.name}"}.get(self.kind, "")
+        detail = {"link": f" to {self.other.name}", "restart": f" by {self.signal.name}",
+                  "slow": f" with syncs of {self.sync_ms} ms"}.get(self.kind, "")
         return f"{self.kind} {self.target} {self.host.name} ({self.role}){detail}"
 
     def inject(self):

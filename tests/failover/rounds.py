@@ -30,7 +30,7 @@ class Clients(loads.ClientGroup):
         proxy = cluster.links.start_proxy(cluster.listed)
         cluster.links.add_mount(cluster, "C", proxy)
         first, second, proxied = cluster.mounts
-        self.counters = [loads.Counter("by-sentinels", ["-s", cluster.watched]),
+        self.counters = [loads.Counter("by-sentinels", ["-s", cluster.watched, "--durability", "synced"]),
                          loads.Counter("by-nodes", cluster.links.by_proxy(cluster.listed)),
                          loads.Counter("by-proxy", ["-s", proxy])]
         self.lines = [loads.SessionLines("by-session", cluster.names), loads.MountLines("by-mount", first)]
@@ -124,6 +124,8 @@ def run_round(cluster, clients, rng, kind, options, report):
     primary = await_health(cluster)
     kinds = [kind] + [rng.choice(options.faults)] * (rng.random() < 0.35)
     faults = [injection.Fault(rng, each, cluster, primary, rng.random() < odds) for each, odds in zip(kinds, (0.75, 0.3))]
+    if kinds == ["hang"] and faults[0].target == "sentinel":  # a sentinel syncs only when it votes
+        faults.append(injection.Fault(rng, "kill", cluster, primary, True, "node"))
     awaited = rng.random() < 0.75 and is_tolerable(faults)
     between_s, duration_s = rng.choice((0, rng.random())), rng.uniform(0, 0.5 if awaited else 2)
     report(" and ".join(map(str, faults)) + (", until all are served" if awaited else f", for {duration_s:.1f} s"))
@@ -149,7 +151,9 @@ def run_round(cluster, clients, rng, kind, options, report):
     clients.check_nodes()
     if not awaited:
         return "removed at a random moment"
-    return "two at once" if len(faults) > 1 else f"{kind}, " + ("sentinel" if faults[0].target == "sentinel" else faults[0].role)
+    if len(kinds) > 1:
+        return "two at once"
+    return f"{kind}, " + ("sentinel" if faults[0].target == "sentinel" else faults[0].role)
 
 
 def run_rounds(cluster, clients, options):
@@ -185,6 +189,8 @@ def main():
     parser.add_argument("--rounds", type=int, required=True)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--faults", nargs="+", choices=injection.KINDS, default=injection.KINDS)
+    parser.add_argument("--quick", dest="faults", action="store_const", const=injection.QUICK_KINDS,
+                        help="without slow and hung disks, whose rounds take longest")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}, sentinels {'in' if options.inside else 'beside'} the nodes", flush=True)
