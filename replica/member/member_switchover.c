@@ -146,6 +146,8 @@ void switchover_check_disk(struct member *member, bool log_fails)
     int64_t now_ms = member->now_ms, period_ms = is_healthy ? LOG_SWITCHOVER_PERIOD_MS : 2 * SWITCHOVER_TIMEOUT_MS;
     if ((!log_fails && is_healthy) || !member_is_primary(member) || !member_is_monitored(member))
         return;
+    if (health == DISK_HUNG && member_count_in_sync(member) <= member->options.min_in_sync)
+        return; /* this node could not promise the next epoch, so the new primary would reject all writes */
     if (!switchover->log_failed_ms || now_ms - switchover->log_failed_ms > LOG_SWITCHOVER_PERIOD_MS)
         switchover->log_failed_ms = now_ms;
     if ((is_healthy && now_ms - switchover->log_failed_ms < DISK_ERROR_MS) ||

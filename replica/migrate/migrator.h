@@ -57,7 +57,7 @@ struct migrator_host {
 
 /* `seed` is a random number. The store and `host` are borrowed. Returns NULL if out of memory. */
 struct migrator *migrator_new(struct store *store, const struct migrator_host *host, uint64_t seed);
-/* Overrides MIGRATOR_FROZEN_MS and scales MIGRATOR_TIMEOUT_MS with it, for shards whose members are far apart. */
+/* Overrides MIGRATOR_FROZEN_MS and scales MIGRATOR_TIMEOUT_MS with it, for distant members and slow disks. */
 void migrator_set_frozen_ms(struct migrator *migrator, int64_t frozen_ms);
 /* Accepts NULL. Pending replies must not be delivered afterwards. */
 void migrator_free(struct migrator *migrator);

@@ -14,6 +14,7 @@
 
 enum {
     TIMEOUT_MS = 1000,
+    SLOW_SYNC_MS = 100,     /* the timeouts leave time for syncs of this duration */
     BYTES_PER_MS = 10000,   /* extends the timeout of a long message, since an older node does not report progress */
     SENTINEL_MS = 1500,     /* a sentinel times out sooner, and replies with the reason */
     POLL_MS = 100,          /* in a cluster: checks for a promotion or a new membership */
@@ -57,6 +58,15 @@ struct migrator_call {
 };
 
 /* --- steps --- */
+
+/* Extends a timeout for distant members and slow disks. Source and target each wait for the running sync and the next.
+ * This node's disk serves as the estimate for both. */
+static int64_t scale_timeout(const struct migrator_io *io, int64_t default_ms)
+{
+    int64_t sync_ms = io->replication->engine->writer.last_sync_ms;
+    sync_ms = sync_ms < SLOW_SYNC_MS ? 0 : sync_ms < DISK_HUNG_MS ? sync_ms : DISK_HUNG_MS;
+    return shard_scale_ms(&io->replication->options.times, default_ms) + 4 * sync_ms;
+}
 
 static void on_timer(uv_timer_t *timer);
 static void on_idle(uv_idle_t *idle);
@@ -119,6 +129,7 @@ static void step(struct migrator_io *io)
     uv_idle_stop(&io->idle);
     update_addresses(io);
     update_old_replicas(io);
+    migrator_set_frozen_ms(io->migrator, scale_timeout(io, MIGRATOR_FROZEN_MS));
     int64_t ms = migrator_step(io->migrator, clock_now_ms());
     log_changes(io);
     int64_t poll_ms = io->store->state.ownership.map ? POLL_MS : POLL_OUTSIDE_MS;
@@ -184,7 +195,7 @@ static int send_to_shard(void *user, const struct map_shard *shard, struct bytes
         pick_address(shard, hint->attempt++ % (2 * SHARD_MEMBERS_MAX), hint->address);
     *call = (struct migrator_call){.io = io, .tag = tag, .shard = shard->number};
     memcpy(call->address, hint->address, sizeof call->address);
-    int64_t timeout_ms = shard_scale_ms(&io->replication->options.times, TIMEOUT_MS);
+    int64_t timeout_ms = scale_timeout(io, TIMEOUT_MS);
     int rc = peers_call(&io->peers, call->address, &request,
                         (uint32_t)timeout_ms + (uint32_t)(message.len / BYTES_PER_MS), on_shard_reply, call);
     if (rc < 0) {
@@ -282,7 +293,6 @@ int migrator_io_new(struct replication *replication, struct migrator_io **ret_io
         return rc;
     }
     io->peers.waits_for_slow_links = true;
-    migrator_set_frozen_ms(io->migrator, shard_scale_ms(&replication->options.times, MIGRATOR_FROZEN_MS));
     io->replication = replication;
     io->store = &replication->engine->store;
     io->sentinel = (unsigned)(seed % SENTINELS_MAX);

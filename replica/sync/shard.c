@@ -337,7 +337,8 @@ void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_pe
         ack->matched > peer->matched || (ack->matched == peer->matched && ack->partial_bytes > peer->partial_bytes);
     peer->disk_health = ack->disk_health;
     peer->is_saving = ack->is_saving;
-    if (has_more || ack->matched == shard->tail.index || ack->is_saving)
+    bool is_stuck = ack->disk_health == DISK_HUNG && shard->disk_health != DISK_HUNG;
+    if (ack->is_saving ? !is_stuck : has_more || ack->matched == shard->tail.index)
         record_progress(shard, peer, ack->matched, now_ms);
     if (ack->matched > peer->matched || ack->matched == shard->tail.index || !peer->record_ms)
         peer->record_ms = now_ms;

@@ -36,9 +36,9 @@
  * admitted, and replicates without delaying any client. To prevent flapping, the limit for admission is stricter than
  * the limit for removal, and a member that was late must meet it for a hold time, which doubles with each relapse.
  *
- * Disks: a member that is saving a promise is making progress. A member whose disk is in a worse state than the
- * primary's is kept out of the set, unless min_in_sync requires that member. If the primary's disk is no better,
- * removing the member would only lose a copy.
+ * Disks: a member that is saving a promise is making progress until its disk is hung. A member whose disk is in a worse
+ * state than the primary's is kept out of the set, unless min_in_sync requires that member. If the primary's disk is no
+ * better, removing the member would only lose a copy.
  *
  * Mixed settings: each member promises its own lease_ms and reports it with every acknowledgement. The primary relies
  * on the shorter of that and its own. The duration is saved with the promised epoch, so a restart with a lower setting

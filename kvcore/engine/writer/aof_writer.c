@@ -192,6 +192,7 @@ static void on_synced(uv_work_t *work, int status)
     struct aof_writer *writer = work->data;
     writer->syncing = false;
     histogram_add(&writer->sync_times, writer->sync_ns);
+    writer->last_sync_ms = (int64_t)(writer->sync_ns / 1000000);
     if (writer->sync_error < 0)
         fail(writer, writer->sync_error);
     else

@@ -43,6 +43,7 @@ struct aof_writer {
     struct histogram write_times, sync_times; /* of write(2) calls with records, and of syncs */
     int last_error;                           /* most recent error, or 0 */
     uint64_t errors;
+    int64_t last_sync_ms;                          /* duration of the last sync */
     bool full;                                     /* a request was rejected because the disk is full */
     void (*on_failure)(struct aof_writer *writer); /* optional; called when writing or syncing the log fails */
     /* optional; called when more is written or synced, or a sync is requested */

@@ -12,6 +12,7 @@ enum {
     LOG_INTERVAL_MS = 60000,
     RECHECK_DIVISOR = 8, /* this fraction of the remaining space may be used before the next check */
     ROUNDED_BYTES = 8192,
+    REJECTED_SIZE_MS = 60000,       /* for this long, the disk is full unless the last rejected write would fit */
     ORDINARY_WRITE_BYTES = 1 << 20, /* a disk that rejects only larger writes is not full */
     CACHED_REPLY_BYTES = 256,       /* estimated size of a short cached reply (session_log.h) */
 };
@@ -225,7 +226,8 @@ static int probe_admission(struct snapshots *snapshots)
 {
     const struct aof_writer *writer = snapshots->writer;
     struct disk_budget budget = snapshots->budget;
-    uint64_t bytes = snapshots->rejected_bytes ? snapshots->rejected_bytes : ROUNDED_BYTES;
+    bool is_recent = (int64_t)uv_now(snapshots->loop) - snapshots->rejected_ms < REJECTED_SIZE_MS;
+    uint64_t bytes = snapshots->rejected_bytes && is_recent ? snapshots->rejected_bytes : ROUNDED_BYTES;
     bool fits = disk_budget_fits(&budget, bytes);
     if (aof_writer_error(writer) < 0)
         return aof_writer_error(writer);

@@ -68,7 +68,7 @@ static void append_and_ack_round_trip(void **state)
     (void)state;
     struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0},
                   append_to;
-    struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8}, ack_to;
+    struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true}, ack_to;
     struct buf buf = {0};
     assert_int_equal(append_encode(&buf, &append), 0);
     assert_int_equal(append_decode(buf_bytes(&buf), &append_to), 0);
@@ -79,8 +79,8 @@ static void append_and_ack_round_trip(void **state)
     ASSERT_REJECTS_TRUNCATION(append_decode, buf, append_to, 0);
     assert_int_equal(ack_encode(&buf, &ack), 0);
     assert_int_equal(ack_decode(buf_bytes(&buf), &ack_to), 0);
-    assert_memory_equal(&ack_to, &ack, sizeof ack);
-    ASSERT_REJECTS_TRUNCATION(ack_decode, buf, ack_to, 2);
+    assert_memory_equal(&ack_to, &ack, offsetof(struct ack, is_saving) + sizeof ack.is_saving);
+    ASSERT_REJECTS_TRUNCATION(ack_decode, buf, ack_to, 4);
 }
 
 static void partial_record_round_trips(void **state)
@@ -129,6 +129,8 @@ static void status_request_and_member_status_round_trip(void **state)
                                    15,
                                    true,
                                    {16, TLS_PART_AUTHORITY},
+                                   .disk_health = DISK_FULL,
+                                   .is_busy = true,
                                    .cluster = 17,
                                    .shard_number = 18},
                          status_to;
@@ -152,6 +154,7 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_string_equal(status_to.address, "a:3");
     assert_true(status_to.used_bytes == 14 && status_to.max_bytes == 15 && status_to.max_is_derived);
     assert_true(status_to.tls_expiry.at_s == 16 && status_to.tls_expiry.part == TLS_PART_AUTHORITY);
+    assert_true(status_to.disk_health == DISK_FULL && status_to.is_busy && !status_to.is_synced);
     assert_true(status_to.reports_store && status_to.cluster == 17 && status_to.shard_number == 18);
     ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 5);
 }

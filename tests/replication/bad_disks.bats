@@ -1,0 +1,129 @@
+#!/usr/bin/env bats
+# Shards whose disks are slow, hung or full. The shard simulator checks the time limits.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/sentinel
+load ../lib/cluster
+load ../lib/slow_disk
+
+setup() {
+    is_long
+    setup_sentinels
+    make_slow_disk
+}
+
+teardown() {
+    release_disks
+    umount -l "$T/b" 2>/dev/null || true
+    teardown_sentinels
+}
+
+store() { kv -s "$SENTINEL_STORE" --timeout 60s "$@"; }
+
+# start_members [OPTION...]: a is the primary, and b the preferred replica. Each node has a disk of its own name.
+start_members() {
+    with_disk a start_node a "$@"
+    with_disk b start_node b --replica-of "$(address_of a)" --priority 1 "$@"
+    with_disk c start_node c --replica-of "$(address_of a)" "$@"
+    wait_until in_sync a b c
+}
+
+monitor_members() {
+    with_disk sentinels start_sentinels
+    wait_until shard_is_healthy 3 s1 s2 s3
+}
+
+slow_down() { for disk in a b c sentinels; do set_disk $disk 700; done; }
+
+@test "a failover ends although every sync takes longer than down-after" {
+    start_members
+    monitor_members
+    store set count 1
+    slow_down
+    kill_node a
+    is 2 store incr count
+}
+
+@test "a switchover and a promotion wait for slow disks" {
+    start_members --min-in-sync 2
+    on a set count 1
+    slow_down
+    on a failover
+    is 2 on b incr count
+    wait_until in_sync b a c
+    kill_node b
+    exits 0 'has every acknowledged write' sh -c 'on a promote || on c promote'
+    is 3 kv -s "kv://$(address_of a),$(address_of c)" --timeout 60s incr count
+}
+
+@test "a replica with a hung disk leaves the in-sync set, and returns when the disk recovers" {
+    start_members --durability synced
+    set_disk b hang
+    on a --timeout 60s set key 1
+    exits 0 "$(address_of b): its disk is hung" on a replicas
+    exits 1 'the disk is hung' on b ready
+    run on a failover "$(address_of b)"
+    [[ $output == *'cannot take over: its disk is hung'* ]]
+    set_disk b 0
+    wait_until in_sync a b
+}
+
+@test "a primary with a hung disk switches over, and a waiting write is applied once" {
+    start_members --durability synced
+    monitor_members
+    set_disk a hang
+    is 1 store incr count
+    exits 0 'disk_health:hung' on a info --node persistence
+    run store top -n 1
+    [[ $output == *"$(address_of a)"*hung* ]]
+}
+
+@test "a sentinel reports its hung disk, and the others fail over" {
+    start_members
+    for name in s1 s2 s3; do
+        configure_sentinel $name
+        with_disk $name start_sentinel $name
+    done
+    wait_until shard_is_healthy 3 s1 s2 s3
+    set_disk s1 hang
+    kill_node a
+    store set key 1
+    reports_disk() { store sentinel status | grep 'disk is hung'; }
+    wait_until reports_disk
+}
+
+@test "an idle replica whose disk has filled up is not elected" {
+    mkdir "$T/b"
+    mount -t tmpfs -o size=64m tmpfs "$T/b" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
+    start_members
+    monitor_members
+    head -c 12000000 /dev/urandom | store set large
+    cat /dev/zero >"$T/b/ballast" 2>/dev/null || true
+    wait_until grep -q "$(address_of b) is no longer in sync, because its disk is full" "$T/a.log"
+    kill_node a
+    wait_until is_primary c
+    rm "$T/b/ballast"
+    wait_until in_sync c b
+}
+
+@test "a primary with a hung disk keeps serving if min-in-sync requires it" {
+    with_disk a start_node a --min-in-sync 2
+    start_node b --replica-of "$(address_of a)" --min-in-sync 2
+    start_sentinels
+    wait_until shard_is_healthy 2 s1 s2 s3
+    set_disk a hang
+    store set key 1
+    wait_until grep -q 'disk of the data directory is hung' "$T/a.log"
+    for count in {2..20}; do is "$count" store incr key; done
+}
+
+@test "slots migrate, and a file moves between shards, on slow disks" {
+    CLUSTER_OPTIONS=--empty with_disk all start_cluster 2
+    set_disk all 700
+    kv set --durability synced key 1
+    move_key key 2
+    kv mv key "$(key_of 1)"
+    is 1 kv get "$(key_of 1)"
+}
