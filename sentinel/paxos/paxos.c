@@ -54,7 +54,9 @@ static void publish_state(struct paxos *paxos)
 
 static void start_saves(struct paxos *paxos)
 {
-    for (struct paxos_save *save; !paxos->is_closing && (save = paxos_acceptor_begin_save(&paxos->acceptor));)
+    if (paxos->is_closing)
+        paxos_acceptor_flush(&paxos->acceptor);
+    for (struct paxos_save *save; (save = paxos_acceptor_begin_save(&paxos->acceptor));)
         paxos->host->save(paxos->host, save);
 }
 
@@ -83,6 +85,7 @@ void paxos_end_save(struct paxos *paxos, struct paxos_save *save)
     paxos_acceptor_end_save(&paxos->acceptor, save);
     if (vote && !vote->save.is_unsaved)
         notify_watchers(paxos, vote->name, vote->value.version, false);
+    start_saves(paxos);
     paxos_wake(paxos);
 }
 
@@ -263,6 +266,7 @@ static void op_free(struct registers *registers, void (*on_closed)(void *user), 
 {
     struct paxos *paxos = paxos_of(registers);
     paxos->is_closing = true;
+    start_saves(paxos);
     paxos->host->close(paxos->host, on_closed, user);
 }
 

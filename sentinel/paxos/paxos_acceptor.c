@@ -100,6 +100,7 @@ static int set_vote(struct paxos_acceptor *acceptor, const char *name, struct pa
         return -ENOMEM;
     }
     vote_set_content(vote, content);
+    vote->is_idle = false;
     mark_unsaved(&vote->save);
     return 0;
 }
@@ -181,10 +182,18 @@ void paxos_acceptor_retry(struct paxos_acceptor *acceptor)
     struct paxos_vote *vote;
     retry_save(&acceptor->save);
     LIST_FOREACH(vote, &acceptor->votes, list) {
-        bool is_between_rounds = paxos_ballot_compare(vote->promised, vote->accepted) == 0 && !vote->save.is_running;
-        vote->save.is_due |= is_between_rounds && vote->location != PAXOS_FILE_MAIN;
+        bool is_between_rounds = vote->is_idle || paxos_ballot_compare(vote->promised, vote->accepted) == 0;
+        vote->save.is_due |= is_between_rounds && !vote->save.is_running && vote->location != PAXOS_FILE_MAIN;
+        vote->is_idle = !vote->save.is_running;
         retry_save(&vote->save);
     }
+}
+
+void paxos_acceptor_flush(struct paxos_acceptor *acceptor)
+{
+    struct paxos_vote *vote;
+    LIST_FOREACH(vote, &acceptor->votes, list)
+        vote->save.is_due |= !vote->save.is_running && vote->location == PAXOS_FILE_SPARE;
 }
 
 /* --- loading --- */

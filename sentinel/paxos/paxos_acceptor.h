@@ -42,6 +42,7 @@ struct paxos_vote {
     struct register_value value; /* points into `content` */
     struct buf content;          /* contents of the register's file */
     struct buf saved;            /* the last content known to be on disk; empty if there is none */
+    bool is_idle;                /* unchanged since the last paxos_acceptor_retry */
     bool is_new;                 /* the register had no file at the start */
     enum paxos_file_location location;
     struct paxos_save_state save;
@@ -69,6 +70,8 @@ void paxos_acceptor_close(struct paxos_acceptor *acceptor);
 void paxos_acceptor_learn(struct paxos_acceptor *acceptor, const struct paxos_members *members);
 /* Schedules failed saves again. Also moves votes out of spare files, which earlier releases do not read. */
 void paxos_acceptor_retry(struct paxos_acceptor *acceptor);
+/* Moves all votes out of spare files, before a shutdown. */
+void paxos_acceptor_flush(struct paxos_acceptor *acceptor);
 
 /* Returns a save that is due, or NULL. The caller passes it to paxos_save_run, and then to paxos_acceptor_end_save. */
 struct paxos_save *paxos_acceptor_begin_save(struct paxos_acceptor *acceptor);

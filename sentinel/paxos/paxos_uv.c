@@ -178,9 +178,10 @@ static void on_saved(uv_work_t *work, int status)
 {
     struct paxos_uv *driver = work->data;
     struct save_work *entry = (struct save_work *)work;
+    struct paxos_save *save = entry->save;
     (void)status;
-    paxos_end_save(driver->paxos, entry->save);
     entry->save = NULL;
+    paxos_end_save(driver->paxos, save);
     if (driver->closing)
         on_part_closed(driver);
 }
@@ -192,6 +193,7 @@ static void host_save(struct paxos_host *host, struct paxos_save *save)
     while (entry->save)
         entry++;
     *entry = (struct save_work){.work.data = driver, .save = save};
+    driver->closing += driver->closing != 0;
     CHECK(uv_queue_work(driver->timer.loop, &entry->work, work_save, on_saved) == 0);
 }
 

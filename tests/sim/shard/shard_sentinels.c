@@ -105,9 +105,10 @@ static void host_save(struct paxos_host *host, struct paxos_save *save)
 
 static void end_save(struct sentinel *sentinel, uint32_t job)
 {
-    paxos_save_run(sentinel->saves[job]);
-    paxos_end_save(sentinel->paxos, sentinel->saves[job]);
+    struct paxos_save *save = sentinel->saves[job];
     sentinel->saves[job] = NULL;
+    paxos_save_run(save);
+    paxos_end_save(sentinel->paxos, save);
 }
 
 static void on_paxos_reply(struct sentinel *sentinel, struct bytes bytes)
