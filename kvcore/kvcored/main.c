@@ -118,9 +118,9 @@ static int start_listeners(struct kvcored *daemon, const struct config *config, 
     return rc;
 }
 
-static void announce_ready(struct kvcored *daemon)
+static void announce_ready(void *user)
 {
-    server_use_aof_writer(daemon->server, engine_aof_writer(&daemon->engine));
+    struct kvcored *daemon = user;
     log_print(STDOUT_FILENO, "kvcored %s ready:%.*s\n", KVFS_VERSION, (int)daemon->ready.len, daemon->ready.data);
     buf_close(&daemon->ready);
 }
@@ -130,7 +130,7 @@ static void on_loaded(void *user, int rc, const char *error)
     struct kvcored *daemon = user;
     struct errmsg errmsg = {0};
     if (rc == 0)
-        announce_ready(daemon);
+        server_use_aof_writer(daemon->server, engine_aof_writer(&daemon->engine));
     if (rc == 0)
         rc = replication_start(&daemon->replication, &errmsg);
     if (rc == 0 && (rc = migrator_io_new(&daemon->replication, &daemon->migrator)) < 0)
@@ -303,6 +303,7 @@ static int open_replication(struct kvcored *daemon, const struct config *config)
                                               .close_clients = close_clients,
                                               .set_lease_check = use_lease,
                                               .on_lease_renewed = on_lease_restored,
+                                              .on_started = announce_ready,
                                               .on_error = on_replication_error,
                                               .tls_expiry = find_tls_expiry};
     uint32_t lease_ms = config->primary_lease_ms ? config->primary_lease_ms : config->replica_timeout_ms;

@@ -422,8 +422,10 @@ static void on_started_standalone(struct replication *replication, int rc, const
 {
     struct errmsg errmsg;
     (void)notice;
-    if (rc == 0)
+    if (rc == 0) {
+        replication->server.on_started(replication->server.user);
         return;
+    }
     errmsg_set(&errmsg, rc, "the node belongs to no shard, and cannot start standalone: %s", error_text(rc));
     stop(&replication->host, errmsg.text);
 }
@@ -446,7 +448,7 @@ static void start_suspension(struct replication *replication, bool has_shard)
         replication->server.set_lease_check(replication->server.user, has_lease, replication);
 }
 
-int replication_start(struct replication *replication, struct errmsg *errmsg)
+static int start(struct replication *replication, struct errmsg *errmsg)
 {
     const char *replica_of = replication->options.replica_of;
     struct shard_file *file = &replication->member.file;
@@ -484,6 +486,14 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
         return 0;
     }
     return replica_of && replica_of[0] ? replication_join_seeds(replication, errmsg) : 0;
+}
+
+int replication_start(struct replication *replication, struct errmsg *errmsg)
+{
+    int rc = start(replication, errmsg);
+    if (rc == 0 && !replication->leave)
+        replication->server.on_started(replication->server.user);
+    return rc;
 }
 
 static void on_timer_closed(uv_handle_t *handle) { replication_on_part_closed(handle->data); }

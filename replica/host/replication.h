@@ -34,6 +34,7 @@ struct replication_server {
     void (*close_clients)(void *user);
     void (*set_lease_check)(void *user, bool (*is_valid)(void *checked), void *checked);
     void (*on_lease_renewed)(void *user);
+    void (*on_started)(void *user); /* replication_start has succeeded, and the node has its initial role */
     void (*on_error)(void *user, const char *text); /* fatal error: the node must stop */
     struct tls_expiry (*tls_expiry)(void *user);
 };
@@ -158,7 +159,7 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
 int replication_start(struct replication *replication, struct errmsg *errmsg);
 
 /* Starts a switchover if this node is a primary with an in-sync replica. on_switched fires when the switchover has
- * ended, or immediately if none is possible. */
+ * ended, or immediately if none is possible. A node that is leaving its shard completes that instead. */
 void replication_switch_over(struct replication *replication, void (*on_switched)(void *user), void *user);
 
 /* Call this after closing the server. on_closed fires when the loop no longer uses `replication`. */

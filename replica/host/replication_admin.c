@@ -324,7 +324,7 @@ void replication_poll_switchover(struct replication *replication)
 {
     void (*on_switched)(void *user) = replication->on_switched;
     bool is_streaming = replication->primary_link && replication->primary_link->state == PRIMARY_LINK_STREAMING;
-    if (!on_switched || replication->member.switchover.target ||
+    if (!on_switched || replication->leave || replication->member.switchover.target ||
         (!is_streaming && clock_now_ms() < replication->reconnect_until_ms))
         return;
     replication->on_switched = NULL;
@@ -356,8 +356,9 @@ static bool start_switchover(struct replication *replication, struct bytes name)
 void replication_switch_over(struct replication *replication, void (*on_switched)(void *user), void *user)
 {
     /* The replica of a suspended node would serve the empty store. */
-    if (replication->member.in_shard && !replication->engine->store.suspended_reason &&
-        (replication->member.switchover.target || start_switchover(replication, (struct bytes){0}))) {
+    if (replication->leave ||
+        (replication->member.in_shard && !replication->engine->store.suspended_reason &&
+         (replication->member.switchover.target || start_switchover(replication, (struct bytes){0})))) {
         replication->on_switched = on_switched;
         replication->switched_user = user;
     } else {

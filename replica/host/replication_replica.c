@@ -155,6 +155,7 @@ static void on_reload(struct primary_link *link, bool loaded, bool is_full_sync)
         replication_finish_step(replication);
     } else if (is_full_sync) {
         member_begin_full_sync(&replication->member, clock_now_ms());
+        replication_start_save(replication);
     }
 }
 

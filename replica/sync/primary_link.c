@@ -115,7 +115,6 @@ static void reload(struct primary_link *link, bool is_full_sync)
 {
     link->needs_full_sync = false;
     link->state = PRIMARY_LINK_LOADING;
-    link->events->on_reload(link, false, is_full_sync);
     engine_reload(link->engine, is_full_sync ? prepare_full_sync : prepare_truncation,
                   is_full_sync ? on_full_sync_loaded : on_truncated, link);
 }
@@ -154,6 +153,7 @@ static void on_sync_reply(struct primary_link *link, const struct message *messa
     link->skipped = false;
     if (sync_reply.mode == SYNC_TRUNCATE) {
         link->truncate_at = (struct log_end){sync_reply.common.epoch, sync_reply.common.index};
+        link->events->on_reload(link, false, false);
         reload(link, false);
         return;
     }
@@ -192,7 +192,7 @@ static void write_snapshot_chunk(struct primary_link *link, const struct append 
     if (rc < 0)
         end_copy(link, rc);
     else if (link->copied == link->snapshot_bytes)
-        reload(link, true);
+        link->events->on_reload(link, false, true);
 }
 
 static void acknowledge(struct primary_link *link)
@@ -223,6 +223,8 @@ void primary_link_resume(struct primary_link *link)
     conn_pause(primary_conn_socket(&link->primary), false);
     if (link->state == PRIMARY_LINK_STREAMING && link->ack.epoch)
         acknowledge(link);
+    else if (link->state == PRIMARY_LINK_FULL_SYNC && link->copy && link->copied == link->snapshot_bytes)
+        reload(link, true);
 }
 
 void primary_link_report_synced(struct primary_link *link, uint64_t synced)

@@ -30,7 +30,8 @@ struct primary_link_events {
     /* Removes from an acknowledgement whatever may not be acknowledged yet. `previous` is the last one sent. */
     void (*limit_ack)(struct primary_link *link, const struct ack *previous, struct ack *ack);
     /* Called before the store is reloaded, with `loaded` false, and again afterwards, when the log has a new end. After
-     * a full sync, records that this node acknowledged earlier may be missing. */
+     * a full sync, records that this node acknowledged earlier may be missing, so that reload waits for
+     * primary_link_resume. */
     void (*on_reload)(struct primary_link *link, bool loaded, bool is_full_sync);
 };
 
@@ -75,7 +76,8 @@ int primary_link_open(struct primary_link *link, uv_loop_t *loop, struct engine 
 void primary_link_report_synced(struct primary_link *link, uint64_t synced);
 /* Stops handling the primary's messages. Call this only from on_sync_reply. */
 void primary_link_pause(struct primary_link *link);
-/* Ends any pause, and sends the acknowledgement that limit_ack has held back. */
+/* Call this once shard.conf is saved. Ends any pause, and sends the acknowledgement that limit_ack has held back or
+ * installs a received snapshot. */
 void primary_link_resume(struct primary_link *link);
 /* Breaks the connection because the caller cannot process what the primary sent. The link reconnects later. */
 void primary_link_abort(struct primary_link *link, int code, const char *reason);
