@@ -285,7 +285,7 @@ interrupt() {
     [ ! -e "$T/n2a/sentinel" ]
     wait_until is $'cache\nshard-2' bash -c "kv -s kv+sentinel://$SENTINELS sentinel status --json | jq -r '.shards[].name'"
     is value kv -s "kv+sentinel://$SENTINELS/cluster" get key
-    grep -qaF "$(address_of s3)" "$T/s1/register-cluster"
+    wait_until grep -qaF "$(address_of s3)" "$T/s1/register-cluster"
     kv sentinel remove "$(address_of s3)"
     kill_node s3
     wait_until map_lacks "$(address_of s3)"
