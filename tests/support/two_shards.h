@@ -29,6 +29,7 @@ struct side {
     struct buf message; /* message in flight to the other shard */
     uint64_t tag;       /* tag of that message, or 0 if none is in flight */
     unsigned register_requests;
+    unsigned yields; /* how often a message from the other shard has yielded */
 };
 
 struct pair {
@@ -150,8 +151,9 @@ static inline void side_step(struct side *side, struct side *other)
     if (tag && pair->on_message)
         pair->on_message(other, &side->message);
     if (tag) {
-        store_execute(&other->store, &other->peer,
-                      &(struct kv_request){.op = KV_OP_CARRY, .value = buf_bytes(&side->message)}, &reply);
+        const struct kv_request request = {.op = KV_OP_CARRY, .value = buf_bytes(&side->message)};
+        while (store_execute(&other->store, &other->peer, &request, &reply).yields)
+            other->yields++;
         side->tag = 0;
         migrator_handle_reply(side->migrator, tag, &reply, pair->now_ms);
     }

@@ -62,7 +62,8 @@ int migrate_target_admit(struct exec *exec, const struct migrate_request *msg)
     int rc = exec_admit(exec, cost);
     if (rc == -ENOSPC) {
         rc = exec_evict(exec);
-        rc = rc < 0 ? exec_reject_full(exec, rc) : MIGRATE_EVICTED;
+        if (rc != -EINPROGRESS)
+            rc = rc < 0 ? exec_reject_full(exec, rc) : MIGRATE_EVICTED;
         exec->need.bytes = 0; /* keeps store_execute from running `carry` again */
     }
     exec->store->runtime.import.bytes -= importing;
@@ -228,24 +229,46 @@ static int begin_import(struct exec *exec, const struct migrate_request *msg, st
     return 0;
 }
 
-static void receive_stream(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
+/* Returns whether the request belongs to the stream that is being imported. */
+static bool is_bound(const struct shard_runtime *runtime, const struct migrate_request *msg)
+{
+    return runtime->import.migration == msg->number && runtime->import.attempt == msg->attempt;
+}
+
+/* A batch that is resent after a lost reply needs memory only for the effects that were not applied. */
+static int admit_batch(struct exec *exec, const struct migrate_request *msg)
+{
+    const struct shard_runtime *runtime = &exec->store->runtime;
+    struct migrate_request rest = *msg;
+    if (is_bound(runtime, msg) && runtime->import.position > msg->position) {
+        uint64_t applied = runtime->import.position - msg->position;
+        if (applied >= msg->effects.len)
+            return 0;
+        rest.effects = bytes_make(msg->effects.data + applied, msg->effects.len - (size_t)applied);
+    }
+    int rc = migrate_target_admit(exec, &rest);
+    return rc == MIGRATE_EVICTED ? 0 : rc;
+}
+
+/* Returns 0, or -EINPROGRESS if the request must yield. */
+static int receive_stream(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     const struct map_migration *migration = exec->store->state.ownership.migration;
     const struct shard_runtime *runtime = &exec->store->runtime;
     int rc = 0;
     if (!migration || migration->number != msg->number || migration->from != msg->from)
         rc = kv_reply_fail(exec->reply, -ECANCELED, "the target's slot map has no such migration");
-    else if ((rc = migrate_target_admit(exec, msg)) == MIGRATE_EVICTED)
-        rc = 0;
-    if (rc == 0 && (runtime->import.migration != msg->number || runtime->import.attempt != msg->attempt))
+    else if ((rc = admit_batch(exec, msg)) == -EINPROGRESS)
+        return rc;
+    if (rc == 0 && !is_bound(runtime, msg))
         rc = begin_import(exec, msg, reply);
     if (rc == 0)
         rc = msg->kind == MIGRATE_LAST ? import_last(exec, msg, reply) : import_batch(exec, msg, reply);
-    bool is_bound = runtime->import.migration == msg->number && runtime->import.attempt == msg->attempt;
-    reply->position = is_bound ? runtime->import.position : 0;
+    reply->position = is_bound(runtime, msg) ? runtime->import.position : 0;
     if (rc < 0)
         *reply = (struct migrate_reply){
             .status = MIGRATE_REPLY_REJECTED, .error = rc, .text = migrate_target_reason(exec, rc)};
+    return 0;
 }
 
 /* --- the operation --- */
@@ -279,7 +302,7 @@ int exec_CARRY(struct exec *exec)
     if (rc == 0 && msg.kind == MIGRATE_FILE)
         rc = rename_target_receive(exec, &msg, &reply);
     else if (rc == 0 && msg.kind != MIGRATE_MAP)
-        receive_stream(exec, &msg, &reply);
+        rc = receive_stream(exec, &msg, &reply);
     exec_record_read_all(exec);
     return rc < 0 ? rc : send_reply(exec, &msg, &reply);
 }

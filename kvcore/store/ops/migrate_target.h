@@ -9,8 +9,9 @@ enum { MIGRATE_RETRY = 1, MIGRATE_EVICTED };
 
 /* Makes the reply MIGRATE_REPLY_RETRY. Returns MIGRATE_RETRY. */
 int migrate_target_retry(struct migrate_reply *reply, const char *reason);
-/* Admits the request's effects; nothing may have changed yet. Returns 0, -ENOSPC with a message, or MIGRATE_EVICTED if
- * eviction has freed enough memory and thereby invalidated pointers into the tree. */
+/* Admits the request's effects; nothing may have changed yet. Returns 0, -ENOSPC with a message, -EINPROGRESS if the
+ * request must yield, or MIGRATE_EVICTED if eviction has freed enough memory and thereby invalidated pointers into the
+ * tree. */
 int migrate_target_admit(struct exec *exec, const struct migrate_request *msg);
 /* Returns the message for an error of the current request. */
 struct bytes migrate_target_reason(const struct exec *exec, int error);

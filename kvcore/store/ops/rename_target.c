@@ -324,6 +324,8 @@ int rename_target_receive(struct exec *exec, const struct migrate_request *msg, 
     if (commit && !commit->error && coherence)
         coherence_await_all_and_reclaims(coherence);
     int error = commit ? commit->error : decide(exec, msg, ret_reply);
+    if (error == -EINPROGRESS) /* the request yields, and continues to evict when it runs again */
+        return error;
     if (error == MIGRATE_RETRY)
         return 0;
     *ret_reply = (struct migrate_reply){.status = error ? MIGRATE_REPLY_REJECTED : MIGRATE_REPLY_OK, .error = error};
