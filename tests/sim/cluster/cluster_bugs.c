@@ -1,20 +1,21 @@
-/* Injects the bugs of spread directories. The linker redirects calls of the real code to the wrappers (--wrap in the
- * Makefile). Most wrappers hide the spread directories from one function, which then treats them as ordinary ones.
+/* Injects the bugs of spread directories and of full shards. The linker redirects calls of the real code to the
+ * wrappers (--wrap in the Makefile). Most wrappers hide the spread directories from one function, which then treats
+ * them as ordinary ones.
  */
 #include "kvcore/cli/cluster/spread_plan.h"
 #include "kvcore/client/route/merge.h"
 #include "kvcore/store/migrate/attr_handoff.h"
 #include "kvcore/store/migrate/purge.h"
+#include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/state/export.h"
 #include "tests/sim/cluster/cluster_internal.h"
-
-#define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
 
 WRAPPED(merge_dir_attr);
 WRAPPED(store_purge_slots);
 WRAPPED(export_new);
 WRAPPED(tree_walk_within);
 WRAPPED(attr_handoff_encode);
+WRAPPED(rename_source_finish);
 
 void bugs_change_step(struct spread_step *step, bool undoes)
 {
@@ -80,4 +81,49 @@ int __wrap_tree_walk_within(const struct tree *tree, const struct slot_set *slot
 int __wrap_attr_handoff_encode(struct buf *out, const struct store *store)
 {
     return cluster.bug == CLUSTER_HOME_OMITS_ATTRS ? 0 : __real_attr_handoff_encode(out, store);
+}
+
+/* --- full shards --- */
+
+bool bugs_allow_eviction(const struct store *store, const struct inode *inode)
+{
+    const struct slot_ownership *ownership = &store->state.ownership;
+    if (!cluster.bug || !inode_is_file(inode))
+        return false;
+    if (locks_has(&store->locks, inode->id))
+        return cluster.bug == CLUSTER_EVICTS_LOCKED && store_may_remove(store, inode);
+    if (slot_ownership_intent_for(ownership, inode->id))
+        return cluster.bug == CLUSTER_EVICTS_RENAMED;
+    return ownership->stage != STAGE_NONE && !store_may_remove(store, inode) &&
+           cluster.bug == (ownership->stage == STAGE_FROZEN ? CLUSTER_EVICTS_FROZEN : CLUSTER_EVICTS_IMPORTED);
+}
+
+int bugs_free_memory(struct store *store, const struct memory_need *need, __typeof__(eviction_free_memory) *real)
+{
+    struct exporter *exporter = store->runtime.exporter;
+    struct coherence *coherence = store->coherence;
+    bool is_import = need->slice_steps; /* only imports may yield here */
+    if (is_import && cluster.bug == CLUSTER_TARGET_NEVER_EVICTS)
+        return -ENOSPC;
+    if (is_import && cluster.bug == CLUSTER_TARGET_IGNORES_LIMIT)
+        return 0;
+    if (cluster.bug == CLUSTER_IGNORES_POLICY)
+        evict_set_policy(&store->evict, EVICT_LRU);
+    if (cluster.bug == CLUSTER_STREAM_OMITS_EVICTION)
+        store->runtime.exporter = NULL;
+    if (cluster.bug == CLUSTER_EVICTS_WITHOUT_RECALL)
+        store->coherence = NULL;
+    int rc = real(store, need);
+    store->runtime.exporter = exporter;
+    store->coherence = coherence;
+    return rc;
+}
+
+int __wrap_rename_source_finish(struct store *store, uint64_t number, int error, struct bytes text)
+{
+    if (error == -ENOSPC && cluster.bug == CLUSTER_FULL_TARGET_BLOCKS)
+        return error;
+    if (error == -ENOSPC && cluster.bug == CLUSTER_FULL_TARGET_LOSES_FILE)
+        return __real_rename_source_finish(store, number, 0, bytes_of(""));
+    return __real_rename_source_finish(store, number, error, text);
 }

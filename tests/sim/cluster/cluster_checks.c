@@ -109,12 +109,26 @@ static void load_file(struct primary *primary, const char *name)
     load(primary, request);
 }
 
+/* The settings must migrate with their directories, or the static files are evicted. */
+static void load_eviction_settings(struct primary *primary)
+{
+    static const char *const settings[][2] = {
+        {"d0/z", "never"}, {"d1/z", "never"}, {"d2/z", "never"}, {"d0/s", "unit"}, {"d0/x", "unit"}};
+    for (size_t i = 0; i < sizeof settings / sizeof *settings; i++)
+        load(primary, (struct kv_request){.op = KV_OP_SETXATTR,
+                                          .inode = key(settings[i][0]),
+                                          .name = bytes_of(XATTR_EVICT),
+                                          .value = bytes_of(settings[i][1])});
+}
+
 void checks_load_static_files(struct primary *primary)
 {
     static const char *const dirs[] = {"d0/s/t", "d1/s/t", "d2/s/t", "d0/z/y", "d1/z/y", "d2/z/y", "d0/x/p", "d1/x"};
     char name[32];
     for (size_t i = 0; i < sizeof dirs / sizeof *dirs; i++)
         load(primary, (struct kv_request){.op = KV_OP_MKDIR, .options = KV_OPT_PARENTS, .inode = key(dirs[i])});
+    if (cluster.has_limits)
+        load_eviction_settings(primary);
     load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("l0"), .value = bytes_of("f0")});
     load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("l1"), .value = bytes_of("d1/s/t/b")});
     load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("d2/l"), .value = bytes_of("../f0")});
@@ -273,12 +287,12 @@ static uint32_t digest_shared_attrs(const struct inode *inode)
     return crc32c(inode->mode ^ inode_owner(inode).uid << 16, value.data, value.len);
 }
 
-/* Returns whether each write to the directory has been acknowledged. */
+/* Returns whether each write to the directory has been acknowledged or rejected. */
 static bool must_have_equal_copies(uint64_t id)
 {
     for (const struct sim_dir *dir = cluster.dirs; dir < cluster.dirs + SIM_DIRS; dir++)
         if (dir->id == id)
-            return dir->writes.started == dir->writes.acked;
+            return dir->writes.started == dir->writes.acked + dir->writes.rejected;
     return false;
 }
 
@@ -353,8 +367,9 @@ static bool is_purged(const struct primary *primary)
     char name[KEY_BYTES_MAX];
     if (primary->log.len)
         return false;
-    if (!STAILQ_EMPTY(&primary->parked)) {
-        cluster_trace("shard %u still has a parked request", primary->shard->number);
+    if (!STAILQ_EMPTY(&primary->parked) || primary->store.state.ownership.intent_count ||
+        primary->store.eviction.reserved_for) {
+        cluster_trace("shard %u still has a parked request, an open rename or reserved memory", primary->shard->number);
         return false;
     }
     for (uint64_t slot = 0, seen = 0; slot < SLOTS && seen < tree->inode_count; slot++) {

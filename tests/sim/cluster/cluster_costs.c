@@ -2,18 +2,13 @@
 #include "tests/sim/cluster/cluster_internal.h"
 
 #include "kvcore/base/container_of.h"
-
-#include <malloc.h>
+#include "kvcore/engine/heap.h"
 
 enum { REQUESTS = 3000, RENAMES = 100, IDLE_S = 10 };
 
 static int last_error;
 
-static uint64_t heap_bytes(void)
-{
-    struct mallinfo2 info = mallinfo2();
-    return info.uordblks + info.hblkhd;
-}
+static uint64_t heap_bytes(void) { return heap_read_usage().allocated_bytes; }
 
 static uint64_t messages(void) { return cluster.result.counts.messages + 2 * cluster.result.counts.register_calls; }
 

@@ -130,7 +130,8 @@ void dirs_choose(const struct actor *user, struct call *call)
         call->path = BASE;
     struct sim_dir *dir = &cluster.dirs[call->path];
     if (is_restricted ||
-        (is_write(call) && dir->writes.started != (cluster.contends ? dir->applied : dir->writes.acked)))
+        (is_write(call) &&
+         dir->writes.started != (cluster.contends ? dir->applied : dir->writes.acked + dir->writes.rejected)))
         call->kind = CALL_DIR_STAT;
     call->number = is_write(call) ? ++dir->writes.started : 1 + sim_below(40);
 }
@@ -223,6 +224,9 @@ void dirs_end_call(struct actor *user, const struct kv_reply *reply)
                   cluster.now_ms, call_name(call->kind), dir->key, call->number, reply->error ? reply->text : "done");
     if (call->kind == CALL_DIR_GETXATTR && (!reply->error || reply->error == -ENODATA)) {
         check_xattr(user, dir, reply);
+    } else if (call->kind == CALL_DIR_SETXATTR && reply->error == -ENOSPC && cluster.rejected_ms >= call->started_ms) {
+        dir->writes.rejected++;
+        raise_to(&dir->applied, call->number);
     } else if (reply->error) {
         if (reply->error != KV_UNCERTAIN || !users_may_be_uncertain(call))
             cluster_violation("user %u: %s of %s fails: %s: %s", user->number, call_name(call->kind), dir->key,

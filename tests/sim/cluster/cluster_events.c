@@ -105,6 +105,12 @@ struct bytes sim_key(const char *path)
     return bytes_of(key);
 }
 
+const char *sim_path_of(const char *key)
+{
+    size_t len = strlen(cluster.base);
+    return !len ? key : strncmp(key, cluster.base, len) == 0 && key[len] == '/' ? key + len + 1 : "";
+}
+
 void cluster_trace(const char *format, ...)
 {
     va_list arguments;
@@ -155,8 +161,8 @@ void sim_end(void)
         free(heap()[i].bytes);
     for (size_t i = 0; i < cluster.blocks.len / sizeof(void *); i++)
         free(((void **)(void *)cluster.blocks.data)[i]);
-    struct buf *bufs[] = {&cluster.events, &cluster.blocks,   &cluster.map_bytes,
-                          &cluster.calls,  &cluster.seen_ids, &cluster.static_files};
+    struct buf *bufs[] = {&cluster.events,   &cluster.blocks,       &cluster.map_bytes, &cluster.calls,
+                          &cluster.seen_ids, &cluster.static_files, &cluster.victims};
     for (size_t i = 0; i < sizeof bufs / sizeof *bufs; i++)
         buf_close(bufs[i]);
     slot_map_free(cluster.map);

@@ -28,6 +28,11 @@ enum {
     SIM_TIMEOUT_MS = 700,
 };
 
+#define SIM_UNLIMITED (UINT64_MAX / 2)
+
+/* Declares the two functions of the linker's --wrap. */
+#define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
+
 struct host {
     int64_t cut_until_ms; /* messages from and to the host are delayed until then */
 };
@@ -71,6 +76,8 @@ struct primary {
     struct message_queue replies, parked;
     LIST_HEAD(, sim_conn) conns;
     bool is_deposed, is_dead, is_committing, is_migrator_due;
+    bool is_shrinking; /* the store may be above a new memory limit */
+    bool is_full;      /* the current request has failed to free memory */
     /* the slot ownership's generation as last seen by the server and by the checks */
     uint64_t unparked_generation, checked_generation;
     int64_t migrator_ms;
@@ -86,6 +93,8 @@ struct sim_shard {
     struct primary *primary; /* NULL during a failover */
     struct primary *former;  /* the most recently deposed primary */
     bool has_joined;
+    uint64_t memory_bytes_max;
+    enum evict_policy policy;
     uint64_t frozen_migration; /* the last migration that the shard has frozen as its source */
     uint32_t frozen_digest;    /* of the data that it froze */
 };
@@ -105,7 +114,7 @@ struct shard_backend {
 };
 
 struct write_counts {
-    uint64_t started, acked;
+    uint64_t started, acked, rejected;
 };
 
 /* The last values written to a directory. */
@@ -169,6 +178,7 @@ extern struct cluster_sim {
     unsigned weights[CALL_KINDS];
     bool spreads;     /* the operator spreads directories */
     bool contends;    /* users write the base's attributes concurrently, and the slot of its name migrates often */
+    bool has_limits;  /* the shards have memory limits */
     const char *base; /* the directory that has the users' paths; "" for the root */
     /* in the recovery phase, the operator sends the map, so shards need not wait for their next poll */
     bool pushes_map;
@@ -187,7 +197,8 @@ extern struct cluster_sim {
     struct command *commands[SIM_COMMANDS];
     bool may_pin_subtree; /* a command has tried to spread one of the subtrees that the model renames */
     struct watcher *watcher;
-    struct buf calls, seen_ids, static_files;
+    struct buf calls, seen_ids, static_files, victims;
+    int64_t rejected_ms; /* when a full shard last rejected a request */
     uint64_t last_number;
 } cluster;
 
@@ -214,6 +225,8 @@ void cluster_violation(const char *format, ...) __attribute__((format(printf, 1,
 int64_t sim_real_ns(int64_t at_ms);
 /* Returns the key of a path below the base. It is followed by a NUL, and valid for the next few calls. */
 struct bytes sim_key(const char *path);
+/* The inverse of sim_key. Returns "" if the key is not below the base. */
+const char *sim_path_of(const char *key);
 static inline uint32_t sim_owner_of(struct bytes key)
 {
     return cluster.map->owners[slot_map_key_slot(cluster.map, key)];
@@ -288,6 +301,24 @@ struct spread_step;
 void bugs_change_step(struct spread_step *step, bool undoes);
 /* Returns true if the bug has replaced spread_plan_apply. */
 bool bugs_change_map(struct slot_map *next, const struct spread_step *step);
+/* Returns whether the bug removes the inode's protection from eviction. */
+bool bugs_allow_eviction(const struct store *store, const struct inode *inode);
+int bugs_free_memory(struct store *store, const struct memory_need *need, __typeof__(eviction_free_memory) *real);
+
+/* --- cluster_memory.c --- */
+
+/* Keeps changing the shards' limits until the faults end. */
+void memory_start(void);
+/* Every shard must have a primary. */
+void memory_remove_limits(void);
+/* Like store_execute, and checks what the request has evicted, imported or rejected. */
+struct store_outcome memory_execute(struct sim_conn *conn, const struct kv_request *request, struct kv_reply *reply);
+/* Called when the primary's records up to `index` are committed. */
+void memory_commit(const struct primary *primary, uint64_t index);
+/* Called when the recalls of a request are acknowledged. */
+void memory_end_recalls(const struct wait *wait);
+/* Returns the time of the file's first eviction since `from_ms` whose recalls may be in flight, or INT64_MAX. */
+int64_t memory_evicting_since_ms(uint64_t id, int64_t from_ms);
 
 /* --- cluster_faults.c --- */
 
@@ -325,10 +356,16 @@ void user_cache_reply(struct shard_backend *link, const struct kv_request *reque
 void user_invalidate(struct shard_backend *link, const struct kv_invalidation *invalidation);
 bool user_sees(const struct actor *user, unsigned path);
 bool users_may_be_uncertain(const struct call *call);
+/* Passes an eviction to the model, if the model has that path. */
+void users_record_eviction(const char *name, uint64_t id, int64_t at_ms);
 bool users_are_idle(void);
 void users_check_calls(void);
 /* Allows the files that had not expired `ms` ago to live that much longer. */
 void users_prolong(int64_t ms);
+
+/* --- cluster_errors.c --- */
+
+bool errors_is_expected(const struct call *call, int error);
 
 /* --- cluster_dirs.c --- */
 

@@ -167,6 +167,10 @@ static bool succeeds(const struct state *state, const struct call *call, const s
     case CALL_MOVE_DIR:
         return !(state->no_subtree & here) &&
                (call->cell % 2 ? state->no_subtree & there : state->no_parent & there || here == there);
+    case CALL_EVICTED_PARENT:
+        return !(state->no_parent & here);
+    case CALL_EVICTED_SUBTREE:
+        return state->no_parent & ~state->no_subtree & here;
     case CALL_PRUNE:
         return !file->names && !((state->no_parent | state->dirs) & here);
     case CALL_RENAME:
@@ -233,6 +237,17 @@ static bool apply(struct state *state, const struct call *call, struct file file
         return call->result == file.xattr;
     case CALL_EXPIRED:
         rename_file(state, file, file.names, 0);
+        return true;
+    case CALL_EVICTED:
+        rename_file(state, file, file.names, 0);
+        return !file.id || file.id == call->id;
+    case CALL_EVICTED_PARENT:
+        unlink_path(state, call->path);
+        state->dirs &= ~(1u << call->path);
+        state->no_parent |= 1u << call->path;
+        return true;
+    case CALL_EVICTED_SUBTREE:
+        state->no_subtree |= 1u << call->path;
         return true;
     case CALL_UNLINK:
         unlink_path(state, call->path);

@@ -30,8 +30,11 @@ static const struct cell {
     X(CHMOD, 1)    /* to `number` */                                                                                   \
     X(SETXATTR, 2) /* to `number` */                                                                                   \
     X(GETXATTR, 2)                                                                                                     \
-    X(EXPIRE, 1)  /* `number` identifies this expiry */                                                                \
-    X(EXPIRED, 0) /* not a call: expiry `number` takes effect */                                                       \
+    X(EXPIRE, 1)          /* `number` identifies this expiry */                                                        \
+    X(EXPIRED, 0)         /* not a call: expiry `number` takes effect */                                               \
+    X(EVICTED, 0)         /* not a call: the file `id` at `path` is evicted */                                         \
+    X(EVICTED_PARENT, 0)  /* the same for dN/s/t, with its contents */                                                 \
+    X(EVICTED_SUBTREE, 0) /* the same for an empty dN/s */                                                             \
     X(UNLINK, 3)                                                                                                       \
     X(RENAME, 12)   /* to `other` */                                                                                   \
     X(NOREPLACE, 2) /* rename, if `other` does not exist */                                                            \

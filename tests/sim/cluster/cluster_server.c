@@ -106,9 +106,11 @@ static void send_coherence(struct primary *primary)
             send_each(conn, buf_bytes(&messages));
         buf_close(&messages);
     }
-    for (struct wait *wait; (wait = waits_next_ready(&primary->coherence.waits)); wait_free(wait))
+    for (struct wait *wait; (wait = waits_next_ready(&primary->coherence.waits)); wait_free(wait)) {
+        memory_end_recalls(wait);
         if (wait->owner)
             send_when_safe(wait->owner, wait->safe, buf_bytes(&wait->reply));
+    }
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
@@ -188,6 +190,12 @@ static void strip_message(struct kv_request *request, struct buf *bytes)
     request->value = buf_bytes(bytes);
 }
 
+static void on_next_slice(void *conn, uint64_t number, struct bytes frame)
+{
+    (void)number;
+    primary_receive(conn, frame);
+}
+
 static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes frame)
 {
     struct primary *primary = conn->primary;
@@ -199,7 +207,8 @@ static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes fra
     allow_for_delay(&primary->store, &message.request);
     if (cluster.bug && message.request.op == KV_OP_CARRY)
         strip_message(&message.request, &stripped);
-    struct store_outcome outcome = store_execute(&primary->store, conn->session, &message.request, &reply);
+    conn->session->may_yield = message.request.op == KV_OP_CARRY; /* no other request follows on its connection */
+    struct store_outcome outcome = memory_execute(conn, &message.request, &reply);
     if (outcome.session)
         take_session(conn, outcome.session);
     trace_request(conn, &message.request, &reply, &outcome);
@@ -210,6 +219,8 @@ static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes fra
     if (outcome.parks) {
         cluster.result.counts.parked += !was_parked;
         enqueue(&primary->parked, conn, true, frame);
+    } else if (outcome.yields) {
+        sim_post(sim_below(3), on_next_slice, conn, 0, frame);
     } else if (outcome.deferred) {
         outcome.deferred->owner = conn;
         outcome.deferred->id = message.id;
@@ -313,6 +324,7 @@ static void on_tick(void *subject, uint64_t number, struct bytes bytes)
     store_review_scopes(store);
     store_expire(store, SLICE);
     store_reap(store, SLICE);
+    primary->is_shrinking = primary->is_shrinking && eviction_shrink(store) < 0;
     coherence_send_inuse_queries(&primary->coherence);
     primary_flush(primary);
     sim_later(TICK_MS, on_tick, primary);

@@ -46,6 +46,7 @@ static void commit(struct primary *primary, uint64_t index)
         return;
     CHECK(buf_append(&primary->shard->log, primary->log.data, end) == 0);
     buf_consume(&primary->log, end);
+    memory_commit(primary, index);
 }
 
 static void commit_soon(struct primary *primary);
@@ -146,7 +147,8 @@ static bool is_safe(void *user, uint64_t index)
 
 void sim_shard_load(struct sim_shard *shard, struct watches *watches, struct store *ret_store)
 {
-    const struct store_options options = {.memory_bytes_max = UINT64_MAX / 2,
+    const struct store_options options = {.memory_bytes_max = shard->memory_bytes_max,
+                                          .eviction = shard->policy,
                                           .hash_seed = shard->hash_seed,
                                           .root_mode = 0755,
                                           .clock = &shard->clock,
@@ -294,6 +296,7 @@ struct sim_shard *sim_shard_new(uint32_t number)
     *shard = (struct sim_shard){.number = number,
                                 .clock = {real_ns, mono_ms},
                                 .created_ms = cluster.now_ms,
+                                .memory_bytes_max = SIM_UNLIMITED,
                                 .skew_ms = sim_below(cluster.skew_ms + 1),
                                 .hash_seed = rng_next(&cluster.rng),
                                 .first_sequence = 1000 + sim_below(3)}; /* close together, to provoke id collisions */

@@ -32,6 +32,7 @@ static void choose_parameters(uint64_t seed)
     cluster.pause_ms = 30 + sim_below(200);
     cluster.shards_max = 2 + sim_below(3);
     cluster.skew_ms = sim_below(4) ? 0 : 100;
+    cluster.has_limits = seed % 9 < 4;
     cluster.spreads = seed % 4 >= 2;
     cluster.base = cluster.spreads ? bases[sim_below(4)] : "";
     cluster.pause_ms /= cluster.spreads ? 2 : 1;
@@ -79,6 +80,8 @@ void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cl
     }
     operator_start();
     faults_start();
+    if (cluster.has_limits)
+        memory_start();
     watcher_start(sim_below(FAULT_PHASE_MS));
     sim_run(FAULT_PHASE_MS);
 
@@ -94,6 +97,8 @@ void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cl
     sim_await(checks_is_purged, "an inode or a lock is left over");
     if (!sim_has_failed())
         checks_probe(true);
+    if (!sim_has_failed() && cluster.has_limits)
+        memory_remove_limits();
     if (!sim_has_failed())
         (cluster.spreads ? commands_run_last : migrate_once_more)();
     sim_await(checks_is_purged, "an inode is left over after the last migration");

@@ -14,7 +14,8 @@
  *
  * If the seed is odd, three of the four users can write some paths, can read others, and cannot see the rest. If the
  * seed is 2 or 3 modulo 4, the operator also spreads directories and undoes that. In most of those runs the users'
- * paths are below a *base* directory, which is spread like the directories in it.
+ * paths are below a *base* directory, which is spread like the directories in it. If the seed is below 4
+ * modulo 9, the shards have memory limits, which are removed only for the last migration.
  *
  * Invariants:
  *
@@ -22,6 +23,7 @@
  * - A directory's attributes, listings and xattrs are never stale (cluster_dirs.c), and its copies end up equal.
  * - A spread directory keeps its key and its id, although users try to rename, remove and expire some of them.
  * - A watcher misses no event, and sees none that no user has caused (cluster_watcher.c).
+ * - A full shard evicts what its policy allows, or rejects a request without any effect (cluster_memory.c).
  * - No lock is granted twice, and no id is allocated twice.
  * - A key is served by at most one shard, and at the end by exactly one.
  * - A migration's target has every attribute and byte that its source has frozen.
@@ -37,26 +39,38 @@
 /* Injected bugs. Each breaks one guarantee that the real code relies on. The number is a seed that detects the bug;
  * `simulate_cluster --bugs` prints new seeds. */
 #define CLUSTER_BUG_LIST(X)                                                                                            \
-    X(REPLIES_EARLY, 1, "a client gets its reply before the record is committed")                                      \
-    X(PEER_REPLIES_EARLY, 1, "another shard gets its reply before the record is committed")                            \
-    X(ALWAYS_SAFE, 8, "the migrator treats a freeze or an intent as committed immediately")                            \
-    X(LOSES_RECORD, 1, "a new primary lacks committed records")                                                        \
+    X(REPLIES_EARLY, 4, "a client gets its reply before the record is committed")                                      \
+    X(PEER_REPLIES_EARLY, 9, "another shard gets its reply before the record is committed")                            \
+    X(ALWAYS_SAFE, 9, "the migrator treats a freeze or an intent as committed immediately")                            \
+    X(LOSES_RECORD, 3, "a new primary lacks committed records")                                                        \
     X(SWAPS_ANY_VERSION, 3, "the register accepts a swap that expects an older version")                               \
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
     X(REPEATS_AS_NEW, 1, "a write without a reply is resent under a new id")                                           \
-    X(NO_LOCK_RECLAIM, 1, "a mount does not reclaim its lock at a new primary")                                        \
+    X(NO_LOCK_RECLAIM, 5, "a mount does not reclaim its lock at a new primary")                                        \
     X(NO_ROUTING_VERSION, 2, "ESTALE lacks the routing version, so the router does not search")                        \
     X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
     X(RENAME_OMITS_USER, 5, "the target of a cross-shard rename does not receive the user")                            \
-    X(TREE_OMITS_LOCKS, 24, "a directory reaches another shard without the locks in it")                               \
+    X(TREE_OMITS_LOCKS, 1772, "a directory reaches another shard without the locks in it")                             \
     X(TREE_OMITS_FILES, 16, "a directory reaches another shard without its contents")                                  \
-    X(SPREADS_UNGATHERED, 3, "a directory is spread over a range that other shards own")                               \
+    X(SPREADS_UNGATHERED, 6, "a directory is spread over a range that other shards own")                               \
     X(UNDOES_UNGATHERED, 2, "a spread directory leaves the map while other shards have its names")                     \
     X(SHOWS_ONE_PART, 2, "a mount gets a lease on the attributes of one copy of a spread directory")                   \
     X(PURGES_BY_ROOT_NAME, 2, "the purge judges a spread directory's contents by the slot of its name")                \
     X(EXPORTS_BY_ROOT_NAME, 2, "a migration enters a spread directory only if its name migrates")                      \
     X(SYMLINK_SKIPS_CHECK, 3, "after a symlink, the slot is checked only in the root")                                 \
-    X(HOME_OMITS_ATTRS, 258, "the name of a spread directory migrates without its attributes")                         \
+    X(HOME_OMITS_ATTRS, 754, "the name of a spread directory migrates without its attributes")                         \
+    X(EVICTS_IMPORTED, 27, "a target evicts files of the slots that it is importing")                                  \
+    X(EVICTS_FROZEN, 21, "a source evicts files of frozen slots")                                                      \
+    X(EVICTS_RENAMED, 21, "a source evicts a file that it is renaming to another shard")                               \
+    X(EVICTS_LOCKED, 1, "a locked file is evicted")                                                                    \
+    X(IGNORES_POLICY, 1, "a shard evicts any file under noeviction and volatile-ttl")                                  \
+    X(STREAM_OMITS_EVICTION, 48, "a migration does not forward the source's evictions")                                \
+    X(EVICTS_WITHOUT_RECALL, 30, "an eviction recalls no lease")                                                       \
+    X(TARGET_NEVER_EVICTS, 3, "a full cache rejects an import instead of evicting")                                    \
+    X(TARGET_NEVER_YIELDS, 12, "a full cache rejects an import after one slice of evictions")                          \
+    X(TARGET_IGNORES_LIMIT, 3, "a full target accepts an import")                                                      \
+    X(FULL_TARGET_LOSES_FILE, 1, "a source removes a file that a full target has rejected")                            \
+    X(FULL_TARGET_BLOCKS, 1, "a rename that a full target has rejected never ends")                                    \
     X(FORGETS_USER, 1, "a new primary gives a user all permissions")
 
 enum cluster_bug {
@@ -87,6 +101,11 @@ struct cluster_bug_info {
     X(unspread, "directories made ordinary again")                                                                     \
     X(killed, "runs of `kv cluster spread` killed")                                                                    \
     X(pinned, "attempts to rename, remove or expire a spread directory")                                               \
+    X(evicted, "evictions")                                                                                            \
+    X(evicted_at_source, "evictions at the source of a migration or rename")                                           \
+    X(evicted_for_import, "evictions for a migration or rename at its target")                                         \
+    X(rejected_imports, "messages rejected by a full target")                                                          \
+    X(rejected_renames, "renames that failed with ENOSPC")                                                             \
     X(events, "events watched")                                                                                        \
     X(added, "shards added")                                                                                           \
     X(removed, "shards removed")                                                                                       \

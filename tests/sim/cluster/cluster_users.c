@@ -450,6 +450,22 @@ void users_prolong(int64_t ms)
             calls[i].ended_ms += ms;
 }
 
+void users_record_eviction(const char *name, uint64_t id, int64_t at_ms)
+{
+    static const struct {
+        const char *const *names;
+        enum call_kind kind;
+    } forms[] = {
+        {paths, CALL_EVICTED}, {dirs, CALL_RMDIR}, {parents, CALL_EVICTED_PARENT}, {subtrees, CALL_EVICTED_SUBTREE}};
+    struct call call = {.client = SIM_USERS, .id = id, .started_ms = at_ms, .ended_ms = at_ms};
+    for (size_t i = 0; i < sizeof forms / sizeof *forms; i++) {
+        call.kind = forms[i].kind;
+        for (call.path = 0; call.path < PATHS; call.path++)
+            if (forms[i].names[call.path] && strcmp(forms[i].names[call.path], name) == 0)
+                record_call(&call);
+    }
+}
+
 static void apply_reply(struct actor *user, struct call *call, const struct kv_reply *reply)
 {
     record_changed_names(call);
@@ -480,27 +496,6 @@ static void apply_reply(struct actor *user, struct call *call, const struct kv_r
 bool users_may_be_uncertain(const struct call *call)
 {
     return cluster.result.counts.removed && cluster.now_ms - call->started_ms >= CLIENT_REMOVED_MS;
-}
-
-static bool is_expected(const struct call *call, int error)
-{
-    if (error == KV_UNCERTAIN)
-        return users_may_be_uncertain(call);
-    if (error == -EACCES)
-        return call->hidden && call->kind != CALL_LIST;
-    if (call->kind == CALL_CHURN)
-        return error >= KV_ERROR_END && error != -EIO && error != -ESTALE && error != -EPROTO;
-    if (error == -EXDEV)
-        return call->kind == CALL_COPY || (call->kind >= CALL_RENAME && call->kind <= CALL_EXCHANGE);
-    if (error == -EBUSY)
-        return cluster.may_pin_subtree &&
-               (call->kind == CALL_MOVE_DIR || call->kind == CALL_EXCHANGE || call->kind == CALL_PRUNE);
-    if (error == -ENOTEMPTY)
-        return call->kind == CALL_MOVE_DIR || call->kind == CALL_PRUNE;
-    if (call->kind == CALL_FIND || call->kind == CALL_LOCK || call->kind == CALL_UNLOCK)
-        return error == -ESTALE || (error == -EAGAIN && call->kind == CALL_LOCK);
-    return call->kind < CALL_LIST &&
-           (error == -ENOENT || error == -EEXIST || error == -ENODATA || (error == -EINVAL && call->kind == CALL_COPY));
 }
 
 static void end_call(struct actor *user)
@@ -572,20 +567,22 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
     if (reply->error == -EACCES && call->kind != CALL_FIND)
         call->outcome = CALL_DENIED;
     cluster.result.counts.denied += call->outcome == CALL_DENIED;
-    if (reply->error == KV_UNCERTAIN)
+    /* one shard may have set its key of an `mset` that another has rejected */
+    if (reply->error == KV_UNCERTAIN || (reply->error == -ENOSPC && call->kind == CALL_MSET))
         call->outcome = CALL_UNCERTAIN;
     if (reply->error == KV_UNCERTAIN && call->kind == CALL_EXPIRE)
         record_expiry(*call);
-    if (reply->error && !is_expected(call, reply->error))
+    if (reply->error && !errors_is_expected(call, reply->error))
         cluster_violation("%s; %s: %s", describe(call), error_name(reply->error), reply->text);
     if (!reply->error)
         apply_reply(user, call, reply);
     if (!reply->error && user->holds)
         user->held = reply->uint;
     cluster.result.counts.pinned += reply->error == -EBUSY;
+    cluster.result.counts.rejected_renames += reply->error == -ENOSPC && call->kind == CALL_RENAME;
     if (call->kind == CALL_MSET)
         record_mset(*call);
-    else if (call->kind < CALL_LIST && reply->error != -EBUSY)
+    else if (call->kind < CALL_LIST && reply->error != -EBUSY && reply->error != -ENOSPC) /* no effect */
         record_call(call);
     else if (cluster.traces)
         cluster_trace("%s", describe(call));
@@ -622,9 +619,25 @@ void user_invalidate(struct shard_backend *link, const struct kv_invalidation *i
     }
 }
 
-/* A cache may show the state before any write that is still in flight. */
+/* Returns the start of the latest acknowledged call that has put a file at the path, or 0. */
+static int64_t last_replaced_ms(unsigned path)
+{
+    int64_t last_ms = 0;
+    for (const struct call *call = calls(); call < calls() + call_count(); call++) {
+        bool sets = (call->kind == CALL_SET || call->kind == CALL_PUBLISH) && call->path == path;
+        bool links = call->kind >= CALL_RENAME && call->kind <= CALL_LINK && call->other == path && call->path != path;
+        if ((sets || links) && call->outcome == CALL_DONE && call->started_ms > last_ms)
+            last_ms = call->started_ms;
+    }
+    return last_ms;
+}
+
+/* A cache may show the state before any write or eviction that is still in flight. */
 static void read_cache(struct actor *user, struct call *call)
 {
+    int64_t evicted_ms = memory_evicting_since_ms(user->cache[call->path].stat.id, last_replaced_ms(call->path));
+    if (evicted_ms < call->started_ms)
+        call->started_ms = evicted_ms;
     for (const struct actor *other = cluster.users; other < cluster.users + SIM_USERS; other++)
         if (other->is_busy && other->call.started_ms < call->started_ms)
             call->started_ms = other->call.started_ms;
