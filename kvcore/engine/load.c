@@ -368,9 +368,11 @@ static int finish_load(struct engine *engine, struct errmsg *errmsg)
     continue_history(engine);
     restore_expiry_clock(engine);
     struct snapshot_info last = last_snapshot(engine);
+    const struct disk_monitor disk_monitor = engine->snapshots.disk_monitor; /* outlasts a reload */
     snapshots_open(&engine->snapshots, engine->loop, &engine->store, engine->disk,
                    engine->has_writer ? &engine->writer : NULL, &engine->config.snapshots, &last,
                    engine->has_writer ? aof_bytes(engine->writer.aof) : 0);
+    engine->snapshots.disk_monitor = disk_monitor;
     engine->has_snapshots = true;
     engine->store.storage = &engine->backing;
     engine->store.loading = false;

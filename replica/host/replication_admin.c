@@ -69,6 +69,8 @@ void replication_admin_done(struct member_host *host, int error, const char *tex
     }
     if (!pending.conn)
         return;
+    if (pending.op == KV_OP_FAILOVER)
+        conn_pause(pending.conn, false);
     if (error)
         replication_reject(pending.conn, pending.id, error, "%s: %s", kv_op_info(pending.op)->name, text);
     else
@@ -401,6 +403,13 @@ static void reject_target(const struct replication *replication, struct conn *co
                        name.len < MEMBER_ADDRESS_BYTES ? (int)name.len : MEMBER_ADDRESS_BYTES, name.data, members);
 }
 
+/* Pauses the connection: once this node has stepped down, a ping would get MOVED, and the client would disconnect. */
+static void await_switchover(struct replication *replication, struct conn *conn, uint32_t id)
+{
+    replication->pending = (struct pending_command){conn, id, KV_OP_FAILOVER};
+    conn_pause(conn, true);
+}
+
 static void failover(struct replication *replication, struct conn *conn, const struct message *message)
 {
     if (!member_is_primary(&replication->member))
@@ -412,7 +421,7 @@ static void failover(struct replication *replication, struct conn *conn, const s
     else if (!start_switchover(replication, message->request.name))
         reject_target(replication, conn, message->id, message->request.name);
     else
-        replication->pending = (struct pending_command){conn, message->id, KV_OP_FAILOVER};
+        await_switchover(replication, conn, message->id);
 }
 
 /* Removes a member that is permanently gone. If the node does return, it joins as a new member. */

@@ -12,6 +12,8 @@ setup() {
     is_long
     setup_sentinels
     make_slow_disk
+    printf '#!/bin/sh\nexec kv -s "%s" --timeout 60s "$@"\n' "$SENTINEL_STORE" >"$T/bin/store"
+    chmod +x "$T/bin/store"
 }
 
 teardown() {
@@ -19,8 +21,6 @@ teardown() {
     umount -l "$T/b" 2>/dev/null || true
     teardown_sentinels
 }
-
-store() { kv -s "$SENTINEL_STORE" --timeout 60s "$@"; }
 
 # start_members [OPTION...]: a is the primary, and b the preferred replica. Each node has a disk of its own name.
 start_members() {
@@ -122,7 +122,7 @@ slow_down() { for disk in a b c sentinels; do set_disk $disk 700; done; }
 @test "slots migrate, and a file moves between shards, on slow disks" {
     CLUSTER_OPTIONS=--empty with_disk all start_cluster 2
     set_disk all 700
-    kv set --durability synced key 1
+    kv set key 1
     move_key key 2
     kv mv key "$(key_of 1)"
     is 1 kv get "$(key_of 1)"
