@@ -171,7 +171,8 @@ interleave() {
     return "${PIPESTATUS[0]}"
 }
 
-@test "a rename during a dump has no effect on it, and one during an export causes a warning" {
+@test "a rename during a dump has no effect on it, but fails a dump of the live tree" {
+    is_long
     random_file "$T/long" 16000000
     kv set m/long <"$T/long"
     kv mset a/first 1 z/project/file 2
@@ -181,9 +182,29 @@ interleave() {
     kv -s "$OTHER" load -q "$T/output"
     is 2 kv -s "$OTHER" get z/project/file
     kv mv a/project z/project
+    TMPDIR=$T/none run interleave rename_project dump -q -
+    [[ $status == 4 && $output == *'2 files were renamed meanwhile'* ]]
+}
+
+@test "an export fails if it misses or repeats a renamed file, but not after other writes" {
     seq 100000 | kv set m/long
-    interleave rename_project export --json 2>"$T/err"
-    grep -q 'warning: .*a renamed file may be missing' "$T/err"
+    kv mset a/first 1 z/file 2 z/removed 3 z/replaced 4 z/expired/file 5 z/kept 6
+    miss() { kv mv z/file a/file; }
+    repeat() { kv mv a/file z/file; }
+    for change in miss repeat; do
+        run interleave $change export --json
+        [[ $status == 4 && $output == *'1 file was renamed meanwhile'* ]]
+    done
+    write_keys() {
+        kv mset a/new 1 z/new 2
+        kv del z/removed
+        kv set --replace z/replaced new
+        kv expire z/expired 1ms
+        kv ln a/first z/link
+        kv mv z/kept z/renamed
+    }
+    interleave write_keys export --json 2>"$T/err"
+    is '' cat "$T/err"
 }
 
 @test "a snapshot and the live tree give the same dump" {

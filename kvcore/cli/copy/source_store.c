@@ -9,8 +9,7 @@
  * so further replacements need no retry. An archive cannot retract an entry, so a value of up to READ_BYTES_MAX is read
  * completely before the sink gets the item. A longer value is streamed, and its replacement fails the item.
  *
- * An inode is missed or copied twice only if a directory changes after it was first seen. The source therefore checks
- * all directories again at the end, and warns.
+ * The copy fails if renames have made it miss or repeat an inode (inventory.h).
  */
 #include "kvcore/cli/copy/copy.h"
 
@@ -19,9 +18,11 @@
 #include "kvcore/cli/common/batch.h"
 #include "kvcore/cli/common/listing.h"
 #include "kvcore/cli/copy/id_paths.h"
+#include "kvcore/cli/copy/inventory.h"
 #include "kvcore/cli/copy/self_copy.h"
 #include "kvcore/resp/keymap.h"
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <sys/param.h>
 #include <sys/stat.h>
@@ -44,11 +45,6 @@ struct dir_level {
     size_t path_len;    /* length of the directory's path */
 };
 
-struct seen_dir {
-    uint64_t id;
-    int64_t ctime_ns;
-};
-
 struct source_store {
     struct item_source source; /* must be first */
     struct cli *cli;
@@ -66,7 +62,7 @@ struct source_store {
     char *buffer;                         /* a value that was read in chunks */
     struct bytes loaded;                  /* the current file's whole value, unless it is streamed */
     struct id_paths links;
-    struct buf seen_dirs; /* array of struct seen_dir */
+    struct inventory inventory;
     struct item_xattr *xattrs;
     size_t xattr_count;
     struct item_extent *extents;
@@ -88,9 +84,6 @@ static void level_free(struct dir_level *level)
 
 static int level_enter(struct source_store *store, struct kv_ref dir, size_t path_len)
 {
-    const struct seen_dir seen = {dir.id, store->attr.ctime_ns};
-    if (buf_append(&store->seen_dirs, &seen, sizeof seen) < 0)
-        return -ENOMEM;
     struct dir_level *level = calloc(1, sizeof *level);
     if (!level || batch_init(&level->batch, store->cli, PAGE_ENTRIES * SLOTS_PER_ENTRY) < 0) {
         free(level);
@@ -158,28 +151,15 @@ static int level_next(struct dir_level *level, size_t *ret_at)
     }
 }
 
-static int warn_of_changed_dirs(struct source_store *store, struct copy *copy)
+static int check_inventory(struct source_store *store, struct copy *copy)
 {
-    const struct seen_dir *dirs = (const void *)store->seen_dirs.data;
-    size_t total = store->seen_dirs.len / sizeof *dirs;
-    bool has_changed = false;
-    struct batch batch;
-    if (batch_init(&batch, store->cli, PAGE_ENTRIES) < 0)
-        return -ENOMEM;
-    for (size_t first = 0; first < total && !has_changed; first += PAGE_ENTRIES) {
-        size_t count = MIN(total - first, PAGE_ENTRIES);
-        for (size_t i = 0; i < count; i++)
-            batch_submit(&batch, i, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(dirs[first + i].id)});
-        batch_wait(&batch);
-        for (size_t i = 0; i < count; i++) {
-            const struct kv_reply *reply = batch_reply(&batch, i);
-            has_changed |= reply->error || reply->attr.ctime_ns != dirs[first + i].ctime_ns;
-        }
-    }
-    batch_close(&batch);
     progress_clear(&copy->progress);
-    if (has_changed)
-        cli_error(store->cli, "warning: directories changed meanwhile; a renamed file may be missing or appear twice");
+    int64_t count = inventory_check(&store->inventory);
+    if (count <= 0)
+        return (int)count;
+    cli_error(store->cli, "%" PRIu64 " %s renamed meanwhile, and missed or copied twice; run the command again",
+              (uint64_t)count, count == 1 ? "file was" : "files were");
+    copy->failed += (uint64_t)count;
     return 0;
 }
 
@@ -229,7 +209,11 @@ static int first_item(struct source_store *store, struct copy *copy, struct copy
     }
     store->attr = reply->attr;
     store->value = store->names = NULL;
-    int rc = level_enter(store, kv_ref_id(store->attr.id), 0);
+    int rc = inventory_init(&store->inventory, store->cli, &store->attr);
+    if (rc < 0)
+        return rc;
+    inventory_mark_copied(&store->inventory, &store->attr);
+    rc = level_enter(store, kv_ref_id(store->attr.id), 0);
     if (rc == 0)
         rc = fill_item(store, ret_item);
     return rc < 0 ? rc : 1;
@@ -263,6 +247,7 @@ static int entry_to_item(struct source_store *store, struct copy *copy, size_t a
         return 0;
     store->name = kv_ref_name(level->id, entry->name);
     store->attr = entry->attr;
+    inventory_mark_copied(&store->inventory, &store->attr);
     store->value = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_VALUE);
     store->names = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_NAMES);
     int rc = update_size(store);
@@ -326,7 +311,7 @@ static int store_next(struct item_source *source, struct copy *copy, struct copy
         }
         level_leave(store);
     }
-    return copy->failed ? 0 : warn_of_changed_dirs(store, copy);
+    return copy->failed ? 0 : check_inventory(store, copy);
 }
 
 /* --- xattrs --- */
@@ -536,6 +521,8 @@ static int reload_item(struct source_store *store, struct copy_item *item)
         return reply->error;
     if (S_ISDIR(reply->attr.mode))
         return COPY_CHANGED;
+    if (reply->attr.id != store->attr.id)
+        inventory_mark_copied(&store->inventory, &reply->attr);
     store->attr = reply->attr;
     store->attr.nlink = 1; /* the value may come from yet another inode */
     store->names = NULL;
@@ -585,7 +572,7 @@ static void store_close(struct item_source *source)
     xattrs_clear(store);
     reply_copy_close(&store->single);
     id_paths_close(&store->links);
-    buf_close(&store->seen_dirs);
+    inventory_close(&store->inventory);
     free(store->buffer);
     free(store->extents);
     free(store);
