@@ -121,6 +121,35 @@ dumped_value() { lz4 -d <"$T/dump" | tar -xOf - "$1"; }
     [ "$(dumped_value last)" = v ]
 }
 
+@test "a dump fails if the proxy has ejected a node" {
+    start_node a
+    start_node b
+    start_proxy p --eject "$(hash_of a b)"
+    dump_silently -s "kv://$(address_of p)"
+    kill_node b
+    wait_until info_field_is p proxy ejected 1
+    exits 4 'has ejected node' on p dump "$T/dump"
+    TMPDIR=$T/none exits 4 'has ejected node' on p dump "$T/dump"
+}
+
+@test "a dump of a cluster's live tree fails if it misses a file that moves between shards" {
+    start_cluster 2
+    start_proxy p "$KV_STORE"
+    read -r first last < <(printf '%s\n' "$(key_of 1)" "$(key_of 2)" | LC_ALL=C sort | xargs)
+    head -c 16000000 /dev/urandom | kv set "$first/z/long"
+    kv mkdir "$first/a"
+    kv set "$last/file" value
+    dump_during_rename() {
+        kv "$@" dump -q - | { head -c 1 && kv mv "$last/file" "$first/a/file" && cat; } >/dev/null
+        return "${PIPESTATUS[0]}"
+    }
+    run dump_during_rename --replica
+    [[ $status == 4 && $output == *'omit --replica'*'1 file was renamed'* ]]
+    kv mv "$first/a/file" "$last/file"
+    TMPDIR=$T/none run dump_during_rename -s "kv://$(address_of p)"
+    [[ $status == 4 && $output == *'1 file was renamed'* ]]
+}
+
 @test "a user needs read=/ for a snapshot, and otherwise gets a warning" {
     export KV_PASSWORD=secret
     echo secret >"$T/password"

@@ -194,7 +194,7 @@ static int read_snapshots(struct attempt *attempt)
 
 /* --- attempts --- */
 
-/* Detects a shard that the client's map did not have yet, and replicas that are on both sides of a migration. */
+/* Detects a shard that the client's map did not have yet. */
 static int check_slots(struct attempt *attempt)
 {
     for (unsigned slot = 0; slot < SLOTS; slot++) {
@@ -229,12 +229,14 @@ static int run_attempt(struct attempt *attempt, const struct slot_map *map)
 {
     struct cli *cli = attempt->copy->cli;
     bool needs_pause = map && map->cluster && map->shard_count > 1;
+    if (needs_pause && cli->replica)
+        return kv_reply_fail(&attempt->failure, -ENOTSUP, "replicas cannot pause cross-shard renames; omit --replica");
     int rc = create_file(attempt);
     if (rc < 0)
         return rc;
     init_shards(attempt->download, map);
     CHECK(batch_init(&attempt->batch, cli, attempt->download->shard_count) == 0);
-    rc = start_snapshots(attempt, needs_pause && !cli->replica);
+    rc = start_snapshots(attempt, needs_pause);
     if (rc == 0)
         rc = read_snapshots(attempt);
     close_snapshots(attempt);
@@ -245,12 +247,20 @@ static int run_attempt(struct attempt *attempt, const struct slot_map *map)
         rc = map_file(attempt);
     fclose(attempt->file);
     progress_clear(&attempt->copy->progress);
-    if (rc == 0 && map && attempt->download->shard_count < map->shard_count)
-        cli_error(cli, "warning: the proxy has ejected a node, whose keys are missing");
-    if (rc == 0 && needs_pause && cli->replica)
-        cli_error(cli, "warning: with --replica, a file that is renamed between shards meanwhile may be missing or "
-                       "appear twice");
     return rc;
+}
+
+/* Counts a failure for each ejected node. The other nodes are still dumped. */
+static void report_ejected_nodes(struct copy *copy, const struct slot_map *map)
+{
+    for (uint32_t i = 0; map && !map->cluster && i < map->shard_count; i++) {
+        struct slot_set owned = {0};
+        slot_map_slots_of(map, map->shards[i].number, &owned);
+        if (slot_set_count(&owned))
+            continue;
+        cli_error(copy->cli, "the proxy has ejected node %u, whose keys are missing", map->shards[i].number);
+        copy->failed++;
+    }
 }
 
 static int report_failure(struct cli *cli, const struct kv_reply *failure, struct errmsg *errmsg)
@@ -290,12 +300,14 @@ int download_run(struct download *download, struct copy *copy, const char *file,
         if (exit_code != EXIT_OK)
             return exit_code;
         int rc = run_attempt(&attempt, map);
+        bool may_retry = count < DUMP_ATTEMPTS && (rc == -ENOENT || rc == -ENOMEM || (rc == -ECANCELED && count == 1));
+        if (!may_retry)
+            report_ejected_nodes(copy, map);
         slot_map_free(map);
         if (rc == 0)
             return EXIT_OK;
         download_close(download);
-        bool may_retry = rc == -ENOENT || rc == -ENOMEM || (rc == -ECANCELED && count == 1);
-        if (!may_retry || count == DUMP_ATTEMPTS)
+        if (!may_retry)
             return report_failure(copy->cli, &attempt.failure, errmsg);
         uv_sleep((unsigned)FIRST_RETRY_MS << (count - 1));
         uv_update_time(copy->cli->loop);
