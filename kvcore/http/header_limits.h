@@ -10,7 +10,6 @@
 struct header_limits {
     enum { IN_REQUEST_LINE, IN_HEADERS, IN_BODY } part;
     size_t bytes, fields, column;
-    bool is_cookie; /* the current header matches "Cookie" so far */
     char previous;
 };
 

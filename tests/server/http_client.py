@@ -90,6 +90,7 @@ def bad():
         (header + b"X: y\r\n" * 5000 + b"\r\n", {431}),
         (header + b"X: " + b"a" * 4000000, {431}),
         (b"GET /healthz?" + b"a=1&" * 2000 + b" HTTP/1.0\r\n\r\n", {414}),
+        (b"\0\r\nGET /healthz?" + b"a&" * 15000 + b" HTTP/1.0\r\n\r\n", {400}),
         (b"GET /healthz?" + b"a=1&" * 500 + b" HTTP/1.0\r\n\r\n", {200}),
         (header + b"Cookie: " + b"a=1; " * 2000 + b"\r\n\r\n", {431}),
         (header + b"Cookie: " + b"; ".join([b"a=" + b"1" * 61] * 500) + b"\r\n\r\n", {200}),
