@@ -341,6 +341,22 @@ void discovery_update(struct discovery *discovery, int64_t now_ms)
     free_unwanted(discovery);
 }
 
+static bool has_read_register(const struct target *target)
+{
+    return target->is_wanted && !target_probe(target)->error &&
+           json_object_get(target_last(target, QUERY_REGISTER), "version");
+}
+
+/* Only the first sentinel that can read the register keeps doing so. Each read involves a quorum, and may preempt a
+ * change of the map that is waiting for a slow disk. */
+static bool needs_register(const struct discovery *discovery, const struct target *sentinel)
+{
+    for (size_t i = 0; discovery->targets[i] != sentinel; i++)
+        if (has_read_register(discovery->targets[i]))
+            return !has_read_register(sentinel);
+    return true;
+}
+
 bool discovery_needs(const struct discovery *discovery, const struct target *target, enum query query)
 {
     const json_t *info = target_last(target, QUERY_INFO);
@@ -354,7 +370,8 @@ bool discovery_needs(const struct discovery *discovery, const struct target *tar
     if (query == QUERY_ANY_NODE)
         return target->kind == TARGET_SENTINEL && !map && !discovery->monitor[0] && !discovery->this_node;
     if (query >= QUERY_SENTINELS)
-        return target->kind == TARGET_SENTINEL && (query != QUERY_REGISTER || map);
+        return target->kind == TARGET_SENTINEL &&
+               (query != QUERY_REGISTER || (map && needs_register(discovery, target)));
     if (target->kind != TARGET_NODE)
         return false;
     if (query == QUERY_MAP)

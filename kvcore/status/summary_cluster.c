@@ -129,7 +129,8 @@ static void describe_register(const struct cluster_summary *summary, json_t *clu
             error = "the sentinels cannot agree";
         else
             may_be_readable = true;
-        if (!read->is_pending && row_number(read->now, "version") > version)
+        bool is_current = !read->is_pending && discovery_needs(summary->discovery, sentinel, QUERY_REGISTER);
+        if (is_current && row_number(read->now, "version") > version)
             version = row_number(read->now, "version");
     }
     row_set_integer(cluster, "map", version ? version : NAN);
