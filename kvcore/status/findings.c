@@ -38,7 +38,7 @@ static const char *const levels[][VIEW_COUNT] = {
 };
 
 enum {
-    RULE_RACY = 1, /* daemons reply at different times, so the status lists it only if two polls in a row find it */
+    RULE_RACY = 1,              /* daemons reply at different times, so it counts only if two polls in a row find it */
     RULE_NO_LINGER = 2,         /* the status drops it as soon as it has ended */
     RULE_SEEN_BY_SENTINELS = 4, /* `kv sentinel check` leaves it to the sentinels if they monitor the subject */
 };
@@ -228,7 +228,12 @@ static bool is_in_check(const json_t *status, const json_t *match, const struct 
 {
     const struct rule *rule = rule_of(match);
     const char *name = row_text(match, "shard");
-    bool is_monitored = !name[0] || row_flag(row_find(json_object_get(status, "shards"), "name", name), "monitored");
+    const json_t *shard = row_find(json_object_get(status, "shards"), "name", name);
+    bool is_monitored = !name[0] || row_flag(shard, "monitored");
+    /* the cluster's sentinels may also monitor other stores */
+    if (check->view == VIEW_CLUSTER_CHECK && shard && row_is(status, "kind", "cluster") &&
+        isnan(row_number(shard, "number")))
+        return false;
     /* that command prints the sentinels' own rows unchanged */
     if (check->view == VIEW_SENTINEL_CHECK &&
         (rule->scope == SCOPE_CHECK || (rule->flags & RULE_SEEN_BY_SENTINELS && is_monitored)))
@@ -259,16 +264,19 @@ static json_t *format_row(const json_t *match, enum findings_view view)
 
 json_t *findings_for_check(const json_t *status, const json_t *previous, const struct findings_check *check)
 {
-    json_t *rows = json_array(), *matches = apply_rules(status, previous);
+    json_t *rows = json_array(), *matches = apply_rules(status, previous), *earlier = apply_rules(previous, NULL);
     bool is_final = previous || !needs_rates(status);
     for (size_t i = 0; i < json_array_size(matches); i++) {
         const json_t *match = json_array_get(matches, i);
         if (!is_in_check(status, match, check))
             continue;
-        is_final &= check->elapsed_ms >= rule_of(match)->grace_ms;
+        /* the grace period may have passed while the check waited for another finding */
+        bool is_unconfirmed = rule_of(match)->flags & RULE_RACY && !contains(earlier, match);
+        is_final &= check->elapsed_ms >= (is_unconfirmed ? STALL_WAIT_MS : rule_of(match)->grace_ms);
         json_array_append_new(rows, format_row(match, check->view));
     }
     json_decref(matches);
+    json_decref(earlier);
     if (is_final)
         return rows;
     json_decref(rows);

@@ -120,7 +120,10 @@ static bool is_stuck(const json_t *shard, const json_t *migration)
 void rule_migration_stuck(const struct rule_input *input)
 {
     const json_t *migration = json_object_get(input->shard, "migration");
-    if (migration && is_stuck(input->shard, migration) && !row_is(rule_primary(input->shard), "state", "unreachable"))
+    const json_t *source = rule_primary(input->shard);
+    bool is_observable = !row_is(source, "state", "unreachable") && !row_is(source, "state", "connecting") &&
+                         !row_flag(source, "restricted");
+    if (migration && is_observable && is_stuck(input->shard, migration))
         rule_report(input,
                     "The migration from shard %.0f to shard %.0f is stuck because its source %s.\n"
                     "`kv cluster cancel %.0f` cancels it.",

@@ -36,7 +36,7 @@ static const json_t *finding_at(const json_t *status, size_t index)
 /* Returns whether the check is final and has a row of this level. */
 static bool check_has(const json_t *status, enum findings_view view, int64_t elapsed_ms, const char *level)
 {
-    json_t *rows = findings_for_check(status, NULL, &(struct findings_check){view, "", elapsed_ms});
+    json_t *rows = findings_for_check(status, status, &(struct findings_check){view, "", elapsed_ms});
     bool has_level = row_find(rows, "level", level);
     json_decref(rows);
     return has_level;
@@ -161,6 +161,7 @@ static void slots_without_an_owner_count_only_if_that_persists(void **state)
     assert_null(finding_at(other, 0));
     assert_string_equal(row_text(same, "health"), "danger");
     assert_null(findings_for_check(same, other, &(struct findings_check){VIEW_CLUSTER_CHECK, "", 5999}));
+    assert_null(findings_for_check(other, first, &(struct findings_check){VIEW_CLUSTER_CHECK, "", 6000}));
     assert_true(check_has(same, VIEW_CLUSTER_CHECK, 6000, "fault"));
     json_decref(first);
     json_decref(other);
@@ -184,6 +185,26 @@ static void a_check_waits_until_a_migration_advances_or_is_stuck(void **state)
     json_decref(status);
 }
 
+static void a_migration_is_not_stuck_because_its_source_hides_its_state(void **state)
+{
+    (void)state;
+    json_t *status = json_pack("{s:[{s:{},s:[{s:s,s:b}]}]}", "shards", "migration", "members", "role", "primary",
+                               "restricted", true);
+    findings_add(status, NULL);
+    assert_string_equal(row_text(status, "health"), "warning");
+    json_decref(status);
+}
+
+static void a_cluster_check_omits_other_stores_of_its_sentinels(void **state)
+{
+    (void)state;
+    json_t *status = status_with(0, "'rejected_per_s': 1", "'kind': 'cluster',", NULL);
+    assert_false(check_has(status, VIEW_CLUSTER_CHECK, 0, "fault"));
+    row_set_integer(json_array_get(json_object_get(status, "shards"), 0), "number", 1);
+    assert_true(check_has(status, VIEW_CLUSTER_CHECK, 0, "fault"));
+    json_decref(status);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -194,6 +215,8 @@ int main(void)
         cmocka_unit_test(an_unhealthy_disk_is_the_cause_of_being_out_of_sync),
         cmocka_unit_test(slots_without_an_owner_count_only_if_that_persists),
         cmocka_unit_test(a_check_waits_until_a_migration_advances_or_is_stuck),
+        cmocka_unit_test(a_migration_is_not_stuck_because_its_source_hides_its_state),
+        cmocka_unit_test(a_cluster_check_omits_other_stores_of_its_sentinels),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
