@@ -471,6 +471,7 @@ static int timeout_parse(struct cli *cli, const char *text)
     if (duration_parse(text, &ms) < 0 || ms > UINT32_MAX)
         return timeout_fail(text);
     cli->timeout_ms = (uint32_t)ms;
+    cli->has_timeout = true;
     return EXIT_OK;
 }
 
@@ -541,6 +542,8 @@ static void warn_of_ignored_options(const struct cli *cli)
     command_run *run = cli->command->run;
     if (cli->durability && (run == run_bench || run == run_cluster || run == run_config))
         cli_error(cli, "--durability has no effect on this command");
+    if (cli->has_timeout && run == run_top)
+        cli_error(cli, "--timeout has no effect on this command; --count limits how long it runs");
     if (cli->replica && (run == run_top || run == run_cluster))
         cli_error(cli, "--replica has no effect on this command");
 }

@@ -484,5 +484,6 @@ completed() {
     exits 0 'no effect with reset' kv slowlog -n 1 reset
     exits 0 'no effect with --json' kv ls -0 --json
     exits 0 'durability has no effect' kv --durability synced bench -t set -c 1 -n 1
+    exits 0 'timeout has no effect' kv --timeout 15s top --help
     exits 1 'kill 998 has no effect' kv clients --kill 998 --kill 999
 }

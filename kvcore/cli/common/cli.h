@@ -36,6 +36,7 @@ struct cli {
     char directory[4096];     /* the data directory if the store was given as one; otherwise empty */
     const char *store_source; /* origin of the address, for messages: "-s", "$KV_STORE" or CLI_SOURCE_DEFAULT */
     uint32_t timeout_ms;      /* 0 means no timeout */
+    bool has_timeout;         /* --timeout was given */
     bool replica;             /* read-only access through a replica */
     bool json;
     const char *durability; /* level that each write requests; NULL for the server's default */
