@@ -65,13 +65,19 @@ bool utf8_is_control(struct bytes text, size_t at)
     return *byte < 0x20 || *byte == 0x7f || (*byte == 0xc2 && at + 1 < text.len && byte[1] < 0xa0);
 }
 
-bool utf8_is_bidi_control(struct bytes text, size_t at)
+unsigned utf8_code_point(struct bytes text, size_t at)
 {
     const unsigned char *byte = (const unsigned char *)text.data + at;
     size_t len = utf8_len(text, at);
-    int code = len == 2   ? (byte[0] & 0x1f) << 6 | (byte[1] & 0x3f)
-               : len == 3 ? (byte[0] & 0x0f) << 12 | (byte[1] & 0x3f) << 6 | (byte[2] & 0x3f)
-                          : 0;
+    unsigned code = len > 1 ? byte[0] & (0xffu >> (len + 1)) : byte[0];
+    for (size_t i = 1; i < len; i++)
+        code = code << 6 | (byte[i] & 0x3f);
+    return len ? code : 0;
+}
+
+bool utf8_is_bidi_control(struct bytes text, size_t at)
+{
+    unsigned code = utf8_code_point(text, at);
     return code == 0x061c || code == 0x200e || code == 0x200f || (code >= 0x202a && code <= 0x202e) ||
            (code >= 0x2066 && code <= 0x2069);
 }

@@ -14,6 +14,9 @@ bool utf8_valid(struct bytes text);
 /* Returns whether the character that starts at `at` is a control character: C0, DEL or C1. */
 bool utf8_is_control(struct bytes text, size_t at);
 
+/* Returns the character that starts at `at`, or 0 if the sequence is invalid. */
+unsigned utf8_code_point(struct bytes text, size_t at);
+
 /* Returns whether the character that starts at `at` has the Unicode property Bidi_Control. Such a character is
  * invisible and reorders the text around it, so one key could pass for another. */
 bool utf8_is_bidi_control(struct bytes text, size_t at);

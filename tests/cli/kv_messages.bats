@@ -235,4 +235,5 @@ for path in sys.argv[1:]:
     is "$key" kv ls
     is "$key"$'\tvalue' kv export --lines
     [[ $(kv --json ls) == *"$key"* ]]
+    [[ $(script -qec 'kv --json ls' /dev/null </dev/null) == *'"a\u061C\u200F\u202E\u2066z"'* ]]
 }

@@ -83,12 +83,12 @@ static int write_json(const char *data, size_t len, void *out)
     struct bytes text = bytes_make(data, len);
     size_t from = 0;
     for (size_t at = 0; at < len; at++) {
-        if ((unsigned char)data[at] < 0x7f || !utf8_is_control(text, at))
+        if ((unsigned char)data[at] < 0x7f ||
+            !(utf8_is_control(text, at) || (utf8_is_bidi_control(text, at) && isatty(fileno(out)))))
             continue;
         fwrite(data + from, 1, at - from, out);
-        at += data[at] != 0x7f; /* the second byte of a C1 control is its code point */
-        fprintf(out, "\\u%04X", (unsigned char)data[at]);
-        from = at + 1;
+        fprintf(out, "\\u%04X", utf8_code_point(text, at));
+        from = at + utf8_len(text, at);
     }
     return fwrite(data + from, 1, len - from, out) == len - from ? 0 : -1;
 }

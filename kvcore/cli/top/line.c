@@ -26,10 +26,8 @@ static struct glyph glyph_at(struct bytes text, size_t at)
     size_t len = utf8_len(text, at);
     if (utf8_is_bidi_control(text, at))
         return escape_glyph(text.data + at, len);
-    wchar_t code = len > 1 ? (unsigned char)text.data[at] & (0xff >> (len + 1)) : (unsigned char)text.data[at];
-    for (size_t i = 1; i < len; i++)
-        code = code << 6 | (text.data[at + i] & 0x3f);
-    int width = len && code ? wcwidth(code) : -1;
+    wchar_t code = (wchar_t)utf8_code_point(text, at);
+    int width = code ? wcwidth(code) : -1;
     if (width < 0)
         return (struct glyph){"?", len ? len : 1, 1};
     struct glyph glyph = {.len = len, .width = width};
