@@ -48,6 +48,7 @@ all_report_fault() {
     is_long
     start_cluster 2 1
     wait_until cluster_check_passes
+    [[ $(<"$T/check.out") == 'ok       each of the 16384 slots'* ]]
     fails grep settings "$T/check.out"
     on n1b config --node set keep-snapshots 5
     on n2a config --node set maxmemory-policy allkeys-lru

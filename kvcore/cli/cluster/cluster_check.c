@@ -206,7 +206,9 @@ int cluster_check(struct cluster_admin *admin, const char *read_error)
     json_decref(status);
     check_directories(&state);
     if (!row_find(state.findings, "level", "fault"))
-        add_finding(&state, "ok", "each of the %d slots has one owner, which serves it", SLOTS);
+        json_array_insert_new(state.findings, 0,
+                              json_pack("{ssso}", "level", "ok", "text",
+                                        json_sprintf("each of the %d slots has one owner, which serves it", SLOTS)));
     check_balance(&state);
     return health_print(admin->cli, state.findings);
 }
