@@ -73,6 +73,9 @@
 #define UNAPPLIED_BYTES_MAX (256u << 20) /* records that a replica has logged but not yet applied */
 #define SNAPSHOT_RULES_MAX  16           /* rules of the option `save` */
 #define SNAPSHOTS_KEPT_MAX  1000         /* largest value of the option `keep-snapshots` */
+#define KEEP_HISTORY_MS_MAX 31536000000  /* largest value of the option `keep-history`: 365 days */
+#define CLOCK_STEPS_MAX     64           /* steps of the wall clock that a node remembers */
+#define PIN_ATTEMPTS_MAX    100          /* attempts to open all files of a running node */
 
 /* Snapshots that are streamed to `kv dump`. */
 #define DUMPS_MAX        16u        /* open dumps on one node */

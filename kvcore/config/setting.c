@@ -36,6 +36,12 @@ static const char *format_number(const struct setting *setting, uint64_t value, 
     return ret_text;
 }
 
+int setting_format_duration(int64_t ms, struct buf *out)
+{
+    char number[NUMBER_TEXT_BYTES];
+    return buf_printf(out, "%s", format_number(&(struct setting){.type = SETTING_DURATION}, (uint64_t)ms, number));
+}
+
 /* Writes "a, b or c". */
 static const char *format_choices(const struct setting *setting, char ret_text[CHOICES_TEXT_BYTES])
 {

@@ -132,6 +132,7 @@ bool setting_equal(const struct setting_ref *a, const struct setting_ref *b);
 
 /* A `format` for a char array. */
 int setting_format_string(const void *field, struct buf *out);
+int setting_format_duration(int64_t ms, struct buf *out);
 
 /* Empties a list. Leaves other settings unchanged. */
 void setting_clear_list(const struct setting_ref *ref);

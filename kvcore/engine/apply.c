@@ -31,12 +31,17 @@ int apply_record(struct store_state *state, const struct record *record, struct 
     struct effect effect;
     uint64_t unlinked = 0; /* the inode that has lost its last name through this request; the session may hold it */
     struct write_set changed = {.bounded = record->header.message != 0};
+    int64_t time_ns = record->header.time_ns;
     size_t at = 0;
     int rc;
     while ((rc = record_next(record, &at, &effect)) > 0) {
         rc = state_apply(state, &effect);
         if (rc < 0)
             return rc;
+        /* A migrating inode brings old times, which must not become the time of a snapshot. */
+        if (effect.flags & EFFECT_MIGRATING && time_ns < state->last_time_ns)
+            time_ns = state->last_time_ns;
+        time_ns = effect.time_ns > time_ns ? effect.time_ns : time_ns;
         unlinked = effect.ret_held ? effect.ret_held : unlinked;
         effect.cached_inode = NULL; /* the effect may have moved or freed the inode */
         if (changed.bounded)
@@ -50,7 +55,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
         return rc;
     /* If this runs out of memory, the client must start a new session. */
     (void)session_log_replay(&state->sessions, record, unlinked, &changed);
-    state_end(state, record->header.index, record->header.time_ns);
+    state_end(state, record->header.index, time_ns);
     for (struct store_sink *sink = sinks; sink; sink = sink->next)
         if (sink->on_end)
             sink->on_end(sink, record->header.index);

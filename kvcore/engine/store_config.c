@@ -2,6 +2,9 @@
 
 #include "kvcore/base/limits.h"
 #include "kvcore/base/log.h"
+#include "kvcore/text/duration.h"
+
+#include <errno.h>
 
 static const char *const persistence_names[] = {"log+snapshots", "log", "snapshots", "none", NULL};
 
@@ -22,6 +25,22 @@ static int format_save(const void *field, struct buf *out)
     return rc;
 }
 
+static int parse_history(const struct setting_input *input, struct errmsg *errmsg)
+{
+    int64_t ms = SNAPSHOTS_HISTORY_AUTO;
+    if (strcmp(input->text, "auto") != 0 && (duration_parse(input->text, &ms) < 0 || ms > KEEP_HISTORY_MS_MAX))
+        return errmsg_set(errmsg, -EINVAL, "keep-history takes auto or a duration up to 365d, such as 12h; not '%s'",
+                          input->text);
+    *(int64_t *)input->field = ms;
+    return 0;
+}
+
+static int format_history(const void *field, struct buf *out)
+{
+    int64_t ms = *(const int64_t *)field;
+    return ms == SNAPSHOTS_HISTORY_AUTO ? buf_printf(out, "auto") : setting_format_duration(ms, out);
+}
+
 #define FIELD(field) SETTING_FIELD(struct store_config, field)
 
 static const struct setting rows[] = {
@@ -39,6 +58,9 @@ static const struct setting rows[] = {
              "\"\": only when the log is long and larger than the data"},
     {"keep-snapshots", SETTING_NUMBER, FIELD(snapshots.keep), .min = 1, .max = SNAPSHOTS_KEPT_MAX,
      .initial = SNAPSHOTS_KEEP_DEFAULT, .flags = SETTING_LIVE, .help = "number of snapshots to keep"},
+    {"keep-history", SETTING_CUSTOM, FIELD(snapshots.history_ms), .parse = parse_history, .format = format_history,
+     .initial_text = "auto", .placeholder = "TIME", .flags = SETTING_LIVE,
+     .help = "how far back `kvfs -o at=TIME` can go; auto is 1h, or 0 with eviction"},
     {"snapshot-at-exit", SETTING_TRISTATE, FIELD(snapshot_at_exit), .flags = SETTING_LIVE,
      .help = "take a snapshot at shutdown (default: only if persistence is snapshots)"},
     {"slowlog-threshold", SETTING_DURATION, FIELD(slowlog_threshold_ms), .max = SLOWLOG_THRESHOLD_MS_MAX,

@@ -194,7 +194,7 @@ diverge() {
 replace_log_by_snapshots() {
     for _ in 1 2 3; do
         stop_node a
-        start_node a
+        start_node a --keep-history 0
         on a set fork value
         on a snapshot --wait
     done

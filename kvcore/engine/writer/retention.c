@@ -1,94 +1,125 @@
 #include "kvcore/engine/writer/retention.h"
 
-#include "kvcore/base/buf.h"
 #include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 
 #include <stdlib.h>
 
-struct snapshot_indexes {
-    struct buf indexes; /* array of uint64_t */
-    int rc;
+enum {
+    SPACE_DIVISOR = 4,
+    STRIDE_DIVISOR = 3, /* the history's snapshots are this fraction of its span or of its space apart */
+    NS_PER_MS = 1000000,
 };
 
-static void on_name(const char *name, void *user)
+/* Selects the bases of a history that starts at bases[0]. Returns its size. */
+static uint64_t select_history(const struct recovery_base *bases, size_t count, int64_t span_ms, uint64_t bytes_max,
+                               bool *ret_kept)
 {
-    struct snapshot_indexes *found = user;
-    uint64_t index;
-    if (found->rc == 0 && snapshot_index_of(name, &index))
-        found->rc = buf_append(&found->indexes, &index, sizeof index);
-}
-
-static int newest_first(const void *a, const void *b)
-{
-    const uint64_t *left = a, *right = b;
-    return (*left < *right) - (*left > *right);
-}
-
-/* Lists the indexes of all snapshots, newest first. */
-static int list(struct disk *disk, struct snapshot_indexes *found)
-{
-    int rc = disk_list(disk, on_name, found);
-    rc = rc < 0 ? rc : found->rc;
-    if (rc == 0 && found->indexes.len)
-        qsort(found->indexes.data, found->indexes.len / sizeof(uint64_t), sizeof(uint64_t), newest_first);
-    return rc;
-}
-
-static uint64_t size_of(struct disk *disk, uint64_t index)
-{
-    char name[LOG_NAME_BYTES];
-    struct disk_file *file;
-    uint64_t bytes = 0;
-    snapshot_name(index, name);
-    if (disk_open(disk, name, 0, &file) < 0)
-        return 0;
-    (void)disk_size(file, &bytes);
-    disk_close(file);
+    uint64_t bytes = 0, stride_bytes = 0;
+    for (size_t i = 0, last = 0; i < count; i++) {
+        int64_t stride_ms = llabs(bases[i].time_ns / NS_PER_MS - bases[last].time_ns / NS_PER_MS);
+        ret_kept[i] = i == 0 || stride_ms >= span_ms / STRIDE_DIVISOR || stride_bytes >= bytes_max / STRIDE_DIVISOR;
+        if (ret_kept[i]) {
+            last = i;
+            stride_bytes = 0;
+            bytes += bases[i].bytes;
+        }
+        stride_bytes += bases[i].log_bytes;
+        bytes += bases[i].log_bytes;
+    }
     return bytes;
 }
 
-static int remove_obsolete(struct disk *disk, struct aof *aof, size_t keep, const uint64_t *indexes, size_t count)
+static bool covers_span(const struct retention_policy *policy, const struct recovery_base *base)
 {
-    uint64_t synced;
-    int rc = count ? disk_sync_names(disk) : 0;
-    if (rc == 0 && count && aof)
-        (void)aof_sync(aof, &synced); /* closes old segments; the next write to the log reports any failure */
-    if (rc == 0 && count && aof)
-        rc = aof_remove_until(aof, indexes[(keep < count ? keep : count) - 1]);
-    for (size_t i = count; rc == 0 && i-- > keep;) {
-        char name[LOG_NAME_BYTES];
-        snapshot_name(indexes[i], name);
-        rc = disk_remove(disk, name);
+    return !policy->history_ms || (base->time_ns && base->time_ns <= policy->now_ns - policy->history_ms * NS_PER_MS);
+}
+
+void retention_plan(const struct retention_policy *policy, const struct recovery_base *bases, size_t count,
+                    uint64_t free_bytes, bool *ret_kept)
+{
+    size_t end = count > policy->keep ? count - policy->keep : count > 1 && !bases[0].is_snapshot, first = end;
+    uint64_t bytes_max = free_bytes / SPACE_DIVISOR;
+    for (size_t i = 0; i < count; i++) {
+        ret_kept[i] = i >= end;
+        bytes_max += ret_kept[i] ? 0 : (bases[i].bytes + bases[i].log_bytes) / SPACE_DIVISOR;
     }
+    if (bytes_max > policy->history_bytes_max)
+        bytes_max = policy->history_bytes_max;
+    while (first > 0 && !covers_span(policy, &bases[first]))
+        first--;
+    while (select_history(bases + first, end - first, policy->history_ms, bytes_max, ret_kept + first) > bytes_max)
+        ret_kept[first++] = false;
+}
+
+static int list_bases(struct disk *disk, struct recovery_base **ret_bases, size_t *ret_count)
+{
+    struct recovery_files files = {0};
+    struct nodeconf conf;
+    int64_t created_ns = nodeconf_load(disk, &conf, NULL) == 0 ? conf.initial.time_ns : 0;
+    int rc = recovery_files_list(disk, true, true, &files);
+    if (rc == 0)
+        rc = recovery_base_list(disk, &files, created_ns, ret_bases, ret_count);
+    recovery_files_close(&files);
     return rc;
 }
 
-static int prune_and_scan(struct disk *disk, struct aof *aof, size_t keep, struct snapshot_files *ret_files)
+static int remove_obsolete(struct disk *disk, struct aof *aof, const struct retention_policy *policy,
+                           const struct recovery_base *bases, size_t count)
 {
-    struct snapshot_indexes found = {0};
-    struct snapshot_files files = {0};
-    int rc = list(disk, &found);
-    const uint64_t *indexes = (const uint64_t *)found.indexes.data;
-    size_t count = found.indexes.len / sizeof *indexes;
-    if (rc == 0 && keep < SIZE_MAX)
-        rc = remove_obsolete(disk, aof, keep, indexes, count);
-    files.count = count < keep ? count : keep;
-    for (size_t i = 0; rc == 0 && i < files.count; i++)
-        files.bytes += size_of(disk, indexes[i]);
-    buf_close(&found.indexes);
-    if (rc == 0)
-        *ret_files = files;
+    uint64_t synced;
+    size_t oldest = 0;
+    bool *kept = calloc(count, sizeof *kept);
+    if (!kept)
+        return -ENOMEM;
+    retention_plan(policy, bases, count, disk_free_bytes(disk), kept);
+    while (!kept[oldest])
+        oldest++;
+    int rc = disk_sync_names(disk);
+    if (rc == 0 && aof) {
+        (void)aof_sync(aof, &synced); /* closes old segments; the next write to the log reports any failure */
+        rc = aof_remove_until(aof, bases[oldest].index);
+    }
+    for (size_t i = 0; rc == 0 && i < count; i++) {
+        char name[LOG_NAME_BYTES];
+        snapshot_name(bases[i].index, name);
+        if (bases[i].is_snapshot && !kept[i])
+            rc = disk_remove(disk, name);
+    }
+    free(kept);
     return rc;
 }
 
 int retention_scan(struct disk *disk, struct snapshot_files *ret_files)
 {
-    return prune_and_scan(disk, NULL, SIZE_MAX, ret_files);
+    struct snapshot_files files = {0};
+    struct recovery_base *bases = NULL;
+    size_t count = 0;
+    int rc = list_bases(disk, &bases, &count);
+    if (rc < 0)
+        return rc;
+    for (size_t i = 0; i < count; i++) {
+        files.count += bases[i].is_snapshot;
+        files.bytes += bases[i].bytes;
+        if (!files.oldest.time_ns)
+            files.oldest = bases[i];
+    }
+    free(bases);
+    *ret_files = files;
+    return 0;
 }
 
-int retention_prune(struct disk *disk, struct aof *aof, size_t keep, struct snapshot_files *ret_files)
+int retention_prune(struct disk *disk, struct aof *aof, const struct retention_policy *policy,
+                    struct snapshot_files *ret_files)
 {
-    CHECK(keep > 0);
-    return prune_and_scan(disk, aof, keep, ret_files);
+    struct recovery_base *bases = NULL;
+    size_t count = 0;
+    CHECK(policy->keep > 0);
+    int rc = list_bases(disk, &bases, &count);
+    if (rc == 0 && count)
+        rc = remove_obsolete(disk, aof, policy, bases, count);
+    free(bases);
+    return rc < 0 ? rc : retention_scan(disk, ret_files);
 }

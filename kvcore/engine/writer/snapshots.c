@@ -6,6 +6,7 @@
 #include "kvcore/engine/writer/retention.h"
 #include "kvcore/persist/recovery/temp_files.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/text/moment.h"
 
 enum { SLICE_BYTES = 16384, SLICE_BYTES_INLINE = 1 << 20 };
 
@@ -25,16 +26,31 @@ static void work_remove(uv_work_t *work)
 {
     struct snapshots *snapshots = work->data;
     struct aof *aof = snapshots->writer ? snapshots->writer->aof : NULL;
-    snapshots->work_rc = retention_prune(snapshots->disk, aof, snapshots->keep, &snapshots->files);
+    snapshots->work_rc = retention_prune(snapshots->disk, aof, &snapshots->retention, &snapshots->files);
     temp_files_remove(snapshots->disk, "snapshot-");
     atomic_store(&snapshots->busy, false);
 }
 
 static void on_removed(uv_work_t *work, int status);
 
-static void start_remove(struct snapshots *snapshots, unsigned keep)
+/* Returns what to keep after the snapshot that has just been completed. */
+static struct retention_policy choose_retention(const struct snapshots *snapshots)
 {
-    snapshots->keep = keep;
+    const struct store *store = snapshots->store;
+    struct retention_policy policy = {snapshots->policy.keep, snapshots->policy.history_ms,
+                                      clock_real_ns(store->options.clock), UINT64_MAX};
+    if (!snapshots->writer || snapshots->reason == SNAPSHOT_DISK_SPACE) {
+        policy.history_ms = 0;
+    } else if (policy.history_ms == SNAPSHOTS_HISTORY_AUTO) { /* a cache logs much, and its files are expendable */
+        policy.history_ms = store->evict.policy == EVICT_NONE ? SNAPSHOTS_HISTORY_AUTO_MS : 0;
+        policy.history_bytes_max = 2 * store->options.memory_bytes_max; /* a full snapshot, and as much log */
+    }
+    return policy;
+}
+
+static void start_remove(struct snapshots *snapshots, struct retention_policy retention)
+{
+    snapshots->retention = retention;
     snapshots->stalled_ms = 0;
     atomic_store(&snapshots->busy, true);
     snapshots->working = uv_queue_work(snapshots->loop, &snapshots->work, work_remove, on_removed) == 0;
@@ -50,6 +66,7 @@ static void on_removed(uv_work_t *work, int status)
     (void)status;
     struct snapshots *snapshots = work->data;
     snapshots->working = false;
+    snapshots->oldest = snapshots->files.oldest;
     if (snapshots->work_rc < 0) {
         snapshots->state.failed_ms = now_ms(snapshots);
         log_warning("cannot remove old snapshots and log segments: %s; retrying after the next snapshot",
@@ -131,7 +148,7 @@ static void finish(struct snapshots *snapshots, int rc)
     if (rc < 0)
         snapshots_reserve_space(snapshots);
     else
-        start_remove(snapshots, snapshots->policy.keep);
+        start_remove(snapshots, choose_retention(snapshots));
 }
 
 static void work_write(uv_work_t *work)
@@ -262,7 +279,7 @@ static bool reclaim_if_short(struct snapshots *snapshots)
         return false;
     if (writer)
         aof_override_retention(writer->aof);
-    start_remove(snapshots, 1);
+    start_remove(snapshots, (struct retention_policy){.keep = 1});
     return true;
 }
 
@@ -338,6 +355,9 @@ void snapshots_add_info(const struct snapshots *snapshots, struct kv_fields *fie
     fields_gauge(fields, "persistence.disk_kept", snapshots->budget.reserved,
                  "Free disk space that is reserved for the next snapshot.");
     fields_export_as(fields, "persistence.disk_reserved_bytes");
+    fields_text(fields, "persistence.history_since", "%s",
+                snapshots->oldest.time_ns ? moment_format(snapshots->oldest.time_ns).text : "none");
+    fields_gauge(fields, "persistence.history_index", snapshots->oldest.index, "The oldest index that can be mounted.");
     fields_counter(fields, "persistence.snapshots_taken", snapshots->taken, "Snapshots completed.");
     fields_counter(fields, "persistence.snapshots_failed", snapshots->failed, "Snapshots that failed.");
     fields_text(fields, "persistence.snapshot_error", "%s",
@@ -358,6 +378,7 @@ void snapshots_open(struct snapshots *snapshots, uv_loop_t *loop, struct store *
     if (writer)
         snapshots->log_bytes_at_last = writer->bytes - log_bytes;
     (void)retention_scan(disk, &snapshots->files); /* on failure, the next removal fills in `files` */
+    snapshots->oldest = snapshots->files.oldest;
     snapshots_update_budget(snapshots);
     uv_idle_init(loop, &snapshots->walker);
     uv_timer_init(loop, &snapshots->timer);
@@ -383,7 +404,7 @@ static void take_final(struct snapshots *snapshots)
     snapshots->end_error = rc < 0 ? rc : 0;
     end_current(snapshots);
     if (rc > 0) {
-        snapshots->keep = snapshots->policy.keep;
+        snapshots->retention = choose_retention(snapshots);
         work_remove(&snapshots->work);
     }
 }

@@ -8,7 +8,7 @@
  * inode is never split between slices, even if it has very many hard links, which cost about 20 ns each.
  *
  * Log compaction: each snapshot starts a new log segment (aof_rotate), so the older segments are obsolete once the
- * snapshot is durable. Only then are they removed, together with the snapshots beyond `keep`. The log after the oldest
+ * snapshot is durable. Only then may they be removed, along with old snapshots (retention.h). The log after the oldest
  * kept snapshot is retained, so that recovery can fall back to that snapshot if a newer one is corrupt.
  *
  * Disk space (disk_budget.h) is checked on each timer tick, and before any write that could exhaust the space seen at
@@ -43,6 +43,8 @@
 
 enum {
     SNAPSHOTS_KEEP_DEFAULT = 2,
+    SNAPSHOTS_HISTORY_AUTO = -1,
+    SNAPSHOTS_HISTORY_AUTO_MS = 3600000,
     SNAPSHOTS_SLICE_US = 250,
     SNAPSHOTS_PERIOD_MS = 100,
     SNAPSHOTS_RETRY_MS = 5000,
@@ -66,6 +68,7 @@ struct snapshot_policy {
     unsigned rule_count; /* 0 if there is no periodic snapshot */
     unsigned keep;       /* number of snapshots to keep; at least 1 */
     bool at_exit;
+    int64_t history_ms; /* the span of history to keep (retention.h), or SNAPSHOTS_HISTORY_AUTO */
 };
 
 /* Parses rules such as "900 1 60 10000", with spaces or colons between the numbers; "" means no rules. On failure,
@@ -134,7 +137,8 @@ struct snapshots {
     uv_idle_t walker;
     uv_timer_t timer;
     uv_work_t work;
-    unsigned keep; /* number of snapshots that the running removal keeps */
+    struct retention_policy retention; /* of the running removal */
+    struct recovery_base oldest;       /* a copy of files.oldest that the loop may always read */
     bool working;
     int work_rc;
     int open_handles;

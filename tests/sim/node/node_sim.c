@@ -23,6 +23,7 @@ void node_sim_init(struct node_sim *node, uint64_t seed)
     *node = (struct node_sim){.disk = disk_sim_new(seed), .number = ++count};
     store_config_init(&node->config);
     node->config.snapshots.rule_count = 0;
+    node->config.snapshots.history_ms = seed % 2 ? 0 : SNAPSHOTS_HISTORY_AUTO; /* a short log causes full syncs */
 }
 
 void node_sim_free(struct node_sim *node) { disk_free(node->disk); }
