@@ -92,6 +92,8 @@ static const char usage[] =
     "  -o cache-size=SIZE memory for small files of a server that were just written or are read ahead\n"
     "                     (default 64M; 0 disables both)\n"
     "  -o replica         read from a replica, which may lag slightly; the mount is read-only\n"
+    "  -o at=TIME         show a data directory read-only as it was at TIME: 14:30, 2025-03-01T14:30:05,\n"
+    "                     -10m or a log index; its node may be running\n"
     "  -o writeback       buffer writes and attribute changes until close, fsync or at most a second, as NFS does\n"
     "  -o nolock          keep file locks local to this mount, as NFS does; opens and closes are then faster\n"
     "  -o password-file=FILE\n"
@@ -472,7 +474,9 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
     if (options->store.kind == ADDRESS_DIRECTORY) {
         struct store_config config;
         rc = read_store_config(options, &config, &errmsg);
-        if (rc == 0)
+        if (rc == 0 && options->at.kind)
+            rc = embedded_open_past(&kvfs->loop, options->store.path, &options->at, &kvfs->embedded, &errmsg);
+        else if (rc == 0)
             rc = embedded_open(&kvfs->loop, options->store.path, &config, &kvfs->embedded, &errmsg);
         if (rc == -EBUSY)
             busy_datadir_explain(options->store.text, &errmsg);

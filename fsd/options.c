@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/client/connect_options.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/resp/keymap.h"
 #include "kvcore/text/size.h"
 
@@ -33,6 +34,7 @@ struct parse {
     const char *redis_option;       /* the name of a given option that applies only to Redis, or NULL */
     const char *own_mount_option;   /* likewise, for an option that works only if kvfs itself mounts */
     bool has_cache_size;
+    bool has_rw;
     const char *operands[2];
     int operand_count;
     struct errmsg *errmsg;
@@ -60,6 +62,7 @@ enum action {
     SET_AUTO_UNMOUNT,
     SET_MOUNTPOINT,
     SET_CONTEXT,
+    SET_AT,
 };
 
 struct option_rule {
@@ -91,6 +94,7 @@ static const struct option_rule mount_rules[] = {
     {"writeback", SET_FLAG, offsetof(struct options, writeback)},
     {"nolock", SET_FLAG, offsetof(struct options, nolock)},
     {"replica", SET_FLAG, offsetof(struct options, from_replica)},
+    {"at=", SET_AT, 0},
     {"uid=", SET_UID, 0},
     {"gid=", SET_GID, 0},
     {"umask=", SET_UMASK, 0},
@@ -266,6 +270,14 @@ static int parse_context(struct parse *parse, const char *option)
     return rc;
 }
 
+static int parse_at(struct parse *parse, const char *text)
+{
+    struct options *options = parse->options;
+    snprintf(options->at_text, sizeof options->at_text, "%s", text);
+    int rc = moment_parse(text, clock_real_ns(clock_system()), &options->at, parse->errmsg);
+    return rc < 0 ? errmsg_set(parse->errmsg, rc, "option at=%s: %s", text, parse->errmsg->text) : 0;
+}
+
 static int parse_option(struct parse *parse, const struct option_rule *rules, const char *option)
 {
     struct options *options = parse->options;
@@ -282,6 +294,7 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
         options->mount_flags |= rule->flag;
         return buf_printf(&options->mount_options, ",%s", option);
     case CLEAR_MOUNT:
+        parse->has_rw |= rule->flag == MS_RDONLY;
         options->mount_flags &= ~rule->flag;
         return buf_printf(&options->mount_options, ",%s", option);
     case SET_FLAG:
@@ -302,6 +315,8 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
         return make_absolute(parse, strchr(option, '=') + 1, options->mountpoint, sizeof options->mountpoint);
     case SET_CONTEXT:
         return parse_context(parse, option);
+    case SET_AT:
+        return parse_at(parse, strchr(option, '=') + 1);
     case SET_SLOPPY:
         parse->sloppy = true;
         return 0;
@@ -346,13 +361,17 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
     return 0;
 }
 
-/* Returns the length of the first option. Only an SELinux context may contain commas, within double quotes. */
+/* Returns the length of the first option. An SELinux context may contain commas within double quotes, and a time
+ * may contain one before a space or a digit, as date(1) prints it. */
 static size_t option_length(const char *text)
 {
     const struct option_rule *rule = find_rule(mount_rules, text);
     const char *value = rule && rule->action == SET_CONTEXT ? text + strlen(rule->name) : "";
     const char *rest = value[0] == '"' ? strchrnul(value + 1, '"') : text;
-    return (size_t)(strchrnul(rest, ',') - text);
+    const char *end = strchrnul(rest, ',');
+    if (rule && rule->action == SET_AT && *end && strspn(end + 1, " 0123456789"))
+        end = strchrnul(end + 1, ',');
+    return (size_t)(end - text);
 }
 
 /* Parses the comma-separated argument of -o. */
@@ -545,6 +564,24 @@ static int resolve_store(struct parse *parse)
                : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", store->path);
 }
 
+/* The mount's source becomes DIR@TIME, so that no program mistakes it for a mount of the current store. */
+static int resolve_at(struct parse *parse)
+{
+    struct options *options = parse->options;
+    if (options->is_redis || options->store.kind != ADDRESS_DIRECTORY)
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "option at: needs a data directory, not a server's address; on the host of a kvcored, run: "
+                          "kvfs DATA-DIR MOUNTPOINT -o at=TIME");
+    if (parse->has_rw && !(options->mount_flags & MS_RDONLY) && !parse->from_mount) /* mount(8) adds rw by default */
+        return errmsg_set(parse->errmsg, -EINVAL, "options at and rw conflict: an earlier state is read-only; use ro");
+    if (options->store_options.len || options->http.listen_count)
+        return errmsg_set(parse->errmsg, -EINVAL, "option %s: does not apply to a mount with at; omit the option",
+                          options->store_options.len ? options->store_options.data : "http");
+    size_t len = strlen(options->store.text);
+    snprintf(options->store.text + len, sizeof options->store.text - len, "@%s", options->at_text);
+    return 0;
+}
+
 static bool is_directory(const char *path)
 {
     struct stat file;
@@ -590,6 +627,8 @@ static int resolve_operands(struct parse *parse)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "the mount point is the address of a store: the store comes first; %s", usage);
     int rc = parse->options->remount ? 0 : resolve_store(parse);
+    if (rc == 0 && parse->options->at.kind && !parse->options->remount)
+        rc = resolve_at(parse);
     if (rc < 0)
         return rc;
     return resolve_mountpoint(parse, mountpoint);
@@ -625,9 +664,10 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
     if (options.allow_other && (rc = buf_printf(&options.mount_options, ",allow_other")) < 0)
         goto err_options;
     /* Added last, because mount(8) passes rw by default. */
-    if (options.from_replica && (rc = buf_printf(&options.mount_options, ",ro")) < 0)
+    bool is_read_only = options.from_replica || options.at.kind;
+    if (is_read_only && (rc = buf_printf(&options.mount_options, ",ro")) < 0)
         goto err_options;
-    options.mount_flags |= options.from_replica ? MS_RDONLY : 0;
+    options.mount_flags |= is_read_only ? MS_RDONLY : 0;
     options.foreground |= options.debug;
     options.timeo_ms = parse.timeo_s * 1000;
     options.timeout_ms = parse.soft ? options.timeo_ms : 0;
@@ -658,6 +698,8 @@ char *options_text(const struct options *options, const char *http_url)
         rc = buf_printf(&text, "user: %s\n", options->store.login.user);
     if (rc == 0 && http_url)
         rc = buf_printf(&text, "http: %s\n", http_url);
+    if (rc == 0 && options->at.kind)
+        rc = buf_printf(&text, "at: %s\n", options->at_text);
     if (rc == 0 && options->from_replica)
         rc = buf_printf(&text, "replica: yes\n");
     if (rc == 0 && options->cache_bytes != CACHE_DEFAULT_BYTES)

@@ -14,6 +14,7 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/http/settings.h"
 #include "kvcore/redis_client/redis_url.h"
+#include "kvcore/text/moment.h"
 #include "kvcore/tls/settings.h"
 #include "kvcore/topology/address.h"
 
@@ -37,6 +38,8 @@ struct options {
     uint32_t timeout_ms;  /* the request timeout; 0 for a hard mount, whose requests wait indefinitely */
     uint32_t timeo_ms;    /* the option timeo, which also applies to hard mounts (router_options.root_wait_ms) */
     uint64_t cache_bytes; /* the option cache-size */
+    struct moment at;     /* the earlier state to show; implies a read-only mount */
+    char at_text[64];
     bool foreground;
     bool debug;
     bool nonempty;

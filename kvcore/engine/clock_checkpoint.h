@@ -8,15 +8,17 @@
 #ifndef KV_ENGINE_CLOCK_CHECKPOINT_H
 #define KV_ENGINE_CLOCK_CHECKPOINT_H
 
+#include "kvcore/engine/clock_steps.h"
 #include "kvcore/os/disk.h"
 #include "kvcore/store/state/expiry_clock.h"
 
 #define CLOCK_CHECKPOINT_NAME "timeline"
 
 /* Loads the checkpoint. Returns false if the file is missing or invalid. */
-bool clock_checkpoint_load(struct disk *disk, struct expiry_checkpoint *ret_checkpoint);
+bool clock_checkpoint_load(struct disk *disk, struct expiry_checkpoint *ret_checkpoint, struct clock_steps *ret_steps);
 
 /* Saves the checkpoint. Errors are ignored, because the store tolerates a lost checkpoint. */
-void clock_checkpoint_save(struct disk *disk, const struct expiry_checkpoint *checkpoint);
+void clock_checkpoint_save(struct disk *disk, const struct expiry_checkpoint *checkpoint,
+                           const struct clock_steps *steps);
 
 #endif

@@ -39,7 +39,7 @@ static void set_expiry_timer(struct engine *engine, uint64_t min_ms)
 {
     uint64_t next_ms = store_expires_in_ms(&engine->store);
     bool has_work = next_ms != UINT64_MAX || store_is_reaping(&engine->store) || has_empty_transient_dirs(engine);
-    if (engine->closing || engine->store.is_replica || !has_work) {
+    if (engine->closing || engine->store.is_replica || engine->past.time_ns || !has_work) {
         uv_timer_stop(&engine->expiry_timer);
         return;
     }
@@ -47,17 +47,39 @@ static void set_expiry_timer(struct engine *engine, uint64_t min_ms)
     uv_timer_start(&engine->expiry_timer, on_expiry_timer, next_ms < EXPIRY_PERIOD_MS ? next_ms : EXPIRY_PERIOD_MS, 0);
 }
 
+void engine_add_clock_step(struct engine *engine, uint64_t index)
+{
+    const struct store *store = &engine->store;
+    const struct clock_step step = {index,
+                                    expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock)),
+                                    store->expiry_clock.wall_offset_ns - engine->checkpoint.clock.wall_offset_ns};
+    if (step.delta_ns && !store->is_replica) /* a replica's clock timestamps no records */
+        clock_steps_add(&engine->clock_steps, step);
+    engine->checkpoint.clock = store->expiry_clock;
+    engine->checkpoint.index = index;
+}
+
+static void save_clock_if_set(struct engine *engine, uint64_t index)
+{
+    const struct store *store = &engine->store;
+    if (!engine->disk || store->loading ||
+        engine->checkpoint.clock.wall_offset_ns == store->expiry_clock.wall_offset_ns)
+        return;
+    engine_add_clock_step(engine, index);
+    clock_checkpoint_save(engine->disk, &engine->checkpoint, &engine->clock_steps);
+}
+
+static void on_record_end(struct store_sink *sink, uint64_t index)
+{
+    save_clock_if_set(container_of(sink, struct engine, sink), index - 1);
+}
+
 void engine_check_clock(struct engine *engine)
 {
     struct store *store = &engine->store;
     struct clock *clock = store->options.clock;
     expiry_clock_update(&store->expiry_clock, clock_mono_ms(clock), clock_real_ns(clock));
-    if (!engine->disk || store->loading ||
-        engine->checkpoint.clock.wall_offset_ns == store->expiry_clock.wall_offset_ns)
-        return;
-    engine->checkpoint.clock = store->expiry_clock;
-    engine->checkpoint.index = store->state.index;
-    clock_checkpoint_save(engine->disk, &engine->checkpoint);
+    save_clock_if_set(engine, store->state.index);
 }
 
 void engine_schedule_expiry(struct engine *engine) { set_expiry_timer(engine, 0); }
@@ -313,6 +335,7 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     engine->info.describe = describe;
     store_add_info_source(&engine->store, &engine->info);
     engine->sink.on_effect = on_effect;
+    engine->sink.on_end = on_record_end;
     store_add_sink(&engine->store, &engine->sink);
     return 0;
 }

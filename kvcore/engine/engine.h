@@ -14,6 +14,7 @@
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine_role.h"
 #include "kvcore/engine/memory.h"
+#include "kvcore/engine/past.h"
 #include "kvcore/engine/reservations.h"
 #include "kvcore/engine/store_config.h"
 #include "kvcore/engine/writer/aof_writer.h"
@@ -82,6 +83,8 @@ struct engine {
     struct aof *pool_aof;     /* the log while the thread pool opens or closes it */
     struct reservations reservations;
     struct expiry_checkpoint checkpoint; /* as last saved */
+    struct clock_steps clock_steps;
+    struct past past; /* zeros except after engine_load_past */
     struct snapshots snapshots;
     struct dumps dumps;
     struct engine_role role; /* used if the node belongs to a shard */
@@ -115,6 +118,9 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
 bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *error), void *user);
 /* Like engine_load, but blocks until loading has finished. On failure, returns a negative error and sets `errmsg`. */
 int engine_load_now(struct engine *engine, struct errmsg *errmsg);
+/* Loads the state that `disk` had at an earlier moment into an engine without a data directory. The store is then
+ * read-only, and its clock stands still. Blocks, and returns the errors of past_recover. */
+int engine_load_past(struct engine *engine, struct disk *disk, const struct moment *moment, struct errmsg *errmsg);
 bool engine_is_loading(const struct engine *engine);
 /* Returns whether the directory was copied since a node last ran in it, or has no node.conf. Call it before loading. */
 bool engine_is_copied(const struct engine *engine);

@@ -10,6 +10,8 @@
 void engine_schedule_expiry(struct engine *engine);
 /* Saves a clock checkpoint if the offset between the expiry clock and the wall clock has changed since the last one. */
 void engine_check_clock(struct engine *engine);
+/* Updates the checkpoint, without saving it, for a step of the wall clock after the record `index`. */
+void engine_add_clock_step(struct engine *engine, uint64_t index);
 
 /* --- load.c --- */
 

@@ -15,6 +15,7 @@
 #include "kvcore/persist/recovery/log_truncate.h"
 #include "kvcore/persist/recovery/temp_files.h"
 #include "kvcore/store/lifecycle.h"
+#include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/session/exec_lock.h"
 
 #include <stdio.h>
@@ -285,17 +286,21 @@ static void restore_expiry_clock(struct engine *engine)
     const struct recovery *recovery = &engine->loading.recovery;
     struct expiry_checkpoint *checkpoint = &engine->checkpoint;
     uint64_t boot_id = disk_boot_id(engine->disk);
-    if (clock_checkpoint_load(engine->disk, checkpoint)) {
+    struct clock_steps *steps = &engine->clock_steps;
+    if (clock_checkpoint_load(engine->disk, checkpoint, steps)) {
+        for (size_t i = 0; i < steps->count; i++) /* the log may have lost its tail */
+            if (steps->list[i].index > recovery->index)
+                steps->list[i].index = recovery->index;
         int64_t ahead_ns = checkpoint->clock.wall_offset_ns, last_ns = recovery->time_ns;
         last_ns = recovery->index > checkpoint->index ? last_ns : INT64_MIN;
         store->expiry_clock =
             expiry_clock_resume(checkpoint, boot_id, clock_mono_ms(clock), clock_real_ns(clock), last_ns);
         if (last_ns == INT64_MIN || store->expiry_clock.wall_offset_ns != ahead_ns)
-            checkpoint->index = store->state.index;
+            engine_add_clock_step(engine, store->state.index);
     }
     checkpoint->boot_id = boot_id;
     checkpoint->clock = store->expiry_clock;
-    clock_checkpoint_save(engine->disk, checkpoint);
+    clock_checkpoint_save(engine->disk, checkpoint, steps);
 }
 
 static uint64_t history_id_at(const struct engine *engine, uint64_t base)
@@ -328,10 +333,8 @@ bool engine_is_copied(const struct engine *engine)
     return rc == -ENOENT || (rc == 0 && conf.is_copy);
 }
 
-/* Checks the result of recovery, and decides what open_files writes. */
-static int plan_start(struct engine *engine, struct errmsg *errmsg)
+static int check_recovery(const struct engine_loading *loading, struct errmsg *errmsg)
 {
-    struct engine_loading *loading = &engine->loading;
     if (loading->rc < 0)
         return errmsg_set(errmsg, loading->rc, "%s",
                           loading->errmsg.text[0] ? loading->errmsg.text : error_text(loading->rc));
@@ -339,6 +342,16 @@ static int plan_start(struct engine *engine, struct errmsg *errmsg)
         return errmsg_set(errmsg, loading->placement_rc,
                           "cannot read the store's cluster metadata from the snapshot: %s",
                           error_text(loading->placement_rc));
+    return 0;
+}
+
+/* Checks the result of recovery, and decides what open_files writes. */
+static int plan_start(struct engine *engine, struct errmsg *errmsg)
+{
+    struct engine_loading *loading = &engine->loading;
+    int recovered = check_recovery(loading, errmsg);
+    if (recovered < 0)
+        return recovered;
     bool is_copy = loading->conf.is_copy || loading->is_new;
     if (engine->rejects_cluster_copy && !loading->is_reload && is_copy && loading->state.ownership.map)
         return errmsg_set(
@@ -368,10 +381,11 @@ static int finish_load(struct engine *engine, struct errmsg *errmsg)
     continue_history(engine);
     restore_expiry_clock(engine);
     struct snapshot_info last = last_snapshot(engine);
+    struct aof *aof = engine->has_writer ? engine->writer.aof : NULL;
     const struct disk_monitor disk_monitor = engine->snapshots.disk_monitor; /* outlasts a reload */
     snapshots_open(&engine->snapshots, engine->loop, &engine->store, engine->disk,
                    engine->has_writer ? &engine->writer : NULL, &engine->config.snapshots, &last,
-                   engine->has_writer ? aof_bytes(engine->writer.aof) : 0);
+                   aof ? aof_bytes(aof) - aof_removable_bytes(aof, last.index) : 0);
     engine->snapshots.disk_monitor = disk_monitor;
     engine->has_snapshots = true;
     engine->store.storage = &engine->backing;
@@ -459,6 +473,50 @@ int engine_load_now(struct engine *engine, struct errmsg *errmsg)
     if (rc == 0)
         rc = open_files(engine, errmsg);
     return rc < 0 ? rc : finish_load(engine, errmsg);
+}
+
+/* Turns a shard's state into a standalone store with the files of its slots. A complete import stays, because the
+ * source shard may already have released those slots. */
+static int detach_from_cluster(struct store *store)
+{
+    struct slot_ownership *ownership = &store->state.ownership;
+    if (ownership->stage == STAGE_IMPORTING)
+        ownership->stage = STAGE_NONE;
+    while (ownership->map && !store->runtime.is_purged)
+        if (!store_purge_slots(store, ORPHAN_SLICE))
+            return -ENOMEM;
+    uint64_t version_offset = ownership->version_offset;
+    slot_ownership_close(ownership);
+    *ownership = (struct slot_ownership){.version_offset = version_offset};
+    state_set_tree(&store->state, store->state.tree);
+    return 0;
+}
+
+int engine_load_past(struct engine *engine, struct disk *disk, const struct moment *moment, struct errmsg *errmsg)
+{
+    struct engine_loading *loading = &engine->loading;
+    struct store *store = &engine->store;
+    CHECK(!engine->disk);
+    progress_begin(&engine->bar, "loading", false);
+    loading->progress.on_progress = on_progress_now;
+    loading->rc = past_recover(disk, moment, loading, &engine->past, &loading->errmsg);
+    progress_clear(&engine->bar);
+    int rc = check_recovery(loading, errmsg);
+    if (rc < 0)
+        return rc;
+    store->options.clock = &engine->past.clock;
+    store->started_ms = 0;
+    store->expiry_clock = (struct expiry_clock){engine->past.time_ns, engine->past.wall_offset_ns};
+    store->readonly_reason = "this store shows an earlier state";
+    rc = adopt(engine);
+    if (rc == 0)
+        rc = detach_from_cluster(store);
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "%s", error_text(rc));
+    continue_history(engine);
+    log_info("loaded the state of %s, index %llu", moment_format(clock_real_ns(store->options.clock)).text,
+             (unsigned long long)loading->recovery.index);
+    return 0;
 }
 
 bool engine_is_loading(const struct engine *engine) { return engine->store.loading; }

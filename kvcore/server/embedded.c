@@ -14,13 +14,14 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/resource.h>
 
 struct embedded {
     struct backend backend; /* must be first: cast to struct embedded */
     struct engine engine;
     struct store_config config; /* as given, with the changes of `kv config set` */
     struct live_config live_config;
-    struct server *server;
+    struct server *server; /* NULL after embedded_open_past */
     struct session session;
     struct kv_reply reply;
     struct store_sink sink;
@@ -337,6 +338,18 @@ static void apply_config(void *user)
     engine_configure(&embedded->engine, &embedded->config);
 }
 
+static void open_backend(struct embedded *embedded, uv_loop_t *loop)
+{
+    uv_idle_init(loop, &embedded->canceller);
+    embedded->canceller.data = embedded;
+    embedded->backend.ops = &embedded_ops;
+    store_session_begin(&embedded->engine.store, &embedded->session);
+    embedded->sink.on_effect = on_effect;
+    store_add_sink(&embedded->engine.store, &embedded->sink);
+    embedded->holder = (struct store_holder){is_in_use, is_cached, query_open_inodes, &embedded->session, is_busy};
+    embedded->engine.store.holder = &embedded->holder;
+}
+
 int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct embedded **ret_embedded,
                   struct errmsg *errmsg)
 {
@@ -383,14 +396,7 @@ int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *c
                                                  .user = embedded};
     embedded->engine.store.live_config = &embedded->live_config;
     server_use_aof_writer(embedded->server, engine_aof_writer(&embedded->engine));
-    uv_idle_init(loop, &embedded->canceller);
-    embedded->canceller.data = embedded;
-    embedded->backend.ops = &embedded_ops;
-    store_session_begin(&embedded->engine.store, &embedded->session);
-    embedded->sink.on_effect = on_effect;
-    store_add_sink(&embedded->engine.store, &embedded->sink);
-    embedded->holder = (struct store_holder){is_in_use, is_cached, query_open_inodes, &embedded->session, is_busy};
-    embedded->engine.store.holder = &embedded->holder;
+    open_backend(embedded, loop);
     *ret_embedded = embedded;
     return 0;
 
@@ -400,6 +406,43 @@ err_engine:
 err_local:
     free(embedded);
     return rc;
+}
+
+static int load_past(struct engine *engine, const char *dir, const struct moment *moment, struct errmsg *errmsg)
+{
+    struct disk *disk;
+    struct rlimit files;
+    if (getrlimit(RLIMIT_NOFILE, &files) == 0) /* all log segments will be open at once */
+        setrlimit(RLIMIT_NOFILE, &(struct rlimit){files.rlim_max, files.rlim_max});
+    int rc = disk_system(dir, &disk);
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "cannot open the data directory '%s': %s", dir, error_text(rc));
+    rc = engine_load_past(engine, disk, moment, errmsg);
+    disk_free(disk);
+    return rc < 0 ? errmsg_set(errmsg, rc, "%s: %s", dir, errmsg->text) : 0;
+}
+
+int embedded_open_past(uv_loop_t *loop, const char *dir, const struct moment *moment, struct embedded **ret_embedded,
+                       struct errmsg *errmsg)
+{
+    struct engine_options options = {.mode = "embedded"};
+    struct embedded *embedded = calloc(1, sizeof *embedded);
+    if (!embedded)
+        return errmsg_set(errmsg, -ENOMEM, "out of memory");
+    store_config_init(&options.config);
+    int rc = engine_open(&embedded->engine, loop, &options, errmsg);
+    if (rc < 0) {
+        free(embedded);
+        return rc;
+    }
+    rc = load_past(&embedded->engine, dir, moment, errmsg);
+    if (rc < 0) {
+        engine_close(&embedded->engine, free, embedded);
+        return rc;
+    }
+    open_backend(embedded, loop);
+    *ret_embedded = embedded;
+    return 0;
 }
 
 struct backend *embedded_backend(struct embedded *embedded) { return &embedded->backend; }
@@ -419,7 +462,11 @@ void embedded_set_label(struct embedded *embedded, const char *label)
 
 void embedded_set_hooks(struct embedded *embedded, struct embedded_hooks *hooks) { embedded->hooks = hooks; }
 
-void embedded_pause_replies(struct embedded *embedded, bool paused) { server_pause_replies(embedded->server, paused); }
+void embedded_pause_replies(struct embedded *embedded, bool paused)
+{
+    if (embedded->server)
+        server_pause_replies(embedded->server, paused);
+}
 
 static void on_engine_closed(void *user)
 {
@@ -455,5 +502,8 @@ void embedded_close(struct embedded *embedded, void (*on_closed)(void *user, int
     embedded->hooks = NULL;
     embedded->on_closed = on_closed;
     embedded->closed_user = user;
-    server_free(embedded->server, on_server_closed, embedded);
+    if (embedded->server)
+        server_free(embedded->server, on_server_closed, embedded);
+    else
+        on_server_closed(embedded);
 }

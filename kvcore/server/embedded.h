@@ -23,6 +23,11 @@ struct embedded;
 int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct embedded **ret_embedded,
                   struct errmsg *errmsg);
 
+/* Like embedded_open, for a read-only store with the directory's state at an earlier moment. The directory is neither
+ * locked nor changed, and the store has no socket. */
+int embedded_open_past(uv_loop_t *loop, const char *dir, const struct moment *moment, struct embedded **ret_embedded,
+                       struct errmsg *errmsg);
+
 /* Returns the store's backend interface, which is valid until embedded_close. */
 struct backend *embedded_backend(struct embedded *embedded);
 

@@ -45,7 +45,7 @@ kv_by_names() {
 follow_steps() {
     local commands command
     mapfile -t commands < <(awk -v heading="## $1" '/^## / { inside = $0 == heading } inside && /^       [a-z]/' \
-        "$KV_TOP/docs/operating/backup.md" | sed -E "s,/backup/,$T/backup/,g; s/(^| |\()kv /\1kv_by_names /g")
+        "$KV_TOP/docs/operating/backup.md" | sed -E "s,/(backup|mnt)/,$T&,g; s/(^| |\()kv /\1kv_by_names /g")
     ((${#commands[@]} >= 2))
     for command in "${commands[@]}"; do
         echo "$command"
@@ -84,6 +84,32 @@ start_unmonitored_shard() {
     modify_keys a
     follow_steps 'Restore a node from a dump'
     is_restored "kv://$(address_of a)"
+}
+
+@test "an rm -r is undone, although snapshots and a restart have followed it" {
+    is_long
+    start_node a --snapshot-at-exit yes
+    mount_kvfs "kv://$(address_of a)" "$T/mnt/kv"
+    local dir=$T/mnt/kv/projects before expected
+    cp -r "$KV_TOP/docs/man" "$dir"
+    ln "$dir/kv.1" "$dir/link"
+    ln -s kv.1 "$dir/symlink"
+    touch -d 2099-01-01 "$dir/future"
+    touch -d 1999-01-01 "$dir/old"
+    expected=$(tar -C "$dir" --sort=name -c . | cksum)
+    before=$(date -Ins)
+    rm -r "$dir"
+    for _ in 1 2 3; do
+        on a snapshot --wait
+        on a incr later
+    done
+    stop_node a
+    start_node a
+    kvfs() { mount_kvfs "${1/\/var\/lib\/kvfs/$T/a}" "$2" "$3" "${4/-10m/$before}"; }
+    follow_steps 'Undo a deletion'
+    [ "$(tar -C "$dir" --sort=name -c . | cksum)" = "$expected" ]
+    is 3 on a get later
+    umount_kvfs "$T/mnt/kv"
 }
 
 @test "a node is restored from its directory" {

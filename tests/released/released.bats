@@ -22,6 +22,9 @@ opens_intact() {
     needs_root "to read files of other users"
     unpack "$1" "$2"
     grep "^$2 " "$BATS_TEST_DIRNAME/$1.txt" >"$T/expected"
+    mount_kvfs "$DATA" "$T/mnt" -o at=now
+    "$BATS_TEST_DIRNAME/list.py" "$T/mnt" | sed "/^.\/lease /d; s/^/$2 /" | diff "$T/expected" -
+    umount_kvfs "$T/mnt"
     for order in first second third; do
         mount_kvfs "$DATA" "$T/mnt"
         "$BATS_TEST_DIRNAME/list.py" "$T/mnt" >"$T/shown"

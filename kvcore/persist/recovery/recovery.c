@@ -112,7 +112,8 @@ static int load_snapshot(struct recovery_run *run)
 {
     int rc = 0;
     for (size_t i = run->files.snapshot_count; rc == 0 && i-- > 0;)
-        rc = try_snapshot(run, run->files.snapshots[i]);
+        if (!run->options->end_index || run->files.snapshots[i] < run->options->end_index)
+            rc = try_snapshot(run, run->files.snapshots[i]);
     return rc < 0 ? rc : 0;
 }
 
@@ -144,6 +145,7 @@ static int replay_log(struct recovery_run *run)
         .done_bytes = run->loaded.bytes,
         .total_bytes = run->loaded.bytes,
         .target = run->target,
+        .end_index = run->options->end_index,
         .epoch = run->loaded.epoch,
         .last_epoch = run->loaded.epoch,
         .time_ns = run->loaded.time_ns,

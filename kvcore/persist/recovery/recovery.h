@@ -26,6 +26,7 @@ struct recovery_options {
     /* a segment must start at this index or later (nodeconf.h); 0 if none is required */
     uint64_t last_segment;
     struct initial_state initial; /* used if there is no snapshot */
+    uint64_t end_index;           /* if not 0, only the records before this index are recovered */
 };
 
 /* Callbacks through which the caller recovers state other than the tree. */

@@ -102,6 +102,11 @@ static void report_progress(struct replay *replay, const struct segment_reader *
     replay->progress->on_progress(replay->progress, replay->done_bytes + at, replay->total_bytes);
 }
 
+static bool is_at_end(const struct replay *replay)
+{
+    return replay->end_index && replay->index + 1 >= replay->end_index;
+}
+
 static int read_frames(struct replay *replay, struct segment_reader *reader)
 {
     struct segment_frame frame;
@@ -117,6 +122,8 @@ static int read_frames(struct replay *replay, struct segment_reader *reader)
             add_offset_entry(replay, &frame.record.header);
         replay->end = segment_reader_offset(reader);
         report_progress(replay, reader, &reported);
+        if (is_at_end(replay))
+            return 0;
     }
     if (rc == -ENODATA)
         return stop(replay, replay->next_index, "the file ends inside a record");
@@ -186,7 +193,7 @@ int replay_run(struct replay *replay, const uint64_t *segments, size_t from, siz
 {
     replay->index = replay->snapshot_index;
     replay->next_index = replay->snapshot_index + 1;
-    for (size_t i = from; i < count; i++) {
+    for (size_t i = from; i < count && !is_at_end(replay); i++) {
         int rc = check_order(replay, segments[i], i == from);
         if (rc == 0) {
             replay->segment = i;

@@ -12,6 +12,7 @@ struct replay {
     struct log_progress *progress; /* may be NULL */
     uint64_t done_bytes, total_bytes;
     struct recovery_target *target; /* may be NULL */
+    uint64_t end_index;             /* as in struct recovery_options */
 
     /* Results. */
     uint64_t index;       /* index of the last record in the tree */

@@ -52,7 +52,7 @@ static struct disk *old_store(void)
     }
     assert_int_equal(aof_close(aof), 0);
     assert_int_equal(sample_log_snapshot(disk, OLD_INDEX / 2), 1);
-    clock_checkpoint_save(disk, &checkpoint);
+    clock_checkpoint_save(disk, &checkpoint, &(struct clock_steps){0});
     struct disk *synced = disk_sim_clone(disk);
     disk_free(disk);
     return synced;

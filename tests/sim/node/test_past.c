@@ -1,0 +1,247 @@
+/* Tests that an earlier state is recovered exactly as the running node had it, and that the history is kept. */
+#include "kvcore/base/error.h"
+#include "kvcore/persist/recovery/pinned_disk.h"
+#include "tests/sim/node/node_sim.h"
+#include "tests/support/loop_sim.h"
+#include "tests/support/tree_dump.h"
+
+#include <setjmp.h>
+
+#include <cmocka.h>
+
+enum { STEPS = 40, MINUTE_MS = 60000, DAY_MS = 86400000, NS_PER_MS = 1000000 };
+
+struct observation {
+    char *dump;
+    uint64_t index;
+    int64_t wall_ns, expiry_ns;
+};
+
+static struct node_sim node;
+static struct client_sim client;
+
+static void start(void)
+{
+    node_sim_start(&node);
+    client_sim_open(&client, &node);
+}
+
+static void create(uint64_t seed, int64_t history_ms)
+{
+    loop_sim_begin();
+    loop_sim_set_wall(0);
+    node_sim_init(&node, seed);
+    node.config.snapshots.history_ms = history_ms;
+    start();
+}
+
+static void destroy(void)
+{
+    node_sim_stop(&node);
+    client_sim_close(&client);
+    node_sim_free(&node);
+}
+
+static void pass_time(uint64_t ms)
+{
+    loop_sim_advance(ms);
+    node_sim_run_until_idle(&node);
+}
+
+static void take_snapshot(void)
+{
+    snapshots_request(&node.engine.snapshots);
+    while (node.engine.snapshots.state.last_index < node.engine.snapshots.state.requested_index)
+        pass_time(SNAPSHOTS_PERIOD_MS);
+}
+
+static void write_randomly(struct rng *rng)
+{
+    static const char *const keys[] = {"a", "b", "d/a", "d/b", "e/f/g"};
+    const char *key = keys[rng_below(rng, 5)];
+    struct kv_ref refs[] = {kv_ref_key(bytes_of(key)), kv_ref_key(bytes_of("other"))};
+    struct bytes values[] = {bytes_of("x"), bytes_of(key)};
+    const struct kv_request requests[] = {
+        {.op = KV_OP_MSET, .inodes = refs, .values = values, .inode_count = 2},
+        {.op = KV_OP_SET, .inode = refs[0], .value = values[1], .options = KV_OPT_TTL, .ttl_ms = 5 * MINUTE_MS},
+        {.op = KV_OP_SETATTR, .inode = refs[0], .options = KV_OPT_MTIME, .mtime_ns = (int64_t)(rng_next(rng) >> 2)},
+        {.op = KV_OP_DEL, .inodes = refs, .inode_count = 2},
+    };
+    assert_int_equal(client_sim_call(&client, &node, &requests[0]), 0);
+    assert_int_equal(client_sim_call(&client, &node, &requests[rng_below(rng, 4)]), 0);
+}
+
+static int64_t expiry_now_ns(const struct store *store)
+{
+    return expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock));
+}
+
+static struct observation observe(void)
+{
+    const struct store *store = &node.engine.store;
+    pass_time(MINUTE_MS);
+    loop_sim_advance(1000);
+    struct observation seen = {tree_dump(store->state.tree), store->state.index, clock_real_ns(clock_system()),
+                               expiry_now_ns(store)};
+    loop_sim_advance(1000);
+    return seen;
+}
+
+static int compare_past(struct moment moment, const struct observation *seen)
+{
+    static struct engine engine;
+    struct errmsg errmsg;
+    uv_loop_t loop;
+    const unsigned writes = DISK_SIM_ALL & ~(DISK_SIM_OPEN | DISK_SIM_READ | DISK_SIM_SIZE | DISK_SIM_LIST);
+    uint64_t calls = disk_sim_calls(node.disk, writes);
+    assert_int_equal(uv_loop_init(&loop), 0);
+    assert_int_equal(engine_open(&engine, &loop, &(struct engine_options){.config = node.config}, &errmsg), 0);
+    int rc = engine_load_past(&engine, node.disk, &moment, &errmsg);
+    if (rc == 0) {
+        char *dump = tree_dump(engine.store.state.tree);
+        assert_int_equal(tree_dump_compare(seen->dump, dump), 0);
+        free(dump);
+        if (moment.kind != MOMENT_INDEX && seen->expiry_ns)
+            assert_true(llabs(expiry_now_ns(&engine.store) - seen->expiry_ns) < 100 * NS_PER_MS);
+    }
+    engine_close(&engine, NULL, NULL);
+    while (uv_loop_close(&loop) < 0)
+        uv_run(&loop, UV_RUN_NOWAIT);
+    assert_int_equal(disk_sim_calls(node.disk, writes), calls);
+    return rc;
+}
+
+static struct moment age_of(const struct observation *seen)
+{
+    int64_t age_ns = expiry_now_ns(&node.engine.store) - seen->expiry_ns;
+    return (struct moment){MOMENT_AGE, .time_ns = clock_real_ns(clock_system()) - age_ns};
+}
+
+static void run_model(uint64_t seed)
+{
+    struct rng rng = {seed};
+    struct observation seen[STEPS];
+    create(seed, KEEP_HISTORY_MS_MAX);
+    for (int i = 0; i < STEPS; i++) {
+        if (rng_below(&rng, 6) == 0)
+            take_snapshot();
+        if (rng_below(&rng, 6) == 0)
+            loop_sim_set_wall(((int64_t)rng_below(&rng, 9) - 4) * DAY_MS);
+        if (rng_below(&rng, 8) == 0) {
+            node_sim_kill(&node, false);
+            client_sim_close(&client);
+            start();
+        }
+        write_randomly(&rng);
+        seen[i] = observe();
+    }
+    for (int i = 0; i < STEPS; i++) {
+        assert_int_equal(compare_past((struct moment){MOMENT_INDEX, .index = seen[i].index}, &seen[i]), 0);
+        assert_int_equal(compare_past((struct moment){MOMENT_TIME, .time_ns = seen[i].wall_ns}, &seen[i]), 0);
+        assert_int_equal(compare_past(age_of(&seen[i]), &seen[i]), 0);
+    }
+    /* The directory of a replica or of an earlier release lists no steps. */
+    assert_int_equal(disk_remove(node.disk, CLOCK_CHECKPOINT_NAME), 0);
+    loop_sim_set_wall(5 * DAY_MS);
+    for (int i = 0; i < STEPS; i++) {
+        seen[i].expiry_ns = 0;
+        assert_int_equal(compare_past((struct moment){MOMENT_TIME, .time_ns = seen[i].wall_ns}, &seen[i]), 0);
+        free(seen[i].dump);
+    }
+    destroy();
+}
+
+static void each_state_is_found_despite_snapshots_crashes_and_clock_steps(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start("past");
+    for (unsigned i = rng_seed_count(4); i > 0; i--)
+        run_model(rng_next(&rng));
+}
+
+static void a_write_after_a_small_step_back_is_not_shown_before_it(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start("step");
+    create(1, 0);
+    write_randomly(&rng);
+    struct observation seen = observe();
+    loop_sim_set_wall(-90000);
+    write_randomly(&rng);
+    pass_time(5 * MINUTE_MS);
+    assert_int_equal(compare_past((struct moment){MOMENT_TIME, .time_ns = seen.wall_ns}, &seen), 0);
+    assert_int_equal(compare_past(age_of(&seen), &seen), 0);
+    free(seen.dump);
+    destroy();
+}
+
+static void the_span_is_kept_with_few_snapshots(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start("span");
+    struct observation seen[STEPS];
+    create(1, 15 * MINUTE_MS);
+    for (int i = 0; i < STEPS; i++) {
+        write_randomly(&rng);
+        take_snapshot();
+        seen[i] = observe();
+        assert_in_range(node.engine.snapshots.files.count, 1, 6);
+        if (i >= 14)
+            assert_int_equal(compare_past(age_of(&seen[i - 14]), &seen[i - 14]), 0);
+    }
+    assert_int_equal(compare_past(age_of(&seen[10]), &seen[10]), -ERANGE);
+    for (int i = 0; i < STEPS; i++)
+        free(seen[i].dump);
+    destroy();
+}
+
+static void a_small_disk_loses_the_oldest_history_first(void **state)
+{
+    (void)state;
+    const struct retention_policy policy = {1, DAY_MS, 5, UINT64_MAX};
+    const struct recovery_base bases[] = {{false, 0, 1, 0, 100}, {true, 1, 2, 10, 100}, {true, 2, 3, 10, 100}};
+    bool kept[3];
+    retention_plan(&policy, bases, 3, UINT64_MAX, kept);
+    assert_true(kept[0] && !kept[1] && kept[2]);
+    retention_plan(&policy, bases, 3, 400, kept);
+    assert_true(!kept[0] && kept[1] && kept[2]);
+    retention_plan(&policy, bases, 3, 100, kept);
+    assert_true(!kept[0] && !kept[1] && kept[2]);
+}
+
+static void pinned_files_outlive_appends_and_removals(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start("pin");
+    struct disk *pinned;
+    struct recovery recovery;
+    create(1, 0);
+    write_randomly(&rng);
+    take_snapshot();
+    write_randomly(&rng);
+    uint64_t index = node.engine.store.state.index;
+    disk_sim_fail(node.disk, DISK_SIM_OPEN, 2, -ENOENT, false);
+    assert_int_equal(pinned_disk_new(node.disk, &pinned), 0);
+    for (int i = 0; i < 3; i++) {
+        write_randomly(&rng);
+        take_snapshot();
+    }
+    const struct recovery_options options = {.log = true, .snapshots = true};
+    assert_int_equal(recovery_run(pinned, &options, NULL, NULL, &recovery, NULL), 0);
+    assert_int_equal(recovery.index, index);
+    tree_free(recovery.tree);
+    disk_free(pinned);
+    destroy();
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(each_state_is_found_despite_snapshots_crashes_and_clock_steps),
+        cmocka_unit_test(a_write_after_a_small_step_back_is_not_shown_before_it),
+        cmocka_unit_test(the_span_is_kept_with_few_snapshots),
+        cmocka_unit_test(a_small_disk_loses_the_oldest_history_first),
+        cmocka_unit_test(pinned_files_outlive_appends_and_removals),
+    };
+    return cmocka_run_group_tests(tests, node_sim_setup_logging, NULL);
+}
