@@ -21,6 +21,7 @@
 #include "fsd/request/writeback.h"
 #include "fsd/store_driver.h"
 #include "fsd/store_events.h"
+#include "fsd/unapplied.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -655,8 +656,11 @@ static int start(struct kvfs *kvfs)
         return print_help();
     if (options->version)
         return printf("kvfs %s, FUSE library %s\n%s", KVFS_VERSION, mounter_version(), version_commit_line) < 0;
+    unapplied_warn(options);
     if (options->remount && !options->fake) {
-        int rc = mountinfo_remount(options->mountpoint, options->mount_flags, &errmsg);
+        int rc = unapplied_check_remount(options, &errmsg);
+        if (rc == 0)
+            rc = mountinfo_remount(options->mountpoint, options->mount_flags, &errmsg);
         return rc < 0 ? fail(1, "%s", errmsg.text) : 0;
     }
     if (check_mountpoint(options, &errmsg) < 0)

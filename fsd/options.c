@@ -278,6 +278,16 @@ static int parse_at(struct parse *parse, const char *text)
     return rc < 0 ? errmsg_set(parse->errmsg, rc, "option at=%s: %s", text, parse->errmsg->text) : 0;
 }
 
+/* Records the option for unapplied.h. `rule` is NULL for a setting. */
+static int record_option(struct options *options, const struct option_rule *rule, const char *option)
+{
+    bool is_flag = rule && (rule->action == IGNORE || rule->action == SET_MOUNT || rule->action == CLEAR_MOUNT);
+    int rc = rule ? buf_append(&options->given, option, strlen(option) + 1) : 0;
+    if (rc < 0 || is_flag || option[0] == '-' || strcmp(option, "remount") == 0 || strcmp(option, "nonempty") == 0)
+        return rc;
+    return buf_append(&options->fixed, option, strlen(option) + 1);
+}
+
 static int parse_option(struct parse *parse, const struct option_rule *rules, const char *option)
 {
     struct options *options = parse->options;
@@ -285,6 +295,8 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
     if (!rule && !parse->sloppy && find_misused_rule(rules, option))
         return errmsg_set(parse->errmsg, -EINVAL, "option %s: %s; see kvfs -h", option,
                           strchr(option, '=') ? "takes no value" : "needs a value");
+    if (record_option(options, rule, option) < 0)
+        return -ENOMEM;
     if (!rule)
         return parse_setting(parse, option);
     switch (rule->action) {
@@ -412,7 +424,7 @@ static int parse_arguments(struct parse *parse, int argc, char **argv)
         else if (strcmp(argument, "--") == 0)
             only_operands = true;
         else if (has_value)
-            i++;
+            rc = buf_append(&parse->options->given, argv[i++], strlen(argument) + 1);
         else if (argument[1] != 'o')
             rc = parse_option(parse, flag_rules, argument);
         else if (argument[2])
@@ -478,6 +490,7 @@ static int resolve_credentials(struct parse *parse, struct address *store)
     if (rc == 0 && store->is_secure && connect->user && !store->login.password[0])
         rc = errmsg_set(parse->errmsg, -EINVAL, "option user: a user needs a password: set password-file");
     parse->options->tls = connect->tls;
+    parse->options->ignores_user = connect->user && !store->login.user[0];
     return rc;
 }
 
@@ -681,6 +694,8 @@ err_options:
 
 void options_close(struct options *options)
 {
+    buf_close(&options->given);
+    buf_close(&options->fixed);
     buf_close(&options->mount_options);
     buf_close(&options->selinux_options);
     buf_close(&options->store_options);

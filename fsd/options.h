@@ -53,6 +53,9 @@ struct options {
     bool fake;                 /* mount -f: do everything but mount */
     bool help;
     bool version;
+    bool ignores_user;          /* the option user= is given without a password */
+    struct buf given;           /* all recognized options except settings, as NUL-terminated strings */
+    struct buf fixed;           /* likewise, the options and settings that a remount cannot change */
     struct buf store_options;   /* the settings of an embedded store, as NUL-terminated "name=value" strings */
     struct buf mount_options;   /* options for libfuse, each preceded by a comma */
     struct buf selinux_options; /* likewise; they apply only where SELinux is enabled */
