@@ -162,7 +162,7 @@ static uint64_t current_segment(const struct engine *engine)
  * segment that it starts, so a higher index is saved after it.
  *
  * If an existing node's disk is too full for node.conf, the node still serves reads. It issues no id or index until
- * node.conf is saved (reservations.h).
+ * node.conf is saved (reservations.h). The start fails only if segments must be removed first.
  */
 static int open_files(struct engine *engine, struct errmsg *errmsg)
 {

@@ -72,7 +72,9 @@ static void on_saved(uv_work_t *work, int status)
         save(reservations);
     else if (reservations->on_closed)
         uv_close((uv_handle_t *)&reservations->timer, on_timer_closed);
-    if (!reservations->on_closed)
+    if (reservations->on_closed)
+        reservations->store->id_wait = 0;
+    else
         store_wake_parked(reservations->store);
 }
 
@@ -131,7 +133,8 @@ int reservations_plan_epoch(struct reservations *reservations, uint64_t epoch, b
     return 0;
 }
 
-/* Nothing waits for this save. After a crash before it, the next epoch merely starts above the limits again. */
+/* Nothing waits for this save. After a crash before it, the log counts as incomplete, as after a power loss, and the
+ * next epoch starts above the limits again. */
 void reservations_start_epoch(struct reservations *reservations, uint64_t epoch)
 {
     struct nodeconf *conf = &reservations->conf;

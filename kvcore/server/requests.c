@@ -306,8 +306,8 @@ static bool execute_again(struct conn *conn, const struct message *message)
 
 bool requests_retry_yielded(struct server *server)
 {
-    return !TAILQ_EMPTY(&server->slices.yielded) && !has_parked_to_run(server) && !server->group.paused &&
-           has_lease_now(server) && time_slices_retry(&server->slices, execute_again);
+    return !TAILQ_EMPTY(&server->slices.yielded) && !server->store->id_wait && !has_parked_to_run(server) &&
+           !server->group.paused && has_lease_now(server) && time_slices_retry(&server->slices, execute_again);
 }
 
 void server_on_message(struct conn *conn, const struct message *message)

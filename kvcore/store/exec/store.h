@@ -211,6 +211,7 @@ struct store {
     bool is_replica;
     bool has_uncommitted; /* the replica has writes that may never be committed, so clients may not read yet */
     bool awaits_ids;      /* set by storage->admit: its KV_BUSY for the current request lasts until store_wake_parked */
+    uint64_t id_wait;     /* while requests wait for ids: 1 + ownership.generation. store_wake_parked resets it to 0 */
     /* If not NULL, why all reads and writes are rejected: a shard regards this node as a member whose disk was lost. */
     const char *suspended_reason;
     uint64_t last_write;             /* index of the last request with effects that this process has executed, or 0 */

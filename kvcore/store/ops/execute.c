@@ -355,14 +355,25 @@ static void run_handler(struct exec *exec, enum durability level)
 
 /* Makes a request wait instead of failing while the storage reserves more ids. Yielding is preferred, because it also
  * holds back the session's later requests. */
-static void wait_for_ids(struct store *store, const struct session *session, const struct kv_request *request,
+static void wait_for_ids(struct store *store, struct session *session, const struct kv_request *request,
                          struct store_outcome *outcome)
 {
     store->awaits_ids = false;
     outcome->yields = session->may_yield;
     outcome->parks = !session->may_yield && !store->runtime.is_parking_full;
+    store->id_wait = store->state.ownership.generation + 1;
+    if (outcome->parks)
+        session->id_wait = store->id_wait;
     if (outcome->yields)
         uncount_request(store, request);
+}
+
+/* Returns whether the request would overtake an earlier one of its session that is parked for ids. */
+static bool is_behind_id_wait(const struct store *store, const struct session *session,
+                              const struct kv_request *request)
+{
+    return store->id_wait && session->id_wait == store->state.ownership.generation + 1 && request->op != KV_OP_HELLO &&
+           !store_is_status_request(request);
 }
 
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
@@ -380,6 +391,11 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews the reservation */
     if (check_request(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)
         return outcome;
+    if (is_behind_id_wait(store, session, request)) {
+        kv_reply_fail(reply, KV_BUSY, "%s: an earlier write is waiting for the disk; try again", info->name);
+        wait_for_ids(store, session, request, &outcome);
+        return outcome;
+    }
     if (store->coherence && coherence_begin(store->coherence, &session->lease_client) < 0) {
         kv_reply_fail(reply, -ENOMEM, "%s: %s", info->name, error_text(-ENOMEM));
         return outcome;

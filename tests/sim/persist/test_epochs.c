@@ -2,6 +2,8 @@
  * a restart, whether or not data was lost.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 #include "tests/sim/node/node_sim.h"
 #include "tests/support/loop_sim.h"
 
@@ -258,6 +260,25 @@ static void a_write_at_the_limit_waits_for_the_save_while_reads_continue(void **
     client_sim_close(&reader);
 }
 
+static void a_read_does_not_overtake_a_write_that_is_parked_for_ids(void **state)
+{
+    (void)state;
+    const struct kv_request set = request_set("a", bytes_of("1"), NULL), get = request_get("a");
+    struct store *store = &f.node.engine.store;
+    struct session session;
+    struct kv_reply reply;
+    begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
+    store_session_begin(store, &session);
+    exceed_reservation();
+    assert_true(store_execute(store, &session, &set, &reply).parks);
+    assert_true(store_execute(store, &session, &get, &reply).parks);
+    node_sim_run_until_idle(&f.node);
+    assert_false(store_execute(store, &session, &set, &reply).parks);
+    assert_false(store_execute(store, &session, &get, &reply).parks);
+    assert_int_equal(reply.error, 0);
+    store_session_end(store, &session);
+}
+
 static void a_write_at_the_limit_fails_until_node_conf_is_saved(void **state)
 {
     (void)state;
@@ -422,6 +443,7 @@ int main(void)
         cmocka_unit_test_teardown(no_id_is_reused_after_a_log_failure_and_a_kill, clean),
         cmocka_unit_test_teardown(no_id_is_reused_if_node_conf_was_temporarily_unwritable, clean),
         cmocka_unit_test_teardown(a_write_at_the_limit_waits_for_the_save_while_reads_continue, clean),
+        cmocka_unit_test_teardown(a_read_does_not_overtake_a_write_that_is_parked_for_ids, clean),
         cmocka_unit_test_teardown(a_write_at_the_limit_fails_until_node_conf_is_saved, clean),
         cmocka_unit_test_teardown(a_shutdown_whose_last_sync_fails_is_unclean, clean),
         cmocka_unit_test_teardown(a_new_epoch_starts_on_a_full_disk, clean),
