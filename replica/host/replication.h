@@ -119,7 +119,6 @@ struct replication {
     uint64_t link_incarnation;          /* the incarnation that primary_link sent in its sync request */
     struct shard_file_job save;
     bool is_bootstrapping; /* the node is saving the shard.conf of a new shard, and is still standalone */
-    char first_replica[MEMBER_ADDRESS_BYTES]; /* the node whose request has started that bootstrap */
     enum leave_phase leave;
     replication_on_left *on_left;
     LIST_HEAD(deferred_requests, deferred_request) deferred; /* requests that wait for a save */

@@ -13,7 +13,7 @@ enum {
     STATUS_DEFER_MS = 500, /* half the timeout of a poll */
 };
 
-/* A `follow` or `member` request whose reply waits for a save. */
+/* A `follow` or `member` request whose reply waits for a save, or for the end of an empty node's hold. */
 struct deferred_request {
     LIST_ENTRY(deferred_request) list;
     struct conn *conn;
@@ -116,8 +116,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
             "the replica has data of its own; `kv replicaof --force ADDRESS` discards the data and joins");
         return;
     }
-    if (replication->suspension.state == EMPTY_AWAITS_OPERATOR ||
-        suspension_is_polled_by_primary(&replication->suspension)) {
+    if (replication->suspension.state == EMPTY_AWAITS_OPERATOR || replication->engine->store.suspended_reason) {
         replication_reject(conn, message->id, -EBUSY, "its primary reports: %s", replication->suspension.reason);
         return;
     }
@@ -129,15 +128,15 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     replication_local_address(replication, conn, own);
     const struct member_log log = replication_log(replication);
     replication_complete_address(conn, replica.address);
-    if (!replication->member.in_shard && !replication->is_bootstrapping && !replication->leave) {
+    bool must_wait = replication->leave || replication->suspension.hold_ticks;
+    if (!replication->member.in_shard && !replication->is_bootstrapping && !must_wait) {
         replication_close_link(replication);
         replication->is_joining = false;
         replication->is_bootstrapping = true;
-        memcpy(replication->first_replica, replica.address, sizeof replication->first_replica);
         member_bootstrap(&replication->member, replication_id(replication), own, &log, clock_now_ms());
         replication_finish_step(replication);
     }
-    if (replication->is_bootstrapping || replication->leave ||
+    if (replication->is_bootstrapping || must_wait ||
         (member_is_primary(&replication->member) && !replication->member.shard.first_index)) {
         if (!defer(replication, conn, message, clock_now_ms()))
             replication_reject(conn, message->id, KV_BUSY, "this node is waiting for its disk; try again");
@@ -226,7 +225,7 @@ static void on_status_request(struct replication *replication, struct conn *conn
     status.cluster = !status.is_loading && ownership->map ? ownership->map->cluster : 0;
     status.shard_number = status.cluster ? ownership->number : 0;
     status.is_shard_member = replication->options.shard_member == TRISTATE_YES;
-    status.empty_state = replication->suspension.state;
+    status.empty_state = suspension_reported_state(&replication->suspension, replication->is_joining);
     replication_local_address(replication, conn, status.address);
     int rc = member_status_encode(&bytes, &status);
     struct bytes piece = buf_bytes(&bytes);

@@ -29,7 +29,6 @@ static void finish_bootstrap(struct replication *replication)
         return;
     }
     member_finish_bootstrap(&replication->member, &log, clock_now_ms());
-    suspension_handle_bootstrap(&replication->suspension, replication->first_replica);
 }
 
 static void on_saved(uv_work_t *work, int status)

@@ -114,7 +114,6 @@ void suspension_handle_poll(struct suspension *suspension, const struct status_r
         suspension->polled_ms = clock_now_ms();
     snprintf(suspension->polling_primary, sizeof suspension->polling_primary, "%s",
              membership_address(membership, membership->config.primary));
-    suspension->polling_shard = *membership;
     update_reason(suspension, !membership->shard);
     suspend(suspension, is_joining);
 }
@@ -125,22 +124,19 @@ bool suspension_is_polled_by_primary(const struct suspension *suspension)
            clock_now_ms() - suspension->polled_ms < FIRST_POLL_MS;
 }
 
-static void lift(struct suspension *suspension)
+enum empty_node_state suspension_reported_state(const struct suspension *suspension, bool is_joining)
 {
-    if (suspension->engine->store.suspended_reason && suspension->engine->disk)
-        (void)disk_remove(suspension->engine->disk, SUSPENDED_FILE);
-    suspension->engine->store.suspended_reason = NULL;
-}
-
-void suspension_handle_bootstrap(struct suspension *suspension, const char *replica_address)
-{
-    if (!lists_address(&suspension->polling_shard, replica_address))
-        lift(suspension);
+    const struct store *store = &suspension->engine->store;
+    if (is_joining)
+        return store->blocked_reason == suspension->reason ? EMPTY_AWAITS_OPERATOR : EMPTY_NOT_WAITING;
+    return store->suspended_reason && !suspension->member->in_shard ? EMPTY_AWAITS_OPERATOR : suspension->state;
 }
 
 void suspension_end(struct suspension *suspension)
 {
-    lift(suspension);
+    if (suspension->engine->store.suspended_reason && suspension->engine->disk)
+        (void)disk_remove(suspension->engine->disk, SUSPENDED_FILE);
+    suspension->engine->store.suspended_reason = NULL;
     suspension->state = EMPTY_NOT_WAITING;
     suspension->empty_since_ms = suspension->polled_ms = 0;
 }

@@ -1,12 +1,12 @@
 /* Stops an empty node from serving clients if a shard contacts it as an existing member, which usually means that the
  * member has lost its disk.
  *
- * The node must not become a second store, so it serves no keys until an operator decides. It does not join
- * automatically, because it may be a new store at a reused address. Writes just after the start do not prevent the
- * suspension, since they may arrive before the first poll.
+ * The node must not become a second store, so it serves no keys and accepts no replica until an operator decides. It
+ * does not join automatically, because it may be a new store at a reused address. Writes just after the start do not
+ * prevent the suspension, since they may arrive before the first poll.
  *
- * Before that poll, the node holds requests briefly. With the setting shard-member it is suspended from its start, and
- * accepts no replica, because the whole shard may be down or empty (replica/member/empty_node.h).
+ * Before that poll, the node holds requests briefly. With the setting shard-member it is suspended from its start,
+ * because the whole shard may be down or empty (replica/member/empty_node.h).
  */
 #ifndef KV_REPLICA_HOST_SUSPENSION_H
 #define KV_REPLICA_HOST_SUSPENSION_H
@@ -23,7 +23,6 @@ struct suspension {
     const struct senders *senders;
     enum empty_node_state state;
     unsigned hold_ticks; /* requests are held for this many more ticks; time in which the node stalls does not count */
-    struct membership polling_shard; /* from the last poll that has suspended the node */
     int64_t empty_since_ms; /* when the node started without data or shard; 0 if it did not, or has joined a shard */
     int64_t polled_ms;      /* when a serving primary last polled this empty node; 0 if never */
     char polling_primary[MEMBER_ADDRESS_BYTES]; /* primary of the shard that lists this empty node as a member */
@@ -41,9 +40,8 @@ void suspension_handle_poll(struct suspension *suspension, const struct status_r
 /* Returns whether this is an empty node that a serving primary polled recently. If so, it must not bootstrap a
  * shard. */
 bool suspension_is_polled_by_primary(const struct suspension *suspension);
-/* Lifts the suspension because the node has bootstrapped a shard, unless the replica is also at the address of a
- * member. Another poll may suspend the node again. */
-void suspension_handle_bootstrap(struct suspension *suspension, const char *replica_address);
+/* Returns the state for status replies. A joining node awaits the operator only once it has found no shard to join. */
+enum empty_node_state suspension_reported_state(const struct suspension *suspension, bool is_joining);
 /* Ends the suspension permanently, because the node has joined a shard or the operator has decided. */
 void suspension_end(struct suspension *suspension);
 

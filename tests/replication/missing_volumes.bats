@@ -46,6 +46,7 @@ adopt() { exits "$1" "$2" kv -s "$SENTINEL_STORE" sentinel adopt "${@:3}"; }
     start_monitored_pair
     swap_volumes a b
     start_pair
+    on a replicaof none
     wait_until in_sync a b
     wait_until sentinel_reports s1 advice 'kv sentinel adopt cache'
     swap_volumes a b
@@ -59,6 +60,7 @@ adopt() { exits "$1" "$2" kv -s "$SENTINEL_STORE" sentinel adopt "${@:3}"; }
     swap_volumes a b
     wait_until adopt 4 'add --force'
     start_pair
+    on a replicaof none
     wait_until adopt 0 abandoned
     wait_until kv -s "$SENTINEL_STORE" set key new
     swap_volumes a b
@@ -102,17 +104,18 @@ rejects_lock() {
     ((${EPOCHREALTIME/[.,]/} - start_us >= 250000))
 }
 
-@test "two emptied members do not serve although they form a shard" {
+@test "a suspended node accepts no replica, at a member's address or at another" {
     start_monitored_pair
     swap_volumes a b
     start_node a
     wait_until grep -q 'started without data' "$T/a.log"
-    start_node b --replica-of "$(address_of a)"
-    wait_until in_sync a b
+    for name in b c; do
+        start_node $name --replica-of "$(address_of a)"
+        wait_until exits 4 'its primary reports.*started without data' on $name replicas
+    done
     rejects_lock a
     stop_node a
     start_node a
-    wait_until in_sync a b
     rejects_lock a
 }
 

@@ -24,6 +24,7 @@ reuse_address() {
     kill_node "$1"
     NODE_PORT[x]=${NODE_PORT[$1]}
     start_node x
+    on x replicaof none
     start_node y --replica-of "$(address_of x)"
     wait_until in_sync x y
     on x set owner theirs

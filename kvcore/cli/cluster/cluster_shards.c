@@ -232,7 +232,7 @@ static int await_replica(struct cluster_admin *admin, const struct map_shard *sh
                         admin->last_error);
 }
 
-/* An empty node with the setting shard-member accepts replicas only after it has been declared a new store. */
+/* A suspended empty node accepts replicas only after it has been declared a new store. */
 static int confirm_new_store(struct cluster_admin *admin, const struct node_view *primary)
 {
     const struct kv_request request = {.op = KV_OP_REPLICAOF, .name = bytes_of("none")};
