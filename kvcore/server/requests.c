@@ -98,10 +98,11 @@ static void set_queued(struct client_conn *client, bool is_queued)
 }
 
 /* The wait for the lease has no time limit. A Redis client that ends its input meanwhile has most likely timed out, so
- * its connection is closed and its commands are dropped, although a half-close looks the same. */
+ * its connection is closed and its commands are dropped, although a half-close looks the same. A standalone node
+ * has no lease, and holds requests only briefly after its start. */
 static void set_waiting_for_lease(struct client_conn *client, bool is_waiting)
 {
-    client->conn.closes_at_eof = is_waiting && conn_is_redis(&client->conn);
+    client->conn.closes_at_eof = is_waiting && conn_is_redis(&client->conn) && client->server->store->is_replicated;
     set_queued(client, is_waiting);
 }
 

@@ -186,3 +186,21 @@ rejects_lock() {
     kv cluster add --quiet --empty --force "$(members_of 4)"
     kv set key new
 }
+
+@test "the hold keeps the commands of a Redis client that half-closes" {
+    NODE_PORT[a]=$(reserve_ports 127.0.0.1)
+    coproc /usr/bin/python3 -uc '
+import socket
+print("started")
+client = socket.create_connection(("127.0.0.1", int(input())))
+client.sendall(b"SET key 1\r\nINCR key\r\n")
+client.shutdown(socket.SHUT_WR)
+client.makefile().read()' 3>&-
+    NODE_PID[client]=$!
+    read -r <&"${COPROC[0]}"
+    start_node a
+    echo "${NODE_PORT[a]}" >&"${COPROC[1]}"
+    wait "${NODE_PID[client]}"
+    unset 'NODE_PID[client]'
+    is 2 on a get key
+}
