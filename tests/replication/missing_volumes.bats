@@ -204,3 +204,15 @@ client.makefile().read()' 3>&-
     unset 'NODE_PID[client]'
     is 2 on a get key
 }
+
+@test "a suspended node starts no resumable session, and so can still join" {
+    start_node a
+    start_node b --shard-member yes
+    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B - "kv://$(address_of b)" <<'PYTHON'
+import sys
+from raw_client import RawClient
+RawClient(sys.argv[1]).expect_error("BUSY", "started without data", "hello", {"session": 0})
+PYTHON
+    on b replicaof "$(address_of a)"
+    wait_until in_sync a b
+}

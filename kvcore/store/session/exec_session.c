@@ -441,6 +441,9 @@ int exec_HELLO(struct exec *exec)
     /* Sentinels, other nodes and monitors keep using a connection to a replica after MOVED. */
     if (rc == KV_MOVED && request->options & KV_OPT_CLIENT && !exec->session->resumable)
         set_client(exec->session, request->name);
+    /* The session's record would count as data, and prevent the node from rejoining its shard. */
+    if (rc == 0 && is_resumable && store->suspended_reason && !store->state.ownership.map)
+        rc = kv_reply_fail(exec->reply, KV_BUSY, "hello: %s", store->suspended_reason);
     /* While the store is loading, the sessions of the previous run are not known yet. */
     if (rc == 0 && is_resumable && !store->loading)
         rc = attach_resumable(exec, &resumed, &expired);
