@@ -1,6 +1,7 @@
 #include "replica/host/suspension.h"
 
 #include "kvcore/base/log.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/os/clock.h"
 
 #include <stdio.h>
@@ -35,10 +36,35 @@ static void update_reason(struct suspension *suspension, bool is_in_cluster)
                  suspension->polling_primary[0] ? suspension->polling_primary : "none");
 }
 
+static void save_file(struct disk *disk, uint64_t node)
+{
+    struct disk_file *file = NULL;
+    char id[sizeof node];
+    put_u64(id, node);
+    if (disk_open(disk, SUSPENDED_FILE, DISK_WRITE | DISK_CREATE | DISK_EXCLUSIVE, &file) == 0)
+        (void)disk_write(file, 0, id, sizeof id);
+    disk_close(file);
+}
+
+/* Returns whether the file suspends `node`; one without an id suspends any node. Removes the file of another node,
+ * which remains when data is restored into the directory. */
+static bool load_file(struct disk *disk, uint64_t node)
+{
+    struct disk_file *file;
+    char id[sizeof node];
+    if (disk_open(disk, SUSPENDED_FILE, 0, &file) < 0)
+        return false;
+    uint64_t owner = disk_read(file, 0, id, sizeof id) == sizeof id ? get_u64(id) : 0;
+    disk_close(file);
+    if (!owner || owner == node)
+        return true;
+    (void)disk_remove(disk, SUSPENDED_FILE);
+    return false;
+}
+
 static void suspend(struct suspension *suspension, bool is_joining)
 {
     struct store *store = &suspension->engine->store;
-    struct disk_file *file = NULL;
     if (suspension->state == EMPTY_AWAITS_POLL)
         suspension->state = EMPTY_NOT_WAITING;
     if (store->suspended_reason)
@@ -47,16 +73,14 @@ static void suspend(struct suspension *suspension, bool is_joining)
     if (!is_joining)
         log_warning("%s", suspension->reason);
     if (suspension->engine->disk)
-        (void)disk_open(suspension->engine->disk, SUSPENDED_FILE, DISK_WRITE | DISK_CREATE, &file);
-    disk_close(file);
+        save_file(suspension->engine->disk, store->node_id);
 }
 
 void suspension_start(struct suspension *suspension, bool has_shard, const struct empty_node_settings *settings)
 {
     struct engine *engine = suspension->engine;
-    struct disk_file *file = NULL;
-    bool was_suspended = engine->disk && disk_open(engine->disk, SUSPENDED_FILE, 0, &file) == 0;
-    disk_close(file);
+    uint64_t node = has_shard ? suspension->member->file.node : engine->store.node_id;
+    bool was_suspended = engine->disk && load_file(engine->disk, node);
     if (was_suspended || (!has_shard && !engine->store.state.index))
         suspension->empty_since_ms = clock_now_ms();
     if (!suspension->empty_since_ms || engine->store.state.ownership.map)

@@ -216,3 +216,18 @@ PYTHON
     on b replicaof "$(address_of a)"
     wait_until in_sync a b
 }
+
+@test "a suspension does not apply to restored data, unless its file names no node" {
+    start_node a
+    on a set key ours
+    swap_volumes a
+    start_node a --shard-member yes
+    stop_node a
+    cp -a "$T/a.other/." "$T/a"
+    start_node a --shard-member yes
+    is ours on a get key
+    stop_node a
+    touch "$T/a/suspended"
+    start_node a
+    rejects_lock a
+}
