@@ -231,3 +231,24 @@ PYTHON
     start_node a
     rejects_lock a
 }
+
+# start_seeded_pair FIRST SECOND: starts two nodes with shard-member and the same replica-of, which it stores in SEEDS.
+start_seeded_pair() {
+    local name
+    for name; do NODE_PORT[$name]=${NODE_PORT[$name]:-$(reserve_ports 127.0.0.1)}; done
+    SEEDS=127.0.0.1:${NODE_PORT[$1]},127.0.0.1:${NODE_PORT[$2]}
+    for name; do start_node "$name" --shard-member yes --replica-of "$SEEDS"; done
+}
+
+@test "nodes with shard-member and a shared replica-of form, extend and repair a cluster" {
+    start_seeded_pair a b
+    for name in c d; do start_node $name; done
+    kv cluster create --quiet --empty "$SEEDS" "$(address_of c)" "$(address_of d)"
+    start_seeded_pair e f
+    on a cluster add --quiet --empty "$SEEDS"
+    swap_volumes e f
+    start_seeded_pair e f
+    exits 4 'cluster add --force' on a cluster add --empty "$SEEDS"
+    on a cluster add --quiet --empty --force "$SEEDS"
+    wait_until in_sync e f
+}

@@ -150,14 +150,23 @@ static int query_when_loaded(struct cluster_admin *admin, const char *address, s
 }
 
 /* Finds the primary of the shard to which the first named node belongs. Fails immediately if that node is not
- * running. */
+ * running. An empty node that awaits the operator counts as a primary, although with replica-of it does not serve. */
 static int find_named_primary(struct cluster_admin *admin, const struct map_shard *shard, struct node_view *ret_primary)
 {
     char first[MEMBER_ADDRESS_BYTES];
     addresses_next(&(const char *){shard->addresses}, first);
-    int rc = query_when_loaded(admin, first, ret_primary);
-    return rc < 0 || ret_primary->is_serving ? rc
-                                             : cluster_find_serving(admin, first, cluster_deadline(admin), ret_primary);
+    int64_t deadline_ms = cluster_deadline(admin);
+    int rc;
+    do {
+        rc = query_when_loaded(admin, first, ret_primary);
+        if (rc < 0 || ret_primary->is_serving || ret_primary->status.empty_state == EMPTY_AWAITS_OPERATOR)
+            return rc;
+        if (ret_primary->status.membership.shard || !ret_primary->status.is_shard_member)
+            return cluster_find_serving(admin, first, cluster_deadline(admin), ret_primary);
+    } while (cluster_pause(admin, CLUSTER_POLL_MS, deadline_ms));
+    return cluster_fail(admin, -ETIMEDOUT,
+                        "%s is waiting to join a shard; for a new shard, name the first node of its replica-of first",
+                        first);
 }
 
 static int check_shards(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count,
@@ -232,10 +241,15 @@ static int await_replica(struct cluster_admin *admin, const struct map_shard *sh
                         admin->last_error);
 }
 
+static int make_standalone(struct cluster_admin *admin, const struct node_view *view)
+{
+    const struct kv_request request = {.op = KV_OP_REPLICAOF, .name = bytes_of("none")};
+    return cluster_call(admin, view->address, &request, CLUSTER_COMMAND_MS)->error;
+}
+
 /* A suspended empty node accepts replicas only after it has been declared a new store. */
 static int confirm_new_store(struct cluster_admin *admin, const struct node_view *primary)
 {
-    const struct kv_request request = {.op = KV_OP_REPLICAOF, .name = bytes_of("none")};
     if (primary->status.empty_state != EMPTY_AWAITS_OPERATOR || primary->cluster)
         return 0;
     for (uint32_t i = 0; admin->map && i < admin->map->shard_count; i++)
@@ -244,7 +258,7 @@ static int confirm_new_store(struct cluster_admin *admin, const struct node_view
                 admin, -EEXIST,
                 "%s is empty: start shard %u with its data, or abandon the data with `kv cluster add --force`",
                 primary->address, admin->map->shards[i].number);
-    return cluster_call(admin, primary->address, &request, CLUSTER_COMMAND_MS)->error;
+    return make_standalone(admin, primary);
 }
 
 /* Makes the named nodes replicas of their primary. Uses `force`, because a node without keys may still have a log. */
@@ -535,9 +549,12 @@ static int replace_lost(struct cluster_admin *admin, const struct map_shard *nam
     int rc = find_named_primary(admin, named, &replacement);
     uint32_t lost = rc < 0 ? 0 : number_by_address(admin, &replacement, 0), number = 0;
     if (!lost || (cluster_has_node(admin, &replacement) && replacement.number <= lost) ||
-        (rc = cluster_primary(admin, lost, cluster_deadline(admin), &replacement)) != -ENXIO)
+        (replacement.is_serving &&
+         (rc = cluster_primary(admin, lost, cluster_deadline(admin), &replacement)) != -ENXIO))
         return rc;
     rc = cluster_fence(admin, lost, &replacement);
+    if (rc == 0 && !replacement.is_serving)
+        rc = make_standalone(admin, &replacement);
     while (rc == 0 && !(number = number_by_address(admin, &replacement, lost)))
         rc = add_to_map(admin, &replacement);
     if (rc == 0)
