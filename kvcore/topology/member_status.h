@@ -20,7 +20,7 @@ enum { MISSING_MEMBER_PROBE_MS = 100 };
 enum empty_node_state {
     EMPTY_NOT_WAITING,
     EMPTY_AWAITS_POLL,     /* it holds requests briefly, in case a shard polls it as a member */
-    EMPTY_AWAITS_OPERATOR, /* shard-member is set: it may join a shard or cluster, but does not become a new store */
+    EMPTY_AWAITS_OPERATOR, /* it may join a shard or cluster, but does not become a new store */
 };
 
 struct status_request {

@@ -246,6 +246,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
         rm -r "${T:?}/$name"
     done
     start_node a
+    on a replicaof none
     start_node b --replica-of "$(address_of a)"
     start_node c --replica-of "$(address_of a)"
     wait_until in_sync a b c
