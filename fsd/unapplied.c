@@ -6,12 +6,14 @@
 #include "kvcore/base/log.h"
 
 #include <mntent.h>
+#include <poll.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mount.h>
 #include <unistd.h>
 
-enum { CONFIG_BYTES = 16384 };
+enum { CONFIG_BYTES = 16384, CONFIG_TIMEOUT_MS = 3000 };
 
 /* Returns the element after `option` in a buffer of strings, the first for NULL, and NULL after the last. */
 static const char *next_option(const struct buf *list, const char *option)
@@ -86,10 +88,11 @@ static const char *find_value(const char *config, const char *option)
 
 static bool is_changed(const char *current, const char *wanted, const char *option)
 {
-    if (find_name(option, "allow_other noallow_other auto_unmount")) {
-        const char *flag = find_name(option, "auto_unmount") ? option : "allow_other";
-        return !find_name(flag, find_value(current, "mount")) != !find_name(flag, find_value(wanted, "mount"));
-    }
+    if (find_name(option, "auto_unmount"))
+        return !find_name(option, find_value(current, "mount"));
+    if (find_name(option, "allow_other noallow_other")) /* .kvfs/config omits it for a passed device */
+        return !find_name("allow_other", find_value(current, "kernel")) !=
+               !find_name("allow_other", find_value(wanted, "mount"));
     const char *name = find_name(option, "soft hard") ? "server_away" : option;
     const char *before = find_value(current, name), *after = find_value(wanted, name);
     return strncmp(before, after, strcspn(after, "\n") + 1) != 0;
@@ -105,7 +108,15 @@ static bool is_comparable(const char *current, const char *wanted, const char *o
            (find_name(option, "auto_unmount soft hard cache-size") || find_value(wanted, option)[0]);
 }
 
-/* Writes the kernel's options of the mount as the line "mount". Returns whether the mount has a .kvfs/config. */
+static bool is_store_setting(const struct options *options, const char *option)
+{
+    for (const char *setting = NULL; (setting = next_option(&options->store_options, setting));)
+        if (strcmp(setting, option) == 0)
+            return true;
+    return false;
+}
+
+/* Writes the kernel's options as the lines "kernel" and "mount". Returns whether the mount has a .kvfs/config. */
 static bool read_kernel_options(const char *mountpoint, char ret_text[CONFIG_BYTES])
 {
     bool has_config = false;
@@ -113,7 +124,7 @@ static bool read_kernel_options(const char *mountpoint, char ret_text[CONFIG_BYT
     FILE *mounts = real ? setmntent("/proc/self/mounts", "re") : NULL;
     for (const struct mntent *entry; mounts && (entry = getmntent(mounts));)
         if (strcmp(entry->mnt_dir, real) == 0) {
-            snprintf(ret_text, CONFIG_BYTES, "\nmount: %s\n", entry->mnt_opts);
+            snprintf(ret_text, CONFIG_BYTES, "\nkernel: %s\nmount: %s\n", entry->mnt_opts, entry->mnt_opts);
             has_config = strcmp(entry->mnt_type, "fuse.kvfs") == 0 && !redis_url_has_scheme(entry->mnt_fsname);
         }
     if (mounts)
@@ -122,16 +133,41 @@ static bool read_kernel_options(const char *mountpoint, char ret_text[CONFIG_BYT
     return has_config;
 }
 
-/* For a mount of Redis or of another user, only the kernel's options are available. */
+/* Runs in the child process, which must not keep the caller's output open if it blocks. */
+static bool send_config(const char *mountpoint, int pipe_fd)
+{
+    char path[CONFIG_BYTES], text[CONFIG_BYTES];
+    close(STDOUT_FILENO);
+    close(STDERR_FILENO);
+    snprintf(path, sizeof path, "%s/.kvfs/config", mountpoint);
+    FILE *file = fopen(path, "re");
+    if (!file)
+        return false;
+    size_t len = fread(text, 1, sizeof text, file);
+    fclose(file);
+    return write(pipe_fd, text, len) > 0;
+}
+
+/* Writes the kernel's options, and then .kvfs/config unless the mount is of Redis, of another user, or unresponsive. A
+ * child process reads the file, because no signal ends a call that a hung daemon has already received. */
 static void read_config(const char *mountpoint, char ret_text[CONFIG_BYTES])
 {
-    char path[CONFIG_BYTES];
-    snprintf(path, sizeof path, "%s/.kvfs/config", mountpoint);
-    FILE *file = read_kernel_options(mountpoint, ret_text) ? fopen(path, "re") : NULL;
-    if (!file)
+    int fds[2];
+    if (!read_kernel_options(mountpoint, ret_text) || pipe(fds) < 0)
         return;
-    ret_text[fread(ret_text, 1, CONFIG_BYTES - 1, file)] = '\0';
-    fclose(file);
+    pid_t child = fork();
+    if (child == 0)
+        _exit(!send_config(mountpoint, fds[1]));
+    close(fds[1]);
+    if (poll(&(struct pollfd){.fd = fds[0], .events = POLLIN}, 1, CONFIG_TIMEOUT_MS) > 0) {
+        size_t len = strlen(ret_text);
+        for (ssize_t got; (got = read(fds[0], ret_text + len, CONFIG_BYTES - 1 - len)) > 0;)
+            len += (size_t)got;
+        ret_text[len] = '\0';
+    } else if (child > 0) {
+        kill(child, SIGKILL);
+    }
+    close(fds[0]);
 }
 
 static int check_flags(const struct options *options, const char *current, struct errmsg *errmsg)
@@ -160,6 +196,8 @@ int unapplied_check_remount(const struct options *options, struct errmsg *errmsg
             rc = errmsg_set(errmsg, -ENOMEM, "out of memory");
         else if (!is_comparable(current, wanted, option))
             warn(option, "a remount keeps the mount's current setting");
+        else if (is_store_setting(options, option) && is_changed(current, wanted, option)) /* 1g may be 1024m */
+            warn(option, "a remount keeps the store's current setting; see `kv config`");
         else if (is_changed(current, wanted, option))
             rc = errmsg_set(errmsg, -EINVAL,
                             "%s: cannot remount with %s: a remount changes only flags such as ro and noexec; unmount "

@@ -5,14 +5,14 @@ load ../../lib/common
 load ../../lib/expect
 load ../../lib/mounts
 
-# mount_device: mounts descriptor 7 at $M without default_permissions, and starts no daemon.
+# mount_device [TYPE]: mounts descriptor 7 at $M without default_permissions, and starts no daemon.
 mount_device() {
     needs_mount
     needs_root "to call mount(2)"
     M=$T/mnt
     mkdir "$M"
     exec 7<>/dev/fuse
-    mount -i -c -n -t fuse volume "$M" -o fd=7,rootmode=40000,user_id=0,group_id=0,allow_other
+    mount -i -c -n -t "${1:-fuse}" volume "$M" -o fd=7,rootmode=40000,user_id=0,group_id=0,allow_other
 }
 
 without_capabilities=(setpriv --inh-caps -all --bounding-set -all --no-new-privs)
@@ -42,6 +42,13 @@ teardown() {
     exits 1 'Permission denied' "${without_capabilities[@]}" cat "$M/file"
     touch "$M/lock"
     exits 0 flock "${without_capabilities[@]}" flock "$M/lock" kv locks
+}
+
+@test "a remount of a passed device may repeat the kernel's options" {
+    mount_device fuse.kvfs
+    serve "$T/data" -o "mountpoint=$M"
+    kvfs "$M" -o remount,ro,user_id=0,group_id=0,allow_other
+    exits 1 'Read-only' touch "$M/file"
 }
 
 @test "the mount point of a passed device is detected" {
