@@ -146,7 +146,7 @@ static int find_cut(struct cut_search *search, struct disk *disk, int64_t create
         if (rc == 0)
             rc = scan_from(search, disk, &files, &bases[i]);
     }
-    search->has_log = files.segment_count;
+    search->has_log &= files.segment_count > 0;
     free(bases);
     recovery_files_close(&files);
     return rc == 0 || rc == -ERANGE ? rc : errmsg_set(errmsg, rc, "cannot read the log: %s", error_text(rc));
@@ -167,13 +167,19 @@ static int check_cut(const struct cut_search *search, struct errmsg *errmsg)
         return errmsg_set(errmsg, -ERANGE,
                           "the log ends at index %" PRIu64 " (%s); for seconds since 1970, use at=@SECONDS",
                           search->last.index, format_point(search, search->last).text);
+    if (by_index && search->moment.index != cut.index && !search->after_gap.time_ns)
+        return errmsg_set(errmsg, -ERANGE,
+                          "the log skips index %" PRIu64 ", which was lost in a crash or never used; the last index "
+                          "before it is %" PRIu64 " (%s)",
+                          search->moment.index, cut.index, format_point(search, cut).text);
     if (search->after_gap.time_ns && !(by_index && search->moment.index == cut.index))
         log_warning("there is no readable log between %s (index %" PRIu64 ") and %s (index %" PRIu64
                     "); the mount shows the earlier state",
                     format_point(search, cut).text, cut.index, format_point(search, search->after_gap).text,
                     search->after_gap.index);
     if (search->is_cut_last && !search->has_log && !by_index)
-        log_warning("there is no log; the mount shows the last snapshot, of %s", format_point(search, cut).text);
+        log_warning("the store keeps no log; the mount shows its last saved state, of %s",
+                    format_point(search, cut).text);
     if (search->is_ambiguous)
         log_warning("a clock was set back, so the times in the log are out of order; the mount shows index %" PRIu64
                     " of %" PRIu64 ", written at %s. at=INDEX selects another state",
@@ -203,6 +209,7 @@ int past_recover(struct disk *disk, const struct moment *moment, struct engine_l
     int rc = nodeconf_load(disk, &conf, errmsg);
     if (rc < 0 && rc != -ENOENT)
         return rc;
+    search.has_log = rc == -ENOENT || conf.last_segment; /* old segments remain after the log is disabled */
     rc = pinned_disk_new(disk, &pinned);
     if (rc < 0)
         return errmsg_set(errmsg, rc, "cannot open the snapshots and the log: %s", error_text(rc));

@@ -87,6 +87,22 @@ history_starts_later() { [ "$(persistence_field a history_index)" -gt 0 ]; }
     is old cat "$P/key"
 }
 
+@test "a disabled log causes a warning, and the index of a lost write is an error" {
+    is_long
+    start_node a
+    on a set key logged
+    index=$(persistence_field a written_index)
+    stop_node a
+    start_node a --persistence snapshots
+    on a set key unsaved
+    list_at a now
+    grep 'keeps no log' "$T/kvfs.log"
+    kill_node a
+    start_node a --persistence log
+    on a set key later
+    exits 1 "the log skips index $((index + 1))" kvfs "$T/a" "$P" -o "at=$((index + 1))"
+}
+
 @test "damage in the log fails only the times after it" {
     needs_mount
     start_node a
