@@ -287,6 +287,7 @@ static void restore_expiry_clock(struct engine *engine)
     struct expiry_checkpoint *checkpoint = &engine->checkpoint;
     uint64_t boot_id = disk_boot_id(engine->disk);
     struct clock_steps *steps = &engine->clock_steps;
+    steps->count = 0; /* a full sync removes the file, and the records that the steps refer to */
     if (clock_checkpoint_load(engine->disk, checkpoint, steps)) {
         for (size_t i = 0; i < steps->count; i++) /* the log may have lost its tail */
             if (steps->list[i].index > recovery->index)
