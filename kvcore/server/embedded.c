@@ -5,6 +5,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/config/live_config.h"
+#include "kvcore/os/daemon.h"
 #include "kvcore/rpc/reply_copy.h"
 #include "kvcore/server/server.h"
 #include "kvcore/store/exec/activity.h"
@@ -14,7 +15,6 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/resource.h>
 
 struct embedded {
     struct backend backend; /* must be first: cast to struct embedded */
@@ -412,9 +412,7 @@ err_local:
 static int load_past(struct engine *engine, const char *dir, const struct moment *moment, struct errmsg *errmsg)
 {
     struct disk *disk;
-    struct rlimit files;
-    if (getrlimit(RLIMIT_NOFILE, &files) == 0) /* all log segments will be open at once */
-        setrlimit(RLIMIT_NOFILE, &(struct rlimit){files.rlim_max, files.rlim_max});
+    daemon_raise_file_limit(); /* all log segments will be open at once */
     int rc = disk_system(dir, &disk);
     if (rc < 0)
         return errmsg_set(errmsg, rc, "cannot open the data directory '%s': %s", dir, error_text(rc));
