@@ -149,11 +149,13 @@ groups:
           description: The data in use does not fit. Raise maxmemory, or add a shard.
 
       - alert: KvfsLogFailed
-        expr: kvfs_persistence_log_failed == 1 or increase(kvfs_persistence_log_errors_total[5m]) > 0
+        expr: >
+          kvfs_persistence_log_failed == 1 or increase(kvfs_persistence_log_errors_total[5m]) > 0
+            or on (job, instance) kvfs_persistence_disk_health{disk_health!="ok"} == 1
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} cannot write its log'
-          description: The disk is full or failing. kv info persistence has the error.
+          description: The disk is full, failing or hung. kv info persistence has the error.
 
       - alert: KvfsSnapshotFailed
         expr: increase(kvfs_persistence_snapshots_failed_total[15m]) > 0

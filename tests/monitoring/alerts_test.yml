@@ -172,6 +172,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'kvfs_persistence_disk_health{instance="bad",disk_health="hung"}', values: 1x60}
+      - {series: 'kvfs_persistence_disk_health{instance="good",disk_health="hung"}', values: 0x60}
+      - {series: 'kvfs_persistence_disk_health{instance="good",disk_health="ok"}', values: 1x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsLogFailed",instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'kvfs_persistence_snapshots_failed_total{instance="bad"}', values: 0+1x60}
       - {series: 'kvfs_persistence_snapshots_failed_total{instance="good"}', values: 1x60}
     promql_expr_test:
