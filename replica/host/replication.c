@@ -343,8 +343,12 @@ static void on_tick(uv_timer_t *timer)
     replication_start_save(replication);
     replication_search_tick(replication);
     replication_update_join_status(replication);
-    if (!replication->member.in_shard || engine_is_loading(replication->engine))
+    if (!replication->member.in_shard)
         return;
+    if (engine_is_loading(replication->engine)) { /* an unusable store gets its full sync only after a save */
+        member_retry_save(&replication->member);
+        return;
+    }
     member_tick(&replication->member, is_log_failing(replication), clock_now_ms());
     replication_finish_step(replication);
     if (++replication->ticks % TICKS_PER_SECOND == 0)

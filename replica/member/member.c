@@ -721,7 +721,7 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
     member->ticks++;
-    member->save.is_due |= member->save.error && !member->save.is_running;
+    member_retry_save(member);
     if (!member->in_shard || member->host->is_loading(member->host))
         return;
     if (member->identity.is_unverified) {

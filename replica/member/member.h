@@ -237,6 +237,8 @@ void member_leave(struct member *member);
 
 /* Schedules a save of member->file, and sets member->unsaved until then. */
 void member_save(struct member *member);
+/* Schedules a save if the last one has failed. member_tick does this too. */
+void member_retry_save(struct member *member);
 /* Call this after each step. If it returns true, save *ret_file in the background, and then call member_end_save. */
 bool member_begin_save(struct member *member, struct shard_file *ret_file);
 void member_end_save(struct member *member, const struct shard_file *file, int rc, int64_t now_ms);

@@ -27,6 +27,8 @@ void member_save(struct member *member)
     member->save.covers_unsaved = false;
 }
 
+void member_retry_save(struct member *member) { member->save.is_due |= member->save.error && !member->save.is_running; }
+
 void member_stage(struct member *member, const struct membership *membership)
 {
     if (member->save.stage != STAGED_NONE)

@@ -80,6 +80,17 @@ slow_down() { for disk in a b c sentinels; do set_disk $disk 700; done; }
     [[ $output == *"$(address_of a)"*hung* ]]
 }
 
+@test "a primary whose disk has failed returns as a replica when the disk recovers" {
+    start_members --durability synced
+    monitor_members
+    set_disk a fail
+    wait_until store set key 1
+    wait_until grep -q 'cannot write shard.conf' "$T/a.log"
+    set_disk a 0
+    wait_until on a ready
+    wait_until node_has a key 1
+}
+
 @test "a sentinel reports its hung disk, and the others fail over" {
     start_members
     for name in s1 s2 s3; do
