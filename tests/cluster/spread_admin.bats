@@ -259,7 +259,8 @@ PYTHON
     exits 4 'the store is full.* on shard 2' kv set other/more x
     kv policy --default-ttl 1h cache
     kv policy --default-ttl 1h /
-    check_lacks differ
+    run kv cluster check
+    [[ $status == 1 && $output == *full* && $output != *differ* ]]
     kill_node n2a
     exits 3 'shard 2' kv --timeout 1s policy --default-ttl 2h cache
     exits 3 'shard 2' kv --timeout 1s policy --default-ttl 2h /

@@ -63,7 +63,9 @@ class CacheCluster(ClusterHarness):
         count = SHARDS * self.shard_bytes * 5 // 4 // UNUSED_BYTES
         lines = (f"unused:{number}\t{'x' * UNUSED_BYTES}\n" for number in range(count))
         path.write_text("".join(lines), encoding="ascii")
-        self.kv_checked("import", "--lines", str(path), CACHE)
+        done = self.kv("import", "--lines", str(path), CACHE)
+        if "was full and evicted" not in done.stdout:
+            raise SystemExit(f"kv import did not fill the cache: {done.stdout}")
 
     def address_for(self, namespace):
         """Only key-value clients use the proxy."""

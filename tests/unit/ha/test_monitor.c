@@ -278,7 +278,7 @@ static void no_promise_is_requested_without_the_register(void **state)
     assert_string_equal(f.monitor.blocked_reason, "start t:1");
 }
 
-static void longest_log_is_promoted_and_the_in_sync_set_is_kept(void **state)
+static void longest_log_is_promoted_and_only_the_failed_primary_is_dropped(void **state)
 {
     (void)state;
     fail_primary();
@@ -287,7 +287,8 @@ static void longest_log_is_promoted_and_the_in_sync_set_is_kept(void **state)
     assert_null(f.actions.swap);
     receive_status(C, EPOCH + 1);
     assert_promotes(C, CAUSE_FAILOVER);
-    assert_true(f.actions.swap->config.members[A].in_sync);
+    assert_false(f.actions.swap->config.members[A].in_sync);
+    assert_true(f.actions.swap->config.members[B].in_sync);
 }
 
 static void one_promise_suffices_after_a_delay(void **state)
@@ -556,7 +557,7 @@ int main(void)
         TEST(another_primary_at_the_same_address_is_not_returned_to_clients),
         TEST(only_fresh_votes_about_this_epoch_make_a_quorum),
         TEST(no_promise_is_requested_without_the_register),
-        TEST(longest_log_is_promoted_and_the_in_sync_set_is_kept),
+        TEST(longest_log_is_promoted_and_only_the_failed_primary_is_dropped),
         TEST(one_promise_suffices_after_a_delay),
         TEST(slow_register_is_reported_as_the_blocker),
         TEST(the_old_primary_is_the_last_choice),
