@@ -97,7 +97,7 @@ static const char *describe_node(const struct monitor *monitor, const struct mon
                "`kv sentinel release`";
     if (!node->last.shard)
         return monitor_has_membership(monitor) ? "it is loading its data, has lost it, or has left the shard"
-                                               : "it is a standalone node, or is loading its data";
+                                               : "it is a standalone node, is loading, or awaits `kv replicaof none`";
     if (monitor_has_membership(monitor) && node->last.shard != monitor->membership.shard)
         return "a node of another shard has its address";
     if (node->last.register_unreachable)
@@ -173,7 +173,7 @@ static const char *find_replaced(const struct monitor *monitor, int64_t now_ms)
 
 static void describe_replaced(const struct monitor *monitor, const char *address, struct errmsg *reason)
 {
-    errmsg_append(reason, "another store is at %s: start the members with their data, or abandon it with ", address);
+    errmsg_append(reason, "%s lacks the shard's data: restore it, or abandon it with ", address);
     if (monitor->map_entry.cluster)
         errmsg_append(reason, "`kv cluster add --force %s`", address);
     else

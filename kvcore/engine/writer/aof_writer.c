@@ -55,7 +55,7 @@ void aof_writer_format_error(int error, char *text, size_t text_bytes)
     else
         snprintf(text, text_bytes,
                  "the log on disk has failed (%s); writes are rejected until a snapshot has repaired it, which is "
-                 "being attempted; see `kv info persistence`",
+                 "being attempted; a write that was in progress may have been applied; see `kv info persistence`",
                  error_text(error));
 }
 
