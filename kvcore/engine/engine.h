@@ -46,6 +46,7 @@ struct engine_loading {
     struct store_state state; /* the recovered state; its tree is set when the first record is applied */
     _Atomic uint64_t done, total;
     struct nodeconf conf;
+    uint64_t saved_node_id;       /* the id that node.conf had; a copy gets a new one */
     bool is_new;                  /* the directory had no node.conf */
     struct initial_state initial; /* used if the store is new */
     /* first record of the epoch that this start begins; empty if the last epoch continues */

@@ -7,6 +7,7 @@
 int startup_identify(struct engine_loading *loading, struct disk *disk)
 {
     int rc = nodeconf_load(disk, &loading->conf, &loading->errmsg);
+    loading->saved_node_id = rc == 0 ? loading->conf.node_id : 0;
     loading->is_new = rc == -ENOENT;
     if (loading->is_new) {
         loading->conf = (struct nodeconf){0};

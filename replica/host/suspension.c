@@ -41,7 +41,7 @@ static void save_file(struct disk *disk, uint64_t node)
     struct disk_file *file = NULL;
     char id[sizeof node];
     put_u64(id, node);
-    if (disk_open(disk, SUSPENDED_FILE, DISK_WRITE | DISK_CREATE | DISK_EXCLUSIVE, &file) == 0)
+    if (disk_open(disk, SUSPENDED_FILE, DISK_WRITE | DISK_CREATE, &file) == 0)
         (void)disk_write(file, 0, id, sizeof id);
     disk_close(file);
 }
@@ -79,7 +79,7 @@ static void suspend(struct suspension *suspension, bool is_joining)
 void suspension_start(struct suspension *suspension, bool has_shard, const struct empty_node_settings *settings)
 {
     struct engine *engine = suspension->engine;
-    uint64_t node = has_shard ? suspension->member->file.node : engine->store.node_id;
+    uint64_t node = has_shard ? suspension->member->file.node : engine->loading.saved_node_id;
     bool was_suspended = engine->disk && load_file(engine->disk, node);
     if (was_suspended || (!has_shard && !engine->store.state.index))
         suspension->empty_since_ms = clock_now_ms();

@@ -217,6 +217,19 @@ PYTHON
     wait_until in_sync a b
 }
 
+@test "a suspension applies to a copy of the directory" {
+    is_long
+    start_node a --shard-member yes
+    for _ in 1 2; do
+        stop_node a
+        mv "$T/a" "$T/original"
+        cp -a "$T/original" "$T/a"
+        rm -r "$T/original"
+        start_node a
+        rejects_lock a
+    done
+}
+
 @test "a suspension does not apply to restored data, unless its file names no node" {
     start_node a
     on a set key ours
