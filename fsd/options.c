@@ -601,6 +601,12 @@ static bool is_directory(const char *path)
     return stat(path, &file) == 0 && S_ISDIR(file.st_mode);
 }
 
+static void strip_trailing_slashes(char *path)
+{
+    for (size_t len = strlen(path); len > 1 && path[len - 1] == '/'; len--)
+        path[len - 1] = '\0';
+}
+
 /* /dev/fd/N names a mounted FUSE device, unless N is the descriptor of a directory. */
 static int resolve_mountpoint(struct parse *parse, const char *path)
 {
@@ -609,7 +615,10 @@ static int resolve_mountpoint(struct parse *parse, const char *path)
     if (options->remount || sscanf(path, "/dev/fd/%9[0-9]%c", digits, &rest) != 1 || is_directory(path)) {
         if (options->mountpoint[0] && !options->remount)
             return errmsg_set(parse->errmsg, -EINVAL, "option mountpoint: applies only to /dev/fd/N; omit the option");
-        return make_absolute(parse, path, options->mountpoint, sizeof options->mountpoint);
+        int rc = make_absolute(parse, path, options->mountpoint, sizeof options->mountpoint);
+        if (options->remount) /* with a trailing slash, realpath would wait for the daemon */
+            strip_trailing_slashes(options->mountpoint);
+        return rc;
     }
     options->passed_fd = atoi(digits);
     if (options->passed_fd <= STDERR_FILENO)

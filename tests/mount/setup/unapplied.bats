@@ -36,7 +36,7 @@ load ../../lib/expect
     mount_kvfs "$T/data" "$T/mnt" -o umask=027
     daemon=$(kv -s "$T/data" info server | sed -n 's/^pid://p')
     kill -STOP "$daemon"
-    timeout -s KILL 30 kvfs "$T/mnt" -o remount,ro,umask=027 || status=$?
+    timeout -s KILL 30 kvfs "$T/mnt/" -o remount,ro,umask=027 || status=$?
     kill -CONT "$daemon"
     [ "$status" = 0 ]
     exits 1 'Read-only' touch "$T/mnt/file"
