@@ -36,12 +36,12 @@ static void update_reason(struct suspension *suspension, bool is_in_cluster)
                  suspension->polling_primary[0] ? suspension->polling_primary : "none");
 }
 
-static void save_file(struct disk *disk, uint64_t node)
+static void save_file(struct disk *disk, uint64_t node, bool overwrites)
 {
     struct disk_file *file = NULL;
     char id[sizeof node];
     put_u64(id, node);
-    if (disk_open(disk, SUSPENDED_FILE, DISK_WRITE | DISK_CREATE, &file) == 0)
+    if (disk_open(disk, SUSPENDED_FILE, DISK_WRITE | DISK_CREATE | (overwrites ? 0 : DISK_EXCLUSIVE), &file) == 0)
         (void)disk_write(file, 0, id, sizeof id);
     disk_close(file);
 }
@@ -73,7 +73,7 @@ static void suspend(struct suspension *suspension, bool is_joining)
     if (!is_joining)
         log_warning("%s", suspension->reason);
     if (suspension->engine->disk)
-        save_file(suspension->engine->disk, store->node_id);
+        save_file(suspension->engine->disk, store->node_id, false);
 }
 
 void suspension_start(struct suspension *suspension, bool has_shard, const struct empty_node_settings *settings)
@@ -81,6 +81,8 @@ void suspension_start(struct suspension *suspension, bool has_shard, const struc
     struct engine *engine = suspension->engine;
     uint64_t node = has_shard ? suspension->member->file.node : engine->loading.saved_node_id;
     bool was_suspended = engine->disk && load_file(engine->disk, node);
+    if (was_suspended && !has_shard && node != engine->store.node_id) /* the directory is a copy */
+        save_file(engine->disk, engine->store.node_id, true);
     if (was_suspended || (!has_shard && !engine->store.state.index))
         suspension->empty_since_ms = clock_now_ms();
     if (!suspension->empty_since_ms || engine->store.state.ownership.map)
