@@ -386,6 +386,6 @@ class ClientGroup:
         return [key for key in keys if len(key) >= 6] + ["nameless", (LINE % 1).decode()]
 
     def close(self):
-        for load in self.all:
+        for load in reversed(self.all):  # the rival must end before the lock's holder
             if load.process.pid:
                 load.process.kill()
