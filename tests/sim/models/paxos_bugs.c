@@ -14,7 +14,7 @@ WRAPPED(disk_sync_names);
 static enum paxos_bug injected;
 static bool skips_sync;
 static struct paxos_message last_read;
-static char last_read_bytes[64];
+static char last_read_bytes[REGISTER_VALUE_BYTES_MAX];
 
 void paxos_bugs_inject(enum paxos_bug bug)
 {
