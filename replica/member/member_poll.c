@@ -282,6 +282,15 @@ static void on_start(struct member *member)
     poll->due_ms = 0; /* if another member was elected, notify it immediately */
 }
 
+/* Returns the epoch that the primary must exceed after a rejection. An unreachable node may have been promoted, and
+ * below min-in-sync has committed nothing. Its restarts must not overtake this primary, but a new promotion must. */
+static uint64_t epoch_to_exceed(const struct member *member)
+{
+    uint64_t promised = member->poll.rejected_for;
+    bool is_promotion = promised > member->shard.epoch + ELECTION_RESTART_EPOCHS;
+    return promised + (is_promotion && member->options.min_in_sync > 1 ? ELECTION_PROMOTION_EPOCHS / 2 : 0);
+}
+
 /* No member has a newer configuration. So if a replica rejects this epoch, its promise did not lead to an election. */
 static void on_removal(struct member *member)
 {
@@ -290,8 +299,7 @@ static void on_removal(struct member *member)
         return;
     member->poll.cleared = member->shard.config.version + 1;
     if (member->poll.rejected_for && !awaits_promotion(member))
-        shard_handle_rejection(&member->shard, member->shard.epoch, member->poll.rejected_for, member->now_ms,
-                               &actions);
+        shard_handle_rejection(&member->shard, member->shard.epoch, epoch_to_exceed(member), member->now_ms, &actions);
     member->poll.rejected_for = 0;
     actions.propose |= member->shard.proposed.version != 0;
     member_run_actions(member, &actions);
