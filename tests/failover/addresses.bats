@@ -199,6 +199,7 @@ survives_failure_of_primary() {
     start_node b --replica-of a --priority 1 --announce 10.77.0.3
     start_sentinels 'a, b, c' 'a, b, c'
     wait_until is_monitored
+    wait_until on c ready
     on a set key value
     kill_one a
     is value on c get key
