@@ -196,6 +196,10 @@ void replication_search_start(struct replication *replication, bool is_member)
     peer_search_init(&replication->search, node, replication->member.process, seeds ? seeds : "", clock_now_ms());
     replication->scan_ms = clock_now_ms() + LOST_MS;
     replication->seed_check_ms = is_member && replication->search.seed_count ? clock_now_ms() : 0;
+    /* This node may have another member's former address, which the next slot map no longer lists. */
+    if (!is_member && address_in_slot_map(replication)[0])
+        peer_search_scan(&replication->search, replication->engine->store.state.ownership.map, false,
+                         &replication->scan_cursor, clock_now_ms());
 }
 
 void replication_search_tick(struct replication *replication)
