@@ -133,7 +133,7 @@ void redis_routing_decide(const struct redis_framing *framing, const struct redi
     }
     /* The target of ASK would report the keys that have not migrated yet as missing. */
     for (size_t i = 0; i < framing->count && ret_outcome->step == REDIS_STEP_ASK; i++)
-        if (results[i].error != KV_MOVED && results[i].error != -EACCES)
+        if (results[i].error != KV_MOVED && results[i].error != -EACCES && results[i].error != -EOPNOTSUPP)
             ret_outcome->step = REDIS_STEP_RETRY;
 }
 
