@@ -12,6 +12,15 @@ int kernel_notify_inode(struct kernel_conn *conn, uint64_t ino, int64_t offset, 
     return kernel_conn_send(conn, parts, 2);
 }
 
+int kernel_notify_store(struct kernel_conn *conn, uint64_t ino, uint64_t offset, struct bytes data)
+{
+    struct fuse_out_header header = {.error = FUSE_NOTIFY_STORE};
+    struct fuse_notify_store_out store = {.nodeid = ino, .offset = offset, .size = (uint32_t)data.len};
+    const struct iovec parts[] = {
+        {&header, sizeof header}, {&store, sizeof store}, {(void *)(uintptr_t)data.data, data.len}};
+    return kernel_conn_send(conn, parts, 3);
+}
+
 int kernel_notify_entry(struct kernel_conn *conn, uint64_t parent, const char *name, bool expire_only)
 {
     struct fuse_out_header header = {.error = FUSE_NOTIFY_INVAL_ENTRY};

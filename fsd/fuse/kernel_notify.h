@@ -7,6 +7,7 @@
 #define KV_FSD_FUSE_KERNEL_NOTIFY_H
 
 #include "fsd/fuse/kernel_conn.h"
+#include "kvcore/base/bytes.h"
 
 /* Invalidates an inode's attributes. Never blocks. */
 int kernel_notify_attrs(struct kernel_conn *conn, uint64_t ino);
@@ -14,6 +15,9 @@ int kernel_notify_attrs(struct kernel_conn *conn, uint64_t ino);
 /* Invalidates an inode's attributes, and its pages from `offset` unless that is negative. A length of 0 means the rest
  * of the file. Blocks on pages that are being read or written. */
 int kernel_notify_inode(struct kernel_conn *conn, uint64_t ino, int64_t offset, int64_t length);
+
+/* Writes data into an inode's pages, and raises its size to the end of the data. Blocks on pages that are being read. */
+int kernel_notify_store(struct kernel_conn *conn, uint64_t ino, uint64_t offset, struct bytes data);
 
 /* Drops a dentry, which unmounts whatever is mounted on it and makes getcwd(2) fail there. With `expire_only`
  * (kernel_features.can_expire_entries), the kernel only looks the name up again. Blocks on the directory's lock. */
