@@ -5,7 +5,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
+
+#define INITIAL_PID_NAMESPACE 0xeffffffcu /* its inode number, PROC_PID_INIT_INO in Linux */
 
 /* Omits a group if memory runs out. */
 static void parse_groups(struct buf *groups, const char *at)
@@ -44,6 +47,13 @@ bool proc_status_has_own_pids(void)
 {
     char pid[16] = "";
     return readlink("/proc/self", pid, sizeof pid - 1) > 0 && atoi(pid) == getpid();
+}
+
+bool proc_status_sees_all(void)
+{
+    struct stat namespace;
+    return stat("/proc/self/ns/pid", &namespace) == 0 && namespace.st_ino == INITIAL_PID_NAMESPACE &&
+           access("/proc/1/status", R_OK) == 0;
 }
 
 int proc_status_read(pid_t thread, struct proc_status *ret_status, struct buf *groups)

@@ -20,6 +20,9 @@ struct proc_status {
 /* Returns whether /proc belongs to this process's PID namespace. Otherwise a pid names an unrelated process there. */
 bool proc_status_has_own_pids(void);
 
+/* Returns whether /proc shows every process of the host. It does not in a container, or with the option hidepid. */
+bool proc_status_sees_all(void);
+
 /* Fills *ret_status. Unless `groups` is NULL, appends the supplementary groups to it as little-endian uint32 values.
  * Returns -errno on failure, for example if the process is hidden from kvfs. */
 int proc_status_read(pid_t thread, struct proc_status *ret_status, struct buf *groups);
