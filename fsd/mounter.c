@@ -3,6 +3,7 @@
 
 #include "fsd/fuse/kernel_init.h"
 #include "fsd/host/kernel.h"
+#include "fsd/host/proc_status.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -25,16 +26,25 @@ static void on_log(enum fuse_log_level level, const char *format, va_list args)
 
 const char *mounter_version(void) { return fuse_pkgversion(); }
 
-/* Returns the argument of libfuse's -o, which the caller frees, or NULL if memory runs out. A mount of Redis checks
- * permissions itself. Like mount(8), kvfs omits SELinux's options on a host without SELinux. */
+/* A mount of Redis checks permissions itself, unless that takes the groups of callers that it may not see in /proc. */
+bool mounter_uses_default_permissions(const struct options *options)
+{
+    const struct attr_view *view = &options->view;
+    bool group_matters = view->has_umask && (view->umask >> 3 & 07) != (view->umask & 07);
+    return !options->is_redis || (group_matters && !proc_status_sees_all());
+}
+
+/* Returns the argument of libfuse's -o, which the caller frees, or NULL if memory runs out. Like mount(8), kvfs omits
+ * SELinux's options on a host without SELinux. */
 static char *join_options(const struct options *options)
 {
     const char *contexts = options->selinux_options.len && kernel_has_selinux() ? options->selinux_options.data : "";
     char *joined, *source;
     if (asprintf(&source, "fsname=%s", options->is_redis ? options->redis.url.text : options->store.text) < 0)
         return NULL;
-    if (asprintf(&joined, "%snoatime,subtype=kvfs,max_read=%d%s%s", options->is_redis ? "" : "default_permissions,",
-                 KERNEL_IO_BYTES, options->mount_options.data ? options->mount_options.data : "", contexts) < 0)
+    if (asprintf(&joined, "%snoatime,subtype=kvfs,max_read=%d%s%s",
+                 mounter_uses_default_permissions(options) ? "default_permissions," : "", KERNEL_IO_BYTES,
+                 options->mount_options.data ? options->mount_options.data : "", contexts) < 0)
         joined = NULL;
     bool is_complete = joined && fuse_opt_add_opt_escaped(&joined, source) == 0;
     free(source);

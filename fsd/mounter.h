@@ -11,6 +11,9 @@ struct fuse_session;
 /* Returns the version of libfuse. */
 const char *mounter_version(void);
 
+/* Returns whether mounter_mount has the kernel check permissions. */
+bool mounter_uses_default_permissions(const struct options *options);
+
 /* Mounts on options->mountpoint. The caller owns the device in *ret_fd; the session has a second descriptor of it. On
  * failure, sets `errmsg` and returns -EIO. */
 int mounter_mount(const struct options *options, struct errmsg *errmsg, struct fuse_session **ret_session, int *ret_fd);

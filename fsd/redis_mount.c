@@ -6,6 +6,7 @@
 #include "fsd/redis_mount.h"
 
 #include "fsd/device.h"
+#include "fsd/mounter.h"
 #include "fsd/redis/ops.h"
 #include "kvcore/base/log.h"
 #include "kvcore/tls/tls.h"
@@ -37,7 +38,7 @@ struct redis_mount {
 static uint64_t on_init(void *fs)
 {
     (void)fs;
-    return FUSE_ATOMIC_O_TRUNC | FUSE_PARALLEL_DIROPS;
+    return FUSE_ATOMIC_O_TRUNC | FUSE_PARALLEL_DIROPS | FUSE_FLOCK_LOCKS | FUSE_POSIX_LOCKS;
 }
 
 static void on_ready(struct device *device)
@@ -64,7 +65,7 @@ static void on_drain(uv_timer_t *timer)
 {
     struct redis_mount *mount = timer->data;
     const struct mount_call *call = mount->fs.calls;
-    while (call && !call->store.file)
+    while (call && !call->store.file && !call->must_finish)
         call = call->next;
     if (!call || uv_now(timer->loop) >= mount->stop_ms)
         stop(mount);
@@ -150,6 +151,7 @@ static int start(struct redis_mount *mount, uv_loop_t *loop)
     fs->owner.uid = options->view.has_uid ? options->view.uid : geteuid();
     fs->owner.gid = options->view.has_gid ? options->view.gid : getegid();
     fs->timeout_ms = options->timeout_ms;
+    fs->is_checked_by_kernel = !options->passed_fd && mounter_uses_default_permissions(options);
     redis_fs_init(fs);
     uv_timer_init(loop, &mount->timer);
     mount->timer.data = mount->device.user = mount;

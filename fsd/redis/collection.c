@@ -116,7 +116,14 @@ static int add_page(struct mount_call *call, const struct redis_reply *reply)
 
 static void request_page(struct mount_call *call);
 
-/* A key that the server refuses to read still has a name, with size 0. */
+/* An archiver cuts a file at its size, and fails if the file is shorter. */
+static bool needs_exact_size(struct mount_call *call)
+{
+    return mount_call_program(call).kind == REDIS_PROGRAM_ARCHIVER;
+}
+
+/* A key that the server refuses to read still has a name. A stream without entries still has its consumer groups and
+ * last id, so it must not seem empty either. */
 static void on_sample(struct mount_call *call, const struct redis_reply *replies)
 {
     if (replies[0].error && replies[0].item.type != RESP_TYPE_ERROR) {
@@ -124,14 +131,17 @@ static void on_sample(struct mount_call *call, const struct redis_reply *replies
         return;
     }
     if (!replies[0].error && add_page(call, replies) == 0) {
-        if (!call->page.is_complete && call->page.count < PAGE_ELEMENTS_MAX && call->value->buf.len < PAGE_BYTES / 2) {
+        bool is_small = call->page.count < PAGE_ELEMENTS_MAX && call->value->buf.len < PAGE_BYTES / 2;
+        if (!call->page.is_complete && (is_small || needs_exact_size(call))) {
             request_page(call);
             return;
         }
         uint64_t total = replies[1].item.integer > 0 ? (uint64_t)replies[1].item.integer : 0;
         double scale = call->page.is_complete || !call->page.count ? 1 : (double)total / (double)call->page.count;
+        if (scale > 1 && mount_call_program(call).kind == REDIS_PROGRAM_HIDDEN)
+            scale *= 2; /* it may be an archiver, which had better fail than cut the file */
         double size = (double)call->value->buf.len * scale;
-        call->attr.size = size < (double)INT64_MAX ? (uint64_t)size : 0;
+        call->attr.size = size < 1 ? !needs_exact_size(call) : size < (double)INT64_MAX ? (uint64_t)size : INT64_MAX;
     }
     call->then(call);
 }

@@ -9,7 +9,6 @@
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
-#include "kvcore/text/quote.h"
 
 #include <fcntl.h>
 #include <stdlib.h>
@@ -49,6 +48,7 @@ void redis_file_free(struct redis_fs *fs, struct redis_file *file)
     redis_inodes_unref(&fs->inodes, file->inode, 1);
     contents_unref(file->value);
     hash_set_free(&file->listing.names);
+    buf_close(&file->lock_owners);
     free(file);
 }
 
@@ -93,25 +93,12 @@ void redis_file_note_write(struct redis_fs *fs, struct redis_file *file)
 
 /* --- storing --- */
 
-struct description {
-    char text[1024];
-};
-
-static struct description describe(struct redis_fs *fs, struct redis_inode *inode)
+static struct redis_description describe(struct redis_fs *fs, struct redis_inode *inode)
 {
-    struct description result = {"a file whose path is not a key"};
+    struct redis_description result = {"a file whose path is not a key"};
     struct redis_location at = {0};
-    FILE *out = redis_fs_locate(fs, inode, "", &at) == 0 ? fmemopen(result.text, sizeof result.text - 1, "w") : NULL;
-    if (out) {
-        if (at.is_field) {
-            fputs("field ", out);
-            quote_name(out, buf_bytes(&at.field));
-            fputs(" of ", out);
-        }
-        fputs("key ", out);
-        quote_name(out, buf_bytes(&at.key));
-        fclose(out);
-    }
+    if (redis_fs_locate(fs, inode, "", &at) == 0)
+        result = redis_location_describe(&at);
     redis_location_close(&at);
     return result;
 }
@@ -137,7 +124,7 @@ static int save(uv_loop_t *loop, struct bytes data, char path[PATH_MAX])
 static void save_and_log(struct redis_fs *fs, const struct redis_file *file, const char *reason)
 {
     char path[PATH_MAX];
-    struct description key = describe(fs, file->inode);
+    struct redis_description key = describe(fs, file->inode);
     size_t len = file->value->buf.len;
     int rc = save(fs->loop, buf_bytes(&file->value->buf), path);
     if (rc < 0)
@@ -182,24 +169,21 @@ static void finish_store(struct mount_call *call)
 void mount_call_note_store(struct mount_call *call)
 {
     redis_index_note_write(call->fs->index, mount_call_key(call));
+    call->inode->is_missing = false;
     for (struct redis_inode *inode = call->inode; inode->parent; inode = inode->parent)
         if (!bytes_equal(inode->name, bytes_of(RESP_VALUE_NAME))) /* by itself, that key would be a file */
             redis_inodes_set_local(&call->fs->inodes, inode->parent, false);
 }
 
-static void on_stored(struct mount_call *call, const struct redis_reply *reply)
+static void on_stored(struct mount_call *call)
 {
     struct redis_file *file = call->store.file;
-    if (reply->error) {
-        mount_call_fail(call, reply->error, reply->message);
-        return;
-    }
     mount_call_note_store(call);
     if (file->edits == call->store.edits) {
         struct redis_attr *attr = &call->inode->attr;
         attr->size = file->value->buf.len;
         attr->changed_ns = file->changed_ns;
-        attr->digest = call->at.is_field ? redis_field_digest(buf_bytes(&file->value->buf)) : 0;
+        attr->digest = mount_call_digest(call, buf_bytes(&file->value->buf));
         file->error = 0;
         redis_file_set_dirty(call->fs, file, false);
     }
@@ -212,10 +196,10 @@ static void send_value(struct mount_call *call)
     struct bytes key = mount_call_key(call), value = buf_bytes(&file->value->buf);
     call->store.edits = file->edits;
     if (call->at.is_field)
-        mount_call_send(call, COMMAND(file->is_new ? "HSETNX" : "HSET", key, mount_call_field(call), value), 0,
-                        on_stored);
+        mount_call_write(call, COMMAND(file->is_new ? "HSETNX" : "HSET", key, mount_call_field(call), value), 0,
+                         on_stored);
     else
-        mount_call_send(call, COMMAND("SET", key, value, bytes_of(file->is_new ? "NX" : "KEEPTTL")), 0, on_stored);
+        mount_call_write(call, COMMAND("SET", key, value, bytes_of(file->is_new ? "NX" : "KEEPTTL")), 0, on_stored);
 }
 
 static void on_type(struct mount_call *call, const struct redis_reply *reply)
@@ -223,7 +207,7 @@ static void on_type(struct mount_call *call, const struct redis_reply *reply)
     if (!mount_call_expect(call, reply, RESP_TYPE_SIMPLE))
         return;
     enum key_type type = key_type_parse(reply->item.text);
-    if (type == KEY_TYPE_STRING || type == KEY_TYPE_NONE)
+    if (type == (call->at.is_field ? KEY_TYPE_HASH : KEY_TYPE_STRING) || type == KEY_TYPE_NONE)
         send_value(call);
     else
         mount_call_fail(call, -ESTALE, "the key has changed its type since the file was opened");
@@ -236,10 +220,10 @@ static void on_store_locked(struct mount_call *call)
         finish_store(call);
     else if (file->write_error)
         mount_call_fail(call, file->write_error, NULL);
-    else if (call->at.is_field || file->is_new)
+    else if (file->is_new)
         send_value(call);
     else /* SET would replace a hash or a list without an error */
-        mount_call_send(call, COMMAND("TYPE", mount_call_key(call)), 0, on_type);
+        mount_call_send_with_ttl(call, &COMMAND("TYPE", mount_call_key(call)), 1, on_type);
 }
 
 /* `file` stays valid, because freeing a file that was ever modified takes the inode's lock. */
@@ -266,6 +250,7 @@ static void finish_release(struct mount_call *call)
 void redis_file_release(struct redis_fs *fs, struct redis_file *file)
 {
     file->is_released = true;
+    file->ino = 0;
     if (!file->edits) {
         redis_file_free(fs, file);
         return;

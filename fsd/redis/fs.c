@@ -4,6 +4,8 @@
 #include "fsd/host/signals.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/text/quote.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -11,10 +13,12 @@
 #include <unistd.h>
 
 enum { CHECK_INTERVAL_MS = 100, IO_BLOCK_BYTES = 128 << 10, DIR_BLOCK_BYTES = 4096 };
+#define VIM_PROBE_NAME "4913"
 
 void redis_fs_init(struct redis_fs *fs)
 {
     redis_inodes_init(&fs->inodes);
+    locks_init(&fs->locks);
     fs->budget.max_bytes = REDIS_FS_OPEN_BYTES_MAX;
     fs->statfs = (struct statvfs){.f_bsize = DIR_BLOCK_BYTES, .f_frsize = DIR_BLOCK_BYTES, .f_namemax = NAME_BYTES_MAX};
     uv_timer_init(fs->loop, &fs->timer);
@@ -30,7 +34,13 @@ void redis_fs_close(struct redis_fs *fs)
         fs->files = file->next_open;
         contents_unref(file->value);
         hash_set_free(&file->listing.names);
+        buf_close(&file->lock_owners);
     }
+    for (struct redis_alias *alias; (alias = LIST_FIRST(&fs->aliases)); free(alias))
+        LIST_REMOVE(alias, link);
+    locks_drop_all(&fs->locks, &fs->locker);
+    locks_close(&fs->locks);
+    redis_history_close(&fs->history);
     redis_inodes_close(&fs->inodes);
     uv_close((uv_handle_t *)&fs->timer, NULL);
 }
@@ -39,7 +49,14 @@ void redis_fs_close(struct redis_fs *fs)
 
 struct redis_inode *redis_fs_inode(struct redis_fs *fs, uint64_t ino)
 {
-    return ino == FUSE_ROOT_ID ? &fs->inodes.root : (struct redis_inode *)(uintptr_t)ino;
+    return ino == FUSE_ROOT_ID ? &fs->inodes.root : ((struct redis_alias *)(uintptr_t)ino)->inode;
+}
+
+void redis_fs_retain(struct redis_fs *fs, struct redis_inode *inode)
+{
+    struct redis_inode **slot = &fs->retained[fs->retained_count++ % REDIS_FS_RETAINED_INODES], *oldest = *slot;
+    *slot = redis_inode_ref(inode);
+    redis_inodes_unref(&fs->inodes, oldest, 1);
 }
 
 static mode_t mode_of(const struct redis_fs *fs, const struct redis_attr *attr)
@@ -48,28 +65,31 @@ static mode_t mode_of(const struct redis_fs *fs, const struct redis_attr *attr)
     mode_t mode = fs->owner.has_umask ? 0777 & ~fs->owner.umask : is_file ? 0644 : 0755;
     if (attr->kind == REDIS_KIND_KEY && attr->type != KEY_TYPE_STRING)
         mode &= ~(mode_t)0222;
-    /* The size of these is 0, and tar(1) archives an empty file that everyone may read without opening it. */
-    if (attr->kind == REDIS_KIND_KEY && (attr->type == KEY_TYPE_FORBIDDEN || attr->type == KEY_TYPE_OTHER))
-        mode &= S_IRUSR;
     return mode | (is_file ? S_IFREG : S_IFDIR);
 }
 
-/* A file shows two links, because vim then overwrites it in place instead of renaming it away, which keeps the key and
- * its expiry. A directory shows one, which tells find(1) that the number of subdirectories is unknown. */
+/* Each invented value is the one with which programs do no harm:
+ *
+ *   one link      cp -a removes a target that has more. For a directory it means that subdirectories are not counted.
+ *   read just now   the mount cannot see the application's reads, and cleanup tools delete unused files
+ *   a sticky bit  on the empty file with which vim tests whether a new file gets the old one's mode. vim then
+ *                 overwrites a key in place, instead of leaving it missing for a moment.
+ */
 struct stat redis_fs_stat(const struct redis_fs *fs, const struct redis_inode *inode, const struct redis_attr *attr)
 {
     bool is_file = redis_kind_is_file(attr->kind);
     struct timespec changed = attr_to_timespec(attr->changed_ns);
+    bool is_vim_probe = is_file && !attr->size && bytes_equal(inode->name, bytes_of(VIM_PROBE_NAME));
     return (struct stat){
         .st_ino = inode->is_unlinked ? (uintptr_t)inode : redis_inode_number(inode, bytes_of("")),
-        .st_mode = mode_of(fs, attr),
-        .st_nlink = inode->is_unlinked ? 0 : 1u + is_file,
+        .st_mode = mode_of(fs, attr) | (is_vim_probe ? S_ISVTX : 0),
+        .st_nlink = !inode->is_unlinked,
         .st_uid = fs->owner.uid,
         .st_gid = fs->owner.gid,
         .st_size = (off_t)attr->size,
         .st_blksize = is_file ? IO_BLOCK_BYTES : DIR_BLOCK_BYTES,
         .st_blocks = (blkcnt_t)((attr->size + 511) / 512),
-        .st_atim = changed,
+        .st_atim = attr_to_timespec(clock_real_ns(clock_system())),
         .st_mtim = changed,
         .st_ctim = changed,
     };
@@ -119,6 +139,23 @@ void redis_location_close(struct redis_location *at)
     buf_close(&at->field);
 }
 
+struct redis_description redis_location_describe(const struct redis_location *at)
+{
+    struct redis_description result = {"a key"};
+    FILE *out = fmemopen(result.text, sizeof result.text - 1, "w");
+    if (!out)
+        return result;
+    if (at->is_field) {
+        fputs("field ", out);
+        quote_name(out, buf_bytes(&at->field));
+        fputs(" of ", out);
+    }
+    fputs("key ", out);
+    quote_name(out, buf_bytes(&at->key));
+    fclose(out);
+    return result;
+}
+
 /* --- the start and end of a call --- */
 
 static bool is_in_group(struct kernel_request *req, gid_t group)
@@ -145,7 +182,26 @@ bool mount_call_may_access(const struct mount_call *call, const struct redis_ino
     if (uid == owner->uid)
         return (mode >> 6 & wanted) == wanted;
     bool group_may = (mode >> 3 & wanted) == wanted, others_may = (mode & wanted) == wanted;
-    return group_may != others_may && is_in_group(call->req, owner->gid) ? group_may : others_may;
+    if (group_may == others_may)
+        return others_may;
+    return call->fs->is_checked_by_kernel || (is_in_group(call->req, owner->gid) ? group_may : others_may);
+}
+
+struct redis_program mount_call_program(struct mount_call *call)
+{
+    if (!call->has_program)
+        call->program = redis_program_of(call->thread);
+    call->has_program = true;
+    return call->program;
+}
+
+bool mount_call_set_value(struct mount_call *call, struct bytes data)
+{
+    call->value = contents_new(&call->fs->budget);
+    int rc = call->value ? contents_append(&call->value, data) : -ENOMEM;
+    if (rc < 0)
+        mount_call_fail(call, rc, NULL);
+    return rc == 0;
 }
 
 static bool is_interrupted(const struct mount_call *call)
@@ -162,6 +218,13 @@ static void time_out(struct mount_call *call)
     bool is_uncertain = call->pending && redis_client_cancel(call->pending) && !call->is_idempotent;
     call->pending = NULL;
     mount_call_fail(call, is_uncertain ? KV_UNCERTAIN : -ETIMEDOUT, NULL);
+}
+
+static void abandon_request(struct mount_call *call)
+{
+    kernel_reply_error(call->req, error_to_errno(KV_UNCERTAIN));
+    call->req = NULL;
+    call->deadline_ms = 0;
 }
 
 static bool is_below_lock(const struct mount_call *call)
@@ -206,9 +269,14 @@ static void on_timer(uv_timer_t *timer)
     fs->is_resuming = true; /* a resumed call could end, and `next` with it */
     for (struct mount_call *call = fs->calls, *next; call; call = next) {
         next = call->next;
-        if (call->deadline_ms && now_ms >= call->deadline_ms)
+        bool is_late = call->deadline_ms && now_ms >= call->deadline_ms;
+        if (!is_late && (now_ms - call->started_ms < REDIS_FS_GRACE_MS || !is_interrupted(call)))
+            continue;
+        if (call->must_finish)
+            abandon_request(call);
+        else if (is_late)
             time_out(call);
-        else if (now_ms - call->started_ms >= REDIS_FS_GRACE_MS && is_interrupted(call))
+        else
             mount_call_fail(call, -EINTR, NULL);
     }
     fs->is_resuming = false;
@@ -242,8 +310,9 @@ struct mount_call *mount_call_begin(struct kernel_request *req, uint64_t ino, in
         return NULL;
     }
     call->req = req;
+    call->ino = ino;
     call->thread = req->caller.pid;
-    struct redis_walk *walk = &fs->walks[(unsigned)call->thread % REDIS_FS_WALKS];
+    struct redis_walk *walk = redis_fs_walk(fs, call->thread);
     if (walk->thread == call->thread) {
         call->walk = *walk;
         walk->inode = NULL;
@@ -317,6 +386,7 @@ void mount_call_end(struct mount_call *call)
         redis_inodes_unref(&fs->inodes, inodes[i], 1);
     redis_location_close(&call->at);
     redis_location_close(&call->to);
+    redis_location_close(&call->rename.temporary);
     buf_close(&call->move.from);
     buf_close(&call->move.to);
     contents_unref(call->value);

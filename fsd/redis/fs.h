@@ -15,8 +15,11 @@
 #include "fsd/cache/attr.h"
 #include "fsd/fuse/kernel_reply.h"
 #include "fsd/redis/contents.h"
+#include "fsd/redis/history.h"
 #include "fsd/redis/inodes.h"
+#include "fsd/redis/program.h"
 #include "fsd/redis/redis_index.h"
+#include "kvcore/locks/locks.h"
 
 #include <sys/statvfs.h>
 
@@ -25,6 +28,8 @@ enum {
     REDIS_FS_CALLS_MAX = 65536, /* further calls fail with EAGAIN */
     REDIS_FS_LOCAL_MAX = 65536, /* local inodes (inodes.h), beyond which mkdir fails with ENOSPC */
     REDIS_FS_WALKS = 1024,
+    REDIS_FS_RETAINED_INODES = 1024,
+    REDIS_FS_UNKNOWN_BYTES = 4096,   /* the size of a key that cannot be read; cleanup tools would delete it for 0 */
     REDIS_FS_SAVED_FILES_MAX = 1024, /* values that are saved after a failed store */
     REDIS_FS_SAVED_BYTES_MAX = 1 << 30,
 };
@@ -35,6 +40,14 @@ struct redis_walk {
     pid_t thread;
     const struct redis_inode *inode; /* only compared, because it may have been freed */
     uint64_t checked_ms;             /* when the walk last heard from the server */
+    uint64_t unopened_ino;           /* the alias from the last LOOKUP, until the thread opens it */
+};
+
+/* A node id of the kernel. See aliases.c. */
+struct redis_alias {
+    struct redis_inode *inode;
+    uint64_t lookups;
+    LIST_ENTRY(redis_alias) link;
 };
 
 /* An open file or directory. */
@@ -45,18 +58,25 @@ struct redis_file {
     struct redis_file **open_link; /* the pointer to this file in that list */
     struct contents *value;        /* NULL for a descriptor that only appends */
     int64_t changed_ns;
-    pid_t thread, process; /* that opened it; `process` is known only for a writer */
-    uint64_t edits;        /* counts modifications of `value` */
-    int error;             /* why the last store failed, or the listing is incomplete */
-    int write_error;       /* a write has failed, so `value` is incomplete and must not replace the key */
-    bool is_append;        /* O_APPEND */
-    bool sends_appends;    /* each write is sent at once */
-    bool is_dirty;         /* `value` has yet to be stored */
+    uint64_t ino;           /* its alias, or 0 after the last close */
+    int flags;              /* of open(2) */
+    pid_t thread, process;  /* that opened it; `process` is known only for a writer that is visible in /proc */
+    struct buf lock_owners; /* of the record locks that were requested through it, as uint64_t */
+    uint64_t edits;         /* counts modifications of `value` */
+    int error;              /* why the last store failed, or the listing is incomplete */
+    int write_error;        /* a write has failed, so `value` is incomplete and must not replace the key */
+    bool sends_appends;     /* each write is sent at once */
+    bool is_dirty;          /* `value` has yet to be stored */
     bool is_new;      /* the only modification is the creation, so storing must not overwrite another client's key */
     bool is_written;  /* there was a write or truncate since the last store */
     bool is_flushed;  /* a descriptor was closed since the last modification */
     bool is_released; /* the last descriptor was closed */
     bool is_closed_by_opener; /* `process` has closed its last descriptor */
+    struct {
+        uint64_t first_closer, writer; /* lock owners, which identify a process */
+        bool is_shared;                /* closed before the first write, or written by two processes */
+        bool is_inspected;             /* there was an fstat(2), or the open was exclusive */
+    } hidden;                          /* used if `process` is unknown (ops_file.c) */
     struct {
         uint64_t cursor;        /* of HSCAN */
         uint64_t fields, bytes; /* that HSCAN has returned, with their values */
@@ -70,9 +90,17 @@ struct redis_fs {
     struct redis_client *client; /* borrowed */
     struct redis_index *index;   /* borrowed */
     struct key_view view;
-    struct attr_view owner; /* uid and gid are always set */
-    uint64_t timeout_ms;    /* 0 for a hard mount */
+    struct attr_view owner;    /* uid and gid are always set */
+    uint64_t timeout_ms;       /* 0 for a hard mount */
+    bool is_checked_by_kernel; /* mounted with default_permissions */
     struct redis_inodes inodes;
+    LIST_HEAD(, redis_alias) aliases;
+    struct redis_history history;
+    struct redis_inode *retained[REDIS_FS_RETAINED_INODES];
+    uint64_t retained_count;
+    struct locks locks;
+    struct locker locker;
+    uint64_t hpttl_retry_ms; /* until then, the server is taken to have no expiry of fields */
     struct contents_budget budget;
     struct redis_file *files;
     struct mount_call *calls, *runnable;
@@ -100,8 +128,12 @@ struct redis_location {
 
 struct mount_call {
     struct redis_fs *fs;
-    struct kernel_request *req; /* NULL for a store after the last close */
+    struct kernel_request *req; /* NULL for a store after the last close, and see `must_finish` */
+    uint64_t ino;               /* the alias that the request names */
     pid_t thread;
+    struct redis_program program; /* see mount_call_program */
+    bool has_program;
+    bool must_finish;       /* after a signal or timeout, the request fails and the call continues without it */
     struct redis_walk walk; /* the thread's previous request; its inode is NULL if that was no LOOKUP */
     struct mount_call *next, *previous;
     uint64_t started_ms, deadline_ms; /* on uv_now; 0 means no deadline */
@@ -117,6 +149,7 @@ struct mount_call {
     struct redis_inode *awaited, *locked[2];
     struct mount_call *next_waiter;
     redis_step *on_locked;
+    struct lock_wait lock_wait;
 
     /* Arguments and intermediate results. The call has a reference to each inode. */
     struct redis_inode *inode, *parent, *target, *target_parent;
@@ -129,6 +162,8 @@ struct mount_call {
     struct kernel_file info;
     uint64_t size, offset, number;
     int64_t ttl_ms;
+    int64_t result;                /* of mount_call_write */
+    struct redis_expiry inherited; /* of the file that a new file or a rename replaces */
     unsigned flags;
     redis_step *then; /* the step after a chain that several operations share */
     bool is_missing;  /* a read has found no key or field */
@@ -145,6 +180,19 @@ struct mount_call {
         redis_step *then;
     } store;
     struct {
+        int64_t ttl_ms;      /* the reply to PTTL, or for a field to HPTTL */
+        size_t index, count; /* of the commands */
+        bool has_hpttl;
+        redis_reply_step *on_reply;
+        redis_step *then;
+    } expiry;
+    struct {
+        struct redis_location temporary;
+        int error;                                                                   /* that the rollback will report */
+        void (*on_failure)(struct mount_call *call, int error, const char *message); /* after the rollback */
+        redis_step *then;
+    } rename;
+    struct {
         struct buf from, to; /* the paths of the directory */
         size_t next;         /* an offset in `value`, which lists the names below it */
     } move;
@@ -154,19 +202,32 @@ struct mount_call {
     } usage;
 };
 
-/* Set the members up to `timeout_ms` first. */
+/* Set the members up to `is_checked_by_kernel` first. */
 void redis_fs_init(struct redis_fs *fs);
 /* Fails all calls. Call it before the index and the client are freed, and run the loop afterwards. */
 void redis_fs_close(struct redis_fs *fs);
 
 static inline struct redis_fs *redis_fs_of(struct kernel_request *req) { return req->conn->fs; }
 struct redis_inode *redis_fs_inode(struct redis_fs *fs, uint64_t ino);
+static inline struct redis_walk *redis_fs_walk(struct redis_fs *fs, pid_t thread)
+{
+    return &fs->walks[(unsigned)thread % REDIS_FS_WALKS];
+}
+/* Keeps the inode until REDIS_FS_RETAINED_INODES others were retained, because the kernel may forget it between the
+ * system calls of one program. */
+void redis_fs_retain(struct redis_fs *fs, struct redis_inode *inode);
 struct stat redis_fs_stat(const struct redis_fs *fs, const struct redis_inode *inode, const struct redis_attr *attr);
 
 /* Finds the key and field of a name in `inode`, or of `inode` itself if `name` is empty. Returns -ENAMETOOLONG or
  * -ENOMEM on failure, or -EINVAL if the rename of a directory has given a file or hash a path that is not a key. */
 int redis_fs_locate(const struct redis_fs *fs, struct redis_inode *inode, const char *name, struct redis_location *at);
 void redis_location_close(struct redis_location *at);
+
+/* The key and field, for a message. */
+struct redis_description {
+    char text[1024];
+};
+struct redis_description redis_location_describe(const struct redis_location *at);
 
 /* Starts a call with call->inode set to `ino`, if the caller has the permissions in `access` (R_OK, W_OK, X_OK) for it.
  * Otherwise replies with an error and returns NULL. */
@@ -176,6 +237,9 @@ struct mount_call *mount_call_begin_name(struct kernel_request *req, uint64_t pa
 /* Starts a call without a FUSE request. Returns NULL if out of memory. */
 struct mount_call *mount_call_new(struct redis_fs *fs, struct redis_inode *inode);
 bool mount_call_may_access(const struct mount_call *call, const struct redis_inode *inode, int access);
+struct redis_program mount_call_program(struct mount_call *call);
+/* Sets call->value to a copy of the data. Returns false if the call has failed. */
+bool mount_call_set_value(struct mount_call *call, struct bytes data);
 
 /* Ends a call whose reply has been sent. */
 void mount_call_end(struct mount_call *call);

@@ -7,8 +7,11 @@
 #ifndef KV_FSD_REDIS_INODES_H
 #define KV_FSD_REDIS_INODES_H
 
+#include "fsd/redis/expiry.h"
 #include "fsd/redis/name_info.h"
 #include "kvcore/base/buf.h"
+
+#include <sys/types.h>
 
 enum redis_kind {
     REDIS_KIND_NONE,
@@ -25,19 +28,25 @@ struct redis_attr {
     enum key_type type;
     uint64_t size;
     int64_t changed_ns;
-    uint64_t digest; /* of a field's value, or 0 if unknown; see ops_lookup.c */
+    uint64_t digest; /* of the value, or 0 if unknown; see ops_lookup.c */
 };
 
 struct mount_call;
+struct redis_alias;
 struct redis_file;
 
 struct redis_inode {
     struct redis_inode *parent; /* NULL for the root */
     struct bytes name;          /* owned */
     struct redis_attr attr;     /* as last seen */
-    uint64_t refs;              /* the kernel's lookup count, plus calls, open files and children */
+    uint64_t refs;              /* aliases, calls, open files and children */
     size_t local_count;         /* local inodes in this subtree, including this one */
+    struct redis_expiry expiry; /* of the key, or of a field itself */
+    struct redis_alias *alias;  /* for the next lookup, or NULL (aliases.c) */
+    uint64_t contended_until_ms;
+    pid_t last_opener; /* a thread */
     bool is_local;
+    bool is_missing;  /* the last lookup has found no key or field */
     bool is_attached; /* the name still leads to this inode */
     bool is_unlinked; /* this mount has removed or replaced the file, so writes to it are discarded */
     struct redis_inode *children, *next, *previous; /* attached children, and siblings */
@@ -96,6 +105,11 @@ struct redis_inode *redis_inode_hash(struct redis_inode *inode);
 static inline bool redis_kind_is_file(enum redis_kind kind)
 {
     return kind == REDIS_KIND_KEY || kind == REDIS_KIND_FIELD;
+}
+
+static inline bool redis_attr_is_string(const struct redis_attr *attr)
+{
+    return attr->kind == REDIS_KIND_FIELD || (attr->kind == REDIS_KIND_KEY && attr->type == KEY_TYPE_STRING);
 }
 
 #endif

@@ -1,4 +1,4 @@
-/* The table of FUSE operations. It has no locks, so the kernel manages them, for this host only. */
+/* The table of FUSE operations. */
 #include "fsd/redis/ops.h"
 
 static void reject_mknod(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode, dev_t device)
@@ -33,6 +33,9 @@ const struct kernel_ops redis_ops = {
     .flush = redis_op_flush,
     .fsync = redis_op_fsync,
     .release = redis_op_release,
+    .flock = redis_op_flock,
+    .setlk = redis_op_setlk,
+    .getlk = redis_op_getlk,
     .opendir = redis_op_opendir,
     .readdir = redis_op_readdir,
     .releasedir = redis_op_release,

@@ -17,6 +17,55 @@ static inline struct redis_file *redis_file_of(const struct kernel_file *info)
     return (struct redis_file *)(uintptr_t)info->fh;
 }
 
+static inline bool redis_flags_write(int open_flags) { return (open_flags & (O_ACCMODE | O_TRUNC)) != O_RDONLY; }
+
+/* aliases.c */
+/* Returns the node id for a reply with call->inode and this size, and counts one lookup. Returns 0 if out of memory. */
+uint64_t mount_call_get_alias(struct mount_call *call, uint64_t size);
+void redis_alias_forget(struct redis_fs *fs, uint64_t ino, uint64_t count);
+/* Returns a descriptor of this alias that has a value, preferably one that the thread has opened, or NULL. */
+struct redis_file *redis_alias_file(const struct redis_inode *inode, uint64_t ino, pid_t thread);
+/* Returns whether a descriptor with these flags and call->value may use call->ino. Otherwise ends the call. */
+bool mount_call_check_alias(struct mount_call *call, int flags);
+/* Gives the kernel the size of call->value, before a descriptor gets that value. */
+void mount_call_set_kernel_size(struct mount_call *call);
+
+/* expiry_commands.c */
+/* Sends up to two idempotent commands, and reads the expiries of call->at with them. Updates the inodes that exist, and
+ * sets call->expiry.ttl_ms. Returns false if the call has ended. */
+bool mount_call_send_with_ttl(struct mount_call *call, const struct redis_args *commands, size_t count,
+                              redis_reply_step *next);
+/* Sends a command that writes the key of call->inode, or the field that is its second argument, and keeps the inode's
+ * expiries. Sets call->result to an integer reply, 1 for OK, or 0 for a null. */
+void mount_call_write(struct mount_call *call, struct redis_args command, unsigned flags, redis_step *then);
+
+/* key_rename.c */
+/* Renames call->at to call->to, with the RENAME_NOREPLACE of call->flags. If neither has an expiry, and call->to is
+ * missing, the result gets call->inherited. */
+void mount_call_rename_key(struct mount_call *call, redis_step *then);
+
+/* guard.c */
+/* Record an event of call->inode at call->at. For a rename, call->name and call->to are the new name. */
+void mount_call_note_open(struct mount_call *call);
+void mount_call_note_removal(struct mount_call *call);
+/* For call->on_failure. After a rejected open or rename, the process may not remove the name instead. */
+void mount_call_fail_write(struct mount_call *call, int error, const char *message);
+/* Sends a command that changes nothing, but fails like a write to call->at if the server is full or an ACL forbids it. */
+void mount_call_probe(struct mount_call *call, redis_step *then);
+/* Continues only if call->inode may be unlinked. */
+void mount_call_check_removal(struct mount_call *call, redis_step *then);
+/* Continues only if a string may be created at call->at, or for a rename at call->to. Sets call->inherited. */
+void mount_call_check_creation(struct mount_call *call, redis_step *then);
+
+/* ops_lock.c */
+void redis_op_flock(struct kernel_request *req, uint64_t ino, struct kernel_file *info, int operation);
+void redis_op_setlk(struct kernel_request *req, uint64_t ino, struct kernel_file *info, struct flock *lock, int waits);
+void redis_op_getlk(struct kernel_request *req, uint64_t ino, struct kernel_file *info, struct flock *lock);
+/* Releases the record locks that a process has on the file, when it closes a descriptor. */
+void redis_file_unlock_owner(struct redis_fs *fs, const struct redis_file *closed, uint64_t owner);
+/* Releases the locks of an open file description, after its last close. */
+void redis_file_unlock(struct redis_fs *fs, struct redis_file *file);
+
 /* ops_lookup.c */
 void redis_op_lookup(struct kernel_request *req, uint64_t parent, const char *name);
 void redis_op_forget(struct kernel_request *req, uint64_t ino, uint64_t count);
@@ -29,8 +78,8 @@ bool mount_call_get_inode(struct mount_call *call, enum redis_kind kind);
 bool mount_call_send_entry(struct mount_call *call, const struct kernel_file *info);
 /* Replies with the attributes of call->inode as call->file sees them, if that is set. */
 void mount_call_reply_attr(struct mount_call *call);
-/* Returns the digest for struct redis_attr. */
-uint64_t redis_field_digest(struct bytes value);
+/* Returns the digest for struct redis_attr of a value at call->at. */
+uint64_t mount_call_digest(const struct mount_call *call, struct bytes value);
 /* Returns whether the name is a piece of a longer name, and must therefore be a directory (keymap.h). */
 bool redis_name_is_continued(const char *name);
 

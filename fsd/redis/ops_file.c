@@ -14,8 +14,7 @@
  */
 #include "fsd/redis/ops.h"
 
-#include "fsd/host/proc_fds.h"
-#include "fsd/host/proc_status.h"
+#include "fsd/host/proc_fd.h"
 #include "kvcore/os/clock.h"
 
 #include <fcntl.h>
@@ -23,24 +22,9 @@
 
 enum { FMODE_EXEC = 0x20 }; /* in the flags of an open by execve(2) */
 
-static bool is_writer(const struct mount_call *call) { return (call->info.flags & (O_ACCMODE | O_TRUNC)) != O_RDONLY; }
-
-static pid_t process_of(pid_t thread)
-{
-    struct proc_status status;
-    return proc_status_read(thread, &status, NULL) == 0 ? status.process : thread;
-}
+static bool is_writer(const struct mount_call *call) { return redis_flags_write(call->info.flags); }
 
 /* --- reading a value into call->value --- */
-
-static bool set_value(struct mount_call *call, struct bytes data)
-{
-    call->value = contents_new(&call->fs->budget);
-    int rc = call->value ? contents_append(&call->value, data) : -ENOMEM;
-    if (rc < 0)
-        mount_call_fail(call, rc, NULL);
-    return rc == 0;
-}
 
 /* If the key has changed its type since the lookup, the error is ESTALE, and the kernel looks it up again. */
 static void on_value(struct mount_call *call, const struct redis_reply *reply)
@@ -49,9 +33,9 @@ static void on_value(struct mount_call *call, const struct redis_reply *reply)
     call->is_missing = !reply->error && reply->item.type == RESP_TYPE_NULL;
     if (!call->is_missing && !mount_call_expect(call, reply, RESP_TYPE_BULK))
         return;
-    if (!set_value(call, reply->item.text))
+    if (!mount_call_set_value(call, reply->item.text))
         return;
-    attr->digest = call->at.is_field ? redis_field_digest(reply->item.text) : 0;
+    attr->digest = mount_call_digest(call, reply->item.text);
     call->then(call);
 }
 
@@ -78,6 +62,11 @@ static void reply_open(struct mount_call *call)
         mount_call_reply(call, -ENOENT);
         return;
     }
+    if (!call->parent) {
+        if (!mount_call_check_alias(call, call->info.flags))
+            return;
+        mount_call_set_kernel_size(call);
+    }
     struct redis_file *file = call->file = redis_file_new(fs, call->inode);
     if (!file) {
         mount_call_reply(call, -ENOMEM);
@@ -86,8 +75,9 @@ static void reply_open(struct mount_call *call)
     file->value = call->value;
     call->value = NULL;
     file->thread = call->thread;
-    file->process = is_writer(call) ? process_of(call->thread) : 0;
-    file->is_append = call->info.flags & O_APPEND;
+    file->process = is_writer(call) ? mount_call_program(call).process : 0;
+    file->flags = call->info.flags;
+    file->hidden.is_inspected = call->info.flags & O_EXCL;
     file->sends_appends = sends_appends(call);
     bool truncates = call->info.flags & O_TRUNC && !(call->info.flags & O_EXCL && call->parent);
     if (truncates || call->is_missing) {
@@ -95,9 +85,11 @@ static void reply_open(struct mount_call *call)
         file->is_new = !truncates;
     }
     call->info.fh = (uintptr_t)file;
-    call->info.direct_io = 1; /* the page cache is shared, and would mix the values of several descriptors */
-    call->info.noflush = !is_writer(call);
-    if (call->parent ? !mount_call_send_entry(call, &call->info) : kernel_reply_open(call->req, &call->info) != 0)
+    call->info.direct_io = 1;
+    mount_call_note_open(call);
+    if (call->parent ? mount_call_send_entry(call, &call->info) : kernel_reply_open(call->req, &call->info) == 0)
+        file->ino = call->ino;
+    else
         redis_file_free(fs, file);
     mount_call_end(call);
 }
@@ -125,7 +117,7 @@ static void read_for_open(struct mount_call *call)
     bool only_appends = sends_appends(call) && (call->info.flags & O_ACCMODE) == O_WRONLY;
     if (call->info.flags & O_TRUNC || (only_appends && call->parent)) {
         call->is_missing = only_appends;
-        if (set_value(call, bytes_of("")))
+        if (mount_call_set_value(call, bytes_of("")))
             reply_open(call);
     } else if (only_appends) {
         reply_open(call);
@@ -136,30 +128,11 @@ static void read_for_open(struct mount_call *call)
         const struct redis_file *other = call->inode->files;
         if (other && other->value)
             call->value = contents_ref(other->value);
-        if (call->value || set_value(call, bytes_of("")))
+        if (call->value || mount_call_set_value(call, bytes_of("")))
             reply_open(call);
     } else {
         read_value(call, on_open_read);
     }
-}
-
-static void on_probe(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (reply->error && !redis_reply_is_error(reply, "ERR wrong number of arguments"))
-        mount_call_fail(call, reply->error, reply->message);
-    else
-        read_for_open(call);
-}
-
-/* A shell ignores errors of close(2), so an open for writing sends a command that changes nothing, but is rejected like
- * a write if the server is full or an ACL forbids it. For a hash that is HSET with a field but no value. */
-static void probe(struct mount_call *call)
-{
-    struct bytes key = mount_call_key(call), field = mount_call_field(call), empty = bytes_of("");
-    if (call->at.is_field)
-        mount_call_send(call, COMMAND("HSET", key, field, empty, field), 0, on_probe);
-    else
-        mount_call_send(call, COMMAND("SETRANGE", key, bytes_of("0"), empty), 0, on_probe);
 }
 
 static int access_of(int flags)
@@ -170,46 +143,54 @@ static int access_of(int flags)
 
 void redis_op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
-    struct mount_call *call = mount_call_begin(req, ino, access_of(info->flags));
+    struct mount_call *call = mount_call_begin(req, ino, 0);
     if (!call)
         return;
     call->info = *info;
     call->attr = call->inode->attr;
     int rc = redis_fs_locate(call->fs, call->inode, "", &call->at);
     bool is_collection = redis_type_is_collection(call->attr.type);
+    call->on_failure = is_writer(call) ? mount_call_fail_write : NULL;
     if (rc < 0)
         mount_call_reply(call, rc);
+    else if (!mount_call_may_access(call, call->inode, access_of(info->flags)) || (is_collection && is_writer(call)))
+        mount_call_fail(call, -EACCES, NULL);
     else if (call->attr.type == KEY_TYPE_OTHER)
-        mount_call_reply(call, -EOPNOTSUPP);
-    else if (is_collection && is_writer(call))
-        mount_call_reply(call, -EACCES);
+        mount_call_fail(call, -EOPNOTSUPP, is_writer(call) ? "a key of a module's type cannot be written" : NULL);
     else if (is_collection)
         mount_call_read_collection(call, false, reply_open);
-    else if (is_writer(call))
-        probe(call);
+    else if (is_writer(call)) /* a shell ignores errors of close(2) */
+        mount_call_probe(call, read_for_open);
     else
         read_for_open(call);
 }
 
-static void on_created(struct mount_call *call, const struct redis_reply *reply)
+static void on_created(struct mount_call *call)
 {
-    if (reply->error) {
-        mount_call_fail(call, reply->error, reply->message);
-    } else if (reply->item.type != RESP_TYPE_SIMPLE && reply->item.integer == 0) {
+    if (call->result == 0) {
         mount_call_reply(call, -EEXIST);
-    } else if (set_value(call, bytes_of(""))) {
+    } else if (mount_call_set_value(call, bytes_of(""))) {
         mount_call_note_store(call);
         reply_open(call);
     }
 }
 
-static void create_exclusively(struct mount_call *call)
+static void create_file(struct mount_call *call)
 {
     struct bytes key = mount_call_key(call), empty = bytes_of("");
-    if (call->at.is_field)
-        mount_call_send(call, COMMAND("HSETNX", key, mount_call_field(call), empty), REDIS_SEND_ONCE, on_created);
+    enum redis_kind kind = call->at.is_field ? REDIS_KIND_FIELD : REDIS_KIND_KEY;
+    if (!mount_call_get_inode(call, kind))
+        return;
+    call->inode->attr = (struct redis_attr){.kind = kind,
+                                            .type = call->at.is_field ? KEY_TYPE_HASH : KEY_TYPE_STRING,
+                                            .changed_ns = clock_real_ns(clock_system())};
+    call->inode->expiry = call->inherited;
+    if (!(call->info.flags & O_EXCL))
+        mount_call_probe(call, read_for_open);
+    else if (call->at.is_field)
+        mount_call_write(call, COMMAND("HSETNX", key, mount_call_field(call), empty), REDIS_SEND_ONCE, on_created);
     else
-        mount_call_send(call, COMMAND("SET", key, empty, bytes_of("NX")), REDIS_SEND_ONCE, on_created);
+        mount_call_write(call, COMMAND("SET", key, empty, bytes_of("NX")), REDIS_SEND_ONCE, on_created);
 }
 
 void redis_op_create(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode,
@@ -221,20 +202,11 @@ void redis_op_create(struct kernel_request *req, uint64_t parent, const char *na
         return;
     call->info = *info;
     int rc = redis_check_name(call->fs, &call->at, name, false);
-    if (rc < 0) {
+    call->on_failure = mount_call_fail_write;
+    if (rc < 0)
         mount_call_reply(call, rc);
-        return;
-    }
-    enum redis_kind kind = call->at.is_field ? REDIS_KIND_FIELD : REDIS_KIND_KEY;
-    if (!mount_call_get_inode(call, kind))
-        return;
-    call->inode->attr = (struct redis_attr){.kind = kind,
-                                            .type = call->at.is_field ? KEY_TYPE_HASH : KEY_TYPE_STRING,
-                                            .changed_ns = clock_real_ns(clock_system())};
-    if (info->flags & O_EXCL)
-        create_exclusively(call);
     else
-        probe(call);
+        mount_call_check_creation(call, create_file);
 }
 
 /* --- READ and WRITE --- */
@@ -252,7 +224,7 @@ static ssize_t write_to_value(struct redis_fs *fs, struct redis_file *file, uint
 {
     if (!file->value && !(file->value = contents_new(&fs->budget)))
         return -ENOMEM;
-    int rc = file->is_append ? contents_append(&file->value, data) : contents_write(&file->value, offset, data);
+    int rc = file->flags & O_APPEND ? contents_append(&file->value, data) : contents_write(&file->value, offset, data);
     if (rc < 0) {
         file->write_error = rc;
         return rc;
@@ -285,12 +257,10 @@ static void finish_append(struct mount_call *call)
     mount_call_end(call);
 }
 
-static void on_appended(struct mount_call *call, const struct redis_reply *reply)
+static void on_appended(struct mount_call *call)
 {
-    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
-        return;
     mount_call_note_store(call);
-    call->inode->attr.size = call->at.is_field ? call->size : (uint64_t)reply->item.integer;
+    call->inode->attr.size = call->at.is_field ? call->size : (uint64_t)call->result;
     finish_append(call);
 }
 
@@ -306,8 +276,8 @@ static void append_to_field(struct mount_call *call, const struct redis_reply *r
              buf_append(&value, call->value->buf.data, call->value->buf.len) < 0)
         mount_call_reply(call, -ENOMEM);
     else
-        mount_call_send(call, COMMAND("HSET", mount_call_key(call), mount_call_field(call), buf_bytes(&value)),
-                        REDIS_SEND_ONCE, on_appended);
+        mount_call_write(call, COMMAND("HSET", mount_call_key(call), mount_call_field(call), buf_bytes(&value)),
+                         REDIS_SEND_ONCE, on_appended);
     buf_close(&value);
 }
 
@@ -324,9 +294,9 @@ static void append(struct mount_call *call)
         reply_write(call->req, result);
         mount_call_end(call);
     } else if (call->at.is_field) {
-        mount_call_send(call, COMMAND("HGET", key, mount_call_field(call)), 0, append_to_field);
+        mount_call_send_with_ttl(call, &COMMAND("HGET", key, mount_call_field(call)), 1, append_to_field);
     } else {
-        mount_call_send(call, COMMAND("APPEND", key, data), REDIS_SEND_ONCE, on_appended);
+        mount_call_write(call, COMMAND("APPEND", key, data), REDIS_SEND_ONCE, on_appended);
     }
 }
 
@@ -334,12 +304,14 @@ void redis_op_write(struct kernel_request *req, uint64_t ino, const char *data, 
                     struct kernel_file *info)
 {
     struct redis_file *file = redis_file_of(info);
+    file->hidden.is_shared |= file->hidden.writer && file->hidden.writer != info->lock_owner;
+    file->hidden.writer = info->lock_owner;
     if (!file->sends_appends) {
         reply_write(req, write_to_value(redis_fs_of(req), file, (uint64_t)offset, bytes_make(data, size)));
         return;
     }
     struct mount_call *call = mount_call_begin(req, ino, 0);
-    if (!call || !set_value(call, bytes_make(data, size)))
+    if (!call || !mount_call_set_value(call, bytes_make(data, size)))
         return;
     call->file = file;
     call->info = *info;
@@ -360,19 +332,40 @@ static void store(struct kernel_request *req, uint64_t ino, struct redis_file *f
 static bool has_duplicate(const struct redis_file *file, pid_t thread)
 {
     for (const struct redis_file *other = file->inode->files; other; other = other->next)
-        if (other != file && other->process && !other->is_released)
+        if (other != file && redis_flags_write(other->flags) && !other->is_released)
             return false;
-    return proc_fds_has_writer(thread, redis_inode_number(file->inode, bytes_of("")));
+    return proc_fd_count_writers((uint32_t)thread, redis_inode_number(file->inode, bytes_of(""))) > 0;
+}
+
+static bool is_last_close(struct redis_file *file, pid_t thread)
+{
+    bool is_last =
+        (thread == file->thread || redis_program_of(thread).process == file->process) && !has_duplicate(file, thread);
+    file->is_closed_by_opener |= is_last;
+    return is_last;
+}
+
+/* The descriptors of a hidden process cannot be inspected, so a close counts as its last only if nothing suggests a
+ * shell. A shell closes the descriptor that it has redirected or lets other processes write. After `exec 3>file` it may
+ * do neither, but unlike stdio, Python and cp(1) it never calls fstat(2). */
+static bool is_last_hidden_close(struct redis_file *file, uint64_t closer)
+{
+    if (!file->hidden.first_closer)
+        file->hidden.first_closer = closer;
+    file->is_closed_by_opener = closer == file->hidden.first_closer;
+    file->hidden.is_shared |= !file->is_written && !file->hidden.writer;
+    return !file->hidden.is_shared && file->hidden.is_inspected &&
+           (!file->hidden.writer || file->hidden.writer == closer);
 }
 
 void redis_op_flush(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
     struct redis_file *file = redis_file_of(info);
-    pid_t thread = req->caller.pid;
     bool is_openers_last =
-        file->value && (thread == file->thread || process_of(thread) == file->process) && !has_duplicate(file, thread);
+        file->value && redis_flags_write(file->flags) &&
+        (file->process ? is_last_close(file, req->caller.pid) : is_last_hidden_close(file, info->lock_owner));
     file->is_flushed = true;
-    file->is_closed_by_opener |= is_openers_last;
+    redis_file_unlock_owner(redis_fs_of(req), file, info->lock_owner);
     if (is_openers_last && file->is_written)
         store(req, ino, file);
     else
@@ -402,18 +395,15 @@ void redis_op_fsync(struct kernel_request *req, uint64_t ino, int is_data_only, 
 void redis_op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
     (void)ino;
+    redis_file_unlock(redis_fs_of(req), redis_file_of(info));
     redis_file_release(redis_fs_of(req), redis_file_of(info));
     kernel_reply_error(req, 0);
 }
 
 /* --- SETATTR --- */
 
-static void on_truncated(struct mount_call *call, const struct redis_reply *reply)
+static void on_truncated(struct mount_call *call)
 {
-    if (reply->error) {
-        mount_call_fail(call, reply->error, reply->message);
-        return;
-    }
     mount_call_note_store(call);
     call->inode->attr.size = call->size;
     if (call->file && call->file->value) {
@@ -430,9 +420,9 @@ static void store_truncated(struct mount_call *call)
     if (rc < 0)
         mount_call_reply(call, rc);
     else if (call->at.is_field)
-        mount_call_send(call, COMMAND("HSET", key, mount_call_field(call), value), 0, on_truncated);
+        mount_call_write(call, COMMAND("HSET", key, mount_call_field(call), value), 0, on_truncated);
     else
-        mount_call_send(call, COMMAND("SET", key, value, bytes_of("KEEPTTL")), 0, on_truncated);
+        mount_call_write(call, COMMAND("SET", key, value, bytes_of("KEEPTTL")), 0, on_truncated);
 }
 
 static int truncate_value(struct mount_call *call, struct redis_file *file)
@@ -494,7 +484,8 @@ void redis_op_setattr(struct kernel_request *req, uint64_t ino, struct stat *sta
     if (sets_size) {
         call->file = info ? redis_file_of(info) : NULL;
         call->size = (uint64_t)stat->st_size;
-        truncate_file(call);
+        if (info || mount_call_check_alias(call, O_WRONLY))
+            truncate_file(call);
     } else if (to_set & FATTR_MTIME && draft && draft->is_new) {
         mount_call_lock(call, call->inode, store_new_file);
     } else {

@@ -4,7 +4,7 @@
  *
  *   cat a/b/c/f     LOOKUP a    1  the index's barrier, after which the index has every earlier change
  *                   LOOKUP b, c    from the index
- *                   LOOKUP f    2  the barrier, TYPE and STRLEN together
+ *                   LOOKUP f    2  the barrier, TYPE, STRLEN and PTTL together
  *                   OPEN        3  GET
  *                   GETATTR        from the open file
  *
@@ -13,17 +13,29 @@
  */
 #include "fsd/redis/ops.h"
 
+#include "kvcore/os/clock.h"
+
 #include <unistd.h>
 
 enum {
     /* A system call can end after a LOOKUP, so the next one may seem to continue its walk. This limits the effect. */
     WALK_MS = 250,
     DIGEST_BYTES_MAX = 1 << 20,
+    UNTRACKED_MTIME_NS = 1000 * 1000 * 1000,
 };
 
 bool redis_name_is_continued(const char *name) { return strlen(name) == NAME_BYTES_MAX && strncmp(name, "%+", 2) == 0; }
 
-uint64_t redis_field_digest(struct bytes value) { return value.len <= DIGEST_BYTES_MAX ? redis_digest(0, value) : 0; }
+/* Redis reports changes of a hash, not of a field, and without tracking it reports none. Such a file counts as changed,
+ * so that no backup skips it. But editors warn if the mtime of their file changes, so a file that was opened keeps its
+ * mtime while its value stays the same. */
+uint64_t mount_call_digest(const struct mount_call *call, struct bytes value)
+{
+    bool is_reported = !call->at.is_field && redis_index_is_tracking(call->fs->index);
+    return !is_reported && value.len <= DIGEST_BYTES_MAX ? redis_digest(0, value) : 0;
+}
+
+static bool has_digest(const struct mount_call *call) { return call->inode && call->inode->attr.digest; }
 
 static int64_t changed_ns(const struct mount_call *call)
 {
@@ -32,8 +44,6 @@ static int64_t changed_ns(const struct mount_call *call)
 
 /* --- finding the attributes of call->at --- */
 
-/* Redis reports changes of a hash, not of a field. Editors warn if the mtime of their file changes, and their own swap
- * file is a field of the same hash. So a field that was opened keeps its mtime while its value stays the same. */
 static void on_field_value(struct mount_call *call, const struct redis_reply *reply)
 {
     if (reply->error == -ESTALE || (!reply->error && reply->item.type == RESP_TYPE_NULL))
@@ -41,7 +51,7 @@ static void on_field_value(struct mount_call *call, const struct redis_reply *re
     else if (!mount_call_expect(call, reply, RESP_TYPE_BULK))
         return;
     call->attr.size = reply->item.text.len;
-    call->attr.digest = redis_field_digest(reply->item.text);
+    call->attr.digest = mount_call_digest(call, reply->item.text);
     if (!call->query)
         call->then(call);
 }
@@ -70,22 +80,36 @@ static void find_field(struct mount_call *call)
     struct bytes key = mount_call_key(call), field = mount_call_field(call);
     const struct redis_args commands[] = {COMMAND("HEXISTS", key, field), COMMAND("HSTRLEN", key, field)};
     call->attr = (struct redis_attr){.kind = REDIS_KIND_FIELD, .type = KEY_TYPE_HASH};
-    if (call->inode && call->inode->attr.digest ? mount_call_send(call, COMMAND("HGET", key, field), 0, on_field_value)
-                                                : mount_call_send_all(call, commands, 2, 0, on_field_size))
+    if (has_digest(call) ? mount_call_send_with_ttl(call, &COMMAND("HGET", key, field), 1, on_field_value)
+                         : mount_call_send_with_ttl(call, commands, 2, on_field_size))
         mount_call_lookup(call, &call->at, on_hash_found);
 }
 
 static void find_size(struct mount_call *call);
 
-/* The size of a key that may not be read, or that has just changed its type, is 0. Opening it reports the error. */
+/* A key that may not be read, or that has just changed its type, has no known size. Opening it reports the error. */
 static void on_string_size(struct mount_call *call, const struct redis_reply *reply)
 {
-    if (reply->error != -EACCES && reply->error != -ESTALE && !mount_call_expect(call, reply, RESP_TYPE_INT))
+    const struct resp_item *item = &reply->item;
+    if (reply->error && reply->error != -EACCES && reply->error != -ESTALE) {
+        mount_call_fail(call, reply->error, reply->message);
         return;
-    call->attr.size = reply->item.integer > 0 ? (uint64_t)reply->item.integer : 0;
+    }
+    call->attr.size =
+        item->type == RESP_TYPE_INT && item->integer >= 0 ? (uint64_t)item->integer : REDIS_FS_UNKNOWN_BYTES;
+    if (item->type == RESP_TYPE_BULK) {
+        call->attr.size = item->text.len;
+        call->attr.digest = mount_call_digest(call, item->text);
+    }
     call->has_size = !reply->error || !call->query;
     if (!call->query)
         find_size(call);
+}
+
+static bool request_string_size(struct mount_call *call)
+{
+    return mount_call_send_with_ttl(call, &COMMAND(has_digest(call) ? "GET" : "STRLEN", mount_call_key(call)), 1,
+                                    on_string_size);
 }
 
 static void find_size(struct mount_call *call)
@@ -94,10 +118,10 @@ static void find_size(struct mount_call *call)
         if (call->has_size)
             call->then(call);
         else
-            mount_call_send(call, COMMAND("STRLEN", mount_call_key(call)), 0, on_string_size);
+            request_string_size(call);
         return;
     }
-    call->attr.size = 0;
+    call->attr.size = call->attr.kind == REDIS_KIND_KEY ? REDIS_FS_UNKNOWN_BYTES : 0;
     if (call->attr.kind == REDIS_KIND_KEY && redis_type_is_collection(call->attr.type))
         mount_call_read_collection(call, true, call->then);
     else
@@ -120,7 +144,7 @@ static void find_key(struct mount_call *call)
     struct name_info hint = redis_index_peek(call->fs->index, buf_bytes(&call->at.path));
     bool may_be_string = call->at.has_key && (!hint.has_children || is_value_name(call)) &&
                          (hint.type == KEY_TYPE_STRING || hint.type == KEY_TYPE_UNKNOWN || hint.type == KEY_TYPE_NONE);
-    if (!may_be_string || mount_call_send(call, COMMAND("STRLEN", mount_call_key(call)), 0, on_string_size))
+    if (!may_be_string || request_string_size(call))
         mount_call_lookup(call, &call->at, on_key_found);
 }
 
@@ -140,12 +164,28 @@ static void find_attr(struct mount_call *call, redis_step *then)
     }
 }
 
+/* An editor calls stat(2) just before it opens the file, and expects that mtime later. */
+static int64_t untracked_changed_ns(struct mount_call *call)
+{
+    const struct redis_attr *attr = &call->inode->attr;
+    int64_t now_ns = clock_real_ns(clock_system());
+    if (!attr->digest && now_ns - attr->changed_ns < UNTRACKED_MTIME_NS)
+        return attr->changed_ns;
+    redis_fs_retain(call->fs, call->inode);
+    return now_ns;
+}
+
 static void update_attr(struct mount_call *call)
 {
     struct redis_attr *attr = &call->inode->attr;
     if (call->attr.digest && call->attr.digest == attr->digest)
         call->attr.changed_ns = attr->changed_ns;
+    else if (redis_kind_is_file(attr->kind) && !redis_index_is_tracking(call->fs->index))
+        call->attr.changed_ns = untracked_changed_ns(call);
     *attr = call->attr;
+    call->inode->is_missing = false;
+    if (redis_attr_is_string(attr))
+        redis_expiry_update(&call->inode->expiry, call->expiry.ttl_ms, uv_now(call->fs->loop));
 }
 
 /* --- replies --- */
@@ -162,9 +202,15 @@ static struct stat stat_of(const struct mount_call *call, const struct redis_fil
     return redis_fs_stat(call->fs, call->inode, &attr);
 }
 
+/* The kernel keeps the size for the descriptors of this alias. */
 void mount_call_reply_attr(struct mount_call *call)
 {
     struct stat stat = stat_of(call, call->file);
+    struct redis_file *file = call->file ? call->file : redis_alias_file(call->inode, call->ino, call->thread);
+    if (file && file->value && S_ISREG(stat.st_mode)) {
+        stat.st_size = (off_t)file->value->buf.len;
+        file->hidden.is_inspected = true;
+    }
     kernel_reply_attr(call->req, &stat, 0);
     mount_call_end(call);
 }
@@ -183,26 +229,33 @@ bool mount_call_get_inode(struct mount_call *call, enum redis_kind kind)
 
 bool mount_call_send_entry(struct mount_call *call, const struct kernel_file *info)
 {
-    const struct kernel_entry entry = {.ino = (uintptr_t)call->inode, .attr = stat_of(call, call->file)};
-    if ((info ? kernel_reply_create(call->req, &entry, info) : kernel_reply_entry(call->req, &entry)) != 0)
+    struct kernel_entry entry = {.attr = stat_of(call, call->file)};
+    call->ino = entry.ino = mount_call_get_alias(call, (uint64_t)entry.attr.st_size);
+    if (!entry.ino) {
+        kernel_reply_error(call->req, ENOMEM);
         return false;
-    redis_inode_ref(call->inode);
-    return true;
+    }
+    if ((info ? kernel_reply_create(call->req, &entry, info) : kernel_reply_entry(call->req, &entry)) == 0)
+        return true;
+    redis_alias_forget(call->fs, entry.ino, 1);
+    return false;
 }
 
 /* --- LOOKUP --- */
 
 static void reply_entry(struct mount_call *call, uint64_t checked_ms)
 {
-    call->fs->walks[(unsigned)call->thread % REDIS_FS_WALKS] =
-        (struct redis_walk){.thread = call->thread, .inode = call->inode, .checked_ms = checked_ms};
-    mount_call_send_entry(call, NULL);
+    if (mount_call_send_entry(call, NULL))
+        *redis_fs_walk(call->fs, call->thread) = (struct redis_walk){
+            .thread = call->thread, .inode = call->inode, .checked_ms = checked_ms, .unopened_ino = call->ino};
     mount_call_end(call);
 }
 
 static void finish_lookup(struct mount_call *call)
 {
     if (call->attr.kind == REDIS_KIND_NONE) {
+        if (call->inode)
+            call->inode->is_missing = true;
         mount_call_reply(call, -ENOENT);
     } else if (mount_call_get_inode(call, call->attr.kind)) {
         update_attr(call);
@@ -244,8 +297,7 @@ void redis_op_lookup(struct kernel_request *req, uint64_t parent, const char *na
 
 void redis_op_forget(struct kernel_request *req, uint64_t ino, uint64_t count)
 {
-    struct redis_fs *fs = redis_fs_of(req);
-    redis_inodes_unref(&fs->inodes, redis_fs_inode(fs, ino), count);
+    redis_alias_forget(redis_fs_of(req), ino, count);
 }
 
 /* --- GETATTR --- */
@@ -258,15 +310,6 @@ static void finish_getattr(struct mount_call *call)
     mount_call_reply_attr(call);
 }
 
-/* The kernel does not say which descriptor an fstat(2) is for. Prefers one that the thread has opened. */
-static struct redis_file *guess_file(const struct mount_call *call)
-{
-    for (struct redis_file *file = call->inode->files; file; file = file->next)
-        if (file->thread == call->thread)
-            return file;
-    return call->inode->files;
-}
-
 /* A directory needs no round trip, so stat(2) of the mount point and umount(8) never wait for the server. */
 void redis_op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
@@ -275,6 +318,9 @@ void redis_op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_fi
         return;
     struct redis_inode *inode = call->inode;
     if (call->walk.inode == inode) {
+        /* To check permissions, the kernel asks for each component in the middle of a walk. */
+        if (call->fs->is_checked_by_kernel && !redis_kind_is_file(inode->attr.kind))
+            *redis_fs_walk(call->fs, call->thread) = call->walk;
         mount_call_reply_attr(call);
         return;
     }
@@ -285,7 +331,8 @@ void redis_op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_fi
         inode->attr.changed_ns = changed_ns(call);
         mount_call_reply_attr(call);
     } else {
-        call->file = info ? redis_file_of(info) : guess_file(call);
+        /* The kernel does not say which descriptor an fstat(2) is for. */
+        call->file = info ? redis_file_of(info) : redis_alias_file(inode, ino, call->thread);
         if ((call->file && call->file->value) || inode->is_unlinked) {
             mount_call_reply_attr(call);
             return;

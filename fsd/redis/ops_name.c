@@ -5,20 +5,15 @@
  *
  * What a rename does depends on the source:
  *
- *   a key                RENAME; between hash slots DUMP, RESTORE and UNLINK
- *   a field              HGET, HSET and HDEL within its hash
+ *   a key or a field     see key_rename.c
  *   a directory          renames each key below it, which is not atomic, and moves the inodes
  *   a field elsewhere    fails with EXDEV, so that mv(1) copies; so does a string that moves into a hash
  *
  * A copy is always a string without an expiry, so no other type gets EXDEV, and no string replaces another type.
- *
- * The target is always replaced atomically. A key without an expiry inherits that of the target, or `sed -i` and rsync
- * would make a cache entry permanent.
  */
 #include "fsd/redis/ops.h"
 
 #include "kvcore/base/log.h"
-#include "kvcore/base/slot.h"
 #include "kvcore/os/clock.h"
 
 #include <stdio.h>
@@ -128,14 +123,17 @@ static void on_unlinked(struct mount_call *call, const struct redis_reply *reply
     if (!mount_call_expect(call, reply, RESP_TYPE_INT))
         return;
     redis_index_note_write(call->fs->index, mount_call_key(call));
-    if (reply->item.integer == 0 && !redis_inode_draft(call->inode))
+    if (reply->item.integer == 0 && !redis_inode_draft(call->inode)) {
         mount_call_reply(call, -ENOENT);
-    else
-        remove_inode(call);
+        return;
+    }
+    mount_call_note_removal(call);
+    remove_inode(call);
 }
 
 static void unlink_file(struct mount_call *call)
 {
+    call->on_failure = NULL;
     keep_parent(call);
     if (call->at.is_field)
         mount_call_send(call, COMMAND("HDEL", mount_call_key(call), mount_call_field(call)), 0, on_unlinked);
@@ -143,13 +141,15 @@ static void unlink_file(struct mount_call *call)
         mount_call_send(call, COMMAND("UNLINK", mount_call_key(call)), 0, on_unlinked);
 }
 
+static void check_unlink(struct mount_call *call) { mount_call_check_removal(call, unlink_file); }
+
 void redis_op_unlink(struct kernel_request *req, uint64_t parent, const char *name)
 {
     struct mount_call *call = begin_removal(req, parent, name);
     if (call && !redis_kind_is_file(call->inode->attr.kind))
         mount_call_reply(call, -EISDIR);
     else if (call)
-        mount_call_lock(call, call->inode, unlink_file);
+        mount_call_lock(call, call->inode, check_unlink);
 }
 
 static bool has_local_entries(const struct redis_inode *dir) { return dir->local_count > dir->is_local; }
@@ -181,8 +181,6 @@ void redis_op_rmdir(struct kernel_request *req, uint64_t parent, const char *nam
 
 static struct bytes target_key(const struct mount_call *call) { return buf_bytes(&call->to.key); }
 
-static bool may_replace(const struct mount_call *call) { return !(call->flags & RENAME_NOREPLACE); }
-
 static int move_inode(struct mount_call *call)
 {
     return redis_inodes_move(&call->fs->inodes, call->inode, call->target_parent, bytes_of(call->name));
@@ -190,6 +188,10 @@ static int move_inode(struct mount_call *call)
 
 static void finish_rename(struct mount_call *call)
 {
+    if (redis_kind_is_file(call->inode->attr.kind))
+        mount_call_note_removal(call);
+    if (!call->inode->expiry.ttl_ms)
+        call->inode->expiry = call->inherited;
     int rc = move_inode(call);
     if (call->at.has_key) {
         redis_index_note_write(call->fs->index, target_key(call));
@@ -201,137 +203,6 @@ static void finish_rename(struct mount_call *call)
         finish_removal(call);
 }
 
-static void on_source_removed(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (mount_call_expect(call, reply, RESP_TYPE_INT))
-        call->then(call);
-}
-
-static void on_field_copied(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
-        return;
-    if (!may_replace(call) && reply->item.integer == 0)
-        mount_call_reply(call, -EEXIST);
-    else
-        mount_call_send(call, COMMAND("HDEL", mount_call_key(call), mount_call_field(call)), 0, on_source_removed);
-}
-
-/* Returns whether the reply has the source's value. Otherwise fails the call. */
-static bool expect_source(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (reply->error || reply->item.type != RESP_TYPE_NULL)
-        return mount_call_expect(call, reply, RESP_TYPE_BULK);
-    mount_call_fail(call, -ENOENT, NULL);
-    return false;
-}
-
-static void on_field_read(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (expect_source(call, reply))
-        mount_call_send(call,
-                        COMMAND(may_replace(call) ? "HSET" : "HSETNX", target_key(call), buf_bytes(&call->to.field),
-                                reply->item.text),
-                        REDIS_SEND_ONCE, on_field_copied);
-}
-
-static void on_restored(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (!mount_call_expect(call, reply, RESP_TYPE_SIMPLE))
-        return;
-    redis_index_note_write(call->fs->index, target_key(call));
-    mount_call_send(call, COMMAND("UNLINK", mount_call_key(call)), 0, on_source_removed);
-}
-
-/* Converts the reply to PTTL. Returns 0 if the key has no expiry. */
-static int64_t ttl_of(const struct redis_reply *reply)
-{
-    return reply->item.integer < 0 ? 0 : reply->item.integer > 0 ? reply->item.integer : 1;
-}
-
-static void on_dumped(struct mount_call *call, const struct redis_reply *replies)
-{
-    if (!mount_call_expect(call, &replies[0], RESP_TYPE_INT) || !expect_source(call, &replies[1]))
-        return;
-    struct redis_number ttl = redis_number(ttl_of(replies) ? ttl_of(replies) : call->ttl_ms);
-    struct redis_args restore =
-        COMMAND("RESTORE", target_key(call), bytes_of(ttl.text), replies[1].item.text, bytes_of("REPLACE"));
-    restore.count -= !may_replace(call);
-    mount_call_send(call, restore, REDIS_SEND_ONCE, on_restored);
-}
-
-static void rename_between_slots(struct mount_call *call)
-{
-    const struct redis_args commands[] = {COMMAND("PTTL", mount_call_key(call)), COMMAND("DUMP", mount_call_key(call))};
-    mount_call_send_all(call, commands, 2, 0, on_dumped);
-}
-
-static void on_renamed(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (reply->error == KV_CROSSSLOT) { /* a proxy hides the cluster */
-        rename_between_slots(call);
-        return;
-    }
-    if (!mount_call_expect(call, reply, may_replace(call) ? RESP_TYPE_SIMPLE : RESP_TYPE_INT))
-        return;
-    if (!may_replace(call) && reply->item.integer == 0)
-        mount_call_reply(call, -EEXIST);
-    else
-        call->then(call);
-}
-
-/* If RENAME fails, PEXPIRE only sets the expiry that the target already has. */
-static void send_rename(struct mount_call *call)
-{
-    struct redis_number ttl = redis_number(call->ttl_ms);
-    const struct redis_args commands[] = {
-        COMMAND(may_replace(call) ? "RENAME" : "RENAMENX", mount_call_key(call), target_key(call)),
-        COMMAND("PEXPIRE", target_key(call), bytes_of(ttl.text))};
-    mount_call_send_all(call, commands, call->ttl_ms ? 2 : 1, REDIS_SEND_ONCE | (call->ttl_ms ? REDIS_SEND_ATOMIC : 0),
-                        on_renamed);
-}
-
-static void on_source_ttl(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
-        return;
-    if (ttl_of(reply))
-        call->ttl_ms = 0;
-    send_rename(call);
-}
-
-/* call->ttl_ms is the time to live of the key that is replaced, or 0. */
-static void move_key(struct mount_call *call)
-{
-    struct bytes key = mount_call_key(call);
-    if (redis_client_is_cluster(call->fs->client) && redis_key_slot(key) != redis_key_slot(target_key(call)))
-        rename_between_slots(call);
-    else if (call->ttl_ms)
-        mount_call_send(call, COMMAND("PTTL", key), 0, on_source_ttl);
-    else
-        send_rename(call);
-}
-
-static void on_target_ttl(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
-        return;
-    call->ttl_ms = ttl_of(reply);
-    move_key(call);
-}
-
-/* Renames call->at to call->to. */
-static void rename_key(struct mount_call *call, redis_step *then)
-{
-    call->then = then;
-    if (call->at.is_field)
-        mount_call_send(call, COMMAND("HGET", mount_call_key(call), mount_call_field(call)), 0, on_field_read);
-    else if (may_replace(call))
-        mount_call_send(call, COMMAND("PTTL", target_key(call)), 0, on_target_ttl);
-    else
-        move_key(call);
-}
-
 /* The target's directory may have been renamed while the call waited for a lock. */
 static int begin_rename(struct mount_call *call)
 {
@@ -340,13 +211,28 @@ static int begin_rename(struct mount_call *call)
     return rc < 0 ? rc : redis_check_name(call->fs, &call->to, call->name, call->inode->attr.kind == REDIS_KIND_DIR);
 }
 
+static bool has_target(const struct mount_call *call)
+{
+    return call->target && (!call->target->is_missing || redis_inode_draft(call->target));
+}
+
+static void rename_checked(struct mount_call *call)
+{
+    call->on_failure = mount_call_fail_write;
+    mount_call_rename_key(call, finish_rename);
+}
+
 static void rename_stored(struct mount_call *call)
 {
     int rc = begin_rename(call);
+    if (has_target(call))
+        call->inherited = call->target->expiry;
     if (rc < 0)
         mount_call_reply(call, rc);
+    else if (!has_target(call) && redis_attr_is_string(&call->inode->attr))
+        mount_call_check_creation(call, rename_checked);
     else
-        rename_key(call, finish_rename);
+        rename_checked(call);
 }
 
 /* A file that is being written may have no key yet. */
@@ -419,11 +305,11 @@ static void move_next_key(struct mount_call *call)
         redis_index_note_write(call->fs->index, mount_call_key(call));
         redis_index_note_write(call->fs->index, target_key(call));
     }
-    int rc = next_record(call, RECORD_KEY);
+    int rc = call->req ? next_record(call, RECORD_KEY) : -EINTR;
     if (rc < 0)
         mount_call_reply(call, rc);
     else if (rc > 0)
-        rename_key(call, move_next_key);
+        mount_call_rename_key(call, move_next_key);
     else
         finish_rename(call);
 }
@@ -520,8 +406,8 @@ static int check_rename(struct mount_call *call)
     int rc = redis_fs_locate(call->fs, call->target_parent, call->name, &call->to);
     if (rc < 0)
         return rc;
-    bool is_string = call->at.is_field || (kind == REDIS_KIND_KEY && call->inode->attr.type == KEY_TYPE_STRING);
-    const struct redis_attr *target = call->target ? &call->target->attr : NULL;
+    bool is_string = call->at.is_field || redis_attr_is_string(&call->inode->attr);
+    const struct redis_attr *target = has_target(call) ? &call->target->attr : NULL;
     if (is_string ? target && target->kind == REDIS_KIND_KEY && target->type > KEY_TYPE_STRING : call->to.is_field)
         return -EPERM;
     if (kind == REDIS_KIND_FIELD_DIR || call->at.is_field != call->to.is_field ||

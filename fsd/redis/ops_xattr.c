@@ -106,6 +106,8 @@ static void on_expiry_set(struct mount_call *call, const struct redis_reply *rep
     if (!mount_call_expect(call, reply, RESP_TYPE_INT))
         return;
     redis_index_note_write(call->fs->index, mount_call_key(call));
+    if (call->ttl_ms)
+        redis_expiry_update(&call->inode->expiry, call->ttl_ms, uv_now(call->fs->loop));
     mount_call_reply(call, reply->item.integer ? 0 : -ENOENT);
 }
 
@@ -150,8 +152,10 @@ void redis_op_setxattr(struct kernel_request *req, uint64_t ino, const char *nam
 
 static void on_persisted(struct mount_call *call, const struct redis_reply *reply)
 {
-    if (mount_call_expect(call, reply, RESP_TYPE_INT))
-        mount_call_reply(call, reply->item.integer ? 0 : -ENODATA);
+    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
+        return;
+    redis_expiry_update(&call->inode->expiry, REDIS_TTL_PERMANENT, uv_now(call->fs->loop));
+    mount_call_reply(call, reply->item.integer ? 0 : -ENODATA);
 }
 
 static void persist(struct mount_call *call)

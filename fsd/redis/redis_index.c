@@ -238,6 +238,8 @@ static bool is_current(const struct redis_index *index)
            !index->lacks_names;
 }
 
+bool redis_index_is_tracking(const struct redis_index *index) { return redis_tracker_is_tracking(index->tracker); }
+
 struct name_info redis_index_peek(const struct redis_index *index, struct bytes path)
 {
     struct name_info info = name_tree_info(&index->tree, name_tree_find(&index->tree, path));

@@ -62,6 +62,9 @@ void redis_index_cancel(struct redis_index_query *query);
  * queries wait for a scan, every path has that type. */
 struct name_info redis_index_peek(const struct redis_index *index, struct bytes path);
 
+/* Returns whether the server reports changes. Otherwise changed_ns misses those of other clients. */
+bool redis_index_is_tracking(const struct redis_index *index);
+
 /* Returns true if a key below the path is known to have existed since the last lookup began. False means unknown. */
 bool redis_index_surely_has_children(const struct redis_index *index, struct bytes path);
 

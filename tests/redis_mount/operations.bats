@@ -4,41 +4,7 @@
 load ../lib/common
 load ../lib/expect
 load ../lib/redis_servers
-
-# mount_redis [OPTIONS]: mounts the server `a` at $M, and changes to that directory.
-mount_redis() {
-    M=$T/mnt
-    [ -n "${REDIS_URL:-}" ] || start_redis a
-    mount_kvfs "$REDIS_URL" "$M" -o "${1:-rw}"
-    cd "$M" || return
-}
-
-# Like mount_redis, but in the foreground, so that the log is in $T/mount.log. Sets MOUNT_PID.
-mount_with_log() {
-    mount_redis
-    cd / && umount_kvfs "$M"
-    TMPDIR=$T "$KV_BIN/kvfs" -f "$REDIS_URL" "$M" -o "${1:-rw}" >"$T/mount.log" 2>&1 3>&- &
-    MOUNT_PID=$!
-    wait_until is_mounted "$M"
-    ls "$M"
-}
-
-# Runs the commands on standard input.
-seed() { redis_at a >"$T/seed.out"; }
-
-# Runs the Python program on standard input. redis(...) returns the output of redis-cli, and error_of(...) the name of
-# the errno with which a function fails.
-python_here() {
-    timeout 60 /usr/bin/python3 -S -c "import errno, os, subprocess, sys
-def redis(*args):
-    return subprocess.check_output(['redis_at', 'a', *args]).decode().removesuffix('\n')
-def error_of(function, *args):
-    try:
-        function(*args)
-    except OSError as error:
-        return errno.errorcode[error.errno]
-exec(sys.stdin.read())"
-}
+load mount
 
 calls_of() { redis_at a info commandstats | sed -n "s/^cmdstat_$1:calls=\([0-9]*\).*/\1/p"; }
 
@@ -48,7 +14,7 @@ calls_of() { redis_at a info commandstats | sed -n "s/^cmdstat_$1:calls=\([0-9]*
     mount_redis sep=:,prefix=app:
     is $'h\nl\ntop\nuser' ls
     is Anna$'\n'b cat user/1/name l
-    is '5 644 2' stat -c '%s %a %h' top
+    is '5 644 1' stat -c '%s %a %h' top
     echo new >top
     echo field >h/g
     is new redis_at a get app:top

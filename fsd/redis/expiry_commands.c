@@ -1,0 +1,113 @@
+/* Reads expiries along with other commands, and keeps them across writes.
+ *
+ * SET KEEPTTL, APPEND and HSET create a missing key without an expiry, and HSET also removes the expiry of its field.
+ * So if the inode has an expiry, a write is:
+ *
+ *   MULTI, PTTL, the command, [HPEXPIRE,] EXEC
+ *   PEXPIRE, if PTTL has found no key
+ *
+ * Rejected: an unconditional PEXPIRE in the transaction, which would undo another client's EXPIRE or PERSIST. Its
+ * option NX needs Redis 7.0, and would still undo PERSIST.
+ */
+#include "fsd/redis/ops.h"
+
+#include "kvcore/base/check.h"
+
+enum { COMMANDS_MAX = 4, HPTTL_RETRY_MS = 60000 };
+
+/* Returns the inode that has the expiry of the key at call->at, or NULL if there is none yet. */
+static struct redis_inode *key_inode(const struct mount_call *call)
+{
+    return call->at.is_field ? redis_inode_hash(call->inode ? call->inode : call->parent) : call->inode;
+}
+
+/* --- reading --- */
+
+/* An error, as from an ACL that forbids the command, counts as a missing key and thus changes no known expiry. */
+static int64_t ttl_of(const struct redis_reply *reply)
+{
+    struct bytes elements = reply->elements;
+    struct resp_item item = reply->item;
+    if (reply->error || (item.type == RESP_TYPE_ARRAY && !resp_reply_next(&elements, &item)))
+        return REDIS_TTL_MISSING;
+    return item.type == RESP_TYPE_INT ? item.integer : REDIS_TTL_MISSING;
+}
+
+static void on_expiries(struct mount_call *call, const struct redis_reply *replies)
+{
+    const struct redis_reply *key = &replies[call->expiry.index], *field = call->expiry.has_hpttl ? key + 1 : NULL;
+    uint64_t now_ms = uv_now(call->fs->loop);
+    if (field && field->error == -EOPNOTSUPP) /* before Redis 7.4 and Valkey 9.0 */
+        call->fs->hpttl_retry_ms = now_ms + HPTTL_RETRY_MS;
+    if (call->at.is_field)
+        redis_expiry_update(&key_inode(call)->expiry, ttl_of(key), now_ms);
+    call->expiry.ttl_ms = !call->at.is_field ? ttl_of(key) : field ? ttl_of(field) : REDIS_TTL_MISSING;
+    if (call->inode)
+        redis_expiry_update(&call->inode->expiry, call->expiry.ttl_ms, now_ms);
+    call->expiry.on_reply(call, replies);
+}
+
+bool mount_call_send_with_ttl(struct mount_call *call, const struct redis_args *commands, size_t count,
+                              redis_reply_step *next)
+{
+    CHECK(count + 2 <= COMMANDS_MAX);
+    struct redis_args all[COMMANDS_MAX];
+    for (size_t i = 0; i < count; i++)
+        all[i] = commands[i];
+    all[count] = COMMAND("PTTL", mount_call_key(call));
+    all[count + 1] = COMMAND("HPTTL", mount_call_key(call), bytes_of("FIELDS"), bytes_of("1"), mount_call_field(call));
+    call->expiry.index = count;
+    call->expiry.has_hpttl = call->at.is_field && uv_now(call->fs->loop) >= call->fs->hpttl_retry_ms;
+    call->expiry.on_reply = next;
+    return mount_call_send_all(call, all, count + 1 + call->expiry.has_hpttl, 0, on_expiries);
+}
+
+/* --- writing --- */
+
+static void on_expiry_set(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (mount_call_expect(call, reply, RESP_TYPE_INT))
+        call->expiry.then(call);
+}
+
+static void on_written(struct mount_call *call, const struct redis_reply *replies)
+{
+    for (size_t i = 0; i < call->expiry.count; i++) {
+        if (replies[i].error) {
+            mount_call_fail(call, replies[i].error, replies[i].message);
+            return;
+        }
+    }
+    const struct resp_item *item = &replies[call->expiry.index].item;
+    call->result = item->type == RESP_TYPE_INT ? item->integer : item->type != RESP_TYPE_NULL;
+    struct redis_expiry *expiry = &key_inode(call)->expiry;
+    uint64_t now_ms = uv_now(call->fs->loop);
+    bool has_pttl = call->expiry.index > 0, is_created = has_pttl && ttl_of(replies) == REDIS_TTL_MISSING;
+    int64_t ttl_ms = is_created ? redis_expiry_ttl_ms(*expiry, now_ms) : 0;
+    if (has_pttl)
+        redis_expiry_update(expiry, ttl_ms ? ttl_ms : ttl_of(replies), now_ms);
+    struct redis_number ttl = redis_number(ttl_ms);
+    if (ttl_ms)
+        mount_call_send(call, COMMAND("PEXPIRE", mount_call_key(call), bytes_of(ttl.text)), 0, on_expiry_set);
+    else
+        call->expiry.then(call);
+}
+
+void mount_call_write(struct mount_call *call, struct redis_args command, unsigned flags, redis_step *then)
+{
+    const struct redis_expiry *expiry = &key_inode(call)->expiry;
+    int64_t field_ttl_ms = call->at.is_field ? redis_expiry_ttl_ms(call->inode->expiry, uv_now(call->fs->loop)) : 0;
+    struct redis_number ttl = redis_number(field_ttl_ms);
+    struct bytes key = mount_call_key(call);
+    const struct redis_args commands[] = {
+        COMMAND("PTTL", key), command,
+        COMMAND("HPEXPIRE", key, bytes_of(ttl.text), bytes_of("FIELDS"), bytes_of("1"), command.args[2])};
+    call->expiry.index = expiry->ttl_ms > 0;
+    call->expiry.count = call->expiry.index + 1 + (field_ttl_ms > 0);
+    call->expiry.then = then;
+    if (call->expiry.count > 1)
+        flags |= REDIS_SEND_ATOMIC;
+    if (expiry->ttl_ms && expiry->is_missing) /* a repeated PTTL would find the key that the first attempt created */
+        flags |= REDIS_SEND_ONCE;
+    mount_call_send_all(call, commands + 1 - call->expiry.index, call->expiry.count, flags, on_written);
+}

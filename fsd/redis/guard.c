@@ -1,0 +1,239 @@
+/* Protects a key from programs that save a file in several steps: they remove its name or rename it to a backup, and
+ * then create it again.
+ *
+ *   the removal    is rejected if the program (program.h) is going to create a file that would be rejected
+ *   the new file   gets the expiry of the old one (history.h), and is rejected if that was no string
+ *
+ * Rejected: keeping a removed key under another name for some seconds, so that the removal can be undone. rm(1) would
+ * then free no memory, and applications would see these keys. RESTORE cannot undo it, because a full server rejects it.
+ */
+#include "fsd/redis/ops.h"
+
+#include "kvcore/base/log.h"
+
+#include <stdio.h>
+
+static uint64_t digest_of(const struct redis_location *at)
+{
+    uint64_t digest = redis_digest(0, buf_bytes(&at->key));
+    return at->is_field ? redis_digest(digest, buf_bytes(&at->field)) : digest;
+}
+
+static struct redis_event event_of(struct mount_call *call)
+{
+    return (struct redis_event){.digest = digest_of(&call->at),
+                                .time_ms = uv_now(call->fs->loop),
+                                .process = mount_call_program(call).process,
+                                .type = call->at.is_field ? KEY_TYPE_STRING : call->inode->attr.type,
+                                .expiry = call->inode->expiry};
+}
+
+static bool is_backup_name(const struct mount_call *call)
+{
+    return memmem(call->name, strlen(call->name), call->inode->name.data, call->inode->name.len) != NULL;
+}
+
+/* --- recording --- */
+
+void mount_call_note_open(struct mount_call *call)
+{
+    redis_fs_retain(call->fs, call->inode);
+    call->inode->last_opener = call->thread;
+    if (!call->inode->expiry.ttl_ms || !redis_attr_is_string(&call->inode->attr))
+        return;
+    struct redis_event event = event_of(call);
+    redis_history_add(&call->fs->history, REDIS_EVENT_READ, &event);
+}
+
+static void note_rejection(struct mount_call *call, int error)
+{
+    if (error != -ENOSPC && error != -EACCES && error != -EPERM && error != -EOPNOTSUPP)
+        return;
+    const struct redis_event event = {.digest = digest_of(&call->at),
+                                      .time_ms = uv_now(call->fs->loop),
+                                      .process = mount_call_program(call).process,
+                                      .error = error};
+    redis_history_add(&call->fs->history, REDIS_EVENT_REJECTED, &event);
+}
+
+void mount_call_fail_write(struct mount_call *call, int error, const char *message)
+{
+    note_rejection(call, error);
+    call->on_failure = NULL;
+    mount_call_fail(call, error, message);
+}
+
+/* After a rename to any other name, the old name is free. Otherwise the expiry of one temporary file would pass to the
+ * next, and from there to an unrelated key. */
+void mount_call_note_removal(struct mount_call *call)
+{
+    struct redis_event event = event_of(call);
+    event.is_backup = call->target_parent != NULL;
+    if (event.is_backup && !is_backup_name(call))
+        event = (struct redis_event){.digest = event.digest, .time_ms = event.time_ms};
+    if (event.is_backup && event.type > KEY_TYPE_STRING)
+        (void)buf_append(&event.backup_key, call->to.key.data, call->to.key.len); /* without it there is no undo */
+    redis_history_add(&call->fs->history, REDIS_EVENT_REMOVAL, &event);
+}
+
+/* --- the probe --- */
+
+static void on_probe(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (reply->error && !redis_reply_is_error(reply, "ERR wrong number of arguments"))
+        mount_call_fail(call, reply->error, reply->message);
+    else
+        call->then(call);
+}
+
+/* For a hash, the command is HSET with a field but no value. */
+void mount_call_probe(struct mount_call *call, redis_step *then)
+{
+    struct bytes key = mount_call_key(call), field = mount_call_field(call), empty = bytes_of("");
+    call->then = then;
+    if (call->at.is_field)
+        mount_call_send(call, COMMAND("HSET", key, field, empty, field), 0, on_probe);
+    else
+        mount_call_send(call, COMMAND("SETRANGE", key, bytes_of("0"), empty), 0, on_probe);
+}
+
+/* --- removing a name --- */
+
+static void reject_removal(struct mount_call *call, int error, const char *reason)
+{
+    const char *advice = mount_call_program(call).kind == REDIS_PROGRAM_HIDDEN
+                             ? "kvfs cannot identify programs in other containers; to delete it, set user.kv.ttl to 0"
+                             : "to delete it, use rm";
+    log_warning("cannot remove %s: the program may be replacing it, and %s; %s",
+                redis_location_describe(&call->at).text, reason, advice);
+    mount_call_reply(call, error);
+}
+
+/* An ACL may allow deletes without writes, so only a full server stops a program that may be rm(1). */
+static void on_removal_probe_failure(struct mount_call *call, int error, const char *message)
+{
+    call->on_failure = NULL;
+    if (error == -ENOSPC)
+        reject_removal(call, error, "the server is full");
+    else if (error == -EACCES && mount_call_program(call).kind == REDIS_PROGRAM_HIDDEN)
+        call->then(call);
+    else
+        mount_call_fail(call, error, message);
+}
+
+void mount_call_check_removal(struct mount_call *call, redis_step *then)
+{
+    struct redis_program program = mount_call_program(call);
+    bool is_string = redis_attr_is_string(&call->inode->attr);
+    bool has_copied = call->thread && call->inode->last_opener == call->thread;
+    int error =
+        redis_history_find_rejection(&call->fs->history, digest_of(&call->at), program.process, uv_now(call->fs->loop));
+    if (error) { /* cp -f, and :w! in vim */
+        reject_removal(call, error, "has just failed to write or rename it");
+    } else if (program.kind == REDIS_PROGRAM_OTHER || (has_copied && (is_string || program.kind == REDIS_PROGRAM_MV))) {
+        then(call);
+    } else if (!is_string) {
+        reject_removal(call, -EPERM, "a string cannot replace a key of another type");
+    } else {
+        call->on_failure = on_removal_probe_failure;
+        mount_call_probe(call, then);
+    }
+}
+
+/* --- creating a name --- */
+
+static const struct redis_location *new_location(const struct mount_call *call)
+{
+    return call->target_parent ? &call->to : &call->at;
+}
+
+static void reject_creation(struct mount_call *call) { mount_call_fail(call, -EPERM, NULL); }
+
+static void on_backup_restored(struct mount_call *call)
+{
+    redis_index_note_write(call->fs->index, mount_call_key(call));
+    redis_index_note_write(call->fs->index, buf_bytes(&call->to.key));
+    mount_call_reply(call, -EPERM);
+}
+
+/* sed -i.bak and rsync --backup would leave the key under its backup name. */
+static void restore_backup(struct mount_call *call, const struct redis_event *event)
+{
+    if (!call->target_parent) {
+        note_rejection(call, -EPERM);
+        call->to.key = call->at.key;
+        call->at.key = (struct buf){0};
+    }
+    call->on_failure = NULL;
+    call->at.key.len = 0;
+    call->flags = RENAME_NOREPLACE;
+    if (buf_append(&call->at.key, event->backup_key.data, event->backup_key.len) < 0)
+        mount_call_reply(call, -EPERM);
+    else
+        mount_call_rename_key(call, on_backup_restored);
+}
+
+static void on_directory_key(struct mount_call *call, const struct redis_index_result *result)
+{
+    if (result->info.type != KEY_TYPE_HASH) {
+        call->then(call);
+        return;
+    }
+    log_warning("cannot create %s: its directory is also a hash, so the path could mean a field; to write the field, "
+                "use " RESP_VALUE_NAME "/%s in that directory",
+                redis_location_describe(new_location(call)).text, call->name);
+    reject_creation(call);
+}
+
+/* The fields of the hash user:1 move from user/1 to user/1/@value while a key user:1:lock exists. A write to
+ * user/1/name would then create a string that the application never reads. */
+static void check_directory(struct mount_call *call)
+{
+    struct redis_location dir = {0};
+    int rc = redis_fs_locate(call->fs, call->target_parent ? call->target_parent : call->parent, "", &dir);
+    enum key_type type =
+        rc == 0 && dir.has_key ? redis_index_peek(call->fs->index, buf_bytes(&dir.path)).type : KEY_TYPE_NONE;
+    if (rc < 0)
+        mount_call_fail(call, rc, NULL);
+    else if (type == KEY_TYPE_HASH || type == KEY_TYPE_UNKNOWN)
+        mount_call_lookup(call, &dir, on_directory_key);
+    else
+        call->then(call);
+    redis_location_close(&dir);
+}
+
+/* Backups, swap files and the files of mkstemp(3) are needed to save the strings that the directory already has. */
+static bool is_auxiliary(const struct mount_call *call)
+{
+    if (call->target_parent)
+        return call->target_parent == call->parent && is_backup_name(call);
+    return (call->info.flags & (O_ACCMODE | O_EXCL)) == (O_RDWR | O_EXCL);
+}
+
+void mount_call_check_creation(struct mount_call *call, redis_step *then)
+{
+    const struct redis_location *at = new_location(call);
+    pid_t process = mount_call_program(call).process;
+    const struct redis_event *old =
+        redis_history_find_replaced(&call->fs->history, digest_of(at), process, uv_now(call->fs->loop));
+    call->then = then;
+    if (old && old->type > KEY_TYPE_STRING) {
+        log_warning("cannot create %s: a string would replace a key of another type; to change the type, wait %d "
+                    "seconds after its removal",
+                    redis_location_describe(at).text, REDIS_HISTORY_REPLACE_MS / 1000);
+        if (old->backup_key.len && old->process == process)
+            restore_backup(call, old);
+        else
+            reject_creation(call);
+        return;
+    }
+    if (old) {
+        call->inherited = old->expiry;
+        call->inherited.is_missing = true;
+    }
+    bool was_string = old && old->type == KEY_TYPE_STRING;
+    if (was_string || at->is_field || is_auxiliary(call) || strcmp(call->name, RESP_VALUE_NAME) == 0)
+        then(call);
+    else
+        check_directory(call);
+}

@@ -1,0 +1,184 @@
+#!/usr/bin/env bats
+# Programs that save, copy and clean up files change no more of a Redis than the user means to. tools.py has the table.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/redis_servers
+load mount
+
+setup() {
+    is_long
+    setup_kvfs
+}
+
+run_table() {
+    local program
+    for program in busybox rsync vim; do
+        command -v $program >/dev/null || skip "there is no $program: run scripts/install long"
+    done
+    mkdir "$T/scratch"
+    "$BATS_TEST_DIRNAME/tools.py" "$M" "$T/scratch" "$@"
+}
+
+expires() { (($(redis_at a ttl "$1") > 0)); }
+
+@test "each tool has its intended result, or fails with the key unchanged" {
+    mount_redis
+    run_table "$T/a.sock"
+}
+
+@test "the tools do no damage in a cluster" {
+    REDIS_REPLICAS=no start_redis_cluster
+    mount_redis
+    run_table "$T"/{a,b,c}.sock --types string zset
+}
+
+@test "the tools do no damage if kvfs cannot see them" {
+    mount_as_sidecar
+    run_table "$T/a.sock" --sidecar --types string only-field list
+    is 1 redis_at a rpush list x
+    exits 1 'not permitted' rm list
+    grep -q 'set user.kv.ttl to 0' "$T/mount.log"
+    setfattr -n user.kv.ttl -v 0 list
+    is 0 redis_at a exists list
+}
+
+@test "a key that expires while it is edited does not become permanent" {
+    mount_redis
+    python_here <<'END'
+def expire_now(key):
+    redis('pexpire', key, '1')
+    while redis('exists', key) == '1':
+        pass
+def check(key):
+    assert redis('exists', key) == '1' and 500 < int(redis('ttl', key)) <= 1000, (key, redis('ttl', key))
+
+for key, flags in ('truncated', os.O_TRUNC), ('appended', os.O_APPEND), ('overwritten', 0):
+    redis('set', key, 'old', 'ex', '1000'), redis('hset', 'h' + key, 'f', 'old'), redis('expire', 'h' + key, '1000')
+    for name, path in (key, key), ('h' + key, f'h{key}/f'):
+        fd = os.open(path, os.O_WRONLY | flags)
+        expire_now(name)
+        os.write(fd, b'new'), os.close(fd)
+        check(name)
+
+for key, temporary in ('edited', 'edited'), ('replaced', 'temporary'):
+    redis('set', key, 'old', 'ex', '1000')
+    open(key).close()
+    expire_now(key)
+    with open(temporary, 'w') as file:
+        file.write('new')
+    os.rename(temporary, key)
+    check(key)
+END
+}
+
+@test "a key gets no expiry that the user or the application has removed" {
+    mount_redis
+    python_here <<'END'
+def write(path):
+    with open(path, 'w') as file:
+        file.write('new')
+for flags in os.O_TRUNC, os.O_APPEND:
+    redis('set', 'persisted', 'old', 'ex', '1000')
+    fd = os.open('persisted', os.O_WRONLY | flags)
+    redis('persist', 'persisted')
+    os.write(fd, b'new'), os.close(fd)
+    assert redis('ttl', 'persisted') == '-1'
+
+redis('set', 'removed', 'old', 'ex', '1000')
+open('removed').close()
+subprocess.run(['rm', 'removed'], check=True)
+write('removed')
+assert redis('ttl', 'removed') == '-1'
+
+write('tmp'), os.setxattr('tmp', 'user.kv.ttl', b'1000'), os.rename('tmp', 'first')
+write('tmp'), os.rename('tmp', 'second')
+assert int(redis('ttl', 'first')) > 0 and redis('ttl', 'second') == '-1'
+END
+}
+
+@test "a write does not miss a hash that is also a directory of keys" {
+    mount_with_log sep=:
+    cd "$M"
+    seed <<<$'hset user:1 name ann\nset user:1:lock 1 ex 1000\nset other x'
+    local command
+    for command in 'echo bob >name' 'echo bob >>name' 'echo x >email' 'cp lock name' 'mv ../../other name' \
+        'rsync lock name'; do
+        fails sh -c "cd user/1 && $command"
+    done
+    grep -q 'use @value/name' "$T/mount.log"
+    is $'@value\nlock' env LC_ALL=C ls -A user/1
+    printf bob >user/1/@value/name
+    is bob redis_at a hget user:1 name
+    sed -i.bak s/1/2/ user/1/lock
+    install user/1/lock.bak user/1/lock
+    is 1 redis_at a get user:1:lock
+    expires user:1:lock
+}
+
+@test "cleanup tools keep keys that cannot be read, or whose use the mount cannot see" {
+    start_redis a
+    seed <<<$'set secret x\nset open x\nacl setuser default resetkeys ~open -client|tracking'
+    mount_redis
+    is '' find . -type f -empty
+    touch "$T/before"
+    wait_until sh -c "touch '$T/after' && test '$T/after' -nt '$T/before'"
+    is ./open find . -name open -newer "$T/before" -anewer "$T/before"
+    if command -v vim >/dev/null; then
+        vim -u NONE -N -i NONE -es -n -c 'set nowritebackup | s/x/vim/ | wq' open </dev/null
+        is vim redis_at a get open
+    fi
+}
+
+# produce_while_renaming SOURCE PYTHON: runs the statement 2000 times while SOURCE is renamed to SOURCE.1, SOURCE.2...
+produce_while_renaming() {
+    timeout 60 /usr/bin/python3 - "$T/$VIA.sock" "$1" "$2" <<'END'
+import itertools, os, redis, sys, threading
+client, source = redis.Redis(unix_socket_path=sys.argv[1]), sys.argv[2]
+producer = threading.Thread(target=lambda: [exec(sys.argv[3]) for _ in range(2000)])
+producer.start()
+for number in itertools.takewhile(lambda _: producer.is_alive(), itertools.count()):
+    try:
+        os.rename(source, f'{source}.{number}')
+    except FileNotFoundError:
+        pass
+END
+}
+
+@test "a rename loses no concurrent write, between slots or within a hash" {
+    REDIS_REPLICAS=no start_redis_cluster
+    mount_redis
+    VIA=c # has the slots of both keys
+    produce_while_renaming queue 'client.rpush("queue", "x")'
+    is 2000 sh -c 'cat queue* | wc -l'
+    fails compgen -G '*.kvfs-*'
+    is 1 redis_at c hset a kept 0
+    produce_while_renaming a/count 'client.hincrby("a", "count")'
+    python_here <<<"assert sum(int(open(entry).read()) for entry in os.scandir('a')) == 2000"
+}
+
+@test "a field of a migrating slot is found, even if the server has no HPTTL" {
+    REDIS_REPLICAS=no start_redis_cluster
+    local slot
+    slot=$(redis_at a cluster keyslot b)
+    is 1 redis_at a hset b field value
+    mount_redis soft,timeo=10
+    begin_slot_migration "$slot" a c
+    migrate_slot_keys "$slot" a c
+    is value cat b/field
+}
+
+@test "a rename between slots that fails or is interrupted leaves the value under one of its names" {
+    REDIS_REPLICAS=no start_redis_cluster
+    mount_redis soft,timeo=1
+    is 1 redis_at c rpush queue x
+    is OK redis_at a acl setuser default -restore
+    exits 1 'Permission denied' mv queue b # the slot of b is on a
+    is queue ls
+    is OK redis_at a acl setuser default +restore
+    is OK redis_at c client pause 60000 write
+    python_here <<<"assert error_of(os.rename, 'queue', 'b') == 'EIO'"
+    is OK redis_at c client unpause
+    wait_until redis_replies c '^0$' dbsize
+    is x redis_at a lrange b 0 -1
+}
