@@ -101,6 +101,8 @@ static const char usage[] =
     "                     read the password from the first line of FILE\n"
     "  -o user=NAME       log in as this user; the mount gets the user's permissions\n"
     "  -o tls             connect with TLS, like kvs:// instead of kv://; implied by each tls-* option\n"
+    "  -o tls-skip-name-check\n"
+    "                     for Redis: accept a certificate from tls-ca-cert-file that is for another host, or none\n"
     "  -o sep=TEXT        for Redis: split keys into directories at TEXT, such as : (default /)\n"
     "  -o prefix=TEXT     for Redis: show only the keys that start with TEXT, and without it\n"
     "  -o uid=N, gid=N    show all files with this owner or group\n"

@@ -57,6 +57,7 @@ enum action {
     SET_PASSWORD_FILE,
     SET_USER,
     SET_TLS,
+    SET_SKIP_NAME_CHECK,
     SET_PREFIX,
     SET_SEPARATOR,
     SET_AUTO_UNMOUNT,
@@ -103,6 +104,7 @@ static const struct option_rule mount_rules[] = {
     {"password-file=", SET_PASSWORD_FILE, 0},
     {"user=", SET_USER, 0},
     {"tls", SET_TLS, 0},
+    {"tls-skip-name-check", SET_SKIP_NAME_CHECK, 0},
     {"prefix=", SET_PREFIX, 0},
     {"sep=", SET_SEPARATOR, 0},
     {"remount", SET_FLAG, offsetof(struct options, remount)},
@@ -358,6 +360,10 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
         return parse_user(parse, strchr(option, '=') + 1);
     case SET_TLS:
         parse->connect.wants_tls = true;
+        return 0;
+    case SET_SKIP_NAME_CHECK:
+        parse->redis_option = rule->name;
+        parse->connect.wants_tls = parse->connect.tls.skips_name_check = true;
         return 0;
     case SET_PREFIX:
         return parse_redis_text(parse, "prefix", option, options->redis.prefix, sizeof options->redis.prefix);

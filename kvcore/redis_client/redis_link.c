@@ -76,10 +76,14 @@ static void release_group(struct redis_link_group *group)
 
 static void set_failure(struct redis_link *link, int error, const char *reason)
 {
+    const char *advice = error == KV_TLS && strstr(reason, TLS_WRONG_NAME_TEXT)
+                             ? "; to check only its CA, use -o tls-skip-name-check or --redis-skip-name-check"
+                             : "";
     link->has_failed = true;
     link->error = error;
-    snprintf(link->message, sizeof link->message, "%s %.100s: %.190s",
+    snprintf(link->message, sizeof link->message - strlen(advice), "%s %.100s: %.190s",
              link->is_ready ? "lost the connection to" : "cannot connect to", link->name, reason);
+    strcpy(strchr(link->message, '\0'), advice);
 }
 
 void redis_link_abort(struct redis_link *link, int error, const char *reason)

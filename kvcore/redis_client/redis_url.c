@@ -223,6 +223,10 @@ static int resolve_tls(struct redis_url *url, struct connect_options *options, s
         memmove(suffix + 1, suffix, strlen(suffix) + 1);
         *suffix = 's';
     }
+    if (rc == 0 && options->tls.skips_name_check && !options->tls.ca[0])
+        return errmsg_set(errmsg, -EINVAL,
+                          "skipping the name check needs the server's CA in tls-ca-cert-file (kv import: "
+                          "--redis-ca-cert-file), because anyone can get a certificate from the system's CAs");
     /* Redis clients accept TLS 1.2 by default, and some managed services offer nothing newer. */
     if (!options->tls.has_protocols)
         options->tls.allows_1_2 = true;

@@ -72,6 +72,15 @@ int tls_link_on_verify(int is_valid, X509_STORE_CTX *chain)
     return is_valid;
 }
 
+int tls_link_on_verify_any_name(int is_valid, X509_STORE_CTX *chain)
+{
+    int error = X509_STORE_CTX_get_error(chain);
+    if (is_valid || (error != X509_V_ERR_HOSTNAME_MISMATCH && error != X509_V_ERR_IP_ADDRESS_MISMATCH))
+        return tls_link_on_verify(is_valid, chain);
+    X509_STORE_CTX_set_error(chain, X509_V_OK);
+    return 1;
+}
+
 static int fail(struct link *link)
 {
     if (!link->link.error[0]) {

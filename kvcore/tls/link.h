@@ -47,6 +47,9 @@ struct tls_link_ops {
 /* Part of `error` if either side has rejected a certificate as expired. The health checks match it. */
 #define TLS_EXPIRED_TEXT "expired"
 
+/* Part of `error` if the server's certificate is not for the host. The Redis client matches it. */
+#define TLS_WRONG_NAME_TEXT "wrong name: it is not for"
+
 enum tls_part { TLS_PART_CERTIFICATE, TLS_PART_INTERMEDIATE, TLS_PART_AUTHORITY };
 
 /* When new connections start to fail, and which certificate of the chain is the first to expire. */

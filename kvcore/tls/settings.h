@@ -20,6 +20,7 @@ struct tls_settings {
     enum tls_auth auth;
     enum tls_plaintext plaintext;
     bool allows_1_2, disables_1_3;
+    bool skips_name_check;     /* a client accepts any certificate from `ca`; only for Redis, so it has no setting */
     bool has_protocols;        /* tls-protocols was given */
     enum tristate replication; /* TRISTATE_NO: connections to nodes and sentinels use plaintext */
     const char *first_set;     /* name of the first setting that was given, or NULL */

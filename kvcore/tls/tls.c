@@ -150,7 +150,8 @@ static bool configure(const struct tls_state *state, SSL_CTX *context)
     SSL_CTX_set_mode(context, SSL_MODE_RELEASE_BUFFERS | SSL_MODE_NO_AUTO_CHAIN);
     SSL_CTX_set_session_cache_mode(context, SSL_SESS_CACHE_OFF);
     SSL_CTX_set_max_cert_list(context, CHAIN_BYTES_MAX);
-    SSL_CTX_set_verify(context, verify_mode(state), tls_link_on_verify);
+    SSL_CTX_set_verify(context, verify_mode(state),
+                       state->settings.skips_name_check ? tls_link_on_verify_any_name : tls_link_on_verify);
     return SSL_CTX_set_num_tickets(context, 0) &&
            SSL_CTX_set_min_proto_version(context, state->settings.allows_1_2 ? TLS1_2_VERSION : TLS1_3_VERSION) &&
            SSL_CTX_set_max_proto_version(context, state->settings.disables_1_3 ? TLS1_2_VERSION : 0) &&

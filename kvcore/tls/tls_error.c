@@ -62,7 +62,7 @@ static void add_wrong_name(struct errmsg *errmsg, const X509 *certificate, const
 {
     GENERAL_NAMES *names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
     int count = names ? sk_GENERAL_NAME_num(names) : 0;
-    errmsg_append(errmsg, "wrong name: it is not for %s%s", host, count ? ", but for " : ", and has no subjectAltName");
+    errmsg_append(errmsg, TLS_WRONG_NAME_TEXT " %s%s", host, count ? ", but for " : ", and has no subjectAltName");
     for (int i = 0; i < count; i++) {
         errmsg_append(errmsg, "%s", i ? ", " : "");
         add_alternative(errmsg, sk_GENERAL_NAME_value(names, i));

@@ -15,6 +15,9 @@ int tls_link_new(SSL_CTX *context, const char *host, struct tls_link **ret_link)
 /* The callback for SSL_CTX_set_verify. Records why a certificate was rejected. */
 int tls_link_on_verify(int is_good, X509_STORE_CTX *chain);
 
+/* The same, but accepts a certificate that is not for the host. */
+int tls_link_on_verify_any_name(int is_valid, X509_STORE_CTX *chain);
+
 /* --- tls_error.c: human-readable error messages --- */
 
 /* Describes why this side rejected the certificate at which the verification of `chain` stopped. See tls_link_new for

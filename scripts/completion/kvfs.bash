@@ -9,7 +9,7 @@ _kvfs() {
         snapshot-at-exit=no maxmemory= maxmemory-policy=noeviction maxmemory-policy=allkeys-lru
         maxmemory-policy=allkeys-lfu maxmemory-policy=volatile-ttl user= tls tls-ca-cert-file=
         tls-cert-file= tls-key-file= tls-protocols= http= sep= prefix= mountpoint= context= fscontext= defcontext=
-        rootcontext='
+        rootcontext= tls-skip-name-check'
     if [[ $prev == -o ]]; then
         prefix=${cur%"${cur##*,}"}
         mapfile -t COMPREPLY < <(compgen -P "$prefix" -W "$options" -- "${cur##*,}")

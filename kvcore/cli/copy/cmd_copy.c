@@ -23,7 +23,7 @@
 static const struct option tree_options[] = {
     {"quiet", no_argument, NULL, 'q'}, {"lines", no_argument, NULL, 'l'}, {"csv", no_argument, NULL, 'c'}, ARGS_COMMON};
 
-enum { OPTION_PREFIX = 256, OPTION_PASSWORD_FILE, OPTION_CA, OPTION_CERT, OPTION_KEY };
+enum { OPTION_PREFIX = 256, OPTION_PASSWORD_FILE, OPTION_CA, OPTION_CERT, OPTION_KEY, OPTION_SKIP_NAME_CHECK };
 
 /* import also copies from a Redis. */
 static const struct option import_options[] = {{"quiet", no_argument, NULL, 'q'},
@@ -35,6 +35,7 @@ static const struct option import_options[] = {{"quiet", no_argument, NULL, 'q'}
                                                {"redis-ca-cert-file", required_argument, NULL, OPTION_CA},
                                                {"redis-cert-file", required_argument, NULL, OPTION_CERT},
                                                {"redis-key-file", required_argument, NULL, OPTION_KEY},
+                                               {"redis-skip-name-check", no_argument, NULL, OPTION_SKIP_NAME_CHECK},
                                                ARGS_COMMON};
 
 static void parse_redis_option(struct args *args, int option, struct redis_import_options *redis)
@@ -47,6 +48,8 @@ static void parse_redis_option(struct args *args, int option, struct redis_impor
         redis->prefix = optarg;
     else if (option == OPTION_PASSWORD_FILE)
         redis->connection.password_file = optarg;
+    else if (option == OPTION_SKIP_NAME_CHECK)
+        redis->connection.wants_tls = tls->skips_name_check = true;
     else if (!*optarg || snprintf(path, PATH_MAX, "%s", optarg) >= PATH_MAX)
         args_fail(args, "the name of a certificate or key file is empty or too long");
     else
