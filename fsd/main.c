@@ -417,6 +417,7 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
     struct client_options client_options = {.name = "kvfs",
                                             .mount = kvfs->label,
                                             .timeout_ms = options->timeout_ms,
+                                            .probes_protocol = true,
                                             .for_mount = true,
                                             .root_wait_ms = options->timeo_ms};
     struct client *client = NULL;

@@ -693,6 +693,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     channel->link.tunnel = all_options->tunnel;
     channel->link.in_shard |= all_options->tunnel != 0;
     channel->link.checks_store = all_options->checks_store;
+    channel->link.probes_protocol = options->probes_protocol;
     primary_conn_inherit(&channel->link, all_options->inherits);
     pending_init(&channel->table);
     uv_timer_init(loop, &channel->deadline);
@@ -729,6 +730,8 @@ void channel_free(struct channel *channel, void (*on_closed)(void *user), void *
 /* --- the first attempt ------------------------------------------------------------------------------------------ */
 
 bool channel_has_tried(const struct channel *channel) { return channel->reported != REPORTED_NONE; }
+
+bool channel_is_probing(const struct channel *channel) { return primary_conn_is_probing(&channel->link); }
 
 int channel_connect_result(const struct channel *channel, uint32_t timeout_ms, struct errmsg *errmsg)
 {

@@ -60,6 +60,9 @@ struct client_options {
      * their deadlines. This does not apply to a server that is loading its data, or that closes the connection once or
      * twice, as a primary does during a switchover. */
     bool fail_fast;
+    /* For an address that a user has typed: if the server does not reply to the first `hello`, or closes the
+     * connection, check whether it is a Redis or requires TLS. That rejects the client with -EPROTO. */
+    bool probes_protocol;
     /* Use a server even while it is loading its data and rejects most requests with KV_LOADING. By default the client
      * waits, as for a server that is down. */
     bool while_loading;

@@ -16,7 +16,7 @@
  *
  * Once a second the client checks the primary's role and asks the sentinels, or reads a cluster's slot map. It logs
  * lost and restored connections after on_start. On its own it sends only AUTH, HELLO, SELECT, CLIENT SETNAME, CLIENT
- * NO-TOUCH, PING, ROLE, CLUSTER SLOTS, CLUSTER NODES, SENTINEL, ASKING, MULTI and EXEC.
+ * NO-TOUCH, PING, ROLE, SCAN, CLUSTER SLOTS, CLUSTER NODES, SENTINEL, ASKING, MULTI and EXEC.
  *
  * No callback fires inside the call that submits it, and a callback may call any function of this header.
  */

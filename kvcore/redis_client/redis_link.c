@@ -7,7 +7,7 @@
 #include "kvcore/redis_client/redis_link.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/net/dialer.h"
+#include "kvcore/client/link/protocol_probe.h"
 #include "kvcore/redis_client/redis_routing.h"
 #include "kvcore/redis_client/redis_url.h"
 #include "kvcore/resp/writer.h"
@@ -20,6 +20,8 @@ enum {
     HANDSHAKE_REPLY_BYTES_MAX = 1 << 20,
     KEPT_INPUT_BYTES = 1 << 20, /* a larger input buffer is freed when it is empty */
 };
+
+#define SHORTEST_SCAN REDIS_ARGS(bytes_of("SCAN"), bytes_of("0"), bytes_of("COUNT"), bytes_of("1"))
 
 struct expectation {
     STAILQ_ENTRY(expectation) queue;
@@ -43,7 +45,11 @@ struct redis_link {
     void *user;
     struct conn conn;
     struct dialer dialer;
-    uv_timer_t timer; /* limits the handshake; closed after the conn */
+    uv_timer_t timer;        /* limits the handshake; closed after the conn */
+    struct dial_target dial; /* points into `address` and `name` */
+    union socket_address address;
+    struct buf greeting;          /* the commands of the handshake, while a failure would be probed */
+    struct protocol_probe *probe; /* if the conn has closed, on_close waits for it */
     struct redis_server_info info;
     STAILQ_HEAD(, expectation) expected;
     uint64_t progress_ms; /* the last input, or the time since which a reply has been pending */
@@ -56,12 +62,12 @@ struct redis_link {
     } arrived[REDIS_LINK_REPLIES_MAX];
     size_t arrived_count;
 
-    bool is_connected, is_ready, has_failed, is_secure, is_sentinel, needs_primary;
+    bool is_connected, is_conn_closed, is_ready, has_failed, is_secure, is_sentinel, needs_primary;
     int db;
     uint64_t tag;
     int error;
     char message[ERROR_TEXT_BYTES];
-    char name[];
+    char name[]; /* followed by the host or path to dial */
 };
 
 /* --- closing --- */
@@ -86,13 +92,25 @@ static void set_failure(struct redis_link *link, int error, const char *reason)
     strcpy(strchr(link->message, '\0'), advice);
 }
 
+static void cancel_probe(struct redis_link *link)
+{
+    protocol_probe_cancel(link->probe);
+    link->probe = NULL;
+}
+
+static void on_timer_closed(uv_handle_t *timer);
+
 void redis_link_abort(struct redis_link *link, int error, const char *reason)
 {
     if (link->has_failed)
         return;
     set_failure(link, error, reason);
+    cancel_probe(link);
     dialer_cancel(&link->dialer);
-    conn_close(&link->conn, error);
+    if (link->is_conn_closed)
+        uv_close((uv_handle_t *)&link->timer, on_timer_closed);
+    else
+        conn_close(&link->conn, error);
 }
 
 void redis_link_close(struct redis_link *link)
@@ -129,22 +147,61 @@ static void on_timer_closed(uv_handle_t *timer)
     fail_expectations(link); /* frees what on_close has sent */
     LIST_REMOVE(link, list);
     buf_close(&link->in);
+    buf_close(&link->greeting);
     free(link);
     release_group(group);
+}
+
+static void fail_closed_handshake(struct redis_link *link)
+{
+    redis_link_abort(link, -ECONNRESET,
+                     link->is_secure ? "the server closed the connection; it may be down behind a proxy, or require a "
+                                       "client certificate from its CA (tls-auth-clients)"
+                                     : "the server closed the connection; it may be down behind a proxy");
+}
+
+static void on_probed(void *user, enum probe_result result, const char *tls_error)
+{
+    struct redis_link *link = user;
+    link->probe = NULL;
+    if (result == PROBE_TLS_FAILED)
+        redis_link_abort(link, KV_TLS, tls_error);
+    else if (result == PROBE_NEEDS_TLS)
+        redis_link_abort(link, -EPROTONOSUPPORT, "the server requires TLS: use rediss://");
+    else if (result == PROBE_REDIS_LACKS_TLS && (link->is_conn_closed || !conn_is_secure(&link->conn)))
+        redis_link_abort(link, -EPROTONOSUPPORT,
+                         "the server does not use TLS on this port: use redis:// without TLS options, or its tls-port");
+    else if (result == PROBE_REDIS_PROXY)
+        redis_link_abort(link, -EPROTONOSUPPORT,
+                         "the server replies to PING, but closes the connection at HELLO, SCAN or another command. It "
+                         "is probably a proxy such as twemproxy: connect to Redis itself");
+    else if (link->is_conn_closed)
+        fail_closed_handshake(link);
+}
+
+static void start_probe(struct redis_link *link, enum probe_symptom symptom)
+{
+    const struct probe_options options = {link->dial, symptom, buf_bytes(&link->greeting)};
+    if (link->greeting.len)
+        link->probe = protocol_probe_start(link->timer.loop, &options, on_probed, link);
 }
 
 static void on_conn_closed(struct conn *conn, int error)
 {
     struct redis_link *link = conn->owner;
     const char *reason = conn_error_text(conn, error);
-    /* A server that rejects a client's certificate resets the connection, which can discard its TLS alert. */
-    if (!link->is_ready && (!error || error == -ECONNRESET || error == -EPIPE))
-        reason = link->is_secure ? "the server closed the connection; it may require a client certificate from its CA "
-                                   "(tls-auth-clients)"
-                                 : "the server closed the connection; if it requires TLS, use rediss://";
-    if (!link->has_failed)
-        set_failure(link, error ? error : -ECONNRESET, reason ? reason : "the server closed it");
-    uv_close((uv_handle_t *)&link->timer, on_timer_closed);
+    link->is_conn_closed = true;
+    cancel_probe(link);
+    if (link->has_failed) {
+        uv_close((uv_handle_t *)&link->timer, on_timer_closed);
+    } else if (link->is_ready || (error && error != -ECONNRESET && error != -EPIPE)) {
+        redis_link_abort(link, error ? error : -ECONNRESET, reason ? reason : "the server closed it");
+    } else {
+        uv_timer_stop(&link->timer);
+        start_probe(link, PROBE_CLOSED);
+        if (!link->probe)
+            fail_closed_handshake(link);
+    }
 }
 
 /* --- input --- */
@@ -344,10 +401,14 @@ static void on_hello_reply(void *user, const struct redis_reply *reply)
     struct redis_link *link = user;
     on_optional_reply(link, reply);
     link->info.has_resp3 = reply->item.type == RESP_TYPE_MAP;
-    if (link->info.has_resp3)
+    if (link->info.has_resp3) {
         redis_routing_read_role(reply, &link->info);
-    else
-        send_handshake_command(link, REDIS_ARGS(bytes_of("ROLE")), on_role_reply);
+        return;
+    }
+    send_handshake_command(link, REDIS_ARGS(bytes_of("ROLE")), on_role_reply);
+    /* The server may be a proxy. If it closes the connection at SCAN, it must do so while a failure is probed. */
+    if (link->greeting.len && !link->is_sentinel)
+        send_handshake_command(link, SHORTEST_SCAN, NULL);
 }
 
 static void on_select_reply(void *user, const struct redis_reply *reply)
@@ -388,6 +449,8 @@ static void finish_handshake(struct redis_link *link)
         redis_link_abort(link, KV_FENCED, "it is a replica; waiting for a primary");
     } else {
         uv_timer_stop(&link->timer);
+        cancel_probe(link);
+        buf_close(&link->greeting);
         link->is_ready = true;
         link->handler->on_ready(link->user);
     }
@@ -422,13 +485,42 @@ static void on_dialed(struct conn *conn, int status, const char *errmsg)
     link->is_connected = true;
     conn_set_peer_timeout(conn);
     conn_flush_soon(conn);
+    if (link->is_secure)
+        start_probe(link, PROBE_NO_REPLY);
+}
+
+/* Copies the target into the link, because a probe dials it again. */
+static void set_dial_target(struct redis_link *link, const struct redis_link_target *target, const char *host)
+{
+    struct resolver_result numeric;
+    char *copy = strcpy(strchr(link->name, '\0') + 1, host);
+    link->dial = (struct dial_target){
+        .path = target->path ? copy : NULL, .host = copy, .port = target->port, .tls = target->tls};
+    if (target->certificate_host && resolver_parse_numeric(target->host, target->port, &numeric)) {
+        link->address = numeric.addresses[0];
+        link->dial.address = &link->address;
+    }
+}
+
+/* Without memory for the greeting, the link is not probed. */
+static void save_greeting(struct redis_link *link)
+{
+    struct resp_writer writer = {.out = &link->greeting};
+    const struct redis_args scan = SHORTEST_SCAN;
+    resp_write_raw(&writer, buf_bytes(&link->conn.out));
+    resp_write_command(&writer, (struct bytes[]){bytes_of("ROLE")}, 1);
+    if (!link->is_sentinel)
+        resp_write_command(&writer, scan.args, scan.count);
+    if (writer.failed)
+        buf_close(&link->greeting);
 }
 
 int redis_link_open(struct redis_link_group *group, const struct redis_link_target *target,
                     const struct redis_link_handler *handler, void *user, struct redis_link **ret_link)
 {
     static const struct conn_handler conn_handler = {.on_bytes = on_bytes, .on_close = on_conn_closed};
-    struct redis_link *link = calloc(1, sizeof *link + strlen(target->name) + 1);
+    const char *host = target->path ? target->path : target->certificate_host ? target->certificate_host : target->host;
+    struct redis_link *link = calloc(1, sizeof *link + strlen(target->name) + 1 + strlen(host) + 1);
     if (!link || conn_init(&link->conn, &group->conns, target->path, &conn_handler, link) < 0) {
         free(link);
         return -ENOMEM;
@@ -449,17 +541,14 @@ int redis_link_open(struct redis_link_group *group, const struct redis_link_targ
     link->timer.data = link;
     uv_timer_start(&link->timer, on_handshake_timeout, REDIS_CONNECT_MS, 0);
 
-    struct dial_target dial = {.path = target->path, .host = target->host, .port = target->port, .tls = target->tls};
-    struct resolver_result numeric;
-    if (target->certificate_host && resolver_parse_numeric(target->host, target->port, &numeric)) {
-        dial.host = target->certificate_host;
-        dial.address = &numeric.addresses[0];
-    }
-    int rc = dialer_start(&link->dialer, &link->conn, &dial, on_dialed);
+    set_dial_target(link, target, host);
+    int rc = dialer_start(&link->dialer, &link->conn, &link->dial, on_dialed);
     if (rc < 0)
         fail_dial(link, rc, uv_strerror(rc));
     else
         start_handshake(link, target->login);
+    if (rc == 0 && target->probes_protocol)
+        save_greeting(link);
     *ret_link = link;
     return 0;
 }

@@ -5,7 +5,8 @@
  *
  * The handshake authenticates, asks for RESP3, selects the database, and sends CLIENT SETNAME, CLIENT NO-TOUCH and
  * PING. Only authentication and the database are required, so it works with old servers and narrow ACLs. It fails if
- * the server is loading or busy, or after REDIS_CONNECT_MS.
+ * the server is loading or busy, or after REDIS_CONNECT_MS. If the server closes the connection instead, a probe
+ * (protocol_probe.h) distinguishes a proxy or a TLS mismatch from a server that is down behind a port forwarder.
  *
  * Users of the client get a link from redis_client_connect, and need only the first part of this header.
  */
@@ -63,8 +64,9 @@ struct redis_link_target {
     const struct redis_credentials *login;
     int db;
     bool is_sentinel;
-    bool needs_primary; /* the handshake fails with KV_FENCED if the server is a replica */
-    uint64_t tag;       /* see redis_link_group_abort */
+    bool needs_primary;   /* the handshake fails with KV_FENCED if the server is a replica */
+    bool probes_protocol; /* if the server closes the connection or ignores TLS, look for a permanent cause */
+    uint64_t tag;         /* see redis_link_group_abort */
 };
 
 /* `client_name` is a static string for CLIENT SETNAME. */

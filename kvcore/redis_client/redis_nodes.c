@@ -470,6 +470,7 @@ static struct redis_link_target target_of(const struct redis_node *node)
         .db = node->is_sentinel ? 0 : client->url.db,
         .is_sentinel = node->is_sentinel,
         .needs_primary = client->deployment == REDIS_SENTINELS && !node->is_sentinel,
+        .probes_protocol = !node->connection,
     };
 }
 

@@ -32,6 +32,7 @@ static const struct error_row {
     {"ERR max number of clients", KV_BUSY, "raise the server's maxclients"},
     {"ERR no such key", -ENOENT, NULL},
     {"ERR unknown command", -EOPNOTSUPP, NULL},
+    {"ERR unsupported command", -EOPNOTSUPP, NULL},
     {"ERR unknown subcommand", -EOPNOTSUPP, NULL},
     {"ERR Unknown subcommand", -EOPNOTSUPP, NULL},
     {"ERR string exceeds maximum", -EFBIG, NULL},

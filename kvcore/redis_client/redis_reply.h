@@ -8,7 +8,7 @@
  *    CROSSSLOT                               KV_CROSSSLOT
  *    BUSYKEY                                 -EEXIST
  *    ERR no such key                         -ENOENT
- *    ERR unknown command or subcommand       -EOPNOTSUPP
+ *    ERR unknown or unsupported command      -EOPNOTSUPP
  *    a string that is too long               -EFBIG
  *    MOVED, ASK                              KV_MOVED
  *    LOADING                                 KV_LOADING

@@ -118,6 +118,7 @@ struct client_options cli_client_options(const struct cli *cli, enum kv_op op)
         .name = "kv",
         .timeout_ms = cli->timeout_ms,
         .fail_fast = true,
+        .probes_protocol = true,
         .while_loading = kv_op_info(op)->flags & KV_OP_L,
         .resumable_in_shard = !cli->replica && !is_node_op(op) && !is_read_only(cli->command),
         .from_replica = cli->replica,

@@ -1,5 +1,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/primary_conn_internal.h"
+#include "kvcore/client/link/protocol_probe.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
 
@@ -54,16 +55,18 @@ static int64_t retry_delay_ms(const struct primary_conn *link, struct client_nod
     return next_backoff_ms(node);
 }
 
-static void cancel_lookup(struct client_node *node)
+static void cancel_queries(struct client_node *node)
 {
     resolver_cancel(node->lookup);
     node->lookup = NULL;
+    protocol_probe_cancel(node->probe);
+    node->probe = NULL;
 }
 
 /* Marks the attempt as failed and schedules the next one. */
 static void schedule_retry(const struct primary_conn *link, struct client_node *node)
 {
-    cancel_lookup(node);
+    cancel_queries(node);
     node->is_dialing = false;
     node->failed = true;
     node->due_ms = primary_conn_now_ms(link) + retry_delay_ms(link, node);
@@ -90,7 +93,7 @@ void dial_stop_all(struct primary_conn *link, const struct node_socket *except)
     }
     TAILQ_FOREACH(node, &link->nodes.list, list)
         if (!except || node != except->node) {
-            cancel_lookup(node);
+            cancel_queries(node);
             node->is_dialing = node->failed = false;
             node->due_ms = INT64_MAX;
         }
@@ -142,7 +145,7 @@ void dial_close_socket(struct node_socket *sock, int code)
 
 void dial_cancel(struct primary_conn *link, struct client_node *node, int code)
 {
-    cancel_lookup(node);
+    cancel_queries(node);
     close_idle(link, node);
     for (struct node_socket *sock = TAILQ_FIRST(&link->sockets), *next; sock; sock = next) {
         next = TAILQ_NEXT(sock, list);
@@ -253,6 +256,64 @@ void dial_time_out(struct primary_conn *link, struct client_node *node)
     schedule_retry(link, node);
 }
 
+/* --- servers of another kind --- */
+
+static void on_probed(void *user, enum probe_result result, const char *tls_error)
+{
+    struct client_node *node = user;
+    struct primary_conn *link = node->link;
+    const char *reason = "the peer is a Redis, not a kvfs store; kvfs and kv import take its address as redis://";
+    if (result == PROBE_REDIS && link->address.is_secure)
+        reason = "the peer is a Redis, not a kvfs store; kvfs and kv import take its address as rediss://";
+    else if (result == PROBE_REDIS && link->address.kind == ADDRESS_UNIX)
+        reason = "the peer is a Redis, not a kvfs store; kvfs and kv import take its address as redis+unix://";
+    else if (result == PROBE_NEEDS_TLS)
+        reason = "the peer requires TLS: use kvs:// for a kvfs store, or rediss:// for a Redis";
+    node->probe = NULL;
+    if (result != PROBE_UNKNOWN) {
+        record_error(node, tls_error ? KV_TLS : -EPROTO, true, tls_error ? tls_error : reason);
+        dial_cancel(link, node, -EPROTO);
+    }
+    retry_if_last(link, node);
+    primary_conn_step(link);
+}
+
+/* Only an address from the user can be of the wrong kind, and only until a node of the store has replied. */
+static void start_probe(struct primary_conn *link, struct client_node *node, enum probe_symptom symptom)
+{
+    const struct probe_options options = {.target = {.path = node->at.host[0] ? NULL : link->address.path,
+                                                     .host = node->at.host,
+                                                     .port = node->at.port,
+                                                     .tls = link->address.login.tls},
+                                          .symptom = symptom};
+    protocol_probe_cancel(node->probe);
+    node->probe = NULL;
+    node->link = link;
+    if (link->probes_protocol && node->origin == NODE_GIVEN && !link->was_up && !link->server.shard &&
+        !link->server.cluster && !nodes_have_shard(&link->nodes, NULL))
+        node->probe = protocol_probe_start(link->loop, &options, on_probed, node);
+}
+
+void dial_closed(struct node_socket *sock, const char *reason)
+{
+    struct client_node *node = sock->node;
+    record_error(node, -ECONNRESET, false, reason);
+    dial_close_socket(sock, -ECONNRESET);
+    if (!node->sockets)
+        start_probe(sock->link, node, PROBE_CLOSED);
+    if (!node->probe)
+        retry_if_last(sock->link, node);
+}
+
+bool primary_conn_is_probing(const struct primary_conn *link)
+{
+    const struct client_node *node;
+    TAILQ_FOREACH(node, &link->nodes.list, list)
+        if (node->probe)
+            return true;
+    return false;
+}
+
 /* --- connecting --- */
 
 int dial_send_hello(struct node_socket *sock, bool with_session, bool from_replica)
@@ -317,8 +378,10 @@ static void on_dialed(struct conn *conn, int status, const char *errmsg)
         conn_set_peer_timeout(conn);
     if (status == 0)
         status = send_first_hello(sock);
-    if (status == 0)
+    if (status == 0) {
+        start_probe(link, node, PROBE_NO_REPLY);
         return;
+    }
     address_failed(link, node, status, errmsg);
     dial_close_socket(sock, -ECONNREFUSED);
     retry_if_last(link, node);

@@ -24,6 +24,7 @@
 
 struct resolver_request;
 struct primary_conn;
+struct protocol_probe;
 
 enum node_origin { NODE_GIVEN, NODE_MEMBER, NODE_REDIRECT };
 
@@ -68,6 +69,7 @@ struct client_node {
     /* Name lookup of the current attempt: */
     struct primary_conn *link;
     struct resolver_request *lookup; /* NULL if no lookup is in flight */
+    struct protocol_probe *probe;    /* NULL unless the attempt is checking for a server of another kind */
 };
 
 TAILQ_HEAD(node_list, client_node);

@@ -677,8 +677,10 @@ static void on_socket_close(struct conn *conn, int error)
     } else if (sock->node && sock->state == SOCKET_IDLE) {
         dial_close_socket(sock, code);
     } else if (sock->node) {
-        dial_fail(sock, error == KV_TLS ? error : code, is_garbage || error == KV_TLS,
-                  is_garbage ? "the peer is not a kvfs store" : reason);
+        if (is_garbage || error == KV_TLS)
+            dial_fail(sock, is_garbage ? code : error, true, is_garbage ? "the peer is not a kvfs store" : reason);
+        else
+            dial_closed(sock, reason);
         primary_conn_step(link);
     }
     free(sock);

@@ -113,6 +113,7 @@ struct primary_conn {
     bool wants_shard_session;          /* option: request a resumable session only in a shard or cluster */
     bool verifies_first_node;          /* option: check_node may reject even the first node */
     bool checks_store;                 /* option: the owner checks the store's id, so the nodes do not vote */
+    bool probes_protocol;              /* option: detect a server of another kind (protocol_probe.h) */
     uint32_t tunnel;                   /* option: number of the shard to reach through a proxy; 0 if none */
     uint64_t session;                  /* key of the resumable session, 0 if none yet; may be set as an option */
     bool resumed;                      /* the peer resumed the session at the last `hello` */
@@ -174,6 +175,9 @@ bool primary_conn_node(const struct primary_conn *link, struct address_node *ret
 
 /* Returns whether a node has been sent a password and has not replied yet. */
 bool primary_conn_awaits_login(const struct primary_conn *link);
+
+/* Returns whether a protocol probe may still show that a node is a server of another kind. */
+bool primary_conn_is_probing(const struct primary_conn *link);
 
 static inline bool primary_conn_is_up(const struct primary_conn *link) { return link->up; }
 

@@ -74,6 +74,9 @@ void dial_cancel(struct primary_conn *link, struct client_node *node, int code);
 /* Records the error and closes the socket. The attempt fails with the node's last socket. */
 void dial_fail(struct node_socket *sock, int code, bool rejected, const char *reason);
 
+/* Like dial_fail, for a connection that the server has closed. The attempt may first probe the server's protocol. */
+void dial_closed(struct node_socket *sock, const char *reason);
+
 /* Like dial_fail, for a rejected `hello`. A TLS socket may be kept for the next attempt. */
 void dial_rejected(struct node_socket *sock, const struct hello_reply *reply);
 
