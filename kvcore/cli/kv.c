@@ -123,7 +123,7 @@ static const struct command commands[] = {
      "  -s, --symbolic    create a symbolic link\n",
      run_ln},
     {"readlink", "KEY", "Print the target of a symbolic link", NULL, run_readlink},
-    {"import", "[-q] DIR [KEY] | --lines|--json|--csv [FILE [KEY]] | [-f] redis://HOST:PORT[/DB] [KEY]",
+    {"import", "[-q] DIR|RDB|AOF [KEY] | --lines|--json|--csv [FILE [KEY]] | [-f] redis://HOST:PORT[/DB] [KEY]",
      "Copy a local directory, a table of keys and values, or a Redis into the store",
      "The contents of DIR are copied into the directory KEY, or into the root, with owners, modes, times, xattrs,\n"
      "ACLs, symbolic and hard links, special files and holes. Existing files with the same type, size and\n"
@@ -133,6 +133,10 @@ static const struct command commands[] = {
      "From a Redis, strings become files and hashes become directories, with their times to live. Without KEY,\n"
      "Redis clients find each string in the same database. Keys of other types are named, and the exit status is 1.\n"
      "The URL may also be rediss://, redis+sentinel://HOST,.../NAME, redis+unix:///PATH, or a node of a cluster.\n\n"
+     "An RDB file, an append-only file or an append-only directory is loaded into a private valkey-server or\n"
+     "redis-server from $PATH, and all its databases are imported from there. The original is not modified.\n\n"
+     "  --db N         only this database of an RDB or append-only file\n"
+     "  --files        copy an append-only directory as ordinary files\n"
      "  -f, --follow   keep copying changes from Redis; SIGINT or SIGTERM copies the last ones and exits\n"
      "  --prefix TEXT  only the Redis keys that start with TEXT\n"
      "  --redis-password-file FILE\n"

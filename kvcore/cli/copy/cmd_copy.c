@@ -9,8 +9,9 @@
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/copy.h"
 #include "kvcore/cli/copy/download.h"
-#include "kvcore/cli/copy/redis_import.h"
+#include "kvcore/cli/copy/redis_file_import.h"
 
+#include <errno.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
@@ -24,6 +25,15 @@ static const struct option tree_options[] = {
     {"quiet", no_argument, NULL, 'q'}, {"lines", no_argument, NULL, 'l'}, {"csv", no_argument, NULL, 'c'}, ARGS_COMMON};
 
 enum { OPTION_PREFIX = 256, OPTION_PASSWORD_FILE, OPTION_CA, OPTION_CERT, OPTION_KEY, OPTION_SKIP_NAME_CHECK };
+enum { OPTION_DB = 512, OPTION_FILES };
+
+/* The options that only import has. */
+struct import_args {
+    struct redis_import_options redis;
+    struct redis_file_source file;
+    bool needs_redis; /* an option needs a URL or a file of Redis */
+    bool copies_files;
+};
 
 /* import also copies from a Redis. */
 static const struct option import_options[] = {{"quiet", no_argument, NULL, 'q'},
@@ -36,6 +46,8 @@ static const struct option import_options[] = {{"quiet", no_argument, NULL, 'q'}
                                                {"redis-cert-file", required_argument, NULL, OPTION_CERT},
                                                {"redis-key-file", required_argument, NULL, OPTION_KEY},
                                                {"redis-skip-name-check", no_argument, NULL, OPTION_SKIP_NAME_CHECK},
+                                               {"db", required_argument, NULL, OPTION_DB},
+                                               {"files", no_argument, NULL, OPTION_FILES},
                                                ARGS_COMMON};
 
 static void parse_redis_option(struct args *args, int option, struct redis_import_options *redis)
@@ -56,19 +68,29 @@ static void parse_redis_option(struct args *args, int option, struct redis_impor
         redis->connection.wants_tls = true;
 }
 
+static void parse_import_option(struct args *args, int option, struct import_args *import)
+{
+    import->needs_redis |= option != OPTION_FILES;
+    if (option == OPTION_FILES)
+        import->copies_files = true;
+    else if (option == OPTION_DB)
+        import->file.db = (int)args_integer(args, "--db", optarg, 0, INT_MAX);
+    else
+        parse_redis_option(args, option, &import->redis);
+}
+
 /* Also true for a mistyped scheme, so that the error lists the valid ones and does not repeat a password. */
 static bool is_url(const char *source)
 {
     return redis_url_has_scheme(source) || (strstr(source, "://") && access(source, F_OK) < 0);
 }
 
-/* `redis` is NULL for export. */
+/* `import` is NULL for export. */
 static enum text_format parse_tree(struct args *args, struct cli *cli, int argc, char **argv, bool *ret_quiet,
-                                   struct redis_import_options *redis)
+                                   struct import_args *import)
 {
     enum text_format format = TEXT_FORMAT_NONE;
-    bool needs_redis = false;
-    args_begin(args, cli, argc, argv, redis ? "qf" : "q", redis ? import_options : tree_options);
+    args_begin(args, cli, argc, argv, import ? "qf" : "q", import ? import_options : tree_options);
     for (int option; (option = args_next(args)) != ARGS_END;) {
         enum text_format requested = option == 'l'   ? TEXT_FORMAT_LINES
                                      : option == 'c' ? TEXT_FORMAT_CSV
@@ -77,18 +99,28 @@ static enum text_format parse_tree(struct args *args, struct cli *cli, int argc,
             args_fail(args, "--lines and --csv are mutually exclusive");
         *ret_quiet |= option == 'q';
         format = requested ? requested : format;
-        if (redis && !requested && option != 'q') {
-            parse_redis_option(args, option, redis);
-            needs_redis = true;
-        }
+        if (import && !requested && option != 'q')
+            parse_import_option(args, option, import);
     }
     args_expect(args, 0, 2);
-    bool has_url = redis && args->count && is_url(args->operands[0]);
-    if (needs_redis && !has_url)
-        args_fail(args, "--follow, --prefix and --redis-* need a source such as redis://HOST:PORT");
+    return format;
+}
+
+/* Exits if an option does not apply to the source. */
+static void check_import_options(struct args *args, const struct import_args *import, enum text_format format,
+                                 bool has_url, bool has_redis_file)
+{
+    const struct connect_options *connection = &import->redis.connection;
+    if (!has_url && (import->redis.follows || connection->wants_tls || connection->password_file))
+        args_fail(args, "--follow and --redis-* need a source such as redis://HOST:PORT");
+    if (!has_redis_file && import->file.db != REDIS_ALL_DATABASES)
+        args_fail(args, "--db needs an RDB or append-only file; for a server, write redis://HOST:PORT/DB");
+    if (import->needs_redis && !has_url && !has_redis_file)
+        args_fail(args, "these options need a source such as redis://HOST:PORT or dump.rdb");
     if (format && has_url)
         args_fail(args, "--lines and --csv read a file, not a Redis");
-    return format;
+    if (import->copies_files && (format || has_url))
+        args_fail(args, "--files needs a directory");
 }
 
 static bool is_directory(const char *path)
@@ -158,13 +190,16 @@ static int store_has_keys(struct cli *cli)
     return reply->count > 0;
 }
 
-static int import_redis(struct copy *copy, struct args *args, struct redis_import_options *options)
+/* `file` is NULL if the source is a URL. */
+static int import_redis(struct copy *copy, struct args *args, struct redis_import_options *options,
+                        const struct redis_file_source *file)
 {
     struct cli *cli = copy->cli;
     struct errmsg errmsg;
-    if (redis_url_parse(args->operands[0], &options->url, &errmsg) < 0)
+    if (!file && redis_url_parse(args->operands[0], &options->url, &errmsg) < 0)
         args_fail(args, "%s", errmsg.text);
-    redis_url_hide_passwords(args->operands[0]);
+    if (!file)
+        redis_url_hide_passwords(args->operands[0]);
     const char *directory = args->count > 1 ? args->operands[1] : NULL;
     if (!directory && options->url.db >= RESP_DATABASES)
         args_fail(args, "the store has only the databases 0 to %d: name a target directory", RESP_DATABASES - 1);
@@ -183,7 +218,7 @@ static int import_redis(struct copy *copy, struct args *args, struct redis_impor
         return exit_code;
     evictions_begin(&copy->evictions, cli, map);
     options->directory = directory && *directory == '/' ? directory + 1 : directory;
-    exit_code = redis_import_run(copy, options);
+    exit_code = file ? redis_file_import_run(copy, file, options) : redis_import_run(copy, options);
     if (exit_code <= EXIT_NO || copy->items)
         print_summary(copy, stdout);
     exit_code = evictions_end_by_count(&copy->evictions, exit_code, "import again");
@@ -191,17 +226,50 @@ static int import_redis(struct copy *copy, struct args *args, struct redis_impor
     return exit_code;
 }
 
+/* Returns 1 if the source is an RDB file or an AOF, 0 if it is not, or a negative error after printing a message. */
+static int identify_redis_file(struct cli *cli, const char *path, struct redis_file_source *ret_source)
+{
+    struct errmsg errmsg;
+    int rc = redis_file_identify(path, &ret_source->file, &errmsg);
+    if (rc < 0)
+        cli_error(cli, "%s: %s", path, errmsg.text);
+    ret_source->name = path;
+    return rc;
+}
+
+/* Returns whether the source exists but is not a directory, after printing a message. */
+static bool reject_unknown_file(struct cli *cli, const char *path)
+{
+    struct stat found;
+    if (stat(path, &found) < 0 || S_ISDIR(found.st_mode))
+        return false;
+    if (access(path, R_OK) < 0)
+        cli_error(cli, "%s: %s", path, strerror(errno));
+    else
+        cli_error(cli,
+                  "%s: Not a directory, and not a regular file with the header of an RDB or append-only file of "
+                  "Redis; decompress such a file first, and give a table with --lines, --csv or --json",
+                  path);
+    return true;
+}
+
 int run_import(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct copy copy = {.cli = cli};
     bool quiet = false;
-    struct redis_import_options redis = {.prefix = ""};
-    enum text_format format = parse_tree(&args, cli, argc, argv, &quiet, &redis);
+    struct import_args import = {.redis.prefix = "", .file.db = REDIS_ALL_DATABASES};
+    enum text_format format = parse_tree(&args, cli, argc, argv, &quiet, &import);
+    bool has_url = args.count && is_url(args.operands[0]);
+    bool may_be_redis_file = args.count && !has_url && !format && !import.copies_files;
+    int has_redis_file = may_be_redis_file ? identify_redis_file(cli, args.operands[0], &import.file) : 0;
+    if (has_redis_file < 0)
+        return EXIT_FAILED;
+    check_import_options(&args, &import, format, has_url, has_redis_file);
     char *key = args.count > 1 ? args_directory(args.operands[1]) : "";
     progress_begin(&copy.progress, "import", quiet);
-    if (args.count && is_url(args.operands[0]))
-        return import_redis(&copy, &args, &redis);
+    if (has_url || has_redis_file)
+        return import_redis(&copy, &args, &import.redis, has_url ? NULL : &import.file);
     if (!format && cli->json && (args.count == 0 || !is_directory(args.operands[0])))
         format = TEXT_FORMAT_JSON; /* for a directory, --json affects only the summary */
     args_expect(&args, format ? 0 : 1, 2);
@@ -213,6 +281,8 @@ int run_import(struct cli *cli, int argc, char **argv)
     }
     if (store_has_keys(cli) < 0)
         return EXIT_UNREACHABLE;
+    if (!import.copies_files && reject_unknown_file(cli, args.operands[0]))
+        return EXIT_FAILED;
     struct slot_map *map;
     int exit_code = shards_fetch_map(cli, &map);
     if (exit_code != EXIT_OK)
@@ -363,6 +433,11 @@ int run_load(struct cli *cli, int argc, char **argv)
     }
     args_expect(&args, 1, 1);
     const char *file = args.operands[0];
+    struct redis_file redis_file;
+    if (strcmp(file, "-") != 0 && redis_file_identify(file, &redis_file, NULL) != 0) {
+        cli_error(cli, "%s: this is data of Redis, not a kvfs dump; use kv import", file);
+        return EXIT_FAILED;
+    }
     bool can_reread = strcmp(file, "-") != 0 && stat(file, &stat_file) == 0 && S_ISREG(stat_file.st_mode);
     if (check || can_reread) {
         int exit_code = verify(cli, file, quiet, check);

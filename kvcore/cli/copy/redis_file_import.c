@@ -1,0 +1,92 @@
+#include "kvcore/cli/copy/redis_file_import.h"
+
+#include "kvcore/cli/copy/redis_loader.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+
+static bool is_selected(const struct redis_loader *loader, const struct redis_file_source *source, int db)
+{
+    return loader->has_keys[db] && (source->db == REDIS_ALL_DATABASES || source->db == db);
+}
+
+/* Fails unless each selected database has a target of its own. Keys of the same name would replace each other. */
+static int check_databases(const struct redis_loader *loader, const struct redis_file_source *source,
+                           bool has_directory, struct errmsg *errmsg)
+{
+    struct errmsg list = {0};
+    int selected = 0, highest = 0;
+    for (int db = 0; db < REDIS_LOADER_DATABASES; db++) {
+        if (loader->has_keys[db])
+            errmsg_append(&list, "%s%d", list.text[0] ? ", " : "", db);
+        if (is_selected(loader, source, db)) {
+            selected++;
+            highest = db;
+        }
+    }
+    if (!selected && list.text[0])
+        return errmsg_set(errmsg, -ENOENT, "database %d has no keys; the databases with keys are %s", source->db,
+                          list.text);
+    if (has_directory && selected > 1)
+        return errmsg_set(errmsg, -EINVAL,
+                          "the databases %s have keys, but a directory takes only one: select it with --db", list.text);
+    if (!has_directory && highest >= RESP_DATABASES)
+        return errmsg_set(errmsg, -EINVAL,
+                          "the store has only the databases 0 to %d, and the file has keys in %s: import each with "
+                          "--db, and name a target directory for the higher ones",
+                          RESP_DATABASES - 1, list.text);
+    return 0;
+}
+
+static void print_notes(struct cli *cli, const struct redis_loader *loader, const struct redis_file_source *source)
+{
+    if (loader->expired_keys)
+        cli_error(cli, "%s: %" PRIu64 " %s expired since the file was written, and will not be imported", source->name,
+                  loader->expired_keys, loader->expired_keys == 1 ? "key has" : "keys have");
+    if (redis_file_is_from_cluster(&source->file))
+        cli_error(cli,
+                  "warning: %s is from a node of a cluster, and has only the keys of that node's slots; import the "
+                  "file of each primary",
+                  source->name);
+}
+
+/* Each database gets its own counters, because an import resets them when it starts over. */
+static int import_database(struct copy *copy, const struct redis_loader *loader, const char *name, int db,
+                           struct redis_import_options *options)
+{
+    const uint64_t items = copy->items, failed = copy->failed, bytes = copy->bytes;
+    options->url = (struct redis_url){.db = db};
+    snprintf(options->url.path, sizeof options->url.path, "%s", loader->socket);
+    snprintf(options->url.text, sizeof options->url.text, "%s", name);
+    copy->items = copy->failed = copy->bytes = 0;
+    int exit_code = redis_import_run(copy, options);
+    copy->items += items;
+    copy->failed += failed;
+    copy->bytes += bytes;
+    return exit_code;
+}
+
+int redis_file_import_run(struct copy *copy, const struct redis_file_source *source,
+                          struct redis_import_options *options)
+{
+    struct redis_loader loader;
+    struct errmsg errmsg;
+    int exit_code = EXIT_OK;
+    cli_disconnect(copy->cli); /* the loop does not run while the server loads, so a session would expire */
+    uv_run(copy->cli->loop, UV_RUN_NOWAIT);
+    if (redis_loader_start(&loader, &source->file, &errmsg) < 0 ||
+        check_databases(&loader, source, options->directory, &errmsg) < 0) {
+        cli_error(copy->cli, "%s: nothing was imported: %s", source->name, errmsg.text);
+        exit_code = EXIT_FAILED;
+    } else {
+        print_notes(copy->cli, &loader, source);
+        const struct kv_request reconnect = {.op = KV_OP_STAT, .inode = cli_ref("")};
+        exit_code = cli_check(copy->cli, NULL, cli_call(copy->cli, &reconnect));
+    }
+    for (int db = 0; db < REDIS_LOADER_DATABASES && exit_code <= EXIT_NO; db++) {
+        int result = is_selected(&loader, source, db) ? import_database(copy, &loader, source->name, db, options) : 0;
+        exit_code = result > exit_code ? result : exit_code;
+    }
+    redis_loader_stop(&loader);
+    return exit_code;
+}

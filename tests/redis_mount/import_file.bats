@@ -1,0 +1,218 @@
+#!/usr/bin/env bats
+# kv import of RDB files, append-only files and append-only directories.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/redis_servers
+
+setup() {
+    setup_kvfs
+    is_long
+    prepare_redis
+    needs_redis_7
+    start_server
+    cd "$T"
+    mkdir tmp servers
+    # kv sees only the server that writes the files.
+    REAL_SERVER=$(command -v "${VALKEY:-redis-server}")
+    ln -s "$REAL_SERVER" servers/redis-server
+    IMPORT=(env "TMPDIR=$T/tmp" "PATH=$T/servers" "$KV_BIN/kv" import)
+}
+
+teardown() {
+    [ -z "${IMPORTER:-}" ] || kill -KILL "$IMPORTER" 2>/dev/null || true
+    teardown_redis
+}
+
+has_no_temporary_files() { [ -z "$(ls -A "$T/tmp")" ]; }
+
+# rejects PATTERN ARGUMENT...: asserts that the import fails without a trace.
+rejects() {
+    exits 4 "$1" "${IMPORT[@]}" "${@:2}"
+    is '' kv ls
+    has_no_temporary_files
+}
+
+# install_server NAME LINE: puts a shell script of that name in kv's PATH.
+install_server() {
+    rm -f "servers/$1"
+    printf '#!/bin/sh\n%s\n' "$2" >"servers/$1"
+    chmod +x "servers/$1"
+}
+
+# resp ARGUMENT...: prints a command as in an AOF.
+resp() {
+    local argument
+    printf '*%d\r\n' $#
+    for argument; do printf '$%d\r\n%s\r\n' ${#argument} "$argument"; done
+}
+
+save_one_key() {
+    start_redis a
+    is OK redis_at a set k value
+    is OK redis_at a save
+}
+
+# The base file has the key `old`, and only the incremental file has `new`.
+write_aof_directory() {
+    start_redis a --appendfsync always
+    is OK redis_at a mset old 1 gone 1
+    is OK redis_at a config set appendonly yes
+    wait_until redis_replies a 'aof_rewrite_in_progress:0.*aof_rewrite_scheduled:0' info persistence
+    is 1 redis_at a del gone
+    is OK redis_at a set new 2
+    kill_redis a
+}
+
+fingerprint() { find "$1" -printf '%p %i %s %T@ %C@\n' | sort; }
+
+@test "an RDB file is imported with all databases and expiry times, and stays untouched" {
+    start_redis a --enable-debug-command yes
+    is OK redis_at a debug set-active-expire 0
+    is OK redis_at a set k zero ex 10000
+    is OK redis_at a set expired x px 1
+    is 1 redis_at a hset h field value
+    is OK redis_at a -n 3 set k three
+    is OK redis_at a save
+    kill_redis a
+    mv a/dump.rdb 'a/any name'
+    local before
+    before=$(fingerprint a)
+    REDISCLI_AUTH=other KV_TLS_CA_CERT_FILE=none exits 0 '^3 copied' "${IMPORT[@]}" 'a/any name'
+    grep -q '1 key has expired' last.out
+    is zero kv get k
+    is value kv get h/field
+    is three kv get @db3/k
+    (($(kv ttl k) > 9000))
+    fails kv get expired
+    [ "$(fingerprint a)" = "$before" ]
+    has_no_temporary_files
+    "${IMPORT[@]}" --json --prefix h 'a/any name' | is_json 'v["copied"] == 1'
+    exits 4 'use kv import' kv load 'a/any name'
+}
+
+@test "databases are never merged or dropped, and a key of another type fails the import" {
+    start_redis a --databases 100
+    is OK redis_at a -n 1 set k one
+    is 1 redis_at a -n 1 rpush list x
+    is OK redis_at a -n 2 set k two
+    is OK redis_at a save
+    cp a/dump.rdb low.rdb
+    is OK redis_at a -n 99 set k high
+    is OK redis_at a save
+    rejects 'only the databases 0 to 15.* 1, 2, 99' a/dump.rdb
+    rejects 'databases 1, 2, 99 have keys.*--db' a/dump.rdb target
+    rejects 'database 5 has no keys' --db 5 a/dump.rdb
+    exits 0 '^1 copied' "${IMPORT[@]}" --db 99 a/dump.rdb target
+    is high kv get target/k
+    exits 1 '^2 copied.*1 failed' "${IMPORT[@]}" low.rdb
+    is two kv get @db2/k
+    exits 2 'need a source' "${IMPORT[@]}" --follow low.rdb
+    exits 2 '--db needs' "${IMPORT[@]}" --db 1 "$REDIS_URL"
+}
+
+@test "an append-only directory is imported whole, or not at all" {
+    write_aof_directory
+    local before parts=(a/appendonlydir/*.base.rdb a/appendonlydir/*.incr.aof)
+    before=$(fingerprint a)
+    rejects 'only one part' "${parts[0]}"
+    rejects 'only one part' "${parts[1]}"
+    cp -r a/appendonlydir broken
+    truncate -s -3 broken/*.incr.aof
+    rejects 'truncated' broken
+    rm broken/*.base.rdb
+    rejects 'damaged or incomplete' broken
+    sed -i '$d' broken/*.manifest
+    rejects 'manifest does not list' broken
+    truncate -s 0 broken/*.manifest
+    rejects 'manifest is empty' broken
+    rm broken/*.manifest
+    rejects 'manifest .* is missing' broken
+
+    exits 0 '^2 copied' "${IMPORT[@]}" a/appendonlydir
+    is $'new\nold' kv ls
+    exits 0 '^2 copied' "${IMPORT[@]}" a/appendonlydir/*.manifest again
+    exits 0 '' "${IMPORT[@]}" --files a/appendonlydir files
+    kv stat files/appendonly.aof.manifest
+    [ "$(fingerprint a)" = "$before" ]
+    has_no_temporary_files
+}
+
+@test "a single append-only file is imported with the commands after its preamble" {
+    write_aof_directory
+    { resp SET k 1 && resp HSET k field 1; } >failing.aof
+    rejects 'failed to execute a command' failing.aof
+    { resp SET k 1 && resp JSON.SET j . 1; } >module.aof
+    rejects 'lacks a command.*JSON.SET' module.aof
+    { resp SET k 1 && resp CONFIG SET maxmemory 0; } >config.aof
+    rejects 'lacks a command.*CONFIG' config.aof
+    { resp SET k 1 && resp MULTI && resp SET l 1; } >open.aof
+    rejects 'truncated' open.aof
+
+    cat a/appendonlydir/*.base.rdb a/appendonlydir/*.incr.aof >preamble.aof
+    exits 0 '^2 copied' "${IMPORT[@]}" preamble.aof
+    is $'new\nold' kv ls
+    { resp SET k 1 && resp SET expired 1 && resp PEXPIREAT expired 1000; } >plain.aof
+    cp plain.aof original
+    exits 0 '^1 copied' "${IMPORT[@]}" plain.aof plain
+    is k kv ls plain
+    cmp plain.aof original
+}
+
+@test "a damaged RDB file, a module's data, and a missing or old server are reported" {
+    save_one_key
+    head -c -12 a/dump.rdb >short.rdb
+    rejects 'damaged or truncated' short.rdb
+    LC_ALL=C sed s/value/VALUE/ a/dump.rdb >flipped.rdb
+    rejects 'damaged.*checksum' flipped.rdb
+    gzip -k a/dump.rdb
+    rejects 'decompress' a/dump.rdb.gz
+    printf 'REDIS0009\xfe\x00\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x00\xff\0\0\0\0\0\0\0\0' >module.rdb
+    rejects 'lacks a module.*ReJSON-RL' module.rdb
+    { printf REDIS0999 && tail -c +10 a/dump.rdb; } >new.rdb
+    rejects 'too old for this file' new.rdb
+    rm servers/redis-server
+    rejects 'needs valkey-server or redis-server' a/dump.rdb
+    install_server valkey-server 'echo "no such library"; exit 1'
+    rejects 'valkey-server ended before.*no such library' a/dump.rdb
+    ln -s "$REAL_SERVER" servers/redis-server
+    exits 0 '^1 copied' "${IMPORT[@]}" a/dump.rdb
+}
+
+@test "the file of a cluster node is imported with a warning" {
+    reserve_redis_port bus
+    start_redis a --cluster-enabled yes --cluster-port "${REDIS_PORTS[bus]}"
+    is OK redis_at a cluster addslotsrange 0 16383
+    wait_until redis_replies a OK set k value
+    is OK redis_at a save
+    exits 0 "only the keys of that node's slots" "${IMPORT[@]}" a/dump.rdb
+    is value kv get k
+}
+
+is_loading() { [[ $(redis-cli -s "$T"/tmp/*/redis.sock info persistence 2>&1) == *loading:1* ]]; }
+
+@test "no signal leaves the server or its directory behind" {
+    start_redis a --enable-debug-command yes --rdbcompression no
+    is OK redis_at a debug populate 5000 key 1024
+    is OK redis_at a save
+    # The script stays the parent of the server, which takes minutes to load.
+    install_server redis-server "'$REAL_SERVER' \"\$@\" --key-load-delay 50000 \
+        --loading-process-events-interval-bytes 1024 & echo \$! >'$T/server.pid'; wait"
+    local signal status
+    for signal in TERM HUP KILL; do
+        rm -f server.pid
+        env --default-signal "${IMPORT[@]}" a/dump.rdb 3>&- &
+        IMPORTER=$!
+        wait_until is_loading
+        wait_until test -s server.pid
+        is 700 stat -c %a tmp/*
+        kill "-$signal" "$IMPORTER"
+        status=0
+        wait "$IMPORTER" || status=$?
+        IMPORTER=
+        [ "$status" -eq $((128 + $(kill -l $signal))) ]
+        [ $signal != KILL ] || wait_until has_no_temporary_files
+        has_no_temporary_files
+        wait_until process_ended "$(<server.pid)"
+    done
+}
