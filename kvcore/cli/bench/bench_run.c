@@ -315,6 +315,7 @@ static struct client_options routed_options(const struct bench *bench)
     return (struct client_options){.name = "kv bench",
                                    .timeout_ms = bench->options.timeout_ms,
                                    .fail_fast = !bench->result,
+                                   .probes_protocol = !bench->result,
                                    .from_replica = bench->options.replica,
                                    .parent = bench->tracker};
 }
