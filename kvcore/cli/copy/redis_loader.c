@@ -96,14 +96,14 @@ static const struct failure {
     {"Wrong signature", "does not know this file's format; " USE_ITS_SERVER},
     {"FATAL CONFIG FILE ERROR", "is too old; put Valkey, or Redis 7 or later, first in $PATH"},
     {"module data", "lacks a module that this file needs; " USE_A_URL},
-    {"Unknown command", "lacks a command of this file; " USE_ITS_SERVER ", or, if it needs a module, " USE_A_URL},
+    {"unknown command", "lacks a command of this file; " USE_ITS_SERVER ", or, if it needs a module, " USE_A_URL},
     {"AOF-loading-client", "failed to execute a command of this file; " USE_ITS_SERVER},
     {"configured to handle more than", "was started with too few databases for this file; " USE_A_URL},
     {"Out Of Memory", "ran out of memory; the whole file must fit"},
     {"Unexpected end of file", "found the file truncated; redis-check-aof --fix repairs a copy of it"},
     {"incomplete MULTI", "found the file truncated; redis-check-aof --fix repairs a copy of it"},
     {"Short read", "found the file damaged or truncated"},
-    {"RDB", "found the file damaged or truncated, or in another server's format"},
+    {" RDB ", "found the file damaged or truncated, or in another server's format"},
     {"Bad file format", "found the file damaged, or in another server's format"},
     {"append only file", "found the file damaged or incomplete"},
     {"AOF", "found the file damaged or incomplete"},
@@ -128,13 +128,15 @@ static const char *error_of_line(const char *line)
     int start = 0;
     if (sscanf(line, "%*[0-9]:%*c %*s %*s %*s %*s %c %n", &level, &start) == 1 && level != '#')
         return NULL;
-    return line[start] && strncasecmp(line + start, "warning", strlen("warning")) != 0 ? line + start : NULL;
+    /* Valkey's Lua engine reports at each start that CONFIG is disabled. */
+    bool is_routine = strncasecmp(line + start, "warning", strlen("warning")) == 0 || strstr(line, "<lua> Unable");
+    return line[start] && !is_routine ? line + start : NULL;
 }
 
 static const char *cause_of_error(const char *error)
 {
     for (size_t i = 0; i < sizeof failures / sizeof failures[0]; i++)
-        if (strstr(error, failures[i].text))
+        if (strcasestr(error, failures[i].text))
             return failures[i].cause;
     return NULL;
 }
