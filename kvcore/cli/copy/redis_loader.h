@@ -1,5 +1,5 @@
-/* Loads an RDB file or an AOF into a private server: the valkey-server or redis-server in $PATH. The server listens only
- * on a Unix socket in a temporary directory, and saves nothing.
+/* Loads an RDB file or an AOF into a private server: the valkey-server or redis-server in $PATH. The server listens
+ * only on a Unix socket in a temporary directory, and saves nothing.
  */
 #ifndef KV_CLI_COPY_REDIS_LOADER_H
 #define KV_CLI_COPY_REDIS_LOADER_H
