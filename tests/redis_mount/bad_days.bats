@@ -83,8 +83,8 @@ setup() {
     exits 2 'unknown scheme.* redis://' kvfs "reddis://$(redis_address a)" "$M"
     mount_kvfs "valkey://$(redis_address a)" "$M"
     is key ls "$M"
-    mount_kvfs "valkey://$(redis_address a)" "$T/secure" -o tls
-    exits 0 'valkeys://.* does not reply.* TLS' cat "$T/kvfs.log"
+    mkdir secure
+    exits 1 'does not use TLS' kvfs -o tls "valkey://$(redis_address a)" "$T/secure"
 }
 
 @test "a full server rejects writes, keeps the old value, and allows rm" {
