@@ -396,6 +396,13 @@ static void on_role_reply(void *user, const struct redis_reply *reply)
     redis_routing_read_role(reply, &link->info);
 }
 
+static void on_scan_reply(void *user, const struct redis_reply *reply)
+{
+    if (reply->error == -EOPNOTSUPP)
+        redis_link_abort(user, -EPROTONOSUPPORT,
+                         "the server lacks SCAN, which lists the keys. If it is a proxy, connect to Redis itself");
+}
+
 static void on_hello_reply(void *user, const struct redis_reply *reply)
 {
     struct redis_link *link = user;
@@ -406,9 +413,9 @@ static void on_hello_reply(void *user, const struct redis_reply *reply)
         return;
     }
     send_handshake_command(link, REDIS_ARGS(bytes_of("ROLE")), on_role_reply);
-    /* The server may be a proxy. If it closes the connection at SCAN, it must do so while a failure is probed. */
+    /* The server may be a proxy. Only during the handshake is a closed connection probed for its cause. */
     if (link->greeting.len && !link->is_sentinel)
-        send_handshake_command(link, SHORTEST_SCAN, NULL);
+        send_handshake_command(link, SHORTEST_SCAN, on_scan_reply);
 }
 
 static void on_select_reply(void *user, const struct redis_reply *reply)

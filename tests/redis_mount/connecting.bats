@@ -131,7 +131,7 @@ mount_waits() {
     kill_redis proxy
     rm proxy.address
     start_proxy rejects-scan
-    redis_fails 'cannot list the keys with SCAN' "redis://$PROXY"
+    redis_fails 'lacks SCAN.*proxy' "redis://$PROXY"
 }
 
 @test "a mount waits for a server that is stopped, or down behind a port forwarder" {

@@ -16,6 +16,8 @@ def reply_to(name, arguments):
         return bytes.fromhex(arguments[0].decode())
     if name == b"SLOW":
         return b"-LOADING Redis is loading the dataset in memory\r\n" if counts[name] <= int(arguments[0]) else b"+OK\r\n"
+    if name == b"SCAN":
+        return b"*2\r\n$1\r\n0\r\n*0\r\n"
     if name == b"PING":
         return b"+PONG\r\n"
     return b"-ERR unknown command `%s`, with args beginning with: %s\r\n" % (name, b" ".join(arguments))
