@@ -139,7 +139,7 @@ static void on_sample(struct mount_call *call, const struct redis_reply *replies
         uint64_t total = replies[1].item.integer > 0 ? (uint64_t)replies[1].item.integer : 0;
         double scale = call->page.is_complete || !call->page.count ? 1 : (double)total / (double)call->page.count;
         if (scale > 1 && mount_call_program(call).kind == REDIS_PROGRAM_HIDDEN)
-            scale *= 2; /* it may be an archiver, which had better fail than cut the file */
+            scale *= 2; /* it may be an archiver, which should fail rather than cut the file */
         double size = (double)call->value->buf.len * scale;
         call->attr.size = size < 1 ? !needs_exact_size(call) : size < (double)INT64_MAX ? (uint64_t)size : INT64_MAX;
     }

@@ -70,10 +70,10 @@ static mode_t mode_of(const struct redis_fs *fs, const struct redis_attr *attr)
 
 /* Each invented value is the one with which programs do no harm:
  *
- *   one link      cp -a removes a target that has more. For a directory it means that subdirectories are not counted.
- *   read just now   the mount cannot see the application's reads, and cleanup tools delete unused files
- *   a sticky bit  on the empty file with which vim tests whether a new file gets the old one's mode. vim then
- *                 overwrites a key in place, instead of leaving it missing for a moment.
+ *   one link        cp -a removes a target that has more. For a directory it means that subdirectories are not counted.
+ *   read just now   The mount cannot see the application's reads, and cleanup tools delete unused files.
+ *   a sticky bit    Only on the empty file with which vim tests whether a new file gets the old one's mode. vim then
+ *                   overwrites a key in place, instead of leaving it missing for a moment.
  */
 struct stat redis_fs_stat(const struct redis_fs *fs, const struct redis_inode *inode, const struct redis_attr *attr)
 {

@@ -15,6 +15,13 @@ void redis_history_add(struct redis_history *history, enum redis_event_kind kind
     *oldest = *event;
 }
 
+void redis_history_forget_reads(struct redis_history *history, uint64_t digest)
+{
+    for (size_t i = 0; i < REDIS_HISTORY_EVENTS && i < history->counts[REDIS_EVENT_READ]; i++)
+        if (history->events[REDIS_EVENT_READ][i].digest == digest)
+            history->events[REDIS_EVENT_READ][i].digest = 0;
+}
+
 static const struct redis_event *find_last(const struct redis_history *history, enum redis_event_kind kind,
                                            uint64_t digest, pid_t process)
 {

@@ -20,7 +20,7 @@ enum {
 
 /* Each kind of event has its own log, so that `grep -r` cannot displace a removal. */
 enum redis_event_kind {
-    REDIS_EVENT_REMOVAL,  /* an unlink, or a rename to a backup name */
+    REDIS_EVENT_REMOVAL,  /* an unlink or a rename */
     REDIS_EVENT_READ,     /* of a key or field that expires */
     REDIS_EVENT_REJECTED, /* an open for writing, or a rename */
     REDIS_EVENT_KINDS,
@@ -29,12 +29,12 @@ enum redis_event_kind {
 struct redis_event {
     uint64_t digest; /* of the key and field; 0 in an unused event */
     uint64_t time_ms;
-    pid_t process; /* 0 for all processes that are hidden from kvfs */
-    int error;     /* of a rejection */
-    bool is_backup;
+    pid_t process;  /* 0 for all processes that are hidden from kvfs */
+    int error;      /* of a rejection */
+    bool is_backup; /* a rename to a backup name, which counts for every process */
     enum key_type type;
     struct redis_expiry expiry;
-    struct buf backup_key; /* set only for a backup of a key that is no string */
+    struct buf backup_key; /* the new name of a key that is not a string */
 };
 
 /* A zeroed struct is empty. */
@@ -48,8 +48,10 @@ void redis_history_close(struct redis_history *history);
 /* Takes event->backup_key. */
 void redis_history_add(struct redis_history *history, enum redis_event_kind kind, const struct redis_event *event);
 
+void redis_history_forget_reads(struct redis_history *history, uint64_t digest);
+
 /* Returns the event that describes the file which `process` replaces by creating this name, or NULL. That is a recent
- * unlink by the same process, a recent backup by any process, or else a later read by the same process. */
+ * removal by the same process, a recent backup by any process, or else a later read by the same process. */
 const struct redis_event *redis_history_find_replaced(const struct redis_history *history, uint64_t digest,
                                                       pid_t process, uint64_t now_ms);
 

@@ -19,7 +19,7 @@
 
 #include <stdio.h>
 
-#define TEMPORARY_SUFFIX ".kvfs-XXXXXXXX"
+#define TEMPORARY_INFIX ".kvfs-"
 enum { TEMPORARY_LETTERS = 8 };
 
 static struct bytes target_key(const struct mount_call *call) { return buf_bytes(&call->to.key); }
@@ -175,27 +175,28 @@ static void on_set_aside(struct mount_call *call, const struct redis_reply *repl
 }
 
 /* Appends a suffix that keeps the key in its slot, which takes about SLOTS attempts. A hash tag around the key would
- * take none, but the result would not match the mount's prefix or the user's ACL. */
+ * take none, but the result would not match the mount's prefix or the user's ACL. The slot is a CRC and thus linear, so
+ * each attempt hashes only the letters. */
 static int choose_temporary_key(struct bytes key, struct buf *temporary)
 {
+    static const char suffix[sizeof TEMPORARY_INFIX - 1 + TEMPORARY_LETTERS] = TEMPORARY_INFIX;
     temporary->len = 0;
-    if (buf_append(temporary, key.data, key.len) < 0 ||
-        buf_append(temporary, TEMPORARY_SUFFIX, sizeof TEMPORARY_SUFFIX - 1) < 0)
+    if (buf_append(temporary, key.data, key.len) < 0 || buf_append(temporary, suffix, sizeof suffix) < 0)
         return -ENOMEM;
-    unsigned slot = redis_key_slot(key);
+    char *letters = temporary->data + temporary->len - TEMPORARY_LETTERS;
+    unsigned wanted = redis_key_slot(key) ^ redis_key_slot(buf_bytes(temporary)); /* 0 if the key has a hash tag */
     uint64_t number = random_nonzero();
     do {
         number++;
         for (size_t i = 0; i < TEMPORARY_LETTERS; i++)
-            temporary->data[temporary->len - 1 - i] = "0123456789abcdefghijklmnopqrstuv"[number >> 5 * i & 31];
-    } while (redis_key_slot(buf_bytes(temporary)) != slot);
+            letters[i] = "0123456789abcdefghijklmnopqrstuv"[number >> 5 * i & 31];
+    } while (redis_key_slot(bytes_make(letters, TEMPORARY_LETTERS)) != wanted);
     return 0;
 }
 
-/* The probe spares the source a rollback if the target's server is full. RESTORE reports any other error. */
 static void on_target_probed(struct mount_call *call, const struct redis_reply *reply)
 {
-    if (reply->error == -ENOSPC || (reply->error && reply->item.type != RESP_TYPE_ERROR)) {
+    if (reply->error && !redis_reply_is_error(reply, "ERR DUMP payload")) {
         mount_call_fail(call, reply->error, reply->message);
         return;
     }
@@ -210,9 +211,12 @@ static void on_target_probed(struct mount_call *call, const struct redis_reply *
                     on_set_aside);
 }
 
+/* A rollback fails if another client has created the source again. So a RESTORE without a payload first shows whether
+ * the target would be rejected. */
 static void rename_between_slots(struct mount_call *call)
 {
-    mount_call_send(call, COMMAND("SETRANGE", target_key(call), bytes_of("0"), bytes_of("")), 0, on_target_probed);
+    mount_call_send(call, COMMAND("RESTORE", target_key(call), bytes_of("0"), bytes_of(""), bytes_of("REPLACE")), 0,
+                    on_target_probed);
 }
 
 /* --- within a server or slot --- */

@@ -44,10 +44,11 @@ void mount_call_write(struct mount_call *call, struct redis_args command, unsign
  * missing, the result gets call->inherited. */
 void mount_call_rename_key(struct mount_call *call, redis_step *then);
 
-/* guard.c */
+/* replacement.c */
 /* Record an event of call->inode at call->at. For a rename, call->name and call->to are the new name. */
 void mount_call_note_open(struct mount_call *call);
 void mount_call_note_removal(struct mount_call *call);
+void mount_call_note_persist(struct mount_call *call);
 /* For call->on_failure. After a rejected open or rename, the process may not remove the name instead. */
 void mount_call_fail_write(struct mount_call *call, int error, const char *message);
 /* Sends a command that changes nothing, but fails like a write to call->at if the server is full or an ACL forbids it. */

@@ -188,7 +188,7 @@ static int move_inode(struct mount_call *call)
 
 static void finish_rename(struct mount_call *call)
 {
-    if (redis_kind_is_file(call->inode->attr.kind))
+    if (call->inode->attr.kind != REDIS_KIND_DIR && call->at.has_key)
         mount_call_note_removal(call);
     if (!call->inode->expiry.ttl_ms)
         call->inode->expiry = call->inherited;

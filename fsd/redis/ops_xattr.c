@@ -155,6 +155,7 @@ static void on_persisted(struct mount_call *call, const struct redis_reply *repl
     if (!mount_call_expect(call, reply, RESP_TYPE_INT))
         return;
     redis_expiry_update(&call->inode->expiry, REDIS_TTL_PERMANENT, uv_now(call->fs->loop));
+    mount_call_note_persist(call);
     mount_call_reply(call, reply->item.integer ? 0 : -ENODATA);
 }
 

@@ -6,7 +6,8 @@
 #include <string.h>
 
 static const char *const names[] = {
-    [REDIS_PROGRAM_COPIER] = " cp install unzip gzip gunzip bzip2 bunzip2 xz unxz zstd unzstd ",
+    [REDIS_PROGRAM_COPIER] = " cp install ln git patch vi vim vim.basic vim.tiny view nvim"
+                             " unzip gzip gunzip bzip2 bunzip2 xz unxz zstd unzstd ",
     [REDIS_PROGRAM_MV] = " mv ",
     [REDIS_PROGRAM_ARCHIVER] = " tar bsdtar cpio pax ",
 };

@@ -13,7 +13,7 @@ setup() {
 
 run_table() {
     local program
-    for program in busybox rsync vim; do
+    for program in busybox git rsync vim; do
         command -v $program >/dev/null || skip "there is no $program: run scripts/install long"
     done
     mkdir "$T/scratch"
@@ -41,6 +41,18 @@ expires() { (($(redis_at a ttl "$1") > 0)); }
     grep -q 'set user.kv.ttl to 0' "$T/mount.log"
     setfattr -n user.kv.ttl -v 0 list
     is 0 redis_at a exists list
+}
+
+@test "a failed save leaves the key and no temporary file" {
+    needs_redis_7
+    start_redis a
+    seed <<<$'rpush list a\nhset hash f v\nset string a\nset new x'
+    mount_redis
+    exits 1 'not permitted' mv -bT new hash
+    is v redis_at a hget hash f
+    is OK redis_at a acl setuser default resetkeys '%R~*' '~sed*'
+    exits 4 'Permission denied' sed -i s/a/b/ string
+    is $'hash\nlist\nnew\nstring' ls -A
 }
 
 @test "a key that expires while it is edited does not become permanent" {
@@ -91,6 +103,16 @@ subprocess.run(['rm', 'removed'], check=True)
 write('removed')
 assert redis('ttl', 'removed') == '-1'
 
+redis('set', 'cleared', 'old', 'ex', '1000')
+open('cleared').close(), os.removexattr('cleared', 'user.kv.ttl'), redis('del', 'cleared')
+write('cleared')
+assert redis('ttl', 'cleared') == '-1'
+
+redis('set', 'a', 'old', 'ex', '1000')
+subprocess.run(['mv', 'a', 'cache'], check=True)
+write('a')
+assert redis('ttl', 'a') == '-1'
+
 write('tmp'), os.setxattr('tmp', 'user.kv.ttl', b'1000'), os.rename('tmp', 'first')
 write('tmp'), os.rename('tmp', 'second')
 assert int(redis('ttl', 'first')) > 0 and redis('ttl', 'second') == '-1'
@@ -104,7 +126,8 @@ END
     local command
     for command in 'echo bob >name' 'echo bob >>name' 'echo x >email' 'cp lock name' 'mv ../../other name' \
         'rsync lock name'; do
-        fails sh -c "cd user/1 && $command"
+        fails sh -c "cd user/1 && $command" 2>"$T/error"
+        grep -q 'not permitted' "$T/error"
     done
     grep -q 'use @value/name' "$T/mount.log"
     is $'@value\nlock' env LC_ALL=C ls -A user/1
@@ -174,8 +197,12 @@ END
     is 1 redis_at c rpush queue x
     is OK redis_at a acl setuser default -restore
     exits 1 'Permission denied' mv queue b # the slot of b is on a
-    is queue ls
+    fails redis_replies c renamenx info commandstats
     is OK redis_at a acl setuser default +restore
+    is OK redis_at c acl setuser default -dump
+    exits 1 'Permission denied' mv queue b
+    is queue ls
+    is OK redis_at c acl setuser default +dump
     is OK redis_at c client pause 60000 write
     python_here <<<"assert error_of(os.rename, 'queue', 'b') == 'EIO'"
     is OK redis_at c client unpause

@@ -20,13 +20,15 @@ VIM = 'vim -u NONE -N -i NONE -es --cmd "set directory=.,$OUT backupdir=.,$OUT"'
 PYTHON = '/usr/bin/python3 -S -c'
 
 # Each command runs in the directory of the file k. $S/k has the new value, and $OUT is an empty directory.
+# $N is unique to the case.
 SAVES = [
     'cat $S/k >k', 'tee k <$S/k', 'dd if=$S/k of=k', 'mv k k.bak && { cat $S/k >k || { mv k.bak k; false; }; }',
     'cp $S/k k', 'cp -a $S/k k', 'cp -f $S/k k', 'cp -b $S/k k', 'cp --remove-destination $S/k k',
     'cp $S/k $OUT && mv $OUT/k k', 'cp $S/k $OUT && mv -b $OUT/k k', 'cp $S/k tmp && mv -f tmp k',
-    'cp $S/k tmp && mv -b tmp k', 'install $S/k k', 'install -b $S/k k',
+    'cp $S/k tmp && mv -b tmp k', 'install $S/k k', 'install -b $S/k k', 'install -C -m 644 $S/k k',
     'tar xf $S/k.tar', 'tar xf $S/k.tar --unlink-first', 'tar xf $S/k.tar --overwrite', 'tar xf $S/k.tar --backup',
     'rsync -I $S/k k', 'rsync -aI --inplace $S/k k', 'rsync -Ib $S/k k',
+    'rsync -Ib --backup-dir=../old/$N $S/k k', 'git --git-dir=$S/git --work-tree=. checkout-index -f k',
     'sed -i "s/.*/new/;q" k', 'sed -i.bak "s/.*/new/;q" k',
     'perl -Mwarnings=FATAL,all -i.bak -ne "print qq(new\\n); last" k',
     f'{VIM} -c "%d | call setline(1, \'new\')" -c "w!" -c q k',
@@ -127,34 +129,47 @@ class Case:
             return False
         return after[1] is None if self.command in REMOVALS + MOVES_OUT else after == self.before
 
+    def leftovers(self):
+        """The temporary files of a failed program. The table's own commands leave tmp."""
+        return set(os.listdir(options.mount / self.directory)) - {'k', 'other', 'tmp'}
+
     def run(self):
         """Returns a description of the failure, or None."""
         out = options.scratch / self.directory
         out.mkdir()
         result = subprocess.run(['sh', '-c', self.command], cwd=options.mount / self.directory, timeout=60,
-                                env={**os.environ, 'S': str(options.scratch), 'OUT': str(out)},
+                                env={**os.environ, 'S': str(options.scratch), 'OUT': str(out), 'N': self.directory},
                                 stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         deadline = time.monotonic() + 10  # in a sidecar, the store may follow the last close
         while options.sidecar and self.command in SAVES and not result.returncode and self.state()[1] != NEW:
             if time.monotonic() > deadline:
                 break
+            time.sleep(0.01)
         after = self.state()
         if result.returncode == 0 and self.has_intended_result(after, out / 'k'):
             return None
-        if result.returncode != 0 and after == self.before and not self.must_succeed():
+        if result.returncode != 0 and after == self.before and not self.must_succeed() and not self.leftovers():
             return None
         return (f'{self.command}: {self.kind}, expires={self.expires}, full={self.is_full}: '
-                f'status {result.returncode}, {self.before!s:.80} became {after!s:.80}; {result.stdout[-200:]}')
+                f'status {result.returncode}, {self.before!s:.80} became {after!s:.80}; '
+                f'{self.leftovers() if result.returncode else None}; {result.stdout[-200:]}')
+
+
+def applies(command, kind):
+    """A move to another directory takes a field out of its hash, and hides a replacement if kvfs sees no process."""
+    return '--backup-dir' not in command or not (kind.endswith('field') or options.sidecar)
 
 
 def main():
     (options.scratch / 'k').write_bytes(NEW)
     subprocess.run(['tar', 'cf', 'k.tar', 'k'], cwd=options.scratch, check=True)
+    subprocess.run('git init -q --bare git && git --git-dir=git --work-tree=. add k', cwd=options.scratch, shell=True,
+                   check=True)
     missing = {kind for kind, command in [('module', 'VADD'), ('expiring-field', 'HEXPIRE')] if not server.has(command)}
     cases, failures = [], []
     for is_full in False, True:
         for command in SAVES + COPIES + CLEANUPS + REMOVALS + MOVES_OUT:
-            for kind in (kind for kind in options.types if kind not in missing):
+            for kind in (kind for kind in options.types if kind not in missing and applies(command, kind)):
                 cases += [Case(len(cases) + expires, command, kind, expires, is_full) for expires in (False, True)]
     for case in cases:
         case.create()

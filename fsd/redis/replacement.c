@@ -2,7 +2,7 @@
  * then create it again.
  *
  *   the removal    is rejected if the program (program.h) is going to create a file that would be rejected
- *   the new file   gets the expiry of the old one (history.h), and is rejected if that was no string
+ *   the new file   gets the expiry of the old one (history.h), and is rejected if that was not a string
  *
  * Rejected: keeping a removed key under another name for some seconds, so that the removal can be undone. rm(1) would
  * then free no memory, and applications would see these keys. RESTORE cannot undo it, because a full server rejects it.
@@ -11,6 +11,7 @@
 
 #include "kvcore/base/log.h"
 
+#include <ctype.h>
 #include <stdio.h>
 
 static uint64_t digest_of(const struct redis_location *at)
@@ -28,19 +29,33 @@ static struct redis_event event_of(struct mount_call *call)
                                 .expiry = call->inode->expiry};
 }
 
+/* Such as k.bak, k~ and k-1 for k. */
 static bool is_backup_name(const struct mount_call *call)
 {
-    return memmem(call->name, strlen(call->name), call->inode->name.data, call->inode->name.len) != NULL;
+    struct bytes old = call->inode->name;
+    return call->target_parent == call->parent && strlen(call->name) > old.len &&
+           memcmp(call->name, old.data, old.len) == 0 && !isalnum((unsigned char)call->name[old.len]);
 }
 
+static bool is_own_file(const struct mount_call *call) { return call->thread && call->inode->creator == call->thread; }
+
 /* --- recording --- */
+
+void mount_call_note_persist(struct mount_call *call)
+{
+    redis_history_forget_reads(&call->fs->history, digest_of(&call->at));
+}
 
 void mount_call_note_open(struct mount_call *call)
 {
     redis_fs_retain(call->fs, call->inode);
     call->inode->last_opener = call->thread;
-    if (!call->inode->expiry.ttl_ms || !redis_attr_is_string(&call->inode->attr))
+    if (call->parent)
+        call->inode->creator = call->thread;
+    if (!call->inode->expiry.ttl_ms || !redis_attr_is_string(&call->inode->attr)) {
+        mount_call_note_persist(call);
         return;
+    }
     struct redis_event event = event_of(call);
     redis_history_add(&call->fs->history, REDIS_EVENT_READ, &event);
 }
@@ -58,20 +73,22 @@ static void note_rejection(struct mount_call *call, int error)
 
 void mount_call_fail_write(struct mount_call *call, int error, const char *message)
 {
-    note_rejection(call, error);
+    if (!call->target_parent || is_backup_name(call)) /* a temporary file must remain removable */
+        note_rejection(call, error);
     call->on_failure = NULL;
     mount_call_fail(call, error, message);
 }
 
-/* After a rename to any other name, the old name is free. Otherwise the expiry of one temporary file would pass to the
- * next, and from there to an unrelated key. */
+/* A process that renames its own temporary file replaces nothing when it creates the next. The expiry of one would
+ * otherwise pass to the next, and from there to an unrelated key. */
 void mount_call_note_removal(struct mount_call *call)
 {
     struct redis_event event = event_of(call);
-    event.is_backup = call->target_parent != NULL;
-    if (event.is_backup && !is_backup_name(call))
+    bool is_rename = call->target_parent != NULL;
+    event.is_backup = is_rename && is_backup_name(call);
+    if (is_rename && !event.is_backup && (!event.process || is_own_file(call)))
         event = (struct redis_event){.digest = event.digest, .time_ms = event.time_ms};
-    if (event.is_backup && event.type > KEY_TYPE_STRING)
+    if (is_rename && event.type > KEY_TYPE_STRING)
         (void)buf_append(&event.backup_key, call->to.key.data, call->to.key.len); /* without it there is no undo */
     redis_history_add(&call->fs->history, REDIS_EVENT_REMOVAL, &event);
 }
@@ -125,12 +142,12 @@ void mount_call_check_removal(struct mount_call *call, redis_step *then)
 {
     struct redis_program program = mount_call_program(call);
     bool is_string = redis_attr_is_string(&call->inode->attr);
-    bool has_copied = call->thread && call->inode->last_opener == call->thread;
+    bool is_moved = program.kind == REDIS_PROGRAM_MV && call->inode->last_opener == call->thread;
     int error =
         redis_history_find_rejection(&call->fs->history, digest_of(&call->at), program.process, uv_now(call->fs->loop));
     if (error) { /* cp -f, and :w! in vim */
         reject_removal(call, error, "has just failed to write or rename it");
-    } else if (program.kind == REDIS_PROGRAM_OTHER || (has_copied && (is_string || program.kind == REDIS_PROGRAM_MV))) {
+    } else if (program.kind == REDIS_PROGRAM_OTHER || is_moved || (is_string && is_own_file(call))) {
         then(call);
     } else if (!is_string) {
         reject_removal(call, -EPERM, "a string cannot replace a key of another type");
@@ -206,7 +223,7 @@ static void check_directory(struct mount_call *call)
 static bool is_auxiliary(const struct mount_call *call)
 {
     if (call->target_parent)
-        return call->target_parent == call->parent && is_backup_name(call);
+        return is_backup_name(call);
     return (call->info.flags & (O_ACCMODE | O_EXCL)) == (O_RDWR | O_EXCL);
 }
 
@@ -218,9 +235,11 @@ void mount_call_check_creation(struct mount_call *call, redis_step *then)
         redis_history_find_replaced(&call->fs->history, digest_of(at), process, uv_now(call->fs->loop));
     call->then = then;
     if (old && old->type > KEY_TYPE_STRING) {
-        log_warning("cannot create %s: a string would replace a key of another type; to change the type, wait %d "
-                    "seconds after its removal",
-                    redis_location_describe(at).text, REDIS_HISTORY_REPLACE_MS / 1000);
+        log_warning(
+            "cannot create %s as a string: it had another type until it was just %s; to change the type, wait %d "
+            "seconds",
+            redis_location_describe(at).text, old->backup_key.len ? "renamed" : "deleted",
+            REDIS_HISTORY_REPLACE_MS / 1000);
         if (old->backup_key.len && old->process == process)
             restore_backup(call, old);
         else
