@@ -79,11 +79,11 @@ copy_equals() {
     is third rcli -n 3 get a
 }
 
-@test "a hash becomes a directory with its time to live, and other types are named" {
+@test "each field of a hash becomes a key with its time to live, and other types are named" {
     start_redis a
     start_store
     kv set shared/mine 1
-    redis_at a <<<'hset user name ann a/b slash
+    redis_at a <<<'hset user name ann a 1 a/b slash //.. odd
         expire user 1000
         hset shared field 1
         expire shared 1000
@@ -94,11 +94,25 @@ copy_equals() {
     grep "'queue' is not copied: its type is list" "$T/last.out"
     grep "'a set' is not copied: its type is set" "$T/last.out"
     grep "0'... is not copied: the key is too long" "$T/last.out"
-    is $'%a%2Fb\nname' kv ls user
+    is $'1\nslash\nodd' rcli mget user/a user/a/b user///..
     is ann kv get user/name
-    ttl_is_about user 1000
+    has_no_ttl user # the directory would remove a field that the application has renewed
     ttl_is_about shared/field 1000
-    has_no_ttl shared # the directory would take shared/mine with it
+    has_no_ttl shared
+}
+
+@test "a field keeps its own time to live" {
+    start_redis a
+    start_store
+    redis_at a <<<$'hset h short 1 long 2 plain 3\nexpire h 5000\nhset kept short 1 plain 2'
+    redis_replies a '^1' hexpire h 1000 fields 1 short || skip "fields expire only from Redis 7.4 and Valkey 9 on"
+    redis_at a <<<$'hexpire h 9000 fields 1 long\nhexpire kept 1000 fields 1 short'
+    exits 0 '^2 copied' kv import "$REDIS_URL"
+    ttl_is_about h/short 1000
+    ttl_is_about h/long 5000
+    ttl_is_about h/plain 5000
+    ttl_is_about kept/short 1000
+    is -1 rcli ttl kept/plain
 }
 
 @test "a target directory and a prefix" {
@@ -131,9 +145,8 @@ copy_equals() {
     is 200 sh -c "kv export -q --lines - | grep -cP '^h\d+/f\tstring$'"
     is 600 sh -c "kv export -q --lines - | grep -c ^h"
     is field kv get h1/@value/f
-    ttl_is_about large 1000
+    ttl_is_about large/1 1000
     is 17600 rcli dbsize
-    for i in {1..20}; do has_no_ttl "h$i"; done
 }
 
 @test "a value that is too large is named, and a full store ends the import" {
@@ -213,7 +226,7 @@ copy_equals() {
     redis_at a <<<$'mset s 1 gone 1\nhset h a 1 b 2'
     start_following "$REDIS_URL"
     redis_at a <<<$'del gone s\nhset s f 1\nhdel h a\nexpire s 1000\nselect 1\nset mine other\ndel mine'
-    wait_until ttl_is_about s 1000
+    wait_until ttl_is_about s/f 1000
     wait_until store_lacks h/a
     store_lacks gone
     is 1 kv get s/f

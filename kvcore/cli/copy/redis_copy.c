@@ -1,13 +1,15 @@
 /* Copies one round of keys from Redis to the store. Each step is pipelined for many keys:
  *
  *   1. TYPE and STRLEN, which bound the memory of the next step
- *   2. for about IMPORT_GROUP_BYTES at a time: GET or HSCAN, in a transaction with PTTL
+ *   2. for about IMPORT_GROUP_BYTES at a time: GET or HSCAN, in a transaction with PTTL; then HPTTL for the fields
  *   3. remove what the key had in the store and no longer has, then set its value or fields
- *   4. give the directory of a hash its time to live
  *
- * A hash `h` is the directory `h`. If there are also keys below `h/`, they could collide with its fields or expire with
- * the directory. The hash is then *nested*: its fields are in `h/@value`, as on a mount of the Redis. A key that
- * appears below a hash that is already stored waits until the hash has been moved there.
+ * The field `f` of a hash `h` becomes the key `h/f`, with its own time to live. The directory gets none, because it
+ * would remove keys that the application has renewed or added since.
+ *
+ * If Redis also has keys below `h/`, they could collide with the fields. The hash is then *nested*: its fields are in
+ * `h/@value`, as on a mount of the Redis. A key that appears below a hash that is already stored waits until the hash
+ * has been moved there.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/output.h"
@@ -20,7 +22,7 @@
 
 enum { HASH_PAGE_BYTES = 32 << 10 }; /* assumed for one page of HSCAN, whose size cannot be known in advance */
 
-#define TTL_MS_MAX (200ll * 366 * 86400 * 1000) /* longer ones would exceed the store's last year */
+enum { EXPIRY_GONE = -1 }; /* in field_expiry: the field was removed after HSCAN */
 
 void redis_job_skip(struct import_job *job, const char *format, ...)
 {
@@ -51,23 +53,25 @@ static bool path_append(struct path *path, struct bytes name)
     return true;
 }
 
+/* Appends the path of a key. Some names are reserved only in the root, so below it they are mapped as in database 1. */
+static bool path_append_key(struct path *path, struct bytes key)
+{
+    unsigned db = path->len > 0;
+    size_t skipped = db ? resp_db_name(db).len + 1 : 0;
+    char space[KEY_BYTES_MAX];
+    struct bytes mapped;
+    return resp_key_to_path(key, db, space, &mapped) == 0 &&
+           path_append(path, bytes_make(mapped.data + skipped, mapped.len - skipped));
+}
+
 /* Builds the path of a key that is stored as `type`, or of its field. Returns false if the path is too long. */
 static bool path_of(const struct import_job *job, enum imported_type type, const struct bytes *field, struct path *path)
 {
-    const struct redis_import_options *options = job->import->options;
-    const char *directory = options->directory;
-    /* Some names are reserved only in the root. Below a directory, keys are therefore mapped as in database 1. */
-    unsigned db = directory ? *directory != '\0' : (unsigned)options->url.db;
-    size_t skipped = directory && db ? resp_db_name(db).len + 1 : 0;
-    char space[KEY_BYTES_MAX];
-    struct bytes mapped;
+    struct bytes target = redis_import_target(job->import);
     path->len = 0;
-    if ((skipped && !path_append(path, bytes_of(directory))) ||
-        resp_key_to_path(import_key_name(job->key), db, space, &mapped) < 0 ||
-        !path_append(path, bytes_make(mapped.data + skipped, mapped.len - skipped)) ||
-        (type == IMPORTED_NESTED_HASH && !path_append(path, bytes_of(RESP_VALUE_NAME))))
-        return false;
-    return !field || (resp_key_to_path_split(*field, bytes_of(""), space, &mapped) == 0 && path_append(path, mapped));
+    return (!target.len || path_append(path, target)) && path_append_key(path, import_key_name(job->key)) &&
+           (type != IMPORTED_NESTED_HASH || path_append(path, bytes_of(RESP_VALUE_NAME))) &&
+           (!field || path_append_key(path, *field));
 }
 
 /* Queues a write without a value. A path that is too long has never been stored. */
@@ -75,7 +79,7 @@ static void apply(struct import_job *job, enum import_op op, enum imported_type 
 {
     struct path path;
     if (path_of(job, type, field, &path))
-        redis_sink_add(job, op, bytes_make(path.text, path.len), bytes_of(""));
+        redis_sink_add(job, op, bytes_make(path.text, path.len), bytes_of(""), 0);
 }
 
 /* --- reading --- */
@@ -112,14 +116,15 @@ static struct import_job *end_read(void *user)
     return job;
 }
 
+/* `second` is a command whose only argument is the key, or NULL. */
 static void begin_read(struct import_job *job, struct redis_args first, const char *second, bool is_atomic,
                        redis_on_reply *on_reply)
 {
     struct redis_import *import = job->import;
     struct bytes name = import_key_name(job->key);
-    const struct redis_args commands[] = {first, REDIS_ARGS(bytes_of(second), name)};
+    const struct redis_args commands[] = {first, REDIS_ARGS(bytes_of(second ? second : ""), name)};
     const struct redis_request request = {.commands = commands,
-                                          .count = 2,
+                                          .count = second ? 2 : 1,
                                           .key = name,
                                           .is_atomic = is_atomic,
                                           .is_idempotent = true,
@@ -184,6 +189,77 @@ static bool parse_page(struct import_job *job, const struct redis_reply *reply, 
     return true;
 }
 
+static bool next_text(struct bytes *encoded, struct bytes *ret_text)
+{
+    struct resp_item item;
+    if (!resp_reply_next(encoded, &item))
+        return false;
+    *ret_text = item.text;
+    return true;
+}
+
+/* Converts a reply to PTTL or HPTTL. */
+static int64_t expiry_of(int64_t ttl_ms)
+{
+    if (ttl_ms < 0)
+        return ttl_ms == -1 ? 0 : EXPIRY_GONE;
+    return clock_now_ms() + (ttl_ms < IMPORT_TTL_MS_MAX ? ttl_ms : IMPORT_TTL_MS_MAX);
+}
+
+/* Handles a key that is gone or unreadable. */
+static void discard_data(struct import_job *job)
+{
+    job->data.len = 0;
+    if (job->is_cleared) { /* some pages are stored, and the next round for this key removes them */
+        strcpy(job->cursor, "0");
+        if (!job->problem[0])
+            retry_later(job);
+    } else {
+        job->type = IMPORTED_NOTHING;
+    }
+}
+
+static bool lacks_hpttl(const struct redis_import *import, uint64_t connection)
+{
+    const struct buf *ids = &import->without_hpttl;
+    for (size_t at = 0; at < ids->len; at += sizeof connection)
+        if (memcmp(ids->data + at, &connection, sizeof connection) == 0)
+            return true;
+    return false;
+}
+
+static void on_field_ttls(void *user, const struct redis_reply *reply)
+{
+    struct import_job *job = end_read(user);
+    struct bytes elements = reply->elements;
+    if (reply->error == -EOPNOTSUPP) { /* before Redis 7.4 and Valkey 9, fields do not expire */
+        if (!lacks_hpttl(job->import, reply->connection))
+            CHECK(buf_append(&job->import->without_hpttl, &reply->connection, sizeof reply->connection) == 0);
+    } else if (check_reply(job, reply, RESP_TYPE_ARRAY)) {
+        for (struct resp_item ttl; resp_reply_next(&elements, &ttl);)
+            CHECK(buf_append(&job->field_expiry, &(int64_t){expiry_of(ttl.integer)}, sizeof(int64_t)) == 0);
+    } else {
+        discard_data(job);
+    }
+}
+
+static void read_field_ttls(struct import_job *job)
+{
+    enum { HEADER_ARGS = 4 };
+    char count_text[24];
+    struct bytes header[HEADER_ARGS] = {bytes_of("HPTTL"), import_key_name(job->key), bytes_of("FIELDS")};
+    struct buf args = {0};
+    CHECK(buf_append(&args, header, sizeof header) == 0);
+    for (struct bytes page = buf_bytes(&job->data), field, value; next_text(&page, &field) && next_text(&page, &value);)
+        CHECK(buf_append(&args, &field, sizeof field) == 0);
+    struct bytes *all = (void *)args.data;
+    size_t count = args.len / sizeof *all;
+    snprintf(count_text, sizeof count_text, "%zu", count - HEADER_ARGS);
+    all[HEADER_ARGS - 1] = bytes_of(count_text);
+    begin_read(job, (struct redis_args){all, count}, NULL, false, on_field_ttls);
+    buf_close(&args);
+}
+
 /* Receives a value or a page of fields. A key that is gone or unreadable gets the type IMPORTED_NOTHING. */
 static void on_data(void *user, const struct redis_reply *replies)
 {
@@ -196,17 +272,15 @@ static void on_data(void *user, const struct redis_reply *replies)
         is_valid = is_valid && check_reply(job, &replies[0], RESP_TYPE_ARRAY) && parse_page(job, &replies[0], &data);
     else
         is_valid = is_valid && check_reply(job, &replies[0], RESP_TYPE_BULK) && check_size(job, data.len);
-    job->data.len = 0;
-    if (is_valid) {
-        job->expires_ms = ttl_ms < 0 ? 0 : clock_now_ms() + (ttl_ms < TTL_MS_MAX ? ttl_ms : TTL_MS_MAX);
-        CHECK(buf_append(&job->data, data.data, data.len) == 0);
-    } else if (job->is_cleared) { /* some pages are stored, and the next round for this key removes them */
-        strcpy(job->cursor, "0");
-        if (!job->problem[0])
-            retry_later(job);
-    } else {
-        job->type = IMPORTED_NOTHING;
+    job->data.len = job->field_expiry.len = 0;
+    if (!is_valid) {
+        discard_data(job);
+        return;
     }
+    job->expires_ms = expiry_of(ttl_ms);
+    CHECK(buf_append(&job->data, data.data, data.len) == 0);
+    if (is_hash(job->type) && data.len && !lacks_hpttl(job->import, job->connection))
+        read_field_ttls(job);
 }
 
 static void read_data(struct import_job *job)
@@ -220,15 +294,6 @@ static void read_data(struct import_job *job)
 }
 
 /* --- writing --- */
-
-static bool next_text(struct bytes *encoded, struct bytes *ret_text)
-{
-    struct resp_item item;
-    if (!resp_reply_next(encoded, &item))
-        return false;
-    *ret_text = item.text;
-    return true;
-}
 
 static int compare_names(const void *a, const void *b)
 {
@@ -251,14 +316,14 @@ static void remove_fields(struct import_job *job, struct bytes kept)
     buf_close(&names);
 }
 
-/* Removes what the key has stored as another type. Also keeps a hash's directory from expiring while it is written. */
+/* Removes what the key has stored as another type. Earlier releases gave a hash's directory a time to live. */
 static void clear_old_state(struct import_job *job)
 {
     struct import_key *key = job->key;
-    if (is_hash(job->type) || is_hash(key->stored))
+    if (is_hash(job->type) && job->type != key->stored)
+        apply(job, IMPORT_PERSIST, job->type, NULL);
+    if (job->type == IMPORTED_NESTED_HASH && key->stored == IMPORTED_NOTHING)
         apply(job, IMPORT_PERSIST, IMPORTED_HASH, NULL);
-    if (job->type == IMPORTED_NESTED_HASH || key->stored == IMPORTED_NESTED_HASH)
-        apply(job, IMPORT_PERSIST, IMPORTED_NESTED_HASH, NULL);
     if (key->stored == IMPORTED_STRING && job->type != IMPORTED_STRING)
         apply(job, IMPORT_DEL, IMPORTED_STRING, NULL);
     if (is_hash(key->stored) && job->type != key->stored) {
@@ -268,20 +333,28 @@ static void clear_old_state(struct import_job *job)
     job->is_cleared = true;
 }
 
-static void store_value(struct import_job *job, const struct bytes *field, struct bytes value)
+static void store_value(struct import_job *job, const struct bytes *field, struct bytes value, int64_t expires_ms)
 {
     struct path path;
     if (!path_of(job, job->type, field, &path)) {
         redis_job_skip(job, "a field is too long: its path may have %zu bytes", RESP_PATH_BYTES_MAX);
     } else if (check_size(job, value.len)) {
-        redis_sink_add(job, IMPORT_SET, bytes_make(path.text, path.len), value);
+        redis_sink_add(job, IMPORT_SET, bytes_make(path.text, path.len), value, expires_ms);
         job->stored_bytes += value.len;
-        job->field_count++;
         struct resp_writer writer = {.out = &job->fields};
         if (field && job->import->options->follows)
             resp_write_bulk(&writer, *field);
         CHECK(!writer.failed);
     }
+}
+
+/* A field expires with its hash, or earlier. */
+static int64_t field_expiry(const struct import_job *job, size_t index)
+{
+    int64_t own_ms = 0;
+    if (index < job->field_expiry.len / sizeof own_ms)
+        memcpy(&own_ms, job->field_expiry.data + index * sizeof own_ms, sizeof own_ms);
+    return own_ms && (!job->expires_ms || own_ms < job->expires_ms) ? own_ms : job->expires_ms;
 }
 
 static void store_hash(struct import_job *job)
@@ -292,10 +365,13 @@ static void store_hash(struct import_job *job)
     bool is_moving = !import->options->follows && job->type == IMPORTED_NESTED_HASH &&
                      import_keys_has_fields(&import->keys, import_key_name(job->key));
     while (true) {
+        size_t index = 0;
         for (struct bytes page = buf_bytes(&job->data); next_text(&page, &field) && next_text(&page, &value);) {
             if (is_moving)
                 apply(job, IMPORT_DEL, IMPORTED_HASH, &field);
-            store_value(job, &field, value);
+            int64_t expires_ms = field_expiry(job, index++);
+            if (expires_ms != EXPIRY_GONE)
+                store_value(job, &field, value, expires_ms);
         }
         if (strcmp(job->cursor, "0") == 0 || import->exit_code != EXIT_OK)
             break;
@@ -310,19 +386,6 @@ static void store_hash(struct import_job *job)
     import_key_set_fields(job->key, &job->fields);
 }
 
-/* A directory expires with everything in it, so it gets a time to live only if it holds nothing but the fields. */
-static void expire_directories(struct redis_import *import, struct import_job *jobs, size_t count)
-{
-    for (struct import_job *job = jobs; job < jobs + count; job++)
-        if (is_hash(job->type) && job->expires_ms && !job->is_dropped)
-            apply(job, IMPORT_COUNT_ENTRIES, job->type, NULL);
-    redis_sink_flush(import);
-    for (struct import_job *job = jobs; job < jobs + count; job++)
-        if (job->entry_count && job->entry_count <= job->field_count)
-            apply(job, IMPORT_EXPIRE, job->type, NULL);
-    redis_sink_flush(import);
-}
-
 static void copy_group(struct redis_import *import, struct import_job *jobs, size_t count)
 {
     for (struct import_job *job = jobs; job < jobs + count; job++)
@@ -335,14 +398,14 @@ static void copy_group(struct redis_import *import, struct import_job *jobs, siz
     redis_sink_flush(import);
     for (struct import_job *job = jobs; job < jobs + count; job++) {
         if (job->is_cleared && job->type == IMPORTED_STRING)
-            store_value(job, NULL, buf_bytes(&job->data));
+            store_value(job, NULL, buf_bytes(&job->data), job->expires_ms);
         else if (job->is_cleared && is_hash(job->type))
             store_hash(job);
         buf_close(&job->data);
         buf_close(&job->fields);
+        buf_close(&job->field_expiry);
     }
     redis_sink_flush(import);
-    expire_directories(import, jobs, count);
 }
 
 /* --- the round --- */

@@ -342,6 +342,7 @@ int redis_import_run(struct copy *copy, struct redis_import_options *options)
     import_keys_init(&run->import.keys);
     int exit_code = run_with_source(run, tls);
     import_keys_close(&run->import.keys);
+    buf_close(&run->import.without_hpttl);
     free(run);
     tls_free(tls);
     return exit_code;

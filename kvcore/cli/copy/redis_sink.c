@@ -11,65 +11,63 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-enum { PAGE_ENTRIES = 10000, RETRY_MS = 500 };
+enum { RETRY_MS = 500 };
 
-/* A key that has expired since it was read is stored for one millisecond, so that it still replaces an older value. */
-static int64_t remaining_ms(const struct import_job *job)
+static void encode_set(struct import_write *write, struct bytes path, struct bytes value)
 {
-    int64_t ms = job->expires_ms - clock_now_ms();
-    return ms > 0 ? ms : 1;
+    struct resp_writer writer = {.out = &write->command};
+    resp_write_array(&writer, write->expires_ms ? 5 : 3);
+    resp_write_bulk(&writer, bytes_of("SET"));
+    resp_write_bulk(&writer, path);
+    resp_write_bulk(&writer, value);
+    if (write->expires_ms) {
+        resp_write_bulk(&writer, bytes_of("PX"));
+        write->ttl_offset = write->command.len;
+    }
+    CHECK(!writer.failed);
 }
 
-void redis_sink_add(struct import_job *job, enum import_op op, struct bytes path, struct bytes value)
+/* Runs before each attempt, so that waiting for the store does not extend the time to live. A key that has expired
+ * since it was read is stored for one millisecond, so that it still replaces an older value. */
+static void encode_ttl(struct import_write *write)
+{
+    struct resp_writer writer = {.out = &write->command};
+    int64_t remaining_ms = write->expires_ms - clock_now_ms();
+    char text[24];
+    snprintf(text, sizeof text, "%" PRId64, remaining_ms > 0 ? remaining_ms : 1);
+    write->command.len = write->ttl_offset;
+    resp_write_bulk(&writer, bytes_of(text));
+    CHECK(!writer.failed);
+}
+
+void redis_sink_add(struct import_job *job, enum import_op op, struct bytes path, struct bytes value,
+                    int64_t expires_ms)
 {
     struct redis_import *import = job->import;
     if (import->write_count == IMPORT_ROUND_KEYS || import->write_bytes + value.len > IMPORT_GROUP_BYTES)
         redis_sink_flush(import);
     struct import_write *write = &import->writes[import->write_count++];
-    *write = (struct import_write){.op = op, .job = job};
+    *write = (struct import_write){.op = op, .job = job, .expires_ms = expires_ms};
     struct resp_writer writer = {.out = &write->command};
-    char ttl[24];
-    snprintf(ttl, sizeof ttl, "%" PRId64, job->expires_ms ? remaining_ms(job) : 0);
-    const struct bytes args[] = {bytes_of(op == IMPORT_SET ? "SET" : "DEL"), path, value, bytes_of("PX"),
-                                 bytes_of(ttl)};
-    if (op == IMPORT_SET || op == IMPORT_DEL)
-        resp_write_command(&writer, args, op == IMPORT_DEL ? 2 : job->expires_ms ? 5 : 3);
+    if (op == IMPORT_SET)
+        encode_set(write, path, value);
+    else if (op == IMPORT_DEL)
+        resp_write_command(&writer, (struct bytes[]){bytes_of("DEL"), path}, 2);
     CHECK(!writer.failed && buf_append(&write->path, path.data, path.len) == 0);
-    import->write_bytes += write->command.len;
+    import->write_bytes += value.len;
 }
 
-/* The request borrows *ret_ref. */
-static struct kv_request request_of(const struct import_write *write, struct kv_ref *ret_ref)
+static void submit_write(struct redis_import *import, size_t index)
 {
-    *ret_ref = kv_ref_key(buf_bytes(&write->path));
-    switch (write->op) {
-    case IMPORT_PERSIST:
-        return (struct kv_request){.op = KV_OP_PERSIST, .inode = *ret_ref};
-    case IMPORT_EXPIRE:
-        return (struct kv_request){.op = KV_OP_EXPIRE, .inode = *ret_ref, .ttl_ms = remaining_ms(write->job)};
-    case IMPORT_COUNT_ENTRIES:
-        return (struct kv_request){.op = KV_OP_LS, .inode = *ret_ref, .options = KV_OPT_LIMIT, .limit = PAGE_ENTRIES};
-    default:
-        return (struct kv_request){
-            .op = KV_OP_RESP, .value = buf_bytes(&write->command), .inodes = ret_ref, .inode_count = 1};
-    }
-}
-
-/* Counts the entries of a directory, from the reply with its first page. Returns UINT64_MAX on failure. */
-static uint64_t count_entries(struct cli *cli, const struct import_write *write, const struct kv_reply *reply)
-{
-    struct kv_ref ref;
-    struct kv_request next = request_of(write, &ref);
-    char after[NAME_BYTES_MAX];
-    uint64_t count = 0;
-    next.options |= KV_OPT_AFTER;
-    for (; !reply->error && reply->count == PAGE_ENTRIES; count += PAGE_ENTRIES) {
-        struct bytes last = reply->entries[PAGE_ENTRIES - 1].name;
-        size_t len = last.len < sizeof after ? last.len : sizeof after;
-        next.after = bytes_make(memcpy(after, last.data, len), len);
-        reply = cli_call(cli, &next);
-    }
-    return reply->error ? UINT64_MAX : count + reply->count;
+    struct import_write *write = &import->writes[index];
+    struct kv_ref ref = kv_ref_key(buf_bytes(&write->path));
+    if (write->ttl_offset)
+        encode_ttl(write);
+    struct kv_request request = {
+        .op = KV_OP_RESP, .value = buf_bytes(&write->command), .inodes = &ref, .inode_count = 1};
+    if (write->op == IMPORT_PERSIST)
+        request = (struct kv_request){.op = KV_OP_PERSIST, .inode = ref};
+    batch_submit(&import->batch, index, &request);
 }
 
 static bool is_outage(int error)
@@ -87,17 +85,14 @@ static bool concerns_only_key(int error)
 /* Handles a reply. Returns false if the write must be sent again. */
 static bool handle_reply(struct redis_import *import, const struct import_write *write, const struct kv_reply *reply)
 {
-    struct cli *cli = import->copy->cli;
     int error = reply->error;
     const char *text = reply->text[0] ? reply->text : error_text(error);
     if (is_outage(error) && redis_import_retries(import))
         return false;
     if (is_outage(error)) {
         redis_import_fail(import, EXIT_UNREACHABLE, "%s; the copy is incomplete", text);
-    } else if (write->op == IMPORT_COUNT_ENTRIES) {
-        write->job->entry_count = count_entries(cli, write, reply);
-    } else if (write->op == IMPORT_PERSIST || write->op == IMPORT_EXPIRE) {
-        return true; /* the directory may be missing, and its fields have their own time to live */
+    } else if (write->op == IMPORT_PERSIST) {
+        return true; /* the directory is usually missing */
     } else if (error == -ENOSYS) {
         redis_import_fail(import, EXIT_FAILED,
                           "a node or proxy of the store is too old for Redis keys; upgrade all of them first");
@@ -120,12 +115,9 @@ static bool handle_reply(struct redis_import *import, const struct import_write 
 static size_t send_writes(struct redis_import *import)
 {
     size_t failed = import->write_count;
-    for (size_t i = 0; i < import->write_count; i++) {
-        struct kv_ref ref;
-        struct kv_request request = request_of(&import->writes[i], &ref);
+    for (size_t i = 0; i < import->write_count; i++)
         if (!import->writes[i].is_done)
-            batch_submit(&import->batch, i, &request);
-    }
+            submit_write(import, i);
     batch_wait(&import->batch);
     for (size_t i = 0; i < import->write_count; i++) {
         struct import_write *write = &import->writes[i];
