@@ -341,8 +341,12 @@ static void on_reset(void *user) { name_tree_reset(&((struct redis_index *)user)
 int redis_index_new(uv_loop_t *loop, struct redis_client *client, const struct redis_index_options *options,
                     struct redis_index **ret_index)
 {
-    static const struct redis_tracker_handler handler = {on_start,    on_scan_begin, on_key,
-                                                         on_scan_end, on_change,     on_reset};
+    static const struct redis_tracker_handler handler = {.on_start = on_start,
+                                                         .on_scan_begin = on_scan_begin,
+                                                         .on_key = on_key,
+                                                         .on_scan_end = on_scan_end,
+                                                         .on_change = on_change,
+                                                         .on_reset = on_reset};
     struct redis_tracker_options tracker_options = {.prefix = options->view.prefix, .rescan_ms = RESCAN_MS};
     struct redis_index *index = malloc(sizeof *index);
     if (!index)
