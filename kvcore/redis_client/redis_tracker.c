@@ -160,7 +160,7 @@ static void fail_waiting(struct redis_tracker *tracker, int error, const char *m
 
 static void reset(struct redis_tracker *tracker)
 {
-    if (!tracker->has_begun || (tracker->options.scans_once && tracker->has_scanned))
+    if (!tracker->has_begun || (tracker->options.is_untracked && tracker->has_scanned))
         return;
     tracker->is_stale = tracker->was_reset = true;
     NOTIFY(tracker, on_reset);
@@ -217,7 +217,7 @@ static bool is_temporary(const struct redis_reply *reply)
 static void finish_setup(struct source *source, const char *fallback_reason)
 {
     struct redis_tracker *tracker = source->tracker;
-    if (fallback_reason && !tracker->has_logged_fallback)
+    if (fallback_reason && !tracker->has_logged_fallback && !tracker->options.scans_once)
         log_warning("cannot track changes, so new and deleted keys appear only after the next periodic scan: %s. "
                     "Tracking needs Redis 6 and the ACL rules +subscribe &" CHANNEL " +client|tracking",
                     fallback_reason);
@@ -260,7 +260,7 @@ static void on_subscribe_reply(void *user, const struct redis_reply *reply)
 static void on_ready(void *user)
 {
     struct source *source = user;
-    if (source->tracker->options.scans_once)
+    if (source->tracker->options.is_untracked)
         finish_setup(source, NULL);
     else if (!redis_link_info(source->conn.link)->has_resp3)
         finish_setup(source, "the server rejects HELLO 3");
@@ -276,13 +276,21 @@ static bool has_prefix(const struct redis_tracker *tracker, struct bytes key)
 
 static void on_push(void *user, const struct redis_reply *push)
 {
-    struct redis_tracker *tracker = ((struct source *)user)->tracker;
+    struct source *source = user;
+    struct redis_tracker *tracker = source->tracker;
     struct bytes rest = push->elements;
     struct resp_item item;
     if (!resp_reply_next(&rest, &item) || !bytes_equal(item.text, bytes_of("invalidate")))
         return;
-    /* A flush is reported as a null. Any other report that cannot be read also leaves the changed keys unknown. */
-    bool is_readable = resp_reply_next(&rest, &item) && (item.type == RESP_TYPE_ARRAY || item.type == RESP_TYPE_SET);
+    /* A flush is reported as a null. So is a replica's full synchronization, which then loads keys without reports.
+     * Any other report that cannot be read also leaves the changed keys unknown. */
+    bool has_keys = resp_reply_next(&rest, &item);
+    if (has_keys && item.type == RESP_TYPE_NULL && tracker->handler.on_flush &&
+        !redis_link_info(source->conn.link)->is_replica) {
+        NOTIFY(tracker, on_flush);
+        return;
+    }
+    bool is_readable = has_keys && (item.type == RESP_TYPE_ARRAY || item.type == RESP_TYPE_SET);
     while (is_readable && resp_reply_next(&rest, &item)) {
         is_readable = item.type == RESP_TYPE_BULK;
         if (is_readable && has_prefix(tracker, item.text))
@@ -403,7 +411,7 @@ static void on_poll_reply(void *user, const struct redis_reply *reply)
 static void poll_source(struct source *source)
 {
     bool reads_info = source->conn.is_tracking && source->swap_count != UINT64_MAX &&
-                      !redis_client_is_cluster(source->tracker->client);
+                      !source->tracker->options.scans_once && !redis_client_is_cluster(source->tracker->client);
     source->conn.is_polling = send_command(
         source, reads_info ? REDIS_ARGS(bytes_of("INFO"), bytes_of("commandstats")) : REDIS_ARGS(bytes_of("PING")),
         on_poll_reply);

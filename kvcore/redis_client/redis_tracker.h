@@ -39,11 +39,15 @@ struct redis_tracker_handler {
     void (*on_change)(void *user, struct bytes key);
     /* Any key may have changed without on_change. A new scan follows. */
     void (*on_reset)(void *user);
+    /* A primary has flushed some database; Redis does not report which. Keys may be gone without on_change, but none
+     * has otherwise changed. If this is NULL, on_reset fires instead. */
+    void (*on_flush)(void *user);
 };
 
 struct redis_tracker_options {
     struct bytes prefix; /* only keys that start with it; copied */
-    bool scans_once;     /* no tracking, and no scan after the first that ends */
+    bool scans_once;     /* no background scans, no detection of SWAPDB, and no warning if tracking is rejected */
+    bool is_untracked;   /* no tracking, and no on_reset after a scan has ended */
     uint64_t rescan_ms;  /* if not 0, the time from the end of a scan to the next background scan */
     uint64_t timeout_ms; /* how long a barrier waits while no scan makes progress; 0 waits for ever */
 };

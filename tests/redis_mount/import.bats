@@ -37,20 +37,26 @@ has_lines() { [ "$(wc -l <"$2")" -ge "$1" ]; }
 has_caught_up() { [ "$(grep -c 'caught up with' "$T/follow.log")" -ge "$1" ]; }
 
 start_following() {
+    : >"$T/follow.log"
     kv import --follow "$@" >"$T/follow.log" 2>&1 3>&- &
     FOLLOWER=$!
     wait_until has_caught_up 1
 }
 
-# stop_following SIGNAL [STATUS]
-stop_following() {
+# await_import STATUS
+await_import() {
     local status=0
-    kill "-$1" "$FOLLOWER"
     wait_until process_ended "$FOLLOWER"
     wait "$FOLLOWER" || status=$?
     FOLLOWER=
     cat "$T/follow.log"
-    [ $status -eq "${2:-0}" ]
+    [ $status -eq "$1" ]
+}
+
+# stop_following SIGNAL [STATUS]
+stop_following() {
+    kill "-$1" "$FOLLOWER"
+    await_import "${2:-0}"
 }
 
 copy_equals() {
@@ -374,4 +380,141 @@ copy_equals() {
     is 1 redis_at c -c del foo
     stop_following TERM
     is $'{foo}2\n{foo}new' kv ls followed
+}
+
+@test "--verify names each difference, and changes nothing" {
+    start_redis a
+    start_store
+    redis_at a <<<'mset same 1 value 1 longer 1 missing 1 permanent 1 n/below 1 empty ""
+        set expiring 1 ex 1000
+        set shorter 1 ex 1000
+        set distant 1 ex 9000000000
+        hset h f 1 f/g 2 changed 3
+        hset n f 1
+        setrange large 17000000 x'
+    exits 0 "keys below the hash 'n'" kv import "$REDIS_URL"
+    rcli -n 1 set other 1
+    exits 0 '13 unchanged' kv import --verify "$REDIS_URL"
+    rcli <<<'mset value 2 longer 11 extra 1 h/extra 1 h/changed 4
+        del missing empty
+        expire permanent 1000
+        persist expiring
+        expire shorter 900
+        setrange large 16999999 y'
+    redis_at a rpush list 1
+    exits 1 '4 unchanged, 12 failed' kv import --verify "$REDIS_URL"
+    is "empty expiring extra h h/extra large list longer missing permanent shorter value" \
+        sh -c "sed -n 's/^kv: import: \(.*\) differs: .*/\1/p' $T/last.out | LC_ALL=C sort | xargs"
+    grep "'h' differs: the store has another value in 'h/changed'" "$T/last.out"
+    grep "'expiring' differs: the time to live is .* s in Redis, but none" "$T/last.out"
+    is 2 kv get value
+    exits 0 '1 unchanged' kv import --verify --prefix sa "$REDIS_URL"
+    exits 1 "'extra' differs: only the store has" kv import --verify --prefix ext "$REDIS_URL"
+    exits 1 "the store lacks 'elsewhere/same'" kv import --verify "$REDIS_URL" elsewhere
+}
+
+@test "--follow compares all keys when it is stopped" {
+    start_redis a
+    start_store
+    redis_at a mset changed 1 removed 1 same 1
+    start_following "$REDIS_URL"
+    rcli <<<$'set changed 2\ndel removed\nset mine 1'
+    stop_following TERM 1
+    grep "'changed' differs" "$T/follow.log"
+    grep "'removed' differs" "$T/follow.log"
+    grep '^1 copied .*, 2 failed' "$T/follow.log"
+    start_following --verify "$REDIS_URL"
+    stop_following TERM 1
+    grep '^3 copied .*, 1 failed' "$T/follow.log"
+    grep "'mine' differs" "$T/follow.log"
+}
+
+@test "a replica is a source only while it is connected to its primary" {
+    is_long
+    start_redis a
+    start_redis b --replicaof "$REDIS_IP" "${REDIS_PORTS[a]}" --user blind on '>pw' '~*' '&*' +@all -info
+    start_store
+    wait_until redis_is_in_sync b
+    exits 0 'is a replica, and may lack' kv import "redis://$(redis_address b)"
+    exits 4 'cannot check whether .* is a replica' kv import "redis://blind:pw@$(redis_address b)"
+    start_following "redis://$(redis_address b)"
+    kill_redis a
+    wait_until redis_replies b master_link_status:down info replication
+    stop_following TERM 4
+    grep 'is a replica that' "$T/follow.log"
+    exits 4 'is a replica that' kv import "redis://$(redis_address b)"
+    exits 4 'is a replica that' kv import --verify "redis://$(redis_address b)"
+}
+
+@test "other databases with keys are named, and their flushes do not disturb --follow" {
+    is_long
+    start_redis a --user blind on '>pw' '~*' '&*' +@all -info
+    start_store
+    fill_redis a 1000
+    redis_at a <<<$'select 1\nset a 1\nselect 5\nset a 1'
+    exits 0 'also has keys in database 1, 5;' kv import "$REDIS_URL"
+    exits 0 'cannot check whether other databases' kv import "redis://blind:pw@$(redis_address a)"
+    start_following "$REDIS_URL"
+    for i in 1 2 3; do
+        redis_at a -n 1 flushdb
+        redis_at a set "after$i" 1
+        wait_until store_has "after$i" 1
+    done
+    fails grep 'copied again' "$T/follow.log"
+    # The sample is almost certainly among the keys that are set again.
+    { echo multi && echo flushdb && seq 1000 | sed 's/.*/set k& new/' && echo exec; } | redis_at a >/dev/null
+    wait_until has_caught_up 2
+    stop_following TERM
+    copy_equals a
+}
+
+@test "an import fails if the source restarts without its keys" {
+    is_long
+    start_redis a
+    start_store
+    fill_redis a 20000
+    start_redis_relay a --stall-after 200000
+    kv import "redis+unix://$T/relay.sock" >"$T/follow.log" 2>&1 3>&- &
+    FOLLOWER=$!
+    wait_until grep -q stalled "$T/relay.log"
+    kill_redis a
+    start_redis a
+    await_import 1
+    grep 'the copy differs from Redis in' "$T/follow.log"
+    is 10 grep -c 'differs: only the store has' "$T/follow.log"
+}
+
+@test "the last check does not trust a primary that the sentinels have replaced" {
+    is_long
+    start_redis_sentinels
+    start_store
+    redis_at a set k old
+    start_following "$REDIS_URL"
+    kill -STOP "$FOLLOWER"
+    wait_until redis_replies s1 OK sentinel failover cache
+    wait_until redis_replies s1 "${REDIS_PORTS[b]}" sentinel get-master-addr-by-name cache
+    is OK redis_at b set k new
+    kill -TERM "$FOLLOWER"
+    stop_following CONT
+    is new kv get k
+}
+
+@test "a migration that could hide keys fails the import" {
+    is_long
+    REDIS_REPLICAS=no start_redis_cluster --user untracked on '>pw' '~*' '&*' +@all '-client|tracking' \
+        --user blind on '>pw' '~*' '&*' +@all '-cluster|nodes'
+    start_store
+    exits 4 'allow \+cluster\|nodes' kv import "redis://blind:pw@$(redis_address a)"
+    begin_slot_migration 12182 c b
+    exits 4 'a slot is in migration' kv import "redis://untracked:pw@$(redis_address a)"
+    is OK redis_at c cluster setslot 12182 stable
+    exits 4 'importing a slot that no node is migrating' kv --timeout 3s import "$REDIS_URL"
+}
+
+@test "status 0 means an equal copy, under seeded writes, failovers and resharding" {
+    is_long
+    /usr/bin/python3 -c 'import redis' 2>/dev/null || skip "there is no python3-redis: run scripts/install"
+    start_redis_cluster
+    start_store
+    "$BATS_TEST_DIRNAME/import_faults.py" "$T"
 }

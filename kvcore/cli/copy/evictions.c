@@ -117,9 +117,6 @@ int evictions_end(struct evictions *evictions, int exit_code, const char *next_s
 int evictions_end_by_count(struct evictions *evictions, int exit_code, const char *next_step)
 {
     int64_t count = exit_code <= EXIT_NO ? count_new_evictions(evictions) : 0;
-    if (count < 0)
-        cli_error(evictions->cli, "warning: cannot check whether the store has evicted keys of this copy%s",
-                  evictions->before < 0 ? "; that needs the permission monitor" : "");
     if (count <= 0)
         return exit_code;
     return report_loss(evictions->cli, (uint64_t)count, ", so parts of the copy may be missing", next_step);

@@ -22,7 +22,8 @@ void evictions_add_key(struct evictions *evictions, struct bytes key, int64_t ex
 /* Returns the copy's final exit code, and frees the keys. If a successful copy has lost keys, prints a message that
  * ends with `next_step`, and returns EXIT_FAILED. */
 int evictions_end(struct evictions *evictions, int exit_code, const char *next_step);
-/* Like evictions_end, for a copy that also removes keys and so records none. Any eviction fails it. */
+/* Like evictions_end, for a copy that also removes keys and so records none. Any eviction fails it. If the count
+ * is hidden from this user, only the copy's own comparison detects a loss. */
 int evictions_end_by_count(struct evictions *evictions, int exit_code, const char *next_step);
 
 #endif

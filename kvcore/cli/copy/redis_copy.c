@@ -1,4 +1,4 @@
-/* Copies one round of keys from Redis to the store. Each step is pipelined for many keys:
+/* Copies one round of keys from Redis to the store, or compares it. Each step is pipelined for many keys:
  *
  *   1. TYPE and STRLEN, which bound the memory of the next step
  *   2. for about IMPORT_GROUP_BYTES at a time: GET or HSCAN, in a transaction with PTTL; then HPTTL for the fields
@@ -12,7 +12,6 @@
  * has been moved there.
  */
 #include "kvcore/base/check.h"
-#include "kvcore/cli/common/output.h"
 #include "kvcore/cli/copy/redis_internal.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/resp/keymap.h"
@@ -103,8 +102,9 @@ static bool check_reply(struct import_job *job, const struct redis_reply *reply,
     else if (error == -EMSGSIZE || redis_reply_is_error(reply, "NOPERM"))
         redis_job_skip(job, "%s", reply->message);
     else
-        redis_import_fail(import, is_outage ? EXIT_UNREACHABLE : EXIT_FAILED, "%s; the copy is incomplete",
-                          error ? reply->message : "a reply from Redis has an unexpected type");
+        redis_import_fail(import, is_outage ? EXIT_UNREACHABLE : EXIT_FAILED, "%s; the %s is incomplete",
+                          error ? reply->message : "a reply from Redis has an unexpected type",
+                          redis_import_task(import));
     return false;
 }
 
@@ -320,6 +320,8 @@ static void remove_fields(struct import_job *job, struct bytes kept)
 static void clear_old_state(struct import_job *job)
 {
     struct import_key *key = job->key;
+    if (job->import->is_comparing && key->stored && job->type && job->type != key->stored)
+        redis_job_skip(job, "its type has changed");
     if (is_hash(job->type) && job->type != key->stored)
         apply(job, IMPORT_PERSIST, job->type, NULL);
     if (job->type == IMPORTED_NESTED_HASH && key->stored == IMPORTED_NOTHING)
@@ -342,7 +344,7 @@ static void store_value(struct import_job *job, const struct bytes *field, struc
         redis_sink_add(job, IMPORT_SET, bytes_make(path.text, path.len), value, expires_ms);
         job->stored_bytes += value.len;
         struct resp_writer writer = {.out = &job->fields};
-        if (field && job->import->options->follows)
+        if (field)
             resp_write_bulk(&writer, *field);
         CHECK(!writer.failed);
     }
@@ -361,14 +363,9 @@ static void store_hash(struct import_job *job)
 {
     struct redis_import *import = job->import;
     struct bytes field, value;
-    /* A one-time import has not kept the names of the fields that it now moves, and takes the current ones for them. */
-    bool is_moving = !import->options->follows && job->type == IMPORTED_NESTED_HASH &&
-                     import_keys_has_fields(&import->keys, import_key_name(job->key));
     while (true) {
         size_t index = 0;
         for (struct bytes page = buf_bytes(&job->data); next_text(&page, &field) && next_text(&page, &value);) {
-            if (is_moving)
-                apply(job, IMPORT_DEL, IMPORTED_HASH, &field);
             int64_t expires_ms = field_expiry(job, index++);
             if (expires_ms != EXPIRY_GONE)
                 store_value(job, &field, value, expires_ms);
@@ -388,9 +385,12 @@ static void store_hash(struct import_job *job)
 
 static void copy_group(struct redis_import *import, struct import_job *jobs, size_t count)
 {
-    for (struct import_job *job = jobs; job < jobs + count; job++)
+    int64_t read_ms = clock_now_ms();
+    for (struct import_job *job = jobs; job < jobs + count; job++) {
+        job->read_ms = read_ms;
         if (!job->is_dropped)
             read_data(job);
+    }
     await_reads(import);
     for (struct import_job *job = jobs; job < jobs + count; job++)
         if (!job->is_dropped)
@@ -422,70 +422,102 @@ static void place_keys(struct redis_import *import, size_t count)
         struct bytes name = import_key_name(job->key);
         if (job->type != IMPORTED_NOTHING && import_keys_find_hash_above(keys, name, &hash)) {
             retry_later(job);
-            /* A one-time import knows only the keys that are queued or in this round. */
-            const struct import_key *known = import_keys_find(keys, hash);
-            if (!known || known->is_queued || import->options->follows)
-                import_keys_push_front(keys, import_keys_get(keys, hash));
+            import_keys_push_front(keys, import_keys_get(keys, hash));
         } else if (job->type == IMPORTED_HASH && import_keys_has_keys_below(keys, name)) {
             job->type = IMPORTED_NESTED_HASH;
         }
     }
 }
 
-static void report_skipped(struct import_job *job)
+/* A hash stays nested after the keys below it are gone, so the comparison takes the layout from the store. */
+static void find_nested_hashes(struct redis_import *import, size_t count)
 {
-    enum { SHOWN_BYTES = 200 };
-    struct import_key *key = job->key;
-    progress_clear(&job->import->copy->progress);
-    char *name = NULL;
-    size_t len;
-    FILE *out = open_memstream(&name, &len);
-    CHECK(out);
-    output_quoted(out, bytes_make(key->name, key->len < SHOWN_BYTES ? key->len : SHOWN_BYTES));
-    CHECK(fclose(out) == 0);
-    cli_error(job->import->copy->cli, "%s%s is not copied: %s", name, key->len > SHOWN_BYTES ? "..." : "",
-              job->problem);
-    free(name);
+    for (struct import_job *job = import->jobs; job < import->jobs + count; job++) {
+        if (job->type == IMPORTED_HASH && is_hash(job->key->stored))
+            job->type = job->key->stored;
+        else if (job->type == IMPORTED_HASH)
+            apply(job, IMPORT_FIND_NESTED, IMPORTED_NESTED_HASH, NULL);
+    }
+    redis_sink_flush(import);
+}
+
+static void note_nested(struct import_job *job)
+{
+    enum { SHOWN_MAX = 10 };
+    struct redis_import *import = job->import;
+    if (++import->nested_count <= SHOWN_MAX)
+        redis_import_note(import,
+                          "Redis has keys below the hash %s, so its fields are in its subdirectory " RESP_VALUE_NAME
+                          ", where Redis clients do not find them%s",
+                          redis_quote(import_key_name(job->key)).text,
+                          import->nested_count == SHOWN_MAX ? "; further such hashes are not named" : "");
 }
 
 /* Records what the round has stored for a key. The totals count keys, however often each is copied. */
-static void finish_job(struct import_job *job)
+static void record_copy(struct import_job *job)
 {
     struct redis_import *import = job->import;
     struct copy *copy = import->copy;
     struct import_key *key = job->key;
-    struct bytes name = import_key_name(key);
+    bool was_copied = key->stored != IMPORTED_NOTHING && !key->is_skipped, is_skipped = job->problem[0];
+    int64_t time_s = (clock_now_ms() - job->read_ms) / 1000;
+    if (is_skipped && !key->is_skipped)
+        redis_import_note(import, "%s is not copied: %s", redis_quote(import_key_name(key)).text, job->problem);
+    if (job->type == IMPORTED_NESTED_HASH && key->stored != job->type)
+        note_nested(job);
+    copy->items = copy->items - was_copied + (job->type != IMPORTED_NOTHING && !is_skipped);
+    copy->failed = copy->failed - key->is_skipped + is_skipped;
+    copy->bytes += job->stored_bytes;
+    key->copy_time_s = time_s < UINT8_MAX ? (uint8_t)time_s : UINT8_MAX;
+    import_keys_set_has_fields(&import->keys, import_key_name(key), job->type == IMPORTED_HASH);
+}
+
+/* --verify counts an equal key as unchanged. After a copy, a key that differs no longer counts as copied. */
+static void record_comparison(struct import_job *job)
+{
+    struct redis_import *import = job->import;
+    uint64_t *equal = redis_import_writes(import->options) ? &import->copy->items : &import->copy->unchanged;
+    bool was_counted = job->key->stored != IMPORTED_NOTHING;
+    *equal = *equal - was_counted + (job->type != IMPORTED_NOTHING && !job->problem[0]);
+    if (job->problem[0])
+        redis_verify_report(import, import_key_name(job->key), job->problem);
+}
+
+static void finish_job(struct import_job *job)
+{
+    struct redis_import *import = job->import;
+    struct import_key *key = job->key;
     if (job->is_cleared) {
-        bool is_known =
-            import->options->follows ? key->stored != IMPORTED_NOTHING : import_keys_has_fields(&import->keys, name);
-        bool was_copied = is_known && !key->is_skipped, is_skipped = job->problem[0];
-        if (is_skipped && !key->is_skipped)
-            report_skipped(job);
-        copy->items = copy->items - (was_copied && copy->items) + (job->type != IMPORTED_NOTHING && !is_skipped);
-        copy->failed = copy->failed - key->is_skipped + is_skipped;
-        copy->bytes += job->stored_bytes;
-        key->is_skipped = is_skipped;
+        if (import->is_comparing)
+            record_comparison(job);
+        else
+            record_copy(job);
+        key->is_skipped = job->problem[0];
         key->stored = (uint8_t)job->type;
-        import_keys_set_has_fields(&import->keys, name, job->type == IMPORTED_HASH);
     }
-    if (key->is_queued)
+    if (key->is_queued || key->stored != IMPORTED_NOTHING)
         return;
-    if (key->stored == IMPORTED_NOTHING)
-        import_keys_count(&import->keys, key, false);
-    if (!import->options->follows || (key->stored == IMPORTED_NOTHING && !key->is_skipped))
+    import_keys_count(&import->keys, key, false);
+    if (!key->is_skipped)
         import_keys_forget(&import->keys, key);
 }
 
-void redis_copy_round(struct redis_import *import)
+size_t redis_copy_round(struct redis_import *import)
 {
     size_t count = 0;
     uv_update_time(import->copy->cli->loop);
-    for (struct import_key *key; count < IMPORT_ROUND_KEYS && (key = import_keys_pop(&import->keys)); count++) {
+    for (struct import_key *key; count < IMPORT_ROUND_KEYS && (key = import_keys_pop(&import->keys));) {
+        if (import->is_comparing && key->is_skipped) /* it has already been counted as failed */
+            continue;
         import->jobs[count] = (struct import_job){.import = import, .key = key, .cursor = "0"};
-        begin_read(&import->jobs[count], REDIS_ARGS(bytes_of("TYPE"), import_key_name(key)), "STRLEN", false, on_type);
+        begin_read(&import->jobs[count++], REDIS_ARGS(bytes_of("TYPE"), import_key_name(key)), "STRLEN", false,
+                   on_type);
     }
     await_reads(import);
-    place_keys(import, count);
+    if (import->is_comparing)
+        find_nested_hashes(import, count);
+    else
+        place_keys(import, count);
     for (size_t from = 0, to = 0; from < count && import->exit_code == EXIT_OK; from = to) {
         uint64_t bytes = import->jobs[to++].size;
         while (to < count && (bytes += import->jobs[to].size) <= IMPORT_GROUP_BYTES)
@@ -494,4 +526,5 @@ void redis_copy_round(struct redis_import *import)
     }
     for (size_t i = 0; i < count && import->exit_code == EXIT_OK; i++)
         finish_job(&import->jobs[i]);
+    return count;
 }

@@ -3,6 +3,8 @@
  *   redis_import.c   queues the keys that the tracker reports, and decides when the copy is complete
  *   redis_copy.c     reads a round of queued keys, and turns each into writes
  *   redis_sink.c     pipelines those writes to the store
+ *   redis_source.c   checks the state of the servers before and after
+ *   redis_verify.c   compares both sides at the end
  *   redis_keys.c     the queue, and what has been stored
  *
  * A report only names a key. The import then reads the key's current state and makes the store equal to it, so reports
@@ -20,9 +22,17 @@ struct redis_import_options {
     const char *directory;             /* the target; "" is the root, and NULL the directory of the URL's database */
     const char *prefix;
     bool follows;
+    bool verifies; /* names all differences, including files that only the store has */
 };
 
-/* Counts the keys in `copy`, whose cli must be connected. Returns an exit code, after printing any error. */
+/* --verify only compares, unless it is combined with --follow. */
+static inline bool redis_import_writes(const struct redis_import_options *options)
+{
+    return options->follows || !options->verifies;
+}
+
+/* Counts the keys in `copy`, whose cli must be connected. Returns an exit code, after printing any error. It is EXIT_OK
+ * only if a final comparison has found no difference. */
 int redis_import_run(struct copy *copy, struct redis_import_options *options);
 
 #endif

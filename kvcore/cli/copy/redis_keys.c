@@ -11,7 +11,7 @@ struct key_entry {
     struct import_key *first;
 };
 
-/* Both kinds of entry have the same size, so one set of functions serves both tables. */
+/* Both kinds of entry have the same size, so one set of functions serves all tables. */
 static_assert(sizeof(struct key_entry) == sizeof(struct import_ancestor), "the tables share their code");
 
 /* FNV-1a, which is never 0 here because hash_table.h reserves that key. */
@@ -74,6 +74,7 @@ void import_keys_close(struct import_keys *keys)
         }
     free(keys->keys.entries);
     free(keys->ancestors.entries);
+    free(keys->paths.entries);
 }
 
 struct import_key *import_keys_find(const struct import_keys *keys, struct bytes name)
@@ -147,13 +148,28 @@ void import_keys_push_front(struct import_keys *keys, struct import_key *key)
     key->sequence = 0;
 }
 
-void import_keys_push_stale(struct import_keys *keys)
+static void push_keys(struct import_keys *keys, bool only_stale)
 {
     const struct key_entry *entries = keys->keys.entries;
     for (size_t i = 0; i < keys->keys.capacity; i++)
         for (struct import_key *key = entries[i].first; key; key = key->collision)
-            if (key->epoch != keys->epoch)
+            if (!only_stale || key->epoch != keys->epoch)
                 import_keys_push(keys, key);
+}
+
+void import_keys_push_stale(struct import_keys *keys) { push_keys(keys, true); }
+
+void import_keys_push_all(struct import_keys *keys) { push_keys(keys, false); }
+
+struct import_key *import_keys_find_idle(const struct import_keys *keys)
+{
+    const struct key_entry *entries = keys->keys.entries;
+    for (size_t i = 0; i < keys->keys.capacity; i++)
+        for (struct import_key *key = entries[(keys->sequence + i) % keys->keys.capacity].first; key;
+             key = key->collision)
+            if (key->stored != IMPORTED_NOTHING && !key->is_queued)
+                return key;
+    return NULL;
 }
 
 struct import_key *import_keys_pop(struct import_keys *keys)
@@ -216,4 +232,13 @@ bool import_keys_find_hash_above(const struct import_keys *keys, struct bytes na
             return true;
         }
     return false;
+}
+
+/* --- paths --- */
+
+void import_keys_add_path(struct import_keys *keys, struct bytes path) { (void)table_get(&keys->paths, path); }
+
+bool import_keys_has_path(const struct import_keys *keys, struct bytes path)
+{
+    return table_find(&keys->paths, path) != NULL;
 }

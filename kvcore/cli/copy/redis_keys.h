@@ -1,7 +1,7 @@
 /* What an import from Redis knows about keys: which are waiting to be copied, and which it has stored. Pure.
  *
- * A one-time import forgets each key after copying it. With --follow, the name of every stored key and field is kept,
- * because the import may remove only what it has stored.
+ * The name of every stored key and field is kept, because the import may remove only what it has stored, and the
+ * comparison must notice that Redis no longer has it.
  */
 #ifndef KV_CLI_COPY_REDIS_KEYS_H
 #define KV_CLI_COPY_REDIS_KEYS_H
@@ -19,9 +19,10 @@ struct import_key {
     uint64_t sequence;            /* position in the queue; 0 for a key that was put at the front */
     uint32_t epoch;               /* of the table when the key was last queued */
     uint32_t len;
-    uint8_t stored; /* enum imported_type */
+    uint8_t stored;      /* enum imported_type */
+    uint8_t copy_time_s; /* from reading the key until it was stored; its expiry may be off by as much */
     bool is_queued;
-    bool is_skipped; /* has been reported as not copied */
+    bool is_skipped; /* has been reported as not copied, or as different */
     bool is_counted; /* is included in keys_below of its ancestors */
     char name[];
 };
@@ -40,7 +41,7 @@ struct fingerprint_table {
 };
 
 struct import_keys {
-    struct fingerprint_table keys, ancestors;
+    struct fingerprint_table keys, ancestors, paths;
     TAILQ_HEAD(, import_key) queue;
     size_t queued;
     uint64_t sequence; /* of the key that was queued last */
@@ -67,6 +68,10 @@ void import_keys_push(struct import_keys *keys, struct import_key *key);
 void import_keys_push_front(struct import_keys *keys, struct import_key *key);
 /* Queues every key that has not been queued in the current epoch. */
 void import_keys_push_stale(struct import_keys *keys);
+/* Queues every key. */
+void import_keys_push_all(struct import_keys *keys);
+/* Returns a stored key that is not queued, or NULL if there is none. The choice varies as keys are queued. */
+struct import_key *import_keys_find_idle(const struct import_keys *keys);
 /* Returns NULL if the queue is empty. */
 struct import_key *import_keys_pop(struct import_keys *keys);
 
@@ -77,5 +82,9 @@ bool import_keys_has_fields(const struct import_keys *keys, struct bytes name);
 void import_keys_set_has_fields(struct import_keys *keys, struct bytes name, bool has_fields);
 /* Returns whether an ancestor of `name` has fields in its directory, and if so which. */
 bool import_keys_find_hash_above(const struct import_keys *keys, struct bytes name, struct bytes *ret_ancestor);
+
+/* The set of the store's paths that --verify has compared, as fingerprints. */
+void import_keys_add_path(struct import_keys *keys, struct bytes path);
+bool import_keys_has_path(const struct import_keys *keys, struct bytes path);
 
 #endif

@@ -2,6 +2,8 @@
  *
  * Values are set and removed with the operation `resp`, so that the store treats them as a Redis client's keys: it
  * resolves a key that is also a directory, and removes a directory with its last key. Every write can be repeated.
+ *
+ * During the comparison nothing is written. A transaction of GETRANGE and PTTL takes the place of each write.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/copy/redis_internal.h"
@@ -10,6 +12,7 @@
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <sys/stat.h>
 
 enum { RETRY_MS = 500 };
 
@@ -40,37 +43,73 @@ static void encode_ttl(struct import_write *write)
     CHECK(!writer.failed);
 }
 
-void redis_sink_add(struct import_job *job, enum import_op op, struct bytes path, struct bytes value,
-                    int64_t expires_ms)
+static struct import_write *add_write(struct import_job *job, enum import_op op, struct bytes path, size_t value_bytes,
+                                      int64_t expires_ms)
 {
     struct redis_import *import = job->import;
-    if (import->write_count == IMPORT_ROUND_KEYS || import->write_bytes + value.len > IMPORT_GROUP_BYTES)
+    if (import->write_count == IMPORT_ROUND_KEYS || import->write_bytes + value_bytes > IMPORT_GROUP_BYTES)
         redis_sink_flush(import);
     struct import_write *write = &import->writes[import->write_count++];
     *write = (struct import_write){.op = op, .job = job, .expires_ms = expires_ms};
+    CHECK(buf_append(&write->path, path.data, path.len) == 0);
+    import->write_bytes += value_bytes;
+    return write;
+}
+
+/* Reads a value in parts, which bounds the replies whatever the store has. The last part asks for one more byte than
+ * is expected, to detect a longer value. */
+static void add_comparison(struct import_job *job, enum import_op op, struct bytes path, struct bytes value,
+                           int64_t expires_ms)
+{
+    if (op == IMPORT_SET && job->import->options->verifies)
+        import_keys_add_path(&job->import->keys, path);
+    for (size_t offset = 0; offset <= value.len; offset += IMPORT_GROUP_BYTES) {
+        size_t len = value.len - offset < IMPORT_GROUP_BYTES ? value.len - offset : IMPORT_GROUP_BYTES;
+        struct import_write *write = add_write(job, op, path, len, expires_ms);
+        struct resp_writer writer = {.out = &write->command};
+        char first[24], last[24];
+        snprintf(first, sizeof first, "%zu", offset);
+        snprintf(last, sizeof last, "%zu", offset + len - (len == IMPORT_GROUP_BYTES));
+        resp_write_command(&writer, (struct bytes[]){bytes_of("GETRANGE"), path, bytes_of(first), bytes_of(last)}, 4);
+        resp_write_command(&writer, (struct bytes[]){bytes_of("PTTL"), path}, 2);
+        CHECK(!writer.failed && (!len || buf_append(&write->expected, value.data + offset, len) == 0));
+    }
+}
+
+void redis_sink_add(struct import_job *job, enum import_op op, struct bytes path, struct bytes value,
+                    int64_t expires_ms)
+{
+    if (job->import->is_comparing && op != IMPORT_FIND_NESTED) {
+        if (op != IMPORT_PERSIST)
+            add_comparison(job, op, path, value, expires_ms);
+        return;
+    }
+    struct import_write *write = add_write(job, op, path, value.len, expires_ms);
     struct resp_writer writer = {.out = &write->command};
     if (op == IMPORT_SET)
         encode_set(write, path, value);
     else if (op == IMPORT_DEL)
         resp_write_command(&writer, (struct bytes[]){bytes_of("DEL"), path}, 2);
-    CHECK(!writer.failed && buf_append(&write->path, path.data, path.len) == 0);
-    import->write_bytes += value.len;
+    CHECK(!writer.failed);
 }
 
 static void submit_write(struct redis_import *import, size_t index)
 {
     struct import_write *write = &import->writes[index];
-    struct kv_ref ref = kv_ref_key(buf_bytes(&write->path));
+    struct kv_ref path = kv_ref_key(buf_bytes(&write->path)), paths[] = {path, path};
     if (write->ttl_offset)
         encode_ttl(write);
-    struct kv_request request = {
-        .op = KV_OP_RESP, .value = buf_bytes(&write->command), .inodes = &ref, .inode_count = 1};
-    if (write->op == IMPORT_PERSIST)
-        request = (struct kv_request){.op = KV_OP_PERSIST, .inode = ref};
+    struct kv_request request = {.op = import->is_comparing ? KV_OP_RESP_READ : KV_OP_RESP,
+                                 .resp_flags = import->is_comparing ? KV_RESP_EXEC : 0,
+                                 .value = buf_bytes(&write->command),
+                                 .inodes = paths,
+                                 .inode_count = import->is_comparing ? 2 : 1};
+    if (write->op == IMPORT_PERSIST || write->op == IMPORT_FIND_NESTED)
+        request = (struct kv_request){.op = write->op == IMPORT_PERSIST ? KV_OP_PERSIST : KV_OP_STAT, .inode = path};
     batch_submit(&import->batch, index, &request);
 }
 
-static bool is_outage(int error)
+bool redis_sink_is_outage(int error)
 {
     return error == -ETIMEDOUT || error == -ECONNREFUSED || error == -ECONNRESET || error == KV_UNCERTAIN ||
            error == KV_BUSY || error == KV_LOADING;
@@ -82,17 +121,31 @@ static bool concerns_only_key(int error)
            error == -EISDIR || error == -EFBIG || error == -EXDEV;
 }
 
+static void handle_result(const struct import_write *write, struct bytes encoded)
+{
+    struct resp_item items[3] = {0}; /* of a comparison: the array of EXEC, the bytes and the time to live */
+    for (size_t i = 0; i < 3 && resp_reply_next(&encoded, &items[i]); i++)
+        if (items[i].type == RESP_TYPE_ERROR)
+            redis_job_skip(write->job, "the store rejects it: %.*s", (int)items[i].text.len, items[i].text.data);
+    if (write->job->import->is_comparing)
+        redis_verify_value(write, items[1].text, items[2].integer);
+}
+
 /* Handles a reply. Returns false if the write must be sent again. */
 static bool handle_reply(struct redis_import *import, const struct import_write *write, const struct kv_reply *reply)
 {
     int error = reply->error;
     const char *text = reply->text[0] ? reply->text : error_text(error);
-    if (is_outage(error) && redis_import_retries(import))
+    if (redis_sink_is_outage(error) && redis_import_retries(import))
         return false;
-    if (is_outage(error)) {
-        redis_import_fail(import, EXIT_UNREACHABLE, "%s; the copy is incomplete", text);
+    const char *task = redis_import_task(import);
+    if (redis_sink_is_outage(error)) {
+        redis_import_fail(import, EXIT_UNREACHABLE, "%s; the %s is incomplete", text, task);
     } else if (write->op == IMPORT_PERSIST) {
         return true; /* the directory is usually missing */
+    } else if (write->op == IMPORT_FIND_NESTED) {
+        if (!error && S_ISDIR(reply->attr.mode))
+            write->job->type = IMPORTED_NESTED_HASH;
     } else if (error == -ENOSYS) {
         redis_import_fail(import, EXIT_FAILED,
                           "a node or proxy of the store is too old for Redis keys; upgrade all of them first");
@@ -101,12 +154,9 @@ static bool handle_reply(struct redis_import *import, const struct import_write 
     } else if (concerns_only_key(error)) {
         redis_job_skip(write->job, "%s", text);
     } else if (error) {
-        redis_import_fail(import, EXIT_FAILED, "%s (%s); the copy is incomplete", text, error_name(error));
+        redis_import_fail(import, EXIT_FAILED, "%s (%s); the %s is incomplete", text, error_name(error), task);
     } else {
-        struct bytes encoded = kv_reply_bytes(reply);
-        struct resp_item item;
-        if (resp_reply_next(&encoded, &item) && item.type == RESP_TYPE_ERROR)
-            redis_job_skip(write->job, "the store rejects it: %.*s", (int)item.text.len, item.text.data);
+        handle_result(write, kv_reply_bytes(reply));
     }
     return true;
 }
@@ -132,21 +182,19 @@ static void discard_writes(struct redis_import *import)
     for (size_t i = 0; i < import->write_count; i++) {
         buf_close(&import->writes[i].path);
         buf_close(&import->writes[i].command);
+        buf_close(&import->writes[i].expected);
     }
     import->write_count = import->write_bytes = 0;
 }
 
 void redis_sink_flush(struct redis_import *import)
 {
-    struct cli *cli = import->copy->cli;
     bool has_warned = false;
     for (size_t failed; import->exit_code == EXIT_OK && (failed = send_writes(import)) < import->write_count;) {
-        progress_clear(&import->copy->progress);
         if (!has_warned)
-            cli_error(cli, "waiting for the store: %s", batch_reply(&import->batch, failed)->text);
+            redis_import_note(import, "waiting for the store: %s", batch_reply(&import->batch, failed)->text);
         has_warned = true;
-        for (int64_t until_ms = clock_now_ms() + RETRY_MS; clock_now_ms() < until_ms;)
-            cli_wait(cli); /* the import's timer ends each wait */
+        redis_import_sleep(import, RETRY_MS);
     }
     discard_writes(import);
 }

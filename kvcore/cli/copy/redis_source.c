@@ -1,0 +1,300 @@
+/* Checks that the servers which an import reads have all the keys of the deployment, and the current ones.
+ *
+ * The client learns of a failover or a migration only at its next poll. A check therefore queries every primary that
+ * the client knows, and repeats until the replies agree with the client's list:
+ *
+ *    INFO            a replica's link to its primary, and the other databases
+ *    CLUSTER NODES   the nodes that own or import slots, as each primary sees them
+ *    the sentinels   through a new client, because a deposed primary does not know that for several seconds
+ */
+#include "kvcore/base/check.h"
+#include "kvcore/cli/copy/redis_internal.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/redis_client/redis_text.h"
+#include "kvcore/resp/command.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+
+enum { RETRY_MS = 100, NODE_FIELDS_BEFORE_SLOTS = 8, DATABASES_SHOWN_MAX = 16 };
+
+/* One attempt of a check. */
+struct survey {
+    struct redis_import *import;
+    struct redis_source_state *state;
+    int64_t end_ms; /* of the whole check */
+    bool is_waiting, lacks_info;
+    char name[ERROR_TEXT_BYTES / 2]; /* of the primary that is being queried */
+    struct buf queried, required;    /* cluster node ids, each followed by a space */
+    size_t migrating, importing;     /* slots */
+    int exit_code;                   /* if not EXIT_OK, the attempt has failed for the reason in `problem` */
+    char problem[2 * ERROR_TEXT_BYTES];
+};
+
+__attribute__((format(printf, 3, 4))) static void fail_attempt(struct survey *survey, int exit_code, const char *format,
+                                                               ...)
+{
+    va_list args;
+    va_start(args, format);
+    if (survey->exit_code == EXIT_OK) {
+        vsnprintf(survey->problem, sizeof survey->problem, format, args);
+        survey->exit_code = exit_code;
+    }
+    va_end(args);
+}
+
+static bool contains(struct bytes text, struct bytes part)
+{
+    return text.len && memmem(text.data, text.len, part.data, part.len);
+}
+
+static bool has_line(struct bytes info, const char *line) { return contains(info, bytes_of(line)); }
+
+/* --- INFO --- */
+
+static void note_other_databases(struct survey *survey, struct bytes info)
+{
+    struct redis_import *import = survey->import;
+    struct buf numbers = {0};
+    size_t count = 0;
+    while (info.len) {
+        struct bytes line = redis_take_until(&info, '\n'), name = redis_take_until(&line, ':');
+        int64_t db;
+        if (name.len < 3 || memcmp(name.data, "db", 2) != 0 ||
+            !resp_parse_int(bytes_make(name.data + 2, name.len - 2), &db) || db == import->options->url.db)
+            continue;
+        if (++count <= DATABASES_SHOWN_MAX)
+            CHECK(buf_printf(&numbers, "%s%" PRId64, count > 1 ? ", " : "", db) == 0);
+    }
+    if (count && !import->has_noted_databases)
+        redis_import_note(import,
+                          "only database %d is read, but Redis also has keys in database %.*s%s; name each "
+                          "one in the URL of a separate run",
+                          import->options->url.db, (int)numbers.len, numbers.data,
+                          count > DATABASES_SHOWN_MAX ? " and more" : "");
+    import->has_noted_databases |= count > 0;
+    buf_close(&numbers);
+}
+
+static void check_replica(struct survey *survey, struct bytes info)
+{
+    struct redis_import *import = survey->import;
+    if (!has_line(info, "\nmaster_link_status:up"))
+        redis_import_fail(import, EXIT_FAILED,
+                          "%s is a replica that %s, so its keys may be outdated; import from the "
+                          "primary, or wait until INFO shows master_link_status:up",
+                          survey->name,
+                          has_line(info, "\nmaster_sync_in_progress:1")
+                              ? "has not finished synchronizing with its primary"
+                              : "is not connected to its primary");
+    else if (!import->has_noted_replica)
+        redis_import_note(import, "%s is a replica, and may lack the latest writes of its primary", survey->name);
+    import->has_noted_replica = true;
+}
+
+static void end_query(struct survey *survey)
+{
+    survey->is_waiting = false;
+    cli_wake(survey->import->copy->cli);
+}
+
+/* Returns whether the server has executed or rejected the command. Otherwise the attempt fails. */
+static bool check_reached(struct survey *survey, const struct redis_reply *reply)
+{
+    bool is_reached = !reply->error || reply->error == -EACCES || reply->error == -EOPNOTSUPP;
+    if (!is_reached)
+        fail_attempt(survey, redis_import_exit_code(reply->error), "%s", reply->message);
+    return is_reached;
+}
+
+/* Many ACLs forbid INFO. A primary is then still usable, and no ACL can forbid HELLO, which shows the role. */
+static void on_hello(void *user, const struct redis_reply *reply)
+{
+    struct survey *survey = user;
+    struct redis_import *import = survey->import;
+    end_query(survey);
+    if (!check_reached(survey, reply))
+        return;
+    if (reply->error || !has_line(reply->elements, "role\r\n$6\r\nmaster\r\n"))
+        redis_import_fail(import, EXIT_FAILED,
+                          "cannot check whether %s is a replica with outdated keys, because it "
+                          "rejects INFO; allow +info, or import from the primary",
+                          survey->name);
+    else if (!import->has_noted_databases)
+        redis_import_note(import, "cannot check whether other databases have keys, because %s rejects INFO",
+                          survey->name);
+    import->has_noted_databases = true;
+}
+
+static void on_info(void *user, const struct redis_reply *reply)
+{
+    struct survey *survey = user;
+    end_query(survey);
+    survey->lacks_info = reply->error || reply->item.type != RESP_TYPE_BULK;
+    if (!check_reached(survey, reply))
+        return;
+    /* A restart, or a proxy's switch to another server, breaks the connection. */
+    CHECK(buf_printf(&survey->state->identity, "%" PRIu64 "\n", reply->connection) == 0);
+    if (survey->lacks_info)
+        return;
+    bool is_replica = has_line(reply->item.text, "\nrole:slave");
+    if (is_replica && (redis_client_is_cluster(survey->import->client) || survey->import->options->url.monitor[0]))
+        fail_attempt(survey, EXIT_FAILED, "%s has become a replica", survey->name);
+    else if (is_replica)
+        check_replica(survey, reply->item.text);
+    note_other_databases(survey, reply->item.text);
+}
+
+/* --- CLUSTER NODES --- */
+
+static void add_id(struct buf *ids, struct bytes id)
+{
+    if (!contains(buf_bytes(ids), id))
+        CHECK(buf_append(ids, id.data, id.len) == 0 && buf_append(ids, " ", 1) == 0);
+}
+
+/* A line is ID ADDRESS FLAGS, five more fields, and the slots: ranges, [SLOT->-TARGET] and [SLOT-<-SOURCE]. */
+static void read_node(struct survey *survey, struct bytes line)
+{
+    struct bytes fields[NODE_FIELDS_BEFORE_SLOTS];
+    for (size_t i = 0; i < NODE_FIELDS_BEFORE_SLOTS; i++)
+        fields[i] = redis_take_until(&line, ' ');
+    if (contains(fields[2], bytes_of("myself"))) {
+        add_id(&survey->queried, fields[0]);
+        CHECK(buf_append(&survey->state->identity, line.data, line.len) == 0);
+    }
+    if (line.len)
+        add_id(&survey->required, fields[0]);
+    while (line.len) {
+        struct bytes slots = redis_take_until(&line, ' ');
+        survey->importing += contains(slots, bytes_of("-<-"));
+        if (contains(slots, bytes_of("->-"))) {
+            survey->migrating++;
+            (void)redis_take_until(&slots, '>');
+            (void)redis_take_until(&slots, '-');
+            add_id(&survey->required, redis_take_until(&slots, ']'));
+        }
+    }
+}
+
+static void on_nodes(void *user, const struct redis_reply *reply)
+{
+    struct survey *survey = user;
+    end_query(survey);
+    if (!check_reached(survey, reply))
+        return;
+    if (reply->error || reply->item.type != RESP_TYPE_BULK) {
+        redis_import_fail(survey->import, EXIT_FAILED,
+                          "cannot check whether slots are in migration, because %s "
+                          "rejects CLUSTER NODES; allow +cluster|nodes",
+                          survey->name);
+        return;
+    }
+    for (struct bytes text = reply->item.text; text.len;)
+        read_node(survey, redis_take_until(&text, '\n'));
+}
+
+static void check_cluster(struct survey *survey)
+{
+    bool is_same = survey->queried.len == survey->required.len;
+    for (struct bytes ids = buf_bytes(&survey->required); is_same && ids.len;)
+        is_same = contains(buf_bytes(&survey->queried), redis_take_until(&ids, ' '));
+    if (!is_same)
+        fail_attempt(survey, EXIT_FAILED,
+                     "the nodes of the cluster disagree about its primaries; run "
+                     "redis-cli --cluster check");
+    if (survey->importing > survey->migrating) /* no node redirects to the keys that have already moved */
+        fail_attempt(survey, EXIT_FAILED,
+                     "a node is importing a slot that no node is migrating; run "
+                     "redis-cli --cluster fix");
+    survey->state->is_migrating = survey->migrating > 0;
+}
+
+/* --- Sentinel --- */
+
+static void on_discovery(void *user, int error, const char *message)
+{
+    struct survey *survey = user;
+    end_query(survey);
+    if (error)
+        fail_attempt(survey, redis_import_exit_code(error), "%s", message);
+}
+
+static void check_sentinels(struct survey *survey)
+{
+    struct redis_import *import = survey->import;
+    struct redis_client *client;
+    const struct redis_primary *primaries;
+    const struct redis_client_options options = {.url = &import->options->url,
+                                                 .tls = import->tls,
+                                                 .name = "kv-import",
+                                                 .on_start = on_discovery,
+                                                 .user = survey};
+    CHECK(redis_client_new(import->copy->cli->loop, &options, &client) == 0);
+    for (survey->is_waiting = true; survey->is_waiting && clock_now_ms() < survey->end_ms;)
+        cli_wait(import->copy->cli);
+    if (survey->is_waiting)
+        fail_attempt(survey, EXIT_UNREACHABLE, "timed out waiting for the sentinels");
+    if (redis_client_primaries(client, &primaries) && strcmp(primaries->name, survey->name) != 0)
+        fail_attempt(survey, EXIT_FAILED, "the sentinels name %s as the primary instead of %s", primaries->name,
+                     survey->name);
+    redis_client_free(client);
+}
+
+/* --- the check --- */
+
+static void query(struct survey *survey, uint64_t primary, struct redis_args command, redis_on_reply *on_reply)
+{
+    struct redis_import *import = survey->import;
+    const struct redis_request request = {.commands = &command,
+                                          .count = 1,
+                                          .primary = primary,
+                                          .is_idempotent = true,
+                                          .timeout_ms = import->copy->cli->timeout_ms};
+    if (survey->exit_code != EXIT_OK || import->exit_code != EXIT_OK)
+        return;
+    int rc = redis_client_submit(import->client, &request, on_reply, survey, NULL);
+    if (rc < 0)
+        redis_import_fail(import, EXIT_FAILED, "cannot send a command to Redis: %s", error_text(rc));
+    for (survey->is_waiting = rc == 0; survey->is_waiting;)
+        cli_wait(import->copy->cli);
+}
+
+/* The list of primaries may change during each query. check_cluster detects a primary that is missed for that. */
+static void run_survey(struct survey *survey)
+{
+    struct redis_import *import = survey->import;
+    const struct redis_primary *primaries;
+    bool is_cluster = redis_client_is_cluster(import->client);
+    for (size_t i = 0; i < redis_client_primaries(import->client, &primaries); i++) {
+        uint64_t id = primaries[i].id;
+        snprintf(survey->name, sizeof survey->name, "%s", primaries[i].name);
+        query(survey, id, REDIS_ARGS(bytes_of("INFO")), on_info);
+        if (is_cluster)
+            query(survey, id, REDIS_ARGS(bytes_of("CLUSTER"), bytes_of("NODES")), on_nodes);
+        else if (survey->lacks_info)
+            query(survey, id, REDIS_ARGS(bytes_of("HELLO"), bytes_of("3")), on_hello);
+    }
+    if (is_cluster)
+        check_cluster(survey);
+    else if (import->options->url.monitor[0] && survey->exit_code == EXIT_OK)
+        check_sentinels(survey);
+    buf_close(&survey->queried);
+    buf_close(&survey->required);
+}
+
+void redis_source_check(struct redis_import *import, struct redis_source_state *state)
+{
+    struct cli *cli = import->copy->cli;
+    int64_t end_ms = cli->timeout_ms ? clock_now_ms() + cli->timeout_ms : INT64_MAX;
+    while (import->exit_code == EXIT_OK) {
+        struct survey survey = {.import = import, .state = state, .end_ms = end_ms};
+        state->identity.len = 0;
+        run_survey(&survey);
+        if (survey.exit_code == EXIT_OK)
+            return;
+        if (clock_now_ms() >= end_ms)
+            redis_import_fail(import, survey.exit_code, "cannot check the state of Redis: %s", survey.problem);
+        redis_import_sleep(import, RETRY_MS);
+    }
+}
