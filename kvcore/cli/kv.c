@@ -138,6 +138,7 @@ static const struct command commands[] = {
      "  --db N         only this database of an RDB or append-only file\n"
      "  --files        copy an append-only directory as ordinary files\n"
      "  -f, --follow   keep copying changes from Redis; SIGINT or SIGTERM copies the last ones and exits\n"
+     "  --verify       copy nothing; name the keys whose value or time to live differs between Redis and the store\n"
      "  --prefix TEXT  only the Redis keys that start with TEXT\n"
      "  --redis-password-file FILE\n"
      "                 the password for Redis; default: the URL's, or $REDISCLI_AUTH\n"

@@ -40,6 +40,7 @@ static const struct option import_options[] = {{"quiet", no_argument, NULL, 'q'}
                                                {"lines", no_argument, NULL, 'l'},
                                                {"csv", no_argument, NULL, 'c'},
                                                {"follow", no_argument, NULL, 'f'},
+                                               {"verify", no_argument, NULL, 'v'},
                                                {"prefix", required_argument, NULL, OPTION_PREFIX},
                                                {"redis-password-file", required_argument, NULL, OPTION_PASSWORD_FILE},
                                                {"redis-ca-cert-file", required_argument, NULL, OPTION_CA},
@@ -56,6 +57,8 @@ static void parse_redis_option(struct args *args, int option, struct redis_impor
     char *path = option == OPTION_CA ? tls->ca : option == OPTION_CERT ? tls->cert : tls->key;
     if (option == 'f')
         redis->follows = true;
+    else if (option == 'v')
+        redis->verifies = true;
     else if (option == OPTION_PREFIX)
         redis->prefix = optarg;
     else if (option == OPTION_PASSWORD_FILE)
@@ -221,7 +224,8 @@ static int import_redis(struct copy *copy, struct args *args, struct redis_impor
     exit_code = file ? redis_file_import_run(copy, file, options) : redis_import_run(copy, options);
     if (exit_code <= EXIT_NO || copy->items)
         print_summary(copy, stdout);
-    exit_code = evictions_end_by_count(&copy->evictions, exit_code, "import again");
+    if (redis_import_writes(options))
+        exit_code = evictions_end_by_count(&copy->evictions, exit_code, "import again");
     slot_map_free(map);
     return exit_code;
 }
