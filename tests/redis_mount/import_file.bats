@@ -80,6 +80,8 @@ fingerprint() { find "$1" -printf '%p %i %s %T@ %C@\n' | sort; }
     before=$(fingerprint a)
     REDISCLI_AUTH=other KV_TLS_CA_CERT_FILE=none exits 0 '^3 copied' "${IMPORT[@]}" 'a/any name'
     grep -q '1 key has expired' last.out
+    fails grep 'also has keys' last.out
+    exits 0 '' "${IMPORT[@]}" --verify 'a/any name'
     is zero kv get k
     is value kv get h/field
     is three kv get @db3/k

@@ -55,6 +55,7 @@ static int import_database(struct copy *copy, const struct redis_loader *loader,
                            struct redis_import_options *options)
 {
     const uint64_t items = copy->items, failed = copy->failed, bytes = copy->bytes;
+    options->is_file = true;
     options->url = (struct redis_url){.db = db};
     snprintf(options->url.path, sizeof options->url.path, "%s", loader->socket);
     snprintf(options->url.text, sizeof options->url.text, "%s", name);

@@ -449,6 +449,7 @@ int redis_import_run(struct copy *copy, struct redis_import_options *options)
     CHECK(run);
     run->import.copy = copy;
     run->import.options = options;
+    run->import.has_noted_databases = options->is_file;
     run->import.tls = tls;
     run->barrier.on_done = on_barrier;
     run->needs_scan = true;

@@ -21,6 +21,7 @@ struct redis_import_options {
     struct connect_options connection; /* for the source */
     const char *directory;             /* the target; "" is the root, and NULL the directory of the URL's database */
     const char *prefix;
+    bool is_file; /* the URL is of a private server, and the caller accounts for its other databases */
     bool follows;
     bool verifies; /* names all differences, including files that only the store has */
 };
