@@ -16,7 +16,7 @@ int kernel_notify_attrs(struct kernel_conn *conn, uint64_t ino);
  * of the file. Blocks on pages that are being read or written. */
 int kernel_notify_inode(struct kernel_conn *conn, uint64_t ino, int64_t offset, int64_t length);
 
-/* Writes data into an inode's pages, and raises its size to the end of the data. Blocks on pages that are being read. */
+/* Writes data into an inode's pages, and raises its size to the end of the data. Blocks on a page being read. */
 int kernel_notify_store(struct kernel_conn *conn, uint64_t ino, uint64_t offset, struct bytes data);
 
 /* Drops a dentry, which unmounts whatever is mounted on it and makes getcwd(2) fail there. With `expire_only`

@@ -51,7 +51,7 @@ void mount_call_note_removal(struct mount_call *call);
 void mount_call_note_persist(struct mount_call *call);
 /* For call->on_failure. After a rejected open or rename, the process may not remove the name instead. */
 void mount_call_fail_write(struct mount_call *call, int error, const char *message);
-/* Sends a command that changes nothing, but fails like a write to call->at if the server is full or an ACL forbids it. */
+/* Sends a command that changes nothing, but fails like a write to call->at, as on a full server. */
 void mount_call_probe(struct mount_call *call, redis_step *then);
 /* Continues only if call->inode may be unlinked. */
 void mount_call_check_removal(struct mount_call *call, redis_step *then);
