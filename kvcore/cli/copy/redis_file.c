@@ -123,15 +123,16 @@ static int identify_directory(const char *directory, struct redis_file *ret_file
     return count;
 }
 
-/* A base file without a manifest beside it has been copied out on purpose, and is a complete snapshot. */
+/* A base file without a manifest or an incremental file beside it has been copied out on purpose, and is a complete
+ * snapshot. */
 static bool is_part_of_aof(const char *path)
 {
-    char directory[PATH_MAX], manifest[PATH_MAX];
+    char directory[PATH_MAX], other[PATH_MAX];
     remove_last_name(strcpy(directory, path));
-    if (!find_files(directory, is_manifest, manifest))
-        return is_increment(path);
+    if (!find_files(directory, is_manifest, other) && !find_files(directory, is_increment, other))
+        return false;
     /* After an upgrade to Redis 7, the base file keeps its name until the first rewrite. */
-    bool is_old_base = strncmp(manifest, path, strlen(path)) == 0 && strcmp(manifest + strlen(path), ".manifest") == 0;
+    bool is_old_base = strncmp(other, path, strlen(path)) == 0 && other[strlen(path)] == '.';
     return is_increment(path) || is_base(path) || is_old_base;
 }
 
@@ -224,13 +225,41 @@ static bool has_data(const char *path)
     return stat(path, &status) == 0 && status.st_size > 0;
 }
 
-/* Copies each file beside the manifest whose name occurs in it. The server reports the files that are missing, but it
- * cannot notice a manifest that has lost its last lines. */
+static bool contains(struct bytes text, const char *part) { return memmem(text.data, text.len, part, strlen(part)); }
+
+/* Redis quotes and escapes a name that has spaces or special characters. */
+static bool is_listed(struct bytes manifest, const char *name)
+{
+    static const char special[] = "\\\"\n\r\t\a\b", escapes[] = "\\\"nrtab";
+    char plain[NAME_MAX + sizeof "file  "], quoted[4 * NAME_MAX + sizeof "file \"\" "];
+    char *end = stpcpy(quoted, "file \"");
+    snprintf(plain, sizeof plain, "file %s ", name);
+    for (; *name; name++) {
+        const char *found = strchr(special, *name);
+        unsigned char byte = (unsigned char)*name;
+        if (found)
+            end += sprintf(end, "\\%c", escapes[found - special]);
+        else if (byte < ' ' || byte > '~')
+            end += sprintf(end, "\\x%02x", byte);
+        else
+            *end++ = *name;
+    }
+    strcpy(end, "\" ");
+    return contains(manifest, plain) || contains(manifest, quoted);
+}
+
+/* For NAME.manifest, the parts are NAME.N.base.*, NAME.N.incr.aof and, after an upgrade to Redis 7, NAME. */
+static bool belongs_to(const char *manifest, const char *name)
+{
+    size_t len = strlen(basename(manifest)) - strlen(".manifest");
+    return strncmp(name, basename(manifest), len) == 0 &&
+           (!name[len] || (matches(".[0-9]*", name + len) && (is_base(name) || is_increment(name))));
+}
+
+/* The server reports the files that are missing. It accepts an empty base file, and a manifest that has lost lines. */
 static int copy_listed_files(const char *manifest, struct bytes text, const char *target, struct errmsg *errmsg)
 {
-    char directory[PATH_MAX], path[PATH_MAX], last_increment[NAME_MAX + 1] = "";
-    size_t prefix_len = strlen(basename(manifest)) - strlen("manifest");
-    bool is_last_listed = true;
+    char directory[PATH_MAX], path[PATH_MAX];
     int rc = 0;
     strcpy(directory, manifest);
     strrchr(directory, '/')[1] = '\0';
@@ -239,22 +268,31 @@ static int copy_listed_files(const char *manifest, struct bytes text, const char
         return errmsg_set(errmsg, -errno, "cannot read %s: %s", directory, strerror(errno));
     for (const struct dirent *entry; rc == 0 && (entry = readdir(entries));) {
         const char *name = entry->d_name;
-        bool is_listed = memmem(text.data, text.len, name, strlen(name));
         if (join(path, directory, name) < 0 || !is_regular(path))
             continue;
-        if (is_listed)
+        if (is_listed(text, name) && matches("*.base.rdb", name) && !has_data(path))
+            rc = errmsg_set(errmsg, -EINVAL, "the base file %s is empty: restore it", name);
+        else if (is_listed(text, name))
             rc = copy_file(path, target, name, errmsg);
-        if (is_increment(name) && strncmp(name, basename(manifest), prefix_len) == 0 && (is_listed || has_data(path)) &&
-            strverscmp(name, last_increment) > 0) {
-            strcpy(last_increment, name);
-            is_last_listed = is_listed;
-        }
+        else if (belongs_to(manifest, name) && has_data(path))
+            rc = errmsg_set(errmsg, -EINVAL,
+                            "the manifest does not list %s: it is damaged, or Redis is rewriting it; if that file is "
+                            "obsolete, move it away",
+                            name);
     }
     closedir(entries);
-    if (rc == 0 && !is_last_listed)
-        return errmsg_set(errmsg, -EINVAL, "the manifest does not list %s: it is damaged, or Redis is rewriting it",
-                          last_increment);
+    if (rc == 0 && !contains(text, " type b"))
+        return errmsg_set(errmsg, -EINVAL, "the manifest lists no base file: it is damaged");
     return rc;
+}
+
+bool redis_file_lacks_increment(const struct redis_file *file)
+{
+    struct buf text = {0};
+    bool lacks = file->kind == REDIS_FILE_MANIFEST && read_manifest(file->path, &text, NULL) == 0 &&
+                 !contains(buf_bytes(&text), " type i");
+    buf_close(&text);
+    return lacks;
 }
 
 /* The manifest is copied first. If a running Redis then rewrites its AOF, the copy is either an earlier state or lacks

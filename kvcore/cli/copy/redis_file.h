@@ -33,6 +33,10 @@ int redis_file_identify(const char *path, struct redis_file *ret_file, struct er
 /* Returns whether the file is in the directory of a cluster node. The file itself does not always record that. */
 bool redis_file_is_from_cluster(const struct redis_file *file);
 
+/* Returns whether the file is a manifest that lists no incremental file. A rewrite with `appendonly no` writes such a
+ * manifest, but it may also have lost its end. */
+bool redis_file_lacks_increment(const struct redis_file *file);
+
 /* Makes the data available in `directory`. An AOF is copied, because the server appends to it. An RDB file is linked,
  * because the server never opens it for writing. */
 int redis_file_stage(const struct redis_file *file, const char *directory, struct errmsg *errmsg);

@@ -43,6 +43,11 @@ static void print_notes(struct cli *cli, const struct redis_loader *loader, cons
     if (loader->expired_keys)
         cli_error(cli, "%s: %" PRIu64 " %s expired since the file was written, and will not be imported", source->name,
                   loader->expired_keys, loader->expired_keys == 1 ? "key has" : "keys have");
+    if (redis_file_lacks_increment(&source->file))
+        cli_error(cli,
+                  "warning: %s: the manifest lists no incremental file; unless Redis ran with `appendonly no`, the "
+                  "writes since the last rewrite are missing",
+                  source->name);
     if (redis_file_is_from_cluster(&source->file))
         cli_error(cli,
                   "warning: %s is from a node of a cluster, and has only the keys of that node's slots; import the "
