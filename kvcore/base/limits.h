@@ -224,7 +224,7 @@
 #define CLIENT_OUTPUT_BYTES        (16u << 20)  /* unsent bytes beyond which further requests are queued */
 #define CLIENT_ID_CACHE_MAX        65536        /* cached locations of inodes that are not on their origin shard */
 #define CLIENT_CONNECT_MS          3000         /* one connection attempt: resolve, connect, hello */
-#define PROTOCOL_PROBE_DELAY_MS    750          /* without a first reply for this long, the protocol is probed */
+#define PROTOCOL_PROBE_DELAY_MS    400          /* without a first reply for this long, the protocol is probed */
 #define PROTOCOL_PROBE_TIMEOUT_MS  2000         /* all connections of one protocol probe */
 #define CLIENT_BACKOFF_FIRST_MS    20           /* reconnect delay; doubles up to CLIENT_BACKOFF_LAST_MS */
 #define CLIENT_BACKOFF_LAST_MS     1000

@@ -731,8 +731,6 @@ void channel_free(struct channel *channel, void (*on_closed)(void *user), void *
 
 bool channel_has_tried(const struct channel *channel) { return channel->reported != REPORTED_NONE; }
 
-bool channel_is_probing(const struct channel *channel) { return primary_conn_is_probing(&channel->link); }
-
 int channel_connect_result(const struct channel *channel, uint32_t timeout_ms, struct errmsg *errmsg)
 {
     const struct primary_conn *link = &channel->link;

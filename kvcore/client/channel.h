@@ -60,9 +60,6 @@ const struct primary_conn *channel_link(const struct channel *channel);
 bool channel_has_leases(const struct channel *channel);
 /* Returns whether the first connection attempt has succeeded or failed. */
 bool channel_has_tried(const struct channel *channel);
-/* See primary_conn_is_probing. */
-bool channel_is_probing(const struct channel *channel);
-
 /* Returns the result for client_await, which has waited for `timeout_ms`. */
 int channel_connect_result(const struct channel *channel, uint32_t timeout_ms, struct errmsg *errmsg);
 

@@ -386,15 +386,6 @@ static bool has_tried(const struct client *client)
     return !awaits_map(client);
 }
 
-static bool is_probing(const struct client *client)
-{
-    const struct shard_channel *conn;
-    TAILQ_FOREACH(conn, &client->channels, list)
-        if (!conn->closing && channel_is_probing(conn->channel))
-            return true;
-    return false;
-}
-
 /* A permanent error from any shard is the result. Otherwise one connected shard is enough for success. */
 static int connect_result(const struct client *client, uint32_t timeout_ms, struct errmsg *errmsg)
 {
@@ -426,7 +417,7 @@ int client_await(struct client *client, uint32_t timeout_ms, struct errmsg *errm
     uv_timer_start(&timeout.timer, on_await_timeout, timeout_ms, 0);
     if (client->router && client->address.by_hash)
         router_connect_all(client->router);
-    while (!has_tried(client) && (!timeout.over || is_probing(client)))
+    while (!has_tried(client) && !timeout.over)
         uv_run(client->loop, UV_RUN_ONCE);
     int rc = connect_result(client, timeout_ms, errmsg);
     uv_close((uv_handle_t *)&timeout.timer, on_await_timer_closed);

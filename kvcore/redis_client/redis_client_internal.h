@@ -19,6 +19,7 @@ struct redis_node {
     uint64_t connection;     /* identifies the last link that became ready */
     uint64_t importing_from; /* if it has no slots, the id of a primary that is migrating one to it, or 0 */
     bool is_seed;            /* listed in the URL */
+    bool has_reset;          /* the server has closed a connection, and no probe has found a cause */
     bool is_sentinel;
     bool is_primary, was_primary;
     bool is_listed;        /* in the cluster's slot map, as a primary or a replica */

@@ -470,7 +470,7 @@ static struct redis_link_target target_of(const struct redis_node *node)
         .db = node->is_sentinel ? 0 : client->url.db,
         .is_sentinel = node->is_sentinel,
         .needs_primary = client->deployment == REDIS_SENTINELS && !node->is_sentinel,
-        .probes_protocol = !node->connection,
+        .probes_protocol = !node->connection && !node->has_reset,
     };
 }
 
@@ -497,6 +497,7 @@ static void on_link_closed(void *user, int error, const char *message)
 {
     struct redis_node *node = user;
     node->link = NULL;
+    node->has_reset |= error == -ECONNRESET;
     node->reconnect_ms = uv_now(node->client->loop) + redis_routing_backoff_ms(++node->failures);
     if (error == KV_TLS && may_use_url_host(node))
         node->uses_url_host = !node->uses_url_host;

@@ -28,9 +28,11 @@ start_tls_redis() {
     is OK redis_at a set k value
 }
 
-# start_proxy MODE: starts closing_proxy.py, and sets PROXY to its address.
+# start_proxy SCRIPT ARGUMENT...: starts or replaces the proxy, and sets PROXY to its address.
 start_proxy() {
-    /usr/bin/python3 -S "$BATS_TEST_DIRNAME/closing_proxy.py" "$1" >proxy.address 3>&- &
+    [ -z "${PROXY:-}" ] || kill_redis proxy
+    rm -f proxy.address
+    /usr/bin/python3 -S "$BATS_TEST_DIRNAME/$1" "${@:2}" >proxy.address 3>&- &
     REDIS_PID["proxy"]=$!
     wait_until test -s proxy.address
     PROXY=$(<proxy.address)
@@ -122,21 +124,18 @@ mount_waits() {
     wait_until redis-cli -h "$REDIS_IP" -p "${REDIS_PORTS[proxy]}" ping
     redis_fails 'proxy such as twemproxy' "redis://$(redis_address proxy)"
     mount_fails 'does not use TLS' "rediss://$(redis_address proxy)"
-    store_fails 'is a Redis' "kv://$(redis_address proxy)"
 }
 
 @test "a proxy fails if it lacks only SCAN, whether it replies or closes the connection" {
-    start_proxy closes-at-scan
+    start_proxy closing_proxy.py closes-at-scan
     redis_fails 'SCAN.*proxy' "redis://$PROXY"
-    kill_redis proxy
-    rm proxy.address
-    start_proxy rejects-scan
+    start_proxy closing_proxy.py rejects-scan
     redis_fails 'lacks SCAN.*proxy' "redis://$PROXY"
 }
 
 @test "a mount waits for a server that is stopped, or down behind a port forwarder" {
     local scheme
-    start_proxy closes-at-once
+    start_proxy closing_proxy.py closes-at-once
     for scheme in redis rediss kv kvs; do mount_waits "$scheme://$PROXY"; done
     exits 3 'closed the connection' kv import "redis://$PROXY"
     start_redis a
@@ -147,4 +146,55 @@ mount_waits() {
     kill -CONT "$SERVER_PID"
     echo value >mnt/k
     is value kv get k
+}
+
+@test "a store works behind a balancer that closes every other connection" {
+    make_certificate server -addext subjectAltName=IP:127.0.0.1
+    local port scheme
+    port=$(reserve_ports 127.0.0.1)
+    stop_server
+    start_server --listen "127.0.0.1:$port" --tls-cert-file server.pem --tls-key-file server.key
+    kv set k value
+    for scheme in kv kvs; do
+        [ $scheme = kv ] || export KV_TLS_CA_CERT_FILE=$T/server.pem
+        start_proxy balancer.py alternate "$port"
+        is value kv -s "$scheme://$PROXY" get k
+        start_proxy balancer.py alternate "$port"
+        mount_kvfs "$scheme://$PROXY" "$T/mnt"
+        is value cat mnt/k
+        umount_kvfs "$T/mnt"
+    done
+}
+
+@test "a Redis is mounted behind a balancer that closes every other connection" {
+    start_redis a
+    is OK redis_at a set k value
+    start_proxy balancer.py alternate "${REDIS_PORTS[a]}"
+    mount_kvfs "redis://$PROXY" "$T/mnt"
+    is value cat mnt/k
+}
+
+@test "a Redis that closes idle connections is not reported as a proxy" {
+    start_redis a --timeout 1
+    is OK redis_at a set k value
+    start_proxy balancer.py once "${REDIS_PORTS[a]}"
+    mount_kvfs "redis://$PROXY" "$T/mnt"
+    is value cat mnt/k
+}
+
+# The fastest of several attempts counts, because the machine may be busy.
+mounts_within_2_s() {
+    local begin_us=${EPOCHREALTIME/[.,]/} elapsed_us
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    elapsed_us=$((${EPOCHREALTIME/[.,]/} - begin_us))
+    umount_kvfs "$T/mnt"
+    ((elapsed_us < 2000000))
+}
+
+@test "the probe does not delay the mount of a stopped store" {
+    local status=0
+    kill -STOP "$SERVER_PID"
+    mounts_within_2_s || mounts_within_2_s || mounts_within_2_s || status=$?
+    kill -CONT "$SERVER_PID"
+    [ $status -eq 0 ]
 }

@@ -262,13 +262,13 @@ static void on_probed(void *user, enum probe_result result, const char *tls_erro
 {
     struct client_node *node = user;
     struct primary_conn *link = node->link;
-    const char *reason = "the peer is a Redis, not a kvfs store; kvfs and kv import take its address as redis://";
-    if (result == PROBE_REDIS && link->address.is_secure)
-        reason = "the peer is a Redis, not a kvfs store; kvfs and kv import take its address as rediss://";
-    else if (result == PROBE_REDIS && link->address.kind == ADDRESS_UNIX)
-        reason = "the peer is a Redis, not a kvfs store; kvfs and kv import take its address as redis+unix://";
-    else if (result == PROBE_NEEDS_TLS)
-        reason = "the peer requires TLS: use kvs:// for a kvfs store, or rediss:// for a Redis";
+    const char *suffix = link->address.is_secure ? "s" : link->address.kind == ADDRESS_UNIX ? "+unix" : "";
+    char reason[128] = "the peer requires TLS: use kvs:// for a kvfs store, or rediss:// for a Redis";
+    if (result != PROBE_NEEDS_TLS)
+        snprintf(reason, sizeof reason,
+                 "the peer is a Redis, not a kvfs store; kvfs and kv import take its address as redis%s://",
+                 result == PROBE_REDIS ? suffix : "");
+    node->skips_close_probe |= result == PROBE_UNKNOWN && !node->sockets;
     node->probe = NULL;
     if (result != PROBE_UNKNOWN) {
         record_error(node, tls_error ? KV_TLS : -EPROTO, true, tls_error ? tls_error : reason);
@@ -299,19 +299,10 @@ void dial_closed(struct node_socket *sock, const char *reason)
     struct client_node *node = sock->node;
     record_error(node, -ECONNRESET, false, reason);
     dial_close_socket(sock, -ECONNRESET);
-    if (!node->sockets)
+    if (!node->sockets && !node->skips_close_probe)
         start_probe(sock->link, node, PROBE_CLOSED);
-    if (!node->probe)
+    if (!node->probe || node->skips_close_probe)
         retry_if_last(sock->link, node);
-}
-
-bool primary_conn_is_probing(const struct primary_conn *link)
-{
-    const struct client_node *node;
-    TAILQ_FOREACH(node, &link->nodes.list, list)
-        if (node->probe)
-            return true;
-    return false;
 }
 
 /* --- connecting --- */

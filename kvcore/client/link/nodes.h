@@ -70,6 +70,7 @@ struct client_node {
     struct primary_conn *link;
     struct resolver_request *lookup; /* NULL if no lookup is in flight */
     struct protocol_probe *probe;    /* NULL unless the attempt is checking for a server of another kind */
+    bool skips_close_probe;          /* a probe has found no cause for a closed connection */
 };
 
 TAILQ_HEAD(node_list, client_node);

@@ -176,9 +176,6 @@ bool primary_conn_node(const struct primary_conn *link, struct address_node *ret
 /* Returns whether a node has been sent a password and has not replied yet. */
 bool primary_conn_awaits_login(const struct primary_conn *link);
 
-/* Returns whether a protocol probe may still show that a node is a server of another kind. */
-bool primary_conn_is_probing(const struct primary_conn *link);
-
 static inline bool primary_conn_is_up(const struct primary_conn *link) { return link->up; }
 
 /* Returns whether replicas reply while their primary is unreachable or unresponsive. */

@@ -1,16 +1,19 @@
-/* The probe tries the rules in order. Each request of a rule has its own connection.
+/* The probe tries the rules in order, each on a connection of its own.
  *
- * A server may have started between the failed connection and the probe. A rule for a closed connection therefore
- * confirms that the server still closes it, after the server has proved to be up.
+ * A rule draws its conclusion from that one connection, because the next one may reach another backend of a balancer,
+ * or a server that has just started. kvcored replies to PING, and may accept both TLS and plaintext on one port.
  */
 #include "kvcore/client/link/protocol_probe.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/resp/reply.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
-enum request { SEND_NOTHING, SEND_RPC, SEND_PING, SEND_TLS_HELLO, SEND_GREETING };
+enum { INPUT_BYTES_MAX = 64 << 10 };
+
+enum request { SEND_NOTHING, SEND_RPC, SEND_PING, SEND_TLS_DATA, SEND_GREETING };
 
 enum reply {
     REPLY_NONE,
@@ -20,7 +23,7 @@ enum reply {
     REPLY_OTHER, /* from kvfs, or from a Redis that has too many clients; ends the probe */
 };
 
-enum condition { ALWAYS, IF_PLAINTEXT, IF_TLS, IF_KVFS_CLIENT };
+enum condition { IF_PLAINTEXT, IF_TLS, IF_KVFS_CLIENT, IF_REDIS_CLIENT, IF_REDIS_TLS_CLIENT };
 
 static const struct rule {
     enum probe_symptom symptom;
@@ -28,25 +31,26 @@ static const struct rule {
     bool omits_tls;
     enum request request;
     enum reply reply;
-    enum request confirmation; /* the server must close the connection at this request, unless it is SEND_NOTHING */
+    enum request confirmation; /* if any, follows the reply; the server must close the connection at it */
     enum probe_result result;
 } rules[] = {
     {PROBE_NO_REPLY, IF_TLS, true, SEND_RPC, REPLY_REDIS, SEND_NOTHING, PROBE_REDIS_LACKS_TLS},
     {PROBE_NO_REPLY, IF_KVFS_CLIENT, false, SEND_RPC, REPLY_REDIS, SEND_NOTHING, PROBE_REDIS},
-    {PROBE_CLOSED, ALWAYS, false, SEND_PING, REPLY_PONG, SEND_GREETING, PROBE_REDIS_PROXY},
-    {PROBE_CLOSED, IF_PLAINTEXT, false, SEND_TLS_HELLO, REPLY_TLS, SEND_GREETING, PROBE_NEEDS_TLS},
+    {PROBE_CLOSED, IF_REDIS_CLIENT, false, SEND_PING, REPLY_PONG, SEND_GREETING, PROBE_REDIS_PROXY},
+    {PROBE_CLOSED, IF_PLAINTEXT, false, SEND_TLS_DATA, REPLY_TLS, SEND_NOTHING, PROBE_NEEDS_TLS},
     /* A TLS 1.3 server rejects a client's certificate after the handshake, and resets the connection. A client that
      * writes then fails before it has read the alert. This rule only waits for the alert. */
-    {PROBE_CLOSED, IF_TLS, false, SEND_NOTHING, REPLY_OTHER, SEND_NOTHING, PROBE_UNKNOWN},
-    {PROBE_CLOSED, IF_TLS, true, SEND_PING, REPLY_PONG, SEND_TLS_HELLO, PROBE_REDIS_LACKS_TLS},
+    {PROBE_CLOSED, IF_REDIS_TLS_CLIENT, false, SEND_NOTHING, REPLY_OTHER, SEND_NOTHING, PROBE_UNKNOWN},
+    {PROBE_CLOSED, IF_REDIS_TLS_CLIENT, true, SEND_PING, REPLY_PONG, SEND_TLS_DATA, PROBE_REDIS_LACKS_TLS},
 };
 
 /* A `ping` notification and a `ping` request. Redis replies to an inline command only if a newline comes before the
  * first NUL byte, and every request begins with a NUL. So the notification has a newline as its argument. */
 static const char rpc_pings[] = "\x93\x02\xa4ping\x91\xa1\n\x94\x00\x01\xa4ping\x90";
 static const char redis_ping[] = "*1\r\n$4\r\nPING\r\n";
-/* An empty ClientHello, to which a TLS server replies with an alert. */
-static const char tls_hello[] = "\x16\x03\x01\x00\x04\x01\x00\x00\x00";
+/* A TLS record before any handshake. A server that speaks only TLS replies with an alert. kvcored expects TLS only
+ * after a handshake record, and takes this for an inline command. */
+static const char tls_data[] = "\x17\x03\x01\x00\x02\r\n";
 
 struct protocol_probe {
     uv_timer_t timer; /* the delay, then the timeout; closed after the conn */
@@ -57,10 +61,11 @@ struct protocol_probe {
     union socket_address address;
     enum probe_symptom symptom;
     struct buf greeting;
+    struct buf input;       /* PONG, and the replies to the confirmation */
     probe_on_done *on_done; /* NULL once the probe has ended */
     void *user;
     const struct rule *rule;
-    bool is_confirming, has_conn;
+    bool has_conn;
     enum reply reply; /* on the current connection */
     char name[];      /* the target's host or path */
 };
@@ -70,6 +75,7 @@ static void on_timer_closed(uv_handle_t *timer)
     struct protocol_probe *probe = timer->data;
     conn_group_close(&probe->group);
     buf_close(&probe->greeting);
+    buf_close(&probe->input);
     free(probe);
 }
 
@@ -116,22 +122,44 @@ static bool has_expected_reply(const struct protocol_probe *probe)
 
 static bool rule_applies(const struct protocol_probe *probe, const struct rule *rule)
 {
-    const bool holds[] = {[ALWAYS] = true,
-                          [IF_PLAINTEXT] = !probe->target.tls,
+    const bool holds[] = {[IF_PLAINTEXT] = !probe->target.tls,
                           [IF_TLS] = probe->target.tls != NULL,
-                          [IF_KVFS_CLIENT] = !probe->greeting.len};
+                          [IF_KVFS_CLIENT] = !probe->greeting.len,
+                          [IF_REDIS_CLIENT] = probe->greeting.len > 0,
+                          [IF_REDIS_TLS_CLIENT] = probe->greeting.len && probe->target.tls};
     return rule->symptom == probe->symptom && holds[rule->condition];
 }
 
-static struct bytes current_request(const struct protocol_probe *probe)
+static int append_request(struct protocol_probe *probe, enum request request)
 {
-    const struct bytes rpc = {rpc_pings, sizeof rpc_pings - 1};
     const struct bytes requests[] = {[SEND_NOTHING] = bytes_of(""),
-                                     [SEND_RPC] = rpc,
+                                     [SEND_RPC] = {rpc_pings, sizeof rpc_pings - 1},
                                      [SEND_PING] = bytes_of(redis_ping),
-                                     [SEND_TLS_HELLO] = {tls_hello, sizeof tls_hello - 1},
-                                     [SEND_GREETING] = probe->greeting.len ? buf_bytes(&probe->greeting) : rpc};
-    return requests[probe->is_confirming ? probe->rule->confirmation : probe->rule->request];
+                                     [SEND_TLS_DATA] = {tls_data, sizeof tls_data - 1},
+                                     [SEND_GREETING] = buf_bytes(&probe->greeting)};
+    return buf_append(&probe->conn.out, requests[request].data, requests[request].len);
+}
+
+/* Counts complete commands or replies. */
+static size_t count_messages(struct bytes stream)
+{
+    size_t count = 0;
+    for (struct bytes message; resp_reply_take(&stream, &message);)
+        count++;
+    return count;
+}
+
+/* Once the server has replied to the whole confirmation, closing the connection proves nothing. */
+static void confirm(struct protocol_probe *probe, struct bytes received)
+{
+    enum request request = probe->rule->confirmation;
+    size_t commands = request == SEND_GREETING ? count_messages(buf_bytes(&probe->greeting)) : 1;
+    bool is_first = probe->input.len == 0;
+    if (buf_append(&probe->input, received.data, received.len) < 0 || probe->input.len > INPUT_BYTES_MAX ||
+        count_messages(buf_bytes(&probe->input)) > commands || (is_first && append_request(probe, request) < 0))
+        finish(probe, PROBE_UNKNOWN, NULL);
+    else if (is_first)
+        conn_flush_soon(&probe->conn);
 }
 
 static void on_bytes(struct conn *conn, struct bytes bytes)
@@ -139,9 +167,11 @@ static void on_bytes(struct conn *conn, struct bytes bytes)
     struct protocol_probe *probe = conn->owner;
     if (probe->reply == REPLY_NONE)
         probe->reply = classify_reply(bytes);
-    if (probe->reply == REPLY_OTHER || (probe->is_confirming && probe->reply == REPLY_TLS))
+    if (probe->reply == REPLY_OTHER)
         finish(probe, PROBE_UNKNOWN, NULL);
-    else if (!probe->is_confirming)
+    else if (has_expected_reply(probe) && probe->rule->confirmation != SEND_NOTHING)
+        confirm(probe, bytes);
+    else
         conn_close(conn, 0);
 }
 
@@ -158,12 +188,11 @@ static void send_request(struct protocol_probe *probe)
 {
     static const struct conn_handler handler = {.on_bytes = on_bytes, .on_close = on_conn_closed};
     struct dial_target target = probe->target;
-    struct bytes request = current_request(probe);
     target.tls = probe->rule->omits_tls ? NULL : target.tls;
     probe->reply = REPLY_NONE;
     probe->conn = (struct conn){0};
     probe->has_conn = conn_init(&probe->conn, &probe->group, target.path, &handler, probe) == 0;
-    if (!probe->has_conn || buf_append(&probe->conn.out, request.data, request.len) < 0 ||
+    if (!probe->has_conn || append_request(probe, probe->rule->request) < 0 ||
         dialer_start(&probe->dialer, &probe->conn, &target, on_dialed) < 0)
         finish(probe, PROBE_UNKNOWN, NULL);
 }
@@ -188,11 +217,8 @@ static void on_conn_closed(struct conn *conn, int error)
         uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
     } else if (error == KV_TLS) {
         finish(probe, PROBE_TLS_FAILED, conn_error_text(conn, error));
-    } else if (!probe->is_confirming && !has_expected_reply(probe)) {
+    } else if (!has_expected_reply(probe)) {
         try_rules_from(probe, probe->rule + 1);
-    } else if (!probe->is_confirming && probe->rule->confirmation != SEND_NOTHING) {
-        probe->is_confirming = true;
-        send_request(probe);
     } else {
         finish(probe, probe->rule->result, NULL);
     }

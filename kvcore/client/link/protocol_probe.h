@@ -4,6 +4,9 @@
  * while its server is down. So the probe opens further connections, one at a time, and reports a cause only if the
  * server has replied in another protocol. It sends no credentials except the caller's greeting, and that only over the
  * caller's transport.
+ *
+ * After PROBE_UNKNOWN, do not probe further closed connections to that server. Behind a round-robin balancer, the
+ * probes could take every turn of the backend that is up.
  */
 #ifndef KV_CLIENT_LINK_PROTOCOL_PROBE_H
 #define KV_CLIENT_LINK_PROTOCOL_PROBE_H
