@@ -55,13 +55,21 @@ save_one_key() {
 
 # The base file has the key `old`, and only the incremental file has `new`.
 write_aof_directory() {
-    start_redis a --appendfsync always
+    start_redis a --appendfsync always "$@"
     is OK redis_at a mset old 1 gone 1
     is OK redis_at a config set appendonly yes
     wait_until redis_replies a 'aof_rewrite_in_progress:0.*aof_rewrite_scheduled:0' info persistence
     is 1 redis_at a del gone
     is OK redis_at a set new 2
     kill_redis a
+}
+
+# rejects_damage PATTERN SCRIPT: runs the script in `broken`, a new copy of the append-only directory, and imports that.
+rejects_damage() {
+    rm -rf broken
+    cp -r a/appendonlydir broken
+    (cd broken && eval "$2")
+    rejects "$1" broken
 }
 
 fingerprint() { find "$1" -printf '%p %i %s %T@ %C@\n' | sort; }
@@ -119,17 +127,12 @@ fingerprint() { find "$1" -printf '%p %i %s %T@ %C@\n' | sort; }
     before=$(fingerprint a)
     rejects 'only one part' "${parts[0]}"
     rejects 'only one part' "${parts[1]}"
-    cp -r a/appendonlydir broken
-    truncate -s -3 broken/*.incr.aof
-    rejects 'truncated' broken
-    rm broken/*.base.rdb
-    rejects 'damaged or incomplete' broken
-    sed -i '$d' broken/*.manifest
-    rejects 'manifest does not list' broken
-    truncate -s 0 broken/*.manifest
-    rejects 'manifest is empty' broken
-    rm broken/*.manifest
-    rejects 'manifest .* is missing' broken
+    rejects_damage 'truncated' 'truncate -s -3 ./*.incr.aof'
+    rejects_damage 'damaged or incomplete' 'rm ./*.base.rdb'
+    rejects_damage 'damaged or incomplete' 'rm ./*.incr.aof'
+    rejects_damage 'manifest does not list .*incr' 'sed -i /incr/d ./*.manifest'
+    rejects_damage 'manifest is empty' 'truncate -s 0 ./*.manifest'
+    rejects_damage 'manifest .* is missing' 'rm ./*.manifest'
 
     exits 0 '^2 copied' "${IMPORT[@]}" a/appendonlydir
     is $'new\nold' kv ls
@@ -137,6 +140,79 @@ fingerprint() { find "$1" -printf '%p %i %s %T@ %C@\n' | sort; }
     exits 0 '' "${IMPORT[@]}" --files a/appendonlydir files
     kv stat files/appendonly.aof.manifest
     [ "$(fingerprint a)" = "$before" ]
+    has_no_temporary_files
+}
+
+@test "an empty base file is rejected" {
+    write_aof_directory
+    rejects_damage 'base.rdb is empty' 'truncate -s 0 ./*.base.rdb'
+}
+
+@test "a manifest that omits the base file is rejected" {
+    write_aof_directory
+    rejects_damage 'manifest does not list .*base' 'sed -i /base/d ./*.manifest'
+    rejects_damage 'manifest lists no base file' 'sed -i /base/d ./*.manifest && rm ./*.base.rdb'
+}
+
+@test "a base file is imported alone only if no incremental file is beside it" {
+    write_aof_directory
+    rm a/appendonlydir/*.manifest
+    rejects 'only one part' a/appendonlydir/*.base.rdb
+    rm a/appendonlydir/*.incr.aof
+    exits 0 '^2 copied' "${IMPORT[@]}" a/appendonlydir/*.base.rdb
+}
+
+@test "a manifest without an incremental file, as written with appendonly no, gets a warning" {
+    save_one_key
+    redis_at a bgrewriteaof
+    wait_until redis_replies a 'aof_rewrite_in_progress:0.*aof_rewrite_scheduled:0' info persistence
+    exits 0 'warning: .*lists no incremental file' "${IMPORT[@]}" a/appendonlydir
+    is value kv get k
+}
+
+@test "the names in a manifest may be quoted" {
+    write_aof_directory --appendfilename 'les "données".aof'
+    exits 0 '^2 copied' "${IMPORT[@]}" a/appendonlydir
+    is $'new\nold' kv ls
+}
+
+@test "a missing file is reported before --db" {
+    rejects 'nosuch.rdb: No such file' --db 0 nosuch.rdb
+}
+
+@test "a server that does not count failed commands is too old for an AOF" {
+    save_one_key
+    rm servers/redis-server
+    LC_ALL=C sed s/unexpected_error_replies:/unexpected_error_renamed:/ "$REAL_SERVER" >servers/redis-server
+    chmod +x servers/redis-server
+    resp SET k 1 >plain.aof
+    rejects 'too old' plain.aof
+    exits 0 '^1 copied' "${IMPORT[@]}" a/dump.rdb
+}
+
+@test "a crash of the server is reported without a line of its crash report" {
+    resp SET k 1 >plain.aof
+    install_server redis-server "echo '=== REDIS BUG REPORT START ==='; echo 'aof_enabled:1'; exit 1"
+    rejects 'redis-server crashed[^(]*$' plain.aof
+}
+
+private_info() { redis-cli -s "$T"/tmp/*/redis.sock info "$1"; }
+has_loaded() { [[ $(private_info commandstats 2>&1) == *cmdstat_quit* ]]; }
+
+@test "the import fails if its server dies after loading" {
+    save_one_key
+    # The stopped store keeps the import from finishing.
+    install_server redis-server "kill -STOP $SERVER_PID; exec '$REAL_SERVER' \"\$@\""
+    timeout 20 "${IMPORT[@]:0:4}" --timeout 0 import a/dump.rdb >import.out 2>&1 3>&- &
+    local importer=$! status=0 pid
+    wait_until has_loaded
+    pid=$(private_info server | sed -n 's/^process_id:\([0-9]*\).*/\1/p')
+    kill -KILL "$pid"
+    wait_until process_ended "$pid"
+    kill -CONT "$SERVER_PID"
+    wait "$importer" || status=$?
+    grep 'incomplete: .*redis-server was killed' import.out
+    [ $status -eq 4 ]
     has_no_temporary_files
 }
 

@@ -4,6 +4,29 @@
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
+
+enum { MONITOR_INTERVAL_MS = 100 };
+
+struct server_monitor {
+    uv_timer_t timer;
+    struct copy *copy;
+    struct redis_loader *loader;
+    const char *name;
+};
+
+/* Exits if the private server has ended. The import would wait for it to restart, as for any other Redis. */
+static void check_server(uv_timer_t *timer)
+{
+    struct server_monitor *monitor = timer->data;
+    struct errmsg errmsg;
+    if (redis_loader_check(monitor->loader, &errmsg) == 0)
+        return;
+    progress_clear(&monitor->copy->progress);
+    cli_error(monitor->copy->cli, "%s: the copy is incomplete: %s", monitor->name, errmsg.text);
+    redis_loader_stop(monitor->loader);
+    exit(EXIT_FAILED);
+}
 
 static bool is_selected(const struct redis_loader *loader, const struct redis_file_source *source, int db)
 {
@@ -72,12 +95,32 @@ static int import_database(struct copy *copy, const struct redis_loader *loader,
     return exit_code;
 }
 
+static int import_databases(struct copy *copy, struct redis_loader *loader, const struct redis_file_source *source,
+                            struct redis_import_options *options)
+{
+    const struct kv_request reconnect = {.op = KV_OP_STAT, .inode = cli_ref("")};
+    struct server_monitor monitor = {.copy = copy, .loader = loader, .name = source->name};
+    uv_timer_init(copy->cli->loop, &monitor.timer);
+    monitor.timer.data = &monitor;
+    uv_timer_start(&monitor.timer, check_server, MONITOR_INTERVAL_MS, MONITOR_INTERVAL_MS);
+    int exit_code = cli_check(copy->cli, NULL, cli_call(copy->cli, &reconnect));
+    for (int db = 0; db < REDIS_LOADER_DATABASES && exit_code <= EXIT_NO; db++) {
+        int result = is_selected(loader, source, db) ? import_database(copy, loader, source->name, db, options) : 0;
+        exit_code = result > exit_code ? result : exit_code;
+    }
+    if (exit_code > EXIT_NO)
+        check_server(&monitor.timer);
+    uv_close((uv_handle_t *)&monitor.timer, NULL);
+    uv_run(copy->cli->loop, UV_RUN_NOWAIT);
+    return exit_code;
+}
+
 int redis_file_import_run(struct copy *copy, const struct redis_file_source *source,
                           struct redis_import_options *options)
 {
     struct redis_loader loader;
     struct errmsg errmsg;
-    int exit_code = EXIT_OK;
+    int exit_code;
     cli_disconnect(copy->cli); /* the loop does not run while the server loads, so a session would expire */
     uv_run(copy->cli->loop, UV_RUN_NOWAIT);
     if (redis_loader_start(&loader, &source->file, &errmsg) < 0 ||
@@ -86,12 +129,7 @@ int redis_file_import_run(struct copy *copy, const struct redis_file_source *sou
         exit_code = EXIT_FAILED;
     } else {
         print_notes(copy->cli, &loader, source);
-        const struct kv_request reconnect = {.op = KV_OP_STAT, .inode = cli_ref("")};
-        exit_code = cli_check(copy->cli, NULL, cli_call(copy->cli, &reconnect));
-    }
-    for (int db = 0; db < REDIS_LOADER_DATABASES && exit_code <= EXIT_NO; db++) {
-        int result = is_selected(&loader, source, db) ? import_database(copy, &loader, source->name, db, options) : 0;
-        exit_code = result > exit_code ? result : exit_code;
+        exit_code = import_databases(copy, &loader, source, options);
     }
     redis_loader_stop(&loader);
     return exit_code;

@@ -1,4 +1,4 @@
-/* `kv import dump.rdb`: loads a file of Redis into a private server, and imports each database from that server. */
+/* `kv import dump.rdb`: loads Redis data files into a private server, and imports each database from that server. */
 #ifndef KV_CLI_COPY_REDIS_FILE_IMPORT_H
 #define KV_CLI_COPY_REDIS_FILE_IMPORT_H
 
@@ -14,7 +14,7 @@ struct redis_file_source {
 };
 
 /* Like redis_import_run, but sets options->url. Writes nothing unless the whole file has been loaded and each database
- * has a target. */
+ * has a target. Exits the process if the private server ends during the copy. */
 int redis_file_import_run(struct copy *copy, const struct redis_file_source *source,
                           struct redis_import_options *options);
 

@@ -20,7 +20,8 @@
 #include <strings.h>
 #include <unistd.h>
 
-#define SOCKET_NAME "redis.sock"
+#define SOCKET_NAME           "redis.sock"
+#define FAILED_COMMANDS_FIELD "\nunexpected_error_replies:"
 
 enum {
     POLL_MS = 20,
@@ -49,8 +50,7 @@ static bool find_program(const char *name, char ret_path[PATH_MAX])
     return false;
 }
 
-static int start_server(struct redis_loader *loader, const char *program, enum redis_file_kind kind,
-                        struct errmsg *errmsg)
+static int start_server(struct redis_loader *loader, enum redis_file_kind kind, struct errmsg *errmsg)
 {
     /* An AOF may contain any command. Redis never logs these, which could reach other files or hosts. */
     static const char *const disabled[] = {"CONFIG", "DEBUG", "MIGRATE", "MODULE", "REPLICAOF", "SLAVEOF"};
@@ -70,7 +70,7 @@ static int start_server(struct redis_loader *loader, const char *program, enum r
         /* A server before Redis 7 rejects this setting. Without it, that server would start empty. */
         {"--appenddirname", kind == REDIS_FILE_MANIFEST ? REDIS_FILE_AOF_DIRECTORY : NULL},
     };
-    const char *argv[ARGUMENTS_MAX] = {program}, **next = argv + 1;
+    const char *argv[ARGUMENTS_MAX] = {loader->program}, **next = argv + 1;
     for (size_t i = 0; i < sizeof settings / sizeof settings[0] && settings[i][1]; i++) {
         *next++ = settings[i][0];
         *next++ = settings[i][1];
@@ -141,24 +141,33 @@ static const char *cause_of_error(const char *error)
     return NULL;
 }
 
-/* Quotes the first error with a known cause, or else the last error. Later lines are mostly the report of a crash or of
- * redis-check-rdb. */
-static int explain_failure(const struct redis_loader *loader, const char *program, int signal, struct errmsg *errmsg)
+/* Quotes the first error with a known cause, or else the last error. Later lines are mostly the report of
+ * redis-check-rdb. A crash report contains all of INFO, which would match any cause. */
+static int explain_failure(const struct redis_loader *loader, int signal, struct errmsg *errmsg)
 {
     char log[LOG_BYTES_MAX], *position;
     const char *quoted = NULL, *cause = NULL;
     if (signal == SIGKILL)
-        return errmsg_set(errmsg, -EIO, "%s was killed, possibly because the file does not fit in memory", program);
+        return errmsg_set(errmsg, -EIO, "%s was killed, possibly because the file does not fit in memory",
+                          loader->program);
     read_log(loader, log);
     for (char *line = strtok_r(log, "\r\n", &position); line && !cause; line = strtok_r(NULL, "\r\n", &position)) {
+        if (strstr(line, "BUG REPORT"))
+            return errmsg_set(errmsg, -EIO, "%s crashed; " USE_ITS_SERVER, loader->program);
         const char *error = error_of_line(line);
         quoted = error ? error : quoted;
         cause = error ? cause_of_error(error) : NULL;
     }
-    errmsg_set(errmsg, -EIO, "%s %s", program, cause ? cause : "ended before it had loaded the whole file");
+    errmsg_set(errmsg, -EIO, "%s %s", loader->program, cause ? cause : "ended before the import was complete");
     if (quoted)
         errmsg_append(errmsg, " (its log: \"%.*s\")", QUOTED_BYTES_MAX, quoted);
     return -EIO;
+}
+
+int redis_loader_check(const struct redis_loader *loader, struct errmsg *errmsg)
+{
+    int signal;
+    return temp_process_has_ended(&loader->process, &signal) ? explain_failure(loader, signal, errmsg) : 0;
 }
 
 /* --- waiting for the server --- */
@@ -193,19 +202,19 @@ static uint64_t info_number(const char *info, const char *field)
     return found ? strtoull(found + strlen(field), NULL, 10) : 0;
 }
 
-static int await_loading(struct redis_loader *loader, const char *program, struct buf *info, struct errmsg *errmsg)
+static int await_loading(struct redis_loader *loader, struct buf *info, struct errmsg *errmsg)
 {
     int64_t reply_ms = clock_now_ms();
-    for (int signal;; poll(NULL, 0, POLL_MS)) {
+    for (;; poll(NULL, 0, POLL_MS)) {
         int rc = query_info(loader->socket, info);
         if (rc == 0 && strstr(info->data, "\nloading:0") && strstr(info->data, "\r\n+OK\r\n"))
             return 0;
-        if (temp_process_has_ended(&loader->process, &signal))
-            return explain_failure(loader, program, signal, errmsg);
+        if (redis_loader_check(loader, errmsg) < 0)
+            return -EIO;
         if (rc == -ECONNRESET || (rc == 0 && strstr(info->data, "\nloading:1")))
             reply_ms = clock_now_ms();
         else if (clock_now_ms() - reply_ms > LISTEN_TIMEOUT_MS)
-            return errmsg_set(errmsg, -ETIMEDOUT, "%s has not replied to INFO on its socket for %d s", program,
+            return errmsg_set(errmsg, -ETIMEDOUT, "%s has not replied to INFO on its socket for %d s", loader->program,
                               LISTEN_TIMEOUT_MS / 1000);
     }
 }
@@ -220,8 +229,7 @@ static void read_keyspace(struct redis_loader *loader, const char *info)
     loader->expired_keys = info_number(info, "\nrdb_last_load_keys_expired:");
 }
 
-static int load_with(struct redis_loader *loader, const char *program, const struct redis_file *file,
-                     struct errmsg *errmsg)
+static int load_with(struct redis_loader *loader, const struct redis_file *file, struct errmsg *errmsg)
 {
     struct buf info = {0};
     int rc = temp_process_init(&loader->process, errmsg);
@@ -230,11 +238,15 @@ static int load_with(struct redis_loader *loader, const char *program, const str
     if (rc == 0)
         rc = redis_file_stage(file, loader->process.directory, errmsg);
     if (rc == 0)
-        rc = start_server(loader, program, file->kind, errmsg);
+        rc = start_server(loader, file->kind, errmsg);
     if (rc == 0)
-        rc = await_loading(loader, program, &info, errmsg);
-    if (rc == 0 && info_number(info.data, "\nunexpected_error_replies:"))
-        rc = explain_failure(loader, program, 0, errmsg);
+        rc = await_loading(loader, &info, errmsg);
+    if (rc == 0 && file->kind != REDIS_FILE_RDB && !strstr(info.data, FAILED_COMMANDS_FIELD))
+        rc = errmsg_set(errmsg, -EIO,
+                        "%s is too old to report failed commands; put Valkey, or Redis 7 or later, first in $PATH",
+                        loader->program);
+    if (rc == 0 && info_number(info.data, FAILED_COMMANDS_FIELD))
+        rc = explain_failure(loader, 0, errmsg);
     if (rc == 0)
         read_keyspace(loader, info.data);
     else
@@ -246,21 +258,20 @@ static int load_with(struct redis_loader *loader, const char *program, const str
 int redis_loader_start(struct redis_loader *loader, const struct redis_file *file, struct errmsg *errmsg)
 {
     static const char *const names[] = {"valkey-server", "redis-server"};
-    char program[PATH_MAX];
     struct errmsg attempt, attempts = {0};
     int rc = -ENOENT;
     *loader = (struct redis_loader){0};
     for (size_t i = 0; i < sizeof names / sizeof names[0] && rc < 0; i++) {
-        if (!find_program(names[i], program))
+        if (!find_program(names[i], loader->program))
             continue;
-        rc = load_with(loader, program, file, &attempt);
+        rc = load_with(loader, file, &attempt);
         if (rc < 0 && strcmp(attempt.text, attempts.text) != 0)
             errmsg_append(&attempts, "%s%s", attempts.text[0] ? ". " : "", attempt.text);
     }
     if (rc < 0)
         errmsg_set(errmsg, rc, "%s",
                    attempts.text[0] ? attempts.text
-                                    : "reading a file of Redis needs valkey-server or redis-server, and neither is in "
+                                    : "reading Redis data files needs valkey-server or redis-server, and neither is in "
                                       "$PATH; install one, which need not run as a service");
     return rc;
 }

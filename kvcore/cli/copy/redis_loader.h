@@ -13,7 +13,7 @@ enum { REDIS_LOADER_DATABASES = 4096 }; /* the server rejects a file with a high
 
 struct redis_loader {
     struct temp_process process;
-    char socket[PATH_MAX];
+    char program[PATH_MAX], socket[PATH_MAX];
     bool has_keys[REDIS_LOADER_DATABASES];
     uint64_t expired_keys; /* that the server has reported as dropped from an RDB file */
 };
@@ -21,6 +21,9 @@ struct redis_loader {
 /* Returns 0 when a server has loaded the whole file without an error. Tries both servers, because each has formats that
  * the other cannot read. */
 int redis_loader_start(struct redis_loader *loader, const struct redis_file *file, struct errmsg *errmsg);
+
+/* Returns 0 while the server runs, and afterwards an error with the cause. */
+int redis_loader_check(const struct redis_loader *loader, struct errmsg *errmsg);
 
 /* Ends the server and removes its files. */
 void redis_loader_stop(struct redis_loader *loader);
