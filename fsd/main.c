@@ -102,7 +102,7 @@ static const char usage[] =
     "  -o user=NAME       log in as this user; the mount gets the user's permissions\n"
     "  -o tls             connect with TLS, like kvs:// instead of kv://; implied by each tls-* option\n"
     "  -o tls-skip-name-check\n"
-    "                     for Redis: accept a certificate from tls-ca-cert-file that is for another host, or none\n"
+    "                     for Redis: accept a certificate from tls-ca-cert-file that does not name the host\n"
     "  -o sep=TEXT        for Redis: split keys into directories at TEXT, such as : (default /)\n"
     "  -o prefix=TEXT     for Redis: show only the keys that start with TEXT, and without it\n"
     "  -o uid=N, gid=N    show all files with this owner or group\n"

@@ -145,7 +145,7 @@ static const struct command commands[] = {
      "  --redis-ca-cert-file FILE, --redis-cert-file FILE, --redis-key-file FILE\n"
      "                 the CA, and a client certificate with its key, for TLS to Redis\n"
      "  --redis-skip-name-check\n"
-     "                 accept a certificate from that CA that is for another host, or none\n"
+     "                 accept a certificate from that CA that does not name the host\n"
      "  --lines        KEY, a tab or space, VALUE\n"
      "  --json         {\"KEY\": \"VALUE\", ...}\n"
      "  --csv          KEY,VALUE as written by spreadsheets\n" QUIET_HELP,

@@ -31,7 +31,7 @@ enum { OPTION_DB = 512, OPTION_FILES };
 struct import_args {
     struct redis_import_options redis;
     struct redis_file_source file;
-    bool needs_redis; /* an option needs a URL or a file of Redis */
+    bool needs_redis; /* an option needs a URL or Redis data files */
     bool copies_files;
 };
 
@@ -241,18 +241,18 @@ static int identify_redis_file(struct cli *cli, const char *path, struct redis_f
     return rc;
 }
 
-/* Returns whether the source exists but is not a directory, after printing a message. */
-static bool reject_unknown_file(struct cli *cli, const char *path)
+/* Returns whether the source is not a directory, after printing a message. A missing one counts if `must_exist`. */
+static bool reject_unknown_file(struct cli *cli, const char *path, bool must_exist)
 {
     struct stat found;
-    if (stat(path, &found) < 0 || S_ISDIR(found.st_mode))
+    if (stat(path, &found) < 0 ? !must_exist : S_ISDIR(found.st_mode))
         return false;
     if (access(path, R_OK) < 0)
         cli_error(cli, "%s: %s", path, strerror(errno));
     else
         cli_error(cli,
                   "%s: Not a directory, and not a regular file with the header of an RDB or append-only file of "
-                  "Redis; decompress such a file first, and give a table with --lines, --csv or --json",
+                  "Redis; decompress such a file first, and import a table with --lines, --csv or --json",
                   path);
     return true;
 }
@@ -268,6 +268,9 @@ int run_import(struct cli *cli, int argc, char **argv)
     bool may_be_redis_file = args.count && !has_url && !format && !import.copies_files;
     int has_redis_file = may_be_redis_file ? identify_redis_file(cli, args.operands[0], &import.file) : 0;
     if (has_redis_file < 0)
+        return EXIT_FAILED;
+    if (may_be_redis_file && !has_redis_file && import.file.db != REDIS_ALL_DATABASES &&
+        reject_unknown_file(cli, args.operands[0], true))
         return EXIT_FAILED;
     check_import_options(&args, &import, format, has_url, has_redis_file);
     char *key = args.count > 1 ? args_directory(args.operands[1]) : "";
@@ -285,7 +288,7 @@ int run_import(struct cli *cli, int argc, char **argv)
     }
     if (store_has_keys(cli) < 0)
         return EXIT_UNREACHABLE;
-    if (!import.copies_files && reject_unknown_file(cli, args.operands[0]))
+    if (!import.copies_files && reject_unknown_file(cli, args.operands[0], false))
         return EXIT_FAILED;
     struct slot_map *map;
     int exit_code = shards_fetch_map(cli, &map);
