@@ -14,6 +14,8 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+enum { DIGEST_BYTES_MAX = 1 << 20 };
+
 struct redis_file *redis_file_new(struct redis_fs *fs, struct redis_inode *inode)
 {
     struct redis_file *file = malloc(sizeof *file);
@@ -89,6 +91,15 @@ void redis_file_note_write(struct redis_fs *fs, struct redis_file *file)
     for (struct redis_file *other = file->next; other; other = other->next)
         if (!other->is_written)
             redis_file_set_dirty(fs, other, false);
+}
+
+/* Redis reports changes of a hash, not of a field, and without tracking it reports none. Such a file counts as changed,
+ * so that no backup skips it. But editors warn if the mtime of their file changes, so a file that was opened keeps its
+ * mtime while its value stays the same. */
+uint64_t mount_call_digest(const struct mount_call *call, struct bytes value)
+{
+    bool is_reported = !call->at.is_field && redis_index_is_tracking(call->fs->index);
+    return !is_reported && value.len <= DIGEST_BYTES_MAX ? redis_digest(0, value) : 0;
 }
 
 /* --- storing --- */

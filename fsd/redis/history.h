@@ -34,7 +34,7 @@ struct redis_event {
     bool is_backup; /* a rename to a backup name, which counts for every process */
     enum key_type type;
     struct redis_expiry expiry;
-    struct buf backup_key; /* the new name of a key that is not a string */
+    struct buf backup_key; /* the new name of a renamed key */
 };
 
 /* A zeroed struct is empty. */

@@ -28,7 +28,7 @@ struct redis_attr {
     enum key_type type;
     uint64_t size;
     int64_t changed_ns;
-    uint64_t digest; /* of the value, or 0 if unknown; see ops_lookup.c */
+    uint64_t digest; /* of the value, or 0 if unknown; see file.c */
 };
 
 struct mount_call;

@@ -79,8 +79,6 @@ bool mount_call_get_inode(struct mount_call *call, enum redis_kind kind);
 bool mount_call_send_entry(struct mount_call *call, const struct kernel_file *info);
 /* Replies with the attributes of call->inode as call->file sees them, if that is set. */
 void mount_call_reply_attr(struct mount_call *call);
-/* Returns the digest for struct redis_attr of a value at call->at. */
-uint64_t mount_call_digest(const struct mount_call *call, struct bytes value);
 /* Returns whether the name is a piece of a longer name, and must therefore be a directory (keymap.h). */
 bool redis_name_is_continued(const char *name);
 
@@ -93,6 +91,8 @@ void redis_file_set_dirty(struct redis_fs *fs, struct redis_file *file, bool is_
 void redis_file_note_write(struct redis_fs *fs, struct redis_file *file);
 /* Returns the descriptor with the latest unstored contents of the file, or NULL. */
 struct redis_file *redis_inode_draft(const struct redis_inode *inode);
+/* Returns the digest for struct redis_attr of a value at call->at. */
+uint64_t mount_call_digest(const struct mount_call *call, struct bytes value);
 /* Stores `file`, which belongs to call->inode, unless it is NULL or clean. Logs a failure. */
 void mount_call_store(struct mount_call *call, struct redis_file *file, redis_step *then);
 /* Records that the key of call->inode was written. */

@@ -20,20 +20,10 @@
 enum {
     /* A system call can end after a LOOKUP, so the next one may seem to continue its walk. This limits the effect. */
     WALK_MS = 250,
-    DIGEST_BYTES_MAX = 1 << 20,
     UNTRACKED_MTIME_NS = 1000 * 1000 * 1000,
 };
 
 bool redis_name_is_continued(const char *name) { return strlen(name) == NAME_BYTES_MAX && strncmp(name, "%+", 2) == 0; }
-
-/* Redis reports changes of a hash, not of a field, and without tracking it reports none. Such a file counts as changed,
- * so that no backup skips it. But editors warn if the mtime of their file changes, so a file that was opened keeps its
- * mtime while its value stays the same. */
-uint64_t mount_call_digest(const struct mount_call *call, struct bytes value)
-{
-    bool is_reported = !call->at.is_field && redis_index_is_tracking(call->fs->index);
-    return !is_reported && value.len <= DIGEST_BYTES_MAX ? redis_digest(0, value) : 0;
-}
 
 static bool has_digest(const struct mount_call *call) { return call->inode && call->inode->attr.digest; }
 

@@ -6,24 +6,43 @@
 #include <string.h>
 
 static const char *const names[] = {
-    [REDIS_PROGRAM_COPIER] = " cp install ln git patch vi vim vim.basic vim.tiny view nvim"
+    [REDIS_PROGRAM_COPIER] = " cp install git patch vi vim vim.basic vim.tiny view nvim"
                              " unzip gzip gunzip bzip2 bunzip2 xz unxz zstd unzstd ",
     [REDIS_PROGRAM_MV] = " mv ",
+    [REDIS_PROGRAM_LN] = " ln ",
     [REDIS_PROGRAM_ARCHIVER] = " tar bsdtar cpio pax ",
 };
+
+enum { ARGUMENTS_BYTES = 4096 };
+
+/* Reads the start of the command line, with a NUL after each argument. Returns its length. */
+static size_t read_arguments(pid_t thread, char line[ARGUMENTS_BYTES])
+{
+    char path[64];
+    snprintf(path, sizeof path, "/proc/%d/cmdline", (int)thread);
+    FILE *file = fopen(path, "re");
+    size_t len = file ? fread(line, 1, ARGUMENTS_BYTES - 1, file) : 0;
+    if (file)
+        fclose(file);
+    line[len] = '\0';
+    return len;
+}
 
 /* Replaces the name "busybox" with the first argument, which names the applet. */
 static void read_applet(pid_t thread, struct proc_status *status)
 {
-    char path[64], line[512] = "";
-    snprintf(path, sizeof path, "/proc/%d/cmdline", (int)thread);
-    FILE *file = fopen(path, "re");
-    if (!file)
-        return;
-    size_t len = fread(line, 1, sizeof line - 1, file), first_len = strlen(line);
-    fclose(file);
+    char line[ARGUMENTS_BYTES];
+    size_t len = read_arguments(thread, line), first_len = strlen(line);
     if (first_len < len)
         snprintf(status->name, sizeof status->name, "%.15s", line + first_len + 1);
+}
+
+/* Without --delete or one of its variants, rsync removes a file only to make room for a directory or a link. */
+static bool is_asked_to_delete(pid_t thread)
+{
+    char line[ARGUMENTS_BYTES];
+    size_t len = read_arguments(thread, line);
+    return memmem(line, len, "--del", 5) || memmem(line, len, "--remove-", 9);
 }
 
 struct redis_program redis_program_of(pid_t thread)
@@ -33,6 +52,8 @@ struct redis_program redis_program_of(pid_t thread)
         return (struct redis_program){REDIS_PROGRAM_HIDDEN, 0};
     if (strcmp(status.name, "busybox") == 0)
         read_applet(thread, &status);
+    if (strcmp(status.name, "rsync") == 0 && !is_asked_to_delete(thread))
+        return (struct redis_program){REDIS_PROGRAM_COPIER, status.process};
     char word[sizeof status.name + 2];
     snprintf(word, sizeof word, " %s ", status.name);
     for (enum redis_program_kind kind = REDIS_PROGRAM_COPIER; kind <= REDIS_PROGRAM_ARCHIVER; kind++)

@@ -12,6 +12,7 @@ enum redis_program_kind {
     /* These remove a file in order to replace it, or after they have copied it: */
     REDIS_PROGRAM_COPIER,
     REDIS_PROGRAM_MV,
+    REDIS_PROGRAM_LN,
     REDIS_PROGRAM_ARCHIVER, /* also reads only as many bytes as stat(2) has reported */
 };
 

@@ -62,21 +62,11 @@ void mount_call_note_open(struct mount_call *call)
 
 static void note_rejection(struct mount_call *call, int error)
 {
-    if (error != -ENOSPC && error != -EACCES && error != -EPERM && error != -EOPNOTSUPP)
-        return;
     const struct redis_event event = {.digest = digest_of(&call->at),
                                       .time_ms = uv_now(call->fs->loop),
                                       .process = mount_call_program(call).process,
                                       .error = error};
     redis_history_add(&call->fs->history, REDIS_EVENT_REJECTED, &event);
-}
-
-void mount_call_fail_write(struct mount_call *call, int error, const char *message)
-{
-    if (!call->target_parent || is_backup_name(call)) /* a temporary file must remain removable */
-        note_rejection(call, error);
-    call->on_failure = NULL;
-    mount_call_fail(call, error, message);
 }
 
 /* A process that renames its own temporary file replaces nothing when it creates the next. The expiry of one would
@@ -88,9 +78,57 @@ void mount_call_note_removal(struct mount_call *call)
     event.is_backup = is_rename && is_backup_name(call);
     if (is_rename && !event.is_backup && (!event.process || is_own_file(call)))
         event = (struct redis_event){.digest = event.digest, .time_ms = event.time_ms};
-    if (is_rename && event.type > KEY_TYPE_STRING)
+    if (is_rename && !call->at.is_field && (event.is_backup || event.type > KEY_TYPE_STRING))
         (void)buf_append(&event.backup_key, call->to.key.data, call->to.key.len); /* without it there is no undo */
     redis_history_add(&call->fs->history, REDIS_EVENT_REMOVAL, &event);
+}
+
+/* --- a failed replacement --- */
+
+static void on_backup_restored(struct mount_call *call)
+{
+    redis_index_note_write(call->fs->index, mount_call_key(call));
+    redis_index_note_write(call->fs->index, buf_bytes(&call->to.key));
+    mount_call_reply(call, (int)call->result);
+}
+
+/* Undoes the process's rename of the old file, and ends the call with the error. sed -i.bak would leave the key under
+ * its backup name, and Python's fileinput would delete it. Returns false if there is no such rename. */
+static bool restore_backup(struct mount_call *call, const struct redis_event *old, int error)
+{
+    if (!old || !old->backup_key.len || old->process != mount_call_program(call).process)
+        return false;
+    if (!call->target_parent) {
+        call->to.key = call->at.key;
+        call->at.key = (struct buf){0};
+    }
+    call->on_failure = NULL;
+    call->at.key.len = 0;
+    call->flags = RENAME_NOREPLACE;
+    call->inherited = (struct redis_expiry){0};
+    call->result = error;
+    if (buf_append(&call->at.key, old->backup_key.data, old->backup_key.len) < 0)
+        mount_call_reply(call, error);
+    else
+        mount_call_rename_key(call, on_backup_restored);
+    return true;
+}
+
+static const struct redis_event *find_replaced(struct mount_call *call, const struct redis_location *at)
+{
+    pid_t process = mount_call_program(call).process;
+    return redis_history_find_replaced(&call->fs->history, digest_of(at), process, uv_now(call->fs->loop));
+}
+
+void mount_call_fail_write(struct mount_call *call, int error, const char *message)
+{
+    bool is_rejected = error == -ENOSPC || error == -EACCES || error == -EPERM || error == -EOPNOTSUPP;
+    bool is_create = call->parent && !call->target_parent;
+    call->on_failure = NULL;
+    if (is_rejected && (!call->target_parent || is_backup_name(call))) /* a temporary file must remain removable */
+        note_rejection(call, error);
+    if (!is_rejected || !is_create || !restore_backup(call, find_replaced(call, &call->at), error))
+        mount_call_fail(call, error, message);
 }
 
 /* --- the probe --- */
@@ -146,11 +184,13 @@ void mount_call_check_removal(struct mount_call *call, redis_step *then)
     int error =
         redis_history_find_rejection(&call->fs->history, digest_of(&call->at), program.process, uv_now(call->fs->loop));
     if (error) { /* cp -f, and :w! in vim */
-        reject_removal(call, error, "has just failed to write or rename it");
+        reject_removal(call, error, "has just failed to open or rename it");
     } else if (program.kind == REDIS_PROGRAM_OTHER || is_moved || (is_string && is_own_file(call))) {
         then(call);
+    } else if (program.kind == REDIS_PROGRAM_LN) {
+        reject_removal(call, -EPERM, "Redis has no links");
     } else if (!is_string) {
-        reject_removal(call, -EPERM, "a string cannot replace a key of another type");
+        reject_removal(call, -EPERM, "the key is not a string");
     } else {
         call->on_failure = on_removal_probe_failure;
         mount_call_probe(call, then);
@@ -165,30 +205,6 @@ static const struct redis_location *new_location(const struct mount_call *call)
 }
 
 static void reject_creation(struct mount_call *call) { mount_call_fail(call, -EPERM, NULL); }
-
-static void on_backup_restored(struct mount_call *call)
-{
-    redis_index_note_write(call->fs->index, mount_call_key(call));
-    redis_index_note_write(call->fs->index, buf_bytes(&call->to.key));
-    mount_call_reply(call, -EPERM);
-}
-
-/* sed -i.bak and rsync --backup would leave the key under its backup name. */
-static void restore_backup(struct mount_call *call, const struct redis_event *event)
-{
-    if (!call->target_parent) {
-        note_rejection(call, -EPERM);
-        call->to.key = call->at.key;
-        call->at.key = (struct buf){0};
-    }
-    call->on_failure = NULL;
-    call->at.key.len = 0;
-    call->flags = RENAME_NOREPLACE;
-    if (buf_append(&call->at.key, event->backup_key.data, event->backup_key.len) < 0)
-        mount_call_reply(call, -EPERM);
-    else
-        mount_call_rename_key(call, on_backup_restored);
-}
 
 static void on_directory_key(struct mount_call *call, const struct redis_index_result *result)
 {
@@ -230,9 +246,7 @@ static bool is_auxiliary(const struct mount_call *call)
 void mount_call_check_creation(struct mount_call *call, redis_step *then)
 {
     const struct redis_location *at = new_location(call);
-    pid_t process = mount_call_program(call).process;
-    const struct redis_event *old =
-        redis_history_find_replaced(&call->fs->history, digest_of(at), process, uv_now(call->fs->loop));
+    const struct redis_event *old = find_replaced(call, at);
     call->then = then;
     if (old && old->type > KEY_TYPE_STRING) {
         log_warning(
@@ -240,9 +254,7 @@ void mount_call_check_creation(struct mount_call *call, redis_step *then)
             "seconds",
             redis_location_describe(at).text, old->backup_key.len ? "renamed" : "deleted",
             REDIS_HISTORY_REPLACE_MS / 1000);
-        if (old->backup_key.len && old->process == process)
-            restore_backup(call, old);
-        else
+        if (!call->target_parent || !restore_backup(call, old, -EPERM))
             reject_creation(call);
         return;
     }

@@ -9,13 +9,13 @@ load mount
 setup() {
     is_long
     setup_kvfs
-}
-
-run_table() {
     local program
     for program in busybox git rsync vim; do
         command -v $program >/dev/null || skip "there is no $program: run scripts/install long"
     done
+}
+
+run_table() {
     mkdir "$T/scratch"
     "$BATS_TEST_DIRNAME/tools.py" "$M" "$T/scratch" "$@"
 }
@@ -50,6 +50,9 @@ expires() { (($(redis_at a ttl "$1") > 0)); }
     mount_redis
     exits 1 'not permitted' mv -bT new hash
     is v redis_at a hget hash f
+    mkdir -p "$T/source/list"
+    exits 23 'not permitted' rsync -r "$T/source/" .
+    exits 1 '' busybox ln -sf new string
     is OK redis_at a acl setuser default resetkeys '%R~*' '~sed*'
     exits 4 'Permission denied' sed -i s/a/b/ string
     is $'hash\nlist\nnew\nstring' ls -A
@@ -143,14 +146,12 @@ END
     start_redis a
     seed <<<$'set secret x\nset open x\nacl setuser default resetkeys ~open -client|tracking'
     mount_redis
-    is '' find . -type f -empty
     touch "$T/before"
     wait_until sh -c "touch '$T/after' && test '$T/after' -nt '$T/before'"
     is ./open find . -name open -newer "$T/before" -anewer "$T/before"
-    if command -v vim >/dev/null; then
-        vim -u NONE -N -i NONE -es -n -c 'set nowritebackup | s/x/vim/ | wq' open </dev/null
-        is vim redis_at a get open
-    fi
+    is '' find . -type f -empty
+    vim -u NONE -N -i NONE -es -n -c 'set nowritebackup | s/x/vim/ | wq' open </dev/null
+    is vim redis_at a get open
 }
 
 # produce_while_renaming SOURCE PYTHON: runs the statement 2000 times while SOURCE is renamed to SOURCE.1, SOURCE.2...

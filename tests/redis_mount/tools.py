@@ -33,6 +33,7 @@ SAVES = [
     'perl -Mwarnings=FATAL,all -i.bak -ne "print qq(new\\n); last" k',
     f'{VIM} -c "%d | call setline(1, \'new\')" -c "w!" -c q k',
     f'{VIM} -c "set backupcopy=no backupskip= | %d | call setline(1, \'new\')" -c "w!" -c q k',
+    f'{PYTHON} "import fileinput as f\nwith f.input(\'k\', inplace=True) as i: i.readline(); print(\'new\')"',
     'busybox cp $S/k k', 'busybox cp -a $S/k k', 'busybox cp -f $S/k k',
     'cp $S/k $OUT && busybox mv -f $OUT/k k', 'busybox tar xf $S/k.tar', 'busybox sed -i.bak -n "1s/.*/new/p" k',
 ]
@@ -156,7 +157,10 @@ class Case:
 
 
 def applies(command, kind):
-    """A move to another directory takes a field out of its hash, and hides a replacement if kvfs sees no process."""
+    """A move to another directory takes a field out of its hash, and hides a replacement if kvfs sees no process.
+    fileinput gives up on a module's key after it has renamed it."""
+    if 'fileinput' in command:
+        return kind != 'module'
     return '--backup-dir' not in command or not (kind.endswith('field') or options.sidecar)
 
 
