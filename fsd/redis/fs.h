@@ -188,7 +188,8 @@ struct mount_call {
     } expiry;
     struct {
         struct redis_location temporary;
-        int error;                                                                   /* that the rollback will report */
+        bool may_be_undone; /* the server of the source must then have room too */
+        int error;          /* that the rollback will report */
         void (*on_failure)(struct mount_call *call, int error, const char *message); /* after the rollback */
         redis_step *then;
     } rename;

@@ -15,6 +15,15 @@ void redis_history_add(struct redis_history *history, enum redis_event_kind kind
     *oldest = *event;
 }
 
+void redis_history_forget_backups(struct redis_history *history, uint64_t digest)
+{
+    for (size_t i = 0; i < REDIS_HISTORY_EVENTS && i < history->counts[REDIS_EVENT_REMOVAL]; i++) {
+        struct redis_event *event = &history->events[REDIS_EVENT_REMOVAL][i];
+        if (event->digest == digest || event->backup_digest == digest)
+            event->backup_key.len = 0;
+    }
+}
+
 void redis_history_forget_reads(struct redis_history *history, uint64_t digest)
 {
     for (size_t i = 0; i < REDIS_HISTORY_EVENTS && i < history->counts[REDIS_EVENT_READ]; i++)

@@ -34,6 +34,7 @@ struct redis_event {
     bool is_backup; /* a rename to a backup name, which counts for every process */
     enum key_type type;
     struct redis_expiry expiry;
+    uint64_t backup_digest;
     struct buf backup_key; /* the new name of a renamed key */
 };
 
@@ -48,6 +49,8 @@ void redis_history_close(struct redis_history *history);
 /* Takes event->backup_key. */
 void redis_history_add(struct redis_history *history, enum redis_event_kind kind, const struct redis_event *event);
 
+/* Call this when a name is created, removed or replaced. A rename from or to it can then no longer be undone. */
+void redis_history_forget_backups(struct redis_history *history, uint64_t digest);
 void redis_history_forget_reads(struct redis_history *history, uint64_t digest);
 
 /* Returns the event that describes the file which `process` replaces by creating this name, or NULL. That is a recent

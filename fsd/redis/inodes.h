@@ -44,7 +44,7 @@ struct redis_inode {
     struct redis_expiry expiry; /* of the key, or of a field itself */
     struct redis_alias *alias;  /* for the next lookup, or NULL (aliases.c) */
     uint64_t contended_until_ms;
-    pid_t last_opener, creator; /* threads; 0 if unknown */
+    pid_t last_opener, creator; /* a thread and a process; 0 if unknown */
     bool is_local;
     bool is_missing;  /* the last lookup has found no key or field */
     bool is_attached; /* the name still leads to this inode */

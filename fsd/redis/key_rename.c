@@ -194,12 +194,24 @@ static int choose_temporary_key(struct bytes key, struct buf *temporary)
     return 0;
 }
 
+/* A RESTORE without a payload changes nothing, but is rejected like any other if the server is full. */
+static void probe(struct mount_call *call, struct bytes key, redis_reply_step *next)
+{
+    mount_call_send(call, COMMAND("RESTORE", key, bytes_of("0"), bytes_of(""), bytes_of("REPLACE")), 0, next);
+}
+
+static bool expect_probe(struct mount_call *call, const struct redis_reply *reply)
+{
+    bool is_accepted = !reply->error || redis_reply_is_error(reply, "ERR DUMP payload");
+    if (!is_accepted)
+        mount_call_fail(call, reply->error, reply->message);
+    return is_accepted;
+}
+
 static void on_target_probed(struct mount_call *call, const struct redis_reply *reply)
 {
-    if (reply->error && !redis_reply_is_error(reply, "ERR DUMP payload")) {
-        mount_call_fail(call, reply->error, reply->message);
+    if (!expect_probe(call, reply))
         return;
-    }
     if (choose_temporary_key(mount_call_key(call), &call->rename.temporary.key) < 0) {
         mount_call_fail(call, -ENOMEM, NULL);
         return;
@@ -211,12 +223,19 @@ static void on_target_probed(struct mount_call *call, const struct redis_reply *
                     on_set_aside);
 }
 
-/* A rollback fails if another client has created the source again. So a RESTORE without a payload first shows whether
- * the target would be rejected. */
+static void on_source_probed(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (expect_probe(call, reply))
+        probe(call, target_key(call), on_target_probed);
+}
+
+/* The target is probed first, because a rollback fails if another client has created the source again. */
 static void rename_between_slots(struct mount_call *call)
 {
-    mount_call_send(call, COMMAND("RESTORE", target_key(call), bytes_of("0"), bytes_of(""), bytes_of("REPLACE")), 0,
-                    on_target_probed);
+    if (call->rename.may_be_undone)
+        probe(call, mount_call_key(call), on_source_probed);
+    else
+        probe(call, target_key(call), on_target_probed);
 }
 
 /* --- within a server or slot --- */

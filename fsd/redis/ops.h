@@ -45,6 +45,8 @@ void mount_call_write(struct mount_call *call, struct redis_args command, unsign
 void mount_call_rename_key(struct mount_call *call, redis_step *then);
 
 /* replacement.c */
+/* Returns whether a rename is to a backup name, such as k.bak, k~ or k-1 for k. */
+bool mount_call_is_backup(const struct mount_call *call);
 /* Record an event of call->inode at call->at. For a rename, call->name and call->to are the new name. */
 void mount_call_note_open(struct mount_call *call);
 void mount_call_note_removal(struct mount_call *call);

@@ -155,7 +155,7 @@ void redis_op_open(struct kernel_request *req, uint64_t ino, struct kernel_file 
         mount_call_reply(call, rc);
     else if (!mount_call_may_access(call, call->inode, access_of(info->flags)) || (is_collection && is_writer(call)))
         mount_call_fail(call, -EACCES, NULL);
-    else if (call->attr.type == KEY_TYPE_OTHER) /* also for a reader, which has no copy of a key that it removes */
+    else if (call->attr.type == KEY_TYPE_OTHER) /* recorded for a reader too, so that it cannot delete the key */
         mount_call_fail_write(call, -EOPNOTSUPP, NULL);
     else if (is_collection)
         mount_call_read_collection(call, false, reply_open);

@@ -219,6 +219,7 @@ static bool has_target(const struct mount_call *call)
 static void rename_checked(struct mount_call *call)
 {
     call->on_failure = mount_call_fail_write;
+    call->rename.may_be_undone = mount_call_is_backup(call);
     mount_call_rename_key(call, finish_rename);
 }
 

@@ -42,7 +42,10 @@ static bool is_asked_to_delete(pid_t thread)
 {
     char line[ARGUMENTS_BYTES];
     size_t len = read_arguments(thread, line);
-    return memmem(line, len, "--del", 5) || memmem(line, len, "--remove-", 9);
+    for (const char *arg = line; arg < line + len; arg += strlen(arg) + 1)
+        if (strcmp(arg, "--del") == 0 || strncmp(arg, "--delete", 8) == 0 || strncmp(arg, "--remove-", 9) == 0)
+            return true;
+    return false;
 }
 
 struct redis_program redis_program_of(pid_t thread)

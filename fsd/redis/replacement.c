@@ -29,15 +29,17 @@ static struct redis_event event_of(struct mount_call *call)
                                 .expiry = call->inode->expiry};
 }
 
-/* Such as k.bak, k~ and k-1 for k. */
-static bool is_backup_name(const struct mount_call *call)
+bool mount_call_is_backup(const struct mount_call *call)
 {
     struct bytes old = call->inode->name;
     return call->target_parent == call->parent && strlen(call->name) > old.len &&
-           memcmp(call->name, old.data, old.len) == 0 && !isalnum((unsigned char)call->name[old.len]);
+           memcmp(call->name, old.data, old.len) == 0 && ispunct((unsigned char)call->name[old.len]);
 }
 
-static bool is_own_file(const struct mount_call *call) { return call->thread && call->inode->creator == call->thread; }
+static bool is_own_file(struct mount_call *call)
+{
+    return call->inode->creator && call->inode->creator == mount_call_program(call).process;
+}
 
 /* --- recording --- */
 
@@ -50,8 +52,10 @@ void mount_call_note_open(struct mount_call *call)
 {
     redis_fs_retain(call->fs, call->inode);
     call->inode->last_opener = call->thread;
-    if (call->parent)
-        call->inode->creator = call->thread;
+    if (call->parent) {
+        call->inode->creator = mount_call_program(call).process;
+        redis_history_forget_backups(&call->fs->history, digest_of(&call->at));
+    }
     if (!call->inode->expiry.ttl_ms || !redis_attr_is_string(&call->inode->attr)) {
         mount_call_note_persist(call);
         return;
@@ -75,7 +79,12 @@ void mount_call_note_removal(struct mount_call *call)
 {
     struct redis_event event = event_of(call);
     bool is_rename = call->target_parent != NULL;
-    event.is_backup = is_rename && is_backup_name(call);
+    redis_history_forget_backups(&call->fs->history, event.digest);
+    if (is_rename) {
+        event.backup_digest = digest_of(&call->to);
+        redis_history_forget_backups(&call->fs->history, event.backup_digest);
+    }
+    event.is_backup = is_rename && mount_call_is_backup(call);
     if (is_rename && !event.is_backup && (!event.process || is_own_file(call)))
         event = (struct redis_event){.digest = event.digest, .time_ms = event.time_ms};
     if (is_rename && !call->at.is_field && (event.is_backup || event.type > KEY_TYPE_STRING))
@@ -107,10 +116,14 @@ static bool restore_backup(struct mount_call *call, const struct redis_event *ol
     call->flags = RENAME_NOREPLACE;
     call->inherited = (struct redis_expiry){0};
     call->result = error;
-    if (buf_append(&call->at.key, old->backup_key.data, old->backup_key.len) < 0)
+    if (buf_append(&call->at.key, old->backup_key.data, old->backup_key.len) < 0) {
         mount_call_reply(call, error);
-    else
-        mount_call_rename_key(call, on_backup_restored);
+        return true;
+    }
+    note_rejection(call, error); /* if the undo fails, the backup is the only copy */
+    log_warning("renaming %s back to %s, which cannot be replaced: %s", redis_location_describe(&call->at).text,
+                redis_location_describe(&call->to).text, error_text(error));
+    mount_call_rename_key(call, on_backup_restored);
     return true;
 }
 
@@ -125,7 +138,8 @@ void mount_call_fail_write(struct mount_call *call, int error, const char *messa
     bool is_rejected = error == -ENOSPC || error == -EACCES || error == -EPERM || error == -EOPNOTSUPP;
     bool is_create = call->parent && !call->target_parent;
     call->on_failure = NULL;
-    if (is_rejected && (!call->target_parent || is_backup_name(call))) /* a temporary file must remain removable */
+    if (is_rejected &&
+        (!call->target_parent || mount_call_is_backup(call))) /* a temporary file must remain removable */
         note_rejection(call, error);
     if (!is_rejected || !is_create || !restore_backup(call, find_replaced(call, &call->at), error))
         mount_call_fail(call, error, message);
@@ -239,7 +253,7 @@ static void check_directory(struct mount_call *call)
 static bool is_auxiliary(const struct mount_call *call)
 {
     if (call->target_parent)
-        return is_backup_name(call);
+        return mount_call_is_backup(call);
     return (call->info.flags & (O_ACCMODE | O_EXCL)) == (O_RDWR | O_EXCL);
 }
 

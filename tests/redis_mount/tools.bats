@@ -51,11 +51,33 @@ expires() { (($(redis_at a ttl "$1") > 0)); }
     exits 1 'not permitted' mv -bT new hash
     is v redis_at a hget hash f
     mkdir -p "$T/source/list"
-    exits 23 'not permitted' rsync -r "$T/source/" .
+    exits 23 'not permitted' rsync -r --delay-updates "$T/source/" .
     exits 1 '' busybox ln -sf new string
     is OK redis_at a acl setuser default resetkeys '%R~*' '~sed*'
     exits 4 'Permission denied' sed -i s/a/b/ string
     is $'hash\nlist\nnew\nstring' ls -A
+}
+
+@test "a backup is renamed back only while it is the last state of the key" {
+    mount_redis
+    python_here <<'END'
+redis('rpush', 'queue', 'x')
+os.rename('queue', 'work'), os.unlink('work'), redis('set', 'work', 'other')
+assert error_of(open, 'queue', 'w') == 'EPERM' and redis('get', 'work') == 'other'
+redis('set', 'k', 'old')
+os.rename('k', 'k.bak'), open('k', 'x').close(), redis('del', 'k'), redis('config', 'set', 'maxmemory', '1')
+assert error_of(open, 'k', 'w') == 'ENOSPC' and redis('exists', 'k') == '0'
+END
+}
+
+@test "a key on a full node does not move to a backup on another" {
+    REDIS_REPLICAS=no start_redis_cluster
+    mount_redis
+    is OK redis_at a set b old
+    fails redis_replies a '^0$' exists b.old # is on another node
+    is OK redis_at a config set maxmemory 1
+    exits 1 'No space left' mv b b.old
+    is old redis_at a get b
 }
 
 @test "a key that expires while it is edited does not become permanent" {
@@ -116,7 +138,10 @@ subprocess.run(['mv', 'a', 'cache'], check=True)
 write('a')
 assert redis('ttl', 'a') == '-1'
 
-write('tmp'), os.setxattr('tmp', 'user.kv.ttl', b'1000'), os.rename('tmp', 'first')
+import threading
+write('tmp'), os.setxattr('tmp', 'user.kv.ttl', b'1000')
+renamer = threading.Thread(target=os.rename, args=['tmp', 'first'])
+renamer.start(), renamer.join()
 write('tmp'), os.rename('tmp', 'second')
 assert int(redis('ttl', 'first')) > 0 and redis('ttl', 'second') == '-1'
 END
