@@ -19,7 +19,7 @@
 enum { RETRY_MS = 100, NODE_FIELDS_BEFORE_SLOTS = 8, DATABASES_SHOWN_MAX = 16 };
 
 /* One attempt of a check. */
-struct survey {
+struct probe {
     struct redis_import *import;
     struct redis_source_state *state;
     int64_t end_ms; /* of the whole check */
@@ -31,14 +31,14 @@ struct survey {
     char problem[2 * ERROR_TEXT_BYTES];
 };
 
-__attribute__((format(printf, 3, 4))) static void fail_attempt(struct survey *survey, int exit_code, const char *format,
+__attribute__((format(printf, 3, 4))) static void fail_attempt(struct probe *probe, int exit_code, const char *format,
                                                                ...)
 {
     va_list args;
     va_start(args, format);
-    if (survey->exit_code == EXIT_OK) {
-        vsnprintf(survey->problem, sizeof survey->problem, format, args);
-        survey->exit_code = exit_code;
+    if (probe->exit_code == EXIT_OK) {
+        vsnprintf(probe->problem, sizeof probe->problem, format, args);
+        probe->exit_code = exit_code;
     }
     va_end(args);
 }
@@ -52,9 +52,9 @@ static bool has_line(struct bytes info, const char *line) { return contains(info
 
 /* --- INFO --- */
 
-static void note_other_databases(struct survey *survey, struct bytes info)
+static void note_other_databases(struct probe *probe, struct bytes info)
 {
-    struct redis_import *import = survey->import;
+    struct redis_import *import = probe->import;
     struct buf numbers = {0};
     size_t count = 0;
     while (info.len) {
@@ -76,73 +76,73 @@ static void note_other_databases(struct survey *survey, struct bytes info)
     buf_close(&numbers);
 }
 
-static void check_replica(struct survey *survey, struct bytes info)
+static void check_replica(struct probe *probe, struct bytes info)
 {
-    struct redis_import *import = survey->import;
+    struct redis_import *import = probe->import;
     if (!has_line(info, "\nmaster_link_status:up"))
         redis_import_fail(import, EXIT_FAILED,
                           "%s is a replica that %s, so its keys may be outdated; import from the "
                           "primary, or wait until INFO shows master_link_status:up",
-                          survey->name,
+                          probe->name,
                           has_line(info, "\nmaster_sync_in_progress:1")
                               ? "has not finished synchronizing with its primary"
                               : "is not connected to its primary");
     else if (!import->has_noted_replica)
-        redis_import_note(import, "%s is a replica, and may lack the latest writes of its primary", survey->name);
+        redis_import_note(import, "%s is a replica, and may lack the latest writes of its primary", probe->name);
     import->has_noted_replica = true;
 }
 
-static void end_query(struct survey *survey)
+static void end_query(struct probe *probe)
 {
-    survey->is_waiting = false;
-    cli_wake(survey->import->copy->cli);
+    probe->is_waiting = false;
+    cli_wake(probe->import->copy->cli);
 }
 
 /* Returns whether the server has executed or rejected the command. Otherwise the attempt fails. */
-static bool check_reached(struct survey *survey, const struct redis_reply *reply)
+static bool check_reached(struct probe *probe, const struct redis_reply *reply)
 {
     bool is_reached = !reply->error || reply->error == -EACCES || reply->error == -EOPNOTSUPP;
     if (!is_reached)
-        fail_attempt(survey, redis_import_exit_code(reply->error), "%s", reply->message);
+        fail_attempt(probe, redis_import_exit_code(reply->error), "%s", reply->message);
     return is_reached;
 }
 
 /* Many ACLs forbid INFO. A primary is then still usable, and no ACL can forbid HELLO, which shows the role. */
 static void on_hello(void *user, const struct redis_reply *reply)
 {
-    struct survey *survey = user;
-    struct redis_import *import = survey->import;
-    end_query(survey);
-    if (!check_reached(survey, reply))
+    struct probe *probe = user;
+    struct redis_import *import = probe->import;
+    end_query(probe);
+    if (!check_reached(probe, reply))
         return;
     if (reply->error || !has_line(reply->elements, "role\r\n$6\r\nmaster\r\n"))
         redis_import_fail(import, EXIT_FAILED,
                           "cannot check whether %s is a replica with outdated keys, because it "
                           "rejects INFO; allow +info, or import from the primary",
-                          survey->name);
+                          probe->name);
     else if (!import->has_noted_databases)
         redis_import_note(import, "cannot check whether other databases have keys, because %s rejects INFO",
-                          survey->name);
+                          probe->name);
     import->has_noted_databases = true;
 }
 
 static void on_info(void *user, const struct redis_reply *reply)
 {
-    struct survey *survey = user;
-    end_query(survey);
-    survey->lacks_info = reply->error || reply->item.type != RESP_TYPE_BULK;
-    if (!check_reached(survey, reply))
+    struct probe *probe = user;
+    end_query(probe);
+    probe->lacks_info = reply->error || reply->item.type != RESP_TYPE_BULK;
+    if (!check_reached(probe, reply))
         return;
     /* A restart, or a proxy's switch to another server, breaks the connection. */
-    CHECK(buf_printf(&survey->state->identity, "%" PRIu64 "\n", reply->connection) == 0);
-    if (survey->lacks_info)
+    CHECK(buf_printf(&probe->state->identity, "%" PRIu64 "\n", reply->connection) == 0);
+    if (probe->lacks_info)
         return;
     bool is_replica = has_line(reply->item.text, "\nrole:slave");
-    if (is_replica && (redis_client_is_cluster(survey->import->client) || survey->import->options->url.monitor[0]))
-        fail_attempt(survey, EXIT_FAILED, "%s has become a replica", survey->name);
+    if (is_replica && (redis_client_is_cluster(probe->import->client) || probe->import->options->url.monitor[0]))
+        fail_attempt(probe, EXIT_FAILED, "%s has become a replica", probe->name);
     else if (is_replica)
-        check_replica(survey, reply->item.text);
-    note_other_databases(survey, reply->item.text);
+        check_replica(probe, reply->item.text);
+    note_other_databases(probe, reply->item.text);
 }
 
 /* --- CLUSTER NODES --- */
@@ -154,133 +154,130 @@ static void add_id(struct buf *ids, struct bytes id)
 }
 
 /* A line is ID ADDRESS FLAGS, five more fields, and the slots: ranges, [SLOT->-TARGET] and [SLOT-<-SOURCE]. */
-static void read_node(struct survey *survey, struct bytes line)
+static void read_node(struct probe *probe, struct bytes line)
 {
     struct bytes fields[NODE_FIELDS_BEFORE_SLOTS];
     for (size_t i = 0; i < NODE_FIELDS_BEFORE_SLOTS; i++)
         fields[i] = redis_take_until(&line, ' ');
     if (contains(fields[2], bytes_of("myself"))) {
-        add_id(&survey->queried, fields[0]);
-        CHECK(buf_append(&survey->state->identity, line.data, line.len) == 0);
+        add_id(&probe->queried, fields[0]);
+        CHECK(buf_append(&probe->state->identity, line.data, line.len) == 0);
     }
     if (line.len)
-        add_id(&survey->required, fields[0]);
+        add_id(&probe->required, fields[0]);
     while (line.len) {
         struct bytes slots = redis_take_until(&line, ' ');
-        survey->importing += contains(slots, bytes_of("-<-"));
+        probe->importing += contains(slots, bytes_of("-<-"));
         if (contains(slots, bytes_of("->-"))) {
-            survey->migrating++;
+            probe->migrating++;
             (void)redis_take_until(&slots, '>');
             (void)redis_take_until(&slots, '-');
-            add_id(&survey->required, redis_take_until(&slots, ']'));
+            add_id(&probe->required, redis_take_until(&slots, ']'));
         }
     }
 }
 
 static void on_nodes(void *user, const struct redis_reply *reply)
 {
-    struct survey *survey = user;
-    end_query(survey);
-    if (!check_reached(survey, reply))
+    struct probe *probe = user;
+    end_query(probe);
+    if (!check_reached(probe, reply))
         return;
     if (reply->error || reply->item.type != RESP_TYPE_BULK) {
-        redis_import_fail(survey->import, EXIT_FAILED,
+        redis_import_fail(probe->import, EXIT_FAILED,
                           "cannot check whether slots are in migration, because %s "
                           "rejects CLUSTER NODES; allow +cluster|nodes",
-                          survey->name);
+                          probe->name);
         return;
     }
     for (struct bytes text = reply->item.text; text.len;)
-        read_node(survey, redis_take_until(&text, '\n'));
+        read_node(probe, redis_take_until(&text, '\n'));
 }
 
-static void check_cluster(struct survey *survey)
+static void check_cluster(struct probe *probe)
 {
-    bool is_same = survey->queried.len == survey->required.len;
-    for (struct bytes ids = buf_bytes(&survey->required); is_same && ids.len;)
-        is_same = contains(buf_bytes(&survey->queried), redis_take_until(&ids, ' '));
+    bool is_same = probe->queried.len == probe->required.len;
+    for (struct bytes ids = buf_bytes(&probe->required); is_same && ids.len;)
+        is_same = contains(buf_bytes(&probe->queried), redis_take_until(&ids, ' '));
     if (!is_same)
-        fail_attempt(survey, EXIT_FAILED,
+        fail_attempt(probe, EXIT_FAILED,
                      "the nodes of the cluster disagree about its primaries; run "
                      "redis-cli --cluster check");
-    if (survey->importing > survey->migrating) /* no node redirects to the keys that have already moved */
-        fail_attempt(survey, EXIT_FAILED,
+    if (probe->importing > probe->migrating) /* no node redirects to the keys that have already moved */
+        fail_attempt(probe, EXIT_FAILED,
                      "a node is importing a slot that no node is migrating; run "
                      "redis-cli --cluster fix");
-    survey->state->is_migrating = survey->migrating > 0;
+    probe->state->is_migrating = probe->migrating > 0;
 }
 
 /* --- Sentinel --- */
 
 static void on_discovery(void *user, int error, const char *message)
 {
-    struct survey *survey = user;
-    end_query(survey);
+    struct probe *probe = user;
+    end_query(probe);
     if (error)
-        fail_attempt(survey, redis_import_exit_code(error), "%s", message);
+        fail_attempt(probe, redis_import_exit_code(error), "%s", message);
 }
 
-static void check_sentinels(struct survey *survey)
+static void check_sentinels(struct probe *probe)
 {
-    struct redis_import *import = survey->import;
+    struct redis_import *import = probe->import;
     struct redis_client *client;
     const struct redis_primary *primaries;
-    const struct redis_client_options options = {.url = &import->options->url,
-                                                 .tls = import->tls,
-                                                 .name = "kv-import",
-                                                 .on_start = on_discovery,
-                                                 .user = survey};
+    const struct redis_client_options options = {
+        .url = &import->options->url, .tls = import->tls, .name = "kv-import", .on_start = on_discovery, .user = probe};
     CHECK(redis_client_new(import->copy->cli->loop, &options, &client) == 0);
-    for (survey->is_waiting = true; survey->is_waiting && clock_now_ms() < survey->end_ms;)
+    for (probe->is_waiting = true; probe->is_waiting && clock_now_ms() < probe->end_ms;)
         cli_wait(import->copy->cli);
-    if (survey->is_waiting)
-        fail_attempt(survey, EXIT_UNREACHABLE, "timed out waiting for the sentinels");
-    if (redis_client_primaries(client, &primaries) && strcmp(primaries->name, survey->name) != 0)
-        fail_attempt(survey, EXIT_FAILED, "the sentinels name %s as the primary instead of %s", primaries->name,
-                     survey->name);
+    if (probe->is_waiting)
+        fail_attempt(probe, EXIT_UNREACHABLE, "timed out waiting for the sentinels");
+    if (redis_client_primaries(client, &primaries) && strcmp(primaries->name, probe->name) != 0)
+        fail_attempt(probe, EXIT_FAILED, "the sentinels name %s as the primary instead of %s", primaries->name,
+                     probe->name);
     redis_client_free(client);
 }
 
 /* --- the check --- */
 
-static void query(struct survey *survey, uint64_t primary, struct redis_args command, redis_on_reply *on_reply)
+static void query(struct probe *probe, uint64_t primary, struct redis_args command, redis_on_reply *on_reply)
 {
-    struct redis_import *import = survey->import;
+    struct redis_import *import = probe->import;
     const struct redis_request request = {.commands = &command,
                                           .count = 1,
                                           .primary = primary,
                                           .is_idempotent = true,
                                           .timeout_ms = import->copy->cli->timeout_ms};
-    if (survey->exit_code != EXIT_OK || import->exit_code != EXIT_OK)
+    if (probe->exit_code != EXIT_OK || import->exit_code != EXIT_OK)
         return;
-    int rc = redis_client_submit(import->client, &request, on_reply, survey, NULL);
+    int rc = redis_client_submit(import->client, &request, on_reply, probe, NULL);
     if (rc < 0)
         redis_import_fail(import, EXIT_FAILED, "cannot send a command to Redis: %s", error_text(rc));
-    for (survey->is_waiting = rc == 0; survey->is_waiting;)
+    for (probe->is_waiting = rc == 0; probe->is_waiting;)
         cli_wait(import->copy->cli);
 }
 
 /* The list of primaries may change during each query. check_cluster detects a primary that is missed for that. */
-static void run_survey(struct survey *survey)
+static void run_probe(struct probe *probe)
 {
-    struct redis_import *import = survey->import;
+    struct redis_import *import = probe->import;
     const struct redis_primary *primaries;
     bool is_cluster = redis_client_is_cluster(import->client);
     for (size_t i = 0; i < redis_client_primaries(import->client, &primaries); i++) {
         uint64_t id = primaries[i].id;
-        snprintf(survey->name, sizeof survey->name, "%s", primaries[i].name);
-        query(survey, id, REDIS_ARGS(bytes_of("INFO")), on_info);
+        snprintf(probe->name, sizeof probe->name, "%s", primaries[i].name);
+        query(probe, id, REDIS_ARGS(bytes_of("INFO")), on_info);
         if (is_cluster)
-            query(survey, id, REDIS_ARGS(bytes_of("CLUSTER"), bytes_of("NODES")), on_nodes);
-        else if (survey->lacks_info)
-            query(survey, id, REDIS_ARGS(bytes_of("HELLO"), bytes_of("3")), on_hello);
+            query(probe, id, REDIS_ARGS(bytes_of("CLUSTER"), bytes_of("NODES")), on_nodes);
+        else if (probe->lacks_info)
+            query(probe, id, REDIS_ARGS(bytes_of("HELLO"), bytes_of("3")), on_hello);
     }
     if (is_cluster)
-        check_cluster(survey);
-    else if (import->options->url.monitor[0] && survey->exit_code == EXIT_OK)
-        check_sentinels(survey);
-    buf_close(&survey->queried);
-    buf_close(&survey->required);
+        check_cluster(probe);
+    else if (import->options->url.monitor[0] && probe->exit_code == EXIT_OK)
+        check_sentinels(probe);
+    buf_close(&probe->queried);
+    buf_close(&probe->required);
 }
 
 void redis_source_check(struct redis_import *import, struct redis_source_state *state)
@@ -288,13 +285,13 @@ void redis_source_check(struct redis_import *import, struct redis_source_state *
     struct cli *cli = import->copy->cli;
     int64_t end_ms = cli->timeout_ms ? clock_now_ms() + cli->timeout_ms : INT64_MAX;
     while (import->exit_code == EXIT_OK) {
-        struct survey survey = {.import = import, .state = state, .end_ms = end_ms};
+        struct probe probe = {.import = import, .state = state, .end_ms = end_ms};
         state->identity.len = 0;
-        run_survey(&survey);
-        if (survey.exit_code == EXIT_OK)
+        run_probe(&probe);
+        if (probe.exit_code == EXIT_OK)
             return;
         if (clock_now_ms() >= end_ms)
-            redis_import_fail(import, survey.exit_code, "cannot check the state of Redis: %s", survey.problem);
+            redis_import_fail(import, probe.exit_code, "cannot check the state of Redis: %s", probe.problem);
         redis_import_sleep(import, RETRY_MS);
     }
 }
