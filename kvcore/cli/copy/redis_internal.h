@@ -130,7 +130,8 @@ bool redis_sink_is_outage(int error);
 
 /* Zeroed before its first use. The caller closes `identity`. */
 struct redis_source_state {
-    struct buf identity; /* changes when a primary restarts or is replaced, or a slot begins or ends a migration */
+    /* Changes when a primary restarts, is replaced or executes SWAPDB, or a slot begins or ends a migration. */
+    struct buf identity;
     bool is_migrating;
 };
 

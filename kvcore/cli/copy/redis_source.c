@@ -3,7 +3,7 @@
  * The client learns of a failover or a migration only at its next poll. A check therefore queries every primary that
  * the client knows, and repeats until the replies agree with the client's list:
  *
- *    INFO            a replica's link to its primary, and the other databases
+ *    INFO            a replica's link to its primary, the other databases, and the number of SWAPDB calls
  *    CLUSTER NODES   the nodes that own or import slots, as each primary sees them
  *    the sentinels   through a new client, because a deposed primary does not know that for several seconds
  */
@@ -145,6 +145,20 @@ static void on_info(void *user, const struct redis_reply *reply)
     note_other_databases(probe, reply->item.text);
 }
 
+/* Tracking does not report SWAPDB, but the server counts its calls. */
+static void on_command_stats(void *user, const struct redis_reply *reply)
+{
+    struct probe *probe = user;
+    end_query(probe);
+    if (!check_reached(probe, reply) || reply->item.type != RESP_TYPE_BULK)
+        return;
+    for (struct bytes stats = reply->item.text; stats.len;) {
+        struct bytes line = redis_take_until(&stats, '\n'), calls = redis_take_until(&line, ',');
+        if (has_line(calls, "cmdstat_swapdb:") && !has_line(calls, ":calls=0"))
+            CHECK(buf_append(&probe->state->identity, calls.data, calls.len) == 0);
+    }
+}
+
 /* --- CLUSTER NODES --- */
 
 static void add_id(struct buf *ids, struct bytes id)
@@ -271,6 +285,8 @@ static void run_probe(struct probe *probe)
             query(probe, id, REDIS_ARGS(bytes_of("CLUSTER"), bytes_of("NODES")), on_nodes);
         else if (probe->lacks_info)
             query(probe, id, REDIS_ARGS(bytes_of("HELLO"), bytes_of("3")), on_hello);
+        else
+            query(probe, id, REDIS_ARGS(bytes_of("INFO"), bytes_of("commandstats")), on_command_stats);
     }
     if (is_cluster)
         check_cluster(probe);

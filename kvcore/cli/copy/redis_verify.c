@@ -2,9 +2,9 @@
  *
  *   1. check the source (redis_source.c)
  *   2. compare each key of a new scan, and each key that the import has stored and the scan has not found
- *   3. compare each key again that Redis has reported as changed meanwhile
+ *   3. compare each key again that Redis has reported as changed meanwhile, or all keys after a flush
  *   4. for --verify, list the target directory for files that no key has accounted for
- *   5. check the source again; a failover, a restart or a moved slot invalidates the scan
+ *   5. check the source again; a failover, a restart, SWAPDB or a moved slot invalidates the scan
  *
  * A round of the comparison is a round of the copy whose writes are replaced by reads (redis_sink.c), so both map keys
  * in the same way. Reports wait until step 3, because writes to other databases are reported too, and would otherwise
@@ -31,7 +31,7 @@ struct comparison {
     struct redis_import *import;
     struct redis_tracker *tracker;
     struct redis_barrier barrier;
-    bool awaits_barrier;
+    bool awaits_barrier, has_flush;
     struct import_keys reported;
     uint64_t compared; /* for the progress line */
 };
@@ -100,9 +100,11 @@ static void on_key(void *user, struct bytes name)
     redis_tracker_pause(comparison->tracker, keys->queued >= IMPORT_SCAN_AHEAD_KEYS);
 }
 
+/* `is_complete` is also false if slots moved before the scan and the client noticed that late. redis_verify_run detects
+ * a migration during the scan by comparing the state of the source. */
 static void on_scan_end(void *user, bool is_complete)
 {
-    (void)is_complete; /* the client may only now have noticed an earlier move; the check of the source decides */
+    (void)is_complete;
     import_keys_push_stale(&((struct comparison *)user)->import->keys);
 }
 
@@ -120,14 +122,8 @@ static void on_change(void *user, struct bytes name)
                           "run kv import --verify");
 }
 
-/* The report may be for another database, so one key is compared again to find out. */
-static void on_flush(void *user)
-{
-    struct comparison *comparison = user;
-    const struct import_key *sample = import_keys_find_idle(&comparison->import->keys);
-    if (sample)
-        on_change(comparison, import_key_name(sample));
-}
+/* Redis does not report which database it has flushed. */
+static void on_flush(void *user) { ((struct comparison *)user)->has_flush = true; }
 
 static void on_reset(void *user)
 {
@@ -183,6 +179,8 @@ static void compare_keys(struct redis_import *import, bool is_migrating)
     compare_queue(&comparison); /* for the reports of changes during the last rounds */
     for (struct import_key *key; (key = import_keys_pop(&comparison.reported));)
         import_keys_push(&import->keys, import_keys_get(&import->keys, import_key_name(key)));
+    if (comparison.has_flush)
+        import_keys_push_all(&import->keys);
     compare_queue(&comparison);
     if (is_migrating && !redis_tracker_is_tracking(comparison.tracker))
         redis_import_fail(import, EXIT_FAILED,
@@ -299,7 +297,7 @@ void redis_verify_run(struct redis_import *import)
     redis_source_check(import, &after);
     if (!bytes_equal(buf_bytes(&before.identity), buf_bytes(&after.identity)))
         redis_import_fail(import, EXIT_FAILED,
-                          "Redis has restarted, failed over or moved slots during the comparison, "
+                          "Redis has restarted, failed over, swapped databases or moved slots during the comparison, "
                           "so keys may be missing; run kv import --verify");
     if (import->differences && import->exit_code == EXIT_OK)
         print_conclusion(import);
