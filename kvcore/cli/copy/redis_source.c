@@ -4,6 +4,7 @@
  * the client knows, and repeats until the replies agree with the client's list:
  *
  *    INFO            a replica's link to its primary, the other databases, and the number of SWAPDB calls
+ *    HELLO, ROLE     only the role, if the server rejects INFO
  *    CLUSTER NODES   the nodes that own or import slots, as each primary sees them
  *    the sentinels   through a new client, because a deposed primary does not know that for several seconds
  */
@@ -23,7 +24,7 @@ struct probe {
     struct redis_import *import;
     struct redis_source_state *state;
     int64_t end_ms; /* of the whole check */
-    bool is_waiting, lacks_info;
+    bool is_waiting, lacks_info, has_role;
     char name[ERROR_TEXT_BYTES / 2]; /* of the primary that is being queried */
     struct buf queried, required;    /* cluster node ids, each followed by a space */
     size_t migrating, importing;     /* slots */
@@ -101,29 +102,27 @@ static void end_query(struct probe *probe)
 /* Returns whether the server has executed or rejected the command. Otherwise the attempt fails. */
 static bool check_reached(struct probe *probe, const struct redis_reply *reply)
 {
-    bool is_reached = !reply->error || reply->error == -EACCES || reply->error == -EOPNOTSUPP;
+    bool is_temporary = reply->error == KV_BUSY || reply->error == KV_LOADING;
+    bool is_reached = !reply->error || (reply->item.type == RESP_TYPE_ERROR && !is_temporary);
     if (!is_reached)
         fail_attempt(probe, redis_import_exit_code(reply->error), "%s", reply->message);
     return is_reached;
 }
 
-/* Many ACLs forbid INFO. A primary is then still usable, and no ACL can forbid HELLO, which shows the role. */
-static void on_hello(void *user, const struct redis_reply *reply)
+/* Receives the reply to HELLO, which calls a replica "replica", or to ROLE, which calls it "slave". */
+static void on_role(void *user, const struct redis_reply *reply)
 {
     struct probe *probe = user;
-    struct redis_import *import = probe->import;
     end_query(probe);
-    if (!check_reached(probe, reply))
+    if (!check_reached(probe, reply) || reply->error)
         return;
-    if (reply->error || !has_line(reply->elements, "role\r\n$6\r\nmaster\r\n"))
-        redis_import_fail(import, EXIT_FAILED,
-                          "cannot check whether %s is a replica with outdated keys, because it "
-                          "rejects INFO; allow +info, or import from the primary",
+    bool is_replica = has_line(reply->elements, "\nreplica\r") || has_line(reply->elements, "\nslave\r");
+    probe->has_role = is_replica || has_line(reply->elements, "\nmaster\r");
+    if (is_replica)
+        redis_import_fail(probe->import, EXIT_FAILED,
+                          "%s is a replica that rejects INFO, so its keys may be outdated; allow +info, or import "
+                          "from the primary",
                           probe->name);
-    else if (!import->has_noted_databases)
-        redis_import_note(import, "cannot check whether other databases have keys, because %s rejects INFO",
-                          probe->name);
-    import->has_noted_databases = true;
 }
 
 static void on_info(void *user, const struct redis_reply *reply)
@@ -135,8 +134,14 @@ static void on_info(void *user, const struct redis_reply *reply)
         return;
     /* A restart, or a proxy's switch to another server, breaks the connection. */
     CHECK(buf_printf(&probe->state->identity, "%" PRIu64 "\n", reply->connection) == 0);
-    if (probe->lacks_info)
+    if (probe->lacks_info) {
+        if (!probe->import->has_noted_databases)
+            redis_import_note(probe->import,
+                              "cannot check whether other databases have keys or are swapped, because %s rejects INFO",
+                              probe->name);
+        probe->import->has_noted_databases = true;
         return;
+    }
     bool is_replica = has_line(reply->item.text, "\nrole:slave");
     if (is_replica && (redis_client_is_cluster(probe->import->client) || probe->import->options->url.monitor[0]))
         fail_attempt(probe, EXIT_FAILED, "%s has become a replica", probe->name);
@@ -271,6 +276,21 @@ static void query(struct probe *probe, uint64_t primary, struct redis_args comma
         cli_wait(import->copy->cli);
 }
 
+/* An ACL that forbids INFO usually forbids ROLE too. No ACL can forbid HELLO, but the command may have been renamed. */
+static void check_role(struct probe *probe, uint64_t primary)
+{
+    struct redis_import *import = probe->import;
+    query(probe, primary, REDIS_ARGS(bytes_of("HELLO"), bytes_of("3")), on_role);
+    if (!probe->has_role)
+        query(probe, primary, REDIS_ARGS(bytes_of("ROLE")), on_role);
+    if (probe->has_role || probe->exit_code != EXIT_OK || import->has_noted_replica)
+        return;
+    redis_import_note(
+        import, "cannot check whether %s is a replica with outdated keys, because it rejects INFO, HELLO and ROLE",
+        probe->name);
+    import->has_noted_replica = true;
+}
+
 /* The list of primaries may change during each query. check_cluster detects a primary that is missed for that. */
 static void run_probe(struct probe *probe)
 {
@@ -284,7 +304,7 @@ static void run_probe(struct probe *probe)
         if (is_cluster)
             query(probe, id, REDIS_ARGS(bytes_of("CLUSTER"), bytes_of("NODES")), on_nodes);
         else if (probe->lacks_info)
-            query(probe, id, REDIS_ARGS(bytes_of("HELLO"), bytes_of("3")), on_hello);
+            check_role(probe, id);
         else
             query(probe, id, REDIS_ARGS(bytes_of("INFO"), bytes_of("commandstats")), on_command_stats);
     }
