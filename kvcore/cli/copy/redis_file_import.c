@@ -28,21 +28,35 @@ static void check_server(uv_timer_t *timer)
     exit(EXIT_FAILED);
 }
 
-static bool is_selected(const struct redis_loader *loader, const struct redis_file_source *source, int db)
+static bool has_any_keys(const struct redis_loader *loader)
 {
-    return loader->has_keys[db] && (source->db == REDIS_ALL_DATABASES || source->db == db);
+    for (int db = 0; db < REDIS_LOADER_DATABASES; db++)
+        if (loader->has_keys[db])
+            return true;
+    return false;
+}
+
+/* --verify includes databases that are empty in the file, because the store may have files in them. */
+static bool is_selected(const struct redis_loader *loader, const struct redis_file_source *source,
+                        const struct redis_import_options *options, int db)
+{
+    if (source->db != REDIS_ALL_DATABASES)
+        return db == source->db && (loader->has_keys[db] || options->verifies);
+    if (loader->has_keys[db] || !options->verifies)
+        return loader->has_keys[db];
+    return options->directory ? db == 0 && !has_any_keys(loader) : db < RESP_DATABASES;
 }
 
 /* Fails unless each selected database has a target of its own. Keys of the same name would replace each other. */
 static int check_databases(const struct redis_loader *loader, const struct redis_file_source *source,
-                           bool has_directory, struct errmsg *errmsg)
+                           const struct redis_import_options *options, struct errmsg *errmsg)
 {
     struct errmsg list = {0};
     int selected = 0, highest = 0;
     for (int db = 0; db < REDIS_LOADER_DATABASES; db++) {
         if (loader->has_keys[db])
             errmsg_append(&list, "%s%d", list.text[0] ? ", " : "", db);
-        if (is_selected(loader, source, db)) {
+        if (is_selected(loader, source, options, db)) {
             selected++;
             highest = db;
         }
@@ -50,10 +64,12 @@ static int check_databases(const struct redis_loader *loader, const struct redis
     if (!selected && list.text[0])
         return errmsg_set(errmsg, -ENOENT, "database %d has no keys; the databases with keys are %s", source->db,
                           list.text);
-    if (has_directory && selected > 1)
+    if (!selected && options->verifies)
+        return errmsg_set(errmsg, -ENOENT, "--db must be less than %d", REDIS_LOADER_DATABASES);
+    if (options->directory && selected > 1)
         return errmsg_set(errmsg, -EINVAL,
                           "the databases %s have keys, but a directory takes only one: select it with --db", list.text);
-    if (!has_directory && highest >= RESP_DATABASES)
+    if (!options->directory && highest >= RESP_DATABASES)
         return errmsg_set(errmsg, -EINVAL,
                           "the store has only the databases 0 to %d, and the file has keys in %s: import each with "
                           "--db, and name a target directory for the higher ones",
@@ -105,7 +121,9 @@ static int import_databases(struct copy *copy, struct redis_loader *loader, cons
     uv_timer_start(&monitor.timer, check_server, MONITOR_INTERVAL_MS, MONITOR_INTERVAL_MS);
     int exit_code = cli_check(copy->cli, NULL, cli_call(copy->cli, &reconnect));
     for (int db = 0; db < REDIS_LOADER_DATABASES && exit_code <= EXIT_NO; db++) {
-        int result = is_selected(loader, source, db) ? import_database(copy, loader, source->name, db, options) : 0;
+        if (!is_selected(loader, source, options, db))
+            continue;
+        int result = import_database(copy, loader, source->name, db, options);
         exit_code = result > exit_code ? result : exit_code;
     }
     if (exit_code > EXIT_NO)
@@ -124,7 +142,7 @@ int redis_file_import_run(struct copy *copy, const struct redis_file_source *sou
     cli_disconnect(copy->cli); /* the loop does not run while the server loads, so a session would expire */
     uv_run(copy->cli->loop, UV_RUN_NOWAIT);
     if (redis_loader_start(&loader, &source->file, &errmsg) < 0 ||
-        check_databases(&loader, source, options->directory, &errmsg) < 0) {
+        check_databases(&loader, source, options, &errmsg) < 0) {
         cli_error(copy->cli, "%s: nothing was imported: %s", source->name, errmsg.text);
         exit_code = EXIT_FAILED;
     } else {
