@@ -237,7 +237,9 @@ static void check_directory(struct redis_import *import, const char *directory, 
         path.len = 0;
         CHECK(buf_printf(&path, "%s%s%.*s", directory, *directory ? "/" : "", (int)entry->name.len, entry->name.data) ==
               0);
-        if (!matches_prefix(import, buf_bytes(&path), S_ISDIR(entry->attr.mode)))
+        /* The directory of a nested hash has only the fields of that one key. */
+        bool may_have_keys = S_ISDIR(entry->attr.mode) && !bytes_equal(entry->name, bytes_of(RESP_VALUE_NAME));
+        if (!matches_prefix(import, buf_bytes(&path), may_have_keys))
             continue;
         if (S_ISDIR(entry->attr.mode))
             CHECK(buf_append(pending, path.data, path.len) == 0 && buf_append(pending, "", 1) == 0);
