@@ -41,7 +41,7 @@ struct import_job {
 enum import_op {
     IMPORT_SET,
     IMPORT_DEL,
-    IMPORT_PERSIST,
+    IMPORT_PERSIST,     /* removes the time to live if the path is a directory */
     IMPORT_FIND_NESTED, /* makes the job's hash nested if the path is a directory */
 };
 

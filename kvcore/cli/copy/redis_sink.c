@@ -105,7 +105,7 @@ static void submit_write(struct redis_import *import, size_t index)
                                  .inodes = paths,
                                  .inode_count = import->is_comparing ? 2 : 1};
     if (write->op == IMPORT_PERSIST || write->op == IMPORT_FIND_NESTED)
-        request = (struct kv_request){.op = write->op == IMPORT_PERSIST ? KV_OP_PERSIST : KV_OP_STAT, .inode = path};
+        request = (struct kv_request){.op = KV_OP_STAT, .inode = path};
     batch_submit(&import->batch, index, &request);
 }
 
@@ -134,6 +134,10 @@ static void handle_result(const struct import_write *write, struct bytes encoded
 /* Handles a reply. Returns false if the write must be sent again. */
 static bool handle_reply(struct redis_import *import, const struct import_write *write, const struct kv_reply *reply)
 {
+    /* A directory rarely has a time to live, so this second request is not pipelined. */
+    if (write->op == IMPORT_PERSIST && !reply->error && S_ISDIR(reply->attr.mode) && reply->attr.expires_ns)
+        reply = cli_call(import->copy->cli,
+                         &(struct kv_request){.op = KV_OP_PERSIST, .inode = kv_ref_key(buf_bytes(&write->path))});
     int error = reply->error;
     const char *text = reply->text[0] ? reply->text : error_text(error);
     if (redis_sink_is_outage(error) && redis_import_retries(import))
