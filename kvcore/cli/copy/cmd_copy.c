@@ -12,6 +12,7 @@
 #include "kvcore/cli/copy/redis_file_import.h"
 
 #include <errno.h>
+#include <fnmatch.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
@@ -193,6 +194,23 @@ static int store_has_keys(struct cli *cli)
     return reply->count > 0;
 }
 
+static void print_redis_summary(const struct copy *copy, const struct redis_import_options *options, int exit_code)
+{
+    if (exit_code > EXIT_NO && !copy->items)
+        return;
+    if (redis_import_writes(options) || copy->cli->json)
+        print_summary(copy, stdout);
+    else if (copy->failed)
+        printf("%" PRIu64 " unchanged, %" PRIu64 " failed\n", copy->unchanged, copy->failed);
+    else
+        printf("%" PRIu64 " unchanged\n", copy->unchanged);
+    (void)fflush(stdout); /* the totals precede the following messages, also in a log file */
+    if (exit_code > EXIT_NO)
+        cli_error(copy->cli, "the copy is unverified, and may be incomplete");
+    else if (*options->prefix && !copy->items && !copy->unchanged && !copy->failed)
+        cli_error(copy->cli, "warning: no key starts with '%s'", options->prefix);
+}
+
 /* `file` is NULL if the source is a URL. */
 static int import_redis(struct copy *copy, struct args *args, struct redis_import_options *options,
                         const struct redis_file_source *file)
@@ -222,8 +240,7 @@ static int import_redis(struct copy *copy, struct args *args, struct redis_impor
     evictions_begin(&copy->evictions, cli, map);
     options->directory = directory && *directory == '/' ? directory + 1 : directory;
     exit_code = file ? redis_file_import_run(copy, file, options) : redis_import_run(copy, options);
-    if (exit_code <= EXIT_NO || copy->items)
-        print_summary(copy, stdout);
+    print_redis_summary(copy, options, exit_code);
     if (redis_import_writes(options))
         exit_code = evictions_end_by_count(&copy->evictions, exit_code, "import again");
     slot_map_free(map);
@@ -241,20 +258,38 @@ static int identify_redis_file(struct cli *cli, const char *path, struct redis_f
     return rc;
 }
 
-/* Returns whether the source is not a directory, after printing a message. A missing one counts if `must_exist`. */
+/* Returns whether the source is not a directory, after printing a message. A missing one counts if `must_exist`, or if
+ * its name has the form HOST:PORT. */
 static bool reject_unknown_file(struct cli *cli, const char *path, bool must_exist)
 {
     struct stat found;
-    if (stat(path, &found) < 0 ? !must_exist : S_ISDIR(found.st_mode))
+    bool is_missing = stat(path, &found) < 0;
+    bool is_address = is_missing && fnmatch("*:[0-9]*", path, FNM_PATHNAME | FNM_LEADING_DIR) == 0;
+    if (is_missing ? !must_exist && !is_address : S_ISDIR(found.st_mode))
         return false;
     if (access(path, R_OK) < 0)
-        cli_error(cli, "%s: %s", path, strerror(errno));
+        cli_error(cli, "%s: %s%s", path, strerror(errno), is_address ? "; for a Redis, write redis://HOST:PORT" : "");
     else
         cli_error(cli,
                   "%s: Not a directory, and not a regular file with the header of an RDB or append-only file of "
                   "Redis; decompress such a file first, and import a table with --lines, --csv or --json",
                   path);
     return true;
+}
+
+static void note_redis_data(struct cli *cli, const char *directory)
+{
+    static const char *const names[] = {REDIS_FILE_AOF_DIRECTORY, REDIS_FILE_AOF_NAME, REDIS_FILE_RDB_NAME};
+    char path[PATH_MAX];
+    struct redis_file file;
+    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+        if (snprintf(path, sizeof path, "%s/%s", directory, names[i]) < PATH_MAX &&
+            redis_file_identify(path, &file, NULL) > 0) {
+            cli_error(cli, "%s has Redis data, which is copied as ordinary files; to import its keys, name %s",
+                      directory, path);
+            return;
+        }
+    }
 }
 
 int run_import(struct cli *cli, int argc, char **argv)
@@ -290,6 +325,8 @@ int run_import(struct cli *cli, int argc, char **argv)
         return EXIT_UNREACHABLE;
     if (!import.copies_files && reject_unknown_file(cli, args.operands[0], false))
         return EXIT_FAILED;
+    if (!import.copies_files)
+        note_redis_data(cli, args.operands[0]);
     struct slot_map *map;
     int exit_code = shards_fetch_map(cli, &map);
     if (exit_code != EXIT_OK)

@@ -232,6 +232,8 @@ static void on_field_ttls(void *user, const struct redis_reply *reply)
 {
     struct import_job *job = end_read(user);
     struct bytes elements = reply->elements;
+    if (redis_reply_is_error(reply, "NOPERM"))
+        redis_job_skip(job, "cannot read the times to live of its fields, because Redis rejects HPTTL; allow +hpttl");
     if (reply->error == -EOPNOTSUPP) { /* before Redis 7.4 and Valkey 9, fields do not expire */
         if (!lacks_hpttl(job->import, reply->connection))
             CHECK(buf_append(&job->import->without_hpttl, &reply->connection, sizeof reply->connection) == 0);
@@ -448,7 +450,8 @@ static void note_nested(struct import_job *job)
     if (++import->nested_count <= SHOWN_MAX)
         redis_import_note(import,
                           "Redis has keys below the hash %s, so its fields are in its subdirectory " RESP_VALUE_NAME
-                          ", where Redis clients do not find them%s",
+                          ", where Redis clients do not find them; fields that an earlier import has stored directly "
+                          "below the hash keep their old values%s",
                           redis_quote(import_key_name(job->key)).text,
                           import->nested_count == SHOWN_MAX ? "; further such hashes are not named" : "");
 }

@@ -86,6 +86,7 @@ static int start_server(struct redis_loader *loader, enum redis_file_kind kind, 
 /* --- explaining a failure --- */
 
 #define USE_ITS_SERVER "put the server that wrote it first in $PATH"
+#define REPAIR_A_COPY  "copy it, then run redis-check-aof --fix on the copy"
 #define USE_A_URL      "load it into a server of your own, and import from that server's URL"
 
 /* The first error in the log that contains one of these texts determines the cause. */
@@ -100,8 +101,8 @@ static const struct failure {
     {"AOF-loading-client", "failed to execute a command of this file; " USE_ITS_SERVER},
     {"configured to handle more than", "was started with too few databases for this file; " USE_A_URL},
     {"Out Of Memory", "ran out of memory; the whole file must fit"},
-    {"Unexpected end of file", "found the file truncated; redis-check-aof --fix repairs a copy of it"},
-    {"incomplete MULTI", "found the file truncated; redis-check-aof --fix repairs a copy of it"},
+    {"Unexpected end of file", "found the file truncated; " REPAIR_A_COPY},
+    {"incomplete MULTI", "found the file truncated; " REPAIR_A_COPY},
     {"Short read", "found the file damaged or truncated"},
     {" RDB ", "found the file damaged or truncated, or in another server's format"},
     {"Bad file format", "found the file damaged, or in another server's format"},
@@ -141,6 +142,15 @@ static const char *cause_of_error(const char *error)
     return NULL;
 }
 
+/* Shortens a long line at the end of a word. */
+static void append_quote(struct errmsg *errmsg, const char *line)
+{
+    size_t len = strnlen(line, QUOTED_BYTES_MAX);
+    const char *space = line[len] ? memrchr(line, ' ', len) : NULL;
+    errmsg_append(errmsg, " (its log: \"%.*s%s\")", (int)(space ? (size_t)(space - line) : len), line,
+                  line[len] ? " ..." : "");
+}
+
 /* Quotes the first error with a known cause, or else the last error. Later lines are mostly the report of
  * redis-check-rdb. A crash report contains all of INFO, which would match any cause. */
 static int explain_failure(const struct redis_loader *loader, int signal, struct errmsg *errmsg)
@@ -160,7 +170,7 @@ static int explain_failure(const struct redis_loader *loader, int signal, struct
     }
     errmsg_set(errmsg, -EIO, "%s %s", loader->program, cause ? cause : "ended before the import was complete");
     if (quoted)
-        errmsg_append(errmsg, " (its log: \"%.*s\")", QUOTED_BYTES_MAX, quoted);
+        append_quote(errmsg, quoted);
     return -EIO;
 }
 

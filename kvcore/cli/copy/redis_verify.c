@@ -83,7 +83,7 @@ void redis_verify_value(const struct import_write *write, struct bytes stored, i
     } else if (!bytes_equal(stored, buf_bytes(&write->expected))) {
         redis_job_skip(job, "the store has another value in %s", redis_quote(path).text);
     } else if (!ttls_match(source_ms, store_ms, tolerance_ms)) {
-        redis_job_skip(job, "the time to live is %s in Redis, but %s for %s", describe_ttl(source_ms).text,
+        redis_job_skip(job, "the time to live is %s in Redis, but %s for %s in the store", describe_ttl(source_ms).text,
                        describe_ttl(store_ms).text, redis_quote(path).text);
     }
 }
@@ -274,14 +274,16 @@ static void print_conclusion(struct redis_import *import)
 {
     const struct redis_import_options *options = import->options;
     uint64_t count = import->differences;
+    const char *more = count > DIFFERENCES_SHOWN_MAX ? "; --verify names all" : "";
+    const char *advice = options->is_file ? "If applications are writing to the store, stop them and import again"
+                                          : "If applications are writing to either side, remove the copy, import with "
+                                            "--follow, and stop them before you end it";
     if (options->verifies)
         redis_import_note(import, "%" PRIu64 " difference%s between the store and %s", count, count == 1 ? "" : "s",
                           options->url.text);
     else
-        redis_import_note(import,
-                          "the copy differs from Redis in %" PRIu64 " key%s%s. If applications are writing to "
-                          "either side, remove the copy, import with --follow, and stop them before you end it",
-                          count, count == 1 ? "" : "s", count > DIFFERENCES_SHOWN_MAX ? "; --verify names all" : "");
+        redis_import_note(import, "the copy differs from %s in %" PRIu64 " key%s%s. %s",
+                          options->is_file ? "the file" : "Redis", count, count == 1 ? "" : "s", more, advice);
 }
 
 void redis_verify_run(struct redis_import *import)
