@@ -59,6 +59,14 @@ stop_following() {
     await_import "${2:-0}"
 }
 
+# import_interrupted_by COMMAND STATUS PATTERN: runs the command when the comparison has read Redis, but not the store.
+import_interrupted_by() {
+    start_redis_relay s --run-before GETRANGE "$1"
+    exits "$2" "$3" kv -s "kv+unix://$T/relay.sock" import "$REDIS_URL"
+    kill_redis relay
+    rm "$T/relay.sock"
+}
+
 copy_equals() {
     rm -rf "$T/export"
     kv export -q "$T/export"
@@ -119,6 +127,8 @@ copy_equals() {
     ttl_is_about h/plain 5000
     ttl_is_about kept/short 1000
     is -1 rcli ttl kept/plain
+    redis_at a acl setuser limited on '>pw' '~*' '&*' +@all -hpttl
+    exits 1 'allow \+hpttl' kv import "redis://limited:pw@$(redis_address a)"
 }
 
 @test "a target directory and a prefix" {
@@ -219,6 +229,7 @@ copy_equals() {
     is_long
     start_redis a
     start_store
+    exits 4 'write redis://HOST:PORT' kv import "$(redis_address a)"
     exits 2 'two slashes' kv import "redis:/$(redis_address a)"
     exits 2 'not the URL of a Redis' kv import --follow "reddis://$(redis_address a)"
     exits 2 'kv import.* redis://' kv -s "$REDIS_URL" get key
@@ -288,6 +299,7 @@ copy_equals() {
     wait_until has_caught_up 1
     kill_redis a
     stop_following TERM 3
+    tail -n 1 "$T/follow.log" | grep 'the copy is unverified'
     is 3 kv get b
 }
 
@@ -406,7 +418,7 @@ copy_equals() {
     is "empty expiring extra h h/extra large list longer missing permanent shorter value" \
         sh -c "sed -n 's/^kv: import: \(.*\) differs: .*/\1/p' $T/last.out | LC_ALL=C sort | xargs"
     grep "'h' differs: the store has another value in 'h/changed'" "$T/last.out"
-    grep "'expiring' differs: the time to live is .* s in Redis, but none" "$T/last.out"
+    grep "'expiring' differs: the time to live is .* s in Redis, but none for 'expiring' in the store" "$T/last.out"
     is 2 kv get value
     exits 0 '1 unchanged' kv import --verify --prefix sa "$REDIS_URL"
     exits 1 "'extra' differs: only the store has" kv import --verify --prefix ext "$REDIS_URL"
@@ -429,6 +441,71 @@ copy_equals() {
     grep "'mine' differs" "$T/follow.log"
 }
 
+@test "a flush or SWAPDB during the comparison is noticed" {
+    start_redis a
+    start_store
+    redis_at a mset a 1 b 1
+    import_interrupted_by 'redis_at a -n 1 flushdb' 0 '^2 copied'
+    # No single key shows the flush in both runs.
+    import_interrupted_by 'redis_at a flushdb && redis_at a set a 1' 1 "'b' differs"
+    redis_at a set b 1
+    import_interrupted_by 'redis_at a flushdb && redis_at a set b 1' 1 "'a' differs"
+    import_interrupted_by 'redis_at a swapdb 0 1' 4 'swapped databases'
+}
+
+@test "a flush of one cluster node during the comparison is noticed" {
+    is_long
+    REDIS_REPLICAS=no start_redis_cluster --user blind on '>pw' '~*' '&*' +@all -info
+    start_store
+    redis_at a set bar 1
+    redis_at c set foo 1
+    import_interrupted_by 'redis_at a flushall' 1 "'bar' differs"
+    redis_at a set bar 1
+    import_interrupted_by 'redis_at c flushall' 1 "'foo' differs"
+    exits 0 'rejects INFO' kv import "redis://blind:pw@$(redis_address a)"
+}
+
+@test "without INFO, only a known replica is rejected" {
+    is_long
+    local hidden=(--rename-command INFO '' --rename-command HELLO '')
+    start_redis a "${hidden[@]}"
+    start_redis b "${hidden[@]}" --replicaof "$REDIS_IP" "${REDIS_PORTS[a]}"
+    start_redis c "${hidden[@]}" --rename-command ROLE ''
+    start_store
+    redis_at a set k v
+    exits 0 '^1 copied' kv import "$REDIS_URL"
+    fails grep 'is a replica' "$T/last.out"
+    exits 4 'is a replica.*allow \+info' kv import "redis://$(redis_address b)"
+    exits 0 'cannot check whether .* is a replica' kv import "redis://$(redis_address c)"
+    start_redis_relay a --replace "unknown command 'INFO'" 'disabled by the provider' \
+        'unknown command `INFO`' 'disabled by the provider'
+    exits 0 'rejects INFO' kv --timeout 5s import "redis+unix://$T/relay.sock"
+}
+
+@test "--verify --prefix ignores the nested fields of a hash without the prefix" {
+    start_redis a
+    start_store
+    redis_at a <<<$'hset user name ann\nset user/1 x'
+    exits 0 'an earlier import' kv import "$REDIS_URL"
+    exits 0 '^1 unchanged$' kv import --verify --prefix user/ "$REDIS_URL"
+    kv set user/@value/extra 1
+    exits 1 "'user/@value/extra' differs" kv import --verify --prefix user "$REDIS_URL"
+    exits 0 "no key starts with 'nope'" kv import --prefix nope "$REDIS_URL"
+    exits 0 "no key starts with 'nope'" kv import --verify --prefix nope "$REDIS_URL"
+}
+
+@test "a hash removes the time to live of its directory, but not of a string with its name" {
+    start_redis a
+    start_store
+    rcli <<<$'set string mine ex 1000\nset directory/f old'
+    kv expire directory 1000s
+    redis_at a <<<$'hset string f 1\nhset directory f 1'
+    exits 0 '^2 copied' kv import "$REDIS_URL"
+    (($(rcli ttl string) > 0))
+    is -1 rcli ttl string/f
+    has_no_ttl directory
+}
+
 @test "a replica is a source only while it is connected to its primary" {
     is_long
     start_redis a
@@ -436,7 +513,7 @@ copy_equals() {
     start_store
     wait_until redis_is_in_sync b
     exits 0 'is a replica, and may lack' kv import "redis://$(redis_address b)"
-    exits 4 'cannot check whether .* is a replica' kv import "redis://blind:pw@$(redis_address b)"
+    exits 4 'is a replica.*allow \+info' kv import "redis://blind:pw@$(redis_address b)"
     start_following "redis://$(redis_address b)"
     kill_redis a
     wait_until redis_replies b master_link_status:down info replication

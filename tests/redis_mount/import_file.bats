@@ -121,13 +121,36 @@ fingerprint() { find "$1" -printf '%p %i %s %T@ %C@\n' | sort; }
     exits 2 '--db needs' "${IMPORT[@]}" --db 1 "$REDIS_URL"
 }
 
+@test "--verify also compares the databases that are empty in the file" {
+    start_redis a
+    is OK redis_at a save
+    exits 0 '' "${IMPORT[@]}" --verify a/dump.rdb
+    kv mset k 1 @db3/k 1 target/k 1
+    exits 1 "'@db3/k' differs" "${IMPORT[@]}" --verify a/dump.rdb
+    grep "'k' differs" last.out
+    exits 1 "'target/k' differs" "${IMPORT[@]}" --verify a/dump.rdb target
+    is OK redis_at a -n 2 set k 1
+    is OK redis_at a save
+    exits 1 '^0 unchanged, 1 failed' "${IMPORT[@]}" --verify --db 3 a/dump.rdb
+    exits 0 '^1 unchanged' "${IMPORT[@]}" --verify a/dump.rdb target
+    exits 4 'has no keys' "${IMPORT[@]}" --verify --db 999999 a/dump.rdb target
+}
+
+@test "a directory that contains Redis data is copied as files, with a hint" {
+    save_one_key
+    exits 0 'to import its keys, name a/dump.rdb' "${IMPORT[@]}" a
+    kv stat dump.rdb
+    exits 0 '' "${IMPORT[@]}" --files a
+    fails grep 'its keys' last.out
+}
+
 @test "an append-only directory is imported whole, or not at all" {
     write_aof_directory
     local before parts=(a/appendonlydir/*.base.rdb a/appendonlydir/*.incr.aof)
     before=$(fingerprint a)
     rejects 'only one part' "${parts[0]}"
     rejects 'only one part' "${parts[1]}"
-    rejects_damage 'truncated' 'truncate -s -3 ./*.incr.aof'
+    rejects_damage 'truncated; copy it.* on the copy' 'truncate -s -3 ./*.incr.aof'
     rejects_damage 'damaged or incomplete' 'rm ./*.base.rdb'
     rejects_damage 'damaged or incomplete' 'rm ./*.incr.aof'
     rejects_damage 'manifest does not list .*incr' 'sed -i /incr/d ./*.manifest'

@@ -1,16 +1,20 @@
-"""A relay between two Unix sockets that alters the replies of a Redis server."""
+"""A relay between two Unix sockets that alters the replies of a server, or runs a command at a chosen request."""
 import argparse
 import contextlib
 import math
 import os
 import socket
 import socketserver
+import subprocess
 import threading
 
 
 def forward(source, target, limit_bytes):
     with contextlib.suppress(OSError):
         while data := source.recv(65536):
+            if options.run_before and os.fsencode(options.run_before[0]) in data:
+                command, options.run_before = options.run_before[1], None
+                subprocess.run(command, shell=True, check=True)
             for old, new in zip(options.replace[::2], options.replace[1::2]):
                 data = data.replace(old, new)
             limit_bytes -= len(data)
@@ -37,5 +41,7 @@ parser.add_argument("server")
 parser.add_argument("--replace", nargs="+", type=os.fsencode, default=[], metavar="OLD NEW")
 parser.add_argument("--stall-after", type=int, default=math.inf, metavar="BYTES",
                     help="discard a connection's further replies; connections that are opened later are not limited")
+parser.add_argument("--run-before", nargs=2, metavar=("TEXT", "COMMAND"),
+                    help="run a shell command before forwarding the first data that contains the text")
 options = parser.parse_args()
 socketserver.ThreadingUnixStreamServer(options.listen, Handler).serve_forever()
