@@ -98,7 +98,22 @@ static void on_backup_restored(struct mount_call *call)
 {
     redis_index_note_write(call->fs->index, mount_call_key(call));
     redis_index_note_write(call->fs->index, buf_bytes(&call->to.key));
+    redis_history_forget_backups(&call->fs->history, digest_of(&call->to));
+    note_rejection(call, 0);
     mount_call_reply(call, (int)call->result);
+}
+
+/* A key of another type has been created by another client. */
+static void on_backup_type(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (reply->error || key_type_parse(reply->item.text) != call->attr.type) {
+        mount_call_reply(call, (int)call->result);
+        return;
+    }
+    note_rejection(call, (int)call->result); /* if the undo fails, the backup is the only copy */
+    log_warning("renaming %s back to %s, which cannot be replaced: %s", redis_location_describe(&call->at).text,
+                redis_location_describe(&call->to).text, error_text((int)call->result));
+    mount_call_rename_key(call, on_backup_restored);
 }
 
 /* Undoes the process's rename of the old file, and ends the call with the error. sed -i.bak would leave the key under
@@ -116,14 +131,11 @@ static bool restore_backup(struct mount_call *call, const struct redis_event *ol
     call->flags = RENAME_NOREPLACE;
     call->inherited = (struct redis_expiry){0};
     call->result = error;
-    if (buf_append(&call->at.key, old->backup_key.data, old->backup_key.len) < 0) {
+    call->attr.type = old->type;
+    if (buf_append(&call->at.key, old->backup_key.data, old->backup_key.len) < 0)
         mount_call_reply(call, error);
-        return true;
-    }
-    note_rejection(call, error); /* if the undo fails, the backup is the only copy */
-    log_warning("renaming %s back to %s, which cannot be replaced: %s", redis_location_describe(&call->at).text,
-                redis_location_describe(&call->to).text, error_text(error));
-    mount_call_rename_key(call, on_backup_restored);
+    else
+        mount_call_send(call, COMMAND("TYPE", mount_call_key(call)), 0, on_backup_type);
     return true;
 }
 

@@ -64,6 +64,15 @@ expires() { (($(redis_at a ttl "$1") > 0)); }
 redis('rpush', 'queue', 'x')
 os.rename('queue', 'work'), os.unlink('work'), redis('set', 'work', 'other')
 assert error_of(open, 'queue', 'w') == 'EPERM' and redis('get', 'work') == 'other'
+redis('rpush', 'jobs', 'x')
+os.rename('jobs', 'taken'), redis('set', 'taken', 'other')
+assert error_of(open, 'jobs', 'w') == 'EPERM' and redis('get', 'taken') == 'other'
+redis('rpush', 'twice', 'x')
+os.rename('twice', 'moved')
+assert error_of(open, 'twice', 'w') == 'EPERM' and redis('lpop', 'twice') == 'x'
+redis('rpush', 'moved', 'other')
+assert error_of(open, 'twice', 'w') == 'EPERM' and redis('llen', 'moved') == '1'
+os.unlink('moved')
 redis('set', 'k', 'old')
 os.rename('k', 'k.bak'), open('k', 'x').close(), redis('del', 'k'), redis('config', 'set', 'maxmemory', '1')
 assert error_of(open, 'k', 'w') == 'ENOSPC' and redis('exists', 'k') == '0'
