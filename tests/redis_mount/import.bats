@@ -490,6 +490,10 @@ copy_equals() {
     exits 0 '^1 unchanged$' kv import --verify --prefix user/ "$REDIS_URL"
     kv set user/@value/extra 1
     exits 1 "'user/@value/extra' differs" kv import --verify --prefix user "$REDIS_URL"
+    redis_at a <<<$'hset a//b f 1\nset a//b/c 1'
+    exits 0 '' kv import "$REDIS_URL"
+    kv set a/%/b/@value/extra 1
+    exits 1 "@value/extra' differs" kv import --verify --prefix a//b "$REDIS_URL"
     exits 0 "no key starts with 'nope'" kv import --prefix nope "$REDIS_URL"
     exits 0 "no key starts with 'nope'" kv import --verify --prefix nope "$REDIS_URL"
 }

@@ -69,6 +69,9 @@ static int check_databases(const struct redis_loader *loader, const struct redis
     if (options->directory && selected > 1)
         return errmsg_set(errmsg, -EINVAL,
                           "the databases %s have keys, but a directory takes only one: select it with --db", list.text);
+    if (!options->directory && source->db >= RESP_DATABASES)
+        return errmsg_set(errmsg, -EINVAL, "the store has only the databases 0 to %d: name a target directory for %d",
+                          RESP_DATABASES - 1, source->db);
     if (!options->directory && highest >= RESP_DATABASES)
         return errmsg_set(errmsg, -EINVAL,
                           "the store has only the databases 0 to %d, and the file has keys in %s: import each with "

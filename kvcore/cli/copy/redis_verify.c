@@ -231,6 +231,8 @@ static void check_directory(struct redis_import *import, const char *directory, 
     struct listing listing;
     struct buf path = {0};
     const struct kv_entry *entry;
+    const char *last_slash = strrchr(directory, '/');
+    bool is_nested_hash = last_slash && strcmp(last_slash + 1, RESP_VALUE_NAME) == 0;
     int rc;
     listing_begin(&listing, import->copy->cli, cli_ref(directory), true);
     while ((rc = listing_next(&listing, &entry)) > 0) {
@@ -239,7 +241,7 @@ static void check_directory(struct redis_import *import, const char *directory, 
               0);
         /* The directory of a nested hash has only the fields of that one key. */
         bool may_have_keys = S_ISDIR(entry->attr.mode) && !bytes_equal(entry->name, bytes_of(RESP_VALUE_NAME));
-        if (!matches_prefix(import, buf_bytes(&path), may_have_keys))
+        if (!is_nested_hash && !matches_prefix(import, buf_bytes(&path), may_have_keys))
             continue;
         if (S_ISDIR(entry->attr.mode))
             CHECK(buf_append(pending, path.data, path.len) == 0 && buf_append(pending, "", 1) == 0);
@@ -248,8 +250,9 @@ static void check_directory(struct redis_import *import, const char *directory, 
     }
     if (rc < 0 && rc != -ENOENT)
         redis_import_fail(import, redis_sink_is_outage(rc) ? EXIT_UNREACHABLE : EXIT_FAILED,
-                          "cannot list %s: %s; the comparison is incomplete", redis_quote(bytes_of(directory)).text,
-                          error_text(rc));
+                          "cannot list %s: %s; the comparison is incomplete%s", redis_quote(bytes_of(directory)).text,
+                          error_text(rc),
+                          rc == -EACCES && import->options->is_file ? "; select a database with --db" : "");
     listing_end(&listing);
     buf_close(&path);
 }
