@@ -110,7 +110,6 @@ static void on_backup_type(struct mount_call *call, const struct redis_reply *re
         mount_call_reply(call, (int)call->result);
         return;
     }
-    note_rejection(call, (int)call->result); /* if the undo fails, the backup is the only copy */
     log_warning("renaming %s back to %s, which cannot be replaced: %s", redis_location_describe(&call->at).text,
                 redis_location_describe(&call->to).text, error_text((int)call->result));
     mount_call_rename_key(call, on_backup_restored);
@@ -132,10 +131,12 @@ static bool restore_backup(struct mount_call *call, const struct redis_event *ol
     call->inherited = (struct redis_expiry){0};
     call->result = error;
     call->attr.type = old->type;
-    if (buf_append(&call->at.key, old->backup_key.data, old->backup_key.len) < 0)
+    if (buf_append(&call->at.key, old->backup_key.data, old->backup_key.len) < 0) {
         mount_call_reply(call, error);
-    else
-        mount_call_send(call, COMMAND("TYPE", mount_call_key(call)), 0, on_backup_type);
+        return true;
+    }
+    note_rejection(call, error); /* if the undo fails, the backup is the only copy */
+    mount_call_send(call, COMMAND("TYPE", mount_call_key(call)), 0, on_backup_type);
     return true;
 }
 

@@ -67,6 +67,7 @@ assert error_of(open, 'queue', 'w') == 'EPERM' and redis('get', 'work') == 'othe
 redis('rpush', 'jobs', 'x')
 os.rename('jobs', 'taken'), redis('set', 'taken', 'other')
 assert error_of(open, 'jobs', 'w') == 'EPERM' and redis('get', 'taken') == 'other'
+assert error_of(os.unlink, 'taken') == 'EPERM'
 redis('rpush', 'twice', 'x')
 os.rename('twice', 'moved')
 assert error_of(open, 'twice', 'w') == 'EPERM' and redis('lpop', 'twice') == 'x'

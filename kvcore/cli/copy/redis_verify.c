@@ -232,7 +232,9 @@ static void check_directory(struct redis_import *import, const char *directory, 
     struct buf path = {0};
     const struct kv_entry *entry;
     const char *last_slash = strrchr(directory, '/');
-    bool is_nested_hash = last_slash && strcmp(last_slash + 1, RESP_VALUE_NAME) == 0;
+    bool is_target = strlen(directory) == redis_import_target(import).len;
+    bool is_nested_hash = !is_target && last_slash && strcmp(last_slash + 1, RESP_VALUE_NAME) == 0;
+    bool is_database = is_target && import->options->is_file && !import->options->directory;
     int rc;
     listing_begin(&listing, import->copy->cli, cli_ref(directory), true);
     while ((rc = listing_next(&listing, &entry)) > 0) {
@@ -251,8 +253,7 @@ static void check_directory(struct redis_import *import, const char *directory, 
     if (rc < 0 && rc != -ENOENT)
         redis_import_fail(import, redis_sink_is_outage(rc) ? EXIT_UNREACHABLE : EXIT_FAILED,
                           "cannot list %s: %s; the comparison is incomplete%s", redis_quote(bytes_of(directory)).text,
-                          error_text(rc),
-                          rc == -EACCES && import->options->is_file ? "; select a database with --db" : "");
+                          error_text(rc), rc == -EACCES && is_database ? "; --db selects another database" : "");
     listing_end(&listing);
     buf_close(&path);
 }
