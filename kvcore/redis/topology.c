@@ -94,19 +94,25 @@ static struct bytes own_address(const struct redis_topology *topology)
                                                                   : map_shard_primary(shard);
 }
 
-void redis_write_redirect(struct resp_writer *writer, const struct redis_topology *topology, struct bytes path)
+/* Returns the slot that a Redis Cluster client computes for the key of this path. */
+static unsigned client_slot_of(struct bytes path)
 {
-    const struct slot_map *map = topology->map;
     char space[KEY_BYTES_MAX];
     struct bytes key = path;
     unsigned database;
+    (void)resp_path_to_key(path, space, &database, &key);
+    return redis_key_slot(key);
+}
+
+void redis_write_redirect(struct resp_writer *writer, const struct redis_topology *topology, struct bytes path)
+{
+    const struct slot_map *map = topology->map;
     uint32_t owner = map->owners[spread_value_slot(&map->spreads, path)];
     if (owner == topology->shard && !topology->primary[0]) {
         resp_write_error(writer, "CLUSTERDOWN The cluster is down");
         return;
     }
-    (void)resp_path_to_key(path, space, &database, &key);
-    unsigned slot = redis_key_slot(key);
+    unsigned slot = client_slot_of(path);
     struct redis_endpoint target = redis_endpoint_of(nodes_of(topology, slot_map_shard(map, owner)).addresses[0]);
     resp_write_error(writer, "%s %u %s:%d", map->owners[slot] == owner ? "MOVED" : "ASK", slot, target.host,
                      target.port);
@@ -308,4 +314,12 @@ void admin_cluster(const struct admin_call *call)
         execute_on_proxy(call, &topology);
     else
         resp_write_error(call->writer, "ERR This instance has cluster support disabled");
+}
+
+bool redis_paths_share_slot(const struct kv_ref *paths, size_t count)
+{
+    size_t i = 1;
+    while (i < count && client_slot_of(paths[i].name) == client_slot_of(paths[0].name))
+        i++;
+    return i >= count;
 }

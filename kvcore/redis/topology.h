@@ -45,4 +45,7 @@ struct redis_endpoint redis_endpoint_of_conn(const struct redis_conn *redis);
 /* Writes the error that sends a Redis Cluster client to the primary that owns `path`. Requires a slot map. */
 void redis_write_redirect(struct resp_writer *writer, const struct redis_topology *topology, struct bytes path);
 
+/* Returns whether a Redis Cluster client computes the same slot for the keys of all these paths. */
+bool redis_paths_share_slot(const struct kv_ref *paths, size_t count);
+
 #endif

@@ -39,7 +39,14 @@ void redis_routing_redirect(struct client_conn *client, const struct kv_request 
     struct kv_reply *reply = &server->reply;
     const struct redis_topology topology = redis_topology_of(&client->redis);
     bool is_misdirected = reply->error == KV_MOVED || (reply->error == KV_READONLY && topology.is_replica);
-    if (!topology.map || !is_misdirected || !kv_op_is_resp(request->op) || !request->inode_count)
+    if (!topology.map || !kv_op_is_resp(request->op) || !request->inode_count)
+        return;
+    /* CROSSSLOT would blame a client that has grouped its keys correctly. */
+    if (reply->error == KV_CROSSSLOT && redis_paths_share_slot(request->inodes, request->inode_count))
+        kv_reply_fail(reply, -EXDEV,
+                      "these keys have one slot in Redis, but are on different shards here, because kvfs hashes only "
+                      "one component of a key with '/'; connect to kvproxy, with a client that is not in cluster mode");
+    if (!is_misdirected)
         return;
     struct resp_writer writer = {.out = &server->redirect};
     server->redirect.len = 0;

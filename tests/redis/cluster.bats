@@ -58,6 +58,7 @@ key_below() {
     is OK rcli -c set "$key" asked
     is asked kv get "$key"
     exits 0 '^CROSSSLOT' rcli mget "$here" "$there"
+    exits 0 '^ERR .*connect to kvproxy' rcli mget "$here/{tag}" "$there/{tag}"
     exits 0 "^MOVED $(slot_of "$there") " sh -c "printf 'multi\nset $there 1\nexec\n' | rcli"
 }
 
