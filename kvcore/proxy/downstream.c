@@ -349,7 +349,13 @@ static const struct conn_handler downstream_handler = {
 
 static uint64_t client_id(struct redis_conn *redis) { return container_of(redis, struct downstream, redis)->number; }
 
-static const struct redis_host redis_host = {.kind = REDIS_HOST_PROXY, .client_id = client_id};
+static struct unknown_commands *unknown_commands_of(struct redis_conn *redis)
+{
+    return &((struct downstream *)redis->conn->owner)->proxy->unknown_commands;
+}
+
+static const struct redis_host redis_host = {
+    .kind = REDIS_HOST_PROXY, .client_id = client_id, .unknown_commands = unknown_commands_of};
 
 struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)
 {

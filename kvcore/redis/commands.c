@@ -2,7 +2,9 @@
 #include "kvcore/redis/redis_internal.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
 #include "kvcore/redis/admin.h"
+#include "kvcore/redis/unknown_commands.h"
 #include "kvcore/resp/describe.h"
 
 /* --- commands that need no store --- */
@@ -138,8 +140,28 @@ static void reject_client(const struct redis_command *command, int error)
     redis_finish(command->redis, 0);
 }
 
+/* Counts a command without a spec unless only its number of arguments is wrong, and logs the first of each name. */
+static void count_unknown(const struct redis_command *command)
+{
+    struct redis_conn *redis = command->redis;
+    if (!redis->host->unknown_commands)
+        return;
+    const struct resp_spec *spec = resp_spec_find(command->args[0]);
+    bool is_known = spec && resp_spec_is_served(spec, false);
+    if (is_known &&
+        (!(spec->flags & RESP_CONTAINER) || command->count == 1 || resp_spec_find_subcommand(spec, command->args[1])))
+        return;
+    const struct unknown_command *entry =
+        unknown_commands_add(redis->host->unknown_commands(redis), command->args[0],
+                             is_known ? command->args[1] : bytes_of(""), uv_now(redis->conn->group->loop));
+    if (entry->count == 1)
+        log_warning("rejected the unknown Redis command '%s' from %s (name '%s', library '%s'); further ones are only "
+                    "counted, in `kv info unknown_commands`",
+                    entry->name, redis->auth->peer, redis->name ? redis->name : "", redis->library);
+}
+
 /* Replies to an unknown command, or one with a wrong number of arguments. */
-static void reject_invalid(const struct redis_command *command)
+static void reject_invalid(const struct redis_command *command, bool is_authenticated)
 {
     struct redis_conn *redis = command->redis;
     bool is_sentinel = redis->host->kind == REDIS_HOST_SENTINEL;
@@ -151,6 +173,8 @@ static void reject_invalid(const struct redis_command *command)
     }
     resp_spec_resolve(command->args, command->count, is_sentinel, command->writer);
     transaction_fail(redis);
+    if (is_authenticated)
+        count_unknown(command);
 }
 
 /* Returns whether the host has taken the command. */
@@ -188,7 +212,7 @@ static void check_and_execute(const struct redis_command *command, struct bytes 
     else if (rc == 0 && !redis->state->transaction.is_open && offer_to_host(command))
         return;
     else if (!spec)
-        reject_invalid(command);
+        reject_invalid(command, rc == 0);
     else if (rc < 0 && !(spec->flags & RESP_NO_AUTH))
         resp_write_error(command->writer, "NOAUTH Authentication required.");
     else if (is_queued(redis, spec))

@@ -24,6 +24,7 @@
 struct redis_conn;
 struct redis_state;
 struct redis_topology;
+struct unknown_commands;
 
 enum redis_host_kind { REDIS_HOST_NODE, REDIS_HOST_PROXY, REDIS_HOST_SENTINEL };
 
@@ -39,6 +40,8 @@ struct redis_host {
     void (*refresh_map)(struct redis_conn *redis);
     /* Returns whether the host is still loading its data. May be NULL. */
     bool (*is_loading)(struct redis_conn *redis);
+    /* Returns the host's counters (unknown_commands.h). May be NULL. */
+    struct unknown_commands *(*unknown_commands)(struct redis_conn *redis);
     /* Called when the client has chosen RESP. May be NULL. */
     void (*on_start)(struct redis_conn *redis);
     /* Called after redis_conn_set_name. May be NULL. */

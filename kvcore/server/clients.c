@@ -168,11 +168,17 @@ void clients_describe_session(const struct session *session, struct kv_fields *f
 
 static bool is_loading(struct redis_conn *redis) { return client_of(redis)->server->store->loading; }
 
+static struct unknown_commands *unknown_commands_of(struct redis_conn *redis)
+{
+    return &client_of(redis)->server->unknown_commands;
+}
+
 static const struct redis_host redis_host = {.kind = REDIS_HOST_NODE,
                                              .client_id = session_id,
                                              .get_topology = redis_routing_get_topology,
                                              .refresh_map = redis_routing_refresh_map,
                                              .is_loading = is_loading,
+                                             .unknown_commands = unknown_commands_of,
                                              .on_start = on_redis_start,
                                              .on_name = set_session_name};
 

@@ -22,6 +22,7 @@ enum scope {
 
 enum severity {
     SEVERITY_NOTE,
+    SEVERITY_CLIENT,     /* about an application, which the checks of the store ignore */
     SEVERITY_PRECAUTION, /* about the next failure, not a present one */
     SEVERITY_WARNING,
     SEVERITY_UNVERIFIED, /* `kv cluster check` cannot confirm that some slots are served */
@@ -31,6 +32,7 @@ enum severity {
 /* The level in each view, or NULL if that view omits the finding. */
 static const char *const levels[][VIEW_COUNT] = {
     [SEVERITY_NOTE] = {NULL, "ok", NULL},
+    [SEVERITY_CLIENT] = {"warning", NULL, NULL},
     [SEVERITY_PRECAUTION] = {"warning", "warning", "warning"},
     [SEVERITY_WARNING] = {"warning", "warning", "warning"},
     [SEVERITY_UNVERIFIED] = {"warning", "fault", "warning"},
@@ -78,6 +80,7 @@ static const struct rule {
     {"replica-too-small", SCOPE_MEMBER, rule_limit_below_data, SEVERITY_FAULT, RULE_NO_LINGER, 0},
     {"replica-too-small", SCOPE_MEMBER, rule_limit_below_primary, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
     {"settings-differ", SCOPE_MEMBER, rule_settings_differ, SEVERITY_WARNING, RULE_NO_LINGER, 0},
+    {"unknown-commands", SCOPE_MEMBER | SCOPE_PROXY, rule_unknown_commands, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"slot-owners", SCOPE_STORE, rule_slot_owners, SEVERITY_FAULT, RULE_RACY, CONVERGE_MS},
     {"map-unreadable", SCOPE_STORE, rule_map_unreadable, SEVERITY_FAULT, RULE_RACY, RETRY_MS},
     {"unreachable", SCOPE_STORE, rule_store_not_found, SEVERITY_FAULT, RULE_NO_LINGER, 0},

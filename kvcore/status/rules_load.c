@@ -1,4 +1,4 @@
-/* The rules about mounts that delay writers, and about memory. */
+/* The rules about mounts that delay writers, Redis clients, and memory. */
 #include "kvcore/base/limits.h"
 #include "kvcore/status/rules.h"
 #include "kvcore/text/duration.h"
@@ -75,6 +75,19 @@ void rule_mount_idle(const struct rule_input *input)
                 "%.0f s.\n" MOUNT_REMEDY,
                 row_text(mount, "client"), about.subject, row_text(mount, "node"), row_number(mount, "idle_s"));
     }
+}
+
+/* --- Redis clients --- */
+
+void rule_unknown_commands(const struct rule_input *input)
+{
+    const char *names = row_text(input->row, "unknown_commands");
+    if (names[0])
+        rule_report(input,
+                    "Redis clients have recently sent %s commands that kvfs does not have: %s.\n"
+                    "Their library may hide the error. The log names the first client of each command; change that "
+                    "application, or keep it on Redis.",
+                    input->subject, names);
 }
 
 /* --- memory --- */

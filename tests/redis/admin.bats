@@ -235,3 +235,30 @@ cluster = redis.RedisCluster(os.environ["REDIS_HOST"], int(os.environ["REDIS_POR
 assert all(cluster.get(f"k{i}") == b"v" for i in range(1, 21))
 EOF
 }
+
+# reports_unknown_commands LOG: for the server that rcli and kv use.
+reports_unknown_commands() {
+    printf '%s\n' 'client setname shop' 'client tracking on' get 'client setname' | rcli
+    kv top --json -n 1 -i 100ms | is_json 'not v["findings"]'
+    printf '%s\n' 'client setname shop' 'HSET h f v' multi 'hset h f v' exec 'json.get k' 's3cret!' | rcli
+    kv --json info unknown_commands |
+        is_json 'v["unknown_commands"] == {"client|tracking": 1, "hset": 2, "json_get": 1, "other": 1}'
+    is 1 grep -c "unknown Redis command 'hset' from 127.*name 'shop'" "$1"
+    fails grep s3cret "$1"
+    kv top --json -n 1 -i 100ms |
+        is_json '[f["kind"] for f in v["findings"] if "hset, json_get, other." in f["text"]] == ["unknown-commands"]'
+    seq 100 | tr 0-9 a-j | sed s/^/x/ | rcli
+    kv --json info unknown_commands | is_json 'len(v["unknown_commands"]) == 65 and v["unknown_commands"]["other"] == 40'
+}
+
+@test "a node counts, logs and reports unknown commands" {
+    start_redis_node
+    reports_unknown_commands "$T/a.log"
+}
+
+@test "a proxy counts, logs and reports unknown commands" {
+    start_node a
+    start_proxy p "kv://$(address_of a)"
+    use_redis_at "$(address_of p)"
+    KV_STORE=kv://$(address_of p) reports_unknown_commands "$T/p.log"
+}

@@ -1,0 +1,35 @@
+/* Counts the Redis commands that a host rejects as unknown, by name. Some client libraries hide that error from the
+ * application, so the operator has to learn of it from the server. No I/O.
+ */
+#ifndef KV_REDIS_UNKNOWN_COMMANDS_H
+#define KV_REDIS_UNKNOWN_COMMANDS_H
+
+#include "kvcore/base/bytes.h"
+
+enum {
+    UNKNOWN_COMMANDS_MAX = 64,
+    UNKNOWN_COMMAND_NAME_BYTES = 48,
+    UNKNOWN_COMMAND_RECENT_MS = 600000,
+};
+
+struct kv_fields;
+
+struct unknown_command {
+    char name[UNKNOWN_COMMAND_NAME_BYTES]; /* in lower case, such as "hset", "client|tracking" or "json_get" */
+    uint64_t count, last_ms;
+};
+
+/* A zeroed struct is empty. */
+struct unknown_commands {
+    struct unknown_command named[UNKNOWN_COMMANDS_MAX];
+    size_t named_count;
+    struct unknown_command other; /* has a name that no command could have, or found the table full */
+};
+
+/* Counts a command, and returns its entry. `subcommand` is empty unless only the subcommand is unknown. */
+const struct unknown_command *unknown_commands_add(struct unknown_commands *table, struct bytes command,
+                                                   struct bytes subcommand, uint64_t now_ms);
+
+void unknown_commands_add_info(const struct unknown_commands *table, uint64_t now_ms, struct kv_fields *fields);
+
+#endif
