@@ -45,9 +45,10 @@ endif
 
 # pkg-config may not be installed yet when this file is read, so each query runs at its first use and is then cached.
 pkg_config = $(eval $1 := $(shell $(PKG_CONFIG) $2))$($1)
-# The pkg-config name is msgpack-c since version 6, and msgpack before.
+# The pkg-config name is msgpack-c since version 6, and msgpack before. Lua is lua5.4 on Debian, and lua on Fedora.
 CORE_PACKAGES := libuv $$($(PKG_CONFIG) --exists msgpack-c && echo msgpack-c || echo msgpack) \
-	jansson libxxhash libisal liburing libarchive libssl libcrypto libcrypt libmicrohttpd
+	jansson libxxhash libisal liburing libarchive libssl libcrypto libcrypt libmicrohttpd \
+	$$($(PKG_CONFIG) --exists lua5.4 && echo lua5.4 || echo lua)
 CORE_CFLAGS = $(call pkg_config,CORE_CFLAGS,--cflags $(CORE_PACKAGES))
 CORE_LIBS = $(call pkg_config,CORE_LIBS,--libs $(CORE_PACKAGES))
 FUSE_CFLAGS = $(call pkg_config,FUSE_CFLAGS,--cflags fuse3)

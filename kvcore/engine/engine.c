@@ -143,6 +143,7 @@ static int make_store(struct engine *engine, const struct engine_options *option
         .memory_bytes_max = memory_open(&engine->memory, options->config.memory_bytes_max),
         .eviction = options->config.eviction,
         .allows_flush = options->config.allows_flush,
+        .allows_scripts = options->config.allows_scripts,
         .root_uid = getuid(),
         .root_gid = getgid(),
         .root_mode = 0755,
@@ -347,6 +348,7 @@ void engine_configure(struct engine *engine, const struct store_config *config)
     engine->config.persistence = before.persistence; /* may have been overridden by engine_open */
     store_config_finalize(&engine->config);
     engine->store.options.allows_flush = config->allows_flush;
+    engine->store.options.allows_scripts = config->allows_scripts;
     if (engine->has_snapshots)
         engine->snapshots.policy = engine->config.snapshots;
     if (slowlog_configure(&engine->store.activity.slowlog, config->slowlog_threshold_ms, config->slowlog_entries) < 0)

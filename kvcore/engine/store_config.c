@@ -70,6 +70,8 @@ static const struct setting rows[] = {
      .initial = SLOWLOG_ENTRIES_DEFAULT, .flags = SETTING_LIVE, .help = "number of entries that the slow log keeps"},
     {"redis-allow-flush", SETTING_BOOL, FIELD(allows_flush), .flags = SETTING_LIVE,
      .help = "let Redis clients remove every file with FLUSHALL, or with FLUSHDB in database 0"},
+    {"redis-allow-scripts", SETTING_BOOL, FIELD(allows_scripts), .initial_text = "yes", .flags = SETTING_LIVE,
+     .help = "let Redis clients run Lua scripts"},
     {0},
 };
 

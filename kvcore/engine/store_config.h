@@ -34,7 +34,7 @@ struct store_config {
     bool is_persistence_given, is_durability_given; /* set explicitly, even if to the default */
     int64_t slowlog_threshold_ms;
     uint32_t slowlog_entries;
-    bool allows_flush;
+    bool allows_flush, allows_scripts;
 };
 
 extern const struct setting_table store_config_table;

@@ -349,13 +349,18 @@ static const struct conn_handler downstream_handler = {
 
 static uint64_t client_id(struct redis_conn *redis) { return container_of(redis, struct downstream, redis)->number; }
 
+static struct script_cache *scripts_of(struct redis_conn *redis)
+{
+    return &((struct downstream *)redis->conn->owner)->proxy->scripts;
+}
+
 static struct unknown_commands *unknown_commands_of(struct redis_conn *redis)
 {
     return &((struct downstream *)redis->conn->owner)->proxy->unknown_commands;
 }
 
 static const struct redis_host redis_host = {
-    .kind = REDIS_HOST_PROXY, .client_id = client_id, .unknown_commands = unknown_commands_of};
+    .kind = REDIS_HOST_PROXY, .client_id = client_id, .scripts = scripts_of, .unknown_commands = unknown_commands_of};
 
 struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)
 {

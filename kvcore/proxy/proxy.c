@@ -134,6 +134,7 @@ void proxy_finish_close(struct proxy *proxy)
     if (!proxy->closing || !LIST_EMPTY(&proxy->downstreams))
         return;
     forwards_free_spare(proxy);
+    script_cache_clear(&proxy->scripts);
     auth_free(proxy->auth);
     conn_group_close(&proxy->group);
 }

@@ -26,6 +26,7 @@
 #include "kvcore/proxy/primary_trackers.h"
 #include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/settings.h"
+#include "kvcore/redis/script_cache.h"
 #include "kvcore/redis/unknown_commands.h"
 #include "kvcore/rpc/op_stats.h"
 
@@ -61,6 +62,7 @@ struct proxy {
     uint64_t started_ms, stop_by_ms;
     bool closing;
     struct tunnels tunnels;
+    struct script_cache scripts;
     struct unknown_commands unknown_commands;
     int64_t replied_ns;       /* the last reading of the clock for a reply */
     uint64_t replied_loop_ms; /* the loop's time at that reading */

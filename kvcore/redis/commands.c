@@ -7,6 +7,8 @@
 #include "kvcore/redis/unknown_commands.h"
 #include "kvcore/resp/describe.h"
 
+#include <stdlib.h>
+
 /* --- commands that need no store --- */
 
 bool redis_parse_database(struct bytes text, struct resp_writer *errors, uint32_t *ret_database)
@@ -87,6 +89,12 @@ static void execute_local(const struct redis_command *command)
     case RESP_CMD_WATCH:
         redis_watch(command);
         return;
+    case RESP_CMD_SCRIPT_EXISTS:
+        redis_script_exists(command);
+        return;
+    case RESP_CMD_SCRIPT_FLUSH:
+        redis_script_flush(command);
+        return;
     case RESP_CMD_UNWATCH:
         if (!redis->state->transaction.is_replying) /* EXEC drops the watched keys anyway */
             transaction_reset(redis);
@@ -124,6 +132,18 @@ static void submit_to_store(const struct redis_command *command, struct bytes en
     }
     redis_paths_close(&paths);
     buf_close(&array);
+}
+
+static void submit_script(struct redis_command command, struct bytes encoded)
+{
+    struct bytes *args = NULL;
+    if (!redis_prepare_script(&command, &args))
+        transaction_fail(command.redis);
+    else if (command.redis->state->transaction.is_open)
+        transaction_queue(&command);
+    else
+        submit_to_store(&command, args ? (struct bytes){0} : encoded);
+    free(args);
 }
 
 /* --- checks --- */
@@ -215,6 +235,8 @@ static void check_and_execute(const struct redis_command *command, struct bytes 
         reject_invalid(command, rc == 0);
     else if (rc < 0 && !(spec->flags & RESP_NO_AUTH))
         resp_write_error(command->writer, "NOAUTH Authentication required.");
+    else if (spec->flags & RESP_SCRIPT)
+        submit_script(*command, encoded);
     else if (is_queued(redis, spec))
         transaction_queue(command);
     else if (is_unavailable(redis, spec))

@@ -39,7 +39,7 @@ static bool check_size(const struct redis_paths *paths, size_t other_bytes, stru
 bool redis_paths_add(struct redis_paths *paths, const struct resp_spec *spec, const struct bytes *args, size_t count,
                      uint32_t database, size_t other_bytes, struct resp_writer *errors)
 {
-    size_t before = redis_paths_count(paths), keys = resp_spec_key_count(spec, count);
+    size_t before = redis_paths_count(paths), keys = resp_spec_key_count(spec, args, count);
     if (before + keys > REFS_MAX) {
         resp_write_error(errors, "ERR a command or transaction may have at most %d keys; send fewer at a time",
                          REFS_MAX);

@@ -198,9 +198,9 @@ static bool batch_add(struct batch *batch, const struct redis_conn *redis, struc
     if (command->count < 2 || encoded.data[0] != '*' || encoded.len > BATCH_COMMAND_BYTES_MAX)
         return false;
     const struct resp_spec *spec = batch_resolve(batch, command);
-    if (!spec || spec->executor != RESP_BY_STORE || !spec->first_key)
+    if (!spec || spec->executor != RESP_BY_STORE || !spec->first_key || spec->flags & RESP_SCRIPT)
         return false;
-    size_t key_count = resp_spec_key_count(spec, command->count);
+    size_t key_count = resp_spec_key_count(spec, command->args, command->count);
     if (key_count > BATCH_KEYS_MAX - batch->key_count)
         return false;
     struct kv_ref *keys = &batch->keys[batch->key_count];

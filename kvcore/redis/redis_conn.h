@@ -24,6 +24,7 @@
 struct redis_conn;
 struct redis_state;
 struct redis_topology;
+struct script_cache;
 struct unknown_commands;
 
 enum redis_host_kind { REDIS_HOST_NODE, REDIS_HOST_PROXY, REDIS_HOST_SENTINEL };
@@ -40,6 +41,8 @@ struct redis_host {
     void (*refresh_map)(struct redis_conn *redis);
     /* Returns whether the host is still loading its data. May be NULL. */
     bool (*is_loading)(struct redis_conn *redis);
+    /* Returns the host's cache (script_cache.h). NULL for a sentinel. */
+    struct script_cache *(*scripts)(struct redis_conn *redis);
     /* Returns the host's counters (unknown_commands.h). May be NULL. */
     struct unknown_commands *(*unknown_commands)(struct redis_conn *redis);
     /* Called when the client has chosen RESP. May be NULL. */

@@ -128,6 +128,14 @@ int redis_encode_store_reply(struct buf *out, const struct kv_reply *reply);
 
 void redis_drop_held(struct redis_conn *redis);
 
+/* --- scripts.c --- */
+
+/* Caches the script of a command with RESP_SCRIPT, or turns EVALSHA into EVAL. The new arguments are then in *ret_args,
+ * which the caller frees. Returns false after writing an error reply. */
+bool redis_prepare_script(struct redis_command *command, struct bytes **ret_args);
+void redis_script_exists(const struct redis_command *command);
+void redis_script_flush(const struct redis_command *command);
+
 /* --- transaction.c --- */
 
 void redis_multi(const struct redis_command *command);

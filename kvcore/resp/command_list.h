@@ -9,7 +9,7 @@
  *      W   write                    A   administrative                   S   kvsentinel serves it too
  *      R   read-only                N   allowed before authentication    SO  only kvsentinel serves it
  *      G   may need memory          L   allowed while loading            C   container of subcommands
- *      F   fast
+ *      F   fast                     SC  names a script
  *
  * Syntax: a word in upper case is a keyword, [] is optional, () groups, | separates alternatives, and ... repeats.
  */
@@ -89,6 +89,22 @@
     X(OBJECT_HELP, "object|help", 2, L, 0, 0, 0, CONNECTION, "generic", "", "Lists the subcommands.")                  \
     X(WAIT, "wait", 3, 0, 0, 0, 0, HOST, "generic", "replicas timeout-ms",                                             \
       "Returns how many replicas have this connection's writes.")                                                      \
+    X(EVAL, "eval", -3, W | SC, 3, -1, 1, STORE, "scripting", "script numkeys [key...] [argument...]",                 \
+      "Runs a Lua script atomically.")                                                                                 \
+    X(EVAL_RO, "eval_ro", -3, R | SC, 3, -1, 1, STORE, "scripting", "script numkeys [key...] [argument...]",           \
+      "Runs a Lua script that only reads.")                                                                            \
+    X(EVALSHA, "evalsha", -3, W | SC, 3, -1, 1, STORE, "scripting", "sha1 numkeys [key...] [argument...]",             \
+      "Runs a cached script atomically.")                                                                              \
+    X(EVALSHA_RO, "evalsha_ro", -3, R | SC, 3, -1, 1, STORE, "scripting", "sha1 numkeys [key...] [argument...]",       \
+      "Runs a cached script that only reads.")                                                                         \
+    X(SCRIPT, "script", -2, C, 0, 0, 0, CONNECTION, "scripting", "", "Accesses the cache of scripts.")                 \
+    X(SCRIPT_LOAD, "script|load", 3, SC, 0, 0, 0, STORE, "scripting", "script",                                        \
+      "Compiles and caches a script, and returns its digest.")                                                         \
+    X(SCRIPT_EXISTS, "script|exists", -3, 0, 0, 0, 0, CONNECTION, "scripting", "sha1...",                              \
+      "Returns whether scripts are cached.")                                                                           \
+    X(SCRIPT_FLUSH, "script|flush", -2, 0, 0, 0, 0, CONNECTION, "scripting", "[ASYNC|SYNC]",                           \
+      "Empties the cache of scripts.")                                                                                 \
+    X(SCRIPT_HELP, "script|help", 2, L, 0, 0, 0, CONNECTION, "scripting", "", "Lists the subcommands.")                \
     X(MULTI, "multi", 1, F | L, 0, 0, 0, CONNECTION, "transactions", "",                                               \
       "Starts to queue commands for a transaction.")                                                                   \
     X(EXEC, "exec", 1, L, 0, 0, 0, CONNECTION, "transactions", "", "Runs the queued commands atomically.")             \

@@ -48,6 +48,8 @@ static void write_words(struct resp_writer *writer, const char *const *words, si
         resp_write_simple(writer, words[i]);
 }
 
+static bool has_movable_keys(const struct resp_spec *spec) { return spec->flags & RESP_SCRIPT && spec->first_key; }
+
 static void write_flags(struct resp_writer *writer, const struct resp_spec *spec)
 {
     static const struct {
@@ -55,11 +57,13 @@ static void write_flags(struct resp_writer *writer, const struct resp_spec *spec
         const char *name;
     } names[] = {{RESP_WRITE, "write"},     {RESP_READ, "readonly"}, {RESP_GROWS, "denyoom"},  {RESP_ADMIN, "admin"},
                  {RESP_LOADING, "loading"}, {RESP_FAST, "fast"},     {RESP_NO_AUTH, "no_auth"}};
-    const char *words[sizeof names / sizeof names[0]];
+    const char *words[sizeof names / sizeof names[0] + 1];
     size_t count = 0;
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++)
         if (spec->flags & names[i].flag)
             words[count++] = names[i].name;
+    if (has_movable_keys(spec))
+        words[count++] = "movablekeys";
     write_words(writer, words, count);
 }
 
@@ -125,7 +129,14 @@ static void write_key_specs(struct resp_writer *writer, const struct resp_spec *
     resp_write_text(writer, "flags");
     write_key_flags(writer, spec);
     begin_key_step(writer, "begin_search", "index", 1);
-    write_int_field(writer, "index", spec->first_key);
+    write_int_field(writer, "index", spec->first_key - has_movable_keys(spec));
+    if (has_movable_keys(spec)) {
+        begin_key_step(writer, "find_keys", "keynum", 3);
+        write_int_field(writer, "keynumidx", 0);
+        write_int_field(writer, "firstkey", 1);
+        write_int_field(writer, "keystep", spec->key_step);
+        return;
+    }
     begin_key_step(writer, "find_keys", "range", 3);
     write_int_field(writer, "lastkey", spec->last_key < 0 ? spec->last_key : spec->last_key - spec->first_key);
     write_int_field(writer, "keystep", spec->key_step);
@@ -138,9 +149,9 @@ static void write_info(struct resp_writer *writer, const struct resp_spec *spec,
     resp_write_text(writer, spec->name);
     resp_write_int(writer, spec->arity);
     write_flags(writer, spec);
-    resp_write_int(writer, spec->first_key);
-    resp_write_int(writer, spec->last_key);
-    resp_write_int(writer, spec->key_step);
+    resp_write_int(writer, has_movable_keys(spec) ? 0 : spec->first_key);
+    resp_write_int(writer, has_movable_keys(spec) ? 0 : spec->last_key);
+    resp_write_int(writer, has_movable_keys(spec) ? 0 : spec->key_step);
     const char *categories[CATEGORIES_MAX];
     write_words(writer, categories, get_categories(spec, categories));
     resp_write_set(writer, 0); /* tips */
@@ -287,7 +298,7 @@ static void command_getkeys(struct resp_writer *writer, const struct bytes *args
     } else if (!resp_spec_resolve(args, count, is_sentinel, NULL)) {
         resp_write_error(writer, "ERR Invalid number of arguments specified for command");
     } else {
-        size_t keys = resp_spec_key_count(spec, count);
+        size_t keys = resp_spec_key_count(spec, args, count);
         resp_write_array(writer, keys);
         for (size_t i = 0; i < keys; i++) {
             if (has_flags)

@@ -25,6 +25,7 @@ static_assert(RESP_CMD_COUNT < UINT8_MAX, "a bucket holds a row number");
 #define S  RESP_SENTINEL
 #define SO RESP_SENTINEL_ONLY
 #define C  RESP_CONTAINER
+#define SC RESP_SCRIPT
 
 const struct resp_spec resp_specs[RESP_CMD_COUNT] = {
 #define X(symbol, name, arity, flags, first, last, step, executor, group, syntax, summary)                             \
@@ -46,7 +47,7 @@ __attribute__((constructor)) static void fill_buckets(void)
 {
     for (size_t id = 0; id < RESP_CMD_COUNT; id += 1 + resp_spec_subcommands(&resp_specs[id])) {
         const char *name = resp_specs[id].name;
-        CHECK(!name[strspn(name, "abcdefghijklmnopqrstuvwxyz")]); /* for resp_spec_is_named */
+        CHECK(!name[strspn(name, "abcdefghijklmnopqrstuvwxyz_")]); /* for resp_spec_is_named */
         size_t bucket = bucket_of(bytes_of(name));
         while (buckets[bucket])
             bucket = (bucket + 1) % BUCKETS;
@@ -78,6 +79,14 @@ const struct resp_spec *resp_spec_find_subcommand(const struct resp_spec *contai
         if (resp_arg_is(name, container[i].name + strlen(container->name) + 1))
             return &container[i];
     return NULL;
+}
+
+size_t resp_spec_script_key_count(const struct resp_spec *spec, const struct bytes *args, size_t count)
+{
+    int64_t keys;
+    bool is_valid =
+        resp_parse_int(args[spec->first_key - 1], &keys) && (uint64_t)keys <= count - (size_t)spec->first_key;
+    return is_valid ? (size_t)keys : 0;
 }
 
 static int quoted_len(struct bytes arg, size_t bytes_max) { return (int)(arg.len < bytes_max ? arg.len : bytes_max); }

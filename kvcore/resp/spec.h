@@ -23,7 +23,10 @@ enum resp_flag {
     RESP_SENTINEL = 1 << 7,      /* kvsentinel serves it too */
     RESP_SENTINEL_ONLY = 1 << 8, /* only kvsentinel serves it */
     RESP_CONTAINER = 1 << 9,     /* its first argument selects a subcommand */
+    RESP_SCRIPT = 1 << 10,       /* names a script; an argument before the keys, if any, gives their number */
 };
+
+enum { RESP_SCRIPT_BYTES_MAX = 1 << 20 };
 
 enum resp_executor {
     RESP_BY_STORE,      /* the store, in a `resp` request */
@@ -54,11 +57,11 @@ const struct resp_spec *resp_spec_resolve(const struct bytes *args, size_t count
 const struct resp_spec *resp_spec_find(struct bytes name);
 const struct resp_spec *resp_spec_find_subcommand(const struct resp_spec *container, struct bytes name);
 
-/* Returns whether `name` is that of a top-level command, ignoring case. Relies on such names having only letters. */
+/* Returns whether `name` is that of a top-level command, ignoring case. Such names have only letters and '_'. */
 static inline bool resp_spec_is_named(const struct resp_spec *spec, struct bytes name)
 {
     for (size_t i = 0; i < name.len; i++)
-        if ((name.data[i] | 0x20) != spec->name[i])
+        if (spec->name[i] == '_' ? name.data[i] != '_' : (name.data[i] | 0x20) != spec->name[i])
             return false;
     return !spec->name[name.len];
 }
@@ -72,11 +75,16 @@ static inline bool resp_spec_is_served(const struct resp_spec *spec, bool is_sen
     return is_sentinel ? spec->flags & (RESP_SENTINEL | RESP_SENTINEL_ONLY) : !(spec->flags & RESP_SENTINEL_ONLY);
 }
 
+/* Returns the number of a script's keys, or 0 if its argument for that number is invalid. */
+size_t resp_spec_script_key_count(const struct resp_spec *spec, const struct bytes *args, size_t count);
+
 /* Returns the number of keys in a resolved command of `count` arguments. Key i is args[first_key + i * key_step]. */
-static inline size_t resp_spec_key_count(const struct resp_spec *spec, size_t count)
+static inline size_t resp_spec_key_count(const struct resp_spec *spec, const struct bytes *args, size_t count)
 {
     if (spec->first_key == spec->last_key) /* avoids the division */
         return spec->first_key != 0;
+    if (spec->flags & RESP_SCRIPT)
+        return resp_spec_script_key_count(spec, args, count);
     size_t last = spec->last_key < 0 ? count - 1 : (size_t)spec->last_key;
     return (last - spec->first_key) / spec->key_step + 1;
 }

@@ -168,6 +168,8 @@ void clients_describe_session(const struct session *session, struct kv_fields *f
 
 static bool is_loading(struct redis_conn *redis) { return client_of(redis)->server->store->loading; }
 
+static struct script_cache *scripts_of(struct redis_conn *redis) { return &client_of(redis)->server->scripts; }
+
 static struct unknown_commands *unknown_commands_of(struct redis_conn *redis)
 {
     return &client_of(redis)->server->unknown_commands;
@@ -178,6 +180,7 @@ static const struct redis_host redis_host = {.kind = REDIS_HOST_NODE,
                                              .get_topology = redis_routing_get_topology,
                                              .refresh_map = redis_routing_refresh_map,
                                              .is_loading = is_loading,
+                                             .scripts = scripts_of,
                                              .unknown_commands = unknown_commands_of,
                                              .on_start = on_redis_start,
                                              .on_name = set_session_name};

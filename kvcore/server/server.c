@@ -165,6 +165,7 @@ void server_finish_if_closed(struct server *server)
     store_set_users(server->store, NULL);
     server->store->may_log = NULL;
     auth_free(server->auth);
+    script_cache_clear(&server->scripts);
     conn_ring_close(&server->group);
     conn_group_close(&server->group);
     free(server);

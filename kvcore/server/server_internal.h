@@ -4,6 +4,7 @@
 
 #include "kvcore/auth/auth.h"
 #include "kvcore/net/listeners.h"
+#include "kvcore/redis/script_cache.h"
 #include "kvcore/redis/unknown_commands.h"
 #include "kvcore/server/latency.h"
 #include "kvcore/server/lease_queue.h"
@@ -38,6 +39,7 @@ struct server {
     struct conn_group group;
     struct outboxes outboxes;
     struct latency latency;
+    struct script_cache scripts;
     struct unknown_commands unknown_commands;
     struct service *service; /* borrowed; may be NULL */
     struct lease_queue lease_queue;

@@ -13,6 +13,7 @@ static const struct shared_setting {
     {.name = "durability", .info_field = "persistence.durability", .is_cluster_wide = true},
     {.name = "persistence", .info_field = "persistence.mode"},
     {.name = "redis-allow-flush", .is_cluster_wide = true},
+    {.name = "redis-allow-scripts", .is_cluster_wide = true},
     {.name = "primary-lease", .default_from = "replica-timeout"},
     {.name = "replica-timeout"},
     {.name = "min-in-sync"},

@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/purge.h"
+#include "kvcore/store/redis/script.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role.h"
 #include "kvcore/store/session/session_auth.h"
@@ -33,6 +34,8 @@ void store_close(struct store *store)
     locks_close(&store->locks);
     locks_close(&store->fencing.expired_locks);
     eviction_close(&store->eviction);
+    script_engine_free(store->scripts);
+    store->scripts = NULL;
     buf_close(&store->runtime.rename_results);
     radix_close(&store->holder_counts, &store->state.tree->mem);
     radix_close(&store->queried_inodes, &store->state.tree->mem);

@@ -5,7 +5,7 @@ _kvfs() {
         nonempty submounts cache-size= replica writeback ro nosuid nodev noexec sync async dirsync remount debug
         durability=memory durability=written durability=synced persistence=log+snapshots
         persistence=log persistence=snapshots persistence=none save= keep-snapshots= snapshot-at-exit=yes
-        slowlog-threshold= slowlog-max-len= redis-allow-flush=yes keep-history= at=
+        slowlog-threshold= slowlog-max-len= redis-allow-flush=yes redis-allow-scripts=no keep-history= at=
         snapshot-at-exit=no maxmemory= maxmemory-policy=noeviction maxmemory-policy=allkeys-lru
         maxmemory-policy=allkeys-lfu maxmemory-policy=volatile-ttl user= tls tls-ca-cert-file=
         tls-cert-file= tls-key-file= tls-protocols= http= sep= prefix= mountpoint= context= fscontext= defcontext=

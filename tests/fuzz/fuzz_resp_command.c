@@ -29,7 +29,7 @@ static void check_command(const struct resp_command *command, int version)
 
     out.len = 0;
     const struct resp_spec *spec = resp_spec_resolve(command->args, command->count, false, &writer);
-    size_t keys = spec ? resp_spec_key_count(spec, command->count) : 0;
+    size_t keys = spec ? resp_spec_key_count(spec, command->args, command->count) : 0;
     CHECK(keys == 0 || spec->first_key + (keys - 1) * spec->key_step < command->count);
     if (!spec || resp_describe(&writer, spec, command->args, command->count, false))
         CHECK(resp_reply_scan(&(struct resp_reply_scanner){0}, buf_bytes(&out), out.len) == (ssize_t)out.len);

@@ -53,7 +53,7 @@ static inline struct kv_request resp_build(struct resp_builder *builder, const c
         const struct resp_spec *spec =
             is_exec ? &resp_specs[RESP_CMD_WATCH] : resp_spec_resolve(args, count, false, NULL);
         assert_non_null(spec);
-        for (size_t i = 0; count > 1 && i < resp_spec_key_count(spec, count); i++) {
+        for (size_t i = 0; count > 1 && i < resp_spec_key_count(spec, args, count); i++) {
             struct kv_ref path = kv_ref_key(args[(size_t)spec->first_key + i * (size_t)spec->key_step]);
             assert_int_equal(buf_append(&builder->paths, &path, sizeof path), 0);
         }

@@ -37,7 +37,7 @@ bool resp_commands_next(struct resp_commands *commands)
     }
     commands->rest = bytes_make(commands->rest.data + len, commands->rest.len - (size_t)len);
     commands->first_key += commands->key_count;
-    commands->key_count = resp_spec_key_count(commands->spec, command->count);
+    commands->key_count = resp_spec_key_count(commands->spec, command->args, command->count);
     return true;
 }
 

@@ -120,6 +120,7 @@ TAILQ_HEAD(lock_requests, lock_request);
 struct store_options {
     uint64_t memory_bytes_max;  /* beyond this, writes that need memory fail with ENOSPC */
     enum evict_policy eviction; /* selects files to evict before a write fails */
+    bool allows_scripts;        /* Redis clients may send EVAL */
     bool allows_flush;          /* Redis clients may send FLUSHALL, and FLUSHDB in database 0 */
     bool needs_login;           /* a session may do nothing until store_session_login */
     uint64_t hash_seed;
@@ -253,7 +254,8 @@ struct store {
     struct session_entry session_entry; /* for the current request's record; cleared when the request ends */
     struct store_stats stats;
     struct walk_cache walk_cache;
-    struct buf scratch[3]; /* memory that replies point to: rows (pieces, entries, fields), text, and RESP */
+    struct script_engine *scripts; /* NULL until the first script */
+    struct buf scratch[3];         /* memory that replies point to: rows (pieces, entries, fields), text, and RESP */
     struct store_activity activity;
 };
 

@@ -12,6 +12,7 @@
 #include "kvcore/base/zero.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/redis/eval.h"
 #include "kvcore/store/redis/handlers.h"
 #include "kvcore/store/redis/plan.h"
 #include "kvcore/store/redis/rename.h"
@@ -23,6 +24,8 @@ enum {
     /* what a message can hold besides a short reply to each command and a header for each value */
     TRANSACTION_BYTES_MAX = READ_BYTES_MAX - (COMMANDS_MAX + REFS_MAX / 8) * SHORT_REPLY_BYTES,
     VALUE_HEADER_BYTES = 16,
+    SCRIPT_WRITE_BYTES_MAX = 64 << 20,
+    SCRIPT_EXCESS_BYTES = 1 << 20, /* beyond maxmemory and the size of the request */
 };
 
 static redis_handler *const handlers[RESP_CMD_COUNT] = {
@@ -114,7 +117,7 @@ static inline int select_command(struct redis_call *call, const struct kv_comman
     call->exec->only_inspects = only_inspects[call->spec->id];
     call->argv = command->argv;
     call->argc = command->argc;
-    call->path_count = resp_spec_key_count(call->spec, call->argc);
+    call->path_count = resp_spec_key_count(call->spec, call->argv, call->argc);
     if (call->path_count > request->inode_count - *next_path)
         return reject(call->exec, "there must be one path for each key");
     call->paths = call->path_count ? request->inodes + *next_path : NULL;
@@ -328,6 +331,51 @@ __attribute__((noinline)) static int run_transaction(struct redis_call *call, st
     }
     return 0;
 }
+
+/* --- the commands of a script ---
+ *
+ * A script's writes are not known in advance, so each is admitted when the script sends it. Before the first effect the
+ * request can still evict and run again. After it, a write may exceed maxmemory by a little, so that the script does
+ * not stop halfway in a cache, which is always full. */
+
+static int admit_in_script(struct redis_call *call, bool may_restart)
+{
+    struct exec *exec = call->exec;
+    uint64_t bytes = exec->effect_bytes, used = store_used(exec->store);
+    uint64_t allowed_excess = SCRIPT_EXCESS_BYTES + exec->request->value.len;
+    for (size_t i = 0; i < call->argc; i++)
+        bytes += RECORD_NAME_BYTES + call->argv[i].len;
+    if (bytes > SCRIPT_WRITE_BYTES_MAX + exec->request->value.len)
+        return redis_fail(call, "ERR a script may write at most %d MiB", SCRIPT_WRITE_BYTES_MAX >> 20);
+    exec->is_admitted = !may_restart && (used < allowed_excess || used - allowed_excess <= store_limit(exec->store));
+    exec->granted_bytes = may_restart ? exec->granted_bytes : 0;
+    return admit_record(call, may_grow(call->spec), bytes);
+}
+
+static int run_in_script(struct redis_call *call, bool may_restart)
+{
+    struct exec *exec = call->exec;
+    bool writes = call->spec->flags & RESP_WRITE, was_admitted = exec->is_admitted;
+    may_restart &= !exec->changed;
+    exec->only_inspects = only_inspects[call->spec->id];
+    int rc = exec->user ? authorize(call) : 0;
+    if (rc == 0 && writes)
+        rc = admit_in_script(call, may_restart);
+    if (rc == 0)
+        rc = run_command(call);
+    exec->is_admitted = was_admitted;
+    if (writes)
+        exec_forget_lookups(exec);
+    if (rc == 0 || (may_restart && !exec->changed && rc != -EACCES && fails_request(rc)))
+        return rc;
+    if (rc == -ENOSPC && exec->need.bytes)
+        rc = redis_fail(call, "OOM command not allowed when used memory > 'maxmemory'.");
+    exec->need = (struct memory_need){0};
+    reply_error(call, 0, rc);
+    return 0;
+}
+
+int redis_EVAL(struct redis_call *call) { return redis_eval(call, run_in_script); }
 
 /* --- the reply --- */
 

@@ -65,6 +65,10 @@
     X(DBSIZE, DBSIZE)                                                                                                  \
     X(FLUSHDB, FLUSHDB)                                                                                                \
     X(FLUSHALL, FLUSHALL)                                                                                              \
+    /* exec_resp.c, with eval.c */                                                                                     \
+    X(EVAL, EVAL)                                                                                                      \
+    X(EVAL_RO, EVAL)                                                                                                   \
+    X(SCRIPT_LOAD, EVAL)                                                                                               \
     /* watch.c */                                                                                                      \
     X(WATCH, WATCH)
 

@@ -36,7 +36,7 @@ static void every_row_is_found_and_is_consistent(void **state)
         assert_non_null(found);
         assert_ptr_equal(bar ? resp_spec_find_subcommand(found, bytes_of(bar + 1)) : found, spec);
         int least = spec->arity < 0 ? -spec->arity : spec->arity;
-        assert_true(spec->first_key < least && spec->last_key < least);
+        assert_true(spec->first_key < least + (spec->flags & RESP_SCRIPT ? 1 : 0) && spec->last_key < least);
         assert_int_equal(spec->first_key > 0, spec->key_step > 0);
         assert_false(spec->flags & RESP_READ && spec->flags & RESP_WRITE);
     }

@@ -1,0 +1,159 @@
+/* Decides which commands a script may send, and on which keys.
+ *
+ * A script reaches only the keys that it has declared. Only those have passed the slot check, and have waited for a
+ * migration or for an embedded mount's open file.
+ */
+#include "kvcore/store/redis/eval.h"
+
+#include "kvcore/base/liveness.h"
+#include "kvcore/store/redis/sandbox.h"
+#include "kvcore/store/redis/script.h"
+
+#include <stdlib.h>
+#include <sys/param.h>
+
+enum { FIRST_KEY = 3, SMALL_PATHS = 8, QUOTED_KEY_BYTES = 100 };
+
+struct eval {
+    struct redis_call *call;
+    redis_nested_runner *run;
+    size_t next_key; /* where the search for a key starts, because scripts mostly use their keys in order */
+};
+
+static bool find_path(struct eval *eval, struct bytes key, struct kv_ref *ret_path)
+{
+    const struct redis_call *call = eval->call;
+    for (size_t i = 0; i < call->path_count; i++) {
+        size_t index = (eval->next_key + i) % call->path_count;
+        if (bytes_equal(call->argv[FIRST_KEY + index], key)) {
+            eval->next_key = index;
+            *ret_path = call->paths[index];
+            return true;
+        }
+    }
+    return false;
+}
+
+/* The commands that name no key, or one in another database, would reach keys that were not declared. */
+static bool is_allowed(const struct resp_spec *spec)
+{
+    return spec->executor == RESP_BY_STORE && spec->first_key && !(spec->flags & RESP_SCRIPT) &&
+           spec->id != RESP_CMD_MOVE && spec->id != RESP_CMD_COPY;
+}
+
+/* Returns false after writing an error reply. */
+static bool find_paths(struct eval *eval, struct redis_call *nested, struct kv_ref *paths)
+{
+    for (size_t i = 0; i < nested->path_count; i++) {
+        struct bytes key = nested->argv[(size_t)nested->spec->first_key + i * (size_t)nested->spec->key_step];
+        if (!find_path(eval, key, &paths[i])) {
+            resp_write_error(&nested->out, "ERR the script uses the key '%.*s', which is not in KEYS; pass it there",
+                             (int)MIN(key.len, QUOTED_KEY_BYTES), key.data);
+            return false;
+        }
+        if (sandbox_has_timed_out()) { /* the search is quadratic at worst */
+            resp_write_error(&nested->out, "ERR the script has run for too long");
+            return false;
+        }
+    }
+    nested->paths = paths;
+    return true;
+}
+
+static int run_on_keys(struct eval *eval, struct redis_call *nested)
+{
+    struct kv_ref small[SMALL_PATHS];
+    nested->path_count = resp_spec_key_count(nested->spec, nested->argv, nested->argc);
+    if (nested->path_count > REFS_MAX) {
+        resp_write_error(&nested->out, "ERR a command may have at most %d keys", REFS_MAX);
+        return 0;
+    }
+    struct kv_ref *paths = nested->path_count <= SMALL_PATHS ? small : malloc(nested->path_count * sizeof *paths);
+    nested->out.failed |= !paths;
+    int rc = paths && find_paths(eval, nested, paths) ? eval->run(nested, !eval->call->in_transaction) : 0;
+    nested->paths = NULL;
+    if (paths != small)
+        free(paths);
+    return rc;
+}
+
+static void write_time(const struct exec *exec, struct resp_writer *out)
+{
+    int64_t now_us = clock_real_ns(exec->store->options.clock) / 1000;
+    resp_write_array(out, 2);
+    resp_write_bulk_int(out, now_us / 1000000);
+    resp_write_bulk_int(out, now_us % 1000000);
+}
+
+static int on_command(void *user, const struct bytes *argv, size_t argc, struct resp_writer *out)
+{
+    struct eval *eval = user;
+    struct redis_call *call = eval->call;
+    struct redis_call nested = {.exec = call->exec,
+                                .argv = argv,
+                                .argc = argc,
+                                .database = call->database,
+                                .in_transaction = true,
+                                .out = *out,
+                                .value_bytes_left = SCRIPT_REPLY_BYTES_MAX};
+    const struct resp_spec *spec = nested.spec = resp_spec_resolve(argv, argc, false, &nested.out);
+    int rc = 0;
+    if (!spec) {
+        *out = nested.out;
+        return 0;
+    }
+    if (spec->id == RESP_CMD_TIME)
+        write_time(call->exec, &nested.out);
+    else if (!is_allowed(spec))
+        resp_write_error(&nested.out, "ERR This Redis command is not allowed from script: %s", spec->name);
+    else if (spec->flags & RESP_WRITE && !(call->spec->flags & RESP_WRITE))
+        resp_write_error(&nested.out, "ERR Write commands are not allowed from read-only scripts.");
+    else
+        rc = run_on_keys(eval, &nested);
+    call->hits += nested.hits;
+    call->misses += nested.misses;
+    *out = nested.out;
+    return rc;
+}
+
+static int check_key_count(struct redis_call *call)
+{
+    int64_t count;
+    int rc = redis_parse_integer(call, call->argv[FIRST_KEY - 1], &count);
+    if (rc == 0 && count < 0)
+        return redis_fail(call, "ERR Number of keys can't be negative");
+    if (rc == 0 && (uint64_t)count > call->argc - FIRST_KEY)
+        return redis_fail(call, "ERR Number of keys can't be greater than number of args");
+    return rc;
+}
+
+int redis_eval(struct redis_call *call, redis_nested_runner *run)
+{
+    struct exec *exec = call->exec;
+    struct store *store = exec->store;
+    bool is_load = call->spec->id == RESP_CMD_SCRIPT_LOAD;
+    const struct script_request request = {.source = call->argv[is_load ? 2 : 1],
+                                           .only_compiles = is_load,
+                                           .keys = call->argv + FIRST_KEY,
+                                           .key_count = call->path_count,
+                                           .args = call->argv + FIRST_KEY + call->path_count,
+                                           .arg_count = call->argc - FIRST_KEY - call->path_count,
+                                           .reply_bytes_max = MIN(call->value_bytes_left, SCRIPT_REPLY_BYTES_MAX),
+                                           .on_command = on_command,
+                                           .user = &(struct eval){.call = call, .run = run}};
+    if (!store->options.allows_scripts)
+        return redis_fail(call, "ERR scripts are turned off; the operator can set redis-allow-scripts to yes");
+    if (request.source.len > RESP_SCRIPT_BYTES_MAX)
+        return redis_fail(call, "ERR a script may have at most %d KiB", RESP_SCRIPT_BYTES_MAX >> 10);
+    int rc = is_load ? 0 : check_key_count(call);
+    if (rc < 0 || (rc = redis_charge(call, 1)) < 0)
+        return rc;
+    if (!store->scripts && !(store->scripts = script_engine_new()))
+        return -ENOMEM;
+    int64_t cpu_us, work = exec->redis_work;
+    exec_record_read_all(exec);
+    rc = script_run(store->scripts, &request, &call->out, &cpu_us);
+    exec->redis_work = work + cpu_us;
+    liveness_report((size_t)cpu_us * LIVENESS_ITEM_BYTES);
+    return rc;
+}

@@ -1,0 +1,14 @@
+/* EVAL, EVAL_RO and SCRIPT LOAD. Internal to the store. */
+#ifndef KV_STORE_REDIS_EVAL_H
+#define KV_STORE_REDIS_EVAL_H
+
+#include "kvcore/store/redis/call.h"
+
+/* Executes one command of a script, and appends its reply. Returns a negative error if the whole request must fail or
+ * run again, which `may_restart` allows. */
+typedef int redis_nested_runner(struct redis_call *call, bool may_restart);
+
+/* The handler of the three commands. */
+int redis_eval(struct redis_call *call, redis_nested_runner *run);
+
+#endif

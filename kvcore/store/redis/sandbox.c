@@ -1,0 +1,215 @@
+#include "kvcore/store/redis/sandbox.h"
+
+#include "kvcore/base/liveness.h"
+
+#include <errno.h>
+#include <pthread.h>
+#include <setjmp.h>
+#include <signal.h>
+#include <stdatomic.h>
+#include <stddef.h>
+#include <stdlib.h>
+#include <sys/queue.h>
+#include <time.h>
+#include <unistd.h>
+
+#ifndef sigev_notify_thread_id /* glibc has this name only from version 2.41 */
+#define sigev_notify_thread_id _sigev_un._tid
+#endif
+
+enum { TIMER_SIGNAL = SIGVTALRM, TICK_MS = 10, KEPT_BYTES_MAX = SANDBOX_MEMORY_BYTES / 4 };
+
+/* Precedes each of Lua's allocations. */
+struct block {
+    _Alignas(max_align_t) LIST_ENTRY(block) link;
+};
+
+struct sandbox {
+    lua_CFunction set_up;
+    lua_State *lua; /* NULL before the first run, and after the state was discarded */
+    LIST_HEAD(, block) blocks;
+    size_t bytes;
+    timer_t timer;
+    pthread_t thread; /* that the timer measures and interrupts */
+    bool has_timer;
+    void *user;
+};
+
+/* Global, because a signal handler has no context. */
+static _Thread_local struct {
+    sigjmp_buf exit;
+    volatile sig_atomic_t may_jump, ticks, reported_ticks;
+} run;
+
+/* --- the time limit --- */
+
+bool sandbox_has_timed_out(void) { return run.ticks >= SANDBOX_CPU_MS / TICK_MS; }
+
+void sandbox_shield(void)
+{
+    run.may_jump = false;
+    atomic_signal_fence(memory_order_seq_cst);
+}
+
+void sandbox_unshield(void)
+{
+    if (run.reported_ticks != run.ticks) {
+        run.reported_ticks = run.ticks;
+        liveness_report(LIVENESS_STEP_BYTES);
+    }
+    atomic_signal_fence(memory_order_seq_cst);
+    run.may_jump = true;
+    if (sandbox_has_timed_out())
+        siglongjmp(run.exit, 1);
+}
+
+static void on_timer(int signal)
+{
+    int saved_errno = errno;
+    (void)signal;
+    run.ticks++;
+    if (run.may_jump) {
+        sandbox_shield();
+        sandbox_unshield();
+    }
+    errno = saved_errno;
+}
+
+static void delete_timer(struct sandbox *sandbox)
+{
+    if (sandbox->has_timer)
+        timer_delete(sandbox->timer);
+    sandbox->has_timer = false;
+}
+
+/* With SA_NODEFER the jump has no signal mask to restore, which saves a system call in each run. */
+static int create_timer(struct sandbox *sandbox)
+{
+    struct sigevent event = {.sigev_notify = SIGEV_THREAD_ID, .sigev_signo = TIMER_SIGNAL};
+    sigset_t set;
+    event.sigev_notify_thread_id = gettid();
+    sigemptyset(&set);
+    sigaddset(&set, TIMER_SIGNAL);
+    delete_timer(sandbox);
+    if (sigaction(TIMER_SIGNAL, &(struct sigaction){.sa_handler = on_timer, .sa_flags = SA_NODEFER | SA_RESTART},
+                  NULL) < 0 ||
+        timer_create(CLOCK_THREAD_CPUTIME_ID, &event, &sandbox->timer) < 0)
+        return -errno;
+    pthread_sigmask(SIG_UNBLOCK, &set, NULL);
+    sandbox->thread = pthread_self();
+    sandbox->has_timer = true;
+    return 0;
+}
+
+/* --- the memory limit --- */
+
+static void *resize(struct sandbox *sandbox, void *data, size_t old_bytes, size_t bytes)
+{
+    struct block *old = data ? (struct block *)data - 1 : NULL;
+    old_bytes = old ? old_bytes + sizeof *old : 0;
+    if (bytes > SANDBOX_MEMORY_BYTES)
+        return NULL;
+    bytes += bytes ? sizeof *old : 0;
+    if (bytes > old_bytes && sandbox->bytes - old_bytes + bytes > SANDBOX_MEMORY_BYTES)
+        return NULL;
+    if (old)
+        LIST_REMOVE(old, link);
+    struct block *block = bytes ? realloc(old, bytes) : NULL;
+    if (bytes && !block) {
+        if (old)
+            LIST_INSERT_HEAD(&sandbox->blocks, old, link);
+        return NULL;
+    }
+    sandbox->bytes += bytes - old_bytes;
+    if (!block) {
+        free(old);
+        return NULL;
+    }
+    LIST_INSERT_HEAD(&sandbox->blocks, block, link);
+    return block + 1;
+}
+
+static void *allocate(void *sandbox, void *data, size_t old_bytes, size_t bytes)
+{
+    bool was_shielded = !run.may_jump;
+    sandbox_shield();
+    void *result = resize(sandbox, data, old_bytes, bytes);
+    if (!was_shielded)
+        sandbox_unshield();
+    return result;
+}
+
+static void discard_state(struct sandbox *sandbox)
+{
+    for (struct block *block = LIST_FIRST(&sandbox->blocks), *next; block; block = next) {
+        next = LIST_NEXT(block, link);
+        free(block);
+        liveness_report(LIVENESS_COMPONENT_BYTES);
+    }
+    LIST_INIT(&sandbox->blocks);
+    sandbox->bytes = 0;
+    sandbox->lua = NULL;
+}
+
+/* --- running --- */
+
+struct sandbox *sandbox_new(lua_CFunction set_up)
+{
+    struct sandbox *sandbox = calloc(1, sizeof *sandbox);
+    if (sandbox)
+        sandbox->set_up = set_up;
+    return sandbox;
+}
+
+void sandbox_free(struct sandbox *sandbox)
+{
+    if (!sandbox)
+        return;
+    discard_state(sandbox);
+    delete_timer(sandbox);
+    free(sandbox);
+}
+
+void *sandbox_user(lua_State *lua)
+{
+    void *sandbox;
+    lua_getallocf(lua, &sandbox);
+    return ((struct sandbox *)sandbox)->user;
+}
+
+static int call_protected(lua_State *lua, lua_CFunction function)
+{
+    lua_pushcfunction(lua, function);
+    return lua_pcall(lua, 0, 0, 0) == LUA_OK ? 0 : -ENOMEM;
+}
+
+static int call_until_timeout(lua_State *lua, lua_CFunction body)
+{
+    if (sigsetjmp(run.exit, false) != 0) {
+        sandbox_shield();
+        return -ETIMEDOUT;
+    }
+    sandbox_unshield();
+    int rc = call_protected(lua, body);
+    sandbox_shield();
+    return rc;
+}
+
+int sandbox_run(struct sandbox *sandbox, lua_CFunction body, void *user, int64_t *ret_cpu_us)
+{
+    int rc = sandbox->has_timer && pthread_equal(sandbox->thread, pthread_self()) ? 0 : create_timer(sandbox);
+    if (rc == 0 && !sandbox->lua)
+        rc = (sandbox->lua = lua_newstate(allocate, sandbox)) ? call_protected(sandbox->lua, sandbox->set_up) : -ENOMEM;
+    struct itimerspec left = {.it_value.tv_nsec = TICK_MS * 1000000L, .it_interval.tv_nsec = TICK_MS * 1000000L};
+    run.ticks = run.reported_ticks = 0;
+    if (rc == 0) {
+        sandbox->user = user;
+        timer_settime(sandbox->timer, 0, &left, NULL);
+        rc = call_until_timeout(sandbox->lua, body);
+        timer_settime(sandbox->timer, 0, &(struct itimerspec){0}, &left);
+    }
+    *ret_cpu_us = (run.ticks + 1) * TICK_MS * 1000 - left.it_value.tv_nsec / 1000;
+    if (rc < 0 || sandbox->bytes > KEPT_BYTES_MAX) /* the next script must find most of the memory free */
+        discard_state(sandbox);
+    return rc;
+}

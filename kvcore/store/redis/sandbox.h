@@ -1,0 +1,39 @@
+/* A Lua state with bounded memory and time, for code that is not trusted. Internal to the store.
+ *
+ * A debug hook cannot bound the time. It does not run inside a pattern match, string.rep or table.move, and pcall
+ * catches its error. So a timer of the thread's CPU time sends a signal, whose handler jumps out of Lua. The state is
+ * then inconsistent, and is discarded by freeing every block that it has allocated, without a call into Lua.
+ *
+ * Until then the handler reports progress (liveness.h), so that a slow script causes no failover.
+ *
+ * Both are safe only inside Lua itself and C library functions that hold no lock and own no memory. Any other code that
+ * Lua calls must run between sandbox_shield and sandbox_unshield.
+ */
+#ifndef KV_STORE_REDIS_SANDBOX_H
+#define KV_STORE_REDIS_SANDBOX_H
+
+#include <lua.h>
+#include <stdbool.h>
+#include <stdint.h>
+
+enum { SANDBOX_CPU_MS = 200, SANDBOX_MEMORY_BYTES = 64 << 20 };
+
+struct sandbox;
+
+/* `set_up` initializes each new state. Returns NULL if out of memory. */
+struct sandbox *sandbox_new(lua_CFunction set_up);
+/* Accepts NULL. */
+void sandbox_free(struct sandbox *sandbox);
+
+/* Calls `body` in protected mode, and sets *ret_cpu_us to the time that it took. `user` is what sandbox_user returns
+ * meanwhile. Returns 0, -ETIMEDOUT, -ENOMEM if `body` has raised an error, or the error of timer_create(2). */
+int sandbox_run(struct sandbox *sandbox, lua_CFunction body, void *user, int64_t *ret_cpu_us);
+void *sandbox_user(lua_State *lua);
+
+/* Postpones the handler's work. sandbox_unshield does not return if the time has run out meanwhile. */
+void sandbox_shield(void);
+void sandbox_unshield(void);
+/* For a long loop behind the shield. */
+bool sandbox_has_timed_out(void);
+
+#endif

@@ -1,0 +1,384 @@
+/*    compile, or find in the cache ──> set KEYS and ARGV ──> call ──> encode the result or the error
+ *
+ *    RESP           Lua              Lua                RESP
+ *    integer        number           number             integer, without the fraction
+ *    bulk string    string           string             bulk string
+ *    null           false            true               1
+ *    array          table            false, nil         null
+ *    status         {ok = text}      {ok}, {err}        status, error
+ *    error          {err = text}     any other table    array, up to the first nil
+ */
+#include "kvcore/store/redis/script.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
+#include "kvcore/base/log.h"
+#include "kvcore/resp/reply.h"
+#include "kvcore/resp/sha1.h"
+#include "kvcore/store/redis/sandbox.h"
+#include "kvcore/store/redis/script_library.h"
+
+#include <ctype.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+enum {
+    COMPILED_MAX = 1024,
+    REPLY_DEPTH_MAX = 64,
+    STATUS_BYTES_MAX = 1024,
+    LOG_LINES_MAX = 16, /* in one run */
+    LOG_LINE_BYTES_MAX = 512,
+    KEPT_REPLY_BYTES_MAX = 1 << 20,
+};
+
+/* Their addresses are keys in Lua's registry. */
+static const char globals_key, compiled_key;
+
+struct script_engine {
+    struct sandbox *sandbox;
+    struct buf reply;      /* of the script's current command */
+    size_t compiled_count; /* at least the number of functions in the cache */
+};
+
+struct script_run {
+    struct script_engine *engine;
+    const struct script_request *request;
+    struct resp_writer *out;
+    size_t start; /* of the reply in `out` */
+    int error;    /* of on_command */
+    unsigned log_lines;
+};
+
+static struct bytes bytes_at(lua_State *lua, int index)
+{
+    size_t len;
+    const char *data = lua_tolstring(lua, index, &len);
+    return bytes_make(data, len);
+}
+
+/* --- redis.call, redis.pcall and redis.log --- */
+
+/* The store's replies are flat, or nested only a few levels. */
+static void push_reply(lua_State *lua, struct bytes *input)
+{
+    struct resp_item item;
+    luaL_checkstack(lua, 3, NULL);
+    if (!resp_reply_next(input, &item) || item.type == RESP_TYPE_NULL) {
+        lua_pushboolean(lua, false);
+    } else if (item.type == RESP_TYPE_INT) {
+        lua_pushinteger(lua, item.integer);
+    } else if (item.type == RESP_TYPE_ARRAY) {
+        lua_createtable(lua, (int)item.count, 0);
+        for (size_t i = 1; i <= item.count; i++) {
+            push_reply(lua, input);
+            lua_rawseti(lua, -2, (lua_Integer)i);
+        }
+    } else {
+        lua_pushlstring(lua, item.text.data, item.text.len);
+        if (item.type != RESP_TYPE_BULK)
+            script_library_wrap(lua, item.type == RESP_TYPE_ERROR ? "err" : "ok");
+    }
+}
+
+/* Converts a number in place, so that 10/2 becomes "5". Returns false for a value that cannot be an argument. */
+static bool convert_argument(lua_State *lua, int index)
+{
+    char text[32];
+    if (lua_type(lua, index) == LUA_TNUMBER && !lua_isinteger(lua, index)) {
+        snprintf(text, sizeof text, "%.17g", lua_tonumber(lua, index));
+        lua_pushstring(lua, text);
+        lua_replace(lua, index);
+    }
+    return lua_isstring(lua, index);
+}
+
+/* Returns the encoded reply to the command on the stack. */
+static struct bytes execute(lua_State *lua, struct script_run *run)
+{
+    int count = lua_gettop(lua);
+    struct bytes small[16];
+    struct bytes *argv = count <= 16 ? small : lua_newuserdatauv(lua, (size_t)count * sizeof *argv, 0);
+    if (count == 0)
+        return bytes_of("-ERR Please specify at least one argument for this redis lib call\r\n");
+    for (int i = 0; i < count; i++) {
+        if (!convert_argument(lua, i + 1))
+            return bytes_of("-ERR Lua redis lib command arguments must be strings or integers\r\n");
+        argv[i] = bytes_at(lua, i + 1);
+    }
+    struct resp_writer out = {.out = &run->engine->reply};
+    out.out->len = 0;
+    sandbox_shield();
+    if (run->error == 0)
+        run->error = run->request->on_command(run->request->user, argv, (size_t)count, &out);
+    sandbox_unshield();
+    if (run->error < 0)
+        luaL_error(lua, "the script was stopped");
+    return out.failed ? bytes_of("-OOM out of memory for the reply\r\n") : buf_bytes(out.out);
+}
+
+static int protected_call(lua_State *lua)
+{
+    struct bytes reply = execute(lua, sandbox_user(lua));
+    push_reply(lua, &reply);
+    return 1;
+}
+
+static int call(lua_State *lua)
+{
+    struct bytes reply = execute(lua, sandbox_user(lua));
+    bool is_error = reply.data[0] == '-';
+    push_reply(lua, &reply);
+    if (!is_error)
+        return 1;
+    lua_getfield(lua, -1, "err");
+    return lua_error(lua);
+}
+
+static int write_log(lua_State *lua)
+{
+    struct script_run *run = sandbox_user(lua);
+    lua_Integer level = luaL_checkinteger(lua, 1);
+    char line[LOG_LINE_BYTES_MAX];
+    size_t len = 0;
+    luaL_argcheck(lua, level >= 0 && level <= 3, 1, "invalid log level");
+    luaL_checkany(lua, 2);
+    for (int i = 2; i <= lua_gettop(lua) && len < sizeof line - 1; i++) {
+        struct bytes word = bytes_at(lua, i);
+        line[len++] = ' ';
+        for (size_t at = 0; word.data && at < word.len && len < sizeof line - 1; at++)
+            line[len++] = iscntrl((unsigned char)word.data[at]) ? '?' : word.data[at];
+    }
+    line[len] = '\0';
+    if (run->log_lines == LOG_LINES_MAX)
+        return 0;
+    run->log_lines++;
+    sandbox_shield();
+    if (level == 3)
+        log_warning("script:%s", line);
+    else if (level == 2)
+        log_info("script:%s", line);
+    else
+        log_debug("script:%s", line);
+    sandbox_unshield();
+    return 0;
+}
+
+/* --- the reply; these run behind the shield, and call no Lua code --- */
+
+/* Returns whether the table on the stack has this field with a string, which stays valid as long as the table. */
+static bool get_text(lua_State *lua, const char *field, struct bytes *ret_text)
+{
+    lua_pushstring(lua, field);
+    bool is_text = lua_rawget(lua, -2) == LUA_TSTRING;
+    if (is_text)
+        *ret_text = bytes_at(lua, -1);
+    lua_pop(lua, 1);
+    return is_text;
+}
+
+static void write_status(struct resp_writer *out, struct bytes text)
+{
+    char line[STATUS_BYTES_MAX];
+    snprintf(line, sizeof line, "%.*s", (int)(text.len < sizeof line ? text.len : sizeof line), text.data);
+    for (char *at = line; (at = strpbrk(at, "\r\n"));)
+        *at = ' ';
+    resp_write_simple(out, line);
+}
+
+static int64_t truncate_number(lua_State *lua)
+{
+    lua_Number number = lua_tonumber(lua, -1);
+    if (lua_isinteger(lua, -1))
+        return lua_tointeger(lua, -1);
+    return number > -0x1p63 && number < 0x1p63 ? (int64_t)number : INT64_MIN;
+}
+
+static const char *write_value(lua_State *lua, struct script_run *run, int depth);
+
+static const char *write_table(lua_State *lua, struct script_run *run, int depth)
+{
+    struct bytes text;
+    if (depth == REPLY_DEPTH_MAX || !lua_checkstack(lua, 2))
+        return "is nested too deeply";
+    if (get_text(lua, "err", &text)) {
+        resp_write_error(run->out, "%.*s", STATUS_BYTES_MAX, text.data);
+        return NULL;
+    }
+    if (get_text(lua, "ok", &text)) {
+        write_status(run->out, text);
+        return NULL;
+    }
+    lua_Integer count = 0;
+    for (; lua_rawgeti(lua, -1, count + 1) != LUA_TNIL; count++)
+        lua_pop(lua, 1);
+    lua_pop(lua, 1);
+    resp_write_array(run->out, (size_t)count);
+    const char *fault = NULL;
+    for (lua_Integer i = 1; !fault && i <= count; i++) {
+        lua_rawgeti(lua, -1, i);
+        fault = write_value(lua, run, depth + 1);
+        lua_pop(lua, 1);
+    }
+    return fault;
+}
+
+/* Encodes the value on the stack. Returns NULL, or what is wrong with it. */
+static const char *write_value(lua_State *lua, struct script_run *run, int depth)
+{
+    int type = lua_type(lua, -1);
+    size_t bytes = run->out->out->len - run->start + (type == LUA_TSTRING ? lua_rawlen(lua, -1) : 0);
+    if (bytes > run->request->reply_bytes_max || run->out->failed)
+        return "is too long";
+    if (sandbox_has_timed_out())
+        return "took too long to encode";
+    liveness_report(LIVENESS_COMPONENT_BYTES);
+    if (type == LUA_TTABLE)
+        return write_table(lua, run, depth);
+    if (type == LUA_TSTRING)
+        resp_write_bulk(run->out, bytes_at(lua, -1));
+    else if (type == LUA_TNUMBER)
+        resp_write_int(run->out, truncate_number(lua));
+    else if (type == LUA_TBOOLEAN && lua_toboolean(lua, -1))
+        resp_write_int(run->out, 1);
+    else
+        resp_write_null(run->out);
+    return NULL;
+}
+
+static void discard_reply(struct script_run *run)
+{
+    run->out->out->len = run->start;
+    run->out->failed = false;
+}
+
+static bool has_error_code(const char *text)
+{
+    size_t len = strspn(text, "ABCDEFGHIJKLMNOPQRSTUVWXYZ");
+    return len > 1 && text[len] == ' ';
+}
+
+static void write_raised_error(lua_State *lua, struct resp_writer *out)
+{
+    struct bytes text = bytes_of("the script raised an error that is not a string");
+    if (lua_type(lua, -1) == LUA_TSTRING)
+        text = bytes_at(lua, -1);
+    else if (lua_istable(lua, -1))
+        get_text(lua, "err", &text);
+    resp_write_error(out, "%s%.*s", has_error_code(text.data) ? "" : "ERR ", STATUS_BYTES_MAX, text.data);
+}
+
+/* --- running --- */
+
+static int set_up(lua_State *lua)
+{
+    static const luaL_Reg functions[] = {{"call", call}, {"pcall", protected_call}, {"log", write_log}, {0}};
+    script_library_open(lua, functions);
+    lua_rawsetp(lua, LUA_REGISTRYINDEX, &globals_key);
+    return 0;
+}
+
+/* Pushes the compiled script and returns LUA_OK, or pushes an error. Bytecode is rejected, because Lua trusts it. */
+static int compile(lua_State *lua, struct script_engine *engine, struct bytes source)
+{
+    if (lua_rawgetp(lua, LUA_REGISTRYINDEX, &compiled_key) == LUA_TNIL || engine->compiled_count > COMPILED_MAX) {
+        engine->compiled_count = 0;
+        lua_newtable(lua);
+        lua_pushvalue(lua, -1);
+        lua_rawsetp(lua, LUA_REGISTRYINDEX, &compiled_key);
+    }
+    int cache = lua_gettop(lua);
+    lua_pushlstring(lua, source.data, source.len);
+    lua_pushvalue(lua, -1);
+    if (lua_rawget(lua, cache) == LUA_TFUNCTION)
+        return LUA_OK;
+    int status = luaL_loadbufferx(lua, source.data, source.len, "@user_script", "t");
+    if (status != LUA_OK)
+        return status;
+    lua_pushvalue(lua, cache + 1);
+    lua_pushvalue(lua, -2);
+    lua_rawset(lua, cache);
+    engine->compiled_count++;
+    return LUA_OK;
+}
+
+static void set_list(lua_State *lua, const char *name, const struct bytes *items, size_t count)
+{
+    lua_createtable(lua, (int)count, 0);
+    for (size_t i = 0; i < count; i++) {
+        lua_pushlstring(lua, items[i].data, items[i].len);
+        lua_rawseti(lua, -2, (lua_Integer)i + 1);
+    }
+    lua_setglobal(lua, name);
+}
+
+/* Sets _ENV for each run, because a script can assign to it. */
+static int call_script(lua_State *lua, const struct script_request *request)
+{
+    set_list(lua, "KEYS", request->keys, request->key_count);
+    set_list(lua, "ARGV", request->args, request->arg_count);
+    lua_rawgetp(lua, LUA_REGISTRYINDEX, &globals_key);
+    lua_setupvalue(lua, -2, 1);
+    return lua_pcall(lua, 0, 1, 0);
+}
+
+static int run_body(lua_State *lua)
+{
+    struct script_run *run = sandbox_user(lua);
+    const struct script_request *request = run->request;
+    int compiled = compile(lua, run->engine, request->source);
+    int status = compiled == LUA_OK && !request->only_compiles ? call_script(lua, request) : compiled;
+    const char *fault = NULL;
+    if (status == LUA_ERRMEM)
+        return lua_error(lua);
+    sandbox_shield();
+    if (compiled != LUA_OK)
+        resp_write_error(run->out, "ERR Error compiling script (new function): %s", lua_tostring(lua, -1));
+    else if (status != LUA_OK)
+        write_raised_error(lua, run->out);
+    else if (request->only_compiles)
+        resp_write_text(run->out, resp_sha1_of(request->source).text);
+    else
+        fault = write_value(lua, run, 0);
+    if (fault) {
+        discard_reply(run);
+        resp_write_error(run->out, "ERR the script has run, but its reply %s", fault);
+    }
+    return 0;
+}
+
+struct script_engine *script_engine_new(void)
+{
+    struct script_engine *engine = calloc(1, sizeof *engine);
+    if (engine && (engine->sandbox = sandbox_new(set_up)))
+        return engine;
+    free(engine);
+    return NULL;
+}
+
+void script_engine_free(struct script_engine *engine)
+{
+    if (!engine)
+        return;
+    sandbox_free(engine->sandbox);
+    buf_close(&engine->reply);
+    free(engine);
+}
+
+int script_run(struct script_engine *engine, const struct script_request *request, struct resp_writer *out,
+               int64_t *ret_cpu_us)
+{
+    struct script_run run = {.engine = engine, .request = request, .out = out, .start = out->out->len};
+    int rc = sandbox_run(engine->sandbox, run_body, &run, ret_cpu_us);
+    if (engine->reply.capacity > KEPT_REPLY_BYTES_MAX)
+        buf_close(&engine->reply);
+    if (rc < 0)
+        discard_reply(&run);
+    if (rc == -ETIMEDOUT)
+        resp_write_error(out, "ERR the script was stopped after %d ms; its writes so far remain", SANDBOX_CPU_MS);
+    else if (rc == -ENOMEM)
+        resp_write_error(out, "ERR the script was stopped at %d MiB of memory; its writes so far remain",
+                         SANDBOX_MEMORY_BYTES >> 20);
+    else if (rc < 0)
+        resp_write_error(out, "ERR cannot create the timer that limits a script: %s", error_text(rc));
+    return run.error;
+}

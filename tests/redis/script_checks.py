@@ -1,0 +1,157 @@
+"""Checks of Lua scripts.
+
+    script_checks.py HOST:PORT CHECK [ARGUMENT...]
+"""
+import concurrent.futures
+import hashlib
+import sys
+
+import redis
+
+# Each runs with the keys a and b and the arguments 7 and x, after `SET a 10`.
+SAME_AS_REDIS = [
+    "return {1, 2.9, -2.9, 'x', true, false, {1, {2}}, nil, 3}", "return", "return {}", "return 2^53",
+    "return {KEYS[1], KEYS[2], ARGV[1], #KEYS, #ARGV}", "return {ok = 'fine'}", "return {err = 'MINE bad'}",
+    "return redis.status_reply('a\\r\\nb')", "return redis.error_reply('bad')", "return redis.error_reply('-MY bad')",
+    "return redis.call('set', KEYS[2], 10/2)", "return redis.call('set', KEYS[2], 0.1)",
+    "return redis.call('set', KEYS[2], 1e15 * 10)", "return redis.call('incrby', KEYS[1], ARGV[1] * 2 / 7)",
+    "return redis.call('setex', KEYS[2], 3000/3, 'v').ok", "return type(redis.call('get', KEYS[2]))",
+    "return redis.call('mget', unpack(KEYS))", "return redis.call('mset', KEYS[1], 1, KEYS[2], 2)",
+    "return redis.call('rename', KEYS[1], KEYS[2])", "return redis.call('incrbyfloat', KEYS[1], 0.5)",
+    "redis.call('del', KEYS[1]); return redis.call('append', KEYS[1], 'x\\0y')",
+    "return redis.pcall('incrby', KEYS[1], 'x')", "return redis.pcall('incrby', KEYS[1], 'x').err",
+    "return {pcall(redis.call, 'incrby', KEYS[1], 'x')}", "redis.call('incr', KEYS[1]); error('late')",
+    "return redis.call('get', {})", "return redis.call()", "return redis.call('nope')", "return redis.call('get')",
+    "return redis.call('eval', 'return 1', 0)", "return redis.call('multi')", "return #redis.call('time')",
+    "return {tostring(10/2), tostring(1/3), tostring(nil), tonumber('0x10'), table.getn(KEYS), math.pow(2, 3)}",
+    "return {('abc'):upper(), string.format('%d %5.2f', 4/2, 1), math.floor(2.5) .. ''}", "return redis.sha1hex('')",
+    "redis.log(redis.LOG_NOTICE, 'hello', 1)", "x = 1", "return x", "return os.time()", "string.x = 1", "return (",
+    "if redis.call('get', KEYS[1]) == '10' then return redis.call('del', KEYS[1]) end return 0",
+]
+
+ENDLESS = [
+    "while true do end", "while true do pcall(function() while true do end end) end",
+    "return string.find(string.rep('a', 3000), string.rep('a-', 30) .. 'b')", "return string.rep('', 2^62 // 1)",
+    "return string.find(string.rep('a', 1e7), string.rep('a', 1e6) .. 'b', 1, true)",
+    "table.move({}, 1, 2^60 // 1, 2)", "while true do redis.call('get', KEYS[1]) end",
+    "xpcall(error, function() while true do end end)", "while true do redis.sha1hex(ARGV[1]) end",
+    "local t <close> = setmetatable({}, {__close = function() while true do end end})",
+]
+HUGE = [
+    "local s = 'x' while true do s = s .. s end", "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1e5) .. i end",
+    "local function f() return 1 + f() end return f()", "local t = {} t[1] = t return t",
+    "local t = {('x'):rep(1e4)} for i = 1, 50 do t = {t, t} end return t", "return " + "(" * 10000 + "1" + ")" * 10000,
+    "local t = {} for i = 1, 60 do t = {t, t} end return t", "return 1" + " " * 2**20,
+    "local v = ('x'):rep(2^22 // 1) for i = 1, 99 do redis.call('set', KEYS[1], v .. i) end",
+]
+FORBIDDEN = [
+    "\x1bLua", "return load('return 1')", "return dofile('/dev/null')", "return require('os')", "return io", "return debug",
+    "return string.dump(pcall)", "return ('').dump(pcall)", "rawset(_G, 'x', 1)", "rawset(string, 'x', 1)",
+    "getmetatable('').__index.x = 1", "setmetatable(_G, {})", "setmetatable({}, {__gc = true})", "math.randomseed(1)",
+    "redis.call = nil", "return redis.call('get', 'undeclared')", "return redis.call('keys', '*')",
+    "return redis.call('flushall')", "return redis.call('select', 1)", "return redis.call('move', KEYS[1], 1)",
+    "error()", "error({})",
+]
+
+
+def connect(address, **options):
+    host, port = address.rsplit(':', 1)
+    return redis.Redis(host, int(port), socket_timeout=30, **options)
+
+
+def error_of(function, *args):
+    try:
+        result = function(*args)
+    except redis.ResponseError as error:
+        return f'{type(error).__name__}: {error}'
+    raise AssertionError(f'{args!s:.100} gave {result!s:.100}')
+
+
+def outcome(client, *command):
+    """Errors are compared only by their class, because Redis appends the script's digest."""
+    client.delete('{t}a', '{t}b')
+    client.set('{t}a', 10)
+    try:
+        reply = client.execute_command(*command)
+    except redis.ResponseError as error:
+        reply = type(error), str(error).startswith('MINE'), str(error).startswith('MY')
+    return reply, client.mget('{t}a', '{t}b'), client.ttl('{t}b') > 0
+
+
+def check_same_as_redis(client, socket):
+    reference = redis.Redis(unix_socket_path=socket)
+    commands = [(name, script, 2, '{t}a', '{t}b', 7, 'x') for script in SAME_AS_REDIS for name in ('EVAL', 'EVAL_RO')]
+    digest = hashlib.sha1(b'return ARGV[1]').hexdigest()
+    commands += [('EVAL', 'return 1', count) for count in (0, 1, -1, 'x', 2**63 - 1)] + [
+        ('EVALSHA', digest, 0, 1), ('SCRIPT LOAD', 'return ARGV[1]'), ('SCRIPT LOAD', 'return ('),
+        ('EVALSHA', digest.upper(), 0, 1), ('EVALSHA_RO', digest, 1, '{t}a', 2), ('SCRIPT EXISTS', digest, 'x'),
+        ('SCRIPT FLUSH', 'x'), ('SCRIPT FLUSH',), ('EVALSHA', digest, 0), ('EVAL', 'return ARGV[1]', 0),
+        ('EVALSHA', digest, 0, 3), ('COMMAND GETKEYS', 'EVAL', 'return 1', 1, 'key', 'argument')]
+    outcomes = [(command, outcome(client, *command), outcome(reference, *command)) for command in commands]
+    differences = [str(row) for row in outcomes if row[1] != row[2]]
+    assert not differences, '\n'.join(differences)
+
+
+def check_limits(client):
+    for script in ENDLESS:
+        assert 'stopped after' in error_of(client.eval, script, 1, 'k', 'x'), script
+    for script in HUGE + FORBIDDEN:
+        error_of(client.eval, script, 1, 'k')
+        assert client.eval('return 1', 0) == 1
+    replies = client.pipeline().eval(ENDLESS[0], 0).eval(ENDLESS[0], 0).execute(raise_on_error=False)
+    assert 'would stall' in str(replies[1]), replies
+    script = "local old = KEYS[1]; KEYS[1] = 'changed'; _ENV = {}; return old"
+    assert [client.eval(script, 1, key) for key in ('a', 'b')] == [b'a', b'b']
+    first, kept = client.script_load('return 0'), client.script_load('return -1')
+    pipeline = client.pipeline(transaction=False)
+    for number in range(1, 5000):
+        pipeline.eval(f'return {number}', 0).evalsha(kept, 0)
+    assert pipeline.execute()[-2:] == [4999, -1] and client.script_exists(first, kept) == [False, True]
+
+
+def check_cache_evicts(client):
+    script = client.register_script("redis.call('del', KEYS[1]) "
+                                    "for i = 2, 3 do redis.call('set', KEYS[i], ARGV[1]) end "
+                                    "return redis.call('incr', KEYS[1])")
+    for number in range(3000):
+        if number % 2:
+            client.set(f'n{number}', 5)
+        assert script([f'n{number}', f'a{number}', f'b{number}'], ['x' * 10000]) == 1
+    memory = client.info('memory')
+    assert client.info('stats')['evicted_keys'] > 0 and memory['used_memory'] < memory['maxmemory'] + 2**21, memory
+
+
+def check_full_store(client):
+    script = "redis.call('incr', KEYS[1]); return redis.call('set', KEYS[2], ('x'):rep(1e5))"
+    error = error_of(lambda: [client.eval(script, 2, 'count', f'k{number}') for number in range(1000)])
+    memory = client.info('memory')
+    assert 'OOM' in error and memory['used_memory'] < memory['maxmemory'] + 2**21, (error, memory)
+    assert 'OOM' in error_of(client.eval, "pcall(redis.call, 'set', KEYS[1], 1) return 1", 1, 'new')
+    assert client.eval("return redis.call('del', KEYS[1])", 1, 'k0') == 1
+
+
+def check_permissions(_):
+    client = connect(sys.argv[1], username='app', password='secret')
+    assert client.eval("return redis.call('incr', KEYS[1])", 1, 'own/n') == 1
+    assert client.execute_command('EVAL_RO', "return redis.call('get', KEYS[1])", 1, 'shared/n') is None
+    for command, key in ('EVAL', 'shared/n'), ('EVAL', 'other'), ('EVAL_RO', 'other'):
+        assert 'NoPermission' in error_of(client.execute_command, command, "return redis.call('incr', KEYS[1])", 1, key)
+
+
+def check_lock(client, rounds):
+    """redis-py's Lock guards a counter that is not atomic, and a script counts the same rounds."""
+    count = client.register_script("return redis.call('incr', KEYS[1])")
+
+    def work(_):
+        for _ in range(int(rounds)):
+            with client.lock('lock', timeout=100, sleep=0.001) as lock:
+                client.set('guarded', int(client.get('guarded') or 0) + 1)
+                lock.extend(1)
+            count(['counted'])
+
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        list(pool.map(work, range(4)))
+    assert client.mget('guarded', 'counted') == [b'%d' % (4 * int(rounds))] * 2
+
+
+globals()['check_' + sys.argv[2]](connect(sys.argv[1]), *sys.argv[3:])

@@ -1,0 +1,108 @@
+#!/usr/bin/env bats
+# Lua scripts on nodes, embedded stores and proxies. The checks are in script_checks.py.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/sentinel
+load ../lib/proxy
+load ../lib/cluster
+load ../lib/redis
+
+setup() { setup_sentinels; }
+
+teardown() {
+    stop_real_redis
+    teardown_sentinels
+}
+
+# check SERVER NAME [ARGUMENT...]
+check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" "$(address_of "$1")" "${@:2}"; }
+
+@test "scripts have the replies and effects that they have in Redis" {
+    start_real_redis
+    start_node a
+    check a same_as_redis "$REAL_REDIS"
+}
+
+@test "scripts work through the proxy of a cluster, on the shard of their keys" {
+    is_long
+    start_real_redis
+    start_cluster 2
+    start_proxy p "kv://$(address_of n1a)"
+    check p same_as_redis "$REAL_REDIS"
+    use_redis_at "$(address_of p)"
+    local digest here there
+    digest=$(rcli script load "return redis.call('incr', KEYS[1])") here=$(key_of 1) there=$(key_of 2)
+    is 1 rcli evalsha "$digest" 1 "$here"
+    is 1 rcli evalsha "$digest" 1 "$there"
+    exits 0 ^CROSSSLOT rcli evalsha "$digest" 2 "$here" "$there"
+    use_redis_at "$(address_of n1a)"
+    exits 0 ^MOVED rcli eval 'return 1' 1 "$there"
+}
+
+@test "endless, huge and forbidden scripts get an error, and leave no state" {
+    is_long
+    start_node a
+    check a limits
+}
+
+@test "scripts evict in a cache, and fail in a full store" {
+    is_long
+    start_node a --maxmemory 16mb --maxmemory-policy allkeys-lru
+    check a cache_evicts
+    start_node b --maxmemory 16mb
+    check b full_store
+}
+
+@test "a script has the permissions of its user" {
+    echo admin >"$T/password"
+    echo secret | kv passwd app write=own read=shared >"$T/users"
+    chmod 600 "$T/password" "$T/users"
+    start_node a --password-file "$T/password" --users-file "$T/users"
+    check a permissions
+}
+
+@test "a script's writes are one record, and survive a restart with scripts turned off" {
+    start_node a
+    use_redis_at "$(address_of a)"
+    local script="redis.call('set', KEYS[1], math.random(1e9 // 1)); return redis.call('incr', KEYS[2])" value
+    is 1 rcli eval "$script" 2 random count
+    is "$(on a --json stat random | jq .version)" jq .version < <(on a --json stat count)
+    value=$(rcli get random)
+    stop_node a
+    start_node a --redis-allow-scripts=no
+    use_redis_at "$(address_of a)"
+    is "$value" rcli get random
+    exits 0 redis-allow-scripts rcli eval 'return 1' 0
+    on a config set redis-allow-scripts yes
+    is 1 rcli eval 'return 1' 0
+}
+
+@test "an embedded mount sees the writes of a script" {
+    is_long
+    mount_kvfs "$T/data" "$T/mnt"
+    use_redis_at "$(find "$T/data" -type s)"
+    echo -n 41 >"$T/mnt/n"
+    is 41 cat "$T/mnt/n"
+    exits 0 'stopped after' rcli eval "redis.call('incr', KEYS[1]) while true do end" 1 n
+    is 42 cat "$T/mnt/n"
+}
+
+has_counted() { (($(rcli get counted | grep . || echo 0) >= $1)); }
+
+@test "redis-py's Lock and a counter stay exact through a failover, and endless scripts cause none" {
+    is_long
+    local client
+    start_monitored_shard
+    start_proxy p "$SENTINEL_STORE"
+    use_redis_at "$(address_of p)"
+    for _ in {1..15}; do echo 'eval "while true do end" 1 k'; done | sed 's/$/\r/' | rcli --pipe >"$T/piped" 2>&1 || true
+    is 15 grep -c 'stopped after' "$T/piped"
+    is_primary a
+    check p lock 250 3>&- &
+    client=$!
+    wait_until has_counted 100
+    kill_node a
+    wait "$client"
+}
