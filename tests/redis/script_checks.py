@@ -25,6 +25,7 @@ SAME_AS_REDIS = [
     "return redis.call('eval', 'return 1', 0)", "return redis.call('multi')", "return #redis.call('time')",
     "return {tostring(10/2), tostring(1/3), tostring(nil), tonumber('0x10'), table.getn(KEYS), math.pow(2, 3)}",
     "return {('abc'):upper(), string.format('%d %5.2f', 4/2, 1), math.floor(2.5) .. ''}", "return redis.sha1hex('')",
+    "return string.format('%d%% %s %5s %x %s', -7/2, 10/2, 1/4, 33/2, 'x')", "return ('%'):format(1)",
     "redis.log(redis.LOG_NOTICE, 'hello', 1)", "x = 1", "return x", "return os.time()", "string.x = 1", "return (",
     "if redis.call('get', KEYS[1]) == '10' then return redis.call('del', KEYS[1]) end return 0",
 ]
@@ -102,6 +103,8 @@ def check_limits(client):
     assert 'would stall' in str(replies[1]), replies
     script = "local old = KEYS[1]; KEYS[1] = 'changed'; _ENV = {}; return old"
     assert [client.eval(script, 1, key) for key in ('a', 'b')] == [b'a', b'b']
+    keys = [f'bulk{number}' for number in range(5000)]
+    assert client.eval("for i = 1, #KEYS do redis.call('set', KEYS[i], i) end return #KEYS", len(keys), *keys) == 5000
     first, kept = client.script_load('return 0'), client.script_load('return -1')
     pipeline = client.pipeline(transaction=False)
     for number in range(1, 5000):
@@ -117,6 +120,13 @@ def check_cache_evicts(client):
         if number % 2:
             client.set(f'n{number}', 5)
         assert script([f'n{number}', f'a{number}', f'b{number}'], ['x' * 10000]) == 1
+    count_and_set = "redis.call('incr', KEYS[1]) return redis.call('set', KEYS[2], ARGV[1])"
+    for number in range(600):
+        client.eval(count_and_set, 2, 'count', f'c{number}', 'x' * 10000)
+    for number in range(600):
+        client.pipeline().eval(count_and_set, 2, 'count', f'd{number}', 'x' * 10000).execute()
+    huge = "redis.call('incr', KEYS[1]) return redis.call('set', KEYS[2], ('x'):rep(1e4):rep(2000))"
+    assert 'OOM' in error_of(client.eval, huge, 2, 'count', 'huge')
     memory = client.info('memory')
     assert client.info('stats')['evicted_keys'] > 0 and memory['used_memory'] < memory['maxmemory'] + 2**21, memory
 

@@ -30,10 +30,17 @@ struct redis_call {
         const struct inode *file;
         uint64_t offset, length;
     } tail;
-    uint64_t hits, misses; /* added to the store's counters when the request has succeeded */
+    uint64_t *script_record_bytes; /* in a script: the log space admitted so far, for removals and for other writes */
+    uint64_t hits, misses;         /* added to the store's counters when the request has succeeded */
 };
 
 typedef int redis_handler(struct redis_call *call);
+
+/* Returns whether eviction can normally make room. Otherwise a script that only deletes must not ask for any. */
+static inline bool redis_can_evict_any(const struct store *store)
+{
+    return store->evict.policy != EVICT_NONE && store->evict.policy != EVICT_TTL;
+}
 
 /* The error of a handler whose message is a complete Redis error. */
 enum { REDIS_ERROR = -EDOM };

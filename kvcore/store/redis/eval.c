@@ -17,6 +17,7 @@ enum { FIRST_KEY = 3, SMALL_PATHS = 8, QUOTED_KEY_BYTES = 100 };
 struct eval {
     struct redis_call *call;
     redis_nested_runner *run;
+    uint64_t record_bytes[2];
     size_t next_key; /* where the search for a key starts, because scripts mostly use their keys in order */
 };
 
@@ -94,6 +95,7 @@ static int on_command(void *user, const struct bytes *argv, size_t argc, struct 
                                 .argc = argc,
                                 .database = call->database,
                                 .in_transaction = true,
+                                .script_record_bytes = eval->record_bytes,
                                 .out = *out,
                                 .value_bytes_left = SCRIPT_REPLY_BYTES_MAX};
     const struct resp_spec *spec = nested.spec = resp_spec_resolve(argv, argc, false, &nested.out);

@@ -18,6 +18,8 @@
 #include "kvcore/store/redis/rename.h"
 #include "kvcore/store/redis/watch.h"
 
+#include <sys/param.h>
+
 enum {
     SHORT_REPLY_BYTES = ERROR_TEXT_BYTES + 16, /* fits any error, status or integer */
     COMMANDS_MAX = REFS_MAX,
@@ -338,18 +340,37 @@ __attribute__((noinline)) static int run_transaction(struct redis_call *call, st
  * request can still evict and run again. After it, a write may exceed maxmemory by a little, so that the script does
  * not stop halfway in a cache, which is always full. */
 
-static int admit_in_script(struct redis_call *call, bool may_restart)
+static int admit_script_memory(struct redis_call *call, bool may_restart)
 {
     struct exec *exec = call->exec;
-    uint64_t bytes = exec->effect_bytes, used = store_used(exec->store);
-    uint64_t allowed_excess = SCRIPT_EXCESS_BYTES + exec->request->value.len;
+    uint64_t request_bytes = exec->request->value.len, used = store_used(exec->store), limit = store_limit(exec->store);
+    uint64_t excess = SCRIPT_EXCESS_BYTES + request_bytes, most = limit + MIN(excess, UINT64_MAX - limit);
+    exec->is_admitted = false;
+    if (!may_restart)
+        exec->granted_bytes = most > used ? most - used : 0;
+    /* The first write makes room for the later ones, even if it needs none itself. */
+    bool makes_room = call->spec->flags & RESP_GROWS || redis_can_evict_any(exec->store);
+    int rc = may_restart && makes_room ? exec_admit(exec, request_bytes) : 0;
+    exec->is_admitted = false;
+    return rc;
+}
+
+/* Admits twice the need, because each admission walks all keys of the request. */
+static int admit_script_record(struct redis_call *call)
+{
+    struct exec *exec = call->exec;
+    bool grows = may_grow(call->spec);
+    uint64_t bytes = exec->effect_bytes + RECORD_NAME_BYTES * call->path_count;
     for (size_t i = 0; i < call->argc; i++)
-        bytes += RECORD_NAME_BYTES + call->argv[i].len;
+        bytes += call->argv[i].len;
     if (bytes > SCRIPT_WRITE_BYTES_MAX + exec->request->value.len)
         return redis_fail(call, "ERR a script may write at most %d MiB", SCRIPT_WRITE_BYTES_MAX >> 20);
-    exec->is_admitted = !may_restart && (used < allowed_excess || used - allowed_excess <= store_limit(exec->store));
-    exec->granted_bytes = may_restart ? exec->granted_bytes : 0;
-    return admit_record(call, may_grow(call->spec), bytes);
+    if (bytes <= call->script_record_bytes[grows])
+        return 0;
+    int rc = admit_record(call, grows, 2 * bytes);
+    if (rc == 0)
+        call->script_record_bytes[grows] = 2 * bytes;
+    return rc;
 }
 
 static int run_in_script(struct redis_call *call, bool may_restart)
@@ -359,8 +380,8 @@ static int run_in_script(struct redis_call *call, bool may_restart)
     may_restart &= !exec->changed;
     exec->only_inspects = only_inspects[call->spec->id];
     int rc = exec->user ? authorize(call) : 0;
-    if (rc == 0 && writes)
-        rc = admit_in_script(call, may_restart);
+    if (rc == 0 && writes && (rc = admit_script_record(call)) == 0)
+        rc = admit_script_memory(call, may_restart);
     if (rc == 0)
         rc = run_command(call);
     exec->is_admitted = was_admitted;

@@ -13,6 +13,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/resp/reply.h"
 #include "kvcore/resp/sha1.h"
 #include "kvcore/store/redis/sandbox.h"
@@ -26,7 +27,7 @@ enum {
     COMPILED_MAX = 1024,
     REPLY_DEPTH_MAX = 64,
     STATUS_BYTES_MAX = 1024,
-    LOG_LINES_MAX = 16, /* in one run */
+    LOG_LINES_MAX = 100, /* in one second, from all scripts */
     LOG_LINE_BYTES_MAX = 512,
     KEPT_REPLY_BYTES_MAX = 1 << 20,
 };
@@ -38,6 +39,8 @@ struct script_engine {
     struct sandbox *sandbox;
     struct buf reply;      /* of the script's current command */
     size_t compiled_count; /* at least the number of functions in the cache */
+    int64_t log_second;
+    unsigned log_lines; /* in that second */
 };
 
 struct script_run {
@@ -46,7 +49,6 @@ struct script_run {
     struct resp_writer *out;
     size_t start; /* of the reply in `out` */
     int error;    /* of on_command */
-    unsigned log_lines;
 };
 
 static struct bytes bytes_at(lua_State *lua, int index)
@@ -134,6 +136,14 @@ static int call(lua_State *lua)
     return lua_error(lua);
 }
 
+static bool may_log(struct script_engine *engine)
+{
+    int64_t second = clock_now_ms() / 1000;
+    engine->log_lines = second == engine->log_second ? engine->log_lines + 1 : 0;
+    engine->log_second = second;
+    return engine->log_lines < LOG_LINES_MAX;
+}
+
 static int write_log(lua_State *lua)
 {
     struct script_run *run = sandbox_user(lua);
@@ -149,15 +159,14 @@ static int write_log(lua_State *lua)
             line[len++] = iscntrl((unsigned char)word.data[at]) ? '?' : word.data[at];
     }
     line[len] = '\0';
-    if (run->log_lines == LOG_LINES_MAX)
-        return 0;
-    run->log_lines++;
     sandbox_shield();
+    if (!may_log(run->engine))
+        level = -1;
     if (level == 3)
         log_warning("script:%s", line);
     else if (level == 2)
         log_info("script:%s", line);
-    else
+    else if (level >= 0)
         log_debug("script:%s", line);
     sandbox_unshield();
     return 0;

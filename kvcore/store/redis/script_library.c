@@ -9,18 +9,65 @@
 
 /* --- Lua 5.1, for which scripts are written --- */
 
+static bool is_float(lua_State *lua, int index)
+{
+    return lua_type(lua, index) == LUA_TNUMBER && !lua_isinteger(lua, index);
+}
+
 /* Lua 5.4 would write 10/2 as "5.0". */
-static int to_string(lua_State *lua)
+static void push_float_text(lua_State *lua, lua_Number number)
 {
     char text[32];
-    luaL_checkany(lua, 1);
-    if (lua_type(lua, 1) != LUA_TNUMBER || lua_isinteger(lua, 1)) {
-        luaL_tolstring(lua, 1, NULL);
-        return 1;
-    }
-    snprintf(text, sizeof text, "%.14g", lua_tonumber(lua, 1));
+    snprintf(text, sizeof text, "%.14g", number);
     lua_pushstring(lua, text);
+}
+
+static int to_string(lua_State *lua)
+{
+    luaL_checkany(lua, 1);
+    if (is_float(lua, 1))
+        push_float_text(lua, lua_tonumber(lua, 1));
+    else
+        luaL_tolstring(lua, 1, NULL);
     return 1;
+}
+
+/* Calls the upvalue, which is Lua's own function that a wrapper replaces. */
+static int call_wrapped(lua_State *lua)
+{
+    lua_pushvalue(lua, lua_upvalueindex(1));
+    lua_insert(lua, 1);
+    lua_call(lua, lua_gettop(lua) - 1, 1);
+    return 1;
+}
+
+static void wrap_function(lua_State *lua, const char *name, lua_CFunction wrapper)
+{
+    lua_getfield(lua, -1, name);
+    lua_pushcclosure(lua, wrapper, 1);
+    lua_setfield(lua, -2, name);
+}
+
+/* Lua 5.4 would reject 7/2 for %d. */
+static int format(lua_State *lua)
+{
+    const char *at = luaL_checkstring(lua, 1);
+    for (int index = 2; index <= lua_gettop(lua) && (at = strchr(at, '%')); at++) {
+        at += 1 + strspn(at + 1, "-+ #0123456789.");
+        if (!*at)
+            break;
+        if (*at == '%')
+            continue;
+        if (is_float(lua, index) && strchr("scdioxX", *at)) {
+            if (*at == 's')
+                push_float_text(lua, lua_tonumber(lua, index));
+            else
+                lua_pushnumber(lua, trunc(lua_tonumber(lua, index)));
+            lua_replace(lua, index);
+        }
+        index++;
+    }
+    return call_wrapped(lua);
 }
 
 static int get_length(lua_State *lua)
@@ -87,7 +134,7 @@ static int replicate_commands(lua_State *lua)
 
 /* --- isolation --- */
 
-/* Lua looks for a finalizer only when the metatable is set. The upvalue is Lua's own function. */
+/* Lua looks for a finalizer only when the metatable is set. */
 static int set_metatable(lua_State *lua)
 {
     lua_settop(lua, 2);
@@ -95,10 +142,7 @@ static int set_metatable(lua_State *lua)
     if (lua_istable(lua, 2) && lua_rawget(lua, 2) != LUA_TNIL)
         return luaL_error(lua, "a script cannot set a finalizer");
     lua_settop(lua, 2);
-    lua_pushvalue(lua, lua_upvalueindex(1));
-    lua_insert(lua, 1);
-    lua_call(lua, 2, 1);
-    return 1;
+    return call_wrapped(lua);
 }
 
 static int reject_assignment(lua_State *lua) { return luaL_error(lua, "Attempt to modify a readonly table"); }
@@ -144,9 +188,7 @@ static void open_base(lua_State *lua)
     luaopen_base(lua);
     for (size_t i = 0; i < sizeof removed / sizeof *removed; i++)
         remove_field(lua, removed[i]);
-    lua_getfield(lua, -1, "setmetatable");
-    lua_pushcclosure(lua, set_metatable, 1);
-    lua_setglobal(lua, "setmetatable");
+    wrap_function(lua, "setmetatable", set_metatable);
     lua_register(lua, "tostring", to_string);
     lua_pop(lua, 1);
 }
@@ -155,6 +197,7 @@ static void open_standard_libraries(lua_State *lua)
 {
     luaopen_string(lua);
     remove_field(lua, "dump");
+    wrap_function(lua, "format", format);
     publish(lua, "string");
     lua_pushliteral(lua, "");
     lua_getmetatable(lua, -1);
