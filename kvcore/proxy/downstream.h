@@ -39,6 +39,7 @@ struct downstream {
     struct auth_conn auth;
     struct redis_conn redis;
     struct redis_order *redis_order; /* NULL until a Redis client's first request */
+    struct info_wait info_wait;      /* a Redis client has at most one `info` in flight */
     struct proxy *proxy;
     LIST_ENTRY(downstream) list;
     uint64_t number;

@@ -78,6 +78,8 @@ static void forward_end(struct forward *forward, const struct kv_reply *reply)
 {
     struct downstream *downstream = forward->target.downstream;
     struct proxy *proxy = downstream->proxy;
+    if (downstream->info_wait.call == &forward->call)
+        info_deadline_end(&proxy->info_deadline, &downstream->info_wait);
     relay_reply(forward, reply);
     LIST_REMOVE(forward, list);
     downstream->window_bytes -= forward->window_bytes;
@@ -102,6 +104,11 @@ void forward_begin(struct reply_target target, const struct kv_request *request)
     if (proxy->request_bytes + bytes > PROXY_REQUEST_BYTES_MAX) {
         downstream_reject(target, KV_BUSY, "%s: too many requests are waiting for the proxy's store; try again",
                           kv_op_info(request->op)->name);
+        return;
+    }
+    bool is_optional = request->op == KV_OP_INFO && downstream->redis.is_info_optional;
+    if (is_optional && proxy->info_deadline.is_stalled) {
+        downstream_reject(target, -ETIMEDOUT, "info: a shard of the proxy's store does not reply");
         return;
     }
     struct client *client = downstream_client(downstream);
@@ -131,6 +138,8 @@ void forward_begin(struct reply_target target, const struct kv_request *request)
     const struct kv_reply *reply = backend_submit(client_backend(client), request, &forward->call);
     if (reply)
         forward_end(forward, reply);
+    else if (is_optional)
+        info_deadline_begin(&proxy->info_deadline, &downstream->info_wait, client_backend(client), &forward->call);
 }
 
 void forward_withdraw(struct downstream *downstream, uint64_t id)

@@ -107,6 +107,7 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     proxy->trackers = (struct primary_trackers){
         .store = &settings->store, .client = proxy->pool, .on_update = on_tracker_update, .on_lost = on_lost};
     primary_trackers_start(&proxy->trackers, loop);
+    info_deadline_init(&proxy->info_deadline, loop, proxy->pool);
     proxy->probes.on_change = on_change;
     rc = settings->ejects ? probes_start(&proxy->probes, loop, client_map(proxy->pool), &settings->store.login) : 0;
     if (rc < 0)
@@ -154,6 +155,7 @@ static void on_stop_timer(uv_timer_t *timer)
     tunnels_shutdown(&proxy->tunnels);
     primary_trackers_close(&proxy->trackers);
     probes_close(&proxy->probes);
+    info_deadline_close(&proxy->info_deadline);
     client_free(proxy->pool, NULL, NULL);
     uv_close((uv_handle_t *)&proxy->tunnel_timer, NULL);
     uv_close((uv_handle_t *)&proxy->stop_timer, NULL);

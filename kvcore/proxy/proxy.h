@@ -23,6 +23,7 @@
 #include "kvcore/net/conn.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/page/page.h"
+#include "kvcore/proxy/info_deadline.h"
 #include "kvcore/proxy/primary_trackers.h"
 #include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/settings.h"
@@ -47,6 +48,7 @@ struct proxy {
     LIST_HEAD(, pool) pools; /* per-user pools */
     struct primary_trackers trackers;
     struct probes probes; /* with --eject */
+    struct info_deadline info_deadline;
     LIST_HEAD(, downstream) downstreams;
     TAILQ_HEAD(, downstream) pending_tunnels; /* downstreams that wait for a tunnel, in deadline order */
     uv_timer_t tunnel_timer;

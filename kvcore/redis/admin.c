@@ -36,7 +36,8 @@ static int step_query(struct redis_task *task, struct redis_conn *redis, const s
     struct query *query = container_of(task, struct query, task);
     if (reply && reply_copy_set(&query->replies[query->reply_count++], reply) < 0)
         return -ENOMEM;
-    if (query->reply_count < query->request_count) {
+    /* After a timeout, the remaining requests would wait for the same shard. */
+    if (query->reply_count < query->request_count && !(reply && reply->error == -ETIMEDOUT)) {
         *ret_request = query->requests[query->reply_count];
         return 1;
     }
@@ -77,6 +78,7 @@ void admin_query(const struct admin_call *call, const struct kv_request *request
         query->args[i] = bytes_make(memcpy(space, call->args[i].data, call->args[i].len), call->args[i].len);
         space += call->args[i].len;
     }
+    call->redis->is_info_optional = call->id != RESP_CMD_WAIT;
     redis_count_task_input(call->redis, size);
     redis_conn_start_task(call->redis, &query->task);
 }

@@ -14,14 +14,14 @@ struct admin_call {
     const struct bytes *args;
     size_t count;
     struct resp_writer *writer;
-    const struct reply_copy *replies; /* for an admin_formatter: one for each request, including those that failed */
+    const struct reply_copy *replies; /* for an admin_formatter: one for each request sent, even if it failed */
     size_t reply_count;
 };
 
 typedef void admin_formatter(const struct admin_call *call);
 
-/* Sends up to ADMIN_REQUESTS_MAX requests, one at a time, and then calls `format` to write the command's reply. The
- * strings in the requests must be static. */
+/* Sends up to ADMIN_REQUESTS_MAX requests, one at a time, and then calls `format` to write the command's reply. A
+ * request that times out is the last. The strings in the requests must be static. */
 void admin_query(const struct admin_call *call, const struct kv_request *requests, size_t count,
                  admin_formatter *format);
 

@@ -1,5 +1,6 @@
 /* INFO and ROLE, from the fields of the operation `info`. A field that has no equivalent here is omitted, and so is one
  * that the user may not see: clients send INFO when they connect, so the command must not fail for lack of permission.
+ * For the same reason a proxy omits the store's fields while a shard is unavailable (kvcore/proxy/info_deadline.h).
  */
 #include "kvcore/base/histogram.h"
 #include "kvcore/base/version.h"
@@ -277,36 +278,61 @@ static bool is_selected(const struct admin_call *call, const struct section *sec
 static void format_info(const struct admin_call *call)
 {
     struct buf text = {0};
+    bool has_timed_out = call->replies[call->reply_count - 1].reply.error == -ETIMEDOUT;
     for (const struct section *section = sections; section < sections + sizeof sections / sizeof *sections; section++) {
         if (!is_selected(call, section))
             continue;
+        size_t header_at = text.len;
         ADMIN_PRINT(call, &text, "%s# %s\r\n", text.len ? "\r\n" : "", section->title);
+        size_t fields_at = text.len;
         if (section->print)
             section->print(call, &text);
         print_equivalents(call, section->equivalents, &text);
+        if (has_timed_out && text.len == fields_at) /* an empty Keyspace would mean that there are no keys */
+            text.len = header_at;
     }
+    if (has_timed_out)
+        ADMIN_PRINT(call, &text, "kvfs_partial:1\r\n");
     resp_write_verbatim(call->writer, buf_bytes(&text));
     buf_close(&text);
 }
 
+static bool selects(const struct admin_call *call, const char *name)
+{
+    const struct section *section = sections;
+    while (strcmp(section->name, name) != 0)
+        section++;
+    return is_selected(call, section);
+}
+
 /* A proxy's `info` has only its own sections; it forwards a request for another one to the store. */
+static void query_proxy_info(const struct admin_call *call)
+{
+    struct kv_request requests[ADMIN_REQUESTS_MAX] = {admin_info_request("")};
+    size_t count = 1;
+    if (selects(call, "memory") || selects(call, "persistence"))
+        requests[count++] = admin_info_request("memory");
+    if (selects(call, "persistence"))
+        requests[count++] = admin_info_request("persistence");
+    if (selects(call, "stats"))
+        requests[count++] = admin_info_request("keyspace");
+    if (selects(call, "keyspace"))
+        requests[count++] = admin_info_request("databases");
+    admin_query(call, requests, count, format_info);
+}
+
 static void query_info(const struct admin_call *call, admin_formatter *format)
 {
-    const struct kv_request of_sentinel[] = {admin_info_request(""), {.op = KV_OP_SHARDS}};
-    const struct kv_request of_proxy[] = {admin_info_request(""), admin_info_request("memory"),
-                                          admin_info_request("keyspace"), admin_info_request("databases"),
-                                          admin_info_request("persistence")};
-    enum redis_host_kind kind = call->redis->host->kind;
-    if (kind == REDIS_HOST_PROXY && call->id == RESP_CMD_INFO)
-        admin_query(call, of_proxy, sizeof of_proxy / sizeof *of_proxy, format);
-    else
-        admin_query(call, of_sentinel, kind == REDIS_HOST_SENTINEL ? 2 : 1, format);
+    const struct kv_request requests[] = {admin_info_request(""), {.op = KV_OP_SHARDS}};
+    admin_query(call, requests, call->redis->host->kind == REDIS_HOST_SENTINEL ? 2 : 1, format);
 }
 
 void admin_info(const struct admin_call *call)
 {
     if (call->count - 1 > RESP_ADMIN_ARGS_MAX)
         resp_write_error(call->writer, "ERR INFO takes at most %d sections", RESP_ADMIN_ARGS_MAX);
+    else if (call->redis->host->kind == REDIS_HOST_PROXY)
+        query_proxy_info(call);
     else
         query_info(call, format_info);
 }

@@ -451,7 +451,7 @@ def check_waiting_input(address, node_pid):
     def net():
         return other.call("info", "net")["net"]
 
-    for commands in ["GET k", ["SET", "k", large]], [["INFO", large]], [["KEYS", large]]:
+    for commands in ["GET k", ["SET", "k", large]], [["KEYS", large]]:
         client = Client(address)
         client.run("DEL k")
         with stopped(node_pid):

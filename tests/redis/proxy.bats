@@ -21,6 +21,8 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/proxy_checks.py" "
 
 start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
 
+info_counts() { rcli info keyspace | grep -q "^db0:keys=$1,"; }
+
 @test "a proxy splits and merges commands for a ring of independent nodes" {
     start_node a
     start_node b
@@ -32,7 +34,7 @@ start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
     is "$(seq 40)" rcli mget k{1..40}
     is 40 rcli dbsize
     [ "$(rcli --scan | sort -V)" = "$(printf 'k%d\n' {1..40})" ]
-    rcli info keyspace | grep -q '^db0:keys=40,'
+    wait_until info_counts 40
     rcli rename "$(on a ls | head -1)" "$(on b ls | head -1)" | grep -q '^CROSSSLOT .*give them one {tag}'
     is 40 rcli del k{0..40}
 }
@@ -96,6 +98,7 @@ start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
     start_redis_proxy "$KV_STORE"
     local one two
     one=$(key_of 1) two=$(key_of 2)
+    wait_until info_field_is p proxy shards 3
     check transactions "$one" "$(key_of 1 other)" "$two"
     check cluster_client
     check order "$one" "$two" "${NODE_PID[n1a]}" no
@@ -154,5 +157,44 @@ start_redis_proxy() { start_proxy p "$@" && use_redis_at "$(address_of p)"; }
     kill_node a
     wait_until info_field_is p proxy ejected 1
     is "$(on b ls | wc -l)" rcli dbsize
+    is kvfs_partial:1 sh -c "rcli info keyspace | tr -d '\\r'"
     [ "$(rcli --scan | sort)" = "$(on b ls | sort)" ]
+}
+
+# connects_without_totals KEY [OPTION...]: the commands of a new client get replies, without the fields that need all
+# shards, and so does a GET after them.
+connects_without_totals() {
+    printf '%s\n' 'client setname app' 'client info' info role 'config get *' "get $1" |
+        timeout 30 rcli "${@:2}" >"$T/replies"
+    grep -q ^redis_version: "$T/replies"
+    grep -qx master "$T/replies"
+    grep -q ^kvfs_partial:1 "$T/replies"
+    fails grep -E '^(# Keyspace|db0|used_memory|keyspace_hits|maxmemory)' "$T/replies"
+    is healthy tail -n 1 "$T/replies"
+}
+
+@test "a frozen or dead shard does not hold up the commands that clients send when they connect" {
+    is_long
+    echo secret >"$T/password"
+    echo apple | kv passwd alice write=k* >"$T/users"
+    export KV_PASSWORD=secret
+    local logins=(--password-file "$T/password" --users-file "$T/users") one two forwarded
+    start_cluster 2 0 "${logins[@]}"
+    start_redis_proxy --timeout 10m "${logins[@]}" "$KV_STORE"
+    export REDISCLI_AUTH=secret
+    one=$(key_of 1) two=$(key_of 2)
+    is OK rcli mset "$one" other "$two" healthy
+    wait_until info_counts 2
+
+    kill -STOP "${NODE_PID[n1a]}"
+    connects_without_totals "$two"
+    forwarded=$(info_field p proxy passed)
+    rcli info | grep -q ^connected_clients:
+    info_field_is p proxy passed "$forwarded"
+    REDISCLI_AUTH=apple connects_without_totals "$two" --user alice
+    kill -CONT "${NODE_PID[n1a]}"
+    wait_until info_counts 2
+
+    kill_node n1a
+    connects_without_totals "$two"
 }
