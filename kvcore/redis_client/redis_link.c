@@ -179,9 +179,11 @@ static void on_probed(void *user, enum probe_result result, const char *tls_erro
         fail_closed_handshake(link);
 }
 
+static bool has_received(void *link) { return ((struct redis_link *)link)->conn.bytes_in > 0; }
+
 static void start_probe(struct redis_link *link, enum probe_symptom symptom)
 {
-    const struct probe_options options = {link->dial, symptom, buf_bytes(&link->greeting)};
+    const struct probe_options options = {link->dial, symptom, buf_bytes(&link->greeting), has_received};
     if (link->greeting.len)
         link->probe = protocol_probe_start(link->timer.loop, &options, on_probed, link);
 }

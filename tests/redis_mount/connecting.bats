@@ -166,6 +166,18 @@ mount_waits() {
     done
 }
 
+@test "a store that is slow after its first TLS reply gets no plaintext connection" {
+    make_certificate server -addext subjectAltName=IP:127.0.0.1
+    local port
+    port=$(reserve_ports 127.0.0.1)
+    stop_server
+    start_server --listen "127.0.0.1:$port" --tls-cert-file server.pem --tls-key-file server.key \
+        --tls-plaintext nowhere
+    start_proxy balancer.py slow "$port"
+    KV_TLS_CA_CERT_FILE=$T/server.pem exits 1 '' kv -s "kvs://$PROXY" get k
+    fails grep plaintext server.log
+}
+
 @test "a Redis is mounted behind a balancer that closes every other connection" {
     start_redis a
     is OK redis_at a set k value

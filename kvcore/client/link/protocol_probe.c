@@ -63,6 +63,7 @@ struct protocol_probe {
     struct buf greeting;
     struct buf input;       /* PONG, and the replies to the confirmation */
     probe_on_done *on_done; /* NULL once the probe has ended */
+    bool (*has_received)(void *user);
     void *user;
     const struct rule *rule;
     bool has_conn;
@@ -127,6 +128,9 @@ static bool rule_applies(const struct protocol_probe *probe, const struct rule *
                           [IF_KVFS_CLIENT] = !probe->greeting.len,
                           [IF_REDIS_CLIENT] = probe->greeting.len > 0,
                           [IF_REDIS_TLS_CLIENT] = probe->greeting.len && probe->target.tls};
+    /* A server that is merely slow would log the plaintext connection as a client's mistake. */
+    if (rule->omits_tls && probe->symptom == PROBE_NO_REPLY && probe->has_received(probe->user))
+        return false;
     return rule->symptom == probe->symptom && holds[rule->condition];
 }
 
@@ -253,6 +257,7 @@ struct protocol_probe *protocol_probe_start(uv_loop_t *loop, const struct probe_
         probe->target.address = &probe->address;
     }
     probe->symptom = options->symptom;
+    probe->has_received = options->has_received;
     probe->on_done = on_done;
     probe->user = user;
     uv_timer_init(loop, &probe->timer);

@@ -34,6 +34,8 @@ struct probe_options {
     struct dial_target target;
     enum probe_symptom symptom;
     struct bytes redis_greeting; /* the commands that a Redis client sends first; empty for a client of kvfs */
+    /* Returns whether the caller's connection has received anything, such as a part of a TLS handshake. */
+    bool (*has_received)(void *user);
 };
 
 /* The probe is freed when this returns. `tls_error` is the message for PROBE_TLS_FAILED. */
