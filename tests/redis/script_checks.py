@@ -103,8 +103,8 @@ def check_limits(client):
     assert 'would stall' in str(replies[1]), replies
     script = "local old = KEYS[1]; KEYS[1] = 'changed'; _ENV = {}; return old"
     assert [client.eval(script, 1, key) for key in ('a', 'b')] == [b'a', b'b']
-    keys = [f'bulk{number}' for number in range(5000)]
-    assert client.eval("for i = 1, #KEYS do redis.call('set', KEYS[i], i) end return #KEYS", len(keys), *keys) == 5000
+    keys = [f'bulk{number}' for number in range(10000)]
+    assert client.eval("for i = 1, 2000 do redis.call('set', KEYS[i], i) end return #KEYS", len(keys), *keys) == 10000
     first, kept = client.script_load('return 0'), client.script_load('return -1')
     pipeline = client.pipeline(transaction=False)
     for number in range(1, 5000):
@@ -138,6 +138,21 @@ def check_full_store(client):
     assert 'OOM' in error and memory['used_memory'] < memory['maxmemory'] + 2**21, (error, memory)
     assert 'OOM' in error_of(client.eval, "pcall(redis.call, 'set', KEYS[1], 1) return 1", 1, 'new')
     assert client.eval("return redis.call('del', KEYS[1])", 1, 'k0') == 1
+
+
+def large_value(letter):
+    return letter * 2**18
+
+
+def check_large_write(client):
+    """Lua frees the values before the log record is written."""
+    script = ("for i = 1, 3 do redis.call('set', KEYS[i], ARGV[i]:rep(512):rep(512)) end "
+              "for i = 1, 20 do local other = ('z'):rep(512):rep(512) end")
+    client.eval(script, 3, 'a', 'b', 'c', 'a', 'b', 'c')
+
+
+def check_large_read(client):
+    assert all(client.get(letter) == large_value(letter) for letter in (b'a', b'b', b'c'))
 
 
 def check_permissions(_):

@@ -64,16 +64,18 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
 }
 
 @test "a script's writes are one record, and survive a restart with scripts turned off" {
-    start_node a
+    start_node a --durability synced
     use_redis_at "$(address_of a)"
     local script="redis.call('set', KEYS[1], math.random(1e9 // 1)); return redis.call('incr', KEYS[2])" value
     is 1 rcli eval "$script" 2 random count
     is "$(on a --json stat random | jq .version)" jq .version < <(on a --json stat count)
     value=$(rcli get random)
-    stop_node a
+    check a large_write
+    kill_node a
     start_node a --redis-allow-scripts=no
     use_redis_at "$(address_of a)"
     is "$value" rcli get random
+    check a large_read
     exits 0 redis-allow-scripts rcli eval 'return 1' 0
     on a config set redis-allow-scripts yes
     is 1 rcli eval 'return 1' 0

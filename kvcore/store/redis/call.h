@@ -14,6 +14,12 @@
 #include "kvcore/resp/spec.h"
 #include "kvcore/store/exec/exec.h"
 
+/* What has been admitted for one script. */
+struct script_admission {
+    uint64_t record_bytes[2]; /* log space for removals, and for other writes */
+    uint64_t limit_bytes;     /* maxmemory, or more if eviction has let the request start above it */
+};
+
 struct redis_call {
     struct exec *exec;
     const struct resp_spec *spec;
@@ -30,16 +36,16 @@ struct redis_call {
         const struct inode *file;
         uint64_t offset, length;
     } tail;
-    uint64_t *script_record_bytes; /* in a script: the log space admitted so far, for removals and for other writes */
-    uint64_t hits, misses;         /* added to the store's counters when the request has succeeded */
+    struct script_admission *script; /* NULL unless a script has sent the command */
+    uint64_t hits, misses;           /* added to the store's counters when the request has succeeded */
 };
 
 typedef int redis_handler(struct redis_call *call);
 
-/* Returns whether eviction can normally make room. Otherwise a script that only deletes must not ask for any. */
-static inline bool redis_can_evict_any(const struct store *store)
+/* Returns whether a script must evict even if it may only delete, because earlier ones may have exceeded maxmemory. */
+static inline bool redis_script_must_evict(const struct store *store)
 {
-    return store->evict.policy != EVICT_NONE && store->evict.policy != EVICT_TTL;
+    return store->evict.policy != EVICT_NONE && store_used(store) > store_limit(store);
 }
 
 /* The error of a handler whose message is a complete Redis error. */

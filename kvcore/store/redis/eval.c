@@ -17,7 +17,7 @@ enum { FIRST_KEY = 3, SMALL_PATHS = 8, QUOTED_KEY_BYTES = 100 };
 struct eval {
     struct redis_call *call;
     redis_nested_runner *run;
-    uint64_t record_bytes[2];
+    struct script_admission admission;
     size_t next_key; /* where the search for a key starts, because scripts mostly use their keys in order */
 };
 
@@ -95,7 +95,7 @@ static int on_command(void *user, const struct bytes *argv, size_t argc, struct 
                                 .argc = argc,
                                 .database = call->database,
                                 .in_transaction = true,
-                                .script_record_bytes = eval->record_bytes,
+                                .script = &eval->admission,
                                 .out = *out,
                                 .value_bytes_left = SCRIPT_REPLY_BYTES_MAX};
     const struct resp_spec *spec = nested.spec = resp_spec_resolve(argv, argc, false, &nested.out);
@@ -134,6 +134,8 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
     struct exec *exec = call->exec;
     struct store *store = exec->store;
     bool is_load = call->spec->id == RESP_CMD_SCRIPT_LOAD;
+    struct eval eval = {.call = call, .run = run};
+    eval.admission.limit_bytes = redis_script_must_evict(store) ? store_used(store) : store_limit(store);
     const struct script_request request = {.source = call->argv[is_load ? 2 : 1],
                                            .only_compiles = is_load,
                                            .keys = call->argv + FIRST_KEY,
@@ -142,7 +144,7 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
                                            .arg_count = call->argc - FIRST_KEY - call->path_count,
                                            .reply_bytes_max = MIN(call->value_bytes_left, SCRIPT_REPLY_BYTES_MAX),
                                            .on_command = on_command,
-                                           .user = &(struct eval){.call = call, .run = run}};
+                                           .user = &eval};
     if (!store->options.allows_scripts)
         return redis_fail(call, "ERR scripts are turned off; the operator can set redis-allow-scripts to yes");
     if (request.source.len > RESP_SCRIPT_BYTES_MAX)

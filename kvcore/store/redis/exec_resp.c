@@ -343,19 +343,20 @@ __attribute__((noinline)) static int run_transaction(struct redis_call *call, st
 static int admit_script_memory(struct redis_call *call, bool may_restart)
 {
     struct exec *exec = call->exec;
-    uint64_t request_bytes = exec->request->value.len, used = store_used(exec->store), limit = store_limit(exec->store);
+    uint64_t request_bytes = exec->request->value.len, used = store_used(exec->store),
+             limit = call->script->limit_bytes;
     uint64_t excess = SCRIPT_EXCESS_BYTES + request_bytes, most = limit + MIN(excess, UINT64_MAX - limit);
     exec->is_admitted = false;
     if (!may_restart)
         exec->granted_bytes = most > used ? most - used : 0;
     /* The first write makes room for the later ones, even if it needs none itself. */
-    bool makes_room = call->spec->flags & RESP_GROWS || redis_can_evict_any(exec->store);
+    bool makes_room = call->spec->flags & RESP_GROWS || redis_script_must_evict(exec->store);
     int rc = may_restart && makes_room ? exec_admit(exec, request_bytes) : 0;
     exec->is_admitted = false;
     return rc;
 }
 
-/* Admits twice the need, because each admission walks all keys of the request. */
+/* Admits up to twice the need, because each admission walks all keys of the request. */
 static int admit_script_record(struct redis_call *call)
 {
     struct exec *exec = call->exec;
@@ -365,11 +366,12 @@ static int admit_script_record(struct redis_call *call)
         bytes += call->argv[i].len;
     if (bytes > SCRIPT_WRITE_BYTES_MAX + exec->request->value.len)
         return redis_fail(call, "ERR a script may write at most %d MiB", SCRIPT_WRITE_BYTES_MAX >> 20);
-    if (bytes <= call->script_record_bytes[grows])
+    if (bytes <= call->script->record_bytes[grows])
         return 0;
-    int rc = admit_record(call, grows, 2 * bytes);
+    uint64_t reserved = bytes + MIN(bytes, SCRIPT_WRITE_BYTES_MAX);
+    int rc = exec_admit_record(exec, (struct storage_need){reserved + CACHED_REPLY_BYTES_MAX, 0, !grows});
     if (rc == 0)
-        call->script_record_bytes[grows] = 2 * bytes;
+        call->script->record_bytes[grows] = reserved;
     return rc;
 }
 

@@ -59,7 +59,8 @@ int redis_value_set(struct redis_call *call, struct redis_key *key, struct bytes
     bool expires = expires_ns != REDIS_NO_EXPIRY && expires_ns != REDIS_KEEP_EXPIRY;
     if (expires && expires_ns <= exec->expiry_now_ns)
         return key->inode ? redis_key_remove(call, key) : 0;
-    if (value.len > REDIS_FLOAT_BYTES_MAX) /* it is an argument, which stays valid, so the log need not copy it */
+    /* An argument of the request stays valid, so the log need not copy it. That of a script does not. */
+    if (value.len > REDIS_FLOAT_BYTES_MAX && !call->script)
         exec->store->request_value = value;
     if (!key->inode)
         return expires ? create_expiring(call, key, value, expires_ns) : redis_key_create(call, key, value);
