@@ -2,6 +2,7 @@
 
 #include <openssl/err.h>
 #include <openssl/hmac.h>
+#include <openssl/sha.h>
 
 uint64_t digest_keyed(struct bytes key, struct bytes text)
 {
@@ -12,4 +13,12 @@ uint64_t digest_keyed(struct bytes key, struct bytes text)
     else
         ERR_clear_error();
     return digest;
+}
+
+bool digest_sha1(struct bytes data, unsigned char ret_digest[DIGEST_SHA1_BYTES])
+{
+    if (SHA1((const unsigned char *)data.data, data.len, ret_digest))
+        return true;
+    ERR_clear_error();
+    return false;
 }

@@ -20,6 +20,7 @@
 #include "kvcore/store/redis/script_library.h"
 
 #include <ctype.h>
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -199,7 +200,7 @@ static int64_t truncate_number(lua_State *lua)
     lua_Number number = lua_tonumber(lua, -1);
     if (lua_isinteger(lua, -1))
         return lua_tointeger(lua, -1);
-    return number > -0x1p63 && number < 0x1p63 ? (int64_t)number : INT64_MIN;
+    return fabs(number) < (double)INT64_MAX ? (int64_t)number : INT64_MIN;
 }
 
 static const char *write_value(lua_State *lua, struct script_run *run, int depth);
