@@ -108,7 +108,6 @@ mount_waits() {
     store_fails 'is a Redis.* redis://' "kv://$(redis_address a)"
     store_fails 'requires TLS' "kv://$(redis_address tls)"
     mount_fails 'is a Redis.* rediss://' "kvs://$(redis_address tls)"
-    mount_fails 'is a Redis.* redis://' "kvs://$(redis_address a)"
     is OK redis_at a config set requirepass secret
     mount_fails 'is a Redis.* redis.unix://' "kv+unix://$T/a.sock"
 }

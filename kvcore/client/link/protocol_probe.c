@@ -2,6 +2,8 @@
  *
  * A rule draws its conclusion from that one connection, because the next one may reach another backend of a balancer,
  * or a server that has just started. kvcored replies to PING, and may accept both TLS and plaintext on one port.
+ *
+ * A kvs:// client never connects without TLS: a stalled node looks like a Redis that waits for a newline.
  */
 #include "kvcore/client/link/protocol_probe.h"
 
@@ -23,7 +25,7 @@ enum reply {
     REPLY_OTHER, /* from kvfs, or from a Redis that has too many clients; ends the probe */
 };
 
-enum condition { IF_PLAINTEXT, IF_TLS, IF_KVFS_CLIENT, IF_REDIS_CLIENT, IF_REDIS_TLS_CLIENT };
+enum condition { IF_PLAINTEXT, IF_KVFS_CLIENT, IF_REDIS_CLIENT, IF_REDIS_TLS_CLIENT };
 
 static const struct rule {
     enum probe_symptom symptom;
@@ -34,7 +36,7 @@ static const struct rule {
     enum request confirmation; /* if any, follows the reply; the server must close the connection at it */
     enum probe_result result;
 } rules[] = {
-    {PROBE_NO_REPLY, IF_TLS, true, SEND_RPC, REPLY_REDIS, SEND_NOTHING, PROBE_REDIS_LACKS_TLS},
+    {PROBE_NO_REPLY, IF_REDIS_TLS_CLIENT, true, SEND_RPC, REPLY_REDIS, SEND_NOTHING, PROBE_REDIS_LACKS_TLS},
     {PROBE_NO_REPLY, IF_KVFS_CLIENT, false, SEND_RPC, REPLY_REDIS, SEND_NOTHING, PROBE_REDIS},
     {PROBE_CLOSED, IF_REDIS_CLIENT, false, SEND_PING, REPLY_PONG, SEND_GREETING, PROBE_REDIS_PROXY},
     {PROBE_CLOSED, IF_PLAINTEXT, false, SEND_TLS_DATA, REPLY_TLS, SEND_NOTHING, PROBE_NEEDS_TLS},
@@ -124,7 +126,6 @@ static bool has_expected_reply(const struct protocol_probe *probe)
 static bool rule_applies(const struct protocol_probe *probe, const struct rule *rule)
 {
     const bool holds[] = {[IF_PLAINTEXT] = !probe->target.tls,
-                          [IF_TLS] = probe->target.tls != NULL,
                           [IF_KVFS_CLIENT] = !probe->greeting.len,
                           [IF_REDIS_CLIENT] = probe->greeting.len > 0,
                           [IF_REDIS_TLS_CLIENT] = probe->greeting.len && probe->target.tls};
