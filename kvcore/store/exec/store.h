@@ -35,6 +35,7 @@
 #include "kvcore/store/state/deferred.h"
 #include "kvcore/store/state/expiry_clock.h"
 #include "kvcore/store/state/prefix_counts.h"
+#include "kvcore/store/state/scan_pace.h"
 #include "kvcore/store/state/shard_runtime.h"
 #include "kvcore/store/state/slowlog.h"
 #include "kvcore/store/state/state.h"
@@ -254,6 +255,7 @@ struct store {
     struct session_entry session_entry; /* for the current request's record; cleared when the request ends */
     struct store_stats stats;
     struct walk_cache walk_cache;
+    struct scan_pace scan_pace;
     struct script_engine *scripts; /* NULL until the first script */
     struct buf scratch[3];         /* memory that replies point to: rows (pieces, entries, fields), text, and RESP */
     struct store_activity activity;

@@ -8,6 +8,7 @@
  * SCAN's cursor must be a number, so it cannot be a path. It is the next inode id to examine. Ids are the same on all
  * members and survive a slot migration, and a file keeps its id when it moves to "@value".
  */
+#include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/resp/glob.h"
 #include "kvcore/resp/keymap.h"
@@ -30,7 +31,8 @@ enum {
     KEY_BYTES_PER_WORK = 16,
     SCAN_COUNT_DEFAULT = 10,
     SCAN_WORK_MAX = 2 * PAGE_WORK,
-    SCAN_AT_ONCE_MAX = 1024, /* a directory with up to this many keys is returned by the first call */
+    SCAN_EXTRA_WORK_MAX = 1 << 18, /* see scan_pace.h */
+    SCAN_AT_ONCE_MAX = 1024,       /* a directory with up to this many keys is returned by the first call */
 };
 
 /* --- paging --- */
@@ -212,24 +214,54 @@ static void add_names(struct exec *exec, struct listing *listing, const struct i
     }
 }
 
+static void examine(struct exec *exec, struct listing *listing, const struct inode *inode)
+{
+    listing->walk.work--;
+    if (inode_is_file(inode) && !inode_has_expired(inode, exec->expiry_now_ns))
+        add_names(exec, listing, inode);
+}
+
+static uint64_t next_sequence_at(const struct tree *tree, uint64_t id)
+{
+    return tree->slots[id_slot(id)].next_sequence;
+}
+
+/* Examines as many inodes of the cursor's slot as the slot has gained since the previous call. Returns the next id. */
+static uint64_t scan_extra(struct exec *exec, struct listing *listing, uint64_t id)
+{
+    uint64_t left = scan_pace_extra(&exec->store->scan_pace, id, next_sequence_at(exec->tree, id));
+    listing->walk.work = SCAN_EXTRA_WORK_MAX;
+    for (uint64_t at = id; left && listing->walk.work > 0; left--, id = ++at) {
+        const struct inode *inode = next_inode(exec->tree, &at);
+        if (!inode)
+            break;
+        examine(exec, listing, inode);
+        liveness_report(LIVENESS_COMPONENT_BYTES);
+    }
+    exec->redis_work += SCAN_EXTRA_WORK_MAX - listing->walk.work;
+    return id;
+}
+
 /* Examines inodes from `id` on, until it has `count` keys or has used its budget. Returns the next cursor. */
 static uint64_t scan_ids(struct exec *exec, struct listing *listing, uint64_t id, size_t count)
 {
     uint64_t first = id_make(0, exec->tree->base_sequence & ~ID_LOW_MASK);
     int64_t work = count < SCAN_WORK_MAX - PAGE_WORK ? PAGE_WORK + (int64_t)count : SCAN_WORK_MAX;
     exec_record_read_all(exec);
+    id = id > first ? scan_extra(exec, listing, id) : first;
+    count += listing->count;
     listing->walk.work = work;
-    id = id > first ? id : first;
     do {
         const struct inode *inode = next_inode(exec->tree, &id);
-        listing->walk.work -= inode || id_slot(id) % SLOTS_PER_WORK == 0;
-        if (!inode)
+        if (!inode) {
+            listing->walk.work -= id_slot(id) % SLOTS_PER_WORK == 0;
             continue;
-        if (inode_is_file(inode) && !inode_has_expired(inode, exec->expiry_now_ns))
-            add_names(exec, listing, inode);
+        }
+        examine(exec, listing, inode);
         id++;
     } while (id && listing->count < count && listing->walk.work > 0);
     exec->redis_work += work - listing->walk.work;
+    scan_pace_record(&exec->store->scan_pace, id, next_sequence_at(exec->tree, id));
     return id;
 }
 
