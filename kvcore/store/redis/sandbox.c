@@ -29,16 +29,16 @@ struct sandbox {
     lua_State *lua; /* NULL before the first run, and after the state was discarded */
     LIST_HEAD(, block) blocks;
     size_t bytes;
-    timer_t timer;
-    pthread_t thread; /* that the timer measures and interrupts */
-    bool has_timer;
     void *user;
 };
 
 /* Global, because a signal handler has no context. */
 static _Thread_local struct {
     sigjmp_buf exit;
-    volatile sig_atomic_t may_jump, ticks, reported_ticks;
+    volatile sig_atomic_t is_running, may_jump, ticks, reported_ticks;
+    timer_t timer; /* of this thread's CPU time; never deleted */
+    bool has_timer;
+    volatile sig_atomic_t is_timer_set;
 } run;
 
 /* --- the time limit --- */
@@ -63,11 +63,23 @@ void sandbox_unshield(void)
         siglongjmp(run.exit, 1);
 }
 
+/* The timer expires once, and is left running when a script ends. Setting and stopping it for each script would take a
+ * quarter of a short script's time. */
+static void set_timer(void)
+{
+    run.is_timer_set = true;
+    timer_settime(run.timer, 0, &(struct itimerspec){.it_value.tv_nsec = TICK_MS * 1000000L}, NULL);
+}
+
 static void on_timer(int signal)
 {
     int saved_errno = errno;
     (void)signal;
-    run.ticks++;
+    run.is_timer_set = false;
+    if (run.is_running) {
+        set_timer();
+        run.ticks++;
+    }
     if (run.may_jump) {
         sandbox_shield();
         sandbox_unshield();
@@ -75,29 +87,20 @@ static void on_timer(int signal)
     errno = saved_errno;
 }
 
-static void delete_timer(struct sandbox *sandbox)
-{
-    if (sandbox->has_timer)
-        timer_delete(sandbox->timer);
-    sandbox->has_timer = false;
-}
-
 /* With SA_NODEFER the jump has no signal mask to restore, which saves a system call in each run. */
-static int create_timer(struct sandbox *sandbox)
+static int create_timer(void)
 {
     struct sigevent event = {.sigev_notify = SIGEV_THREAD_ID, .sigev_signo = TIMER_SIGNAL};
     sigset_t set;
     event.sigev_notify_thread_id = gettid();
     sigemptyset(&set);
     sigaddset(&set, TIMER_SIGNAL);
-    delete_timer(sandbox);
     if (sigaction(TIMER_SIGNAL, &(struct sigaction){.sa_handler = on_timer, .sa_flags = SA_NODEFER | SA_RESTART},
                   NULL) < 0 ||
-        timer_create(CLOCK_THREAD_CPUTIME_ID, &event, &sandbox->timer) < 0)
+        timer_create(CLOCK_THREAD_CPUTIME_ID, &event, &run.timer) < 0)
         return -errno;
     pthread_sigmask(SIG_UNBLOCK, &set, NULL);
-    sandbox->thread = pthread_self();
-    sandbox->has_timer = true;
+    run.has_timer = true;
     return 0;
 }
 
@@ -166,7 +169,6 @@ void sandbox_free(struct sandbox *sandbox)
     if (!sandbox)
         return;
     discard_state(sandbox);
-    delete_timer(sandbox);
     free(sandbox);
 }
 
@@ -197,18 +199,19 @@ static int call_until_timeout(lua_State *lua, lua_CFunction body)
 
 int sandbox_run(struct sandbox *sandbox, lua_CFunction body, void *user, int64_t *ret_cpu_us)
 {
-    int rc = sandbox->has_timer && pthread_equal(sandbox->thread, pthread_self()) ? 0 : create_timer(sandbox);
+    int rc = run.has_timer ? 0 : create_timer();
     if (rc == 0 && !sandbox->lua)
         rc = (sandbox->lua = lua_newstate(allocate, sandbox)) ? call_protected(sandbox->lua, sandbox->set_up) : -ENOMEM;
-    struct itimerspec left = {.it_value.tv_nsec = TICK_MS * 1000000L, .it_interval.tv_nsec = TICK_MS * 1000000L};
     run.ticks = run.reported_ticks = 0;
     if (rc == 0) {
         sandbox->user = user;
-        timer_settime(sandbox->timer, 0, &left, NULL);
+        run.is_running = true;
+        if (!run.is_timer_set)
+            set_timer();
         rc = call_until_timeout(sandbox->lua, body);
-        timer_settime(sandbox->timer, 0, &(struct itimerspec){0}, &left);
+        run.is_running = false;
     }
-    *ret_cpu_us = (run.ticks + 1) * TICK_MS * 1000 - left.it_value.tv_nsec / 1000;
+    *ret_cpu_us = (int64_t)run.ticks * TICK_MS * 1000;
     if (rc < 0 || sandbox->bytes > KEPT_BYTES_MAX) /* the next script must find most of the memory free */
         discard_state(sandbox);
     return rc;

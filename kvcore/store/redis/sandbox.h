@@ -25,8 +25,9 @@ struct sandbox *sandbox_new(lua_CFunction set_up);
 /* Accepts NULL. */
 void sandbox_free(struct sandbox *sandbox);
 
-/* Calls `body` in protected mode, and sets *ret_cpu_us to the time that it took. `user` is what sandbox_user returns
- * meanwhile. Returns 0, -ETIMEDOUT, -ENOMEM if `body` has raised an error, or the error of timer_create(2). */
+/* Calls `body` in protected mode, and sets *ret_cpu_us to the time that it took. That time is sampled every 10 ms, so
+ * it is accurate only as a sum over many short runs. `user` is what sandbox_user returns meanwhile. Returns 0,
+ * -ETIMEDOUT, -ENOMEM if `body` has raised an error, or the error of timer_create(2). */
 int sandbox_run(struct sandbox *sandbox, lua_CFunction body, void *user, int64_t *ret_cpu_us);
 void *sandbox_user(lua_State *lua);
 
