@@ -127,6 +127,10 @@ def check_cache_evicts(client):
         client.pipeline().eval(count_and_set, 2, 'count', f'd{number}', 'x' * 10000).execute()
     huge = "redis.call('incr', KEYS[1]) return redis.call('set', KEYS[2], ('x'):rep(1e4):rep(2000))"
     assert 'OOM' in error_of(client.eval, huge, 2, 'count', 'huge')
+    transaction = client.pipeline()
+    for number in range(100):
+        transaction.eval(huge.replace('2000', '20'), 2, 'count', f'e{number}')
+    assert 'OOM' in str(transaction.execute(raise_on_error=False)[-1])
     memory = client.info('memory')
     assert client.info('stats')['evicted_keys'] > 0 and memory['used_memory'] < memory['maxmemory'] + 2**21, memory
 

@@ -37,7 +37,8 @@ struct redis_call {
         uint64_t offset, length;
     } tail;
     struct script_admission *script; /* NULL unless a script has sent the command */
-    uint64_t hits, misses;           /* added to the store's counters when the request has succeeded */
+    uint64_t script_limit_bytes; /* script_admission.limit_bytes for all scripts of the request; 0 before the first */
+    uint64_t hits, misses;       /* added to the store's counters when the request has succeeded */
 };
 
 typedef int redis_handler(struct redis_call *call);

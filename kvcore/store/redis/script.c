@@ -28,7 +28,7 @@ enum {
     COMPILED_MAX = 1024,
     REPLY_DEPTH_MAX = 64,
     STATUS_BYTES_MAX = 1024,
-    LOG_LINES_MAX = 100, /* in one second, from all scripts */
+    LOG_LINES_MAX = 100, /* of one level in one second, from all scripts */
     LOG_LINE_BYTES_MAX = 512,
     KEPT_REPLY_BYTES_MAX = 1 << 20,
 };
@@ -41,7 +41,7 @@ struct script_engine {
     struct buf reply;      /* of the script's current command */
     size_t compiled_count; /* at least the number of functions in the cache */
     int64_t log_second;
-    unsigned log_lines; /* in that second */
+    unsigned log_lines[LOG_LEVEL_DEBUG + 1]; /* in that second */
 };
 
 struct script_run {
@@ -137,16 +137,19 @@ static int call(lua_State *lua)
     return lua_error(lua);
 }
 
-static bool may_log(struct script_engine *engine)
+/* Each level has its own limit, so that debug lines, which are usually not written, displace no warning. */
+static bool may_log(struct script_engine *engine, enum log_level level)
 {
     int64_t second = clock_now_ms() / 1000;
-    engine->log_lines = second == engine->log_second ? engine->log_lines + 1 : 0;
+    if (second != engine->log_second)
+        memset(engine->log_lines, 0, sizeof engine->log_lines);
     engine->log_second = second;
-    return engine->log_lines < LOG_LINES_MAX;
+    return engine->log_lines[level]++ < LOG_LINES_MAX;
 }
 
 static int write_log(lua_State *lua)
 {
+    static const enum log_level levels[] = {LOG_LEVEL_DEBUG, LOG_LEVEL_DEBUG, LOG_LEVEL_INFO, LOG_LEVEL_WARNING};
     struct script_run *run = sandbox_user(lua);
     lua_Integer level = luaL_checkinteger(lua, 1);
     char line[LOG_LINE_BYTES_MAX];
@@ -161,14 +164,8 @@ static int write_log(lua_State *lua)
     }
     line[len] = '\0';
     sandbox_shield();
-    if (!may_log(run->engine))
-        level = -1;
-    if (level == 3)
-        log_warning("script:%s", line);
-    else if (level == 2)
-        log_info("script:%s", line);
-    else if (level >= 0)
-        log_debug("script:%s", line);
+    if (may_log(run->engine, levels[level]))
+        log_line(levels[level], "script:%s", line);
     sandbox_unshield();
     return 0;
 }
