@@ -359,8 +359,11 @@ static struct unknown_commands *unknown_commands_of(struct redis_conn *redis)
     return &((struct downstream *)redis->conn->owner)->proxy->unknown_commands;
 }
 
-static const struct redis_host redis_host = {
-    .kind = REDIS_HOST_PROXY, .client_id = client_id, .scripts = scripts_of, .unknown_commands = unknown_commands_of};
+static const struct redis_host redis_host = {.kind = REDIS_HOST_PROXY,
+                                             .client_id = client_id,
+                                             .scripts = scripts_of,
+                                             .unknown_commands = unknown_commands_of,
+                                             .check_queued = redis_queued_check};
 
 struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)
 {

@@ -133,6 +133,11 @@ bool local_ops_is_ready(const struct proxy *proxy, struct errmsg *reason);
 /* Replies to a ping without forwarding it. */
 void local_ops_pong(struct reply_target target);
 
+/* --- redis_queued.c --- */
+
+/* The hook `check_queued` of struct redis_host. */
+int redis_queued_check(struct redis_conn *redis, const struct redis_queued *queued, struct buf *out);
+
 /* --- pools.c --- */
 
 /* Returns the pool of a user who has authenticated with this password, and takes a reference. Returns NULL if memory

@@ -17,6 +17,7 @@ struct forward {
     uint64_t bytes;        /* size of the request */
     uint64_t window_bytes; /* share of the downstream's window; 0 for a blocking request */
     bool withdrawn;
+    bool is_atomic_exec; /* a Redis transaction that is not split by shard */
 };
 
 static struct forward *forward_new(struct proxy *proxy)
@@ -60,6 +61,8 @@ static void relay_reply(const struct forward *forward, const struct kv_reply *re
 {
     struct downstream *downstream = forward->target.downstream;
     uint64_t bytes = 0, remembered = downstream->reply_estimate_bytes - downstream->reply_estimate_bytes / 16;
+    if (reply->error && forward->is_atomic_exec)
+        redis_conn_note_exec_error(&downstream->redis, forward->target.id, reply);
     if (forward->target.op == KV_OP_SLOT_MAP && primary_trackers_is_single_reply(reply))
         reply_single_map(forward->target);
     else if (reply->error == -ENOSYS && kv_op_is_resp(forward->target.op))
@@ -122,6 +125,8 @@ void forward_begin(struct reply_target target, const struct kv_request *request)
                          .target = target,
                          .bytes = bytes,
                          .window_bytes = classify_may_block(request) ? 0 : bytes + downstream->reply_estimate_bytes};
+    forward->is_atomic_exec =
+        kv_op_is_resp(request->op) && request->resp_flags & KV_RESP_EXEC && !(request->options & KV_OPT_SPLIT);
     if (!forward->window_bytes) /* the time for which it blocks is no latency */
         downstream_record_latency(&forward->target);
     LIST_INSERT_HEAD(&downstream->forwards, forward, list);

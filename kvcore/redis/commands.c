@@ -137,12 +137,14 @@ static void submit_to_store(const struct redis_command *command, struct bytes en
 static void submit_script(struct redis_command command, struct bytes encoded)
 {
     struct bytes *args = NULL;
-    if (!redis_prepare_script(&command, &args))
-        transaction_fail(command.redis);
+    bool is_prepared = redis_prepare_script(&command, &args);
+    encoded = args ? (struct bytes){0} : encoded; /* EVALSHA has become EVAL */
+    if (!is_prepared)
+        redis_conn_fail_transaction(command.redis);
     else if (command.redis->state->transaction.is_open)
-        transaction_queue(&command);
+        transaction_queue(&command, encoded);
     else
-        submit_to_store(&command, args ? (struct bytes){0} : encoded);
+        submit_to_store(&command, encoded);
     free(args);
 }
 
@@ -192,7 +194,7 @@ static void reject_invalid(const struct redis_command *command, bool is_authenti
         return;
     }
     resp_spec_resolve(command->args, command->count, is_sentinel, command->writer);
-    transaction_fail(redis);
+    redis_conn_fail_transaction(redis);
     if (is_authenticated)
         count_unknown(command);
 }
@@ -238,7 +240,7 @@ static void check_and_execute(const struct redis_command *command, struct bytes 
     else if (spec->flags & RESP_SCRIPT)
         submit_script(*command, encoded);
     else if (is_queued(redis, spec))
-        transaction_queue(command);
+        transaction_queue(command, encoded);
     else if (is_unavailable(redis, spec))
         resp_write_error(command->writer, "LOADING Redis is loading the dataset in memory");
     else if (redis_is_paged(spec))

@@ -61,10 +61,19 @@ void redis_paths_truncate(struct redis_paths *paths, size_t count)
     paths->refs.len = count * sizeof(struct kv_ref);
 }
 
-const struct kv_ref *redis_paths_refs(struct redis_paths *paths)
+const struct kv_ref *redis_paths_refs(struct redis_paths *paths) { return redis_paths_refs_from(paths, 0); }
+
+const struct kv_ref *redis_paths_refs_from(struct redis_paths *paths, size_t first)
 {
     struct kv_ref *refs = refs_of(paths);
-    for (size_t i = 0, at = 0; i < redis_paths_count(paths); at += refs[i++].name.len)
-        refs[i].name.data = paths->text.data + at;
-    return refs;
+    for (size_t i = redis_paths_count(paths), at = paths->text.len; i > first; i--) {
+        at -= refs[i - 1].name.len;
+        refs[i - 1].name.data = paths->text.data + at;
+    }
+    return first ? refs + first : refs;
+}
+
+struct bytes redis_paths_first(const struct redis_paths *paths)
+{
+    return bytes_make(paths->text.data, redis_paths_count(paths) ? refs_of(paths)->name.len : 0);
 }

@@ -31,6 +31,12 @@ void redis_paths_truncate(struct redis_paths *paths, size_t count);
 /* Returns the paths, which are valid until the list changes. */
 const struct kv_ref *redis_paths_refs(struct redis_paths *paths);
 
+/* Like redis_paths_refs, but returns only the paths from index `first` on, in time proportional to their number. */
+const struct kv_ref *redis_paths_refs_from(struct redis_paths *paths, size_t first);
+
+/* Returns the first path, or empty bytes if there is none. */
+struct bytes redis_paths_first(const struct redis_paths *paths);
+
 /* Initializes a request for encoded commands, without its paths. */
 static inline void redis_request_init(struct kv_request *request, bool may_write, struct bytes commands,
                                       uint32_t database, bool is_resp3)

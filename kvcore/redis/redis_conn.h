@@ -29,6 +29,13 @@ struct unknown_commands;
 
 enum redis_host_kind { REDIS_HOST_NODE, REDIS_HOST_PROXY, REDIS_HOST_SENTINEL };
 
+/* A store command that is being queued in a transaction. */
+struct redis_queued {
+    const struct kv_request *request; /* of this command alone, with `command` set */
+    struct bytes first_path;          /* of the transaction's first key, watched or queued; empty if there is none */
+    bool has_watched_keys;
+};
+
 /* What differs between the hosts. A sentinel has no store, so store commands are unknown commands there. */
 struct redis_host {
     enum redis_host_kind kind;
@@ -52,6 +59,10 @@ struct redis_host {
     /* Offered each command without keys that an authenticated client sends, even an unknown one. Returns 0 to decline
      * it, 1 after appending its reply to `out` or calling redis_conn_start_task, or -ENOMEM. May be NULL. */
     int (*on_command)(struct redis_conn *redis, const struct bytes *argv, size_t argc, struct buf *out);
+    /* Returns 0 to let the command be queued, -ENOMEM, or 1 after appending to `out` the error with which EXEC would
+     * fail now. May instead call redis_conn_start_task and return 0; the task then replies QUEUED, or replies with an
+     * error and calls redis_conn_fail_transaction. May be NULL. */
+    int (*check_queued)(struct redis_conn *redis, const struct redis_queued *queued, struct buf *out);
 };
 
 /* A command whose reply is built from the replies to ordinary requests, such as `info`. The connection's later commands
@@ -78,8 +89,10 @@ struct redis_conn {
     bool is_info_optional;                 /* the current command can do without the reply to its `info` */
     char library[47], library_version[24]; /* from CLIENT SETINFO, truncated */
     /* The fields below are private. */
-    uint32_t last_id;          /* of the newest command */
-    uint32_t sent_id;          /* the replies up to this id are in conn->out or have been sent */
+    uint32_t last_id;    /* of the newest command */
+    uint32_t sent_id;    /* the replies up to this id are in conn->out or have been sent */
+    uint32_t aborted_id; /* see redis_conn_note_exec_error */
+    bool has_aborted_id;
     bool is_awaiting;          /* last_id is the request of a task, whose reply does not go to the client */
     struct redis_state *state; /* allocated at the first input */
 };
@@ -114,6 +127,13 @@ int redis_conn_sent(struct redis_conn *redis);
 
 /* Appends the Redis error reply for an error code (base/error.h) and its message. Returns 0 or -ENOMEM. */
 int redis_encode_error(struct buf *out, int code, const char *text);
+
+/* Call this directly before the reply to a request with KV_RESP_EXEC is encoded, unless a part of the transaction may
+ * have run elsewhere. An error that proves that no command has run then becomes EXECABORT, as in Redis. */
+void redis_conn_note_exec_error(struct redis_conn *redis, uint32_t id, const struct kv_reply *reply);
+
+/* Makes EXEC fail, if a transaction is open. */
+void redis_conn_fail_transaction(struct redis_conn *redis);
 
 /* Sends a message that is not the reply to a command, after the replies to all commands so far. Closes the connection
  * if memory runs out. */

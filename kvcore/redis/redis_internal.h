@@ -143,17 +143,14 @@ void redis_exec(const struct redis_command *command);
 void redis_discard(const struct redis_command *command);
 void redis_watch(const struct redis_command *command);
 
-/* Queues a command of an open transaction, and replies. */
-void transaction_queue(const struct redis_command *command);
+/* Queues a command of an open transaction, and replies. `encoded` is as for redis_dispatch. */
+void transaction_queue(const struct redis_command *command, struct bytes encoded);
 
 /* Takes the reply of the transaction's task, which has ended. Returns 0 or -ENOMEM. */
 int transaction_end_task(struct redis_conn *redis, struct buf *reply);
 
 /* Sends the next element of EXEC's reply. Call this while is_replying. Returns 0 or -ENOMEM. */
 int transaction_reply_next(struct redis_conn *redis);
-
-/* Makes EXEC fail, if a transaction is open. */
-void transaction_fail(struct redis_conn *redis);
 
 /* Drops the queued commands and the watched keys. */
 void transaction_reset(struct redis_conn *redis);

@@ -57,15 +57,29 @@ static const char *skip_operation(const char *text)
                : text;
 }
 
-int redis_encode_error(struct buf *out, int code, const char *text)
+static bool is_store_full(int code, const char *text) { return code == -ENOSPC && strstr(text, STORE_FULL_TEXT); }
+
+static int encode_error(struct buf *out, const char *preamble, int code, const char *text)
 {
     struct resp_writer writer = {.out = out};
-    /* Some clients match Redis's whole sentence. */
-    if (code == -ENOSPC && strstr(text, STORE_FULL_TEXT))
-        resp_write_error(&writer, "OOM command not allowed when used memory > 'maxmemory'. (%s)", skip_operation(text));
+    const char *message = text[0] ? skip_operation(text) : error_text(code);
+    if (is_store_full(code, text)) /* some clients match Redis's whole sentence */
+        resp_write_error(&writer, "%sOOM command not allowed when used memory > 'maxmemory'. (%s)", preamble, message);
     else
-        resp_write_error(&writer, "%s %s", error_prefix(code), text[0] ? skip_operation(text) : error_text(code));
+        resp_write_error(&writer, "%s%s %s", preamble, error_prefix(code), message);
     return writer.failed ? -ENOMEM : 0;
+}
+
+int redis_encode_error(struct buf *out, int code, const char *text) { return encode_error(out, "", code, text); }
+
+/* After a timeout or a failed log write the commands may have run.
+ * Redis sends CROSSSLOT and TRYAGAIN without EXECABORT. */
+void redis_conn_note_exec_error(struct redis_conn *redis, uint32_t id, const struct kv_reply *reply)
+{
+    int code = reply->error;
+    redis->aborted_id = id;
+    redis->has_aborted_id =
+        code == -EACCES || code == KV_READONLY || code == KV_LOADING || is_store_full(code, reply->text);
 }
 
 /* Kept out of redis_encode_store_reply, whose common path then needs fewer registers. */
@@ -102,6 +116,10 @@ static bool is_awaited(const struct redis_conn *redis, uint32_t id)
 
 int redis_conn_encode(struct redis_conn *redis, struct buf *out, uint32_t id, const struct kv_reply *reply)
 {
+    if (reply->error && redis->has_aborted_id && id == redis->aborted_id) {
+        redis->has_aborted_id = false;
+        return encode_error(out, "EXECABORT Transaction discarded because of: ", reply->error, reply->text);
+    }
     return is_awaited(redis, id) ? redis_step_task(redis, reply, out) : redis_encode_store_reply(out, reply);
 }
 

@@ -4,6 +4,9 @@
  * The store does not execute commands such as PING or INFO. If a transaction has any, they run after the store's part,
  * and the elements of EXEC's reply are then sent one by one, each like the reply to a command of its own.
  *
+ * As in Redis, a command that the host would reject now gets its error instead of QUEUED, and EXEC then replies
+ * EXECABORT. Some clients, such as phpredis 5.3, hang on an error that only EXEC reports.
+ *
  * The queued commands and watched keys count toward the input limit of the server's connections.
  */
 #include "kvcore/redis/redis_internal.h"
@@ -18,6 +21,11 @@ static struct redis_transaction *transaction_of(struct redis_conn *redis) { retu
 static size_t watched_count(const struct redis_transaction *transaction)
 {
     return transaction->tokens.len / KV_WATCH_TOKEN_BYTES;
+}
+
+static struct bytes rest_of(const struct buf *buf, size_t offset)
+{
+    return bytes_make(buf->data + offset, buf->len - offset);
 }
 
 /* --- memory --- */
@@ -54,13 +62,15 @@ void transaction_reset(struct redis_conn *redis)
     *transaction = (struct redis_transaction){.task = transaction->task};
 }
 
-void transaction_fail(struct redis_conn *redis)
+void redis_conn_fail_transaction(struct redis_conn *redis)
 {
     struct redis_transaction *transaction = transaction_of(redis);
     if (!transaction->is_open)
         return;
+    uint32_t database = transaction->database;
     transaction_reset(redis);
     transaction->is_open = transaction->has_failed = true;
+    transaction->database = database;
 }
 
 /* The task is embedded in the transaction. */
@@ -153,19 +163,43 @@ void redis_discard(const struct redis_command *command)
     resp_write_ok(command->writer);
 }
 
-static bool append_command(struct buf *commands, const struct redis_command *command)
+static bool append_command(struct buf *commands, const struct redis_command *command, struct bytes encoded)
 {
     struct resp_writer encoder = {.out = commands};
-    resp_write_command(&encoder, command->args, command->count);
+    if (encoded.len)
+        resp_write_raw(&encoder, encoded);
+    else
+        resp_write_command(&encoder, command->args, command->count);
     command->writer->failed |= encoder.failed;
     return !encoder.failed;
 }
 
+/* Lets the host check a command whose paths start at `first_path`, and whose encoding starts at `offset` in
+ * store_commands. Returns false after writing an error reply. */
+static bool check_with_host(const struct redis_command *command, size_t first_path, size_t offset)
+{
+    struct redis_conn *redis = command->redis;
+    struct redis_transaction *transaction = transaction_of(redis);
+    struct kv_request request;
+    if (command->spec->executor != RESP_BY_STORE || !redis->host->check_queued)
+        return true;
+    redis_request_init(&request, command->spec->flags & RESP_WRITE, rest_of(&transaction->store_commands, offset),
+                       transaction->database, redis->is_resp3);
+    request.inodes = redis_paths_refs_from(&transaction->paths, first_path);
+    request.inode_count = redis_paths_count(&transaction->paths) - first_path;
+    request.command = &(struct kv_command){command->spec, command->args, command->count};
+    const struct redis_queued queued = {&request, redis_paths_first(&transaction->paths), transaction->tokens.len > 0};
+    int rc = redis->host->check_queued(redis, &queued, command->writer->out);
+    command->writer->failed |= rc < 0;
+    return rc == 0;
+}
+
 /* Returns false after writing an error reply. */
-static bool enqueue(struct redis_transaction *transaction, const struct redis_command *command)
+static bool enqueue(struct redis_transaction *transaction, const struct redis_command *command, struct bytes encoded)
 {
     const struct resp_spec *spec = command->spec;
     uint8_t executor = spec->executor == RESP_BY_STORE ? BY_STORE : BY_CONNECTION;
+    size_t first_path = redis_paths_count(&transaction->paths), offset = transaction->store_commands.len;
     if (transaction->executors.len == REDIS_MULTI_COMMANDS_MAX) {
         resp_write_error(command->writer, "ERR a transaction may have at most %d commands; send fewer at a time",
                          REDIS_MULTI_COMMANDS_MAX);
@@ -175,21 +209,23 @@ static bool enqueue(struct redis_transaction *transaction, const struct redis_co
         executor |= BY_STORE;
     transaction->has_write |= executor & BY_STORE && spec->flags & RESP_WRITE;
     command->writer->failed |= buf_append(&transaction->executors, &executor, 1) < 0;
-    return (!(executor & BY_STORE) || append_command(&transaction->store_commands, command)) &&
-           (!(executor & BY_CONNECTION) || append_command(&transaction->local_commands, command)) &&
+    return (!(executor & BY_STORE) || append_command(&transaction->store_commands, command, encoded)) &&
+           (!(executor & BY_CONNECTION) || append_command(&transaction->local_commands, command, encoded)) &&
            redis_paths_add(&transaction->paths, spec, command->args, command->count, transaction->database,
                            transaction->tokens.len + transaction->store_commands.len + transaction->local_commands.len,
                            command->writer) &&
-           check_memory(command);
+           check_memory(command) && check_with_host(command, first_path, offset);
 }
 
-void transaction_queue(const struct redis_command *command)
+/* A transaction that has failed still checks each command, and then drops it. */
+void transaction_queue(const struct redis_command *command, struct bytes encoded)
 {
     struct redis_transaction *transaction = transaction_of(command->redis);
-    if (transaction->has_failed || enqueue(transaction, command))
+    bool is_queued = enqueue(transaction, command, encoded);
+    if (is_queued && !command->redis->state->is_reply_postponed)
         resp_write_simple(command->writer, "QUEUED");
-    else
-        transaction_fail(command->redis);
+    if (!is_queued || transaction->has_failed)
+        redis_conn_fail_transaction(command->redis);
 }
 
 /* --- EXEC --- */
@@ -263,11 +299,6 @@ static int end_exec(struct redis_conn *redis, struct buf *reply)
 int transaction_end_task(struct redis_conn *redis, struct buf *reply)
 {
     return transaction_of(redis)->is_open ? end_exec(redis, reply) : end_watch(redis, buf_bytes(reply));
-}
-
-static struct bytes rest_of(const struct buf *buf, size_t offset)
-{
-    return bytes_make(buf->data + offset, buf->len - offset);
 }
 
 /* Executes the next of the commands that the store does not. Returns 1, or 0 if it must wait, or -ENOMEM. */

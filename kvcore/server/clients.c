@@ -182,6 +182,7 @@ static const struct redis_host redis_host = {.kind = REDIS_HOST_NODE,
                                              .is_loading = is_loading,
                                              .scripts = scripts_of,
                                              .unknown_commands = unknown_commands_of,
+                                             .check_queued = redis_routing_check_queued,
                                              .on_start = on_redis_start,
                                              .on_name = set_session_name};
 

@@ -3,6 +3,8 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/redis/topology.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 
 void redis_routing_get_topology(struct redis_conn *redis, struct redis_topology *topology)
 {
@@ -56,4 +58,23 @@ void redis_routing_redirect(struct client_conn *client, const struct kv_request 
     server->redirect_piece = buf_bytes(&server->redirect);
     *reply = (struct kv_reply){
         .kind = KV_REPLY_BYTES, .pieces = &server->redirect_piece, .count = 1, .bytes = server->redirect.len};
+}
+
+int redis_routing_check_queued(struct redis_conn *redis, const struct redis_queued *queued, struct buf *out)
+{
+    struct client_conn *client = redis->conn->owner;
+    struct server *server = client->server;
+    const struct kv_request *request = queued->request;
+    if (server->store->is_replica && !redis_routing_admit(client, request))
+        return 0; /* EXEC closes the connection */
+    if (store_check_queued(server->store, client->session, request, &server->reply) == 0)
+        return 0;
+    if (store_needs_lease(server->store, client->session, request) &&
+        !outbox_has_lease(&server->outboxes, &server->group))
+        return 0; /* EXEC waits for the lease, and the node's state may change until then */
+    redis_routing_redirect(client, request);
+    const struct kv_reply *reply = &server->reply;
+    int rc = reply->error ? redis_encode_error(out, reply->error, reply->text)
+                          : buf_append(out, server->redirect.data, server->redirect.len);
+    return rc < 0 ? rc : 1;
 }

@@ -173,8 +173,11 @@ static bool execute(struct client_conn *client, const struct message *message, b
     if (message->request.op == KV_OP_CANCEL)
         cancel_parked(client, (uint32_t)message->request.ticket);
     if (!outcome.parks && !outcome.yields) {
-        if (server->reply.error && conn_is_redis(&client->conn))
+        if (server->reply.error && conn_is_redis(&client->conn)) {
             redis_routing_redirect(client, &message->request);
+            if (message->request.resp_flags & KV_RESP_EXEC)
+                redis_conn_note_exec_error(&client->redis, message->id, &server->reply);
+        }
         replies_complete(client, message, &outcome, times);
         return false;
     }

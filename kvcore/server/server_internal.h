@@ -130,6 +130,7 @@ void replies_send_recalls(struct server *server);
 /* The hooks of struct redis_host. */
 void redis_routing_get_topology(struct redis_conn *redis, struct redis_topology *topology);
 void redis_routing_refresh_map(struct redis_conn *redis);
+int redis_routing_check_queued(struct redis_conn *redis, const struct redis_queued *queued, struct buf *out);
 /* Call this before a replica executes a Redis client's request. Returns false if the connection must be closed. */
 bool redis_routing_admit(struct client_conn *client, const struct kv_request *request);
 /* If server->reply is an error that another node of the cluster would not give, turns it into MOVED or ASK. */

@@ -236,7 +236,7 @@ def check_replicated(address, replica, replica_pid):
     expect(client.replies(1500), [reply for i in range(500) for reply in ("OK", "1", str(i))])
     reader = Client(replica)
     wait_until(lambda: reader.run("GET k499") == ["v"])
-    expect(prefixes(reader.run("SET k 1", "MULTI", "SET k 1", "EXEC")), ["-READONLY", "OK", "QUEUED", "-READONLY"])
+    expect(prefixes(reader.run("SET k 1", "MULTI", "SET k 1", "EXEC")), ["-READONLY", "OK", "-READONLY", "-EXECABORT"])
     assert "replica" in reader.run("HELLO 3")[0]
 
 
@@ -330,7 +330,8 @@ def check_full(address):
 def check_full_store(address):
     large = ["SET", "k", "v" * (2 << 20)]
     replies = Client(address).run(large, "MULTI", "SET small 1", large, "EXEC", "GET small")
-    for reply in replies[0], replies[4]:
+    aborted = replies[4].replace("EXECABORT Transaction discarded because of: ", "")  # a proxy learns it at EXEC
+    for reply in replies[0], aborted if replies[3] == "QUEUED" else replies[3]:
         assert reply.startswith("-OOM command not allowed when used memory > 'maxmemory'."), reply
         assert "(the store is full: it uses " in reply and reply.count("it uses") == 1, reply
     expect(replies[5], None)

@@ -108,10 +108,15 @@ def check_transactions(one, also_one, two):
     def error_of(*commands):
         return run_pipeline(r.connection, commands)[-1]
 
-    assert "kvproxy --split-transactions" in error_of(("MULTI",), ("INCR", one), ("INCR", two), ("EXEC",))
-    assert "watched keys" in error_of(("WATCH", two), ("MULTI",), ("INCR", one), ("EXEC",))
+    def rejection_of(*commands):
+        *_, rejection, aborted = run_pipeline(r.connection, [*commands, ("EXEC",)])
+        assert "Transaction discarded" in aborted, aborted
+        return rejection
+
+    assert "kvproxy --split-transactions" in rejection_of(("MULTI",), ("INCR", one), ("INCR", two))
+    assert "watched keys" in rejection_of(("WATCH", two), ("MULTI",), ("INCR", one))
     assert "watched keys" in error_of(("WATCH", one, two))
-    assert "'dbsize' needs all shards" in error_of(("MULTI",), ("INCR", one), ("DBSIZE",), ("EXEC",))
+    assert "'dbsize' needs all shards" in rejection_of(("MULTI",), ("INCR", one), ("DBSIZE",))
     assert error_of(("MSETNX", two, 1, one + "/x", 1)).startswith("CROSSSLOT")
     assert r.mget(one, two) == [b"1", None]
     assert error_of(("WATCH", one), ("MULTI",), ("INCR", also_one), ("EXEC",)) == [2]

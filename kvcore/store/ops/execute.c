@@ -19,6 +19,7 @@
 
 enum {
     SCRATCH_KEPT_BYTES_MAX = 4 << 20,
+    NEARLY_FULL_BYTES = 64 << 10,
     EVICTION_ATTEMPTS = 4, /* a request's need rises if a key or parent that it names expires during the eviction */
 };
 
@@ -444,4 +445,64 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     if (store->fencing.has_unlogged_revocations && (!store_is_status_request(request) || store_may_log(store)))
         fencing_log_revocations(store);
     return outcome;
+}
+
+/* --- commands that are queued in a transaction --- */
+
+/* Returns whether the keys' literal text gives the permission, so that only a symlink could lead to a denial. */
+static bool is_plainly_authorized(const struct user *user, const struct kv_request *request)
+{
+    enum permission perm = request->op == KV_OP_RESP ? PERM_WRITE : PERM_READ;
+    for (size_t i = 0; i < request->inode_count; i++)
+        if (permissions_for_key(&user->permissions, request->inodes[i].name) < perm)
+            return false;
+    return true;
+}
+
+static bool has_only_open_slots(const struct slot_ownership *ownership, const struct kv_request *request)
+{
+    for (size_t i = 0; i < request->inode_count; i++)
+        if (!slot_set_has(&ownership->open, spread_value_slot(&ownership->map->spreads, request->inodes[i].name)))
+            return false;
+    return true;
+}
+
+/* Returns whether a write that does not fit could free memory even without an eviction policy. */
+static bool has_reclaimable_memory(const struct store *store)
+{
+    return store_has_expired(store) || store_is_reaping(store) || store->state.tree->emptied.count ||
+           (store->state.ownership.map && !store->runtime.is_purged);
+}
+
+/* Returns whether the request might not fit, and no eviction could change that. */
+static bool is_nearly_full(const struct store *store, const struct kv_request *request)
+{
+    return store->evict.policy == EVICT_NONE &&
+           store_used(store) + 2 * request->value.len + NEARLY_FULL_BYTES > store_limit(store) &&
+           !has_reclaimable_memory(store);
+}
+
+/* EXEC repeats every check, so each step that would search the tree first tests cheaply whether it can fail. */
+int store_check_queued(struct store *store, struct session *session, const struct kv_request *request,
+                       struct kv_reply *reply)
+{
+    const struct slot_ownership *ownership = &store->state.ownership;
+    struct store_outcome outcome;
+    struct authz_result authz;
+    clear_reply(reply);
+    if (check_request(store, session, request, reply) < 0)
+        return reply->error;
+    if (session->non_admin && !is_plainly_authorized(session->non_admin, request) &&
+        (!authorize(store, session, request, reply, &authz) || exec_authorize_queued(store, session, request, reply)))
+        return reply->error;
+    if (ownership->map && !has_only_open_slots(ownership, request) &&
+        !slot_check_request(store, session, request, reply, &outcome))
+        return reply->error == KV_BUSY ? 0 : reply->error; /* EXEC waits for a migration */
+    if (request->op != KV_OP_RESP)
+        return 0;
+    if (store->readonly_reason && store_admit(store, session, request, reply) < 0)
+        return reply->error;
+    if (store->storage && exec_admit_queued_record(store, session, request, reply) < 0)
+        return reply->error;
+    return is_nearly_full(store, request) ? exec_admit_queued(store, session, request, reply) : 0;
 }

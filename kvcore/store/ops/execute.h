@@ -8,4 +8,10 @@
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
                                    struct kv_reply *reply);
 
+/* Checks a Redis command that is being queued in a transaction, and changes nothing. `request` has the decoded command.
+ * Returns an error, with a message in the reply, only if the transaction would fail if it ran now. A command that
+ * passes may still fail the transaction. */
+int store_check_queued(struct store *store, struct session *session, const struct kv_request *request,
+                       struct kv_reply *reply);
+
 #endif

@@ -10,4 +10,13 @@
 KV_OP_LIST(X)
 #undef X
 
+/* Steps of store_check_queued: they check the permission to write, and that the command alone fits in the log and in
+ * memory. */
+int exec_authorize_queued(struct store *store, struct session *session, const struct kv_request *request,
+                          struct kv_reply *reply);
+int exec_admit_queued_record(struct store *store, struct session *session, const struct kv_request *request,
+                             struct kv_reply *reply);
+int exec_admit_queued(struct store *store, struct session *session, const struct kv_request *request,
+                      struct kv_reply *reply);
+
 #endif

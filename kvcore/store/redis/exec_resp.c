@@ -454,3 +454,51 @@ int exec_RESP(struct exec *exec)
 }
 
 int exec_RESP_READ(struct exec *exec) { return exec_RESP(exec); }
+
+/* --- checking a queued command --- */
+
+static int begin_queued(struct exec *exec, struct redis_call *ret_call)
+{
+    *ret_call = (struct redis_call){.exec = exec, .database = exec->request->database, .in_transaction = true};
+    exec_set_time(exec);
+    exec->store->eviction.request_ids.len = 0;
+    int rc = select_command(ret_call, exec->request->command, &(size_t){0});
+    exec->only_inspects = true;
+    return rc;
+}
+
+int exec_authorize_queued(struct store *store, struct session *session, const struct kv_request *request,
+                          struct kv_reply *reply)
+{
+    struct exec exec = exec_begin(store, session, request, reply);
+    struct redis_call call;
+    int rc = begin_queued(&exec, &call);
+    return rc < 0 ? rc : authorize(&call);
+}
+
+int exec_admit_queued_record(struct store *store, struct session *session, const struct kv_request *request,
+                             struct kv_reply *reply)
+{
+    struct exec exec = exec_begin(store, session, request, reply);
+    int rc = admit_record(&(struct redis_call){.exec = &exec}, may_grow(request->command->info), 0);
+    bool is_delayed = store->awaits_ids || rc == KV_BUSY; /* EXEC would wait */
+    store->awaits_ids = false;
+    if (!is_delayed)
+        return rc;
+    reply->error = 0;
+    return 0;
+}
+
+int exec_admit_queued(struct store *store, struct session *session, const struct kv_request *request,
+                      struct kv_reply *reply)
+{
+    struct exec exec = exec_begin(store, session, request, reply);
+    struct redis_call call;
+    int rc = begin_queued(&exec, &call);
+    struct redis_plan plan = redis_plan_begin(&call);
+    if (rc < 0 || redis_plan_command(&plan) < 0)
+        return rc;
+    exec.copied_xattr_bytes = 0; /* left to EXEC */
+    bool is_full = redis_plan_admit(&plan) == -ENOSPC && store_used(store) + exec.need.bytes > store_limit(store);
+    return is_full ? exec_reject_full(&exec, -ENOSPC) : 0;
+}
