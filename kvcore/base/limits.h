@@ -192,6 +192,7 @@
 /* Redis clients (kvcore/redis/redis_conn.h) */
 #define REDIS_MULTI_COMMANDS_MAX 65536 /* a transaction is one request, so REFS_MAX and MESSAGE_BYTES_MAX apply too */
 #define REDIS_NAME_BYTES_MAX     1024  /* name of a connection */
+#define REDIS_REMOVAL_BYTES_MAX  (256u << 20) /* a transaction that only removes keys, and may take several requests */
 
 /* kvproxy */
 #define PROXY_WINDOW_BYTES       (4u << 20)   /* in-flight requests and expected replies of one connection */

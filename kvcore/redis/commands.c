@@ -134,6 +134,17 @@ static void submit_to_store(const struct redis_command *command, struct bytes en
     buf_close(&array);
 }
 
+static void start_large_removal(const struct redis_command *command)
+{
+    struct buf array = {0};
+    struct resp_writer encoder = {.out = &array};
+    resp_write_command(&encoder, command->args, command->count);
+    command->writer->failed |= encoder.failed;
+    if (!encoder.failed && redis_check_removal(command))
+        redis_start_removal(command, &array, 0);
+    buf_close(&array);
+}
+
 static void submit_script(struct redis_command command, struct bytes encoded)
 {
     struct bytes *args = NULL;
@@ -245,6 +256,8 @@ static void check_and_execute(const struct redis_command *command, struct bytes 
         resp_write_error(command->writer, "LOADING Redis is loading the dataset in memory");
     else if (redis_is_paged(spec))
         redis_start_paging(command);
+    else if (redis_is_removal(spec) && command->count - 1 > REFS_MAX)
+        start_large_removal(command);
     else if (spec->executor == RESP_BY_STORE)
         submit_to_store(command, encoded);
     else

@@ -31,6 +31,8 @@ struct redis_transaction {
     bool is_open;              /* between MULTI and EXEC */
     bool has_failed;           /* a command could not be queued */
     bool has_write;            /* a queued command may write */
+    bool has_non_removal;      /* a queued command is neither DEL nor UNLINK */
+    bool is_large_removal;     /* too many keys for one request; `paths` is then incomplete */
     bool is_replying;          /* the elements of EXEC's reply are being sent */
     uint32_t database;         /* after the queued commands */
     struct redis_paths paths;  /* of the watched keys, then of the queued commands' keys */
@@ -116,6 +118,17 @@ void redis_hello(const struct redis_command *command);
 /* Returns whether the store executes this command in pages, unless it is in a transaction. */
 bool redis_is_paged(const struct resp_spec *spec);
 void redis_start_paging(const struct redis_command *command);
+
+/* --- removal.c --- */
+
+bool redis_is_removal(const struct resp_spec *spec);
+
+/* Validates the keys of a DEL or UNLINK. Returns false after writing an error reply. */
+bool redis_check_removal(const struct redis_command *command);
+
+/* Executes removals that have passed redis_check_removal in several requests, and produces the reply to `command`.
+ * `transaction_count` is their number if `command` is EXEC, and otherwise 0. Empties `commands` on success. */
+void redis_start_removal(const struct redis_command *command, struct buf *commands, size_t transaction_count);
 
 /* --- replies.c --- */
 

@@ -1,5 +1,5 @@
 /* MULTI, EXEC, DISCARD and WATCH. The store keeps no state for them: WATCH fetches a token for each key, and EXEC sends
- * the tokens and the queued commands in one request.
+ * the tokens and the queued commands in one request. The exception is a very large removal (removal.c).
  *
  * The store does not execute commands such as PING or INFO. If a transaction has any, they run after the store's part,
  * and the elements of EXEC's reply are then sent one by one, each like the reply to a command of its own.
@@ -195,11 +195,36 @@ static bool check_with_host(const struct redis_command *command, size_t first_pa
 }
 
 /* Returns false after writing an error reply. */
+static bool enqueue_large_removal(struct redis_transaction *transaction, const struct redis_command *command,
+                                  struct bytes encoded)
+{
+    if (transaction->has_non_removal) {
+        resp_write_error(command->writer, "ERR a transaction with more than %d keys may contain only DEL and UNLINK",
+                         REFS_MAX);
+        return false;
+    }
+    if (transaction->store_commands.len + encoded.len > REDIS_REMOVAL_BYTES_MAX) {
+        resp_write_error(command->writer,
+                         "ERR a transaction of DEL and UNLINK may have at most %u MiB; send less at a time",
+                         REDIS_REMOVAL_BYTES_MAX >> 20);
+        return false;
+    }
+    command->writer->failed |= buf_append(&transaction->executors, &(uint8_t){BY_STORE}, 1) < 0;
+    return redis_check_removal(command) && append_command(&transaction->store_commands, command, encoded) &&
+           check_memory(command);
+}
+
+/* Returns false after writing an error reply. */
 static bool enqueue(struct redis_transaction *transaction, const struct redis_command *command, struct bytes encoded)
 {
     const struct resp_spec *spec = command->spec;
     uint8_t executor = spec->executor == RESP_BY_STORE ? BY_STORE : BY_CONNECTION;
     size_t first_path = redis_paths_count(&transaction->paths), offset = transaction->store_commands.len;
+    transaction->has_non_removal |= !redis_is_removal(spec);
+    if (!transaction->has_non_removal && !transaction->tokens.len && first_path + command->count - 1 > REFS_MAX)
+        transaction->is_large_removal = true;
+    if (transaction->is_large_removal)
+        return enqueue_large_removal(transaction, command, encoded);
     if (transaction->executors.len == REDIS_MULTI_COMMANDS_MAX) {
         resp_write_error(command->writer, "ERR a transaction may have at most %d commands; send fewer at a time",
                          REDIS_MULTI_COMMANDS_MAX);
@@ -264,6 +289,9 @@ void redis_exec(const struct redis_command *command)
         resp_write_error(command->writer, "ERR EXEC without MULTI");
     } else if (transaction->has_failed) {
         resp_write_error(command->writer, "EXECABORT Transaction discarded because of previous errors.");
+        transaction_reset(redis);
+    } else if (transaction->is_large_removal) {
+        redis_start_removal(command, &transaction->store_commands, transaction->executors.len);
         transaction_reset(redis);
     } else if (transaction->local_commands.len || !transaction->store_commands.len) {
         transaction->task = (struct redis_task){step_exec, free_task};
