@@ -46,3 +46,12 @@ stop_real_redis() {
     wait "$REAL_REDIS_PID" 2>/dev/null || true
     unset REAL_REDIS_PID
 }
+
+# fetch_clients node|python: makes the libraries of tests/redis/fetch-clients available. A failed download fails the test.
+fetch_clients() {
+    local directory=$KV_TOP/build/redis-clients/$1 status=0
+    "$KV_TOP/tests/redis/fetch-clients" "$1" "$directory" >"$T/fetch.log" 2>&1 3>&- || status=$?
+    [ $status -ne 77 ] || skip "$(<"$T/fetch.log")"
+    [ $status -eq 0 ] || { echo "cannot download the $1 clients:" && cat "$T/fetch.log" && return 1; }
+    if [ "$1" = node ]; then export NODE_PATH=$directory/node_modules; else export PYTHONPATH=$directory/packages; fi
+}

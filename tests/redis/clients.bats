@@ -35,15 +35,6 @@ start_with_sentinels() {
     export KV_STORE=$SENTINEL_STORE
 }
 
-# fetch_clients node|python: makes the libraries of tests/redis/fetch-clients available. A failed download fails the test.
-fetch_clients() {
-    local directory=$KV_TOP/build/redis-clients/$1 status=0
-    "$BATS_TEST_DIRNAME/fetch-clients" "$1" "$directory" >"$T/fetch.log" 2>&1 3>&- || status=$?
-    [ $status -ne 77 ] || skip "$(<"$T/fetch.log")"
-    [ $status -eq 0 ] || { echo "cannot download the $1 clients:" && cat "$T/fetch.log" && return 1; }
-    export NODE_PATH=$directory/node_modules PYTHONPATH=$directory/packages
-}
-
 # run_application FILE ARGUMENT...: runs one of the applications that read from-kv and write below app.
 run_application() {
     local interpreter=/usr/bin/python3
