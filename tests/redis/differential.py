@@ -9,6 +9,7 @@ connection. A failing round is reduced to the commands that matter. `is_equivale
 """
 
 import argparse
+import re
 import socket
 import sys
 import time
@@ -16,6 +17,11 @@ import time
 from differential_commands import ABSOLUTE_TIME_S, DATABASES, Generator
 
 TIMEOUT_S = 60
+SCRIPT_LOCATION = re.compile(rb" script: (?:[0-9a-f]{40}, )?on @user_script:\d+\.$")  # Redis appends it to an error
+# The errors of Lua itself depend on its version. For the others, kvfs names the command or the argument.
+REWORDED_SCRIPT_ERROR = re.compile(rb"ERR (user_script:|Error compiling|Wrong number of args calling|Unknown .*command"
+                                   rb"|This \w+ command is not allowed|Invalid (debug|log) level|Command arguments must"
+                                   rb"|Please specify)")
 
 
 class Reply:
@@ -87,6 +93,21 @@ def show(command):
     return b" ".join(map(abbreviate, command)).decode()
 
 
+def is_equivalent_in_script(ours, theirs):
+    """Compares the replies of a script, or an element of each."""
+    if ours.type != theirs.type or ours.value is None or theirs.value is None:
+        return ours.raw == theirs.raw
+    if ours.type == b"*":
+        return len(ours.value) == len(theirs.value) and all(map(is_equivalent_in_script, ours.value, theirs.value))
+    if REWORDED_SCRIPT_ERROR.match(theirs.value):
+        return ours.value.startswith(b"ERR ")
+    if theirs.value == b"NOSCRIPT No matching script.":  # Valkey's wording
+        return ours.value.startswith(theirs.value)
+    if ours.value.startswith(b"ERR ") and len(ours.value) >= 1000:  # truncated, as outside a script
+        return theirs.value.startswith(ours.value[:1000])
+    return ours.value == SCRIPT_LOCATION.sub(b"", theirs.value)
+
+
 def is_equivalent(command, ours, theirs, elapsed_s):
     name = command[0].upper()
     if ours.raw == theirs.raw:
@@ -95,6 +116,8 @@ def is_equivalent(command, ours, theirs, elapsed_s):
         return True
     if ours.type == b"-" and len(ours.value) >= 1000:  # kvfs truncates an error that echoes a long argument
         return theirs.raw.startswith(ours.raw[:1000])
+    if name.startswith(b"EVAL") or name == b"SCRIPT":
+        return is_equivalent_in_script(ours, theirs)
     if ours.type != theirs.type or ours.value is None or theirs.value is None or ours.type == b"-":
         return False
     if name == b"KEYS":  # in any order
@@ -224,10 +247,10 @@ def main():
     if args.keys_only:
         check_keyspace(Pair(args.addresses, start=0), [])
         return 0
-    is_valkey = b"valkey_version" in Connection(args.addresses[1]).call(b"INFO", b"server").raw
+    server_info = Connection(args.addresses[1]).call(b"INFO", b"server").raw
     total = failures = 0
     for seed in range(args.seed, args.seed + args.rounds):
-        generator = Generator(seed, is_valkey, args.without.split(","))
+        generator = Generator(seed, server_info, args.without.split(","))
         steps, patterns = generator.steps(), [generator.pattern() for _ in range(2)]
         total += sum(len(commands) for _, _, commands in steps)
         if difference := run_round(args.addresses, steps, patterns):

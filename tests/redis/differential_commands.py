@@ -8,6 +8,8 @@ Where Redis and Valkey reject invalid commands differently, kvfs follows Redis, 
 
 import random
 
+from differential_scripts import Script, cache_commands, digest_of, keys_of
+
 DATABASES = [b"0", b"1", b"15"]
 ABSOLUTE_TIME_S = 4_000_000_000  # later than any relative expiry
 STEPS = 120
@@ -87,23 +89,46 @@ TEMPLATES = [
     (0.3, "COMMAND GETKEYS MSET pairs"),
     (0.3, "NOSUCHCOMMAND key value"),
     (0.2, "OBJECT key key"),
+    (7, "EVAL script"),
+    (2, "EVAL_RO script"),
+    (3, "EVALSHA cached_script"),
+    (1, "EVALSHA_RO cached_script"),
+    (0.3, "EVAL keyless_script"),
 ]
 VALKEY_TEMPLATES = [(4, "SET key value IFEQ value set_options"), (4, "DELIFEQ key value")]
+# kvfs rejects the first two in a script. The replies of the others may differ, which a script's reply would hide.
+NOT_IN_SCRIPTS = ("COPY", "MOVE", "LCS", "OBJECT", "NOSUCHCOMMAND")
 
 
-def has_past_time(command):
+def sets_expired_key(command):
+    """Redis 7.0 stores such a key although it has expired, and counts it until a command looks it up."""
     times = [time for option, time in zip(command, command[1:]) if option.upper() in (b"EXAT", b"PXAT")]
-    return any(time.isdigit() and int(time) < ABSOLUTE_TIME_S for time in times)
+    return command[0].upper() == b"SET" and any(time.isdigit() and int(time) < ABSOLUTE_TIME_S for time in times)
+
+
+def may_do_nothing(command):
+    """Such a write may leave the key as it was, and then aborts a transaction only in Redis."""
+    return sets_expired_key(command) or (command[0].upper() == b"APPEND" and command[-1] == b"")
+
+
+def is_for_scripts(template):
+    name, *arguments = template.split()
+    return name not in NOT_IN_SCRIPTS and arguments[:1] in (["key"], ["keys"], ["pairs"])
 
 
 class Generator:
-    def __init__(self, seed, is_valkey, omitted):
+    def __init__(self, seed, server_info, omitted):
+        """`server_info` is the reference's reply to INFO SERVER."""
         self.random = random.Random(seed)
-        templates = TEMPLATES + VALKEY_TEMPLATES * is_valkey
-        self.weights, self.templates = zip(*(entry for entry in templates if entry[1].split()[0] not in omitted))
+        self.is_valkey = b"valkey_version" in server_info
+        self.is_redis_7_0 = b"redis_version:7.0." in server_info
+        templates = TEMPLATES + VALKEY_TEMPLATES * self.is_valkey
+        self.templates = [entry for entry in templates if entry[1].split()[0] not in omitted]
+        self.script_templates = [entry for entry in self.templates if is_for_scripts(entry[1])]
+        self.has_one_key_per_script = "MULTI" in omitted  # a script is a transaction too
+        self.cached_sources = []
         self.ttl_hours = self.random.sample(range(100, 100_000), 5000)
-        self.is_valkey = is_valkey
-        self.error_rate = 0 if is_valkey else self.random.choice([0, 0.02, 0.15])
+        self.error_rate = 0 if self.is_valkey else self.random.choice([0, 0.02, 0.15])
         self.uses_watch = self.chance(0.7)
         # The keys share few parts, so that many are prefixes of others.
         parts = [b"a"] + self.random.sample(PARTS, self.random.randint(1, 4))
@@ -117,32 +142,52 @@ class Generator:
         for _ in range(STEPS):
             connection, commands = self.random.randrange(2), []
             for _ in range(self.random.choice([1, 1, 1, 2, 4, 12])):
-                command = [b"EXEC"] if in_multi[connection] and self.chance(0.25) else self.command()
+                command = [b"EXEC"] if in_multi[connection] and self.chance(0.25) else self.command(self.templates)
                 name = command[0].upper()
-                # Redis 7.0 stores such a key although it has expired, and counts it until a command looks it up.
-                is_expired = name == b"SET" and has_past_time(command)
-                # These may leave the key as it was, and then abort a transaction only in Redis.
-                may_do_nothing = is_expired or (name == b"APPEND" and command[-1] == b"")
-                if may_do_nothing if self.uses_watch else name == b"WATCH":
+                if may_do_nothing(command) if self.uses_watch else name == b"WATCH":
                     continue
                 if self.is_valkey and in_multi[connection] and name in (b"MULTI", b"WATCH"):
                     continue
                 if name in (b"MULTI", b"EXEC", b"DISCARD", b"RESET"):
                     in_multi[connection] = name == b"MULTI"
-                commands += [command, [b"EXISTS", command[1]]] if is_expired else [command]
+                commands += [command, [b"EXISTS", command[1]]] if sets_expired_key(command) else [command]
             if commands:
                 steps.append((connection, self.chance(0.1), commands))
+        steps.insert(2, (0, False, cache_commands(self.cached_sources)))
         return steps
 
-    def command(self):
+    def command(self, choices):
         command = []
-        for word in self.random.choices(self.templates, self.weights)[0].split():
+        weights, templates = zip(*choices)
+        for word in self.random.choices(templates, weights)[0].split():
             arguments = getattr(self, word)() if word.islower() else self.keyword(word.encode())
             command += arguments if isinstance(arguments, list) else [arguments]
+        if command[0].upper().startswith(b"EVAL"):  # the commands in the script have had both steps
+            return command
         if self.chance(self.error_rate) and command[0].upper() != b"COMMAND":  # whose arity depends on the version
             self.damage(command)
         self.make_deterministic(command)
         return command
+
+    def script_command(self, declared_keys):
+        while True:
+            command = self.command(self.script_templates)
+            has_other_key = len({*declared_keys, *keys_of(command)}) > 1
+            if not may_do_nothing(command) and not (self.has_one_key_per_script and has_other_key):
+                return command
+
+    def script(self):
+        script = Script(self)
+        return [script.source, b"%d" % len(script.keys), *script.keys, *script.arguments]
+
+    def cached_script(self):
+        source, *arguments = self.script()
+        self.cached_sources.append(source)
+        return [digest_of(source), *arguments]
+
+    def keyless_script(self):
+        """Most of these have an invalid number of keys."""
+        return [b"return 1", self.integer()]
 
     def damage(self, command):
         command[:] = [argument[:4000] for argument in command]  # a value may become a key

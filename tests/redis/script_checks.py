@@ -3,32 +3,9 @@
     script_checks.py HOST:PORT CHECK [ARGUMENT...]
 """
 import concurrent.futures
-import hashlib
 import sys
 
 import redis
-
-# Each runs with the keys a and b and the arguments 7 and x, after `SET a 10`.
-SAME_AS_REDIS = [
-    "return {1, 2.9, -2.9, 'x', true, false, {1, {2}}, nil, 3}", "return", "return {}", "return 2^53",
-    "return {KEYS[1], KEYS[2], ARGV[1], #KEYS, #ARGV}", "return {ok = 'fine'}", "return {err = 'MINE bad'}",
-    "return redis.status_reply('a\\r\\nb')", "return redis.error_reply('bad')", "return redis.error_reply('-MY bad')",
-    "return redis.call('set', KEYS[2], 10/2)", "return redis.call('set', KEYS[2], 0.1)",
-    "return redis.call('set', KEYS[2], 1e15 * 10)", "return redis.call('incrby', KEYS[1], ARGV[1] * 2 / 7)",
-    "return redis.call('setex', KEYS[2], 3000/3, 'v').ok", "return type(redis.call('get', KEYS[2]))",
-    "return redis.call('mget', unpack(KEYS))", "return redis.call('mset', KEYS[1], 1, KEYS[2], 2)",
-    "return redis.call('rename', KEYS[1], KEYS[2])", "return redis.call('incrbyfloat', KEYS[1], 0.5)",
-    "redis.call('del', KEYS[1]); return redis.call('append', KEYS[1], 'x\\0y')",
-    "return redis.pcall('incrby', KEYS[1], 'x')", "return redis.pcall('incrby', KEYS[1], 'x').err",
-    "return {pcall(redis.call, 'incrby', KEYS[1], 'x')}", "redis.call('incr', KEYS[1]); error('late')",
-    "return redis.call('get', {})", "return redis.call()", "return redis.call('nope')", "return redis.call('get')",
-    "return redis.call('eval', 'return 1', 0)", "return redis.call('multi')", "return #redis.call('time')",
-    "return {tostring(10/2), tostring(1/3), tostring(nil), tonumber('0x10'), table.getn(KEYS), math.pow(2, 3)}",
-    "return {('abc'):upper(), string.format('%d %5.2f', 4/2, 1), math.floor(2.5) .. ''}", "return redis.sha1hex('')",
-    "return string.format('%d%% %s %5s %x %s', -7/2, 10/2, 1/4, 33/2, 'x')", "return ('%'):format(1)",
-    "redis.log(redis.LOG_NOTICE, 'hello', 1)", "x = 1", "return x", "return os.time()", "string.x = 1", "return (",
-    "if redis.call('get', KEYS[1]) == '10' then return redis.call('del', KEYS[1]) end return 0",
-]
 
 ENDLESS = [
     "while true do end", "while true do pcall(function() while true do end end) end",
@@ -66,31 +43,6 @@ def error_of(function, *args):
     except redis.ResponseError as error:
         return f'{type(error).__name__}: {error}'
     raise AssertionError(f'{args!s:.100} gave {result!s:.100}')
-
-
-def outcome(client, *command):
-    """Errors are compared only by their class, because Redis appends the script's digest."""
-    client.delete('{t}a', '{t}b')
-    client.set('{t}a', 10)
-    try:
-        reply = client.execute_command(*command)
-    except redis.ResponseError as error:
-        reply = type(error), str(error).startswith('MINE'), str(error).startswith('MY')
-    return reply, client.mget('{t}a', '{t}b'), client.ttl('{t}b') > 0
-
-
-def check_same_as_redis(client, socket):
-    reference = redis.Redis(unix_socket_path=socket)
-    commands = [(name, script, 2, '{t}a', '{t}b', 7, 'x') for script in SAME_AS_REDIS for name in ('EVAL', 'EVAL_RO')]
-    digest = hashlib.sha1(b'return ARGV[1]').hexdigest()
-    commands += [('EVAL', 'return 1', count) for count in (0, 1, -1, 'x', 2**63 - 1)] + [
-        ('EVALSHA', digest, 0, 1), ('SCRIPT LOAD', 'return ARGV[1]'), ('SCRIPT LOAD', 'return ('),
-        ('EVALSHA', digest.upper(), 0, 1), ('EVALSHA_RO', digest, 1, '{t}a', 2), ('SCRIPT EXISTS', digest, 'x'),
-        ('SCRIPT FLUSH', 'x'), ('SCRIPT FLUSH',), ('EVALSHA', digest, 0), ('EVAL', 'return ARGV[1]', 0),
-        ('EVALSHA', digest, 0, 3), ('COMMAND GETKEYS', 'EVAL', 'return 1', 1, 'key', 'argument')]
-    outcomes = [(command, outcome(client, *command), outcome(reference, *command)) for command in commands]
-    differences = [str(row) for row in outcomes if row[1] != row[2]]
-    assert not differences, '\n'.join(differences)
 
 
 def check_limits(client):

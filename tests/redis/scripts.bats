@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
 # Lua scripts on nodes, embedded stores and proxies. The checks are in script_checks.py.
+# differential.bats compares their replies and effects with those in Redis.
 
 load ../lib/common
 load ../lib/expect
@@ -11,26 +12,15 @@ load ../lib/redis
 
 setup() { setup_sentinels; }
 
-teardown() {
-    stop_real_redis
-    teardown_sentinels
-}
+teardown() { teardown_sentinels; }
 
 # check SERVER NAME [ARGUMENT...]
 check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" "$(address_of "$1")" "${@:2}"; }
 
-@test "scripts have the replies and effects that they have in Redis" {
-    start_real_redis
-    start_node a
-    check a same_as_redis "$REAL_REDIS"
-}
-
 @test "scripts work through the proxy of a cluster, on the shard of their keys" {
     is_long
-    start_real_redis
     start_cluster 2
     start_proxy p "kv://$(address_of n1a)"
-    check p same_as_redis "$REAL_REDIS"
     use_redis_at "$(address_of p)"
     local digest here there
     digest=$(rcli script load "return redis.call('incr', KEYS[1])") here=$(key_of 1) there=$(key_of 2)
