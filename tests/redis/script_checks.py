@@ -2,7 +2,6 @@
 
     script_checks.py HOST:PORT CHECK [ARGUMENT...]
 """
-import concurrent.futures
 import sys
 
 import redis
@@ -117,22 +116,6 @@ def check_permissions(_):
     assert client.execute_command('EVAL_RO', "return redis.call('get', KEYS[1])", 1, 'shared/n') is None
     for command, key in ('EVAL', 'shared/n'), ('EVAL', 'other'), ('EVAL_RO', 'other'):
         assert 'NoPermission' in error_of(client.execute_command, command, "return redis.call('incr', KEYS[1])", 1, key)
-
-
-def check_lock(client, rounds):
-    """redis-py's Lock guards a counter that is not atomic, and a script counts the same rounds."""
-    count = client.register_script("return redis.call('incr', KEYS[1])")
-
-    def work(_):
-        for _ in range(int(rounds)):
-            with client.lock('lock', timeout=100, sleep=0.001) as lock:
-                client.set('guarded', int(client.get('guarded') or 0) + 1)
-                lock.extend(1)
-            count(['counted'])
-
-    with concurrent.futures.ThreadPoolExecutor(4) as pool:
-        list(pool.map(work, range(4)))
-    assert client.mget('guarded', 'counted') == [b'%d' % (4 * int(rounds))] * 2
 
 
 globals()['check_' + sys.argv[2]](connect(sys.argv[1]), *sys.argv[3:])

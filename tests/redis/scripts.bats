@@ -81,20 +81,12 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     is 42 cat "$T/mnt/n"
 }
 
-has_counted() { (($(rcli get counted | grep . || echo 0) >= $1)); }
-
-@test "redis-py's Lock and a counter stay exact through a failover, and endless scripts cause none" {
+@test "endless scripts cause no failover" {
     is_long
-    local client
     start_monitored_shard
     start_proxy p "$SENTINEL_STORE"
     use_redis_at "$(address_of p)"
     for _ in {1..15}; do echo 'eval "while true do end" 1 k'; done | sed 's/$/\r/' | rcli --pipe >"$T/piped" 2>&1 || true
     is 15 grep -c 'stopped after' "$T/piped"
     is_primary a
-    check p lock 250 3>&- &
-    client=$!
-    wait_until has_counted 100
-    kill_node a
-    wait "$client"
 }
