@@ -33,9 +33,10 @@ VALUES = NUMBERS + INEXACT_NUMBERS + [
     "{ok = 'fine'}", "{ok = 1}", "{err = 'MINE bad'}", "{err = 'bad'}", "{err = 'a\\r\\nb c'}", "{ok = 'a', err = 'B c'}",
     "redis.status_reply('a\\r\\nb')", "redis.error_reply('bad')", "redis.error_reply('-MY bad')",
     "redis.error_reply('two words')", "redis.sha1hex('')", "redis.sha1hex(ARGV[1] or 12)", "#redis.call('time')",
-    "tostring(10/2)", "tostring(1/3)", "tostring(2^53)", "tostring(nil)", "tonumber('0x10')", "tonumber('1e2')",
-    "tonumber('x')", "table.getn(KEYS)", "math.pow(2, 3)", "math.floor(2.5) .. ''", "math.ceil(7/2)", "math.max(1, 5/2)",
-    "('abc'):upper()", "string.format('%d %5.2f', 4/2, 1)", "string.format('%d%% %s %5s %x', -7/2, 10/2, 1/4, 33/2)",
+    "redis.sha1hex(10/2)", "tostring(10/2)", "tostring(1/3)", "tostring(2^53)", "tostring(nil)", "tonumber('0x10')",
+    "tonumber('1e2')", "tonumber('x')", "table.getn(KEYS)", "math.pow(2, 3)", "math.floor(2.5) .. ''", "math.ceil(7/2)",
+    "math.max(1, 5/2)", "('abc'):upper()", "string.format('%d %5.2f', 4/2, 1)",
+    "string.format('%d%% %s %5s %x', -7/2, 10/2, 1/4, 33/2)",
     "table.concat({1, 'b'}, ',')", "{string.find('a:12', '(%d+)')}", "redis.replicate_commands()",
     "redis.log(redis.LOG_DEBUG, 'hello', 1)", "redis.pcall('get', {})", "redis.pcall('get', true)", "redis.pcall()",
 ]

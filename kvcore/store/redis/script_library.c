@@ -115,6 +115,10 @@ static int error_reply(lua_State *lua)
 static int sha1_hex(lua_State *lua)
 {
     size_t len;
+    if (is_float(lua, 1)) {
+        push_float_text(lua, lua_tonumber(lua, 1));
+        lua_replace(lua, 1);
+    }
     const char *data = luaL_checklstring(lua, 1, &len);
     sandbox_shield();
     struct resp_sha1 digest = resp_sha1_of(bytes_make(data, len));
