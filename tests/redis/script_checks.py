@@ -27,7 +27,8 @@ FORBIDDEN = [
     "getmetatable('').__index.x = 1", "setmetatable(_G, {})", "setmetatable({}, {__gc = true})", "math.randomseed(1)",
     "redis.call = nil", "return redis.call('get', 'undeclared')", "return redis.call('keys', '*')",
     "return redis.call('flushall')", "return redis.call('select', 1)", "return redis.call('move', KEYS[1], 1)",
-    "error()", "error({})",
+    "error()", "error({})", "return {double = 1.5}", "return {map = {a = 1}}", "return {set = {a = true}}",
+    "return {big_number = '1'}", "return {verbatim_string = {format = 'txt', string = 'x'}}",
 ]
 
 

@@ -200,6 +200,19 @@ static int64_t truncate_number(lua_State *lua)
     return fabs(number) < (double)INT64_MAX ? (int64_t)number : INT64_MIN;
 }
 
+/* Redis replies to a table such as {map = ...} with that RESP3 type. An empty array would be a wrong result. */
+static bool has_resp3_type(lua_State *lua)
+{
+    static const char *const fields[] = {"double", "map", "set", "big_number", "verbatim_string"};
+    bool is_found = false;
+    for (size_t i = 0; !is_found && i < sizeof fields / sizeof *fields; i++) {
+        lua_pushstring(lua, fields[i]);
+        is_found = lua_rawget(lua, -2) != LUA_TNIL;
+        lua_pop(lua, 1);
+    }
+    return is_found;
+}
+
 static const char *write_value(lua_State *lua, struct script_run *run, int depth);
 
 static const char *write_table(lua_State *lua, struct script_run *run, int depth)
@@ -219,6 +232,8 @@ static const char *write_table(lua_State *lua, struct script_run *run, int depth
     for (; lua_rawgeti(lua, -1, count + 1) != LUA_TNIL; count++)
         lua_pop(lua, 1);
     lua_pop(lua, 1);
+    if (count == 0 && has_resp3_type(lua))
+        return "has a RESP3 type, such as {map = ...}, which kvfs does not support; return an array or a string";
     resp_write_array(run->out, (size_t)count);
     const char *fault = NULL;
     for (lua_Integer i = 1; !fault && i <= count; i++) {
