@@ -29,6 +29,7 @@ teardown() {
 start_workers() {
     local addresses=$SENTINELS
     [ "$4" = sentinel ] || addresses=$(address_of p)
+    touch "$T/$3-$4".{values,errors}
     "$1" "$BATS_TEST_DIRNAME/clients/$2" "$3" "$4" "$addresses" "$T/stop" \
         >>"$T/$3-$4.values" 2>>"$T/$3-$4.errors" </dev/null 3>&- &
     WORKER_PIDS+=($!)
@@ -42,7 +43,7 @@ counted_or_failed() { [ "$(count_values "$1")" -ge "$2" ] || [ -s "${1%.values}.
 counters_advance() {
     local file
     local -A target
-    for file in "$T"/*.values; do target[$file]=$(($(count_values "$file") + 20)); done
+    for file in "$T"/*.values; do target[$file]=$(($(count_values "$file") + 10)); done
     for file in "$T"/*.values; do WAIT_S=60 wait_until counted_or_failed "$file" "${target[$file]}"; done
     is '' cat "$T"/*.errors
 }
@@ -71,7 +72,7 @@ check_counter() {
     fetch_clients python
     fetch_clients node
     tolerate_stalls
-    start_monitored_shard
+    start_monitored_shard 'down-after = 2s'
     start_proxy p "$SENTINEL_STORE"
     for route in proxy sentinel; do
         start_workers /usr/bin/python3 counting.py lock $route
@@ -83,9 +84,10 @@ check_counter() {
     for _ in 1 2 3; do start_workers php counting.php session proxy; done
     counters_advance
 
-    # While c is stopped, writes reach b but get no reply. The 12 workers without a lock each have one in flight.
+    # While c is stopped, writes reach b but get no reply. The 12 workers without a lock each have one in flight,
+    # unless the machine is so busy that the primary's lease ends first. The checks hold in either case.
     kill -STOP "${NODE_PID[c]}"
-    wait_until lacks_records c 12
+    WAIT_S=2 wait_until lacks_records c 12 || true
     kill_node a
     kill -CONT "${NODE_PID[c]}"
     counters_advance

@@ -9,7 +9,7 @@ const Redlock = require('redlock');
 const {RateLimiterRedis, RateLimiterRes} = require('rate-limiter-flexible');
 
 const WORKERS = 3;
-const PAUSE_MS = 10; // leaves CPU time for the servers
+const PAUSE_MS = 20; // leaves CPU time for the servers
 const TTL_S = 600; // nothing expires during the test
 const POINTS = 15;
 

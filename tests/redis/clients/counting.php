@@ -2,7 +2,7 @@
 // A worker that increments a counter in a session, under phpredis's session lock; see libraries.bats for its output.
 //
 //     php counting.php session proxy HOST:PORT STOP_FILE
-const PAUSE_US = 10000; // leaves CPU time for the servers
+const PAUSE_US = 20000; // leaves CPU time for the servers
 
 set_error_handler(function ($number, $message) {
     fwrite(STDERR, "$message\n");

@@ -13,7 +13,7 @@ import uuid
 import redis
 
 WORKERS = 3
-PAUSE_S = 0.01  # leaves CPU time for the servers
+PAUSE_S = 0.02  # leaves CPU time for the servers
 LOCK_TIMEOUT_S = 600  # no lock expires during the test
 
 library, route, addresses, stop_file = sys.argv[1:]
