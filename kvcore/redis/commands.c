@@ -3,6 +3,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/redis/admin.h"
 #include "kvcore/redis/unknown_commands.h"
 #include "kvcore/resp/describe.h"
@@ -173,24 +174,19 @@ static void reject_client(const struct redis_command *command, int error)
     redis_finish(command->redis, 0);
 }
 
-/* Counts a command without a spec unless only its number of arguments is wrong, and logs the first of each name. */
+/* An unknown subcommand is no warning, because libraries try some when they connect, and work without them. */
 static void count_unknown(const struct redis_command *command)
 {
     struct redis_conn *redis = command->redis;
     if (!redis->host->unknown_commands)
         return;
-    const struct resp_spec *spec = resp_spec_find(command->args[0]);
-    bool is_known = spec && resp_spec_is_served(spec, false);
-    if (is_known &&
-        (!(spec->flags & RESP_CONTAINER) || command->count == 1 || resp_spec_find_subcommand(spec, command->args[1])))
-        return;
-    const struct unknown_command *entry =
-        unknown_commands_add(redis->host->unknown_commands(redis), command->args[0],
-                             is_known ? command->args[1] : bytes_of(""), uv_now(redis->conn->group->loop));
-    if (entry->count == 1)
-        log_warning("rejected the unknown Redis command '%s' from %s (name '%s', library '%s'); further ones are only "
-                    "counted, in `kv info unknown_commands`",
-                    entry->name, redis->auth->peer, redis->name ? redis->name : "", redis->library);
+    const char *name =
+        unknown_commands_add(redis->host->unknown_commands(redis), command->args, command->count, clock_now_ms());
+    if (name)
+        log_line(strchr(name, '|') ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING,
+                 "rejected the unknown Redis command '%s' from %s (name '%s', library '%s'); further ones are only "
+                 "counted, in `kv info unknown_commands`",
+                 name, redis->auth->peer, redis->name ? redis->name : "", redis->library);
 }
 
 /* Replies to an unknown command, or one with a wrong number of arguments. */

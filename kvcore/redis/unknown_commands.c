@@ -1,5 +1,6 @@
 #include "kvcore/redis/unknown_commands.h"
 
+#include "kvcore/resp/spec.h"
 #include "kvcore/rpc/fields.h"
 
 #include <ctype.h>
@@ -38,25 +39,27 @@ static struct unknown_command *find_or_add(struct unknown_commands *table, const
     return entry;
 }
 
-const struct unknown_command *unknown_commands_add(struct unknown_commands *table, struct bytes command,
-                                                   struct bytes subcommand, uint64_t now_ms)
+const char *unknown_commands_add(struct unknown_commands *table, const struct bytes *args, size_t count, int64_t now_ms)
 {
+    const struct resp_spec *spec = resp_spec_find(args[0]);
+    bool is_known = spec && resp_spec_is_served(spec, false);
+    if (is_known && (!(spec->flags & RESP_CONTAINER) || count == 1 || resp_spec_find_subcommand(spec, args[1])))
+        return NULL;
     char name[UNKNOWN_COMMAND_NAME_BYTES] = "";
-    bool is_name = append_word(name, "", command) && (!subcommand.len || append_word(name, "|", subcommand));
+    bool is_name = append_word(name, "", args[0]) && (!is_known || append_word(name, "|", args[1]));
     struct unknown_command *entry = is_name ? find_or_add(table, name) : &table->other;
     strcpy(table->other.name, OTHER);
-    entry->count++;
     entry->last_ms = now_ms;
-    return entry;
+    return entry->count++ ? NULL : entry->name;
 }
 
 /* Libraries try subcommands such as CLIENT TRACKING when they connect, and work without them. */
-static bool is_needed(const struct unknown_command *entry, uint64_t now_ms)
+static bool is_needed(const struct unknown_command *entry, int64_t now_ms)
 {
     return entry->count && now_ms - entry->last_ms < UNKNOWN_COMMAND_RECENT_MS && !strchr(entry->name, '|');
 }
 
-void unknown_commands_add_info(const struct unknown_commands *table, uint64_t now_ms, struct kv_fields *fields)
+void unknown_commands_add_info(const struct unknown_commands *table, int64_t now_ms, struct kv_fields *fields)
 {
     char recent[RECENT_NAMES_MAX * (UNKNOWN_COMMAND_NAME_BYTES + 2)] = "";
     size_t len = 0, listed = 0;

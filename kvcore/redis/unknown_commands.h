@@ -16,7 +16,8 @@ struct kv_fields;
 
 struct unknown_command {
     char name[UNKNOWN_COMMAND_NAME_BYTES]; /* in lower case, such as "hset", "client|tracking" or "json_get" */
-    uint64_t count, last_ms;
+    uint64_t count;
+    int64_t last_ms;
 };
 
 /* A zeroed struct is empty. */
@@ -26,10 +27,11 @@ struct unknown_commands {
     struct unknown_command other; /* has a name that no command could have, or found the table full */
 };
 
-/* Counts a command, and returns its entry. `subcommand` is empty unless only the subcommand is unknown. */
-const struct unknown_command *unknown_commands_add(struct unknown_commands *table, struct bytes command,
-                                                   struct bytes subcommand, uint64_t now_ms);
+/* Counts a command that resp_spec_resolve has rejected, unless only its number of arguments is wrong. Returns the
+ * command's name if this is its first use, for the caller to log, and otherwise NULL. */
+const char *unknown_commands_add(struct unknown_commands *table, const struct bytes *args, size_t count,
+                                 int64_t now_ms);
 
-void unknown_commands_add_info(const struct unknown_commands *table, uint64_t now_ms, struct kv_fields *fields);
+void unknown_commands_add_info(const struct unknown_commands *table, int64_t now_ms, struct kv_fields *fields);
 
 #endif

@@ -172,7 +172,7 @@ static struct script_cache *scripts_of(struct redis_conn *redis) { return &clien
 
 static struct unknown_commands *unknown_commands_of(struct redis_conn *redis)
 {
-    return &client_of(redis)->server->unknown_commands;
+    return &client_of(redis)->server->store->unknown_commands;
 }
 
 static const struct redis_host redis_host = {.kind = REDIS_HOST_NODE,

@@ -5,7 +5,6 @@
 #include "kvcore/auth/auth.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/redis/script_cache.h"
-#include "kvcore/redis/unknown_commands.h"
 #include "kvcore/server/latency.h"
 #include "kvcore/server/lease_queue.h"
 #include "kvcore/server/outbox.h"
@@ -40,7 +39,6 @@ struct server {
     struct outboxes outboxes;
     struct latency latency;
     struct script_cache scripts;
-    struct unknown_commands unknown_commands;
     struct service *service; /* borrowed; may be NULL */
     struct lease_queue lease_queue;
     struct time_slices slices;

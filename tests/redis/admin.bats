@@ -256,6 +256,13 @@ reports_unknown_commands() {
     reports_unknown_commands "$T/a.log"
 }
 
+@test "a node counts and logs the unknown commands of scripts" {
+    start_redis_node
+    is 1 rcli eval "redis.pcall('get') redis.pcall('HMSET', KEYS[1], 'f', 'v') return 1" 1 h
+    kv --json info unknown_commands | is_json 'v["unknown_commands"] == {"hmset": 1, "other": 0}'
+    grep -q "unknown Redis command 'hmset' in a script from 127" "$T/a.log"
+}
+
 @test "a proxy counts, logs and reports unknown commands" {
     start_node a
     start_proxy p "kv://$(address_of a)"

@@ -6,6 +6,7 @@
 #include "kvcore/store/redis/eval.h"
 
 #include "kvcore/base/liveness.h"
+#include "kvcore/base/log.h"
 #include "kvcore/store/redis/sandbox.h"
 #include "kvcore/store/redis/script.h"
 
@@ -86,6 +87,16 @@ static void write_time(const struct exec *exec, struct resp_writer *out)
     resp_write_bulk_int(out, now_us % 1000000);
 }
 
+/* Libraries hide a script's errors as they hide others. */
+static void count_unknown(const struct exec *exec, const struct bytes *argv, size_t argc)
+{
+    const char *name = unknown_commands_add(&exec->store->unknown_commands, argv, argc, clock_now_ms());
+    if (name)
+        log_warning("rejected the unknown Redis command '%s' in a script from %s (name '%s'); further ones are only "
+                    "counted, in `kv info unknown_commands`",
+                    name, exec->session->address, exec->session->client);
+}
+
 static int on_command(void *user, const struct bytes *argv, size_t argc, struct resp_writer *out)
 {
     struct eval *eval = user;
@@ -101,6 +112,7 @@ static int on_command(void *user, const struct bytes *argv, size_t argc, struct 
     const struct resp_spec *spec = nested.spec = resp_spec_resolve(argv, argc, false, &nested.out);
     int rc = 0;
     if (!spec) {
+        count_unknown(call->exec, argv, argc);
         *out = nested.out;
         return 0;
     }

@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-static void expect_recent(const struct unknown_commands *table, uint64_t now_ms, const char *expected)
+static void expect_recent(const struct unknown_commands *table, int64_t now_ms, const char *expected)
 {
     struct buf rows = {0}, text = {0};
     struct kv_fields fields = {.rows = &rows, .text = &text};
@@ -21,14 +21,19 @@ static void expect_recent(const struct unknown_commands *table, uint64_t now_ms,
     buf_close(&text);
 }
 
+static const char *add(struct unknown_commands *table, struct bytes name, int64_t now_ms)
+{
+    return unknown_commands_add(table, &name, 1, now_ms);
+}
+
 static void command_is_recent_until_clients_have_stopped_sending_it(void **state)
 {
     (void)state;
     struct unknown_commands table = {0};
     expect_recent(&table, 0, "");
-    unknown_commands_add(&table, bytes_of("HSET"), bytes_of(""), 0);
-    unknown_commands_add(&table, bytes_of("publish"), bytes_of(""), 0);
-    unknown_commands_add(&table, bytes_of("hset"), bytes_of(""), 1);
+    assert_string_equal(add(&table, bytes_of("HSET"), 0), "hset");
+    add(&table, bytes_of("publish"), 0);
+    assert_null(add(&table, bytes_of("hset"), 1));
     expect_recent(&table, UNKNOWN_COMMAND_RECENT_MS - 1, "hset, publish");
     expect_recent(&table, UNKNOWN_COMMAND_RECENT_MS, "hset");
     expect_recent(&table, UNKNOWN_COMMAND_RECENT_MS + 1, "");
@@ -41,9 +46,10 @@ static void longest_name_is_kept_whole(void **state)
     char word[UNKNOWN_COMMAND_NAME_BYTES];
     memset(word, 'x', sizeof word);
     struct bytes longest = bytes_make(word, sizeof word - 1);
-    assert_true(bytes_equal(bytes_of(unknown_commands_add(&table, longest, bytes_of(""), 0)->name), longest));
-    assert_string_equal(unknown_commands_add(&table, longest, bytes_of("x"), 0)->name, "other");
-    assert_string_equal(unknown_commands_add(&table, bytes_make(word, sizeof word), bytes_of(""), 0)->name, "other");
+    assert_true(bytes_equal(bytes_of(add(&table, longest, 0)), longest));
+    assert_string_equal(unknown_commands_add(&table, (struct bytes[]){bytes_of("client"), longest}, 2, 0), "other");
+    assert_null(add(&table, bytes_make(word, sizeof word), 0));
+    assert_int_equal(table.other.count, 2);
 }
 
 int main(void)
