@@ -108,6 +108,7 @@ mount_waits() {
     store_fails 'is a Redis.* redis://' "kv://$(redis_address a)"
     store_fails 'requires TLS' "kv://$(redis_address tls)"
     mount_fails 'is a Redis.* rediss://' "kvs://$(redis_address tls)"
+    mount_fails 'is a Redis.* redis://' "kvs://$(redis_address a)"
     is OK redis_at a config set requirepass secret
     mount_fails 'is a Redis.* redis.unix://' "kv+unix://$T/a.sock"
 }
@@ -165,16 +166,19 @@ mount_waits() {
     done
 }
 
-@test "a store that is slow after its first TLS reply gets no plaintext connection" {
+@test "a stalled store gets no plaintext connection" {
     make_certificate server -addext subjectAltName=IP:127.0.0.1
     local port
     port=$(reserve_ports 127.0.0.1)
     stop_server
     start_server --listen "127.0.0.1:$port" --tls-cert-file server.pem --tls-key-file server.key \
         --tls-plaintext nowhere
-    start_proxy balancer.py slow "$port"
-    KV_TLS_CA_CERT_FILE=$T/server.pem exits 1 '' kv -s "kvs://$PROXY" get k
-    fails grep plaintext server.log
+    export KV_TLS_CA_CERT_FILE=$T/server.pem
+    kill -STOP "$SERVER_PID"
+    exits 3 '' kv -s "kvs://127.0.0.1:$port" --timeout 1s get k
+    kill -CONT "$SERVER_PID"
+    exits 1 '' kv -s "kvs://127.0.0.1:$port" get k
+    fails grep -E 'plaintext|warning' server.log
 }
 
 @test "a Redis is mounted behind a balancer that closes every other connection" {

@@ -278,6 +278,16 @@ static void on_probed(void *user, enum probe_result result, const char *tls_erro
     primary_conn_step(link);
 }
 
+static bool has_received(void *user)
+{
+    const struct client_node *node = user;
+    const struct node_socket *sock;
+    TAILQ_FOREACH(sock, &node->link->sockets, list)
+        if (sock->node == node && sock->conn.bytes_in)
+            return true;
+    return false;
+}
+
 /* Only an address from the user can be of the wrong kind, and only until a node of the store has replied. */
 static void start_probe(struct primary_conn *link, struct client_node *node, enum probe_symptom symptom)
 {
@@ -285,7 +295,8 @@ static void start_probe(struct primary_conn *link, struct client_node *node, enu
                                                      .host = node->at.host,
                                                      .port = node->at.port,
                                                      .tls = link->address.login.tls},
-                                          .symptom = symptom};
+                                          .symptom = symptom,
+                                          .has_received = has_received};
     protocol_probe_cancel(node->probe);
     node->probe = NULL;
     node->link = link;

@@ -3,7 +3,7 @@
  * A rule draws its conclusion from that one connection, because the next one may reach another backend of a balancer,
  * or a server that has just started. kvcored replies to PING, and may accept both TLS and plaintext on one port.
  *
- * A kvs:// client never connects without TLS: a stalled node looks like a Redis that waits for a newline.
+ * A kvs:// client sends no request in plaintext, even to a node that is stalled and therefore looks like a Redis.
  */
 #include "kvcore/client/link/protocol_probe.h"
 
@@ -15,7 +15,7 @@
 
 enum { INPUT_BYTES_MAX = 64 << 10 };
 
-enum request { SEND_NOTHING, SEND_RPC, SEND_PING, SEND_TLS_DATA, SEND_GREETING };
+enum request { SEND_NOTHING, SEND_RPC, SEND_PING, SEND_TLS_HEADER, SEND_TLS_DATA, SEND_GREETING };
 
 enum reply {
     REPLY_NONE,
@@ -25,7 +25,7 @@ enum reply {
     REPLY_OTHER, /* from kvfs, or from a Redis that has too many clients; ends the probe */
 };
 
-enum condition { IF_PLAINTEXT, IF_KVFS_CLIENT, IF_REDIS_CLIENT, IF_REDIS_TLS_CLIENT };
+enum condition { IF_PLAINTEXT, IF_TLS, IF_KVFS_CLIENT, IF_REDIS_CLIENT, IF_REDIS_TLS_CLIENT };
 
 static const struct rule {
     enum probe_symptom symptom;
@@ -36,7 +36,7 @@ static const struct rule {
     enum request confirmation; /* if any, follows the reply; the server must close the connection at it */
     enum probe_result result;
 } rules[] = {
-    {PROBE_NO_REPLY, IF_REDIS_TLS_CLIENT, true, SEND_RPC, REPLY_REDIS, SEND_NOTHING, PROBE_REDIS_LACKS_TLS},
+    {PROBE_NO_REPLY, IF_TLS, true, SEND_TLS_HEADER, REPLY_REDIS, SEND_NOTHING, PROBE_REDIS_LACKS_TLS},
     {PROBE_NO_REPLY, IF_KVFS_CLIENT, false, SEND_RPC, REPLY_REDIS, SEND_NOTHING, PROBE_REDIS},
     {PROBE_CLOSED, IF_REDIS_CLIENT, false, SEND_PING, REPLY_PONG, SEND_GREETING, PROBE_REDIS_PROXY},
     {PROBE_CLOSED, IF_PLAINTEXT, false, SEND_TLS_DATA, REPLY_TLS, SEND_NOTHING, PROBE_NEEDS_TLS},
@@ -50,6 +50,9 @@ static const struct rule {
  * first NUL byte, and every request begins with a NUL. So the notification has a newline as its argument. */
 static const char rpc_pings[] = "\x93\x02\xa4ping\x91\xa1\n\x94\x00\x01\xa4ping\x90";
 static const char redis_ping[] = "*1\r\n$4\r\nPING\r\n";
+/* The start of a ClientHello whose length ends in a newline. A TLS server waits for the rest, and a Redis without TLS
+ * replies as to an inline command. */
+static const char tls_header[] = "\x16\x03\x01\x01\n\x01";
 /* A TLS record before any handshake. A server that speaks only TLS replies with an alert. kvcored expects TLS only
  * after a handshake record, and takes this for an inline command. */
 static const char tls_data[] = "\x17\x03\x01\x00\x02\r\n";
@@ -126,13 +129,14 @@ static bool has_expected_reply(const struct protocol_probe *probe)
 static bool rule_applies(const struct protocol_probe *probe, const struct rule *rule)
 {
     const bool holds[] = {[IF_PLAINTEXT] = !probe->target.tls,
+                          [IF_TLS] = probe->target.tls != NULL,
                           [IF_KVFS_CLIENT] = !probe->greeting.len,
                           [IF_REDIS_CLIENT] = probe->greeting.len > 0,
                           [IF_REDIS_TLS_CLIENT] = probe->greeting.len && probe->target.tls};
-    /* A server that is merely slow would log the plaintext connection as a client's mistake. */
-    if (rule->omits_tls && probe->symptom == PROBE_NO_REPLY && probe->has_received(probe->user))
+    if (rule->symptom != probe->symptom || !holds[rule->condition])
         return false;
-    return rule->symptom == probe->symptom && holds[rule->condition];
+    /* A server that has begun the handshake uses TLS, and would keep the probe from reaching the next rule. */
+    return !rule->omits_tls || probe->symptom != PROBE_NO_REPLY || !probe->has_received(probe->user);
 }
 
 static int append_request(struct protocol_probe *probe, enum request request)
@@ -140,6 +144,7 @@ static int append_request(struct protocol_probe *probe, enum request request)
     const struct bytes requests[] = {[SEND_NOTHING] = bytes_of(""),
                                      [SEND_RPC] = {rpc_pings, sizeof rpc_pings - 1},
                                      [SEND_PING] = bytes_of(redis_ping),
+                                     [SEND_TLS_HEADER] = bytes_of(tls_header),
                                      [SEND_TLS_DATA] = {tls_data, sizeof tls_data - 1},
                                      [SEND_GREETING] = buf_bytes(&probe->greeting)};
     return buf_append(&probe->conn.out, requests[request].data, requests[request].len);

@@ -34,7 +34,7 @@ struct probe_options {
     struct dial_target target;
     enum probe_symptom symptom;
     struct bytes redis_greeting; /* the commands that a Redis client sends first; empty for a client of kvfs */
-    /* For a Redis client: returns whether its connection has received anything, such as a part of a handshake. */
+    /* Returns whether the caller's connection has received anything, such as a part of a TLS handshake. */
     bool (*has_received)(void *user);
 };
 
