@@ -63,23 +63,23 @@ void sandbox_unshield(void)
         siglongjmp(run.exit, 1);
 }
 
-/* The timer expires once, and is left running when a script ends. Setting and stopping it for each script would take a
- * quarter of a short script's time. */
-static void set_timer(void)
+/* The timer keeps running after a script, until it expires outside of one. Starting and stopping it for each script
+ * would take a quarter of a short script's time. */
+static void set_timer(bool is_set)
 {
-    run.is_timer_set = true;
-    timer_settime(run.timer, 0, &(struct itimerspec){.it_value.tv_nsec = TICK_MS * 1000000L}, NULL);
+    const struct timespec period = {.tv_nsec = is_set ? TICK_MS * 1000000L : 0};
+    run.is_timer_set = is_set;
+    timer_settime(run.timer, 0, &(struct itimerspec){period, period}, NULL);
 }
 
 static void on_timer(int signal)
 {
     int saved_errno = errno;
     (void)signal;
-    run.is_timer_set = false;
-    if (run.is_running) {
-        set_timer();
+    if (run.is_running)
         run.ticks++;
-    }
+    else
+        set_timer(false);
     if (run.may_jump) {
         sandbox_shield();
         sandbox_unshield();
@@ -207,7 +207,7 @@ int sandbox_run(struct sandbox *sandbox, lua_CFunction body, void *user, int64_t
         sandbox->user = user;
         run.is_running = true;
         if (!run.is_timer_set)
-            set_timer();
+            set_timer(true);
         rc = call_until_timeout(sandbox->lua, body);
         run.is_running = false;
     }
