@@ -35,6 +35,14 @@ bool redis_routing_admit(struct client_conn *client, const struct kv_request *re
              client->session->started_ms < store->misdirected_until_ms);
 }
 
+/* For keys that share a slot in Redis. CROSSSLOT would blame a client that has grouped its keys correctly. */
+static void recommend_proxy(struct kv_reply *reply)
+{
+    kv_reply_fail(reply, -EXDEV,
+                  "these keys have one slot in Redis, but are on different shards here, because kvfs hashes only "
+                  "one component of a key with '/'; connect to kvproxy, with a client that is not in cluster mode");
+}
+
 void redis_routing_redirect(struct client_conn *client, const struct kv_request *request)
 {
     struct server *server = client->server;
@@ -43,11 +51,8 @@ void redis_routing_redirect(struct client_conn *client, const struct kv_request 
     bool is_misdirected = reply->error == KV_MOVED || (reply->error == KV_READONLY && topology.is_replica);
     if (!topology.map || !kv_op_is_resp(request->op) || !request->inode_count)
         return;
-    /* CROSSSLOT would blame a client that has grouped its keys correctly. */
     if (reply->error == KV_CROSSSLOT && redis_paths_share_slot(request->inodes, request->inode_count))
-        kv_reply_fail(reply, -EXDEV,
-                      "these keys have one slot in Redis, but are on different shards here, because kvfs hashes only "
-                      "one component of a key with '/'; connect to kvproxy, with a client that is not in cluster mode");
+        recommend_proxy(reply);
     if (!is_misdirected)
         return;
     struct resp_writer writer = {.out = &server->redirect};
@@ -58,6 +63,16 @@ void redis_routing_redirect(struct client_conn *client, const struct kv_request 
     server->redirect_piece = buf_bytes(&server->redirect);
     *reply = (struct kv_reply){
         .kind = KV_REPLY_BYTES, .pieces = &server->redirect_piece, .count = 1, .bytes = server->redirect.len};
+}
+
+/* Returns whether the command's key shares a slot in Redis with the transaction's first key, but not a shard. Each of
+ * the two shards would redirect the transaction to the other. */
+static bool is_apart_from_first(const struct slot_map *map, const struct redis_queued *queued)
+{
+    const struct kv_ref keys[] = {kv_ref_key(queued->first_path), queued->request->inodes[0]};
+    return map->owners[spread_value_slot(&map->spreads, keys[0].name)] !=
+               map->owners[spread_value_slot(&map->spreads, keys[1].name)] &&
+           redis_paths_share_slot(keys, 2);
 }
 
 int redis_routing_check_queued(struct redis_conn *redis, const struct redis_queued *queued, struct buf *out)
@@ -72,6 +87,8 @@ int redis_routing_check_queued(struct redis_conn *redis, const struct redis_queu
     if (store_needs_lease(server->store, client->session, request) &&
         !outbox_has_lease(&server->outboxes, &server->group))
         return 0; /* EXEC waits for the lease, and the node's state may change until then */
+    if (server->reply.error == KV_MOVED && is_apart_from_first(server->store->state.ownership.map, queued))
+        recommend_proxy(&server->reply);
     redis_routing_redirect(client, request);
     const struct kv_reply *reply = &server->reply;
     int rc = reply->error ? redis_encode_error(out, reply->error, reply->text)

@@ -59,6 +59,7 @@ key_below() {
     is asked kv get "$key"
     exits 0 '^CROSSSLOT' rcli mget "$here" "$there"
     exits 0 '^ERR .*connect to kvproxy' rcli mget "$here/{tag}" "$there/{tag}"
+    exits 0 '^ERR .*connect to kvproxy' sh -c "printf 'multi\nset $here/{tag} 1\nset $there/{tag} 1\n' | rcli"
     exits 0 "^MOVED $(slot_of "$there") " sh -c "printf 'multi\nset $there 1\nexec\n' | rcli"
 }
 
