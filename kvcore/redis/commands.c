@@ -111,11 +111,25 @@ static void execute_local(const struct redis_command *command)
 
 /* --- commands for the store --- */
 
+/* Takes over a removal that redis_paths_add has rejected with an error at `reply_start`. */
+static void start_large_removal(const struct redis_command *command, struct bytes encoded, size_t reply_start)
+{
+    struct buf copy = {0};
+    command->writer->out->len = reply_start;
+    if (!redis_check_removal(command))
+        return;
+    command->writer->failed |= buf_append(&copy, encoded.data, encoded.len) < 0;
+    if (!command->writer->failed)
+        redis_start_removal(command, &copy, 0);
+    buf_close(&copy);
+}
+
 static void submit_to_store(const struct redis_command *command, struct bytes encoded)
 {
     struct redis_conn *redis = command->redis;
     struct redis_paths paths = {0};
     struct buf array = {0};
+    size_t reply_start = command->writer->out->len;
     if (!encoded.len) {
         struct resp_writer encoder = {.out = &array};
         resp_write_command(&encoder, command->args, command->count);
@@ -130,19 +144,10 @@ static void submit_to_store(const struct redis_command *command, struct bytes en
         request.inode_count = redis_paths_count(&paths);
         request.command = &(struct kv_command){command->spec, command->args, command->count};
         redis_submit(redis, &request);
+    } else if (redis_is_removal(command->spec)) {
+        start_large_removal(command, encoded, reply_start);
     }
     redis_paths_close(&paths);
-    buf_close(&array);
-}
-
-static void start_large_removal(const struct redis_command *command)
-{
-    struct buf array = {0};
-    struct resp_writer encoder = {.out = &array};
-    resp_write_command(&encoder, command->args, command->count);
-    command->writer->failed |= encoder.failed;
-    if (!encoder.failed && redis_check_removal(command))
-        redis_start_removal(command, &array, 0);
     buf_close(&array);
 }
 
@@ -252,8 +257,6 @@ static void check_and_execute(const struct redis_command *command, struct bytes 
         resp_write_error(command->writer, "LOADING Redis is loading the dataset in memory");
     else if (redis_is_paged(spec))
         redis_start_paging(command);
-    else if (redis_is_removal(spec) && command->count - 1 > REFS_MAX)
-        start_large_removal(command);
     else if (spec->executor == RESP_BY_STORE)
         submit_to_store(command, encoded);
     else

@@ -32,7 +32,7 @@ struct redis_transaction {
     bool has_failed;           /* a command could not be queued */
     bool has_write;            /* a queued command may write */
     bool has_non_removal;      /* a queued command is neither DEL nor UNLINK */
-    bool is_large_removal;     /* too many keys for one request; `paths` is then incomplete */
+    bool is_large_removal;     /* too many keys for one request; `paths` then has only the first and the latest */
     bool is_replying;          /* the elements of EXEC's reply are being sent */
     uint32_t database;         /* after the queued commands */
     struct redis_paths paths;  /* of the watched keys, then of the queued commands' keys */
@@ -120,6 +120,8 @@ bool redis_is_paged(const struct resp_spec *spec);
 void redis_start_paging(const struct redis_command *command);
 
 /* --- removal.c --- */
+
+enum { REMOVAL_STEP_KEYS = 4096 };
 
 bool redis_is_removal(const struct resp_spec *spec);
 

@@ -13,10 +13,8 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
-enum { STEP_KEYS = 4096 };
-
 /* Keys that have been validated are at most as long as their paths. */
-static_assert(STEP_KEYS * (2ull * KEY_BYTES_MAX + 64) < MESSAGE_BYTES_MAX, "a step is one request");
+static_assert(REMOVAL_STEP_KEYS * (2ull * KEY_BYTES_MAX + 64) < MESSAGE_BYTES_MAX, "a step is one request");
 
 struct removal {
     struct redis_task task;   /* must be first */
@@ -30,7 +28,7 @@ struct removal {
     struct buf replies;   /* to the commands that are complete */
     int64_t command_keys; /* removed by the incomplete command */
     int64_t total_keys;   /* removed by all steps */
-    bool has_replied;     /* a step has succeeded */
+    bool has_run_step;
 };
 
 bool redis_is_removal(const struct resp_spec *spec) { return spec->id == RESP_CMD_DEL || spec->id == RESP_CMD_UNLINK; }
@@ -72,7 +70,7 @@ static int prepare_step(struct removal *removal, uint32_t database)
     struct resp_writer encoder = {.out = &removal->step};
     removal->step.len = 0;
     redis_paths_truncate(&removal->paths, 0);
-    for (size_t room = STEP_KEYS; room && removal->unsent.len;) {
+    for (size_t room = REMOVAL_STEP_KEYS; room && removal->unsent.len;) {
         if (!removal->unsent_keys) {
             removal->unsent_keys = next_item(&removal->unsent).count - 1;
             next_item(&removal->unsent); /* DEL and UNLINK do the same */
@@ -95,9 +93,9 @@ static int prepare_step(struct removal *removal, uint32_t database)
 /* The error of the first step is passed on, because the client may have to follow a redirection. */
 static void write_failure(const struct removal *removal, struct bytes error, struct resp_writer *writer)
 {
-    if (removal->has_replied)
-        resp_write_error(writer, "ERR stopped after removing %" PRId64 " keys; send the keys again: %.*s",
-                         removal->total_keys, (int)error.len, error.data);
+    if (removal->has_run_step)
+        resp_write_error(writer, "ERR stopped after removing %" PRId64 " keys: %.*s", removal->total_keys,
+                         (int)error.len, error.data);
     else
         resp_write_error(writer, "%.*s", (int)error.len, error.data);
 }
@@ -112,7 +110,7 @@ static bool add_counts(struct removal *removal, struct resp_writer *writer)
             error = item.text;
         if (item.type != RESP_TYPE_INT)
             continue;
-        removal->has_replied = true;
+        removal->has_run_step = true;
         removal->total_keys += item.integer;
         removal->command_keys += item.integer;
         if (rest.len || !removal->unsent_keys) {

@@ -114,9 +114,16 @@ static bool is_awaited(const struct redis_conn *redis, uint32_t id)
     return redis->is_awaiting && id == redis->last_id;
 }
 
+/* A task other than the transaction's sends several transactions, of which the earlier ones have run. */
+static bool is_aborted_exec(const struct redis_conn *redis, uint32_t id)
+{
+    return redis->has_aborted_id && id == redis->aborted_id &&
+           (!is_awaited(redis, id) || redis->state->task == &redis->state->transaction.task);
+}
+
 int redis_conn_encode(struct redis_conn *redis, struct buf *out, uint32_t id, const struct kv_reply *reply)
 {
-    if (reply->error && redis->has_aborted_id && id == redis->aborted_id) {
+    if (reply->error && is_aborted_exec(redis, id)) {
         redis->has_aborted_id = false;
         return encode_error(out, "EXECABORT Transaction discarded because of: ", reply->error, reply->text);
     }

@@ -13,6 +13,8 @@
 
 #include "kvcore/resp/reply.h"
 
+#include <sys/param.h>
+
 /* SELECT is executed by both: it applies to the store's later commands, and then to the connection. */
 enum executor { BY_STORE = 1, BY_CONNECTION = 2 };
 
@@ -194,24 +196,36 @@ static bool check_with_host(const struct redis_command *command, size_t first_pa
     return rc == 0;
 }
 
-/* Returns false after writing an error reply. */
-static bool enqueue_large_removal(struct redis_transaction *transaction, const struct redis_command *command,
-                                  struct bytes encoded)
+/* Lets the host check a part of the keys at a time, and keeps only the transaction's first path. */
+static bool check_large_removal(const struct redis_command *command, size_t offset)
 {
-    if (transaction->has_non_removal) {
-        resp_write_error(command->writer, "ERR a transaction with more than %d keys may contain only DEL and UNLINK",
-                         REFS_MAX);
-        return false;
+    struct redis_state *state = command->redis->state;
+    struct redis_paths *paths = &state->transaction.paths;
+    for (size_t at = 0; at + 1 < command->count && !state->is_reply_postponed; at += REMOVAL_STEP_KEYS) {
+        struct redis_command part = *command; /* the key before the part stands for the name, which nothing reads */
+        size_t first_path = MIN(redis_paths_count(paths), 1);
+        part.args += at;
+        part.count = MIN(command->count - at, 1 + REMOVAL_STEP_KEYS);
+        redis_paths_truncate(paths, first_path);
+        if (!redis_paths_add(paths, part.spec, part.args, part.count, state->transaction.database, 0, part.writer) ||
+            !check_with_host(&part, first_path, offset))
+            return false;
     }
-    if (transaction->store_commands.len + encoded.len > REDIS_REMOVAL_BYTES_MAX) {
+    return true;
+}
+
+/* Validates a removal that has been appended at `offset` in store_commands, and does not fit in one request. */
+static bool accept_large_removal(struct redis_transaction *transaction, const struct redis_command *command,
+                                 size_t offset)
+{
+    transaction->is_large_removal = true;
+    if (transaction->store_commands.len > REDIS_REMOVAL_BYTES_MAX) {
         resp_write_error(command->writer,
                          "ERR a transaction of DEL and UNLINK may have at most %u MiB; send less at a time",
                          REDIS_REMOVAL_BYTES_MAX >> 20);
         return false;
     }
-    command->writer->failed |= buf_append(&transaction->executors, &(uint8_t){BY_STORE}, 1) < 0;
-    return redis_check_removal(command) && append_command(&transaction->store_commands, command, encoded) &&
-           check_memory(command);
+    return redis_check_removal(command) && check_memory(command) && check_large_removal(command, offset);
 }
 
 /* Returns false after writing an error reply. */
@@ -220,12 +234,14 @@ static bool enqueue(struct redis_transaction *transaction, const struct redis_co
     const struct resp_spec *spec = command->spec;
     uint8_t executor = spec->executor == RESP_BY_STORE ? BY_STORE : BY_CONNECTION;
     size_t first_path = redis_paths_count(&transaction->paths), offset = transaction->store_commands.len;
+    size_t reply_start = command->writer->out->len;
     transaction->has_non_removal |= !redis_is_removal(spec);
-    if (!transaction->has_non_removal && !transaction->tokens.len && first_path + command->count - 1 > REFS_MAX)
-        transaction->is_large_removal = true;
-    if (transaction->is_large_removal)
-        return enqueue_large_removal(transaction, command, encoded);
-    if (transaction->executors.len == REDIS_MULTI_COMMANDS_MAX) {
+    bool may_be_large = !transaction->has_non_removal && !transaction->tokens.len;
+    if (!may_be_large && transaction->is_large_removal) {
+        resp_write_error(command->writer, "ERR a transaction this large may contain only DEL and UNLINK");
+        return false;
+    }
+    if (!may_be_large && transaction->executors.len == REDIS_MULTI_COMMANDS_MAX) {
         resp_write_error(command->writer, "ERR a transaction may have at most %d commands; send fewer at a time",
                          REDIS_MULTI_COMMANDS_MAX);
         return false;
@@ -234,12 +250,18 @@ static bool enqueue(struct redis_transaction *transaction, const struct redis_co
         executor |= BY_STORE;
     transaction->has_write |= executor & BY_STORE && spec->flags & RESP_WRITE;
     command->writer->failed |= buf_append(&transaction->executors, &executor, 1) < 0;
-    return (!(executor & BY_STORE) || append_command(&transaction->store_commands, command, encoded)) &&
-           (!(executor & BY_CONNECTION) || append_command(&transaction->local_commands, command, encoded)) &&
-           redis_paths_add(&transaction->paths, spec, command->args, command->count, transaction->database,
-                           transaction->tokens.len + transaction->store_commands.len + transaction->local_commands.len,
-                           command->writer) &&
-           check_memory(command) && check_with_host(command, first_path, offset);
+    if ((executor & BY_STORE && !append_command(&transaction->store_commands, command, encoded)) ||
+        (executor & BY_CONNECTION && !append_command(&transaction->local_commands, command, encoded)))
+        return false;
+    if (!transaction->is_large_removal &&
+        redis_paths_add(&transaction->paths, spec, command->args, command->count, transaction->database,
+                        transaction->tokens.len + transaction->store_commands.len + transaction->local_commands.len,
+                        command->writer))
+        return check_memory(command) && check_with_host(command, first_path, offset);
+    if (!may_be_large)
+        return false;
+    command->writer->out->len = reply_start; /* drops the error of redis_paths_add */
+    return accept_large_removal(transaction, command, offset);
 }
 
 /* A transaction that has failed still checks each command, and then drops it. */

@@ -12,13 +12,14 @@ setup() { setup_sentinels; }
 
 teardown() { teardown_sentinels; }
 
-# check SERVER NAME
-check() { timeout 300 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/removal.py" "$2" "$(address_of "$1")"; }
+# check SERVER NAME [ARGUMENT...]
+check() { timeout 300 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/removal.py" "$2" "$(address_of "$1")" "${@:3}"; }
 
 @test "a large removal replies with each command's count, or is rejected without an effect" {
     start_node a
     check a counts
     check a rejected
+    check a long_keys
 }
 
 @test "a large removal that fails halfway says so" {
@@ -27,6 +28,8 @@ check() { timeout 300 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/removal.py" "$2" "
     chmod 600 "$T/password" "$T/users"
     start_node a --password-file "$T/password" --users-file "$T/users"
     check a partial
+    start_proxy p "kv://$(address_of a)" --password-file "$T/password" --users-file "$T/users"
+    check p partial_at_proxy
 }
 
 @test "a large removal works through the proxy of a cluster" {
@@ -34,6 +37,8 @@ check() { timeout 300 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/removal.py" "$2" "
     start_cluster 2
     start_proxy p "kv://$(address_of n1a)" --split-transactions
     check p counts
+    start_proxy q "kv://$(address_of n1a)"
+    check q two_shards "$(key_of 1)" "$(key_of 2)"
 }
 
 @test "removing a million keys causes no failover" {

@@ -48,13 +48,38 @@ def check_rejected(address):
     expect(client.run("MULTI", removal, "DISCARD", "GET kept"), ["OK", "QUEUED", "OK", "1"])
 
 
+def check_long_keys(address):
+    client = Client(address)
+    keys = [f"{i:08000}" for i in range(9000)]
+    expect(client.run(["SET", keys[-1], "v"], ["DEL", *keys], ["SET", keys[-1], "v"]), ["OK", "1", "OK"])
+    expect(run_transaction(client, [["DEL", *keys[:5000]], ["DEL", *keys[5000:]]]), ["0", "1"])
+
+
 def check_partial(address):
     client = Client(address)
     client.run("AUTH app secret")
     keys = fill(client, 5000, "own/") + ["own/missing"] * REQUEST_KEYS_MAX
+    replies = client.run("MULTI", ["DEL", *keys, "other"], "EXEC", "EXISTS own/0")
+    assert replies[1].startswith("-NOPERM") and replies[2:] == [ABORTED, "1"], replies
     first, last, left = client.run(["DEL", "other", *keys], ["DEL", *keys, "other"], "EXISTS own/0")
     assert first.startswith("-NOPERM"), first
     assert last.startswith("-ERR stopped after removing 5000 keys") and "NOPERM" in last and left == "0", last
+
+
+def check_partial_at_proxy(address):
+    """The proxy leaves permissions to the node, so a step of the transaction fails."""
+    client = Client(address)
+    client.run("AUTH app secret")
+    keys = fill(client, 5000, "own/") + ["own/missing"] * REQUEST_KEYS_MAX
+    reply = run_transaction(client, [["DEL", *keys], "DEL other"])
+    assert reply.startswith("-ERR stopped after removing 5000 keys") and "NOPERM" in reply, reply
+
+
+def check_two_shards(address, here, there):
+    client = Client(address)
+    client.run(f"SET {here} 1")
+    replies = client.run("MULTI", ["DEL", *[here] * 70000], ["DEL", there], "EXEC", ["GET", here])
+    assert replies[2].startswith("-CROSSSLOT") and replies[3:] == [ABORTED, "1"], replies
 
 
 def check_million(address):

@@ -238,7 +238,6 @@ static uint64_t scan_extra(struct exec *exec, struct listing *listing, uint64_t 
         examine(exec, listing, inode);
         liveness_report(LIVENESS_COMPONENT_BYTES);
     }
-    exec->redis_work += SCAN_EXTRA_WORK_MAX - listing->walk.work;
     return id;
 }
 
@@ -248,7 +247,9 @@ static uint64_t scan_ids(struct exec *exec, struct listing *listing, uint64_t id
     uint64_t first = id_make(0, exec->tree->base_sequence & ~ID_LOW_MASK);
     int64_t work = count < SCAN_WORK_MAX - PAGE_WORK ? PAGE_WORK + (int64_t)count : SCAN_WORK_MAX;
     exec_record_read_all(exec);
-    id = id > first ? scan_extra(exec, listing, id) : first;
+    id = id > first ? id : first;
+    if (id != first && !exec->redis_work) /* limits a transaction to one large page */
+        id = scan_extra(exec, listing, id);
     count += listing->count;
     listing->walk.work = work;
     do {
