@@ -1,6 +1,7 @@
 #include "kvcore/store/redis/call.h"
 
 #include "kvcore/base/liveness.h"
+#include "kvcore/resp/reply_limit.h"
 
 #include <inttypes.h>
 
@@ -53,6 +54,10 @@ int redis_reply_range(struct redis_call *call, const struct inode *file, uint64_
     uint64_t size = inode_size(file);
     offset = offset < size ? offset : size;
     length = length < size - offset ? length : size - offset;
+    if (!call->script && call->out.out->len + length > reply_limit_bytes(call->exec->request->resp_flags)) {
+        call->exceeds_reply_limit = true; /* the whole request fails, so the value need not be copied */
+        return 0;
+    }
     if (length > call->value_bytes_left)
         return redis_fail(call,
                           "ERR a value of %" PRIu64 " bytes does not fit in the reply, which has space for %" PRIu64

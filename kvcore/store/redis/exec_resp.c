@@ -10,6 +10,7 @@
  * slot check have seen, even if the sender has mapped the keys wrongly.
  */
 #include "kvcore/base/zero.h"
+#include "kvcore/resp/reply_limit.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/redis/eval.h"
@@ -146,7 +147,8 @@ static int check_envelope(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     size_t watched_max = request->resp_flags & KV_RESP_EXEC ? request->inode_count : 0;
-    if (request->resp_flags & ~(uint64_t)(KV_RESP_3 | KV_RESP_EXEC) || request->database >= RESP_DATABASES)
+    uint64_t flags = KV_RESP_3 | KV_RESP_EXEC | (request->op == KV_OP_RESP_READ ? REPLY_LIMIT_MASK : 0);
+    if (request->resp_flags & ~flags || request->database >= RESP_DATABASES)
         return reject(exec, "unknown flags or database");
     if (request->name.len % KV_WATCH_TOKEN_BYTES || request->name.len / KV_WATCH_TOKEN_BYTES > watched_max)
         return reject(exec, "watch tokens need a transaction, and one path for each");
@@ -448,6 +450,9 @@ int exec_RESP(struct exec *exec)
     reader_close(&reader);
     if (rc < 0)
         return rc;
+    if (call.exceeds_reply_limit ||
+        call.out.out->len + (call.tail.file ? call.tail.length : 0) > reply_limit_bytes(request->resp_flags))
+        return kv_reply_fail(exec->reply, -EOVERFLOW, "resp_read: the reply is longer than the request's limit");
     store->stats.hits += call.hits;
     store->stats.misses += call.misses;
     return finish_reply(&call);
