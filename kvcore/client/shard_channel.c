@@ -297,9 +297,15 @@ const struct primary_conn *client_link(const struct client *client, uint32_t sha
 
 int shard_channel_open_seed(struct client *client)
 {
+    enum { SEED_SHARDS_MAX = 4 };
     const struct client *parent = client->options.parent;
     const struct channel_options options = {.inherits = parent ? client_link(parent, 0) : NULL};
-    return shard_channel_new(client, &client->address, options, &client->seed);
+    int rc = shard_channel_new(client, &client->address, options, &client->seed);
+    const struct slot_map *map = rc == 0 && parent && !parent->by_proxy ? client_map(parent) : NULL;
+    /* The inherited nodes are of one shard, which may be unresponsive. */
+    for (uint32_t i = 0; map && map->cluster && i < map->shard_count && i < SEED_SHARDS_MAX; i++)
+        channel_describe(client->seed->channel, client->address.text, 0, map_shard_primary(&map->shards[i]));
+    return rc;
 }
 
 static void on_channel_closed(void *user)

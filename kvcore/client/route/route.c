@@ -365,6 +365,8 @@ static void send_to(struct route *route, struct router_shard *shard)
     }
     if (shard->down && route->call)
         router_wake_by(router, router->fetch.due_ms); /* a newer map may have another route */
+    if (!route->request.inode_count)
+        keyless_on_send(route, shard);
     const struct kv_ref *target = route->pinned ? NULL : route_target(&route->request);
     if (may_reach_divided_dir(route)) {
         route->request.options |= KV_OPT_MAP;
@@ -491,7 +493,7 @@ static bool is_unsent(const struct route *route) { return route->shard && route-
 
 bool route_can_reroute(const struct route *route)
 {
-    return is_unsent(route) || !(kv_op_info(route->request.op)->flags & KV_OP_W);
+    return is_unsent(route) || route->suits_any_shard || !(kv_op_info(route->request.op)->flags & KV_OP_W);
 }
 
 static void record_reply(struct route *route, const struct kv_reply *reply)

@@ -174,14 +174,24 @@ static bool is_cross_shard_rename(const struct route *route)
     return spec && (spec->id == RESP_CMD_RENAME || spec->id == RESP_CMD_RENAMENX);
 }
 
+/* Leaves a request whose keys are on several shards to the shard of its first key. If one of the shards is down, the
+ * request must not hold the ordering queues of the others. kvproxy keeps the order of one client's commands itself. */
+static bool leave_to_first_shard(struct route *route)
+{
+    route->queues.count = 1;
+    return false;
+}
+
 /* In a cluster, a request that cannot be split is first left for a shard to reject, because the map may be stale. */
 bool route_resp_split_begin(struct route *route)
 {
     const struct kv_request *request = &route->request;
     bool is_exec = request->resp_flags & KV_RESP_EXEC;
     const struct resp_spec *spec = route->split_each_key || spans_shards(route) ? resp_first_spec(request) : NULL;
-    if (!spec || is_cross_shard_rename(route))
+    if (!spec)
         return false;
+    if (is_cross_shard_rename(route))
+        return leave_to_first_shard(route);
     if (!is_exec && reject_odd_mset(route))
         return true;
     uint32_t *numbers = calloc(request->inode_count + route->router->number_count, sizeof *numbers);
@@ -197,7 +207,7 @@ bool route_resp_split_begin(struct route *route)
     else if (is_decided)
         reject(route, spec);
     free(numbers);
-    return is_decided;
+    return is_decided || leave_to_first_shard(route);
 }
 
 /* One shard would execute such a command for its own keys only. */

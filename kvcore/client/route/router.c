@@ -417,12 +417,19 @@ static const struct kv_reply *reject(struct router *router, int code, const char
     return &router->error_reply;
 }
 
+static bool is_full(const struct router *router, uint64_t shares)
+{
+    return router->call_count >= shares * CLIENT_REQUESTS_MAX || router->request_bytes > shares * CLIENT_HELD_BYTES_MAX;
+}
+
+/* The limits apply to each shard's backend, so that the requests for a shard that is down leave space for the others.
+ * A blocked route is in no backend, and is therefore accepted only within the limits for one shard. */
 static const struct kv_reply *start(struct router *router, const struct kv_request *request, struct kv_call *call,
                                     struct router_shard *pinned)
 {
     if (router->stopped)
         return reject(router, router->stopped, "the connections are being closed");
-    if (router->call_count >= CLIENT_REQUESTS_MAX || router->request_bytes > CLIENT_HELD_BYTES_MAX)
+    if (is_full(router, router->map ? router->map->shard_count : 1))
         return reject(router, KV_BUSY, "too many outstanding requests");
     if (request->inode_count > REFS_MAX)
         return reject(router, -E2BIG, "the request exceeds the maximum message size");
@@ -431,10 +438,13 @@ static const struct kv_reply *start(struct router *router, const struct kv_reque
         rooted = subtree_root_request(router->root, request);
         request = &rooted;
     }
+    bool may_block = !is_full(router, 1);
     struct route *route = route_new(router, NULL, request);
     if (!route)
         return reject(router, -ENOMEM, "out of memory for the request");
     route_start(route, call, pinned);
+    if (route->state == ROUTE_BLOCKED && !may_block)
+        route_fail(route, KV_BUSY, "too many outstanding requests");
     return NULL;
 }
 
@@ -501,6 +511,7 @@ void router_tick(struct router *router)
     router->wake_ms = INT64_MAX;
     routes_tick(router);
     partial_tick(router);
+    keyless_tick(router);
     TAILQ_FOREACH(shard, &router->shards, list)
         if (!shard->in_map && !router->stopped)
             check_shard(shard, false);

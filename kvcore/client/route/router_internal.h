@@ -7,6 +7,7 @@
  *    route_locate.c   the search for an inode that is not at the expected shard
  *    route_dir.c      the attributes of divided directories: the root, and spread directories on several shards
  *    route_listing.c  their listings
+ *    route_keyless.c  requests that any shard can execute
  *    route_partial.c  results and timeouts for a mount while a shard is unresponsive
  *    route_statfs.c   statfs, for the shards that hold an inode
  *    route_all.c      other requests for all shards
@@ -83,6 +84,7 @@ struct route {
     uint32_t overdue_shard; /* shard whose root_wait_ms timeout cancelled the route, or 0 */
     bool split_each_key;    /* each key needs its own subrequest */
     bool has_crossslot;     /* a shard has rejected the request with KV_CROSSSLOT */
+    bool suits_any_shard;   /* see route_keyless.c */
     bool continued;         /* in a listing: a later subrequest fetches this shard's next page */
     struct order_queue_set queues;
     /* Fields of a parent. */
@@ -140,10 +142,12 @@ struct router_shard {
     struct backend *backend; /* NULL if not open */
     uint32_t slots;          /* number of slots that the shard owns */
     bool in_map;
-    bool down;             /* as last reported by the owner */
-    bool unresponsive;     /* a request timed out, and a probe is outstanding (route_partial.c) */
-    bool fetching;         /* a request for the map is outstanding */
-    uint32_t connects;     /* number of connections so far */
+    bool down;              /* as last reported by the owner */
+    bool unresponsive;      /* a request timed out, and a probe is outstanding (route_partial.c) */
+    bool fetching;          /* a request for the map is outstanding */
+    uint32_t connects;      /* number of connections so far */
+    int64_t keyless_due_ms; /* when route_keyless.c checks the routes up to keyless_sequence; 0 for never */
+    uint64_t keyless_sequence;
     int64_t down_since_ms; /* since when the shard has been down or unresponsive */
     int64_t abandon_ms;    /* if removed and down: when its writes fail with KV_UNCERTAIN; otherwise 0 */
     struct route_list in_flight;
@@ -342,6 +346,12 @@ bool route_dir_all_succeeded(struct route *parent, struct route *sub);
 /* --- route_listing.c --- */
 
 void route_listing_begin(struct route *route, const struct merged_dir *dir);
+
+/* --- route_keyless.c --- */
+
+/* Call this before a route without a list of keys is sent to a shard. */
+void keyless_on_send(struct route *route, struct router_shard *shard);
+void keyless_tick(struct router *router);
 
 /* --- route_partial.c --- */
 
