@@ -313,6 +313,11 @@ void conn_recycle(struct buf *spare, struct buf *buf)
 
 bool conn_has_output(const struct conn *conn) { return conn->writing || conn_output_bytes(conn); }
 
+bool conn_is_congested(const struct conn *conn)
+{
+    return conn->writing && conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES;
+}
+
 bool conn_is_writable(const struct conn *conn)
 {
     struct pollfd query = {.events = POLLOUT};
@@ -333,6 +338,8 @@ static void on_written(uv_write_t *write, int status)
         return;
     }
     conn_flush_waiting(conn);
+    if (conn->handler->on_written && !conn->closing)
+        conn->handler->on_written(conn);
 }
 
 void conn_flush_waiting(struct conn *conn)

@@ -121,6 +121,8 @@ struct conn_handler {
     void (*on_bytes)(struct conn *conn, struct bytes bytes);
     /* Called when output that was waiting for the socket or the handshake has been sent completely. May be NULL. */
     void (*on_drained)(struct conn *conn);
+    /* Called when a write that was waiting for the socket has completed. More output may follow. May be NULL. */
+    void (*on_written)(struct conn *conn);
     /* Previews up to CONN_LOOKAHEAD of the next messages. The bytes of their keys stay valid until the next call or
      * on_batch_end. Must have no visible effects. May be NULL. */
     void (*on_lookahead)(struct conn *conn, const struct message *messages, size_t count);
@@ -303,6 +305,9 @@ bool conn_is_transferring(const struct conn *conn);
 
 /* Returns whether any output is unsent. */
 bool conn_has_output(const struct conn *conn);
+
+/* Returns whether the socket is full, and so much output is unsent that the connection pauses. */
+bool conn_is_congested(const struct conn *conn);
 
 /* Returns whether the socket would accept a moderate amount of output without blocking. Costs a system call. */
 bool conn_is_writable(const struct conn *conn);

@@ -24,7 +24,7 @@ static inline uint64_t conn_output_bytes(const struct conn *conn)
  * never read the replies that pause it. */
 static inline bool conn_wants_backlog(const struct conn *conn)
 {
-    return (conn_is_redis(conn) && conn->writing && conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES) ||
+    return (conn_is_redis(conn) && conn_is_congested(conn)) ||
            (conn->closes_at_eof && conn->in.len < LEASE_WAITER_BYTES_MAX);
 }
 

@@ -206,25 +206,34 @@ static uint32_t redis_shard_of(struct downstream *downstream, const struct kv_re
     return redis_order_shard(map, request, downstream->proxy->settings->splits_pipelines);
 }
 
-static void dispatch_redis(struct reply_target target, const struct message *message)
+/* Returns false if the request must wait until none is in flight. */
+static bool try_forward_redis(struct reply_target target, const struct kv_request *request)
 {
     struct downstream *downstream = target.downstream;
-    const struct kv_request *request = &message->request;
-    if (!downstream->redis_order && !(downstream->redis_order = calloc(1, sizeof *downstream->redis_order))) {
-        downstream_reject(target, -ENOMEM, "the proxy is out of memory");
-        return;
-    }
+    bool is_first = LIST_EMPTY(&downstream->forwards);
     uint32_t shard = redis_shard_of(downstream, request);
-    if (!redis_order_allows(downstream->redis_order, request, shard) && defer_if_busy(downstream, message))
-        return;
-    redis_order_add(downstream->redis_order, request, shard, LIST_EMPTY(&downstream->forwards));
+    enum reply_kind kind;
+    if ((!is_first && !redis_order_allows(downstream->redis_order, request, shard)) ||
+        !reply_bound_admit(&downstream->reply_bound, request, &kind))
+        return false;
+    redis_order_add(downstream->redis_order, request, shard, is_first);
     struct kv_request split;
     if (request->resp_flags & KV_RESP_EXEC && downstream->proxy->settings->splits_transactions) {
         split = *request;
         split.options |= KV_OPT_SPLIT;
         request = &split;
     }
-    forward_begin(target, request);
+    forward_begin_redis(target, request, kind);
+    return true;
+}
+
+static void dispatch_redis(struct reply_target target, const struct message *message)
+{
+    struct downstream *downstream = target.downstream;
+    if (!downstream->redis_order && !(downstream->redis_order = calloc(1, sizeof *downstream->redis_order)))
+        downstream_reject(target, -ENOMEM, "the proxy is out of memory");
+    else if (!try_forward_redis(target, &message->request))
+        defer_if_busy(downstream, message);
 }
 
 static void dispatch(struct reply_target target, const struct message *message)
@@ -297,6 +306,17 @@ static void dispatch_deferred(struct downstream *downstream)
     buf_close(&deferred);
 }
 
+/* Sends the next reads again, unless the client has yet to take the earlier replies. on_written then continues. */
+static void send_repeats(struct downstream *downstream)
+{
+    struct conn *conn = &downstream->conn;
+    conn_flush(conn);
+    while (!conn->closing && !conn_is_congested(conn) && !TAILQ_EMPTY(&downstream->repeats) &&
+           downstream->window_bytes < PROXY_WINDOW_BYTES)
+        if (!forward_repeat(downstream, try_forward_redis))
+            return;
+}
+
 /* --- lifecycle --- */
 
 static void downstream_free(struct downstream *downstream)
@@ -322,10 +342,23 @@ void downstream_resume(struct downstream *downstream)
     }
     if (!downstream->conn.paused_by_owner || downstream->conn.closing)
         return;
+    if (is_idle && !TAILQ_EMPTY(&downstream->repeats)) {
+        send_repeats(downstream);
+        is_idle = LIST_EMPTY(&downstream->forwards);
+    }
+    if (!TAILQ_EMPTY(&downstream->repeats))
+        return;
     if (is_idle && downstream->deferred.len && !downstream->awaits_tunnel)
         dispatch_deferred(downstream);
     if (!downstream->deferred.len && downstream->window_bytes <= PROXY_WINDOW_BYTES / 2)
         conn_pause(&downstream->conn, false);
+}
+
+static void on_written(struct conn *conn)
+{
+    struct downstream *downstream = conn->owner;
+    if (!TAILQ_EMPTY(&downstream->repeats))
+        downstream_resume(downstream);
 }
 
 static void on_close(struct conn *conn, int error)
@@ -345,7 +378,7 @@ static void on_close(struct conn *conn, int error)
 }
 
 static const struct conn_handler downstream_handler = {
-    .on_message = on_message, .on_batch_end = on_batch_end, .on_close = on_close};
+    .on_message = on_message, .on_batch_end = on_batch_end, .on_written = on_written, .on_close = on_close};
 
 static uint64_t client_id(struct redis_conn *redis) { return container_of(redis, struct downstream, redis)->number; }
 
@@ -374,6 +407,7 @@ struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)
     }
     redis_conn_init(&downstream->redis, &redis_host, &downstream->conn, &downstream->auth);
     downstream->proxy = proxy;
+    TAILQ_INIT(&downstream->repeats);
     downstream->reply_estimate_bytes = FIRST_REPLY_ESTIMATE_BYTES;
     LIST_INSERT_HEAD(&proxy->downstreams, downstream, list);
     proxy->connections++;

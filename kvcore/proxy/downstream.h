@@ -17,12 +17,13 @@
  * Back-pressure: the proxy stops reading from a downstream while its requests in flight fill PROXY_WINDOW_BYTES. Each
  * request counts with its own size plus that of the largest recent reply, so a client that fetches large values without
  * reading them has few requests in flight. Blocking requests do not count, because the client must be able to cancel
- * them.
+ * them. reply_bound.h handles a Redis client's replies that are larger than expected.
  */
 #ifndef KV_PROXY_DOWNSTREAM_H
 #define KV_PROXY_DOWNSTREAM_H
 
 #include "kvcore/proxy/proxy.h"
+#include "kvcore/proxy/reply_bound.h"
 #include "kvcore/redis/redis_conn.h"
 
 /* A store client for one user, shared by that user's downstreams. */
@@ -43,9 +44,11 @@ struct downstream {
     struct proxy *proxy;
     LIST_ENTRY(downstream) list;
     uint64_t number;
-    struct pool *pool;             /* the user's pool; NULL without a user, to use the proxy's pool */
-    struct client *dedicated;      /* NULL while requests go through the pool */
-    LIST_HEAD(, forward) forwards; /* requests in flight */
+    struct pool *pool;                          /* the user's pool; NULL without a user, to use the proxy's pool */
+    struct client *dedicated;                   /* NULL while requests go through the pool */
+    LIST_HEAD(, forward) forwards;              /* requests in flight */
+    TAILQ_HEAD(forward_queue, forward) repeats; /* reads that must be sent again, in the order of their commands */
+    struct reply_bound reply_bound;
     uint64_t window_bytes;         /* their share of PROXY_WINDOW_BYTES */
     uint64_t reply_estimate_bytes; /* expected size of the next reply */
     struct buf deferred;           /* the deferred message, encoded; for a pending tunnel, the hello for the node */
@@ -108,10 +111,16 @@ void downstream_resume(struct downstream *downstream);
 /* Forwards a request to the store, and later relays its reply. */
 void forward_begin(struct reply_target target, const struct kv_request *request);
 
+/* Like forward_begin, for a Redis client's request that reply_bound_admit has admitted. */
+void forward_begin_redis(struct reply_target target, const struct kv_request *request, enum reply_kind kind);
+
+/* Offers the first of downstream->repeats to `send`, and removes it if that returns true. Returns that result. */
+bool forward_repeat(struct downstream *downstream, bool (*send)(struct reply_target, const struct kv_request *));
+
 /* Withdraws the downstream's request with this id, if it is a blocking request. */
 void forward_withdraw(struct downstream *downstream, uint64_t id);
 
-/* Cancels the blocking requests of a closed connection. Its other requests still execute. */
+/* Cancels the blocking requests of a closed connection, and drops its repeats. Its other requests still execute. */
 void forwards_abandon(struct downstream *downstream);
 
 void forwards_free_spare(struct proxy *proxy);

@@ -5,10 +5,16 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/proxy/classify.h"
+#include "kvcore/resp/reply_limit.h"
 
 #include <stdlib.h>
 
-enum { SPARE_MAX = 4096, REPLY_ESTIMATE_MIN_BYTES = PROXY_WINDOW_BYTES / 256 };
+enum {
+    SPARE_MAX = 4096,
+    SPARE_FRAME_BYTES_MAX = 1024,
+    REPLY_ESTIMATE_MIN_BYTES = PROXY_WINDOW_BYTES / 256,
+    SMALL_REQUEST_BYTES = 64 << 10,
+};
 
 struct forward {
     struct kv_call call; /* must be first: the call pointer is cast to the forward */
@@ -16,6 +22,9 @@ struct forward {
     struct reply_target target;
     uint64_t bytes;        /* size of the request */
     uint64_t window_bytes; /* share of the downstream's window; 0 for a blocking request */
+    enum reply_kind kind;
+    struct buf frame; /* with REPLY_LIMITED: the request, encoded without its limit */
+    TAILQ_ENTRY(forward) by_repeat;
     bool withdrawn;
     bool is_atomic_exec; /* a Redis transaction that is not split by shard */
 };
@@ -24,7 +33,7 @@ static struct forward *forward_new(struct proxy *proxy)
 {
     struct forward *forward = LIST_FIRST(&proxy->spare_forwards);
     if (!forward)
-        return malloc(sizeof *forward);
+        return calloc(1, sizeof *forward);
     LIST_REMOVE(forward, list);
     proxy->spare_count--;
     return forward;
@@ -32,7 +41,9 @@ static struct forward *forward_new(struct proxy *proxy)
 
 static void forward_free(struct proxy *proxy, struct forward *forward)
 {
-    if (proxy->spare_count == SPARE_MAX) {
+    forward->frame.len = 0;
+    if (proxy->spare_count == SPARE_MAX || forward->frame.capacity > SPARE_FRAME_BYTES_MAX) {
+        buf_close(&forward->frame);
         free(forward);
         return;
     }
@@ -42,8 +53,11 @@ static void forward_free(struct proxy *proxy, struct forward *forward)
 
 void forwards_free_spare(struct proxy *proxy)
 {
-    while (proxy->spare_count)
-        free(forward_new(proxy));
+    while (proxy->spare_count) {
+        struct forward *forward = forward_new(proxy);
+        buf_close(&forward->frame);
+        free(forward);
+    }
 }
 
 static void reply_single_map(struct reply_target target)
@@ -77,18 +91,53 @@ static void relay_reply(const struct forward *forward, const struct kv_reply *re
     downstream->proxy->unanswered += reply->error == -ETIMEDOUT || reply->error == KV_UNCERTAIN;
 }
 
+static bool is_before(const struct forward *forward, const struct forward *other)
+{
+    return (int32_t)(forward->target.id - other->target.id) < 0;
+}
+
+/* An older node rejects the limit as an unknown flag. */
+static bool must_repeat(const struct forward *forward, const struct kv_reply *reply)
+{
+    const struct downstream *downstream = forward->target.downstream;
+    const struct forward *first = TAILQ_FIRST(&downstream->repeats);
+    return forward->kind == REPLY_LIMITED && !downstream->closed &&
+           (reply->error == -EOVERFLOW || reply->error == -EINVAL ||
+            (!reply->error && first && is_before(first, forward)));
+}
+
+static void add_repeat(struct forward *forward)
+{
+    struct downstream *downstream = forward->target.downstream;
+    struct forward *before = TAILQ_LAST(&downstream->repeats, forward_queue);
+    while (before && is_before(forward, before))
+        before = TAILQ_PREV(before, forward_queue, by_repeat);
+    if (before)
+        TAILQ_INSERT_AFTER(&downstream->repeats, before, forward, by_repeat);
+    else
+        TAILQ_INSERT_HEAD(&downstream->repeats, forward, by_repeat);
+    conn_pause(&downstream->conn, true);
+}
+
 static void forward_end(struct forward *forward, const struct kv_reply *reply)
 {
     struct downstream *downstream = forward->target.downstream;
     struct proxy *proxy = downstream->proxy;
     if (downstream->info_wait.call == &forward->call)
         info_deadline_end(&proxy->info_deadline, &downstream->info_wait);
-    relay_reply(forward, reply);
+    bool is_repeated = must_repeat(forward, reply);
+    if (!is_repeated)
+        relay_reply(forward, reply);
+    downstream->reply_bound.is_unsupported |= is_repeated && reply->error == -EINVAL;
+    downstream->reply_bound.in_flight[forward->kind]--;
     LIST_REMOVE(forward, list);
     downstream->window_bytes -= forward->window_bytes;
     proxy->request_bytes -= forward->bytes;
     --*(forward->window_bytes ? &proxy->in_flight : &proxy->waiting);
-    forward_free(proxy, forward);
+    if (is_repeated)
+        add_repeat(forward);
+    else
+        forward_free(proxy, forward);
 }
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
@@ -99,12 +148,40 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     downstream_resume(downstream);
 }
 
+/* Requests for shards that are down may fill the proxy. Each connection can then still send one small request. */
+static bool has_space(const struct downstream *downstream, uint64_t bytes)
+{
+    return downstream->proxy->request_bytes + bytes <= PROXY_REQUEST_BYTES_MAX ||
+           (bytes <= SMALL_REQUEST_BYTES && LIST_EMPTY(&downstream->forwards) &&
+            downstream->proxy->request_bytes <= 2 * PROXY_REQUEST_BYTES_MAX);
+}
+
+static const struct kv_reply *submit(struct forward *forward, struct backend *backend, const struct kv_request *request)
+{
+    static const struct kv_reply out_of_memory = {.error = -ENOMEM, .text = "the proxy is out of memory"};
+    if (forward->kind != REPLY_LIMITED && !(request->options & KV_OPT_ROUND))
+        return backend_submit(backend, request, &forward->call);
+    struct kv_request changed = *request;
+    changed.options &= ~(uint64_t)KV_OPT_ROUND; /* it extends the client's message ids, and the proxy uses its own */
+    if (forward->kind == REPLY_LIMITED) {
+        if (encode_request(&forward->frame, forward->target.id, request) < 0)
+            return &out_of_memory;
+        changed.resp_flags |= reply_limit_flags(2 * forward->target.downstream->reply_estimate_bytes);
+    }
+    return backend_submit(backend, &changed, &forward->call);
+}
+
 void forward_begin(struct reply_target target, const struct kv_request *request)
+{
+    forward_begin_redis(target, request, REPLY_SHORT);
+}
+
+void forward_begin_redis(struct reply_target target, const struct kv_request *request, enum reply_kind kind)
 {
     struct downstream *downstream = target.downstream;
     struct proxy *proxy = downstream->proxy;
     uint64_t bytes = classify_bytes(request);
-    if (proxy->request_bytes + bytes > PROXY_REQUEST_BYTES_MAX) {
+    if (!has_space(downstream, bytes)) {
         downstream_reject(target, KV_BUSY, "%s: too many requests are waiting for the proxy's store; try again",
                           kv_op_info(request->op)->name);
         return;
@@ -124,6 +201,8 @@ void forward_begin(struct reply_target target, const struct kv_request *request)
         (struct forward){.call.on_reply = on_reply,
                          .target = target,
                          .bytes = bytes,
+                         .kind = kind,
+                         .frame = forward->frame,
                          .window_bytes = classify_may_block(request) ? 0 : bytes + downstream->reply_estimate_bytes};
     forward->is_atomic_exec =
         kv_op_is_resp(request->op) && request->resp_flags & KV_RESP_EXEC && !(request->options & KV_OPT_SPLIT);
@@ -131,20 +210,31 @@ void forward_begin(struct reply_target target, const struct kv_request *request)
         downstream_record_latency(&forward->target);
     LIST_INSERT_HEAD(&downstream->forwards, forward, list);
     downstream->window_bytes += forward->window_bytes;
+    downstream->reply_bound.in_flight[kind]++;
     proxy->request_bytes += bytes;
     proxy->forwarded++;
     ++*(forward->window_bytes ? &proxy->in_flight : &proxy->waiting);
-    struct kv_request plain;
-    if (request->options & KV_OPT_ROUND) { /* `round` extends the client's message ids, and the proxy uses its own */
-        plain = *request;
-        plain.options &= ~(uint64_t)KV_OPT_ROUND;
-        request = &plain;
-    }
-    const struct kv_reply *reply = backend_submit(client_backend(client), request, &forward->call);
+    const struct kv_reply *reply = submit(forward, client_backend(client), request);
     if (reply)
         forward_end(forward, reply);
     else if (is_optional)
         info_deadline_begin(&proxy->info_deadline, &downstream->info_wait, client_backend(client), &forward->call);
+}
+
+bool forward_repeat(struct downstream *downstream, bool (*send)(struct reply_target, const struct kv_request *))
+{
+    struct forward *forward = TAILQ_FIRST(&downstream->repeats);
+    struct message message;
+    int rc = message_decode(downstream->proxy->group.decoder, buf_bytes(&forward->frame), &message);
+    if (rc < 0 || message.error) {
+        conn_close(&downstream->conn, rc < 0 ? rc : message.error);
+        return false;
+    }
+    if (!send(forward->target, &message.request))
+        return false;
+    TAILQ_REMOVE(&downstream->repeats, forward, by_repeat);
+    forward_free(downstream->proxy, forward);
+    return true;
 }
 
 void forward_withdraw(struct downstream *downstream, uint64_t id)
@@ -163,4 +253,8 @@ void forwards_abandon(struct downstream *downstream)
     LIST_FOREACH(forward, &downstream->forwards, list)
         if (!forward->window_bytes && downstream->dedicated)
             backend_cancel(client_backend(downstream->dedicated), &forward->call, -EINTR);
+    while ((forward = TAILQ_FIRST(&downstream->repeats))) {
+        TAILQ_REMOVE(&downstream->repeats, forward, by_repeat);
+        forward_free(downstream->proxy, forward);
+    }
 }

@@ -128,7 +128,19 @@ info_counts() { rcli info keyspace | grep -q "^db0:keys=$1,"; }
     is_long
     start_node a
     start_redis_proxy "kv://$(address_of a)"
-    check slow_reader "${NODE_PID[p]}"
+    check slow_reader "${NODE_PID[p]}" "$(address_of a)"
+}
+
+@test "a pipeline with unexpectedly large replies keeps its order" {
+    is_long
+    start_node a
+    start_node b
+    start_redis_proxy "kv://$(address_of a)"
+    check repeated_reads
+    check repeated_order
+    stop_node p
+    start_redis_proxy --split-pipelines "$(hash_of a b)"
+    check repeated_reads
 }
 
 @test "a node of release 8e19f6d behind the proxy yields a clear error, and its proxy serves a current node" {
@@ -197,4 +209,35 @@ connects_without_totals() {
 
     kill_node n1a
     connects_without_totals "$two"
+}
+
+@test "a frozen shard delays neither a script without keys nor the first command of a user" {
+    is_long
+    echo secret >"$T/password"
+    echo apple | kv passwd alice write=k* >"$T/users"
+    export KV_PASSWORD=secret
+    local logins=(--password-file "$T/password" --users-file "$T/users") one two
+    start_cluster 2 0 "${logins[@]}"
+    start_redis_proxy --timeout 10m "${logins[@]}" "kv://$(address_of n1a)"
+    export REDISCLI_AUTH=secret
+    one=$(key_of 1) two=$(key_of 2)
+    is OK rcli mset "$one" other "$two" healthy
+    kill -STOP "${NODE_PID[n1a]}"
+    is 7 timeout 30 rcli eval 'return 7' 0
+    timeout 30 rcli script load 'return 7' | grep -qx '[0-9a-f]\{40\}'
+    REDISCLI_AUTH=apple is healthy timeout 30 rcli --user alice get "$two"
+    kill -CONT "${NODE_PID[n1a]}"
+}
+
+@test "requests that wait for a frozen shard leave the other shard usable" {
+    is_long
+    start_cluster 2
+    start_redis_proxy --timeout 10m "$KV_STORE"
+    local one two
+    one=$(key_of 1) two=$(key_of 2)
+    is OK rcli mset "$one" 1 "$two" 1
+    kill -STOP "${NODE_PID[n1a]}"
+    check spanning_down_shard "$one" "$two"
+    check full_shard "$one" "$two"
+    kill -CONT "${NODE_PID[n1a]}"
 }

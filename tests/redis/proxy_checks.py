@@ -199,19 +199,82 @@ def check_load(*script):
         raise errors[0]
 
 
-def check_slow_reader(pid):
-    """A client that requests 2 GB and reads nothing costs the proxy little memory, and delays no other client."""
-    r = connect()
-    r.set("large", b"x" * (1 << 20))
+def open_socket():
     host, port = sys.argv[1].rsplit(":", 1)
-    with socket.create_connection((host, int(port))) as idle:
-        idle.sendall(b"GET large\r\n" * 2000)
-        for _ in range(500):
-            assert r.strlen("large") == 1 << 20
-        with open(f"/proc/{pid}/status") as status:
-            peak_kb = next(int(line.split()[1]) for line in status if line.startswith("VmHWM"))
-        assert peak_kb < 600_000, peak_kb
-        assert idle.recv(8) == b"$1048576"
+    return socket.create_connection((host, int(port)), 60)
+
+
+def peak_mb(pid):
+    with open(f"/proc/{pid}/status") as status:
+        return next(int(line.split()[1]) for line in status if line.startswith("VmHWM")) >> 10
+
+
+def check_slow_reader(pid, node):
+    """Clients that request gigabytes and read nothing make the node send only a few values, also after short replies."""
+    r, direct = connect(), redis.Redis.from_url("redis://" + node)
+    r.mset({"large": b"x" * (2 << 20), "small": 1})
+    before_mb, idle = peak_mb(pid), []
+    for commands in b"GET large", b"MGET large small", b"GET large\r\nINCR n", b"GETEX large", b"SET large 1 NX GET":
+        idle.append(open_socket())
+        idle[-1].sendall(b"GET small\r\n" * 300 + (commands + b"\r\n") * 2000)
+        until(lambda: b"$2097152" in idle[-1].recv(4096, socket.MSG_PEEK))
+    for _ in range(200):
+        assert r.strlen("large") == 2 << 20
+    sent_mb = direct.info("stats")["total_net_output_bytes"] >> 20
+    assert sent_mb < 200, sent_mb
+    assert peak_mb(pid) - before_mb < 500  # the sanitizers keep freed memory
+
+
+def check_repeated_reads():
+    """Reads whose replies exceed their limit keep their place, also if the client writes everything before it reads."""
+    r, rng = connect(), random.Random(1)
+    sizes = {f"k{i}": size for i, size in enumerate([8] * 12 + [40_000, 300_000, 1_500_000])}
+    values = {key: key.encode().ljust(size, b".") for key, size in sizes.items()}
+    r.mset(values)
+    commands, expected = [], []
+    for i in range(6):
+        for key in ["k0"] * 100 + rng.choices(list(values), k=40):
+            other = rng.choice(list(values))
+            command, reply = rng.choice([(("GET", key), values[key])] * 5 + [
+                (("MGET", key, "none"), [values[key], None]), (("STRLEN", other), sizes[other]), (("PING",), b"PONG")])
+            commands.append(command)
+            expected.append(reply)
+        values["k14"] = (b"%d" % i).ljust(sizes["k14"], b".")
+        commands.append(("SET", "k14", values["k14"]))
+        expected.append(b"OK")
+    assert run_pipeline(r.connection, commands) == expected
+
+
+def check_repeated_order():
+    """A read that follows a repeated one does not see an older state than that one."""
+    r, size = connect(), 16 << 20
+    r.mset({"small": 1, "filler": b"x" * size, "data": b"o" * 1_000_000, "version": "old"})
+    with open_socket() as sock:
+        sock.sendall(b"GET small\r\nGET filler\r\nGET data\r\nGET version\r\nQUIT\r\n")
+        until(lambda: b"$%d" % size in sock.recv(64, socket.MSG_PEEK))
+        r.mset({"data": b"n" * 1_000_000, "version": "new"})
+        *_, data, _, version, _ = sock.makefile("rb").read().split()
+    assert (data[:1], version) != (b"n", b"old")
+
+
+def check_full_shard(down, healthy):
+    """More requests for a shard that is down than the proxy holds for one shard do not affect another shard."""
+    waiting = [open_socket() for _ in range(280)]
+    for sock in waiting:
+        sock.sendall(b"EXISTS %s\r\n" % healthy.encode() * 40 + b"EXISTS %s\r\n" % down.encode() * 300)
+        replies = sock.makefile("rb")
+        assert [replies.readline()[:1] for _ in range(40)] == [b":"] * 40
+    assert run_pipeline(connect().connection, [("GET", down)])[0].startswith("TRYAGAIN")
+    assert connect().set(healthy, 1)
+
+
+def check_spanning_down_shard(down, healthy):
+    """A command with keys on both shards does not delay other clients' commands for its healthy key."""
+    r, waiting = connect(socket_timeout=30), []
+    for name in "MGET", "WATCH", "COPY", "RENAME", "EVAL return(1) 2":
+        waiting.append(open_socket())
+        waiting[-1].sendall(f"{name} {down} {healthy}\r\n".encode())
+        assert r.ping() and r.set(healthy, 1)
 
 
 if __name__ == "__main__":
