@@ -18,25 +18,26 @@ uint32_t redis_order_shard(const struct slot_map *map, const struct kv_request *
 
 static uint32_t bit_of(const struct kv_ref *key) { return crc32c(0, key->name.data, key->name.len) % REDIS_ORDER_BITS; }
 
-bool redis_order_allows(const struct redis_order *order, const struct kv_request *request, uint32_t shard)
-{
-    const uint64_t *delays = request->op == KV_OP_RESP ? order->delays_writes : order->delays_reads;
-    if (shard == REDIS_ORDER_ALONE || shard != order->shard)
-        return false;
-    for (size_t i = 0; order->has_keys && i < request->inode_count; i++) {
-        uint32_t bit = bit_of(&request->inodes[i]);
-        if (delays[bit / 64] >> bit % 64 & 1)
-            return false;
-    }
-    return true;
-}
-
 static bool has_several_keys(const struct kv_request *request)
 {
     for (size_t i = 1; i < request->inode_count; i++)
         if (!bytes_equal(request->inodes[i].name, request->inodes[0].name))
             return true;
     return false;
+}
+
+bool redis_order_allows(const struct redis_order *order, const struct kv_request *request, uint32_t shard)
+{
+    const uint64_t *delays = request->op == KV_OP_RESP ? order->delays_writes : order->delays_reads;
+    if (shard == REDIS_ORDER_ALONE || shard != order->shard)
+        return false;
+    bool is_multi_key = order->has_keys && has_several_keys(request);
+    for (size_t i = 0; order->has_keys && i < request->inode_count; i++) {
+        uint32_t bit = bit_of(&request->inodes[i]);
+        if ((delays[bit / 64] | (is_multi_key ? order->delays_multi_key[bit / 64] : 0)) >> bit % 64 & 1)
+            return false;
+    }
+    return true;
 }
 
 void redis_order_add(struct redis_order *order, const struct kv_request *request, uint32_t shard, bool is_first)
@@ -52,5 +53,17 @@ void redis_order_add(struct redis_order *order, const struct kv_request *request
         uint32_t bit = bit_of(&request->inodes[i]);
         order->delays_writes[bit / 64] |= 1ull << bit % 64;
         order->delays_reads[bit / 64] |= (uint64_t)writes << bit % 64;
+    }
+}
+
+void redis_order_add_sharded(struct redis_order *order, const struct kv_request *request, bool may_repeat_apart)
+{
+    if (request->op != KV_OP_RESP && !(may_repeat_apart && has_several_keys(request)))
+        return;
+    uint64_t *delays = request->op == KV_OP_RESP ? order->delays_multi_key : order->delays_reads;
+    order->has_keys = true;
+    for (size_t i = 0; i < request->inode_count; i++) {
+        uint32_t bit = bit_of(&request->inodes[i]);
+        delays[bit / 64] |= 1ull << bit % 64;
     }
 }

@@ -8,6 +8,10 @@
  *   it writes a key that an earlier one reads          after a failover the read is repeated, and would see the write
  *   it shares a key with an earlier multi-key one,     a redirect for another of the keys would repeat that one later
  *   and one of the two writes
+ *   it has several keys, and an earlier one writes     with several shards, the store client orders it only by its
+ *   one of them                                        first key
+ *   it reads a key of an earlier multi-key read that   with split pipelines, it could finish before that one is repeated
+ *   has a limit (reply_bound.h)
  *
  * Keys are compared by a hash, so a command sometimes waits needlessly.
  */
@@ -24,6 +28,7 @@ struct redis_order {
     uint32_t shard; /* of the last command */
     bool has_keys;  /* the bitmaps may have bits set */
     uint64_t delays_writes[REDIS_ORDER_BITS / 64], delays_reads[REDIS_ORDER_BITS / 64];
+    uint64_t delays_multi_key[REDIS_ORDER_BITS / 64];
 };
 
 /* Returns the shard that has all of a request's keys, or REDIS_ORDER_ALONE if there is none. `map` is NULL for a store
@@ -35,5 +40,9 @@ bool redis_order_allows(const struct redis_order *order, const struct kv_request
 
 /* Records a request that is being forwarded. `is_first` means that no other is in flight. */
 void redis_order_add(struct redis_order *order, const struct kv_request *request, uint32_t shard, bool is_first);
+
+/* Call this after redis_order_add if the store has a slot map. `may_repeat_apart` means that the request has a limit on
+ * its reply, and that its keys may be on several shards. */
+void redis_order_add_sharded(struct redis_order *order, const struct kv_request *request, bool may_repeat_apart);
 
 #endif

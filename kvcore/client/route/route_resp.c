@@ -175,7 +175,7 @@ static bool is_cross_shard_rename(const struct route *route)
 }
 
 /* Leaves a request whose keys are on several shards to the shard of its first key. If one of the shards is down, the
- * request must not hold the ordering queues of the others. kvproxy keeps the order of one client's commands itself. */
+ * request must not hold the ordering queues of the others. kvproxy keeps one client's order (redis_order.h). */
 static bool leave_to_first_shard(struct route *route)
 {
     route->queues.count = 1;

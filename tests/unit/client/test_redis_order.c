@@ -52,6 +52,25 @@ static void command_waits_if_a_retry_could_reorder_it(void **state)
     assert_false(may_follow("wab", "rb") || may_follow("wab", "wa"));
 }
 
+static bool may_follow_sharded(const char *first, bool may_repeat_apart, const char *second)
+{
+    struct redis_order order = {0};
+    struct kv_ref keys[4];
+    const struct kv_request request = request_of(first, keys);
+    add(&order, first, true);
+    redis_order_add_sharded(&order, &request, may_repeat_apart);
+    return allows(&order, second);
+}
+
+static void command_waits_if_another_shard_could_overtake(void **state)
+{
+    (void)state;
+    assert_false(may_follow_sharded("wb", false, "wab"));
+    assert_false(may_follow_sharded("rab", true, "rb"));
+    assert_true(may_follow_sharded("wb", false, "wb") && may_follow_sharded("wb", false, "wac"));
+    assert_true(may_follow_sharded("rab", false, "rb") && may_follow_sharded("rb", true, "rb"));
+}
+
 static void command_without_keys_runs_alone(void **state)
 {
     (void)state;
@@ -74,6 +93,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(independent_commands_are_pipelined),
         cmocka_unit_test(command_waits_if_a_retry_could_reorder_it),
+        cmocka_unit_test(command_waits_if_another_shard_could_overtake),
         cmocka_unit_test(command_without_keys_runs_alone),
         cmocka_unit_test(keys_are_forgotten_when_no_command_is_in_flight),
     };
