@@ -22,8 +22,8 @@
  * does not speak the protocol, and -ENXIO if no sentinel of a kv+sentinel:// address monitors a shard of that name.
  *
  * Limits: at most CLIENT_INFLIGHT_MAX requests are in flight, with at most CLIENT_OUTPUT_BYTES buffered; further
- * requests are queued. Above CLIENT_REQUESTS_MAX requests or CLIENT_HELD_BYTES_MAX encoded bytes for one shard, a request
- * fails with KV_BUSY.
+ * requests are queued. Above CLIENT_REQUESTS_MAX requests or CLIENT_HELD_BYTES_MAX encoded bytes for one shard, a
+ * request fails with KV_BUSY.
  *
  * Leases: if on_lease, on_recall and on_unlinked are set, the client requests leases and renews them with pings.
  * Recalls and replies are delivered in the order in which the server sent them. A reply that arrives before a recall

@@ -129,7 +129,7 @@ static void forward_end(struct forward *forward, const struct kv_reply *reply)
     if (!is_repeated)
         relay_reply(forward, reply);
     downstream->reply_bound.is_unsupported |= is_repeated && reply->error == -EINVAL;
-    downstream->reply_bound.in_flight[forward->kind]--;
+    reply_bound_end(&downstream->reply_bound, forward->kind);
     LIST_REMOVE(forward, list);
     downstream->window_bytes -= forward->window_bytes;
     proxy->request_bytes -= forward->bytes;
@@ -210,7 +210,7 @@ void forward_begin_redis(struct reply_target target, const struct kv_request *re
         downstream_record_latency(&forward->target);
     LIST_INSERT_HEAD(&downstream->forwards, forward, list);
     downstream->window_bytes += forward->window_bytes;
-    downstream->reply_bound.in_flight[kind]++;
+    reply_bound_begin(&downstream->reply_bound, kind);
     proxy->request_bytes += bytes;
     proxy->forwarded++;
     ++*(forward->window_bytes ? &proxy->in_flight : &proxy->waiting);

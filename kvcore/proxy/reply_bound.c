@@ -36,14 +36,23 @@ static bool may_return_value(const struct kv_command *command)
 
 bool reply_bound_admit(struct reply_bound *bound, const struct kv_request *request, enum reply_kind *ret_kind)
 {
-    uint32_t unlimited_max = bound->has_delayed_write ? UNLIMITED_REPLIES_MAX : 1;
-    enum reply_kind kind = may_return_value(request->command) ? REPLY_UNLIMITED : REPLY_SHORT;
-    bool needs_limit = bound->in_flight[REPLY_LIMITED] ||
-                       (kind == REPLY_UNLIMITED && bound->in_flight[REPLY_UNLIMITED] >= unlimited_max);
-    if (needs_limit && (request->op != KV_OP_RESP_READ || bound->is_unsupported)) {
-        bound->has_delayed_write = true;
+    const uint32_t *in_flight = bound->in_flight;
+    bool may_limit = request->op == KV_OP_RESP_READ && !bound->is_unsupported;
+    bool has_value = may_return_value(request->command);
+    if (!in_flight[REPLY_UNLIMITED] && !in_flight[REPLY_LIMITED])
+        bound->run = 0;
+    if (!may_limit && in_flight[REPLY_LIMITED]) {
+        if (bound->run > bound->unlimited_run && bound->run <= REPLY_BOUND_RUN_MAX)
+            bound->unlimited_run = bound->run;
         return false;
     }
-    *ret_kind = needs_limit ? REPLY_LIMITED : kind;
+    bool is_long_run = has_value && bound->run > 0 && bound->run >= bound->unlimited_run;
+    if (may_limit && (in_flight[REPLY_LIMITED] || is_long_run))
+        *ret_kind = REPLY_LIMITED;
+    else if (has_value && in_flight[REPLY_UNLIMITED] >= REPLY_BOUND_FIRST_UNLIMITED + bound->unlimited_replies)
+        return false;
+    else
+        *ret_kind = has_value ? REPLY_UNLIMITED : REPLY_SHORT;
+    bound->run = may_limit ? bound->run + has_value : 0;
     return true;
 }

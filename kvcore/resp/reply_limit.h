@@ -1,5 +1,5 @@
-/* The limit on the reply to a `resp_read`, which is stored in its flags as a power of two. A node fails the request with
- * -EOVERFLOW instead of sending a longer reply. kvproxy needs this to bound the replies that are in flight.
+/* The limit on the reply to a `resp_read`, which is stored in its flags as a power of two. A node fails the request
+ * with -EOVERFLOW instead of sending a longer reply. kvproxy needs this to bound the replies that are in flight.
  */
 #ifndef KV_RESP_REPLY_LIMIT_H
 #define KV_RESP_REPLY_LIMIT_H

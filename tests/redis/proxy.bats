@@ -137,6 +137,7 @@ info_counts() { rcli info keyspace | grep -q "^db0:keys=$1,"; }
     start_node b
     start_redis_proxy "kv://$(address_of a)"
     check repeated_reads
+    on a --json info | is_json 'v["errors"]["get"] > 0'
     check repeated_order
     stop_node p
     start_redis_proxy --split-pipelines "$(hash_of a b)"
