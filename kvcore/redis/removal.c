@@ -16,6 +16,8 @@
 /* Keys that have been validated are at most as long as their paths. */
 static_assert(REMOVAL_STEP_KEYS * (2ull * KEY_BYTES_MAX + 64) < MESSAGE_BYTES_MAX, "a step is one request");
 
+enum { STEP_BYTES = 256 << 10 }; /* of keys; a step ends after the key that exceeds this */
+
 struct removal {
     struct redis_task task;   /* must be first */
     struct buf commands;      /* RESP arrays */
@@ -64,18 +66,28 @@ static struct resp_item next_item(struct bytes *input)
     return item;
 }
 
+/* Returns how many of the next `max` keys fit in the step, and at least one. */
+static size_t count_fitting(const struct removal *removal, size_t max)
+{
+    struct bytes rest = removal->unsent;
+    size_t count = 0;
+    for (size_t bytes = removal->step.len; count < max && (!count || bytes < STEP_BYTES); count++)
+        bytes += next_item(&rest).text.len;
+    return count;
+}
+
 /* Fills `step` and `paths` with the next keys. Returns 0 or -ENOMEM. */
 static int prepare_step(struct removal *removal, uint32_t database)
 {
     struct resp_writer encoder = {.out = &removal->step};
     removal->step.len = 0;
     redis_paths_truncate(&removal->paths, 0);
-    for (size_t room = REMOVAL_STEP_KEYS; room && removal->unsent.len;) {
+    for (size_t room = REMOVAL_STEP_KEYS; room && removal->unsent.len && removal->step.len < STEP_BYTES;) {
         if (!removal->unsent_keys) {
             removal->unsent_keys = next_item(&removal->unsent).count - 1;
             next_item(&removal->unsent); /* DEL and UNLINK do the same */
         }
-        size_t count = MIN(room, removal->unsent_keys);
+        size_t count = count_fitting(removal, MIN(room, removal->unsent_keys));
         resp_write_array(&encoder, 1 + count);
         resp_write_text(&encoder, "DEL");
         for (size_t i = 0; i < count; i++) {
