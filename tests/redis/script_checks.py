@@ -82,9 +82,14 @@ def check_cache_evicts(client):
     transaction = client.pipeline()
     for number in range(100):
         transaction.eval(huge.replace('2000', '20'), 2, 'count', f'e{number}')
-    assert 'OOM' in str(transaction.execute(raise_on_error=False)[-1])
+    assert any('OOM' in str(reply) for reply in transaction.execute(raise_on_error=False))
     memory = client.info('memory')
     assert client.info('stats')['evicted_keys'] > 0 and memory['used_memory'] < memory['maxmemory'] + 2**21, memory
+
+
+def check_release_above_limit(client):
+    assert 'OOM' in error_of(client.set, 'new', 'x')
+    assert client.eval("return redis.call('del', KEYS[1])", 1, 'lock') == 1
 
 
 def check_full_store(client):

@@ -45,6 +45,14 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check b full_store
 }
 
+@test "a script releases a lock in a cache that is above its limit and can evict nothing" {
+    start_node a --maxmemory-policy volatile-ttl
+    on a set lock token
+    head -c 9000000 /dev/urandom | on a set large
+    on a config set maxmemory 8mb
+    check a release_above_limit
+}
+
 @test "a script has the permissions of its user" {
     echo admin >"$T/password"
     echo secret | kv passwd app write=own read=shared >"$T/users"

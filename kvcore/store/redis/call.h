@@ -44,10 +44,11 @@ struct redis_call {
 
 typedef int redis_handler(struct redis_call *call);
 
-/* Returns whether a script must evict even if it may only delete, because earlier ones may have exceeded maxmemory. */
+/* Returns whether a script must evict even if it may only delete, because earlier ones may have exceeded maxmemory.
+ * If nothing can be evicted, a script must still be able to release a lock. */
 static inline bool redis_script_must_evict(const struct store *store)
 {
-    return store->evict.policy != EVICT_NONE && store_used(store) > store_limit(store);
+    return store->evict.policy != EVICT_NONE && !store->evict.exhausted && store_used(store) > store_limit(store);
 }
 
 /* The error of a handler whose message is a complete Redis error. */

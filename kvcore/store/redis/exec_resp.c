@@ -394,7 +394,10 @@ static int run_in_script(struct redis_call *call, bool may_restart)
     if (rc == 0 || (may_restart && !exec->changed && rc != -EACCES && fails_request(rc)))
         return rc;
     if (rc == -ENOSPC && exec->need.bytes)
-        rc = redis_fail(call, "OOM command not allowed when used memory > 'maxmemory'.");
+        rc = redis_fail(call,
+                        "OOM command not allowed when used memory > 'maxmemory'. (a script evicts only before its "
+                        "first write, and may then exceed maxmemory by %d MiB; write the large value first)",
+                        SCRIPT_EXCESS_BYTES >> 20);
     exec->need = (struct memory_need){0};
     reply_error(call, 0, rc);
     return 0;
