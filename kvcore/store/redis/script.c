@@ -10,6 +10,7 @@
  */
 #include "kvcore/store/redis/script.h"
 
+#include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
@@ -299,7 +300,10 @@ static int set_up(lua_State *lua)
     return 0;
 }
 
-/* Pushes the compiled script and returns LUA_OK, or pushes an error. Bytecode is rejected, because Lua trusts it. */
+/* Pushes the compiled script and returns LUA_OK, or pushes an error. Bytecode is rejected, because Lua trusts it.
+ *
+ * The cache has the source and the function under two keys that follow from the source's checksum. With the source as
+ * the key, copying and hashing it would take a tenth of a short script's time. */
 static int compile(lua_State *lua, struct script_engine *engine, struct bytes source)
 {
     if (lua_rawgetp(lua, LUA_REGISTRYINDEX, &compiled_key) == LUA_TNIL || engine->compiled_count > COMPILED_MAX) {
@@ -309,16 +313,17 @@ static int compile(lua_State *lua, struct script_engine *engine, struct bytes so
         lua_rawsetp(lua, LUA_REGISTRYINDEX, &compiled_key);
     }
     int cache = lua_gettop(lua);
-    lua_pushlstring(lua, source.data, source.len);
-    lua_pushvalue(lua, -1);
-    if (lua_rawget(lua, cache) == LUA_TFUNCTION)
+    lua_Integer key = 2 * (lua_Integer)crc32c(0, source.data, source.len);
+    if (lua_rawgeti(lua, cache, key) == LUA_TSTRING && bytes_equal(bytes_at(lua, -1), source) &&
+        lua_rawgeti(lua, cache, key + 1) == LUA_TFUNCTION)
         return LUA_OK;
     int status = luaL_loadbufferx(lua, source.data, source.len, "@user_script", "t");
     if (status != LUA_OK)
         return status;
-    lua_pushvalue(lua, cache + 1);
-    lua_pushvalue(lua, -2);
-    lua_rawset(lua, cache);
+    lua_pushlstring(lua, source.data, source.len);
+    lua_rawseti(lua, cache, key);
+    lua_pushvalue(lua, -1);
+    lua_rawseti(lua, cache, key + 1);
     engine->compiled_count++;
     return LUA_OK;
 }
