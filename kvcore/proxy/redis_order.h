@@ -8,8 +8,8 @@
  *   it writes a key that an earlier one reads          after a failover the read is repeated, and would see the write
  *   it shares a key with an earlier multi-key one,     a redirect for another of the keys would repeat that one later
  *   and one of the two writes
- *   it has several keys, and an earlier one writes     with several shards, the store client orders it only by its
- *   one of them                                        first key
+ *   it has several keys, and an earlier one writes     if it spans shards and cannot be split, the store
+ *   one of them                                        client orders it only by its first key
  *   it reads a key of an earlier multi-key read that   with split pipelines, it could finish before that one is repeated
  *   has a limit (reply_bound.h)
  *

@@ -238,8 +238,9 @@ static bool enqueue(struct redis_transaction *transaction, const struct redis_co
     transaction->has_non_removal |= !redis_is_removal(spec);
     bool may_be_large = !transaction->has_non_removal && !transaction->tokens.len;
     if (!may_be_large && transaction->is_large_removal) {
-        resp_write_error(command->writer, "ERR a transaction above %d keys or %u MiB may contain only DEL and UNLINK",
-                         REFS_MAX, MESSAGE_BYTES_MAX >> 20);
+        resp_write_error(command->writer,
+                         "ERR a transaction above %d keys or about %u MiB may contain only DEL and UNLINK", REFS_MAX,
+                         MESSAGE_BYTES_MAX / 2 >> 20);
         return false;
     }
     if (!may_be_large && transaction->executors.len == REDIS_MULTI_COMMANDS_MAX) {

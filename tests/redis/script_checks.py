@@ -82,14 +82,29 @@ def check_cache_evicts(client):
     transaction = client.pipeline()
     for number in range(100):
         transaction.eval(huge.replace('2000', '20'), 2, 'count', f'e{number}')
+    # On a slow machine the last scripts fail because the transaction has taken too long.
     assert any('OOM' in str(reply) for reply in transaction.execute(raise_on_error=False))
     memory = client.info('memory')
     assert client.info('stats')['evicted_keys'] > 0 and memory['used_memory'] < memory['maxmemory'] + 2**21, memory
 
 
 def check_release_above_limit(client):
-    assert 'OOM' in error_of(client.set, 'new', 'x')
-    assert client.eval("return redis.call('del', KEYS[1])", 1, 'lock') == 1
+    """Scripts can delete, but that gives no room to write."""
+    before = client.info('memory')['used_memory']
+    for number in range(3):
+        assert client.eval("return redis.call('del', KEYS[1])", 1, f'lock{number}') == 1
+    for number in range(3, 6):
+        assert 'OOM' in error_of(client.set, 'new', 'x')
+        transaction = client.pipeline().delete(f'lock{number}')
+        transaction.eval("return redis.call('set', KEYS[1], ('x'):rep(900000))", 1, f'big{number}')
+        transaction.execute(raise_on_error=False)
+    assert client.info('memory')['used_memory'] < before + 2**20
+
+
+def check_equal_checksums(client):
+    """The two sources have one CRC-32C, by which the store finds compiled scripts."""
+    for word in ['ytoxfesd', 'etmtpywj'] * 2:
+        assert client.eval(f"return '{word}'", 0) == word.encode()
 
 
 def check_full_store(client):

@@ -35,6 +35,7 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     is_long
     start_node a
     check a limits
+    check a equal_checksums
 }
 
 @test "scripts evict in a cache, and fail in a full store" {
@@ -47,7 +48,7 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
 
 @test "a script releases a lock in a cache that is above its limit and can evict nothing" {
     start_node a --maxmemory-policy volatile-ttl
-    on a set lock token
+    on a mset lock{0..5}{,}
     head -c 9000000 /dev/urandom | on a set large
     on a config set maxmemory 8mb
     check a release_above_limit

@@ -49,6 +49,7 @@ struct exec {
     bool is_admitted;        /* exec_admit has succeeded */
     bool keeps_access;       /* a file passes through a temporary name, which must not revoke any user's access */
     bool sets_expiry;        /* the file that is being created will get a time to live */
+    bool cannot_evict;       /* an eviction for this request has failed */
     bool only_inspects;      /* the current Redis command does not count as an access for eviction */
     bool changed;
     bool has_effects;         /* the request has changed the tree, not only sessions */

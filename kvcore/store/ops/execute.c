@@ -260,6 +260,14 @@ static int call_handler(struct exec *exec)
     return rc < 0 ? rc : handlers[exec->request->op](exec);
 }
 
+/* Above the limit, a Redis script requests an eviction even if it only deletes (redis_script_must_evict). */
+static bool may_fit_without_eviction(const struct exec *exec)
+{
+    const struct store *store = exec->store;
+    return exec->request->op == KV_OP_RESP && !exec->cannot_evict && store->evict.policy != EVICT_NONE &&
+           store_used(store) > store_limit(store);
+}
+
 /* Evicts and calls the handler again, after it has run out of memory before its first effect. The evictions' records
  * may have used up the space in the log, so that is checked again. */
 static int call_after_eviction(struct exec *exec)
@@ -267,8 +275,12 @@ static int call_after_eviction(struct exec *exec)
     bool is_rechecked = exec->authz.needs_recheck || exec->authz.is_recheck;
     for (int attempt = 0; attempt < EVICTION_ATTEMPTS && !exec->changed; attempt++) {
         int rc = exec_evict(exec);
-        if (rc < 0)
+        if (rc < 0 && rc != -EINPROGRESS && may_fit_without_eviction(exec)) {
+            exec->cannot_evict = true;
+            exec->need = (struct memory_need){0};
+        } else if (rc < 0) {
             return rc == -EINPROGRESS ? rc : exec_reject_full(exec, rc);
+        }
         rc = store_admit(exec->store, exec->session, exec->request, exec->reply);
         exec->authz.needs_recheck = is_rechecked;
         if (rc == 0)

@@ -46,9 +46,10 @@ typedef int redis_handler(struct redis_call *call);
 
 /* Returns whether a script must evict even if it may only delete, because earlier ones may have exceeded maxmemory.
  * If nothing can be evicted, a script must still be able to release a lock. */
-static inline bool redis_script_must_evict(const struct store *store)
+static inline bool redis_script_must_evict(const struct exec *exec)
 {
-    return store->evict.policy != EVICT_NONE && !store->evict.exhausted && store_used(store) > store_limit(store);
+    const struct store *store = exec->store;
+    return store->evict.policy != EVICT_NONE && !exec->cannot_evict && store_used(store) > store_limit(store);
 }
 
 /* The error of a handler whose message is a complete Redis error. */

@@ -148,7 +148,7 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
     bool is_load = call->spec->id == RESP_CMD_SCRIPT_LOAD;
     struct eval eval = {.call = call, .run = run};
     if (!call->script_limit_bytes)
-        call->script_limit_bytes = redis_script_must_evict(store) ? store_used(store) : store_limit(store);
+        call->script_limit_bytes = redis_script_must_evict(exec) ? store_used(store) : store_limit(store);
     eval.admission.limit_bytes = call->script_limit_bytes;
     const struct script_request request = {.source = call->argv[is_load ? 2 : 1],
                                            .only_compiles = is_load,

@@ -352,7 +352,7 @@ static int admit_script_memory(struct redis_call *call, bool may_restart)
     if (!may_restart)
         exec->granted_bytes = most > used ? most - used : 0;
     /* The first write makes room for the later ones, even if it needs none itself. */
-    bool makes_room = call->spec->flags & RESP_GROWS || redis_script_must_evict(exec->store);
+    bool makes_room = call->spec->flags & RESP_GROWS || redis_script_must_evict(exec);
     int rc = may_restart && makes_room ? exec_admit(exec, request_bytes) : 0;
     exec->is_admitted = false;
     return rc;
@@ -395,8 +395,8 @@ static int run_in_script(struct redis_call *call, bool may_restart)
         return rc;
     if (rc == -ENOSPC && exec->need.bytes)
         rc = redis_fail(call,
-                        "OOM command not allowed when used memory > 'maxmemory'. (a script evicts only before its "
-                        "first write, and may then exceed maxmemory by %d MiB; write the large value first)",
+                        "OOM command not allowed when used memory > 'maxmemory'. (a script cannot evict after the "
+                        "request's first write, and may exceed maxmemory by only %d MiB; write less at a time)",
                         SCRIPT_EXCESS_BYTES >> 20);
     exec->need = (struct memory_need){0};
     reply_error(call, 0, rc);

@@ -173,7 +173,7 @@ int redis_plan_command(struct redis_plan *plan)
     } else if (call->spec->id == RESP_CMD_COPY) {
         add_copied_value(plan);
         rc = add_target(plan);
-    } else if (call->spec->id == RESP_CMD_EVAL && redis_script_must_evict(call->exec->store)) {
+    } else if (call->spec->id == RESP_CMD_EVAL && redis_script_must_evict(call->exec)) {
         for (size_t i = 0; i < call->argc; i++) /* a guess, since its writes are not known */
             plan->bytes += call->argv[i].len;
     } else if (call->spec->flags & RESP_GROWS) {
