@@ -156,19 +156,15 @@ static bool has_space(const struct downstream *downstream, uint64_t bytes)
             downstream->proxy->request_bytes <= 2 * PROXY_REQUEST_BYTES_MAX);
 }
 
-static const struct kv_reply *submit(struct forward *forward, struct backend *backend, const struct kv_request *request)
+/* Copies a request, with the changes that the store needs. Returns 0 or -ENOMEM. */
+static int adapt_request(struct forward *forward, const struct kv_request *request, struct kv_request *ret_request)
 {
-    static const struct kv_reply out_of_memory = {.error = -ENOMEM, .text = "the proxy is out of memory"};
-    if (forward->kind != REPLY_LIMITED && !(request->options & KV_OPT_ROUND))
-        return backend_submit(backend, request, &forward->call);
-    struct kv_request changed = *request;
-    changed.options &= ~(uint64_t)KV_OPT_ROUND; /* it extends the client's message ids, and the proxy uses its own */
-    if (forward->kind == REPLY_LIMITED) {
-        if (encode_request(&forward->frame, forward->target.id, request) < 0)
-            return &out_of_memory;
-        changed.resp_flags |= reply_limit_flags(2 * forward->target.downstream->reply_estimate_bytes);
-    }
-    return backend_submit(backend, &changed, &forward->call);
+    *ret_request = *request;
+    ret_request->options &= ~(uint64_t)KV_OPT_ROUND; /* it extends the client's message ids; the proxy uses its own */
+    if (forward->kind != REPLY_LIMITED)
+        return 0;
+    ret_request->resp_flags |= reply_limit_flags(2 * forward->target.downstream->reply_estimate_bytes);
+    return encode_request(&forward->frame, forward->target.id, request) < 0 ? -ENOMEM : 0;
 }
 
 void forward_begin(struct reply_target target, const struct kv_request *request)
@@ -214,7 +210,13 @@ void forward_begin_redis(struct reply_target target, const struct kv_request *re
     proxy->request_bytes += bytes;
     proxy->forwarded++;
     ++*(forward->window_bytes ? &proxy->in_flight : &proxy->waiting);
-    const struct kv_reply *reply = submit(forward, client_backend(client), request);
+    static const struct kv_reply out_of_memory = {.error = -ENOMEM, .text = "the proxy is out of memory"};
+    struct kv_request adapted;
+    bool is_adapted = kind == REPLY_LIMITED || request->options & KV_OPT_ROUND;
+    const struct kv_reply *reply =
+        is_adapted && adapt_request(forward, request, &adapted) < 0
+            ? &out_of_memory
+            : backend_submit(client_backend(client), is_adapted ? &adapted : request, &forward->call);
     if (reply)
         forward_end(forward, reply);
     else if (is_optional)

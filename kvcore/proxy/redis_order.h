@@ -10,7 +10,7 @@
  *   and one of the two writes
  *   it has several keys, and an earlier one writes     if it spans shards and cannot be split, the store
  *   one of them                                        client orders it only by its first key
- *   it reads a key of an earlier multi-key read that   with split pipelines, it could finish before that one is repeated
+ *   it reads a key of an earlier multi-key read that   with split pipelines, it could overtake the repeated one
  *   has a limit (reply_bound.h)
  *
  * Keys are compared by a hash, so a command sometimes waits needlessly.
