@@ -159,12 +159,14 @@ static bool has_space(const struct downstream *downstream, uint64_t bytes)
 /* Copies a request, with the changes that the store needs. Returns 0 or -ENOMEM. */
 static int adapt_request(struct forward *forward, const struct kv_request *request, struct kv_request *ret_request)
 {
+    bool is_limited = forward->kind == REPLY_LIMITED;
+    if (is_limited && encode_request(&forward->frame, forward->target.id, request) < 0)
+        return -ENOMEM;
     *ret_request = *request;
     ret_request->options &= ~(uint64_t)KV_OPT_ROUND; /* it extends the client's message ids; the proxy uses its own */
-    if (forward->kind != REPLY_LIMITED)
-        return 0;
-    ret_request->resp_flags |= reply_limit_flags(2 * forward->target.downstream->reply_estimate_bytes);
-    return encode_request(&forward->frame, forward->target.id, request) < 0 ? -ENOMEM : 0;
+    if (is_limited)
+        ret_request->resp_flags |= reply_limit_flags(2 * forward->target.downstream->reply_estimate_bytes);
+    return 0;
 }
 
 void forward_begin(struct reply_target target, const struct kv_request *request)
