@@ -2,6 +2,7 @@
 
     script_checks.py HOST:PORT CHECK [ARGUMENT...]
 """
+import contextlib
 import sys
 
 import redis
@@ -97,8 +98,21 @@ def check_release_above_limit(client):
         assert 'OOM' in error_of(client.set, 'new', 'x')
         transaction = client.pipeline().delete(f'lock{number}')
         transaction.eval("return redis.call('set', KEYS[1], ('x'):rep(900000))", 1, f'big{number}')
-        transaction.execute(raise_on_error=False)
+        assert transaction.execute(raise_on_error=False)[0] == 1
     assert client.info('memory')['used_memory'] < before + 2**20
+
+
+def check_margins_are_bounded(client):
+    fill = client.pipeline(transaction=False)
+    for number in range(20000):
+        fill.set(f'k{number}', 1, ex=1000)
+    fill.execute()
+    for number in range(30):
+        transaction = client.pipeline().eval("return redis.call('set', KEYS[1], ('x'):rep(900000))", 1, f'big{number}')
+        with contextlib.suppress(redis.ResponseError):
+            transaction.execute()
+    memory = client.info('memory')
+    assert memory['used_memory'] < memory['maxmemory'] * 1.25 + 2**21, memory
 
 
 def check_equal_checksums(client):

@@ -44,6 +44,8 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check a cache_evicts
     start_node b --maxmemory 16mb
     check b full_store
+    start_node c --maxmemory 8mb --maxmemory-policy volatile-ttl
+    check c margins_are_bounded
 }
 
 @test "a script releases a lock in a cache that is above its limit and can evict nothing" {

@@ -274,8 +274,9 @@ static int call_after_eviction(struct exec *exec)
 {
     bool is_rechecked = exec->authz.needs_recheck || exec->authz.is_recheck;
     for (int attempt = 0; attempt < EVICTION_ATTEMPTS && !exec->changed; attempt++) {
+        bool may_fit = may_fit_without_eviction(exec);
         int rc = exec_evict(exec);
-        if (rc < 0 && rc != -EINPROGRESS && may_fit_without_eviction(exec)) {
+        if (rc < 0 && rc != -EINPROGRESS && may_fit) {
             exec->cannot_evict = true;
             exec->need = (struct memory_need){0};
         } else if (rc < 0) {
@@ -283,6 +284,7 @@ static int call_after_eviction(struct exec *exec)
         }
         rc = store_admit(exec->store, exec->session, exec->request, exec->reply);
         exec->authz.needs_recheck = is_rechecked;
+        exec->redis_work = 0;
         if (rc == 0)
             rc = call_handler(exec);
         if (rc != -ENOSPC || exec->reply->error || !exec->need.bytes)

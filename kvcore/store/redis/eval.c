@@ -13,7 +13,7 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
-enum { FIRST_KEY = 3, SMALL_PATHS = 8, QUOTED_KEY_BYTES = 100 };
+enum { FIRST_KEY = 3, SMALL_PATHS = 8, QUOTED_KEY_BYTES = 100, EXCESS_SHARE = 4 };
 
 struct eval {
     struct redis_call *call;
@@ -141,6 +141,14 @@ static int check_key_count(struct redis_call *call)
     return rc;
 }
 
+/* Eviction admits a request to a cache that is above its limit once it has freed a little. Scripts may add more than
+ * that, so their limit must not follow the usage forever. */
+static uint64_t limit_for_scripts(const struct exec *exec)
+{
+    uint64_t limit = store_limit(exec->store);
+    return redis_script_must_evict(exec) ? MIN(store_used(exec->store), limit + limit / EXCESS_SHARE) : limit;
+}
+
 int redis_eval(struct redis_call *call, redis_nested_runner *run)
 {
     struct exec *exec = call->exec;
@@ -148,7 +156,7 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
     bool is_load = call->spec->id == RESP_CMD_SCRIPT_LOAD;
     struct eval eval = {.call = call, .run = run};
     if (!call->script_limit_bytes)
-        call->script_limit_bytes = redis_script_must_evict(exec) ? store_used(store) : store_limit(store);
+        call->script_limit_bytes = limit_for_scripts(exec);
     eval.admission.limit_bytes = call->script_limit_bytes;
     const struct script_request request = {.source = call->argv[is_load ? 2 : 1],
                                            .only_compiles = is_load,
