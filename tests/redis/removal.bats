@@ -19,6 +19,11 @@ check() { timeout 300 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/removal.py" "$2" "
     start_node a
     check a counts
     check a rejected
+}
+
+@test "a removal of few but long keys runs in steps too" {
+    is_long
+    start_node a
     check a long_keys
 }
 
