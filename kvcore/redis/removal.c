@@ -6,6 +6,7 @@
  */
 #include "kvcore/redis/redis_internal.h"
 
+#include "kvcore/base/liveness.h"
 #include "kvcore/resp/keymap.h"
 #include "kvcore/resp/reply.h"
 
@@ -44,6 +45,7 @@ bool redis_check_removal(const struct redis_command *command)
             resp_write_error(command->writer, "ERR key too long");
             return false;
         }
+        liveness_report(LIVENESS_COMPONENT_BYTES + path.len);
     }
     return true;
 }

@@ -11,6 +11,7 @@
  */
 #include "kvcore/redis/redis_internal.h"
 
+#include "kvcore/base/liveness.h"
 #include "kvcore/resp/reply.h"
 
 #include <sys/param.h>
@@ -210,6 +211,7 @@ static bool check_large_removal(const struct redis_command *command, size_t offs
         if (!redis_paths_add(paths, part.spec, part.args, part.count, state->transaction.database, 0, part.writer) ||
             !check_with_host(&part, first_path, offset))
             return false;
+        liveness_report(LIVENESS_ITEM_BYTES * (part.count - 1));
     }
     return true;
 }

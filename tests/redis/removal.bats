@@ -48,7 +48,9 @@ check() { timeout 300 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/removal.py" "$2" "
 
 @test "removing a million keys causes no failover" {
     is_long
-    start_monitored_shard
+    # With the sanitizers, even the MSETs that create the keys take longer than the default down-after.
+    [ -z "${SAN:-}" ] || tolerate_stalls
+    start_monitored_shard ${SAN:+'down-after = 10s'}
     check a million
     is_primary a
 }
