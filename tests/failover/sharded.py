@@ -15,6 +15,7 @@ After each round, the cluster must become healthy, `kv cluster check` must pass,
 exist.
 """
 import argparse
+import contextlib
 import json
 import os
 import random
@@ -198,8 +199,10 @@ class Rounds:
         update."""
         stage, within_s = rng.choice((("sending", 0.05), ("frozen", 0), ("frozen", 0.02)))
         peer = connect(source.name, timeout_s=TIMEOUT_S, replica=True)[0]
-        while migration.poll() is None and call(peer, "info", "cluster")["cluster"]["stage"] not in (stage, "frozen"):
-            time.sleep(0.001)
+        # On a busy machine the sentinels may start an epoch, which closes the connection. That is as good a moment.
+        with contextlib.suppress(ConnectionError):
+            while migration.poll() is None and call(peer, "info", "cluster")["cluster"]["stage"] not in (stage, "frozen"):
+                time.sleep(0.001)
         time.sleep(rng.uniform(0, within_s))
 
     def kill(self, node, rng):
