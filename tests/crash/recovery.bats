@@ -89,10 +89,19 @@ signal.pause()' "$(log_file)" >"$T/lease" 3>&- &
     wait_until kv ping
 }
 
-has_other_client() { [ "$(kv --json info clients | jq .clients.connections)" -ge 2 ]; }
+accepted() { kv --json info clients | jq .clients.accepted; }
+
+# Succeeds if another client has connected since ACCEPTED was read. A loading node rejects `hello`, so the connections of
+# a waiting client are too short to be seen among the open ones.
+has_other_client() {
+    local before=$ACCEPTED
+    ACCEPTED=$(accepted)
+    [ "$ACCEPTED" -gt $((before + 1)) ]
+}
 
 # waits_for_loading COMMAND...: starts COMMAND while the node is loading, and asserts that it succeeds afterwards.
 waits_for_loading() {
+    ACCEPTED=$(accepted)
     "$@" 3>&- &
     local client=$!
     wait_until has_other_client
