@@ -140,11 +140,19 @@ struct member_promotion {
     uint64_t expected; /* the version that `result` replaces */
 };
 
+enum switchover_stage {
+    SWITCHOVER_NONE,
+    SWITCHOVER_DRAINING,
+    SWITCHOVER_DRAINED, /* all writes were committed at the last check */
+    SWITCHOVER_STEPPED_DOWN,
+    SWITCHOVER_NOTIFYING,
+};
+
 struct member_switchover {
+    enum switchover_stage stage;
     uint64_t target; /* id of the new primary; 0 if no switchover is in progress */
     int64_t start_ms, deadline_ms;
-    bool is_drained;           /* all writes were committed at the last check */
-    uint64_t stepped_down;     /* this node has stepped down, and waits for a version after this one; 0 if it has not */
+    uint64_t old_version;      /* the version of the membership when this node stepped down */
     int64_t log_failed_ms;     /* when writes to the log began to fail; 0 if never */
     int64_t log_switchover_ms; /* when the last switchover for that reason began; 0 if never */
 };

@@ -1,7 +1,7 @@
 /* Switchover: the primary stops reading requests, waits until the target has every record, and steps down in its
  * favour. The clients are disconnected, and find the new primary by themselves.
  *
- *    member_switch_over ──> clients paused ──> drained ──> stepped down ──> the membership lists the target
+ *    member_switch_over ──> clients paused ──> drained ──> stepped down ──> membership saved ──> target notified
  *                                └───────────────┴── target blocked, or timeout: clients resume
  */
 #include "kvcore/base/error.h"
@@ -11,6 +11,7 @@
 
 enum {
     SWITCHOVER_TIMEOUT_MS = 2000,
+    NOTICE_TIMEOUT_MS = 3000,
     LOG_SWITCHOVER_PERIOD_MS = 60000, /* between switchovers for a write that may be too large for any disk */
 };
 
@@ -50,7 +51,7 @@ bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms)
         return false;
     switchover->start_ms = now_ms;
     switchover->deadline_ms = now_ms + shard_scale_ms(&member->options.times, SWITCHOVER_TIMEOUT_MS);
-    switchover->is_drained = false;
+    switchover->stage = SWITCHOVER_DRAINING;
     member->host->pause_clients(member->host, true);
     member->host->heartbeat(member->host);
     if (member_is_monitored(member))
@@ -60,24 +61,52 @@ bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms)
 
 static void finish(struct member *member, int error, const char *text)
 {
-    member->switchover.target = member->switchover.stepped_down = 0;
+    member->switchover.target = 0;
+    member->switchover.stage = SWITCHOVER_NONE;
     if (error)
         member->host->pause_clients(member->host, false);
     member->host->admin_done(member->host, error, text);
 }
 
-/* This node has stepped down. The switchover ends with the next membership. */
+static void on_target_notified(struct member *member, const struct member_status *status, int64_t now_ms)
+{
+    const struct membership *membership = &member->file.membership;
+    member->now_ms = now_ms;
+    if (status && status->membership.shard == membership->shard)
+        finish(member, 0, membership_address(membership, member->switchover.target));
+    else
+        finish(member, KV_UNCERTAIN,
+               "this node has stepped down, but the new primary does not reply; keep this node running until "
+               "`kv replicas` shows a primary");
+}
+
+/* Without sentinels, only this node has the new membership. The operator may stop this node as soon as the switchover
+ * has succeeded, so the target must have replied by then. */
+static void notify_members(struct member *member)
+{
+    const struct membership *membership = &member->file.membership;
+    const struct status_request notice = {.membership = *membership};
+    const char *address = membership_address(membership, membership->config.primary);
+    member_broadcast(member, member->file.node, &notice);
+    member->switchover.stage = SWITCHOVER_NOTIFYING;
+    member->switchover.target = membership->config.primary;
+    if (member_is_monitored(member))
+        finish(member, 0, address);
+    else if (!member->host->query(member->host, address, &notice, NOTICE_TIMEOUT_MS, on_target_notified))
+        on_target_notified(member, NULL, member->now_ms);
+}
+
+/* This node has stepped down, and waits for the next membership. */
 static void await_membership(struct member *member)
 {
     const struct membership *membership = &member->file.membership;
     char text[ERROR_TEXT_BYTES] = "the shard's configuration could not be saved yet";
-    bool has_changed = membership->config.version > member->switchover.stepped_down;
+    bool has_changed = membership->config.version > member->switchover.old_version;
     bool is_saving =
         member_awaits_register(member, member->shard.proposed.version) ||
         (member->save.stage != STAGED_NONE && !member->save.error && member_disk_health(member) != DISK_HUNG);
     if (has_changed && membership->config.primary != member->file.node) {
-        member_broadcast(member, member->file.node, &(struct status_request){.membership = *membership});
-        finish(member, 0, membership_address(membership, membership->config.primary));
+        notify_members(member);
     } else if (has_changed) {
         finish(member, -EBUSY, "the shard has changed meanwhile; try again");
     } else if (member->now_ms > member->switchover.deadline_ms && !is_saving) {
@@ -94,16 +123,17 @@ static void step_down_if_drained(struct member *member, const struct member_repl
     struct member_switchover *switchover = &member->switchover;
     struct shard *shard = &member->shard;
     struct shard_actions actions = {0};
-    bool was_drained = switchover->is_drained;
-    switchover->is_drained = shard->committed == shard->tail.index &&
-                             target->ack.heartbeat_ms >= switchover->start_ms && !target->is_unconfirmed &&
-                             (!member_is_monitored(member) || member->register_client.reply_ms >= switchover->start_ms);
-    if (!switchover->is_drained || !was_drained ||
-        !shard_switch_over(shard, switchover->target, member->now_ms, &actions))
+    bool was_drained = switchover->stage == SWITCHOVER_DRAINED;
+    bool is_drained = shard->committed == shard->tail.index && target->ack.heartbeat_ms >= switchover->start_ms &&
+                      !target->is_unconfirmed &&
+                      (!member_is_monitored(member) || member->register_client.reply_ms >= switchover->start_ms);
+    switchover->stage = is_drained ? SWITCHOVER_DRAINED : SWITCHOVER_DRAINING;
+    if (!is_drained || !was_drained || !shard_switch_over(shard, switchover->target, member->now_ms, &actions))
         return;
     member_log(member, LOG_LEVEL_INFO, "switching over to %s",
                membership_address(&member->file.membership, switchover->target));
-    switchover->stepped_down = shard->config.version;
+    switchover->stage = SWITCHOVER_STEPPED_DOWN;
+    switchover->old_version = shard->config.version;
     member_run_actions(member, &actions);
     member->host->pause_clients(member->host, false);
 }
@@ -131,9 +161,9 @@ static void await_target(struct member *member)
 
 void switchover_advance(struct member *member)
 {
-    if (member->switchover.target && !member->switchover.stepped_down)
+    if (member->switchover.stage == SWITCHOVER_DRAINING || member->switchover.stage == SWITCHOVER_DRAINED)
         await_target(member);
-    if (member->switchover.stepped_down)
+    if (member->switchover.stage == SWITCHOVER_STEPPED_DOWN)
         await_membership(member);
 }
 

@@ -58,6 +58,19 @@ slow_down() { for disk in a b c sentinels; do set_disk $disk 700; done; }
     is 3 kv -s "kv://$(address_of a),$(address_of c)" --timeout 60s incr count
 }
 
+@test "without sentinels, a switchover succeeds only once the new primary has been notified" {
+    start_members
+    set_disk a hang
+    exits 3 'stepped down.*keep this node running|could not be saved yet' on a failover "$(address_of b)" 3>&- &
+    local client=$!
+    wait_until grep -q 'switching over to' "$T/a.log"
+    kill -STOP "${NODE_PID[b]}"
+    set_disk a 0
+    wait $client
+    kill -CONT "${NODE_PID[b]}"
+    wait_until in_sync b a c
+}
+
 @test "a replica with a hung disk leaves the in-sync set, and returns when the disk recovers" {
     start_members --durability synced
     set_disk b hang
