@@ -122,7 +122,7 @@ static_assert(offsetof(struct monitor_settings, name) == 0, "the title of a sect
 
 static const struct setting monitor_rows[] = {
     {"nodes", SETTING_CUSTOM, SETTING_LIST(struct monitor_settings, nodes, node_count),
-     .parse = daemon_settings_parse_node, .format = setting_format_string,
+     .parse = daemon_settings_parse_node, .format = setting_format_string, .placeholder = "HOST:PORT",
      .help = "some members of the shard, used to discover the others"},
     {"quorum", SETTING_NUMBER, SETTING_FIELD(struct monitor_settings, quorum), .min = 1, .max = SENTINELS_MAX,
      .parse = parse_quorum, .help = "how many sentinels must consider the primary down"},
@@ -140,16 +140,17 @@ static const struct setting_table monitor_table = {.rows = monitor_rows};
 
 static const struct setting rows[] = {
     {"listen", SETTING_CUSTOM, LIST(listen, listen_count), .parse = parse_listen,
-     .format = daemon_settings_format_listen, .default_port = KV_SENTINEL_PORT_DEFAULT,
-     .help = "the addresses to listen on"},
-    {"dir", SETTING_PATH, FIELD(dir), .help = "the directory of the built-in registers"},
+     .format = daemon_settings_format_listen, .default_port = KV_SENTINEL_PORT_DEFAULT, .placeholder = "HOST:PORT",
+     .help = "the addresses to listen on (default: 127.0.0.1:27400)"},
+    {"dir", SETTING_PATH, FIELD(dir), .placeholder = "DIR", .help = "the directory of the built-in registers"},
     {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_member_table},
     {"sentinels", SETTING_CUSTOM, LIST(sentinels.addresses, sentinels.count), .parse = parse_sentinel,
-     .format = setting_format_string, .default_port = KV_SENTINEL_PORT_DEFAULT,
+     .format = setting_format_string, .default_port = KV_SENTINEL_PORT_DEFAULT, .placeholder = "HOST:PORT",
      .help = "all sentinels, including this one; three or five are usual"},
     {"etcd", SETTING_CUSTOM, LIST(etcd, etcd_count), .parse = parse_etcd, .format = setting_format_string,
-     .default_port = ETCD_PORT_DEFAULT, .help = "the members of the etcd cluster that stores the registers"},
+     .default_port = ETCD_PORT_DEFAULT, .placeholder = "URL",
+     .help = "the members of the etcd cluster that stores the registers"},
     {"etcd-prefix", SETTING_STRING, FIELD(etcd_prefix), .parse = parse_etcd_prefix, .initial_text = "/kvfs/",
      .help = "the prefix of the registers' keys in etcd"},
     {"etcd-user", SETTING_STRING, FIELD(etcd_user), .flags = SETTING_LIVE,
