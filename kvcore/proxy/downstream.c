@@ -6,88 +6,12 @@
 #include "kvcore/proxy/classify.h"
 #include "kvcore/proxy/redis_order.h"
 
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-enum {
-    FIRST_REPLY_ESTIMATE_BYTES = PROXY_WINDOW_BYTES / 64,
-    FIRST_OUTPUT_BYTES = 1800, /* fits the short replies to a pipeline without growing the buffer */
-};
-
-/* --- replies --- */
-
-/* Replies that are sent together share one reading of the clock. */
-void downstream_record_latency(struct reply_target *target)
-{
-    struct proxy *proxy = target->downstream->proxy;
-    if (!target->downstream->conn.out.len || proxy->replied_ns < target->start_ns ||
-        proxy->replied_loop_ms != uv_now(proxy->loop)) {
-        proxy->replied_ns = clock_now_ns();
-        proxy->replied_loop_ms = uv_now(proxy->loop);
-    }
-    histogram_add(&proxy->ops.latency[target->op], (uint64_t)(proxy->replied_ns - target->start_ns));
-    target->start_ns = 0;
-}
-
-size_t downstream_reply(struct reply_target target, const struct kv_reply *reply)
-{
-    struct conn *conn = &target.downstream->conn;
-    if (target.start_ns)
-        downstream_record_latency(&target);
-    if (reply->error && target.op < KV_OP_COUNT)
-        op_stats_count_error(&target.downstream->proxy->ops, target.op, reply->error);
-    if (!target.wants_reply || target.downstream->closed)
-        return 0;
-    if (conn_is_redis(conn))
-        return redis_conn_reply(&target.downstream->redis, target.id, reply);
-    size_t before = conn->out.len;
-    int rc = conn->out.data ? 0 : buf_reserve(&conn->out, FIRST_OUTPUT_BYTES);
-    if (rc == 0)
-        rc = encode_reply(&conn->out, target.id, reply);
-    if (rc == -E2BIG)
-        downstream_reject(target, rc, "the reply exceeds the maximum message size (%u bytes); request less at a time",
-                          MESSAGE_BYTES_MAX);
-    else if (rc < 0)
-        conn_close(conn, rc);
-    conn_flush_soon(conn);
-    return conn->out.len - before;
-}
-
-void downstream_reject(struct reply_target target, int code, const char *format, ...)
-{
-    struct kv_reply reply = {.error = code};
-    va_list args;
-    va_start(args, format);
-    vsnprintf(reply.text, sizeof reply.text, format, args);
-    va_end(args);
-    downstream_reply(target, &reply);
-}
+enum { FIRST_REPLY_ESTIMATE_BYTES = PROXY_WINDOW_BYTES / 64 };
 
 /* --- store clients --- */
-
-static int client_for(const struct downstream *downstream, const struct client_options *options,
-                      struct client **ret_client)
-{
-    struct proxy *proxy = downstream->proxy;
-    struct address store = proxy->settings->store;
-    store.login = *downstream_login(downstream);
-    int rc = client_new(proxy->loop, &store, options, ret_client);
-    if (rc == 0)
-        proxy_apply_ejections(proxy, *ret_client);
-    return rc;
-}
-
-struct client *downstream_client(struct downstream *downstream)
-{
-    if (downstream->dedicated || !downstream->pool)
-        return downstream->dedicated ? downstream->dedicated : downstream->proxy->pool;
-    if (!downstream->pool->client) {
-        struct client_options options = proxy_client_options(downstream->proxy);
-        client_for(downstream, &options, &downstream->pool->client);
-    }
-    return downstream->pool->client;
-}
 
 void downstream_on_login(struct auth_conn *auth, const struct kv_request *hello)
 {
@@ -118,7 +42,7 @@ static int dedicated_open(struct downstream *downstream)
     options.name = name;
     options.on_disconnect = on_dedicated_disconnect;
     options.user = downstream;
-    int rc = client_for(downstream, &options, &downstream->dedicated);
+    int rc = downstream_open_client(downstream, &options, &downstream->dedicated);
     proxy->dedicated_clients += rc == 0;
     return rc;
 }
@@ -155,13 +79,21 @@ static bool defer_if_busy(struct downstream *downstream, const struct message *m
     return true;
 }
 
+static void dispatch_local(struct reply_target target, const struct kv_request *request)
+{
+    if (request->op == KV_OP_CANCEL)
+        forward_withdraw(target.downstream, request->ticket);
+    if (!local_ops_execute(target, request))
+        forward_begin(target, request);
+}
+
 static void dispatch_hello(struct reply_target target, const struct message *message)
 {
     const struct kv_request *hello = &message->request;
     if (!local_ops_check_hello(target, hello))
         return;
     if (!(hello->options & KV_OPT_SHARD))
-        local_ops_execute(target, hello);
+        dispatch_local(target, hello);
     else if (target.downstream->dedicated || !target.wants_reply)
         downstream_reject(
             target, -EINVAL,
@@ -252,7 +184,7 @@ static void dispatch(struct reply_target target, const struct message *message)
     else if (class == CLASS_FORWARD)
         forward_begin(target, request);
     else if (class == CLASS_LOCAL)
-        local_ops_execute(target, request);
+        dispatch_local(target, request);
     else if (class == CLASS_HOLD || class == CLASS_WATCH)
         dispatch_to_dedicated(target, message, class == CLASS_HOLD);
     else
@@ -322,6 +254,16 @@ static void send_repeats(struct downstream *downstream)
 
 /* --- lifecycle --- */
 
+void downstreams_finish_close(struct proxy *proxy)
+{
+    if (!proxy->closing || !LIST_EMPTY(&proxy->downstreams))
+        return;
+    forwards_free_spare(proxy);
+    script_cache_clear(&proxy->scripts);
+    auth_free(proxy->auth);
+    conn_group_close(&proxy->group);
+}
+
 static void downstream_free(struct downstream *downstream)
 {
     struct proxy *proxy = downstream->proxy;
@@ -332,7 +274,7 @@ static void downstream_free(struct downstream *downstream)
     buf_close(&downstream->deferred);
     free(downstream->redis_order);
     free(downstream);
-    proxy_finish_close(proxy);
+    downstreams_finish_close(proxy);
 }
 
 void downstream_resume(struct downstream *downstream)

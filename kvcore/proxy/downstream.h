@@ -87,11 +87,16 @@ static inline const struct login *downstream_login(const struct downstream *down
     return downstream->pool ? &downstream->pool->login : &downstream->proxy->settings->store.login;
 }
 
-/* Returns the store client for the downstream's requests, or NULL if memory runs out. */
-struct client *downstream_client(struct downstream *downstream);
-
 /* Closes the downstream at shutdown, without waiting for the store. */
 void downstream_close(struct downstream *downstream);
+
+/* Resumes reading if possible, after a request has completed. May free the downstream. */
+void downstream_resume(struct downstream *downstream);
+
+/* During shutdown, frees the state that the downstreams share once the last of them has been freed. */
+void downstreams_finish_close(struct proxy *proxy);
+
+/* --- downstream_reply.c --- */
 
 /* Records the latency of a request up to now, and clears target->start_ns. */
 void downstream_record_latency(struct reply_target *target);
@@ -101,10 +106,6 @@ void downstream_record_latency(struct reply_target *target);
 size_t downstream_reply(struct reply_target target, const struct kv_reply *reply);
 void downstream_reject(struct reply_target target, int code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-
-/* Resumes reading if possible, after a request has completed or a pending tunnel was rejected. May free the
- * downstream. */
-void downstream_resume(struct downstream *downstream);
 
 /* --- forward.c --- */
 
@@ -130,8 +131,8 @@ void forwards_free_spare(struct proxy *proxy);
 /* Checks the options of a `hello`. Returns false after sending an error reply. */
 bool local_ops_check_hello(struct reply_target target, const struct kv_request *hello);
 
-/* Executes a request of CLASS_LOCAL. */
-void local_ops_execute(struct reply_target target, const struct kv_request *request);
+/* Executes a request of CLASS_LOCAL. Returns false if the request must be forwarded instead. */
+bool local_ops_execute(struct reply_target target, const struct kv_request *request);
 
 /* Adds the proxy's own fields of `info`. */
 void local_ops_add_info(const struct proxy *proxy, struct kv_fields *fields);
@@ -148,6 +149,19 @@ void local_ops_pong(struct reply_target target);
 int redis_queued_check(struct redis_conn *redis, const struct redis_queued *queued, struct buf *out);
 
 /* --- pools.c --- */
+
+/* Returns the options for every store client. */
+struct client_options proxy_client_options(const struct proxy *proxy);
+
+/* With --eject, makes `client` eject the nodes that are down. */
+void proxy_apply_ejections(const struct proxy *proxy, struct client *client);
+
+/* Creates a store client with the downstream's credentials. */
+int downstream_open_client(const struct downstream *downstream, const struct client_options *options,
+                           struct client **ret_client);
+
+/* Returns the store client for the downstream's requests, or NULL if memory runs out. */
+struct client *downstream_client(struct downstream *downstream);
 
 /* Returns the pool of a user who has authenticated with this password, and takes a reference. Returns NULL if memory
  * runs out. */

@@ -71,8 +71,8 @@ bool local_ops_is_ready(const struct proxy *proxy, struct errmsg *reason)
     return readiness_of_client(&condition, reason);
 }
 
-/* Replies to `hello`, `ready` or `info`. */
-static void reply_with_fields(struct reply_target target, const struct kv_request *request)
+/* Replies to `hello`, `ready` or `info`. Returns false for a section that only the store has. */
+static bool reply_with_fields(struct reply_target target, const struct kv_request *request)
 {
     struct buf rows = {0}, text = {0};
     struct kv_fields fields = {.rows = &rows, .text = &text};
@@ -87,12 +87,12 @@ static void reply_with_fields(struct reply_target target, const struct kv_reques
         local_ops_add_info(target.downstream->proxy, &fields);
     }
     reply.error = fields_finish(&fields, &reply);
-    if (reply.error || reply.count)
+    bool has_reply = reply.error || reply.count;
+    if (has_reply)
         downstream_reply(target, &reply);
-    else
-        forward_begin(target, request); /* a section that only the store has */
     buf_close(&rows);
     buf_close(&text);
+    return has_reply;
 }
 
 static void execute_config(struct reply_target target, const struct kv_request *request)
@@ -116,19 +116,18 @@ void local_ops_pong(struct reply_target target)
     downstream_reply(target, &(struct kv_reply){.kind = KV_REPLY_TEXT, .pieces = &pong, .count = 1, .bytes = pong.len});
 }
 
-void local_ops_execute(struct reply_target target, const struct kv_request *request)
+bool local_ops_execute(struct reply_target target, const struct kv_request *request)
 {
     const struct kv_reply nothing = {.kind = kv_op_info(request->op)->reply}; /* nil, or no rows */
-    if (request->op == KV_OP_CANCEL)
-        forward_withdraw(target.downstream, request->ticket);
     if (request->op == KV_OP_INFO && !auth_allows(&target.downstream->auth, request))
-        forward_begin(target, request); /* the store decides what a non-admin user may see */
-    else if (request->op == KV_OP_HELLO || request->op == KV_OP_READY || request->op == KV_OP_INFO)
-        reply_with_fields(target, request);
-    else if (request->op == KV_OP_CONFIG)
+        return false; /* the store decides what a non-admin user may see */
+    if (request->op == KV_OP_HELLO || request->op == KV_OP_READY || request->op == KV_OP_INFO)
+        return reply_with_fields(target, request);
+    if (request->op == KV_OP_CONFIG)
         execute_config(target, request);
     else if (request->op == KV_OP_KEEP) /* the router would record the ids as held, and never release them */
         downstream_reject(target, -EINVAL, "keep: valid only in a resumable session with leases, which needs a tunnel");
     else
         downstream_reply(target, &nothing);
+    return true;
 }

@@ -62,7 +62,7 @@ static void try_open(struct downstream *downstream)
         buf_close(&downstream->deferred);
         downstream_reject((struct reply_target){downstream, downstream->hello_id, true, KV_OP_HELLO, 0}, KV_MOVED,
                           "hello: %s", errmsg.text);
-        downstream_resume(downstream);
+        conn_pause(&downstream->conn, false);
     }
 }
 

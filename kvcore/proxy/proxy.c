@@ -1,7 +1,6 @@
 #include "kvcore/proxy/proxy.h"
 
 #include "kvcore/base/container_of.h"
-#include "kvcore/base/error.h"
 #include "kvcore/proxy/downstream.h"
 
 enum { STOP_MS = 2000, STOP_POLL_MS = 5 };
@@ -36,13 +35,6 @@ static void on_lost(struct primary_trackers *trackers, uint32_t shard, const cha
         log_info("closed %u tunnel%s to shard %u: %s", count, count == 1 ? "" : "s", shard, reason);
 }
 
-void proxy_apply_ejections(const struct proxy *proxy, struct client *client)
-{
-    int rc = probes_apply(&proxy->probes, client);
-    if (rc < 0)
-        log_error("cannot rebuild the hash ring after a node was ejected or came back: %s", error_text(rc));
-}
-
 static void on_change(struct probes *probes)
 {
     struct proxy *proxy = container_of(probes, struct proxy, probes);
@@ -57,17 +49,6 @@ static void on_change(struct probes *probes)
             proxy_apply_ejections(proxy, downstream->dedicated);
 }
 
-/* In a resumable session, a write without a reply waits for its node, which blocks its key. With --eject the write
- * fails with KV_UNCERTAIN instead, unless the node has replicas. */
-struct client_options proxy_client_options(const struct proxy *proxy)
-{
-    return (struct client_options){.name = "kvproxy",
-                                   .timeout_ms = proxy->settings->timeout_ms,
-                                   .resumable = !proxy->settings->ejects,
-                                   .resumable_in_shard = true,
-                                   .parent = proxy->pool};
-}
-
 static void on_users(void *owner, const struct users *users)
 {
     struct proxy *proxy = owner;
@@ -77,7 +58,7 @@ static void on_users(void *owner, const struct users *users)
 
 int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, struct errmsg *errmsg)
 {
-    static const struct auth_events door_events = {
+    static const struct auth_events auth_events = {
         .on_admit = downstream_on_login, .on_users = on_users, .server_kind = "proxy"};
     proxy->loop = loop;
     proxy->settings = settings;
@@ -87,7 +68,7 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     if (rc == 0)
         rc = tunnels_init(&proxy->tunnels, loop, settings->store.login.tls);
     if (rc == 0)
-        rc = auth_new(loop, &door_events, proxy, &proxy->auth);
+        rc = auth_new(loop, &auth_events, proxy, &proxy->auth);
     if (rc == 0)
         rc = auth_configure(proxy->auth, &settings->auth, errmsg);
     if (rc == 0)
@@ -130,16 +111,6 @@ int proxy_open_http(struct proxy *proxy, struct errmsg *errmsg)
                                   : page_new(proxy->loop, proxy->http, &proxy->settings->store, &proxy->page, errmsg);
 }
 
-void proxy_finish_close(struct proxy *proxy)
-{
-    if (!proxy->closing || !LIST_EMPTY(&proxy->downstreams))
-        return;
-    forwards_free_spare(proxy);
-    script_cache_clear(&proxy->scripts);
-    auth_free(proxy->auth);
-    conn_group_close(&proxy->group);
-}
-
 static void on_stop_timer(uv_timer_t *timer)
 {
     struct proxy *proxy = timer->data;
@@ -160,7 +131,7 @@ static void on_stop_timer(uv_timer_t *timer)
     uv_close((uv_handle_t *)&proxy->tunnel_timer, NULL);
     uv_close((uv_handle_t *)&proxy->stop_timer, NULL);
     proxy->closing = true;
-    proxy_finish_close(proxy);
+    downstreams_finish_close(proxy);
 }
 
 void proxy_stop(struct proxy *proxy)

@@ -81,13 +81,4 @@ int proxy_open_http(struct proxy *proxy, struct errmsg *errmsg);
 /* Stops listening and reading, waits briefly for the replies to requests in flight, and closes everything. */
 void proxy_stop(struct proxy *proxy);
 
-/* Returns the options for every store client. */
-struct client_options proxy_client_options(const struct proxy *proxy);
-
-/* With --eject, makes `client` eject the nodes that are down. */
-void proxy_apply_ejections(const struct proxy *proxy, struct client *client);
-
-/* Call this after freeing a downstream. During shutdown, the last call frees the shared state. */
-void proxy_finish_close(struct proxy *proxy);
-
 #endif
