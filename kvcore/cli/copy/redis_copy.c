@@ -23,15 +23,6 @@ enum { HASH_PAGE_BYTES = 32 << 10 }; /* assumed for one page of HSCAN, whose siz
 
 enum { EXPIRY_GONE = -1 }; /* in field_expiry: the field was removed after HSCAN */
 
-void redis_job_skip(struct import_job *job, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    if (!job->problem[0])
-        vsnprintf(job->problem, sizeof job->problem, format, args);
-    va_end(args);
-}
-
 static bool is_hash(enum imported_type type) { return type == IMPORTED_HASH || type == IMPORTED_NESTED_HASH; }
 
 /* --- paths --- */
@@ -483,7 +474,7 @@ static void record_comparison(struct import_job *job)
     bool was_counted = job->key->stored != IMPORTED_NOTHING;
     *equal = *equal - was_counted + (job->type != IMPORTED_NOTHING && !job->problem[0]);
     if (job->problem[0])
-        redis_verify_report(import, import_key_name(job->key), job->problem);
+        redis_import_add_difference(import, import_key_name(job->key), job->problem);
 }
 
 static void finish_job(struct import_job *job)

@@ -14,7 +14,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/log.h"
-#include "kvcore/cli/common/output.h"
 #include "kvcore/cli/copy/redis_internal.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/redis_client/redis_tracker.h"
@@ -48,54 +47,6 @@ struct import_run {
 };
 
 static void wake(struct import_run *run) { cli_wake(run->import.copy->cli); }
-
-void redis_import_fail(struct redis_import *import, int exit_code, const char *format, ...)
-{
-    if (import->exit_code != EXIT_OK)
-        return;
-    import->exit_code = exit_code;
-    progress_clear(&import->copy->progress);
-    va_list args;
-    va_start(args, format);
-    fputs("kv: import: ", stderr);
-    output_message(stderr, format, args);
-    va_end(args);
-    cli_wake(import->copy->cli);
-}
-
-void redis_import_note(struct redis_import *import, const char *format, ...)
-{
-    progress_clear(&import->copy->progress);
-    va_list args;
-    va_start(args, format);
-    fputs("kv: import: ", stderr);
-    output_message(stderr, format, args);
-    va_end(args);
-}
-
-int redis_import_exit_code(int error)
-{
-    bool is_rejected = redis_error_is_permanent(error) || error == -EACCES || error == -EOPNOTSUPP || error == -EPROTO;
-    return is_rejected ? EXIT_FAILED : EXIT_UNREACHABLE;
-}
-
-void redis_import_sleep(struct redis_import *import, int64_t ms)
-{
-    for (int64_t until_ms = clock_now_ms() + ms; import->exit_code == EXIT_OK && clock_now_ms() < until_ms;)
-        cli_wait(import->copy->cli); /* the import's timer ends each wait */
-}
-
-struct quoted_name redis_quote(struct bytes name)
-{
-    enum { SHOWN_BYTES = 100 }; /* an escaped byte takes four */
-    struct quoted_name quoted;
-    FILE *out = fmemopen(quoted.text, sizeof quoted.text, "w");
-    CHECK(out);
-    output_quoted(out, bytes_make(name.data, name.len < SHOWN_BYTES ? name.len : SHOWN_BYTES));
-    fputs(name.len > SHOWN_BYTES ? "..." : "", out);
-    (void)fclose(out);
-    return quoted;
-}
 
 /* --- events --- */
 

@@ -14,6 +14,8 @@ enum {
     IMPORT_QUEUE_KEYS_MAX = 1 << 20,                /* reported keys that wait to be read */
     IMPORT_GROUP_BYTES = 8 << 20, /* values that are read or written at a time; a single value may have more */
     IMPORT_VALUE_BYTES_MAX = READ_BYTES_MAX - 2 * KEY_BYTES_MAX, /* leaves space for the rest of a request */
+    EXPIRY_TOLERANCE_MS = 2000, /* a time to live is sent as a duration, so delays on the way shift it */
+    DIFFERENCES_SHOWN_MAX = 10, /* without --verify */
 };
 
 #define IMPORT_TTL_MS_MAX (200ll * 366 * 86400 * 1000) /* longer ones would exceed the store's last year */
@@ -84,6 +86,10 @@ void redis_import_fail(struct redis_import *import, int exit_code, const char *f
 
 /* Prints a line to stderr. */
 void redis_import_note(struct redis_import *import, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* Records why a key is not copied or differs, unless it has a reason already. */
+void redis_job_skip(struct import_job *job, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* Counts and prints a difference. */
+void redis_import_add_difference(struct redis_import *import, struct bytes name, const char *problem);
 /* Returns the exit code for an error of the Redis client. */
 int redis_import_exit_code(int error);
 /* Runs the loop for at least `ms`, unless the import has failed. */
@@ -117,8 +123,6 @@ static inline struct bytes redis_import_target(const struct redis_import *import
 
 /* Copies or compares up to IMPORT_ROUND_KEYS keys from the front of the queue. Returns their number. */
 size_t redis_copy_round(struct redis_import *import);
-/* Records why a key is not copied or differs, unless it has a reason already. */
-void redis_job_skip(struct import_job *job, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* Copies and queues a write. The order of writes is undefined unless there is a flush between them. */
 void redis_sink_add(struct import_job *job, enum import_op op, struct bytes path, struct bytes value,
@@ -140,9 +144,5 @@ void redis_source_check(struct redis_import *import, struct redis_source_state *
 
 /* Compares all keys, and counts the differences in copy->failed. The queue must have no other user. */
 void redis_verify_run(struct redis_import *import);
-/* Sets the job's problem unless the store's replies to GETRANGE and PTTL match the write. */
-void redis_verify_value(const struct import_write *write, struct bytes stored, int64_t pttl);
-/* Counts and prints a difference. */
-void redis_verify_report(struct redis_import *import, struct bytes name, const char *problem);
 
 #endif

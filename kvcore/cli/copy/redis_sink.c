@@ -16,6 +16,8 @@
 
 enum { RETRY_MS = 500 };
 
+#define NEVER_MS INT64_MAX
+
 static void encode_set(struct import_write *write, struct bytes path, struct bytes value)
 {
     struct resp_writer writer = {.out = &write->command};
@@ -121,6 +123,50 @@ static bool concerns_only_key(int error)
            error == -EISDIR || error == -EFBIG || error == -EXDEV;
 }
 
+struct ttl_text {
+    char text[48];
+};
+
+static struct ttl_text describe_ttl(int64_t ttl_ms)
+{
+    struct ttl_text result = {"none"};
+    if (ttl_ms != NEVER_MS)
+        snprintf(result.text, sizeof result.text, "%" PRId64 " s", (ttl_ms + 500) / 1000);
+    return result;
+}
+
+static bool ttls_match(int64_t source_ms, int64_t store_ms, int64_t tolerance_ms)
+{
+    if (source_ms == NEVER_MS || store_ms == NEVER_MS)
+        return source_ms == store_ms;
+    bool are_capped = source_ms > IMPORT_TTL_MS_MAX - tolerance_ms && store_ms > IMPORT_TTL_MS_MAX / 2;
+    return are_capped || imaxabs(source_ms - store_ms) <= tolerance_ms;
+}
+
+/* Sets the job's problem unless the store's replies to GETRANGE and PTTL match the write. A value that is about to
+ * expire may already be missing on either side. */
+static void compare_value(const struct import_write *write, struct bytes stored, int64_t pttl)
+{
+    struct import_job *job = write->job;
+    int64_t now_ms = clock_now_ms();
+    int64_t tolerance_ms = EXPIRY_TOLERANCE_MS + job->key->copy_time_s * 1000 + now_ms - job->read_ms;
+    int64_t store_ms = pttl == -1 ? NEVER_MS : pttl,
+            source_ms = write->expires_ms ? write->expires_ms - now_ms : NEVER_MS;
+    struct bytes path = buf_bytes(&write->path);
+    if (write->op == IMPORT_DEL) {
+        if (store_ms > tolerance_ms)
+            redis_job_skip(job, "only the store has %s", redis_quote(path).text);
+    } else if (pttl == -2) {
+        if (source_ms > tolerance_ms)
+            redis_job_skip(job, "the store lacks %s", redis_quote(path).text);
+    } else if (!bytes_equal(stored, buf_bytes(&write->expected))) {
+        redis_job_skip(job, "the store has another value in %s", redis_quote(path).text);
+    } else if (!ttls_match(source_ms, store_ms, tolerance_ms)) {
+        redis_job_skip(job, "the time to live is %s in Redis, but %s for %s in the store", describe_ttl(source_ms).text,
+                       describe_ttl(store_ms).text, redis_quote(path).text);
+    }
+}
+
 static void handle_result(const struct import_write *write, struct bytes encoded)
 {
     struct resp_item items[3] = {0}; /* of a comparison: the array of EXEC, the bytes and the time to live */
@@ -128,7 +174,7 @@ static void handle_result(const struct import_write *write, struct bytes encoded
         if (items[i].type == RESP_TYPE_ERROR)
             redis_job_skip(write->job, "the store rejects it: %.*s", (int)items[i].text.len, items[i].text.data);
     if (write->job->import->is_comparing)
-        redis_verify_value(write, items[1].text, items[2].integer);
+        compare_value(write, items[1].text, items[2].integer);
 }
 
 /* Handles a reply. Returns false if the write must be sent again. */

@@ -20,13 +20,6 @@
 #include <inttypes.h>
 #include <sys/stat.h>
 
-enum {
-    EXPIRY_TOLERANCE_MS = 2000, /* a time to live is sent as a duration, so delays on the way shift it */
-    DIFFERENCES_SHOWN_MAX = 10, /* without --verify */
-};
-
-#define NEVER_MS INT64_MAX
-
 struct comparison {
     struct redis_import *import;
     struct redis_tracker *tracker;
@@ -35,58 +28,6 @@ struct comparison {
     struct import_keys reported;
     uint64_t compared; /* for the progress line */
 };
-
-/* --- differences --- */
-
-void redis_verify_report(struct redis_import *import, struct bytes name, const char *problem)
-{
-    import->copy->failed++;
-    if (++import->differences <= DIFFERENCES_SHOWN_MAX || import->options->verifies)
-        redis_import_note(import, "%s differs: %s", redis_quote(name).text, problem);
-}
-
-struct ttl_text {
-    char text[48];
-};
-
-static struct ttl_text describe_ttl(int64_t ttl_ms)
-{
-    struct ttl_text result = {"none"};
-    if (ttl_ms != NEVER_MS)
-        snprintf(result.text, sizeof result.text, "%" PRId64 " s", (ttl_ms + 500) / 1000);
-    return result;
-}
-
-static bool ttls_match(int64_t source_ms, int64_t store_ms, int64_t tolerance_ms)
-{
-    if (source_ms == NEVER_MS || store_ms == NEVER_MS)
-        return source_ms == store_ms;
-    bool are_capped = source_ms > IMPORT_TTL_MS_MAX - tolerance_ms && store_ms > IMPORT_TTL_MS_MAX / 2;
-    return are_capped || imaxabs(source_ms - store_ms) <= tolerance_ms;
-}
-
-/* A value that is about to expire may already be missing on either side. */
-void redis_verify_value(const struct import_write *write, struct bytes stored, int64_t pttl)
-{
-    struct import_job *job = write->job;
-    int64_t now_ms = clock_now_ms();
-    int64_t tolerance_ms = EXPIRY_TOLERANCE_MS + job->key->copy_time_s * 1000 + now_ms - job->read_ms;
-    int64_t store_ms = pttl == -1 ? NEVER_MS : pttl,
-            source_ms = write->expires_ms ? write->expires_ms - now_ms : NEVER_MS;
-    struct bytes path = buf_bytes(&write->path);
-    if (write->op == IMPORT_DEL) {
-        if (store_ms > tolerance_ms)
-            redis_job_skip(job, "only the store has %s", redis_quote(path).text);
-    } else if (pttl == -2) {
-        if (source_ms > tolerance_ms)
-            redis_job_skip(job, "the store lacks %s", redis_quote(path).text);
-    } else if (!bytes_equal(stored, buf_bytes(&write->expected))) {
-        redis_job_skip(job, "the store has another value in %s", redis_quote(path).text);
-    } else if (!ttls_match(source_ms, store_ms, tolerance_ms)) {
-        redis_job_skip(job, "the time to live is %s in Redis, but %s for %s in the store", describe_ttl(source_ms).text,
-                       describe_ttl(store_ms).text, redis_quote(path).text);
-    }
-}
 
 /* --- keys --- */
 
@@ -222,7 +163,7 @@ static void check_file(struct redis_import *import, struct bytes path, const str
     if (path.len > entry->name.len && bytes_equal(entry->name, bytes_of(RESP_VALUE_NAME)))
         key_path.len -= entry->name.len + 1;
     if (!import_keys_has_path(&import->keys, key_path) && (!entry->attr.expires_ns || entry->attr.expires_ns > soon_ns))
-        redis_verify_report(import, path, "only the store has this file");
+        redis_import_add_difference(import, path, "only the store has this file");
 }
 
 /* Checks the files of one directory, and appends its subdirectories to `pending`, each with a NUL. */
