@@ -152,7 +152,7 @@ static int step_scan(struct redis_task *task, struct redis_conn *redis, const st
                      struct kv_request *ret_request, struct buf *out)
 {
     struct session_scan *scan = container_of(task, struct session_scan, task);
-    struct resp_writer writer = {.out = out, .version = redis->is_resp3 ? 3 : 2};
+    struct resp_writer writer = redis_writer(redis, out);
     if (reply && reply->error != -ENOENT && admin_forward_error(&writer, reply)) /* a session may have ended */
         return writer.failed ? -ENOMEM : 0;
     if (reply && scan->is_listed)

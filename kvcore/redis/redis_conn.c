@@ -30,23 +30,7 @@ struct batch {
     char space[3 * KEY_BYTES_MAX]; /* the paths that differ from their keys */
 };
 
-/* --- pausing and closing --- */
-
-void redis_update_pause(struct redis_conn *redis)
-{
-    const struct redis_state *state = redis->state;
-    bool paused = state->is_blocked || state->waits_for_replies || state->login.is_pending || redis->is_awaiting;
-    if (paused != redis->conn->paused_by_reader)
-        conn_pause_reader(redis->conn, paused);
-}
-
-void redis_conn_block(struct redis_conn *redis, bool is_blocked)
-{
-    if (!redis->state)
-        return;
-    redis->state->is_blocked = is_blocked;
-    redis_update_pause(redis);
-}
+/* --- tasks --- */
 
 /* Gives the other connections their turn after TIME_SLICE_MS of one loop iteration. A node's own time slices cover
  * only the commands that become requests. */
@@ -61,77 +45,6 @@ static void yield_if_slice_is_used(struct redis_conn *redis)
     }
     if (now_ms - state->slice_start_ms >= TIME_SLICE_MS && conn_is_active(redis->conn))
         conn_yield(redis->conn);
-}
-
-void redis_on_idle(struct redis_conn *redis)
-{
-    redis->state->waits_for_replies = false;
-    redis_update_pause(redis);
-    if (redis->state->is_finishing)
-        conn_close_when_sent(redis->conn, redis->state->close_error);
-}
-
-void redis_finish(struct redis_conn *redis, int error)
-{
-    redis->state->is_finishing = true;
-    redis->state->close_error = error;
-    if (redis->sent_id == redis->last_id)
-        redis_on_idle(redis);
-}
-
-static void reject_input(struct redis_conn *redis, int error)
-{
-    struct buf *out = redis_reply_begin(redis, ++redis->last_id);
-    int rc = redis_encode_error(out, -EPROTO, redis->state->decoder.error);
-    if (rc == 0)
-        rc = redis_reply_end(redis, redis->last_id, out);
-    if (rc < 0)
-        conn_close(redis->conn, rc);
-    else
-        redis_finish(redis, error == -EMSGSIZE ? -E2BIG : error);
-}
-
-/* --- requests and tasks --- */
-
-static void init_message(struct message *message)
-{
-    message->type = MESSAGE_REQUEST;
-    message->is_recall = message->is_inuse_query = message->is_open_inodes_query = false;
-    message->error = 0;
-}
-
-void redis_submit(struct redis_conn *redis, const struct kv_request *request)
-{
-    struct message message;
-    init_message(&message);
-    message.id = redis->last_id;
-    message.request = *request;
-    redis->state->is_reply_postponed = true;
-    redis->conn->handler->on_message(redis->conn, &message);
-}
-
-int redis_step_task(struct redis_conn *redis, const struct kv_reply *reply, struct buf *out)
-{
-    struct redis_state *state = redis->state;
-    state->task_request = (struct kv_request){0};
-    int rc = state->task->step(state->task, redis, reply, &state->task_request, out);
-    state->has_task_request = rc > 0;
-    return rc < 0 ? rc : 0;
-}
-
-void redis_conn_start_task(struct redis_conn *redis, struct redis_task *task)
-{
-    redis->state->task = task;
-    redis->state->is_reply_postponed = true;
-    int rc = redis_step_task(redis, NULL, &redis->state->task_reply);
-    if (rc < 0)
-        conn_close(redis->conn, rc);
-}
-
-void redis_count_task_input(struct redis_conn *redis, uint64_t bytes)
-{
-    redis->conn->group->input_bytes += bytes - redis->state->task_input_bytes;
-    redis->state->task_input_bytes = bytes;
 }
 
 static int end_task(struct redis_conn *redis)
@@ -214,7 +127,7 @@ static bool batch_add(struct batch *batch, const struct redis_conn *redis, struc
     }
     struct message *message = &batch->messages[batch->count];
     batch->decoded[batch->count] = (struct kv_command){spec, command->args, command->count};
-    init_message(message);
+    redis_init_message(message);
     redis_request_init(&message->request, spec->flags & RESP_WRITE, encoded, redis->database, redis->is_resp3);
     message->request.inodes = keys;
     message->request.inode_count = key_count;
@@ -247,6 +160,18 @@ static size_t batch_submit(struct batch *batch, struct redis_conn *redis)
 }
 
 /* --- input --- */
+
+static void reject_input(struct redis_conn *redis, int error)
+{
+    struct buf *out = redis_reply_begin(redis, ++redis->last_id);
+    int rc = redis_encode_error(out, -EPROTO, redis->state->decoder.error);
+    if (rc == 0)
+        rc = redis_reply_end(redis, redis->last_id, out);
+    if (rc < 0)
+        conn_close(redis->conn, rc);
+    else
+        redis_finish(redis, error == -EMSGSIZE ? -E2BIG : error);
+}
 
 static bool accepts_batches(const struct redis_conn *redis)
 {

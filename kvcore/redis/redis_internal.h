@@ -79,7 +79,14 @@ static inline struct resp_writer redis_writer(const struct redis_conn *redis, st
     return (struct resp_writer){.out = out, .version = redis->is_resp3 ? 3 : 2};
 }
 
-/* --- redis_conn.c --- */
+static inline void redis_init_message(struct message *message)
+{
+    message->type = MESSAGE_REQUEST;
+    message->is_recall = message->is_inuse_query = message->is_open_inodes_query = false;
+    message->error = 0;
+}
+
+/* --- flow_control.c --- */
 
 /* Pauses or resumes the input, after one of the reasons for a pause has changed. */
 void redis_update_pause(struct redis_conn *redis);
@@ -89,6 +96,8 @@ void redis_finish(struct redis_conn *redis, int error);
 
 /* Called when all commands so far have their replies. */
 void redis_on_idle(struct redis_conn *redis);
+
+/* --- task.c --- */
 
 /* Calls the task's `step`. Returns 0 or -ENOMEM. */
 int redis_step_task(struct redis_conn *redis, const struct kv_reply *reply, struct buf *out);
