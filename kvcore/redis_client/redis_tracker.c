@@ -27,6 +27,33 @@ enum {
     SCAN_COST_NS = NS_PER_MS, /* the estimate of a SCAN's time may rise to this at once */
 };
 
+/* The scan of all primaries. Changes are lost in a flush, a SWAPDB or a reconnection.
+ *
+ *    NEW ──begin──> CATCHING_UP ────end────> CURRENT ──begin──> REFRESHING ──end──> CURRENT
+ *                    ^       │ lost             │ lost              │ lost
+ *                    │       v                  v                   v
+ *                    │    OUTDATED ───end───> STALE              OUTDATED
+ *                    └────────begin─────────────┘
+ *
+ * A reconnection also abandons the scan in progress.
+ */
+enum scan_state {
+    SCAN_NEW,
+    SCAN_STALE,       /* no scan runs, and changes have been lost since the last one began */
+    SCAN_CURRENT,     /* no scan runs, and none is needed */
+    SCAN_CATCHING_UP, /* the scan in progress makes the tracker current */
+    SCAN_OUTDATED,    /* changes have been lost during the scan in progress */
+    SCAN_REFRESHING,  /* a scan runs while the tracker is current */
+};
+
+/* One primary's part of the scan.
+ *
+ *    DONE ──begin──> DUE <──> SENT ──cursor 0──> DONE
+ *                     ^        │ the scan is abandoned
+ *                     └─reply─ OBSOLETE
+ */
+enum page_state { PAGE_DONE, PAGE_DUE, PAGE_SENT, PAGE_OBSOLETE };
+
 /* The connection to one primary. */
 struct source {
     struct redis_tracker *tracker;
@@ -38,9 +65,7 @@ struct source {
         struct redis_link *link;
         bool is_ready, is_tracking;
         bool is_pinging, is_polling, has_swap_count;
-        bool is_scanning;   /* it has more keys for the current scan */
-        bool has_scan_sent; /* a SCAN is in flight; if is_scan_obsolete, for a scan that was abandoned */
-        bool is_scan_obsolete;
+        enum page_state page;
         char cursor[24];
         uint64_t scan_sent_ns, ping_sent_ns, round_trip_ns, scan_cost_ns;
         uint64_t scan_at_ms;   /* after an error, no SCAN before this time */
@@ -58,11 +83,11 @@ struct redis_tracker {
     struct buf prefix, pattern;
     struct source *sources;
 
-    bool is_closed, is_paused, has_started, has_begun, has_scanned, have_primaries_changed;
+    bool is_closed, is_paused, has_started, have_primaries_changed;
     bool is_tracking, has_logged_fallback, has_logged_scan_error;
-    bool is_stale; /* changes were lost, and no scan has both begun and ended since */
-    bool is_scanning, wants_rescan;
-    bool was_reset, have_slots_moved; /* since the last scan began */
+    enum scan_state scan;
+    bool has_scanned, wants_rescan;
+    bool have_slots_moved; /* since the last scan began */
     uint64_t scan_end_ms, progress_ms;
 
     /* Barriers are numbered. A scan covers those that began before it, even if changes are lost while it runs.
@@ -81,6 +106,16 @@ struct redis_tracker {
 static void advance(struct redis_tracker *tracker);
 
 static uint64_t now_ms(const struct redis_tracker *tracker) { return uv_now(tracker->timer.loop); }
+
+static bool is_stale(const struct redis_tracker *tracker)
+{
+    return tracker->scan != SCAN_CURRENT && tracker->scan != SCAN_REFRESHING;
+}
+
+static bool is_scanning(const struct redis_tracker *tracker)
+{
+    return tracker->scan == SCAN_CATCHING_UP || tracker->scan == SCAN_OUTDATED || tracker->scan == SCAN_REFRESHING;
+}
 
 static void on_timer(uv_timer_t *timer) { advance(timer->data); }
 
@@ -139,7 +174,7 @@ static void complete_barriers(struct redis_tracker *tracker, struct redis_barrie
 
 static uint64_t first_uncovered_id(const struct redis_tracker *tracker)
 {
-    return tracker->is_stale ? tracker->covered_id : UINT64_MAX;
+    return is_stale(tracker) ? tracker->covered_id : UINT64_MAX;
 }
 
 static void notify_start(struct redis_tracker *tracker, int error, const char *message)
@@ -160,20 +195,20 @@ static void fail_waiting(struct redis_tracker *tracker, int error, const char *m
 
 static void reset(struct redis_tracker *tracker)
 {
-    if (!tracker->has_begun || (tracker->options.is_untracked && tracker->has_scanned))
+    if (tracker->scan == SCAN_NEW || (tracker->options.is_untracked && tracker->has_scanned))
         return;
-    tracker->is_stale = tracker->was_reset = true;
+    tracker->scan = is_scanning(tracker) ? SCAN_OUTDATED : SCAN_STALE;
     NOTIFY(tracker, on_reset);
 }
 
 /* The set of tracking connections has changed, so the scan and the PINGs in progress prove nothing. */
 static void restart(struct redis_tracker *tracker)
 {
-    tracker->is_scanning = false;
-    for (struct source *source = tracker->sources; source; source = source->next) {
-        source->conn.is_scanning = false;
-        source->conn.is_scan_obsolete = source->conn.has_scan_sent;
-    }
+    if (is_scanning(tracker))
+        tracker->scan = is_stale(tracker) ? SCAN_STALE : SCAN_CURRENT;
+    for (struct source *source = tracker->sources; source; source = source->next)
+        if (source->conn.page == PAGE_SENT)
+            source->conn.page = PAGE_OBSOLETE;
     list_move(&tracker->waiting, &tracker->pinging, UINT64_MAX, UINT64_MAX);
     reset(tracker);
 }
@@ -451,8 +486,9 @@ static void reject_scan(struct source *source, int error, const char *reason)
         log_error("%s", message);
     tracker->has_logged_scan_error = true;
     source->conn.scan_at_ms = now_ms(tracker) + RETRY_MAX_MS;
-    tracker->is_stale |= !tracker->is_tracking;
-    if (tracker->is_stale)
+    if (tracker->scan == SCAN_REFRESHING && !tracker->is_tracking)
+        tracker->scan = SCAN_CATCHING_UP;
+    if (is_stale(tracker))
         fail_waiting(tracker, error, message);
 }
 
@@ -480,10 +516,10 @@ static void on_scan_reply(void *user, const struct redis_reply *reply)
     if (is_lost(reply))
         return;
     pause_scan(source);
-    conn->has_scan_sent = false;
-
-    if (conn->is_scan_obsolete) {
-        conn->is_scan_obsolete = false;
+    bool is_obsolete = conn->page == PAGE_OBSOLETE;
+    conn->page = PAGE_DUE;
+    if (is_obsolete) {
+        /* the next scan has its own cursor */
     } else if (is_temporary(reply)) {
         snprintf(tracker->last_error, sizeof tracker->last_error, "%s", reply->message);
         conn->scan_at_ms = now_ms(tracker) + RETRY_FIRST_MS;
@@ -493,10 +529,10 @@ static void on_scan_reply(void *user, const struct redis_reply *reply)
         reject_scan(source, -EPROTO, "the reply is not a cursor and a list of keys");
     } else {
         snprintf(conn->cursor, sizeof conn->cursor, "%.*s", (int)cursor.len, cursor.data);
-        conn->is_scanning = strcmp(conn->cursor, "0") != 0;
+        conn->page = strcmp(conn->cursor, "0") == 0 ? PAGE_DONE : PAGE_DUE;
         source->retry_ms = 0;
         tracker->has_logged_scan_error = false;
-        if (tracker->is_stale)
+        if (is_stale(tracker))
             tracker->progress_ms = now_ms(tracker);
         notify_start(tracker, 0, "");
         for (struct resp_item key; resp_reply_next(&keys, &key);)
@@ -513,17 +549,19 @@ static void send_scan(struct source *source)
                                            bytes_of(SCAN_COUNT), bytes_of("MATCH"), pattern);
     command.count -= source->tracker->prefix.len ? 0 : 2;
     source->conn.scan_sent_ns = uv_hrtime();
-    source->conn.has_scan_sent = send_command(source, command, on_scan_reply);
+    source->conn.page = send_command(source, command, on_scan_reply) ? PAGE_SENT : PAGE_DUE;
 }
 
 static void begin_scan(struct redis_tracker *tracker)
 {
-    tracker->has_begun = tracker->is_scanning = tracker->is_tracking = true;
-    tracker->was_reset = tracker->have_slots_moved = tracker->wants_rescan = false;
+    tracker->scan = is_stale(tracker) ? SCAN_CATCHING_UP : SCAN_REFRESHING;
+    tracker->is_tracking = true;
+    tracker->have_slots_moved = tracker->wants_rescan = false;
     tracker->scan_id = tracker->next_id;
     for (struct source *source = tracker->sources; source; source = source->next) {
         tracker->is_tracking &= source->conn.is_tracking;
-        source->conn.is_scanning = true;
+        if (source->conn.page == PAGE_DONE)
+            source->conn.page = PAGE_DUE;
         strcpy(source->conn.cursor, "0");
     }
     NOTIFY(tracker, on_scan_begin);
@@ -531,9 +569,8 @@ static void begin_scan(struct redis_tracker *tracker)
 
 static void end_scan(struct redis_tracker *tracker)
 {
-    tracker->is_scanning = false;
+    tracker->scan = tracker->scan == SCAN_OUTDATED ? SCAN_STALE : SCAN_CURRENT;
     tracker->has_scanned = true;
-    tracker->is_stale = tracker->was_reset;
     tracker->last_error[0] = '\0';
     tracker->covered_id = tracker->scan_id;
     tracker->scan_end_ms = now_ms(tracker);
@@ -550,7 +587,7 @@ static bool is_due(const struct redis_tracker *tracker, uint64_t at_ms, uint64_t
 
 static bool is_scan_urgent(const struct redis_tracker *tracker)
 {
-    return tracker->is_stale && (!tracker->has_scanned || !list_is_empty(&tracker->waiting));
+    return is_stale(tracker) && (!tracker->has_scanned || !list_is_empty(&tracker->waiting));
 }
 
 static uint64_t next_scan_ms(const struct redis_tracker *tracker)
@@ -559,21 +596,22 @@ static uint64_t next_scan_ms(const struct redis_tracker *tracker)
         return 0;
     if (tracker->options.scans_once)
         return UINT64_MAX;
-    if (tracker->is_stale || tracker->wants_rescan || !tracker->is_tracking)
+    if (is_stale(tracker) || tracker->wants_rescan || !tracker->is_tracking)
         return tracker->scan_end_ms + SCAN_GAP_MS;
     return tracker->options.rescan_ms ? tracker->scan_end_ms + tracker->options.rescan_ms : UINT64_MAX;
 }
 
 static void advance_scan(struct redis_tracker *tracker, uint64_t *wake_ms)
 {
-    if (!tracker->is_scanning && !tracker->is_paused && is_due(tracker, next_scan_ms(tracker), wake_ms))
+    if (!is_scanning(tracker) && !tracker->is_paused && is_due(tracker, next_scan_ms(tracker), wake_ms))
         begin_scan(tracker);
-    bool is_done = tracker->is_scanning;
+    if (!is_scanning(tracker))
+        return;
+    bool is_done = true;
     for (struct source *source = tracker->sources; source && !tracker->is_closed; source = source->next) {
         const struct source_link *conn = &source->conn;
-        is_done &= !conn->is_scanning;
-        if (conn->is_scanning && !conn->has_scan_sent && !tracker->is_paused &&
-            is_due(tracker, conn->scan_at_ms, wake_ms) &&
+        is_done &= conn->page == PAGE_DONE;
+        if (conn->page == PAGE_DUE && !tracker->is_paused && is_due(tracker, conn->scan_at_ms, wake_ms) &&
             (is_scan_urgent(tracker) || is_due(tracker, conn->pause_end_ms, wake_ms)))
             send_scan(source);
     }
@@ -624,7 +662,7 @@ static void send_pings(struct redis_tracker *tracker)
 static void expire_barriers(struct redis_tracker *tracker)
 {
     uint64_t now = now_ms(tracker), timeout_ms = tracker->options.timeout_ms;
-    if (tracker->is_paused && tracker->is_stale)
+    if (tracker->is_paused && is_stale(tracker))
         tracker->progress_ms = now;
     if (!timeout_ms || now - tracker->progress_ms < timeout_ms)
         return;
@@ -704,7 +742,6 @@ int redis_tracker_new(uv_loop_t *loop, struct redis_client *client, const struct
     list_init(&tracker->pinging);
     uv_timer_init(loop, &tracker->timer);
     tracker->timer.data = tracker;
-    tracker->is_stale = true;
     tracker->progress_ms = now_ms(tracker);
     redis_client_watch_primaries(client, on_primaries_change, tracker);
     on_primaries_change(tracker);
@@ -729,7 +766,7 @@ void redis_tracker_free(struct redis_tracker *tracker)
 
 bool redis_tracker_is_tracking(const struct redis_tracker *tracker) { return tracker->is_tracking; }
 
-bool redis_tracker_is_current(const struct redis_tracker *tracker) { return !tracker->is_stale; }
+bool redis_tracker_is_current(const struct redis_tracker *tracker) { return !is_stale(tracker); }
 
 void redis_tracker_pause(struct redis_tracker *tracker, bool is_paused)
 {
