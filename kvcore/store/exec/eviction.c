@@ -11,7 +11,6 @@
 enum {
     DISPLACED_PERCENT = 45,    /* share of the other evictable memory that one growing file or unit may take */
     RECENT_MS = 5000,          /* see evict_owner.recent_ns */
-    DRAINING_PERIOD_MS = 1000, /* a victim that is held for two periods is open somewhere, and counts again */
     REMOVALS_PER_RECORD = 100, /* inodes that are expired, reaped or purged in one record */
     /* After this many steps of the clock hand, a request is admitted up to 1/SMALL_SHARE over the limit, and later
      * requests continue the search. Passing a million hot or protected files therefore stalls no request. */
@@ -39,55 +38,6 @@ struct chooser {
     uint64_t growing_id;            /* the file or unit that the request extends, or 0 */
     uint64_t displaced_bytes;       /* memory evicted for growing_id so far */
 };
-
-/* --- victims that are about to be freed --- */
-
-void eviction_close(struct eviction *eviction)
-{
-    buf_close(&eviction->request_ids);
-    radix_close(&eviction->displaced, &eviction->mem);
-    radix_close(&eviction->draining[0].sizes, &eviction->mem);
-    radix_close(&eviction->draining[1].sizes, &eviction->mem);
-}
-
-static void end_draining_periods(struct store *store)
-{
-    struct eviction *eviction = &store->eviction;
-    int64_t now_ms = clock_mono_ms(store->options.clock);
-    int64_t periods = (now_ms - eviction->period_ms) / DRAINING_PERIOD_MS;
-    for (int64_t i = 0; i < periods && i < 2; i++) {
-        radix_close(&eviction->draining[1].sizes, &eviction->mem);
-        eviction->draining[1] = eviction->draining[0];
-        eviction->draining[0] = (struct draining){0};
-        eviction->period_ms = now_ms;
-    }
-}
-
-static void begin_draining(struct store *store, uint64_t id)
-{
-    struct draining *draining = &store->eviction.draining[0];
-    uintptr_t bytes = inode_memory_bytes(tree_find(store->state.tree, id));
-    end_draining_periods(store);
-    if (!radix_find(&draining->sizes, id) && radix_set(&draining->sizes, &store->eviction.mem, id, (void *)bytes) == 0)
-        draining->bytes += bytes;
-}
-
-void eviction_after_effect(struct store *store, const struct effect *effect, bool by_store)
-{
-    struct eviction *eviction = &store->eviction;
-    uint64_t removed = effect->kind == EFFECT_RELEASE ? effect->id : effect->ret_other;
-    if (removed && eviction->displaced.count && !tree_find(store->state.tree, removed))
-        radix_remove(&eviction->displaced, &eviction->mem, removed);
-    if (effect->kind != EFFECT_WRITE && effect->kind != EFFECT_SET && effect->kind != EFFECT_ATTR)
-        store->evict.exhausted = false;
-    if (effect->kind == EFFECT_CREATE)
-        evict_record_create(&store->evict, store->state.tree, effect->ret_inode);
-    else if (effect->ret_held && by_store && store->holder && store->evict.policy != EVICT_NONE)
-        begin_draining(store, effect->ret_held);
-    for (size_t i = 0; effect->kind == EFFECT_RELEASE && i < 2; i++)
-        eviction->draining[i].bytes -=
-            (uintptr_t)radix_remove(&eviction->draining[i].sizes, &eviction->mem, effect->id);
-}
 
 /* --- classifying candidates --- */
 
@@ -370,7 +320,7 @@ static int free_memory(struct store *store, const struct memory_need *need)
     bool evicts = store->evict.policy != EVICT_NONE;
     if (need->bytes > limit)
         return evicts ? -EFBIG : -ENOSPC;
-    end_draining_periods(store);
+    eviction_end_draining_periods(store);
     chooser.reserved_bytes = lower(eviction_reserved_bytes(eviction, need->session), limit - need->bytes);
     uint64_t before = store_used(store) + chooser.reserved_bytes;
     for (size_t freed = 0; used_with_need(&chooser) > limit && free_unreachable(store); freed += REMOVALS_PER_RECORD)
@@ -426,7 +376,7 @@ int eviction_shrink(struct store *store)
     /* After a restart or a failover, locks and open files are unknown until their holders reconnect. */
     if (sessions_may_reclaim_any(&store->state.sessions))
         return -EAGAIN;
-    end_draining_periods(store);
+    eviction_end_draining_periods(store);
     if (!is_over_limit_without_victims(store))
         return store_used(store) > store_limit(store) ? -EAGAIN : 0;
     if (free_unreachable(store))

@@ -87,6 +87,8 @@ void eviction_prepare(struct store *store);
 /* Call this after each effect. `by_store` is true if no client has requested the effect. */
 void eviction_after_effect(struct store *store, const struct effect *effect, bool by_store);
 
+/* Counts the victims that have been held for too long as used memory again. */
+void eviction_end_draining_periods(struct store *store);
 /* Returns the memory of victims that are about to be freed. */
 static inline uint64_t eviction_draining_bytes(const struct eviction *eviction)
 {

@@ -188,8 +188,6 @@ void exec_effect_init(struct effect *effect, const struct exec *exec, enum effec
 /* Removes all names of an inode, and the contents of a directory, on behalf of the store rather than a session. `cause`
  * is EFFECT_EXPIRED or EFFECT_EVICTED. */
 int exec_drop(struct exec *exec, struct inode *inode, enum effect_flag cause);
-/* Removes one name with an UNLINK, RMDIR or DETACH effect that has these flags. */
-int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_kind kind, uint32_t flags);
 /* Removes an expired inode with all its names, and a directory with everything below it. One call removes at most
  * EXPIRED_NAMES_MAX names of a file; the expiry timer removes the rest. */
 enum { EXPIRED_NAMES_MAX = 4096 };
@@ -197,9 +195,6 @@ int exec_expire(struct exec *exec, struct inode *inode);
 /* Returns 0 if everything in the directory has expired. Returns -ENOTEMPTY if not, or if the directory is too large to
  * check quickly. In that case the caller can retry after the expiry timer has removed some entries. */
 int exec_check_children_expired(const struct exec *exec, const struct inode *dir);
-
-/* Sets the inode's expiry time. The inode may move in memory. */
-int exec_set_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns);
 
 /* Applies an effect and passes it to the sinks. Returns KV_READONLY on a replica, whose writes come only from the
  * primary. */
@@ -247,6 +242,8 @@ void exec_clear_creator(struct exec *exec, const struct inode *file);
 /* Like exec_apply, for an effect that removes a name (UNLINK, RMDIR, DETACH, RENAME). The inode is kept while other
  * mounts use it. */
 int exec_remove(struct exec *exec, struct effect *effect);
+/* Removes one name with an UNLINK, RMDIR or DETACH effect that has these flags. */
+int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_kind kind, uint32_t flags);
 
 /* --- removing directories with their contents (exec_detach.c) --- */
 
@@ -272,6 +269,8 @@ int exec_make_permanent(struct exec *exec, struct inode *inode);
 /* Call this when expiry or eviction has removed an entry of the directory. */
 void exec_flag_if_emptied(struct exec *exec, struct inode *dir);
 
+/* Sets the inode's expiry time. The inode may move in memory. */
+int exec_set_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns);
 /* Returns whether this is a locked file below user.kv.default-ttl. Such a file must not expire, or a second client
  * could create and lock another file of the same name. */
 bool exec_outlives_ttl(const struct exec *exec, const struct inode *file);
@@ -318,6 +317,9 @@ void exec_reply_uint(struct exec *exec, uint64_t number);
 void exec_reply_bool(struct exec *exec, bool yes);
 void exec_reply_int(struct exec *exec, int64_t number);
 void exec_reply_attr(struct exec *exec, const struct inode *inode);
+/* Adds the current attributes of the inodes in store->post_op_attrs, except for the inode that is the result. Call this
+ * at the end of the request. */
+void exec_reply_post_op_attrs(struct exec *exec);
 /* Replies with a range of the inode's value. Returns -EFBIG if the range is too large for one message. */
 int exec_reply_value(struct exec *exec, const struct inode *inode, uint64_t offset, uint64_t length);
 /* Replies with bytes, which must stay valid until the next request. */

@@ -11,19 +11,6 @@ enum {
     CHECKED_MAX = 1 << 19, /* entries of one directory; checking this many takes about 50 ms */
 };
 
-/* Copies the name, because the sinks read it after the dentry is freed. */
-int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_kind kind, uint32_t flags)
-{
-    char copy[NAME_BYTES_MAX];
-    struct effect effect;
-    exec_effect_init(&effect, exec, kind);
-    effect.flags = flags;
-    effect.dir = name->dir->id;
-    effect.cached_dentry = (struct dentry *)name;
-    effect.name = bytes_make(memcpy(copy, name->name, name->name_len), name->name_len);
-    return exec_remove(exec, &effect);
-}
-
 /* Like exec_drop, but removes only `names` names. */
 static int drop_names(struct exec *exec, struct inode *inode, enum effect_flag cause, uint32_t names)
 {
@@ -114,20 +101,4 @@ size_t store_expire(struct store *store, size_t max)
     }
     exec_end(&exec);
     return removed;
-}
-
-int exec_set_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns)
-{
-    /* the inode was named by id, and behaves like an unlinked file */
-    if (inode_has_expired(*inode, exec->expiry_now_ns))
-        return expires_ns == INT64_MAX ? 0 : -ENOENT;
-    struct effect effect;
-    exec_effect_init(&effect, exec, EFFECT_EXPIRE);
-    effect.id = (*inode)->id;
-    effect.cached_inode = *inode;
-    effect.expires_ns = expires_ns;
-    int rc = exec_apply(exec, &effect);
-    if (rc == 0)
-        *inode = effect.ret_inode;
-    return rc;
 }

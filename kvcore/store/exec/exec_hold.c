@@ -240,6 +240,19 @@ int exec_remove(struct exec *exec, struct effect *effect)
     return rc;
 }
 
+/* Copies the name, because the sinks read it after the dentry is freed. */
+int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_kind kind, uint32_t flags)
+{
+    char copy[NAME_BYTES_MAX];
+    struct effect effect;
+    exec_effect_init(&effect, exec, kind);
+    effect.flags = flags;
+    effect.dir = name->dir->id;
+    effect.cached_dentry = (struct dentry *)name;
+    effect.name = bytes_make(memcpy(copy, name->name, name->name_len), name->name_len);
+    return exec_remove(exec, &effect);
+}
+
 void store_release_unused(struct store *store)
 {
     struct inuse_batch *batch;

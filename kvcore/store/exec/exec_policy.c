@@ -78,7 +78,23 @@ void exec_flag_if_emptied(struct exec *exec, struct inode *dir)
         exec_add_dir_flags(exec, dir, DIR_EMPTIED);
 }
 
-/* --- the default time to live --- */
+/* --- the time to live --- */
+
+int exec_set_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns)
+{
+    /* the inode was named by id, and behaves like an unlinked file */
+    if (inode_has_expired(*inode, exec->expiry_now_ns))
+        return expires_ns == INT64_MAX ? 0 : -ENOENT;
+    struct effect effect;
+    exec_effect_init(&effect, exec, EFFECT_EXPIRE);
+    effect.id = (*inode)->id;
+    effect.cached_inode = *inode;
+    effect.expires_ns = expires_ns;
+    int rc = exec_apply(exec, &effect);
+    if (rc == 0)
+        *inode = effect.ret_inode;
+    return rc;
+}
 
 /* Expiry removes all names of a file, so a file with hard links gets the default only if it already has an expiry. */
 static const struct inode *default_ttl_of(const struct exec *exec, const struct inode *file, int64_t *ret_ms)

@@ -8,7 +8,6 @@
 #include "kvcore/rpc/request.h"
 
 struct effect;
-struct exec;
 
 /* A zeroed struct is empty. */
 struct post_op_attrs {
@@ -19,8 +18,5 @@ struct post_op_attrs {
 
 /* Records the inodes that an effect of the request has changed. */
 void post_op_attrs_collect(struct post_op_attrs *post_op, const struct effect *effect);
-/* Adds the current attributes of the recorded inodes to the reply, except for the inode that is the result. Call this
- * at the end of the request. */
-void post_op_attrs_add_to_reply(const struct exec *exec, struct kv_reply *reply);
 
 #endif

@@ -89,6 +89,26 @@ void exec_reply_attr(struct exec *exec, const struct inode *inode)
     exec_fill_attr(exec, inode, &exec->reply->attr);
 }
 
+void exec_reply_post_op_attrs(struct exec *exec)
+{
+    struct kv_reply *reply = exec->reply;
+    struct post_op_attrs *post_op = &exec->store->post_op_attrs;
+    uint64_t result_id = !reply->error && reply->kind == KV_REPLY_ATTR ? reply->attr.id : 0;
+    reply->post_op_attrs = post_op->count <= KV_POST_OP_MAX ? post_op->attrs : NULL;
+    reply->post_op_count = 0;
+    for (size_t i = 0; reply->post_op_attrs && i < post_op->count; i++) {
+        const struct inode *inode = tree_find(exec->tree, post_op->ids[i]);
+        struct kv_attr *attr = &post_op->attrs[reply->post_op_count];
+        if (post_op->ids[i] == result_id)
+            continue;
+        if (inode && exec_is_visible(exec, inode))
+            exec_fill_attr(exec, inode, attr);
+        else
+            *attr = (struct kv_attr){.id = post_op->ids[i]};
+        reply->post_op_count++;
+    }
+}
+
 struct kv_fields exec_fields(struct exec *exec, struct bytes section)
 {
     struct kv_fields fields = {.rows = &exec->store->scratch[0], .text = &exec->store->scratch[1], .section = section};

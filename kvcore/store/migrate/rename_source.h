@@ -31,7 +31,7 @@
 #ifndef KV_STORE_MIGRATE_RENAME_SOURCE_H
 #define KV_STORE_MIGRATE_RENAME_SOURCE_H
 
-#include "kvcore/store/exec/store.h"
+#include "kvcore/store/exec/exec.h"
 #include "kvcore/store/migrate/migrate_msg.h"
 
 #define RENAME_EXDEV_FORMAT "the two names are on different shards, and %s; copy it, or keep both names on one shard"

@@ -364,7 +364,7 @@ static void run_handler(struct exec *exec, enum durability level)
     if (reply->error == -ESTALE)
         reply->routing_version = slot_check_stale_version(store);
     if (exec->wants_post_op_attrs)
-        post_op_attrs_add_to_reply(exec, reply);
+        exec_reply_post_op_attrs(exec);
     exec->outcome->commit_wait = commit_wait_of(exec, level);
 }
 
