@@ -10,7 +10,7 @@
 #include "kvcore/engine/engine_internal.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"
-#include "kvcore/store/session/role.h"
+#include "kvcore/store/session/role_change.h"
 
 #include <stdlib.h>
 

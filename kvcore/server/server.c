@@ -8,6 +8,7 @@
 #include "kvcore/rpc/fields.h"
 #include "kvcore/server/server_internal.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/session_auth.h"
 
 #include <stdlib.h>
@@ -38,7 +39,7 @@ static void on_late_work(uv_idle_t *idle)
     server->is_replay_paused = false;
     requests_resume(server);
     clients_free_lingering(server);
-    bool has_more = !server->group.paused && cleanup_step(server->store);
+    bool has_more = !server->group.paused && store_run_cleanup(server->store);
     has_more |= requests_retry_yielded(server);
     has_more |= replies_send_deferred(server, false);
     has_more |= replies_send_deferred(server, true);

@@ -5,7 +5,7 @@
 #include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/redis/script.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/role.h"
+#include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
 
 int store_init(struct store *store, const struct store_options *options)

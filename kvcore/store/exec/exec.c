@@ -101,6 +101,24 @@ bool store_has_log_space(struct store *store, uint64_t record_bytes)
     return !storage || storage->admit(storage, &need, NULL) == 0;
 }
 
+void exec_log_session(struct exec *exec, enum session_event event, const struct resumable_session *resumable)
+{
+    struct store *store = exec->store;
+    if (!store->storage || store->is_replica || !store_has_log_space(store, 0))
+        return;
+    store->session_entry =
+        (struct session_entry){.session = resumable->session.id, .event = event, .resumable = resumable};
+    exec->changed = true;
+}
+
+void store_log_session(struct store *store, const struct resumable_session *resumable)
+{
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_set_time(&exec);
+    exec_log_session(&exec, SESSION_STARTED, resumable);
+    exec_end(&exec);
+}
+
 void exec_effect_init(struct effect *effect, const struct exec *exec, enum effect_kind kind)
 {
     zero_struct(effect, sizeof *effect);

@@ -150,6 +150,12 @@ static inline int64_t store_lease_ms(const struct store *store)
  * not, the caller postpones the change. */
 bool store_has_log_space(struct store *store, uint64_t record_bytes);
 
+/* Adds a session event to the current request's record. If the log has no space, a restarted store will lack the
+ * session, or will still have one that has ended. */
+void exec_log_session(struct exec *exec, enum session_event event, const struct resumable_session *resumable);
+/* Writes a record with the session's current flags. Must not be called inside a request that has changed something. */
+void store_log_session(struct store *store, const struct resumable_session *resumable);
+
 /* Approximate upper bound on the record size for one removed name or changed inode. */
 enum { RECORD_NAME_BYTES = 512 };
 enum { EFFECT_BASE_BYTES = 64 }; /* approximate size of an effect in a record, excluding its name and value */

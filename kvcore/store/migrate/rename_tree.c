@@ -7,7 +7,7 @@
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/purge.h"
-#include "kvcore/store/session/exec_lock.h"
+#include "kvcore/store/session/fencing.h"
 #include "kvcore/store/state/inode_stream.h"
 
 #include <stdio.h>
@@ -292,6 +292,6 @@ int rename_tree_install(struct exec *exec, const struct migrate_request *msg, st
     if (rc < 0 && top && rename_tree_discard_contents(exec, top) == 0)
         (void)exec_discard_inode(exec, top->id, inode_dir_dentry(top), EFFECT_MIGRATING | EFFECT_QUIET);
     if (rc == 0 && exec->store->users) /* a lock's holder may have no permission under the new key */
-        store_revoke_unauthorized_locks(exec->store, 0);
+        fencing_revoke_unauthorized(exec->store, 0);
     return rc;
 }

@@ -255,20 +255,6 @@ void store_cancel_migrating_locks(struct store *store, const struct migrating_se
         }
 }
 
-/* --- revoking locks when a permission is lost --- */
-
-static struct session *holder_of(const struct lock_spec *spec)
-{
-    return container_of(spec->locker, struct session, locker);
-}
-
-static bool is_authorized(const struct store *store, const struct session *session, uint64_t id, bool shared)
-{
-    enum permission perm = shared ? PERM_READ : PERM_WRITE;
-    const struct inode *inode = tree_find(store->state.tree, id);
-    return !inode || effective_perm_of_inode(session->non_admin, inode, perm) >= perm;
-}
-
 void store_cancel_unauthorized_locks(struct store *store, struct session *session)
 {
     struct deferred *deferred;
@@ -277,50 +263,11 @@ void store_cancel_unauthorized_locks(struct store *store, struct session *sessio
     LIST_FOREACH(deferred, &session->deferred.all, in_session) {
         struct lock_request *request = (struct lock_request *)deferred;
         if (deferred->kind != &lock_kind || deferred->ready ||
-            is_authorized(store, session, request->id, request->spec.shared))
+            fencing_may_lock(store, session, request->id, request->spec.shared))
             continue;
         withdraw(deferred);
         on_granted(&request->wait, -EACCES);
     }
-}
-
-struct held_lock {
-    uint64_t id;
-    struct lock_spec spec;
-};
-
-struct unauthorized_locks {
-    const struct store *store;
-    struct buf locks; /* array of struct held_lock */
-    int rc;
-};
-
-static bool on_held(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
-{
-    struct unauthorized_locks *found = user;
-    const struct held_lock lock = {id, *spec};
-    if (!waits && holder_of(spec)->non_admin && !is_authorized(found->store, holder_of(spec), id, spec->shared))
-        found->rc = buf_append(&found->locks, &lock, sizeof lock);
-    return found->rc == 0;
-}
-
-/* If memory for the list runs out, the remaining locks stay until their holders release them. */
-void store_revoke_unauthorized_locks(struct store *store, uint64_t only)
-{
-    struct unauthorized_locks found = {.store = store};
-    struct held_lock lock;
-    if (store->locks.held)
-        locks_each(&store->locks, only, on_held, &found);
-    for (size_t at = 0; at < found.locks.len; at += sizeof lock) {
-        memcpy(&lock, found.locks.data + at, sizeof lock);
-        struct session *holder = holder_of(&lock.spec);
-        if (holder->resumable && holder->resumable->lease_ms) /* a mount loses all its locks on a file, or none */
-            locks_drop_on_inode(&store->locks, lock.id, &holder->locker);
-        else
-            (void)locks_release(&store->locks, lock.id, &lock.spec); /* releases a whole lock, so no split can fail */
-        fencing_record_revocation(store, holder);
-    }
-    buf_close(&found.locks);
 }
 
 /* --- unlock --- */
@@ -369,9 +316,9 @@ int exec_GETLOCK(struct exec *exec)
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     const struct lock_spec *lock = locks_test(&exec->store->locks, id, &spec);
     if (lock) {
-        bool shows_holder = lock->locker && (holder_of(lock)->user == exec->session->user ||
+        bool shows_holder = lock->locker && (fencing_holder_of(lock)->user == exec->session->user ||
                                              may_see_holders(exec, tree_find(exec->tree, id)));
-        add_lock(&fields, lock, shows_holder ? holder_of(lock) : NULL);
+        add_lock(&fields, lock, shows_holder ? fencing_holder_of(lock) : NULL);
     }
     return fields_finish(&fields, exec->reply);
 }
@@ -399,9 +346,9 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     fields_row(&list->fields);
     fields_bytes(&list->fields, "key", bytes_make(path.key, len < 0 ? 0 : (size_t)len));
     fields_text(&list->fields, "state", waits ? "waits" : "held");
-    add_lock(&list->fields, spec, holder_of(spec));
+    add_lock(&list->fields, spec, fencing_holder_of(spec));
     fields_number(&list->fields, "node", id);
-    fields_text(&list->fields, "mount", "%s", holder_of(spec)->mount);
+    fields_text(&list->fields, "mount", "%s", fencing_holder_of(spec)->mount);
     return true;
 }
 

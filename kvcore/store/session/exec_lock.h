@@ -16,9 +16,6 @@ exec_handler exec_LOCK, exec_UNLOCK, exec_GETLOCK, exec_LOCKS;
 
 /* Fails the session's waiting lock requests with EACCES where its user has lost the permission. */
 void store_cancel_unauthorized_locks(struct store *store, struct session *session);
-/* Revokes the locks whose holders have lost the permission for them. Checks only the inode `only`, or all inodes if
- * that is 0. */
-void store_revoke_unauthorized_locks(struct store *store, uint64_t only);
 /* Fails the waiting lock requests for migrating inodes with KV_MOVED. Their clients resend them, and they are then
  * parked. */
 void store_cancel_migrating_locks(struct store *store, const struct migrating_set *migrating);

@@ -10,7 +10,7 @@
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/store/session/redirect.h"
-#include "kvcore/store/session/role.h"
+#include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
 
 /* --- starting and ending sessions --- */
@@ -22,53 +22,6 @@ void store_session_begin(struct store *store, struct session *session)
     session->started_ms = session->last_recv_ms = clock_mono_ms(store->options.clock);
     TAILQ_INSERT_TAIL(&store->all_sessions, session, all);
     store->session_count++;
-}
-
-/* Adds a session event to the current request's record. If the log has no space, a restarted store will lack the
- * session, or will still have one that has ended. */
-static void log_event(struct exec *exec, enum session_event event, const struct resumable_session *resumable)
-{
-    struct store *store = exec->store;
-    if (!store->storage || store->is_replica || !store_has_log_space(store, 0))
-        return;
-    store->session_entry =
-        (struct session_entry){.session = resumable->session.id, .event = event, .resumable = resumable};
-    exec->changed = true;
-}
-
-void store_log_session(struct store *store, const struct resumable_session *resumable)
-{
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
-    log_event(&exec, SESSION_STARTED, resumable);
-    exec_end(&exec);
-}
-
-/* Postpones releasing an ending session's unlinked inodes if they are too many for one step, or if the primary has lost
- * its lease and so cannot log the release. */
-static void postpone_release(struct store *store, struct session *session)
-{
-    if (session->held.count && (session->held.count > cleanup_limit(store) || !store_may_log(store)) &&
-        buf_append(&store->ended_holds, &session->held, sizeof session->held) == 0)
-        session->held = (struct radix){0};
-}
-
-/* Pops the last entry of store->ended_holds. Returns false if there is none. */
-static bool pop_ended_holds(struct store *store, struct radix *ret_held)
-{
-    if (store->ended_holds.len == 0) {
-        buf_close(&store->ended_holds);
-        return false;
-    }
-    store->ended_holds.len -= sizeof *ret_held;
-    memcpy(ret_held, store->ended_holds.data + store->ended_holds.len, sizeof *ret_held);
-    return true;
-}
-
-void store_drop_ended_holds(struct store *store)
-{
-    for (struct radix held; pop_ended_holds(store, &held);)
-        radix_close(&held, &store->state.tree->mem);
 }
 
 static void drop_deferred(struct store *store, struct session *session)
@@ -94,8 +47,8 @@ static void release_all(struct store *store, struct session *session, enum sessi
     struct exec exec = exec_begin(store, session, NULL, NULL);
     exec_set_time(&exec);
     if (session->resumable)
-        log_event(&exec, event, session->resumable);
-    postpone_release(store, session);
+        exec_log_session(&exec, event, session->resumable);
+    cleanup_postpone_holds(store, session);
     exec_release_session(&exec, session);
     exec_end(&exec);
     if (had_locks && exec.changed)
@@ -117,7 +70,8 @@ static void remove_session(struct store *store, struct resumable_session *resuma
     sessions_remove(&store->state.sessions, resumable);
 }
 
-void store_end_postponed(struct store *store)
+/* Finishes ending the sessions whose end or whose release of inodes was postponed. */
+static void end_postponed(struct store *store)
 {
     if ((!store->has_postponed_ends && !store->ended_holds.len) || store->is_replica || !store_may_log(store))
         return;
@@ -129,15 +83,19 @@ void store_end_postponed(struct store *store)
         if (resumable->is_closing)
             remove_session(store, resumable);
     }
-    size_t left = cleanup_limit(store);
-    for (struct radix held; left > 0 && pop_ended_holds(store, &held);) {
-        struct exec exec = exec_begin(store, NULL, NULL, NULL);
-        exec_set_time(&exec);
-        left -= exec_release_held(&exec, &held, left);
-        exec_end(&exec);
-        if (held.count)
-            CHECK(buf_append(&store->ended_holds, &held, sizeof held) == 0); /* reuses the popped entry's space */
-    }
+    cleanup_release_holds(store);
+}
+
+bool store_run_cleanup(struct store *store)
+{
+    locks_purge(&store->locks, CLEANUP_SLICE);
+    locks_purge(&store->fencing.expired_locks, CLEANUP_SLICE);
+    if (!LIST_EMPTY(&store->fencing.expiring_sessions))
+        fencing_expire_locks(store, LIST_FIRST(&store->fencing.expiring_sessions), CLEANUP_SLICE);
+    if (store->coherence)
+        leases_purge(&store->coherence->leases, CLEANUP_SLICE);
+    end_postponed(store);
+    return cleanup_has_work(store);
 }
 
 /* Removes the session that has been disconnected longest. Skips sessions with leases, whose kernels may still serve
@@ -176,16 +134,10 @@ int store_admit(struct store *store, struct session *session, const struct kv_re
 void store_drop_sessions(struct store *store)
 {
     struct resumable_session *resumable;
-    store_drop_ended_holds(store);
+    cleanup_drop_holds(store);
     while ((resumable = sessions_any(&store->state.sessions))) {
         drop_deferred(store, &resumable->session);
-        fencing_end_locks(store, &resumable->session);
-        if (store->coherence)
-            coherence_end_session(store->coherence, &resumable->session.lease_client);
-        hash_set_free(&resumable->session.revoked_ids);
-        open_inodes_end_session(store, &resumable->session);
-        radix_close(&resumable->session.held, &store->state.tree->mem);
-        radix_close(&resumable->session.reserved, &store->state.tree->mem);
+        store_drop_unlogged_state(store, &resumable->session);
         sessions_remove(&store->state.sessions, resumable);
     }
 }
@@ -397,7 +349,7 @@ static void log_if_changed(struct exec *exec, struct resumable_session *resumabl
     resumable->same_host = same_host;
     resumable->lease_ms = lease_ms;
     exec_refresh(exec); /* removing an old session to make space may have written a record */
-    log_event(exec, SESSION_STARTED, resumable);
+    exec_log_session(exec, SESSION_STARTED, resumable);
 }
 
 /* While writes are rejected, a new resumable session would block too. A client that needs no leases gets a

@@ -23,8 +23,8 @@ bool store_is_status_request(const struct kv_request *request);
 /* Returns whether the request must wait while store_may_log is false. It need not if it neither logs nor reads data, or
  * if it will be rejected. */
 bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request);
-/* Finishes ending the sessions whose cleanup was deferred, and releases a bounded batch of their inodes (cleanup.h). */
-void store_end_postponed(struct store *store);
+/* Runs one slice of the cleanup after ended sessions (cleanup.h). Returns whether more work remains. */
+bool store_run_cleanup(struct store *store);
 
 /* --- internal to the store --- */
 
@@ -37,10 +37,6 @@ void sessions_info(const struct store *store, struct kv_fields *fields);
 /* Imports a session that another shard hands over with its slots. Unless this store has a live session with that key,
  * starts it as a disconnected session, in a record of its own. Returns KV_BUSY or -ENOMEM on failure. */
 int store_session_import(struct store *store, uint64_t key, uint32_t lease_ms, struct bytes client);
-/* Writes a record with the session's current flags. Must not be called inside a request that has changed something. */
-void store_log_session(struct store *store, const struct resumable_session *resumable);
-/* Frees store->ended_holds without releasing the inodes. */
-void store_drop_ended_holds(struct store *store);
 /* Frees the resumable sessions without logging anything, as if the process had exited. */
 void store_drop_sessions(struct store *store);
 

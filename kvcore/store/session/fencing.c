@@ -2,9 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/session/cleanup.h"
-#include "kvcore/store/session/exec_lock.h"
-#include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/session_auth.h"
+#include "kvcore/store/state/effective_perm.h"
 
 /* --- requests under a lock --- */
 
@@ -90,7 +88,7 @@ int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_spec *spec
         locks_move(&store->fencing.expired_locks, id, &session->expired_locker, &store->locks, &session->locker,
                    SIZE_MAX);
         if (session->non_admin)
-            store_revoke_unauthorized_locks(store, id);
+            fencing_revoke_unauthorized(store, id);
     }
     return locks_has_own(&store->locks, id, spec) ? 0 : fail_as_lost(exec);
 }
@@ -163,6 +161,53 @@ void fencing_record_revocation(struct store *store, struct session *session)
         return;
     sessions_before_change(&store->state.sessions, resumable);
     resumable->locks_unchecked = resumable->revocation_unlogged = store->fencing.has_unlogged_revocations = true;
+}
+
+bool fencing_may_lock(const struct store *store, const struct session *session, uint64_t id, bool shared)
+{
+    enum permission perm = shared ? PERM_READ : PERM_WRITE;
+    const struct inode *inode = tree_find(store->state.tree, id);
+    return !inode || effective_perm_of_inode(session->non_admin, inode, perm) >= perm;
+}
+
+struct held_lock {
+    uint64_t id;
+    struct lock_spec spec;
+};
+
+struct unauthorized_locks {
+    const struct store *store;
+    struct buf locks; /* array of struct held_lock */
+    int rc;
+};
+
+static bool on_held(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
+{
+    struct unauthorized_locks *found = user;
+    const struct held_lock lock = {id, *spec};
+    if (!waits && fencing_holder_of(spec)->non_admin &&
+        !fencing_may_lock(found->store, fencing_holder_of(spec), id, spec->shared))
+        found->rc = buf_append(&found->locks, &lock, sizeof lock);
+    return found->rc == 0;
+}
+
+/* If memory for the list runs out, the remaining locks stay until their holders release them. */
+void fencing_revoke_unauthorized(struct store *store, uint64_t only)
+{
+    struct unauthorized_locks found = {.store = store};
+    struct held_lock lock;
+    if (store->locks.held)
+        locks_each(&store->locks, only, on_held, &found);
+    for (size_t at = 0; at < found.locks.len; at += sizeof lock) {
+        memcpy(&lock, found.locks.data + at, sizeof lock);
+        struct session *holder = fencing_holder_of(&lock.spec);
+        if (holder->resumable && holder->resumable->lease_ms) /* a mount loses all its locks on a file, or none */
+            locks_drop_on_inode(&store->locks, lock.id, &holder->locker);
+        else
+            (void)locks_release(&store->locks, lock.id, &lock.spec); /* releases a whole lock, so no split can fail */
+        fencing_record_revocation(store, holder);
+    }
+    buf_close(&found.locks);
 }
 
 void fencing_log_revocations(struct store *store)

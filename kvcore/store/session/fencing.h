@@ -29,6 +29,7 @@
 #ifndef KV_STORE_SESSION_FENCING_H
 #define KV_STORE_SESSION_FENCING_H
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/store/exec/exec.h"
 
 /* Checks a request that has the option `locked`. Returns KV_LOCKLOST if the session has no lock on the file, or the
@@ -54,6 +55,16 @@ int fencing_clear_unchecked(struct exec *exec);
 void fencing_expire_locks(struct store *store, struct session *session, size_t max);
 void fencing_end_expired_locks(struct store *store, struct session *session);
 void fencing_end_locks(struct store *store, struct session *session);
+
+static inline struct session *fencing_holder_of(const struct lock_spec *spec)
+{
+    return container_of(spec->locker, struct session, locker);
+}
+/* Returns whether a non-admin session has the permission for a lock on this inode. */
+bool fencing_may_lock(const struct store *store, const struct session *session, uint64_t id, bool shared);
+/* Revokes the locks whose holders have lost the permission for them. Checks only the inode `only`, or all inodes if
+ * that is 0. */
+void fencing_revoke_unauthorized(struct store *store, uint64_t only);
 
 /* Records that a session that stays alive has lost a lock. This may be called inside a request, so the log record is
  * written later, by fencing_log_revocations. */

@@ -122,7 +122,7 @@ static void recheck_locks(struct store *store, const struct inode *inode)
         TAILQ_FOREACH(session, &store->all_sessions, all)
             store_cancel_unauthorized_locks(store, session);
     if (may_have_locks)
-        store_revoke_unauthorized_locks(store, inode_is_dir(inode) ? 0 : inode->id);
+        fencing_revoke_unauthorized(store, inode_is_dir(inode) ? 0 : inode->id);
 }
 
 /* Returns whether a session with locks or waiting requests has fewer permissions in this directory than under its old
@@ -207,7 +207,7 @@ void store_session_login(struct store *store, struct session *session, const str
         return;
     revoke_session(store, session);
     if (session->locker.count)
-        store_revoke_unauthorized_locks(store, 0);
+        fencing_revoke_unauthorized(store, 0);
 }
 
 void store_set_users(struct store *store, const struct users *users)
@@ -220,7 +220,7 @@ void store_set_users(struct store *store, const struct users *users)
         if (set_user(session, session->user && !user ? &removed_user : user))
             revoke_session(store, session);
     }
-    store_revoke_unauthorized_locks(store, 0);
+    fencing_revoke_unauthorized(store, 0);
     fencing_log_revocations(store);
 }
 

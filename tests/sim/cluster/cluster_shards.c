@@ -7,7 +7,7 @@
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/role.h"
+#include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
 #include "tests/sim/cluster/cluster_internal.h"
 

@@ -14,7 +14,7 @@
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/role.h"
+#include "kvcore/store/session/role_change.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

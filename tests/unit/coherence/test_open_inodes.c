@@ -3,7 +3,7 @@
  */
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/role.h"
+#include "kvcore/store/session/role_change.h"
 #include "tests/support/authz_fixture.h"
 
 static struct authz_env env;

@@ -12,7 +12,7 @@
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/role.h"
+#include "kvcore/store/session/role_change.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,7 +1,7 @@
 /* Tests the store's permission checks case by case. test_authz_model.c covers random requests. */
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/exec.h"
-#include "kvcore/store/session/role.h"
+#include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/effective_perm.h"
 #include "tests/support/authz_fixture.h"

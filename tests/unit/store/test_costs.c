@@ -5,6 +5,7 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/watches.h"
 #include "kvcore/tree/dir_policy.h"
 #include "tests/support/rng.h"
@@ -447,7 +448,7 @@ TEST(locks_leases_and_inodes_of_a_session_are_released_in_slices)
         assert_int_equal(cache.store.locks.held, left - CLEANUP_SLICE);
         assert_int_equal(f.coherence.leases.count, left - CLEANUP_SLICE);
         assert_int_equal(cache.store.holder_counts.count, left);
-        assert_int_equal(cleanup_step(&cache.store), left > CLEANUP_SLICE);
+        assert_int_equal(store_run_cleanup(&cache.store), left > CLEANUP_SLICE);
     }
     assert_int_equal(cache.store.state.tree->inode_count, KEYS + 2);
 }
@@ -460,11 +461,11 @@ TEST(a_session_whose_locks_expire_in_slices_can_reclaim_all_of_them)
     store_session_disconnect(&cache.store, &resumable->session);
     cache.now_ms += 2 * LEASE_MS;
     assert_ptr_equal(store_next_session_to_close(&cache.store), &resumable->session);
-    assert_true(cleanup_step(&cache.store));
+    assert_true(store_run_cleanup(&cache.store));
     assert_int_equal(cache.store.locks.held, CLEANUP_SLICE);
     hello.session = resumable->key;
     run_as(&f.sessions[1], hello);
-    assert_false(cleanup_step(&cache.store));
+    assert_false(store_run_cleanup(&cache.store));
     for (size_t i = 0; i < KEYS; i++)
         run_as(&resumable->session,
                (struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .inode = f.refs[i]});
@@ -504,8 +505,8 @@ static struct session *expire_with_ranges(void)
 TEST(the_locks_on_one_file_expire_in_slices)
 {
     const struct session *session = expire_with_ranges();
-    assert_true(cleanup_step(&cache.store));
-    assert_false(cleanup_step(&cache.store));
+    assert_true(store_run_cleanup(&cache.store));
+    assert_false(store_run_cleanup(&cache.store));
     assert_int_equal(session->expired_locker.count, KEYS);
 }
 
@@ -513,8 +514,8 @@ TEST(a_grant_between_slices_of_an_expiry_leaves_no_lock_on_the_file_to_reclaim)
 {
     const struct session *session = expire_with_ranges();
     run_as(&cache.session, range_lock(0, 1));
-    assert_true(cleanup_step(&cache.store));
-    assert_false(cleanup_step(&cache.store));
+    assert_true(store_run_cleanup(&cache.store));
+    assert_false(store_run_cleanup(&cache.store));
     assert_int_equal(session->locker.count + session->expired_locker.count, 0);
 }
 

@@ -6,11 +6,10 @@
  *
  * Both paths lead to the same state, so a demoted store behaves like one that was restarted.
  */
-#include "kvcore/store/session/role.h"
+#include "kvcore/store/session/role_change.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/store/session/cleanup.h"
-#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
 
 #include <stdio.h>
@@ -79,7 +78,7 @@ void store_become_primary(struct store *store)
 
 /* --- dropping unlogged state --- */
 
-static void drop_unlogged_state(struct store *store, struct session *session)
+void store_drop_unlogged_state(struct store *store, struct session *session)
 {
     fencing_end_locks(store, session);
     if (store->coherence)
@@ -93,7 +92,7 @@ static void drop_unlogged_state(struct store *store, struct session *session)
 void store_strip_session(struct store *store, struct resumable_session *resumable)
 {
     struct session *session = &resumable->session, bare = {.id = session->id};
-    drop_unlogged_state(store, session);
+    store_drop_unlogged_state(store, session);
     TAILQ_REMOVE(&store->all_sessions, session, all);
     store->session_count--;
     memcpy(bare.client, session->client, sizeof bare.client);
@@ -121,11 +120,11 @@ void store_become_replica(struct store *store, const char *primary)
         if (session->resumable && !session->connection)
             store_strip_session(store, session->resumable);
         else
-            drop_unlogged_state(store, session);
+            store_drop_unlogged_state(store, session);
     }
     if (store->coherence)
         inuse_queries_close(&store->coherence->inuse_queries);
-    store_drop_ended_holds(store);
+    cleanup_drop_holds(store);
     cleanup_schedule(store);
     radix_close(&store->holder_counts, &store->state.tree->mem);
     radix_close(&store->queried_inodes, &store->state.tree->mem);

@@ -1,6 +1,6 @@
 /* Switches a store between primary and replica, and prepares its sessions for the new role. */
-#ifndef KV_STORE_SESSION_ROLE_H
-#define KV_STORE_SESSION_ROLE_H
+#ifndef KV_STORE_SESSION_ROLE_CHANGE_H
+#define KV_STORE_SESSION_ROLE_CHANGE_H
 
 #include "kvcore/store/exec/store.h"
 
@@ -15,6 +15,8 @@ void store_become_primary(struct store *store);
 
 /* Takes over the resumable sessions of an earlier run, and starts the grace period. */
 void store_restore_sessions(struct store *store, struct sessions *sessions);
+/* Drops the session's leases, locks and holds, without logging anything. */
+void store_drop_unlogged_state(struct store *store, struct session *session);
 /* On a replica, reduces the session to its logged state, without logging anything. */
 void store_strip_session(struct store *store, struct resumable_session *resumable);
 
