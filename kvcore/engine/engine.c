@@ -39,7 +39,7 @@ static void set_expiry_timer(struct engine *engine, uint64_t min_ms)
 {
     uint64_t next_ms = store_expires_in_ms(&engine->store);
     bool has_work = next_ms != UINT64_MAX || store_is_reaping(&engine->store) || has_empty_transient_dirs(engine);
-    if (engine->closing || engine->store.is_replica || engine->past.time_ns || !has_work) {
+    if (engine->closing || engine->store.role.is_replica || engine->past.time_ns || !has_work) {
         uv_timer_stop(&engine->expiry_timer);
         return;
     }
@@ -53,7 +53,7 @@ void engine_add_clock_step(struct engine *engine, uint64_t index)
     const struct clock_step step = {index,
                                     expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock)),
                                     store->expiry_clock.wall_offset_ns - engine->checkpoint.clock.wall_offset_ns};
-    if (step.delta_ns && !store->is_replica) /* a replica's clock timestamps no records */
+    if (step.delta_ns && !store->role.is_replica) /* a replica's clock timestamps no records */
         clock_steps_add(&engine->clock_steps, step);
     engine->checkpoint.clock = store->expiry_clock;
     engine->checkpoint.index = index;
@@ -62,7 +62,7 @@ void engine_add_clock_step(struct engine *engine, uint64_t index)
 static void save_clock_if_set(struct engine *engine, uint64_t index)
 {
     const struct store *store = &engine->store;
-    if (!engine->disk || store->loading ||
+    if (!engine->disk || store->role.is_loading ||
         engine->checkpoint.clock.wall_offset_ns == store->expiry_clock.wall_offset_ns)
         return;
     engine_add_clock_step(engine, index);
@@ -118,12 +118,12 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
     if (effect->kind == EFFECT_ALIGN && engine->role.is_member)
         watches_set_id(&engine->watches, engine_history_id(engine));
     /* so that a promoted replica evicts the oldest first */
-    if (effect->kind == EFFECT_CREATE && engine->store.is_replica)
+    if (effect->kind == EFFECT_CREATE && engine->store.role.is_replica)
         evict_record_create(&engine->store.evict, engine->store.state.tree, effect->ret_inode);
     if ((effect->kind == EFFECT_DETACH || has_empty_transient_dirs(engine)) &&
         !uv_is_active((uv_handle_t *)&engine->expiry_timer))
         set_expiry_timer(engine, 0);
-    if (effect->kind != EFFECT_EXPIRE || effect->expires_ns == INT64_MAX || engine->store.is_replica)
+    if (effect->kind != EFFECT_EXPIRE || effect->expires_ns == INT64_MAX || engine->store.role.is_replica)
         return;
     if (!uv_is_active((uv_handle_t *)&engine->expiry_timer) ||
         store_expires_in_ms(&engine->store) < uv_timer_get_due_in(&engine->expiry_timer))
@@ -241,13 +241,13 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
     const struct engine *engine = container_of(source, struct engine, info);
     const struct recovery *recovery = &engine->loading.recovery;
-    bool loading = engine->store.loading; /* while loading, the recovery thread writes to `recovery` */
+    bool loading = engine->store.role.is_loading; /* while loading, the recovery thread writes to `recovery` */
     memory_add_info(&engine->memory, fields);
     fields_text(fields, "persistence.mode", "%s", persistence_name(engine->config.persistence));
     fields_text(fields, "persistence.durability", "%s", durability_names[engine->store.options.durability]);
     fields_text(fields, "persistence.node", "%016llx", loading ? 0 : (unsigned long long)engine->loading.conf.node_id);
     fields_gauge(fields, "persistence.loading", loading, "1 while the node loads its data.");
-    fields_gauge(fields, "persistence.loaded_percent", loading ? engine->store.loaded_percent : 100,
+    fields_gauge(fields, "persistence.loaded_percent", loading ? engine->store.role.loaded_percent : 100,
                  "The progress of loading.");
     fields_gauge(fields, "persistence.loaded_records", loading ? 0 : recovery->records,
                  "Log records replayed at startup.");
@@ -329,7 +329,8 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     memory_begin(&engine->memory, loop, &engine->store);
     uv_unref((uv_handle_t *)&engine->expiry_timer); /* this timer alone does not keep the loop running */
     engine->expiry_timer.data = engine->load_timer.data = engine->load_work.data = engine;
-    engine->store.loading = engine->disk != NULL;
+    if (engine->disk)
+        role_begin_loading(&engine->store.role);
     engine->backing = (struct store_storage){admit, request_snapshot, disk_space};
     engine_role_open(engine, options->is_member);
     engine->info.add = add_info;

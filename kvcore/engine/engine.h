@@ -2,7 +2,7 @@
  * kvcored and the embedded mount each run one engine, and send it requests.
  *
  *    engine_open ──> engine_load: recovery in the thread pool ──> on_loaded ──> logging, snapshots ... engine_close
- *                    (store->loading: only operations with the flag L are served)
+ *                    (role.is_loading: only operations with the flag L are served)
  *
  * Without a data directory, or with persistence none, the store is ready immediately and writes nothing to disk.
  */

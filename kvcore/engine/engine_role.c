@@ -115,9 +115,9 @@ static int append_records(struct engine *engine, struct pending_records *records
 int engine_append(struct engine *engine, struct bytes records)
 {
     struct engine_role *role = &engine->role;
-    if (engine->store.loading)
+    if (engine->store.role.is_loading)
         return role->error ? role->error : KV_LOADING;
-    CHECK(engine->store.is_replica);
+    CHECK(engine->store.role.is_replica);
     if (records.len == 0)
         return 0;
     drop_partial(role);
@@ -133,9 +133,9 @@ int engine_append_part(struct engine *engine, uint64_t offset, struct bytes part
     struct engine_role *role = &engine->role;
     struct log_end position;
     size_t len;
-    if (engine->store.loading)
+    if (engine->store.role.is_loading)
         return role->error ? role->error : KV_LOADING;
-    CHECK(engine->store.is_replica && part.len);
+    CHECK(engine->store.role.is_replica && part.len);
     if (offset == 0) {
         drop_partial(role);
         if (record_peek(part, &position, &len) < 0)
@@ -160,7 +160,7 @@ struct log_end engine_log_end(const struct engine *engine)
 {
     if (!engine->has_writer)
         return (struct log_end){0};
-    if (engine->store.is_replica)
+    if (engine->store.role.is_replica)
         return engine->role.end;
     return (struct log_end){engine->writer.builder.epoch, aof_written(engine->writer.aof)};
 }
@@ -206,7 +206,7 @@ static int mark_corrupt(struct engine *engine, int error)
 {
     log_error("the in-memory state of this replica is unusable: %s; it must reload its data", error_text(error));
     engine->role.error = error;
-    engine->store.loading = true;
+    role_begin_loading(&engine->store.role);
     return error;
 }
 
@@ -251,7 +251,7 @@ int engine_apply(struct engine *engine, uint64_t index)
     struct engine_role *role = &engine->role;
     struct record record;
     int rc = 0;
-    if (engine->store.loading)
+    if (engine->store.role.is_loading)
         return role->error ? role->error : KV_LOADING;
     for (size_t prefetched = 0; rc == 0 && peek(role, &record) && record.header.index <= index; prefetched--) {
         if (prefetched == 0)
@@ -259,7 +259,7 @@ int engine_apply(struct engine *engine, uint64_t index)
         rc = apply_first(engine, &record);
     }
     if (index >= role->uncommitted_index)
-        engine->store.has_uncommitted = false;
+        role_set_uncommitted(&engine->store.role, false);
     (void)reservations_admit(&engine->reservations, 0); /* so that a promotion need not wait for higher limits */
     snapshots_throttle_replica(&engine->snapshots);
     return rc;
@@ -275,7 +275,7 @@ int64_t engine_time_ns(const struct engine *engine)
 void engine_adopt_time(struct engine *engine, int64_t time_ns)
 {
     struct store *store = &engine->store;
-    if (store->is_replica && expiry_clock_sync(&store->expiry_clock, time_ns, clock_mono_ms(store->options.clock)))
+    if (store->role.is_replica && expiry_clock_sync(&store->expiry_clock, time_ns, clock_mono_ms(store->options.clock)))
         engine_check_clock(engine);
 }
 
@@ -315,18 +315,18 @@ static void end_leases(struct engine *engine)
 static void mark_uncommitted(struct engine *engine)
 {
     engine->role.uncommitted_index = engine->store.state.index;
-    engine->store.has_uncommitted = engine->store.state.index > 0;
+    role_set_uncommitted(&engine->store.role, engine->store.state.index > 0);
 }
 
 void engine_demote(struct engine *engine, const char *primary)
 {
-    bool was_primary = !engine->store.is_replica;
+    bool was_primary = !engine->store.role.is_replica;
     engine->role.is_member = true;
     engine->writer.builder.is_replaying = true;
     if (was_primary)
         end_leases(engine);
     store_become_replica(&engine->store, primary);
-    if (!was_primary || engine->store.loading)
+    if (!was_primary || engine->store.role.is_loading)
         return;
     uv_timer_stop(&engine->load_timer);
     engine_schedule_expiry(engine);
@@ -365,19 +365,19 @@ static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch
 int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index)
 {
     struct store *store = &engine->store;
-    uint64_t committed = store->has_uncommitted ? 0 : store->state.index;
-    int rc = store->is_replica ? engine_apply(engine, UINT64_MAX) : aof_writer_flush(&engine->writer);
+    uint64_t committed = store->role.has_uncommitted ? 0 : store->state.index;
+    int rc = store->role.is_replica ? engine_apply(engine, UINT64_MAX) : aof_writer_flush(&engine->writer);
     if (rc < 0)
         return rc;
     CHECK(epoch > engine_log_end(engine).epoch);
     drop_partial(&engine->role);
     struct epoch_start start = {.sequence = store->state.tree->first_sequence};
-    bool scopes_valid = !lost && (store->is_replica || store->is_replicated);
-    unsigned flags = (store->is_replica ? EPOCH_TAKEN_OVER : 0) | (scopes_valid ? EPOCH_SCOPES_VALID : 0);
+    bool scopes_valid = !lost && (store->role.is_replica || store->is_replicated);
+    unsigned flags = (store->role.is_replica ? EPOCH_TAKEN_OVER : 0) | (scopes_valid ? EPOCH_SCOPES_VALID : 0);
     rc = reservations_plan_epoch(&engine->reservations, epoch, lost, &start);
     if (rc == 0)
         rc = begin_epoch(engine, epoch, &start, flags);
-    if (rc < 0 && store->is_replica && store->state.index > committed) /* the promotion may never finish */
+    if (rc < 0 && store->role.is_replica && store->state.index > committed) /* the promotion may never finish */
         mark_uncommitted(engine);
     if (rc < 0)
         return rc;
@@ -385,7 +385,7 @@ int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *r
     *ret_index = start.index;
     engine->role.is_member = true;
     watches_set_id(&engine->watches, engine_history_id(engine));
-    if (!store->is_replica)
+    if (!store->role.is_replica)
         return 0;
     store_become_primary(store);
     engine_start_primary(engine);
@@ -394,7 +394,7 @@ int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *r
 
 int engine_restore_id(struct engine *engine, uint64_t node_id)
 {
-    int rc = engine->store.loading ? -EINPROGRESS : reservations_set_node_id(&engine->reservations, node_id);
+    int rc = engine->store.role.is_loading ? -EINPROGRESS : reservations_set_node_id(&engine->reservations, node_id);
     if (rc == 0)
         engine->store.node_id = engine->loading.conf.node_id = node_id;
     return rc;
@@ -407,7 +407,8 @@ void engine_leave_shard(struct engine *engine) { watches_set_id(&engine->watches
 void engine_role_open(struct engine *engine, bool is_member)
 {
     engine->role = (struct engine_role){.is_member = is_member};
-    engine->store.is_replica = is_member;
+    if (is_member)
+        role_demote(&engine->store.role, "");
     uv_prepare_init(engine->loop, &engine->role.notifier);
     engine->role.notifier.data = engine;
 }

@@ -390,7 +390,7 @@ static int finish_load(struct engine *engine, struct errmsg *errmsg)
     engine->snapshots.disk_monitor = disk_monitor;
     engine->has_snapshots = true;
     engine->store.storage = &engine->backing;
-    engine->store.loading = false;
+    role_end_loading(&engine->store.role);
     if (loading->is_reload)
         watches_wake_all(&engine->watches);
     if (engine->role.is_member)
@@ -403,7 +403,7 @@ static int finish_load(struct engine *engine, struct errmsg *errmsg)
 static void on_load_timer(uv_timer_t *timer)
 {
     struct engine *engine = timer->data;
-    engine->store.loaded_percent = percent_of(&engine->loading);
+    role_set_progress(&engine->store.role, percent_of(&engine->loading));
     progress_show_bar(&engine->bar, atomic_load(&engine->loading.done), atomic_load(&engine->loading.total));
 }
 
@@ -445,7 +445,7 @@ static void on_load_end(uv_work_t *work, int status)
 
 bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *error), void *user)
 {
-    if (!engine->store.loading)
+    if (!engine->store.role.is_loading)
         return false;
     engine->on_loaded = on_loaded;
     engine->loaded_user = user;
@@ -464,7 +464,7 @@ static void on_progress_now(struct log_progress *progress, uint64_t done_bytes, 
 
 int engine_load_now(struct engine *engine, struct errmsg *errmsg)
 {
-    if (!engine->store.loading)
+    if (!engine->store.role.is_loading)
         return 0;
     progress_begin(&engine->bar, "loading", false);
     engine->loading.progress.on_progress = on_progress_now;
@@ -508,7 +508,7 @@ int engine_load_past(struct engine *engine, struct disk *disk, const struct mome
     store->options.clock = &engine->past.clock;
     store->started_ms = 0;
     store->expiry_clock = (struct expiry_clock){engine->past.time_ns, engine->past.wall_offset_ns};
-    store->readonly_reason = "this store shows an earlier state";
+    role_set_readonly(&store->role, "this store shows an earlier state");
     rc = adopt(engine);
     if (rc == 0)
         rc = detach_from_cluster(store);
@@ -520,7 +520,7 @@ int engine_load_past(struct engine *engine, struct disk *disk, const struct mome
     return 0;
 }
 
-bool engine_is_loading(const struct engine *engine) { return engine->store.loading; }
+bool engine_is_loading(const struct engine *engine) { return engine->store.role.is_loading; }
 
 bool engine_is_complete(const struct engine *engine) { return engine->loading.is_complete; }
 

@@ -64,7 +64,7 @@ static uint64_t shrink(struct memory *memory)
     struct store *store = memory->store;
     uint64_t start = uv_hrtime();
     int rc;
-    if (store->loading || store->is_replica || store->readonly_reason || !store_may_log(store))
+    if (store->role.is_loading || store->role.is_replica || store->role.readonly_reason || !store_may_log(store))
         return SHRINK_RETRY_MS;
     do
         rc = eviction_shrink(store);
@@ -94,7 +94,8 @@ static void on_timer(uv_timer_t *timer)
     struct store *store = memory->store;
     memory->is_shrinking |= has_outgrown_limit(memory);
     uint64_t delay_ms = memory->is_shrinking ? shrink(memory) : MEMORY_POLL_MS;
-    if (!store->loading && defragmenter_run(&memory->defragmenter, store->state.tree, store->options.memory_bytes_max))
+    if (!store->role.is_loading &&
+        defragmenter_run(&memory->defragmenter, store->state.tree, store->options.memory_bytes_max))
         delay_ms = SLICE_PAUSE_MS;
     if (uv_now(timer->loop) >= memory->next_poll_ms || delay_ms == MEMORY_POLL_MS) {
         memory->next_poll_ms = uv_now(timer->loop) + MEMORY_POLL_MS;

@@ -27,10 +27,10 @@ void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk
                    void (*on_loaded)(void *user, int rc, const char *error), void *user)
 {
     CHECK(engine->role.is_member);
-    engine_demote(engine, engine->store.primary);
+    engine_demote(engine, engine->store.role.primary);
     dumps_abort(&engine->dumps);
-    engine->store.loading = true;
-    engine->store.loaded_percent = 0;
+    role_begin_loading(&engine->store.role);
+    role_set_progress(&engine->store.role, 0);
     engine->role.error = 0;
     engine_role_drop_pending(&engine->role);
     engine->loading.prepare = prepare;

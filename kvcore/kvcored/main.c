@@ -97,7 +97,8 @@ static void on_signal(void *user)
         exit(0); /* loading cannot be aborted, and its changes to the disk are crash-safe */
     if (daemon->stopping)
         return;
-    daemon->stopping = daemon->engine.store.is_stopping = true;
+    daemon->stopping = true;
+    role_stop(&daemon->engine.store.role);
     replication_switch_over(&daemon->replication, on_switchover_done, daemon);
 }
 

@@ -166,7 +166,7 @@ void clients_describe_session(const struct session *session, struct kv_fields *f
         redis_add_client_fields(&client->redis, fields);
 }
 
-static bool is_loading(struct redis_conn *redis) { return client_of(redis)->server->store->loading; }
+static bool is_loading(struct redis_conn *redis) { return client_of(redis)->server->store->role.is_loading; }
 
 static struct script_cache *scripts_of(struct redis_conn *redis) { return &client_of(redis)->server->scripts; }
 

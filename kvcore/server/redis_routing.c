@@ -9,13 +9,13 @@
 void redis_routing_get_topology(struct redis_conn *redis, struct redis_topology *topology)
 {
     const struct store *store = ((struct client_conn *)redis->conn->owner)->server->store;
-    topology->is_replica = store->is_replica;
-    topology->primary = store->primary;
+    topology->is_replica = store->role.is_replica;
+    topology->primary = store->role.primary;
     topology->map = store->state.ownership.map;
     topology->shard = store->state.ownership.number;
-    if (store->members) {
-        topology->address = store->address;
-        topology->members = store->members;
+    if (store->role.shard.members) {
+        topology->address = store->role.shard.address;
+        topology->members = store->role.shard.members;
     }
 }
 
@@ -32,7 +32,7 @@ bool redis_routing_admit(struct client_conn *client, const struct kv_request *re
     /* A write gets READONLY, but nothing would tell a reader that a sentinel has sent it to the old primary. Redis
      * Sentinel disconnects such clients, too. */
     return !(expects_primary && request->op == KV_OP_RESP_READ && !store->state.ownership.map &&
-             client->session->started_ms < store->misdirected_until_ms);
+             client->session->started_ms < store->role.misdirected_until_ms);
 }
 
 /* For keys that share a slot in Redis. CROSSSLOT would blame a client that has grouped its keys correctly. */
@@ -80,7 +80,7 @@ int redis_routing_check_queued(struct redis_conn *redis, const struct redis_queu
     struct client_conn *client = redis->conn->owner;
     struct server *server = client->server;
     const struct kv_request *request = queued->request;
-    if (server->store->is_replica && !redis_routing_admit(client, request))
+    if (server->store->role.is_replica && !redis_routing_admit(client, request))
         return 0; /* EXEC closes the connection */
     if (store_check_queued(server->store, client->session, request, &server->reply) == 0)
         return 0;

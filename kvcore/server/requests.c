@@ -153,7 +153,8 @@ static bool execute(struct client_conn *client, const struct message *message, b
             replies_send(client, message->id, &server->reply, (struct bytes){0}, &(struct durability_wait){0});
         return false;
     }
-    if (server->store->is_replica && conn_is_redis(&client->conn) && !redis_routing_admit(client, &message->request)) {
+    if (server->store->role.is_replica && conn_is_redis(&client->conn) &&
+        !redis_routing_admit(client, &message->request)) {
         conn_close(&client->conn, 0);
         return false;
     }

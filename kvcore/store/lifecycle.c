@@ -62,9 +62,9 @@ void store_adopt(struct store *store, struct store_state *from)
     state_set_tree(state, from->tree);
     state->index = from->index;
     state->names_index = from->names_index;
-    if (store->is_replica || from->last_time_ns > state->last_time_ns)
+    if (store->role.is_replica || from->last_time_ns > state->last_time_ns)
         state->last_time_ns = from->last_time_ns;
-    if (store->is_replica)
+    if (store->role.is_replica)
         sessions_move(&state->sessions, &from->sessions);
     else
         store_restore_sessions(store, &from->sessions);
@@ -77,7 +77,7 @@ int store_reset(struct store *store, uint64_t history_bytes, struct store_state 
     struct store_state *state = &store->state, old = *state;
     struct history history;
     int64_t now_ns = clock_real_ns(options->clock);
-    CHECK(store->is_replica);
+    CHECK(store->role.is_replica);
     int rc = history_init(&history, history_bytes);
     if (rc < 0)
         return rc;

@@ -37,11 +37,12 @@ void replication_publish_addresses(struct replication *replication)
                    ? 0
                    : (size_t)snprintf(replication->members + len, sizeof replication->members - len, "%s%s",
                                       len ? " " : "", membership->addresses[i]);
-    replication->engine->store.members = replication->members;
-    replication->engine->store.address = membership_address(membership, replication->member.file.node);
-    replication->engine->store.shard_id = membership->shard;
-    replication->engine->store.shard_epoch = membership->config.epoch;
-    if (replication->engine->store.is_replica)
+    role_set_shard(&replication->engine->store.role,
+                   (struct role_shard){.members = replication->members,
+                                       .address = membership_address(membership, replication->member.file.node),
+                                       .id = membership->shard,
+                                       .epoch = membership->config.epoch});
+    if (replication->engine->store.role.is_replica)
         engine_demote(replication->engine, replication_primary_address(replication));
 }
 
@@ -82,7 +83,7 @@ static void expect_misdirected_clients(struct replication *replication)
 {
     struct store *store = &replication->engine->store;
     if (member_is_monitored(&replication->member))
-        store->misdirected_until_ms = clock_mono_ms(store->options.clock) + SENTINEL_STALE_MS;
+        role_expect_misdirected(&store->role, clock_mono_ms(store->options.clock) + SENTINEL_STALE_MS);
 }
 
 static void step_down(struct member_host *host)
@@ -220,7 +221,7 @@ static void release_replies(struct replication *replication)
 {
     const struct member *member = &replication->member;
     struct store *store = &replication->engine->store;
-    store->readonly_reason = member->rejects_writes ? replication->min_in_sync_error : NULL;
+    role_set_readonly(&store->role, member->rejects_writes ? replication->min_in_sync_error : NULL);
     uint64_t committed = member_releasable_index(member, store_session_only_end(store));
     if (!committed || (member->rejects_writes && committed <= store->committed))
         return;
@@ -257,8 +258,8 @@ void replication_finish_step(struct replication *replication)
         replication->lease_expired = false;
         replication->server.on_lease_renewed(replication->server.user);
     }
-    replication->engine->store.blocked_reason =
-        replication->member.blocked_reason[0] ? replication->member.blocked_reason : NULL;
+    role_set_blocked(&replication->engine->store.role,
+                     replication->member.blocked_reason[0] ? replication->member.blocked_reason : NULL);
     if (member_is_primary(&replication->member)) {
         replication_close_link(replication);
         schedule_commit_push(replication);
@@ -476,7 +477,7 @@ static int start(struct replication *replication, struct errmsg *errmsg)
         log_warning("this data directory is a copy of a member's: starting standalone, outside any shard");
         return start_standalone(replication);
     }
-    if (rc == -ENOENT && replication->engine->store.is_replica && !(replica_of && replica_of[0]))
+    if (rc == -ENOENT && replication->engine->store.role.is_replica && !(replica_of && replica_of[0]))
         /* the first save of shard.conf never completed, so no replica was accepted */
         return start_standalone(replication);
     if (rc == 0) {

@@ -216,7 +216,7 @@ static void on_left(struct replication *replication, int rc, const struct status
 static void leave(struct replication *replication, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &replication->member.file.membership.config;
-    if (replication->engine->store.suspended_reason && !replication->is_joining) {
+    if (replication->engine->store.role.suspended_reason && !replication->is_joining) {
         suspension_end(&replication->suspension);
         reply_text(conn, id, "this node serves as a separate store now");
         return;
@@ -359,7 +359,7 @@ void replication_switch_over(struct replication *replication, void (*on_switched
 {
     /* The replica of a suspended node would serve the empty store. */
     if (replication->leave ||
-        (replication->member.in_shard && !replication->engine->store.suspended_reason &&
+        (replication->member.in_shard && !replication->engine->store.role.suspended_reason &&
          (replication->member.switchover.target || start_switchover(replication, (struct bytes){0})))) {
         replication->on_switched = on_switched;
         replication->switched_user = user;

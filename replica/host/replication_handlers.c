@@ -73,7 +73,7 @@ static const char *old_replica_blocker(const struct store *store)
     const struct slot_ownership *ownership = &store->state.ownership;
     if (ownership->pin_count || (ownership->map && ownership->map->spreads.count))
         return "the cluster has spread directories, which the replica's release cannot load; upgrade the replica";
-    if (store->runtime.has_sent_tree && !store->is_replica)
+    if (store->runtime.has_sent_tree && !store->role.is_replica)
         return "a directory is being renamed to another shard, which the replica's release could not complete after a "
                "failover; it joins after that rename";
     return NULL;
@@ -116,7 +116,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
             "the replica has data of its own; `kv replicaof --force ADDRESS` discards the data and joins");
         return;
     }
-    if (replication->suspension.state == EMPTY_AWAITS_OPERATOR || replication->engine->store.suspended_reason) {
+    if (replication->suspension.state == EMPTY_AWAITS_OPERATOR || replication->engine->store.role.suspended_reason) {
         replication_reject(conn, message->id, -EBUSY, "its primary reports: %s", replication->suspension.reason);
         return;
     }

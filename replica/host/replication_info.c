@@ -139,5 +139,5 @@ void replication_describe(struct store_info_source *source, struct node_conditio
                       : link->state == PRIMARY_LINK_STREAMING         ? READINESS_LINK_STREAMING
                                                                       : READINESS_LINK_FULL_SYNC;
     condition->is_caught_up =
-        !replication->engine->store.has_uncommitted && (member->file.is_sub || is_in_sync(member));
+        !replication->engine->store.role.has_uncommitted && (member->file.is_sub || is_in_sync(member));
 }

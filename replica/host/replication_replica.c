@@ -239,7 +239,7 @@ int replication_join(struct replication *replication, const char *address, bool 
 void replication_update_join_status(struct replication *replication)
 {
     struct store *store = &replication->engine->store;
-    if (!replication->is_joining || !store->is_replica || !replication->primary_link)
+    if (!replication->is_joining || !store->role.is_replica || !replication->primary_link)
         return;
     const char *reason = replication->primary_link->last_error;
     /* This node was redirected to itself, or to another empty node. */
@@ -247,5 +247,5 @@ void replication_update_join_status(struct replication *replication)
         reason = "the shard's primary has lost its disk. Without sentinels, run `kv promote --force` at another member";
     snprintf(replication->join_status, sizeof replication->join_status, NOT_ACCEPTED_TEXT " %.80s yet: %.190s",
              replication->member.file.source, reason[0] ? reason : "no reply so far");
-    store->blocked_reason = replication->join_status;
+    role_set_blocked(&store->role, replication->join_status);
 }

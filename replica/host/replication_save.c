@@ -64,7 +64,7 @@ static void become_standalone(struct replication *replication)
     engine_leave_shard(engine);
     member_leave(&replication->member);
     replication->is_joining = false;
-    engine->store.members = engine->store.readonly_reason = engine->store.blocked_reason = NULL;
+    role_leave_shard(&engine->store.role);
     aof_writer_set_replicated(replication_aof_writer(replication), false);
     replication->server.set_lease_check(replication->server.user, NULL, NULL);
 }
@@ -108,7 +108,7 @@ void replication_advance_leave(struct replication *replication)
     if (replication->leave != LEAVE_PROMOTING)
         return;
     int rc = replication->save.rc;
-    if (rc == 0 && (replication->member.in_shard || engine->store.is_replica))
+    if (rc == 0 && (replication->member.in_shard || engine->store.role.is_replica))
         rc = engine_promote(engine, engine_log_end(engine).epoch + 1, true, &index);
     if (rc != -EINPROGRESS)
         finish_leave(replication, rc);

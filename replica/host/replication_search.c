@@ -167,13 +167,14 @@ static void join_through_seeds(struct replication *replication, int64_t now_ms)
         replication->is_joining = replication->joins_by_seeds = true; /* after an error, the next tick retries */
     } else if (action == JOIN_WAIT) {
         replication_close_link(replication);
-        replication->engine->store.blocked_reason =
-            "the first node in replica-of is checking for an existing shard before it becomes the primary";
+        role_set_blocked(
+            &replication->engine->store.role,
+            "the first node in replica-of is checking for an existing shard before it becomes the primary");
     } else if (replication->suspension.state == EMPTY_AWAITS_OPERATOR) {
         replication_close_link(replication);
-        if (replication->engine->store.blocked_reason != replication->suspension.reason)
+        if (replication->engine->store.role.blocked_reason != replication->suspension.reason)
             log_warning("%s", replication->suspension.reason);
-        replication->engine->store.blocked_reason = replication->suspension.reason;
+        role_set_blocked(&replication->engine->store.role, replication->suspension.reason);
     } else {
         replication_leave(replication, on_bootstrapped);
     }

@@ -67,9 +67,9 @@ static void suspend(struct suspension *suspension, bool is_joining)
     struct store *store = &suspension->engine->store;
     if (suspension->state == EMPTY_AWAITS_POLL)
         suspension->state = EMPTY_NOT_WAITING;
-    if (store->suspended_reason)
+    if (store->role.suspended_reason)
         return;
-    store->suspended_reason = suspension->reason;
+    role_set_suspended(&store->role, suspension->reason);
     if (!is_joining)
         log_warning("%s", suspension->reason);
     if (suspension->engine->disk)
@@ -132,7 +132,7 @@ void suspension_handle_poll(struct suspension *suspension, const struct status_r
     const struct membership *membership = &poll->membership;
     bool is_young = clock_now_ms() - suspension->empty_since_ms < FIRST_POLL_MS;
     if (!suspension->empty_since_ms || !empty_node_is_expected(poll, suspension->member->file.membership.shard) ||
-        store->state.ownership.map || (store->last_write && !is_young && !store->suspended_reason))
+        store->state.ownership.map || (store->last_write && !is_young && !store->role.suspended_reason))
         return;
     if (suspension->member->in_shard && !lists_a_replica(suspension->senders, membership))
         return;
@@ -154,15 +154,15 @@ enum empty_node_state suspension_reported_state(const struct suspension *suspens
 {
     const struct store *store = &suspension->engine->store;
     if (is_joining)
-        return store->blocked_reason == suspension->reason ? EMPTY_AWAITS_OPERATOR : EMPTY_NOT_WAITING;
-    return store->suspended_reason && !suspension->member->in_shard ? EMPTY_AWAITS_OPERATOR : suspension->state;
+        return store->role.blocked_reason == suspension->reason ? EMPTY_AWAITS_OPERATOR : EMPTY_NOT_WAITING;
+    return store->role.suspended_reason && !suspension->member->in_shard ? EMPTY_AWAITS_OPERATOR : suspension->state;
 }
 
 void suspension_end(struct suspension *suspension)
 {
-    if (suspension->engine->store.suspended_reason && suspension->engine->disk)
+    if (suspension->engine->store.role.suspended_reason && suspension->engine->disk)
         (void)disk_remove(suspension->engine->disk, SUSPENDED_FILE);
-    suspension->engine->store.suspended_reason = NULL;
+    role_set_suspended(&suspension->engine->store.role, NULL);
     suspension->state = EMPTY_NOT_WAITING;
     suspension->empty_since_ms = suspension->polled_ms = 0;
 }

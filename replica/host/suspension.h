@@ -26,7 +26,7 @@ struct suspension {
     int64_t empty_since_ms; /* when the node started without data or shard; 0 if it did not, or has joined a shard */
     int64_t polled_ms;      /* when a serving primary last polled this empty node; 0 if never */
     char polling_primary[MEMBER_ADDRESS_BYTES]; /* primary of the shard that lists this empty node as a member */
-    char reason[ERROR_TEXT_BYTES];              /* the message that store->suspended_reason points to */
+    char reason[ERROR_TEXT_BYTES];              /* the message that store->role.suspended_reason points to */
 };
 
 /* Restores a suspension from disk, and records whether the node started empty. Call this once the engine has loaded.

@@ -69,7 +69,7 @@ void migrator_set_addresses(struct migrator *migrator, const char *addresses)
 static bool is_active(struct migrator *migrator)
 {
     const struct store *store = migrator->store;
-    bool can_act = !store->is_replica && !store->loading && store->state.ownership.map;
+    bool can_act = !store->role.is_replica && !store->role.is_loading && store->state.ownership.map;
     if (!can_act || migrator->generation != store->runtime.promotions)
         reset(migrator);
     return can_act;

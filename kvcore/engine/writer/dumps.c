@@ -54,7 +54,7 @@ static void update_pause(struct dumps *dumps)
     bool was_paused = store->runtime.is_paused_for_dump, is_paused = false;
     for (unsigned i = 0; i < dumps->count; i++) {
         struct dump *dump = dumps->open[i];
-        if (dump->pause_end_ms && (store->is_replica || dump->promotion != store->runtime.promotions))
+        if (dump->pause_end_ms && (store->role.is_replica || dump->promotion != store->runtime.promotions))
             abort_dump(dump, -ENOENT);
         if (dump->pause_end_ms && now_ms(dumps) >= dump->pause_end_ms)
             abort_dump(dump, -ECANCELED);
@@ -124,7 +124,7 @@ static bool is_transferring(const struct store *store)
 
 static int pause_shard(struct dumps *dumps, struct dump *dump)
 {
-    if (dumps->store->is_replica)
+    if (dumps->store->role.is_replica)
         return KV_READONLY;
     if (!dump->pause_end_ms) {
         dump->pause_end_ms = now_ms(dumps) + DUMP_PAUSE_MS;

@@ -293,7 +293,7 @@ static bool may_have_space(const struct snapshots *snapshots, enum snapshot_reas
 static void on_timer(uv_timer_t *timer)
 {
     struct snapshots *snapshots = timer->data;
-    if (snapshots->store->loading) /* a replica is about to reload its data */
+    if (snapshots->store->role.is_loading) /* a replica is about to reload its data */
         return;
     snapshots_update_budget(snapshots);
     snapshots_sample_disk(snapshots);
@@ -415,7 +415,7 @@ static void finish_close(struct snapshots *snapshots)
         return;
     end_current(snapshots);
     bool differs = snapshots->store->state.index != snapshots->state.last_index;
-    if (snapshots->policy.at_exit && differs && !snapshots->store->loading)
+    if (snapshots->policy.at_exit && differs && !snapshots->store->role.is_loading)
         take_final(snapshots);
     snapshots->on_closed(snapshots->user);
 }

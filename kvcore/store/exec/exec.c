@@ -104,7 +104,7 @@ bool store_has_log_space(struct store *store, uint64_t record_bytes)
 void exec_log_session(struct exec *exec, enum session_event event, const struct resumable_session *resumable)
 {
     struct store *store = exec->store;
-    if (!store->storage || store->is_replica || !store_has_log_space(store, 0))
+    if (!store->storage || store->role.is_replica || !store_has_log_space(store, 0))
         return;
     store->session_entry =
         (struct session_entry){.session = resumable->session.id, .event = event, .resumable = resumable};
@@ -177,7 +177,7 @@ int exec_reject_pinned(struct exec *exec, const struct inode *dir)
 int exec_apply(struct exec *exec, struct effect *effect)
 {
     struct exporter *exporter = exec->store->runtime.exporter;
-    if (exec->store->is_replica)
+    if (exec->store->role.is_replica)
         return KV_READONLY;
     if ((exec->tree->spreads || exec->store->state.ownership.pin_count) && !(effect->flags & EFFECT_MIGRATING)) {
         const struct inode *pinned = pinned_victim(exec, effect);

@@ -36,6 +36,7 @@
 #include "kvcore/store/state/deferred.h"
 #include "kvcore/store/state/expiry_clock.h"
 #include "kvcore/store/state/prefix_counts.h"
+#include "kvcore/store/state/role.h"
 #include "kvcore/store/state/scan_pace.h"
 #include "kvcore/store/state/shard_runtime.h"
 #include "kvcore/store/state/slowlog.h"
@@ -44,10 +45,7 @@
 #include "kvcore/tree/walk_cache.h"
 
 struct kv_fields;
-struct node_condition;
 struct watches;
-
-enum { STORE_PRIMARY_BYTES = 272 }; /* [HOST]:PORT and the terminating NUL */
 
 /* Receives every effect, in order, after the tree has changed. Either function may be NULL. */
 struct store_sink {
@@ -191,6 +189,7 @@ struct store {
     struct store_options options;
     struct store_hooks hooks;
     struct store_state state;
+    struct role role;
     struct store_sink *sinks;
     struct store_info_source *info_sources;
     struct store_holder *holder; /* borrowed; may be NULL */
@@ -205,30 +204,13 @@ struct store {
     uint64_t committed; /* if is_replicated: the index up to which the replicas have the log */
     struct {
         uint64_t after, last;
-    } session_only_run; /* the newest run of session-only records: indexes above `after`, up to `last` */
-    bool loading;       /* only operations with the flag KV_OP_L are served; loaded_percent is the progress */
-    unsigned loaded_percent;
-    bool is_stopping; /* the process is shutting down, so the store reports that it is not ready */
-    /* The store is a replica and only applies the primary's writes. Clients may read, but nothing that happens here
-     * changes the data (kvcore/engine/engine_role.h). */
-    bool is_replica;
-    bool has_uncommitted; /* the replica has writes that may never be committed, so clients may not read yet */
-    bool awaits_ids;      /* set by storage->admit: its KV_BUSY for the current request lasts until store_wake_parked */
-    uint64_t id_wait;     /* while requests wait for ids: 1 + ownership.generation. store_wake_parked resets it to 0 */
-    /* If not NULL, why all reads and writes are rejected: a shard regards this node as a member whose disk was lost. */
-    const char *suspended_reason;
-    uint64_t last_write;             /* index of the last request with effects that this process has executed, or 0 */
+    } session_only_run;  /* the newest run of session-only records: indexes above `after`, up to `last` */
+    bool awaits_ids;     /* set by storage->admit: its KV_BUSY for the current request lasts until store_wake_parked */
+    uint64_t id_wait;    /* while requests wait for ids: 1 + ownership.generation. store_wake_parked resets it to 0 */
+    uint64_t last_write; /* index of the last request with effects that this process has executed, or 0 */
     struct live_config *live_config; /* serves the operation `config`; borrowed; may be NULL */
-    const char *readonly_reason;     /* why clients' writes are rejected, or NULL; borrowed */
-    const char *blocked_reason;      /* why the shard serves no clients and what to do, or NULL if unknown; borrowed */
-    char primary[STORE_PRIMARY_BYTES]; /* on a replica: HOST:PORT of the primary, or "" if unknown */
-    const char *members;               /* space-separated HOST:PORT of the shard's members, or NULL; borrowed */
-    const char *address;               /* this node's element of `members`; valid if `members` is set; borrowed */
-    int64_t misdirected_until_ms;      /* until then, a sentinel may still name this former primary to its clients */
-    uint64_t shard_id;                 /* valid if `members` is set */
-    uint64_t shard_epoch;              /* valid if `members` is set; from the newest known membership */
-    uint64_t node_id;                  /* id of the data directory; 0 if there is none or it is not known yet */
-    bool (*may_log)(void *user);       /* see store_may_log; NULL if the node needs no lease */
+    uint64_t node_id;                /* id of the data directory; 0 if there is none or it is not known yet */
+    bool (*may_log)(void *user);     /* see store_may_log; NULL if the node needs no lease */
     void *may_log_user;
     bool has_postponed_ends; /* resumable sessions have sent `bye` and disconnected while store_may_log was false */
     struct buf ended_holds;  /* `held` (struct radix) of ended sessions whose release is postponed (cleanup.h) */
@@ -296,7 +278,7 @@ static inline struct durability_wait store_wait_least(const struct store *store,
  * it need not, because no reply is sent before all earlier writes have reached the level. */
 static inline bool store_reads_wait(const struct store *store, enum durability level)
 {
-    return store->storage && !store->is_replica && (store->is_replicated || level == DURABILITY_SYNCED);
+    return store->storage && !store->role.is_replica && (store->is_replicated || level == DURABILITY_SYNCED);
 }
 
 /* Returns false if this primary's lease has ended. It may then have been replaced, and must not append to its log. The

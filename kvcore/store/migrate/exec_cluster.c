@@ -259,7 +259,7 @@ int exec_PIN(struct exec *exec)
 
 static int check_loaded(struct exec *exec)
 {
-    if (!exec->store->loading)
+    if (!exec->store->role.is_loading)
         return 0;
     return kv_reply_fail(exec->reply, KV_LOADING, "%s: the node is loading its data; try again soon",
                          kv_op_info(exec->request->op)->name);
@@ -366,7 +366,7 @@ void cluster_info(const struct store *store, struct kv_fields *fields)
     fields_gauge(fields, "cluster.failed_move", runtime->failed_migration,
                  "The number of the last migration that the shard aborted.");
     fields_text(fields, "cluster.failure", "%s", runtime->failure);
-    fields_gauge(fields, "cluster.sweeping", !runtime->is_purged && !store->is_replica,
+    fields_gauge(fields, "cluster.sweeping", !runtime->is_purged && !store->role.is_replica,
                  "1 while the shard purges slots that it no longer owns.");
     fields_gauge(fields, "cluster.pins", ownership->pin_count, "Directories that are pinned in order to be spread.");
     fields_gauge(fields, "cluster.transfers", ownership->intent_count,

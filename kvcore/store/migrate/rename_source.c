@@ -138,7 +138,7 @@ int rename_source_start(struct exec *exec, uint32_t to)
 
 bool rename_source_is_readable(const struct store *store, const struct rename_intent *intent)
 {
-    return !store->is_replica && intent->readable_promotion == store->runtime.promotions + 1;
+    return !store->role.is_replica && intent->readable_promotion == store->runtime.promotions + 1;
 }
 
 void rename_source_block_reads(struct store *store, uint64_t number)

@@ -125,10 +125,7 @@ void store_add_info(struct store *store, struct kv_fields *fields)
 
 bool store_is_ready(struct store *store, struct errmsg *reason)
 {
-    struct node_condition condition = {.is_stopping = store->is_stopping,
-                                       .is_loading = store->loading,
-                                       .loaded_percent = store->loaded_percent,
-                                       .suspended_reason = store->state.ownership.map ? NULL : store->suspended_reason};
+    struct node_condition condition = role_condition(&store->role, store->state.ownership.map);
     for (struct store_info_source *source = store->info_sources; source; source = source->next)
         if (source->describe)
             source->describe(source, &condition);

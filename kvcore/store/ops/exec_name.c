@@ -368,7 +368,7 @@ static bool may_be_foreign(const struct store *store, const struct inode *inode)
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     return ownership->map &&
-           (inode_is_dir(inode) || ownership->migration || !store->runtime.is_purged || store->is_replica);
+           (inode_is_dir(inode) || ownership->migration || !store->runtime.is_purged || store->role.is_replica);
 }
 
 /* Adds an entry to the reply, unless its inode has expired. `with_attrs` includes all attributes, which reads memory

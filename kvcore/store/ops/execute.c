@@ -12,7 +12,6 @@
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
-#include "kvcore/store/session/redirect.h"
 #include "kvcore/store/session/session_auth.h"
 
 #include <sys/stat.h>
@@ -75,7 +74,7 @@ static bool ping_needs_lease(const struct session *session)
 static struct durability_wait commit_wait_of(const struct exec *exec, enum durability level)
 {
     const struct store *store = exec->store;
-    if (!store->storage || store->is_replica)
+    if (!store->storage || store->role.is_replica)
         return (struct durability_wait){0};
     if (exec->request->op == KV_OP_SYNC || exec->request->op == KV_OP_PIN) /* the slot map will rely on the pin */
         return (struct durability_wait){store->state.index, DURABILITY_SYNCED, false};
@@ -182,21 +181,17 @@ static int check_request(struct store *store, const struct session *session, con
                          struct kv_reply *reply)
 {
     const struct kv_op_info *info = kv_op_info(request->op);
-    if (store->is_replica && session->authenticated && !(info->flags & KV_OP_L) &&
-        store_check_role(store, session->reads_replica, request->op, reply) < 0)
-        return reply->error;
-    if (store->loading && !(info->flags & KV_OP_L))
-        return kv_reply_fail(reply, KV_LOADING, "%s: the node is loading its data, %u %% done; try again soon",
-                             info->name, store->loaded_percent);
-    if (store->has_uncommitted && !(info->flags & KV_OP_L))
-        return kv_reply_fail(reply, KV_LOADING,
-                             "%s: this replica does not know yet which of its writes are committed; try again soon",
-                             info->name);
+    if (!role_serves_all(&store->role) && request->op != KV_OP_HELLO) { /* exec_HELLO decides for itself */
+        const struct role_request query = {.op = request->op,
+                                           .is_authenticated = session->authenticated,
+                                           .reads_replica = session->reads_replica,
+                                           .in_cluster = store->state.ownership.map};
+        if (role_decide(&store->role, &query, reply) != ROLE_ACTION_SERVE)
+            return reply->error;
+    }
     if (!session->authenticated && !(info->flags & KV_OP_A))
         return kv_reply_fail(reply, KV_NOAUTH, "%s: this node requires a password: send it with hello first",
                              info->name);
-    if (store->suspended_reason && !store->state.ownership.map && !(info->flags & KV_OP_L) && request->op != KV_OP_JOIN)
-        return kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, store->suspended_reason);
     if (info->flags & KV_OP_M && !store_allows(session, request))
         return kv_reply_fail(reply, -EACCES, "%s: this operation needs the permission %s", info->name,
                              observation_needed_permission(request));
@@ -430,7 +425,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         if (authz.used_tree && store_reads_wait(store, level))
             outcome.commit_wait = store_wait_least(store, (struct durability_wait){store->state.index, level, true});
     } else if (!passes) {
-        if (store->storage && !store->is_replica) /* the reply may depend on any write so far */
+        if (store->storage && !store->role.is_replica) /* the reply may depend on any write so far */
             outcome.commit_wait =
                 store_wait_least(store, (struct durability_wait){store->state.index, level, reply->error != 0});
     } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
@@ -514,7 +509,7 @@ int store_check_queued(struct store *store, struct session *session, const struc
         return reply->error == KV_BUSY ? 0 : reply->error; /* EXEC waits for a migration */
     if (request->op != KV_OP_RESP)
         return 0;
-    if (store->readonly_reason && store_admit(store, session, request, reply) < 0)
+    if (store->role.readonly_reason && store_admit(store, session, request, reply) < 0)
         return reply->error;
     if (store->storage && exec_admit_queued_record(store, session, request, reply) < 0)
         return reply->error;

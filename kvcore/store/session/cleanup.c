@@ -15,7 +15,7 @@ bool cleanup_has_work(const struct store *store)
 {
     return locks_has_abandoned(&store->locks) || locks_has_abandoned(&store->fencing.expired_locks) ||
            !LIST_EMPTY(&store->fencing.expiring_sessions) || (store->coherence && store->coherence->leases.abandoned) ||
-           (store->ended_holds.len && !store->is_replica && store_may_log(store));
+           (store->ended_holds.len && !store->role.is_replica && store_may_log(store));
 }
 
 void cleanup_schedule(struct store *store)

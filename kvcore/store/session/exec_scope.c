@@ -58,7 +58,7 @@ uint64_t store_session_only_end(const struct store *store)
 /* Returns whether this record cannot commit until more members are in sync. */
 static bool is_stalled(const struct store *store, uint64_t index)
 {
-    return store->readonly_reason && index > store_session_only_end(store);
+    return store->role.readonly_reason && index > store_session_only_end(store);
 }
 
 static bool can_log_scopes(struct store *store)
@@ -140,8 +140,8 @@ int exec_scope_add_lock(struct exec *exec, uint64_t id, struct durability_wait *
         return 0;
     if (!lease_scope_has(&resumable->lock_scope, id) && !grow_scope(store, resumable, &resumable->lock_scope, &more))
         return kv_reply_fail(exec->reply, -ENOLCK, "lock: cannot notify the replicas of the lock: %s",
-                             store->readonly_reason ? store->readonly_reason
-                                                    : "the log accepts no records; see `kv info persistence`");
+                             store->role.readonly_reason ? store->role.readonly_reason
+                                                         : "the log accepts no records; see `kv info persistence`");
     if (resumable->scope_index)
         await_scopes(store, resumable, wait);
     return 0;
@@ -206,7 +206,7 @@ void store_review_scopes(struct store *store)
 {
     struct resumable_session *resumable;
     size_t seen = 0;
-    if (!store->is_replicated || store->is_replica || !store_may_log(store))
+    if (!store->is_replicated || store->role.is_replica || !store_may_log(store))
         return;
     int64_t now_ms = clock_mono_ms(store->options.clock);
     TAILQ_FOREACH(resumable, &store->state.sessions.connected, list) {

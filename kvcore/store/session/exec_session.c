@@ -9,7 +9,6 @@
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/fencing.h"
-#include "kvcore/store/session/redirect.h"
 #include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
 
@@ -73,7 +72,7 @@ static void remove_session(struct store *store, struct resumable_session *resuma
 /* Finishes ending the sessions whose end or whose release of inodes was postponed. */
 static void end_postponed(struct store *store)
 {
-    if ((!store->has_postponed_ends && !store->ended_holds.len) || store->is_replica || !store_may_log(store))
+    if ((!store->has_postponed_ends && !store->ended_holds.len) || store->role.is_replica || !store_may_log(store))
         return;
     struct resumable_session *first =
         store->has_postponed_ends ? TAILQ_FIRST(&store->state.sessions.disconnected) : NULL;
@@ -126,8 +125,8 @@ int store_admit(struct store *store, struct session *session, const struct kv_re
     if (rc < 0)
         return kv_reply_fail(reply, rc, "%s: no space to cache the reply: %s", kv_op_info(request->op)->name,
                              error_text(rc));
-    if (store->readonly_reason && request->op != KV_OP_RELEASE)
-        return kv_reply_fail(reply, KV_READONLY, "%s: %s", kv_op_info(request->op)->name, store->readonly_reason);
+    if (role_rejects_write(&store->role, request->op))
+        return kv_reply_fail(reply, KV_READONLY, "%s: %s", kv_op_info(request->op)->name, store->role.readonly_reason);
     return store_admit_record(store, request, reply);
 }
 
@@ -153,7 +152,7 @@ void store_session_disconnect(struct store *store, struct session *session)
     drop_deferred(store, session); /* the client resends these requests */
     if (!resumable) {
         store_session_end(store, session);
-    } else if (store->is_replica) {
+    } else if (store->role.is_replica) {
         store_strip_session(store, resumable);
     } else if (resumable->is_closing && store_may_log(store)) {
         remove_session(store, resumable);
@@ -196,7 +195,7 @@ static struct session *next_unresponsive(struct store *store)
 
 struct session *store_next_session_to_close(struct store *store)
 {
-    if (store->is_replica || !store_may_log(store)) /* only the primary expires sessions */
+    if (store->role.is_replica || !store_may_log(store)) /* only the primary expires sessions */
         return NULL;
     fencing_log_revocations(store);
     struct session *unresponsive = next_unresponsive(store);
@@ -317,23 +316,18 @@ int store_session_import(struct store *store, uint64_t key, uint32_t lease_ms, s
 /* Adds the fields about the node and its shard to the reply to `hello`. */
 static void add_shard_fields(struct kv_fields *fields, const struct store *store)
 {
-    if (store->node_id)
+    if (store->node_id) {
         fields_number(fields, "node", store->node_id);
-    if (store->node_id)
         fields_number(fields, "spread", 1);
+    }
     if (store->state.ownership.map) {
         fields_number(fields, "cluster", store->state.ownership.map->cluster);
         fields_number(fields, "number", store->state.ownership.number);
         fields_number(fields, "map", store->state.ownership.map->version);
     }
-    if (!store->members)
+    if (!store->role.shard.members)
         return;
-    fields_number(fields, "shard", store->shard_id);
-    fields_number(fields, "epoch", store->shard_epoch);
-    fields_text(fields, "role", "%s", store->is_replica ? "replica" : "primary");
-    fields_bytes(fields, "members", bytes_of(store->members));
-    if (store->blocked_reason)
-        fields_bytes(fields, "waits", bytes_of(store->blocked_reason));
+    role_add_shard_fields(&store->role, fields);
     if (!store_may_log(store))
         fields_number(fields, "no_lease", 1);
 }
@@ -357,8 +351,8 @@ static void log_if_changed(struct exec *exec, struct resumable_session *resumabl
 static bool wants_resumable(const struct store *store, const struct kv_request *hello)
 {
     bool leases = store->coherence && hello->options & KV_OPT_LEASE;
-    return hello->options & KV_OPT_SESSION && !store->is_replica &&
-           (!store->readonly_reason || leases || hello->session);
+    return hello->options & KV_OPT_SESSION && !store->role.is_replica &&
+           (!store->role.readonly_reason || leases || hello->session);
 }
 
 bool store_is_status_request(const struct kv_request *request)
@@ -374,7 +368,7 @@ bool store_needs_lease(const struct store *store, const struct session *session,
         return !resumable || resumable->expired ||
                (resumable->session.user_is_known && resumable->session.user != session->user);
     }
-    bool is_rejected = store->readonly_reason && flags & KV_OP_W && request->op != KV_OP_RELEASE; /* by store_admit */
+    bool is_rejected = flags & KV_OP_W && role_rejects_write(&store->role, request->op); /* by store_admit */
     return !store_is_status_request(request) && !is_rejected;
 }
 
@@ -384,20 +378,22 @@ int exec_HELLO(struct exec *exec)
     struct store *store = exec->store;
     struct coherence *coherence = store->coherence;
     /* On a replica a session is bound to its connection, and has no leases. */
-    bool leases = coherence && request->options & KV_OPT_LEASE && !store->is_replica;
+    bool leases = coherence && request->options & KV_OPT_LEASE && !store->role.is_replica;
     bool is_resumable = wants_resumable(store, request);
     bool resumed = false, expired = false;
+    const struct role_request query = {.op = KV_OP_HELLO,
+                                       .is_authenticated = exec->session->authenticated,
+                                       .reads_replica = request->options & KV_OPT_REPLICA,
+                                       .is_resumable = is_resumable,
+                                       .in_cluster = store->state.ownership.map};
     int rc = request->options & KV_OPT_MONITOR ? exec_reject_sentinel_op(exec) : authenticate(exec);
-    if (rc == 0)
-        rc = store_check_role(store, request->options & KV_OPT_REPLICA, KV_OP_HELLO, exec->reply);
+    if (rc == 0 && role_decide(&store->role, &query, exec->reply) != ROLE_ACTION_SERVE)
+        rc = exec->reply->error;
     /* Sentinels, other nodes and monitors keep using a connection to a replica after MOVED. */
     if (rc == KV_MOVED && request->options & KV_OPT_CLIENT && !exec->session->resumable)
         set_client(exec->session, request->name);
-    /* The session's record would count as data, and prevent the node from rejoining its shard. */
-    if (rc == 0 && is_resumable && store->suspended_reason && !store->state.ownership.map)
-        rc = kv_reply_fail(exec->reply, KV_BUSY, "hello: %s", store->suspended_reason);
     /* While the store is loading, the sessions of the previous run are not known yet. */
-    if (rc == 0 && is_resumable && !store->loading)
+    if (rc == 0 && is_resumable && !store->role.is_loading)
         rc = attach_resumable(exec, &resumed, &expired);
     if (rc < 0)
         return rc;
@@ -432,26 +428,22 @@ int exec_HELLO(struct exec *exec)
     fields_text(&fields, "version", "%s", KVFS_VERSION);
     fields_number(&fields, "protocol", 1);
     fields_number(&fields, "session", session->resumable ? session->resumable->key : session->id);
-    if (is_resumable)
+    if (is_resumable) {
         fields_number(&fields, "resumed", resumed);
-    if (is_resumable)
         fields_number(&fields, "rounds", 1);
-    if (is_resumable)
         fields_number(&fields, "fencing", 1);
-    if (is_resumable)
         fields_number(&fields, "min_size", 1);
+    }
     if (expired || session->expired_locker.count || (session->resumable && session->resumable->awaiting_reclaim))
         fields_number(&fields, "restarted", 1);
-    if (store->loading)
-        fields_number(&fields, "loading", store->loaded_percent);
-    if (leases)
+    if (store->role.is_loading)
+        fields_number(&fields, "loading", store->role.loaded_percent);
+    if (leases) {
         fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
-    if (leases)
         fields_number(&fields, "traverse", 1);
-    if (leases)
         fields_number(&fields, "value", 1);
-    if (leases)
         fields_number(&fields, "descendants", 1);
+    }
     add_shard_fields(&fields, store);
     return fields_finish(&fields, exec->reply);
 }

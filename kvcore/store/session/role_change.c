@@ -8,11 +8,8 @@
  */
 #include "kvcore/store/session/role_change.h"
 
-#include "kvcore/base/check.h"
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/fencing.h"
-
-#include <stdio.h>
 
 /* --- starting the grace period --- */
 
@@ -68,9 +65,7 @@ void store_restore_sessions(struct store *store, struct sessions *sessions)
 
 void store_become_primary(struct store *store)
 {
-    CHECK(store->is_replica);
-    store->is_replica = store->has_uncommitted = false;
-    store->primary[0] = '\0';
+    role_promote(&store->role);
     locks_purge(&store->locks, SIZE_MAX); /* abandoned locks would conflict with reclaims */
     shard_runtime_reset(&store->runtime);
     start_grace_period(store);
@@ -106,11 +101,8 @@ void store_strip_session(struct store *store, struct resumable_session *resumabl
 void store_become_replica(struct store *store, const char *primary)
 {
     struct session *session, *next;
-    if (primary != store->primary) /* snprintf onto its own argument would empty it */
-        snprintf(store->primary, sizeof store->primary, "%s", primary);
-    if (store->is_replica)
+    if (!role_demote(&store->role, primary))
         return;
-    store->is_replica = true;
     store->fencing.revoked_index = 0;
     TAILQ_FOREACH(session, &store->all_sessions, all)
         /* before any lock is released, or it would be granted to a waiting request */

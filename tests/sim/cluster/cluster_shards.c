@@ -159,7 +159,7 @@ void sim_shard_load(struct sim_shard *shard, struct watches *watches, struct sto
     CHECK(store_init(ret_store, &options) == 0);
     cluster.now_ms = now_ms;
     tree_set_base_sequence(ret_store->state.tree, shard->first_sequence);
-    ret_store->is_replica = true;
+    role_demote(&ret_store->role, "");
     CHECK(!watches || watches_open(watches, ret_store, HISTORY_BYTES, shard->number) == 0);
     for (size_t at = 0; at < shard->log.len;) {
         struct record record = record_at(&shard->log, at);

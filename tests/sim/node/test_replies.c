@@ -555,7 +555,7 @@ static void become_replica(const char *primary)
 {
     struct engine *engine = &f.node.engine;
     assert_int_equal(call(&f.client, request_set("a", bytes_of("v"), NULL)), 0);
-    engine->store.members = "a:7400 b:7400";
+    role_set_shard(&engine->store.role, (struct role_shard){.members = "a:7400 b:7400"});
     engine_demote(engine, primary);
     assert_int_equal(engine_apply(engine, 1), 0);
 }

@@ -131,7 +131,7 @@ static void no_id_is_reused_after_an_abandoned_promotion(void **state)
     members_start(&f, 0);
     assert_int_equal(engine_promote(members_engine(&f, 0), ++f.epoch, false, &index), -EINPROGRESS);
     node_sim_run_until_idle(&f.nodes[0]);
-    assert_true(members_engine(&f, 0)->store.is_replica);
+    assert_true(members_engine(&f, 0)->store.role.is_replica);
     members_stop(&f, 0);
     members_start(&f, 0);
     promote(0, false);

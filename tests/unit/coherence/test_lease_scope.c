@@ -150,7 +150,8 @@ static int setup(void **state)
         node->store.coherence = &node->coherence;
         node->store.storage = &f.storage;
         node->store.is_replicated = true;
-        node->store.is_replica = node != f.primary;
+        if (node != f.primary)
+            role_demote(&node->store.role, "");
         record_builder_open(&node->builder, &node->store, 1, on_record);
         store_session_begin(&node->store, &node->writer);
     }
@@ -496,7 +497,7 @@ static void scopes_grow_while_read_only_and_survive_failover(void **state)
     struct store *store = &f.primary->store;
     struct session *mount = mount_of_a();
     store->committed = store->state.index;
-    store->readonly_reason = "too few members are in sync";
+    role_set_readonly(&store->role, "too few members are in sync");
     assert_true(stat_leased(mount, "b/sub/x"));
     assert_int_equal(lock(mount, "a/x"), 0);
     assert_int_equal(f.outcome.commit_wait.index, store->committed + 2);
@@ -524,7 +525,7 @@ static void scopes_cannot_grow_after_a_write_that_lacks_replicas(void **state)
     f.primary->store.committed = f.primary->store.state.index;
     set_waits(NULL, "b/sub/y");
     assert_int_equal(store_session_only_end(&f.primary->store), f.primary->store.committed);
-    f.primary->store.readonly_reason = "too few members are in sync";
+    role_set_readonly(&f.primary->store.role, "too few members are in sync");
     unsigned before = f.records;
     assert_true(stat_leased(mount, "a/x"));
     assert_false(stat_leased(mount, "b/sub/x"));
