@@ -4,7 +4,6 @@
 #include "kvcore/topology/member_address.h"
 #include "replica/host/replication_internal.h"
 
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
@@ -12,27 +11,6 @@
 enum { RECONNECT_MS = 300 };
 
 /* --- replies --- */
-
-void replication_reply(struct conn *conn, uint32_t id, struct kv_reply *reply)
-{
-    int rc = encode_reply(&conn->out, id, reply);
-    if (rc < 0)
-        conn_close(conn, rc);
-    else
-        conn_flush_soon(conn);
-}
-
-void replication_reject(struct conn *conn, uint32_t id, int error, const char *format, ...)
-{
-    struct kv_reply reply = {0};
-    char text[ERROR_TEXT_BYTES];
-    va_list args;
-    va_start(args, format);
-    vsnprintf(text, sizeof text, format, args);
-    va_end(args);
-    kv_reply_fail(&reply, error, "%s", text);
-    replication_reply(conn, id, &reply);
-}
 
 static void reply_text(struct conn *conn, uint32_t id, const char *text)
 {
@@ -184,15 +162,6 @@ static void list_members(struct replication *replication, struct conn *conn, uin
 }
 
 /* --- `replicaof` --- */
-
-bool replication_has_member_at(const struct replication *replication, const char *address)
-{
-    const struct membership *membership = &replication->member.file.membership;
-    for (uint32_t i = 0; i < membership->config.count; i++)
-        if (member_address_equal(membership->addresses[i], address))
-            return true;
-    return false;
-}
 
 /* Returns whether this node's shard currently belongs to a cluster. */
 static bool is_in_slot_map(const struct replication *replication)

@@ -1,4 +1,4 @@
-/* Sends the member's requests to other members and to sentinels, and passes the replies back to the member. */
+/* Sends requests to other members and to sentinels, and passes the replies back to the caller. */
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/register_value.h"
 #include "replica/host/replication_internal.h"
@@ -10,6 +10,28 @@ struct query {
     struct replication *replication;
     member_on_status *on_status;
 };
+
+static int send_status_request(struct replication *replication, const char *address,
+                               const struct status_request *status_request, uint32_t timeout_ms,
+                               peers_on_reply *on_reply, void *user)
+{
+    struct buf bytes = {0};
+    int rc = status_request_encode(&bytes, status_request);
+    const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
+    if (rc == 0)
+        rc = peers_call(&replication->peers, address, &request, timeout_ms, on_reply, user);
+    buf_close(&bytes);
+    return rc;
+}
+
+int replication_probe(struct replication *replication, const char *address, bool sends_address, uint32_t timeout_ms,
+                      peers_on_reply *on_reply, void *user)
+{
+    struct status_request status_request = {0};
+    if (sends_address)
+        replication_announced_address(replication, NULL, status_request.sender_address);
+    return send_status_request(replication, address, &status_request, timeout_ms, on_reply, user);
+}
 
 static void on_query_reply(void *user, const struct kv_reply *reply)
 {
@@ -28,17 +50,12 @@ bool replication_query(struct member_host *host, const char *address, const stru
 {
     struct replication *replication = replication_of(host);
     struct query *query = malloc(sizeof *query);
-    struct buf bytes = {0};
     if (!query)
         return false;
     *query = (struct query){replication, on_status};
-    int rc = status_request_encode(&bytes, status_request);
-    const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
-    if (rc == 0)
-        rc = peers_call(&replication->peers, address, &request, timeout_ms, on_query_reply, query);
+    int rc = send_status_request(replication, address, status_request, timeout_ms, on_query_reply, query);
     if (rc < 0)
         free(query);
-    buf_close(&bytes);
     return rc == 0;
 }
 

@@ -1,71 +1,12 @@
 /* Handles the requests that other members and sentinels send to this node's server: `follow`, `feed` and `member`. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/net/socket_address.h"
 #include "kvcore/os/host_id.h"
 #include "replica/host/replication_internal.h"
 
-#include <stdio.h>
-#include <stdlib.h>
+enum { STATUS_DEFER_MS = 500 }; /* half the timeout of a poll */
 
-enum {
-    DEFERRED_REQUESTS_MAX = 4 * SHARD_MEMBERS_MAX,
-    STATUS_DEFER_MS = 500, /* half the timeout of a poll */
-};
-
-/* A `follow` or `member` request whose reply waits for a save, or for the end of an empty node's hold. */
-struct deferred_request {
-    LIST_ENTRY(deferred_request) list;
-    struct conn *conn;
-    uint32_t id;
-    enum kv_op op;
-    int64_t received_ms;
-    size_t len;
-    char value[];
-};
-
-/* Returns false if too many requests are waiting. */
-static bool defer(struct replication *replication, struct conn *conn, const struct message *message,
-                  int64_t received_ms)
-{
-    struct bytes value = message->request.value;
-    struct deferred_request *request;
-    unsigned count = 0;
-    LIST_FOREACH(request, &replication->deferred, list)
-        count++;
-    if (count == DEFERRED_REQUESTS_MAX || !(request = malloc(sizeof *request + value.len)))
-        return false;
-    *request = (struct deferred_request){
-        .conn = conn, .id = message->id, .op = message->request.op, .received_ms = received_ms, .len = value.len};
-    memcpy(request->value, value.data, value.len);
-    LIST_INSERT_HEAD(&replication->deferred, request, list);
-    return true;
-}
-
-/* Writes HOST:PORT, where HOST is the local or the remote end of the connection. */
-static void format_endpoint(const struct conn *conn, bool is_remote, int port, char address[MEMBER_ADDRESS_BYTES])
-{
-    union socket_address end;
-    char host[INET6_ADDRSTRLEN] = "127.0.0.1"; /* the peer of a Unix socket is on the same host */
-    if ((is_remote ? socket_address_of_peer(&conn->handle, &end) : socket_address_of_local(&conn->handle, &end)) == 0)
-        socket_address_host(&end, host);
-    snprintf(address, MEMBER_ADDRESS_BYTES, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host, port);
-}
-
-void replication_local_address(const struct replication *replication, const struct conn *conn,
-                               char address[MEMBER_ADDRESS_BYTES])
-{
-    if (replication->options.announce && replication->options.announce[0])
-        snprintf(address, MEMBER_ADDRESS_BYTES, "%s", replication->options.announce);
-    else
-        format_endpoint(conn, false, replication->options.port, address);
-}
-
-void replication_complete_address(const struct conn *conn, char address[MEMBER_ADDRESS_BYTES])
-{
-    if (address[0] == ':')
-        format_endpoint(conn, true, atoi(address + 1), address);
-}
+static replication_handler dispatch;
 
 /* Returns why a replica that predates spread directories and directory renames cannot join now, or NULL. */
 static const char *old_replica_blocker(const struct store *store)
@@ -138,7 +79,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     }
     if (replication->is_bootstrapping || must_wait ||
         (member_is_primary(&replication->member) && !replication->member.shard.first_index)) {
-        if (!defer(replication, conn, message, clock_now_ms()))
+        if (!replication_defer(replication, conn, message, clock_now_ms(), dispatch))
             replication_reject(conn, message->id, KV_BUSY, "this node is waiting for its disk; try again");
         return;
     }
@@ -211,7 +152,7 @@ static void on_status_request(struct replication *replication, struct conn *conn
     replication_search_request(replication, conn, &status_request);
     replication_find_primary(replication);
     if (awaits_save(&status_request, &status) && clock_now_ms() - received_ms < STATUS_DEFER_MS &&
-        defer(replication, conn, message, received_ms))
+        replication_defer(replication, conn, message, received_ms, dispatch))
         return;
     status.host = host_id();
     status.time_ms = clock_real_ns(clock_system()) / 1000000;
@@ -265,31 +206,6 @@ void replication_on_message(struct service *service, struct conn *conn, const st
     dispatch((struct replication *)service, conn, message, clock_now_ms());
 }
 
-/* A request that is deferred again goes to the head of the list, which the loop has passed. */
-void replication_retry_deferred(struct replication *replication)
-{
-    for (struct deferred_request *request = LIST_FIRST(&replication->deferred), *next; request; request = next) {
-        const struct message message = {
-            .type = MESSAGE_REQUEST,
-            .id = request->id,
-            .request = {.op = request->op, .value = bytes_make(request->value, request->len)}};
-        next = LIST_NEXT(request, list);
-        LIST_REMOVE(request, list);
-        if (request->conn && !request->conn->closing)
-            dispatch(replication, request->conn, &message, request->received_ms);
-        free(request);
-    }
-}
-
-void replication_reject_deferred(struct replication *replication, int error)
-{
-    for (struct deferred_request *request; (request = LIST_FIRST(&replication->deferred)); free(request)) {
-        LIST_REMOVE(request, list);
-        if (request->conn)
-            replication_reject(request->conn, request->id, error, "cannot accept the replica: %s", error_text(error));
-    }
-}
-
 void replication_on_conn_closed(struct service *service, struct conn *conn)
 {
     struct replication *replication = (struct replication *)service;
@@ -301,10 +217,7 @@ void replication_on_conn_closed(struct service *service, struct conn *conn)
         if (!senders_find_node(&replication->senders, node))
             shard_handle_disconnect(&replication->member.shard, node, clock_now_ms());
     }
-    for (struct deferred_request *request = LIST_FIRST(&replication->deferred); request;
-         request = LIST_NEXT(request, list))
-        if (request->conn == conn)
-            request->conn = NULL;
+    replication_drop_deferred(replication, conn);
     replication_admin_conn_closed(replication, conn);
     if (replication->pending.conn == conn)
         replication->pending.conn = NULL;

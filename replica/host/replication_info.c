@@ -14,7 +14,8 @@ static const char *role_of(const struct replication *replication)
     return member_is_primary(&replication->member) ? "primary" : "replica";
 }
 
-uint64_t replication_lag_ms(const struct replication *replication)
+/* Returns the time since this replica was last caught up, or 0 on a primary. */
+static uint64_t lag_ms(const struct replication *replication)
 {
     return member_is_primary(&replication->member) || !replication->member.in_shard
                ? 0
@@ -91,7 +92,7 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
                  "The highest index that every in-sync member has.");
     fields_gauge(fields, "replication.behind_records", end > shard->tail.index ? end - shard->tail.index : 0,
                  "Records that this replica lacks.");
-    fields_gauge(fields, "replication.behind_ms", replication_lag_ms(replication),
+    fields_gauge(fields, "replication.behind_ms", lag_ms(replication),
                  "The time since this replica was last caught up.");
     fields_gauge(fields, "replication.priority", replication->options.priority, "The member's priority for promotion.");
     fields_gauge(fields, "replication.serving", member_is_serving(&replication->member, clock_now_ms()),

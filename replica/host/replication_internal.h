@@ -23,30 +23,52 @@ static inline uint64_t replication_id(const struct replication *replication)
     return replication->engine->loading.conf.node_id;
 }
 
-/* --- replication.c --- */
+/* --- replication_address.c --- */
 
 /* Returns the primary's address, or "" if the primary is unknown or is this node. */
 const char *replication_primary_address(const struct replication *replication);
-/* Copies the addresses of the members and the primary to the store, for replies to clients. Call this whenever the
- * membership changes. */
-void replication_publish_addresses(struct replication *replication);
+/* Returns whether a member of this node's shard is listed at this address. */
+bool replication_has_member_at(const struct replication *replication, const char *address);
+/* Writes the HOST:PORT at which the peer of this incoming connection reaches this node. */
+void replication_local_address(const struct replication *replication, const struct conn *conn,
+                               char address[MEMBER_ADDRESS_BYTES]);
+/* If `address` is ":PORT", prepends the remote host of this connection. */
+void replication_complete_address(const struct conn *conn, char address[MEMBER_ADDRESS_BYTES]);
+/* Writes the address that this node reports to peers: HOST:PORT, or ":PORT" if the receiver should fill in the host
+ * that it sees. `conn` is the outgoing connection that will carry the address, or NULL if unknown. */
+void replication_announced_address(const struct replication *replication, const struct conn *conn,
+                                   char address[MEMBER_ADDRESS_BYTES]);
+
+/* --- replication_reply.c --- */
+
+/* Queues the reply to a request, and schedules a flush. */
+void replication_reply(struct conn *conn, uint32_t id, struct kv_reply *reply);
+void replication_reject(struct conn *conn, uint32_t id, int error, const char *format, ...)
+    __attribute__((format(printf, 4, 5)));
+
+typedef void replication_handler(struct replication *replication, struct conn *conn, const struct message *message,
+                                 int64_t received_ms);
+/* Copies the request, and passes it to `handler` at the next retry. Returns false if too many requests are waiting. */
+bool replication_defer(struct replication *replication, struct conn *conn, const struct message *message,
+                       int64_t received_ms, replication_handler *handler);
+/* Handles the requests that have waited for a save again. */
+void replication_retry_deferred(struct replication *replication);
+void replication_reject_deferred(struct replication *replication, int error);
+void replication_drop_deferred(struct replication *replication, const struct conn *conn);
+
+/* --- replication_step.c --- */
+
 /* Returns the end of this node's copy of the shard's log, or zero if the log on disk belongs to another store. */
 struct log_position replication_tail(const struct replication *replication);
 struct member_log replication_log(const struct replication *replication);
 /* Called when one component has closed. After the last one, `replication` may be freed. */
 void replication_on_part_closed(void *user);
 
-/* Writes the HOST:PORT at which the peer of this incoming connection reaches this node. */
-void replication_local_address(const struct replication *replication, const struct conn *conn,
-                               char address[MEMBER_ADDRESS_BYTES]);
 /* Sends the replicas any records that they lack. With `with_heartbeat`, a message is sent even if there are none. */
 void replication_push(struct replication *replication, bool with_heartbeat);
 
 /* Call this after each step of the member. Releases committed replies, and opens or closes links to match the role. */
 void replication_finish_step(struct replication *replication);
-/* Starts to join the shard of the node at HOST:PORT. With `discards_data`, a full sync replaces this node's data. */
-int replication_join(struct replication *replication, const char *address, bool discards_data, bool is_sub,
-                     struct errmsg *errmsg);
 
 /* --- replication_save.c --- */
 
@@ -59,10 +81,9 @@ void replication_advance_leave(struct replication *replication);
 
 /* --- replication_replica.c --- */
 
-/* Writes the address that this node reports to peers: HOST:PORT, or ":PORT" if the receiver should fill in the host
- * that it sees. `conn` is the outgoing connection that will carry the address, or NULL if unknown. */
-void replication_announced_address(const struct replication *replication, const struct conn *conn,
-                                   char address[MEMBER_ADDRESS_BYTES]);
+/* Starts to join the shard of the node at HOST:PORT. With `discards_data`, a full sync replaces this node's data. */
+int replication_join(struct replication *replication, const char *address, bool discards_data, bool is_sub,
+                     struct errmsg *errmsg);
 /* Starts to look for the primary among the other members, unless a search is already in progress. */
 void replication_find_primary(struct replication *replication);
 void replication_close_link(struct replication *replication);
@@ -70,8 +91,13 @@ void replication_close_link(struct replication *replication);
 /* Updates the error that clients get while this node is waiting to be accepted into a shard. */
 void replication_update_join_status(struct replication *replication);
 
-/* --- replication_calls.c: functions of struct member_host --- */
+/* --- replication_calls.c --- */
 
+/* Sends a `member` request with an empty membership, using peers_call. With `sends_address`, the request includes this
+ * node's address. */
+int replication_probe(struct replication *replication, const char *address, bool sends_address, uint32_t timeout_ms,
+                      peers_on_reply *on_reply, void *user);
+/* Functions of struct member_host. */
 bool replication_query(struct member_host *host, const char *address, const struct status_request *status_request,
                        uint32_t timeout_ms, member_on_status *on_status);
 bool replication_call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
@@ -82,18 +108,9 @@ bool replication_call_register(struct member_host *host, uint32_t sentinel, uint
 /* The callbacks of struct service, which the server calls. */
 void replication_on_message(struct service *service, struct conn *conn, const struct message *message);
 void replication_on_conn_closed(struct service *service, struct conn *conn);
-/* Handles the requests that have waited for a save again. */
-void replication_retry_deferred(struct replication *replication);
-void replication_reject_deferred(struct replication *replication, int error);
-/* If `address` is ":PORT", prepends the remote host of this connection. */
-void replication_complete_address(const struct conn *conn, char address[MEMBER_ADDRESS_BYTES]);
 
 /* --- replication_search.c --- */
 
-/* Sends a `member` request with an empty membership, using peers_call. With `sends_address`, the request includes this
- * node's address. */
-int replication_probe(struct replication *replication, const char *address, bool sends_address, uint32_t timeout_ms,
-                      peers_on_reply *on_reply, void *user);
 /* Call this once, when the engine has loaded. `is_member` is true if the node has a shard.conf. */
 void replication_search_start(struct replication *replication, bool is_member);
 void replication_search_tick(struct replication *replication);
@@ -139,16 +156,11 @@ void replication_log_slow(const struct replication *replication, struct replica_
 
 /* --- replication_info.c --- */
 
-/* Returns the time since this replica was last caught up, or 0 on a primary. */
-uint64_t replication_lag_ms(const struct replication *replication);
 /* Adds the section `replication` to the reply to `info`. */
 void replication_add_info(struct store_info_source *source, struct kv_fields *fields);
 void replication_describe(struct store_info_source *source, struct node_condition *condition);
 
 /* --- replication_admin.c --- */
-
-/* Returns whether a member of this node's shard is listed at this address. */
-bool replication_has_member_at(const struct replication *replication, const char *address);
 
 /* Executes an admin command. */
 void replication_run_command(struct replication *replication, struct conn *conn, const struct message *message);
@@ -158,10 +170,5 @@ void replication_admin_done(struct member_host *host, int error, const char *tex
  * as a replica. The new primary then sees the connection close and drops the node from the in-sync set, so writes do
  * not wait for a timeout. */
 void replication_poll_switchover(struct replication *replication);
-
-/* Queues the reply to a request, and schedules a flush. */
-void replication_reply(struct conn *conn, uint32_t id, struct kv_reply *reply);
-void replication_reject(struct conn *conn, uint32_t id, int error, const char *format, ...)
-    __attribute__((format(printf, 4, 5)));
 
 #endif

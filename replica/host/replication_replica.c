@@ -30,17 +30,6 @@ void replication_close_link(struct replication *replication)
     primary_link_close(link, on_link_closed);
 }
 
-void replication_announced_address(const struct replication *replication, const struct conn *conn,
-                                   char address[MEMBER_ADDRESS_BYTES])
-{
-    union socket_address source;
-    bool has_source = conn && socket_address_of_local(&conn->handle, &source) == 0;
-    if (replication->options.announce && replication->options.announce[0])
-        snprintf(address, MEMBER_ADDRESS_BYTES, "%s", replication->options.announce);
-    else
-        listen_address_choose(&replication->options.listens, has_source ? &source : NULL, address);
-}
-
 static void fill_sync_request(struct primary_link *link, struct sync_request *ret_request)
 {
     struct replication *replication = link->owner;
@@ -87,7 +76,6 @@ static const char *on_sync_reply(struct primary_link *link, const struct sync_re
 
 static void append_records(struct replication *replication, const struct append *append)
 {
-    struct log_end end = engine_log_end(replication->engine);
     int rc = append->records.len ? engine_append(replication->engine, append->records) : 0;
     if (append->part.len)
         rc = engine_append_part(replication->engine, append->part_offset, append->part);
@@ -95,7 +83,7 @@ static void append_records(struct replication *replication, const struct append 
         primary_link_abort(replication->primary_link, rc, "cannot write the primary's records to the log");
         return;
     }
-    end = engine_log_end(replication->engine);
+    struct log_end end = engine_log_end(replication->engine);
     shard_set_tail(&replication->member.shard, (struct log_position){end.epoch, end.index},
                    engine_log_synced(replication->engine));
     replication->primary.committed = append->committed ? append->committed : replication->primary.committed;

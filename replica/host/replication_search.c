@@ -19,21 +19,6 @@ struct search_probe {
     char address[MEMBER_ADDRESS_BYTES];
 };
 
-int replication_probe(struct replication *replication, const char *address, bool sends_address, uint32_t timeout_ms,
-                      peers_on_reply *on_reply, void *user)
-{
-    struct status_request status_request = {0};
-    struct buf bytes = {0};
-    if (sends_address)
-        replication_announced_address(replication, NULL, status_request.sender_address);
-    int rc = status_request_encode(&bytes, &status_request);
-    const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
-    if (rc == 0)
-        rc = peers_call(&replication->peers, address, &request, timeout_ms, on_reply, user);
-    buf_close(&bytes);
-    return rc;
-}
-
 static void on_probe_reply(void *user, const struct kv_reply *reply)
 {
     struct search_probe *probe = user;
