@@ -1,12 +1,10 @@
 #include "kvcore/engine/engine.h"
 
-#include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/engine_internal.h"
 #include "kvcore/engine/heap.h"
-#include "kvcore/engine/startup_epoch.h"
 #include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"

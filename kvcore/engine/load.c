@@ -18,7 +18,6 @@
 #include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/session/exec_lock.h"
 
-#include <stdio.h>
 #include <xxhash.h>
 
 enum {

@@ -3,7 +3,6 @@
  *    engine_reload ─> LOADING ─> close files ─> in the thread pool: free old state, prepare, recover ─> on_loaded
  */
 #include "kvcore/base/check.h"
-#include "kvcore/base/error.h"
 #include "kvcore/engine/engine_internal.h"
 #include "kvcore/store/lifecycle.h"
 

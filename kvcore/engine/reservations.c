@@ -3,7 +3,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/engine/startup_epoch.h"
 #include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/store/migrate/exec_cluster.h"

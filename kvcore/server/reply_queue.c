@@ -1,6 +1,5 @@
 #include "kvcore/server/reply_queue.h"
 
-#include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
 
 #include <errno.h>

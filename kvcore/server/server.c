@@ -1,6 +1,5 @@
 #include "kvcore/server/server.h"
 
-#include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"

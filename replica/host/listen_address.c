@@ -4,12 +4,6 @@
 
 #include <string.h>
 
-static bool is_wildcard(const union socket_address *address)
-{
-    return address->any.sa_family == AF_INET ? address->v4.sin_addr.s_addr == INADDR_ANY
-                                             : IN6_IS_ADDR_UNSPECIFIED(&address->v6.sin6_addr);
-}
-
 static bool is_loopback(const union socket_address *address)
 {
     char host[INET6_ADDRSTRLEN];
@@ -26,7 +20,7 @@ static bool has_same_host(const union socket_address *a, union socket_address b)
 /* A listener on [::] also accepts IPv4. */
 static bool listens_on(const union socket_address *listener, const union socket_address *source)
 {
-    if (is_wildcard(listener))
+    if (socket_address_is_wildcard(listener))
         return !source || listener->any.sa_family == AF_INET6 || source->any.sa_family == AF_INET;
     return source && has_same_host(listener, *source);
 }
@@ -57,7 +51,7 @@ static bool format_listener(const union socket_address *listener, const union so
 {
     union socket_address address = *listener;
     char host[INET6_ADDRSTRLEN];
-    if ((is_wildcard(listener) && !find_ipv4_of_interface(source, &address)) ||
+    if ((socket_address_is_wildcard(listener) && !find_ipv4_of_interface(source, &address)) ||
         (is_loopback(&address) && !allows_loopback))
         return false;
     socket_address_host(&address, host);

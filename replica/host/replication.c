@@ -3,7 +3,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
-#include "kvcore/engine/startup_epoch.h"
 #include "kvcore/os/random.h"
 #include "replica/host/replication_internal.h"
 

@@ -5,7 +5,6 @@
 #include "replica/host/replication_internal.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <time.h>
 
 enum { RECONNECT_MS = 300 };

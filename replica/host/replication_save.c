@@ -1,7 +1,6 @@
 /* Writes and removes shard.conf in the thread pool, and continues the work that has waited for that. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/log.h"
 #include "replica/host/replication_internal.h"
 
 static void queue_work(struct replication *replication, uv_work_cb work, uv_after_work_cb on_done)

@@ -1,5 +1,4 @@
 /* Sends the probes of peer_search.h, and applies its decisions to the membership and to a node that is joining. */
-#include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
 #include "replica/host/replication_internal.h"

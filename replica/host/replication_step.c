@@ -1,5 +1,5 @@
-/* Acts on the member's state after each event: releases committed replies, sends records to the replicas, and starts the
- * save or the link to the primary that is due. Their results are events too, so replication_save.c and
+/* Acts on the member's state after each event: releases committed replies, sends records to the replicas, and starts
+ * the save or the link to the primary that is due. Their results are events too, so replication_save.c and
  * replication_replica.c call back into this file.
  */
 #include "kvcore/store/session/exec_scope.h"

@@ -1,6 +1,5 @@
 #include "kvcore/engine/writer/aof_writer.h"
 
-#include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"

@@ -1,6 +1,5 @@
 #include "kvcore/engine/writer/snapshots.h"
 
-#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/writer/retention.h"

@@ -45,6 +45,13 @@ void exec_set_time(struct exec *exec)
     exec->expiry_now_ns = expiry_clock_now_ns(&store->expiry_clock, mono_ms);
 }
 
+struct exec exec_begin_internal(struct store *store)
+{
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_set_time(&exec);
+    return exec;
+}
+
 void exec_refresh(struct exec *exec)
 {
     exec->index = exec->store->state.index + 1;
@@ -113,8 +120,7 @@ void exec_log_session(struct exec *exec, enum session_event event, const struct 
 
 void store_log_session(struct store *store, const struct resumable_session *resumable)
 {
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     exec_log_session(&exec, SESSION_STARTED, resumable);
     exec_end(&exec);
 }

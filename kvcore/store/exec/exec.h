@@ -124,14 +124,15 @@ int exec_check_key(struct exec *exec, const struct lookup_result *lookup);
 
 /* --- changing inodes (exec.c) --- */
 
-/* Begins a client's request, or work that the store itself starts. Call exec_set_time before the first change, and
- * exec_end at the end. */
+/* Begins a request or other work. Call exec_set_time before the first change, and exec_end at the end. */
 struct exec exec_begin(struct store *store, struct session *session, const struct kv_request *request,
                        struct kv_reply *reply);
 /* Like exec_begin, without copying the struct, for the path that every request takes. */
 void exec_init(struct exec *exec, struct store *store, struct session *session, const struct kv_request *request,
                struct kv_reply *reply);
 void exec_set_time(struct exec *exec);
+/* Begins work that the store itself starts, and sets its time. */
+struct exec exec_begin_internal(struct store *store);
 /* Like exec_set_time, but also takes the next log index. Call this if the store has written other records since
  * exec_begin. */
 void exec_refresh(struct exec *exec);

@@ -11,7 +11,6 @@
  * Until then the inodes are reachable only by id, so open files remain usable. In such a directory no name can be found
  * or created, and the listing is empty (exec_is_dir_removed).
  */
-#include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/exec.h"
 
@@ -129,8 +128,7 @@ size_t store_reap(struct store *store, size_t max)
 {
     if (!store->reaper.detached.count || blocks_rename(store) || !store_has_log_space(store, max * REAP_RECORD_BYTES))
         return 0;
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     size_t removed = 0;
     while (removed < max && store->reaper.detached.count && !has_query_backlog(store)) {
         int rc = reap_one(&exec);
@@ -154,8 +152,7 @@ static bool resume_detached(struct exec *exec, const struct inode *inode)
 
 bool store_release_orphans(struct store *store, size_t max, size_t *released)
 {
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     struct store_reaper *reaper = &store->reaper;
     for (; max > 0 && reaper->orphan_slot < SLOTS; reaper->orphan_slot++, reaper->orphan_sequence = 0) {
         uint64_t *at = &reaper->orphan_sequence;

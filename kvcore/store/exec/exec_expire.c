@@ -86,8 +86,7 @@ size_t store_expire(struct store *store, size_t max)
 {
     if (store_expires_in_ms(store) > 0 || !store_has_log_space(store, max * RECORD_NAME_BYTES))
         return 0;
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     size_t removed = 0;
     uint64_t id;
     while (removed < max &&

@@ -125,8 +125,7 @@ void store_end_reservations(struct store *store, int64_t now_ms)
     TAILQ_FOREACH(resumable, &store->state.sessions.connected, list) {
         if (!resumable->session.reserved.count || now_ms - resumable->since_ms < store_lease_ms(store))
             continue;
-        struct exec exec = exec_begin(store, NULL, NULL, NULL);
-        exec_set_time(&exec);
+        struct exec exec = exec_begin_internal(store);
         release_reserved(&exec, &resumable->session);
         exec_end(&exec);
     }
@@ -258,8 +257,7 @@ void store_release_unused(struct store *store)
     struct inuse_batch *batch;
     if (!store->coherence || !coherence_has_inuse_batch(store->coherence) || !store_may_log(store))
         return;
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     while ((batch = coherence_next_inuse_batch(store->coherence))) {
         size_t count = inuse_batch_count(batch);
         bool can_log = store_has_log_space(store, count * RELEASE_RECORD_BYTES);

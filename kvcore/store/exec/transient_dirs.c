@@ -82,8 +82,7 @@ size_t transient_dirs_sweep(struct store *store, size_t max)
     dir_policy_flush_transient(store->state.tree);
     if (!index->count || !is_pass_due(store) || !store_has_log_space(store, 2 * max * RECORD_NAME_BYTES))
         return 0;
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     size_t steps = 0;
     uint64_t id;
     const void *mark;

@@ -2,7 +2,6 @@
 #include "kvcore/store/migrate/exec_cluster.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/containers/key.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/session/watches.h"
 
@@ -104,8 +103,7 @@ int store_adopt_map(struct store *store, struct bytes bytes)
         return 0;
     if (!store_has_log_space(store, bytes.len))
         return -ENOSPC;
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     rc = apply_map(&exec, ownership->number, bytes);
     exec_end(&exec);
     return rc;
@@ -116,8 +114,7 @@ int store_freeze(struct store *store)
     struct buf record = {0};
     if (!store_has_log_space(store, 0))
         return -ENOSPC;
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     int rc = exec_apply_ownership(&exec, slot_ownership_put_stage(&record, STAGE_FROZEN, 0), &record);
     exec_end(&exec);
     return rc;

@@ -115,8 +115,7 @@ bool store_purge_slots(struct store *store, size_t max)
 {
     struct shard_runtime *runtime = &store->runtime;
     int rc = store_has_log_space(store, max * PURGE_RECORD_BYTES) ? 0 : -ENOSPC;
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     if (store->state.ownership.is_only_shard)
         runtime->is_purged = true;
     drop_migrated_locks(&exec);

@@ -277,8 +277,7 @@ int rename_source_finish(struct store *store, uint64_t number, int error, struct
     if (rc == 0)
         rc = buf_reserve(&store->runtime.rename_results, sizeof result);
     bool caches_reply = rc == 0 && !error && reserve_reply(store, &intent);
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     if (caches_reply)
         store->session_entry = (struct session_entry){.session = intent.session, .message = intent.message};
     if (rc == 0 && !error)

@@ -3,7 +3,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/containers/xattr.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/purge.h"

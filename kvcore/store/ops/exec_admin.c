@@ -3,7 +3,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/config_op.h"
 #include "kvcore/store/migrate/exec_cluster.h"
-#include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/status.h"
 #include "kvcore/store/session/exec_session.h"

@@ -1,10 +1,7 @@
 /* Handlers of the Redis-style operations on keys. A key's value is a regular file. */
 #include "kvcore/store/ops/exec_key.h"
 
-#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/containers/dir.h"
-#include "kvcore/containers/key.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/integer.h"
 #include "kvcore/store/ops/overwrite.h"

@@ -1,9 +1,7 @@
 /* Handlers of the operations on names: those that change or list a directory. */
-#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/prefetch.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/containers/key.h"
 #include "kvcore/store/exec/dir_filter.h"
 #include "kvcore/store/ops/handlers.h"
 

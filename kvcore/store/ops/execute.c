@@ -22,8 +22,20 @@ enum {
     EVICTION_ATTEMPTS = 4, /* a request's need rises if a key or parent that it names expires during the eviction */
 };
 
+/* In kvcored, replica/ handles the replication operations before they reach the store (kvcore/net/service.h), so they
+ * arrive here only in the store of an embedded mount. */
+static int reject_embedded(struct exec *exec)
+{
+    return kv_reply_fail(exec->reply, -ENOTSUP,
+                         "%s: this store is embedded in a mount and has no replicas; replication needs kvcored",
+                         kv_op_info(exec->request->op)->name);
+}
+
 static exec_handler *const handlers[KV_OP_COUNT] = {
-#define X(symbol, name, args, options, flags, reply) [KV_OP_##symbol] = exec_##symbol,
+#define X(symbol, name, args, options, flags, reply)                                                                   \
+    [KV_OP_##symbol] = KV_OP_M & (flags)   ? reject_embedded                                                           \
+                       : KV_OP_S & (flags) ? exec_reject_sentinel_op                                                   \
+                                           : exec_##symbol,
     KV_OP_LIST(X)
 #undef X
 };

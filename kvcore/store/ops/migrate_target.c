@@ -12,7 +12,6 @@
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/migrate_msg.h"
-#include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/state/inode_stream.h"
 

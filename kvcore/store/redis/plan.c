@@ -1,7 +1,6 @@
 #include "kvcore/store/redis/plan.h"
 
 #include "kvcore/containers/xattr.h"
-#include "kvcore/resp/keymap.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/integer.h"

@@ -53,8 +53,7 @@ void cleanup_release_holds(struct store *store)
 {
     size_t left = cleanup_limit(store);
     for (struct radix held; left > 0 && pop_ended_holds(store, &held);) {
-        struct exec exec = exec_begin(store, NULL, NULL, NULL);
-        exec_set_time(&exec);
+        struct exec exec = exec_begin_internal(store);
         left -= exec_release_held(&exec, &held, left);
         exec_end(&exec);
         if (held.count)

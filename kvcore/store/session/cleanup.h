@@ -15,8 +15,8 @@
 
 enum { CLEANUP_SLICE = 4096 };
 
-/* Sets the callback that signals work for store_run_cleanup. With NULL, the default, a session releases everything as soon
- * as it ends. */
+/* Sets the callback that signals work for store_run_cleanup. With NULL, the default, a session releases everything as
+ * soon as it ends. */
 void cleanup_set_callback(struct store *store, void (*on_cleanup)(void *user), void *user);
 
 /* --- internal to the store --- */

@@ -6,7 +6,6 @@
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/fencing.h"
-#include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/effective_perm.h"
 
 #include <stdlib.h>

@@ -71,8 +71,7 @@ static uint64_t log_scopes(struct store *store, const struct resumable_session *
                            const struct lease_scope *lease_scope, const struct lease_scope *lock_scope, bool replaces)
 {
     char event[SESSION_SCOPES_BYTES_MAX];
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_set_time(&exec);
+    struct exec exec = exec_begin_internal(store);
     store->session_entry = (struct session_entry){
         .session = resumable->session.id, .result = session_scopes_encode(event, lease_scope, lock_scope, replaces)};
     exec.changed = true;

@@ -1,6 +1,5 @@
 #include "kvcore/store/state/state.h"
 
-#include "kvcore/base/id.h"
 #include "kvcore/tree/mutate/apply.h"
 
 void state_init(struct store_state *state)
