@@ -35,11 +35,12 @@ static void describe_timeout(struct channel *channel, const struct pending_reque
     errmsg_append(errmsg, "%s: no reply within %g s", channel->text, channel->options.timeout_ms / 1000.0);
     if (ended->was_sent && writes)
         errmsg_append(errmsg, "; the write may or may not have been executed");
-    else if (!primary_conn_is_up(link) && link->failures)
-        errmsg_append(errmsg, "; %u connection attempt%s failed, last: %s", link->failures,
-                      link->failures == 1 ? "" : "s", link->last_error);
-    else if (!primary_conn_is_up(link) && link->address.by_sentinels && link->last_error[0] && !link->was_up)
-        errmsg_append(errmsg, "; a sentinel reports: %s", link->last_error);
+    else if (!primary_conn_is_up(link) && link->machine.failures)
+        errmsg_append(errmsg, "; %u connection attempt%s failed, last: %s", link->machine.failures,
+                      link->machine.failures == 1 ? "" : "s", link->machine.last_error);
+    else if (!primary_conn_is_up(link) && link->address.by_sentinels && link->machine.last_error[0] &&
+             !link->machine.was_up)
+        errmsg_append(errmsg, "; a sentinel reports: %s", link->machine.last_error);
     else if (!primary_conn_is_up(link) && primary_conn_awaits_login(link))
         errmsg_append(errmsg, "%s", login_hint);
     else if (!ended->was_sent && primary_conn_is_up(link))
@@ -55,9 +56,9 @@ static void reply_for_ended(struct channel *channel, const struct pending_reques
         describe_timeout(channel, ended, &errmsg);
     else if (ended->code == KV_UNCERTAIN)
         errmsg_append(&errmsg, "%s: connection lost before the reply (%s): the write may or may not have been executed",
-                      channel->text, channel->link.last_error);
+                      channel->text, channel->link.machine.last_error);
     else if (ended->code == channel->down_code)
-        errmsg_append(&errmsg, "%s: %s", channel->text, channel->link.last_error);
+        errmsg_append(&errmsg, "%s: %s", channel->text, channel->link.machine.last_error);
     kv_reply_fail(ret_reply, ended->code, "%s", errmsg.text);
 }
 
@@ -138,12 +139,12 @@ static int request_of(const struct pending_request *pending, struct decoder *dec
 /* Options that the peer would reject: `split` is for a proxy, and an older node lacks the others. */
 static uint64_t unsupported_options(const struct channel *channel, enum kv_op op)
 {
-    const struct primary_conn *link = &channel->link;
-    bool lacks_fencing = link->session && !link->has_fencing;
-    return (link->server.is_proxy ? 0 : KV_OPT_SPLIT) | (link->supports_traverse ? 0 : KV_OPT_TRAVERSE) |
-           (link->supports_value ? 0 : KV_OPT_VALUE) |
-           (op == KV_OP_STAT && !link->supports_descendants ? KV_OPT_LONG : 0) |
-           (op == KV_OP_WRITE && !link->supports_min_size ? KV_OPT_SIZE : 0) | (lacks_fencing ? KV_FENCING_OPTIONS : 0);
+    const struct link_machine *machine = &channel->link.machine;
+    unsigned lacks = ~machine->session.capabilities;
+    return (machine->server.is_proxy ? 0 : KV_OPT_SPLIT) | (lacks & PEER_TRAVERSE ? KV_OPT_TRAVERSE : 0) |
+           (lacks & PEER_VALUE ? KV_OPT_VALUE : 0) | (op == KV_OP_STAT && lacks & PEER_DESCENDANTS ? KV_OPT_LONG : 0) |
+           (op == KV_OP_WRITE && lacks & PEER_MIN_SIZE ? KV_OPT_SIZE : 0) |
+           (machine->session.key && lacks & PEER_FENCING ? KV_FENCING_OPTIONS : 0);
 }
 
 static int append_request(const struct channel *channel, struct conn *conn, const struct pending_request *pending)
@@ -207,13 +208,13 @@ void channel_notify(struct channel *channel, const struct kv_request *request)
         conn_flush_soon(conn);
 }
 
-bool channel_has_leases(const struct channel *channel) { return channel->link.lease_ms; }
+bool channel_has_leases(const struct channel *channel) { return channel->link.machine.session.lease_ms; }
 
 void channel_confirm_locks(struct channel *channel)
 {
     const struct kv_request checked = {.op = KV_OP_CLAIM, .options = KV_OPT_CHECKED};
     channel->lost_session = false;
-    if (channel->link.has_fencing)
+    if (channel->link.machine.session.capabilities & PEER_FENCING)
         channel_notify(channel, &checked);
 }
 
@@ -246,7 +247,7 @@ static void report_state(struct channel *channel, bool up, const char *reason)
 /* A channel with leases needs no extra polling: it pings its node anyway, and a recall announces migrations. */
 static bool monitors_locks(const struct channel *channel)
 {
-    return channel->has_locked && channel->table.resumable && !channel->link.wants_lease;
+    return channel->has_locked && channel->table.resumable && !channel->link.machine.options.wants_lease;
 }
 
 void channel_monitor_locks(struct channel *channel)
@@ -259,36 +260,37 @@ void channel_monitor_locks(struct channel *channel)
 static void on_up(struct primary_conn *link)
 {
     struct channel *channel = link->owner;
+    const struct link_session *session = &link->machine.session;
     struct address_node node;
     struct errmsg errmsg = {0};
     channel->in_on_identity = true;
-    channel->on_identity(channel->options.user, &link->server, true);
+    channel->on_identity(channel->options.user, &link->machine.server, true);
     channel->in_on_identity = false;
     if (channel->closing)
         return;
     errmsg_append(&errmsg, "connected to %s", channel->text);
-    if (link->in_shard && primary_conn_node(link, &node))
+    if (link->machine.in_shard && primary_conn_node(link, &node))
         errmsg_append(&errmsg, ", at %s port %d", node.host, node.port);
     channel->rejected = 0;
-    channel->table.supports_round = link->supports_round;
-    if (channel->table.resumable && !link->resumed) {
+    channel->table.supports_round = session->capabilities & PEER_ROUND;
+    if (channel->table.resumable && !session->resumed) {
         channel->lost_session |= channel->ever_up;
         pending_session_lost(&channel->table);
         schedule_callbacks(channel);
     }
-    if (link->restarted) {
+    if (session->restarted) {
         pending_server_restarted(&channel->table);
         schedule_callbacks(channel);
     }
     channel->ever_up = true;
-    channel->table.resumable = link->wants_session || link->session;
-    if (link->restarted && channel->options.on_restart)
+    channel->table.resumable = link->machine.options.resumable == RESUMABLE_ALWAYS || session->key;
+    if (session->restarted && channel->options.on_restart)
         channel->options.on_restart(channel->options.user);
-    if (link->restarted)
+    if (session->restarted)
         finish_reclaim(channel);
     if (channel->options.mount) /* not an option of hello, which older servers would reject */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_MOUNTED, .name = bytes_of(channel->options.mount)});
-    if (link->supports_spread && !channel->options.fail_fast) /* short-lived commands save the message */
+    if (session->capabilities & PEER_SPREAD && !channel->options.fail_fast) /* short-lived commands save the message */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")});
     if (!primary_conn_is_up(link))
         return; /* a notification ran out of memory, which broke the connection */
@@ -317,7 +319,7 @@ static void on_down(struct primary_conn *link, int code, bool was_up, bool rejec
     if (rejected)
         channel->rejected = code;
     bool is_transient = code == -ETIMEDOUT || code == KV_LOADING || code == KV_MOVED ||
-                        (code == -ECONNRESET && link->failures < RESETS_MAX);
+                        (code == -ECONNRESET && link->machine.failures < RESETS_MAX);
     if (rejected || (channel->options.fail_fast && !channel->ever_up && !is_transient))
         pending_end_waiting(&channel->table, code);
     schedule_callbacks(channel);
@@ -329,7 +331,7 @@ static void on_down(struct primary_conn *link, int code, bool was_up, bool rejec
                   is_revoked ? CLIENT_REJECTED_TEXT
                   : was_up   ? "lost"
                              : "cannot reach",
-                  channel->text, link->last_error);
+                  channel->text, link->machine.last_error);
     report_state(channel, false, errmsg.text);
 }
 
@@ -363,12 +365,12 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
                            kv_op_info(op)->name, kv_op_info(op)->name);
         return;
     }
-    if (reply.error == KV_MOVED && !reply.routing_version && channel->link.mode == CONNECT_PRIMARY &&
+    if (reply.error == KV_MOVED && !reply.routing_version && channel->link.machine.options.mode == CONNECT_PRIMARY &&
         pending_may_resend(&channel->table, pending)) {
         primary_conn_redirect(&channel->link, reply.primary);
         return;
     }
-    primary_conn_reset_backoff(&channel->link);
+    link_machine_reset_backoff(&channel->link.machine);
     if (op == KV_OP_LOCK && !reply.error && pending->call && !pending->ending && channel_lease_has_expired(channel)) {
         /* The node may have expired the session since it granted the lock, and granted it to another client. */
         pending_resend(&channel->table, pending, deadline_from_now(channel));
@@ -436,13 +438,13 @@ static struct in_flight in_flight(const struct primary_conn *link)
 static const char *check_node(const struct primary_conn *link, const struct identity *candidate)
 {
     const struct channel *channel = link->owner;
-    return channel->check_node(channel->options.user, candidate, candidate->node == link->server.node);
+    return channel->check_node(channel->options.user, candidate, candidate->node == link->machine.server.node);
 }
 
 static void on_identity(struct primary_conn *link)
 {
     const struct channel *channel = link->owner;
-    channel->on_identity(channel->options.user, &link->server, false);
+    channel->on_identity(channel->options.user, &link->machine.server, false);
 }
 
 /* --- the backend ---------------------------------------------------------------------------------------------- */
@@ -462,7 +464,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     if (channel->aborted)
         return reject(channel, -ENOTCONN, "the connection is being closed");
     if (channel->rejected)
-        return reject(channel, channel->rejected, channel->link.last_error);
+        return reject(channel, channel->rejected, channel->link.machine.last_error);
     if (channel->options.from_replica && (kv_op_info(request->op)->flags & KV_OP_W || request->op == KV_OP_LOCK))
         return reject(channel, KV_READONLY, "this client is read-only: it reads from a replica");
     struct kv_request rooted;
@@ -544,7 +546,7 @@ bool channel_node(const struct channel *channel, struct address_node *ret_node)
 
 /* --- use under a router --- */
 
-uint64_t channel_session(const struct channel *channel) { return channel->link.session; }
+uint64_t channel_session(const struct channel *channel) { return channel->link.machine.session.key; }
 
 void channel_query_identity(struct channel *channel) { primary_conn_query_identity(&channel->link); }
 
@@ -555,8 +557,8 @@ void channel_describe(struct channel *channel, const char *text, uint32_t number
         free(channel->text);
         channel->text = copy;
     }
-    if (channel->link.tunnel)
-        channel->link.tunnel = number;
+    if (channel->link.machine.options.tunnel)
+        channel->link.machine.options.tunnel = number;
     else
         primary_conn_add_members(&channel->link, members);
 }
@@ -653,6 +655,21 @@ static const struct primary_conn_events link_events = {.on_up = on_up,
 
 static void on_unused_timer_closed(struct boottime_timer *timer) { channel_discard(timer->data); }
 
+static struct link_options link_options_of(const struct address *address, const struct channel_options *all_options)
+{
+    const struct client_options *options = &all_options->client;
+    struct link_options link = all_options->link;
+    bool this_node = options->this_node && !address->by_sentinels;
+    link.mode = options->from_replica ? CONNECT_REPLICA : this_node ? CONNECT_ANY_NODE : CONNECT_PRIMARY;
+    link.wants_lease = options->on_lease && options->on_recall && options->on_unlinked;
+    link.resumable = options->resumable || link.wants_lease ? RESUMABLE_ALWAYS
+                     : options->resumable_in_shard          ? RESUMABLE_IN_SHARD
+                                                            : RESUMABLE_NEVER;
+    link.while_loading = options->while_loading;
+    link.probes_protocol = options->probes_protocol;
+    return link;
+}
+
 int channel_new(uv_loop_t *loop, const struct address *address, const struct channel_options *all_options,
                 struct channel **ret_channel)
 {
@@ -660,7 +677,8 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     struct channel *channel = calloc(1, sizeof *channel);
     if (!channel)
         return -ENOMEM;
-    bool wants_lease = options->on_lease && options->on_recall && options->on_unlinked;
+    const struct link_options link_options = link_options_of(address, all_options);
+    bool wants_lease = link_options.wants_lease;
     channel->lease_timer.data = channel;
     channel->text = strdup(all_options->text ? all_options->text : address->text);
     int rc = channel->text ? 0 : -ENOMEM;
@@ -671,7 +689,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
         return rc;
     }
     uv_update_time(loop);
-    rc = primary_conn_start(&channel->link, loop, address, options->name, &link_events, channel);
+    rc = primary_conn_start(&channel->link, loop, address, options->name, &link_options, &link_events, channel);
     if (rc < 0) {
         if (wants_lease)
             boottime_timer_close(&channel->lease_timer, on_unused_timer_closed);
@@ -679,7 +697,6 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
             channel_discard(channel);
         return rc;
     }
-    channel->link.while_loading = options->while_loading;
     channel->backend = (struct backend){.ops = &backend_ops, .shared = true};
     channel->loop = loop;
     channel->options = *options;
@@ -688,22 +705,13 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     channel->on_identity = all_options->on_identity;
     channel->on_redirect = all_options->on_redirect;
     channel->on_down = all_options->on_down;
-    channel->is_routed = channel->link.verifies_first_node = all_options->verifies_first_node;
-    channel->link.session = all_options->session;
-    channel->link.tunnel = all_options->tunnel;
-    channel->link.in_shard |= all_options->tunnel != 0;
-    channel->link.checks_store = all_options->checks_store;
-    channel->link.probes_protocol = options->probes_protocol;
+    channel->is_routed = link_options.verifies_first_node;
     primary_conn_inherit(&channel->link, all_options->inherits);
     pending_init(&channel->table);
     uv_timer_init(loop, &channel->deadline);
     uv_timer_init(loop, &channel->callback_timer);
     channel->deadline.data = channel->callback_timer.data = channel;
-    channel->link.wants_lease = wants_lease;
-    channel->link.wants_session = channel->table.resumable = options->resumable || channel->link.wants_lease;
-    channel->link.wants_shard_session = options->resumable_in_shard;
-    bool this_node = options->this_node && !address->by_sentinels;
-    channel->link.mode = options->from_replica ? CONNECT_REPLICA : this_node ? CONNECT_ANY_NODE : CONNECT_PRIMARY;
+    channel->table.resumable = link_options.resumable == RESUMABLE_ALWAYS;
     channel->refs = 3 + wants_lease;
     *ret_channel = channel;
     return 0;
@@ -722,7 +730,7 @@ void channel_free(struct channel *channel, void (*on_closed)(void *user), void *
         channel_notify(channel, &bye);
     primary_conn_close(&channel->link);
     uv_close((uv_handle_t *)&channel->deadline, on_handle_closed);
-    if (channel->link.wants_lease)
+    if (channel->link.machine.options.wants_lease)
         boottime_timer_close(&channel->lease_timer, on_lease_timer_closed);
     uv_timer_start(&channel->callback_timer, on_callback_timer, 0, 0);
 }
@@ -736,11 +744,11 @@ int channel_connect_result(const struct channel *channel, uint32_t timeout_ms, s
     const struct primary_conn *link = &channel->link;
     if (primary_conn_is_up(link))
         return 0;
-    if (!link->failures)
+    if (!link->machine.failures)
         return errmsg_set(errmsg, -ETIMEDOUT, "cannot reach %s: no reply within %g s%s", channel->text,
                           timeout_ms / 1000.0, primary_conn_awaits_login(link) ? login_hint : "");
     if (link->forbidden)
         return errmsg_set(errmsg, -EACCES, "%s: you may not use this store: permission denied", channel->text);
     return errmsg_set(errmsg, channel->rejected ? channel->rejected : -ECONNREFUSED,
-                      channel->rejected ? "%s: %s" : "cannot reach %s: %s", channel->text, link->last_error);
+                      channel->rejected ? "%s: %s" : "cannot reach %s: %s", channel->text, link->machine.last_error);
 }

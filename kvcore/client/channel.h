@@ -6,7 +6,7 @@
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
-#include "kvcore/client/link/identity_check.h"
+#include "kvcore/client/link/link_machine.h"
 #include "kvcore/client/route/router.h"
 
 struct channel;
@@ -15,13 +15,9 @@ struct primary_conn;
 struct channel_options {
     struct client_options client; /* its `user` is passed to the callbacks below as well; on_map is unused */
     const char *text;             /* the channel's name in messages; NULL to use its address */
-    uint64_t session;             /* key for a new resumable session; 0 lets the server choose */
-    uint32_t tunnel;              /* if not 0, the address is a proxy that tunnels to this shard */
+    struct link_options link;     /* only the options that do not follow from `client` */
     /* Returns a static message that explains why a candidate node is rejected, or NULL to accept it. */
     const char *(*check_node)(void *user, const struct identity *candidate, bool is_same_node);
-    /* check_node may reject the first node, so no session starts before the node is identified */
-    bool verifies_first_node;
-    bool checks_store;                   /* see primary_conn.h */
     const struct primary_conn *inherits; /* see primary_conn_inherit; borrowed for the call */
     /* Reports the node's identity: with `is_new` on a new connection, before anything is sent, and periodically
      * afterwards. */

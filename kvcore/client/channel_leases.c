@@ -67,13 +67,13 @@ void channel_on_lease_timer(struct boottime_timer *timer)
 void channel_lease_up(struct channel *channel)
 {
     const struct primary_conn *link = &channel->link;
-    if (!link->lease_ms)
+    if (!link->machine.session.lease_ms)
         return;
-    if (lease_begin(&channel->lease, link->lease_ms, link->hello_sent_ms, clock_now_ms()))
+    if (lease_begin(&channel->lease, link->machine.session.lease_ms, link->hello_sent_ms, clock_now_ms()))
         channel->options.on_lease(channel->options.user, true);
     report_deadline(channel);
     /* a shard announces a new map only to a client that has sent a request since its hello */
-    if (link->server.cluster)
+    if (link->machine.server.cluster)
         channel_lease_ping(channel);
     lease_timer_set(channel);
 }
@@ -82,7 +82,7 @@ void channel_lease_down(struct channel *channel)
 {
     bool held = channel->lease.held;
     lease_end(&channel->lease);
-    if (channel->link.wants_lease)
+    if (channel->link.machine.options.wants_lease)
         boottime_timer_stop(&channel->lease_timer);
     if (held) {
         channel->options.on_lease(channel->options.user, false);

@@ -5,7 +5,7 @@
  * shard.
  *
  * Reconnection: requests are encoded at submit, and replies may arrive in any order. When the connection breaks, the
- * client reconnects to the current primary (primary_conn.h), and new requests wait for that connection. A request in
+ * client reconnects to the current primary (link_machine.h), and new requests wait for that connection. A request in
  * flight is resent if its operation is idempotent (flag I). Otherwise it fails with KV_UNCERTAIN, because the server
  * may or may not have executed it.
  *

@@ -367,12 +367,13 @@ static int open_shard(void *user, struct router_shard *shard, const struct map_s
     char text[ERROR_TEXT_BYTES];
     describe(client, entry, text, sizeof text);
     const struct client *parent = client->address.by_hash ? client->options.parent : NULL;
+    bool in_cluster = router_map(client->router)->cluster;
     const struct channel_options options = {.text = text,
-                                            .checks_store = router_map(client->router)->cluster != 0,
                                             .inherits = parent ? client_link(parent, entry->number) : NULL,
-                                            .session = router_map(client->router)->cluster ? session_key(client) : 0,
-                                            .tunnel = client->by_proxy ? entry->number : 0,
-                                            .verifies_first_node = true};
+                                            .link = {.checks_store = in_cluster,
+                                                     .session = in_cluster ? session_key(client) : 0,
+                                                     .tunnel = client->by_proxy ? entry->number : 0,
+                                                     .verifies_first_node = true}};
     int rc = client->by_proxy ? 0 : address_of_members(entry->addresses, &client->address.login, &address);
     if (rc == 0)
         rc = shard_channel_new(client, &address, options, &conn);

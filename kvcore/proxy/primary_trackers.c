@@ -21,7 +21,7 @@ struct primary_tracker {
 static void on_up(struct primary_conn *link)
 {
     struct primary_tracker *tracker = link->owner;
-    primary_conn_reset_backoff(link);
+    link_machine_reset_backoff(&link->machine);
     primary_conn_expect_reply(link);
     tracker->trackers->on_update(tracker->trackers);
 }
@@ -31,7 +31,7 @@ static void on_down(struct primary_conn *link, int code, bool was_up, bool rejec
     (void)code, (void)rejected;
     struct primary_tracker *tracker = link->owner;
     if (was_up)
-        tracker->trackers->on_lost(tracker->trackers, tracker->shard, link->last_error);
+        tracker->trackers->on_lost(tracker->trackers, tracker->shard, link->machine.last_error);
 }
 
 static void on_message(struct primary_conn *link, const struct message *message)
@@ -79,18 +79,18 @@ static int address_of(const struct primary_trackers *trackers, const struct map_
 
 static int tracker_start(struct primary_trackers *trackers, const struct map_shard *shard)
 {
+    /* while_waiting: the tunneled client should get the reason from the node itself */
+    const struct link_options options = {.while_waiting = true, .checks_store = trackers->map->cluster != 0};
     struct address address;
     struct primary_tracker *tracker = calloc(1, sizeof *tracker + strlen(shard->addresses) + 1);
     int rc = tracker ? address_of(trackers, shard, &address) : -ENOMEM;
     if (rc == 0)
-        rc = primary_conn_start(&tracker->link, trackers->timer.loop, &address, "kvproxy scout", &tracker_events,
-                                tracker);
+        rc = primary_conn_start(&tracker->link, trackers->timer.loop, &address, "kvproxy scout", &options,
+                                &tracker_events, tracker);
     if (rc < 0) {
         free(tracker);
         return rc;
     }
-    tracker->link.while_waiting = true; /* the tunneled client should get the reason from the node itself */
-    tracker->link.checks_store = trackers->map->cluster != 0;
     if (!trackers->map->cluster)
         primary_conn_inherit(&tracker->link, client_link(trackers->client, is_single(trackers) ? 0 : shard->number));
     tracker->trackers = trackers;
@@ -234,9 +234,9 @@ bool primary_trackers_find(struct primary_trackers *trackers, uint32_t number, s
         errmsg_set(errmsg, KV_BUSY, "the proxy's store has no shard %u", number);
     else
         errmsg_set(errmsg, KV_BUSY, "the proxy cannot reach the primary of shard %u: %.240s", number,
-                   rc < 0                                   ? error_text(rc)
-                   : tracker && tracker->link.last_error[0] ? tracker->link.last_error
-                                                            : "no reply yet");
+                   rc < 0                                           ? error_text(rc)
+                   : tracker && tracker->link.machine.last_error[0] ? tracker->link.machine.last_error
+                                                                    : "no reply yet");
     if (uv_timer_get_due_in(&trackers->timer) > SOON_MS)
         uv_timer_start(&trackers->timer, on_timer, SOON_MS, CLIENT_MEMBERS_MS);
     return false;

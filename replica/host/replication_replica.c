@@ -164,7 +164,7 @@ static int connect_to_primary(struct replication *replication, const char *addre
         free(link);
         return rc;
     }
-    link->primary.server =
+    link->primary.machine.server =
         (struct identity){.in_shard = replication->member.in_shard, .shard = replication->member.file.membership.shard};
     replication_close_link(replication);
     replication->primary_link = link;
@@ -200,7 +200,7 @@ void replication_find_primary(struct replication *replication)
         log_error("cannot look for the primary at %s: %s", addresses, errmsg.text);
     else if (has_new_primary &&
              membership->config.cause != CAUSE_RESTART) /* the primary may still be saving its epoch */
-        replication->primary_link->primary.fast_retry_until_ms += DISK_HUNG_MS;
+        replication->primary_link->primary.machine.fast_retry_until_ms += DISK_HUNG_MS;
 }
 
 int replication_join(struct replication *replication, const char *address, bool discards_data, bool is_sub,

@@ -298,7 +298,7 @@ static void on_message(struct primary_conn *primary, const struct message *messa
     link->to_sync = append.to_sync;
     if (primary_conn_is_up(primary)) {
         if (keeps_up) { /* a replica that cannot write records must back off */
-            primary_conn_reset_backoff(primary);
+            link_machine_reset_backoff(&primary->machine);
             link->last_error[0] = '\0';
         }
         acknowledge(link);
@@ -339,7 +339,7 @@ static void on_down(struct primary_conn *primary, int code, bool was_up, bool is
     (void)code;
     (void)is_rejected;
     if (!was_up && link->state == PRIMARY_LINK_CONNECTING)
-        set_error(link, "%s", primary->last_error);
+        set_error(link, "%s", primary->machine.last_error);
     if (link->state == PRIMARY_LINK_LOADING) /* the thread pool may be using link->copy */
         return;
     link->state = PRIMARY_LINK_CONNECTING;
@@ -367,15 +367,16 @@ int primary_link_open(struct primary_link *link, uv_loop_t *loop, struct engine 
     address.login = *login;
     if (rc == 0 && login->tls)
         address_make_secure(&address);
-    if (rc == 0)
-        rc = primary_conn_start(&link->primary, loop, &address, "kvcored", &conn_callbacks, link);
+    if (rc < 0)
+        return rc;
+    const struct link_options options = {
+        .mode = accepts_any ? CONNECT_ANY_NODE : CONNECT_PRIMARY,
+        .checks_store = address.other_count > 0, /* several addresses mean a member; the primary checks its shard id */
+        .while_waiting = true,                   /* a primary that is not serving yet may be waiting for this replica */
+        .is_unmonitored = true,
+    };
+    rc = primary_conn_start(&link->primary, loop, &address, "kvcored", &options, &conn_callbacks, link);
     link->is_open = rc == 0;
-    /* several addresses mean a member; the primary checks its shard id */
-    link->primary.checks_store = address.other_count > 0;
-    /* a primary that is not serving yet may be waiting for this replica */
-    link->primary.while_waiting = true;
-    if (rc == 0 && accepts_any)
-        link->primary.mode = CONNECT_ANY_NODE;
     return rc;
 }
 

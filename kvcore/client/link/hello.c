@@ -57,6 +57,26 @@ static void copy_error(const struct kv_reply *raw, struct hello_reply *reply)
                  raw->primary.data);
 }
 
+static struct link_session decode_session(const struct kv_reply *raw)
+{
+    static const struct {
+        const char *field;
+        unsigned bit;
+    } capabilities[] = {
+        {"rounds", PEER_ROUND},      {"traverse", PEER_TRAVERSE},
+        {"value", PEER_VALUE},       {"descendants", PEER_DESCENDANTS},
+        {"min_size", PEER_MIN_SIZE}, {"spread", PEER_SPREAD},
+        {"fencing", PEER_FENCING},
+    };
+    struct link_session session = {.key = kv_reply_number(raw, "session"),
+                                   .lease_ms = (int64_t)number_of(raw, "lease_ms", LEASE_MS_MAX),
+                                   .resumed = number_of(raw, "resumed", 1),
+                                   .restarted = number_of(raw, "restarted", 1)};
+    for (size_t i = 0; i < sizeof capabilities / sizeof *capabilities; i++)
+        session.capabilities |= number_of(raw, capabilities[i].field, 1) ? capabilities[i].bit : 0;
+    return session;
+}
+
 void hello_decode(struct decoder *decoder, const struct message *message, bool while_loading,
                   struct hello_reply *ret_reply)
 {
@@ -95,17 +115,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
             .map_version = kv_reply_number(&raw, "map"),
             .number = (uint32_t)number_of(&raw, "number", SHARD_NUMBER_MAX),
         };
-        reply.lease_ms = (int64_t)number_of(&raw, "lease_ms", LEASE_MS_MAX);
-        reply.session = kv_reply_number(&raw, "session");
-        reply.resumed = number_of(&raw, "resumed", 1);
-        reply.restarted = number_of(&raw, "restarted", 1);
-        reply.supports_round = number_of(&raw, "rounds", 1);
-        reply.supports_traverse = number_of(&raw, "traverse", 1);
-        reply.supports_value = number_of(&raw, "value", 1);
-        reply.supports_descendants = number_of(&raw, "descendants", 1);
-        reply.supports_min_size = number_of(&raw, "min_size", 1);
-        reply.supports_spread = number_of(&raw, "spread", 1);
-        reply.has_fencing = number_of(&raw, "fencing", 1);
+        reply.session = decode_session(&raw);
     }
     *ret_reply = reply;
 }
@@ -127,4 +137,17 @@ void hello_decode_sentinel(struct decoder *decoder, const struct message *messag
         snprintf(reply.reason, sizeof reply.reason, "the primary is %.*s", (int)reply.primary.len, reply.primary.data);
     }
     *ret_reply = reply;
+}
+
+struct link_session hello_session(const struct hello *hello, const struct hello_reply *reply)
+{
+    struct link_session session = reply->session;
+    if (!hello->wants_lease)
+        session.lease_ms = 0;
+    if (!hello->wants_session) {
+        session.key = 0;
+        session.resumed = false;
+        session.capabilities &= ~(unsigned)PEER_ROUND;
+    }
+    return session;
 }

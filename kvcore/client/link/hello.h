@@ -27,6 +27,25 @@ struct hello {
 
 int hello_encode(struct buf *out, const struct hello *hello);
 
+/* What a peer supports, beyond the first release. */
+enum {
+    PEER_ROUND = 1 << 0,       /* the option `round` */
+    PEER_TRAVERSE = 1 << 1,    /* the option `traverse` */
+    PEER_VALUE = 1 << 2,       /* the option `value` */
+    PEER_DESCENDANTS = 1 << 3, /* the option `long` of stat */
+    PEER_MIN_SIZE = 1 << 4,    /* the option `size` of write */
+    PEER_SPREAD = 1 << 5,      /* spread directories */
+    PEER_FENCING = 1 << 6,     /* KV_FENCING_OPTIONS */
+};
+
+struct link_session {
+    uint64_t key;          /* of the resumable session; 0 if there is none */
+    int64_t lease_ms;      /* lease duration; 0 if the node grants no leases */
+    unsigned capabilities; /* PEER_* */
+    bool resumed;          /* the node has resumed the session */
+    bool restarted;        /* with `resumed`: the node has restarted since the last connection */
+};
+
 struct hello_reply {
     int error;                     /* 0 if the node accepts the client */
     char reason[ERROR_TEXT_BYTES]; /* human-readable reason for `error` */
@@ -37,17 +56,7 @@ struct hello_reply {
     struct bytes primary;          /* with KV_MOVED: HOST:PORT of the primary, borrowed; empty if unknown */
     struct bytes members;          /* HOST:PORT of each shard member, borrowed; empty for a standalone node */
     struct identity identity;
-    uint64_t session;
-    int64_t lease_ms; /* lease duration; 0 if the node grants no leases */
-    bool resumed;     /* the node has resumed the session */
-    bool restarted;   /* with `resumed`: the node has restarted since the last connection */
-    bool supports_round;
-    bool supports_traverse;
-    bool supports_value;
-    bool supports_descendants;
-    bool supports_min_size;
-    bool supports_spread;
-    bool has_fencing;
+    struct link_session session;
 };
 
 /* Decodes the reply to `hello`. A node that is loading its data yields KV_LOADING unless `while_loading` is set. */
@@ -58,5 +67,8 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
  * store's ids in `identity` if the sentinel reports them, or -ENXIO if the sentinel monitors no such shard. */
 void hello_decode_sentinel(struct decoder *decoder, const struct message *message, const char *monitor,
                            struct hello_reply *ret_reply);
+
+/* Returns the session of an accepted `hello`, without the parts that were not requested. */
+struct link_session hello_session(const struct hello *hello, const struct hello_reply *reply);
 
 #endif

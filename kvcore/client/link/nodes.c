@@ -150,6 +150,26 @@ bool nodes_lack_primary(const struct nodes *nodes)
     return has_replica;
 }
 
+struct client_node *nodes_find_due(const struct nodes *nodes)
+{
+    struct client_node *node;
+    TAILQ_FOREACH(node, &nodes->list, list)
+        if (node->dial == DIAL_DUE || node->dial == DIAL_TIMED_OUT)
+            break;
+    return node;
+}
+
+void nodes_record_error(struct client_node *node, int code, bool rejected, const char *reason)
+{
+    bool replied = code != -ECONNREFUSED && code != -ETIMEDOUT;
+    if (node->replied && !replied)
+        return;
+    node->replied = replied;
+    node->code = code;
+    node->rejected = rejected;
+    snprintf(node->reason, sizeof node->reason, "%s", reason);
+}
+
 bool nodes_all_failed(const struct nodes *nodes)
 {
     const struct client_node *node;

@@ -1,5 +1,5 @@
 /* The list of nodes at which a client looks for its store, with the result of the last connection attempt to each. No
- * I/O: dial.c makes the attempts.
+ * I/O: link_attempts.c schedules the attempts.
  *
  * A node's origin determines how long it stays in the list:
  *
@@ -17,7 +17,6 @@
 
 #include <stdint.h>
 #include <sys/queue.h>
-#include <uv.h>
 
 /* Room for given nodes, members and redirect targets. */
 #define NODES_MAX (3 * ADDRESS_NODES_MAX)
@@ -37,6 +36,9 @@ enum node_state {
     NODE_IN_SHARD,
 };
 
+/* The machine's timer sets the last two states, and link_machine_take_due turns them into DIAL_RUNNING. */
+enum dial_state { DIAL_IDLE, DIAL_RUNNING, DIAL_DUE, DIAL_TIMED_OUT };
+
 /* The store that a given node last reported (store_vote.h). */
 struct store_vote {
     bool is_cast;
@@ -54,7 +56,7 @@ struct client_node {
     uint32_t given_bit;     /* a unique bit if the node is in the user's address; otherwise 0 */
     struct store_vote vote;
     /* Connection attempts: */
-    bool is_dialing;
+    enum dial_state dial;
     unsigned sockets; /* number of connecting or connected sockets */
     int64_t due_ms;   /* timeout of the current attempt, or start of the next one */
     unsigned backoff_ms;
@@ -66,7 +68,7 @@ struct client_node {
     char reason[ERROR_TEXT_BYTES]; /* for example "connection refused" */
     /* State that the node has reported since the client was last connected: */
     enum node_state state;
-    /* Name lookup of the current attempt: */
+    /* Used only by dial.c: */
     struct primary_conn *link;
     struct resolver_request *lookup; /* NULL if no lookup is in flight */
     struct protocol_probe *probe;    /* NULL unless the attempt is checking for a server of another kind */
@@ -118,6 +120,13 @@ bool nodes_have_shard(const struct nodes *nodes, const struct client_node *excep
 /* Returns whether replicas reply while no node that could be their primary is loading or waiting. Nodes in
  * NODE_UNAVAILABLE do not count. */
 bool nodes_lack_primary(const struct nodes *nodes);
+
+/* Returns the first node in DIAL_DUE or DIAL_TIMED_OUT, or NULL. */
+struct client_node *nodes_find_due(const struct nodes *nodes);
+
+/* Records why an attempt failed. If a name has several addresses, an error from an address that replied takes
+ * precedence. */
+void nodes_record_error(struct client_node *node, int code, bool rejected, const char *reason);
 
 /* Returns whether every node has failed in the current round. */
 bool nodes_all_failed(const struct nodes *nodes);

@@ -1,5 +1,5 @@
 /* Decides whether a client replaces an unresponsive connection with a new one to the same primary, or to another proxy.
- * No I/O. A newer primary is always followed, which is decided in primary_conn.c.
+ * No I/O. A newer primary is always followed, which is decided in link_select.c.
  *
  * A heartbeat is queued after the requests on its connection, so a large value on a slow link delays it just as a dead
  * peer does. A new connection would restart the transfer and never finish it. The old connection is therefore kept:
