@@ -213,11 +213,9 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
     return rc;
 }
 
-static int request_snapshot(struct store_storage *backing, struct kv_reply *reply, uint64_t *ret_index)
+static uint64_t request_snapshot(struct store_storage *backing)
 {
-    (void)reply;
-    *ret_index = snapshots_request(&engine_of(backing)->snapshots);
-    return 0;
+    return snapshots_request(&engine_of(backing)->snapshots);
 }
 
 static uint64_t disk_space(struct store_storage *backing)

@@ -62,8 +62,8 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 {
     struct server *server = container_of(sink, struct server, sink);
     (void)from;
-    if (effect->kind == EFFECT_SLOT_OWNERSHIP && !server->closing)
-        uv_idle_start(&server->late_work, on_late_work);
+    if (effect->kind == EFFECT_SLOT_OWNERSHIP)
+        server_schedule_late_work(server);
 }
 
 static void on_admit(struct auth_conn *auth, const struct kv_request *hello)
@@ -77,8 +77,7 @@ static void on_users(void *owner, const struct users *users)
 {
     struct server *server = owner;
     store_set_users(server->store, users);
-    if (!server->closing)
-        uv_idle_start(&server->late_work, on_late_work);
+    server_schedule_late_work(server);
 }
 
 static const struct auth_events auth_events = {.on_admit = on_admit, .on_users = on_users, .server_kind = "node"};
@@ -239,15 +238,14 @@ void server_lease_restored(struct server *server)
         outbox_resume(&client->outbox);
         latency_resume(client);
     }
-    if (!server->closing)
-        uv_idle_start(&server->late_work, on_late_work);
+    server_schedule_late_work(server);
 }
 
 void server_pause_requests(struct server *server, bool paused)
 {
     server->group.paused = paused;
-    if (!paused && !server->closing)
-        uv_idle_start(&server->late_work, on_late_work);
+    if (!paused)
+        server_schedule_late_work(server);
     for (struct client_conn *client = paused ? NULL : server->clients; client; client = client->next)
         conn_flush_soon(&client->conn);
 }

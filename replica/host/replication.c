@@ -260,10 +260,8 @@ static void on_snapshot_needed(void *user)
 {
     struct replication *replication = user;
     struct store_storage *backing = replication->engine->store.storage;
-    struct kv_reply reply;
-    uint64_t index;
     if (backing && backing->snapshot)
-        (void)backing->snapshot(backing, &reply, &index);
+        (void)backing->snapshot(backing);
 }
 
 void replication_set_min_in_sync(struct replication *replication, uint32_t count)

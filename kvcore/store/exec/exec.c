@@ -140,6 +140,15 @@ struct effect exec_effect(const struct exec *exec, enum effect_kind kind)
     return effect;
 }
 
+struct effect exec_inode_effect(const struct exec *exec, enum effect_kind kind, struct inode *inode)
+{
+    struct effect effect;
+    exec_effect_init(&effect, exec, kind);
+    effect.id = inode->id;
+    effect.cached_inode = inode;
+    return effect;
+}
+
 /* Returns the pinned directory that has this name, or NULL. */
 static const struct inode *pinned_at(const struct exec *exec, uint64_t dir_id, struct bytes name)
 {

@@ -189,6 +189,8 @@ static inline bool exec_can_replay(const struct session *session) { return sessi
 
 /* Returns a new effect with this request's time and version. */
 struct effect exec_effect(const struct exec *exec, enum effect_kind kind);
+/* Like exec_effect, for an effect on this inode. */
+struct effect exec_inode_effect(const struct exec *exec, enum effect_kind kind, struct inode *inode);
 /* Like exec_effect, without copying the struct. */
 void exec_effect_init(struct effect *effect, const struct exec *exec, enum effect_kind kind);
 

@@ -18,9 +18,7 @@ static bool has_acl(const struct inode *inode, const char *name, struct bytes *r
 
 static int set_xattr(struct exec *exec, struct inode **inode, const char *name, struct bytes value)
 {
-    struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
-    effect.id = (*inode)->id;
-    effect.cached_inode = *inode;
+    struct effect effect = exec_inode_effect(exec, EFFECT_SET_XATTR, *inode);
     effect.name = bytes_of(name);
     effect.value = value;
     int rc = exec_apply(exec, &effect);
@@ -31,9 +29,7 @@ static int set_xattr(struct exec *exec, struct inode **inode, const char *name, 
 
 static int set_mode(struct exec *exec, struct inode **inode, uint32_t mode)
 {
-    struct effect effect = exec_effect(exec, EFFECT_ATTR);
-    effect.id = (*inode)->id;
-    effect.cached_inode = *inode;
+    struct effect effect = exec_inode_effect(exec, EFFECT_ATTR, *inode);
     effect.mask = EFFECT_MODE;
     effect.mode = mode & 07777;
     int rc = exec_apply(exec, &effect);
@@ -140,9 +136,7 @@ int exec_set_acl(struct exec *exec, struct inode *inode, struct bytes name, stru
     if (acl_is_extended(acl)) {
         rc = set_xattr(exec, &inode, ACL_ACCESS, acl);
     } else if (has_acl(inode, ACL_ACCESS, &old)) { /* the new ACL is equivalent to the mode */
-        struct effect effect = exec_effect(exec, EFFECT_REMOVE_XATTR);
-        effect.id = inode->id;
-        effect.cached_inode = inode;
+        struct effect effect = exec_inode_effect(exec, EFFECT_REMOVE_XATTR, inode);
         effect.name = name;
         rc = exec_apply(exec, &effect);
         inode = rc == 0 ? effect.ret_inode : inode;

@@ -119,10 +119,8 @@ int exec_extend_ttl(struct exec *exec, struct inode *file)
 {
     enum { EXTENSION_MS_MIN = 1000 };
     int64_t ttl_ms = 0;
-    struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
+    struct effect effect = exec_inode_effect(exec, EFFECT_EXPIRE, file);
     (void)dir_policy_default_ttl(exec->tree, inode_first_dentry(file)->dir, &ttl_ms);
-    effect.id = file->id;
-    effect.cached_inode = file;
     effect.expires_ns = exec->expiry_now_ns + (ttl_ms > EXTENSION_MS_MIN ? ttl_ms : EXTENSION_MS_MIN) * 1000000;
     return exec_apply(exec, &effect);
 }

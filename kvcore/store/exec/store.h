@@ -68,9 +68,8 @@ struct store_storage {
     /* Checks that there is space for a write. Returns 0 or a negative error, and sets a message if `reply` is not
      * NULL. */
     int (*admit)(struct store_storage *storage, const struct storage_need *need, struct kv_reply *reply);
-    /* Starts a snapshot, after the current one if one is being written. *ret_index is the minimum index that it will
-     * contain. On failure returns a negative error and sets a message in the reply. */
-    int (*snapshot)(struct store_storage *storage, struct kv_reply *reply, uint64_t *ret_index);
+    /* Starts a snapshot, after the current one if one is being written. Returns the minimum index that it will have. */
+    uint64_t (*snapshot)(struct store_storage *storage);
     /* Returns about how many bytes the data may grow by, or UINT64_MAX if no limit is known. Must be cheap. */
     uint64_t (*free_bytes)(struct store_storage *storage);
 };

@@ -160,15 +160,12 @@ int exec_CONFIG(struct exec *exec)
 int exec_SNAPSHOT(struct exec *exec)
 {
     struct store_storage *storage = exec->store->storage;
-    uint64_t index;
     if (!storage || !storage->snapshot)
         return kv_reply_fail(exec->reply, -ENOTSUP,
                              "snapshot: this node keeps its data only in memory; start it with a data directory and a "
                              "persistence other than none");
-    int rc = storage->snapshot(storage, exec->reply, &index);
-    if (rc == 0)
-        exec_reply_uint(exec, index);
-    return rc;
+    exec_reply_uint(exec, storage->snapshot(storage));
+    return 0;
 }
 
 int exec_DUMP(struct exec *exec)

@@ -11,9 +11,7 @@
 
 static int truncate_to(struct exec *exec, struct inode **inode, uint64_t size)
 {
-    struct effect effect = exec_effect(exec, EFFECT_TRUNCATE);
-    effect.id = (*inode)->id;
-    effect.cached_inode = *inode;
+    struct effect effect = exec_inode_effect(exec, EFFECT_TRUNCATE, *inode);
     effect.offset = size;
     int rc = exec_apply(exec, &effect);
     if (rc < 0)
@@ -39,9 +37,7 @@ int exec_SETATTR(struct exec *exec)
         rc = exec_chmod_acl(exec, &inode, request->mode);
     if (rc < 0)
         return rc;
-    struct effect effect = exec_effect(exec, EFFECT_ATTR);
-    effect.id = inode->id;
-    effect.cached_inode = inode;
+    struct effect effect = exec_inode_effect(exec, EFFECT_ATTR, inode);
     effect.mode = exec_permitted_mode(exec, inode, request->mode);
     effect.uid = request->uid;
     effect.gid = request->gid;
@@ -186,9 +182,7 @@ int exec_SETXATTR(struct exec *exec)
         return rc;
     if (exec_is_acl(request->name))
         return exec_set_acl(exec, inode, request->name, request->value);
-    struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
-    effect.id = inode->id;
-    effect.cached_inode = inode;
+    struct effect effect = exec_inode_effect(exec, EFFECT_SET_XATTR, inode);
     effect.name = request->name;
     effect.value = value;
     return exec_apply(exec, &effect);
@@ -231,9 +225,7 @@ int exec_REMOVEXATTR(struct exec *exec)
             return -EPERM;
         return inode->flags & INODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;
     }
-    struct effect effect = exec_effect(exec, EFFECT_REMOVE_XATTR);
-    effect.id = inode->id;
-    effect.cached_inode = inode;
+    struct effect effect = exec_inode_effect(exec, EFFECT_REMOVE_XATTR, inode);
     effect.name = exec->request->name;
     return exec_apply(exec, &effect);
 }

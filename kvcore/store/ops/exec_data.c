@@ -20,9 +20,7 @@ static int rewrite(struct exec *exec, struct inode *inode)
         rc = exec_drop_setid(exec, &inode);
     if (rc < 0)
         return rc;
-    struct effect effect = exec_effect(exec, EFFECT_SET);
-    effect.id = inode->id;
-    effect.cached_inode = inode;
+    struct effect effect = exec_inode_effect(exec, EFFECT_SET, inode);
     effect.value = request->value;
     rc = exec_apply(exec, &effect);
     if (rc == 0)
@@ -50,9 +48,7 @@ int exec_WRITE(struct exec *exec)
         return rc;
     if (request->value.len) {
         bool replaces = request->offset == 0 && inode_size(inode) > 0 && request->value.len >= inode_size(inode);
-        struct effect effect = exec_effect(exec, EFFECT_WRITE);
-        effect.id = inode->id;
-        effect.cached_inode = inode;
+        struct effect effect = exec_inode_effect(exec, EFFECT_WRITE, inode);
         effect.offset = request->offset;
         effect.value = request->value;
         rc = exec_apply(exec, &effect);
