@@ -470,7 +470,7 @@ static int read_store_config(const struct options *options, struct store_config 
 static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
 {
     struct options *options = &kvfs->options;
-    struct errmsg errmsg = {"out of memory"};
+    struct errmsg errmsg = {.text = "out of memory"};
     char host[HOST_NAME_MAX + 1] = "";
     int rc;
     gethostname(host, sizeof host - 1);

@@ -249,14 +249,15 @@ static void on_late(void *user, enum kv_op op, const struct kv_reply *reply)
     store_events_on_late_reply(user, op, reply);
 }
 
-static void on_state(void *user, bool connected, const char *message)
+static void on_state(void *user, bool connected, const struct errmsg *reason)
 {
+    const char *message = reason->text;
     const struct store_events *events = user;
     if (!events->fs->backend)
         return; /* await_server in main.c reports the result of the first attempt */
     if (connected)
         log_info("%s", message);
-    else if (strncmp(message, CLIENT_REJECTED_TEXT, strlen(CLIENT_REJECTED_TEXT)) == 0)
+    else if (reason->cause == ERROR_CAUSE_REVOKED)
         log_error("%s; requests fail until the server accepts the login again; write a new password to the "
                   "password-file, or mount again",
                   message);

@@ -43,9 +43,10 @@ static void on_status(void *user, const struct kv_reply *reply)
     struct monitor_node *node;
     struct member_status status;
     if (reply->error)
-        monitor_on_node_error(monitor, probe->address, reply->text[0] ? reply->text : error_text(reply->error));
+        monitor_on_node_error(monitor, probe->address, reply->cause,
+                              reply->text[0] ? reply->text : error_text(reply->error));
     else if (member_status_decode(kv_reply_bytes(reply), &status) < 0)
-        monitor_on_node_error(monitor, probe->address, "its reply is from another version of kvfs");
+        monitor_on_node_error(monitor, probe->address, ERROR_CAUSE_NONE, "its reply is from another version of kvfs");
     else if ((node = monitor_on_status(monitor, probe->address, probe->epoch, &status, clock_now_ms()))) {
         node->clock_ahead_ms = status.time_ms ? status.time_ms - sentinel_wall_ms() : 0;
         report_to_own_monitor(probe, &status);
@@ -72,7 +73,7 @@ static void probe_node(struct monitor_io *io, uint32_t at)
     if (rc == 0)
         return;
     free(probe);
-    monitor_on_node_error(&io->monitor, address, error_text(rc));
+    monitor_on_node_error(&io->monitor, address, ERROR_CAUSE_NONE, error_text(rc));
 }
 
 /* --- the register ------------------------------------------------------------------------------------------------- */

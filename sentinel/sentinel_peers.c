@@ -13,8 +13,6 @@
 enum { PING_MS = 1000, FAST_PING_MS = 250 /* while a sentinel is unreachable or unhealthy */ };
 enum { CLONE_EXPIRY_MS = 3 * PING_MS };
 
-static const char not_pinged[] = "not contacted yet";
-
 struct ping_rpc {
     struct sentinel *sentinel;
     char address[MEMBER_ADDRESS_BYTES];
@@ -155,12 +153,14 @@ static void on_ping_reply(void *user, const struct kv_reply *reply)
     if (!peer)
         return;
     const char *failure = decode_vote(sentinel, reply, &peer->reply);
-    bool is_first = strcmp(peer->last_error, not_pinged) == 0;
+    bool is_first = !peer->was_pinged;
+    peer->was_pinged = true;
     if (failure && (is_first || !peer->last_error[0]))
         log_peer_event(sentinel, "silent", peer->address, failure);
     else if (!failure && !is_first && peer->last_error[0])
         log_peer_event(sentinel, "back", peer->address, "it replies again");
     snprintf(peer->last_error, sizeof peer->last_error, "%.191s", failure ? failure : "");
+    peer->last_cause = reply->error ? reply->cause : ERROR_CAUSE_NONE;
     peer->is_self = !failure && peer->reply.sentinel == sentinel->id;
     peer->clock_ahead_ms = peer->reply.time_ms - sentinel_wall_ms();
 }
@@ -177,7 +177,7 @@ static void rebuild_peers(struct sentinel *sentinel)
         if (known)
             continue;
         memcpy(peer->address, list->addresses[i], sizeof peer->address);
-        memcpy(peer->last_error, not_pinged, sizeof not_pinged);
+        strcpy(peer->last_error, "not contacted yet");
         if (before.count)
             log_peer_event(sentinel, "added", peer->address, "it is now one of the sentinels");
     }

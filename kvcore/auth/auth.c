@@ -6,6 +6,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/net/endpoint.h"
 #include "kvcore/os/random.h"
+#include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/tls/tls.h"
 
@@ -305,8 +306,10 @@ static bool authenticate(struct auth_conn *client, const struct message *message
         drop_client(client, "too many messages before authentication");
         return false;
     }
-    if (!message->error && message->request.op == KV_OP_HELLO)
+    if (!message->error && message->request.op == KV_OP_HELLO) {
+        client->conn->reads_causes |= message->id == CAUSES_HELLO_ID;
         return handle_hello(client, message);
+    }
     if (client->is_authenticated)
         return true;
     if (message->error)

@@ -56,7 +56,7 @@ static int read_text(const char *path, struct buf *text, struct errmsg *errmsg)
 
 static int parse(const char *path, const struct buf *text, struct users **ret_users, struct errmsg *errmsg)
 {
-    struct errmsg cause = {"out of memory"};
+    struct errmsg cause = {.text = "out of memory"};
     int rc = users_parse(buf_bytes(text), ret_users, &cause);
     return rc < 0 ? errmsg_set(errmsg, rc, "users file %s: %s", path, cause.text) : rc;
 }

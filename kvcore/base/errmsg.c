@@ -16,6 +16,7 @@ int errmsg_set(struct errmsg *errmsg, int code, const char *format, ...)
     va_end(args);
     redact_message(text);
     strcpy(errmsg->text, text);
+    errmsg->cause = ERROR_CAUSE_NONE;
     return code;
 }
 

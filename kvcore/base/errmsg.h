@@ -10,6 +10,8 @@
 #ifndef KV_BASE_ERRMSG_H
 #define KV_BASE_ERRMSG_H
 
+#include "kvcore/base/error.h"
+
 #include <stdarg.h>
 #include <stddef.h>
 
@@ -17,6 +19,7 @@ enum { ERRMSG_BYTES = 8192 }; /* twice PATH_MAX: a message may name two files */
 
 struct errmsg {
     char text[ERRMSG_BYTES];
+    enum error_cause cause; /* errmsg_set resets it, so assign it afterwards */
 };
 
 /* Replaces the message and returns `code`. An argument may be errmsg->text itself, to add context to a message:

@@ -45,11 +45,20 @@ int error_from_name(const char *name, unsigned long len);
 /* Returns the positive errno that a mount reports to applications for this error. */
 int error_to_errno(int code);
 
-/* The message of a KV_MOVED that has neither a primary nor a reason. Clients match this text, so it must not change. */
-#define ERROR_NO_PRIMARY_TEXT "not the primary, and it knows of none"
-
-/* The prefix of a KV_TLS message if the server's certificate was rejected. Programs match this text, so it must not
- * change. */
-#define ERROR_REFUSES_SERVER_TEXT "this client refuses the server's certificate "
+/* Distinguishes errors that have the same code. Programs test the cause, and never the message. */
+enum error_cause {
+    ERROR_CAUSE_NONE,
+    /* These are part of the protocol (kvcore/rpc/cause.h): */
+    ERROR_CAUSE_NO_PRIMARY,     /* KV_MOVED: the node knows neither a primary nor a reason, as during a failover */
+    ERROR_CAUSE_NOT_ACCEPTED,   /* KV_MOVED: the node is waiting to join a shard */
+    ERROR_CAUSE_MAXMEMORY,      /* -ENOSPC: the store is full, as opposed to the disk */
+    ERROR_CAUSE_UNKNOWN_OPTION, /* -EINVAL: the server may be older than the option */
+    /* These arise in a client: */
+    ERROR_CAUSE_REVOKED,             /* a store that had accepted the client now rejects it, so requests fail */
+    ERROR_CAUSE_SERVER_CERT_EXPIRED, /* KV_TLS: the client rejects the server's certificate because it has expired, */
+    ERROR_CAUSE_SERVER_CERT_NAME,    /* because it is for another host, */
+    ERROR_CAUSE_SERVER_CERT_OTHER,   /* or for any other reason */
+    ERROR_CAUSE_OWN_CERT_EXPIRED,    /* KV_TLS: the peer rejects this side's certificate because it has expired */
+};
 
 #endif

@@ -234,7 +234,7 @@ static void finish_reclaim(struct channel *channel)
 
 /* --- connecting and disconnecting --- */
 
-static void report_state(struct channel *channel, bool up, const char *reason)
+static void report_state(struct channel *channel, bool up, const struct errmsg *reason)
 {
     enum reported_state state = up ? REPORTED_UP : REPORTED_DOWN;
     if (channel->reported == state)
@@ -301,7 +301,7 @@ static void on_up(struct primary_conn *link)
         channel->options.on_connect(channel->options.user);
     if (monitors_locks(channel))
         primary_conn_expect_reply(link);
-    report_state(channel, true, errmsg.text);
+    report_state(channel, true, &errmsg);
 }
 
 static void on_down(struct primary_conn *link, int code, bool was_up, bool rejected)
@@ -328,11 +328,12 @@ static void on_down(struct primary_conn *link, int code, bool was_up, bool rejec
     if (is_revoked && !was_rejected)
         channel->reported = REPORTED_UP; /* report the rejection, although the disconnect was already reported */
     errmsg_append(&errmsg, "%s %s: %s",
-                  is_revoked ? CLIENT_REJECTED_TEXT
+                  is_revoked ? "rejected by"
                   : was_up   ? "lost"
                              : "cannot reach",
                   channel->text, link->machine.last_error);
-    report_state(channel, false, errmsg.text);
+    errmsg.cause = is_revoked ? ERROR_CAUSE_REVOKED : ERROR_CAUSE_NONE;
+    report_state(channel, false, &errmsg);
 }
 
 /* Clears the lease flags of a reply. The node still sets them after the leases have expired at the client. */

@@ -222,6 +222,8 @@ bool client_probe(struct client *client)
     return is_responsive;
 }
 
+bool client_has_rejected_cluster(const struct client *client) { return client->has_rejected_cluster; }
+
 bool client_lacks_primary(const struct client *client)
 {
     const struct shard_channel *conn;

@@ -49,9 +49,6 @@
 struct client;
 struct primary_conn;
 
-/* Prefix of on_state's `reason` when a store that had accepted the client now rejects it. Requests then fail. */
-#define CLIENT_REJECTED_TEXT "rejected by"
-
 struct client_options {
     const char *mount;   /* for a mount, HOST:MOUNTPOINT for the server's client list; borrowed; may be NULL */
     const char *name;    /* name in the server's client list; may be NULL */
@@ -85,7 +82,8 @@ struct client_options {
     const struct client *parent;
     /* Called when the client connects or disconnects, and when the first attempt fails. `reason` is a message for the
      * log. May be NULL. */
-    void (*on_state)(void *user, bool connected, const char *reason);
+    void (*on_state)(void *user, bool connected,
+                     const struct errmsg *reason); /* the cause may be ERROR_CAUSE_REVOKED */
     /* Called before on_state when an established connection breaks. May be NULL. */
     void (*on_disconnect)(void *user);
     /* Reports whether the client holds leases. While `held` is true, the caller may cache whatever the server marks as
@@ -179,6 +177,9 @@ bool client_probe(struct client *client);
 
 /* Returns whether replicas reply while their primary is unreachable or unresponsive. */
 bool client_lacks_primary(const struct client *client);
+
+/* Returns whether a node of a kv+hash:// address was rejected because it belongs to a cluster. */
+bool client_has_rejected_cluster(const struct client *client);
 
 /* Returns the connection to this shard, or to any shard if `shard` is 0 or there is no map. Returns NULL if there is
  * none. Valid until the loop runs again. */

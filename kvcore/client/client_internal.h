@@ -50,6 +50,7 @@ struct client {
     uint64_t root;                   /* see subtree_root.h; 0 for the store's root */
     uint64_t session;                /* key of the sessions at all shards of a cluster; 0 if none yet */
     bool in_cluster;                 /* see client_in_cluster */
+    bool has_rejected_cluster;       /* see client_has_rejected_cluster */
     bool by_proxy;                   /* the channels are tunnels */
     bool has_locked;                 /* the caller has requested a lock, which may migrate to any shard */
     uint32_t ejected;                /* see ring.h */

@@ -93,8 +93,10 @@ static const char *check_node(void *user, const struct identity *candidate, bool
     const struct router_identity node = router_identity_of(candidate);
     if (!conn->shard || router_shard_number(conn->shard) == ROUTER_NO_SHARD)
         return NULL;
-    if (conn->client->address.by_hash)
+    if (conn->client->address.by_hash) {
+        conn->client->has_rejected_cluster |= candidate->cluster != 0;
         return candidate->cluster ? "belongs to a cluster, whose address is kv://HOST:PORT of any of its nodes" : NULL;
+    }
     if (router_shard_accepts(conn->shard, &node, is_same_node))
         return NULL;
     return candidate->cluster
@@ -113,7 +115,7 @@ static void on_down(void *user)
 
 /* --- events for the caller --- */
 
-static void on_state(void *user, bool connected, const char *reason)
+static void on_state(void *user, bool connected, const struct errmsg *reason)
 {
     struct shard_channel *conn = user;
     const struct client_options *options = &conn->client->options;

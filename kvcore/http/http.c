@@ -236,7 +236,7 @@ int http_server_new(uv_loop_t *loop, const struct http_options *options, struct 
     server->timer.data = server;
     server->open_handles = 1;
     routes_add_builtin(server);
-    struct errmsg reason = {"cannot start libmicrohttpd: out of memory or file descriptors"};
+    struct errmsg reason = {.text = "cannot start libmicrohttpd: out of memory or file descriptors"};
     int rc = exchange_start(server);
     if (rc == 0)
         rc = start_listeners(server, &reason);

@@ -161,6 +161,7 @@ struct conn {
     bool internal;
     /* While a long message is arriving, sends `ping` notifications so that the peer does not time out. */
     bool pings_while_receiving;
+    bool reads_causes;     /* the peer has announced that it reads the causes of errors (kvcore/rpc/cause.h) */
     uint64_t parked_bytes; /* replies held back by the owner, which count as unsent output */
     uint64_t bytes_in;     /* bytes read from the socket; shows liveness even before a message is complete */
     /* Limits the size of a message and of each read. A longer message closes the connection with -E2BIG. 0 means
@@ -326,6 +327,9 @@ int conn_transfer(struct conn *conn, struct conn *successor, struct buf *unread)
 /* Returns a human-readable message for the error passed to on_close, or NULL after a normal close. Valid only inside
  * on_close. */
 const char *conn_error_text(const struct conn *conn, int error);
+
+/* Returns the cause of an error of this connection, or ERROR_CAUSE_NONE. Valid until on_close returns. */
+enum error_cause conn_error_cause(const struct conn *conn, int error);
 
 /* Signals the end of the output to the peer, and keeps reading. Call this only if no output is unsent. */
 void conn_shutdown(struct conn *conn);

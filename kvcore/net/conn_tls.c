@@ -88,6 +88,11 @@ void conn_tls_shutdown(struct conn *conn, int error)
         uv_try_write(&conn->stream, &last, 1);
 }
 
+enum error_cause conn_error_cause(const struct conn *conn, int error)
+{
+    return error == KV_TLS && conn->link ? conn->link->cause : ERROR_CAUSE_NONE;
+}
+
 const char *conn_error_text(const struct conn *conn, int error)
 {
     if (error == KV_TLS)

@@ -220,7 +220,7 @@ static void on_message(struct conn *conn, const struct message *message)
     else if (!auth_filter(&downstream->auth, message) || conn->closing)
         return;
     else if (message->error)
-        downstream_reject(target_of(downstream, message), message->error, "%s", message->text);
+        downstream_relay_error(target_of(downstream, message), message->error, message->cause, message->text);
     else
         begin_request(downstream, message);
     if (downstream->window_bytes >= PROXY_WINDOW_BYTES)

@@ -104,6 +104,7 @@ void downstream_record_latency(struct reply_target *target);
 /* Send a reply or an error, unless the message was a notification or the connection is closed. downstream_reply returns
  * the number of bytes appended. */
 size_t downstream_reply(struct reply_target target, const struct kv_reply *reply);
+void downstream_relay_error(struct reply_target target, int code, enum error_cause cause, const char *text);
 void downstream_reject(struct reply_target target, int code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 

@@ -35,7 +35,7 @@ size_t downstream_reply(struct reply_target target, const struct kv_reply *reply
     size_t before = conn->out.len;
     int rc = conn->out.data ? 0 : buf_reserve(&conn->out, FIRST_OUTPUT_BYTES);
     if (rc == 0)
-        rc = encode_reply(&conn->out, target.id, reply);
+        rc = encode_reply_for(&conn->out, target.id, reply, conn->reads_causes);
     if (rc == -E2BIG)
         downstream_reject(target, rc, "the reply exceeds the maximum message size (%u bytes); request less at a time",
                           MESSAGE_BYTES_MAX);
@@ -43,6 +43,13 @@ size_t downstream_reply(struct reply_target target, const struct kv_reply *reply
         conn_close(conn, rc);
     conn_flush_soon(conn);
     return conn->out.len - before;
+}
+
+void downstream_relay_error(struct reply_target target, int code, enum error_cause cause, const char *text)
+{
+    struct kv_reply reply = {.error = code, .cause = cause};
+    snprintf(reply.text, sizeof reply.text, "%s", text);
+    downstream_reply(target, &reply);
 }
 
 void downstream_reject(struct reply_target target, int code, const char *format, ...)

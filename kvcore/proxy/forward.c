@@ -83,7 +83,7 @@ static void relay_reply(const struct forward *forward, const struct kv_reply *re
         downstream_reject(forward->target, -ENOSYS,
                           "a node behind this proxy is too old to execute Redis commands; upgrade kvcored");
     else if (reply->error)
-        downstream_reject(forward->target, reply->error, "%s", reply->text);
+        downstream_relay_error(forward->target, reply->error, reply->cause, reply->text);
     else
         bytes = downstream_reply(forward->target, reply);
     bytes = bytes > remembered ? bytes : remembered;

@@ -16,10 +16,10 @@ static void set_state(struct node_probe *probe, bool down, const char *reason)
     probe->probes->on_change(probe->probes);
 }
 
-static void on_state(void *user, bool connected, const char *reason)
+static void on_state(void *user, bool connected, const struct errmsg *reason)
 {
     if (!connected)
-        set_state(user, true, reason);
+        set_state(user, true, reason->text);
 }
 
 static void on_pong(struct kv_call *call, const struct kv_reply *reply)

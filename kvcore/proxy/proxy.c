@@ -17,10 +17,10 @@ static int on_connection(struct listeners *listeners, int fd, bool unix_socket)
     return 0;
 }
 
-static void on_state(void *user, bool connected, const char *reason)
+static void on_state(void *user, bool connected, const struct errmsg *reason)
 {
     (void)user;
-    log_line(connected ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING, "%s", reason);
+    log_line(connected ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING, "%s", reason->text);
 }
 
 static void on_tracker_update(struct primary_trackers *trackers)

@@ -33,7 +33,7 @@ static int step_check(struct redis_task *task, struct redis_conn *redis, const s
         return buf_printf(out, "+QUEUED\r\n");
     redis_conn_fail_transaction(redis);
     if (reply->error != KV_CROSSSLOT || check->has_watched_keys)
-        return redis_encode_error(out, reply->error, reply->text);
+        return redis_encode_failure(out, reply);
     return redis_encode_error(out, KV_CROSSSLOT,
                               "the transaction's keys are on different shards; give them one {tag}, or allow a "
                               "transaction per shard with kvproxy --split-transactions");

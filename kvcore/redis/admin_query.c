@@ -81,7 +81,7 @@ const struct kv_field *admin_field(const struct admin_call *call, const char *na
 
 bool admin_forward_error(struct resp_writer *writer, const struct kv_reply *reply)
 {
-    if (reply->error && redis_encode_error(writer->out, reply->error, reply->text) < 0)
+    if (reply->error && redis_encode_failure(writer->out, reply) < 0)
         writer->failed = true;
     return reply->error;
 }

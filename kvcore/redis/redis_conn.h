@@ -127,6 +127,8 @@ int redis_conn_sent(struct redis_conn *redis);
 
 /* Appends the Redis error reply for an error code (base/error.h) and its message. Returns 0 or -ENOMEM. */
 int redis_encode_error(struct buf *out, int code, const char *text);
+/* The same for an error reply, whose cause may select the prefix. */
+int redis_encode_failure(struct buf *out, const struct kv_reply *reply);
 
 /* Call this directly before the reply to a request with KV_RESP_EXEC is encoded, unless a part of the transaction may
  * have run elsewhere. An error that proves that no command has run then becomes EXECABORT, as in Redis. */

@@ -4,7 +4,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
-#include "kvcore/rpc/store_full.h"
 
 #include <stdlib.h>
 
@@ -57,20 +56,26 @@ static const char *skip_operation(const char *text)
                : text;
 }
 
-static bool is_store_full(int code, const char *text) { return code == -ENOSPC && strstr(text, STORE_FULL_TEXT); }
-
-static int encode_error(struct buf *out, const char *preamble, int code, const char *text)
+static int encode_error(struct buf *out, const char *preamble, int code, enum error_cause cause, const char *text)
 {
     struct resp_writer writer = {.out = out};
     const char *message = text[0] ? skip_operation(text) : error_text(code);
-    if (is_store_full(code, text)) /* some clients match Redis's whole sentence */
+    if (cause == ERROR_CAUSE_MAXMEMORY) /* some clients match Redis's whole sentence */
         resp_write_error(&writer, "%sOOM command not allowed when used memory > 'maxmemory'. (%s)", preamble, message);
     else
         resp_write_error(&writer, "%s%s %s", preamble, error_prefix(code), message);
     return writer.failed ? -ENOMEM : 0;
 }
 
-int redis_encode_error(struct buf *out, int code, const char *text) { return encode_error(out, "", code, text); }
+int redis_encode_error(struct buf *out, int code, const char *text)
+{
+    return encode_error(out, "", code, ERROR_CAUSE_NONE, text);
+}
+
+int redis_encode_failure(struct buf *out, const struct kv_reply *reply)
+{
+    return encode_error(out, "", reply->error, reply->cause, reply->text);
+}
 
 /* After a timeout or a failed log write the commands may have run.
  * Redis sends CROSSSLOT and TRYAGAIN without EXECABORT. */
@@ -78,15 +83,15 @@ void redis_conn_note_exec_error(struct redis_conn *redis, uint32_t id, const str
 {
     int code = reply->error;
     redis->aborted_id = id;
-    redis->has_aborted_id =
-        code == -EACCES || code == KV_READONLY || code == KV_LOADING || is_store_full(code, reply->text);
+    redis->has_aborted_id = code == -EACCES || code == KV_READONLY || code == KV_LOADING ||
+                            (code == -ENOSPC && reply->cause == ERROR_CAUSE_MAXMEMORY);
 }
 
 /* Kept out of redis_encode_store_reply, whose common path then needs fewer registers. */
 __attribute__((noinline)) static int encode_any_reply(struct buf *out, const struct kv_reply *reply)
 {
     if (reply->error)
-        return redis_encode_error(out, reply->error, reply->text);
+        return redis_encode_failure(out, reply);
     if (reply->bytes > MESSAGE_BYTES_MAX)
         return redis_encode_error(out, -E2BIG, "the reply is too long; request less at a time");
     if (reply->bytes > out->capacity - out->len && buf_reserve(out, reply->bytes) < 0)
@@ -125,7 +130,8 @@ int redis_conn_encode(struct redis_conn *redis, struct buf *out, uint32_t id, co
 {
     if (reply->error && is_aborted_exec(redis, id)) {
         redis->has_aborted_id = false;
-        return encode_error(out, "EXECABORT Transaction discarded because of: ", reply->error, reply->text);
+        return encode_error(out, "EXECABORT Transaction discarded because of: ", reply->error, reply->cause,
+                            reply->text);
     }
     return is_awaited(redis, id) ? redis_step_task(redis, reply, out) : redis_encode_store_reply(out, reply);
 }

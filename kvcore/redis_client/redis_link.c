@@ -80,9 +80,9 @@ static void release_group(struct redis_link_group *group)
     free(group);
 }
 
-static void set_failure(struct redis_link *link, int error, const char *reason)
+static void set_failure(struct redis_link *link, int error, enum error_cause cause, const char *reason)
 {
-    const char *advice = error == KV_TLS && strstr(reason, TLS_WRONG_NAME_TEXT)
+    const char *advice = cause == ERROR_CAUSE_SERVER_CERT_NAME
                              ? "; to check only its CA, use -o tls-skip-name-check or --redis-skip-name-check"
                              : "";
     link->has_failed = true;
@@ -100,17 +100,22 @@ static void cancel_probe(struct redis_link *link)
 
 static void on_timer_closed(uv_handle_t *timer);
 
-void redis_link_abort(struct redis_link *link, int error, const char *reason)
+static void abort_with_cause(struct redis_link *link, int error, enum error_cause cause, const char *reason)
 {
     if (link->has_failed)
         return;
-    set_failure(link, error, reason);
+    set_failure(link, error, cause, reason);
     cancel_probe(link);
     dialer_cancel(&link->dialer);
     if (link->is_conn_closed)
         uv_close((uv_handle_t *)&link->timer, on_timer_closed);
     else
         conn_close(&link->conn, error);
+}
+
+void redis_link_abort(struct redis_link *link, int error, const char *reason)
+{
+    abort_with_cause(link, error, ERROR_CAUSE_NONE, reason);
 }
 
 void redis_link_close(struct redis_link *link)
@@ -164,8 +169,9 @@ static void on_probed(void *user, enum probe_result result, const char *tls_erro
 {
     struct redis_link *link = user;
     link->probe = NULL;
-    if (result == PROBE_TLS_FAILED)
-        redis_link_abort(link, KV_TLS, tls_error);
+    if (tls_error)
+        abort_with_cause(link, KV_TLS, result == PROBE_TLS_WRONG_NAME ? ERROR_CAUSE_SERVER_CERT_NAME : ERROR_CAUSE_NONE,
+                         tls_error);
     else if (result == PROBE_NEEDS_TLS)
         redis_link_abort(link, -EPROTONOSUPPORT, "the server requires TLS: use rediss://");
     else if (result == PROBE_REDIS_LACKS_TLS && (link->is_conn_closed || !conn_is_secure(&link->conn)))
@@ -197,7 +203,8 @@ static void on_conn_closed(struct conn *conn, int error)
     if (link->has_failed) {
         uv_close((uv_handle_t *)&link->timer, on_timer_closed);
     } else if (link->is_ready || (error && error != -ECONNRESET && error != -EPIPE)) {
-        redis_link_abort(link, error ? error : -ECONNRESET, reason ? reason : "the server closed it");
+        abort_with_cause(link, error ? error : -ECONNRESET, conn_error_cause(conn, error),
+                         reason ? reason : "the server closed it");
     } else {
         uv_timer_stop(&link->timer);
         start_probe(link, PROBE_CLOSED);

@@ -5,6 +5,7 @@
  * argument ("set: argument 2 (value) must be str or bin, not a map"), and the connection stays open. The connection is
  * closed only if the envelope is not MessagePack-RPC, because there is then no request to reply to.
  */
+#include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/decoder.h"
 
 #include "kvcore/base/error.h"
@@ -58,6 +59,7 @@ static int reject(struct message *message, int code, const char *format, ...)
 static int reject(struct message *message, int code, const char *format, ...)
 {
     message->error = code;
+    message->cause = ERROR_CAUSE_NONE;
     va_list args;
     va_start(args, format);
     vsnprintf(message->text, sizeof message->text, format, args);
@@ -315,8 +317,10 @@ static unsigned find_option(uint64_t allowed, struct bytes name)
 static int reject_option(struct reader *reader, struct bytes name)
 {
     bool known = find_option((1ull << KV_OPTION_COUNT) - 1, name) != KV_OPTION_COUNT;
-    return reject(reader->message, -EINVAL, known ? "%s: takes no option '%s'" : "%s: " UNKNOWN_OPTION_TEXT " '%s'",
-                  reader->info->name, excerpt(name).text);
+    reject(reader->message, -EINVAL, known ? "%s: takes no option '%s'" : "%s: " UNKNOWN_OPTION_TEXT " '%s'",
+           reader->info->name, excerpt(name).text);
+    reader->message->cause = known ? ERROR_CAUSE_NONE : ERROR_CAUSE_UNKNOWN_OPTION;
+    return -EINVAL;
 }
 
 static const char *option_kind_text(enum option_kind kind)

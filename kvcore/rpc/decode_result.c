@@ -3,6 +3,7 @@
  * The server is not trusted: any other shape is -EPROTO, and every count is validated before memory is allocated for
  * it.
  */
+#include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/decoder.h"
 
 #include "kvcore/base/error.h"
@@ -185,11 +186,11 @@ static int read_rows(struct decoder *decoder, const msgpack_object *result, stru
     return 0;
 }
 
-/* Reads [code, text, detail], optionally followed by the routing version. */
+/* Reads [code, text, detail], optionally followed by the routing version and the cause. */
 static int read_error(const msgpack_object *error, struct kv_reply *reply)
 {
-    struct bytes code, text;
-    if (error->type != MSGPACK_OBJECT_ARRAY || error->via.array.size < 3 || error->via.array.size > 4 ||
+    struct bytes code, text, cause = {0};
+    if (error->type != MSGPACK_OBJECT_ARRAY || error->via.array.size < 3 || error->via.array.size > 5 ||
         !object_str(&error->via.array.ptr[0], &code) || !object_str(&error->via.array.ptr[1], &text))
         return -EPROTO;
     size_t len = text.len < sizeof reply->text - 1 ? text.len : sizeof reply->text - 1;
@@ -197,6 +198,9 @@ static int read_error(const msgpack_object *error, struct kv_reply *reply)
     reply->text[len] = 0;
     utf8_escape_message(reply->text, sizeof reply->text); /* an older server does not escape keys */
     reply->error = error_from_name(code.data, code.len);
+    if (error->via.array.size == 5 && !object_str(&error->via.array.ptr[4], &cause))
+        return -EPROTO;
+    reply->cause = cause_decode(reply->error, cause, reply->text);
     struct bytes detail = {0};
     bool has_detail = object_str(&error->via.array.ptr[2], &detail);
     reply->leased = reply->error != KV_DETOUR && has_detail && bytes_equal(detail, bytes_of("leased"));

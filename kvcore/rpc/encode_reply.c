@@ -4,6 +4,7 @@
  * Most replies are a single number, which costs one reservation and a few stores.
  */
 #include "kvcore/base/liveness.h"
+#include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/rpc/writer.h"
 
@@ -23,18 +24,20 @@ static void write_envelope(struct writer *writer, uint32_t id)
     writer_uint32(writer, id);
 }
 
-static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *reply)
+/* `cause` is NULL to omit the cause. */
+static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *reply, const char *cause)
 {
     char escaped[ERROR_TEXT_BYTES]; /* a str must be valid UTF-8, and not every text comes from kv_reply_fail */
     utf8_escape_message(strcpy(escaped, reply->text), sizeof escaped);
     struct bytes text = bytes_of(escaped), code = bytes_of(error_name(reply->error));
     struct writer writer;
-    int rc =
-        writer_begin(&writer, out, ENVELOPE_BYTES + 6 * WRITER_HEADER_BYTES + code.len + text.len + reply->primary.len);
+    int rc = writer_begin(&writer, out,
+                          ENVELOPE_BYTES + 7 * WRITER_HEADER_BYTES + code.len + text.len + reply->primary.len +
+                              (cause ? strlen(cause) : 0));
     if (rc < 0)
         return rc;
     write_envelope(&writer, id);
-    writer_array(&writer, reply->routing_version ? 4 : 3);
+    writer_array(&writer, cause ? 5 : reply->routing_version ? 4 : 3);
     writer_text(&writer, code);
     writer_text(&writer, text);
     if (reply->leased)
@@ -45,8 +48,10 @@ static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *rep
         writer_name(&writer, reply->primary);
     else
         writer_nil(&writer);
-    if (reply->routing_version)
+    if (reply->routing_version || cause)
         writer_uint64(&writer, reply->routing_version);
+    if (cause)
+        writer_text(&writer, bytes_of(cause));
     writer_nil(&writer);
     writer_end(&writer, out);
     return 0;
@@ -288,10 +293,10 @@ static int encode_scalar(struct buf *out, uint32_t id, const struct kv_reply *re
     return 0;
 }
 
-int encode_reply(struct buf *out, uint32_t id, const struct kv_reply *reply)
+int encode_reply_for(struct buf *out, uint32_t id, const struct kv_reply *reply, bool reads_causes)
 {
     if (reply->error)
-        return encode_error(out, id, reply);
+        return encode_error(out, id, reply, reads_causes && reply->cause ? cause_name(reply->cause) : NULL);
     switch (reply->kind) {
     case KV_REPLY_TEXT:
     case KV_REPLY_BYTES:
@@ -308,4 +313,9 @@ int encode_reply(struct buf *out, uint32_t id, const struct kv_reply *reply)
     default:
         return encode_scalar(out, id, reply);
     }
+}
+
+int encode_reply(struct buf *out, uint32_t id, const struct kv_reply *reply)
+{
+    return encode_reply_for(out, id, reply, false);
 }

@@ -59,6 +59,7 @@ struct message {
     /* the error to reply with if the request is invalid: -ENOSYS (unknown operation), -EINVAL, ... */
     int error;
     char text[ERROR_TEXT_BYTES]; /* the message for `error` */
+    enum error_cause cause;      /* of `error` */
 };
 
 /* Returns whether the message is a request or a client notification, valid or not. `request` is meaningful only
@@ -73,8 +74,8 @@ static inline bool message_has_request(const struct message *message)
  * valid until the decoder is next used. The result of a response is left to decode_result, because its shape depends on
  * the request.
  *
- * Returns 0 on success. That includes an invalid request, for which `error` is set and only type, id, error and text
- * are valid. Returns -ENOMEM, or -EPROTO if the frame is not MessagePack-RPC; the caller must then close the
+ * Returns 0 on success. That includes an invalid request, for which `error` is set and only type, id, error, text
+ * and cause are valid. Returns -ENOMEM, or -EPROTO if the frame is not MessagePack-RPC; the caller must then close the
  * connection.
  */
 int message_decode(struct decoder *decoder, struct bytes frame, struct message *ret_message);
@@ -96,6 +97,8 @@ int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, stru
 int encode_request(struct buf *out, uint32_t id, const struct kv_request *request);
 int encode_notification(struct buf *out, const struct kv_request *request);
 int encode_reply(struct buf *out, uint32_t id, const struct kv_reply *reply);
+/* Like encode_reply, but includes the cause of an error if the peer has announced that it reads causes. */
+int encode_reply_for(struct buf *out, uint32_t id, const struct kv_reply *reply, bool reads_causes);
 /* Like encode_notification, for an operation whose only parameter is a value. The value consists of `start`, and of
  * rest_bytes that the caller must append. */
 int encode_notification_start(struct buf *out, enum kv_op op, struct bytes start, size_t rest_bytes);

@@ -74,6 +74,7 @@ int kv_reply_fail(struct kv_reply *reply, int code, const char *format, ...)
 {
     CHECK(code < 0);
     reply->error = code;
+    reply->cause = ERROR_CAUSE_NONE;
     reply->routing_version = 0;
     reply->kind = KV_REPLY_NIL;
     reply->count = 0;

@@ -9,6 +9,7 @@
 #define KV_RPC_REQUEST_H
 
 #include "kvcore/base/bytes.h"
+#include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/rpc/op_list.h"
 
@@ -31,9 +32,6 @@ enum kv_op_flag {
     KV_OP_M = 64,
     KV_OP_S = 128
 };
-
-/* Clients recognize a server that predates an option by this part of its error message. */
-#define UNKNOWN_OPTION_TEXT "unknown option"
 
 enum kv_option_bit {
 #define X(symbol, name, type, field) KV_OPT_BIT_##symbol,
@@ -228,9 +226,10 @@ struct kv_field {
 };
 
 struct kv_reply {
-    int error;                   /* 0 or a negative error code; after an error only the next four fields are valid */
+    int error;                   /* 0 or a negative error code; after an error only the next five fields are valid */
     char text[ERROR_TEXT_BYTES]; /* human-readable error message; "" if the code is sufficient */
-    bool leased;                 /* the session may cache this error (ENOENT) until a recall */
+    enum error_cause cause;
+    bool leased; /* the session may cache this error (ENOENT) until a recall */
     /* For KV_MOVED, the HOST:PORT of the node to retry at, or empty if unknown. For KV_DETOUR, the key to retry
      * with. */
     struct bytes primary;
@@ -289,7 +288,7 @@ static inline struct kv_ref kv_ref_name(uint64_t dir, struct bytes name)
     return (struct kv_ref){KV_REF_NAME, dir, name};
 }
 
-/* Turns the reply into an error with a human-readable message. Returns `code`. */
+/* Turns the reply into an error with a human-readable message and no cause. Returns `code`. */
 int kv_reply_fail(struct kv_reply *reply, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
 /* Returns the first piece of a BYTES or TEXT reply. A reply received over a connection has only one piece. */

@@ -25,9 +25,9 @@ void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *
     *outbox = (struct outbox){.outboxes = outboxes, .conn = conn, .redis = redis};
 }
 
-static inline int encode_native(struct buf *out, uint32_t id, struct kv_reply *reply)
+static inline int encode_native(const struct outbox *outbox, struct buf *out, uint32_t id, struct kv_reply *reply)
 {
-    int rc = encode_reply(out, id, reply);
+    int rc = encode_reply_for(out, id, reply, outbox->conn->reads_causes);
     if (rc != -E2BIG)
         return rc;
     kv_reply_fail(reply, -E2BIG, "the reply is longer than a message may be (%u bytes); request less at a time",
@@ -38,7 +38,7 @@ static inline int encode_native(struct buf *out, uint32_t id, struct kv_reply *r
 int outbox_encode(struct outbox *outbox, struct buf *out, uint32_t id, struct kv_reply *reply)
 {
     return conn_is_redis(outbox->conn) ? redis_conn_encode(outbox->redis, out, id, reply)
-                                       : encode_native(out, id, reply);
+                                       : encode_native(outbox, out, id, reply);
 }
 
 /* Encodes the error that replaces a reply whose change could not be logged. */
@@ -387,7 +387,7 @@ int outbox_add_reply(struct outbox *outbox, uint32_t id, struct kv_reply *reply,
     if (rc == 0 && wait->is_read && target.reason < OUTBOX_WRITTEN)
         coherence_hide_leases(reply);
     if (rc == 0)
-        rc = encode_native(target.out, id, reply);
+        rc = encode_native(outbox, target.out, id, reply);
     return rc < 0 ? rc : target_end(outbox, id, wait, &target);
 }
 

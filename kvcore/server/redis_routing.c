@@ -91,7 +91,7 @@ int redis_routing_check_queued(struct redis_conn *redis, const struct redis_queu
         recommend_proxy(&server->reply);
     redis_routing_redirect(client, request);
     const struct kv_reply *reply = &server->reply;
-    int rc = reply->error ? redis_encode_error(out, reply->error, reply->text)
-                          : buf_append(out, server->redirect.data, server->redirect.len);
+    int rc =
+        reply->error ? redis_encode_failure(out, reply) : buf_append(out, server->redirect.data, server->redirect.len);
     return rc < 0 ? rc : 1;
 }

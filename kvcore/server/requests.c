@@ -149,6 +149,7 @@ static bool execute(struct client_conn *client, const struct message *message, b
     if (message->error) {
         server->reply.leased = false;
         kv_reply_fail(&server->reply, message->error, "%s", message->text);
+        server->reply.cause = message->cause;
         if (message->type == MESSAGE_REQUEST)
             replies_send(client, message->id, &server->reply, (struct bytes){0}, &(struct durability_wait){0});
         return false;

@@ -68,6 +68,7 @@ int tls_link_on_verify(int is_valid, X509_STORE_CTX *chain)
         struct errmsg errmsg;
         tls_error_verify(chain, link->host[0] ? link->host : NULL, &errmsg);
         errmsg_copy(&errmsg, link->link.error, sizeof link->link.error);
+        link->link.cause = errmsg.cause;
     }
     return is_valid;
 }
@@ -87,6 +88,7 @@ static int fail(struct link *link)
         struct errmsg errmsg;
         tls_error_openssl(link->ssl, ERR_peek_error(), &errmsg);
         errmsg_copy(&errmsg, link->link.error, sizeof link->link.error);
+        link->link.cause = errmsg.cause;
     }
     ERR_clear_error();
     return KV_TLS;

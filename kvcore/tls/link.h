@@ -8,6 +8,7 @@
 #define KV_TLS_LINK_H
 
 #include "kvcore/base/buf.h"
+#include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 
 #include <stdint.h>
@@ -26,6 +27,7 @@ struct tls_link {
     uint64_t key_records;  /* records sent since this side last started a key update */
     int64_t key_time_s;    /* the Unix time of that update, or of the link's creation */
     char error[ERROR_TEXT_BYTES]; /* after KV_TLS: which side rejected what, and why */
+    enum error_cause cause;       /* of `error` */
 };
 
 struct tls_link_ops {
@@ -43,12 +45,6 @@ struct tls_link_ops {
     bool (*has_peer_certificate)(const struct tls_link *link);
     void (*free)(struct tls_link *link);
 };
-
-/* Part of `error` if either side has rejected a certificate as expired. The health checks match it. */
-#define TLS_EXPIRED_TEXT "expired"
-
-/* Part of `error` if the server's certificate is not for the host. The Redis client matches it. */
-#define TLS_WRONG_NAME_TEXT "wrong name: it is not for"
 
 enum tls_part { TLS_PART_CERTIFICATE, TLS_PART_INTERMEDIATE, TLS_PART_AUTHORITY };
 

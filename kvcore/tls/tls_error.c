@@ -62,7 +62,7 @@ static void add_wrong_name(struct errmsg *errmsg, const X509 *certificate, const
 {
     GENERAL_NAMES *names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
     int count = names ? sk_GENERAL_NAME_num(names) : 0;
-    errmsg_append(errmsg, TLS_WRONG_NAME_TEXT " %s%s", host, count ? ", but for " : ", and has no subjectAltName");
+    errmsg_append(errmsg, "wrong name: it is not for %s%s", host, count ? ", but for " : ", and has no subjectAltName");
     for (int i = 0; i < count; i++) {
         errmsg_append(errmsg, "%s", i ? ", " : "");
         add_alternative(errmsg, sk_GENERAL_NAME_value(names, i));
@@ -75,7 +75,7 @@ bool tls_error_dates(const X509 *certificate, struct errmsg *errmsg)
     bool is_early = X509_cmp_current_time(X509_get0_notBefore(certificate)) > 0;
     if (!is_early && X509_cmp_current_time(X509_get0_notAfter(certificate)) > 0)
         return false;
-    errmsg_set(errmsg, KV_TLS, is_early ? "it is not valid before " : "it " TLS_EXPIRED_TEXT " on ");
+    errmsg_set(errmsg, KV_TLS, is_early ? "it is not valid before " : "it expired on ");
     add_time(errmsg, is_early ? X509_get0_notBefore(certificate) : X509_get0_notAfter(certificate));
     errmsg_append(errmsg, is_early ? "; check the clocks" : "; renew it");
     return true;
@@ -88,6 +88,13 @@ static bool is_unknown_ca(int error)
            error == X509_V_ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE || error == X509_V_ERR_CERT_SIGNATURE_FAILURE;
 }
 
+static enum error_cause server_certificate_cause(int error)
+{
+    if (error == X509_V_ERR_HOSTNAME_MISMATCH || error == X509_V_ERR_IP_ADDRESS_MISMATCH)
+        return ERROR_CAUSE_SERVER_CERT_NAME;
+    return error == X509_V_ERR_CERT_HAS_EXPIRED ? ERROR_CAUSE_SERVER_CERT_EXPIRED : ERROR_CAUSE_SERVER_CERT_OTHER;
+}
+
 void tls_error_verify(X509_STORE_CTX *chain, const char *host, struct errmsg *errmsg)
 {
     const X509 *leaf = X509_STORE_CTX_get0_cert(chain), *faulty = X509_STORE_CTX_get_current_cert(chain);
@@ -95,7 +102,9 @@ void tls_error_verify(X509_STORE_CTX *chain, const char *host, struct errmsg *er
     struct errmsg dates;
     faulty = faulty ? faulty : leaf;
     errmsg_set(errmsg, KV_TLS, "%s",
-               host ? ERROR_REFUSES_SERVER_TEXT : "this server refuses the client's certificate ");
+               host ? "this client refuses the server's certificate "
+                    : "this server refuses the client's certificate ");
+    errmsg->cause = host ? server_certificate_cause(error) : ERROR_CAUSE_NONE;
     add_name(errmsg, X509_get_subject_name(leaf));
     errmsg_append(errmsg, ": ");
     if (is_unknown_ca(error)) {
@@ -125,7 +134,7 @@ static const char *describe_alert(int reason, bool is_server)
 {
     switch (reason) {
     case SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED:
-        return "it has " TLS_EXPIRED_TEXT "; renew it";
+        return "it has expired; renew it";
     case SSL_R_TLSV1_ALERT_UNKNOWN_CA:
         return "unknown authority; its tls-ca-cert-file must have that authority's certificate";
     case SSL_R_TLSV1_ALERT_DECRYPT_ERROR:
@@ -169,6 +178,7 @@ void tls_error_openssl(const SSL *ssl, unsigned long error, struct errmsg *errms
     const char *alert = own ? describe_alert(reason, is_server) : NULL, *known = describe_failure(reason, is_server);
     const char *openssl_text = ERR_reason_error_string(error);
     errmsg->text[0] = '\0';
+    errmsg->cause = reason == SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED ? ERROR_CAUSE_OWN_CERT_EXPIRED : ERROR_CAUSE_NONE;
     if (alert) {
         errmsg_append(errmsg, "%s",
                       is_server ? "the client refuses this server's certificate "

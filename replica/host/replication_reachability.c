@@ -28,6 +28,13 @@ struct reachability_check {
     int64_t sent_ms;
 };
 
+static bool rejects_certificate(const struct kv_reply *reply)
+{
+    return reply->error == KV_TLS &&
+           (reply->cause == ERROR_CAUSE_SERVER_CERT_EXPIRED || reply->cause == ERROR_CAUSE_SERVER_CERT_NAME ||
+            reply->cause == ERROR_CAUSE_SERVER_CERT_OTHER);
+}
+
 /* Writes the reason why the replica cannot become the primary, or "" if it can. A TLS or authentication error on this
  * node's side is not counted against the replica, because a switchover is the way to repair it. */
 static void describe_failure(const struct replica_link *link, const struct kv_reply *reply, char text[ERROR_TEXT_BYTES])
@@ -35,7 +42,7 @@ static void describe_failure(const struct replica_link *link, const struct kv_re
     static const char advice[] = "check its `listen` and `announce`";
     struct member_status status;
     text[0] = '\0';
-    if (reply->error == KV_TLS && strstr(reply->text, ERROR_REFUSES_SERVER_TEXT))
+    if (rejects_certificate(reply))
         snprintf(text, ERROR_TEXT_BYTES, "%s", reply->text);
     else if (reply->error == -ETIMEDOUT || reply->error == -ECONNREFUSED || reply->error == -ECONNRESET ||
              reply->error == -EPROTO)
@@ -61,11 +68,12 @@ static void record_result(struct replica_link *link, const struct reachability_c
     describe_failure(link, reply, failure);
     if (failure[0] && !link->blocked_reason[0])
         log_warning("%s cannot take over: %s", link->replica.address, failure);
-    else if (!failure[0] && strstr(link->blocked_reason, ERROR_REFUSES_SERVER_TEXT))
+    else if (!failure[0] && link->has_rejected_certificate)
         log_info("the certificate of %s is accepted again", link->replica.address);
     else if (!failure[0] && link->blocked_reason[0])
         log_info("%s is reachable again", link->replica.address);
     memcpy(link->blocked_reason, failure, sizeof failure);
+    link->has_rejected_certificate = rejects_certificate(reply);
     if (failure[0])
         link->next_check_ms = now_ms + RETRY_MS;
     else

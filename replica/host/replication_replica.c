@@ -4,13 +4,11 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/rpc/cause.h"
 #include "replica/host/replication_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>
-
-#define NOT_ACCEPTED_TEXT     "this node has not been accepted by"
-#define NOT_ACCEPTED_OLD_TEXT "this node was not let in by" /* from a node of the previous release */
 
 static void on_link_closed(struct primary_link *link)
 {
@@ -231,9 +229,9 @@ void replication_update_join_status(struct replication *replication)
         return;
     const char *reason = replication->primary_link->last_error;
     /* This node was redirected to itself, or to another empty node. */
-    if (strstr(reason, NOT_ACCEPTED_TEXT) || strstr(reason, NOT_ACCEPTED_OLD_TEXT))
+    if (replication->primary_link->last_cause == ERROR_CAUSE_NOT_ACCEPTED)
         reason = "the shard's primary has lost its disk. Without sentinels, run `kv promote --force` at another member";
     snprintf(replication->join_status, sizeof replication->join_status, NOT_ACCEPTED_TEXT " %.80s yet: %.190s",
              replication->member.file.source, reason[0] ? reason : "no reply so far");
-    role_set_blocked(&store->role, replication->join_status);
+    role_set_joining(&store->role, replication->join_status);
 }

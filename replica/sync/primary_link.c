@@ -31,6 +31,18 @@ __attribute__((format(printf, 3, 4))) static void disconnect(struct primary_link
 }
 
 /* Stores the reason for `kv replicas`, and logs it if it is new. */
+static void record_error(struct primary_link *link, enum error_cause cause, const char *reason)
+{
+    link->last_cause = cause;
+    if (strcmp(reason, link->last_error) == 0)
+        return;
+    snprintf(link->last_error, sizeof link->last_error, "%s", reason);
+    if (cause == ERROR_CAUSE_NO_PRIMARY) /* normal while a shard starts or fails over */
+        log_info("waiting for the shard to have a primary (%s)", reason);
+    else if (reason[0])
+        log_warning("this replica does not follow: %s", reason);
+}
+
 __attribute__((format(printf, 2, 3))) static void set_error(struct primary_link *link, const char *format, ...)
 {
     char reason[sizeof link->last_error];
@@ -38,13 +50,7 @@ __attribute__((format(printf, 2, 3))) static void set_error(struct primary_link 
     va_start(args, format);
     vsnprintf(reason, sizeof reason, format, args);
     va_end(args);
-    if (strcmp(reason, link->last_error) == 0)
-        return;
-    memcpy(link->last_error, reason, sizeof reason);
-    if (strstr(reason, ERROR_NO_PRIMARY_TEXT)) /* normal while a shard starts or fails over */
-        log_info("waiting for the shard to have a primary (%s)", reason);
-    else if (reason[0])
-        log_warning("this replica does not follow: %s", reason);
+    record_error(link, ERROR_CAUSE_NONE, reason);
 }
 
 void primary_link_abort(struct primary_link *link, int code, const char *reason)
@@ -129,7 +135,7 @@ static void on_sync_reply(struct primary_link *link, const struct message *messa
                  ? decode_result(link->primary.group.decoder, KV_OP_FOLLOW, 0, &reply)
                  : -EPROTO;
     if (rc == 0 && reply.error) {
-        set_error(link, "%s", reply.text);
+        record_error(link, reply.cause, reply.text);
         disconnect(link, reply.error, "%s", reply.text);
         return;
     }
@@ -144,7 +150,7 @@ static void on_sync_reply(struct primary_link *link, const struct message *messa
     if (link->closing)
         return;
     if (rejection) {
-        set_error(link, "%s", rejection);
+        record_error(link, ERROR_CAUSE_NONE, rejection);
         disconnect(link, -ECANCELED, "this replica rejects that primary");
         return;
     }
@@ -299,7 +305,7 @@ static void on_message(struct primary_conn *primary, const struct message *messa
     if (primary_conn_is_up(primary)) {
         if (keeps_up) { /* a replica that cannot write records must back off */
             link_machine_reset_backoff(&primary->machine);
-            link->last_error[0] = '\0';
+            record_error(link, ERROR_CAUSE_NONE, "");
         }
         acknowledge(link);
     }
@@ -339,7 +345,7 @@ static void on_down(struct primary_conn *primary, int code, bool was_up, bool is
     (void)code;
     (void)is_rejected;
     if (!was_up && link->state == PRIMARY_LINK_CONNECTING)
-        set_error(link, "%s", primary->machine.last_error);
+        record_error(link, primary->machine.last_cause, primary->machine.last_error);
     if (link->state == PRIMARY_LINK_LOADING) /* the thread pool may be using link->copy */
         return;
     link->state = PRIMARY_LINK_CONNECTING;

@@ -49,6 +49,7 @@ struct primary_link {
     void *owner;
     enum primary_link_state state;
     char last_error[ERROR_TEXT_BYTES]; /* why replication is not working; "" if it works or no reason is known yet */
+    enum error_cause last_cause;
     uint64_t snapshot_bytes, copied;
     int64_t logged_ms; /* when the progress of the full sync was last logged */
     bool is_open;      /* `primary` has been started and is not closed yet */

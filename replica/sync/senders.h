@@ -49,11 +49,12 @@ struct replica_link {
     bool has_membership; /* the replica has been sent the current membership */
     /* why the replica is unreachable at its address; "" unless the last check failed */
     char blocked_reason[ERROR_TEXT_BYTES];
-    int64_t next_check_ms; /* when reachability is checked next */
-    int64_t checked_ms;    /* when the last check was sent */
-    int64_t reached_ms;    /* when the last successful check was sent; 0 if none has succeeded */
-    bool check_was_reset;  /* the last check ended with a closed connection */
-    bool is_logged_slow;   /* the warning that the replica is too slow for the in-sync set has been logged */
+    bool has_rejected_certificate; /* that is the reason */
+    int64_t next_check_ms;         /* when reachability is checked next */
+    int64_t checked_ms;            /* when the last check was sent */
+    int64_t reached_ms;            /* when the last successful check was sent; 0 if none has succeeded */
+    bool check_was_reset;          /* the last check ended with a closed connection */
+    bool is_logged_slow;           /* the warning that the replica is too slow for the in-sync set has been logged */
     /* The fields below are private. */
     struct send_window window;
     uint32_t id; /* id of the `follow` request, until it has a reply */

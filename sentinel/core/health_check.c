@@ -65,9 +65,9 @@ static void check_expiry(struct health_report *report, const char *kind, const c
 
 /* `error` is why the replica or sentinel does not reply, and `removal` the command that removes it. */
 static void add_unreachable(struct health_report *report, const char *kind, const char *address, const char *error,
-                            const char *removal)
+                            enum error_cause cause, const char *removal)
 {
-    if (strstr(error, TLS_EXPIRED_TEXT))
+    if (cause == ERROR_CAUSE_SERVER_CERT_EXPIRED || cause == ERROR_CAUSE_OWN_CERT_EXPIRED)
         add_finding(report, LEVEL_FAULT, "the %s %s is unreachable (%s): renew the expired certificate", kind, address,
                     error);
     else
@@ -144,7 +144,7 @@ static void check_peer(struct health_report *report, const struct sentinel_peers
         return;
     }
     if (peer->last_error[0])
-        add_unreachable(report, "sentinel", peer->address, peer->last_error, "kv sentinel remove");
+        add_unreachable(report, "sentinel", peer->address, peer->last_error, peer->last_cause, "kv sentinel remove");
     else if (peer->reply.last_error[0])
         add_finding(report, error_level, "the sentinel %s: %s", peer->address, peer->reply.last_error);
     if (peer->last_error[0])
@@ -263,7 +263,7 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
                     node->address, primary->address);
     else if (!monitor_is_responsive(monitor, i, now_ms))
         add_unreachable(report, "replica", node->address, node->last_error[0] ? node->last_error : "timed out",
-                        "kv forget");
+                        node->last_cause, "kv forget");
     else if (!monitor->membership.config.members[i].in_sync)
         add_finding(report, LEVEL_WARNING,
                     "the replica %s is not in sync, %llu records behind; `kv replicas` shows its progress",

@@ -203,6 +203,7 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
         node->same_since_ms = now_ms;
     node->last_recv_ms = now_ms;
     node->last_error[0] = '\0';
+    node->last_cause = ERROR_CAUSE_NONE;
     node->last = summary;
     monitor->was_in_cluster |= summary.cluster && monitor_matches_map(monitor, &summary);
     uint32_t at = (uint32_t)(node - monitor->nodes);
@@ -222,11 +223,13 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
     return node;
 }
 
-void monitor_on_node_error(struct monitor *monitor, const char *address, const char *reason)
+void monitor_on_node_error(struct monitor *monitor, const char *address, enum error_cause cause, const char *reason)
 {
     for (uint32_t i = 0; i < monitor->node_count; i++)
-        if (strcmp(monitor->nodes[i].address, address) == 0)
+        if (strcmp(monitor->nodes[i].address, address) == 0) {
             snprintf(monitor->nodes[i].last_error, sizeof monitor->nodes[i].last_error, "%s", reason);
+            monitor->nodes[i].last_cause = cause;
+        }
 }
 
 void monitor_on_vote(struct monitor *monitor, uint64_t sentinel, uint64_t epoch, int64_t now_ms)

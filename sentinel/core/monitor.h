@@ -81,7 +81,8 @@ struct monitor_node {
     int64_t last_send_ms, last_recv_ms; /* 0 for never */
     struct node_status last;            /* valid if last_recv_ms is set */
     char last_error[192];               /* why the last probe failed; "" if it succeeded */
-    int64_t clock_ahead_ms;             /* offset of the node's wall clock from this sentinel's; set by the caller */
+    enum error_cause last_cause;
+    int64_t clock_ahead_ms; /* offset of the node's wall clock from this sentinel's; set by the caller */
     struct epoch_promise promise;
     int64_t same_since_ms; /* since when the node in `last` has been replying at this address */
     /* when this candidate address (monitor_locate.c) was last reported; 0 if it is not a candidate */
@@ -178,7 +179,7 @@ void monitor_build_request(const struct monitor *monitor, uint32_t node, struct 
  * Returns the node, or NULL if the address is no longer monitored. */
 struct monitor_node *monitor_on_status(struct monitor *monitor, const char *address, uint64_t epoch,
                                        const struct member_status *status, int64_t now_ms);
-void monitor_on_node_error(struct monitor *monitor, const char *address, const char *reason);
+void monitor_on_node_error(struct monitor *monitor, const char *address, enum error_cause cause, const char *reason);
 /* Reports that the member with this node id may be at `address`. */
 void monitor_on_address(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms);
 /* Reports that the sentinel with this id considers the primary of `epoch` down. */

@@ -39,7 +39,9 @@ struct vote_reply {
 struct sentinel_peer {
     char address[MEMBER_ADDRESS_BYTES];
     bool is_self;
-    char last_error[192];   /* why the ping failed; "" if `reply` is valid */
+    char last_error[192]; /* why the ping failed; "" if `reply` is valid */
+    enum error_cause last_cause;
+    bool was_pinged;        /* a ping has been replied to or has failed */
     int64_t clock_ahead_ms; /* offset of its wall clock from this sentinel's */
     struct vote_reply reply;
 };

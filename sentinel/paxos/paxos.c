@@ -287,13 +287,14 @@ int paxos_new(struct paxos_host *host, struct disk *disk, const struct sentinel_
     struct paxos *paxos = malloc(sizeof *paxos);
     if (!paxos)
         return errmsg_set(errmsg, -ENOMEM, "%s", error_text(-ENOMEM));
-    *paxos = (struct paxos){.registers = {.ops = &ops, .sentinels = *configured},
-                            .host = host,
-                            .configured = *configured,
-                            .members = &paxos->acceptor.members,
-                            .bootstrap = {.begin_ms = INT64_MIN, .blocked_reason = {"contacting the other sentinels"}},
-                            .random_state = seed,
-                            .is_ticking = true}; /* do not wake the host before paxos_new has returned */
+    *paxos = (struct paxos){
+        .registers = {.ops = &ops, .sentinels = *configured},
+        .host = host,
+        .configured = *configured,
+        .members = &paxos->acceptor.members,
+        .bootstrap = {.begin_ms = INT64_MIN, .blocked_reason = {.text = "contacting the other sentinels"}},
+        .random_state = seed,
+        .is_ticking = true}; /* do not wake the host before paxos_new has returned */
     TAILQ_INIT(&paxos->rounds);
     paxos->ballot.run = paxos_random(paxos);
     int rc = paxos_acceptor_open(&paxos->acceptor, disk, paxos_random(paxos), errmsg);

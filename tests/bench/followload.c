@@ -122,7 +122,7 @@ int main(int argc, char **argv)
     static struct load load;
     static struct address address;
     const struct client_options options = {.name = "followload", .timeout_ms = TIMEOUT_MS, .resumable_in_shard = true};
-    struct errmsg errmsg = {"out of memory"};
+    struct errmsg errmsg = {.text = "out of memory"};
     uv_loop_t *loop = uv_default_loop();
     uv_timer_t tick = {.data = &load};
     uv_signal_t fault = {.data = &load};

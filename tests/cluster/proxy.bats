@@ -36,6 +36,14 @@ start_three() { start_node a && start_node b && start_node c; }
     for name in half_messages bad_keys errors hostile; do check $name; done
 }
 
+@test "a node and its proxy send the cause of an error only to a client that announces support" {
+    start_node a --maxmemory 4mb
+    start_proxy p "kv://$(address_of a)"
+    for name in a p; do
+        timeout 60 /usr/bin/python3 "$KV_TOP/tests/lib/raw_client.py" "kv://$(address_of $name)" causes
+    done
+}
+
 @test "locks, unlinked files and watches belong to a connection, and end with it" {
     start_node_and_proxy
     check order "${NODE_PID[a]}"

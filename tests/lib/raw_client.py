@@ -435,6 +435,29 @@ def check_full(address):
     s.call("set", "again", b"x" * 100000)
 
 
+def check_causes(address):
+    """An error has a cause only for a client that has announced support. The store must be too small for 8 MB."""
+    for announces in (False, True):
+        s = RawClient(address)
+        s.id = 65534 if announces else 0
+        s.call("hello")
+        error, _ = s.try_call("set", "big", b"x" * 8000000)
+        assert error[0] == "ENOSPC" and "the store is full: it uses" in error[1], error
+        assert error[2:] == ([None, 0, "maxmemory"] if announces else [None]), error
+        error, _ = s.try_call("get", "big", {"future": True})
+        assert error[0] == "EINVAL" and "unknown option 'future'" in error[1], error
+        assert error[2:] == ([None, 0, "unknown_option"] if announces else [None]), error
+        assert s.try_call("get", "big")[0][2:] == [None]
+
+
+def check_moved_cause(address, cause):
+    """The error of the `hello` that announces support already has its cause."""
+    s = RawClient(address)
+    s.id = 65534
+    error, _ = s.try_call("hello")
+    assert error[0] == "MOVED" and error[2:] == [None, 0, cause], error
+
+
 def main():
     address, name, *arguments = sys.argv[1:]
     globals()["check_" + name](address, *arguments)

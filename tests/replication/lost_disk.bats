@@ -35,6 +35,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     wait_until exits 4 'data of its own' on b replicas
     run on b --timeout 500ms get own
     [[ $output == *'has not been accepted'*'data of its own'* && $output != *promote* ]]
+    /usr/bin/python3 "$KV_TOP/tests/lib/raw_client.py" "kv://$(address_of b)" moved_cause not_accepted
 }
 
 @test "a replica whose primary is dead suggests promote to its clients" {

@@ -416,4 +416,5 @@ cannot_join() {
     start_node c --replica-of "$(address_of a)"
     wait_until grep -q 'info: waiting for the shard to have a primary' "$T/c.log"
     fails grep 'warning.*knows of none' "$T/c.log"
+    /usr/bin/python3 "$KV_TOP/tests/lib/raw_client.py" "kv://$(address_of a)" moved_cause no_primary
 }

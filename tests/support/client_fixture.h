@@ -80,12 +80,12 @@ static inline void run_for(struct fixture *f, unsigned ms)
     }
 }
 
-static void on_state(void *user, bool connected, const char *reason)
+static void on_state(void *user, bool connected, const struct errmsg *reason)
 {
     struct fixture *f = user;
     f->ups += connected;
     f->downs += !connected;
-    snprintf(f->state, sizeof f->state, "%s", reason);
+    snprintf(f->state, sizeof f->state, "%.*s", (int)sizeof f->state - 1, reason->text);
 }
 
 static void on_late(void *user, enum kv_op op, const struct kv_reply *reply)

@@ -193,7 +193,8 @@ static int send_value(struct cli *cli, const char *key, const char *operand, str
     int exit_code = read_value(cli, key, operand, request, &input);
     if (exit_code == EXIT_OK) {
         const struct kv_reply *reply = cli_call(cli, request);
-        bool is_too_old = reply->error == -EINVAL && strstr(reply->text, UNKNOWN_OPTION_TEXT " 'replace'");
+        bool is_too_old =
+            reply->error == -EINVAL && reply->cause == ERROR_CAUSE_UNKNOWN_OPTION && request->options & KV_OPT_REPLACE;
         exit_code = is_too_old ? EXIT_FAILED : cli_check(cli, key, reply);
         if (exit_code == EXIT_OK)
             print(cli, reply->uint);

@@ -105,7 +105,7 @@ static void on_timer(uv_timer_t *timer)
     exit(output_finish(watch->has_printed && !watch->count ? EXIT_OK : EXIT_NO));
 }
 
-static void on_state(void *user, bool is_connected, const char *reason)
+static void on_state(void *user, bool is_connected, const struct errmsg *reason)
 {
     struct watch_command *watch = user;
     bool has_cursor = watch->request.options & (KV_OPT_SINCE | KV_OPT_CURSOR);
@@ -114,7 +114,7 @@ static void on_state(void *user, bool is_connected, const char *reason)
     else if (is_connected && watch->is_disconnected)
         cli_error(watch->cli, "reconnected, resuming after index %" PRIu64, watch->request.offset);
     else if (!is_connected && has_cursor && !watch->is_disconnected)
-        cli_error(watch->cli, "%s; will resume when the server is back", reason);
+        cli_error(watch->cli, "%s; will resume when the server is back", reason->text);
     watch->is_disconnected = !is_connected && has_cursor;
 }
 

@@ -271,7 +271,7 @@ static int report_error(struct cli *cli, const char *key, const char *to, const 
         advice = cli_in_cluster(cli) ? CLI_SHARD_DOWN
                                      : "no primary responds: restart it, or if it is permanently lost, run kv -s "
                                        "kv://REPLICA promote; kv replicas shows the members";
-    if (failed.error == -ETIMEDOUT && cli->address.by_hash && strstr(failed.text, "belongs to a cluster"))
+    if (failed.error == -ETIMEDOUT && cli->client && client_has_rejected_cluster(cli->client))
         advice = "use kv:// instead of kv+hash://";
     if ((failed.error == -ETIMEDOUT || failed.error == -ENXIO) && cli->address.by_sentinels)
         advice = is_for_sentinels(cli->last_op)

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/os/host_id.h"
+#include "kvcore/rpc/cause.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -33,7 +34,7 @@ int hello_encode(struct buf *out, const struct hello *hello)
         request.options |= KV_OPT_SHARD;
         request.shard = hello->shard;
     }
-    return encode_request(out, HELLO_ID, &request);
+    return encode_request(out, hello->is_first ? CAUSES_HELLO_ID : HELLO_ID, &request);
 }
 
 /* Returns the number in the field `name`, or 0 if the field is missing or exceeds `max`. */
@@ -47,9 +48,10 @@ static void copy_error(const struct kv_reply *raw, struct hello_reply *reply)
 {
     const char *text = raw->text[0] ? raw->text : error_text(raw->error);
     reply->error = raw->error;
+    reply->cause = raw->cause;
     reply->rejected = raw->error != KV_LOADING && raw->error != KV_BUSY && raw->error != KV_MOVED;
     reply->primary = raw->primary;
-    reply->is_unavailable = raw->error == KV_MOVED && !raw->primary.len && !strstr(text, ERROR_NO_PRIMARY_TEXT);
+    reply->is_unavailable = raw->error == KV_MOVED && !raw->primary.len && raw->cause != ERROR_CAUSE_NO_PRIMARY;
     /* Strip the operation's name, because the user never requested a hello. */
     snprintf(reply->reason, sizeof reply->reason, "%s", strncmp(text, "hello: ", 7) == 0 ? text + 7 : text);
     if (raw->error == KV_MOVED && raw->primary.len)
@@ -83,7 +85,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
     struct kv_reply raw;
     struct hello_reply reply = {0};
     int rc = -EPROTO;
-    if (message->type == MESSAGE_RESPONSE && message->id == HELLO_ID)
+    if (message->type == MESSAGE_RESPONSE && (message->id == HELLO_ID || message->id == CAUSES_HELLO_ID))
         rc = decode_result(decoder, KV_OP_HELLO, 0, &raw);
     if (rc < 0) {
         reply.error = -EPROTO;

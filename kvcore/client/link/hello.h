@@ -22,6 +22,7 @@ struct hello {
     uint64_t session; /* session to resume; 0 starts a new one */
     /* omit the host id: through a proxy, a closed connection does not mean that the client has exited */
     bool by_proxy;
+    bool is_first;  /* of its connection; it announces that the client reads causes */
     uint32_t shard; /* shard that a proxy should tunnel the connection to; 0 if none */
 };
 
@@ -49,12 +50,13 @@ struct link_session {
 struct hello_reply {
     int error;                     /* 0 if the node accepts the client */
     char reason[ERROR_TEXT_BYTES]; /* human-readable reason for `error` */
-    bool rejected;                 /* the error is probably permanent */
-    bool is_loading;               /* the node is healthy, but still loading its data */
-    bool is_waiting;               /* the node would accept requests, but cannot reply to them yet; see `reason` */
-    bool is_unavailable;           /* with KV_MOVED: `reason` explains why the node cannot serve */
-    struct bytes primary;          /* with KV_MOVED: HOST:PORT of the primary, borrowed; empty if unknown */
-    struct bytes members;          /* HOST:PORT of each shard member, borrowed; empty for a standalone node */
+    enum error_cause cause;
+    bool rejected;        /* the error is probably permanent */
+    bool is_loading;      /* the node is healthy, but still loading its data */
+    bool is_waiting;      /* the node would accept requests, but cannot reply to them yet; see `reason` */
+    bool is_unavailable;  /* with KV_MOVED: `reason` explains why the node cannot serve */
+    struct bytes primary; /* with KV_MOVED: HOST:PORT of the primary, borrowed; empty if unknown */
+    struct bytes members; /* HOST:PORT of each shard member, borrowed; empty for a standalone node */
     struct identity identity;
     struct link_session session;
 };

@@ -103,6 +103,7 @@ static void send_hello(struct link_machine *machine, struct link_socket *sock, b
         .wants_lease = with_session && machine->options.wants_lease,
         .session = machine->session.key,
         .by_proxy = machine->options.tunnel,
+        .is_first = sock->state == SOCKET_CONNECTING,
         .shard = sock->state == SOCKET_CONNECTING ? machine->options.tunnel : 0,
     };
     if (sock->node->is_sentinel)
@@ -206,6 +207,7 @@ static void report_failure(struct link_machine *machine)
     struct connect_failure failure;
     nodes_summarize_failure(&machine->nodes, machine->was_up, &failure);
     memcpy(machine->last_error, failure.reason, sizeof machine->last_error);
+    machine->last_cause = failure.cause;
     machine->failures++;
     for (struct client_node *node = TAILQ_FIRST(&machine->nodes.list), *next; node; node = next) {
         next = TAILQ_NEXT(node, list);

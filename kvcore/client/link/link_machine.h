@@ -149,6 +149,7 @@ struct link_machine {
     struct identity server;            /* the current or last node; set it before the first step to require a shard */
     struct link_session session;       /* of the current or last connection */
     char last_error[ERROR_TEXT_BYTES]; /* why the last round of attempts failed, such as "connection refused" */
+    enum error_cause last_cause;       /* of that round */
     unsigned failures;                 /* failed rounds since the last connection */
     bool in_shard;                     /* the store has, or may have, several nodes */
     bool was_up;

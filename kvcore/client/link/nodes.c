@@ -166,6 +166,7 @@ void nodes_record_error(struct client_node *node, int code, bool rejected, const
         return;
     node->replied = replied;
     node->code = code;
+    node->cause = ERROR_CAUSE_NONE;
     node->rejected = rejected;
     snprintf(node->reason, sizeof node->reason, "%s", reason);
 }
@@ -228,6 +229,8 @@ void nodes_summarize_failure(const struct nodes *nodes, bool was_up, struct conn
     const struct client_node *node, *first = TAILQ_FIRST(&nodes->list), *best = first;
     struct errmsg errmsg = {0};
     TAILQ_FOREACH(node, &nodes->list, list) {
+        if (!errmsg.cause || node->cause == ERROR_CAUSE_NOT_ACCEPTED)
+            errmsg.cause = node->cause;
         if (error_rank(node, was_up) > error_rank(best, was_up))
             best = node;
         if (nodes->count > 1 && !is_explained(nodes, node)) {
@@ -239,5 +242,6 @@ void nodes_summarize_failure(const struct nodes *nodes, bool was_up, struct conn
         errmsg_append(&errmsg, "%s", first->reason);
     errmsg_copy(&errmsg, ret_failure->reason, sizeof ret_failure->reason);
     ret_failure->code = best->code;
+    ret_failure->cause = errmsg.cause;
     ret_failure->rejected = best->rejected || best->code == -ENXIO;
 }

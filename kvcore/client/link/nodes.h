@@ -64,6 +64,7 @@ struct client_node {
     /* Result of the last attempt: */
     bool replied; /* at least one of the node's addresses replied */
     int code;
+    enum error_cause cause;
     bool rejected;                 /* the error is probably permanent */
     char reason[ERROR_TEXT_BYTES]; /* for example "connection refused" */
     /* State that the node has reported since the client was last connected: */
@@ -85,6 +86,7 @@ struct nodes {
 /* The combined result of a round in which every node failed. */
 struct connect_failure {
     int code;
+    enum error_cause cause; /* of any node; ERROR_CAUSE_NOT_ACCEPTED takes precedence */
     bool rejected;
     char reason[ERROR_TEXT_BYTES]; /* the reason; for several nodes "a:7400, b:7400: connection refused; ..." */
 };

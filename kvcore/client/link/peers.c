@@ -77,6 +77,7 @@ static void peer_close(struct peer_conn *peer, int code, const char *reason)
     peer->ended = true;
     TAILQ_REMOVE(&peer->peers->list, peer, list);
     kv_reply_fail(&reply, code, "%s", reason);
+    reply.cause = conn_error_cause(&peer->conn, code);
     while (!TAILQ_EMPTY(&peer->calls))
         complete_call(peer, TAILQ_FIRST(&peer->calls), &reply);
     dialer_cancel(&peer->dialer);

@@ -226,7 +226,8 @@ static void on_conn_closed(struct conn *conn, int error)
     if (!probe->on_done) {
         uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
     } else if (error == KV_TLS) {
-        finish(probe, PROBE_TLS_FAILED, conn_error_text(conn, error));
+        bool has_wrong_name = conn_error_cause(conn, error) == ERROR_CAUSE_SERVER_CERT_NAME;
+        finish(probe, has_wrong_name ? PROBE_TLS_WRONG_NAME : PROBE_TLS_FAILED, conn_error_text(conn, error));
     } else if (!has_expected_reply(probe)) {
         try_rules_from(probe, probe->rule + 1);
     } else {

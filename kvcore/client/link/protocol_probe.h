@@ -26,7 +26,8 @@ enum probe_result {
     PROBE_REDIS_PROXY,     /* replies to PING, but closes the connection at the greeting */
     PROBE_REDIS_LACKS_TLS, /* a Redis or its proxy, which does not use TLS although the client does */
     PROBE_NEEDS_TLS,
-    PROBE_TLS_FAILED, /* the server has sent a TLS alert, or its certificate is invalid */
+    PROBE_TLS_FAILED,     /* the server has sent a TLS alert, or its certificate is invalid */
+    PROBE_TLS_WRONG_NAME, /* its certificate is for another host */
 };
 
 /* Borrowed until protocol_probe_start returns, except for target.tls, which must outlive the probe. */
@@ -38,7 +39,7 @@ struct probe_options {
     bool (*has_received)(void *user);
 };
 
-/* The probe is freed when this returns. `tls_error` is the message for PROBE_TLS_FAILED. */
+/* The probe is freed when this returns. `tls_error` is the message for PROBE_TLS_*, and otherwise NULL. */
 typedef void probe_on_done(void *user, enum probe_result result, const char *tls_error);
 
 /* on_done fires once, after this call returns, unless the probe is cancelled. Returns NULL if memory runs out. */

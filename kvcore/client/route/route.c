@@ -178,6 +178,7 @@ void route_finish(struct route *route, const struct kv_reply *reply)
         partial = (struct kv_reply){0};
         kv_reply_fail(&partial, reply->error, "some shards may lack the change, so repeat it: %s",
                       reply->text[0] ? reply->text : error_text(reply->error));
+        partial.cause = reply->cause;
         reply = &partial;
     }
     dequeue(route);

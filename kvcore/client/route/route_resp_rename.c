@@ -59,22 +59,26 @@ static void send_temporary(struct route *route, bool sets, route_on_subrequest *
 /* Finishes the route with the outcome in route->result. */
 static void send_reply(struct route *route, struct route *sub)
 {
-    const struct kv_reply outcome = route->result.reply;
+    struct kv_reply outcome = {.error = route->result.reply.error, .cause = route->result.reply.cause};
     bool is_nx = route->resp.command == RESP_CMD_RENAMENX;
     (void)sub;
+    strcpy(outcome.text, route->result.reply.text);
     if (!outcome.error)
         route_resp_finish(route, bytes_of(is_nx ? ":1\r\n" : "+OK\r\n"));
     else if (outcome.error == -EEXIST && is_nx)
         route_resp_finish(route, bytes_of(":0\r\n"));
     else if (is_missing(outcome.error))
         route_resp_finish(route, bytes_of("-ERR no such key\r\n"));
+    else if (outcome.error == -EXDEV)
+        route_fail(route, KV_CROSSSLOT, "%s", outcome.text);
     else
-        route_fail(route, outcome.error == -EXDEV ? KV_CROSSSLOT : outcome.error, "%s", outcome.text);
+        route_finish_soon(route, &outcome);
 }
 
-static void conclude(struct route *route, int error, const char *text)
+static void conclude(struct route *route, int error, enum error_cause cause, const char *text)
 {
     route->result.reply.error = error;
+    route->result.reply.cause = cause;
     snprintf(route->result.reply.text, sizeof route->result.reply.text, "%s", text);
     if (route->rewritten.len)
         send_temporary(route, false, send_reply);
@@ -107,11 +111,12 @@ static void on_renamed(struct route *route, struct route *sub)
     if (is_missing(reply->error) && !route->rewritten.len)
         set_temporary(route);
     else if (!is_missing(reply->error) && reply->error != -EISDIR)
-        conclude(route, reply->error, reply->text);
+        conclude(route, reply->error, reply->cause, reply->text);
     else if (++route->resp.attempts < ATTEMPTS_MAX)
         route_resp_rename(route);
     else
-        conclude(route, reply->error == -EISDIR ? -EISDIR : KV_BUSY, "the paths of the two keys keep changing");
+        conclude(route, reply->error == -EISDIR ? -EISDIR : KV_BUSY, ERROR_CAUSE_NONE,
+                 "the paths of the two keys keep changing");
 }
 
 /* Returns the path of the source (0) or the target (1), or that of the file "@value" below it. */
@@ -138,7 +143,7 @@ static void on_stat(struct route *route, struct route *sub)
         bool is_dir = !sub->result.reply.error && S_ISDIR(sub->result.reply.attr.mode);
         const struct kv_reply *reply = is_dir ? &below->result.reply : &sub->result.reply;
         if (reply->error && (i == 0 || !is_missing(reply->error))) {
-            conclude(route, reply->error, reply->text);
+            conclude(route, reply->error, reply->cause, reply->text);
             return;
         }
         files[i] = file_of(route, i, is_dir, spaces[i]);

@@ -3,7 +3,7 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/rpc/store_full.h"
+#include "kvcore/rpc/cause.h"
 #include "kvcore/store/exec/exec.h"
 
 #include <stdio.h>
@@ -83,11 +83,13 @@ int exec_reject_full(struct exec *exec, int cause)
     char shard[32] = "";
     if (store->state.ownership.map)
         snprintf(shard, sizeof shard, " on shard %u", store->state.ownership.number);
-    return kv_reply_fail(exec->reply, -ENOSPC,
-                         "%s: " STORE_FULL_TEXT " %llu of %llu bytes (maxmemory)%s, and this needs up to %llu more; %s",
-                         kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
-                         (unsigned long long)store->options.memory_bytes_max, shard,
-                         (unsigned long long)exec->need.bytes, store->stats.rejected_advice);
+    kv_reply_fail(exec->reply, -ENOSPC,
+                  "%s: " STORE_FULL_TEXT " %llu of %llu bytes (maxmemory)%s, and this needs up to %llu more; %s",
+                  kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
+                  (unsigned long long)store->options.memory_bytes_max, shard, (unsigned long long)exec->need.bytes,
+                  store->stats.rejected_advice);
+    exec->reply->cause = ERROR_CAUSE_MAXMEMORY;
+    return -ENOSPC;
 }
 
 int exec_evict(struct exec *exec)

@@ -2,9 +2,22 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/fields.h"
 
 #include <stdio.h>
+
+void role_set_blocked(struct role *role, const char *reason)
+{
+    role->blocked_reason = reason;
+    role->blocked_cause = ERROR_CAUSE_NONE;
+}
+
+void role_set_joining(struct role *role, const char *reason)
+{
+    role->blocked_reason = reason;
+    role->blocked_cause = ERROR_CAUSE_NOT_ACCEPTED;
+}
 
 bool role_demote(struct role *role, const char *primary)
 {
@@ -32,7 +45,9 @@ static enum role_action redirect(const struct role *role, const char *name, stru
     else if (role->primary[0])
         kv_reply_fail(reply, KV_MOVED, "%s: this node is a replica; the primary is %s", name, role->primary);
     else
-        kv_reply_fail(reply, KV_MOVED, "%s: " ERROR_NO_PRIMARY_TEXT, name);
+        kv_reply_fail(reply, KV_MOVED, "%s: " NO_PRIMARY_TEXT, name);
+    if (!reply->primary.len)
+        reply->cause = role->blocked_reason ? role->blocked_cause : ERROR_CAUSE_NO_PRIMARY;
     return ROLE_ACTION_REDIRECT;
 }
 

@@ -33,6 +33,7 @@ struct role {
     const char *suspended_reason; /* why reads and writes fail: a shard regards this node as a member without a disk */
     const char *readonly_reason;  /* why clients' writes fail */
     const char *blocked_reason;   /* why the shard serves no clients and what to do, if that is known */
+    enum error_cause blocked_cause;
     struct role_shard shard;
     int64_t misdirected_until_ms;     /* until then, a sentinel may still name this former primary to its clients */
     char primary[ROLE_ADDRESS_BYTES]; /* on a replica: HOST:PORT of the primary, or "" if unknown */
@@ -47,9 +48,11 @@ static inline void role_stop(struct role *role) { role->is_stopping = true; }
 static inline void role_set_uncommitted(struct role *role, bool has_any) { role->has_uncommitted = has_any; }
 static inline void role_set_suspended(struct role *role, const char *reason) { role->suspended_reason = reason; }
 static inline void role_set_readonly(struct role *role, const char *reason) { role->readonly_reason = reason; }
-static inline void role_set_blocked(struct role *role, const char *reason) { role->blocked_reason = reason; }
 static inline void role_set_shard(struct role *role, struct role_shard shard) { role->shard = shard; }
 static inline void role_expect_misdirected(struct role *role, int64_t end_ms) { role->misdirected_until_ms = end_ms; }
+void role_set_blocked(struct role *role, const char *reason);
+/* Like role_set_blocked, for a node that its primary has not accepted yet. */
+void role_set_joining(struct role *role, const char *reason);
 /* Makes the node a replica of `primary`, which is copied, or changes its primary. Returns whether it was a primary. */
 bool role_demote(struct role *role, const char *primary);
 void role_promote(struct role *role);

@@ -259,7 +259,7 @@ static void on_status_reply(struct sentinel *sentinel, const struct message *mes
     if (message->membership)
         monitor_on_status(&sentinel->monitor, message->target, message->epoch, sim_status_in(message), now_ms);
     else
-        monitor_on_node_error(&sentinel->monitor, message->target, "connection refused");
+        monitor_on_node_error(&sentinel->monitor, message->target, ERROR_CAUSE_NONE, "connection refused");
 }
 
 /* Injects the bugs that alter the membership of a failover. */
@@ -295,7 +295,7 @@ static void expire_probes(struct sentinel *sentinel, int64_t now_ms)
     for (int i = 0; i < MONITOR_NODES_MAX; i++) {
         if (sentinel->pending_probes[i].address &&
             now_ms - sentinel->pending_probes[i].since_ms >= MONITOR_TIMEOUT_MS) {
-            monitor_on_node_error(monitor, sentinel->pending_probes[i].address, "timed out");
+            monitor_on_node_error(monitor, sentinel->pending_probes[i].address, ERROR_CAUSE_NONE, "timed out");
             sentinel->pending_probes[i].address = NULL;
         }
         if (sim_has_bug(SHARD_UNCLEAN_TOO_EARLY) && monitor->phase == MONITOR_PREPARE &&

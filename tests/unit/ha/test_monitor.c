@@ -221,7 +221,7 @@ static void a_reported_address_counts_only_if_the_member_replies_there(void **st
     struct status_request request;
     (void)state;
     f.nodes[A].is_serving = false;
-    monitor_on_node_error(&f.monitor, "a:1", "connection refused");
+    monitor_on_node_error(&f.monitor, "a:1", ERROR_CAUSE_NONE, "connection refused");
     advance(settings.down_after_ms);
     monitor_on_address(&f.monitor, A + 1, "wrong:1", f.now_ms);
     monitor_on_address(&f.monitor, A + 1, "right:1", f.now_ms);
@@ -497,7 +497,7 @@ static void shard_member_is_advised_without_failing_the_check(void **state)
 static void a_missing_replica_is_probed_before_an_empty_node_serves(void **state)
 {
     (void)state;
-    monitor_on_node_error(&f.monitor, "b:1", "connection refused");
+    monitor_on_node_error(&f.monitor, "b:1", ERROR_CAUSE_NONE, "connection refused");
     advance(MISSING_MEMBER_PROBE_MS);
     assert_int_equal(f.actions.probes, 1u << A | 1u << B);
 }

@@ -1,5 +1,6 @@
 /* Tests how a node's role decides on requests. */
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/cause.h"
 #include "kvcore/store/state/role.h"
 
 #include <setjmp.h>
@@ -44,7 +45,7 @@ static const struct decision {
     {{REPLICA, .is_loading = true}, {READER(GET)}, WAITS(KV_LOADING), "loading"},
     {{REPLICA, .has_uncommitted = true}, {READER(GET)}, WAITS(KV_LOADING), "committed"},
     {{REPLICA, .has_uncommitted = true}, {READER(INFO)}, SERVED},
-    {{.is_replica = true}, {CLIENT(GET)}, MOVED(""), ERROR_NO_PRIMARY_TEXT},
+    {{.is_replica = true}, {CLIENT(GET)}, MOVED(""), NO_PRIMARY_TEXT},
     {{.is_replica = true, .is_loading = true}, {CLIENT(SET)}, WAITS(KV_LOADING), "loading"},
 
     {{SUSPENDED}, {CLIENT(GET)}, FAILS(-EBUSY), "get: lost its disk"},
