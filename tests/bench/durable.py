@@ -143,10 +143,8 @@ def serving(runner, disk, options, report):
     progress("durable: memory during a snapshot")
     extra = extra_memory(runner, address, process, keys)
     progress("")
-    report.append("p99.9 of 20,000 sets/s, ms: during snapshots / idle", statistics.median(busy),
-                  statistics.median(idle), statistics.median(a / b for a, b in zip(idle, busy)), 0.5,
-                  note=f"{taken} snapshots")
-    report.at_most("longest wait during snapshots, ms", statistics.median(longest), 5,
+    report.add("p99.9 of 20,000 sets/s, ms: during snapshots / idle", busy, idle, 0.5, note=f"{taken} snapshots")
+    report.at_most("longest wait during snapshots, ms", longest, 5,
                    note=f"idle: {statistics.median(idle_longest):.2f}")
     report.at_most("extra memory while every key is overwritten, %", extra * 100, 15)
     report.table(f"A snapshot of {keys:,} keys while serving", first)

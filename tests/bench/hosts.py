@@ -1,6 +1,5 @@
 """Measures the cost of cache coherence, with two mounts of one kvcored."""
 import os
-import statistics
 import sys
 
 import harness
@@ -38,7 +37,7 @@ def run(runner, options, report):
             calls[load] = (one.counts()[0] - before) / int(files)
     progress("")
     first = len(report.rows)
-    report.at_most("one writes a small file, the other reads it: microseconds", statistics.median(exchanged), EXCHANGE_BAR_US)
+    report.at_most("one writes a small file, the other reads it: microseconds", exchanged, EXCHANGE_BAR_US)
     report.add("create, write, close: where the other has the directory cached / where not", beside, alone, BESIDE_BAR)
     for load, title in WARM.items():
         report.at_most(f"warm {title}, beside an idle mount: calls to the daemon", calls[load], 0.01, digits=3)

@@ -103,10 +103,10 @@ def run(runner: Runner, options: argparse.Namespace, report: Report) -> None:
     progress("")
     first = len(report.rows)
     report.add("from mounting to the first listing / redis-cli --scan, seconds", ours, theirs, SCAN_BAR)
-    report.at_most(f"ls of {DIRECTORY_KEYS} names, with the start of ls, ms", statistics.median(listings) * 1000,
+    report.at_most(f"ls of {DIRECTORY_KEYS} names, with the start of ls, ms", [took * 1000 for took in listings],
                    LIST_BAR_MS)
     report.at_most("SCAN commands during those listings", scans, 0, digits=0)
-    report.at_most("the daemon's resident memory, bytes per key", statistics.median(memory), MEMORY_BAR_BYTES, digits=0)
+    report.at_most("the daemon's resident memory, bytes per key", memory, MEMORY_BAR_BYTES, digits=0)
     report.at_most("cat of a small key in a subdirectory, round trips", count_round_trips(runner, port), TRIPS_BAR,
                    digits=0)
     report.table(f"A mount of {harness.peer_version()} with {keys:,} keys", first)

@@ -142,7 +142,7 @@ def full_syncs(runner, disk, options, report):
         theirs.append(redis_full_sync(runner, disk, keys))
     progress("")
     report.add(f"kvcored / peer: {keys:,} keys to an empty replica, s", ours, theirs, COPY_BAR)
-    report.at_most("the primary's memory meanwhile, % more", statistics.median(grown), MEMORY_BAR)
+    report.at_most("the primary's memory meanwhile, % more", grown, MEMORY_BAR)
     report.table("A whole copy", first)
 
 

@@ -66,7 +66,7 @@ def running(*shards: Shard) -> Iterator[None]:
 
 
 def add_times(report: Report, what: str, ours: Sequence[float], theirs: Sequence[float], bar: float) -> None:
-    report.beside(what, statistics.median(ours), statistics.median(theirs) if theirs else None, bar,
+    report.beside(what, list(ours), statistics.median(theirs) if theirs else None, bar,
                   note=f"worst of {len(ours)}: {max(ours):.2f}" + (f" / {max(theirs):.2f}" if theirs else ""))
 
 

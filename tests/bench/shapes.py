@@ -7,6 +7,7 @@ import contextlib
 import os
 import re
 import socket
+import statistics
 import subprocess
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Sequence
@@ -18,7 +19,7 @@ import stores
 from harness import Runner, progress, resident_bytes
 from report import Report, print_table
 
-MEMORY_MIB, READS, PIPELINE = 24, 320_000, 64
+MEMORY_MIB, READS, ROUNDS, PIPELINE = 24, 320_000, 5, 64
 MEMORY_MIB_MIN = 4  # memcached allocates pages of 1 MiB
 LOG_SCALE = 1 / 3
 MOUNT_MEMORY_MIB, MOUNT_READS = 1, 5000
@@ -134,34 +135,40 @@ class Comparison:
                         str(self.memory_bytes + extra_bytes))
         return [ours, theirs]
 
-    def measure(self, shape: Shape, servers: Sequence[Server]) -> list[Sequence[float]]:
-        """Returns each server's METRICS."""
+    def measure(self, shape: Shape, servers: Sequence[Server]) -> list[list[Sequence[float]]]:
+        """Returns each server's METRICS in each round. The rounds share the reads."""
         capacity = self.memory_bytes // (shape.key_bytes + shape.value_bytes + OVERHEAD_BYTES)
         options = [f"-k{shape.key_bytes}", f"-d{shape.value_bytes}", f"-z{shape.exponent}", f"-t{TTL_S}",
                    f"-r{KEYS_PER_CAPACITY * capacity}", *(["-p"] if shape.is_path else [])]
         # Filling through a mount would take longer than the measurement.
         run_load(self.runner, [server._replace(mount=None) for server in servers], *options,
                  f"-f{int(FILL_PER_CAPACITY * capacity)}")
-        options += [f"-n{self.reads}", f"-P{self.pipeline}"]
-        run_load(self.runner, servers, *options, "-s1")
-        starts_ns = [server.cpu_ns() for server in servers]
-        misses = run_load(self.runner, servers, *options, "-s2")
-        return [((server.cpu_ns() - start_ns) / 1000 / self.reads, server.count_keys(), 100 * missed / self.reads,
-                 sum(map(resident_bytes, server.pids())) / (1 << 20))
-                for server, start_ns, missed in zip(servers, starts_ns, misses)]
+        options.append(f"-P{self.pipeline}")
+        run_load(self.runner, servers, *options, f"-n{self.reads}", "-s1")
+        results: list[list[Sequence[float]]] = [[] for _ in servers]
+        reads = max(1, self.reads // ROUNDS)
+        for number in range(ROUNDS):
+            starts_ns = [server.cpu_ns() for server in servers]
+            misses = run_load(self.runner, servers, *options, f"-n{reads}", f"-s{number + 2}")
+            for server, start_ns, missed, rounds in zip(servers, starts_ns, misses, results):
+                rounds.append(((server.cpu_ns() - start_ns) / 1000 / reads, server.count_keys(), 100 * missed / reads,
+                               sum(map(resident_bytes, server.pids())) / (1 << 20)))
+        return results
 
     def add(self, shape: Shape, servers: Sequence[Server], targets: Sequence[Optional[float]] = ()) -> None:
-        """Measures the servers, and stops them."""
+        """Measures the servers, and stops them. Reports means, since a median would omit a rewrite of the log."""
         progress(f"{self.title}: {shape}")
         results = self.measure(shape, servers)
         for server, result in zip(servers, results):
             row = [str(shape) if server is servers[0] else "", server.name]
-            for index, (metric, figure, theirs) in enumerate(zip(METRICS, result, results[1])):
+            for index, (metric, rounds, peer_rounds) in enumerate(zip(METRICS, zip(*result), zip(*results[1]))):
+                figure, theirs = statistics.mean(rounds), statistics.mean(peer_rounds)
                 ratio = metric.ratio(figure, theirs)
                 row += [f"{figure:,.{metric.digits}f}", "" if server is servers[1] else f"{ratio:.2f}"]
                 if server is not servers[1]:
                     self.report.append(f"{server.name}, {self.title}, {shape}: {metric.title}", figure, theirs, ratio,
-                                       targets[index] if targets and server is servers[0] else None, metric.digits)
+                                       targets[index] if targets and server is servers[0] else None, metric.digits,
+                                       rounds=list(map(metric.ratio, rounds, peer_rounds)))
             self.cells.append(row)
             if server.mount:
                 self.runner.unmount(server.mount)
