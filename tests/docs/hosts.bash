@@ -9,7 +9,7 @@
 # The command must succeed and print that output, ignoring the amount of white space. If the command has a comment
 # that ends in "varies", any number matches any other.
 
-declare -gA HOST_PID=() HOST_FD=()
+declare -gA HOST_PID=() HOST_FD=() HOST_T=()
 
 setup() {
     setup_kvfs
@@ -88,10 +88,38 @@ systemctl() {
 # Stand-in for `scp -pq HOST:/etc/kvfs/FILE TARGET`.
 scp() { cp -p "$T/${2/:/}" "$3"; }
 
+# add_users: creates the users in USER_ID on both hosts, each with the home directory /mnt/NAME.
+add_users() {
+    local host
+    for host in server client; do run_on $host "$(declare -p USER_ID && declare -f create_users); create_users"; done
+}
+
+# Runs in a host's shell. The users may have no access to the checkout or to this machine's /dev/fuse.
+create_users() {
+    local name
+    mkdir /mnt/bin && cp "$KV_BIN"/{kv,kvfs,kvcored} /mnt/bin && chmod -R a+rX /mnt/bin || return
+    cp -a /dev/fuse /mnt/fuse && chmod 666 /mnt/fuse && mount --bind /mnt/fuse /dev/fuse || return
+    for name in "${!USER_ID[@]}"; do
+        echo "kv-$name:x:${USER_ID[$name]}:${USER_ID[$name]}::/mnt/$name:/bin/bash" >>/etc/passwd
+        install -d -o "${USER_ID[$name]}" "/mnt/$name" || return
+    done
+}
+
+# become_user HOST: the host's shell continues as the user of the same name, who reaches $T only through /run/test.
+become_user() {
+    local id=${USER_ID[$1]}
+    chmod 777 "$T"
+    run_on "$1" 'mkdir /run/test && mount --bind "$T" /run/test'
+    # A change of user would clear the signal by which teardown ends the shell.
+    echo "exec setpriv --reuid $id --regid $id --clear-groups --pdeathsig keep" \
+        "env -C /mnt/$1 HOME=/mnt/$1 PATH=/mnt/bin:/usr/bin:/bin bash" >&"${HOST_FD[$1]}"
+    HOST_T[$1]=/run/test
+}
+
 # run_on HOST COMMAND: fails if the command does. Its output is left in $T/output.
 run_on() {
     rm -f "$T/status" "$T/output"
-    printf '{ %s\n} >%q 2>&1 </dev/null; echo $? >%q\n' "$2" "$T/output" "$T/status" >&"${HOST_FD[$1]}"
+    printf '{ %s\n} >%q 2>&1 </dev/null; echo $? >%q\n' "$2" "${HOST_T[$1]:-$T}"/{output,status} >&"${HOST_FD[$1]}"
     wait_until test -s "$T/status" && [ "$(<"$T/status")" = 0 ] && return 0
     echo "failed on $1: $2"
     cat "$T/output" "$T/$1/log"

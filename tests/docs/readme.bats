@@ -6,17 +6,6 @@ load hosts
 
 declare -gA USER_ID=([server]=52000 [a]=52001 [b]=52002)
 
-# Runs in a simulated host's shell. The users may have no access to the checkout or to this machine's /dev/fuse.
-add_users() {
-    local name
-    mkdir /mnt/bin && cp "$KV_BIN"/{kvfs,kvcored} /mnt/bin && chmod -R a+rX /mnt/bin || return
-    cp -a /dev/fuse /mnt/fuse && chmod 666 /mnt/fuse && mount --bind /mnt/fuse /dev/fuse || return
-    for name in "${!USER_ID[@]}"; do
-        echo "kv-$name:x:${USER_ID[$name]}:${USER_ID[$name]}::/mnt/$name:/bin/bash" >>/etc/passwd
-        install -d -o "${USER_ID[$name]}" "/mnt/$name" || return
-    done
-}
-
 # as_user NAME COMMANDS: the users a and b have separate mounts on the simulated host "client".
 as_user() {
     local host=client id=${USER_ID[$1]}
@@ -39,7 +28,7 @@ compile() {
 
 @test "two ordinary users with different IDs fill and use the shared cache" {
     command -v ccache >/dev/null || skip "ccache is not installed"
-    for host in server client; do run_on $host "$(declare -p USER_ID && declare -f add_users); add_users"; done
+    add_users
     run_on server 'kill $SERVICE_PID && wait $SERVICE_PID'
     as_user server "scp() { :; }; exec >server.out 2>&1; $(commands_of server)"
     run_on server 'wait_until grep -q " ready: " /mnt/server/server.out && cp /mnt/server/pw "$T/pw"'

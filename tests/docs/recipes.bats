@@ -45,3 +45,20 @@ follow_recipe() {
     command -v bwrap >/dev/null || skip "bubblewrap is not installed"
     follow_recipe 'Use the store in containers'
 }
+
+@test "ordinary users with their own mounts can follow the recipes that configure no service" {
+    local host heading
+    declare -gA USER_ID=([server]=52000 [client]=52001)
+    follow tutorial.md
+    add_users
+    for host in server client; do
+        section recipes.md 'Run a job queue' | blocks sh >"$T/worker.sh"
+        run_on $host "install -m 644 \"\$T/worker.sh\" /mnt/$host && umount /mnt/kv && chown ${USER_ID[$host]} /mnt/kv"
+        become_user $host
+        run_on $host '[ $UID != 0 ] && kvfs kv://server /mnt/kv -o uid=$UID'
+    done
+    for heading in 'Store sessions with a time to live' 'Share configuration' 'Run a job on one host at a time' \
+        'Run a job queue'; do
+        follow recipes.md "$heading"
+    done
+}
