@@ -128,7 +128,8 @@ static int print_help(void)
     settings_print_help(stdout, &tls_client_table, "  -o ", HELP_COLUMN);
     puts("\nFor an embedded store, as in kvcored.conf(5):");
     settings_print_help(stdout, &store_config_table, "  -o ", HELP_COLUMN);
-    return puts("\nTo unmount, run umount MOUNTPOINT or fusermount3 -u MOUNTPOINT. See kvfs(8).") < 0;
+    return puts("\nTo unmount, run umount MOUNTPOINT or fusermount3 -u MOUNTPOINT.\n"
+                "See kvfs(8), and kvfs-redis(5) for a Redis.") < 0;
 }
 
 /* Prints the message, and returns `code`. */
