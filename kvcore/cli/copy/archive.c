@@ -14,7 +14,6 @@
 #include "kvcore/cli/copy/copy.h"
 
 #include "kvcore/base/buf.h"
-#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/copy/archive_xattrs.h"
 
@@ -391,12 +390,6 @@ static int archive_next(struct item_source *source, struct copy *copy, struct co
     return rc < 0 ? rc : 1;
 }
 
-static int archive_open(struct item_source *source, struct copy *copy, struct copy_item *item)
-{
-    (void)source, (void)copy, (void)item;
-    return 0;
-}
-
 static int archive_read_chunk(struct item_source *source, const struct copy_item *item, uint64_t *ret_offset,
                               struct bytes *ret_chunk)
 {
@@ -462,7 +455,6 @@ struct item_source *source_archive_new(struct cli *cli, const char *path)
     if (!from)
         return NULL;
     from->source = (struct item_source){.next = archive_next,
-                                        .open = archive_open,
                                         .read = archive_read_chunk,
                                         .close = archive_source_close,
                                         .position = archive_position_of};

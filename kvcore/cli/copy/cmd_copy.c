@@ -4,7 +4,6 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/args.h"
-#include "kvcore/cli/common/listing.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/copy.h"
@@ -131,19 +130,6 @@ static bool is_directory(const char *path)
 {
     struct stat found;
     return stat(path, &found) == 0 && S_ISDIR(found.st_mode);
-}
-
-static const struct option quiet_options[] = {{"quiet", no_argument, NULL, 'q'}, ARGS_COMMON};
-
-/* Parses the operands and returns whether --quiet was given. */
-static bool parse_quiet(struct args *args, struct cli *cli, int argc, char **argv, int min, int max)
-{
-    bool quiet = false;
-    args_begin(args, cli, argc, argv, "q", quiet_options);
-    while (args_next(args) != ARGS_END)
-        quiet = true;
-    args_expect(args, min, max);
-    return quiet;
 }
 
 /* Prints the totals. `out` is stderr if the dump itself goes to stdout. */
@@ -418,12 +404,18 @@ static int dump_store(struct copy *copy, struct item_sink *sink, const char *fil
     return exit_code;
 }
 
+static const struct option quiet_options[] = {{"quiet", no_argument, NULL, 'q'}, ARGS_COMMON};
+
 int run_dump(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct copy copy = {.cli = cli};
     char file[PATH_MAX], part[PATH_MAX];
-    bool quiet = parse_quiet(&args, cli, argc, argv, 1, 1);
+    bool quiet = false;
+    args_begin(&args, cli, argc, argv, "q", quiet_options);
+    while (args_next(&args) != ARGS_END)
+        quiet = true;
+    args_expect(&args, 1, 1);
     bool to_stdout = strcmp(args.operands[0], "-") == 0, in_place = is_stream(args.operands[0]);
     if (to_stdout && isatty(STDOUT_FILENO))
         args_fail(&args, "refusing to write a dump to a terminal: name a file, or redirect standard output");

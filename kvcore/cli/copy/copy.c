@@ -1,6 +1,5 @@
 #include "kvcore/cli/copy/copy.h"
 
-#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/output.h"
 
@@ -125,7 +124,7 @@ static int copy_data(struct copy *copy, struct item_source *source, struct item_
 
 int copy_one(struct copy *copy, struct item_source *source, struct item_sink *sink, struct copy_item *item)
 {
-    int rc = item->hard_link ? 0 : source->open(source, copy, item);
+    int rc = item->hard_link || !source->open ? 0 : source->open(source, item);
     if (rc == 0)
         rc = sink->make(sink, copy, item);
     if (rc == 0 && S_ISREG(item->mode) && !item->hard_link)
@@ -178,7 +177,7 @@ int copy_run(struct copy *copy, struct item_source *source, struct item_sink *si
         progress_show(&copy->progress, copy->items + copy->unchanged, done, total);
     }
     leave_dirs(copy, sink, &dirs, NULL);
-    int finished = sink->finish(sink, copy);
+    int finished = sink->finish ? sink->finish(sink, copy) : 0;
     progress_clear(&copy->progress);
     return rc < 0 ? rc : finished;
 }

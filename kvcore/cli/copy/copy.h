@@ -59,8 +59,9 @@ struct download;
 struct item_source {
     /* Returns 1 and the next item, which is valid until the next call, or 0 at the end. */
     int (*next)(struct item_source *source, struct copy *copy, struct copy_item *ret_item);
-    /* Loads the item's xattrs and extents, and updates a replaced item. A negative error affects only this item. */
-    int (*open)(struct item_source *source, struct copy *copy, struct copy_item *item);
+    /* Loads the item's xattrs and extents, and updates a replaced item. A negative error affects only this item.
+     * May be NULL. */
+    int (*open)(struct item_source *source, struct copy_item *item);
     /* Reads a file's data in order, skipping holes. Returns 1 and a chunk, which is valid until the next call, or 0 at
      * the end. A negative error affects only this item. */
     int (*read)(struct item_source *source, const struct copy_item *item, uint64_t *ret_offset,
@@ -82,7 +83,7 @@ struct item_sink {
     int (*end)(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc);
     /* Finishes a directory after all its contents have been copied. */
     int (*leave)(struct item_sink *sink, struct copy *copy, const struct copy_item *item);
-    /* Waits for all requests in flight, after the last item. */
+    /* Waits for all requests in flight, after the last item. May be NULL. */
     int (*finish)(struct item_sink *sink, struct copy *copy);
     void (*close)(struct item_sink *sink);
 };

@@ -209,7 +209,7 @@ bool import_keys_has_keys_below(const struct import_keys *keys, struct bytes nam
     return ancestor && ancestor->keys_below;
 }
 
-bool import_keys_has_fields(const struct import_keys *keys, struct bytes name)
+static bool import_keys_has_fields(const struct import_keys *keys, struct bytes name)
 {
     const struct import_ancestor *ancestor = table_find(&keys->ancestors, name);
     return ancestor && ancestor->has_fields;

@@ -78,7 +78,6 @@ struct import_key *import_keys_pop(struct import_keys *keys);
 /* Includes a key in the counts of its ancestors, or excludes it. */
 void import_keys_count(struct import_keys *keys, struct import_key *key, bool is_counted);
 bool import_keys_has_keys_below(const struct import_keys *keys, struct bytes name);
-bool import_keys_has_fields(const struct import_keys *keys, struct bytes name);
 void import_keys_set_has_fields(struct import_keys *keys, struct bytes name, bool has_fields);
 /* Returns whether an ancestor of `name` has fields in its directory, and if so which. */
 bool import_keys_find_hash_above(const struct import_keys *keys, struct bytes name, struct bytes *ret_ancestor);

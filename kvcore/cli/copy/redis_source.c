@@ -15,7 +15,6 @@
 #include "kvcore/resp/command.h"
 
 #include <inttypes.h>
-#include <stdlib.h>
 
 enum { RETRY_MS = 100, NODE_FIELDS_BEFORE_SLOTS = 8, DATABASES_SHOWN_MAX = 16 };
 

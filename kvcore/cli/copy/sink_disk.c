@@ -189,12 +189,6 @@ static int disk_leave(struct item_sink *sink, struct copy *copy, const struct co
     return rc < 0 ? rc : set_attributes(disk->path, item);
 }
 
-static int disk_finish(struct item_sink *sink, struct copy *copy)
-{
-    (void)sink, (void)copy;
-    return 0;
-}
-
 static void disk_close(struct item_sink *sink) { free(sink); }
 
 struct item_sink *sink_disk_new(const char *path)
@@ -207,7 +201,6 @@ struct item_sink *sink_disk_new(const char *path)
                                     .write = disk_write,
                                     .end = disk_end,
                                     .leave = disk_leave,
-                                    .finish = disk_finish,
                                     .close = disk_close};
     disk->top = path;
     disk->fd = -1;

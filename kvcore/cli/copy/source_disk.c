@@ -176,10 +176,9 @@ static int find_xattrs(struct source_disk *disk, struct copy_item *item)
     return 0;
 }
 
-static int disk_open(struct item_source *source, struct copy *copy, struct copy_item *item)
+static int disk_open(struct item_source *source, struct copy_item *item)
 {
     struct source_disk *disk = (struct source_disk *)source;
-    (void)copy;
     if (disk->fd >= 0)
         close(disk->fd);
     disk->fd = -1;

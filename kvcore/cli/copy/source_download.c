@@ -148,10 +148,9 @@ static int find_extents(struct source_download *from, struct copy_item *item)
     return rc;
 }
 
-static int download_open(struct item_source *source, struct copy *copy, struct copy_item *item)
+static int download_open(struct item_source *source, struct copy_item *item)
 {
     struct source_download *from = (struct source_download *)source;
-    (void)copy;
     int rc = S_ISLNK(item->mode) && !item->target ? -EPROTO : find_xattrs(from, item);
     return rc < 0 ? rc : find_extents(from, item);
 }

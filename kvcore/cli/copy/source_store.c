@@ -65,9 +65,8 @@ struct source_store {
     struct inventory inventory;
     struct item_xattr *xattrs;
     size_t xattr_count;
-    struct item_extent *extents;
-    size_t extent_count, extent_capacity;
-    size_t extent; /* index of the extent being read */
+    struct buf extents; /* an array of struct item_extent */
+    size_t extent;      /* index of the extent being read */
     uint64_t offset;
 };
 
@@ -365,18 +364,14 @@ static int find_xattrs(struct source_store *store, struct kv_ref inode)
 
 /* --- data --- */
 
+static size_t count_extents(const struct source_store *store)
+{
+    return store->extents.len / sizeof(struct item_extent);
+}
+
 static int add_extent(struct source_store *store, uint64_t offset, uint64_t length)
 {
-    if (store->extent_count == store->extent_capacity) {
-        size_t capacity = store->extent_capacity ? 2 * store->extent_capacity : 8;
-        struct item_extent *extents = realloc(store->extents, capacity * sizeof *extents);
-        if (!extents)
-            return -ENOMEM;
-        store->extents = extents;
-        store->extent_capacity = capacity;
-    }
-    store->extents[store->extent_count++] = (struct item_extent){offset, length};
-    return 0;
+    return buf_append(&store->extents, &(struct item_extent){offset, length}, sizeof(struct item_extent));
 }
 
 static int seek(struct source_store *store, uint64_t offset, bool hole, uint64_t *ret_offset)
@@ -392,7 +387,7 @@ static int seek(struct source_store *store, uint64_t offset, bool hole, uint64_t
 static int find_extents(struct source_store *store)
 {
     uint64_t size = store->attr.size, data = 0, hole;
-    store->extent_count = store->extent = 0;
+    store->extents.len = store->extent = 0;
     store->offset = 0;
     if (size == 0)
         return 0;
@@ -403,7 +398,7 @@ static int find_extents(struct source_store *store)
         if (rc == -ENXIO) /* only a hole follows */
             return 0;
         hole = size;
-        if (rc == 0 && store->extent_count < COPY_EXTENTS_MAX - 1)
+        if (rc == 0 && count_extents(store) < COPY_EXTENTS_MAX - 1)
             rc = seek(store, data, true, &hole);
         if (rc < 0)
             return rc;
@@ -423,8 +418,9 @@ static bool is_streamed(const struct source_store *store) { return store->attr.s
 /* Advances to the next range that holds data. Returns its length, or 0 at the end of the file. */
 static uint64_t next_range(struct source_store *store, uint64_t *ret_offset)
 {
-    for (; store->extent < store->extent_count; store->extent++) {
-        const struct item_extent *extent = &store->extents[store->extent];
+    for (; store->extent < count_extents(store); store->extent++) {
+        const struct item_extent *extent =
+            (const struct item_extent *)(const void *)store->extents.data + store->extent;
         uint64_t start = MAX(store->offset, extent->offset);
         uint64_t length = MIN(extent->offset + extent->length - start, READ_CHUNK_BYTES);
         if (length) {
@@ -533,18 +529,17 @@ static int reload_item(struct source_store *store, struct copy_item *item)
     return rc;
 }
 
-static int store_open(struct item_source *source, struct copy *copy, struct copy_item *item)
+static int store_open(struct item_source *source, struct copy_item *item)
 {
     struct source_store *store = (struct source_store *)source;
-    (void)copy;
     int rc = load_by_id(store);
     if (rc == -ESTALE && !S_ISDIR(item->mode))
         rc = reload_item(store, item);
     item->is_transient = S_ISDIR(item->mode) && store->value && store->value->error == 0;
     item->xattrs = store->xattrs;
     item->xattr_count = store->xattr_count;
-    item->extents = store->extents;
-    item->extent_count = S_ISREG(item->mode) ? store->extent_count : 0;
+    item->extents = (const void *)store->extents.data;
+    item->extent_count = S_ISREG(item->mode) ? count_extents(store) : 0;
     return is_gone(rc) ? -ESTALE : rc;
 }
 
@@ -574,7 +569,7 @@ static void store_close(struct item_source *source)
     id_paths_close(&store->links);
     inventory_close(&store->inventory);
     free(store->buffer);
-    free(store->extents);
+    buf_close(&store->extents);
     free(store);
 }
 
