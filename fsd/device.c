@@ -90,13 +90,33 @@ static void on_poll(uv_poll_t *poll, int status, int events)
     }
 }
 
+static void on_unmount_timeout(uv_timer_t *timer)
+{
+    struct device *device = timer->data;
+    log_warning("%s is still busy after the unmount; disconnecting the programs that use it", device->mountpoint);
+    end(device, 0);
+}
+
+/* Starts to unmount, and calls on_end when done. May be called more than once. */
+static void unmount(struct device *device)
+{
+    if (device->ending || device->unmounter > 0)
+        return;
+    /* Avoid fork(2), which would copy the page tables of an embedded store and leave the device open in the child. */
+    char *const argv[] = {DEVICE_UNMOUNT_NAME, device->mountpoint, device->device_number, NULL};
+    if (!device->session || posix_spawn(&device->unmounter, "/proc/self/exe", NULL, NULL, argv, environ) != 0)
+        end(device, 0);
+    else
+        uv_timer_start(&device->timer, on_unmount_timeout, DEVICE_UNMOUNT_MS, 0);
+}
+
 static void on_signal(uv_signal_t *signal, int number)
 {
     (void)number;
     struct device *device = signal->data;
     if (device->on_signal)
         device->on_signal(device);
-    device_unmount(device);
+    unmount(device);
 }
 
 static void start_signals(struct device *device, uv_loop_t *loop)
@@ -158,25 +178,6 @@ int device_unmount_main(const char *mountpoint, const char *number)
         return 0;
     execlp("fusermount3", "fusermount3", "-u", "-q", "-z", "--", path, (char *)NULL);
     return 1;
-}
-
-static void on_unmount_timeout(uv_timer_t *timer)
-{
-    struct device *device = timer->data;
-    log_warning("%s is still busy after the unmount; disconnecting the programs that use it", device->mountpoint);
-    end(device, 0);
-}
-
-void device_unmount(struct device *device)
-{
-    if (device->ending || device->unmounter > 0)
-        return;
-    /* Avoid fork(2), which would copy the page tables of an embedded store and leave the device open in the child. */
-    char *const argv[] = {DEVICE_UNMOUNT_NAME, device->mountpoint, device->device_number, NULL};
-    if (!device->session || posix_spawn(&device->unmounter, "/proc/self/exe", NULL, NULL, argv, environ) != 0)
-        end(device, 0);
-    else
-        uv_timer_start(&device->timer, on_unmount_timeout, DEVICE_UNMOUNT_MS, 0);
 }
 
 static void reject_pending(struct device *device)

@@ -53,9 +53,6 @@ struct device {
  * sets `errmsg` and returns a negative errno. */
 int device_mount(struct device *device, uv_loop_t *loop, const struct options *options, struct errmsg *errmsg);
 
-/* Starts to unmount, and calls on_end when done. May be called more than once. */
-void device_unmount(struct device *device);
-
 #define DEVICE_UNMOUNT_NAME "kvunmount" /* the argv[0] by which main recognizes the child */
 
 /* The main function of the child that unmounts. */

@@ -424,10 +424,8 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
     struct client *client = NULL;
     struct errmsg errmsg;
     int rc = options->store.is_secure ? tls_new(&options->tls, TLS_CLIENT, &kvfs->options.store.login.tls, &errmsg) : 0;
-    if (rc < 0) {
-        fail(rc, "%s", errmsg.text);
-        return rc;
-    }
+    if (rc < 0)
+        return fail(rc, "%s", errmsg.text);
     follow_password_file(kvfs);
     store_events_init_server(&kvfs->events, &kvfs->fs, &kvfs->loop, &client_options);
     if (options->from_replica) {
@@ -435,7 +433,7 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
         client_options.on_lease = NULL; /* a replica grants no leases */
     }
     rc = client_new(&kvfs->loop, &options->store, &client_options, &client);
-    store_events_set_client(&kvfs->events, client);
+    kvfs->events.client = client;
     if (rc < 0)
         fail(rc, "%s: %s", options->store.text, error_text(rc));
     else
@@ -485,10 +483,8 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
             rc = embedded_open(&kvfs->loop, options->store.path, &config, &kvfs->embedded, &errmsg);
         if (rc == -EBUSY)
             busy_datadir_explain(options->store.text, &errmsg);
-        if (rc < 0) {
-            fail(1, "%s", errmsg.text);
-            return rc;
-        }
+        if (rc < 0)
+            return fail(rc, "%s", errmsg.text);
         store_events_init_embedded(&kvfs->events, &kvfs->fs, pause_replies, kvfs);
         kvfs->watcher = (struct embedded_hooks){on_change, should_hold, has_inode, on_late, on_inuse_query, is_busy};
         embedded_set_label(kvfs->embedded, kvfs->label);
@@ -512,7 +508,7 @@ static void close_store(struct kvfs *kvfs)
 static int mount_store(struct kvfs *kvfs)
 {
     struct options *options = &kvfs->options;
-    struct backend *backend;
+    struct backend *backend = NULL;
     struct utsname kernel;
     struct errmsg errmsg;
     int rc = open_store(kvfs, &backend);
@@ -545,10 +541,8 @@ static int mount_store(struct kvfs *kvfs)
         kvfs->fs.lock_release = &kvfs->lock_release;
     }
     rc = open_http(kvfs, &errmsg);
-    if (rc < 0) {
-        fail(1, "%s", errmsg.text);
+    if (rc < 0)
         goto err_fs;
-    }
     kvfs->fs.control.config = options_text(options, kvfs->http ? http_server_url(kvfs->http) : NULL);
     kvfs->device.on_ready = on_ready;
     kvfs->device.on_batch = kvfs->client ? on_batch : NULL;
@@ -556,13 +550,12 @@ static int mount_store(struct kvfs *kvfs)
     kvfs->device.on_signal = on_signal;
     kvfs->device.user = kvfs;
     rc = store_driver_mount(&kvfs->device, &kvfs->loop, &kvfs->fs, options, &errmsg);
-    if (rc < 0) {
-        fail(1, "%s", errmsg.text);
+    if (rc < 0)
         goto err_fs;
-    }
     return 0;
 
 err_fs:
+    fail(rc, "%s", errmsg.text);
     close_http(kvfs);
     if (kvfs->fs.lock_release)
         lock_release_close(&kvfs->lock_release);

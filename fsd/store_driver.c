@@ -2,7 +2,6 @@
 
 #include "fsd/host/kernel.h"
 #include "fsd/ops/ops.h"
-#include "fsd/request/recalls.h"
 #include "fsd/request/trace_line.h"
 
 #include <stdio.h>

@@ -1,12 +1,10 @@
 #include "fsd/store_events.h"
 
-#include "fsd/device.h"
+#include "fsd/cache/detached_call.h"
 #include "fsd/locks/lock_release.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-
-#include <stdlib.h>
 
 /* --- an embedded store --- */
 
@@ -222,24 +220,13 @@ static bool unpin(void *user, uint64_t id)
     return true;
 }
 
-static void free_call(struct kv_call *call, const struct kv_reply *reply)
-{
-    (void)reply;
-    free(call);
-}
-
 /* Sent as a request, not as a notification, so that it survives a reconnect. Otherwise the server could delete files
  * that are open here. */
 static void send_keep(void *user, uint64_t number, const struct kv_ref *refs, size_t count)
 {
     struct store_events *events = user;
     struct kv_request request = {.op = KV_OP_KEEP, .ticket = number, .inodes = refs, .inode_count = count};
-    struct kv_call *call = calloc(1, sizeof *call);
-    if (!call)
-        return; /* the query will time out at the server */
-    *call = (struct kv_call){.on_reply = free_call, .no_deadline = true};
-    if (backend_submit(client_backend(events->client), &request, call))
-        free(call);
+    (void)detached_call_send(client_backend(events->client), &request, true); /* otherwise the query times out */
 }
 
 static void on_inuse_query(void *user) { open_reporter_query(&((struct store_events *)user)->reporter); }
@@ -285,8 +272,6 @@ void store_events_init_server(struct store_events *events, struct fs *fs, uv_loo
     options->on_late_reply = on_late;
     options->user = events;
 }
-
-void store_events_set_client(struct store_events *events, struct client *client) { events->client = client; }
 
 /* --- lifecycle --- */
 
@@ -341,16 +326,10 @@ static bool has_inode(void *user, uint64_t id) { return fs_kernel_has_inode(((st
 static void send_inuse(void *user, const struct kv_request *report)
 {
     struct store_events *events = user;
-    if (events->client) {
+    if (events->client)
         (void)client_report_inuse(events->client, report); /* the store keeps the previous report, and queries again */
-        return;
-    }
-    struct kv_call *call = calloc(1, sizeof *call);
-    if (!call)
-        return;
-    call->on_reply = free_call;
-    if (backend_submit(events->fs->backend, report, call))
-        free(call);
+    else
+        (void)detached_call_send(events->fs->backend, report, false);
 }
 
 static void list_writers(void *user, struct buf *ids)

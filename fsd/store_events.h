@@ -54,11 +54,10 @@ bool store_events_poll_busy(struct store_events *events, uint64_t id);
 /* Handles a write that succeeded after its caller had already received an error or been interrupted. The kernel still
  * has the old state cached, and the store may hold a newly unlinked inode for this mount. */
 void store_events_on_late_reply(struct store_events *events, enum kv_op op, const struct kv_reply *reply);
-/* Initializes for a server, and sets the callbacks in `options`. The caller then creates the client and passes it to
- * store_events_set_client before the loop runs. */
+/* Initializes for a server, and sets the callbacks in `options`. The caller then creates the client and sets
+ * events->client before the loop runs. */
 void store_events_init_server(struct store_events *events, struct fs *fs, uv_loop_t *loop,
                               struct client_options *options);
-void store_events_set_client(struct store_events *events, struct client *client);
 
 /* Connects this module to `fs`. Call it after fs_init. */
 void store_events_attach(struct store_events *events);

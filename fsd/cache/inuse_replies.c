@@ -14,13 +14,11 @@ static void batch_close(struct inuse_reply_batch *batch)
     *batch = (struct inuse_reply_batch){0};
 }
 
-void inuse_replies_close(struct inuse_replies *replies)
+void inuse_replies_reset(struct inuse_replies *replies)
 {
     batch_close(&replies->current);
     batch_close(&replies->next);
 }
-
-void inuse_replies_reset(struct inuse_replies *replies) { inuse_replies_close(replies); }
 
 /* Replies to the current batch with the inodes that the kernel references, and marks these inodes as held. */
 static void send_reply(struct inuse_replies *replies)

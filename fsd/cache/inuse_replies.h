@@ -57,7 +57,6 @@ struct inuse_replies {
 
 /* Borrows `inodes`. A mount of a server must set `send_keep` afterwards. */
 void inuse_replies_init(struct inuse_replies *replies, struct lookup_counts *inodes);
-void inuse_replies_close(struct inuse_replies *replies);
 
 /* Queues a query. If memory runs out, the query gets no reply and times out at the server. */
 void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_inuse_query *query);
@@ -66,7 +65,7 @@ void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_inus
 bool inuse_replies_send_overdue(struct inuse_replies *replies);
 /* Call this when the kernel has forgotten the inodes that only dentries had pinned, or after INUSE_UNPIN_MS. */
 void inuse_replies_on_unpinned(struct inuse_replies *replies);
-/* Discards all queries. Call it when the session has ended. */
+/* Discards all queries, and frees all memory. Call it when the session has ended. */
 void inuse_replies_reset(struct inuse_replies *replies);
 
 /* Counts an in-flight request whose reply may return an inode. Returns its generation, which must be passed to

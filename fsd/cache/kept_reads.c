@@ -22,17 +22,24 @@ void kept_reads_close(struct kept_reads *kept)
         drop(&kept->entries[i]);
 }
 
+int kept_reads_gather(struct buf *all, const struct kv_reply *reply)
+{
+    int rc = 0;
+    all->len = 0;
+    for (size_t i = 0; i < reply->count && rc == 0; i++)
+        rc = buf_append(all, reply->pieces[i].data, reply->pieces[i].len);
+    return rc;
+}
+
 void kept_reads_add(struct kept_reads *kept, struct kept_read read, const struct kv_reply *reply)
 {
     struct kept_read *entry = &kept->entries[kept->added++ % KEPT_READS_MAX];
-    int rc = 0;
     drop(entry);
     struct kept_read *older = &kept->entries[(kept->added - 1 - KEPT_LARGE_READS) % KEPT_READS_MAX];
     if (older->data.len > KEPT_LARGE_BYTES)
         drop(older);
     read.data = (struct buf){0};
-    for (size_t i = 0; i < reply->count && rc == 0; i++)
-        rc = buf_append(&read.data, reply->pieces[i].data, reply->pieces[i].len);
+    int rc = kept_reads_gather(&read.data, reply);
     *entry = read;
     if (rc < 0)
         kept_reads_drop(kept, read.id);

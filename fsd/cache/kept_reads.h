@@ -31,6 +31,9 @@ struct kept_reads {
 
 void kept_reads_close(struct kept_reads *kept);
 
+/* Replaces the contents of `all` with the reply's data. Returns 0 or -ENOMEM. */
+int kept_reads_gather(struct buf *all, const struct kv_reply *reply);
+
 /* Keeps a copy of the reply's data in place of the oldest entry, unless memory runs out. Ignores read.data. */
 void kept_reads_add(struct kept_reads *kept, struct kept_read read, const struct kv_reply *reply);
 /* Call this when the mount changes the file. */

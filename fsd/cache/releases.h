@@ -21,8 +21,7 @@ enum { RELEASES_DELAY_MS = 10, RELEASES_RETRY_MS = 100, RELEASES_DELAYED_MAX = 6
 struct releases {
     struct kv_call call; /* must be first: the backend passes it to the callback */
     struct backend *backend;
-    struct kv_ref *refs;
-    size_t count, capacity;
+    struct buf refs; /* the inodes to release, as an array of struct kv_ref */
     bool in_flight;
     bool is_backing_off; /* the last batch failed, and the timer runs until the retry */
     struct buf batch;    /* a copy of the batch in flight, as an array of struct kv_ref */

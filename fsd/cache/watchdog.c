@@ -7,7 +7,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <inttypes.h>
 #include <limits.h>
 #include <poll.h>
 #include <signal.h>
@@ -179,13 +178,8 @@ static unsigned connection_at(const char *mountpoint) { return minor(mountinfo_s
 /* Returns whether the main thread of the process has exited while other threads remain. */
 static bool is_zombie_leader(pid_t pid)
 {
-    char path[32], state = 0;
-    snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
-    FILE *stat = fopen(path, "re");
-    bool is_read = stat && fscanf(stat, "%*d (%*[^)]) %c", &state) == 1;
-    if (stat)
-        fclose(stat);
-    return is_read && state == 'Z' && proc_status_has_own_pids();
+    struct proc_status status;
+    return proc_status_read(pid, &status, NULL) == 0 && status.state == 'Z';
 }
 
 /* Aborts the FUSE connection. Does nothing if it is already closed, because another mount may have reused its number.

@@ -216,12 +216,10 @@ static void run_read(struct kernel_request *req, uint64_t ino, const void *body)
     const struct fuse_read_in *in = body;
     struct kernel_file file = {.fh = in->fh, .lock_owner = in->lock_owner, .flags = (int)in->flags};
     req->fh = in->fh;
-    if (req->opcode == FUSE_READDIR)
-        CALL(readdir, req, ino, in->size, (off_t)in->offset, &file);
-    else if (req->opcode == FUSE_READDIRPLUS)
-        CALL(readdirplus, req, ino, in->size, (off_t)in->offset, &file);
-    else
+    if (req->opcode == FUSE_READ)
         CALL(read, req, ino, in->size, (off_t)in->offset, &file);
+    else
+        CALL(readdir, req, ino, in->size, (off_t)in->offset, &file);
 }
 
 /* Without FUSE_HANDLE_KILLPRIV_V2, every write(2) by a non-root user clears the set-id bits. */
@@ -243,17 +241,15 @@ static void run_write(struct kernel_request *req, uint64_t ino, const void *body
 static void run_fallocate(struct kernel_request *req, uint64_t ino, const void *body)
 {
     const struct fuse_fallocate_in *in = body;
-    struct kernel_file file = {.fh = in->fh};
     req->fh = in->fh;
-    CALL(fallocate, req, ino, (int)in->mode, (off_t)in->offset, (off_t)in->length, &file);
+    CALL(fallocate, req, ino, (int)in->mode, (off_t)in->offset, (off_t)in->length);
 }
 
 static void run_lseek(struct kernel_request *req, uint64_t ino, const void *body)
 {
     const struct fuse_lseek_in *in = body;
-    struct kernel_file file = {.fh = in->fh};
     req->fh = in->fh;
-    CALL(lseek, req, ino, (off_t)in->offset, (int)in->whence, &file);
+    CALL(lseek, req, ino, (off_t)in->offset, (int)in->whence);
 }
 
 static void run_copy_file_range(struct kernel_request *req, uint64_t ino, const void *body)
@@ -268,12 +264,11 @@ static void run_fsync(struct kernel_request *req, uint64_t ino, const void *body
 {
     const struct fuse_fsync_in *in = body;
     struct kernel_file file = {.fh = in->fh};
-    int datasync = in->fsync_flags & FUSE_FSYNC_FDATASYNC;
     req->fh = in->fh;
     if (req->opcode == FUSE_FSYNCDIR)
-        CALL(fsyncdir, req, ino, datasync, &file);
+        CALL(fsyncdir, req, ino, &file);
     else
-        CALL(fsync, req, ino, datasync, &file);
+        CALL(fsync, req, ino, &file);
 }
 
 static void run_flush(struct kernel_request *req, uint64_t ino, const void *body)
@@ -288,10 +283,7 @@ static void run_release(struct kernel_request *req, uint64_t ino, const void *bo
 {
     const struct fuse_release_in *in = body;
     struct kernel_file file = {.fh = in->fh, .lock_owner = in->lock_owner, .flags = (int)in->flags};
-    if (req->opcode == FUSE_RELEASEDIR)
-        CALL(releasedir, req, ino, &file);
-    else
-        CALL(release, req, ino, &file);
+    CALL(release, req, ino, &file);
 }
 
 static void run_lock(struct kernel_request *req, uint64_t ino, const void *body)

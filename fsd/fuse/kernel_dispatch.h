@@ -44,20 +44,18 @@ struct kernel_ops {
     void (*read)(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file);
     void (*write)(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
                   struct kernel_file *file);
-    void (*fallocate)(struct kernel_request *req, uint64_t ino, int mode, off_t offset, off_t length,
-                      struct kernel_file *file);
-    void (*lseek)(struct kernel_request *req, uint64_t ino, off_t offset, int whence, struct kernel_file *file);
+    void (*fallocate)(struct kernel_request *req, uint64_t ino, int mode, off_t offset, off_t length);
+    void (*lseek)(struct kernel_request *req, uint64_t ino, off_t offset, int whence);
     void (*copy_file_range)(struct kernel_request *req, uint64_t ino, off_t offset, uint64_t target,
                             off_t target_offset, size_t length, int flags);
-    void (*fsync)(struct kernel_request *req, uint64_t ino, int datasync, struct kernel_file *file);
+    void (*fsync)(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
     void (*flush)(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
-    void (*release)(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
+    void (*release)(struct kernel_request *req, uint64_t ino, struct kernel_file *file); /* also of a directory */
 
     void (*opendir)(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
+    /* Also serves FUSE_READDIRPLUS, if the file system has enabled that. */
     void (*readdir)(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file);
-    void (*readdirplus)(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file);
-    void (*fsyncdir)(struct kernel_request *req, uint64_t ino, int datasync, struct kernel_file *file);
-    void (*releasedir)(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
+    void (*fsyncdir)(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
 
     void (*flock)(struct kernel_request *req, uint64_t ino, struct kernel_file *file, int operation);
     void (*setlk)(struct kernel_request *req, uint64_t ino, struct kernel_file *file, struct flock *lock, int waits);

@@ -171,10 +171,12 @@ int kernel_reply_statfs(struct kernel_request *req, const struct statvfs *stat)
     return kernel_reply_data(req, &out, sizeof out);
 }
 
-int kernel_reply_xattr_size(struct kernel_request *req, size_t bytes)
+int kernel_reply_xattr(struct kernel_request *req, size_t size, struct bytes value)
 {
-    struct fuse_getxattr_out out = {.size = (uint32_t)bytes};
-    return kernel_reply_data(req, &out, sizeof out);
+    struct fuse_getxattr_out out = {.size = (uint32_t)value.len};
+    if (!size)
+        return kernel_reply_data(req, &out, sizeof out);
+    return value.len > size ? kernel_reply_error(req, ERANGE) : kernel_reply_data(req, value.data, value.len);
 }
 
 int kernel_reply_lock(struct kernel_request *req, const struct flock *lock)

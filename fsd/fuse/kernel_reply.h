@@ -41,7 +41,8 @@ int kernel_reply_attr(struct kernel_request *req, const struct stat *stat, doubl
 int kernel_reply_statx(struct kernel_request *req, const struct stat *stat, struct timespec btime, double timeout_s);
 int kernel_reply_write(struct kernel_request *req, size_t written_bytes);
 int kernel_reply_statfs(struct kernel_request *req, const struct statvfs *stat);
-int kernel_reply_xattr_size(struct kernel_request *req, size_t bytes);
+/* Replies to a getxattr or listxattr whose buffer has `size` bytes. A size of 0 requests the length of the value. */
+int kernel_reply_xattr(struct kernel_request *req, size_t size, struct bytes value);
 int kernel_reply_lock(struct kernel_request *req, const struct flock *lock);
 int kernel_reply_lseek(struct kernel_request *req, off_t offset);
 int kernel_reply_ioctl(struct kernel_request *req, const void *output, size_t len);

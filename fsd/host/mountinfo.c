@@ -16,8 +16,6 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
-enum { READ_STEP_BYTES = 65536 };
-
 /* Decodes the kernel's octal escapes in place, such as "\040" for a space. */
 static void unescape(char *text)
 {
@@ -179,16 +177,12 @@ static struct buf read_mountinfo(pid_t process)
     char path[64] = "/proc/self/mountinfo"; /* /proc may belong to an outer PID namespace */
     if (process != getpid())
         snprintf(path, sizeof path, "/proc/%d/mountinfo", (int)process);
-    FILE *file = fopen(path, "re");
-    size_t got = 1;
-    while (file && got > 0 && buf_reserve(&text, READ_STEP_BYTES + 1) == 0) {
-        got = fread(text.data + text.len, 1, READ_STEP_BYTES, file);
-        text.len += got;
-    }
-    if (file)
-        fclose(file);
-    if (text.data)
-        text.data[text.len] = '\0';
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return text;
+    if (buf_read_all(&text, fd, SIZE_MAX) < 0 || buf_append(&text, "", 1) < 0)
+        buf_close(&text);
+    close(fd);
     return text;
 }
 

@@ -43,7 +43,8 @@ static void parse_line(struct proc_status *status, struct buf *groups, const cha
         parse_groups(groups, line + 7);
 }
 
-bool proc_status_has_own_pids(void)
+/* Returns whether /proc belongs to this process's PID namespace. Otherwise a pid names an unrelated process there. */
+static bool has_own_pids(void)
 {
     char pid[16] = "";
     return readlink("/proc/self", pid, sizeof pid - 1) > 0 && atoi(pid) == getpid();
@@ -61,7 +62,7 @@ int proc_status_read(pid_t thread, struct proc_status *ret_status, struct buf *g
     struct proc_status status = {0};
     char path[64], *line = NULL;
     size_t capacity = 0;
-    if (!thread || !proc_status_has_own_pids())
+    if (!thread || !has_own_pids())
         return -ESRCH;
     snprintf(path, sizeof path, "/proc/%d/status", (int)thread);
     FILE *file = fopen(path, "re");

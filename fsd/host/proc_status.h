@@ -17,9 +17,6 @@ struct proc_status {
     uint64_t pending, blocked, ignored, caught;
 };
 
-/* Returns whether /proc belongs to this process's PID namespace. Otherwise a pid names an unrelated process there. */
-bool proc_status_has_own_pids(void);
-
 /* Returns whether /proc shows every process of the host. It does not in a container, or with the option hidepid. */
 bool proc_status_sees_all(void);
 

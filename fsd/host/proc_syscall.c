@@ -8,7 +8,7 @@
 struct syscall_info {
     bool running; /* the thread is not blocked, so /proc shows no system call */
     long number;
-    unsigned long arguments[6], stack;
+    unsigned long stack;
 };
 
 static bool read_call(int thread, struct syscall_info *ret_call)
@@ -16,9 +16,7 @@ static bool read_call(int thread, struct syscall_info *ret_call)
     char path[64];
     snprintf(path, sizeof path, "/proc/%d/syscall", thread);
     FILE *file = fopen(path, "re");
-    unsigned long *to = ret_call->arguments;
-    bool is_read = file && fscanf(file, "%ld %lx %lx %lx %lx %lx %lx %lx", &ret_call->number, &to[0], &to[1], &to[2],
-                                  &to[3], &to[4], &to[5], &ret_call->stack) == 8;
+    bool is_read = file && fscanf(file, "%ld %*x %*x %*x %*x %*x %*x %lx", &ret_call->number, &ret_call->stack) == 2;
     ret_call->running = file && !is_read && fgetc(file) == 'r';
     if (file)
         fclose(file);

@@ -22,6 +22,4 @@ int signals_check_fatal(pid_t thread, bool include_handled)
     return rc < 0 ? rc : has_fatal(status, include_handled);
 }
 
-bool signals_has_fatal(pid_t thread, bool include_handled) { return signals_check_fatal(thread, include_handled) != 0; }
-
 bool signals_is_killed(pid_t thread) { return signals_check_fatal(thread, false) > 0; }

@@ -5,12 +5,10 @@
 #include <stdbool.h>
 #include <sys/types.h>
 
-/* Like signals_has_fatal, but returns 1 or 0, or -errno if the thread is not visible in /proc. */
-int signals_check_fatal(pid_t thread, bool include_handled);
-/* Returns whether the thread has a pending signal that will terminate its process. With `include_handled`, SIGINT,
+/* Returns 1 if the thread has a pending signal that will terminate its process, or 0. With `include_handled`, SIGINT,
  * SIGTERM, SIGHUP and SIGQUIT count even if the process has a handler for them. Handled timer signals, SIGCHLD and
- * Ctrl-Z never count. Returns true if /proc cannot be read. */
-bool signals_has_fatal(pid_t thread, bool include_handled);
+ * Ctrl-Z never count. Returns -errno if the thread is not visible in /proc. */
+int signals_check_fatal(pid_t thread, bool include_handled);
 /* Returns whether the thread is known to be exiting because of a signal, or about to. */
 bool signals_is_killed(pid_t thread);
 

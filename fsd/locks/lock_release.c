@@ -1,32 +1,20 @@
 #include "fsd/locks/lock_release.h"
 
+#include "fsd/cache/detached_call.h"
 #include "kvcore/base/log.h"
 
-#include <stdlib.h>
 #include <sys/param.h>
 
 /* --- unlocking --- */
 
-static void on_unlocked(struct kv_call *call, const struct kv_reply *reply)
-{
-    (void)reply;
-    free(call);
-}
-
 /* The call has no deadline, because retrying an unlock later could release a newer lock. */
 static void send_unlock(struct lock_release *release, const struct kv_request *unlock)
 {
-    struct kv_call *call = release->closing ? NULL : malloc(sizeof *call);
     if (release->closing)
         return; /* ending the session releases all its locks */
-    if (!call) {
-        log_error("cannot unlock a file: out of memory; it stays locked until the file system is unmounted");
-        return;
-    }
     lock_calls_record_unlock(&release->lock_calls, unlock);
-    *call = (struct kv_call){.on_reply = on_unlocked, .no_deadline = true};
-    if (backend_submit(release->mount.backend, unlock, call))
-        free(call);
+    if (!detached_call_send(release->mount.backend, unlock, true))
+        log_error("cannot unlock a file: out of memory; it stays locked until the file system is unmounted");
 }
 
 /* A lock request in flight is marked at once, so that it is sent again after the delayed unlock. */

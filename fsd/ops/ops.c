@@ -1,5 +1,5 @@
 /* The table of FUSE operations. The kernel itself handles access checks (default_permissions), and the locks of an
- * embedded store or with the option nolock (store_driver.c). It never sends releasedir (ops_open.c).
+ * embedded store or with the option nolock (store_driver.c). OPENDIR has no handler (ops_open.c).
  */
 #include "fsd/ops/ops.h"
 
@@ -22,7 +22,6 @@ const struct kernel_ops fs_ops = {
     .statfs = op_statfs,
     .ioctl = op_ioctl,
     .open = op_open,
-    .opendir = op_opendir,
     .flush = op_flush,
     .release = op_release,
     .read = op_read,
@@ -36,7 +35,6 @@ const struct kernel_ops fs_ops = {
     .fsync = op_fsync,
     .fsyncdir = op_fsync,
     .readdir = op_readdir,
-    .readdirplus = op_readdirplus,
     .getxattr = op_getxattr,
     .setxattr = op_setxattr,
     .listxattr = op_listxattr,

@@ -33,23 +33,20 @@ void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int
 void op_statfs(struct kernel_request *req, uint64_t ino);
 void op_ioctl(struct kernel_request *req, unsigned command, struct bytes input, size_t output_bytes);
 void op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
-void op_opendir(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
 void op_flush(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
 void op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
 void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file);
 void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
               struct kernel_file *file);
-void op_fallocate(struct kernel_request *req, uint64_t ino, int mode, off_t offset, off_t length,
-                  struct kernel_file *file);
-void op_lseek(struct kernel_request *req, uint64_t ino, off_t offset, int whence, struct kernel_file *file);
+void op_fallocate(struct kernel_request *req, uint64_t ino, int mode, off_t offset, off_t length);
+void op_lseek(struct kernel_request *req, uint64_t ino, off_t offset, int whence);
 void op_copy_file_range(struct kernel_request *req, uint64_t ino, off_t offset, uint64_t target, off_t target_offset,
                         size_t length, int flags);
-void op_fsync(struct kernel_request *req, uint64_t ino, int datasync, struct kernel_file *file);
+void op_fsync(struct kernel_request *req, uint64_t ino, struct kernel_file *file);
 void op_flock(struct kernel_request *req, uint64_t ino, struct kernel_file *file, int operation);
 void op_setlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file, struct flock *lock, int sleep);
 void op_getlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file, struct flock *lock);
 void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file);
-void op_readdirplus(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file);
 void op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, size_t size);
 void op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, const char *value, size_t size, int flags);
 void op_listxattr(struct kernel_request *req, uint64_t ino, size_t size);

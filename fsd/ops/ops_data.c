@@ -202,11 +202,10 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         fs_reply_write(req, id_of_ino(ino), size, paged.end);
         return;
     }
-    struct fs_call *call = fs_call(req, choose_write_finish(file));
+    struct fs_call *call = fs_call(req, choose_write_finish(file), id_of_ino(ino));
     if (!call)
         return;
     direct_io_record_buffered(call->fs, id_of_ino(ino), file);
-    call->id = id_of_ino(ino);
     call->offset = (uint64_t)offset;
     call->size = size;
     call->flags = file->flags;
@@ -263,7 +262,7 @@ static bool may_have_capability(struct kernel_request *req)
     struct fs *fs = fs_of(req);
     struct open_inode *inode = open_files_find(&fs->open_files, req->fh)->inode;
     if (!inode->has_no_capability)
-        inode->has_no_capability = fs_has_leases(fs) && meta_cache_has_no_xattrs(&fs->meta_cache, inode->id);
+        inode->has_no_capability = fs_has_no_xattrs(fs, inode->id);
     return !inode->has_no_capability;
 }
 
@@ -291,10 +290,9 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
         write_data(req, ino, data, size, offset, file);
         return;
     }
-    struct fs_call *call = fs_call(req, finish_capability);
+    struct fs_call *call = fs_call(req, finish_capability, id_of_ino(ino));
     if (!call)
         return;
-    call->id = id_of_ino(ino);
     call->offset = (uint64_t)offset;
     call->size = size;
     call->second = (struct kv_request){
@@ -318,10 +316,9 @@ static void drop_unseen_setid(struct kernel_request *req, struct kv_request *req
 /* Runs a fallocate or a copy. The finish function derives the end of the write from `offset`. */
 static void run_at(struct kernel_request *req, fs_finish *finish, uint64_t id, off_t offset, struct kv_request *request)
 {
-    struct fs_call *call = fs_call(req, finish);
+    struct fs_call *call = fs_call(req, finish, id);
     if (!call)
         return;
-    call->id = id;
     call->offset = (uint64_t)offset;
     drop_unseen_setid(req, request, id);
     fs_submit(call, request);
@@ -337,10 +334,8 @@ static const struct kv_request *finish_fallocate(struct fs_call *call, const str
 }
 
 /* The kernel updates its cached file size itself. */
-void op_fallocate(struct kernel_request *req, uint64_t ino, int mode, off_t offset, off_t length,
-                  struct kernel_file *file)
+void op_fallocate(struct kernel_request *req, uint64_t ino, int mode, off_t offset, off_t length)
 {
-    (void)file;
     struct kv_request request = {.op = KV_OP_FALLOCATE,
                                  .inode = kv_ref_id(id_of_ino(ino)),
                                  .offset = (uint64_t)offset,
@@ -371,9 +366,8 @@ void op_fallocate(struct kernel_request *req, uint64_t ino, int mode, off_t offs
 static const struct kv_request *finish_seek(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
-    else
-        kernel_reply_lseek(call->req, (off_t)reply->uint);
+        return finish_none(call, reply);
+    kernel_reply_lseek(call->req, (off_t)reply->uint);
     return NULL;
 }
 
@@ -403,17 +397,15 @@ static const struct kv_request *finish_seek_data(struct fs_call *call, const str
     return NULL;
 }
 
-void op_lseek(struct kernel_request *req, uint64_t ino, off_t offset, int whence, struct kernel_file *file)
+void op_lseek(struct kernel_request *req, uint64_t ino, off_t offset, int whence)
 {
-    (void)file;
     if (control_files_has_ino(ino) || (whence != SEEK_DATA && whence != SEEK_HOLE)) {
         kernel_reply_error(req, EINVAL); /* cp(1) also works without SEEK_DATA */
         return;
     }
-    struct fs_call *call = fs_call(req, whence == SEEK_HOLE ? finish_seek : finish_seek_data);
+    struct fs_call *call = fs_call(req, whence == SEEK_HOLE ? finish_seek : finish_seek_data, id_of_ino(ino));
     if (!call)
         return;
-    call->id = id_of_ino(ino);
     call->second = (struct kv_request){.op = KV_OP_SEEK, .inode = kv_ref_id(call->id), .offset = (uint64_t)offset};
     if (whence == SEEK_HOLE)
         call->second.options = KV_OPT_HOLE;
@@ -424,9 +416,8 @@ static const struct kv_request *finish_copy(struct fs_call *call, const struct k
 {
     fs_record_write(call, reply, reply->uint ? call->offset + reply->uint : 0);
     if (reply->error)
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
-    else
-        fs_reply_write(call->req, call->id, (size_t)reply->uint, 0);
+        return finish_none(call, reply);
+    fs_reply_write(call->req, call->id, (size_t)reply->uint, 0);
     return NULL;
 }
 
@@ -454,17 +445,15 @@ static const struct kv_request *finish_fsync(struct fs_call *call, const struct 
 }
 
 /* Handles fsync and fsyncdir. The store syncs all its changes together, so fdatasync is no cheaper. */
-void op_fsync(struct kernel_request *req, uint64_t ino, int datasync, struct kernel_file *file)
+void op_fsync(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
-    (void)datasync;
     if (control_files_has_ino(ino)) {
         kernel_reply_error(req, 0);
         return;
     }
-    struct fs_call *call = fs_call(req, finish_fsync);
+    struct fs_call *call = fs_call(req, finish_fsync, id_of_ino(ino));
     if (!call)
         return;
-    call->id = id_of_ino(ino);
     call->handle = open_files_find_writeback(&call->fs->open_files, file->fh);
     fs_submit(call, &(struct kv_request){.op = KV_OP_SYNC, .inode = kv_ref_id(call->id)});
 }

@@ -120,14 +120,15 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     return NULL;
 }
 
-static void run_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, bool plus)
+void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)
 {
+    bool plus = req->opcode == FUSE_READDIRPLUS;
+    (void)file;
     if (control_files_readdir(req, ino, size, offset, plus))
         return;
-    struct fs_call *call = fs_call(req, finish_readdir);
+    struct fs_call *call = fs_call(req, finish_readdir, id_of_ino(ino));
     if (!call)
         return;
-    call->id = id_of_ino(ino);
     call->offset = (uint64_t)offset;
     call->size = size;
     call->flags = plus;
@@ -149,16 +150,4 @@ static void run_readdir(struct kernel_request *req, uint64_t ino, size_t size, o
     else if (call->fs->leased)
         request.options |= KV_OPT_LEASE | KV_OPT_LONG;
     fs_submit(call, &request);
-}
-
-void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)
-{
-    (void)file;
-    run_readdir(req, ino, size, offset, false);
-}
-
-void op_readdirplus(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)
-{
-    (void)file;
-    run_readdir(req, ino, size, offset, true);
 }

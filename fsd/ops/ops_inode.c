@@ -18,7 +18,6 @@ enum { STATFS_BLOCK_BYTES = 4096 };
 void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
-    const struct fs_getattr_args getattr = {.is_open_file = file};
     if (control_files_getattr(req, ino))
         return;
     if (ino == FUSE_ROOT_ID && !backend_connected(fs->backend)) {
@@ -28,10 +27,10 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
     bool must_flush = writeback_is_dirty(fs, id_of_ino(ino)) && !writeback_holds_truncation(fs, id_of_ino(ino));
     const struct kv_attr *cached = must_flush ? NULL : fs_cached_attr(fs, id_of_ino(ino), file);
     if (cached) {
-        fs_reply_cached(req, &getattr, cached);
+        fs_reply_cached(req, file != NULL, cached);
         return;
     }
-    fs_fetch_attr(req, id_of_ino(ino), &getattr, ino == FUSE_ROOT_ID);
+    fs_fetch_attr(req, id_of_ino(ino), file != NULL, ino == FUSE_ROOT_ID);
 }
 
 /* Returns whether a truncate has left S_ISGID set although it must be cleared. On a file that is not group-executable,
@@ -156,10 +155,9 @@ void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int
     const struct kv_attr *cached = fs->writeback && valid ? fs_cached_attr(fs, id, false) : NULL;
     if (cached && buffer_setattr(req, request, setattr_needs_owner(valid), cached, handle))
         return;
-    struct fs_call *call = fs_call(req, finish_setattr);
+    struct fs_call *call = fs_call(req, finish_setattr, id);
     if (!call)
         return;
-    call->id = id;
     call->second = request;
     call->last_change = fs->writeback ? fs->writeback->buffer.last_number : 0;
     if (!valid) {
@@ -181,10 +179,8 @@ void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int
 
 static const struct kv_request *finish_statfs(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (reply->error) {
-        kernel_reply_error(call->req, error_to_errno(reply->error));
-        return NULL;
-    }
+    if (reply->error)
+        return finish_none(call, reply);
     uint64_t free_bytes = kv_reply_number(reply, "bytes_free");
     uint64_t free_inodes = kv_reply_number(reply, "nodes_free");
     struct statvfs stat = {
@@ -210,7 +206,7 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
  * deadline. */
 void op_statfs(struct kernel_request *req, uint64_t ino)
 {
-    struct fs_call *call = fs_call(req, finish_statfs);
+    struct fs_call *call = fs_call(req, finish_statfs, 0);
     if (!call)
         return;
     /* Only the router reads the inode, to select the shards. */

@@ -156,10 +156,9 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
 
 static void lock(struct kernel_request *req, const struct kv_request *request, bool waits)
 {
-    struct fs_call *call = fs_call(req, finish_lock);
+    struct fs_call *call = fs_call(req, finish_lock, request->inode.id);
     if (!call)
         return;
-    call->id = request->inode.id;
     call->second = *request;
     call->waits = waits;
     call->second.options |= waits ? KV_OPT_WAIT : 0;
@@ -206,10 +205,9 @@ static const struct kv_request *finish_writeback(struct fs_call *call, const str
 
 static void unlock(struct kernel_request *req, const struct kv_request *request)
 {
-    struct fs_call *call = fs_call(req, finish_writeback);
+    struct fs_call *call = fs_call(req, finish_writeback, request->inode.id);
     if (!call)
         return;
-    call->id = request->inode.id;
     call->second = *request;
     int error;
     if (writeback_await_unlock(call, &error))
@@ -261,7 +259,7 @@ static void drop_and_dispatch(struct kernel_request *req, const struct kv_reques
         dispatch(req, request, waits);
         return;
     }
-    struct fs_call *call = fs_call(req, finish_mappings);
+    struct fs_call *call = fs_call(req, finish_mappings, 0);
     if (!call)
         return;
     call->second = *request;
@@ -336,10 +334,8 @@ void op_setlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
 static const struct kv_request *finish_getlk(struct fs_call *call, const struct kv_reply *reply)
 {
     struct flock found = {.l_type = F_UNLCK, .l_whence = SEEK_SET};
-    if (reply->error) {
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
-        return NULL;
-    }
+    if (reply->error)
+        return finish_none(call, reply);
     if (reply->count && lock_release_should_retry(call->fs->lock_release, call->req, &call->second, &call->lock))
         return &call->second;
     for (size_t i = 0; i < reply->count; i++) {
@@ -362,10 +358,9 @@ void op_getlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
     struct kv_request request = lock_request(KV_OP_GETLOCK, ino, file, true);
     add_range(&request, flock);
     request.options |= flock->l_type == F_RDLCK ? KV_OPT_SHARED : 0;
-    struct fs_call *call = fs_call(req, finish_getlk);
+    struct fs_call *call = fs_call(req, finish_getlk, id_of_ino(ino));
     if (!call)
         return;
-    call->id = id_of_ino(ino);
     call->second = request;
     lock_release_begin_call(call->fs->lock_release, call->id, &call->lock);
     fs_submit(call, &call->second);

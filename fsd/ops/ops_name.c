@@ -171,7 +171,7 @@ static const struct kv_request *finish_tmpfile(struct fs_call *call, const struc
 
 void op_tmpfile(struct kernel_request *req, uint64_t parent, mode_t mode, struct kernel_file *file)
 {
-    struct fs_call *call = fs_call(req, finish_tmpfile);
+    struct fs_call *call = fs_call(req, finish_tmpfile, 0);
     if (!call)
         return;
     call->flags = file->flags;
@@ -184,7 +184,7 @@ void op_create(struct kernel_request *req, uint64_t parent, const char *name, mo
 {
     if (reject_long_name(req, name))
         return;
-    struct fs_call *call = fs_call(req, finish_create);
+    struct fs_call *call = fs_call(req, finish_create, 0);
     if (!call)
         return;
     call->flags = file->flags;
@@ -254,7 +254,7 @@ static const struct kv_request *finish_stat_for_link(struct fs_call *call, const
 /* The kernel may have permitted the link because of a mode without the file's set-id bits. */
 static void run_checked_link(struct kernel_request *req, const struct kv_request *link)
 {
-    struct fs_call *call = fs_call(req, finish_stat_for_link);
+    struct fs_call *call = fs_call(req, finish_stat_for_link, 0);
     if (!call)
         return;
     int rc = buf_append(&call->second_bytes, link->target.name.data, link->target.name.len);
@@ -281,10 +281,8 @@ void op_link(struct kernel_request *req, uint64_t ino, uint64_t parent, const ch
 /* Replies to readlink. The kernel rejects a target that is longer than its buffer. */
 static const struct kv_request *finish_readlink(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (reply->error) {
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
-        return NULL;
-    }
+    if (reply->error)
+        return finish_none(call, reply);
     char target[SYMLINK_BYTES_MAX];
     size_t len = 0;
     for (size_t i = 0; i < reply->count; i++) {
@@ -373,7 +371,7 @@ void op_rename(struct kernel_request *req, uint64_t parent, const char *name, ui
     };
     if (reject_pending_name(req, parent, name))
         return;
-    struct fs_call *call = fs_call(req, finish_rename);
+    struct fs_call *call = fs_call(req, finish_rename, 0);
     if (!call)
         return;
     call->flags = (int)flags;

@@ -31,20 +31,18 @@ int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *f
     struct open_file *opened = open_files_add(&fs->open_files, id);
     if (!opened)
         return -ENOMEM;
-    struct kernel_file buffered = {.flags = file->flags};
-    int rc = writeback_open(req, id, &buffered);
-    if (rc < 0) {
+    bool may_write = (file->flags & O_ACCMODE) != O_RDONLY;
+    if (fs->writeback && may_write && !(opened->writeback = writeback_open(fs, id, (uint32_t)req->caller.pid))) {
         open_files_remove(&fs->open_files, opened);
-        return rc;
+        return -ENOMEM;
     }
-    opened->writeback = buffered.fh;
     opened->inode->may_be_dirty |= (file->flags & O_ACCMODE) == O_RDWR;
     inode_refresh_soon(&fs->refresh, id);
-    if ((file->flags & O_ACCMODE) != O_RDONLY)
+    if (may_write)
         open_files_add_writer(&fs->open_files, opened);
     file->fh = opened->fh;
     file->direct_io = opened->is_direct = needs_direct_io(req->conn, file->flags);
-    file->noflush = buffered.noflush && !fs->lock_release; /* a reader's close ends POSIX locks too */
+    file->noflush = !opened->writeback && !fs->lock_release; /* a reader's close ends POSIX locks too */
     return 0;
 }
 
@@ -53,17 +51,10 @@ void ops_release_file(struct fs *fs, const struct kernel_file *file)
     struct open_file *opened = open_files_find(&fs->open_files, file->fh);
     if (!opened)
         return;
-    writeback_release(fs, opened->inode->id, &(struct kernel_file){.fh = opened->writeback});
+    writeback_release(fs, opened->inode->id, opened->writeback);
     if (fs->lock_release)
         lock_release_on_release(fs->lock_release, opened);
     open_files_remove(&fs->open_files, opened);
-}
-
-void op_opendir(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
-{
-    (void)ino;
-    (void)file;
-    kernel_reply_error(req, ENOSYS);
 }
 
 void op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
@@ -90,10 +81,10 @@ void op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
 
 static void reply_to_flush(struct kernel_request *req, uint64_t id)
 {
-    const struct kernel_file buffered = {.fh = open_files_find_writeback(&fs_of(req)->open_files, req->fh)};
+    uint64_t handle = open_files_find_writeback(&fs_of(req)->open_files, req->fh);
     kernel_request_set_interrupt(req, NULL, NULL);
-    if (buffered.fh)
-        writeback_close_file(req, id, &buffered);
+    if (handle)
+        writeback_close_file(req, id, handle);
     else
         kernel_reply_error(req, 0);
 }
@@ -130,13 +121,12 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
 static void unlock_and_reply(struct kernel_request *req, const struct kv_request *unlock)
 {
     struct fs *fs = fs_of(req);
-    struct fs_call *call = fs_call(req, start_unlock);
+    struct fs_call *call = fs_call(req, start_unlock, unlock->inode.id);
     int error;
     if (!call) {
         lock_release_end_lock(fs->lock_release, unlock);
         return;
     }
-    call->id = unlock->inode.id;
     call->second = *unlock;
     fs_set_deadline(call, -ETIMEDOUT);
     if (!writeback_await_unlock(call, &error))

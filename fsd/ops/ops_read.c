@@ -23,15 +23,6 @@ struct delayed_read {
 
 static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, bool is_direct);
 
-static int gather(struct buf *all, const struct kv_reply *reply)
-{
-    int rc = 0;
-    all->len = 0;
-    for (size_t i = 0; i < reply->count && rc == 0; i++)
-        rc = buf_append(all, reply->pieces[i].data, reply->pieces[i].len);
-    return rc;
-}
-
 /* The data goes from the store's memory to the kernel without a copy, unless it has too many pieces for writev(2). */
 static const struct kv_request *reply_to_read(struct fs_call *call, const struct kv_reply *reply)
 {
@@ -40,7 +31,7 @@ static const struct kv_request *reply_to_read(struct fs_call *call, const struct
         kernel_reply_error(call->req, fs_errno(call, reply->error));
     else if (reply->count <= KERNEL_REPLY_PIECES_MAX)
         kernel_reply_pieces(call->req, reply->pieces, reply->count);
-    else if (gather(all, reply) < 0)
+    else if (kept_reads_gather(all, reply) < 0)
         kernel_reply_error(call->req, ENOMEM);
     else
         kernel_reply_data(call->req, all->data, all->len);
@@ -132,7 +123,7 @@ static bool precedes_drop(const struct fs_call *read, const struct inode_state *
 static void delay_reply(struct fs_call *call, const struct kv_reply *reply, const struct inode_state *state)
 {
     struct buf data = {0};
-    struct delayed_read *read = gather(&data, reply) < 0 ? NULL : malloc(sizeof *read);
+    struct delayed_read *read = kept_reads_gather(&data, reply) < 0 ? NULL : malloc(sizeof *read);
     if (!read) {
         buf_close(&data);
         kernel_reply_error(call->req, ENOMEM);
@@ -203,10 +194,9 @@ static const struct kv_request *request_attr(struct fs_call *call)
 static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, bool is_direct)
 {
     struct fs *fs = fs_of(req);
-    struct fs_call *call = fs_call(req, NULL);
+    struct fs_call *call = fs_call(req, NULL, id);
     if (!call)
         return;
-    call->id = id;
     call->offset = offset;
     call->size = size;
     call->is_direct = is_direct;

@@ -9,7 +9,10 @@
 #include <linux/capability.h>
 #include <sys/xattr.h>
 
-static bool starts_with(const char *name, const char *start) { return strncmp(name, start, strlen(start)) == 0; }
+static bool starts_with(struct bytes name, const char *start)
+{
+    return name.len >= strlen(start) && memcmp(name.data, start, strlen(start)) == 0;
+}
 
 /* Returns the constant that equals `name` if it is an ACL's name, or NULL. */
 static const char *acl_name(const char *name)
@@ -25,30 +28,18 @@ static bool reject_namespace(struct kernel_request *req, const char *name)
         return false;
     int error = EOPNOTSUPP;
     for (size_t i = 0; i < sizeof namespaces / sizeof namespaces[0]; i++)
-        if (starts_with(name, namespaces[i]))
+        if (starts_with(bytes_of(name), namespaces[i]))
             error = name[strlen(namespaces[i])] ? 0 : EINVAL;
     if (error)
         kernel_reply_error(req, error);
     return error;
 }
 
-static void reply_bytes(struct fs_call *call, const char *data, size_t len)
-{
-    if (!call->size)
-        kernel_reply_xattr_size(call->req, len);
-    else if (len > call->size)
-        kernel_reply_error(call->req, ERANGE);
-    else
-        kernel_reply_data(call->req, data, len);
-}
-
 static const struct kv_request *finish_getxattr(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct bytes value = reply->error ? (struct bytes){0} : kv_reply_bytes(reply);
     if (reply->error)
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
-    else
-        reply_bytes(call, value.data, value.len);
+        return finish_none(call, reply);
+    kernel_reply_xattr(call->req, call->size, kv_reply_bytes(reply));
     return NULL;
 }
 
@@ -61,25 +52,27 @@ static const struct kv_request *finish_get_capability(struct fs_call *call, cons
 }
 
 /* The user.kv.* attributes expose the store's metadata for an inode. They are not listed and do not count as xattrs. */
-static bool is_virtual(const char *name) { return starts_with(name, "user.kv."); }
+static bool is_virtual(struct bytes name) { return starts_with(name, "user.kv."); }
 
 void op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, size_t size)
 {
-    if (reject_namespace(req, name) || control_files_getxattr(req, ino))
+    if (reject_namespace(req, name))
         return;
+    if (control_files_has_ino(ino)) {
+        kernel_reply_error(req, ENODATA);
+        return;
+    }
     bool is_capability = strcmp(name, "security.capability") == 0;
-    if (!is_virtual(name) && fs_has_leases(fs_of(req)) &&
-        meta_cache_has_no_xattrs(&fs_of(req)->meta_cache, id_of_ino(ino))) {
+    if (!is_virtual(bytes_of(name)) && fs_has_no_xattrs(fs_of(req), id_of_ino(ino))) {
         if (is_capability)
             fs_reply_no_capability(req, id_of_ino(ino));
         else
             kernel_reply_error(req, ENODATA);
         return;
     }
-    struct fs_call *call = fs_call(req, is_capability ? finish_get_capability : finish_getxattr);
+    struct fs_call *call = fs_call(req, is_capability ? finish_get_capability : finish_getxattr, id_of_ino(ino));
     if (!call)
         return;
-    call->id = id_of_ino(ino);
     call->size = size;
     struct kv_request request = {.op = KV_OP_GETXATTR, .inode = kv_ref_id(id_of_ino(ino)), .name = bytes_of(name)};
     fs_submit(call, &request);
@@ -88,23 +81,19 @@ void op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, siz
 /* Replies to setxattr and removexattr. Changing user.kv.* may change attributes that the kernel has cached. */
 static const struct kv_request *finish_setxattr(struct fs_call *call, const struct kv_reply *reply)
 {
-    uint64_t ino = ino_of_id(call->id);
-    bool ours = call->flags;
-    struct kernel_conn *conn = call->fs->conn;
     finish_none(call, reply);
-    if (ours && !reply->error)
-        kernel_notify_attrs(conn, ino);
+    if (call->flags && !reply->error)
+        kernel_notify_attrs(call->fs->conn, ino_of_id(call->id));
     return NULL;
 }
 
 static void run_setxattr(struct kernel_request *req, const struct kv_request *request)
 {
-    struct fs_call *call = fs_call(req, finish_setxattr);
+    struct fs_call *call = fs_call(req, finish_setxattr, request->inode.id);
     if (!call)
         return;
-    call->id = request->inode.id;
     open_files_set_no_capability(&call->fs->open_files, call->id, false);
-    call->flags = request->name.len > 8 && memcmp(request->name.data, "user.kv.", 8) == 0;
+    call->flags = request->name.len > strlen("user.kv.") && is_virtual(request->name);
     fs_submit(call, request);
 }
 
@@ -113,14 +102,13 @@ static void run_acl(struct kernel_request *req, fs_finish *finish, const struct 
 {
     struct buf value = {0};
     int rc = buf_append(&value, request->value.data, request->value.len);
-    struct fs_call *call = rc == 0 ? fs_call(req, finish) : NULL;
+    struct fs_call *call = rc == 0 ? fs_call(req, finish, request->inode.id) : NULL;
     if (rc < 0)
         kernel_reply_error(req, ENOMEM);
     if (!call) {
         buf_close(&value);
         return;
     }
-    call->id = request->inode.id;
     call->second_bytes = value;
     call->second = *request;
     call->second.value = buf_bytes(&value);
@@ -148,10 +136,7 @@ void op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, con
 /* Setting an empty ACL removes it, and succeeds even if there was none. */
 static const struct kv_request *finish_remove_acl(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (reply->error != -ENODATA)
-        return finish_none(call, reply);
-    kernel_reply_error(call->req, 0);
-    return NULL;
+    return finish_none(call, reply->error == -ENODATA ? &(struct kv_reply){0} : reply);
 }
 
 void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
@@ -167,15 +152,10 @@ void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
         run_setxattr(req, &request);
 }
 
-static bool bytes_start_with(struct bytes name, const char *start)
-{
-    return name.len >= strlen(start) && memcmp(name.data, start, strlen(start)) == 0;
-}
-
 /* Returns whether the name is hidden from the caller. Only CAP_SYS_ADMIN sees trusted.* (xattr(7)). */
 static bool is_hidden(struct kernel_request *req, struct bytes name)
 {
-    return bytes_start_with(name, "trusted.") && !caller_is_capable(req, CAP_SYS_ADMIN);
+    return starts_with(name, "trusted.") && !caller_is_capable(req, CAP_SYS_ADMIN);
 }
 
 /* Replies to listxattr with the concatenated NUL-terminated names. */
@@ -193,25 +173,19 @@ static const struct kv_request *finish_listxattr(struct fs_call *call, const str
     if (rc < 0)
         kernel_reply_error(call->req, fs_errno(call, rc));
     else
-        reply_bytes(call, names->data, names->len);
+        kernel_reply_xattr(call->req, call->size, buf_bytes(names));
     return NULL;
 }
 
 void op_listxattr(struct kernel_request *req, uint64_t ino, size_t size)
 {
-    if (control_files_listxattr(req, ino, size))
-        return;
-    if (fs_has_leases(fs_of(req)) && meta_cache_has_no_xattrs(&fs_of(req)->meta_cache, id_of_ino(ino))) {
-        if (size)
-            kernel_reply_data(req, NULL, 0);
-        else
-            kernel_reply_xattr_size(req, 0);
+    if (control_files_has_ino(ino) || fs_has_no_xattrs(fs_of(req), id_of_ino(ino))) {
+        kernel_reply_xattr(req, size, bytes_of(""));
         return;
     }
-    struct fs_call *call = fs_call(req, finish_listxattr);
+    struct fs_call *call = fs_call(req, finish_listxattr, id_of_ino(ino));
     if (!call)
         return;
-    call->id = id_of_ino(ino);
     call->size = size;
     struct kv_request request = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(id_of_ino(ino))};
     fs_submit(call, &request);

@@ -209,7 +209,7 @@ static bool is_interrupted(const struct mount_call *call)
     if (!call->req)
         return false;
     if (call->req->is_interrupted)
-        return signals_has_fatal(call->thread, true);
+        return signals_check_fatal(call->thread, true) != 0;
     return call->store.file && signals_is_killed(call->thread); /* the FLUSH of an exiting process is not interrupted */
 }
 

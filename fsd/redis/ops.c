@@ -38,7 +38,6 @@ const struct kernel_ops redis_ops = {
     .getlk = redis_op_getlk,
     .opendir = redis_op_opendir,
     .readdir = redis_op_readdir,
-    .releasedir = redis_op_release,
     .mkdir = redis_op_mkdir,
     .rmdir = redis_op_rmdir,
     .unlink = redis_op_unlink,

@@ -115,7 +115,7 @@ void redis_op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t 
 void redis_op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
                     struct kernel_file *info);
 void redis_op_flush(struct kernel_request *req, uint64_t ino, struct kernel_file *info);
-void redis_op_fsync(struct kernel_request *req, uint64_t ino, int is_data_only, struct kernel_file *info);
+void redis_op_fsync(struct kernel_request *req, uint64_t ino, struct kernel_file *info);
 void redis_op_release(struct kernel_request *req, uint64_t ino, struct kernel_file *info);
 void redis_op_setattr(struct kernel_request *req, uint64_t ino, struct stat *stat, int to_set,
                       struct kernel_file *info);

@@ -377,9 +377,8 @@ static void store_draft(struct mount_call *call)
     mount_call_store(call, redis_inode_draft(call->inode), mount_call_succeed);
 }
 
-void redis_op_fsync(struct kernel_request *req, uint64_t ino, int is_data_only, struct kernel_file *info)
+void redis_op_fsync(struct kernel_request *req, uint64_t ino, struct kernel_file *info)
 {
-    (void)is_data_only;
     struct redis_file *file = redis_file_of(info);
     if (file->is_dirty) {
         store(req, ino, file);

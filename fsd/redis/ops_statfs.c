@@ -4,15 +4,7 @@
  */
 #include "fsd/redis/ops.h"
 
-/* Returns the number in the line "NAME:NUMBER", or 0 if there is none. `label` is "\nNAME:". */
-static uint64_t find_number(struct bytes info, const char *label)
-{
-    const char *at = memmem(info.data, info.len, label, strlen(label)), *end = info.data + info.len;
-    uint64_t number = 0;
-    for (at = at ? at + strlen(label) : end; at < end && *at >= '0' && *at <= '9'; at++)
-        number = number * 10 + (uint64_t)(*at - '0');
-    return number;
-}
+#include "kvcore/redis_client/redis_text.h"
 
 static void reply_last_known(struct mount_call *call, int error, const char *message)
 {
@@ -27,10 +19,10 @@ static void on_info(struct mount_call *call, const struct redis_reply *reply)
 {
     if (!mount_call_expect(call, reply, RESP_TYPE_BULK))
         return;
-    uint64_t used = find_number(reply->item.text, "\nused_memory:"),
-             max = find_number(reply->item.text, "\nmaxmemory:");
+    uint64_t used = redis_find_number(reply->item.text, "\nused_memory:"),
+             max = redis_find_number(reply->item.text, "\nmaxmemory:");
     if (!max)
-        max = find_number(reply->item.text, "\ntotal_system_memory:");
+        max = redis_find_number(reply->item.text, "\ntotal_system_memory:");
     call->usage.total_bytes += max > used ? max : used;
     call->usage.free_bytes += max > used ? max - used : 0;
     call->usage.primaries++;

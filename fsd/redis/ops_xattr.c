@@ -26,12 +26,7 @@ static bool has_key(const struct redis_inode *inode)
 
 static void reply_value(struct mount_call *call, struct bytes value)
 {
-    if (!call->size)
-        kernel_reply_xattr_size(call->req, value.len);
-    else if (value.len > call->size)
-        kernel_reply_error(call->req, ERANGE);
-    else
-        kernel_reply_data(call->req, value.data, value.len);
+    kernel_reply_xattr(call->req, call->size, value);
     mount_call_end(call);
 }
 

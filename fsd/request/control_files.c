@@ -110,6 +110,17 @@ static void reply_entry(struct kernel_request *req, uint64_t ino)
         control_files_forget(fs, ino, 1);
 }
 
+static void end_lookup(struct kernel_request *req, int rc, uint64_t ino)
+{
+    struct control_snapshot *snapshot = snapshot_of(fs_of(req), ino);
+    if (snapshot)
+        snapshot->lookups++;
+    if (rc < 0)
+        kernel_reply_error(req, -rc);
+    else
+        reply_entry(req, ino);
+}
+
 /* --- watch --- */
 
 /* Replies to a lookup in .kvfs/watch and invalidates the dentry, which would otherwise pin the inode after the last
@@ -147,7 +158,7 @@ static void lookup_watch(struct kernel_request *req, const char *name)
         return;
     }
     number = control_watch_new(fs, name);
-    struct fs_call *call = number >= 0 ? fs_call(req, finish_watch) : NULL;
+    struct fs_call *call = number >= 0 ? fs_call(req, finish_watch, 0) : NULL;
     if (call) {
         call->offset = (uint64_t)number;
         if (fs_submit(call, control_watch_first_request(fs, number)) && !backend_connected(fs->backend))
@@ -164,18 +175,13 @@ static void lookup_watch(struct kernel_request *req, const char *name)
 static const struct kv_request *finish_behind(struct fs_call *call, const struct kv_reply *reply)
 {
     struct control_files *control = &call->fs->control;
-    uint64_t ino;
+    uint64_t ino = 0;
     const struct kv_field *behind = reply->error ? NULL : kv_reply_field(reply, "replication.behind_ms");
     control->has_behind_ms = behind != NULL;
     if (behind)
         control->behind_ms = behind->number;
     int rc = snapshot_new(call->fs, INO_STATS, &ino);
-    if (rc < 0) {
-        kernel_reply_error(call->req, -rc);
-        return NULL;
-    }
-    snapshot_of(call->fs, ino)->lookups++;
-    reply_entry(call->req, ino);
+    end_lookup(call->req, rc, ino);
     return NULL;
 }
 
@@ -183,7 +189,7 @@ static const struct kv_request *finish_behind(struct fs_call *call, const struct
 static void lookup_stats_of_replica(struct kernel_request *req)
 {
     const struct kv_request info = {.op = KV_OP_INFO, .name = bytes_of("replication")};
-    struct fs_call *call = fs_call(req, finish_behind);
+    struct fs_call *call = fs_call(req, finish_behind, 0);
     if (call && fs_submit(call, &info))
         fs_set_deadline(call, -ETIMEDOUT);
 }
@@ -217,13 +223,7 @@ bool control_files_lookup(struct kernel_request *req, uint64_t parent, const cha
         rc = -ENOENT;
     else
         return false;
-    struct control_snapshot *snapshot = snapshot_of(fs_of(req), ino);
-    if (snapshot)
-        snapshot->lookups++;
-    if (rc < 0)
-        kernel_reply_error(req, -rc);
-    else
-        reply_entry(req, ino);
+    end_lookup(req, rc, ino);
     return true;
 }
 
@@ -309,24 +309,5 @@ bool control_files_readdir(struct kernel_request *req, uint64_t ino, size_t size
         len += need;
     }
     kernel_reply_data(req, data, len);
-    return true;
-}
-
-bool control_files_getxattr(struct kernel_request *req, uint64_t ino)
-{
-    if (!control_files_has_ino(ino))
-        return false;
-    kernel_reply_error(req, ENODATA);
-    return true;
-}
-
-bool control_files_listxattr(struct kernel_request *req, uint64_t ino, size_t size)
-{
-    if (!control_files_has_ino(ino))
-        return false;
-    if (size)
-        kernel_reply_data(req, NULL, 0);
-    else
-        kernel_reply_xattr_size(req, 0);
     return true;
 }

@@ -74,7 +74,5 @@ bool control_files_getattr(struct kernel_request *req, uint64_t ino);
 bool control_files_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset);
 bool control_files_readlink(struct kernel_request *req, uint64_t ino);
 bool control_files_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, bool plus);
-bool control_files_getxattr(struct kernel_request *req, uint64_t ino);
-bool control_files_listxattr(struct kernel_request *req, uint64_t ino, size_t size);
 
 #endif

@@ -5,6 +5,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/watch/events.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/text/hex.h"
 
 #include <stdlib.h>
 
@@ -26,19 +27,12 @@ struct control_watch {
 
 /* --- names --- */
 
-static int digit(char c)
-{
-    static const char digits[] = "0123456789abcdef";
-    const char *found = c ? strchr(digits, c >= 'A' && c <= 'F' ? c - 'A' + 'a' : c) : NULL;
-    return found ? (int)(found - digits) : -1;
-}
-
 /* Decodes "a%2Fb" to "a/b". A '%' that is not followed by two hex digits is literal. */
 static struct bytes decode_name(const char *name, char *out)
 {
     size_t len = 0;
     for (; *name; name++) {
-        int high = *name == '%' ? digit(name[1]) : -1, low = high >= 0 ? digit(name[2]) : -1;
+        int high = *name == '%' ? hex_digit(name[1]) : -1, low = high >= 0 ? hex_digit(name[2]) : -1;
         out[len++] = low >= 0 ? (char)(high << 4 | low) : *name;
         name += low >= 0 ? 2 : 0;
     }

@@ -16,7 +16,7 @@ static uint64_t file_of(const struct fs_call *call, const struct kv_request *req
 {
     if (!(kv_op_info(request->op)->options & KV_OPT_LOCKED))
         return 0;
-    if (request->op == KV_OP_STAT && !call->getattr.is_open_file)
+    if (request->op == KV_OP_STAT && !call->is_open_file)
         return 0;
     if (request->op == KV_OP_SETATTR && !(request->options & KV_OPT_SIZE))
         return 0;

@@ -75,11 +75,6 @@ struct writeback_waiter;
 /* Handles the store's reply. Either replies to call->req and returns NULL, or returns the operation's next request. */
 typedef const struct kv_request *fs_finish(struct fs_call *call, const struct kv_reply *reply);
 
-/* The parameters of a FUSE getattr. */
-struct fs_getattr_args {
-    bool is_open_file; /* the getattr refers to an open file */
-};
-
 /* A dentry that an operation refers to. The name is a copy, because the FUSE message is gone when the reply arrives. */
 struct fs_dentry {
     uint64_t dir; /* 0 if the operation has no such dentry, or this mount records no dentries */
@@ -102,8 +97,8 @@ struct fs_call {
     struct meta_cache_request sent;
     bool may_return_inode; /* the call is counted in `generation` (inuse_replies.h) */
     unsigned generation;
-    struct fs_getattr_args getattr;
     int flags;                /* create: open(2) flags; rename: renameat2(2) flags; readdir: true for readdirplus */
+    bool is_open_file;        /* a getattr that refers to an open file */
     bool is_direct;           /* an O_DIRECT read, which bypasses the mount's cache */
     bool is_mapped;           /* the write-back of a mapping */
     bool waits;               /* a blocking lock request, which a signal withdraws immediately */
@@ -234,12 +229,12 @@ static inline bool fs_has_handles(const struct fs *fs)
 /* submit.c: the lifecycle of a call */
 
 /* Allocates a call for `req`. If there are too many calls, fails `req` with EAGAIN and returns NULL. */
-struct fs_call *fs_call(struct kernel_request *req, fs_finish *finish);
+struct fs_call *fs_call(struct kernel_request *req, fs_finish *finish, uint64_t id);
 /* Sends the call's first request. Returns true if the call is waiting, and false if it has completed. The request's
  * memory is borrowed only until this function returns. */
 bool fs_submit(struct fs_call *call, const struct kv_request *request);
 /* Like fs_call and fs_submit, for a buffered change, which has no FUSE request. Returns NULL if memory runs out. */
-struct fs_call *fs_call_buffered(struct fs *fs, fs_finish *finish);
+struct fs_call *fs_call_buffered(struct fs *fs, fs_finish *finish, uint64_t id);
 void fs_submit_buffered(struct fs_call *call, const struct kv_request *request);
 /* Continues a call that has waited for buffered changes. Sends `request` if there is one and `error` is 0. Otherwise
  * runs call->finish with a reply that has only that error. */
@@ -258,11 +253,11 @@ void fs_on_notified(struct fs *fs);
 void fs_await_kernel_briefly(struct fs_call *call);
 void fs_on_notifier_stuck(struct fs *fs);
 /* Fetches an inode's attributes for a getattr. With `has_deadline`, the request times out after FS_GRACE_MS. */
-void fs_fetch_attr(struct kernel_request *req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline);
+void fs_fetch_attr(struct kernel_request *req, uint64_t id, bool is_open_file, bool has_deadline);
 /* Makes a waiting call fail with `code` unless its reply arrives within FS_GRACE_MS. */
 void fs_set_deadline(struct fs_call *call, int code);
 
-/* Runs an operation that has one request and no state, which is the usual case. `id` is as in struct fs_call. */
+/* Runs an operation that has one request and no state, which is the usual case. */
 void fs_run(struct kernel_request *req, fs_finish *finish, uint64_t id, const struct kv_request *request);
 
 /* reply.c: FUSE replies, and the finish functions that only reply */
@@ -271,9 +266,6 @@ void fs_run(struct kernel_request *req, fs_finish *finish, uint64_t id, const st
  * the kernel resolve the path again (open_by_handle_at(2), NFS). */
 int fs_errno(const struct fs_call *call, int error);
 
-/* Replies with an entry and increments the inode's lookup count, or replies with an error if that fails. */
-void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr);
-void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
 /* Replies to a successful write, copy or fallocate of `size` bytes, once the file's stale pages are gone.
  * `write_end` is as in struct attr_wait. */
 void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64_t write_end);
@@ -284,7 +276,7 @@ void fs_reply_listing_end(struct kernel_request *req, uint64_t id);
 /* Replies to a setattr. */
 void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *attr, bool leased);
 /* Replies to a getattr with attributes from the mount's cache. */
-void fs_reply_cached(struct kernel_request *req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
+void fs_reply_cached(struct kernel_request *req, bool is_open_file, const struct kv_attr *attr);
 /* Replies to a getattr or a statx. */
 void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, double timeout_s);
 /* Replies to a getattr of the root with its last known attributes, which the kernel may not cache. */
@@ -297,6 +289,10 @@ static inline const struct kv_attr *fs_cached_attr(struct fs *fs, uint64_t id, b
 {
     const struct kv_attr *cached = fs_has_leases(fs) ? meta_cache_attr(&fs->meta_cache, id) : NULL;
     return cached && is_open_file && fence_forbids_caching(fs, id) ? NULL : cached;
+}
+static inline bool fs_has_no_xattrs(struct fs *fs, uint64_t id)
+{
+    return fs_has_leases(fs) && meta_cache_has_no_xattrs(&fs->meta_cache, id);
 }
 /* Returns whether the kernel may cache this call's reply. */
 bool fs_may_cache(const struct fs_call *call, bool leased);

@@ -66,10 +66,9 @@ static const struct kv_request *finish_stat(struct fs_call *call, const struct k
 
 static void start_refresh(struct fs *fs, uint64_t id)
 {
-    struct fs_call *call = fs_call_buffered(fs, finish_stat);
+    struct fs_call *call = fs_call_buffered(fs, finish_stat, id);
     if (!call)
         return;
-    call->id = id;
     call->is_direct = true;
     fs_submit_buffered(call, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)});
 }

@@ -38,7 +38,7 @@ void fs_close(struct fs *fs)
     }
     CHECK(!fs->call_count);
     releases_close(&fs->releases);
-    inuse_replies_close(&fs->inuse);
+    inuse_replies_reset(&fs->inuse);
     control_files_close(&fs->control);
     trace_close(&fs->trace);
     call_meter_close(&fs->meter);

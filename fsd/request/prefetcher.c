@@ -1,8 +1,7 @@
 #include "fsd/request/prefetcher.h"
 
+#include "fsd/cache/detached_call.h"
 #include "kvcore/base/check.h"
-
-#include <stdlib.h>
 
 static void on_prefetched(struct kv_call *call, const struct kv_reply *reply)
 {
@@ -41,24 +40,13 @@ void prefetcher_run(struct prefetcher *prefetcher)
         meta_cache_on_reply(prefetcher->cache, &prefetcher->sent, reply);
 }
 
-static void on_reported(struct kv_call *call, const struct kv_reply *reply)
-{
-    (void)reply;
-    free(call);
-}
-
 void prefetcher_report(struct prefetcher *prefetcher)
 {
     struct kv_request request;
     uv_timer_stop(&prefetcher->report_timer);
-    while (!prefetcher->is_stopped && meta_cache_next_report(prefetcher->cache, &request)) {
-        struct kv_call *call = calloc(1, sizeof *call);
-        if (!call)
+    while (!prefetcher->is_stopped && meta_cache_next_report(prefetcher->cache, &request))
+        if (!detached_call_send(prefetcher->backend, &request, false))
             return; /* the files look idle for longer than they are */
-        call->on_reply = on_reported;
-        if (backend_submit(prefetcher->backend, &request, call))
-            free(call);
-    }
 }
 
 static void on_report_due(uv_timer_t *timer) { prefetcher_report(timer->data); }

@@ -282,7 +282,7 @@ static bool delay_entry(struct kernel_request *req, const struct kv_attr *attr, 
     return delay_reply(reply);
 }
 
-void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
+static void reply_entry(struct fs_call *call, const struct kv_attr *attr)
 {
     struct kernel_entry entry;
     int rc = fs_entry(call, attr, &entry);
@@ -296,8 +296,8 @@ void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
 
 /* Replies to a getattr once the kernel's inode is current. Only read(2) and lseek(2) name an open file, and only they
  * depend on the kernel's size. lseek(2) and others hold the inode's lock, so no getattr can require INODE_REPLY. */
-static void reply_getattr(struct kernel_request *req, const struct kv_attr *stored,
-                          const struct fs_getattr_args *getattr, bool leased, double timeout_s)
+static void reply_getattr(struct kernel_request *req, const struct kv_attr *stored, bool is_open_file, bool leased,
+                          double timeout_s)
 {
     struct kv_attr attr = *stored;
     if (writeback_apply(fs_of(req), &attr))
@@ -306,7 +306,7 @@ static void reply_getattr(struct kernel_request *req, const struct kv_attr *stor
         fs_reply_stat(req, &attr, timeout_s);
         return;
     }
-    unsigned required = INODE_PERMS | INODE_CONTENTS | (getattr->is_open_file ? INODE_SIZE : 0);
+    unsigned required = INODE_PERMS | INODE_CONTENTS | (is_open_file ? INODE_SIZE : 0);
     if (!delay_reply((struct delayed_reply){{ATTR_WAIT_INODE, attr, .required = required}, .req = req}))
         kernel_reply_error(req, ENOMEM);
 }
@@ -326,23 +326,13 @@ static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
     fs_reply_setattr(call->req, attr, fs_is_leased(call, attr));
 }
 
-void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
-{
-    if (attr->id == FUSE_ROOT_ID)
-        call->fs->root = *attr;
-    if (is_unchecked(call->req))
-        reply_setattr(call, attr);
-    else
-        reply_getattr(call->req, attr, &call->getattr, fs_is_leased(call, attr), timeout_of(call, attr));
-}
-
-void fs_reply_cached(struct kernel_request *req, const struct fs_getattr_args *getattr, const struct kv_attr *attr)
+void fs_reply_cached(struct kernel_request *req, bool is_open_file, const struct kv_attr *attr)
 {
     struct fs *fs = fs_of(req);
     if (attr->id == FUSE_ROOT_ID)
         fs->root = *attr;
     double timeout_s = attr_timeout(attr, true, attr->expires_ns ? clock_real_ns(clock_system()) : 0);
-    reply_getattr(req, attr, getattr, true, timeout_s);
+    reply_getattr(req, attr, is_open_file, true, timeout_s);
 }
 
 void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, double timeout_s)
@@ -367,9 +357,8 @@ const struct kv_request *finish_none(struct fs_call *call, const struct kv_reply
 const struct kv_request *finish_entry(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
-    else
-        fs_reply_entry(call, &reply->attr);
+        return finish_none(call, reply);
+    reply_entry(call, &reply->attr);
     return NULL;
 }
 
@@ -400,13 +389,18 @@ static const struct kv_request *refetch_if_overtaken(struct fs_call *call, const
 
 const struct kv_request *finish_attr(struct fs_call *call, const struct kv_reply *reply)
 {
-    const struct kv_request *refetch = reply->error ? NULL : refetch_if_overtaken(call, &reply->attr);
+    const struct kv_attr *attr = &reply->attr;
+    if (reply->error)
+        return finish_none(call, reply);
+    const struct kv_request *refetch = refetch_if_overtaken(call, attr);
     if (refetch)
         return refetch;
-    if (reply->error)
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
+    if (attr->id == FUSE_ROOT_ID)
+        call->fs->root = *attr;
+    if (is_unchecked(call->req))
+        reply_setattr(call, attr);
     else
-        fs_reply_attr(call, &reply->attr);
+        reply_getattr(call->req, attr, call->is_open_file, fs_is_leased(call, attr), timeout_of(call, attr));
     return NULL;
 }
 

@@ -217,13 +217,12 @@ static const struct kv_request *finish_getattr(struct fs_call *call, const struc
     return NULL;
 }
 
-void fs_fetch_attr(struct kernel_request *req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline)
+void fs_fetch_attr(struct kernel_request *req, uint64_t id, bool is_open_file, bool has_deadline)
 {
-    struct fs_call *call = fs_call(req, finish_getattr);
+    struct fs_call *call = fs_call(req, finish_getattr, id);
     if (!call)
         return;
-    call->id = id;
-    call->getattr = *getattr;
+    call->is_open_file = is_open_file;
     bool only_traverses = id == ROOT_ID && call->fs->leased && !meta_cache_is_root_listed(&call->fs->meta_cache);
     struct kv_request request = {
         .op = KV_OP_STAT, .options = only_traverses ? KV_OPT_TRAVERSE : 0, .inode = kv_ref_id(id)};
@@ -236,9 +235,9 @@ void fs_resume(struct fs_call *call, const struct kv_request *request, int error
 {
     struct fs *fs = call->fs;
     bool is_getattr = !error && call->finish == finish_getattr;
-    const struct kv_attr *cached = is_getattr ? fs_cached_attr(fs, call->id, call->getattr.is_open_file) : NULL;
+    const struct kv_attr *cached = is_getattr ? fs_cached_attr(fs, call->id, call->is_open_file) : NULL;
     if (cached) {
-        fs_reply_cached(call->req, &call->getattr, cached);
+        fs_reply_cached(call->req, call->is_open_file, cached);
         call_free(call);
     } else {
         advance(call, request && !error ? send_now(call, request) : &(struct kv_reply){.error = error});
@@ -343,7 +342,7 @@ static void on_deadline(uv_timer_t *timer)
         uv_timer_start(timer, on_deadline, (uint64_t)(deadlines->first->deadline_ms - now_ms), 0);
 }
 
-static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_finish *finish)
+static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_finish *finish, uint64_t id)
 {
     struct fs_call *call = fs->free_calls;
     if (call) {
@@ -359,23 +358,26 @@ static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_fi
     }
     call->req = req;
     call->finish = finish;
-    call->id = 0;
+    call->id = id;
     call->flags = 0;
     call->dentry.id = call->target.id = call->changed_dirs[0] = call->changed_dirs[1] = 0;
-    call->is_direct = call->is_mapped = call->waits = call->awaits_kernel = call->is_aborted = false;
-    call->getattr = (struct fs_getattr_args){0};
+    call->is_open_file = call->is_direct = call->is_mapped = call->waits = call->awaits_kernel = call->is_aborted =
+        false;
     return call;
 }
 
-struct fs_call *fs_call(struct kernel_request *req, fs_finish *finish)
+struct fs_call *fs_call(struct kernel_request *req, fs_finish *finish, uint64_t id)
 {
-    struct fs_call *call = call_new(fs_of(req), req, finish);
+    struct fs_call *call = call_new(fs_of(req), req, finish, id);
     if (!call)
         kernel_reply_error(req, EAGAIN);
     return call;
 }
 
-struct fs_call *fs_call_buffered(struct fs *fs, fs_finish *finish) { return call_new(fs, NULL, finish); }
+struct fs_call *fs_call_buffered(struct fs *fs, fs_finish *finish, uint64_t id)
+{
+    return call_new(fs, NULL, finish, id);
+}
 
 void fs_allow_interrupt(struct fs_call *call) { kernel_request_set_interrupt(call->req, on_interrupt, call); }
 
@@ -443,9 +445,7 @@ void fs_set_deadline(struct fs_call *call, int code)
 
 void fs_run(struct kernel_request *req, fs_finish *finish, uint64_t id, const struct kv_request *request)
 {
-    struct fs_call *call = fs_call(req, finish);
-    if (!call)
-        return;
-    call->id = id;
-    fs_submit(call, request);
+    struct fs_call *call = fs_call(req, finish, id);
+    if (call)
+        fs_submit(call, request);
 }

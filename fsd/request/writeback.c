@@ -42,7 +42,7 @@ static void run_soon(struct writeback *writeback) { uv_timer_start(&writeback->t
 static void writeback_forget(struct fs *fs, uint64_t id)
 {
     struct writeback *writeback = fs->writeback;
-    if (!writeback || !write_buffer_peek_error(&writeback->buffer, id))
+    if (!write_buffer_peek_error(&writeback->buffer, id))
         return;
     for (size_t i = 0; i < WRITEBACK_FORGOTTEN_MAX; i++)
         if (writeback->forgotten[i] == id)
@@ -130,13 +130,12 @@ static void fail_change(struct writeback *writeback, struct write_buffer_change 
 static void send_change(struct writeback *writeback, struct write_buffer_change *change)
 {
     struct fs *fs = writeback->fs;
-    struct fs_call *call = fs_call_buffered(fs, finish_change);
+    struct fs_call *call = fs_call_buffered(fs, finish_change, change->request.inode.id);
     if (!call) {
         fail_change(writeback, change, -ENOMEM);
         run_soon(writeback);
         return;
     }
-    call->id = change->request.inode.id;
     call->change = change;
     change->user = call;
     writeback->requests++;
@@ -445,20 +444,14 @@ static void on_timer(uv_timer_t *timer) { advance(timer->data, false); }
 
 /* --- open files --- */
 
-int writeback_open(struct kernel_request *req, uint64_t id, struct kernel_file *file)
+uint64_t writeback_open(struct fs *fs, uint64_t id, uint32_t thread)
 {
-    struct fs *fs = fs_of(req);
-    uint32_t opener = (uint32_t)req->caller.pid;
-    bool may_write = fs->writeback && (file->flags & O_ACCMODE) != O_RDONLY && !control_files_has_ino(ino_of_id(id));
-    file->fh = may_write ? (uintptr_t)write_buffer_open(&fs->writeback->buffer, id, opener) : 0;
-    file->keep_cache = 1;
-    file->noflush = !may_write;
-    return may_write && !file->fh ? -ENOMEM : 0;
+    return (uintptr_t)write_buffer_open(&fs->writeback->buffer, id, thread);
 }
 
-void writeback_release(struct fs *fs, uint64_t id, const struct kernel_file *file)
+void writeback_release(struct fs *fs, uint64_t id, uint64_t fh)
 {
-    struct write_buffer_handle *handle = handle_of(file->fh);
+    struct write_buffer_handle *handle = handle_of(fh);
     if (!handle)
         return;
     if (handle->has_truncated && write_buffer_holds_truncation(&fs->writeback->buffer, id)) {
@@ -493,19 +486,14 @@ static const struct kv_request *finish_close(struct fs_call *call, const struct 
     return NULL;
 }
 
-void writeback_close_file(struct kernel_request *req, uint64_t id, const struct kernel_file *file)
+void writeback_close_file(struct kernel_request *req, uint64_t id, uint64_t fh)
 {
     struct fs *fs = fs_of(req);
-    if (!file->fh) {
-        kernel_reply_error(req, 0);
-        return;
-    }
-    struct fs_call *call = fs_call(req, finish_close);
+    struct fs_call *call = fs_call(req, finish_close, id);
     if (!call)
         return;
-    call->id = id;
-    call->handle = file->fh;
-    bool with_truncation = ends_truncation(fs, id, handle_of(file->fh));
+    call->handle = fh;
+    bool with_truncation = ends_truncation(fs, id, handle_of(fh));
     int error = 0;
     if (!suspend(call, (uint64_t[WAITER_IDS]){id}, with_truncation, NULL, &error)) {
         fs_resume(call, NULL, error);

@@ -62,11 +62,11 @@ void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void 
 /* Close the backend first. The loop must run once more afterwards. */
 void writeback_close(struct fs *fs);
 
-/* Sets file->fh and the flags for the reply to an open or create. Returns -ENOMEM on failure. */
-int writeback_open(struct kernel_request *req, uint64_t id, struct kernel_file *file);
-void writeback_release(struct fs *fs, uint64_t id, const struct kernel_file *file);
-/* Serves FLUSH: waits for the file's changes, and replies with the handle's error. Requires the option. */
-void writeback_close_file(struct kernel_request *req, uint64_t id, const struct kernel_file *file);
+/* Returns a new handle, or 0 if memory runs out. Requires the option. */
+uint64_t writeback_open(struct fs *fs, uint64_t id, uint32_t thread);
+void writeback_release(struct fs *fs, uint64_t id, uint64_t fh);
+/* Serves FLUSH: waits for the file's changes, and replies with the handle's error. `fh` is not 0. */
+void writeback_close_file(struct kernel_request *req, uint64_t id, uint64_t fh);
 
 /* Buffers a `write`, `append` or `setattr`. `fh` may be 0. Returns false if the caller must send
  * the request itself. */

@@ -84,9 +84,6 @@ struct redis_primary {
  * on. They include a node that is importing its first slot. The array is valid until control returns to the loop. */
 size_t redis_client_primaries(const struct redis_client *client, const struct redis_primary **ret_primaries);
 
-/* Returns the id of the primary that owns the key, or 0 if none is known. */
-uint64_t redis_client_primary_of(const struct redis_client *client, struct bytes key);
-
 /* Returns whether the deployment is a cluster. Two keys of one command must then have the same redis_key_slot
  * (base/slot.h). */
 bool redis_client_is_cluster(const struct redis_client *client);

@@ -13,7 +13,6 @@
 #include "kvcore/redis_client/redis_client_internal.h"
 
 #include "kvcore/base/log.h"
-#include "kvcore/base/slot.h"
 #include "kvcore/net/resolver.h"
 #include "kvcore/resp/writer.h"
 
@@ -190,12 +189,6 @@ size_t redis_client_primaries(const struct redis_client *client, const struct re
 {
     *ret_primaries = client->primaries;
     return client->primary_count;
-}
-
-uint64_t redis_client_primary_of(const struct redis_client *client, struct bytes key)
-{
-    const struct redis_node *node = client->owners[key.len ? redis_key_slot(key) : 0];
-    return node ? node->id : 0;
 }
 
 bool redis_client_is_cluster(const struct redis_client *client) { return client->deployment == REDIS_CLUSTER; }

@@ -14,4 +14,14 @@ static inline struct bytes redis_take_until(struct bytes *text, char separator)
     return first;
 }
 
+/* Returns the number that follows `label` in the reply to INFO, or 0 if there is none. */
+static inline uint64_t redis_find_number(struct bytes info, const char *label)
+{
+    const char *at = memmem(info.data, info.len, label, strlen(label)), *end = info.data + info.len;
+    uint64_t number = 0;
+    for (at = at ? at + strlen(label) : end; at < end && *at >= '0' && *at <= '9'; at++)
+        number = number * 10 + (uint64_t)(*at - '0');
+    return number;
+}
+
 #endif

@@ -10,6 +10,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/log.h"
+#include "kvcore/redis_client/redis_text.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -410,17 +411,6 @@ static void update_sources(struct redis_tracker *tracker)
 
 /* --- polling --- */
 
-static uint64_t parse_swap_count(struct bytes info)
-{
-    struct bytes field = bytes_of("cmdstat_swapdb:calls=");
-    const char *found = info.len ? memmem(info.data, info.len, field.data, field.len) : NULL;
-    uint64_t count = 0;
-    if (found)
-        for (found += field.len; found < info.data + info.len && *found >= '0' && *found <= '9'; found++)
-            count = count * 10 + (uint64_t)(*found - '0');
-    return count;
-}
-
 static void on_poll_reply(void *user, const struct redis_reply *reply)
 {
     struct source *source = user;
@@ -431,7 +421,7 @@ static void on_poll_reply(void *user, const struct redis_reply *reply)
     if (reply->error && !is_temporary(reply))
         source->swap_count = UINT64_MAX;
     if (reply->item.type == RESP_TYPE_BULK) {
-        uint64_t count = parse_swap_count(reply->item.text);
+        uint64_t count = redis_find_number(reply->item.text, "cmdstat_swapdb:calls=");
         bool has_swapped = source->conn.has_swap_count && count != source->swap_count;
         source->swap_count = count;
         source->conn.has_swap_count = true;

@@ -42,7 +42,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     struct fixture *fixture = *state;
-    inuse_replies_close(&fixture->replies);
+    inuse_replies_reset(&fixture->replies);
     lookup_counts_close(&fixture->inodes);
     return 0;
 }
