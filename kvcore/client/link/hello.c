@@ -71,6 +71,7 @@ static struct link_session decode_session(const struct kv_reply *raw)
         {"fencing", PEER_FENCING},
     };
     struct link_session session = {.key = kv_reply_number(raw, "session"),
+                                   .id = kv_reply_number(raw, "session_id"),
                                    .lease_ms = (int64_t)number_of(raw, "lease_ms", LEASE_MS_MAX),
                                    .resumed = number_of(raw, "resumed", 1),
                                    .restarted = number_of(raw, "restarted", 1)};
@@ -141,9 +142,14 @@ void hello_decode_sentinel(struct decoder *decoder, const struct message *messag
     *ret_reply = reply;
 }
 
-struct link_session hello_session(const struct hello *hello, const struct hello_reply *reply)
+struct link_session hello_session(const struct hello *hello, const struct hello_reply *reply,
+                                  const struct link_session *previous)
 {
     struct link_session session = reply->session;
+    /* A cluster node that has lost a session creates a new one under the same key. If its reply is lost, the next hello
+     * resumes that new session, which lacks the cached replies. */
+    if (session.id && previous->id && session.id != previous->id)
+        session.resumed = false;
     if (!hello->wants_lease)
         session.lease_ms = 0;
     if (!hello->wants_session) {

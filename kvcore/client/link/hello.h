@@ -41,6 +41,7 @@ enum {
 
 struct link_session {
     uint64_t key;          /* of the resumable session; 0 if there is none */
+    uint64_t id;           /* distinguishes sessions that had the same key; 0 from an older node */
     int64_t lease_ms;      /* lease duration; 0 if the node grants no leases */
     unsigned capabilities; /* PEER_* */
     bool resumed;          /* the node has resumed the session */
@@ -70,7 +71,9 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
 void hello_decode_sentinel(struct decoder *decoder, const struct message *message, const char *monitor,
                            struct hello_reply *ret_reply);
 
-/* Returns the session of an accepted `hello`, without the parts that were not requested. */
-struct link_session hello_session(const struct hello *hello, const struct hello_reply *reply);
+/* Returns the session of an accepted `hello`, without the parts that were not requested. `previous` is the session that
+ * the client used last. */
+struct link_session hello_session(const struct hello *hello, const struct hello_reply *reply,
+                                  const struct link_session *previous);
 
 #endif

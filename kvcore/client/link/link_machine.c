@@ -166,7 +166,7 @@ static void establish(struct link_machine *machine)
     machine->up_ms = machine->now_ms;
     machine->was_up = true;
     machine->server = sock->reply.identity;
-    machine->session = hello_session(&sock->hello, &sock->reply);
+    machine->session = hello_session(&sock->hello, &sock->reply, &machine->session);
     responsiveness_start(machine);
     machine->actions->report = LINK_REPORT_UP;
 }

@@ -428,6 +428,8 @@ int exec_HELLO(struct exec *exec)
     fields_text(&fields, "version", "%s", KVFS_VERSION);
     fields_number(&fields, "protocol", 1);
     fields_number(&fields, "session", session->resumable ? session->resumable->key : session->id);
+    if (resumable)
+        fields_number(&fields, "session_id", session->id);
     if (is_resumable) {
         fields_number(&fields, "resumed", resumed);
         fields_number(&fields, "rounds", 1);

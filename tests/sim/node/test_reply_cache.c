@@ -14,7 +14,7 @@ enum { SLOT = 3, FIRST = 1 << 16 | SLOT, SECOND = 2 << 16 | SLOT };
 static struct {
     struct node_sim node;
     struct client_sim client;
-    uint64_t session;
+    uint64_t session, session_id;
 } f;
 
 static uint64_t field(const char *name)
@@ -33,7 +33,11 @@ static void connect_session(void)
     assert_int_equal(client_sim_call(&f.client, &f.node, &hello), 0);
     assert_int_equal(field("resumed"), f.session != 0);
     assert_int_equal(field("rounds"), 1);
+    assert_int_not_equal(field("session_id"), 0);
+    if (f.session)
+        assert_int_equal(field("session_id"), f.session_id);
     f.session = field("session");
+    f.session_id = field("session_id");
 }
 
 static int begin(void **state)

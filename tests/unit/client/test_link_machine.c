@@ -1,0 +1,181 @@
+/* Tests the transitions of a client's connection, without sockets or a clock. */
+#include "kvcore/client/link/link_machine.h"
+
+#include "kvcore/base/error.h"
+
+#include <setjmp.h>
+#include <stddef.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+enum { KEY = 42, SOCKETS_MAX = 8 };
+
+static struct address address;
+static struct link_machine machine;
+static struct link_actions actions;
+static struct link_socket sockets[SOCKETS_MAX], *socket_to[2]; /* the last socket to each of the two nodes */
+static unsigned socket_count;
+static int64_t now_ms;
+static uint64_t session_id;
+
+static void step(struct link_event event)
+{
+    event.is_waiting = true;
+    link_machine_step(&machine, &event, now_ms, &actions);
+    for (struct client_node *node; (node = TAILQ_FIRST(&actions.removed)); free(node))
+        TAILQ_REMOVE(&actions.removed, node, list);
+}
+
+/* Advances to the next deadline, and connects to the nodes that are due. */
+static void run_timer(void)
+{
+    bool timed_out;
+    now_ms = actions.due_ms > now_ms ? actions.due_ms : now_ms;
+    step((struct link_event){.kind = LINK_TIMER});
+    for (struct client_node *node; (node = link_machine_take_due(&machine, &timed_out));) {
+        assert_true(!timed_out && socket_count < SOCKETS_MAX);
+        struct link_socket *sock = socket_to[node->at.host[0] - 'a'] = &sockets[socket_count++];
+        *sock = (struct link_socket){0};
+        step((struct link_event){.kind = LINK_CONNECTING, .socket = sock, .node = node});
+        step((struct link_event){.kind = LINK_DIALED, .node = node});
+        step((struct link_event){.kind = LINK_CONNECTED, .socket = sock});
+    }
+}
+
+static void accept_hello(unsigned node, uint64_t epoch)
+{
+    const struct hello_reply reply = {.members = bytes_of("a:1 b:1"),
+                                      .identity = {.in_shard = true, .shard = 7, .node = 1 + node, .epoch = epoch},
+                                      .session = {.key = KEY, .id = session_id, .resumed = true}};
+    step((struct link_event){.kind = LINK_HELLO_REPLY, .socket = socket_to[node], .reply = &reply});
+}
+
+static void refuse(unsigned node)
+{
+    step((struct link_event){
+        .kind = LINK_SOCKET_FAILED, .socket = socket_to[node], .code = -ECONNREFUSED, .reason = "refused"});
+}
+
+static void connect_and_become_suspect(void)
+{
+    accept_hello(0, 1);
+    accept_hello(0, 1);
+    step((struct link_event){.kind = LINK_EXPECT_REPLY});
+    run_timer();
+    assert_true(actions.pings);
+    assert_int_equal(machine.state, LINK_UP);
+    run_timer();
+    assert_int_equal(machine.state, LINK_SUSPECT);
+    run_timer();
+}
+
+static const char *accept_any(const struct link_machine *checked, const struct identity *candidate)
+{
+    (void)checked, (void)candidate;
+    return NULL;
+}
+
+static int setup(void **state)
+{
+    struct errmsg errmsg;
+    (void)state;
+    now_ms = 1000;
+    socket_count = 0;
+    actions.due_ms = 0;
+    assert_int_equal(address_parse("kv://a:1,b:1", &address, &errmsg), 0);
+    int rc = link_machine_init(&machine, &address, &(struct link_options){.resumable = RESUMABLE_ALWAYS}, accept_any, 1,
+                               now_ms);
+    run_timer();
+    return rc;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    step((struct link_event){.kind = LINK_CLOSE});
+    return machine.state != LINK_CLOSED || actions.due_ms != INT64_MAX || !TAILQ_EMPTY(&machine.sockets);
+}
+
+static void the_session_is_requested_only_from_the_selected_node(void **state)
+{
+    (void)state;
+    assert_false(socket_to[0]->hello.wants_session || socket_to[1]->hello.wants_session);
+    accept_hello(0, 1);
+    assert_int_equal(machine.state, LINK_SELECTED);
+    assert_ptr_equal(TAILQ_FIRST(&actions.closed), socket_to[1]);
+    assert_ptr_equal(actions.hello, socket_to[0]);
+    assert_true(socket_to[0]->hello.wants_session);
+    accept_hello(0, 1);
+    assert_int_equal(machine.state, LINK_UP);
+    assert_int_equal(actions.report, LINK_REPORT_UP);
+}
+
+static void a_round_fails_with_its_last_node(void **state)
+{
+    (void)state;
+    refuse(0);
+    assert_int_equal(actions.report, LINK_REPORT_NONE);
+    refuse(1);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_string_equal(machine.last_error, "a:1, b:1: refused");
+    assert_true(actions.due_ms > now_ms && actions.due_ms < INT64_MAX);
+}
+
+static void the_owner_learns_of_a_failover_before_the_session_is_resumed(void **state)
+{
+    (void)state;
+    connect_and_become_suspect();
+    accept_hello(1, 2);
+    assert_int_equal(actions.report, LINK_REPORT_LOST);
+    assert_null(actions.hello);
+    step((struct link_event){.kind = LINK_CONTINUE});
+    assert_ptr_equal(actions.hello, socket_to[1]);
+    assert_int_equal(socket_to[1]->hello.session, KEY);
+}
+
+static void a_suspect_primary_is_kept_if_it_replies(void **state)
+{
+    (void)state;
+    connect_and_become_suspect();
+    link_machine_record_message(&machine);
+    run_timer();
+    assert_int_equal(machine.state, LINK_UP);
+    assert_ptr_equal(TAILQ_FIRST(&actions.closed), socket_to[1]);
+}
+
+static bool resumes_with_id(uint64_t id)
+{
+    session_id = id;
+    step((struct link_event){.kind = LINK_REDIRECTED});
+    run_timer();
+    accept_hello(0, 1);
+    accept_hello(0, 1);
+    assert_int_equal(actions.report, LINK_REPORT_UP);
+    return machine.session.resumed;
+}
+
+static void a_new_session_under_the_same_key_does_not_count_as_resumed(void **state)
+{
+    (void)state;
+    session_id = 5;
+    accept_hello(0, 1);
+    accept_hello(0, 1);
+    assert_true(resumes_with_id(5));
+    assert_false(resumes_with_id(6));
+    assert_true(resumes_with_id(0)); /* an older node */
+}
+
+#define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(the_session_is_requested_only_from_the_selected_node),
+        TEST(a_round_fails_with_its_last_node),
+        TEST(the_owner_learns_of_a_failover_before_the_session_is_resumed),
+        TEST(a_suspect_primary_is_kept_if_it_replies),
+        TEST(a_new_session_under_the_same_key_does_not_count_as_resumed),
+    };
+    return cmocka_run_group_tests_name("link_machine", tests, NULL, NULL);
+}
