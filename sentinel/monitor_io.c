@@ -14,10 +14,16 @@ struct status_rpc {
     char address[MEMBER_ADDRESS_BYTES];
 };
 
+/* A vote request in flight. */
+struct vote_rpc {
+    struct monitor_io *io;
+    uint64_t epoch;
+};
+
 static void on_timer(uv_timer_t *timer);
 
-/* Uses the timer, so that inputs that arrive together cause a single step. */
-void monitor_io_wake(struct monitor_io *io)
+/* Schedules monitor_step after an input. Uses the timer, so that inputs that arrive together cause a single step. */
+static void monitor_io_wake(struct monitor_io *io)
 {
     if (!io->sentinel->closing && !io->is_retired)
         uv_timer_start(&io->timer, on_timer, 0, 0);
@@ -76,6 +82,38 @@ static void probe_node(struct monitor_io *io, uint32_t at)
     monitor_on_node_error(&io->monitor, address, ERROR_CAUSE_NONE, error_text(rc));
 }
 
+/* --- votes -------------------------------------------------------------------------------------------------------- */
+
+static void on_vote(void *user, const struct kv_reply *reply)
+{
+    struct vote_rpc *rpc = user;
+    const struct sentinel *sentinel = rpc->io->sentinel;
+    struct vote_reply vote;
+    if (!sentinel->closing && !sentinel_decode_vote(sentinel, reply, &vote) && vote.is_down &&
+        vote.sentinel != sentinel->id) {
+        monitor_on_vote(&rpc->io->monitor, vote.sentinel, rpc->epoch, clock_now_ms());
+        monitor_io_wake(rpc->io);
+    }
+    free(rpc);
+}
+
+/* Asks the other sentinels whether they consider this shard's primary down. */
+static void request_votes(struct monitor_io *io)
+{
+    struct sentinel *sentinel = io->sentinel;
+    const struct sentinel_list *list = &sentinel->registers->sentinels;
+    struct vote_request query = {.epoch = io->monitor.membership.config.epoch};
+    memcpy(query.name, io->monitor.settings->name, sizeof query.name);
+    for (uint32_t i = 0; i < list->count; i++) {
+        const struct sentinel_peer *peer = sentinel_find_peer(&sentinel->peer_table, list->addresses[i]);
+        struct vote_rpc *rpc = peer && peer->is_self ? NULL : malloc(sizeof *rpc);
+        if (!rpc)
+            continue;
+        *rpc = (struct vote_rpc){io, query.epoch};
+        sentinel_send_vote_request(sentinel, list->addresses[i], &query, on_vote, rpc);
+    }
+}
+
 /* --- the register ------------------------------------------------------------------------------------------------- */
 
 static void on_value(void *user, int rc, const struct register_value *value, const char *reason)
@@ -132,7 +170,7 @@ static void on_timer(uv_timer_t *timer)
         if (actions.probes & 1u << i)
             probe_node(io, i);
     if (actions.request_votes)
-        sentinel_peers_request_votes(io);
+        request_votes(io);
     if (actions.get || actions.swap)
         call_register(io, &actions);
 }

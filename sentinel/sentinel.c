@@ -10,31 +10,6 @@
 
 enum { INPUT_BYTES_MAX = 64 << 20, KEEPALIVE_S = 60 };
 
-static bool is_warning(const char *event)
-{
-    static const char *const bad[] = {"down",        "quorum", "failover", "loss",
-                                      "out-of-sync", "waits",  "silent",   "trouble"};
-    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++)
-        if (strcmp(event, bad[i]) == 0)
-            return true;
-    return false;
-}
-
-void sentinel_log_event(struct sentinel *sentinel, const char *name, const char *event, const char *text)
-{
-    event_log_add(&sentinel->events, clock_real_ns(clock_system()), name, event, text);
-    log_line(is_warning(event) ? LOG_LEVEL_WARNING : LOG_LEVEL_INFO, "%s: %s: %s", name[0] ? name : "sentinels", event,
-             text);
-}
-
-struct monitor_io *sentinel_find(struct sentinel *sentinel, struct bytes name)
-{
-    for (uint32_t i = 0; i < sentinel->monitor_count; i++)
-        if (!sentinel->monitors[i]->is_retired && bytes_equal(name, bytes_of(sentinel->monitors[i]->settings.name)))
-            return sentinel->monitors[i];
-    return NULL;
-}
-
 struct http_server *sentinel_http(const struct sentinel *sentinel) { return sentinel->http; }
 
 void sentinel_use_live_config(struct sentinel *sentinel, struct live_config *live) { sentinel->live_config = live; }

@@ -89,13 +89,20 @@ struct sentinel {
 
 static inline int64_t sentinel_wall_ms(void) { return clock_real_ns(clock_system()) / 1000000; }
 
-/* --- sentinel.c --- */
+/* --- sentinel_common.c --- */
 
 /* Adds an event to the event log and to the daemon's log. `name` is the shard, or "" for an event about the
  * sentinels. */
 void sentinel_log_event(struct sentinel *sentinel, const char *name, const char *event, const char *text);
 /* Returns the monitor of the shard with this name, or NULL if there is none. */
 struct monitor_io *sentinel_find(struct sentinel *sentinel, struct bytes name);
+struct sentinel_peer *sentinel_find_peer(struct sentinel_peers *all, const char *address);
+/* Takes ownership of `user`, which on_reply must free. */
+void sentinel_send_vote_request(struct sentinel *sentinel, const char *address, const struct vote_request *query,
+                                peers_on_reply *on_reply, void *user);
+/* Decodes a reply. Returns NULL if it is valid, or else the reason to ignore it. */
+const char *sentinel_decode_vote(const struct sentinel *sentinel, const struct kv_reply *reply,
+                                 struct vote_reply *ret_vote);
 
 /* --- monitor_io.c --- */
 
@@ -104,8 +111,6 @@ int monitor_io_add(struct sentinel *sentinel, const struct monitor_settings *set
 /* Applies new settings with the same name. Restarts a retired monitor. */
 void monitor_io_reconfigure(struct monitor_io *io, const struct monitor_settings *settings);
 void monitor_io_retire(struct monitor_io *io);
-/* Schedules monitor_step. Call this after passing an input to the monitor. */
-void monitor_io_wake(struct monitor_io *io);
 
 /* --- discovery.c --- */
 
@@ -121,8 +126,6 @@ const char *discovery_client_address(const struct sentinel *sentinel);
 void sentinel_peers_start(struct sentinel *sentinel);
 /* Pings all sentinels immediately if the registers' sentinel list has changed since the last ping. */
 void sentinel_peers_sync_list(struct sentinel *sentinel);
-/* Asks the other sentinels whether they consider this shard's primary down. */
-void sentinel_peers_request_votes(struct monitor_io *io);
 /* Records the ping of a clone, for the events and the health check. */
 void sentinel_peers_record_clone(struct sentinel *sentinel, const struct sentinel_clone *clone);
 void sentinel_peers_build_reply(struct sentinel *sentinel, const struct vote_request *query,

@@ -1,6 +1,4 @@
-/* Talks to the other sentinels: requests their votes when a primary seems down, and pings them periodically for `kv
- * sentinel status` and `kv sentinel check`.
- */
+/* Pings the other sentinels periodically for `kv sentinel status` and `kv sentinel check`, and replies to them. */
 #include "kvcore/base/error.h"
 #include "kvcore/net/socket_address.h"
 #include "kvcore/os/clock.h"
@@ -16,12 +14,6 @@ enum { CLONE_EXPIRY_MS = 3 * PING_MS };
 struct ping_rpc {
     struct sentinel *sentinel;
     char address[MEMBER_ADDRESS_BYTES];
-};
-
-/* A vote request in flight. */
-struct vote_rpc {
-    struct monitor_io *io;
-    uint64_t epoch;
 };
 
 void sentinel_peers_build_reply(struct sentinel *sentinel, const struct vote_request *query,
@@ -40,70 +32,6 @@ void sentinel_peers_build_reply(struct sentinel *sentinel, const struct vote_req
     for (uint32_t i = 0; i < sentinel->settings->monitor_count; i++)
         vote_reply_add_name(ret_vote, sentinel->settings->monitors[i].name);
 }
-
-/* Takes ownership of `user`, which on_reply must free. */
-static void send_vote_request(struct sentinel *sentinel, const char *address, const struct vote_request *query,
-                              peers_on_reply *on_reply, void *user)
-{
-    struct buf bytes = {0};
-    int rc = vote_request_encode(&bytes, query);
-    const struct kv_request request = {.op = KV_OP_OPINION, .value = buf_bytes(&bytes)};
-    if (rc < 0 || peers_call(&sentinel->peers, address, &request, MONITOR_TIMEOUT_MS, on_reply, user) < 0)
-        free(user);
-    buf_close(&bytes);
-}
-
-/* Decodes a reply. Returns NULL if it is valid, or else the reason to ignore it. */
-static const char *decode_vote(const struct sentinel *sentinel, const struct kv_reply *reply,
-                               struct vote_reply *ret_vote)
-{
-    if (reply->error)
-        return reply->text[0] ? reply->text : error_text(reply->error);
-    if (vote_reply_decode(kv_reply_bytes(reply), ret_vote) < 0)
-        return "its reply is from another version of kvfs";
-    uint64_t ours = sentinel->registers->id, theirs = ret_vote->registers_id;
-    return ours && theirs && ours != theirs ? "it belongs to another group of sentinels" : NULL;
-}
-
-/* --- votes -------------------------------------------------------------------------------------------------------- */
-
-static void on_vote(void *user, const struct kv_reply *reply)
-{
-    struct vote_rpc *rpc = user;
-    const struct sentinel *sentinel = rpc->io->sentinel;
-    struct vote_reply vote;
-    if (!sentinel->closing && !decode_vote(sentinel, reply, &vote) && vote.is_down && vote.sentinel != sentinel->id) {
-        monitor_on_vote(&rpc->io->monitor, vote.sentinel, rpc->epoch, clock_now_ms());
-        monitor_io_wake(rpc->io);
-    }
-    free(rpc);
-}
-
-static struct sentinel_peer *find_peer(struct sentinel_peers *all, const char *address)
-{
-    for (uint32_t i = 0; i < all->count; i++)
-        if (strcmp(all->entries[i].address, address) == 0)
-            return &all->entries[i];
-    return NULL;
-}
-
-void sentinel_peers_request_votes(struct monitor_io *io)
-{
-    struct sentinel *sentinel = io->sentinel;
-    const struct sentinel_list *list = &sentinel->registers->sentinels;
-    struct vote_request query = {.epoch = io->monitor.membership.config.epoch};
-    memcpy(query.name, io->monitor.settings->name, sizeof query.name);
-    for (uint32_t i = 0; i < list->count; i++) {
-        const struct sentinel_peer *peer = find_peer(&sentinel->peer_table, list->addresses[i]);
-        struct vote_rpc *rpc = peer && peer->is_self ? NULL : malloc(sizeof *rpc);
-        if (!rpc)
-            continue;
-        *rpc = (struct vote_rpc){io, query.epoch};
-        send_vote_request(sentinel, list->addresses[i], &query, on_vote, rpc);
-    }
-}
-
-/* --- pings --- */
 
 static void log_peer_event(struct sentinel *sentinel, const char *event, const char *address, const char *detail)
 {
@@ -148,11 +76,11 @@ static void on_ping_reply(void *user, const struct kv_reply *reply)
 {
     struct ping_rpc *call = user;
     struct sentinel *sentinel = call->sentinel;
-    struct sentinel_peer *peer = sentinel->closing ? NULL : find_peer(&sentinel->peer_table, call->address);
+    struct sentinel_peer *peer = sentinel->closing ? NULL : sentinel_find_peer(&sentinel->peer_table, call->address);
     free(call);
     if (!peer)
         return;
-    const char *failure = decode_vote(sentinel, reply, &peer->reply);
+    const char *failure = sentinel_decode_vote(sentinel, reply, &peer->reply);
     bool is_first = !peer->was_pinged;
     peer->was_pinged = true;
     if (failure && (is_first || !peer->last_error[0]))
@@ -172,7 +100,7 @@ static void rebuild_peers(struct sentinel *sentinel)
     struct sentinel_peers *all = &sentinel->peer_table, before = *all;
     all->count = list->count;
     for (uint32_t i = 0; i < list->count; i++) {
-        struct sentinel_peer *peer = &all->entries[i], *known = find_peer(&before, list->addresses[i]);
+        struct sentinel_peer *peer = &all->entries[i], *known = sentinel_find_peer(&before, list->addresses[i]);
         *peer = known ? *known : (struct sentinel_peer){0};
         if (known)
             continue;
@@ -182,7 +110,7 @@ static void rebuild_peers(struct sentinel *sentinel)
             log_peer_event(sentinel, "added", peer->address, "it is now one of the sentinels");
     }
     for (uint32_t i = 0; i < before.count; i++)
-        if (!find_peer(all, before.entries[i].address))
+        if (!sentinel_find_peer(all, before.entries[i].address))
             log_peer_event(sentinel, "removed", before.entries[i].address, "it is no longer one of the sentinels");
 }
 
@@ -220,7 +148,7 @@ static void on_ping_timer(uv_timer_t *timer)
             continue;
         call->sentinel = sentinel;
         memcpy(call->address, peer->address, sizeof call->address);
-        send_vote_request(sentinel, peer->address, &query, on_ping_reply, call);
+        sentinel_send_vote_request(sentinel, peer->address, &query, on_ping_reply, call);
     }
 }
 
@@ -229,7 +157,7 @@ void sentinel_peers_sync_list(struct sentinel *sentinel)
     const struct sentinel_list *list = &sentinel->registers->sentinels;
     bool is_same = list->count == sentinel->peer_table.count;
     for (uint32_t i = 0; is_same && i < list->count; i++)
-        is_same = find_peer(&sentinel->peer_table, list->addresses[i]);
+        is_same = sentinel_find_peer(&sentinel->peer_table, list->addresses[i]);
     if (is_same || sentinel->closing)
         return;
     on_ping_timer(&sentinel->ping_timer);

@@ -2,13 +2,16 @@
  * the time, and uses no socket, file or clock. replica/host/replication.h runs it in kvcored, and tests/sim runs the
  * same code under virtual time.
  *
- *    member.c              the membership, and the actions of shard.h
+ *    member.c              the events
+ *    member_config.c       the membership, and the actions of shard.h
  *    member_poll.c         polls of the other members: at a start, before a removal, for a promotion
  *    member_switchover.c   a planned change of primary
  *    member_addresses.c    corrects the addresses of members that have moved
  *    member_identity.c     clones, restored disks, and committed records that must not be discarded
  *    member_progress.c     heartbeats during a long operation
  *    member_save.c         the saves of shard.conf, which run in the background
+ *    member_status.c       queries
+ *    member_register.c     the calls to the sentinels
  *    register_client.h     the sentinels' record of the membership
  *
  * Side effects go through struct member_host, as in sentinel/paxos/paxos.h, and not into a list of actions: the next

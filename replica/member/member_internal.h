@@ -6,7 +6,7 @@
 
 #include "replica/member/member.h"
 
-/* --- member.c --- */
+/* --- member_status.c --- */
 
 void member_log(struct member *member, enum log_level level, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
@@ -14,6 +14,21 @@ uint64_t member_random(struct member *member);
 struct member_status member_get_status(const struct member *member);
 /* Sets member->blocked_reason, and logs the reason if it is new. */
 void member_set_blocked(struct member *member, const char *text);
+bool member_is_register_unreachable(const struct member *member);
+void member_explain_register(const struct member *member, char ret_text[ERROR_TEXT_BYTES]);
+/* Returns whether the register is reachable, and is still writing this version. */
+bool member_awaits_register(const struct member *member, uint64_t version);
+
+/* --- member_register.c --- */
+
+void member_read_register(struct member *member);
+/* Sends a compare-and-swap. Repeat the call until the membership's version is above `expected`. */
+void member_swap_register(struct member *member, uint64_t expected, const struct membership *membership);
+/* Reads the register when that is due, and reports if the shard is blocked because the register is unreachable. */
+void member_tick_register(struct member *member);
+
+/* --- member_config.c --- */
+
 /* Steps down, and forgets the shard's configuration until member_resume. */
 void member_reset_shard(struct member *member);
 void member_resume(struct member *member);
@@ -25,13 +40,13 @@ void member_install_membership(struct member *member, const struct membership *m
 void member_confirm(struct member *member);
 /* Promises this epoch. Returns false if the member cannot promise it, or has not saved the promise yet. */
 bool member_promise(struct member *member, uint64_t epoch);
-void member_read_register(struct member *member);
-/* Sends a compare-and-swap. Repeat the call until the membership's version is above `expected`. */
-void member_swap_register(struct member *member, uint64_t expected, const struct membership *membership);
-bool member_is_register_unreachable(const struct member *member);
-void member_explain_register(const struct member *member, char ret_text[ERROR_TEXT_BYTES]);
-/* Takes the steps that have waited for shard.conf or node.conf. */
-void member_continue_after_save(struct member *member);
+/* Passes a new membership on to the host and the shard. */
+void member_publish(struct member *member, const struct membership *before, struct shard_actions *next);
+/* Returns whether a replica's address has changed or a member is gone. */
+bool member_is_membership_stale(const struct member *member);
+void member_log_sentinel_group(struct member *member);
+/* Reinitializes the shard state, at a start and after the log was truncated or replaced. */
+void member_restart_shard(struct member *member, const struct member_log *log);
 
 /* --- member_save.c --- */
 
@@ -40,10 +55,6 @@ void member_save_soon(struct member *member);
 /* Saves this membership in place of the current one, unless another is staged already. */
 void member_stage(struct member *member, const struct membership *membership);
 void member_unstage(struct member *member);
-/* Returns whether the register is reachable, and is still writing this version. */
-bool member_awaits_register(const struct member *member, uint64_t version);
-/* See struct member_status. */
-bool member_is_busy(const struct member *member);
 
 /* --- member_identity.c --- */
 

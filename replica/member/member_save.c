@@ -1,4 +1,4 @@
-/* Schedules the saves of shard.conf, and reports whether the member is waiting for a disk.
+/* Schedules the saves of shard.conf.
  *
  * The host runs one save at a time in the background, and each save covers all changes before it. There are three kinds
  * of changes:
@@ -8,7 +8,6 @@
  *    member_save_soon      a copy of state that the register or the primary holds. Nothing waits for it
  *    member->save.staged   the primary's next membership in a shard without a register. It applies once it is on disk
  */
-#include "kvcore/base/error.h"
 #include "replica/member/member_internal.h"
 
 void member_save_soon(struct member *member)
@@ -60,26 +59,6 @@ bool member_begin_save(struct member *member, struct shard_file *ret_file)
     return true;
 }
 
-/* After a failure the same half of the file is written again, because the other half is the only intact one. */
-void member_end_save(struct member *member, const struct shard_file *file, int rc, int64_t now_ms)
-{
-    struct member_save *save = &member->save;
-    member->now_ms = now_ms;
-    if (rc < 0 && !save->error)
-        member_log(member, LOG_LEVEL_ERROR, "cannot write %s: %s; this node acknowledges nothing until it can",
-                   SHARD_FILE_NAME, error_text(rc));
-    save->is_running = false;
-    save->error = rc;
-    member->unsaved = rc < 0 || !save->covers_unsaved;
-    if (rc < 0)
-        return;
-    member->file.saves = file->saves;
-    if (save->stage == STAGED_SAVING)
-        save->stage = STAGED_SAVED;
-    if (member->in_shard && !member->host->is_loading(member->host) && !member->identity.is_unverified)
-        member_continue_after_save(member);
-}
-
 enum disk_health member_disk_health(const struct member *member)
 {
     enum disk_health of_log = member->host->disk_health(member->host),
@@ -97,19 +76,4 @@ void member_limit_ack(const struct member *member, const struct ack *previous, s
     ack->synced = previous->synced;
     ack->partial_bytes = previous->partial_bytes;
     ack->heartbeat_ms = 0;
-}
-
-bool member_awaits_register(const struct member *member, uint64_t version)
-{
-    return member_is_monitored(member) &&
-           register_client_is_swapping(&member->register_client, version, member->now_ms);
-}
-
-bool member_is_busy(const struct member *member)
-{
-    const struct shard *shard = &member->shard;
-    if (!member->in_shard || member->save.error || member->first_record_failed)
-        return false;
-    return member->unsaved || member->save.stage != STAGED_NONE || (member_is_primary(member) && !shard->first_index) ||
-           shard_awaits_disks(shard, member->now_ms) || member_awaits_register(member, shard->proposed.version);
 }

@@ -1,56 +1,10 @@
-/* Dispatches calls, requests and replies to the parts of the Paxos core, and keeps `struct registers` up to date. */
+/* Dispatches calls, requests and replies to the parts of the Paxos core. */
 #include "sentinel/paxos/paxos_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
-/* SplitMix64 (Steele, Lea and Flood 2014), modified to never return 0. */
-uint64_t paxos_random(struct paxos *paxos)
-{
-    uint64_t mixed = paxos->random_state += 0x9e3779b97f4a7c15;
-    mixed = (mixed ^ mixed >> 30) * 0xbf58476d1ce4e5b9;
-    mixed = (mixed ^ mixed >> 27) * 0x94d049bb133111eb;
-    return mixed ? mixed ^ mixed >> 31 : 1;
-}
-
-void paxos_wake(struct paxos *paxos)
-{
-    if (paxos->is_ticking)
-        paxos->wake_ms = paxos->now_ms;
-    else if (!paxos->is_closing)
-        paxos->host->wake(paxos->host);
-}
-
-bool paxos_is_due(struct paxos *paxos, int64_t at_ms)
-{
-    if (at_ms > paxos->now_ms && at_ms < paxos->wake_ms)
-        paxos->wake_ms = at_ms;
-    return at_ms <= paxos->now_ms;
-}
-
-/* --- state changes --- */
-
-/* Updates `struct registers`. Call this whenever the acceptor's member list or disk state may have changed. */
-static void publish_state(struct paxos *paxos)
-{
-    if (paxos->published.version != paxos->members->version) {
-        struct paxos_contact contacts[SENTINELS_MAX] = {0};
-        for (unsigned i = 0; i < paxos->members->list.count; i++) {
-            int was = paxos_members_find(&paxos->published, paxos->members->ids[i]);
-            if (was >= 0)
-                contacts[i] = paxos->contacts[was];
-        }
-        memcpy(paxos->contacts, contacts, sizeof contacts);
-        paxos->published = *paxos->members;
-        paxos->registers.id = paxos->members->registers_id;
-        paxos->registers.sentinels = paxos->members->list;
-        paxos->bootstrap.begin_ms = INT64_MIN; /* send the new list to the other members immediately */
-        paxos_wake(paxos);
-    }
-    struct errmsg errmsg;
-    paxos_errors_describe_state(paxos, &errmsg);
-    errmsg_copy(&errmsg, paxos->registers.last_error, sizeof paxos->registers.last_error);
-}
+/* --- saves --- */
 
 static void start_saves(struct paxos *paxos)
 {
@@ -60,45 +14,14 @@ static void start_saves(struct paxos *paxos)
         paxos->host->save(paxos->host, save);
 }
 
-void paxos_learn(struct paxos *paxos, const struct paxos_members *members)
-{
-    paxos_acceptor_learn(&paxos->acceptor, members);
-    publish_state(paxos);
-}
-
-/* Schedules the callbacks of the register's watchers that have not seen this version yet. */
-static void notify_watchers(struct paxos *paxos, const char *name, uint64_t version, bool is_chosen)
-{
-    struct paxos_watch *watch;
-    LIST_FOREACH(watch, &paxos->watches, list) {
-        if (version <= watch->version || strcmp(watch->name, name) != 0)
-            continue;
-        watch->version = is_chosen ? version : watch->version;
-        watch->is_due = true;
-        paxos_wake(paxos);
-    }
-}
-
 void paxos_end_save(struct paxos *paxos, struct paxos_save *save)
 {
     const struct paxos_vote *vote = paxos_acceptor_find(&paxos->acceptor, save->name);
     paxos_acceptor_end_save(&paxos->acceptor, save);
     if (vote && !vote->save.is_unsaved)
-        notify_watchers(paxos, vote->name, vote->value.version, false);
+        paxos_notify_watchers(paxos, vote->name, vote->value.version, false);
     start_saves(paxos);
     paxos_wake(paxos);
-}
-
-void paxos_observe_value(struct paxos *paxos, const char *name, const struct register_value *value)
-{
-    notify_watchers(paxos, name, value->version, true);
-    if (strcmp(name, PAXOS_MEMBERS_NAME) != 0 || !value->version)
-        return;
-    struct paxos_members members;
-    struct decode decode = peer_codec_begin(value->bytes);
-    paxos_members_decode(&decode, &members);
-    if (!decode.bad)
-        paxos_learn(paxos, &members);
 }
 
 /* --- messages ----------------------------------------------------------------------------------------------------- */
@@ -115,7 +38,7 @@ static int handle_request(struct paxos *paxos, struct bytes bytes, struct paxos_
     if (request.kind == PAXOS_HELLO && !paxos->members->registers_id)
         ret_reply->configured = paxos_addresses_hash(&paxos->configured);
     start_saves(paxos);
-    publish_state(paxos);
+    paxos_publish_state(paxos);
     return 0;
 }
 
@@ -149,7 +72,7 @@ static void dispatch_reply(struct paxos *paxos, const struct paxos_message *repl
         paxos_reconfig_handle_reply(paxos, reply);
     else
         paxos_proposer_handle_reply(paxos, reply);
-    publish_state(paxos);
+    paxos_publish_state(paxos);
 }
 
 int paxos_deliver(struct paxos *paxos, struct bytes bytes)
@@ -198,7 +121,7 @@ int64_t paxos_tick(struct paxos *paxos, int64_t now_ms)
     disk_monitor_sample(&paxos->disk_monitor, disk_oldest_call(paxos->acceptor.disk), 0, now_ms);
     if (paxos->acceptor.running_saves)
         paxos_is_due(paxos, now_ms + DISK_SAMPLE_MS);
-    publish_state(paxos);
+    paxos_publish_state(paxos);
     LIST_FOREACH(watch, &paxos->watches, list) {
         bool is_due = watch->is_due && !paxos->is_closing;
         watch->is_due = false;
@@ -303,7 +226,7 @@ int paxos_new(struct paxos_host *host, struct disk *disk, const struct sentinel_
         return rc;
     }
     paxos_clone_init(paxos);
-    publish_state(paxos);
+    paxos_publish_state(paxos);
     paxos->is_ticking = false;
     *ret_paxos = paxos;
     return 0;

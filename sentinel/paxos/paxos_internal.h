@@ -52,6 +52,35 @@ struct paxos_clone_check {
     uint64_t verified_version; /* the last member list whose address has led to this process */
 };
 
+enum reconfig_stage {
+    RECONFIG_NEW,
+    RECONFIG_PROBING,
+    RECONFIG_COLLECTING,
+    RECONFIG_REWRITING,
+    RECONFIG_SWAPPING,
+    RECONFIG_SWAPPED
+};
+
+struct paxos_reconfig {
+    bool is_add;
+    char address[MEMBER_ADDRESS_BYTES]; /* address to add or remove; "" if only member addresses are updated */
+    registers_on_done *on_done;
+    void *user;
+    enum reconfig_stage stage;
+    int64_t end_ms, progress_ms;
+    uint64_t serial; /* paxos->serial at the last progress */
+    struct paxos_poll poll;
+    uint64_t candidate; /* id of the acceptor that replied at `address`, or 0 */
+    bool candidate_is_foreign;
+    char rejection[PAXOS_REJECTION_BYTES]; /* error returned by the server at `address`, or "" */
+    /* id of the acceptor that replied to this probe at each member's address, or 0 */
+    uint64_t responders[SENTINELS_MAX];
+    struct paxos_members next; /* the list after the planned step; the current list if no step is left */
+    bool has_planned_step;     /* a step has been planned at some point */
+    struct buf names;          /* registers to rewrite, REGISTER_NAME_BYTES each */
+    bool is_calling;
+};
+
 struct paxos_watch {
     LIST_ENTRY(paxos_watch) list;
     char name[REGISTER_NAME_BYTES];
@@ -85,18 +114,24 @@ struct paxos {
     bool is_ticking, is_closing;
 };
 
-/* paxos.c */
+/* paxos_state.c */
 uint64_t paxos_random(struct paxos *paxos);
 /* Requests an immediate tick. */
 void paxos_wake(struct paxos *paxos);
 /* Returns whether `at_ms` has been reached, and schedules a tick for that time if not. Call this only during a tick. */
 bool paxos_is_due(struct paxos *paxos, int64_t at_ms);
+/* Updates `struct registers`. Call this whenever the acceptor's member list or disk state may have changed. */
+void paxos_publish_state(struct paxos *paxos);
+/* Schedules the callbacks of the register's watchers that have not seen this version yet. */
+void paxos_notify_watchers(struct paxos *paxos, const char *name, uint64_t version, bool is_chosen);
 void paxos_learn(struct paxos *paxos, const struct paxos_members *members);
 /* Reports a value that a call has returned: notifies watchers, and adopts the value if it is a newer member list. */
 void paxos_observe_value(struct paxos *paxos, const char *name, const struct register_value *value);
 
 /* paxos_poll.c. Both send functions fill in the request's member list and addressee. */
 void paxos_send(struct paxos *paxos, const char *address, uint64_t addressee, struct paxos_message *request);
+/* Returns the member list with the discovered addresses of members that have moved. */
+const struct sentinel_list *paxos_routes(const struct paxos *paxos);
 void paxos_poll_begin(struct paxos *paxos, struct paxos_poll *poll);
 /* Sends or resends the request if it is due. */
 void paxos_poll_send(struct paxos *paxos, struct paxos_poll *poll, struct paxos_message *request);
@@ -127,8 +162,6 @@ void paxos_clone_start_round(struct paxos *paxos);
 void paxos_clone_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
 
 /* paxos_locate.c */
-/* Returns the member list with the discovered addresses of members that have moved. */
-const struct sentinel_list *paxos_locate_routes(const struct paxos *paxos);
 /* Probes this host for missing members. An IPv6 address must be in brackets. */
 void paxos_locate_try_host(struct paxos *paxos, struct bytes host);
 /* Called at the start of each ping round. */
@@ -138,12 +171,9 @@ void paxos_locate_handle_reply(struct paxos *paxos, const struct paxos_message *
 void paxos_locate_tick(struct paxos *paxos);
 
 /* paxos_reconfig.c */
-/* Starts a reconfiguration that writes paxos_locate_routes into the member list. */
+/* Starts a reconfiguration that writes paxos_routes into the member list. */
 int paxos_reconfig_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user);
 int paxos_reconfig_begin(struct paxos *paxos, bool is_add, const char *address, registers_on_done *on_done, void *user);
-/* Returns the address for requests to the member at `index`. While that address is being changed, returns the new
- * one. */
-const char *paxos_reconfig_route(const struct paxos *paxos, unsigned index);
 void paxos_reconfig_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
 void paxos_reconfig_record_rejection(struct paxos *paxos, const char *address, const char *reason);
 void paxos_reconfig_tick(struct paxos *paxos);

@@ -38,12 +38,6 @@ static void reset_if_outdated(struct paxos *paxos)
     search->awaited = search->missing = 0;
 }
 
-const struct sentinel_list *paxos_locate_routes(const struct paxos *paxos)
-{
-    const struct paxos_search *search = &paxos->search;
-    return search->missing && search->version == paxos->members->version ? &search->routes : &paxos->members->list;
-}
-
 /* --- candidates --------------------------------------------------------------------------------------------------- */
 
 void paxos_locate_try_host(struct paxos *paxos, struct bytes host)

@@ -32,6 +32,20 @@ void paxos_send(struct paxos *paxos, const char *address, uint64_t addressee, st
     buf_close(&bytes);
 }
 
+const struct sentinel_list *paxos_routes(const struct paxos *paxos)
+{
+    const struct paxos_search *search = &paxos->search;
+    return search->missing && search->version == paxos->members->version ? &search->routes : &paxos->members->list;
+}
+
+/* While the address of the member at `index` is being changed, returns the new one. */
+static const char *address_of_member(const struct paxos *paxos, unsigned index)
+{
+    const struct paxos_reconfig *reconfig = paxos->reconfig;
+    return reconfig && reconfig->candidate == paxos->members->ids[index] ? reconfig->address
+                                                                         : paxos_routes(paxos)->addresses[index];
+}
+
 void paxos_poll_begin(struct paxos *paxos, struct paxos_poll *poll)
 {
     *poll = (struct paxos_poll){.tag = paxos_random(paxos),
@@ -55,7 +69,7 @@ void paxos_poll_send(struct paxos *paxos, struct paxos_poll *poll, struct paxos_
     request->tag = poll->tag;
     for (unsigned i = 0; i < paxos->members->list.count; i++)
         if (!((poll->granted | poll->preempted) >> i & 1))
-            paxos_send(paxos, paxos_reconfig_route(paxos, i), paxos->members->ids[i], request);
+            paxos_send(paxos, address_of_member(paxos, i), paxos->members->ids[i], request);
     poll->repeat_ms = paxos->now_ms + poll->pause_ms;
     poll->pause_ms = poll->pause_ms < PAUSE_LAST_MS ? 2 * poll->pause_ms : PAUSE_LAST_MS;
     paxos_is_due(paxos, poll->repeat_ms);

@@ -25,28 +25,6 @@ enum {
     RECONFIG_MS = REGISTER_CHANGE_MS - 2 * REGISTER_CALL_MS, /* leaves time for the last call to complete */
 };
 
-enum reconfig_stage { NEW, PROBING, COLLECTING, REWRITING, SWAPPING, SWAPPED };
-
-struct paxos_reconfig {
-    bool is_add;
-    char address[MEMBER_ADDRESS_BYTES]; /* address to add or remove; "" if only member addresses are updated */
-    registers_on_done *on_done;
-    void *user;
-    enum reconfig_stage stage;
-    int64_t end_ms, progress_ms;
-    uint64_t serial; /* paxos->serial at the last progress */
-    struct paxos_poll poll;
-    uint64_t candidate; /* id of the acceptor that replied at `address`, or 0 */
-    bool candidate_is_foreign;
-    char rejection[PAXOS_REJECTION_BYTES]; /* error returned by the server at `address`, or "" */
-    /* id of the acceptor that replied to this probe at each member's address, or 0 */
-    uint64_t responders[SENTINELS_MAX];
-    struct paxos_members next; /* the list after the planned step; the current list if no step is left */
-    bool has_planned_step;     /* a step has been planned at some point */
-    struct buf names;          /* registers to rewrite, REGISTER_NAME_BYTES each */
-    bool is_calling;
-};
-
 static int begin(struct paxos *paxos, bool is_add, const char *address, registers_on_done *on_done, void *user)
 {
     if (paxos->is_closing)
@@ -72,13 +50,6 @@ int paxos_reconfig_begin(struct paxos *paxos, bool is_add, const char *address, 
 int paxos_reconfig_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user)
 {
     return begin(paxos, false, "", on_done, user);
-}
-
-const char *paxos_reconfig_route(const struct paxos *paxos, unsigned index)
-{
-    const struct paxos_reconfig *reconfig = paxos->reconfig;
-    return reconfig && reconfig->candidate == paxos->members->ids[index] ? reconfig->address
-                                                                         : paxos_locate_routes(paxos)->addresses[index];
 }
 
 /* --- completion --- */
@@ -110,7 +81,8 @@ static void time_out(struct paxos *paxos)
 {
     const struct paxos_reconfig *reconfig = paxos->reconfig;
     struct errmsg errmsg;
-    if (reconfig->has_planned_step && reconfig->stage != PROBING && reconfig->next.version == paxos->members->version) {
+    if (reconfig->has_planned_step && reconfig->stage != RECONFIG_PROBING &&
+        reconfig->next.version == paxos->members->version) {
         succeed(paxos);
         return;
     }
@@ -205,7 +177,7 @@ static int plan(const struct paxos *paxos, struct paxos_members *ret_next, struc
         return paxos_errors_describe_failure(paxos, reconfig->serial, errmsg);
     *ret_next = *paxos->members;
     if (!reconfig->address[0]) {
-        ret_next->list = *paxos_locate_routes(paxos);
+        ret_next->list = *paxos_routes(paxos);
         ret_next->version++;
         return 0;
     }
@@ -261,7 +233,7 @@ static void probe(struct paxos *paxos)
             paxos_send(paxos, reconfig->address, 0, &hello);
         reconfig->has_planned_step |= reconfig->next.version != paxos->members->version;
         reconfig->names.len = 0;
-        enter(paxos, COLLECTING);
+        enter(paxos, RECONFIG_COLLECTING);
     } else if (is_complete ||
                paxos_is_due(paxos, reconfig->progress_ms + (reconfig->has_planned_step ? STALL_MS : PROBE_MS))) {
         end(paxos, rc, errmsg.text);
@@ -276,7 +248,7 @@ static void collect(struct paxos *paxos)
 {
     struct paxos_message request = {.kind = PAXOS_NAMES};
     if (paxos_members_are_majority(paxos->members, paxos->reconfig->poll.granted))
-        enter(paxos, REWRITING);
+        enter(paxos, RECONFIG_REWRITING);
     else
         paxos_poll_send(paxos, &paxos->reconfig->poll, &request);
 }
@@ -290,8 +262,8 @@ static void on_value(void *user, int rc, const struct register_value *value, con
     paxos_wake(paxos);
     if (rc < 0)
         return;
-    if (paxos->reconfig->stage == SWAPPING)
-        paxos->reconfig->stage = SWAPPED;
+    if (paxos->reconfig->stage == RECONFIG_SWAPPING)
+        paxos->reconfig->stage = RECONFIG_SWAPPED;
     else
         paxos->reconfig->names.len -= REGISTER_NAME_BYTES;
     record_progress(paxos);
@@ -312,7 +284,7 @@ static void rewrite(struct paxos *paxos)
         track_call(paxos, paxos_proposer_call(paxos, PAXOS_REWRITE, names->data + names->len - REGISTER_NAME_BYTES, 0,
                                               NULL, on_value, paxos));
     else if (paxos->reconfig->next.version != paxos->members->version)
-        enter(paxos, SWAPPING);
+        enter(paxos, RECONFIG_SWAPPING);
     else
         succeed(paxos);
 }
@@ -339,24 +311,24 @@ void paxos_reconfig_tick(struct paxos *paxos)
     struct paxos_reconfig *reconfig = paxos->reconfig;
     if (!reconfig || reconfig->is_calling)
         return;
-    if (reconfig->stage == NEW)
+    if (reconfig->stage == RECONFIG_NEW)
         reconfig->end_ms = paxos->now_ms + RECONFIG_MS;
-    if (reconfig->stage == NEW || reconfig->poll.version != paxos->members->version)
-        enter(paxos, PROBING);
-    if (!reconfig->address[0] && reconfig->stage == PROBING &&
-        sentinel_list_equal(paxos_locate_routes(paxos), &paxos->members->list))
+    if (reconfig->stage == RECONFIG_NEW || reconfig->poll.version != paxos->members->version)
+        enter(paxos, RECONFIG_PROBING);
+    if (!reconfig->address[0] && reconfig->stage == RECONFIG_PROBING &&
+        sentinel_list_equal(paxos_routes(paxos), &paxos->members->list))
         end(paxos, 0, "no member has moved");
     else if (paxos_is_due(paxos, reconfig->end_ms))
         time_out(paxos);
-    else if (reconfig->stage == PROBING)
+    else if (reconfig->stage == RECONFIG_PROBING)
         probe(paxos);
     else if (paxos_is_due(paxos, reconfig->progress_ms + STALL_MS))
         time_out(paxos);
-    else if (reconfig->stage == COLLECTING)
+    else if (reconfig->stage == RECONFIG_COLLECTING)
         collect(paxos);
-    else if (reconfig->stage == REWRITING)
+    else if (reconfig->stage == RECONFIG_REWRITING)
         rewrite(paxos);
-    else if (reconfig->stage == SWAPPING)
+    else if (reconfig->stage == RECONFIG_SWAPPING)
         swap(paxos);
     else /* Whether it wins or loses, a swap yields a newer list, unless votes have been lost. */
         end(paxos, -EBADMSG,
@@ -398,7 +370,7 @@ void paxos_reconfig_record_rejection(struct paxos *paxos, const char *address, c
 void paxos_reconfig_handle_reply(struct paxos *paxos, const struct paxos_message *reply)
 {
     struct paxos_reconfig *reconfig = paxos->reconfig;
-    if (!reconfig || reconfig->stage == NEW || reply->tag != reconfig->poll.tag)
+    if (!reconfig || reconfig->stage == RECONFIG_NEW || reply->tag != reconfig->poll.tag)
         return;
     if (reply->kind == PAXOS_HELLO && reconfig->is_add && strcmp(reply->address, reconfig->address) == 0) {
         reconfig->candidate_is_foreign = reply->result == PAXOS_FOREIGN;
@@ -407,7 +379,7 @@ void paxos_reconfig_handle_reply(struct paxos *paxos, const struct paxos_message
     int index = paxos_members_find(paxos->members, reply->addressee);
     if (reply->kind == PAXOS_HELLO && index >= 0 && reconfig->poll.version == paxos->members->version)
         reconfig->responders[index] = reply->acceptor;
-    bool brings_names = reconfig->stage == COLLECTING && paxos_poll_is_grant(paxos, &reconfig->poll, reply);
+    bool brings_names = reconfig->stage == RECONFIG_COLLECTING && paxos_poll_is_grant(paxos, &reconfig->poll, reply);
     if (brings_names && merge_names(&reconfig->names, reply->value.bytes) < 0)
         return;
     paxos_poll_count(paxos, &reconfig->poll, reply);
