@@ -10,8 +10,6 @@
 
 enum { INPUT_BYTES_MAX = 64 << 20, KEEPALIVE_S = 60 };
 
-struct http_server *sentinel_http(const struct sentinel *sentinel) { return sentinel->http; }
-
 void sentinel_use_live_config(struct sentinel *sentinel, struct live_config *live) { sentinel->live_config = live; }
 
 struct bytes sentinel_addresses(const struct sentinel *sentinel) { return buf_bytes(&sentinel->addresses); }

@@ -41,9 +41,6 @@ void sentinel_summarize(struct sentinel *sentinel, struct summary *ret_summary);
 /* Adds all fields of `info`. */
 void sentinel_add_info(struct sentinel *sentinel, struct kv_fields *fields);
 
-/* Returns the HTTP server, or NULL if there is none. It is valid until sentinel_free. */
-struct http_server *sentinel_http(const struct sentinel *sentinel);
-
 /* Stops the sentinel. The memory is freed later, from the loop. */
 void sentinel_free(struct sentinel *sentinel);
 

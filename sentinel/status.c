@@ -6,21 +6,13 @@
 
 #include <stdio.h>
 
-static uint32_t count_in_sync(const struct shard_config *config)
-{
-    uint32_t count = 0;
-    for (uint32_t i = 0; i < config->count; i++)
-        count += config->members[i].in_sync;
-    return count;
-}
-
 static const char *state_of_shard(const struct monitor *monitor)
 {
     const struct shard_config *config = &monitor->membership.config;
     if (!config->version)
         return "waiting";
     if (monitor_primary(monitor)[0])
-        return count_in_sync(config) == config->count ? "ok" : "degraded";
+        return shard_config_count_in_sync(config) == config->count ? "ok" : "degraded";
     return monitor->phase > MONITOR_SDOWN && !monitor->blocked_reason[0] ? "failing-over" : "down";
 }
 
@@ -33,7 +25,7 @@ static void add_shard(const struct monitor *monitor, struct kv_fields *fields)
     fields_text(fields, "primary", "%s", membership_address(&monitor->membership, config->primary));
     fields_number(fields, "epoch", config->epoch);
     fields_number(fields, "members", config->count);
-    fields_number(fields, "in_sync", count_in_sync(config));
+    fields_number(fields, "in_sync", shard_config_count_in_sync(config));
     fields_number(fields, "quorum", monitor_quorum(monitor));
     fields_number(fields, "down_after_ms", monitor->settings->down_after_ms);
     fields_text(fields, "note", "%s", monitor->blocked_reason);
@@ -152,7 +144,7 @@ static struct shard_summary summarize_shard(const struct monitor_io *io, int64_t
     struct shard_summary shard = {.is_up = monitor_primary(&io->monitor)[0],
                                   .epoch = config->epoch,
                                   .members = config->count,
-                                  .in_sync = count_in_sync(config),
+                                  .in_sync = shard_config_count_in_sync(config),
                                   .counts = io->counts};
     snprintf(shard.name, sizeof shard.name, "%s", io->settings.name);
     for (uint32_t i = 0; i < config->count; i++)
