@@ -20,6 +20,7 @@ static inline int compare(const struct merged_page *page, const struct kv_entry 
 int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool continued, const void *user)
 {
     page->shape = part->shape;
+    page->added += part->count;
     if (!part->count)
         return 0;
     const struct page_run run = {part->entries, part->entries + part->count, user, 0};
@@ -64,22 +65,13 @@ static struct page_run *next_run(const struct merged_page *page, struct page_run
     return best;
 }
 
-static size_t count_entries(const struct merged_page *page)
-{
-    const struct page_run *runs = (const struct page_run *)(const void *)page->runs.data;
-    size_t count = 0;
-    for (size_t i = 0; i < page->runs.len / sizeof *runs; i++)
-        count += (size_t)(runs[i].end - runs[i].next);
-    return count;
-}
-
 int merged_page_finish(struct merged_page *page, size_t limit)
 {
     const struct kv_entry *last = NULL;
     struct page_run *runs = (struct page_run *)(void *)page->runs.data;
     size_t count = page->runs.len / sizeof *runs, shared = shared_prefix(runs, count);
     bool is_at_end = false;
-    if (buf_reserve(&page->entries, count_entries(page) * sizeof *last) < 0)
+    if (buf_reserve(&page->entries, page->added * sizeof *last) < 0)
         return -ENOMEM;
     struct kv_entry *entries = (struct kv_entry *)(void *)page->entries.data;
     for (size_t i = 0; i < count; i++)

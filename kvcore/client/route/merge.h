@@ -16,6 +16,7 @@ struct merged_page {
     struct buf runs;                                      /* struct page_run (merge.c) */
     struct buf entries; /* struct kv_entry; the names are borrowed from the shards' pages */
     size_t count;       /* number of entries */
+    size_t added;       /* number of entries in the shards' pages */
     enum kv_entry_shape shape;
     /* The smallest last entry of the shards' last pages, or NULL if those are empty. Its shard may have more. */
     const struct kv_entry *end;

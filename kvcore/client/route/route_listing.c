@@ -11,6 +11,7 @@
 
 enum { READDIR_LIMIT_MIN = 64 };
 
+/* Returns the number of entries in a full page. */
 static uint32_t limit_of(const struct kv_request *request)
 {
     uint32_t least = request->op == KV_OP_READDIR ? READDIR_LIMIT_MIN : 1;
@@ -60,7 +61,7 @@ static void list_more(struct route *parent, const struct kv_entry *end)
             continue;
         struct kv_request request = sub->request;
         const struct kv_entry *last = &page->entries[page->count - 1];
-        sub->continued = page->count < request.limit || bytes_equal(last->name, end->name);
+        sub->continued = page->count < limit_of(&request) || bytes_equal(last->name, end->name);
         request.limit = request.limit < limit_of(&parent->request) / 2 ? 2 * request.limit : limit_of(&parent->request);
         if (request.op == KV_OP_READDIR) {
             request.cookie = last->cookie;
@@ -74,8 +75,14 @@ static void list_more(struct route *parent, const struct kv_entry *end)
     await_more(parent);
 }
 
-/* A mount takes a short page of a directory as the end of its read-ahead, which it rarely does in the root. */
-static bool fills_pages(const struct route *route) { return route->request.op == KV_OP_LS || route->dir_id != ROOT_ID; }
+/* A mount takes a short page of a directory as the end of its read-ahead, which it rarely does in the root. A short
+ * page of the root must still include all entries that have arrived. Otherwise each shard that runs out of names would
+ * end a page, and each of these pages costs a request to every shard. */
+static bool should_fill(const struct route *route, const struct merged_page *page)
+{
+    return page->end && page->count < limit_of(&route->request) &&
+           (route->request.op == KV_OP_LS || route->dir_id != ROOT_ID || page->count < page->added);
+}
 
 static bool has_attrs(const struct kv_request *request)
 {
@@ -134,7 +141,7 @@ static void finish_page(struct route *parent, struct merged_page *page)
         entries[i].attr.leased = entries[i].attr.no_xattrs = false;
     if (!reply.count && page->end)
         list_after(parent, page->end);
-    else if (fills_pages(parent) && page->end && reply.count < limit_of(&parent->request))
+    else if (should_fill(parent, page))
         list_more(parent, page->end);
     else if (merge_entry_attrs(parent, entries, reply.count))
         route_finish(parent, &reply);

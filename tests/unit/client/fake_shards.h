@@ -1,4 +1,4 @@
-/* A router with scripted shards, under virtual time. Initially shard n owns the slots with slot % 3 == n - 1. */
+/* A router with scripted shards, under virtual time. Initially shard n owns the slots with slot % SHARDS == n - 1. */
 #ifndef KV_TESTS_UNIT_CLIENT_FAKE_SHARDS_H
 #define KV_TESTS_UNIT_CLIENT_FAKE_SHARDS_H
 
@@ -14,7 +14,12 @@
 
 #include <cmocka.h>
 
-enum { SHARDS = 3, QUEUE_MAX = 256, KEYS_MAX = 8, NAME_BYTES = 16, TIMEOUT_MS = 5000, ROOT_WAIT_MS = 2000 };
+#ifndef FAKE_SHARDS
+#define FAKE_SHARDS 3
+#endif
+
+enum { SHARDS = FAKE_SHARDS };
+enum { QUEUE_MAX = 256, KEYS_MAX = 8, NAME_BYTES = 16, TIMEOUT_MS = 5000, ROOT_WAIT_MS = 2000 };
 
 /* A request that a shard has received. Of the byte strings, only the names are copied. */
 struct queued_request {
