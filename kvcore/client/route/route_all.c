@@ -1,6 +1,6 @@
 /* Sends requests about the whole store (info, clients, sync and so on) to every shard, and merges the replies. */
 #include "kvcore/client/route/merge.h"
-#include "kvcore/client/route/router_internal.h"
+#include "kvcore/client/route/route_kinds.h"
 
 #include <stdlib.h>
 
@@ -113,36 +113,62 @@ static void send_to_all(struct route *route)
     for (uint32_t i = 0; i < router->map->shard_count; i++)
         if (!route_add_subrequest(route, &route->request, router_shard(router, router->map->shards[i].number)))
             return;
-    route_await_subrequests(route, on_subrequest, 0);
+    route_await_subrequests(route, 0);
 }
+
+static bool is_about_store(const struct route *route)
+{
+    return fanout_has_shards(route) && ref_is_root(&route->request.inode);
+}
+
+const struct route_kind route_all_kind = {
+    .applies = is_about_store, .start = send_to_all, .on_subrequest = on_subrequest};
+
+/* --- sync and du of a directory --- */
 
 static void on_copy_replied(struct route *parent, struct route *sub)
 {
-    if (route_dir_all_succeeded(parent, sub))
+    if (fanout_all_succeeded(parent, sub))
         route_finish(parent, &sub->result.reply);
 }
 
 /* The names that were created in a directory are in the logs of all its shards. A shard syncs its whole log, so only
  * the home needs the caller's request, for the directory's locks and permissions. */
-static void send_sync_of_dir(struct route *route, const struct merged_dir *dir)
+static void send_sync_of_dir(struct route *route)
 {
     static const struct kv_request sync = {.op = KV_OP_SYNC};
+    const struct merged_dir *dir = fanout_dir(route);
     struct router_shard *shard;
     TAILQ_FOREACH(shard, &route->router->shards, list)
         if (dir_part_at(dir, shard)->is_merged &&
             !route_add_subrequest(route, shard == dir->home ? &route->request : &sync, shard))
             return;
-    route_await_subrequests(route, on_copy_replied, 0);
+    route_await_subrequests(route, 0);
 }
 
+static bool is_sync_of_dir(const struct route *route) { return fanout_has_shards(route) && fanout_has_dir(route); }
+
+const struct route_kind route_sync_dir_kind = {
+    .applies = is_sync_of_dir, .start = send_sync_of_dir, .on_subrequest = on_copy_replied};
+
+/* Returns the root or the spread directory that a `du` walks on one shard, or NULL if it needs no such routing. */
+static const struct merged_dir *du_dir(const struct route *route)
+{
+    const struct merged_dir *dir =
+        route_dir_of_entry(route->router, ref_spread_dir(&route->router->map->spreads, &route->request.inode));
+    return dir && (dir->is_divided || route->request.options & KV_OPT_SHARD) ? dir : NULL;
+}
+
+static bool is_du_of_dir(const struct route *route) { return fanout_has_shards(route) && du_dir(route); }
+
 /* The cursor of `du` is valid for one shard, so the client walks a spread directory once for each. */
-static void send_du_of_dir(struct route *route, const struct merged_dir *dir)
+static void send_du_of_dir(struct route *route)
 {
     static const struct kv_field nothing[] = {
         {.name = "key", .text = {"", 0}, .starts_row = true}, {.name = "bytes"}, {.name = "keys"}, {.name = "dirs"}};
+    const struct merged_dir *dir = du_dir(route);
     struct kv_request request = route->request;
     struct router_shard *shard = router_shard(route->router, request.shard);
-    route->dir_id = dir->entry->id;
     if (dir->index) {
         request.options |= KV_OPT_MAP;
         request.map_version = route->router->map->version;
@@ -154,9 +180,14 @@ static void send_du_of_dir(struct route *route, const struct merged_dir *dir)
         route_fail(route, -EINVAL, "du: there is no shard %u any more; start again", request.shard);
     else if (!dir_part_at(dir, shard)->has_copy)
         route_finish_soon(route, &(struct kv_reply){.kind = KV_REPLY_ROWS, .fields = nothing, .count = 4});
-    else if (route_dir_add_subrequest(route, &request, shard))
-        route_await_subrequests(route, on_copy_replied, 0);
+    else if (fanout_add(route, dir, &request, shard))
+        route_await_subrequests(route, 0);
 }
+
+const struct route_kind route_du_kind = {
+    .applies = is_du_of_dir, .start = send_du_of_dir, .on_subrequest = on_copy_replied};
+
+/* --- requests that are specific to a shard or a node --- */
 
 static void send_dump(struct route *route)
 {
@@ -166,7 +197,23 @@ static void send_dump(struct route *route)
     else if (!slot_map_shard(route->router->map, request->shard))
         route_fail(route, -ENOENT, "dump: there is no shard %u", request->shard);
     else if (route_add_subrequest(route, request, router_shard(route->router, request->shard)))
-        route_await_subrequests(route, on_subrequest, 0);
+        route_await_subrequests(route, 0);
+}
+
+const struct route_kind route_dump_kind = {
+    .applies = fanout_has_shards, .start = send_dump, .on_subrequest = on_subrequest};
+
+static void reject_kill(struct route *route)
+{
+    route_fail(route, -ENOTSUP,
+               "kill: session numbers are per shard; send the request to the node that has this session");
+}
+
+const struct route_kind route_kill_kind = {.applies = fanout_has_shards, .start = reject_kill};
+
+static bool has_independent_nodes(const struct route *route)
+{
+    return fanout_has_shards(route) && !router_in_cluster(route->router);
 }
 
 /* Replies with the client's own map, because independent nodes have none. */
@@ -183,56 +230,4 @@ static void reply_with_map(struct route *route)
     buf_close(&map);
 }
 
-bool all_begin(struct route *route)
-{
-    struct router *router = route->router;
-    const struct merged_dir *dir;
-    if (router->map->shard_count == 1)
-        return false;
-    switch (route->request.op) {
-    case KV_OP_STATFS:
-        statfs_begin(route);
-        return true;
-    case KV_OP_SYNC:
-        if (!(dir = route_dir_by_ref(router, &route->request.inode)))
-            return false;
-        if (dir->index)
-            send_sync_of_dir(route, dir);
-        else
-            send_to_all(route);
-        return true;
-    case KV_OP_LOCKS:
-    case KV_OP_SNAPSHOT:
-    case KV_OP_INFO:
-    case KV_OP_CLIENTS:
-    case KV_OP_SLOWLOG:
-    case KV_OP_SLOWLOG_RESET:
-    case KV_OP_PREFIXES:
-        if (!ref_is_root(&route->request.inode))
-            return false;
-        send_to_all(route);
-        return true;
-    case KV_OP_DU:
-        dir = route_dir_of_entry(router, ref_spread_dir(&router->map->spreads, &route->request.inode));
-        if (!dir || !(dir->is_divided || route->request.options & KV_OPT_SHARD))
-            return false;
-        send_du_of_dir(route, dir);
-        return true;
-    case KV_OP_DUMP:
-        send_dump(route);
-        return true;
-    case KV_OP_RESP:
-    case KV_OP_RESP_READ:
-        return route_resp_begin(route);
-    case KV_OP_KILL:
-        route_fail(route, -ENOTSUP,
-                   "kill: session numbers are per shard; send the request to the node that has this session");
-        return true;
-    case KV_OP_SLOT_MAP:
-        if (!router_in_cluster(router))
-            reply_with_map(route);
-        return !router_in_cluster(router);
-    default:
-        return false;
-    }
-}
+const struct route_kind route_own_map_kind = {.applies = has_independent_nodes, .start = reply_with_map};

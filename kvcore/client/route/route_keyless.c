@@ -33,7 +33,7 @@ static void reroute_overdue(struct router_shard *shard)
         start_wait(shard);
     if (!is_overdue)
         return;
-    partial_mark_unresponsive(shard);
+    route_probe_unresponsive(shard);
     TAILQ_FOREACH(route, &shard->in_flight, by_state)
         if (route->suits_any_shard)
             route_reroute(route, false);

@@ -7,9 +7,43 @@
  * merged ones before the page is returned.
  */
 #include "kvcore/client/route/merge.h"
-#include "kvcore/client/route/router_internal.h"
+#include "kvcore/client/route/route_kinds.h"
 
 enum { READDIR_LIMIT_MIN = 64 };
+
+/* A subrequest for a page. */
+struct shard_page {
+    struct route *sub;
+    bool is_continued; /* a later subrequest fetches this shard's next page */
+};
+
+struct listing {
+    bool is_root;
+    uint64_t invalidations; /* router->invalidations when the first page was requested */
+    struct buf pages;       /* struct shard_page */
+    struct buf after;       /* if not empty, the name to list after, instead of the request's */
+};
+
+static size_t page_count(const struct listing *listing) { return listing->pages.len / sizeof(struct shard_page); }
+
+static struct shard_page *page_at(const struct listing *listing, size_t index)
+{
+    return (struct shard_page *)(void *)listing->pages.data + index;
+}
+
+/* Like fanout_add. */
+static bool request_page(struct route *parent, const struct merged_dir *dir, const struct kv_request *request,
+                         struct router_shard *shard)
+{
+    struct listing *listing = parent->kind_state;
+    if (!fanout_add(parent, dir, request, shard))
+        return false;
+    const struct shard_page page = {TAILQ_LAST(&parent->subrequests, route_list), false};
+    if (buf_append(&listing->pages, &page, sizeof page) == 0)
+        return true;
+    route_fail(parent, -ENOMEM, "out of memory for the request");
+    return false;
+}
 
 /* Returns the number of entries in a full page. */
 static uint32_t limit_of(const struct kv_request *request)
@@ -27,41 +61,33 @@ static bool belongs(const void *user, struct bytes name)
     return shard->router->map->owners[key_slot(name)] == shard->number;
 }
 
-/* Keeps parent->invalidations, which tells whether a recall has arrived since the first subrequest was sent. */
-static void await_more(struct route *parent)
-{
-    uint64_t invalidations = parent->invalidations;
-    route_await_subrequests(parent, parent->on_subrequest, 0);
-    parent->invalidations = invalidations;
-}
-
 static void list_after(struct route *parent, const struct kv_entry *end)
 {
-    parent->rewritten.len = 0;
-    if (parent->request.op == KV_OP_READDIR) {
+    struct listing *listing = parent->kind_state;
+    listing->after.len = 0;
+    if (parent->request.op == KV_OP_READDIR)
         parent->request.cookie = end->cookie;
-    } else if (buf_append(&parent->rewritten, end->name.data, end->name.len) == 0) {
-        parent->request.after = buf_bytes(&parent->rewritten);
-        parent->request.options |= KV_OPT_AFTER;
-    } else {
+    if (parent->request.op == KV_OP_LS && buf_append(&listing->after, end->name.data, end->name.len) < 0)
         route_fail(parent, -ENOMEM, "out of memory for the request");
-        return;
-    }
-    route_retry(parent);
+    else
+        route_retry(parent);
 }
 
 /* Requests the next page from the shard at which the merged page ends, and from the shards that probably have no more
  * entries. The limit doubles, because a {tag} may have put most names on one shard. */
 static void list_more(struct route *parent, const struct kv_entry *end)
 {
-    struct route *sub;
-    TAILQ_FOREACH(sub, &parent->subrequests, sibling) {
+    const struct listing *listing = parent->kind_state;
+    for (size_t i = 0, count = page_count(listing); i < count; i++) {
+        const struct route *sub = page_at(listing, i)->sub;
         const struct kv_reply *page = &sub->result.reply;
-        if (sub->state != ROUTE_DONE || !sub->pinned || sub->continued || !page->count)
+        if (page_at(listing, i)->is_continued || !page->count)
             continue;
         struct kv_request request = sub->request;
         const struct kv_entry *last = &page->entries[page->count - 1];
-        sub->continued = page->count < limit_of(&request) || bytes_equal(last->name, end->name);
+        if (page->count >= limit_of(&request) && !bytes_equal(last->name, end->name))
+            continue;
+        page_at(listing, i)->is_continued = true;
         request.limit = request.limit < limit_of(&parent->request) / 2 ? 2 * request.limit : limit_of(&parent->request);
         if (request.op == KV_OP_READDIR) {
             request.cookie = last->cookie;
@@ -69,10 +95,10 @@ static void list_more(struct route *parent, const struct kv_entry *end)
             request.after = last->name;
             request.options |= KV_OPT_AFTER;
         }
-        if (sub->continued && !route_add_subrequest(parent, &request, sub->pinned))
+        if (!request_page(parent, NULL, &request, sub->pinned))
             return;
     }
-    await_more(parent);
+    route_await_subrequests(parent, 0);
 }
 
 /* A mount takes a short page of a directory as the end of its read-ahead, which it rarely does in the root. A short
@@ -80,8 +106,9 @@ static void list_more(struct route *parent, const struct kv_entry *end)
  * end a page, and each of these pages costs a request to every shard. */
 static bool should_fill(const struct route *route, const struct merged_page *page)
 {
+    const struct listing *listing = route->kind_state;
     return page->end && page->count < limit_of(&route->request) &&
-           (route->request.op == KV_OP_LS || route->dir_id != ROOT_ID || page->count < page->added);
+           (route->request.op == KV_OP_LS || !listing->is_root || page->count < page->added);
 }
 
 static bool has_attrs(const struct kv_request *request)
@@ -127,7 +154,7 @@ static bool merge_entry_attrs(struct route *parent, struct kv_entry *entries, si
     }
     if (!parent->outstanding)
         return true;
-    await_more(parent);
+    route_await_subrequests(parent, 0);
     return false;
 }
 
@@ -135,9 +162,10 @@ static bool merge_entry_attrs(struct route *parent, struct kv_entry *entries, si
  * entries then lose their leases. */
 static void finish_page(struct route *parent, struct merged_page *page)
 {
+    const struct listing *listing = parent->kind_state;
     struct kv_entry *entries = (struct kv_entry *)(void *)page->entries.data;
     struct kv_reply reply = {.kind = KV_REPLY_ENTRIES, .shape = page->shape, .count = page->count, .entries = entries};
-    for (size_t i = 0; i < reply.count && parent->invalidations != parent->router->invalidations; i++)
+    for (size_t i = 0; i < reply.count && listing->invalidations != parent->router->invalidations; i++)
         entries[i].attr.leased = entries[i].attr.no_xattrs = false;
     if (!reply.count && page->end)
         list_after(parent, page->end);
@@ -147,16 +175,18 @@ static void finish_page(struct route *parent, struct merged_page *page)
         route_finish(parent, &reply);
 }
 
-static void on_page(struct route *parent, struct route *sub)
+static void on_subrequest(struct route *parent, struct route *sub)
 {
+    const struct listing *listing = parent->kind_state;
     struct merged_page page = {.by_cookie = parent->request.op == KV_OP_READDIR,
                                .belongs = router_in_cluster(parent->router) ? NULL : belongs};
     int rc = 0;
-    if (!route_dir_all_succeeded(parent, sub))
+    if (!fanout_all_succeeded(parent, sub))
         return;
-    TAILQ_FOREACH(sub, &parent->subrequests, sibling)
-        if (rc == 0 && sub->pinned)
-            rc = merged_page_add(&page, &sub->result.reply, sub->continued, sub->pinned);
+    for (size_t i = 0; rc == 0 && i < page_count(listing); i++) {
+        sub = page_at(listing, i)->sub;
+        rc = merged_page_add(&page, &sub->result.reply, page_at(listing, i)->is_continued, sub->pinned);
+    }
     if (rc == 0)
         rc = merged_page_finish(&page, limit_of(&parent->request));
     if (rc < 0)
@@ -175,19 +205,41 @@ static uint32_t share_of(uint32_t limit, uint32_t slots, uint32_t all_slots)
     return share + margin < limit ? share + margin : limit;
 }
 
-void route_listing_begin(struct route *route, const struct merged_dir *dir)
+static void start(struct route *route)
 {
     struct router *router = route->router;
+    struct listing *listing = route->kind_state;
+    const struct merged_dir *dir = fanout_dir(route);
     struct router_shard *shard;
     struct kv_request request = route->request;
     uint32_t limit = limit_of(&request);
     request.options = (request.options & ~KV_OPT_MAP) | KV_OPT_LIMIT | (router_in_cluster(router) ? KV_OPT_MAP : 0);
     request.map_version = router->map->version;
+    if (listing->after.len) {
+        request.after = buf_bytes(&listing->after);
+        request.options |= KV_OPT_AFTER;
+    }
+    listing->is_root = !dir->index;
+    listing->invalidations = router->invalidations;
+    listing->pages.len = 0;
     TAILQ_FOREACH(shard, &router->shards, list) {
         const struct dir_part *part = dir_part_at(dir, shard);
         request.limit = share_of(limit, part->slots, dir->entry->count);
-        if (part->is_merged && !route_dir_add_subrequest(route, &request, shard))
+        if (part->is_merged && !request_page(route, dir, &request, shard))
             return;
     }
-    route_await_subrequests(route, on_page, 0);
+    route_await_subrequests(route, 0);
 }
+
+static void free_state(struct route *route)
+{
+    struct listing *listing = route->kind_state;
+    buf_close(&listing->pages);
+    buf_close(&listing->after);
+}
+
+const struct route_kind route_listing_kind = {.applies = fanout_has_dir,
+                                              .start = start,
+                                              .on_subrequest = on_subrequest,
+                                              .free = free_state,
+                                              .state_bytes = sizeof(struct listing)};

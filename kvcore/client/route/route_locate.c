@@ -6,15 +6,22 @@
  * rounds between which no shard has imported anything. Nothing migrates between independent nodes, so one round is
  * enough for them.
  */
-#include "kvcore/client/route/router_internal.h"
+#include "kvcore/client/route/route_kinds.h"
 
 enum { RETRIES_MAX = 4 }; /* retries if a shard replies -ESTALE for an inode that the search finds there */
 
-static void on_subrequest(struct route *route, struct route *sub);
+struct search {
+    bool is_for_target; /* the search is for the request's target, not its first inode */
+    unsigned round;     /* starts at 1 */
+    unsigned retries;   /* searches that found the inodes at the expected shards */
+    uint64_t versions_hash;
+};
+
+static struct search *search_of(const struct route *route) { return route->kind_state; }
 
 static const struct kv_ref *wanted_ref(const struct route *route)
 {
-    return route->locate.target ? route_target(&route->request) : route_inode(&route->request);
+    return search_of(route)->is_for_target ? route_target(&route->request) : route_inode(&route->request);
 }
 
 static void query_all(struct route *route)
@@ -25,13 +32,13 @@ static void query_all(struct route *route)
                               .options = router_in_cluster(router) ? KV_OPT_MAP : 0,
                               .inode = kv_ref_id(wanted_ref(route)->id),
                               .map_version = router->map->version};
-    route->locate.round++;
+    search_of(route)->round++;
     route_drop_subrequests(route);
     TAILQ_FOREACH(shard, &router->shards, list)
         if ((shard->in_map || (shard->backend && !shard->down && shard->number)) &&
             !route_add_subrequest(route, &stat, shard))
             return;
-    route_await_subrequests(route, on_subrequest, 0);
+    route_await_subrequests(route, 0);
 }
 
 /* Finishes the route with the reply that a single node gives for an unknown id. */
@@ -59,8 +66,8 @@ static bool has_new_destination(const struct route *route)
  * without an id. */
 static bool start_search(struct route *route, bool target)
 {
-    route->locate.target = target;
-    route->locate.round = 0;
+    search_of(route)->is_for_target = target;
+    search_of(route)->round = 0;
     if (!wanted_ref(route) || !ref_has_id(wanted_ref(route)))
         return false;
     query_all(route);
@@ -73,7 +80,7 @@ static void retry_unchanged(struct route *route)
     const struct kv_reply denied = {.error = -ESTALE, .text = "a shard reported an existing inode as stale"};
     if (route->request.op == KV_OP_COPY && route->target_shard != route->shard->number)
         route_fail(route, -EXDEV, "copy: the two files are on different shards");
-    else if (router_map_is_stale(route->router) || route->locate.retries++ < RETRIES_MAX)
+    else if (router_map_is_stale(route->router) || search_of(route)->retries++ < RETRIES_MAX)
         route_retry_later(route, NULL, &denied);
     else
         finish_not_found(route);
@@ -93,9 +100,9 @@ static void finish_round(struct route *route)
         }
         versions_hash = (versions_hash + reply->routing_version + sub->pinned->number) * 0x9e3779b97f4a7c15ull;
     }
-    bool is_certain =
-        !router_in_cluster(route->router) || (route->locate.round > 1 && versions_hash == route->locate.versions_hash);
-    route->locate.versions_hash = versions_hash;
+    bool is_certain = !router_in_cluster(route->router) ||
+                      (search_of(route)->round > 1 && versions_hash == search_of(route)->versions_hash);
+    search_of(route)->versions_hash = versions_hash;
     if (is_certain)
         finish_not_found(route);
     else
@@ -113,11 +120,11 @@ static void on_subrequest(struct route *route, struct route *sub)
         return;
     else if (has_new_destination(route))
         route_retry(route);
-    else if (route->locate.target || !start_search(route, true))
+    else if (search_of(route)->is_for_target || !start_search(route, true))
         retry_unchanged(route);
 }
 
-void locate_start(struct route *route)
+static void start(struct route *route)
 {
     if (!route_inode(&route->request))
         finish_not_found(route);
@@ -126,3 +133,6 @@ void locate_start(struct route *route)
     else if (!start_search(route, false) && !start_search(route, true))
         finish_not_found(route);
 }
+
+const struct route_kind route_locate_kind = {
+    .start = start, .on_subrequest = on_subrequest, .state_bytes = sizeof(struct search)};

@@ -9,7 +9,7 @@
  * removes them again if the rename has failed. That key expires, in case this process dies.
  */
 #include "kvcore/client/route/resp_split.h"
-#include "kvcore/client/route/router_internal.h"
+#include "kvcore/client/route/route_kinds.h"
 #include "kvcore/resp/keymap.h"
 
 #include <stdio.h>
@@ -18,10 +18,50 @@ enum { ATTEMPTS_MAX = 8 }; /* a further attempt follows only if another client h
 
 #define TEMPORARY_TTL_S "60"
 
+enum rename_step { RENAME_STAT, RENAME_MOVE, RENAME_SET_TEMPORARY, RENAME_DEL_TEMPORARY };
+
+struct key_rename {
+    enum rename_step step;
+    bool is_nx;
+    unsigned attempts;
+    char suffix[48];         /* of the temporary key; empty if there is none */
+    struct kv_reply outcome; /* the error and its message, kept while the temporary key is removed */
+};
+
+static struct key_rename *rename_of(const struct route *route) { return route->kind_state; }
+
+static void await_step(struct route *route, enum rename_step step)
+{
+    rename_of(route)->step = step;
+    route_await_subrequests(route, 0);
+}
+
+/* Returns the path of the source (0) or the target (1), or that of the file "@value" below it. */
+static struct kv_ref file_of(const struct route *route, int index, bool is_below, char space[KEY_BYTES_MAX])
+{
+    static const char suffix[] = "/" RESP_VALUE_NAME;
+    struct bytes path = route->request.inodes[index].name;
+    if (!is_below || path.len > RESP_PATH_BYTES_MAX)
+        return kv_ref_key(path);
+    memcpy(mempcpy(space, path.data, path.len), suffix, sizeof suffix - 1);
+    return kv_ref_key(bytes_make(space, path.len + sizeof suffix - 1));
+}
+
+static void send_stats(struct route *route)
+{
+    char space[KEY_BYTES_MAX];
+    route_drop_subrequests(route);
+    for (int i = 0; i < 4; i++)
+        if (!route_add_subrequest(
+                route, &(struct kv_request){.op = KV_OP_STAT, .inode = file_of(route, i / 2, i % 2, space)}, NULL))
+            return;
+    await_step(route, RENAME_STAT);
+}
+
 static bool is_missing(int error) { return error == -ENOENT || error == -ENOTDIR; }
 
-/* Sends SET or DEL for the temporary key, which is the new key with the suffix in route->rewritten. */
-static void send_temporary(struct route *route, bool sets, route_on_subrequest *on_reply)
+/* Sends SET or DEL for the temporary key, which is the new key with the suffix. */
+static void send_temporary(struct route *route, bool sets)
 {
     struct resp_commands commands;
     struct buf key = {0}, value = {0};
@@ -33,7 +73,7 @@ static void send_temporary(struct route *route, bool sets, route_on_subrequest *
     if (rc == 0)
         rc = buf_append(&key, commands.command.args[2].data, commands.command.args[2].len);
     if (rc == 0)
-        rc = buf_append(&key, route->rewritten.data, route->rewritten.len);
+        rc = buf_append(&key, rename_of(route)->suffix, strlen(rename_of(route)->suffix));
     if (rc == 0)
         rc = resp_key_to_path(buf_bytes(&key), (unsigned)route->request.database, space, &path.name);
     const struct bytes args[] = {bytes_of(sets ? "set" : "del"), buf_bytes(&key), bytes_of(""), bytes_of("ex"),
@@ -50,38 +90,37 @@ static void send_temporary(struct route *route, bool sets, route_on_subrequest *
     else if (rc < 0 || writer.failed)
         route_fail(route, -ENOMEM, "out of memory for the request");
     else if (route_add_subrequest(route, &request, NULL))
-        route_await_subrequests(route, on_reply, 0);
+        await_step(route, sets ? RENAME_SET_TEMPORARY : RENAME_DEL_TEMPORARY);
     resp_commands_close(&commands);
     buf_close(&key);
     buf_close(&value);
 }
 
-/* Finishes the route with the outcome in route->result. */
 static void send_reply(struct route *route, struct route *sub)
 {
-    struct kv_reply outcome = {.error = route->result.reply.error, .cause = route->result.reply.cause};
-    bool is_nx = route->resp.command == RESP_CMD_RENAMENX;
+    const struct kv_reply *outcome = &rename_of(route)->outcome;
+    bool is_nx = rename_of(route)->is_nx;
     (void)sub;
-    strcpy(outcome.text, route->result.reply.text);
-    if (!outcome.error)
+    if (!outcome->error)
         route_resp_finish(route, bytes_of(is_nx ? ":1\r\n" : "+OK\r\n"));
-    else if (outcome.error == -EEXIST && is_nx)
+    else if (outcome->error == -EEXIST && is_nx)
         route_resp_finish(route, bytes_of(":0\r\n"));
-    else if (is_missing(outcome.error))
+    else if (is_missing(outcome->error))
         route_resp_finish(route, bytes_of("-ERR no such key\r\n"));
-    else if (outcome.error == -EXDEV)
-        route_fail(route, KV_CROSSSLOT, "%s", outcome.text);
+    else if (outcome->error == -EXDEV)
+        route_fail(route, KV_CROSSSLOT, "%s", outcome->text);
     else
-        route_finish_soon(route, &outcome);
+        route_finish_soon(route, outcome);
 }
 
 static void conclude(struct route *route, int error, enum error_cause cause, const char *text)
 {
-    route->result.reply.error = error;
-    route->result.reply.cause = cause;
-    snprintf(route->result.reply.text, sizeof route->result.reply.text, "%s", text);
-    if (route->rewritten.len)
-        send_temporary(route, false, send_reply);
+    struct key_rename *state = rename_of(route);
+    state->outcome.error = error;
+    state->outcome.cause = cause;
+    snprintf(state->outcome.text, sizeof state->outcome.text, "%s", text);
+    if (state->suffix[0])
+        send_temporary(route, false);
     else
         send_reply(route, NULL);
 }
@@ -92,42 +131,29 @@ static void on_temporary_set(struct route *route, struct route *sub)
     if (reply->error || !bytes_equal(kv_reply_bytes(reply), bytes_of("+OK\r\n")))
         route_finish(route, reply);
     else
-        route_resp_rename(route);
+        send_stats(route);
 }
 
 /* The suffix differs between requests, because concurrent renames must not remove each other's directories. */
 static void set_temporary(struct route *route)
 {
-    if (buf_printf(&route->rewritten, ".renaming-%llx-%llx", (unsigned long long)router_now_ms(route->router),
-                   (unsigned long long)route->sequence) < 0)
-        route_fail(route, -ENOMEM, "out of memory for the request");
-    else
-        send_temporary(route, true, on_temporary_set);
+    snprintf(rename_of(route)->suffix, sizeof rename_of(route)->suffix, ".renaming-%llx-%llx",
+             (unsigned long long)router_now_ms(route->router), (unsigned long long)route->sequence);
+    send_temporary(route, true);
 }
 
 static void on_renamed(struct route *route, struct route *sub)
 {
     const struct kv_reply *reply = &sub->result.reply;
-    if (is_missing(reply->error) && !route->rewritten.len)
+    if (is_missing(reply->error) && !rename_of(route)->suffix[0])
         set_temporary(route);
     else if (!is_missing(reply->error) && reply->error != -EISDIR)
         conclude(route, reply->error, reply->cause, reply->text);
-    else if (++route->resp.attempts < ATTEMPTS_MAX)
-        route_resp_rename(route);
+    else if (++rename_of(route)->attempts < ATTEMPTS_MAX)
+        send_stats(route);
     else
         conclude(route, reply->error == -EISDIR ? -EISDIR : KV_BUSY, ERROR_CAUSE_NONE,
                  "the paths of the two keys keep changing");
-}
-
-/* Returns the path of the source (0) or the target (1), or that of the file "@value" below it. */
-static struct kv_ref file_of(const struct route *route, int index, bool is_below, char space[KEY_BYTES_MAX])
-{
-    static const char suffix[] = "/" RESP_VALUE_NAME;
-    struct bytes path = route->request.inodes[index].name;
-    if (!is_below || path.len > RESP_PATH_BYTES_MAX)
-        return kv_ref_key(path);
-    memcpy(mempcpy(space, path.data, path.len), suffix, sizeof suffix - 1);
-    return kv_ref_key(bytes_make(space, path.len + sizeof suffix - 1));
 }
 
 /* The subrequests are the stats of the source, its "@value", the target, and its "@value". */
@@ -150,23 +176,35 @@ static void on_stat(struct route *route, struct route *sub)
         sub = TAILQ_NEXT(below, sibling);
     }
     const struct kv_request rename = {.op = KV_OP_RENAME,
-                                      .options = KV_OPT_KIND |
-                                                 (route->resp.command == RESP_CMD_RENAMENX ? KV_OPT_NOREPLACE : 0),
+                                      .options = KV_OPT_KIND | (rename_of(route)->is_nx ? KV_OPT_NOREPLACE : 0),
                                       .inode = files[0],
                                       .target = files[1],
                                       .name = bytes_of("file")};
     route_drop_subrequests(route);
     if (route_add_subrequest(route, &rename, NULL))
-        route_await_subrequests(route, on_renamed, 0);
+        await_step(route, RENAME_MOVE);
 }
 
-void route_resp_rename(struct route *route)
+static void on_subrequest(struct route *route, struct route *sub)
 {
-    char space[KEY_BYTES_MAX];
-    route_drop_subrequests(route);
-    for (int i = 0; i < 4; i++)
-        if (!route_add_subrequest(
-                route, &(struct kv_request){.op = KV_OP_STAT, .inode = file_of(route, i / 2, i % 2, space)}, NULL))
-            return;
-    route_await_subrequests(route, on_stat, 0);
+    static route_on_subrequest *const steps[] = {[RENAME_STAT] = on_stat,
+                                                 [RENAME_MOVE] = on_renamed,
+                                                 [RENAME_SET_TEMPORARY] = on_temporary_set,
+                                                 [RENAME_DEL_TEMPORARY] = send_reply};
+    steps[rename_of(route)->step](route, sub);
 }
+
+static void start(struct route *route)
+{
+    const struct resp_spec *spec = resp_first_spec(&route->request);
+    rename_of(route)->is_nx = spec && spec->id == RESP_CMD_RENAMENX;
+    if (spec)
+        send_stats(route);
+    else
+        route_fail(route, -ENOMEM, "out of memory for the request");
+}
+
+const struct route_kind route_resp_rename_kind = {.applies = route_resp_is_cross_shard_rename,
+                                                  .start = start,
+                                                  .on_subrequest = on_subrequest,
+                                                  .state_bytes = sizeof(struct key_rename)};

@@ -14,6 +14,23 @@ struct router_shard *route_shard_of(const struct router *router, const struct kv
     return router_shard(router, router->map->owners[id_slot(ref->id) % SLOTS]);
 }
 
+uint32_t route_shard_of_key(const struct route *route, size_t index)
+{
+    const struct slot_map *map = route->router->map;
+    const struct kv_ref *key = &route->request.inodes[index];
+    return kv_op_is_resp(route->request.op) ? map->owners[spread_value_slot(&map->spreads, key->name)]
+                                            : route_shard_of(route->router, key)->number;
+}
+
+bool route_spans_shards(const struct route *route)
+{
+    uint32_t first = route->request.inode_count > 1 ? route_shard_of_key(route, 0) : 0;
+    for (size_t i = 1; i < route->request.inode_count; i++)
+        if (route_shard_of_key(route, i) != first)
+            return true;
+    return false;
+}
+
 void route_record_location(const struct router_shard *shard, uint64_t id)
 {
     struct router *router = shard->router;
@@ -28,12 +45,27 @@ void route_record_location(const struct router_shard *shard, uint64_t id)
         location->shard = shard->number;
 }
 
+/* Picks a shard for a request that any shard can serve: `first` if it is responsive, otherwise another. */
+static struct router_shard *any_shard(const struct router *router, struct router_shard *first)
+{
+    struct router_shard *shard, *unopened = NULL;
+    if (first && first->in_map && shard_is_responsive(first))
+        return first;
+    TAILQ_FOREACH(shard, &router->shards, list) {
+        if (shard->slots && shard->backend && shard_is_responsive(shard))
+            return shard;
+        if (shard->slots && !shard->backend && !unopened)
+            unopened = shard;
+    }
+    return unopened ? unopened : router_shard(router, router->map->owners[0]);
+}
+
 /* The kernel reads a directory's ACL on a path lookup, so any copy replies while the home is unresponsive. */
 static struct router_shard *any_copy(const struct router *router, const struct merged_dir *dir)
 {
     struct router_shard *shard;
     if (!dir->index)
-        return router_any_shard(router, dir->home);
+        return any_shard(router, dir->home);
     TAILQ_FOREACH(shard, &router->shards, list)
         if (!shard_is_responsive(dir->home) && dir_part_at(dir, shard)->is_merged && shard_is_responsive(shard))
             return shard;
@@ -53,5 +85,5 @@ struct router_shard *route_destination(const struct route *route)
     if (route->queues.count && route->queues.indexes[0] < SLOTS)
         return router_shard(router, router->map->owners[route->queues.indexes[0]]);
     inode = route_inode(&route->request);
-    return inode ? route_shard_of(router, inode) : router_any_shard(router, router->origin);
+    return inode ? route_shard_of(router, inode) : any_shard(router, router->origin);
 }

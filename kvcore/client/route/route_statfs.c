@@ -5,12 +5,16 @@
  * matter: without one, the last known location counts.
  */
 #include "kvcore/client/route/merge.h"
-#include "kvcore/client/route/router_internal.h"
+#include "kvcore/client/route/route_kinds.h"
 
 enum {
     /* A mount waits this long, once, for an unresponsive shard. It gives up on the whole request after a second. */
     LOCATE_WAIT_MS = 200,
     STATFS_WAIT_MS = 700,
+};
+
+struct statfs_state {
+    bool is_located; /* the subrequests are `statfs`, and no longer the stat of the inode */
 };
 
 static void cache_statfs(struct route *route, const struct kv_reply *reply)
@@ -77,7 +81,7 @@ static void on_statfs(struct route *parent, struct route *sub)
     struct reply_copy whole = {0};
     if (sub)
         cache_statfs(sub, &sub->result.reply);
-    if (!partial_is_complete(parent, sub, !ref_is_root(&parent->request.inode)))
+    if (!fanout_is_complete(parent, sub, !ref_is_root(&parent->request.inode)))
         return;
     if (merge_shards(parent, &whole) < 0)
         kv_reply_fail(&whole.reply, -ENOMEM, "out of memory for the reply");
@@ -86,20 +90,34 @@ static void on_statfs(struct route *parent, struct route *sub)
     reply_copy_close(&whole);
 }
 
-static void query_shards(struct route *route, struct route *stat)
+static void query_shards(struct route *route)
 {
-    (void)stat;
+    struct statfs_state *state = route->kind_state;
+    state->is_located = true;
     route_drop_subrequests(route);
-    if (partial_add_subrequests(route, &(struct kv_request){.op = KV_OP_STATFS}, is_counted))
-        route_await_subrequests(route, on_statfs,
-                                route->outstanding ? router_now_ms(route->router) + STATFS_WAIT_MS : 1);
+    if (fanout_add_responsive(route, NULL, &(struct kv_request){.op = KV_OP_STATFS}, is_counted))
+        route_await_subrequests(route, route->outstanding ? router_now_ms(route->router) + STATFS_WAIT_MS : 1);
 }
 
-void statfs_begin(struct route *route)
+static void on_subrequest(struct route *parent, struct route *sub)
+{
+    const struct statfs_state *state = parent->kind_state;
+    if (state->is_located)
+        on_statfs(parent, sub);
+    else
+        query_shards(parent);
+}
+
+static void start(struct route *route)
 {
     const struct kv_request stat = {.op = KV_OP_STAT, .inode = route->request.inode};
     if (ref_is_root(&stat.inode) || !shard_is_responsive(route_shard_of(route->router, &stat.inode)))
-        query_shards(route, NULL);
+        query_shards(route);
     else if (route_add_subrequest(route, &stat, NULL))
-        route_await_subrequests(route, query_shards, router_now_ms(route->router) + LOCATE_WAIT_MS);
+        route_await_subrequests(route, router_now_ms(route->router) + LOCATE_WAIT_MS);
 }
+
+const struct route_kind route_statfs_kind = {.applies = fanout_has_shards,
+                                             .start = start,
+                                             .on_subrequest = on_subrequest,
+                                             .state_bytes = sizeof(struct statfs_state)};

@@ -1,412 +1,8 @@
-/* Manages the router's shards and slot map. See router_internal.h for an overview.
- *
- * Reading the map: the router reads the map when a shard reports a newer version, and every FETCH_DOWN_MS while a
- * needed shard is down, because that shard may have new addresses or may have been removed. It queries one shard at a
- * time, and moves on to the next after FETCH_TIMEOUT_MS.
- *
- * Removed shards: a removed shard stays connected while it replies, because unlinked inodes remain there. If it is
- * down, no other shard can report the outcome of a write that was sent to it, so such a write waits up to
- * CLIENT_REMOVED_MS for the shard to return.
- */
-#include "kvcore/base/check.h"
-#include "kvcore/client/route/router_internal.h"
+/* The router's entry points: submit, cancel, tick and lifecycle. See router_internal.h for an overview. */
+#include "kvcore/client/route/route_kinds.h"
 #include "kvcore/client/route/subtree_root.h"
 
 #include <stdlib.h>
-
-enum { FETCH_TIMEOUT_MS = 250, FETCH_DOWN_MS = 1000 };
-
-void router_wake_by(struct router *router, int64_t at_ms)
-{
-    if (at_ms >= router->wake_ms || router->closing)
-        return;
-    int64_t now_ms = router_now_ms(router);
-    router->wake_ms = at_ms > now_ms ? at_ms : 0;
-    router->ops->wake(router->user, at_ms > now_ms ? at_ms : now_ms);
-}
-
-/* --- shards ----------------------------------------------------------------------------------------------------- */
-
-static bool is_shard_number(uint32_t number) { return number != ROUTER_NO_SHARD && number <= SHARD_NUMBER_MAX; }
-
-/* Returns false if memory runs out. */
-static bool set_number(struct router_shard *shard, uint32_t number)
-{
-    struct router *router = shard->router;
-    if (is_shard_number(number) && number >= router->number_count) {
-        struct router_shard **grown = realloc(router->by_number, (number + 1) * sizeof *grown);
-        if (!grown)
-            return false;
-        memset(grown + router->number_count, 0, (number + 1 - router->number_count) * sizeof *grown);
-        router->by_number = grown;
-        router->number_count = number + 1;
-    }
-    if (router_shard(router, shard->number) == shard)
-        router->by_number[shard->number] = NULL;
-    if (is_shard_number(number))
-        router->by_number[number] = shard;
-    shard->number = number;
-    return true;
-}
-
-/* Returns NULL if memory runs out. */
-static struct router_shard *find_or_add_shard(struct router *router, uint32_t number)
-{
-    struct router_shard *shard = router_shard(router, number);
-    if (shard || !(shard = calloc(1, sizeof *shard)))
-        return shard;
-    shard->router = router;
-    TAILQ_INIT(&shard->in_flight);
-    if (!route_dir_reserve_parts(shard, router->dir_count) || !set_number(shard, number)) {
-        free(shard->parts);
-        free(shard);
-        return NULL;
-    }
-    TAILQ_INSERT_TAIL(&router->shards, shard, list);
-    return shard;
-}
-
-uint32_t router_shard_number(const struct router_shard *shard) { return shard->number; }
-
-int router_open(struct router_shard *shard)
-{
-    struct router *router = shard->router;
-    if (shard->backend)
-        return 0;
-    if (router->stopped)
-        return router->stopped;
-    return router->ops->open(router->user, shard, slot_map_shard(router->map, shard->number), &shard->backend);
-}
-
-static void open_all(struct router *router)
-{
-    struct router_shard *shard;
-    TAILQ_FOREACH(shard, &router->shards, list)
-        if (shard->in_map)
-            (void)router_open(shard); /* the first request for the shard retries, and reports the error */
-}
-
-void router_connect_all(struct router *router)
-{
-    if (!router->connects_all)
-        open_all(router);
-    router->connects_all = true;
-}
-
-struct router_shard *router_any_shard(const struct router *router, struct router_shard *first)
-{
-    struct router_shard *shard, *unopened = NULL;
-    if (first && first->in_map && shard_is_responsive(first))
-        return first;
-    TAILQ_FOREACH(shard, &router->shards, list) {
-        if (shard->slots && shard->backend && shard_is_responsive(shard))
-            return shard;
-        if (shard->slots && !shard->backend && !unopened)
-            unopened = shard;
-    }
-    return unopened ? unopened : router_shard(router, router->map->owners[0]);
-}
-
-struct router_shard *router_attach(struct router *router, uint32_t number, struct backend *backend)
-{
-    struct router_shard *shard = find_or_add_shard(router, number);
-    if (!shard)
-        return NULL;
-    CHECK(!shard->backend);
-    shard->backend = backend;
-    router->origin = shard;
-    router_wake_soon(router);
-    return shard;
-}
-
-void router_shard_up(struct router_shard *shard)
-{
-    if (shard->down)
-        router_wake_soon(shard->router); /* other shards can be overdue only while one is responsive */
-    shard->down = false;
-    shard->abandon_ms = 0;
-    shard->connects++;
-    if (shard->router->options.for_mount && shard->number != ROUTER_NO_SHARD && !shard->statfs.items)
-        statfs_prefetch(shard);
-}
-
-void router_shard_down(struct router_shard *shard)
-{
-    if (!shard->down)
-        router_wake_soon(shard->router);
-    if (shard_is_responsive(shard))
-        shard->down_since_ms = router_now_ms(shard->router);
-    shard->down = true;
-    route_dir_invalidate_all(shard);
-}
-
-/* Returns whether a removed shard that is down still has time to return. The first call starts that period. */
-static bool may_come_back(struct router_shard *shard)
-{
-    int64_t now_ms = router_now_ms(shard->router);
-    if (shard->number == ROUTER_NO_SHARD || !shard->in_flight_count)
-        return false;
-    if (!shard->abandon_ms)
-        shard->abandon_ms = now_ms + CLIENT_REMOVED_MS;
-    if (now_ms >= shard->abandon_ms)
-        return false;
-    router_wake_by(shard->router, shard->abandon_ms);
-    return true;
-}
-
-/* Reroutes the requests of a shard that is down if the map allows it, and closes a removed shard that is down. */
-static void check_shard(struct router_shard *shard, bool map_is_new)
-{
-    struct router *router = shard->router;
-    struct route *route;
-    bool is_over = !shard->in_map && (shard->down || shard->number == ROUTER_NO_SHARD);
-    if (!shard->backend || !router->map)
-        return;
-    bool may_return = is_over && may_come_back(shard);
-    if (is_over || (shard->down && map_is_new))
-        TAILQ_FOREACH(route, &shard->in_flight, by_state)
-            if (!may_return || route_can_reroute(route))
-                route_reroute(route, is_over);
-    if (!is_over || shard->in_flight_count)
-        return;
-    router_shard_expired(shard);
-    router->ops->close(router->user, shard->backend);
-    shard->backend = NULL;
-    shard->abandon_ms = 0;
-    shard->down = false;
-}
-
-/* --- the map ---------------------------------------------------------------------------------------------------- */
-
-const struct slot_map *router_map(const struct router *router) { return router->map; }
-
-static void install_map(struct router *router, struct slot_map *map)
-{
-    struct slot_map *old = router->map;
-    struct router_shard *shard;
-    struct route *route;
-    for (uint32_t i = 0; i < map->shard_count; i++)
-        if (!find_or_add_shard(router, map->shards[i].number)) {
-            slot_map_free(map);
-            return;
-        }
-    TAILQ_FOREACH(shard, &router->shards, list)
-        if (!route_dir_reserve_parts(shard, 1 + map->spreads.count)) {
-            slot_map_free(map);
-            return;
-        }
-    bool has_new_entries = !spread_table_equal(router_spreads(router), &map->spreads);
-    router->map = map;
-    TAILQ_FOREACH(shard, &router->shards, list) {
-        shard->in_map = router_shard(router, shard->number) == shard && slot_map_shard(map, shard->number);
-        shard->slots = 0;
-    }
-    bool moved = !old;
-    for (unsigned slot = 0; slot < SLOTS; slot++) {
-        router_shard(router, map->owners[slot])->slots++;
-        if (old && old->owners[slot] != map->owners[slot])
-            moved = router->queues[slot].serialized = true;
-    }
-    slot_map_free(old);
-    route_dir_adopt_map(router, has_new_entries);
-    if (has_new_entries)
-        routes_requeue(router);
-    TAILQ_FOREACH(shard, &router->shards, list) {
-        if (moved)
-            route_dir_invalidate_all(shard);
-        if (shard->in_map || shard->down)
-            check_shard(shard, true);
-    }
-    TAILQ_FOREACH(route, &router->blocked, by_state)
-        route->due_ms = 0;
-    if (router->connects_all)
-        open_all(router);
-    router_wake_soon(router);
-    if (router->ops->on_map)
-        router->ops->on_map(router->user, moved);
-}
-
-void router_set_map(struct router *router, struct slot_map *map)
-{
-    const struct slot_map *old = router->map;
-    if (router->stopped || (old && (map->cluster != old->cluster || map->version <= old->version)))
-        slot_map_free(map);
-    else
-        install_map(router, map);
-}
-
-static void fetch_soon(struct router *router)
-{
-    router->fetch.tries = 0;
-    router->fetch.due_ms = 0;
-    router_wake_soon(router);
-}
-
-void router_refresh(struct router *router, uint64_t version)
-{
-    if (!version) {
-        router->fetch.is_forced = true;
-        router->fetch.generation++;
-        fetch_soon(router);
-    } else if (version > router->fetch.version && (!router->map || version > router->map->version)) {
-        router->fetch.version = version;
-        fetch_soon(router);
-    }
-}
-
-void router_hint_map(struct router_shard *shard, uint64_t version)
-{
-    struct router *router = shard->router;
-    if (!version || !router->map || version > router->map->version)
-        router->fetch.hint = shard;
-    router_refresh(router, version);
-}
-
-bool router_map_is_stale(const struct router *router)
-{
-    return !router->map ||
-           (router->map->cluster && (router->fetch.is_forced || router->fetch.version > router->map->version));
-}
-
-/* Returns whether a shard that is needed is down or unresponsive. */
-static bool needs_down_shard(const struct router *router)
-{
-    const struct router_shard *shard;
-    TAILQ_FOREACH(shard, &router->shards, list)
-        if (shard->in_map && !shard_is_responsive(shard) &&
-            (router->connects_all || shard->in_flight_count > (size_t)shard->fetching + shard->unresponsive))
-            return router_in_cluster(router);
-    return false;
-}
-
-static void on_fetched(struct route *route, const struct kv_reply *reply)
-{
-    struct router *router = route->router;
-    struct slot_map *map;
-    route->pinned->fetching = false;
-    if (!reply->error && slot_map_decode(kv_reply_bytes(reply), &map) == 0) {
-        router->fetch.is_forced = router->fetch.is_forced && route->generation != router->fetch.generation;
-        router_set_map(router, map);
-    }
-    if (!router_map_is_stale(router))
-        router->fetch.tries = 0;
-    int64_t wait_ms =
-        router_map_is_stale(router) && router->fetch.tries < 10 ? 1 << router->fetch.tries : FETCH_DOWN_MS;
-    router->fetch.due_ms = router_now_ms(router) + wait_ms;
-    router_wake_by(router, router->fetch.due_ms);
-}
-
-/* Returns the next shard to read the map from, round robin, or NULL if all are being queried. The first try prefers an
- * existing connection. */
-static struct router_shard *fetch_source(struct router *router)
-{
-    struct router_shard *hint = router->fetch.hint, *best = NULL;
-    int best_rank = 0;
-    router->fetch.hint = NULL;
-    if (!router->map)
-        return router->origin && router->origin->number != ROUTER_UNNAMED && !router->origin->fetching ? router->origin
-                                                                                                       : NULL;
-    if (hint && hint->backend && !hint->fetching)
-        return hint;
-    uint32_t count = router->map->shard_count, first = router->fetch.turn;
-    for (uint32_t i = 0; i < count; i++) {
-        struct router_shard *shard = router_shard(router, router->map->shards[(first + i) % count].number);
-        int rank = shard->fetching                           ? 0
-                   : !shard_is_responsive(shard)             ? 1
-                   : !shard->backend && !router->fetch.tries ? 2
-                                                             : 3;
-        if (rank > best_rank) {
-            best = shard;
-            best_rank = rank;
-            router->fetch.turn = (first + i + 1) % count;
-        }
-    }
-    return best;
-}
-
-static void fetch(struct router *router)
-{
-    static const struct kv_request request = {.op = KV_OP_SLOT_MAP};
-    if (router->stopped || (!router_map_is_stale(router) && !needs_down_shard(router)))
-        return;
-    if (router_now_ms(router) >= router->fetch.due_ms) {
-        struct router_shard *shard = fetch_source(router);
-        struct route *route = shard ? route_send_internal(shard, &request, on_fetched, 0) : NULL;
-        if (route) {
-            shard->fetching = true;
-            route->generation = router->fetch.generation;
-        }
-        router->fetch.tries++;
-        router->fetch.due_ms = router_now_ms(router) + FETCH_TIMEOUT_MS;
-    }
-    router_wake_by(router, router->fetch.due_ms);
-}
-
-/* --- nodes that join or leave a cluster --- */
-
-/* Returns whether the store is a single shard, which may join a cluster. */
-static bool is_single(const struct router *router)
-{
-    return !router->map || (!router->map->cluster && router->map->shard_count == 1);
-}
-
-static bool others_are_down(const struct router_shard *except)
-{
-    const struct router_shard *shard;
-    TAILQ_FOREACH(shard, &except->router->shards, list)
-        if (shard != except && shard->in_map && !shard->down)
-            return false;
-    return true;
-}
-
-/* A cluster ends when its last shard leaves it. A client that missed the preceding steps finds no shard at all, and
- * stays with the node at its given address, as a new client would. */
-bool router_shard_accepts(const struct router_shard *shard, const struct router_identity *identity, bool is_same_node)
-{
-    const struct router *router = shard->router;
-    if (!router_in_cluster(router))
-        return !router->map || shard->in_map;
-    if (identity->cluster)
-        return identity->cluster == router->map->cluster && identity->number == shard->number;
-    return shard->slots == SLOTS ||
-           (shard == router->origin && shard->in_map && is_same_node && others_are_down(shard));
-}
-
-/* Installs a map in which this shard owns all slots. Version 0 is older than any real map of a cluster. */
-static void install_single_map(struct router_shard *shard, uint64_t cluster, uint32_t number)
-{
-    struct router *router = shard->router;
-    const struct map_shard *entry = router->map ? slot_map_shard(router->map, shard->number) : NULL;
-    struct slot_map *map = slot_map_new(cluster);
-    if (!map)
-        return;
-    map->version = !cluster;
-    map->next_number = number;
-    if (slot_map_add(map, entry ? entry->addresses : "") < 0 || !set_number(shard, number)) {
-        slot_map_free(map);
-        return;
-    }
-    id_shard_map_clear(&router->locations);
-    router->origin = shard;
-    router->fetch.version = 0;
-    install_map(router, map);
-}
-
-void router_shard_identify(struct router_shard *shard, const struct router_identity *identity)
-{
-    struct router *router = shard->router;
-    bool is_member = identity->cluster && is_shard_number(identity->number);
-    if (shard->number == ROUTER_NO_SHARD || router->stopped)
-        return;
-    if (!is_member && (!router->map || router->map->cluster))
-        install_single_map(shard, 0, is_shard_number(shard->number) ? shard->number : 1);
-    else if (is_member && !router->map && set_number(shard, identity->number))
-        fetch_soon(router);
-    else if (is_member && router->map && is_single(router))
-        install_single_map(shard, identity->cluster, identity->number);
-    if (is_member && router_in_cluster(router) && identity->version)
-        router_hint_map(shard, identity->version);
-}
 
 /* --- the backend ------------------------------------------------------------------------------------------------ */
 
@@ -420,6 +16,17 @@ static const struct kv_reply *reject(struct router *router, int code, const char
 static bool is_full(const struct router *router, uint64_t shares)
 {
     return router->call_count >= shares * CLIENT_REQUESTS_MAX || router->request_bytes > shares * CLIENT_HELD_BYTES_MAX;
+}
+
+static void attach_call(struct route *route, struct kv_call *call, int64_t deadline_ms)
+{
+    route->call = call;
+    route->shard_call.no_deadline = call->no_deadline;
+    route->router->call_count++;
+    call->backend_state = route;
+    route_start_deadline(route, deadline_ms);
+    if (route->request.op == KV_OP_LOCK) /* a lock migrates with its file, to a session that must be connected */
+        router_connect_all(route->router);
 }
 
 /* The limits apply to each shard's backend, so that the requests for a shard that is down leave space for the others.
@@ -442,7 +49,10 @@ static const struct kv_reply *start(struct router *router, const struct kv_reque
     struct route *route = route_new(router, NULL, request);
     if (!route)
         return reject(router, -ENOMEM, "out of memory for the request");
-    route_start(route, call, pinned);
+    attach_call(route, call, 0);
+    if (pinned)
+        route_pin(route, pinned);
+    route_admit(route);
     if (route->state == ROUTE_BLOCKED && !may_block)
         route_fail(route, KV_BUSY, "too many outstanding requests");
     return NULL;
@@ -458,7 +68,7 @@ const struct kv_reply *router_submit_to(struct router *router, uint32_t number, 
 {
     if (!is_shard_number(number))
         return reject(router, -EINVAL, "invalid shard number");
-    struct router_shard *shard = find_or_add_shard(router, number);
+    struct router_shard *shard = router_find_or_add_shard(router, number);
     return shard ? start(router, request, call, shard) : reject(router, -ENOMEM, "out of memory for the request");
 }
 
@@ -468,7 +78,15 @@ int router_adopt(struct router *router, const struct kv_request *request, struct
     struct route *route = route_new(router, NULL, request);
     if (!route)
         return -ENOMEM;
-    *ret_shard_call = route_adopt(route, call, adoption);
+    attach_call(route, call, adoption->deadline_ms);
+    route->withdrawn = adoption->withdrawn;
+    if (adoption->is_sent) {
+        route_mark_sent(route, router->origin);
+        route->connects = UINT32_MAX;
+    } else {
+        route_admit(route);
+    }
+    *ret_shard_call = adoption->is_sent ? &route->shard_call : NULL;
     return 0;
 }
 
@@ -503,20 +121,82 @@ void router_set_watch_backend(struct router *router, struct backend *watcher) { 
 
 void router_set_root(struct router *router, uint64_t id) { router->root = id; }
 
-/* --- lifecycle --- */
+/* --- ticks --- */
+
+/* While a request that may block is at a shard, the shard's backend enforces the deadline. */
+static void expire(struct router *router, int64_t now_ms)
+{
+    struct route *route;
+    while ((route = TAILQ_FIRST(&router->deadlines)) && route->deadline_ms <= now_ms) {
+        route_stop_deadline(route);
+        if (route->state != ROUTE_SENT || !route_may_block(&route->request))
+            route_cancel(route, -ETIMEDOUT);
+    }
+    if (route)
+        router_wake_by(router, route->deadline_ms);
+}
+
+/* Processes only the routes that are ready now, because callbacks could add more indefinitely. */
+static void process_ready(struct router *router)
+{
+    size_t count = 0;
+    struct route *route;
+    TAILQ_FOREACH(route, &router->ready, by_state)
+        count++;
+    while (count-- && (route = TAILQ_FIRST(&router->ready)))
+        if (route->is_final)
+            route_finish(route, &route->result.reply);
+        else
+            route_handle_reply(route, &route->result.reply);
+}
+
+/* A callback may finish any other parent, so the scan restarts after each one. */
+static void call_due_parents(struct router *router, int64_t now_ms)
+{
+    struct route *route = TAILQ_FIRST(&router->timed);
+    while (route) {
+        if (route->due_ms > now_ms || route->sequence > router->tick_sequence) {
+            router_wake_by(router, route->due_ms);
+            route = TAILQ_NEXT(route, by_state);
+            continue;
+        }
+        route_dequeue(route);
+        route->state = ROUTE_PARENT;
+        route->kind->on_subrequest(route, NULL);
+        route = TAILQ_FIRST(&router->timed);
+    }
+}
+
+/* Takes all blocked routes out of their ordering queues, and readmits them in order of submission. */
+static void admit_blocked(struct router *router)
+{
+    struct route_list blocked = TAILQ_HEAD_INITIALIZER(blocked);
+    struct route *route;
+    TAILQ_CONCAT(&blocked, &router->blocked, by_state);
+    TAILQ_FOREACH(route, &blocked, by_state)
+        order_queue_set_state(route->router->queues, &route->queues, ORDER_NONE, 0);
+    while ((route = TAILQ_FIRST(&blocked))) {
+        TAILQ_REMOVE(&blocked, route, by_state);
+        route->state = ROUTE_NEW;
+        route_admit(route);
+    }
+}
 
 void router_tick(struct router *router)
 {
-    struct router_shard *shard;
+    int64_t now_ms = router_now_ms(router);
     router->wake_ms = INT64_MAX;
-    routes_tick(router);
-    partial_tick(router);
+    router->tick_sequence = router->sequence;
+    expire(router, now_ms);
+    process_ready(router);
+    call_due_parents(router, now_ms);
+    admit_blocked(router);
+    route_overdue_tick(router);
     keyless_tick(router);
-    TAILQ_FOREACH(shard, &router->shards, list)
-        if (!shard->in_map && !router->stopped)
-            check_shard(shard, false);
-    fetch(router);
+    router_map_tick(router);
 }
+
+/* --- lifecycle --- */
 
 int router_new(const struct router_ops *ops, void *user, const struct router_options *options,
                struct router **ret_router)
@@ -534,6 +214,7 @@ int router_new(const struct router_ops *ops, void *user, const struct router_opt
                               .options = *options,
                               .connects_all = options->for_mount,
                               .wake_ms = INT64_MAX,
+                              .kinds = &route_kinds,
                               .queues = queues,
                               .dirs[0] = {.is_divided = true, .entry = &spread_root},
                               .dir_count = 1,
@@ -558,11 +239,17 @@ void router_stop(struct router *router, int code)
 
 void router_free(struct router *router)
 {
+    static const struct kv_reply cancelled = {.error = -ECANCELED};
     struct router_shard *shard;
+    struct route *route;
     if (!router)
         return;
     router->stopped = -ECANCELED;
-    routes_close(router);
+    router->closing = true;
+    while ((route = TAILQ_FIRST(&router->routes))) {
+        route->on_done = NULL;
+        route_finish(route, &cancelled);
+    }
     while ((shard = TAILQ_FIRST(&router->shards))) {
         TAILQ_REMOVE(&router->shards, shard, list);
         reply_copy_close(&shard->statfs);

@@ -1,20 +1,13 @@
-/* Internal interface of the router.
+/* Internal interface of the router. Calls go down this list, and back up only through a struct route_kind.
  *
- *    router.c         lifecycle, shards and the slot map
- *    route.c          one request from submit to reply, including redirects
- *    route_select.c   shard selection
- *    route_keys.c     multi-key requests
- *    route_locate.c   the search for an inode that is not at the expected shard
- *    route_dir.c      the attributes of divided directories: the root, and spread directories on several shards
- *    route_listing.c  their listings
- *    route_keyless.c  requests that any shard can execute
- *    route_partial.c  results and timeouts for a mount while a shard is unresponsive
- *    route_statfs.c   statfs, for the shards that hold an inode
- *    route_all.c      other requests for all shards
- *    route_resp*.c    Redis commands that need several shards
+ *    entry points   router.c, router_map.c
+ *    kinds          the requests that need several shards; route_kinds.c lists them
+ *    attempts       route_send.c, route_reply.c, route_keyless.c, session_mux.c; a reply may cause further requests
+ *    routes         route_overdue.c, route_retry.c, route.c
+ *    tables         route_select.c, router_shards.c, route_dir.c
  *
  * A struct route is a routed request, with its own copy of the request. It is either sent to one shard at a time, or is
- * the parent of other routes, its subrequests.
+ * the parent of other routes, its subrequests, which its kind creates.
  *
  *                 +------------------ redirect ------------------+
  *                 v                                              |
@@ -53,6 +46,24 @@ TAILQ_HEAD(route_list, route);
 /* Called when `sub` has its reply, or with NULL when the parent's due_ms is reached. */
 typedef void route_on_subrequest(struct route *parent, struct route *sub);
 
+/* One way to route a request other than to a single shard. A route may change its kind between attempts. */
+struct route_kind {
+    bool (*applies)(const struct route *route); /* NULL for always; requires a map */
+    /* Finishes the route soon, or awaits subrequests. Runs inside route_admit, and again for each retry. */
+    void (*start)(struct route *route);
+    route_on_subrequest *on_subrequest;
+    void (*free)(struct route *route); /* frees what route->kind_state owns; may be NULL */
+    size_t state_bytes;                /* size of route->kind_state, which starts zeroed and outlasts retries */
+};
+
+struct route_kind_table {
+    struct {
+        const struct route_kind *splitter;   /* is tried before the route waits in its ordering queues */
+        const struct route_kind *ordered[2]; /* are tried when the queues allow the route to be sent */
+    } of_op[KV_OP_COUNT];
+    const struct route_kind *locate; /* is started by a reply: the inode is not at the expected shard */
+};
+
 struct route {
     struct kv_call shard_call; /* the call at a shard's backend; must be first */
     struct router *router;
@@ -69,45 +80,31 @@ struct route {
     struct router_shard *shard;
     uint32_t target_shard;  /* shard at which the last attempt expected the request's target */
     uint32_t connects;      /* shard->connects at submit if it was disconnected; otherwise UINT32_MAX */
-    uint64_t invalidations; /* router->invalidations when the route or its subrequests were sent */
+    uint64_t invalidations; /* router->invalidations when the route was sent */
     uint64_t parts_cached;  /* router->parts_cached when the route was sent */
     int64_t due_ms;         /* BLOCKED: earliest retry; PARENT: when to call on_subrequest, or 0 */
     int64_t deadline_ms;    /* 0 if none */
-    unsigned redirects, symlinks, read_backs;
+    unsigned redirects, symlinks;
     int cancel_code;        /* error that the route was cancelled with, or 0 */
     bool withdrawn;         /* the caller has withdrawn the request */
     bool is_rerouting;      /* the router has cancelled the attempt in order to retry at another shard */
     bool is_uncertain;      /* with is_rerouting: the request is a write that the shard may have received */
     bool rechecked;         /* route_recheck has read the map again */
-    bool has_pinged;        /* a write to a divided directory has found all copies reachable */
-    bool is_final;          /* READY: the router generated the reply, which bypasses handle_reply */
+    bool is_partly_applied; /* some shards have applied the write, which an error must mention */
+    bool is_final;          /* READY: the router generated the reply, which bypasses route_handle_reply */
     uint32_t overdue_shard; /* shard whose root_wait_ms timeout cancelled the route, or 0 */
     bool split_each_key;    /* each key needs its own subrequest */
     bool has_crossslot;     /* a shard has rejected the request with KV_CROSSSLOT */
     bool suits_any_shard;   /* see route_keyless.c */
-    bool continued;         /* in a listing: a later subrequest fetches this shard's next page */
     struct order_queue_set queues;
     /* Fields of a parent. */
-    route_on_subrequest *on_subrequest;
+    const struct route_kind *kind; /* the last one that was started, or NULL */
+    void *kind_state;
     struct route_list subrequests;
-    size_t outstanding;              /* number of subrequests without a reply */
-    uint64_t dir_id;                 /* the divided directory that the subrequests are about, or 0 */
-    struct router_shard *written_at; /* the home of that directory that has applied this write, or NULL */
-    struct {
-        bool target;      /* the search is for the request's target, not its first inode */
-        unsigned round;   /* starts at 1 */
-        unsigned retries; /* searches that found the inodes at the expected shards */
-        uint64_t versions_hash;
-    } locate;
-    struct {
-        uint16_t command;  /* an enum resp_id */
-        uint16_t attempts; /* of a rename */
-        uint64_t total;    /* the sum of the pages' integers or array lengths */
-    } resp;
-    uint32_t *positions;      /* in a multi-key subrequest: the index of each key in the parent */
-    uint64_t generation;      /* in a request for the map: router->fetch.generation */
-    struct reply_copy result; /* READY, DONE: the reply; otherwise only the message of the last redirect */
-    struct buf rewritten; /* a symlink's target key, the name that a listing continues after, or see route_resp*.c */
+    uint32_t outstanding, failures; /* numbers of subrequests without a reply, and with an error */
+    /* Storage and lists. */
+    struct reply_copy result;  /* READY, DONE: the reply; otherwise only the message of the last redirect */
+    struct buf symlink_target; /* the key in `request` after a symlink has redirected it */
     size_t bytes;
     TAILQ_ENTRY(route) by_state; /* in the router's `blocked`, `ready` or `timed`, or in its shard's `in_flight` */
     TAILQ_ENTRY(route) sibling;  /* in its parent's `subrequests`, or in the router's `routes` */
@@ -142,11 +139,12 @@ struct router_shard {
     struct backend *backend; /* NULL if not open */
     uint32_t slots;          /* number of slots that the shard owns */
     bool in_map;
-    bool down;              /* as last reported by the owner */
-    bool unresponsive;      /* a request timed out, and a probe is outstanding (route_partial.c) */
-    bool fetching;          /* a request for the map is outstanding */
-    uint32_t connects;      /* number of connections so far */
-    int64_t keyless_due_ms; /* when route_keyless.c checks the routes up to keyless_sequence; 0 for never */
+    bool down;                 /* as last reported by the owner */
+    bool unresponsive;         /* a request timed out, and a probe is outstanding */
+    bool fetching;             /* a request for the map is outstanding */
+    uint64_t fetch_generation; /* router->fetch.generation when that request was sent */
+    uint32_t connects;         /* number of connections so far */
+    int64_t keyless_due_ms;    /* when route_keyless.c checks the routes up to keyless_sequence; 0 for never */
     uint64_t keyless_sequence;
     int64_t down_since_ms; /* since when the shard has been down or unresponsive */
     int64_t abandon_ms;    /* if removed and down: when its writes fail with KV_UNCERTAIN; otherwise 0 */
@@ -176,6 +174,7 @@ struct router {
     bool closing;      /* the backends are closed */
     int64_t wake_ms;
     /* Routes. */
+    const struct route_kind_table *kinds;
     struct route_list routes;  /* all routes except subrequests */
     struct route_list blocked; /* sorted by sequence */
     struct route_list ready, timed, deadlines;
@@ -203,7 +202,7 @@ struct router {
     struct session_mux sessions;
 };
 
-/* --- router.c --- */
+/* --- router_shards.c --- */
 
 static inline int64_t router_now_ms(const struct router *router) { return router->ops->now_ms(router->user); }
 static inline bool router_in_cluster(const struct router *router) { return router->map && router->map->cluster; }
@@ -227,95 +226,28 @@ static inline struct router_shard *router_shard(const struct router *router, uin
     return number < router->number_count ? router->by_number[number] : NULL;
 }
 
-/* Creates the shard's backend if it has none. */
-int router_open(struct router_shard *shard);
-/* Picks a shard for a request that any shard can serve: `first` if it is responsive, otherwise another. Requires a
- * map. */
-struct router_shard *router_any_shard(const struct router *router, struct router_shard *first);
+static inline bool is_shard_number(uint32_t number) { return number != ROUTER_NO_SHARD && number <= SHARD_NUMBER_MAX; }
+
 /* Returns whether the map must be read. */
-bool router_map_is_stale(const struct router *router);
+static inline bool router_map_is_stale(const struct router *router)
+{
+    return !router->map ||
+           (router->map->cluster && (router->fetch.is_forced || router->fetch.version > router->map->version));
+}
+
+/* Return NULL or false if memory runs out. */
+struct router_shard *router_find_or_add_shard(struct router *router, uint32_t number);
+bool router_set_number(struct router_shard *shard, uint32_t number);
+/* Create the backend of one shard, or of all in the map, unless it exists. */
+int router_open(struct router_shard *shard);
+void router_open_all(struct router *router);
+/* Resets the backoff between reads of the map. */
+void router_fetch_soon(struct router *router);
 /* Records that the shard has a map of this version, or possibly a newer map if `version` is 0, and schedules a read. */
 void router_hint_map(struct router_shard *shard, uint64_t version);
 
-/* --- route.c --- */
-
-/* Creates a route with a copy of the request. `parent` may be NULL. Returns NULL if memory runs out. */
-struct route *route_new(struct router *router, struct route *parent, const struct kv_request *request);
-/* Sends one of the router's own requests to a shard, without a deadline. on_done may be NULL. Returns NULL if memory
- * runs out or the router is stopped. */
-struct route *route_send_internal(struct router_shard *shard, const struct kv_request *request,
-                                  void (*on_done)(struct route *route, const struct kv_reply *reply), int64_t due_ms);
-/* Attaches the caller's call to a new route, and admits the route. `pinned` may be NULL. */
-void route_start(struct route *route, struct kv_call *call, struct router_shard *pinned);
-/* See router_adopt. */
-struct kv_call *route_adopt(struct route *route, struct kv_call *call, const struct router_adoption *adoption);
-/* Sends, splits or blocks a route in the state NEW. */
-void route_admit(struct route *route);
-/* Delivers the route's final reply. Must not be called inside route_admit. */
-void route_finish(struct route *route, const struct kv_reply *reply);
-/* Finishes the route with an error in the next tick. Safe in any context. */
-void route_fail(struct route *route, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
-/* Finishes the route with a copy of `reply` in the next tick. Safe in any context. */
-void route_finish_soon(struct route *route, const struct kv_reply *reply);
-/* Removes the route from its ordering queues, which may unblock other routes. */
-void route_leave_queues(struct route *route);
-/* Drops the route's subrequests, and readmits it at its original position in the order. */
-void route_retry(struct route *route);
-/* Like route_retry, after a redirect from `shard`: waits for a new map or a short backoff. */
-void route_retry_later(struct route *route, struct router_shard *shard, const struct kv_reply *reply);
-/* Like route_retry_later, after an error that an outdated map would explain. Sets `rechecked`. */
-void route_recheck(struct route *route, const struct kv_reply *reply);
-/* Gives a route that has made progress the full timeout again. */
-void route_restart_deadline(struct route *route);
-/* Cancels the route with `code`, like backend_cancel. */
-void route_cancel(struct route *route, int code);
-void route_withdraw(struct route *route);
-/* Returns whether a SENT route can safely be sent to another shard: it is not a write, or was never transmitted. */
-bool route_can_reroute(const struct route *route);
-/* Cancels the attempt of a SENT route if its destination has changed and rerouting is safe, or always with `force`. */
-void route_reroute(struct route *route, bool force);
-/* Processes deadlines, ready replies, parent timers and blocked routes. */
-void routes_tick(struct router *router);
-/* Moves all routes to the ordering queues of a map whose spread directories have changed. */
-void routes_requeue(struct router *router);
-/* Finishes all routes immediately, without calling their backends. */
-void routes_close(struct router *router);
-
-/* Adds a subrequest, pinned to `shard` unless that is NULL. If memory runs out, fails the parent and returns false. */
-bool route_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard);
-void route_drop_subrequests(struct route *parent);
-/* Admits the subrequests that were added. For `due_ms`, see route_on_subrequest. */
-void route_await_subrequests(struct route *parent, route_on_subrequest *on_subrequest, int64_t due_ms);
-/* Returns the reply of the first failed subrequest, or NULL if none has failed. */
-const struct kv_reply *route_subrequest_error(const struct route *parent);
-
-/* --- route_select.c --- */
-
-/* Returns the current destination of a single-shard route. Requires a map. */
-struct router_shard *route_destination(const struct route *route);
-/* Returns the shard at which the inode is expected. Requires a map. */
-struct router_shard *route_shard_of(const struct router *router, const struct kv_ref *ref);
-/* Records that the inode `id` is at this shard. */
-void route_record_location(const struct router_shard *shard, uint64_t id);
-
-/* route_admit calls the *_begin functions below. Each returns true if it has taken over the route. */
-
-/* --- route_keys.c --- */
-
-bool keys_begin(struct route *route);
-/* Returns whether the keys belong to several shards. */
-bool keys_are_spread(const struct route *route);
-/* Fails a cross-shard mset with KV_CROSSSLOT. */
-void keys_reject(struct route *route);
-
-/* --- route_locate.c --- */
-
-/* Starts the search after an attempt has failed with -ESTALE. Must not be called inside route_admit. */
-void locate_start(struct route *route);
-
 /* --- route_dir.c --- */
 
-bool route_dir_begin(struct route *route);
 /* Return the directory if it is divided, and otherwise NULL. The result is valid until the map changes.
  * route_dir_by_ref requires a map. */
 struct merged_dir *route_dir_by_id(struct router *router, uint64_t id);
@@ -332,20 +264,125 @@ static inline struct dir_part *dir_part_at(const struct merged_dir *dir, const s
 bool route_dir_reserve_parts(struct router_shard *shard, uint32_t count);
 /* Derives the directories and their parts from a new map, for which all shards must have room. */
 void route_dir_adopt_map(struct router *router, bool has_new_entries);
+/* Merges the cached parts. Returns false if there are none. `is_partial` means that those without a lease may be
+ * stale. */
+bool route_dir_merge_parts(struct router *router, struct merged_dir *dir, bool is_partial, struct kv_attr *ret_attr);
 /* Caches the parts in a shard's reply, and replaces those among its post-op attributes with the merged ones. */
 void route_dir_record_reply(struct router_shard *shard, const struct route *route, const struct kv_reply *reply);
 /* Mark the shard's cached part of one directory, or of all, as stale. */
 void route_dir_invalidate(struct router_shard *shard, const struct merged_dir *dir);
 void route_dir_invalidate_all(struct router_shard *shard);
-/* Like route_add_subrequest, but refers to parent->dir_id by id unless the shard is its home. */
-bool route_dir_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard);
-/* Call this from on_subrequest. Returns true once all subrequests have succeeded. After an error, finishes or retries
- * the parent. */
-bool route_dir_all_succeeded(struct route *parent, struct route *sub);
 
-/* --- route_listing.c --- */
+/* --- route_select.c --- */
 
-void route_listing_begin(struct route *route, const struct merged_dir *dir);
+/* Returns the current destination of a single-shard route. Requires a map, as do the next three. */
+struct router_shard *route_destination(const struct route *route);
+/* Returns the shard at which the inode is expected. */
+struct router_shard *route_shard_of(const struct router *router, const struct kv_ref *ref);
+/* Returns the number of the shard for one key of a multi-key request. */
+uint32_t route_shard_of_key(const struct route *route, size_t index);
+bool route_spans_shards(const struct route *route);
+/* Records that the inode `id` is at this shard. */
+void route_record_location(const struct router_shard *shard, uint64_t id);
+
+/* --- route.c --- */
+
+static inline void route_assign_queues(struct route *route)
+{
+    order_queue_assign(&route->queues, router_spreads(route->router), &route->request);
+}
+
+static inline void route_pin(struct route *route, struct router_shard *shard)
+{
+    route->pinned = shard;
+    route->queues.count = 0;
+}
+
+/* Returns whether the backend has had no connection since the route was submitted to it. */
+static inline bool route_is_unsent(const struct route *route)
+{
+    return route->shard && route->connects == route->shard->connects;
+}
+
+/* Creates a route with a copy of the request. `parent` may be NULL. Returns NULL if memory runs out. */
+struct route *route_new(struct router *router, struct route *parent, const struct kv_request *request);
+/* Starts the kind, with a new state unless the route had this kind last. */
+void route_start_kind(struct route *route, const struct route_kind *kind);
+/* Removes the route from the list that belongs to its state, and makes it NEW. */
+void route_dequeue(struct route *route);
+/* Removes the route from its ordering queues, which may unblock other routes. */
+void route_leave_queues(struct route *route);
+/* Does nothing if the route has a deadline or needs none. A `deadline_ms` of 0 gives it the full timeout. */
+void route_start_deadline(struct route *route, int64_t deadline_ms);
+void route_stop_deadline(struct route *route);
+/* Delivers the route's final reply. Must not be called inside route_admit. */
+void route_finish(struct route *route, const struct kv_reply *reply);
+/* Stores a copy of a shard's reply for the next tick. */
+void route_make_ready(struct route *route, const struct kv_reply *reply);
+/* Finish the route in the next tick, with a copy of `reply` or with an error. Safe in any context. */
+void route_finish_soon(struct route *route, const struct kv_reply *reply);
+void route_fail(struct route *route, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
+void route_fail_as_cancelled(struct route *route);
+/* Cancels the route with `code`, like backend_cancel. */
+void route_cancel(struct route *route, int code);
+void route_withdraw(struct route *route);
+/* Adds a subrequest, pinned to `shard` unless that is NULL. If memory runs out, fails the parent and returns false. */
+bool route_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard);
+void route_drop_subrequests(struct route *parent);
+/* Returns the reply of the first failed subrequest, or NULL if none has failed. */
+const struct kv_reply *route_subrequest_error(const struct route *parent);
+
+/* --- route_retry.c --- */
+
+/* Makes a route in the state NEW wait until a tick readmits it. */
+void route_block(struct route *route);
+/* Drops the route's subrequests, and readmits it at its original position in the order. */
+void route_retry(struct route *route);
+/* Like route_retry, after a redirect from `shard`: waits for a new map or a short backoff. */
+void route_retry_later(struct route *route, struct router_shard *shard, const struct kv_reply *reply);
+/* Like route_retry_later, after an error that an outdated map would explain. Sets `rechecked`. */
+void route_recheck(struct route *route, const struct kv_reply *reply);
+/* Returns whether a SENT route can safely be sent to another shard: it is not a write, or was never transmitted. */
+bool route_can_reroute(const struct route *route);
+/* Cancels the attempt of a SENT route if its destination has changed and rerouting is safe, or always with `force`. */
+void route_reroute(struct route *route, bool force);
+/* Moves all routes to the ordering queues of a map whose spread directories have changed. */
+void routes_requeue(struct router *router);
+
+/* --- route_overdue.c --- */
+
+bool router_any_is_responsive(const struct router *router);
+/* Returns the number of a shard that the route needs and that has exceeded root_wait_ms, or 0. `shard` is the route's
+ * destination. */
+uint32_t route_overdue_shard(const struct route *route, const struct router_shard *shard);
+/* Cancels the routes that need an overdue shard. */
+void route_overdue_tick(struct router *router);
+
+/* --- route_send.c --- */
+
+/* Sends, splits or blocks a route in the state NEW. */
+void route_admit(struct route *route);
+/* The rest of route_admit, for a route that its splitter leaves whole. */
+void route_send_in_order(struct route *route);
+/* Admits the subrequests that were added. For `due_ms`, see route_on_subrequest. */
+void route_await_subrequests(struct route *parent, int64_t due_ms);
+void route_mark_sent(struct route *route, struct router_shard *shard);
+/* Fail a route whose pinned shard is not in the map, or that has an overdue_shard. */
+void route_fail_as_removed(struct route *route);
+void route_fail_as_overdue(struct route *route);
+/* Sends one of the router's own requests to a shard, without a deadline. on_done may be NULL. Returns NULL if memory
+ * runs out or the router is stopped. */
+struct route *route_send_internal(struct router_shard *shard, const struct kv_request *request,
+                                  void (*on_done)(struct route *route, const struct kv_reply *reply), int64_t due_ms);
+/* Marks the shard as unresponsive until it replies to a probe. */
+void route_probe_unresponsive(struct router_shard *shard);
+
+/* --- route_reply.c --- */
+
+/* Handles the reply to an attempt: finishes the route, or retries it. */
+void route_handle_reply(struct route *route, const struct kv_reply *reply);
+/* Fails a cross-shard mset with KV_CROSSSLOT. */
+void route_reject_mset(struct route *route);
 
 /* --- route_keyless.c --- */
 
@@ -353,47 +390,9 @@ void route_listing_begin(struct route *route, const struct merged_dir *dir);
 void keyless_on_send(struct route *route, struct router_shard *shard);
 void keyless_tick(struct router *router);
 
-/* --- route_partial.c --- */
+/* --- router_map.c --- */
 
-/* Marks the shard as unresponsive until it replies to a probe. */
-void partial_mark_unresponsive(struct router_shard *shard);
-/* Returns the number of a shard that the route needs and that has exceeded root_wait_ms, or 0. `shard` is the route's
- * destination. */
-uint32_t partial_overdue_shard(const struct route *route, const struct router_shard *shard);
-/* Cancels the routes that need an overdue shard. */
-void partial_tick(struct router *router);
-typedef bool partial_filter(const struct route *parent, const struct router_shard *shard);
-/* For parents that accept partial results: adds a subrequest for each responsive shard that `wanted` selects, or for
- * all selected shards if none is responsive. Returns false if the parent has failed. */
-bool partial_add_subrequests(struct route *parent, const struct kv_request *request, partial_filter *wanted);
-/* Call this from such a parent's on_subrequest. Returns true if the parent should finish with the replies so far.
- * `has_some` means that a result exists even without any reply. */
-bool partial_is_complete(struct route *parent, const struct route *sub, bool has_some);
-
-/* --- route_all.c --- */
-
-bool all_begin(struct route *route);
-
-/* --- route_resp.c --- */
-
-/* Splits or rejects a `resp` with keys on several shards. Like keys_begin, this precedes the check of the order. */
-bool route_resp_split_begin(struct route *route);
-/* Takes over a rename between shards, and commands about all keys. */
-bool route_resp_begin(struct route *route);
-/* Finish the route in the next tick: with a copy of this Redis reply, or with the error `rc` if that is negative.
- * route_resp_finish_merged closes the buffer. */
-void route_resp_finish(struct route *route, struct bytes encoded);
-void route_resp_finish_merged(struct route *route, int rc, struct buf *merged);
-
-/* --- route_resp_rename.c, route_resp_keyspace.c: both require route->resp.command --- */
-
-void route_resp_rename(struct route *route);
-void route_resp_keyspace(struct route *route);
-
-/* --- route_statfs.c --- */
-
-void statfs_begin(struct route *route);
-/* Requests the shard's statfs in a later tick, and caches the reply. */
-void statfs_prefetch(struct router_shard *shard);
+/* Closes removed shards, and reads the map when that is due. */
+void router_map_tick(struct router *router);
 
 #endif

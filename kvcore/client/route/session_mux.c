@@ -13,7 +13,7 @@
  */
 #include "kvcore/client/route/session_mux.h"
 
-#include "kvcore/client/route/router_internal.h"
+#include "kvcore/client/route/route_kinds.h"
 
 #include <stdlib.h>
 
@@ -104,7 +104,7 @@ void router_shard_expired(struct router_shard *shard)
     if (!backend_connected(shard->backend))
         sequence_expire(&shard->router->sessions.recalls, shard);
     else if (shard->in_map)
-        partial_mark_unresponsive(shard);
+        route_probe_unresponsive(shard);
 }
 
 void router_notify(struct router *router, const struct kv_request *request)
@@ -247,13 +247,11 @@ static void send_bound(struct router *router, enum kv_op op, const struct bound_
     }
 }
 
-bool session_mux_begin(struct route *route)
+static void keep_or_release(struct route *route)
 {
     struct router *router = route->router;
     const struct kv_request *request = &route->request;
     bool keeps = request->op == KV_OP_KEEP;
-    if (!keeps && request->op != KV_OP_RELEASE)
-        return false;
     struct bound_id *ids = calloc(request->inode_count + 1, sizeof *ids);
     struct kv_ref *refs = calloc(request->inode_count + 1, sizeof *refs);
     if (ids && refs) {
@@ -273,8 +271,9 @@ bool session_mux_begin(struct route *route)
     }
     free(ids);
     free(refs);
-    return true;
 }
+
+const struct route_kind session_mux_kind = {.start = keep_or_release};
 
 void session_mux_close(struct session_mux *mux)
 {

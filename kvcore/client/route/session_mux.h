@@ -8,7 +8,6 @@
 #include "kvcore/client/route/id_shard_map.h"
 #include "kvcore/rpc/request.h"
 
-struct route;
 struct router_shard;
 
 /* Maps the router's sequence numbers to the shards' unacknowledged messages. */
@@ -26,8 +25,6 @@ struct session_mux {
     struct id_shard_map holds;
 };
 
-/* Handles `keep` and `release` for route_admit. Returns false for any other request. */
-bool session_mux_begin(struct route *route);
 /* Records the shard of an inode that this reply makes the session hold. */
 void session_mux_record_hold(struct router_shard *shard, enum kv_op op, const struct kv_reply *reply);
 void session_mux_close(struct session_mux *mux);

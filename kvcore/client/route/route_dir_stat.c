@@ -1,0 +1,112 @@
+/* Routes `stat` of a divided directory: queries the shards whose parts have no lease, and merges all parts. */
+#include "kvcore/client/route/route_kinds.h"
+
+enum { STAT_WAIT_MS = 300 }; /* how long a mount waits for one shard's part of the attributes */
+
+struct dir_stat {
+    uint64_t dir_id, map_version;
+    const struct route *lookup; /* the subrequest that has the caller's key or name, or NULL */
+};
+
+static bool lacks_lease(const struct merged_dir *dir, const struct router_shard *shard)
+{
+    return dir_part_at(dir, shard)->is_merged && !dir_part_at(dir, shard)->attr.leased;
+}
+
+/* A lookup also needs the home for the lease on the name. */
+static bool needs_stat(const struct route *parent, const struct router_shard *shard)
+{
+    const struct dir_stat *state = parent->kind_state;
+    const struct merged_dir *dir = route_dir_by_id(parent->router, state->dir_id);
+    return lacks_lease(dir, shard) || (shard == dir->home && parent->request.inode.kind == KV_REF_NAME);
+}
+
+static bool any_has_lease(const struct router *router, const struct merged_dir *dir)
+{
+    const struct router_shard *shard;
+    TAILQ_FOREACH(shard, &router->shards, list)
+        if (dir_part_at(dir, shard)->is_merged && dir_part_at(dir, shard)->attr.leased)
+            return true;
+    return false;
+}
+
+static bool is_partial(const struct route *parent, const struct merged_dir *dir)
+{
+    const struct router_shard *shard;
+    TAILQ_FOREACH(shard, &parent->router->shards, list)
+        if (lacks_lease(dir, shard) && !shard_is_responsive(shard))
+            return true;
+    return parent->failures;
+}
+
+static void finish_stat(struct route *parent, struct merged_dir *dir, const struct route *lookup)
+{
+    struct kv_reply reply = {.kind = KV_REPLY_ATTR};
+    if (!route_dir_merge_parts(parent->router, dir, is_partial(parent, dir), &reply.attr)) {
+        route_retry(parent);
+        return;
+    }
+    if (parent->request.inode.kind == KV_REF_NAME &&
+        !(lookup && lookup->state == ROUTE_DONE && !lookup->result.reply.error && lookup->result.reply.attr.leased))
+        reply.attr.leased = reply.attr.no_xattrs = false;
+    route_finish(parent, &reply);
+}
+
+/* A part that arrives under another map may not have been cached, so the request then starts again. For a user who may
+ * not see the directory, the reply is the home's error, and not the -ESTALE of the other shards. */
+static void on_subrequest(struct route *parent, struct route *sub)
+{
+    struct router *router = parent->router;
+    const struct dir_stat *state = parent->kind_state;
+    struct merged_dir *dir = route_dir_by_id(router, state->dir_id);
+    const struct route *lookup = state->lookup;
+    int error = sub ? sub->result.reply.error : 0;
+    if (fanout_is_redirect(sub))
+        route_retry_later(parent, sub->pinned, &sub->result.reply);
+    else if (!dir || (dir->index && state->map_version != router->map->version))
+        route_retry(parent);
+    else if (sub == lookup && (error == -ENOENT || error == -EACCES))
+        route_finish(parent, &sub->result.reply);
+    else if (error == -ESTALE && lookup && lookup->state != ROUTE_DONE && shard_is_responsive(lookup->pinned))
+        return;
+    else if (fanout_is_complete(parent, sub, router->options.for_mount && any_has_lease(router, dir)))
+        finish_stat(parent, dir, lookup);
+}
+
+/* Returns whether some part of the attributes is cached, or can be read without waiting for an unresponsive shard. */
+static bool has_available_part(const struct router *router, const struct merged_dir *dir)
+{
+    const struct router_shard *shard;
+    TAILQ_FOREACH(shard, &router->shards, list) {
+        const struct dir_part *part = dir_part_at(dir, shard);
+        if (part->is_merged && (part->attr.id || shard_is_responsive(shard)))
+            return true;
+    }
+    return false;
+}
+
+static void start(struct route *route)
+{
+    struct router *router = route->router;
+    struct dir_stat *state = route->kind_state;
+    const struct merged_dir *dir = fanout_dir(route);
+    const struct route *sub;
+    const struct kv_request stat = {.op = KV_OP_STAT,
+                                    /* a shard grants no lease for a key */
+                                    .inode = dir->index ? route->request.inode : kv_ref_id(ROOT_ID),
+                                    .options = (route->request.options & (KV_OPT_LEASE | KV_OPT_TRAVERSE)) |
+                                               (router_in_cluster(router) ? KV_OPT_MAP : 0),
+                                    .map_version = router->map->version};
+    *state = (struct dir_stat){dir->entry->id, router->map->version, NULL};
+    route->request.options &= ~KV_OPT_TRAVERSE; /* a retry could reach a shard after a readdir that was sent later */
+    if (dir->index && !has_available_part(router, dir) ? !fanout_add(route, dir, &stat, dir->home)
+                                                       : !fanout_add_responsive(route, dir, &stat, needs_stat))
+        return;
+    TAILQ_FOREACH(sub, &route->subrequests, sibling)
+        if (sub->request.inode.kind != KV_REF_ID)
+            state->lookup = sub;
+    route_await_subrequests(route, route->outstanding ? router_now_ms(router) + STAT_WAIT_MS : 1);
+}
+
+const struct route_kind route_dir_stat_kind = {
+    .applies = fanout_has_dir, .start = start, .on_subrequest = on_subrequest, .state_bytes = sizeof(struct dir_stat)};

@@ -1,0 +1,33 @@
+/* Assigns the kinds of routing to the operations. An operation without an entry is always sent to one shard. */
+#include "kvcore/client/route/route_kinds.h"
+
+const struct route_kind_table route_kinds = {
+    .of_op[KV_OP_MGET].splitter = &route_keys_kind,
+    .of_op[KV_OP_MSET].splitter = &route_keys_kind,
+    .of_op[KV_OP_EXISTS].splitter = &route_keys_kind,
+    .of_op[KV_OP_DEL].splitter = &route_keys_kind,
+    .of_op[KV_OP_KEEP].splitter = &session_mux_kind,
+    .of_op[KV_OP_RELEASE].splitter = &session_mux_kind,
+    .of_op[KV_OP_RESP] = {&route_resp_split_kind, {&route_resp_rename_kind, &route_resp_keyspace_kind}},
+    .of_op[KV_OP_RESP_READ] = {&route_resp_split_kind, {&route_resp_keyspace_kind}},
+    .of_op[KV_OP_STAT].ordered = {&route_dir_stat_kind},
+    .of_op[KV_OP_SETATTR].ordered = {&route_dir_write_kind},
+    .of_op[KV_OP_SETXATTR].ordered = {&route_dir_write_kind},
+    .of_op[KV_OP_REMOVEXATTR].ordered = {&route_dir_write_kind},
+    .of_op[KV_OP_LS].ordered = {&route_listing_kind},
+    .of_op[KV_OP_READDIR].ordered = {&route_listing_kind},
+    .of_op[KV_OP_STATFS].ordered = {&route_statfs_kind},
+    .of_op[KV_OP_SYNC].ordered = {&route_all_kind, &route_sync_dir_kind},
+    .of_op[KV_OP_LOCKS].ordered = {&route_all_kind},
+    .of_op[KV_OP_SNAPSHOT].ordered = {&route_all_kind},
+    .of_op[KV_OP_INFO].ordered = {&route_all_kind},
+    .of_op[KV_OP_CLIENTS].ordered = {&route_all_kind},
+    .of_op[KV_OP_SLOWLOG].ordered = {&route_all_kind},
+    .of_op[KV_OP_SLOWLOG_RESET].ordered = {&route_all_kind},
+    .of_op[KV_OP_PREFIXES].ordered = {&route_all_kind},
+    .of_op[KV_OP_DU].ordered = {&route_du_kind},
+    .of_op[KV_OP_DUMP].ordered = {&route_dump_kind},
+    .of_op[KV_OP_KILL].ordered = {&route_kill_kind},
+    .of_op[KV_OP_SLOT_MAP].ordered = {&route_own_map_kind},
+    .locate = &route_locate_kind,
+};

@@ -1,0 +1,192 @@
+/* Admits a route: blocks it, sends it to one shard, or starts the kind of routing that its request needs. */
+#include "kvcore/base/check.h"
+#include "kvcore/client/route/router_internal.h"
+
+static void on_shard_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    route_handle_reply((struct route *)call, reply);
+}
+
+void route_mark_sent(struct route *route, struct router_shard *shard)
+{
+    route->state = ROUTE_SENT;
+    route->shard_call.on_reply = on_shard_reply;
+    route->shard = shard;
+    route->invalidations = route->router->invalidations;
+    route->parts_cached = route->router->parts_cached;
+    route->is_rerouting = false;
+    if (!shard)
+        return;
+    route->connects = backend_connected(shard->backend) ? UINT32_MAX : shard->connects;
+    TAILQ_INSERT_TAIL(&shard->in_flight, route, by_state);
+    shard->in_flight_count++;
+    order_queue_set_state(route->router->queues, &route->queues, ORDER_IN_FLIGHT, route->shard->number);
+}
+
+static void submit(struct route *route, struct router_shard *shard, const struct kv_request *request)
+{
+    route_mark_sent(route, shard);
+    const struct kv_reply *reply =
+        backend_submit(shard ? shard->backend : route->router->watch_backend, request, &route->shard_call);
+    if (reply)
+        route_make_ready(route, reply);
+}
+
+/* The routing version in the error makes the submitter check the map again. */
+void route_fail_as_removed(struct route *route)
+{
+    struct kv_reply reply = {0};
+    kv_reply_fail(&reply, KV_MOVED, "there is no shard %u", route->pinned->number);
+    reply.routing_version = route->router->map->version;
+    route_finish_soon(route, &reply);
+}
+
+void route_fail_as_overdue(struct route *route)
+{
+    const struct map_shard *entry = slot_map_shard(route->router->map, route->overdue_shard);
+    route_fail(route, -ETIMEDOUT, "shard %u (%s) has not replied for %g s", route->overdue_shard,
+               entry ? entry->addresses : "removed", route->router->options.root_wait_ms / 1000.0);
+}
+
+/* Returns whether this is a stat that may lead to a divided directory indirectly, so that it needs the option `map`. */
+static bool may_reach_divided_dir(const struct route *route)
+{
+    const struct kv_request *request = &route->request;
+    return request->op == KV_OP_STAT && !route->pinned &&
+           (request->options & KV_OPT_MAP || route->router->map->spreads.count) &&
+           (route->redirects || request->options & KV_OPT_PARENT);
+}
+
+static void send_to(struct route *route, struct router_shard *shard)
+{
+    struct router *router = route->router;
+    route->overdue_shard = route_overdue_shard(route, shard);
+    if (route->overdue_shard) {
+        route_fail_as_overdue(route);
+        return;
+    }
+    if (!shard->backend && !shard->in_map) {
+        route_fail_as_removed(route);
+        return;
+    }
+    int rc = router_open(shard);
+    if (rc < 0) {
+        route_fail(route, rc, "cannot connect to shard %u: %s", shard->number, error_text(rc));
+        return;
+    }
+    if (shard->down && route->call)
+        router_wake_by(router, router->fetch.due_ms); /* a newer map may have another route */
+    if (!route->request.inode_count)
+        keyless_on_send(route, shard);
+    const struct kv_ref *target = route->pinned ? NULL : route_target(&route->request);
+    if (may_reach_divided_dir(route)) {
+        route->request.options |= KV_OPT_MAP;
+        route->request.map_version = router->map->version;
+    }
+    if (!target && !(route->request.options & KV_OPT_SPLIT)) {
+        submit(route, shard, &route->request);
+        return;
+    }
+    struct kv_request request = route->request;
+    request.options &= ~(KV_OPT_SPLIT | KV_OPT_SHARD);
+    route->target_shard = request.shard = target ? route_shard_of(router, target)->number : shard->number;
+    if (request.shard != shard->number && !router_in_cluster(router)) {
+        route_fail(route, -EXDEV, "%s: the two keys are on different nodes; a {tag} in both names keeps them together",
+                   kv_op_info(request.op)->name);
+        return;
+    }
+    if (request.shard != shard->number && ref_has_id(target))
+        request.options |= kv_op_info(request.op)->options & KV_OPT_SHARD;
+    submit(route, shard, &request);
+}
+
+static bool try_kind(struct route *route, const struct route_kind *kind)
+{
+    if (!kind || (kind->applies && !kind->applies(route)))
+        return false;
+    route_start_kind(route, kind);
+    return true;
+}
+
+void route_send_in_order(struct route *route)
+{
+    struct router *router = route->router;
+    struct router_shard *shard = route_destination(route);
+    const struct route_kind *const *kinds = router->kinds->of_op[route->request.op].ordered;
+    if (!order_queue_allows(router->queues, &route->queues, shard->number))
+        route_block(route);
+    else if (!try_kind(route, kinds[0]) && !try_kind(route, kinds[1]))
+        send_to(route, shard);
+}
+
+void route_admit(struct route *route)
+{
+    struct router *router = route->router;
+    CHECK(route->state == ROUTE_NEW && route->queues.state == ORDER_NONE);
+    if (route->due_ms && route->due_ms <= router_now_ms(router))
+        route->due_ms = 0;
+    if (route->cancel_code) {
+        route_fail_as_cancelled(route);
+    } else if (route->due_ms || (!router->map && !(route->pinned && route->pinned->backend))) {
+        route_block(route);
+    } else if (route->pinned) {
+        send_to(route, route->pinned);
+    } else if (route->request.op == KV_OP_WATCH && router->watch_backend &&
+               (router->map->cluster || router->map->shard_count > 1)) {
+        submit(route, NULL, &route->request);
+    } else if (!try_kind(route, router->kinds->of_op[route->request.op].splitter)) {
+        route_send_in_order(route);
+    }
+}
+
+void route_await_subrequests(struct route *parent, int64_t due_ms)
+{
+    struct router *router = parent->router;
+    struct route *sub;
+    if (parent->cancel_code) {
+        route_fail_as_cancelled(parent);
+        return;
+    }
+    route_dequeue(parent);
+    parent->state = ROUTE_PARENT;
+    parent->due_ms = due_ms;
+    if (due_ms) {
+        TAILQ_INSERT_TAIL(&router->timed, parent, by_state);
+        router_wake_by(router, due_ms);
+    }
+    TAILQ_FOREACH(sub, &parent->subrequests, sibling)
+        if (sub->state == ROUTE_NEW)
+            route_admit(sub);
+}
+
+/* --- the router's own requests --- */
+
+struct route *route_send_internal(struct router_shard *shard, const struct kv_request *request,
+                                  void (*on_done)(struct route *route, const struct kv_reply *reply), int64_t due_ms)
+{
+    struct route *route = shard->router->stopped ? NULL : route_new(shard->router, NULL, request);
+    if (!route)
+        return NULL;
+    route->shard_call.no_deadline = true;
+    route->on_done = on_done;
+    route->due_ms = due_ms;
+    route_pin(route, shard);
+    route_admit(route);
+    return route;
+}
+
+static void on_probed(struct route *route, const struct kv_reply *reply)
+{
+    (void)reply;
+    route->pinned->unresponsive = false;
+}
+
+void route_probe_unresponsive(struct router_shard *shard)
+{
+    static const struct kv_request stat = {.op = KV_OP_STAT};
+    if (shard_is_responsive(shard))
+        shard->down_since_ms = router_now_ms(shard->router);
+    router_wake_soon(shard->router);
+    if (!shard->unresponsive)
+        shard->unresponsive = route_send_internal(shard, &stat, on_probed, 0);
+}
