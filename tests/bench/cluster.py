@@ -1,5 +1,5 @@
-"""Cluster benchmarks: a shard against a single node, slot migration against Redis Cluster, and a spread directory
-against an ordinary one.
+"""Cluster benchmarks: a shard against a single node, slot migration against Redis Cluster, a spread directory against
+an ordinary one, and the costs of a mount as the number of shards grows.
 
 The kvcored nodes write a log to the file system of KV_BENCH_DISK. The peers write none.
 """
@@ -7,6 +7,7 @@ import binascii
 import functools
 import itertools
 import os
+import re
 import socket
 import statistics
 import struct
@@ -33,6 +34,7 @@ USERS_RATE = 1000  # writes per second to the migrating slot
 SPREAD_KEYS, SPREAD_FILES, SPREAD_LOAD_SECONDS = 100000, 3000, 5
 SPREAD_RATE_BAR, SPREAD_TRIPS_BAR, LISTING_BAR, SHARE_BAR_PERCENT = 0.95, 0.99, 0.8, 10
 TRIPS_BAR, TIME_BAR, MOVE_BAR, IDLE_BAR, PAUSE_BAR_MS = 1.001, 1.05, 3, 0.5, 100
+SHARD_COUNTS, ROOT_KEYS, ROOT_GETS = (3, 30, 100), (100, 10000), 1000
 CASES = [Case(test, pipeline, None) for pipeline in (1, 16) for test in ("set", "get")]
 
 
@@ -49,9 +51,10 @@ def number_after(name: bytes, message: bytes) -> int:
 class Cluster:
     """A cluster without replicas. Shard n is the node at addresses[n - 1]."""
 
-    def __init__(self, runner: Runner, disk: Disk) -> None:
+    def __init__(self, runner: Runner, disk: Disk, shards: int = SHARDS) -> None:
         self.runner = runner
-        self.addresses, self.processes = zip(*(kvcored(runner, disk.workdir(f"shard.{n}"), "--save", "") for n in range(SHARDS)))
+        self.addresses, self.processes = zip(*(kvcored(runner, disk.workdir(f"shard.{n}"), "--save", "")
+                                               for n in range(shards)))
         self.address = self.addresses[0]
         runner.run(os.path.join(harness.BIN, "kv"), "cluster", "create", "--quiet",
                    *(address.removeprefix("kv://") for address in self.addresses))
@@ -362,6 +365,99 @@ def spread_directories(runner: Runner, options: Namespace, report: Report) -> No
         stop_all(runner, [single, *cluster.processes])
     finally:
         disk.close()
+
+
+# --- many shards ---
+
+def fill_root(runner: Runner, cluster: Cluster, keys: int) -> None:
+    for start in range(0, keys, PER_DIRECTORY):
+        kv(runner, cluster.address, "mset", "--split",
+           *(word for n in range(start, min(keys, start + PER_DIRECTORY)) for word in (f"key{n}", "value")))
+
+
+def count_reads(runner: Runner, cluster: Cluster) -> int:
+    """Returns how many requests have read the tree, which excludes periodic ones such as lease renewals."""
+    counts = re.findall(r"^(\w+):count=(\d+)", kv(runner, cluster.address, "info", "latency"), re.MULTILINE)
+    return sum(int(count) for op, count in counts if op in ("stat", "readdir", "read", "mget", "getxattr", "listxattr"))
+
+
+def cost_of(runner: Runner, cluster: Cluster, subject: harness.Subject, action: Callable[[], object]) -> tuple[int, float]:
+    """Returns the requests that the action causes, and the mount's CPU time in us, which includes its lease renewals."""
+    reads_before = count_reads(runner, cluster)
+    runner.wait_until_idle()
+    before_ns = harness.cpu_ns(subject.pid)
+    action()
+    used_ns = harness.cpu_ns(subject.pid) - before_ns
+    return count_reads(runner, cluster) - reads_before, used_ns / 1000
+
+
+def read_files(directory: str, count: int) -> None:
+    for number in range(count):
+        with open(os.path.join(directory, f"key{number}"), "rb", buffering=0) as file:
+            file.read()
+
+
+def count_sockets(pid: int) -> int:
+    """Returns the number of established TCP connections of a process."""
+    links = {os.readlink(f"/proc/{pid}/fd/{fd}") for fd in os.listdir(f"/proc/{pid}/fd")}
+    with open(f"/proc/{pid}/net/tcp", encoding="ascii") as file:
+        return sum(fields[3] == "01" and f"socket:[{fields[9]}]" in links for fields in map(str.split, file))
+
+
+def connected_mount(runner: Runner, cluster: Cluster) -> harness.Subject:
+    subject = mount(runner, cluster.address)
+    wait_until(lambda: count_sockets(subject.pid) >= len(cluster.addresses), "the mount does not connect to all shards")
+    os.stat(subject.path)
+    return subject
+
+
+def mount_costs(runner: Runner, cluster: Cluster, options: Namespace) -> dict[str, list[float]]:
+    """Returns the measurements of each figure. Each measurement uses a new mount, whose caches are empty."""
+    seen: dict[str, list[float]] = {}
+
+    def record(what: str, action: Callable[[str], object], repeats: int = 1) -> None:
+        for _ in range(options.rounds):
+            subject = connected_mount(runner, cluster)
+            seen.setdefault("idle mount: resident memory, KiB", []).append(harness.resident_bytes(subject.pid) / 1024)
+            seen.setdefault("idle mount: connections", []).append(count_sockets(subject.pid))
+            sent, used_us = cost_of(runner, cluster, subject, functools.partial(action, subject.path))
+            seen.setdefault(f"{what}: requests", []).append(sent / repeats)
+            seen.setdefault(f"{what}: CPU time of the mount, us", []).append(used_us / repeats)
+            runner.unmount(subject)
+
+    def list_root(keys: int, path: str) -> None:
+        if len(runner.run("ls", path).split()) != keys:
+            raise SystemExit(f"bench: ls does not show the {keys} keys of the root")
+
+    for keys in ROOT_KEYS:
+        fill_root(runner, cluster, keys)
+        record(f"ls / of {keys:,} keys", functools.partial(list_root, keys))
+    record("get of an uncached key", functools.partial(read_files, count=ROOT_GETS), ROOT_GETS)
+    return seen
+
+
+def many_shards(runner: Runner, options: Namespace, report: Report) -> None:
+    """Compares each cluster with the smallest. The target is a cost for each shard of at most twice the smallest's: on
+    many shards, more of them run out of names within a page, which takes a second request to confirm. The logs are in
+    memory, because creating a cluster syncs several times for each shard."""
+    smallest: dict[str, list[float]] = {}
+    for shards in SHARD_COUNTS:
+        progress(f"cluster: a mount of {shards} shards")
+        first, disk = len(report.rows), Disk(runner.temp)
+        try:
+            cluster = Cluster(runner, disk, shards)
+            costs = mount_costs(runner, cluster, options)
+            stop_all(runner, cluster.processes)
+        finally:
+            disk.close()
+        smallest = smallest or costs
+        if costs is smallest:
+            continue
+        for what, cost in costs.items():
+            report.add(f"{what}: {shards} shards / {SHARD_COUNTS[0]}", cost, smallest[what],
+                       SHARD_COUNTS[0] / shards / 2, digits=1)
+        progress("")
+        report.table(f"A mount of {shards} shards", first)
 
 
 def run(runner: Runner, options: Namespace, report: Report) -> None:

@@ -28,8 +28,8 @@ START_SECONDS = 120
 class Disk:
     """Temporary directories on the disk, which are removed when the part ends."""
 
-    def __init__(self):
-        self.top = tempfile.mkdtemp(prefix="kvfs-bench.", dir=os.environ.get("KV_BENCH_DISK", "/var/tmp"))
+    def __init__(self, parent=None):
+        self.top = tempfile.mkdtemp(prefix="kvfs-bench.", dir=parent or os.environ.get("KV_BENCH_DISK", "/var/tmp"))
 
     def workdir(self, name):
         path = os.path.join(self.top, name)
