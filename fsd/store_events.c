@@ -226,7 +226,8 @@ static void send_keep(void *user, uint64_t number, const struct kv_ref *refs, si
 {
     struct store_events *events = user;
     struct kv_request request = {.op = KV_OP_KEEP, .ticket = number, .inodes = refs, .inode_count = count};
-    (void)detached_call_send(client_backend(events->client), &request, true); /* otherwise the query times out */
+    /* If memory runs out, the query times out at the server. */
+    (void)detached_call_send(client_backend(events->client), &request, true);
 }
 
 static void on_inuse_query(void *user) { open_reporter_query(&((struct store_events *)user)->reporter); }

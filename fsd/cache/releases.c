@@ -49,7 +49,8 @@ void releases_close(struct releases *releases)
 void releases_add(struct releases *releases, uint64_t id)
 {
     struct kv_ref ref = kv_ref_id(id);
-    (void)buf_append(&releases->refs, &ref, sizeof ref); /* otherwise the hold lasts until the session ends */
+    /* If memory runs out, the hold lasts until the session ends. */
+    (void)buf_append(&releases->refs, &ref, sizeof ref);
 }
 
 void releases_send(struct releases *releases)
