@@ -307,7 +307,8 @@ static bool authenticate(struct auth_conn *client, const struct message *message
         return false;
     }
     if (!message->error && message->request.op == KV_OP_HELLO) {
-        client->conn->reads_causes |= message->id == CAUSES_HELLO_ID;
+        client->conn->reads_causes |= !client->has_sent_hello && message->id == CAUSES_HELLO_ID;
+        client->has_sent_hello = true;
         return handle_hello(client, message);
     }
     if (client->is_authenticated)

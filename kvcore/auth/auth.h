@@ -41,7 +41,7 @@ struct auth_conn {
     const struct user *user; /* NULL means full access; the pointer changes with each on_users */
     char peer[56];           /* the peer's address as text (endpoint_of_peer) */
     /* The fields below are private. */
-    bool is_listed, is_loopback, needs_tls;
+    bool is_listed, is_loopback, needs_tls, has_sent_hello;
     uint8_t messages;
     struct conn *conn;
     struct auth *auth;

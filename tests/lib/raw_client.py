@@ -441,6 +441,9 @@ def check_causes(address):
         s = RawClient(address)
         s.id = 65534 if announces else 0
         s.call("hello")
+        if not announces:
+            s.id = 65534  # a client that counts its requests reaches this id by chance
+            s.call("hello")
         error, _ = s.try_call("set", "big", b"x" * 8000000)
         assert error[0] == "ENOSPC" and "the store is full: it uses" in error[1], error
         assert error[2:] == ([None, 0, "maxmemory"] if announces else [None]), error
