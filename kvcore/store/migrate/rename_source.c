@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
+#include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
@@ -370,6 +371,7 @@ int rename_source_reply(struct exec *exec)
     }
     kv_reply_fail(exec->reply, result->error, "%s: %s", kv_op_info(request->op)->name,
                   result->text[0] ? result->text : error_text(result->error));
+    exec->reply->cause = cause_decode(result->error, (struct bytes){0}, result->text); /* `carry` has no cause */
     exec->reply->routing_version = result->error == -ESTALE ? slot_check_stale_version(exec->store) : 0;
     return result->error;
 }

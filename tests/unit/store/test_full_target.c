@@ -42,6 +42,15 @@ static void a_rename_waits_for_many_evictions(void **state)
     assert_true(target->yields > 0);
 }
 
+static void a_rejected_rename_has_the_cause_maxmemory(void **state)
+{
+    struct pair *pair = *state;
+    struct side *target = prepare_target(pair, "value");
+    target->store.options.memory_bytes_max = store_used(&target->store);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "src", "dst/new")), -ENOSPC);
+    assert_int_equal(pair->reply.cause, ERROR_CAUSE_MAXMEMORY);
+}
+
 static void a_migration_waits_for_many_evictions(void **state)
 {
     struct pair *pair = *state;
@@ -78,6 +87,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         PAIR_TEST(a_rename_waits_for_many_evictions),
+        PAIR_TEST(a_rejected_rename_has_the_cause_maxmemory),
         PAIR_TEST(a_migration_waits_for_many_evictions),
         PAIR_TEST(a_resent_batch_needs_no_memory),
     };
