@@ -87,12 +87,13 @@ static void notify_members(struct member *member)
     const struct membership *membership = &member->file.membership;
     const struct status_request notice = {.membership = *membership};
     const char *address = membership_address(membership, membership->config.primary);
+    uint32_t timeout_ms = (uint32_t)shard_scale_ms(&member->options.times, NOTICE_TIMEOUT_MS);
     member_broadcast(member, member->file.node, &notice);
     member->switchover.stage = SWITCHOVER_NOTIFYING;
     member->switchover.target = membership->config.primary;
     if (member_is_monitored(member))
         finish(member, 0, address);
-    else if (!member->host->query(member->host, address, &notice, NOTICE_TIMEOUT_MS, on_target_notified))
+    else if (!member->host->query(member->host, address, &notice, timeout_ms, on_target_notified))
         on_target_notified(member, NULL, member->now_ms);
 }
 
