@@ -66,11 +66,10 @@ bool fanout_add_responsive(struct route *parent, const struct merged_dir *dir, c
 /* This runs for every reply. Replies arrive roughly in order, so a search from the end is short. */
 static bool awaits_responsive_shard(const struct route *parent)
 {
-    const struct route *sub;
-    TAILQ_FOREACH_REVERSE(sub, &parent->subrequests, route_list, sibling)
-    if (sub->state != ROUTE_DONE && shard_is_responsive(sub->pinned))
-        return true;
-    return false;
+    const struct route *sub = TAILQ_LAST(&parent->subrequests, route_list);
+    while (sub && (sub->state == ROUTE_DONE || !shard_is_responsive(sub->pinned)))
+        sub = TAILQ_PREV(sub, route_list, sibling);
+    return sub;
 }
 
 bool fanout_is_complete(struct route *parent, const struct route *sub, bool has_some)

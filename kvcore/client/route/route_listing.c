@@ -11,39 +11,11 @@
 
 enum { READDIR_LIMIT_MIN = 64 };
 
-/* A subrequest for a page. */
-struct shard_page {
-    struct route *sub;
-    bool is_continued; /* a later subrequest fetches this shard's next page */
-};
-
 struct listing {
-    bool is_root;
+    size_t continued;       /* number of subrequests, at the start of the list, whose next pages have been requested */
     uint64_t invalidations; /* router->invalidations when the first page was requested */
-    struct buf pages;       /* struct shard_page */
     struct buf after;       /* if not empty, the name to list after, instead of the request's */
 };
-
-static size_t page_count(const struct listing *listing) { return listing->pages.len / sizeof(struct shard_page); }
-
-static struct shard_page *page_at(const struct listing *listing, size_t index)
-{
-    return (struct shard_page *)(void *)listing->pages.data + index;
-}
-
-/* Like fanout_add. */
-static bool request_page(struct route *parent, const struct merged_dir *dir, const struct kv_request *request,
-                         struct router_shard *shard)
-{
-    struct listing *listing = parent->kind_state;
-    if (!fanout_add(parent, dir, request, shard))
-        return false;
-    const struct shard_page page = {TAILQ_LAST(&parent->subrequests, route_list), false};
-    if (buf_append(&listing->pages, &page, sizeof page) == 0)
-        return true;
-    route_fail(parent, -ENOMEM, "out of memory for the request");
-    return false;
-}
 
 /* Returns the number of entries in a full page. */
 static uint32_t limit_of(const struct kv_request *request)
@@ -77,17 +49,20 @@ static void list_after(struct route *parent, const struct kv_entry *end)
  * entries. The limit doubles, because a {tag} may have put most names on one shard. */
 static void list_more(struct route *parent, const struct kv_entry *end)
 {
-    const struct listing *listing = parent->kind_state;
-    for (size_t i = 0, count = page_count(listing); i < count; i++) {
-        const struct route *sub = page_at(listing, i)->sub;
+    struct listing *listing = parent->kind_state;
+    size_t index = 0;
+    for (struct route *sub = TAILQ_FIRST(&parent->subrequests), *next; sub; sub = next) {
         const struct kv_reply *page = &sub->result.reply;
-        if (page_at(listing, i)->is_continued || !page->count)
+        next = TAILQ_NEXT(sub, sibling);
+        if (index++ < listing->continued || !page->count)
             continue;
         struct kv_request request = sub->request;
         const struct kv_entry *last = &page->entries[page->count - 1];
         if (page->count >= limit_of(&request) && !bytes_equal(last->name, end->name))
             continue;
-        page_at(listing, i)->is_continued = true;
+        TAILQ_REMOVE(&parent->subrequests, sub, sibling);
+        TAILQ_INSERT_HEAD(&parent->subrequests, sub, sibling);
+        listing->continued++;
         request.limit = request.limit < limit_of(&parent->request) / 2 ? 2 * request.limit : limit_of(&parent->request);
         if (request.op == KV_OP_READDIR) {
             request.cookie = last->cookie;
@@ -95,7 +70,7 @@ static void list_more(struct route *parent, const struct kv_entry *end)
             request.after = last->name;
             request.options |= KV_OPT_AFTER;
         }
-        if (!request_page(parent, NULL, &request, sub->pinned))
+        if (!route_add_subrequest(parent, &request, sub->pinned))
             return;
     }
     route_await_subrequests(parent, 0);
@@ -106,9 +81,8 @@ static void list_more(struct route *parent, const struct kv_entry *end)
  * end a page, and each of these pages costs a request to every shard. */
 static bool should_fill(const struct route *route, const struct merged_page *page)
 {
-    const struct listing *listing = route->kind_state;
     return page->end && page->count < limit_of(&route->request) &&
-           (route->request.op == KV_OP_LS || !listing->is_root || page->count < page->added);
+           (route->request.op == KV_OP_LS || !ref_is_root(&route->request.inode) || page->count < page->added);
 }
 
 static bool has_attrs(const struct kv_request *request)
@@ -180,13 +154,13 @@ static void on_subrequest(struct route *parent, struct route *sub)
     const struct listing *listing = parent->kind_state;
     struct merged_page page = {.by_cookie = parent->request.op == KV_OP_READDIR,
                                .belongs = router_in_cluster(parent->router) ? NULL : belongs};
+    size_t index = 0;
     int rc = 0;
     if (!fanout_all_succeeded(parent, sub))
         return;
-    for (size_t i = 0; rc == 0 && i < page_count(listing); i++) {
-        sub = page_at(listing, i)->sub;
-        rc = merged_page_add(&page, &sub->result.reply, page_at(listing, i)->is_continued, sub->pinned);
-    }
+    TAILQ_FOREACH(sub, &parent->subrequests, sibling)
+        if (rc == 0 && sub->pinned)
+            rc = merged_page_add(&page, &sub->result.reply, index++ < listing->continued, sub->pinned);
     if (rc == 0)
         rc = merged_page_finish(&page, limit_of(&parent->request));
     if (rc < 0)
@@ -219,13 +193,12 @@ static void start(struct route *route)
         request.after = buf_bytes(&listing->after);
         request.options |= KV_OPT_AFTER;
     }
-    listing->is_root = !dir->index;
     listing->invalidations = router->invalidations;
-    listing->pages.len = 0;
+    listing->continued = 0;
     TAILQ_FOREACH(shard, &router->shards, list) {
         const struct dir_part *part = dir_part_at(dir, shard);
         request.limit = share_of(limit, part->slots, dir->entry->count);
-        if (part->is_merged && !request_page(route, dir, &request, shard))
+        if (part->is_merged && !fanout_add(route, dir, &request, shard))
             return;
     }
     route_await_subrequests(route, 0);
@@ -234,7 +207,6 @@ static void start(struct route *route)
 static void free_state(struct route *route)
 {
     struct listing *listing = route->kind_state;
-    buf_close(&listing->pages);
     buf_close(&listing->after);
 }
 

@@ -13,10 +13,6 @@ enum {
     STATFS_WAIT_MS = 700,
 };
 
-struct statfs_state {
-    bool is_located; /* the subrequests are `statfs`, and no longer the stat of the inode */
-};
-
 static void cache_statfs(struct route *route, const struct kv_reply *reply)
 {
     if (!reply->error)
@@ -92,8 +88,6 @@ static void on_statfs(struct route *parent, struct route *sub)
 
 static void query_shards(struct route *route)
 {
-    struct statfs_state *state = route->kind_state;
-    state->is_located = true;
     route_drop_subrequests(route);
     if (fanout_add_responsive(route, NULL, &(struct kv_request){.op = KV_OP_STATFS}, is_counted))
         route_await_subrequests(route, route->outstanding ? router_now_ms(route->router) + STATFS_WAIT_MS : 1);
@@ -101,11 +95,11 @@ static void query_shards(struct route *route)
 
 static void on_subrequest(struct route *parent, struct route *sub)
 {
-    const struct statfs_state *state = parent->kind_state;
-    if (state->is_located)
-        on_statfs(parent, sub);
-    else
+    const struct route *first = TAILQ_FIRST(&parent->subrequests);
+    if (first && first->request.op == KV_OP_STAT)
         query_shards(parent);
+    else
+        on_statfs(parent, sub);
 }
 
 static void start(struct route *route)
@@ -117,7 +111,5 @@ static void start(struct route *route)
         route_await_subrequests(route, router_now_ms(route->router) + LOCATE_WAIT_MS);
 }
 
-const struct route_kind route_statfs_kind = {.applies = fanout_has_shards,
-                                             .start = start,
-                                             .on_subrequest = on_subrequest,
-                                             .state_bytes = sizeof(struct statfs_state)};
+const struct route_kind route_statfs_kind = {
+    .applies = fanout_has_shards, .start = start, .on_subrequest = on_subrequest};
