@@ -72,7 +72,7 @@ info_counts() { rcli info keyspace | grep -q "^db0:keys=$1,"; }
     is 0 rcli dbsize
 }
 
-@test "across shards, RENAME checks permissions and leaves no directory, and a symlink is a clear error" {
+@test "across shards, RENAME checks permissions and leaves no directory; a symlink or a full shard is a clear error" {
     is_long
     echo secret >"$T/password"
     echo apple | kv passwd alice write=k* >"$T/users"
@@ -90,6 +90,13 @@ info_counts() { rcli info keyspace | grep -q "^db0:keys=$1,"; }
     is d kv ls "$two/c"
     kv ln -s "$two/c/d" "$one"
     rcli --user alice incr "$one" | grep -q '^ERR a symlink in the path leads to another shard'
+
+    one=$(key_of 1 kb)
+    is OK rcli --user alice set "$one" value
+    head -c 2000000 /dev/zero | is OK rcli --user alice -x set "$two/large"
+    kv config set maxmemory 1mb
+    rcli --user alice mset "$one" other "$two/e" other | grep -q '^OOM '
+    rcli --user alice rename "$one" "$two/e" | grep -q '^OOM '
 }
 
 @test "transactions and pipelines span shards only if the settings allow it" {
