@@ -111,12 +111,6 @@ const struct map_migration *slot_map_migration_of(const struct slot_map *map, ui
     return NULL;
 }
 
-int slot_map_name_slot(const struct slot_map *map, uint64_t dir, struct bytes name)
-{
-    const struct spread_dir *spread = spread_by_id(&map->spreads, dir);
-    return spread ? (int)spread_name_slot(spread, name) : -1;
-}
-
 void slot_map_slots_of(const struct slot_map *map, uint32_t shard, struct slot_set *ret_slots)
 {
     *ret_slots = (struct slot_set){0};

@@ -73,9 +73,6 @@ static inline unsigned slot_map_key_slot(const struct slot_map *map, struct byte
     return spread_key_slot(&map->spreads, key);
 }
 
-/* Returns the slot of a name in the directory with this id, or -1 if that is neither the root nor spread. */
-int slot_map_name_slot(const struct slot_map *map, uint64_t dir, struct bytes name);
-
 /* Collects the slots that a shard owns. */
 void slot_map_slots_of(const struct slot_map *map, uint32_t shard, struct slot_set *ret_slots);
 /* Returns the first of a shard's addresses (borrowed), which is its last known primary. */

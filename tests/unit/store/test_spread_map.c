@@ -49,9 +49,9 @@ static void longest_spread_prefix_decides_the_slot(void **state)
     assert_int_equal(slot_of("a/1{x}"), slot_of("a/x"));
     assert_int_equal(slot_of("a/b"), 256 + hash_of("b") % 256);
     assert_int_equal(slot_of("a/b/x/y"), 1000 + hash_of("x") % 10);
-    assert_int_equal(slot_map_name_slot(map, 12, bytes_of("x")), slot_of("a/b/x"));
-    assert_int_equal(slot_map_name_slot(map, 1, bytes_of("x")), hash_of("x"));
-    assert_int_equal(slot_map_name_slot(map, 13, bytes_of("x")), -1);
+    assert_int_equal(spread_name_slot(spread_by_id(&map->spreads, 12), bytes_of("x")), slot_of("a/b/x"));
+    assert_int_equal(spread_name_slot(spread_by_id(&map->spreads, 1), bytes_of("x")), hash_of("x"));
+    assert_null(spread_by_id(&map->spreads, 13));
     assert_int_equal(spread_by_name(&map->spreads, 10, bytes_of("b"))->id, 12);
     assert_null(spread_by_name(&map->spreads, 11, bytes_of("b")));
     assert_null(spread_by_name(&map->spreads, 1, bytes_of("a/b")));
