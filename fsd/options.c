@@ -246,14 +246,13 @@ static int parse_redis_text(struct parse *parse, const char *name, const char *o
 }
 
 /* Makes `path` absolute, since a daemon's working directory is the root. */
-static int make_absolute(struct parse *parse, const char *path, char *ret_path, size_t path_bytes)
+static int make_absolute(const char *path, char *ret_path, size_t path_bytes, struct errmsg *errmsg)
 {
     char cwd[PATH_MAX] = "";
     if (path[0] != '/' && !getcwd(cwd, sizeof cwd))
-        return errmsg_set(parse->errmsg, -EINVAL, "%s: cannot determine the working directory: %s", path,
-                          strerror(errno));
+        return errmsg_set(errmsg, -EINVAL, "%s: cannot determine the working directory: %s", path, strerror(errno));
     int len = snprintf(ret_path, path_bytes, "%s%s%s", cwd, path[0] == '/' ? "" : "/", path);
-    return (size_t)len < path_bytes ? 0 : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", path);
+    return (size_t)len < path_bytes ? 0 : errmsg_set(errmsg, -EINVAL, "%s: the path is too long", path);
 }
 
 /* libfuse splits its options at every comma that no backslash precedes, also within quotes. */
@@ -326,7 +325,7 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
         parse->own_mount_option = rule->name;
         return buf_printf(&options->mount_options, ",%s", option);
     case SET_MOUNTPOINT:
-        return make_absolute(parse, strchr(option, '=') + 1, options->mountpoint, sizeof options->mountpoint);
+        return make_absolute(strchr(option, '=') + 1, options->mountpoint, sizeof options->mountpoint, parse->errmsg);
     case SET_CONTEXT:
         return parse_context(parse, option);
     case SET_AT:
@@ -472,10 +471,7 @@ static int default_store(struct parse *parse, char *ret_path, size_t path_bytes)
  * password often repoints them. */
 static void remember_password_file(const char *path, struct options *options)
 {
-    char cwd[PATH_MAX] = "";
-    if ((path[0] != '/' && !getcwd(cwd, sizeof cwd)) ||
-        snprintf(options->password_path, sizeof options->password_path, "%s%s%s", cwd, cwd[0] ? "/" : "", path) >=
-            (int)sizeof options->password_path)
+    if (make_absolute(path, options->password_path, sizeof options->password_path, NULL) < 0)
         options->password_path[0] = '\0';
 }
 
@@ -573,7 +569,7 @@ static int resolve_store(struct parse *parse)
     if (rc < 0 || store->kind == ADDRESS_TCP)
         return rc;
     snprintf(text, sizeof text, "%s", store->path);
-    rc = make_absolute(parse, text, store->path, sizeof store->path);
+    rc = make_absolute(text, store->path, sizeof store->path, parse->errmsg);
     if (rc < 0)
         return rc;
     const char *scheme = store->kind == ADDRESS_DIRECTORY ? "" : "kv+unix://";
@@ -621,7 +617,7 @@ static int resolve_mountpoint(struct parse *parse, const char *path)
     if (options->remount || sscanf(path, "/dev/fd/%9[0-9]%c", digits, &rest) != 1 || is_directory(path)) {
         if (options->mountpoint[0] && !options->remount)
             return errmsg_set(parse->errmsg, -EINVAL, "option mountpoint: applies only to /dev/fd/N; omit the option");
-        int rc = make_absolute(parse, path, options->mountpoint, sizeof options->mountpoint);
+        int rc = make_absolute(path, options->mountpoint, sizeof options->mountpoint, parse->errmsg);
         if (options->remount) /* with a trailing slash, realpath would wait for the daemon */
             strip_trailing_slashes(options->mountpoint);
         return rc;
@@ -682,29 +678,24 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
     };
     errmsg_set(errmsg, -ENOMEM, "out of memory");
     int rc = parse_arguments(&parse, argc, argv);
-    if (rc < 0)
-        goto err_options;
-    if (!options.help && !options.version) {
+    if (rc == 0 && !options.help && !options.version)
         rc = resolve_operands(&parse);
-        if (rc < 0)
-            goto err_options;
-    }
-    if (options.allow_other && (rc = buf_printf(&options.mount_options, ",allow_other")) < 0)
-        goto err_options;
+    if (rc == 0 && options.allow_other)
+        rc = buf_printf(&options.mount_options, ",allow_other");
     /* Added last, because mount(8) passes rw by default. */
     bool is_read_only = options.from_replica || options.at.kind;
-    if (is_read_only && (rc = buf_printf(&options.mount_options, ",ro")) < 0)
-        goto err_options;
+    if (rc == 0 && is_read_only)
+        rc = buf_printf(&options.mount_options, ",ro");
+    if (rc < 0) {
+        options_close(&options);
+        return rc;
+    }
     options.mount_flags |= is_read_only ? MS_RDONLY : 0;
     options.foreground |= options.debug;
     options.timeo_ms = parse.timeo_s * 1000;
     options.timeout_ms = parse.soft ? options.timeo_ms : 0;
     *ret_options = options;
     return 0;
-
-err_options:
-    options_close(&options);
-    return rc;
 }
 
 void options_close(struct options *options)

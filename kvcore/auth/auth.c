@@ -38,10 +38,8 @@ void auth_reply_error(struct auth_conn *client, uint32_t id, int code, const cha
         conn_flush_soon(client->conn);
 }
 
-static void reject_message(struct auth_conn *client, const struct message *message, int code, const char *format, ...)
-    __attribute__((format(printf, 4, 5)));
-
-static void reject_message(struct auth_conn *client, const struct message *message, int code, const char *format, ...)
+__attribute__((format(printf, 4, 5))) static void
+reject_message(struct auth_conn *client, const struct message *message, int code, const char *format, ...)
 {
     char text[ERROR_TEXT_BYTES];
     int len = message->error ? 0 : snprintf(text, sizeof text, "%s: ", kv_op_info(message->request.op)->name);

@@ -339,15 +339,6 @@ static void copy_string(char *into, size_t capacity, struct bytes text)
         memcpy(into, text.data, text.len);
 }
 
-/* Nodes and sentinels use short timeouts, so a delayed error would be reported as a timeout instead of a wrong
- * password. An attacker gains nothing by using these names, because guessing is limited by the delay before the next
- * check. */
-static bool is_daemon(const struct kv_request *hello)
-{
-    return hello->options & KV_OPT_CLIENT &&
-           (bytes_equal(hello->name, bytes_of("kvcored")) || bytes_equal(hello->name, bytes_of("kvsentinel")));
-}
-
 static struct password_check *check_new(struct auth_conn *client, struct bytes name, struct bytes password)
 {
     struct password_check *check = calloc(1, sizeof *check);
@@ -430,7 +421,10 @@ bool auth_check_start(struct auth_conn *client, const struct message *hello)
         conn_close(client->conn, -ENOMEM);
         return false;
     }
-    check->skips_delay = is_daemon(request);
+    /* Nodes and sentinels use short timeouts, so a delayed error would be reported as a timeout instead of a wrong
+     * password. An attacker gains nothing by using their names, because guessing is limited by the delay before the
+     * next check. */
+    check->skips_delay = auth_names_daemon(request);
     try_immediately(check);
     if (is_finished(check)) {
         bool is_authenticated = deliver_result(check, hello);

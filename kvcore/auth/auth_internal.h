@@ -80,6 +80,9 @@ void auth_limit_accept(struct auth_conn *client, uint64_t open_count, uint32_t c
 /* Returns whether this authenticated connection may send the message. If not, the connection is rejected and closed. */
 bool auth_limit_filter(struct auth_conn *client, const struct message *message);
 
+/* Returns whether the client calls itself a node or a sentinel. */
+bool auth_names_daemon(const struct kv_request *hello);
+
 /* Counts a connection beyond the limit as rejected. The caller closes it. */
 void auth_limit_reject(struct auth_conn *client);
 

@@ -164,12 +164,17 @@ static bool is_named(const struct kv_request *hello, const char *name)
     return hello->options & KV_OPT_CLIENT && bytes_equal(hello->name, bytes_of(name));
 }
 
+bool auth_names_daemon(const struct kv_request *hello)
+{
+    return is_named(hello, "kvcored") || is_named(hello, "kvsentinel");
+}
+
 /* Returns the class of a pending or operator connection after this request. */
 static enum conn_class classify(const struct auth_conn *client, const struct kv_request *request)
 {
     if (!observation_is_allowed(client->user) || request->options & (KV_OPT_SESSION | KV_OPT_LEASE))
         return CONN_REJECTED;
-    if (request->op == KV_OP_HELLO && (is_named(request, "kvcored") || is_named(request, "kvsentinel")))
+    if (request->op == KV_OP_HELLO && auth_names_daemon(request))
         return auth_is_admin(client) ? CONN_MEMBER : CONN_REJECTED;
     if (request->op == KV_OP_HELLO) /* other programs retry after an error here, and try other nodes */
         return is_named(request, "kv") || !(request->options & KV_OPT_CLIENT) ? client->class : CONN_REJECTED;

@@ -61,18 +61,14 @@ static char *next_field(struct users_parser *parser)
     return word;
 }
 
-static bool is_alphanumeric(char letter)
-{
-    return (letter >= '0' && letter <= '9') || ((letter | 0x20) >= 'a' && (letter | 0x20) <= 'z');
-}
-
 bool user_name_is_valid(struct bytes name)
 {
     if (name.len == 0 || name.len >= USER_NAME_BYTES)
         return false;
     for (size_t i = 0; i < name.len; i++) {
         char letter = name.data[i];
-        if (!is_alphanumeric(letter) && letter != '_' && (i == 0 || (letter != '.' && letter != '-' && letter != '@')))
+        if (!text_is_alphanumeric(letter) && letter != '_' &&
+            (i == 0 || (letter != '.' && letter != '-' && letter != '@')))
             return false;
     }
     return true;
@@ -85,7 +81,7 @@ static bool is_hash(const char *word)
     size_t len = strlen(word), id_end = 1;
     if (word[0] != '$' || len >= USER_HASH_BYTES)
         return false;
-    while (is_alphanumeric(word[id_end]))
+    while (text_is_alphanumeric(word[id_end]))
         id_end++;
     for (size_t i = 0; i < len; i++)
         if (word[i] <= ' ' || word[i] > '~')

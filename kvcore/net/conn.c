@@ -48,25 +48,16 @@ int conn_group_init(struct conn_group *group, uv_loop_t *loop)
     group->decoder = decoder_new();
     group->lookahead = lookahead_new();
     group->read_buffer = malloc(2 * CONN_READ_BYTES);
-    group->flusher = malloc(sizeof *group->flusher);
-    int rc = -ENOMEM;
-    if (!group->decoder || !group->lookahead || !group->read_buffer || !group->flusher)
-        goto err;
-    rc = uv_idle_init(loop, group->flusher);
-    if (rc < 0)
-        goto err;
+    if (!group->decoder || !group->lookahead || !group->read_buffer ||
+        !(group->flusher = malloc(sizeof *group->flusher))) {
+        conn_group_close(group);
+        return -ENOMEM;
+    }
+    uv_idle_init(loop, group->flusher);
     group->flusher->data = group;
     group->wire_buffer = group->read_buffer + CONN_READ_BYTES;
     signal(SIGPIPE, SIG_IGN);
     return 0;
-
-err:
-    free(group->flusher);
-    free(group->read_buffer);
-    lookahead_free(group->lookahead);
-    decoder_free(group->decoder);
-    *group = (struct conn_group){0};
-    return rc;
 }
 
 void conn_group_add_info(const struct conn_group *group, struct kv_fields *fields)

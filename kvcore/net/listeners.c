@@ -225,9 +225,8 @@ int listeners_check(const struct address *addresses, unsigned count, const char 
         if (found.error)
             return errmsg_set(errmsg, -EINVAL, "cannot listen on '%s': %s", addresses[i].host, found.error);
         const union socket_address *local = &found.addresses[0];
-        socklen_t len = local->any.sa_family == AF_INET ? sizeof(struct sockaddr_in) : sizeof(struct sockaddr_in6);
         int fd = socket(local->any.sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-        int rc = fd < 0 || bind(fd, &local->any, len) < 0 ? -errno : 0;
+        int rc = fd < 0 || bind(fd, &local->any, socket_address_bytes(local)) < 0 ? -errno : 0;
         if (fd >= 0)
             close(fd);
         if (rc < 0)

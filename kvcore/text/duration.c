@@ -55,7 +55,6 @@ int duration_parse(const char *text, int64_t *ret_ms)
 {
     int64_t total_ms = 0;
     do {
-        const char *number = text;
         size_t unit_len;
         int64_t unit_ms, part_ms;
         int rc = unit_find(text + strspn(text, "0123456789."), &unit_len, &unit_ms);
@@ -63,7 +62,7 @@ int duration_parse(const char *text, int64_t *ret_ms)
             rc = number_parse(&text, unit_ms, &part_ms);
         if (rc < 0)
             return rc;
-        if (strchr("abcdefghijklmnopqrstuvwxyz", *text) == NULL || text == number)
+        if (strchr("abcdefghijklmnopqrstuvwxyz", *text) == NULL)
             return -EINVAL;
         text += unit_len;
         if (__builtin_add_overflow(total_ms, part_ms, &total_ms))

@@ -18,6 +18,12 @@ static inline bool text_is_utf16(struct bytes text)
     return text.len >= 2 && (memcmp(text.data, "\xff\xfe", 2) == 0 || memcmp(text.data, "\xfe\xff", 2) == 0);
 }
 
+/* Like isalnum(3), but independent of the locale. */
+static inline bool text_is_alphanumeric(char c)
+{
+    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9');
+}
+
 /* Returns the length of the whitespace character at the start of the text, or 0. Recognizes space, tab, carriage
  * return, and the Unicode spaces and invisible characters that appear in text copied from web pages. */
 static inline size_t text_space_len(const char *text)

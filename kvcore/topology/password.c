@@ -14,16 +14,14 @@ int password_read_stream(FILE *file, const char *name, char *ret_password, size_
     }
     line[strcspn(line, "\r\n")] = '\0';
     const char *password = line + text_bom_len(bytes_of(line));
-    bool is_valid = password[0] && !text_is_utf16(bytes_of(password)) && strlen(password) < password_bytes;
-    if (is_valid)
-        memcpy(ret_password, password, strlen(password) + 1);
-    else if (!password[0])
-        errmsg_set(errmsg, -EINVAL, "%s: there is no password in its first line", name);
-    else if (text_is_utf16(bytes_of(password)))
-        errmsg_set(errmsg, -EINVAL, "%s: the file is in UTF-16; save it as UTF-8", name);
-    else
-        errmsg_set(errmsg, -EINVAL, "%s: the password is longer than %zu bytes", name, password_bytes - 1);
-    return is_valid ? 0 : -EINVAL;
+    if (!password[0])
+        return errmsg_set(errmsg, -EINVAL, "%s: there is no password in its first line", name);
+    if (text_is_utf16(bytes_of(password)))
+        return errmsg_set(errmsg, -EINVAL, "%s: the file is in UTF-16; save it as UTF-8", name);
+    if (strlen(password) >= password_bytes)
+        return errmsg_set(errmsg, -EINVAL, "%s: the password is longer than %zu bytes", name, password_bytes - 1);
+    strcpy(ret_password, password);
+    return 0;
 }
 
 int password_read(const char *path, char *ret_password, size_t password_bytes, struct errmsg *errmsg)

@@ -1,19 +1,15 @@
 #include "kvcore/topology/register_value.h"
 
+#include "kvcore/text/text.h"
 #include "kvcore/topology/member_address.h"
 #include "kvcore/topology/peer_codec.h"
-
-static bool is_alphanumeric(char c)
-{
-    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9');
-}
 
 bool register_name_is_valid(struct bytes name)
 {
     for (size_t i = 1; i < name.len; i++)
-        if (!is_alphanumeric(name.data[i]) && !memchr("-_.", name.data[i], 3))
+        if (!text_is_alphanumeric(name.data[i]) && !memchr("-_.", name.data[i], 3))
             return false;
-    return name.len && name.len < REGISTER_NAME_BYTES && is_alphanumeric(name.data[0]);
+    return name.len && name.len < REGISTER_NAME_BYTES && text_is_alphanumeric(name.data[0]);
 }
 
 static int put_value(struct buf *out, const struct register_value *value)

@@ -42,7 +42,7 @@ enum etcd_call_kind { GET, SWAP, ADD, REMOVE, REFRESH };
 
 struct etcd_call {
     struct etcd *etcd;
-    struct etcd_call *next;
+    LIST_ENTRY(etcd_call) list;
     enum etcd_call_kind kind;
     uint64_t id, deadline_ms;
     struct etcd_request *request;
@@ -70,7 +70,7 @@ struct etcd {
     struct etcd_layout layout;
     struct etcd_client client;
     struct etcd_watch *watch;
-    struct etcd_call *calls;
+    LIST_HEAD(, etcd_call) calls;
     unsigned call_count;
     struct etcd_watcher *watchers;
     uint64_t revision, adoptions; /* revision of the last response that adopt() applied; number of responses applied */
@@ -126,18 +126,14 @@ static int begin(struct etcd_call *call)
         call_free(call);
         return rc;
     }
-    call->next = etcd->calls;
-    etcd->calls = call;
+    LIST_INSERT_HEAD(&etcd->calls, call, list);
     etcd->call_count++;
     return 0;
 }
 
 static void finish(struct etcd_call *call, int rc, const struct register_value *value, const char *text)
 {
-    struct etcd_call **link = &call->etcd->calls;
-    while (*link != call)
-        link = &(*link)->next;
-    *link = call->next;
+    LIST_REMOVE(call, list);
     call->etcd->call_count--;
     if (call->kind == REFRESH)
         end_refresh(call->etcd, rc, text);
@@ -469,9 +465,9 @@ static void etcd_free(struct registers *registers, void (*on_closed)(void *user)
     etcd->user = user;
     /* libuv runs close callbacks in reverse order, so this callback runs last. */
     uv_close((uv_handle_t *)&etcd->timer, on_timer_closed);
-    while (etcd->calls) {
-        etcd_client_cancel(etcd->calls->request);
-        finish(etcd->calls, -ECANCELED, NULL, "this sentinel is shutting down; try another one");
+    while (!LIST_EMPTY(&etcd->calls)) {
+        etcd_client_cancel(LIST_FIRST(&etcd->calls)->request);
+        finish(LIST_FIRST(&etcd->calls), -ECANCELED, NULL, "this sentinel is shutting down; try another one");
     }
     etcd_watch_free(etcd->watch);
     etcd_client_close(&etcd->client);
@@ -483,9 +479,6 @@ static const struct registers_ops etcd_ops = {
 int etcd_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
                        struct errmsg *errmsg)
 {
-    if (!settings->etcd_count || !settings->sentinels.count)
-        return errmsg_set(errmsg, -EINVAL,
-                          "registers in etcd need the settings `etcd` and `sentinels`; add what is missing");
     struct etcd *etcd = calloc(1, sizeof *etcd);
     if (!etcd || etcd_client_init(&etcd->client, loop, settings) < 0)
         goto err_etcd;

@@ -11,7 +11,7 @@
 #include <uv.h>
 
 /* Does not wait for etcd: until the first response, registers->id is 0 and its error text gives the reason. Borrows the
- * settings. Returns a negative error and sets `errmsg` on failure. */
+ * settings, which name etcd and have passed settings_check. Returns a negative error and sets `errmsg` on failure. */
 int etcd_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
                        struct errmsg *errmsg);
 

@@ -40,11 +40,8 @@ struct etcd_request {
 int etcd_client_init(struct etcd_client *client, uv_loop_t *loop, const struct settings *settings)
 {
     *client = (struct etcd_client){.loop = loop, .count = settings->etcd_count, .settings = settings};
-    for (unsigned i = 0; i < client->count; i++) {
-        char *url = strcpy(client->endpoints[i].url, settings->etcd[i]);
-        for (size_t len = strlen(url); len && url[len - 1] == '/';)
-            url[--len] = '\0';
-    }
+    for (unsigned i = 0; i < client->count; i++)
+        strcpy(client->endpoints[i].url, settings->etcd[i]);
     return http_new(loop, &settings->auth.tls, &client->http);
 }
 

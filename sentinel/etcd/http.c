@@ -17,10 +17,11 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 
 struct http_request {
     struct http *http;
-    struct http_request *next;
+    LIST_ENTRY(http_request) list;
     struct http_post post;
     CURL *easy;
     struct curl_slist *headers;
@@ -43,7 +44,7 @@ struct http {
     uv_timer_t timer;
     CURLM *multi; /* NULL after http_free */
     const struct tls_settings *tls;
-    struct http_request *requests;
+    LIST_HEAD(, http_request) requests;
     struct http_socket *sockets;
 };
 
@@ -52,10 +53,7 @@ static void on_handle_closed(uv_handle_t *handle) { free(handle->data); }
 /* Unlinks a request and releases its libcurl resources. */
 static void detach(struct http_request *request)
 {
-    struct http_request **link = &request->http->requests;
-    while (*link != request)
-        link = &(*link)->next;
-    *link = request->next;
+    LIST_REMOVE(request, list);
     curl_multi_remove_handle(request->http->multi, request->easy);
     curl_easy_cleanup(request->easy);
     curl_slist_free_all(request->headers);
@@ -77,7 +75,7 @@ void http_cancel(struct http_request *request)
 /* Passes one complete line to its request's on_line. Returns false if no request has one. */
 static bool deliver_line(struct http *http)
 {
-    for (struct http_request *request = http->requests; request; request = request->next) {
+    for (struct http_request *request = LIST_FIRST(&http->requests); request; request = LIST_NEXT(request, list)) {
         struct buf all = request->response, rest = {0};
         if (!request->post.on_line || request->searched == all.len)
             continue;
@@ -157,9 +155,9 @@ static bool deliver_completion(struct http *http)
     const CURLMsg *message = curl_multi_info_read(http->multi, &left);
     if (!message)
         return false;
-    struct http_request *request = http->requests;
+    struct http_request *request = LIST_FIRST(&http->requests);
     while (request->easy != message->easy_handle)
-        request = request->next;
+        request = LIST_NEXT(request, list);
     if (request->needs_lookup) {
         start_lookup(request);
         return true;
@@ -328,8 +326,8 @@ int http_post(struct http *http, const struct http_post *post, struct http_reque
     struct http_request *request = calloc(1, sizeof *request);
     if (!request)
         return -ENOMEM;
-    *request = (struct http_request){.http = http, .next = http->requests, .post = *post, .easy = curl_easy_init()};
-    http->requests = request;
+    *request = (struct http_request){.http = http, .post = *post, .easy = curl_easy_init()};
+    LIST_INSERT_HEAD(&http->requests, request, list);
     if (!request->easy || !configure(request) || curl_multi_add_handle(http->multi, request->easy) != CURLM_OK) {
         http_cancel(request);
         return -ENOMEM;
@@ -362,7 +360,7 @@ int http_new(uv_loop_t *loop, const struct tls_settings *tls, struct http **ret_
 
 void http_free(struct http *http)
 {
-    CHECK(!http->requests);
+    CHECK(LIST_EMPTY(&http->requests));
     curl_multi_cleanup(http->multi);
     http->multi = NULL;
     while (http->sockets)
