@@ -25,8 +25,7 @@ struct embedded_sentinel {
 static int read_settings(struct settings *settings, const char *path, const char *dir, const struct auth_config *auth,
                          struct errmsg *errmsg)
 {
-    settings_init(settings);
-    int rc = settings_read(settings, path, errmsg);
+    int rc = settings_read(settings, path, NULL, errmsg);
     if (rc < 0)
         return rc;
     if (settings->etcd_count)

@@ -26,17 +26,15 @@ struct kvsentinel {
     bool checks_only;
     struct live_config live_config;
     struct passwords passwords;
-    struct reload_signal reload_signal;
     uv_loop_t loop;
     struct settings settings;
     struct sentinel *sentinel;
-    struct shutdown_signals signals;
+    struct daemon_signals signals;
 };
 
 static error_t parse_option(int key, char *arg, struct argp_state *state)
 {
     struct kvsentinel *daemon = state->input;
-    const char **path = &daemon->path;
     if (key == OPTION_CHECK) {
         daemon->checks_only = true;
         return 0;
@@ -52,13 +50,13 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         printf("kvsentinel %s\n%s", KVFS_VERSION, version_commit_line);
         exit(0);
     }
-    if (key == ARGP_KEY_END && !*path)
+    if (key == ARGP_KEY_END && !daemon->path)
         argp_error(state, "name the configuration file: kvsentinel -c /etc/kvfs/kvsentinel.conf");
     if (key != 'c' && key != ARGP_KEY_ARG)
         return ARGP_ERR_UNKNOWN;
-    if (*path)
+    if (daemon->path)
         argp_error(state, "unexpected argument '%s'", arg);
-    *path = arg;
+    daemon->path = arg;
     return 0;
 }
 
@@ -85,19 +83,20 @@ static void read_command_line(struct kvsentinel *daemon, int argc, char **argv)
     command_line_run_argp("kvsentinel", &argp, argc, argv, daemon);
 }
 
-static void apply_options(const struct kvsentinel *daemon, struct settings *settings)
+/* Reads the file, and applies the options. `running` is NULL at startup. */
+static int read_settings(const struct kvsentinel *daemon, struct settings *settings, const struct settings *running,
+                         struct errmsg *errmsg)
 {
+    int rc = settings_read(settings, daemon->path, running, errmsg);
     if (daemon->http.listen_count)
         settings->http = daemon->http;
+    return rc;
 }
 
 static int load_settings(void *user, void *ret_settings, struct errmsg *errmsg)
 {
     const struct kvsentinel *daemon = user;
-    settings_init(ret_settings);
-    int rc = settings_reread(ret_settings, daemon->path, &daemon->settings, errmsg);
-    apply_options(daemon, ret_settings);
-    return rc;
+    return read_settings(daemon, ret_settings, &daemon->settings, errmsg);
 }
 
 /* The sentinel keeps its addresses of etcd until a restart, so it must not send them a login meant for others, such as
@@ -147,8 +146,7 @@ static void init_live_config(struct kvsentinel *daemon)
 static void stop(void *user)
 {
     struct kvsentinel *daemon = user;
-    shutdown_signals_close(&daemon->signals);
-    reload_signal_close(&daemon->reload_signal);
+    daemon_signals_close(&daemon->signals);
     sentinel_free(daemon->sentinel);
 }
 
@@ -160,9 +158,9 @@ static int start(struct kvsentinel *daemon, struct errmsg *errmsg)
     if (rc < 0)
         return rc;
     sentinel_use_live_config(daemon->sentinel, &daemon->live_config);
-    rc = shutdown_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
-    if (rc == 0)
-        rc = reload_signal_start(&daemon->reload_signal, &daemon->loop, live_config_on_signal, &daemon->live_config);
+    daemon->signals = (struct daemon_signals){
+        .on_shutdown = stop, .user = daemon, .on_reload = live_config_on_signal, .reload_user = &daemon->live_config};
+    rc = daemon_signals_start(&daemon->signals, &daemon->loop);
     if (rc < 0) {
         errmsg_set(errmsg, rc, "cannot install signal handlers: %s", error_text(rc));
         stop(daemon);
@@ -178,10 +176,8 @@ int main(int argc, char **argv)
     static struct kvsentinel daemon;
     struct errmsg errmsg = {0};
     daemon_init_process();
-    settings_init(&daemon.settings);
     read_command_line(&daemon, argc, argv);
-    int rc = settings_read(&daemon.settings, daemon.path, &errmsg);
-    apply_options(&daemon, &daemon.settings);
+    int rc = read_settings(&daemon, &daemon.settings, NULL, &errmsg);
     if (rc == 0)
         rc = settings_check(&daemon.settings, &errmsg);
     log_open("kvsentinel", daemon.settings.log_level);

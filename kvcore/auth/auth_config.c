@@ -105,6 +105,18 @@ const struct address *auth_config_find_exposed(const struct auth_config *config,
     return NULL;
 }
 
+int auth_config_check_listen(const struct auth_config *config, const struct address *listen, unsigned listen_count,
+                             struct errmsg *errmsg)
+{
+    const struct address *exposed = auth_config_find_exposed(config, listen, listen_count);
+    if (!exposed)
+        return 0;
+    return errmsg_set(errmsg, -EACCES,
+                      "refuses to listen on %s:%d without a password: anyone who can reach that address could read and "
+                      "modify all data; set --password-file, require client certificates, or listen on 127.0.0.1",
+                      exposed->host, exposed->port);
+}
+
 int auth_config_login(const struct auth_config *config, struct login *ret_login, struct errmsg *errmsg)
 {
     struct login login = {.passwords = config->passwords};

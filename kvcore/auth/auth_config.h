@@ -32,6 +32,10 @@ int auth_config_check_files(const struct auth_config *config, struct errmsg *err
 const struct address *auth_config_find_exposed(const struct auth_config *config, const struct address *listen,
                                                unsigned listen_count);
 
+/* For a node or a proxy: returns -EACCES if one of these addresses is exposed. */
+int auth_config_check_listen(const struct auth_config *config, const struct address *listen, unsigned listen_count,
+                             struct errmsg *errmsg);
+
 /* Returns the URL scheme that clients use for this server: "kv" or "kvs". */
 static inline const char *auth_config_scheme(const struct auth_config *config)
 {

@@ -55,7 +55,7 @@ static error_t on_option(int key, char *arg, struct argp_state *state)
     }
     if (key == 'c') {
         if (parser->reads_files &&
-            config_file_reread(parser->command_line->schema, arg, parser->config, parser->running, parser->errmsg) < 0)
+            config_file_read(parser->command_line->schema, arg, parser->config, parser->running, parser->errmsg) < 0)
             parser->status = STATUS_FAILED;
         return 0;
     }

@@ -196,13 +196,8 @@ static int parse_scope(struct file_parser *parser, struct scope *scope)
     return scope->brace_line ? fail_unclosed(parser, scope->brace_line) : 0;
 }
 
-int config_file_read(const struct config_schema *schema, const char *path, void *config, struct errmsg *errmsg)
-{
-    return config_file_reread(schema, path, config, NULL, errmsg);
-}
-
-int config_file_reread(const struct config_schema *schema, const char *path, void *config, const void *running,
-                       struct errmsg *errmsg)
+int config_file_read(const struct config_schema *schema, const char *path, void *config, const void *running,
+                     struct errmsg *errmsg)
 {
     if (running && setting_names_pipe(path))
         return errmsg_set(errmsg, -EINVAL, "%s is not a regular file, so it cannot be read again", path);

@@ -23,12 +23,11 @@ struct config_schema {
 };
 
 /* Applies the top-level values in the order of the table, then the sections in the order of the file. Stops at the
- * first error, whose message names the file and the line; `config` may then be partly updated. */
-int config_file_read(const struct config_schema *schema, const char *path, void *config, struct errmsg *errmsg);
-
-/* Like config_file_read, for a reload by a daemon whose settings are `running` (settings_set_running), or for its start
- * if that is NULL. A reload fails if the file is a pipe. */
-int config_file_reread(const struct config_schema *schema, const char *path, void *config, const void *running,
-                       struct errmsg *errmsg);
+ * first error, whose message names the file and the line; `config` may then be partly updated.
+ *
+ * `running` is NULL at startup. For a reload it is the daemon's settings (settings_set_running), and a pipe is then
+ * rejected. */
+int config_file_read(const struct config_schema *schema, const char *path, void *config, const void *running,
+                     struct errmsg *errmsg);
 
 #endif

@@ -37,7 +37,7 @@ int live_config_set(struct live_config *live, struct bytes lines, bool is_dry_ru
  * `listener` may be NULL. */
 int live_config_reload(struct live_config *live, const struct config_listener *listener, struct errmsg *errmsg);
 
-/* Calls live_config_reload on a struct live_config: a callback for reload_signal_start. */
+/* Calls live_config_reload on a struct live_config: a callback for struct daemon_signals. */
 void live_config_on_signal(void *live);
 
 #endif

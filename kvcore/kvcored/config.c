@@ -165,17 +165,6 @@ int config_reload(struct config *config, int argc, char **argv, const struct con
 
 /* --- checks across settings --------------------------------------------------------------------------------------- */
 
-static int check_password(const struct config *config, struct errmsg *errmsg)
-{
-    const struct address *exposed = auth_config_find_exposed(&config->auth, config->listen, config->listen_count);
-    if (!exposed)
-        return 0;
-    return errmsg_set(errmsg, -EACCES,
-                      "refuses to listen on %s:%d without a password: anyone who can reach that address could read and "
-                      "modify all data; set --password-file, require client certificates, or listen on 127.0.0.1",
-                      exposed->host, exposed->port);
-}
-
 /* Replication sends the log, so the setting `name` needs one. */
 static int check_log(const struct config *config, const char *name, struct errmsg *errmsg)
 {
@@ -221,7 +210,7 @@ int config_check(const struct config *config, struct errmsg *errmsg)
 {
     int rc = auth_config_check(&config->auth, false, errmsg);
     if (rc == 0)
-        rc = check_password(config, errmsg);
+        rc = auth_config_check_listen(&config->auth, config->listen, config->listen_count, errmsg);
     if (rc == 0)
         rc = http_settings_check(&config->http, &config->auth, errmsg);
     if (rc == 0 && config->min_in_sync > 1)

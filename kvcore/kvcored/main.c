@@ -32,7 +32,6 @@ struct kvcored {
     struct config config;
     struct live_config live_config;
     struct passwords passwords;
-    struct reload_signal reload_signal;
     uv_loop_t loop;
     struct busy_poll busy_poll;
     struct engine engine;
@@ -42,8 +41,7 @@ struct kvcored {
     struct store_info_source http_info;
     struct replication replication;
     struct migrator_io *migrator; /* NULL until the data is loaded */
-    int port;                     /* the first TCP port that the server listens on */
-    struct shutdown_signals signals;
+    struct daemon_signals signals;
     struct hosted_sentinel *sentinel;
     struct store_info_source sentinel_info;
     struct login login; /* credentials for connections to other nodes and sentinels */
@@ -54,12 +52,10 @@ struct kvcored {
     int exit_code;
 };
 
-static void on_engine_closed(void *user) { (void)user; }
-
 static void on_replication_closed(void *user)
 {
     struct kvcored *daemon = user;
-    engine_close(&daemon->engine, on_engine_closed, daemon);
+    engine_close(&daemon->engine, NULL, NULL);
 }
 
 static void on_migrator_closed(void *user)
@@ -76,10 +72,10 @@ static void on_server_closed(void *user)
 }
 
 /* Starts the shutdown, which closes the components in order. The loop exits when it is complete. */
-static void stop(struct kvcored *daemon)
+static void stop(void *user)
 {
-    shutdown_signals_close(&daemon->signals);
-    reload_signal_close(&daemon->reload_signal);
+    struct kvcored *daemon = user;
+    daemon_signals_close(&daemon->signals);
     http_server_free(daemon->http);
     daemon->http = NULL;
     page_free(daemon->page);
@@ -87,8 +83,6 @@ static void stop(struct kvcored *daemon)
     hosted_sentinel_close(daemon->sentinel);
     server_free(daemon->server, on_server_closed, daemon);
 }
-
-static void on_switchover_done(void *user) { stop(user); }
 
 static void on_signal(void *user)
 {
@@ -99,18 +93,16 @@ static void on_signal(void *user)
         return;
     daemon->stopping = true;
     role_stop(&daemon->engine.store.role);
-    replication_switch_over(&daemon->replication, on_switchover_done, daemon);
+    replication_switch_over(&daemon->replication, stop, daemon);
 }
 
-/* Listens on all configured addresses, and appends their URLs to `ready`. */
-static int start_listeners(struct kvcored *daemon, const struct config *config, struct buf *ready,
-                           struct errmsg *errmsg)
+/* Listens on all configured addresses, and appends their URLs to daemon->ready. */
+static int start_listeners(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
     char socket_path[sizeof config->dir + 16];
     struct listeners *listeners = server_listeners(daemon->server);
     int rc = listeners_add_all(listeners, config->listen, config->listen_count, config->unix_path,
-                               auth_config_scheme(&config->auth), ready, errmsg);
-    daemon->port = socket_address_port(&listeners->bound[0]);
+                               auth_config_scheme(&config->auth), &daemon->ready, errmsg);
     if (rc == 0 && config->dir[0]) { /* not fatal: some file systems do not support sockets */
         snprintf(socket_path, sizeof socket_path, "%s/%s", config->dir, DATADIR_SOCKET);
         if (listeners_add_unix(listeners, socket_path, errmsg) < 0)
@@ -213,18 +205,20 @@ static int open_http(struct kvcored *daemon, const struct config *config, struct
 /* Starts listening before the data is loaded, so that clients can see the loading progress. */
 static int serve(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
-    int rc = start_listeners(daemon, config, &daemon->ready, errmsg);
-    daemon->replication.options.port = daemon->port;
+    int rc = start_listeners(daemon, config, errmsg);
     memcpy(daemon->bound, server_listeners(daemon->server)->bound, sizeof daemon->bound);
+    daemon->replication.options.port = socket_address_port(&daemon->bound[0]);
     daemon->replication.options.listens = (struct listen_addresses){daemon->bound, config->listen_count};
     if (rc == 0)
         rc = open_hosted_sentinel(daemon, config, errmsg);
     if (rc == 0)
         rc = open_http(daemon, config, errmsg);
+    daemon->signals = (struct daemon_signals){.on_shutdown = on_signal,
+                                              .user = daemon,
+                                              .on_reload = live_config_on_signal,
+                                              .reload_user = &daemon->live_config};
     if (rc == 0)
-        rc = shutdown_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
-    if (rc == 0)
-        rc = reload_signal_start(&daemon->reload_signal, &daemon->loop, live_config_on_signal, &daemon->live_config);
+        rc = daemon_signals_start(&daemon->signals, &daemon->loop);
     if (rc == 0 && !engine_load(&daemon->engine, on_loaded, daemon))
         on_loaded(daemon, 0, "");
     return rc;
@@ -390,7 +384,7 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
     daemon->engine.store.live_config = &daemon->live_config;
     rc = server_new(&daemon->loop, &daemon->engine.store, &server, &daemon->server);
     if (rc < 0) {
-        engine_close(&daemon->engine, on_engine_closed, daemon);
+        engine_close(&daemon->engine, NULL, NULL);
         return rc;
     }
     rc = server_configure_auth(daemon->server, &config->auth, errmsg);

@@ -16,61 +16,38 @@
 
 static void on_signal(uv_signal_t *handle, int number)
 {
-    struct shutdown_signals *signals = handle->data;
+    struct daemon_signals *signals = handle->data;
+    if (number == SIGUSR1) {
+        signals->on_reload(signals->reload_user);
+        return;
+    }
     log_info("stopping: %s", strsignal(number));
     signals->on_shutdown(signals->user);
 }
 
-int shutdown_signals_start(struct shutdown_signals *signals, uv_loop_t *loop, void (*on_shutdown)(void *user),
-                           void *user)
+int daemon_signals_start(struct daemon_signals *signals, uv_loop_t *loop)
 {
-    static const int numbers[SHUTDOWN_SIGNALS] = {SIGTERM, SIGINT, SIGHUP};
+    static const int numbers[DAEMON_SIGNALS] = {SIGTERM, SIGINT, SIGHUP, SIGUSR1};
     int rc = 0;
-    *signals = (struct shutdown_signals){.on_shutdown = on_shutdown, .user = user};
-    for (int i = 0; rc == 0 && i < SHUTDOWN_SIGNALS; i++) {
+    for (int i = 0; rc == 0 && i < DAEMON_SIGNALS; i++) {
         uv_signal_t *handle = &signals->handles[i];
         rc = uv_signal_init(loop, handle);
         if (rc < 0)
             break;
         signals->count++;
         handle->data = signals;
-        if (!signal_is_ignored(numbers[i]))
+        if (numbers[i] == SIGUSR1)
+            uv_unref((uv_handle_t *)handle);
+        if (numbers[i] == SIGUSR1 || !signal_is_ignored(numbers[i]))
             rc = uv_signal_start(handle, on_signal, numbers[i]);
     }
     return rc;
 }
 
-void shutdown_signals_close(struct shutdown_signals *signals)
+void daemon_signals_close(struct daemon_signals *signals)
 {
     for (int i = 0; i < signals->count; i++)
         uv_close((uv_handle_t *)&signals->handles[i], NULL);
-}
-
-static void on_reload_signal(uv_signal_t *handle, int number)
-{
-    (void)number;
-    struct reload_signal *reload = handle->data;
-    reload->on_reload(reload->user);
-}
-
-int reload_signal_start(struct reload_signal *reload, uv_loop_t *loop, void (*on_reload)(void *user), void *user)
-{
-    int rc = uv_signal_init(loop, &reload->handle);
-    if (rc < 0)
-        return rc;
-    reload->on_reload = on_reload;
-    reload->user = user;
-    reload->handle.data = reload;
-    uv_unref((uv_handle_t *)&reload->handle);
-    return uv_signal_start(&reload->handle, on_reload_signal, SIGUSR1);
-}
-
-void reload_signal_close(struct reload_signal *reload)
-{
-    if (!reload->on_reload)
-        return;
-    reload->on_reload = NULL;
-    uv_close((uv_handle_t *)&reload->handle, NULL);
     signal(SIGUSR1, SIG_IGN); /* libuv has restored the default action, which would abort the shutdown */
 }
 

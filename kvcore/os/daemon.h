@@ -7,34 +7,25 @@
 #include <stdint.h>
 #include <uv.h>
 
-enum { SHUTDOWN_SIGNALS = 3 };
+enum { DAEMON_SIGNALS = 4 };
 
-/* Handlers for SIGTERM, SIGINT and SIGHUP. A signal that was ignored at program start stays ignored. */
-struct shutdown_signals {
-    uv_signal_t handles[SHUTDOWN_SIGNALS];
+/* The handlers for SIGTERM, SIGINT and SIGHUP, which request a shutdown, and for SIGUSR1, which requests a reload. A
+ * shutdown signal that was ignored at program start stays ignored. SIGUSR1 does not keep the loop running. */
+struct daemon_signals {
+    void (*on_shutdown)(void *user); /* called after the signal has been logged */
+    void *user;
+    void (*on_reload)(void *reload_user);
+    void *reload_user;
+    /* The caller zeroes the fields below. */
+    uv_signal_t handles[DAEMON_SIGNALS];
     int count; /* number of initialized handles */
-    void (*on_shutdown)(void *user);
-    void *user;
 };
 
-/* Installs the handlers, which log the signal and call on_shutdown. Returns a libuv error on failure; the caller must
- * still call shutdown_signals_close. */
-int shutdown_signals_start(struct shutdown_signals *signals, uv_loop_t *loop, void (*on_shutdown)(void *user),
-                           void *user);
-/* Closes the handlers. Accepts a zeroed struct. The struct must stay valid until the loop has ended. */
-void shutdown_signals_close(struct shutdown_signals *signals);
-
-/* The handler for SIGUSR1. It does not keep the loop running. */
-struct reload_signal {
-    uv_signal_t handle;
-    void (*on_reload)(void *user); /* NULL unless the handle is open */
-    void *user;
-};
-
-/* Returns a libuv error on failure; the caller must still call reload_signal_close. */
-int reload_signal_start(struct reload_signal *reload, uv_loop_t *loop, void (*on_reload)(void *user), void *user);
-/* Ignores the signal from now on. Accepts a zeroed struct, which must stay valid until the loop has ended. */
-void reload_signal_close(struct reload_signal *reload);
+/* Installs the handlers. Returns a libuv error on failure; the caller must still call daemon_signals_close. */
+int daemon_signals_start(struct daemon_signals *signals, uv_loop_t *loop);
+/* Closes the handlers, and ignores SIGUSR1 from now on. Accepts a struct that was never started. The struct must stay
+ * valid until the loop has ended. */
+void daemon_signals_close(struct daemon_signals *signals);
 
 /* The first call of a daemon: opens any closed standard descriptor, ignores SIGPIPE, ignores SIGUSR1 until there is
  * something to reload, and sizes the thread pool. */

@@ -21,11 +21,10 @@ struct proxy_daemon {
     char **argv;
     struct live_config live_config;
     struct passwords passwords, store_passwords;
-    struct reload_signal reload_signal;
     uv_loop_t loop;
     struct proxy_settings settings;
     struct proxy proxy;
-    struct shutdown_signals signals;
+    struct daemon_signals signals;
     bool stopping;
 };
 
@@ -113,17 +112,16 @@ static int start(struct proxy_daemon *daemon, struct errmsg *errmsg)
                                auth_config_scheme(&settings->auth), &ready, errmsg);
     if (rc == 0)
         rc = proxy_open_http(&daemon->proxy, errmsg);
+    daemon->signals = (struct daemon_signals){
+        .on_shutdown = stop, .user = daemon, .on_reload = live_config_on_signal, .reload_user = &daemon->live_config};
     if (rc == 0)
-        rc = shutdown_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
-    if (rc == 0)
-        rc = reload_signal_start(&daemon->reload_signal, &daemon->loop, live_config_on_signal, &daemon->live_config);
+        rc = daemon_signals_start(&daemon->signals, &daemon->loop);
     for (int i = 0; i < daemon->signals.count; i++)
         uv_unref((uv_handle_t *)&daemon->signals.handles[i]); /* a second signal must not interrupt the shutdown */
-    if (rc == 0) {
+    if (rc == 0)
         log_print(STDOUT_FILENO, "kvproxy %s ready:%.*s\n", KVFS_VERSION, (int)ready.len, ready.data);
-    } else {
+    else
         stop(daemon);
-    }
     buf_close(&ready);
     return rc;
 }
@@ -151,8 +149,7 @@ int main(int argc, char **argv)
     if (started < 0)
         log_print(STDERR_FILENO, "kvproxy: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
-    shutdown_signals_close(&daemon.signals);
-    reload_signal_close(&daemon.reload_signal);
+    daemon_signals_close(&daemon.signals);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     tls_free(daemon.settings.store.login.tls);
     int rc = uv_loop_close(&daemon.loop);

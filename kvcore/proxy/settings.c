@@ -75,15 +75,10 @@ int proxy_settings_check(const struct proxy_settings *settings, struct errmsg *e
                           "--eject is for independent nodes, kv+hash://a,b,c; in %s no node can replace another",
                           settings->store.text);
     if (auth_config_check(&settings->auth, settings->store.is_secure, errmsg) < 0 ||
-        http_settings_check(&settings->http, &settings->auth, errmsg) < 0)
+        http_settings_check(&settings->http, &settings->auth, errmsg) < 0 ||
+        auth_config_check_listen(&settings->auth, settings->listen, settings->listen_count, errmsg) < 0)
         return 1;
-    const struct address *exposed = auth_config_find_exposed(&settings->auth, settings->listen, settings->listen_count);
-    if (!exposed)
-        return 0;
-    return errmsg_set(errmsg, 1,
-                      "refuses to listen on %s:%d without a password: anyone who can reach that address could read and "
-                      "modify all data; set --password-file, require client certificates, or listen on 127.0.0.1",
-                      exposed->host, exposed->port);
+    return 0;
 }
 
 static const struct command_line command_line = {

@@ -207,14 +207,10 @@ void settings_init(struct settings *settings)
     settings_set_defaults(&table, settings);
 }
 
-int settings_read(struct settings *settings, const char *path, struct errmsg *errmsg)
+int settings_read(struct settings *settings, const char *path, const struct settings *running, struct errmsg *errmsg)
 {
-    return settings_reread(settings, path, NULL, errmsg);
-}
-
-int settings_reread(struct settings *settings, const char *path, const struct settings *running, struct errmsg *errmsg)
-{
-    int rc = config_file_reread(&sentinel_settings_schema, path, settings, running, errmsg);
+    settings_init(settings);
+    int rc = config_file_read(&sentinel_settings_schema, path, settings, running, errmsg);
     if (rc == 0 && !settings->listen_count)
         rc = settings_set(&table, settings, "listen", "127.0.0.1", errmsg);
     return rc;

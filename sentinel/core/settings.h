@@ -61,11 +61,9 @@ extern const struct config_schema sentinel_settings_schema;
 /* Sets the defaults. */
 void settings_init(struct settings *settings);
 
-/* Reads a configuration file. Listens on 127.0.0.1:27400 if the file names no address. */
-int settings_read(struct settings *settings, const char *path, struct errmsg *errmsg);
-
-/* Like settings_read, for a sentinel that runs with the settings `running`. */
-int settings_reread(struct settings *settings, const char *path, const struct settings *running, struct errmsg *errmsg);
+/* Sets the defaults and reads a configuration file. Listens on 127.0.0.1:27400 if the file names no address. See
+ * config_file_read for `running`. */
+int settings_read(struct settings *settings, const char *path, const struct settings *running, struct errmsg *errmsg);
 
 /* Checks across settings: may a sentinel run with them? */
 int settings_check(const struct settings *settings, struct errmsg *errmsg);

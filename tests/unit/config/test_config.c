@@ -29,7 +29,7 @@ static int read_text(struct config *config, const char *text)
     close(fd);
     config_init(config);
     errmsg.text[0] = '\0';
-    int rc = config_file_read(&config_schema, path, config, &errmsg);
+    int rc = config_file_read(&config_schema, path, config, NULL, &errmsg);
     unlink(path);
     return rc;
 }

@@ -21,9 +21,8 @@ static int read_text(const char *text)
     assert_true(fd >= 0);
     assert_int_equal(write(fd, text, strlen(text)), strlen(text));
     close(fd);
-    settings_init(&settings);
     errmsg.text[0] = '\0';
-    int rc = settings_read(&settings, path, &errmsg);
+    int rc = settings_read(&settings, path, NULL, &errmsg);
     unlink(path);
     return rc < 0 ? rc : settings_check(&settings, &errmsg);
 }
