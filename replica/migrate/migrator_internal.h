@@ -58,7 +58,8 @@ struct rename_state {
     int64_t pause_ms; /* delay after the next inconclusive reply; doubles each time */
     uint64_t piece;   /* the position in the file's stream that the target expects next */
     int abort_error;  /* if nonzero, why the target cannot take the file; it is then only asked for the outcome */
-    const char *abort_reason; /* static text for an abort_error of -EXDEV */
+    const char *abort_reason;         /* static text for an abort_error of -EXDEV */
+    char rejection[ERROR_TEXT_BYTES]; /* why the target has rejected a piece; its commit record has only the code */
 };
 
 struct migrator {

@@ -70,7 +70,8 @@ static void finish_with_reply(struct migrator *migrator, struct rename_state *re
         reason = RENAME_TREE_OLD_TARGET;
     if (reason)
         snprintf(text, sizeof text, RENAME_EXDEV_FORMAT, reason);
-    finish_rename(migrator, rename, reason ? -EXDEV : error, reason ? bytes_of(text) : result->text);
+    struct bytes message = result->error && rename->rejection[0] ? bytes_of(rename->rejection) : result->text;
+    finish_rename(migrator, rename, reason ? -EXDEV : error, reason ? bytes_of(text) : message);
 }
 
 void rename_handle_reply(struct migrator *migrator, struct rename_state *rename, const struct migrate_reply *result,
@@ -89,6 +90,8 @@ void rename_handle_reply(struct migrator *migrator, struct rename_state *rename,
         return;
     }
     if (result->status == MIGRATE_REPLY_MORE) {
+        snprintf(rename->rejection, sizeof rename->rejection, "%.*s", (int)result->text.len,
+                 result->text.len ? result->text.data : "");
         rename->piece = result->position;
         rename->pause_ms = 0;
         return;

@@ -94,9 +94,11 @@ info_counts() { rcli info keyspace | grep -q "^db0:keys=$1,"; }
     one=$(key_of 1 kb)
     is OK rcli --user alice set "$one" value
     head -c 2000000 /dev/zero | is OK rcli --user alice -x set "$two/large"
+    head -c 200000 /dev/zero | is OK rcli --user alice -x set "$one/pieces"
     kv config set maxmemory 1mb
     rcli --user alice mset "$one" other "$two/e" other | grep -q '^OOM '
     rcli --user alice rename "$one" "$two/e" | grep -q '^OOM '
+    rcli --user alice rename "$one/pieces" "$two/e" | grep -q '^OOM '
 }
 
 @test "transactions and pipelines span shards only if the settings allow it" {

@@ -336,6 +336,7 @@ int rename_target_receive(struct exec *exec, const struct migrate_request *msg, 
         ret_reply->text = new_key_of(exec, msg);
     }
     if (msg->next) /* this reply does not wait for the disk, so the source must not act on it */
-        (void)request_more(ret_reply, MIGRATE_POSITION_QUERY);
+        *ret_reply = (struct migrate_reply){
+            .status = MIGRATE_REPLY_MORE, .position = MIGRATE_POSITION_QUERY, .text = ret_reply->text};
     return log_commit(exec, msg, error);
 }
