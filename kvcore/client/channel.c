@@ -208,8 +208,6 @@ void channel_notify(struct channel *channel, const struct kv_request *request)
         conn_flush_soon(conn);
 }
 
-bool channel_has_leases(const struct channel *channel) { return channel->link.machine.session.lease_ms; }
-
 void channel_confirm_locks(struct channel *channel)
 {
     const struct kv_request checked = {.op = KV_OP_CLAIM, .options = KV_OPT_CHECKED};
@@ -264,7 +262,7 @@ static void on_up(struct primary_conn *link)
     struct address_node node;
     struct errmsg errmsg = {0};
     channel->in_on_identity = true;
-    channel->on_identity(channel->options.user, &link->machine.server, true);
+    channel->events->on_identity(channel->options.user, &link->machine.server, true);
     channel->in_on_identity = false;
     if (channel->closing)
         return;
@@ -323,7 +321,7 @@ static void on_down(struct primary_conn *link, int code, bool was_up, bool rejec
     if (rejected || (channel->options.fail_fast && !channel->ever_up && !is_transient))
         pending_end_waiting(&channel->table, code);
     schedule_callbacks(channel);
-    channel->on_down(channel->options.user);
+    channel->events->on_down(channel->options.user);
     bool is_revoked = rejected && channel->ever_up;
     if (is_revoked && !was_rejected)
         channel->reported = REPORTED_UP; /* report the rejection, although the disconnect was already reported */
@@ -381,7 +379,7 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
         return;
     }
     if (reply.error && reply.routing_version)
-        channel->on_redirect(channel->options.user);
+        channel->events->on_redirect(channel->options.user);
     if (channel->is_routed && channel->lease.duration_ms && !channel->lease.held)
         strip_leases(&reply);
     subtree_root_reply(channel->root, &reply);
@@ -439,13 +437,13 @@ static struct in_flight in_flight(const struct primary_conn *link)
 static const char *check_node(const struct primary_conn *link, const struct identity *candidate)
 {
     const struct channel *channel = link->owner;
-    return channel->check_node(channel->options.user, candidate, candidate->node == link->machine.server.node);
+    return channel->events->check_node(channel->options.user, candidate, candidate->node == link->machine.server.node);
 }
 
 static void on_identity(struct primary_conn *link)
 {
     const struct channel *channel = link->owner;
-    channel->on_identity(channel->options.user, &link->machine.server, false);
+    channel->events->on_identity(channel->options.user, &link->machine.server, false);
 }
 
 /* --- the backend ---------------------------------------------------------------------------------------------- */
@@ -534,22 +532,9 @@ void channel_set_root(struct channel *channel, uint64_t id) { channel->root = id
 
 struct backend *channel_backend(struct channel *channel) { return &channel->backend; }
 
-const struct primary_conn *channel_link(const struct channel *channel) { return &channel->link; }
-
-bool channel_probe(struct channel *channel) { return primary_conn_probe(&channel->link); }
-
-bool channel_lacks_primary(const struct channel *channel) { return primary_conn_lacks_primary(&channel->link); }
-
-bool channel_node(const struct channel *channel, struct address_node *ret_node)
-{
-    return primary_conn_node(&channel->link, ret_node);
-}
+struct primary_conn *channel_link(struct channel *channel) { return &channel->link; }
 
 /* --- use under a router --- */
-
-uint64_t channel_session(const struct channel *channel) { return channel->link.machine.session.key; }
-
-void channel_query_identity(struct channel *channel) { primary_conn_query_identity(&channel->link); }
 
 void channel_describe(struct channel *channel, const char *text, uint32_t number, struct bytes members)
 {
@@ -702,10 +687,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     channel->loop = loop;
     channel->options = *options;
     channel->options.name = NULL; /* primary_conn has a copy */
-    channel->check_node = all_options->check_node;
-    channel->on_identity = all_options->on_identity;
-    channel->on_redirect = all_options->on_redirect;
-    channel->on_down = all_options->on_down;
+    channel->events = all_options->events;
     channel->is_routed = link_options.verifies_first_node;
     primary_conn_inherit(&channel->link, all_options->inherits);
     pending_init(&channel->table);

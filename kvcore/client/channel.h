@@ -6,19 +6,14 @@
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
-#include "kvcore/client/link/link_machine.h"
+#include "kvcore/client/link/primary_conn.h"
 #include "kvcore/client/route/router.h"
 
 struct channel;
-struct primary_conn;
 
-struct channel_options {
-    struct client_options client; /* its `user` is passed to the callbacks below as well; on_map is unused */
-    const char *text;             /* the channel's name in messages; NULL to use its address */
-    struct link_options link;     /* only the options that do not follow from `client` */
+struct channel_events {
     /* Returns a static message that explains why a candidate node is rejected, or NULL to accept it. */
     const char *(*check_node)(void *user, const struct identity *candidate, bool is_same_node);
-    const struct primary_conn *inherits; /* see primary_conn_inherit; borrowed for the call */
     /* Reports the node's identity: with `is_new` on a new connection, before anything is sent, and periodically
      * afterwards. */
     void (*on_identity)(void *user, const struct identity *identity, bool is_new);
@@ -26,6 +21,14 @@ struct channel_options {
     void (*on_redirect)(void *user);
     /* The connection was lost, or a round of connection attempts has failed. */
     void (*on_down)(void *user);
+};
+
+struct channel_options {
+    struct client_options client; /* its `user` is passed to `events` as well; on_map is unused */
+    const char *text;             /* the channel's name in messages; NULL to use its address */
+    struct link_options link;     /* only the options that do not follow from `client` */
+    const struct channel_events *events;
+    const struct primary_conn *inherits; /* see primary_conn_inherit; borrowed for the call */
 };
 
 /* Like client_new, client_abort and client_free. */
@@ -43,26 +46,15 @@ void channel_recalled(struct channel *channel, uint64_t recall_seq);
 void channel_notify(struct channel *channel, const struct kv_request *request);
 void channel_confirm_locks(struct channel *channel);
 void channel_check_lease(struct channel *channel);
-bool channel_node(const struct channel *channel, struct address_node *ret_node);
-bool channel_lacks_primary(const struct channel *channel);
-
-/* See primary_conn_probe. */
-bool channel_probe(struct channel *channel);
 void channel_set_root(struct channel *channel, uint64_t id);
 
-const struct primary_conn *channel_link(const struct channel *channel);
+struct primary_conn *channel_link(struct channel *channel);
 
-/* Returns whether the peer grants leases. Proxies and replicas do not. */
-bool channel_has_leases(const struct channel *channel);
 /* Returns whether the first connection attempt has succeeded or failed. */
 bool channel_has_tried(const struct channel *channel);
 /* Returns the result for client_await, which has waited for `timeout_ms`. */
 int channel_connect_result(const struct channel *channel, uint32_t timeout_ms, struct errmsg *errmsg);
 
-/* Returns the key of the resumable session, or 0 if there is none. */
-uint64_t channel_session(const struct channel *channel);
-/* Queries the node's identity now. on_identity fires with the reply. */
-void channel_query_identity(struct channel *channel);
 /* Declares that the session may hold locks. The channel then polls its node even when idle, because it must follow a
  * failover and discover new shards before the locks expire. */
 void channel_monitor_locks(struct channel *channel);

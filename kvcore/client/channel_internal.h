@@ -4,7 +4,6 @@
 
 #include "kvcore/client/channel.h"
 #include "kvcore/client/lease.h"
-#include "kvcore/client/link/primary_conn.h"
 #include "kvcore/client/pending.h"
 #include "kvcore/os/boottime_timer.h"
 
@@ -17,10 +16,7 @@ struct channel {
     struct backend backend; /* must be first: the backend pointer is cast to the channel */
     uv_loop_t *loop;
     struct client_options options;
-    const char *(*check_node)(void *user, const struct identity *candidate, bool is_same_node);
-    void (*on_identity)(void *user, const struct identity *identity, bool is_new);
-    void (*on_redirect)(void *user);
-    void (*on_down)(void *user);
+    const struct channel_events *events;
     char *text;    /* the channel's name in messages */
     uint64_t root; /* see subtree_root.h; 0 for the store's root */
     struct primary_conn link;

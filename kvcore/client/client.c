@@ -208,7 +208,7 @@ bool client_node(const struct client *client, struct address_node *ret_node)
 {
     const struct shard_channel *conn;
     TAILQ_FOREACH(conn, &client->channels, list)
-        if (channel_node(conn->channel, ret_node))
+        if (primary_conn_node(channel_link(conn->channel), ret_node))
             return true;
     return false;
 }
@@ -218,7 +218,7 @@ bool client_probe(struct client *client)
     const struct shard_channel *conn;
     bool is_responsive = false;
     TAILQ_FOREACH(conn, &client->channels, list)
-        is_responsive |= !conn->closing && channel_probe(conn->channel);
+        is_responsive |= !conn->closing && primary_conn_probe(channel_link(conn->channel));
     return is_responsive;
 }
 
@@ -228,7 +228,7 @@ bool client_lacks_primary(const struct client *client)
 {
     const struct shard_channel *conn;
     TAILQ_FOREACH(conn, &client->channels, list)
-        if (!conn->closing && channel_lacks_primary(conn->channel))
+        if (!conn->closing && primary_conn_lacks_primary(channel_link(conn->channel)))
             return true;
     return false;
 }

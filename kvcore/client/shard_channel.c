@@ -1,7 +1,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_internal.h"
-#include "kvcore/client/link/primary_conn.h"
 #include "kvcore/client/route/subtree_root.h"
 #include "kvcore/os/random.h"
 
@@ -21,7 +20,7 @@ void shard_channel_report_inuse(const struct shard_channel *conn)
     const struct kv_request report = {.op = KV_OP_INUSE,
                                       .inodes = (const struct kv_ref *)(const void *)client->inuse.data,
                                       .inode_count = client->inuse.len / sizeof(struct kv_ref)};
-    if (client->reports_inuse && !conn->closing && channel_has_leases(conn->channel))
+    if (client->reports_inuse && !conn->closing && channel_link(conn->channel)->machine.session.lease_ms)
         channel_notify(conn->channel, &report);
 }
 
@@ -84,7 +83,7 @@ static void on_redirect(void *user)
         return;
     start_routing(conn->client, ROUTER_UNNAMED);
     if (conn->shard)
-        channel_query_identity(conn->channel);
+        primary_conn_query_identity(channel_link(conn->channel));
 }
 
 static const char *check_node(void *user, const struct identity *candidate, bool is_same_node)
@@ -183,7 +182,7 @@ static void on_recall(void *user, const struct kv_recall *recall)
         client->open_recall = recall->ticket;
     }
     if (!client_map(client) && recalls_whole_root(client, &translated))
-        channel_query_identity(conn->channel); /* the node may have joined a cluster */
+        primary_conn_query_identity(channel_link(conn->channel)); /* the node may have joined a cluster */
     client->options.on_recall(client->options.user, &translated);
 }
 
@@ -243,13 +242,13 @@ static void on_late_reply(void *user, enum kv_op op, const struct kv_reply *repl
 static int shard_channel_new(struct client *client, const struct address *address, struct channel_options options,
                              struct shard_channel **ret_conn)
 {
+    static const struct channel_events events = {check_node, on_identity, on_redirect, on_down};
     struct shard_channel *conn = calloc(1, sizeof *conn);
     if (!conn)
         return -ENOMEM;
-    bool leases = wants_lease(client);
     options.client = client->options;
     options.client.on_state = on_state;
-    options.client.on_lease = leases ? on_lease : NULL;
+    options.client.on_lease = wants_lease(client) ? on_lease : NULL;
     options.client.on_lease_deadline = on_lease_deadline;
     options.client.on_recall = on_recall;
     options.client.on_restart = on_restart;
@@ -258,10 +257,7 @@ static int shard_channel_new(struct client *client, const struct address *addres
     options.client.on_open_inodes_query = on_open_inodes_query;
     options.client.on_late_reply = on_late_reply;
     options.client.user = conn;
-    options.check_node = check_node;
-    options.on_identity = on_identity;
-    options.on_redirect = on_redirect;
-    options.on_down = on_down;
+    options.events = &events;
     conn->client = client;
     int rc = channel_new(client->loop, address, &options, &conn->channel);
     if (rc < 0) {
@@ -354,7 +350,7 @@ static uint64_t session_key(struct client *client)
     const struct shard_channel *conn;
     TAILQ_FOREACH(conn, &client->channels, list)
         if (!client->session && router_shard_number(conn->shard) != ROUTER_NO_SHARD)
-            client->session = channel_session(conn->channel);
+            client->session = channel_link(conn->channel)->machine.session.key;
     if (!client->session)
         client->session = random_nonzero();
     return client->session;
