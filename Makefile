@@ -362,11 +362,11 @@ $(BIN)/kvsentinel $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)
 $(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_client_swap \
 	$(foreach name,promise handle_ack switch_over tick set_config,-Wl,--wrap=shard_$(name))
 
-# The cluster simulator injects bugs and observes evictions by wrapping these functions. With glibc's allocator, a
-# store's memory usage would depend on earlier allocations, and a seed would not repeat a run.
+# The cluster simulator replaces each function that its sources declare with WRAPPED. With glibc's allocator, a store's
+# memory usage would depend on earlier allocations, and a seed would not repeat a run.
+CLUSTER_WRAPS = $(shell sed -n 's/^WRAPPED(\(.*\));$$/\1/p' tests/sim/cluster/*.c)
 $(call test_programs,test_cluster_sim simulate_cluster): EXTRA_LIBS += $(MALLOC_LIBS) \
-	$(foreach name,evict_next eviction_free_memory rename_source_finish,-Wl,--wrap=$(name)) \
-	$(foreach name,merge_dir_attr store_purge_slots export_new tree_walk_within attr_handoff_encode,-Wl,--wrap=$(name))
+	$(foreach name,$(CLUSTER_WRAPS),-Wl,--wrap=$(name),--undefined=__wrap_$(name))
 
 # The mount simulator replaces each function that its sources declare with WRAP.
 MOUNT_WRAPS = $(shell sed -n 's/^WRAP(\(.*\));$$/\1/p' tests/sim/mount/*.c)

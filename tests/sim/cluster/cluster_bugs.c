@@ -1,5 +1,5 @@
 /* Injects the bugs of spread directories and of full shards. The linker redirects calls of the real code to the
- * wrappers (--wrap in the Makefile). Most wrappers hide the spread directories from one function, which then treats
+ * wrappers (WRAPPED). Most wrappers hide the spread directories from one function, which then treats
  * them as ordinary ones.
  */
 #include "kvcore/cli/cluster/spread_plan.h"

@@ -32,10 +32,15 @@ static void on_arrival(void *subject, uint64_t direction, struct bytes message)
 
 static int64_t later(int64_t one_ms, int64_t other_ms) { return one_ms > other_ms ? one_ms : other_ms; }
 
+int64_t sim_conn_delay_ms(const struct host *host, const struct sim_shard *shard)
+{
+    int64_t cut_ms = later(cluster.now_ms, later(host->cut_until_ms, shard->host.cut_until_ms)) - cluster.now_ms;
+    return cut_ms + 1 + sim_below(cluster.delay_ms) + (sim_fault_occurs(200) ? sim_below(150) : 0);
+}
+
 static void transmit(struct sim_conn *conn, enum direction direction, struct bytes message)
 {
-    int64_t due_ms = later(cluster.now_ms, later(conn->host->cut_until_ms, conn->primary->shard->host.cut_until_ms));
-    due_ms += 1 + sim_below(cluster.delay_ms) + (sim_fault_occurs(200) ? sim_below(150) : 0);
+    int64_t due_ms = cluster.now_ms + sim_conn_delay_ms(conn->host, conn->primary->shard);
     conn->due_ms[direction] = later(due_ms, conn->due_ms[direction]);
     cluster.result.counts.messages += message.len > 0;
     sim_post(conn->due_ms[direction] - cluster.now_ms, on_arrival, conn, direction, message);
@@ -45,12 +50,14 @@ void sim_conn_to_primary(struct sim_conn *conn, struct bytes message) { transmit
 
 void sim_conn_to_client(struct sim_conn *conn, struct bytes message) { transmit(conn, TO_CLIENT, message); }
 
-void sim_conn_request(struct sim_conn *conn, uint32_t id, const struct kv_request *request)
+void sim_conn_send_each(struct sim_conn *conn, struct bytes messages, void (*send)(struct sim_conn *, struct bytes))
 {
-    struct buf message = {0};
-    CHECK((id ? encode_request(&message, id, request) : encode_notification(&message, request)) == 0);
-    sim_conn_to_primary(conn, buf_bytes(&message));
-    buf_close(&message);
+    for (size_t at = 0; at < messages.len;) {
+        struct frame_scan scan = {0};
+        CHECK(frame_scan(&scan, messages.data + at, messages.len - at) == 1);
+        send(conn, bytes_make(messages.data + at, scan.at));
+        at += scan.at;
+    }
 }
 
 void sim_conn_close(struct sim_conn *conn)
@@ -113,6 +120,9 @@ void sim_conn_call(struct host *host, struct primary *primary, const struct kv_r
     bool is_late = sim_fault_occurs(40);
     if (is_late)
         rpc->conn->due_ms[TO_PRIMARY] = cluster.now_ms + sim_below(2000);
-    sim_conn_request(rpc->conn, 1, request);
+    struct buf message = {0};
+    CHECK(encode_request(&message, 1, request) == 0);
+    sim_conn_to_primary(rpc->conn, buf_bytes(&message));
+    buf_close(&message);
     sim_later(is_late ? 1 + sim_below(50) : 2 * SIM_TIMEOUT_MS, on_rpc_timeout, rpc);
 }

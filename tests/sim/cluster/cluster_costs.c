@@ -2,13 +2,24 @@
 #include "tests/sim/cluster/cluster_internal.h"
 
 #include "kvcore/base/container_of.h"
+#include "kvcore/client/route/router.h"
 #include "kvcore/engine/heap.h"
 
 enum { REQUESTS = 3000, RENAMES = 100, IDLE_S = 10 };
 
+WRAPPED(router_free);
+
 static int last_error;
+static uint64_t router_bytes; /* of the router that was freed last */
 
 static uint64_t heap_bytes(void) { return heap_read_usage().allocated_bytes; }
+
+void __wrap_router_free(struct router *router)
+{
+    uint64_t before = cluster.is_measuring ? heap_bytes() : 0;
+    __real_router_free(router);
+    router_bytes = cluster.is_measuring ? before - heap_bytes() : 0;
+}
 
 static uint64_t messages(void) { return cluster.result.counts.messages + 2 * cluster.result.counts.register_calls; }
 
@@ -31,7 +42,7 @@ static void call_sync(enum kv_op op, unsigned number, unsigned other)
         .op = op, .inode = key_of(number, names[0]), .target = key_of(other, names[1]), .value = bytes_of("value")};
     user->is_busy = true;
     user->pending = (struct kv_call){.on_reply = on_reply};
-    CHECK(!backend_submit(router_backend(user->router), &request, &user->pending));
+    CHECK(!backend_submit(client_backend(user->client), &request, &user->pending));
     for (int64_t end_ms = cluster.now_ms + SIM_LEASE_MS; user->is_busy; sim_run(1))
         CHECK(cluster.now_ms < end_ms && !sim_has_failed());
     CHECK(last_error == 0);
@@ -99,11 +110,8 @@ void cluster_sim_measure(unsigned shards, struct cluster_costs *ret_costs)
     costs.rename_messages = measure_renames();
     costs.migration_messages = measure_migration();
 
-    before = heap_bytes();
-    router_free(cluster.users->router);
-    cluster.users->router = NULL;
-    costs.client_bytes = before - heap_bytes();
     CHECK(!sim_has_failed());
     sim_end();
+    costs.client_bytes = router_bytes;
     *ret_costs = costs;
 }

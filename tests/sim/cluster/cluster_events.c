@@ -13,6 +13,7 @@ struct event {
     uint64_t number;
     char *bytes;
     size_t len;
+    bool is_for_client;
 };
 
 static const int64_t YEAR_2026_MS = 1767225600000;
@@ -28,24 +29,30 @@ static bool is_before(const struct event *one, const struct event *other)
     return one->at_ms != other->at_ms ? one->at_ms < other->at_ms : one->sequence < other->sequence;
 }
 
-void sim_post(int64_t delay_ms, sim_action *action, void *subject, uint64_t number, struct bytes bytes)
+static void push(struct event event, int64_t delay_ms)
 {
-    struct event event = {cluster.now_ms + (delay_ms > 0 ? delay_ms : 0),
-                          cluster.event_count++,
-                          action,
-                          subject,
-                          number,
-                          NULL,
-                          bytes.len};
-    if (bytes.len) {
-        CHECK((event.bytes = malloc(bytes.len)));
-        memcpy(event.bytes, bytes.data, bytes.len);
-    }
+    event.at_ms = cluster.now_ms + (delay_ms > 0 ? delay_ms : 0);
+    event.sequence = cluster.event_count++;
     size_t at = heap_count();
     CHECK(buf_append(&cluster.events, &event, sizeof event) == 0);
     for (; at && is_before(&event, &heap()[(at - 1) / 2]); at = (at - 1) / 2)
         heap()[at] = heap()[(at - 1) / 2];
     heap()[at] = event;
+}
+
+void sim_post(int64_t delay_ms, sim_action *action, void *subject, uint64_t number, struct bytes bytes)
+{
+    struct event event = {.action = action, .subject = subject, .number = number, .len = bytes.len};
+    if (bytes.len) {
+        CHECK((event.bytes = malloc(bytes.len)));
+        memcpy(event.bytes, bytes.data, bytes.len);
+    }
+    push(event, delay_ms);
+}
+
+void sim_post_for_client(int64_t delay_ms, sim_action *action, void *subject)
+{
+    push((struct event){.action = action, .subject = subject, .is_for_client = true}, delay_ms);
 }
 
 static struct event pop_first(void)
@@ -147,13 +154,24 @@ void sim_begin(uint64_t seed, enum cluster_bug bug, bool traces)
     CHECK(cluster.decoder);
 }
 
+static void close_clients(void)
+{
+    for (struct actor *user = cluster.users; user < cluster.users + SIM_USERS; user++)
+        user_close(user);
+    while (heap_count() && heap()->at_ms <= cluster.now_ms) {
+        struct event event = pop_first();
+        if (event.is_for_client)
+            event.action(event.subject, 0, (struct bytes){0});
+        free(event.bytes);
+    }
+}
+
 void sim_end(void)
 {
     cluster.result.counts.virtual_ms = (uint64_t)(cluster.now_ms - START_MS);
     cluster.is_working = cluster.traces = false;
     watcher_close();
-    for (struct actor *user = cluster.users; user < cluster.users + SIM_USERS; user++)
-        user_close(user);
+    close_clients();
     for (unsigned number = 1; number <= SIM_SHARDS_MAX && cluster.shards[number]; number++)
         sim_shard_close(cluster.shards[number]);
     users_free(cluster.table);
@@ -162,7 +180,7 @@ void sim_end(void)
     for (size_t i = 0; i < cluster.blocks.len / sizeof(void *); i++)
         free(((void **)(void *)cluster.blocks.data)[i]);
     struct buf *bufs[] = {&cluster.events,   &cluster.blocks,       &cluster.map_bytes, &cluster.calls,
-                          &cluster.seen_ids, &cluster.static_files, &cluster.victims};
+                          &cluster.seen_ids, &cluster.static_files, &cluster.victims,   &cluster.lease_timers};
     for (size_t i = 0; i < sizeof bufs / sizeof *bufs; i++)
         buf_close(bufs[i]);
     slot_map_free(cluster.map);

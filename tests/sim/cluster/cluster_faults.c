@@ -65,6 +65,35 @@ static void inject_fault(struct sim_shard *shard)
     }
 }
 
+/* A real primary discards a session that stays disconnected for long, or if it has too many. The session of a mount is
+ * spared, because the checks of locks and caches rely on it. */
+void faults_lose_session(struct sim_conn *conn)
+{
+    struct resumable_session *resumable = conn->session->resumable;
+    if (!resumable || resumable->lease_ms || conn->primary->store.role.is_replica || !sim_fault_occurs(3))
+        return;
+    cluster_trace("shard %u discards the session of %s", conn->primary->shard->number, conn->session->client);
+    conn->primary->shard->sessions[sim_user_of(conn)->number].may_be_lost = true;
+    cluster.result.counts.lost_sessions++;
+    resumable->is_closing = true;
+}
+
+static void on_break(void *subject, uint64_t number, struct bytes bytes)
+{
+    struct sim_conn *conn = subject;
+    (void)number;
+    if (conn->on_message)
+        conn->on_message(conn, bytes);
+}
+
+void faults_lose_reply(struct sim_conn *conn, unsigned one_in)
+{
+    if (!sim_fault_occurs(one_in))
+        return;
+    cluster_trace("the connection of %s breaks before the reply", conn->session->client);
+    sim_later(0, on_break, conn);
+}
+
 static void on_fault(void *subject, uint64_t number, struct bytes bytes)
 {
     struct sim_shard *shard = pick_victim();

@@ -3,8 +3,9 @@
 #define KV_TESTS_SIM_CLUSTER_CLUSTER_INTERNAL_H
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
-#include "kvcore/client/route/router.h"
+#include "kvcore/client/client.h"
 #include "kvcore/engine/writer/record_builder.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/session/watches.h"
@@ -30,7 +31,7 @@ enum {
 
 #define SIM_UNLIMITED (UINT64_MAX / 2)
 
-/* Declares the two functions of the linker's --wrap. */
+/* Declares the two functions of the linker's --wrap. The Makefile wraps each function that is declared this way. */
 #define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
 
 struct host {
@@ -64,6 +65,7 @@ STAILQ_HEAD(message_queue, queued_message);
 
 struct primary {
     struct sim_shard *shard;
+    unsigned member; /* which of the shard's two addresses it has */
     struct store store;
     struct coherence coherence;
     struct watches watches;
@@ -85,6 +87,7 @@ struct primary {
 
 struct sim_shard {
     uint32_t number;
+    char members[64]; /* its two addresses */
     struct host host;
     struct clock clock;
     int64_t created_ms, skew_ms, stalled_until_ms;
@@ -93,24 +96,14 @@ struct sim_shard {
     struct primary *primary; /* NULL during a failover */
     struct primary *former;  /* the most recently deposed primary */
     bool has_joined;
+    struct sim_session {
+        uint64_t index;   /* of the record that started it */
+        bool may_be_lost; /* it was discarded, or a failover has dropped that record */
+    } sessions[SIM_USERS];
     uint64_t memory_bytes_max;
     enum evict_policy policy;
     uint64_t frozen_migration; /* the last migration that the shard has frozen as its source */
     uint32_t frozen_digest;    /* of the data that it froze */
-};
-
-/* A user's backend for one shard, as in kvcore/client: a resumable session and a connection that is re-established. */
-struct shard_backend {
-    struct backend backend;
-    struct actor *user;
-    struct sim_shard *shard;
-    struct router_shard *entry;
-    struct sim_conn *conn;
-    bool is_up, is_closed;
-    int64_t last_recv_ms;
-    uint32_t generation;
-    TAILQ_HEAD(, pending_request) in_flight;
-    LIST_ENTRY(shard_backend) of_user;
 };
 
 struct write_counts {
@@ -137,10 +130,10 @@ struct sim_dir {
 struct actor {
     unsigned number;
     struct host host;
-    struct router *router;
-    int64_t wake_ms;
-    LIST_HEAD(, shard_backend) links;
-    bool is_mount, is_busy;
+    uv_loop_t loop;          /* never runs; its `data` is the user */
+    struct client *client;   /* NULL once the run has ended */
+    int64_t lost_session_ms; /* when the user last tried to resume a session that may be lost */
+    bool is_mount, is_busy, has_lease;
     bool holds; /* the call has the option `hold` */
     struct call call;
     struct kv_call pending;
@@ -153,7 +146,7 @@ struct actor {
     int64_t probed_ms;     /* when the probe was sent */
     bool probes_again;     /* the user has reconnected since the probe was sent */
     struct cached {
-        struct shard_backend *from; /* NULL if nothing is cached */
+        bool is_valid;
         enum call_outcome outcome;
         struct stat_result stat;
     } cache[TOP_PATHS];
@@ -171,15 +164,17 @@ extern struct cluster_sim {
     int64_t now_ms;
     struct cluster_result result;
     struct decoder *decoder;
-    struct buf events, blocks;
+    struct buf events, blocks, lease_timers;
     uint64_t event_count;
     /* Parameters derived from the seed. */
     unsigned delay_ms, commit_ms, fault_ms, pause_ms, shards_max, skew_ms;
     unsigned weights[CALL_KINDS];
-    bool spreads;     /* the operator spreads directories */
-    bool contends;    /* users write the base's attributes concurrently, and the slot of its name migrates often */
-    bool has_limits;  /* the shards have memory limits */
-    const char *base; /* the directory that has the users' paths; "" for the root */
+    bool spreads;       /* the operator spreads directories */
+    bool contends;      /* users write the base's attributes concurrently, and the slot of its name migrates often */
+    bool moves_locks;   /* users mostly lock the deep files, and rename the directories above them */
+    bool loses_replies; /* connections often break after an increment, which shows if it is executed twice */
+    bool has_limits;    /* the shards have memory limits */
+    const char *base;   /* the directory that has the users' paths; "" for the root */
     /* in the recovery phase, the operator sends the map, so shards need not wait for their next poll */
     bool pushes_map;
     unsigned stat_percent; /* the percentage of the first mount's calls that are turned into `stat` */
@@ -214,6 +209,8 @@ static inline void sim_later(int64_t delay_ms, sim_action *action, void *subject
 {
     sim_post(delay_ms, action, subject, 0, (struct bytes){0});
 }
+/* Like sim_later, for an event that a closing client needs. sim_end runs those that are due. */
+void sim_post_for_client(int64_t delay_ms, sim_action *action, void *subject);
 /* Both stop at a violation. sim_await reports `what` as a violation unless the condition holds in time. */
 void sim_run(int64_t length_ms);
 void sim_await(bool (*holds)(void), const char *what);
@@ -233,6 +230,10 @@ static inline uint32_t sim_owner_of(struct bytes key)
 }
 static inline unsigned sim_below(uint64_t below) { return (unsigned)rng_below(&cluster.rng, below); }
 static inline bool sim_fault_occurs(unsigned one_in) { return cluster.injects_faults && sim_below(one_in) == 0; }
+static inline struct actor *sim_user_of(const struct sim_conn *conn)
+{
+    return container_of(conn->host, struct actor, host);
+}
 static inline bool sim_has_failed(void) { return cluster.result.violation[0]; }
 
 /* --- cluster_conns.c --- */
@@ -242,8 +243,10 @@ struct sim_conn *sim_conn_open(struct host *host, struct primary *primary,
 /* An empty message closes the sender's end. */
 void sim_conn_to_primary(struct sim_conn *conn, struct bytes message);
 void sim_conn_to_client(struct sim_conn *conn, struct bytes message);
-/* id 0 sends a notification */
-void sim_conn_request(struct sim_conn *conn, uint32_t id, const struct kv_request *request);
+/* Splits concatenated messages, and sends each one. */
+void sim_conn_send_each(struct sim_conn *conn, struct bytes messages, void (*send)(struct sim_conn *, struct bytes));
+/* Returns how long a packet between the two takes if it is sent now. */
+int64_t sim_conn_delay_ms(const struct host *host, const struct sim_shard *shard);
 void sim_conn_close(struct sim_conn *conn);
 /* Breaks about half of the primary's connections. */
 void sim_conns_break(struct primary *primary);
@@ -323,6 +326,10 @@ int64_t memory_evicting_since_ms(uint64_t id, int64_t from_ms);
 /* --- cluster_faults.c --- */
 
 void faults_start(void);
+/* Called before a primary closes a connection. Sometimes makes it discard the session too. */
+void faults_lose_session(struct sim_conn *conn);
+/* With a probability of 1 in `one_in`, breaks the connection before the client gets the next reply. */
+void faults_lose_reply(struct sim_conn *conn, unsigned one_in);
 /* Makes the primary fail within a few milliseconds. */
 void faults_fail_over_soon(struct sim_shard *shard);
 
@@ -331,7 +338,7 @@ void faults_fail_over_soon(struct sim_shard *shard);
 void snapshot_job_start(struct primary *primary);
 void snapshot_job_abort(struct primary *primary);
 
-/* --- cluster_backends.c --- */
+/* --- cluster_clients.c --- */
 
 void user_open(struct actor *user, unsigned number, bool is_mount);
 void user_close(struct actor *user);
@@ -346,14 +353,11 @@ extern const char *const sim_counters[COUNTERS];
 void users_restrict(struct primary *primary);
 /* Returns NULL if the host is not a client's, or if its user is unrestricted. */
 const struct user *users_login_of(const struct host *host);
-/* Like fsd/locks/lock_check.h: checks the lock of a mount that has reconnected, then calls user_confirm_lock. */
+/* Like fsd/locks/lock_check.h: checks the lock of a mount that has reconnected, then calls client_confirm_locks. */
 void user_check_lock(struct actor *user);
-void user_confirm_lock(struct actor *user);
 void user_start(struct actor *user);
-/* Called when `link` has received a reply that may be cached. */
-void user_cache_reply(struct shard_backend *link, const struct kv_request *request, const struct kv_reply *reply);
-/* If `invalidation` is NULL, drops everything that was leased through `link`. */
-void user_invalidate(struct shard_backend *link, const struct kv_invalidation *invalidation);
+/* If `invalidation` is NULL, drops the whole cache. */
+void user_invalidate(struct actor *user, const struct kv_invalidation *invalidation);
 bool user_sees(const struct actor *user, unsigned path);
 bool users_may_be_uncertain(const struct call *call);
 /* Passes an eviction to the model, if the model has that path. */

@@ -127,12 +127,10 @@ struct slot_map *operator_next_map(void)
 
 void operator_swap(struct slot_map *map) { store_map(map, rng_next(&cluster.rng), "the operator"); }
 
+/* The shard with the next number must exist. */
 static uint32_t add_to(struct slot_map *map)
 {
-    char addresses[64];
-    snprintf(addresses, sizeof addresses, "a%u.example.org:7400 b%u.example.org:7400", map->next_number,
-             map->next_number);
-    int number = slot_map_add(map, addresses);
+    int number = slot_map_add(map, cluster.shards[map->next_number]->members);
     CHECK(number > 0);
     return (uint32_t)number;
 }
@@ -225,7 +223,8 @@ static void add_shard(void)
         return;
     }
     struct slot_map *map = operator_next_map();
-    struct sim_shard *shard = sim_shard_new(add_to(map));
+    struct sim_shard *shard = sim_shard_new(map->next_number);
+    add_to(map);
     cluster.result.counts.added++;
     if (sim_below(4) == 0) /* the tree's hash seed changes during this snapshot */
         snapshot_job_start(shard->primary);

@@ -85,17 +85,6 @@ static void send_deferred(struct store *store)
     }
 }
 
-/* Splits concatenated messages, and sends each one. */
-static void send_each(struct sim_conn *conn, struct bytes messages)
-{
-    for (size_t at = 0; at < messages.len;) {
-        struct frame_scan scan = {0};
-        CHECK(frame_scan(&scan, messages.data + at, messages.len - at) == 1);
-        sim_conn_to_client(conn, bytes_make(messages.data + at, scan.at));
-        at += scan.at;
-    }
-}
-
 static void send_coherence(struct primary *primary)
 {
     struct buf messages;
@@ -103,7 +92,7 @@ static void send_coherence(struct primary *primary)
     for (struct lease_client *client; (client = coherence_next_output(&primary->coherence, &messages));) {
         struct sim_conn *conn = container_of(client, struct session, lease_client)->connection;
         if (conn)
-            send_each(conn, buf_bytes(&messages));
+            sim_conn_send_each(conn, buf_bytes(&messages), sim_conn_to_client);
         buf_close(&messages);
     }
     for (struct wait *wait; (wait = waits_next_ready(&primary->coherence.waits)); wait_free(wait)) {
@@ -121,10 +110,27 @@ void primary_disconnect(struct sim_conn *conn)
     if (!conn->session)
         return;
     LIST_REMOVE(conn, of_primary);
+    faults_lose_session(conn);
     store_session_disconnect(&conn->primary->store, conn->session);
     wait_disown_all(&conn->waits);
     conn->session = NULL;
     sim_conn_to_client(conn, (struct bytes){0});
+}
+
+/* A client may fail a write with KV_UNCERTAIN only if the shard had a reason to lose the session. */
+static void track_session(struct sim_conn *conn)
+{
+    const struct primary *primary = conn->primary;
+    struct sim_session *tracked = &primary->shard->sessions[sim_user_of(conn)->number];
+    bool is_new = conn->session->started_ms == cluster.now_ms;
+    bool was_lost = tracked->may_be_lost;
+    if (was_lost)
+        sim_user_of(conn)->lost_session_ms = cluster.now_ms;
+    tracked->may_be_lost &= primary->is_deposed;
+    if (is_new || !tracked->index)
+        tracked->index = primary->store.state.index;
+    if (was_lost || !is_new) /* the leases of a session whose key no client knows would stall most of the run */
+        faults_lose_reply(conn, was_lost ? 2 : 8);
 }
 
 static void take_session(struct sim_conn *conn, struct resumable_session *resumable)
@@ -139,6 +145,7 @@ static void take_session(struct sim_conn *conn, struct resumable_session *resuma
     }
     conn->session = &resumable->session;
     conn->session->connection = conn;
+    track_session(conn);
 }
 
 static void trace_request(const struct sim_conn *conn, const struct kv_request *request, const struct kv_reply *reply,
@@ -196,6 +203,30 @@ static void on_next_slice(void *conn, uint64_t number, struct bytes frame)
     primary_receive(conn, frame);
 }
 
+static bool never_has_lease(void *user)
+{
+    (void)user;
+    return false;
+}
+
+/* Only the reply to `hello` reports the missing lease: a deposed primary otherwise keeps writing records. */
+static struct store_outcome execute_hello(struct sim_conn *conn, const struct kv_request *hello, struct kv_reply *reply)
+{
+    struct store *store = &conn->primary->store;
+    store->may_log = conn->primary->is_deposed ? never_has_lease : NULL;
+    struct store_outcome outcome = store_execute(store, conn->session, hello, reply);
+    store->may_log = NULL;
+    return outcome;
+}
+
+/* A deposed primary starts no session, and does not reply to heartbeats. */
+static bool is_withheld(const struct sim_conn *conn, const struct kv_request *request)
+{
+    return conn->primary->is_deposed &&
+           (request->op == KV_OP_PING ||
+            (request->op == KV_OP_HELLO && store_needs_lease(&conn->primary->store, conn->session, request)));
+}
+
 static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes frame)
 {
     struct primary *primary = conn->primary;
@@ -203,15 +234,20 @@ static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes fra
     struct kv_reply reply = {0};
     struct buf stripped = {0};
     CHECK(message_decode(cluster.decoder, frame, &message) == 0 && message.error == 0);
+    if (is_withheld(conn, &message.request))
+        return;
     conn->session->message = message.type == MESSAGE_REQUEST ? message.id : 0;
     allow_for_delay(&primary->store, &message.request);
     if (cluster.bug && message.request.op == KV_OP_CARRY)
         strip_message(&message.request, &stripped);
     conn->session->may_yield = message.request.op == KV_OP_CARRY; /* no other request follows on its connection */
-    struct store_outcome outcome = memory_execute(conn, &message.request, &reply);
+    struct store_outcome outcome =
+        (message.request.op == KV_OP_HELLO ? execute_hello : memory_execute)(conn, &message.request, &reply);
     if (outcome.session)
         take_session(conn, outcome.session);
     trace_request(conn, &message.request, &reply, &outcome);
+    if (cluster.loses_replies && message.request.op == KV_OP_INCR)
+        faults_lose_reply(conn, 8);
     if (cluster.bug == (message.request.op == KV_OP_CARRY ? CLUSTER_PEER_REPLIES_EARLY : CLUSTER_REPLIES_EARLY))
         outcome.commit_wait.index = 0;
     if (cluster.bug == CLUSTER_NO_ROUTING_VERSION && reply.error == -ESTALE)

@@ -179,6 +179,8 @@ static void become_primary(struct primary *primary, bool is_first)
     struct store_state *state = &store->state;
     struct buf first = {0};
     primary->builder.epoch = ++primary->shard->epoch;
+    role_set_shard(&store->role,
+                   (struct role_shard){primary->shard->members, "", primary->shard->number, primary->shard->epoch});
     CHECK(epoch_encode_record(&first, primary->builder.epoch, state->index + 1, state->last_time_ns, state->index,
                               state->tree->first_sequence, EPOCH_TAKEN_OVER | EPOCH_SCOPES_VALID) == 0);
     struct record record = record_at(&first, 0);
@@ -197,6 +199,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     struct store *store = &primary->store;
     (void)number, (void)bytes;
     primary->shard = shard;
+    primary->member = shard->former && !shard->former->member;
     primary->storage = (struct store_storage){.admit = admit, .free_bytes = free_bytes};
     primary->io = (struct migrator_host){send_migrate_request, call_register, is_safe, primary};
     STAILQ_INIT(&primary->replies);
@@ -206,6 +209,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     store->coherence = &primary->coherence;
     store->storage = &primary->storage;
     store->is_replicated = true;
+    store->node_id = 2 * shard->number + primary->member;
     store_set_users(store, cluster.table);
     record_builder_open(&primary->builder, store, 0, on_record);
     CHECK((primary->migrator = migrator_new(store, &primary->io, rng_next(&cluster.rng))));
@@ -258,6 +262,8 @@ void sim_shard_fail_over(struct sim_shard *shard)
     cluster_trace("shard %u loses its primary: %" PRIu64 " committed, %" PRIu64 " kept of %" PRIu64, shard->number,
                   committed, kept, end);
     commit(primary, kept);
+    for (unsigned user = 0; user < SIM_USERS; user++)
+        shard->sessions[user].may_be_lost |= shard->sessions[user].index > kept;
     if (!primary->log.len && sim_below(4) == 0)
         checks_replay(shard);
     if (cluster.bug == CLUSTER_LOSES_RECORD)
@@ -300,6 +306,7 @@ struct sim_shard *sim_shard_new(uint32_t number)
                                 .skew_ms = sim_below(cluster.skew_ms + 1),
                                 .hash_seed = rng_next(&cluster.rng),
                                 .first_sequence = 1000 + sim_below(3)}; /* close together, to provoke id collisions */
+    snprintf(shard->members, sizeof shard->members, "a%u.example.org:7400 b%u.example.org:7400", number, number);
     if (cluster.is_measuring) /* these shards get their slots without a migration, which would align the values */
         shard->hash_seed = shard->first_sequence = 1000;
     on_elected(shard, 0, (struct bytes){0});

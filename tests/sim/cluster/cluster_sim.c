@@ -39,6 +39,12 @@ static void choose_parameters(uint64_t seed)
     cluster.contends = seed % 16 == 2 && cluster.base[0];
     for (unsigned kind = CALL_DIR_STAT; cluster.contends && kind < CALL_KINDS; kind++)
         cluster.weights[kind] = 200;
+    cluster.loses_replies = seed % 16 == 9;
+    cluster.weights[CALL_INCR] += cluster.loses_replies ? 100 : 0;
+    cluster.moves_locks = seed % 16 == 12;
+    static const enum call_kind moving[] = {CALL_SET, CALL_STAT, CALL_LOCK, CALL_UNLINK, CALL_PRUNE, CALL_MOVE_DIR};
+    for (size_t i = 0; cluster.moves_locks && i < sizeof moving / sizeof *moving; i++)
+        cluster.weights[moving[i]] = 60;
 }
 
 /* A deposed primary that sees a migration in the map also drives it, and the target rejects the second stream. */

@@ -1,21 +1,23 @@
 /* A deterministic simulator of a cluster, in one process and under virtual time. A seed determines the whole run.
  *
- *    users ──> router ──> connections ──> primaries: store, leases, records, migrator <──> register <── operator
+ *    users ──> client ──> connections ──> primaries: store, leases, records, migrator <──> register <── operator
  *
- * The router, codec, store, leases, records and migrator are the real code. The connections, kvcore/server, the
- * register and `kv cluster` are models. So is replication: a record is committed after a short delay (shard_sim.h
- * simulates the real protocol). A run starts with one node that has data, and has two phases:
+ * The whole client (routing, reconnecting, resuming sessions, resending) and the codec, store, leases, records and
+ * migrator are the real code. The event loop, the connections, kvcore/server, the register and `kv cluster` are models.
+ * So is replication: a record is committed after a short delay (shard_sim.h simulates the real protocol). A run starts
+ * with one node that has data, and has two phases:
  *
  * 1. Fault phase: users make calls. Slots migrate, migrations are cancelled, and shards are added and removed.
- *    Primaries fail, and keep running for a while without a lease. Connections break, hosts are cut off, and the
- *    register is slow or unresponsive.
+ *    Primaries fail, and keep running for a while without a lease. Connections break, sessions are discarded, hosts
+ *    are cut off, and the register is slow or unresponsive.
  * 2. Recovery phase: no faults. All calls must get a reply, all migrations must end, and one more migration must
  *    succeed.
  *
  * If the seed is odd, three of the four users can write some paths, can read others, and cannot see the rest. If the
  * seed is 2 or 3 modulo 4, the operator also spreads directories and undoes that. In most of those runs the users'
  * paths are below a *base* directory, which is spread like the directories in it. If the seed is below 4
- * modulo 9, the shards have memory limits, which are removed only for the last migration.
+ * modulo 9, the shards have memory limits, which are removed only for the last migration. Modulo 16, the seed 9
+ * loses many replies to increments, and the seed 12 renames directories with locked files.
  *
  * Invariants:
  *
@@ -24,6 +26,7 @@
  * - A spread directory keeps its key and its id, although users try to rename, remove and expire some of them.
  * - A watcher misses no event, and sees none that no user has caused (cluster_watcher.c).
  * - A full shard evicts what its policy allows, or rejects a request without any effect (cluster_memory.c).
+ * - A write is executed at most once, and fails with KV_UNCERTAIN only if its session or shard is gone.
  * - No lock is granted twice, and no id is allocated twice.
  * - A key is served by at most one shard, and at the end by exactly one.
  * - A migration's target has every attribute and byte that its source has frozen.
@@ -39,35 +42,40 @@
 /* Injected bugs. Each breaks one guarantee that the real code relies on. The number is a seed that detects the bug;
  * `simulate_cluster --bugs` prints new seeds. */
 #define CLUSTER_BUG_LIST(X)                                                                                            \
-    X(REPLIES_EARLY, 4, "a client gets its reply before the record is committed")                                      \
-    X(PEER_REPLIES_EARLY, 9, "another shard gets its reply before the record is committed")                            \
-    X(ALWAYS_SAFE, 9, "the migrator treats a freeze or an intent as committed immediately")                            \
-    X(LOSES_RECORD, 3, "a new primary lacks committed records")                                                        \
-    X(SWAPS_ANY_VERSION, 3, "the register accepts a swap that expects an older version")                               \
+    X(REPLIES_EARLY, 52, "a client gets its reply before the record is committed")                                     \
+    X(PEER_REPLIES_EARLY, 265, "another shard gets its reply before the record is committed")                          \
+    X(ALWAYS_SAFE, 89, "the migrator treats a freeze or an intent as committed immediately")                           \
+    X(LOSES_RECORD, 19, "a new primary lacks committed records")                                                       \
+    X(SWAPS_ANY_VERSION, 67, "the register accepts a swap that expects an older version")                              \
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
-    X(REPEATS_AS_NEW, 1, "a write without a reply is resent under a new id")                                           \
+    X(RESENDS_WITH_NEW_ID, 9, "a write without a reply is resent under a new id")                                      \
+    X(RESENDS_IN_NEW_SESSION, 25, "a write is resent although the session was not resumed")                            \
+    X(IGNORES_SESSION_ID, 25, "a new session under the old key is mistaken for the old one")                           \
+    X(NEVER_RESENDS, 1, "a write without a reply is neither resent nor failed")                                        \
+    X(REUSES_RESENT_ID, 17, "the next request gets the id of a resent one")                                            \
+    X(FORGETS_SESSION, 1, "a client that reconnects does not resume its session")                                      \
     X(NO_LOCK_RECLAIM, 5, "a mount does not reclaim its lock at a new primary")                                        \
     X(NO_ROUTING_VERSION, 2, "ESTALE lacks the routing version, so the router does not search")                        \
     X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
-    X(RENAME_OMITS_USER, 5, "the target of a cross-shard rename does not receive the user")                            \
-    X(TREE_OMITS_LOCKS, 1772, "a directory reaches another shard without the locks in it")                             \
+    X(RENAME_OMITS_USER, 21, "the target of a cross-shard rename does not receive the user")                           \
+    X(TREE_OMITS_LOCKS, 604, "a directory reaches another shard without the locks in it")                              \
     X(TREE_OMITS_FILES, 16, "a directory reaches another shard without its contents")                                  \
     X(SPREADS_UNGATHERED, 6, "a directory is spread over a range that other shards own")                               \
-    X(UNDOES_UNGATHERED, 2, "a spread directory leaves the map while other shards have its names")                     \
+    X(UNDOES_UNGATHERED, 34, "a spread directory leaves the map while other shards have its names")                    \
     X(SHOWS_ONE_PART, 2, "a mount gets a lease on the attributes of one copy of a spread directory")                   \
     X(PURGES_BY_ROOT_NAME, 2, "the purge judges a spread directory's contents by the slot of its name")                \
     X(EXPORTS_BY_ROOT_NAME, 2, "a migration enters a spread directory only if its name migrates")                      \
     X(SYMLINK_SKIPS_CHECK, 3, "after a symlink, the slot is checked only in the root")                                 \
-    X(HOME_OMITS_ATTRS, 754, "the name of a spread directory migrates without its attributes")                         \
-    X(EVICTS_IMPORTED, 27, "a target evicts files of the slots that it is importing")                                  \
-    X(EVICTS_FROZEN, 21, "a source evicts files of frozen slots")                                                      \
-    X(EVICTS_RENAMED, 21, "a source evicts a file that it is renaming to another shard")                               \
-    X(EVICTS_LOCKED, 1, "a locked file is evicted")                                                                    \
-    X(IGNORES_POLICY, 1, "a shard evicts any file under noeviction and volatile-ttl")                                  \
-    X(STREAM_OMITS_EVICTION, 48, "a migration does not forward the source's evictions")                                \
+    X(HOME_OMITS_ATTRS, 162, "the name of a spread directory migrates without its attributes")                         \
+    X(EVICTS_IMPORTED, 91, "a target evicts files of the slots that it is importing")                                  \
+    X(EVICTS_FROZEN, 389, "a source evicts files of frozen slots")                                                     \
+    X(EVICTS_RENAMED, 1233, "a source evicts a file that it is renaming to another shard")                             \
+    X(EVICTS_LOCKED, 513, "a locked file is evicted")                                                                  \
+    X(IGNORES_POLICY, 65, "a shard evicts any file under noeviction and volatile-ttl")                                 \
+    X(STREAM_OMITS_EVICTION, 576, "a migration does not forward the source's evictions")                               \
     X(EVICTS_WITHOUT_RECALL, 30, "an eviction recalls no lease")                                                       \
-    X(TARGET_NEVER_EVICTS, 3, "a full cache rejects an import instead of evicting")                                    \
-    X(TARGET_NEVER_YIELDS, 12, "a full cache rejects an import after one slice of evictions")                          \
+    X(TARGET_NEVER_EVICTS, 99, "a full cache rejects an import instead of evicting")                                   \
+    X(TARGET_NEVER_YIELDS, 1740, "a full cache rejects an import after one slice of evictions")                        \
     X(TARGET_IGNORES_LIMIT, 3, "a full target accepts an import")                                                      \
     X(FULL_TARGET_LOSES_FILE, 1, "a source removes a file that a full target has rejected")                            \
     X(FULL_TARGET_BLOCKS, 1, "a rename that a full target has rejected never ends")                                    \
@@ -110,6 +118,8 @@ struct cluster_bug_info {
     X(added, "shards added")                                                                                           \
     X(removed, "shards removed")                                                                                       \
     X(failovers, "changes of primary")                                                                                 \
+    X(resent, "writes queued to be resent")                                                                            \
+    X(lost_sessions, "sessions discarded")                                                                             \
     X(snapshots, "snapshots compared")                                                                                 \
     X(faults, "other faults")                                                                                          \
     X(messages, "messages between hosts")                                                                              \

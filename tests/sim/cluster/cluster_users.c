@@ -247,7 +247,7 @@ static struct kv_request request_for(const struct actor *user, const struct call
 
 static void submit(struct actor *user, const struct kv_request *request)
 {
-    const struct kv_reply *reply = backend_submit(router_backend(user->router), request, &user->pending);
+    const struct kv_reply *reply = backend_submit(client_backend(user->client), request, &user->pending);
     if (reply)
         user->pending.on_reply(&user->pending, reply);
 }
@@ -385,7 +385,7 @@ static void check_probe(const struct actor *user, int64_t sent_ms, const struct 
 static void on_probe(struct kv_call *probe, const struct kv_reply *reply)
 {
     struct actor *user = container_of(probe, struct actor, probe);
-    if (reply->error == -ECANCELED)
+    if (!user->client)
         return;
     if (user->locked == user->probed && user->locked_ms <= user->probed_ms) {
         check_probe(user, user->probed_ms, reply);
@@ -397,7 +397,7 @@ static void on_probe(struct kv_call *probe, const struct kv_reply *reply)
     if (user->probes_again)
         user_check_lock(user);
     else
-        user_confirm_lock(user);
+        client_confirm_locks(user->client);
 }
 
 void user_check_lock(struct actor *user)
@@ -407,13 +407,13 @@ void user_check_lock(struct actor *user)
     if (user->probed)
         return;
     if (!user->locked || user->saw_lock_loss) {
-        user_confirm_lock(user);
+        client_confirm_locks(user->client);
         return;
     }
     user->probed = user->locked;
     user->probed_ms = cluster.now_ms;
     user->probe = (struct kv_call){.on_reply = on_probe};
-    CHECK(!backend_submit(router_backend(user->router), &request, &user->probe));
+    CHECK(!backend_submit(client_backend(user->client), &request, &user->probe));
 }
 
 static void on_reply(struct kv_call *pending, const struct kv_reply *reply);
@@ -422,7 +422,7 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply);
 static void on_last_probe(struct kv_call *pending, const struct kv_reply *reply)
 {
     struct actor *user = container_of(pending, struct actor, pending);
-    if (reply->error == -ECANCELED)
+    if (!user->client)
         return;
     check_probe(user, user->call.started_ms, reply);
     const struct kv_request unlock = request_for(user, &user->call);
@@ -495,7 +495,8 @@ static void apply_reply(struct actor *user, struct call *call, const struct kv_r
 
 bool users_may_be_uncertain(const struct call *call)
 {
-    return cluster.result.counts.removed && cluster.now_ms - call->started_ms >= CLIENT_REMOVED_MS;
+    return call->started_ms <= cluster.users[call->client].lost_session_ms ||
+           (cluster.result.counts.removed && cluster.now_ms - call->started_ms >= CLIENT_REMOVED_MS);
 }
 
 static void end_call(struct actor *user)
@@ -507,8 +508,10 @@ static void end_call(struct actor *user)
 
 static void on_released(struct kv_call *pending, const struct kv_reply *reply)
 {
-    if (reply->error != -ECANCELED)
-        end_call(container_of(pending, struct actor, pending));
+    struct actor *user = container_of(pending, struct actor, pending);
+    (void)reply;
+    if (user->client)
+        end_call(user);
 }
 
 static void release(struct actor *user)
@@ -540,13 +543,24 @@ static void handle_dir_reply(struct actor *user, const struct kv_reply *reply)
     end_call(user);
 }
 
+static void cache_stat(struct actor *user, const struct kv_reply *reply)
+{
+    struct cached *cached = &user->cache[user->call.path];
+    if (reply->error && reply->leased)
+        *cached = (struct cached){true, CALL_FAILED, {0}};
+    else if (!reply->error && reply->attr.leased && !reply->attr.expires_ns)
+        *cached = (struct cached){true, CALL_DONE, stat_result_of(&reply->attr)};
+}
+
 static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
 {
     struct actor *user = container_of(pending, struct actor, pending);
     struct call *call = &user->call;
-    if (reply->error == -ECANCELED)
+    if (!user->client)
         return;
     dirs_take_reply(user, reply);
+    if (call->kind == CALL_STAT && call->path < TOP_PATHS && user->has_lease)
+        cache_stat(user, reply);
     if (call->kind >= CALL_DIR_STAT) {
         handle_dir_reply(user, reply);
         return;
@@ -594,28 +608,18 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
 
 /* --- caches ------------------------------------------------------------------------------------------------------- */
 
-void user_cache_reply(struct shard_backend *link, const struct kv_request *request, const struct kv_reply *reply)
+void user_invalidate(struct actor *user, const struct kv_invalidation *invalidation)
 {
-    if (request->inode.kind != KV_REF_NAME || (!reply->error && reply->attr.expires_ns))
-        return;
-    for (unsigned path = 0; path < TOP_PATHS; path++)
-        if (bytes_equal(request->inode.name, bytes_of(paths[path])))
-            link->user->cache[path] = reply->error ? (struct cached){link, CALL_FAILED, {0}}
-                                                   : (struct cached){link, CALL_DONE, stat_result_of(&reply->attr)};
-}
-
-void user_invalidate(struct shard_backend *link, const struct kv_invalidation *invalidation)
-{
-    dirs_invalidate(link->user, invalidation ? invalidation->id : 0);
+    dirs_invalidate(user, invalidation ? invalidation->id : 0);
     for (unsigned path = 0; path < TOP_PATHS; path++) {
-        struct cached *cached = &link->user->cache[path];
-        bool is_meant = !invalidation                   ? cached->from == link
-                        : invalidation->id != base_id() ? invalidation->id == cached->stat.id
-                                                        : invalidation->kind == KV_INVAL_ALL ||
-                                                              (kv_invalidation_has_name(invalidation) &&
-                                                               bytes_equal(invalidation->name, bytes_of(paths[path])));
-        if (is_meant)
-            cached->from = NULL;
+        struct cached *cached = &user->cache[path];
+        if (!invalidation)
+            cached->is_valid = false;
+        else if (invalidation->id != base_id())
+            cached->is_valid &= invalidation->id != cached->stat.id;
+        else if (invalidation->kind == KV_INVAL_ALL ||
+                 (kv_invalidation_has_name(invalidation) && bytes_equal(invalidation->name, bytes_of(paths[path]))))
+            cached->is_valid = false;
     }
 }
 
@@ -671,7 +675,12 @@ static enum call_kind any_kind(void)
     return kind;
 }
 
-static unsigned any_path(void) { return sim_below(sim_below(2) ? TOP_PATHS : PATHS); }
+static unsigned any_path(void)
+{
+    if (cluster.moves_locks && sim_below(4))
+        return DEEP_PATH + sim_below(DIRS);
+    return sim_below(sim_below(2) ? TOP_PATHS : PATHS);
+}
 
 /* Prefers a lock that is already held, to provoke conflicts. */
 static uint64_t id_to_lock(void)
@@ -731,9 +740,10 @@ static void on_next_action(void *subject, uint64_t number, struct bytes bytes)
     (void)number, (void)bytes;
     if (!cluster.is_working && !user->locked)
         return;
+    client_check_lease(user->client);
     dirs_begin_call(user);
     user->call = choose(user);
-    if (user->call.kind == CALL_STAT && user->call.path < TOP_PATHS && user->cache[user->call.path].from) {
+    if (user->call.kind == CALL_STAT && user->call.path < TOP_PATHS && user->cache[user->call.path].is_valid) {
         read_cache(user, &user->call);
         return;
     }

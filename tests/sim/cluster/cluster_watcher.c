@@ -2,6 +2,7 @@
  * each increment of a counter once and in order, each write to a directory's attributes, and no event that a migration
  * or a purge has caused.
  */
+#include "kvcore/client/client_internal.h"
 #include "kvcore/client/watch/watch_cursor.h"
 #include "kvcore/rpc/reply_copy.h"
 #include "tests/sim/cluster/cluster_internal.h"
@@ -26,7 +27,7 @@ struct watcher {
     } subjects[SUBJECTS];
 };
 
-static struct router *router(void) { return cluster.users[UNRESTRICTED_USER].router; }
+static struct router *router(void) { return cluster.users[UNRESTRICTED_USER].client->router; }
 
 static struct bytes key_of(unsigned subject)
 {
@@ -152,12 +153,13 @@ static void on_poll(void *subject, uint64_t number, struct bytes bytes)
 {
     struct watcher *watcher = subject;
     (void)number, (void)bytes;
-    if (!watcher->cursor.count)
+    if (!watcher->cursor.count && client_map(cluster.users[UNRESTRICTED_USER].client))
         begin(watcher);
     for (size_t part = 0; part < watcher->cursor.count; part++)
         if (!poll_part(watcher, part))
             begin(watcher);
-    if (!watcher->is_resolved && (watcher->is_resolved = watch_cursor_is_resolved(&watcher->cursor)))
+    if (watcher->cursor.count && !watcher->is_resolved &&
+        (watcher->is_resolved = watch_cursor_is_resolved(&watcher->cursor)))
         for (unsigned i = 0; i < SUBJECTS; i++)
             watcher->subjects[i].optional = writes_of(i)->started;
     sim_later(1 + sim_below(2 * POLL_MS), on_poll, watcher);

@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { CORRECT_SEEDS = 40, BUG_SEEDS = 1000, SPREAD_BUG_SEEDS = 40 };
+enum { CORRECT_SEEDS = 40, BUG_SEEDS = 1000, SPREAD_BUG_SEEDS = 40, RESEND_BUG_SEEDS = 20 };
 
 static void a_cluster_behaves_as_one_store(void **state)
 {
@@ -33,11 +33,10 @@ static void a_cluster_behaves_as_one_store(void **state)
                 sums.denied > CORRECT_SEEDS && sums.spread > CORRECT_SEEDS);
 }
 
-/* With the first two seeds, a directory stops being divided during a write. With the third, a mount reads the source's
- * directory during a cross-shard rename. With the others, a migration or an undo ends during a chmod or a listing. */
+/* With these seeds, a shard loses a session, and then the reply to the `hello` that starts a new one is lost. */
 static void seeds_of_rare_races_pass(void **state)
 {
-    static const uint64_t seeds[] = {30615, 30686, 37184, 66154, 69182, 69862, 101562, 102219, 313918};
+    static const uint64_t seeds[] = {73, 105, 121};
     (void)state;
     for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
         struct cluster_result result = {0};
@@ -46,7 +45,31 @@ static void seeds_of_rare_races_pass(void **state)
     }
 }
 
-/* A change to the code may invalidate a bug's seed, so later seeds are tried too. */
+/* A change to the code may invalidate a bug's seed, so later seeds are tried too. They are chosen to keep the part of
+ * the workload that the bug needs (cluster_sim.h). */
+static void assert_detected(enum cluster_bug bug, uint64_t seeds)
+{
+    const struct cluster_bug_info *info = cluster_bug_info(bug);
+    struct cluster_result result;
+    uint64_t step = bug >= CLUSTER_EVICTS_IMPORTED && bug <= CLUSTER_FULL_TARGET_BLOCKS ? 9 : 16;
+    for (uint64_t seed = info->seed; seed < info->seed + step * seeds; seed += step) {
+        cluster_sim_run(seed, bug, false, &result);
+        if (!result.violation[0])
+            continue;
+        if (seed != info->seed)
+            print_message("%s is now detected by the seed %llu\n", info->symbol, (unsigned long long)seed);
+        return;
+    }
+    fail_msg("this bug was not detected: %s", info->text);
+}
+
+static void bugs_in_the_resending_code_are_detected(void **state)
+{
+    (void)state;
+    for (enum cluster_bug bug = CLUSTER_RESENDS_WITH_NEW_ID; bug <= CLUSTER_FORGETS_SESSION; bug++)
+        assert_detected(bug, RESEND_BUG_SEEDS);
+}
+
 static void every_injected_bug_is_detected(void **state)
 {
     (void)state;
@@ -55,13 +78,8 @@ static void every_injected_bug_is_detected(void **state)
         skip();
     }
     for (enum cluster_bug bug = CLUSTER_NO_BUG + 1; bug < CLUSTER_BUGS; bug++) {
-        const struct cluster_bug_info *info = cluster_bug_info(bug);
-        struct cluster_result result = {0};
         bool is_about_spreading = bug >= CLUSTER_SPREADS_UNGATHERED && bug <= CLUSTER_SYMLINK_SKIPS_CHECK;
-        for (uint64_t i = 0; i < (is_about_spreading ? SPREAD_BUG_SEEDS : BUG_SEEDS) && !result.violation[0]; i++)
-            cluster_sim_run(info->seed + i, bug, false, &result);
-        if (!result.violation[0])
-            fail_msg("this bug was not detected: %s", info->text);
+        assert_detected(bug, is_about_spreading ? SPREAD_BUG_SEEDS : BUG_SEEDS);
     }
 }
 
@@ -79,9 +97,8 @@ static void messages_do_not_grow_with_the_cluster(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_cluster_behaves_as_one_store),
-        cmocka_unit_test(seeds_of_rare_races_pass),
-        cmocka_unit_test(every_injected_bug_is_detected),
+        cmocka_unit_test(a_cluster_behaves_as_one_store),          cmocka_unit_test(seeds_of_rare_races_pass),
+        cmocka_unit_test(bugs_in_the_resending_code_are_detected), cmocka_unit_test(every_injected_bug_is_detected),
         cmocka_unit_test(messages_do_not_grow_with_the_cluster),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
