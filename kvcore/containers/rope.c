@@ -65,8 +65,7 @@ static struct chunk *chunk_at(const struct rope *rope, uint64_t number)
     return number == 0 ? rope->block : NULL;
 }
 
-/* Returns the first chunk with a number >= `from` and stores the number in *ret_number, or returns NULL. */
-static struct chunk *chunk_next(const struct rope *rope, uint64_t from, uint64_t *ret_number)
+struct chunk *rope_next_chunk(const struct rope *rope, uint64_t from, uint64_t *ret_number)
 {
     if (rope->chunked)
         return radix_next(&rope->chunks, from, ret_number);
@@ -242,7 +241,7 @@ static uint64_t data_from(const struct rope *rope, uint64_t offset)
 {
     struct chunk *chunk;
     uint64_t number = offset / CHUNK_BYTES;
-    while ((chunk = chunk_next(rope, number, &number))) {
+    while ((chunk = rope_next_chunk(rope, number, &number))) {
         uint64_t start = number * CHUNK_BYTES;
         if (offset < data_end(chunk, number))
             return start > offset ? start : offset;
@@ -256,7 +255,7 @@ static uint64_t hole_from(const struct rope *rope, uint64_t offset)
 {
     struct chunk *chunk;
     uint64_t number;
-    while ((chunk = chunk_next(rope, offset / CHUNK_BYTES, &number)) && number == offset / CHUNK_BYTES) {
+    while ((chunk = rope_next_chunk(rope, offset / CHUNK_BYTES, &number)) && number == offset / CHUNK_BYTES) {
         uint64_t end = data_end(chunk, number);
         if (end <= offset)
             break;
@@ -353,7 +352,7 @@ static void commit_chunk_copy(struct rope *rope, struct mem *mem, const struct r
 void rope_close(struct rope *rope, struct mem *mem)
 {
     struct chunk *chunk;
-    for (uint64_t number = 0; (chunk = chunk_next(rope, number, &number)); number++)
+    for (uint64_t number = 0; (chunk = rope_next_chunk(rope, number, &number)); number++)
         chunk_release(chunk, mem);
     if (rope->chunked)
         radix_close(&rope->chunks, mem);
@@ -392,7 +391,7 @@ int rope_truncate(struct rope *rope, struct mem *mem, uint64_t size)
         if (rc < 0)
             return rc;
     }
-    while (chunk_next(rope, number, &number))
+    while (rope_next_chunk(rope, number, &number))
         drop_chunk(rope, mem, number);
     rope->size = size;
     to_block(rope, mem);
@@ -411,7 +410,7 @@ int rope_punch(struct rope *rope, struct mem *mem, uint64_t offset, uint64_t len
     rc = prepare_punch(rope, mem, last, span_in(last, offset, end));
     if (rc < 0)
         return rc;
-    for (uint64_t number = first; chunk_next(rope, number, &number) && number <= last; number++)
+    for (uint64_t number = first; rope_next_chunk(rope, number, &number) && number <= last; number++)
         punch_chunk(rope, mem, number, span_in(number, offset, end));
     return 0;
 }
@@ -468,7 +467,7 @@ uint64_t rope_memory_bytes(const struct rope *rope, bool with_shared)
 {
     const struct chunk *chunk;
     uint64_t bytes = 0;
-    for (uint64_t number = 0; (chunk = chunk_next(rope, number, &number)); number++)
+    for (uint64_t number = 0; (chunk = rope_next_chunk(rope, number, &number)); number++)
         if (with_shared || chunk->references == 1)
             bytes += chunk_cost(chunk->capacity) / chunk->references;
     return bytes;
@@ -478,7 +477,7 @@ size_t rope_add_memory(const struct rope *rope, size_t max, uint64_t *next, uint
 {
     const struct chunk *chunk;
     size_t count = 0;
-    for (; count < max && (chunk = chunk_next(rope, *next, next)); count++, ++*next)
+    for (; count < max && (chunk = rope_next_chunk(rope, *next, next)); count++, ++*next)
         *bytes += chunk_memory_bytes(chunk) / chunk->references + (rope->chunked ? sizeof chunk : 0);
     return count;
 }
@@ -518,17 +517,12 @@ int rope_copy(struct rope *rope, struct mem *mem, uint64_t offset, const struct 
     return 0;
 }
 
-int rope_share(const struct rope *rope, struct mem *mem, struct rope *ret_copy)
-{
-    return rope_share_part(rope, mem, 0, rope->size, ret_copy);
-}
-
 int rope_share_part(const struct rope *rope, struct mem *mem, uint64_t offset, uint64_t length, struct rope *ret_copy)
 {
     struct rope copy = {.size = rope->size, .chunked = rope->chunked};
     struct chunk *chunk;
     uint64_t number = offset / CHUNK_BYTES;
-    for (; (chunk = chunk_next(rope, number, &number)) && number * CHUNK_BYTES < offset + length; number++) {
+    for (; (chunk = rope_next_chunk(rope, number, &number)) && number * CHUNK_BYTES < offset + length; number++) {
         int rc = 0;
         if (copy.chunked)
             rc = radix_set(&copy.chunks, mem, number, chunk);
@@ -542,11 +536,6 @@ int rope_share_part(const struct rope *rope, struct mem *mem, uint64_t offset, u
     }
     *ret_copy = copy;
     return 0;
-}
-
-struct chunk *rope_next_chunk(const struct rope *rope, uint64_t from, uint64_t *ret_number)
-{
-    return chunk_next(rope, from, ret_number);
 }
 
 int rope_restore(struct rope *rope, struct mem *mem, uint64_t number, struct bytes data)

@@ -81,11 +81,8 @@ uint64_t rope_write_cost(const struct rope *rope, uint64_t offset, uint64_t leng
  * chunk. */
 uint64_t rope_truncate_cost(const struct rope *rope, uint64_t offset);
 
-/* Makes *ret_copy, which must be zeroed, a copy of `rope` that shares its chunks. Returns -ENOMEM on failure. */
-int rope_share(const struct rope *rope, struct mem *mem, struct rope *ret_copy);
-
-/* Like rope_share, for [offset, offset + length) only. The copy has the size of `rope`, but may have holes outside this
- * range. */
+/* Makes *ret_copy, which must be zeroed, a copy of `rope` that shares its chunks in [offset, offset + length). The copy
+ * has the size of `rope`, but may have holes outside this range. Returns -ENOMEM on failure. */
 int rope_share_part(const struct rope *rope, struct mem *mem, uint64_t offset, uint64_t length, struct rope *ret_copy);
 
 /* Iterates over the chunks, for saving a snapshot. Returns the first chunk with a number >= `from` and stores the

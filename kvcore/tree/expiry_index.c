@@ -281,18 +281,3 @@ void expiry_index_move(struct expiry_index *index, const struct inode *inode, st
     if (leaf->inodes[0] == inode)
         leaf->items = mover->move(mover, leaf->items);
 }
-
-void expiry_index_verify(const struct expiry_index *index)
-{
-    size_t total = 0, count;
-    for (struct expiry_key next = EXPIRY_START; next.expires_ns != INT64_MAX; total += count) {
-        struct expiry_key low = next;
-        struct inode *const *inodes = expiry_index_next_leaf(index, &next, &count);
-        for (size_t i = 0; i < count; i++) {
-            struct expiry_key key = key_of(inodes[i]);
-            CHECK(!is_before(key, low) && is_before(key, next) && !is_before(key, key_of(index->first)));
-            CHECK(position_in(leaf_for(index, key), inodes[i]) == i);
-        }
-    }
-    CHECK(total == index->count);
-}

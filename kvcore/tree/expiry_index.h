@@ -61,7 +61,4 @@ void expiry_index_prefetch(const struct expiry_index *index, const struct inode 
 struct inode *const *expiry_index_next_leaf(const struct expiry_index *index, struct expiry_key *position,
                                             size_t *ret_count);
 
-/* Asserts the order and the count. Slow; for tests. */
-void expiry_index_verify(const struct expiry_index *index);
-
 #endif

@@ -10,7 +10,7 @@
  * Only tree_apply modifies the inodes (effect.h). An inode pointer is valid until the next tree_apply or
  * defrag_step; to refer to an inode for longer, store its id.
  *
- * Invariants, checked by tree_verify:
+ * Invariants, which tests/support/tree_verify.c checks:
  * - Every inode except the root is in the id map under its own id.
  * - Every dentry in a directory refers to an inode that has this dentry among its names.
  * - nlink is the number of names. For a directory it is 2 plus the number of subdirectories, or 0 if unlinked.
@@ -191,8 +191,5 @@ int tree_seek(const struct inode *inode, uint64_t offset, bool hole, uint64_t *r
 uint64_t tree_set_cost(const struct inode *inode, uint64_t length);
 uint64_t tree_write_cost(const struct inode *inode, uint64_t offset, uint64_t length);
 uint64_t tree_truncate_cost(const struct inode *inode, uint64_t offset);
-
-/* Asserts all invariants. Slow; for tests. */
-void tree_verify(const struct tree *tree);
 
 #endif

@@ -14,6 +14,7 @@
 #include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
+#include "tests/support/tree_verify.h"
 
 #include <stdlib.h>
 

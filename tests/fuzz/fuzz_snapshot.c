@@ -2,6 +2,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/persist/snapshot/snapshot_load.h"
+#include "tests/support/tree_verify.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

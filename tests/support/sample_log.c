@@ -4,6 +4,7 @@
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/tree/mutate/apply.h"
 #include "tests/support/tree_model.h"
+#include "tests/support/tree_verify.h"
 
 #include <setjmp.h>
 

@@ -5,6 +5,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/containers/xattr.h"
+#include "tests/support/tree_verify.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -10,6 +10,7 @@
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
 #include "replica/migrate/migrator.h"
+#include "tests/support/tree_verify.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -128,8 +128,6 @@ void snapshot_progress(const struct snapshot *snapshot, uint64_t *ret_done, uint
     *ret_total = snapshot->info.inodes;
 }
 
-uint64_t snapshot_queued_bytes(struct snapshot *snapshot) { return block_queue_ready_bytes(&snapshot->blocks); }
-
 /* Queued chunks cost nothing while the tree still shares them. The fixed buffers are excluded, because throttling would
  * not free them. */
 uint64_t snapshot_overhead_bytes(struct snapshot *snapshot)

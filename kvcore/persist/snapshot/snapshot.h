@@ -60,8 +60,6 @@ int snapshot_write(struct snapshot *snapshot);
  * removes the incomplete file. */
 void snapshot_abort(struct snapshot *snapshot);
 
-/* Returns the size of the blocks queued for the writer. */
-uint64_t snapshot_queued_bytes(struct snapshot *snapshot);
 /* Returns an upper bound on the snapshot's memory overhead: its blocks, and the old state of inodes modified since it
  * started. This exceeds a few MiB only if inodes are modified faster than the disk writes, and the caller can then
  * throttle the writes. */

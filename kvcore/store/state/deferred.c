@@ -41,11 +41,6 @@ static void detach_from_session(struct deferred *deferred)
     deferred->list = NULL;
 }
 
-struct deferred *deferred_queue_next(struct deferred_queue *queue)
-{
-    return deferred_queue_next_of(queue, TAILQ_EMPTY(&queue->ready[false]));
-}
-
 struct deferred *deferred_queue_next_of(struct deferred_queue *queue, bool is_bulk)
 {
     struct deferred *deferred = TAILQ_FIRST(&queue->ready[is_bulk]);

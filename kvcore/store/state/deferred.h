@@ -72,9 +72,7 @@ int deferred_begin(struct deferred_queue *queue, struct deferred_list *list, str
 /* Queues the reply for sending. Call this only once. */
 void deferred_ready(struct deferred *deferred);
 
-/* Dequeues the next ready reply, bulk replies last, or returns NULL. The caller sends it and calls deferred_free. */
-struct deferred *deferred_queue_next(struct deferred_queue *queue);
-/* Like deferred_queue_next, but considers only bulk replies or only non-bulk replies. */
+/* Dequeues the next ready bulk or non-bulk reply, or returns NULL. The caller sends it and calls deferred_free. */
 struct deferred *deferred_queue_next_of(struct deferred_queue *queue, bool is_bulk);
 /* Fills the reply of a dequeued request. */
 void deferred_build_reply(struct deferred *deferred, struct kv_reply *reply);

@@ -8,6 +8,7 @@
 #include "kvcore/store/lifecycle.h"
 #include "tests/sim/cluster/cluster_internal.h"
 #include "tests/support/tree_dump.h"
+#include "tests/support/tree_verify.h"
 
 struct static_file {
     char key[SIM_KEY_BYTES];

@@ -11,6 +11,7 @@
 #include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/inode_stream.h"
 #include "tests/sim/cluster/cluster_internal.h"
+#include "tests/support/deferred_next.h"
 
 enum { TICK_MS = 25, SLICE = 100 };
 

@@ -6,6 +6,7 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/server/server.h"
 #include "tests/support/rng.h"
+#include "tests/support/tree_verify.h"
 
 #include <setjmp.h>
 #include <stdio.h>

@@ -7,6 +7,7 @@
 #include "kvcore/persist/aof/segment.h"
 #include "kvcore/tree/mutate/apply.h"
 #include "tests/support/tree_model.h"
+#include "tests/support/tree_verify.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

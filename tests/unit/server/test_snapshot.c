@@ -10,6 +10,7 @@
 #include "tests/support/disk_sim.h"
 #include "tests/support/tree_dump.h"
 #include "tests/support/tree_model.h"
+#include "tests/support/tree_verify.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -674,10 +675,10 @@ static void the_walk_waits_for_the_writer(void **state)
     struct snapshot *snapshot;
     assert_int_equal(snapshot_start(f.tree, f.disk, &sample_info, &snapshot), 0);
     assert_int_equal(snapshot_slice(snapshot, 1ull << 30), SNAPSHOT_WAITING);
-    uint64_t waiting = snapshot_queued_bytes(snapshot), done, total;
+    uint64_t waiting = snapshot_encoded_bytes(snapshot), done, total;
     assert_true(waiting > 1 << 20 && waiting < 8 << 20);
     assert_int_equal(snapshot_slice(snapshot, 1ull << 30), SNAPSHOT_WAITING);
-    assert_int_equal(snapshot_queued_bytes(snapshot), waiting);
+    assert_int_equal(snapshot_encoded_bytes(snapshot), waiting);
     assert_int_equal(run(&f, snapshot, 0), 1);
     snapshot_progress(snapshot, &done, &total);
     assert_true(done == 2 && total == 2);

@@ -5,6 +5,7 @@
 #include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/effective_perm.h"
 #include "tests/support/authz_fixture.h"
+#include "tests/support/deferred_next.h"
 
 #include <time.h>
 

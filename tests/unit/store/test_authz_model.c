@@ -10,6 +10,7 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/store/ops/execute.h"
 #include "tests/support/authz_fixture.h"
+#include "tests/support/deferred_next.h"
 #include "tests/support/rng.h"
 
 enum { ROUNDS = 40, STEPS = 1500, PATH_BYTES = 1024 };

@@ -18,6 +18,7 @@
 #include <cmocka.h>
 
 #include "tests/support/cache_fixture.h"
+#include "tests/support/deferred_next.h"
 
 enum { DEPTH = 4096, MOUNTS = 100, KEYS = 3 * CLEANUP_SLICE, LEASE_MS = 10000 };
 

@@ -2,6 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/store/state/deferred.h"
+#include "tests/support/deferred_next.h"
 #include "tests/support/rng.h"
 
 #include <setjmp.h>

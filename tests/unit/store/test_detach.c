@@ -9,6 +9,7 @@
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/tree/mutate/apply.h"
 #include "tests/support/rng.h"
+#include "tests/support/tree_verify.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -7,6 +7,7 @@
 #include "tests/support/disk_sim.h"
 #include "tests/support/rng.h"
 #include "tests/support/tree_dump.h"
+#include "tests/support/tree_verify.h"
 #include "tests/support/two_shards.h"
 
 #include <xxhash.h>

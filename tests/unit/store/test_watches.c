@@ -4,6 +4,7 @@
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/watches.h"
+#include "tests/support/deferred_next.h"
 #include "tests/support/rng.h"
 
 #include <setjmp.h>

@@ -3,6 +3,7 @@
 #include "kvcore/tree/mutate/apply.h"
 #include "kvcore/tree/tree.h"
 #include "tests/support/rng.h"
+#include "tests/support/tree_verify.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

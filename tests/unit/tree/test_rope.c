@@ -219,7 +219,7 @@ static void shared_copies_do_not_see_each_others_changes(void **state)
             assert_int_equal(change_both(&change, &rng, &mem, &ropes[from], &flats[from]), 0);
         } else if (from != to) {
             rope_close(&ropes[to], &mem);
-            assert_int_equal(rope_share(&ropes[from], &mem, &ropes[to]), 0);
+            assert_int_equal(rope_share_part(&ropes[from], &mem, 0, ropes[from].size, &ropes[to]), 0);
             flats[to] = flats[from];
         }
         for (size_t copy = 0; copy < COPIES; copy++)
@@ -299,7 +299,7 @@ static void random_failing_allocations_leave_the_value_unchanged(void **state)
         } else {
             rope_close(&ropes[which], &mem);
             flat_truncate(&flats[which], 0);
-            rc = rope_share(&ropes[other], &mem, &ropes[which]);
+            rc = rope_share_part(&ropes[other], &mem, 0, ropes[other].size, &ropes[which]);
             if (rc == 0)
                 flats[which] = flats[other];
         }
@@ -333,7 +333,7 @@ static void make_initial_value(const struct initial_value *initial, struct rng *
     assert_int_equal(rope_write(rope, mem, 0, data), 0);
     assert_int_equal(rope_punch(rope, mem, initial->punched_from, initial->punched_to - initial->punched_from), 0);
     if (initial->shared)
-        assert_int_equal(rope_share(rope, mem, copy), 0);
+        assert_int_equal(rope_share_part(rope, mem, 0, rope->size, copy), 0);
 }
 
 static uint64_t first_hole(const struct rope *rope)
@@ -413,7 +413,7 @@ static void failed_share_leaves_no_copy(void **state)
     int nth = 0, rc;
     do {
         mem.fail_after = ++nth;
-        rc = rope_share(&rope, &mem, &copy);
+        rc = rope_share_part(&rope, &mem, 0, rope.size, &copy);
         if (rc < 0) {
             assert_int_equal(rc, -ENOMEM);
             assert_int_equal(mem.used, used);

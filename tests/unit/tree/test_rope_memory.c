@@ -114,7 +114,7 @@ static void a_copy_takes_no_memory_until_it_changes(void **state)
     struct rope rope = {0}, copy = {0};
     allocations_of_appends(&rope, &mem, LONG_BYTES, 1);
     size_t used = mem.used;
-    assert_int_equal(rope_share(&rope, &mem, &copy), 0);
+    assert_int_equal(rope_share_part(&rope, &mem, 0, rope.size, &copy), 0);
     assert_in_range(mem.used - used, 0, 1024);
     assert_int_equal(rope_stored_bytes(&copy), LONG_BYTES);
     assert_int_equal(rope_write_cost(&copy, 7, 1), rope_cost(CHUNK_BYTES));

@@ -3,6 +3,7 @@
 #include "kvcore/tree/mutate/apply.h"
 #include "kvcore/tree/mutate/defrag.h"
 #include "tests/support/tree_model.h"
+#include "tests/support/tree_verify.h"
 
 #include <malloc.h>
 #include <setjmp.h>

@@ -4,6 +4,7 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/tree/mutate/apply.h"
 #include "kvcore/tree/tree.h"
+#include "tests/support/tree_verify.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,4 +1,5 @@
-/* Implements tree_verify, which asserts the invariants listed in tree.h. */
+#include "tests/support/tree_verify.h"
+
 #include "kvcore/base/check.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/file_counts.h"
@@ -76,6 +77,34 @@ static void verify_inode(const struct tree *tree, const struct inode *inode)
     }
 }
 
+static struct expiry_key key_of(const struct inode *inode)
+{
+    return (struct expiry_key){inode_expires_ns(inode), inode->id};
+}
+
+static bool is_before(struct expiry_key a, struct expiry_key b)
+{
+    return a.expires_ns != b.expires_ns ? a.expires_ns < b.expires_ns : a.id < b.id;
+}
+
+/* Verifies the order and the count, and that a search for each key leads to the inode's only entry. */
+static void verify_expiry_index(const struct expiry_index *index)
+{
+    size_t total = 0, count, found_count;
+    for (struct expiry_key next = EXPIRY_START; next.expires_ns != INT64_MAX; total += count) {
+        struct expiry_key low = next;
+        struct inode *const *inodes = expiry_index_next_leaf(index, &next, &count);
+        for (size_t i = 0; i < count; i++) {
+            struct expiry_key key = key_of(inodes[i]);
+            CHECK(!is_before(key, low) && is_before(key, next) && !is_before(key, key_of(index->first)));
+            CHECK(expiry_index_next_leaf(index, &key, &found_count) == inodes);
+            for (size_t earlier = 0; earlier < i; earlier++)
+                CHECK(inodes[earlier] != inodes[i]);
+        }
+    }
+    CHECK(total == index->count);
+}
+
 void tree_verify(const struct tree *tree)
 {
     uint64_t count = 0, expiring = 0, expiring_dirs = 0, names = 0, entries = 0;
@@ -98,6 +127,6 @@ void tree_verify(const struct tree *tree)
     CHECK(names == entries);
     CHECK(expiring == expiry_count(&tree->expiry));
     CHECK(expiring_dirs == tree->expiry.dirs.count);
-    expiry_index_verify(&tree->expiry.files);
-    expiry_index_verify(&tree->expiry.dirs);
+    verify_expiry_index(&tree->expiry.files);
+    verify_expiry_index(&tree->expiry.dirs);
 }
