@@ -6,6 +6,8 @@
 #define KV_BASE_VARINT_H
 
 #include "kvcore/base/bytes.h"
+#include "kvcore/base/id.h"
+#include "kvcore/base/limits.h"
 
 #include <endian.h>
 
@@ -102,6 +104,16 @@ static inline struct bytes decode_bytes(struct decode *decode)
     struct bytes bytes = bytes_make(decode->at, (size_t)len);
     decode->at += len;
     return bytes;
+}
+
+/* An inode id is two varints, its slot and its sequence number, because its high bits would make a single varint ten
+ * bytes long. */
+static inline char *put_id(char *at, uint64_t id) { return put_varint(put_varint(at, id_slot(id)), id_sequence(id)); }
+
+static inline uint64_t decode_id(struct decode *decode)
+{
+    unsigned slot = (unsigned)decode_varint_to(decode, SLOTS - 1);
+    return id_make(slot, decode_varint_to(decode, ID_SEQUENCE_MAX));
 }
 
 #endif

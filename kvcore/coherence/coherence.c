@@ -504,9 +504,7 @@ struct wait *coherence_end_replay(struct coherence *coherence, const struct writ
     CHECK(coherence->in_request);
     waits_add_all(&coherence->waits, coherence->current ? &coherence->current->wait_queue : NULL, now_of(coherence));
     await_reclaims(coherence, changed);
-    coherence->in_request = false;
-    coherence->current = NULL;
-    return waits_take(&coherence->waits);
+    return coherence_end(coherence, NULL, NULL);
 }
 
 static uint64_t newest_seq(const struct lease_client *client)

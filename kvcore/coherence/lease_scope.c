@@ -75,7 +75,7 @@ char *lease_scope_encode(char *at, const struct lease_scope *scope, bool replace
     at = put_varint(at, !scope->bounded ? CODE_UNBOUNDED : replaces ? CODE_REPLACE : CODE_ADD);
     at = put_varint(at, scope->count);
     for (uint32_t i = 0; i < scope->count; i++)
-        at = put_varint(put_varint(at, id_slot(scope->entries[i])), id_sequence(scope->entries[i]));
+        at = put_id(at, scope->entries[i]);
     return at;
 }
 
@@ -87,10 +87,8 @@ void lease_scope_decode(struct lease_scope *scope, struct decode *decode)
         lease_scope_close(scope);
     if (code == CODE_REPLACE)
         *scope = LEASE_SCOPE_EMPTY;
-    for (; count > 0 && !decode->bad; count--) {
-        unsigned slot = (unsigned)decode_varint_to(decode, SLOTS - 1);
-        lease_scope_add(scope, id_make(slot, decode_varint_to(decode, ID_SEQUENCE_MAX)));
-    }
+    for (; count > 0 && !decode->bad; count--)
+        lease_scope_add(scope, decode_id(decode));
     if (decode->bad)
         lease_scope_close(scope);
 }

@@ -48,8 +48,7 @@ static void set_expiry_timer(struct engine *engine, uint64_t min_ms)
 void engine_add_clock_step(struct engine *engine, uint64_t index)
 {
     const struct store *store = &engine->store;
-    const struct clock_step step = {index,
-                                    expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock)),
+    const struct clock_step step = {index, engine_time_ns(engine),
                                     store->expiry_clock.wall_offset_ns - engine->checkpoint.clock.wall_offset_ns};
     if (step.delta_ns && !store->role.is_replica) /* a replica's clock timestamps no records */
         clock_steps_add(&engine->clock_steps, step);
@@ -209,7 +208,7 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
         rc = aof_writer_reserve(&engine->writer, need->record_bytes, need->shrinks, reply);
     if (rc == 0 && engine->has_writer)
         record_builder_reserve(&engine->writer.builder, need->record_bytes);
-    engine->disk_rejections += rc == -ENOSPC || rc == -EDQUOT || rc == -EIO;
+    engine->disk_rejections += disk_is_full_error(rc) || rc == -EIO;
     return rc;
 }
 

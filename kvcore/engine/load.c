@@ -99,10 +99,6 @@ void loading_close(struct engine_loading *loading)
 static void recover(struct engine *engine)
 {
     struct engine_loading *loading = &engine->loading;
-    struct recovery_options options = {
-        .log = true, /* an existing log is always read, even if logging is now disabled */
-        .snapshots = true,
-    };
     if (loading->rc == 0 && loading->is_reload)
         loading->rc = reload_prepare(engine);
     if (loading->rc == 0)
@@ -113,8 +109,10 @@ static void recover(struct engine *engine)
         loading->rc = startup_identify(loading, engine->disk);
     if (loading->rc < 0)
         return;
-    options.last_segment = loading->conf.last_segment;
-    options.initial = nodeconf_has_reservations(&loading->conf) ? loading->conf.initial : loading->initial;
+    /* An existing log is read even if logging is now disabled. */
+    const struct recovery_options options = {
+        .last_segment = loading->conf.last_segment,
+        .initial = nodeconf_has_reservations(&loading->conf) ? loading->conf.initial : loading->initial};
     loading->rc = recovery_run(engine->disk, &options, &loading->progress, &loading->target, &loading->recovery,
                                &loading->errmsg);
 }

@@ -131,7 +131,7 @@ static int find_cut(struct cut_search *search, struct disk *disk, int64_t create
     struct recovery_files files = {0};
     struct recovery_base *bases = NULL;
     size_t count = 0;
-    int rc = recovery_files_list(disk, true, true, &files);
+    int rc = recovery_files_list(disk, &files);
     if (rc == 0)
         rc = recovery_base_list(disk, &files, created_ns, &bases, &count);
     for (size_t i = 0; rc == 0 && i < count; i++) {
@@ -219,9 +219,7 @@ int past_recover(struct disk *disk, const struct moment *moment, struct engine_l
         rc = check_cut(&search, errmsg);
     /* After the last readable record, recovery must check whether the log is complete. */
     bool reads_all = search.is_cut_last && !by_index;
-    const struct recovery_options options = {.log = true,
-                                             .snapshots = true,
-                                             .last_segment = reads_all ? conf.last_segment : 0,
+    const struct recovery_options options = {.last_segment = reads_all ? conf.last_segment : 0,
                                              .initial =
                                                  nodeconf_has_reservations(&conf) ? conf.initial : loading->initial,
                                              .end_index = reads_all ? 0 : search.cut.index + 1};

@@ -330,6 +330,12 @@ int disk_sync(struct disk_file *file)
 int disk_rename(struct disk *disk, const char *from, const char *to) { return disk->ops->rename(disk, from, to); }
 int disk_remove(struct disk *disk, const char *name) { return disk->ops->remove(disk, name); }
 
+int disk_remove_if_exists(struct disk *disk, const char *name)
+{
+    int rc = disk_remove(disk, name);
+    return rc == -ENOENT ? 0 : rc;
+}
+
 int disk_list(struct disk *disk, disk_on_name *on_name, void *user) { return disk->ops->list(disk, on_name, user); }
 
 int disk_sync_names(struct disk *disk)

@@ -11,6 +11,7 @@
 #ifndef KV_OS_DISK_H
 #define KV_OS_DISK_H
 
+#include <errno.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -89,6 +90,7 @@ int disk_sync(struct disk_file *file);
 /* Renames `from`, replacing an existing `to`. */
 int disk_rename(struct disk *disk, const char *from, const char *to);
 int disk_remove(struct disk *disk, const char *name);
+int disk_remove_if_exists(struct disk *disk, const char *name);
 /* Calls on_name for each file, in no particular order; the name is borrowed for the call. The directory must not be
  * modified during the listing. */
 int disk_list(struct disk *disk, disk_on_name *on_name, void *user);
@@ -101,5 +103,7 @@ uint64_t disk_free_bytes(struct disk *disk);
 /* Returns an id for the current boot and mount, or 0 if unknown. While the id is unchanged, no written data has been
  * lost, synced or not. */
 uint64_t disk_boot_id(struct disk *disk);
+
+static inline bool disk_is_full_error(int error) { return error == -ENOSPC || error == -EDQUOT; }
 
 #endif

@@ -73,7 +73,7 @@ static void after_detach(struct server *server)
 
 void server_close_clients(struct server *server)
 {
-    for (struct client_conn *client = server->clients; client; client = client->next)
+    for (struct client_conn *client = LIST_FIRST(&server->clients); client; client = LIST_NEXT(client, list))
         if (client->session && !client->conn.internal) {
             conn_close(&client->conn, -ECANCELED); /* with an error, so that nothing more is flushed */
             detach_client(client);
@@ -88,12 +88,7 @@ static void free_client(struct client_conn *client)
         detach_client(client);
         after_detach(server);
     }
-    if (client->previous)
-        client->previous->next = client->next;
-    else
-        server->clients = client->next;
-    if (client->next)
-        client->next->previous = client->previous;
+    LIST_REMOVE(client, list);
     buf_close(&client->conn.out); /* late replies to a lingering client */
     free(client);
     server->open_handles--;
@@ -101,8 +96,9 @@ static void free_client(struct client_conn *client)
 
 void clients_free_lingering(struct server *server)
 {
-    for (struct client_conn *client = server->clients, *next; client && server->lingering_count; client = next) {
-        next = client->next;
+    for (struct client_conn *client = LIST_FIRST(&server->clients), *next; client && server->lingering_count;
+         client = next) {
+        next = LIST_NEXT(client, list);
         if (client->is_lingering && (!client->waiter.count || server->closing)) {
             client->is_lingering = false;
             server->lingering_count--;
@@ -209,10 +205,7 @@ static struct client_conn *new_client(struct server *server, bool unix_socket)
     store_session_begin(server->store, &client->own_session);
     client->session = &client->own_session;
     client->own_session.connection = client;
-    client->next = server->clients;
-    if (client->next)
-        client->next->previous = client;
-    server->clients = client;
+    LIST_INSERT_HEAD(&server->clients, client, list);
     server->client_count++;
     server->open_handles++;
     return client;

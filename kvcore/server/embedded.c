@@ -93,7 +93,7 @@ static void call_end(struct parked_call *parked, int code)
 
 static void on_commit(struct commit_wait *wait, int error)
 {
-    bool is_io_error = error < 0 && error != -ECANCELED && error != -ENOSPC && error != -EDQUOT;
+    bool is_io_error = error < 0 && error != -ECANCELED && !disk_is_full_error(error);
     call_end((struct parked_call *)wait, is_io_error ? -EIO : error);
 }
 
@@ -151,7 +151,7 @@ static const struct kv_reply *await_durability(struct embedded *embedded, enum k
         char text[ERROR_TEXT_BYTES];
         report_failed_write(embedded, op, &embedded->reply, &embedded->changes);
         aof_writer_format_error(rc, text, sizeof text);
-        kv_reply_fail(&embedded->reply, rc == -ENOSPC || rc == -EDQUOT ? rc : -EIO, "%s", text);
+        kv_reply_fail(&embedded->reply, disk_is_full_error(rc) ? rc : -EIO, "%s", text);
     }
     return &embedded->reply;
 }

@@ -49,7 +49,7 @@ static int encode_failure(const struct outbox *outbox, struct buf *out, uint32_t
     aof_writer_format_error(error, text, sizeof text);
     if (conn_is_redis(outbox->conn))
         return redis_encode_error(out, -EIO, text);
-    kv_reply_fail(&reply, error == -ENOSPC || error == -EDQUOT ? error : -EIO, "%s", text);
+    kv_reply_fail(&reply, disk_is_full_error(error) ? error : -EIO, "%s", text);
     return encode_reply(out, id, &reply);
 }
 
@@ -74,24 +74,17 @@ static int send_failure(struct outbox *outbox, uint32_t id, int error)
 
 static void unlist(struct outbox *outbox)
 {
-    if (!outbox->link)
-        return;
-    *outbox->link = outbox->next;
-    if (outbox->next)
-        outbox->next->link = outbox->link;
-    outbox->link = NULL;
+    if (outbox->is_listed)
+        LIST_REMOVE(outbox, list);
+    outbox->is_listed = false;
 }
 
 static void enlist(struct outbox *outbox)
 {
-    if (outbox->link)
+    if (outbox->is_listed)
         return;
-    struct outboxes *outboxes = outbox->outboxes;
-    outbox->next = outboxes->unflushed;
-    outbox->link = &outboxes->unflushed;
-    if (outbox->next)
-        outbox->next->link = &outbox->next;
-    outboxes->unflushed = outbox;
+    LIST_INSERT_HEAD(&outbox->outboxes->unflushed, outbox, list);
+    outbox->is_listed = true;
 }
 
 static int add_unflushed(struct outbox *outbox, uint32_t id, size_t start)
@@ -135,7 +128,7 @@ int outbox_flush_log(struct outboxes *outboxes)
 {
     int error = outboxes->writer ? aof_writer_flush(outboxes->writer) : 0;
     CHECK(error < 0 || !outboxes->writer || !aof_writer_has_unwritten(outboxes->writer));
-    for (struct outbox *outbox; (outbox = outboxes->unflushed);) {
+    for (struct outbox *outbox; (outbox = LIST_FIRST(&outboxes->unflushed));) {
         int rc = error < 0 ? fail_unflushed(outbox, error) : 0;
         outbox->unflushed.len = 0;
         unlist(outbox);

@@ -20,6 +20,8 @@
 #include "kvcore/net/conn.h"
 #include "kvcore/redis/redis_conn.h"
 
+#include <sys/queue.h>
+
 struct outbox;
 struct outbox_queue;
 
@@ -33,7 +35,7 @@ struct outboxes {
     void *user;                      /* argument of check_lease */
     bool has_lease;                  /* cached result of check_lease */
     uint64_t checked_reads;          /* the connections' read count when has_lease was cached */
-    struct outbox *unflushed;
+    LIST_HEAD(, outbox) unflushed;
     /* Called when a queue has released its replies up to `index`, or has resolved all after the log's `error`. */
     void (*on_release)(struct outbox *outbox, enum outbox_reason reason, uint64_t index, int error);
 };
@@ -42,9 +44,10 @@ struct outboxes {
 struct outbox {
     struct outboxes *outboxes;
     struct conn *conn;
-    struct redis_conn *redis;                    /* used if conn_is_redis */
-    struct buf unflushed;                        /* array of struct unflushed_reply */
-    struct outbox *next, **link;                 /* list outboxes->unflushed; `link` is NULL while not in it */
+    struct redis_conn *redis; /* used if conn_is_redis */
+    struct buf unflushed;     /* array of struct unflushed_reply */
+    LIST_ENTRY(outbox) list;  /* in outboxes->unflushed, if is_listed */
+    bool is_listed;
     struct outbox_queue *queues[OUTBOX_NOTHING]; /* allocated on first use */
 };
 

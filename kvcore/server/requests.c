@@ -132,7 +132,7 @@ static void cancel_parked(struct client_conn *client, uint32_t id)
  * mistake it for the cluster. */
 static void close_others(struct client_conn *client)
 {
-    for (struct client_conn *other = client->server->clients; other; other = other->next)
+    for (struct client_conn *other = LIST_FIRST(&client->server->clients); other; other = LIST_NEXT(other, list))
         if (other != client && !other->conn.internal) {
             requests_drop_queued(other);
             conn_close(&other->conn, 0);

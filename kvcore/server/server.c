@@ -190,7 +190,7 @@ void server_free(struct server *server, void (*on_closed)(void *user), void *use
     server->on_closed = on_closed;
     server->user = user;
     listeners_close(&server->listeners);
-    for (struct client_conn *client = server->clients; client; client = client->next)
+    for (struct client_conn *client = LIST_FIRST(&server->clients); client; client = LIST_NEXT(client, list))
         conn_close(&client->conn, 0);
     clients_free_lingering(server);
     server->store->deferred.on_ready = NULL;
@@ -234,7 +234,7 @@ void server_use_lease(struct server *server, bool (*check_lease)(void *user), vo
 void server_lease_restored(struct server *server)
 {
     server->outboxes.checked_reads = UINT64_MAX;
-    for (struct client_conn *client = server->clients; client; client = client->next) {
+    for (struct client_conn *client = LIST_FIRST(&server->clients); client; client = LIST_NEXT(client, list)) {
         outbox_resume(&client->outbox);
         latency_resume(client);
     }
@@ -244,9 +244,10 @@ void server_lease_restored(struct server *server)
 void server_pause_requests(struct server *server, bool paused)
 {
     server->group.paused = paused;
-    if (!paused)
-        server_schedule_late_work(server);
-    for (struct client_conn *client = paused ? NULL : server->clients; client; client = client->next)
+    if (paused)
+        return;
+    server_schedule_late_work(server);
+    for (struct client_conn *client = LIST_FIRST(&server->clients); client; client = LIST_NEXT(client, list))
         conn_flush_soon(&client->conn);
 }
 

@@ -28,7 +28,7 @@ struct client_conn {
     bool is_lingering;  /* the connection has closed, but its notifications still wait for the lease */
     struct wait *waits; /* replies that wait for recalls */
     struct server *server;
-    struct client_conn *next, *previous;
+    LIST_ENTRY(client_conn) list;
 };
 
 struct server {
@@ -49,7 +49,7 @@ struct server {
     struct store_sink sink;     /* detects slot ownership changes, which may unblock parked requests */
     struct listeners listeners;
     struct auth *auth;
-    struct client_conn *clients;
+    LIST_HEAD(, client_conn) clients;
     uint32_t client_count, lingering_count; /* each connection is counted in exactly one of the two */
     uint64_t accepted;
     struct store_info_source info;

@@ -4,12 +4,6 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
 
-static const struct inode *parent_of(const struct inode *dir)
-{
-    const struct dentry *dentry = inode_dir_dentry(dir);
-    return dentry ? dentry->dir : NULL;
-}
-
 static bool has_setting(const struct tree *tree, const struct inode *dir)
 {
     return tree->has_settings && dir_policy_has_setting(dir);
@@ -77,7 +71,7 @@ const struct dir_path *dir_path_of(const struct tree *tree, const struct inode *
     struct dir_path *path = tree->path;
     if (path->dir == dir)
         return path;
-    const struct inode *parent = parent_of(dir), *cached_parent = path->dir ? parent_of(path->dir) : NULL;
+    const struct inode *parent = inode_dir_parent(dir), *cached_parent = path->dir ? inode_dir_parent(path->dir) : NULL;
     if (cached_parent && (cached_parent == dir || cached_parent == parent))
         ascend(path);
     if (parent && path->dir == parent)

@@ -11,12 +11,6 @@ static bool get(const struct inode *dir, const char *name, struct bytes *ret_val
     return inode_get_xattr(dir, bytes_of(name), ret_value);
 }
 
-static const struct inode *parent_of(const struct inode *dir)
-{
-    const struct dentry *dentry = inode_dir_dentry(dir);
-    return dentry ? dentry->dir : NULL;
-}
-
 static bool parse_ttl(struct bytes value, int64_t *ret_ms)
 {
     char text[DURATION_TEXT_BYTES];
@@ -118,7 +112,7 @@ static enum evict_scope scope_of_name(const struct tree *tree, const struct dent
     const struct dir_path *path = dir_path_of(tree, name->dir);
     const struct inode *inode = dentry_inode(name), *child = path->setting_child ? path->setting_child : inode;
     struct bytes value;
-    for (const struct inode *dir = path->setting_dir; dir; child = dir, dir = parent_of(dir)) {
+    for (const struct inode *dir = path->setting_dir; dir; child = dir, dir = inode_dir_parent(dir)) {
         if (!get(dir, XATTR_EVICT, &value))
             continue;
         if (!bytes_equal(value, bytes_of("unit")))
@@ -154,7 +148,7 @@ enum evict_scope dir_policy_scope(const struct tree *tree, const struct inode *i
 const struct inode *dir_policy_default_ttl(const struct tree *tree, const struct inode *dir, int64_t *ret_ms)
 {
     struct bytes value;
-    for (dir = tree->has_settings && dir ? dir_path_of(tree, dir)->setting_dir : NULL; dir; dir = parent_of(dir))
+    for (dir = tree->has_settings && dir ? dir_path_of(tree, dir)->setting_dir : NULL; dir; dir = inode_dir_parent(dir))
         if (get(dir, XATTR_DEFAULT_TTL, &value) && parse_ttl(value, ret_ms))
             return dir;
     return NULL;
@@ -163,7 +157,7 @@ const struct inode *dir_policy_default_ttl(const struct tree *tree, const struct
 bool dir_policy_replaces(const struct tree *tree, const struct inode *dir)
 {
     struct bytes value;
-    for (dir = dir_path_of(tree, dir)->setting_dir; dir; dir = parent_of(dir))
+    for (dir = dir_path_of(tree, dir)->setting_dir; dir; dir = inode_dir_parent(dir))
         if (get(dir, XATTR_SET, &value))
             return bytes_equal(value, bytes_of("replace"));
     return false;

@@ -125,6 +125,9 @@ static inline bool inode_is_file(const struct inode *inode) { return S_ISREG(ino
 /* Returns whether an inode of this mode has a value: the contents of a file, or the target of a symlink. */
 static inline bool inode_mode_has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
 
+/* Returns whether an inode of this mode has a device number: a device, a FIFO or a socket. */
+static inline bool inode_mode_has_rdev(uint32_t mode) { return !inode_mode_has_value(mode) && !S_ISDIR(mode); }
+
 /* --- the parts of the allocation --- */
 
 static inline char *inode_fields(const struct inode *inode)
@@ -284,6 +287,12 @@ static inline const struct dentry *inode_next_dentry(const struct dentry *dentry
 
 /* Returns a directory's only dentry, or NULL for the root or an unlinked directory. `inode` must be a directory. */
 struct dentry *inode_dir_dentry(const struct inode *inode);
+
+static inline const struct inode *inode_dir_parent(const struct inode *dir)
+{
+    const struct dentry *dentry = inode_dir_dentry(dir);
+    return dentry ? dentry->dir : NULL;
+}
 
 /* Returns whether the inode is `top`, or its first name is below `top`. Returns false if either is NULL. */
 bool inode_is_within(const struct inode *inode, const struct inode *top);

@@ -81,13 +81,18 @@ void migrator_wake_in(struct migrator *migrator, int64_t ms)
     migrator->wake_ms = ms < migrator->wake_ms ? ms : migrator->wake_ms;
 }
 
+bool migrator_is_due(struct migrator *migrator, int64_t at_ms)
+{
+    if (migrator->now_ms < at_ms)
+        migrator_wake_in(migrator, at_ms - migrator->now_ms);
+    return migrator->now_ms >= at_ms;
+}
+
 /* --- other shards --- */
 
 bool migrator_can_send(struct migrator *migrator, const struct pending_rpc *rpc)
 {
-    if (!rpc->tag && migrator->now_ms < rpc->retry_ms)
-        migrator_wake_in(migrator, rpc->retry_ms - migrator->now_ms);
-    return !rpc->tag && migrator->now_ms >= rpc->retry_ms;
+    return !rpc->tag && migrator_is_due(migrator, rpc->retry_ms);
 }
 
 void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t to, struct migrate_request *request,
@@ -221,14 +226,6 @@ static void swap(struct migrator *migrator)
     slot_map_free(next);
 }
 
-/* Returns whether `at_ms` has been reached. If not, schedules a step for that time. */
-static bool is_due(struct migrator *migrator, int64_t at_ms)
-{
-    if (migrator->now_ms < at_ms)
-        migrator_wake_in(migrator, at_ms - migrator->now_ms);
-    return migrator->now_ms >= at_ms;
-}
-
 /* Returns whether the command that pinned a directory has failed to change the map in time. Any newer map releases the
  * pin, and makes a late compare-and-swap of that command fail. */
 static bool has_overdue_pin(struct migrator *migrator)
@@ -240,7 +237,7 @@ static bool has_overdue_pin(struct migrator *migrator)
         migrator->pinned_version = ownership->map->version;
         migrator->pinned_ms = migrator->now_ms;
     }
-    return is_due(migrator, migrator->pinned_ms + SPREAD_PIN_MS);
+    return migrator_is_due(migrator, migrator->pinned_ms + SPREAD_PIN_MS);
 }
 
 static void poll_register(struct migrator *migrator)
@@ -252,7 +249,8 @@ static void poll_register(struct migrator *migrator)
     bool ends_migration = migrator->migration.phase >= MIGRATION_COMMITTING;
     if (ends_migration || has_other_addresses(migrator) || has_overdue_pin(migrator)) {
         int64_t pause_ms = !ends_migration ? ADDRESSES_MS : migrator->register_calls ? HEDGE_MS : REGISTER_FAILED_MS;
-        if (migrator->register_calls < REGISTER_CALLS_MAX && is_due(migrator, migrator->swapped_ms + pause_ms)) {
+        if (migrator->register_calls < REGISTER_CALLS_MAX &&
+            migrator_is_due(migrator, migrator->swapped_ms + pause_ms)) {
             swap(migrator);
             migrator_wake_in(migrator, HEDGE_MS);
         }
@@ -263,7 +261,7 @@ static void poll_register(struct migrator *migrator)
                         : ownership->migration                  ? READ_MIGRATING_MS
                                                                 : MIGRATOR_READ_MS;
     if (migrator->register_calls < (ownership->migration ? REGISTER_CALLS_MAX - 1 : 1) &&
-        is_due(migrator, migrator->register_call_ms + period_ms)) {
+        migrator_is_due(migrator, migrator->register_call_ms + period_ms)) {
         migrator->store->runtime.map_is_stale = false;
         call_register(migrator, NULL);
         migrator_wake_in(migrator, period_ms);

@@ -94,6 +94,8 @@ static inline const struct slot_ownership *migrator_ownership(const struct migra
 
 /* Schedules the next step within `ms`. */
 void migrator_wake_in(struct migrator *migrator, int64_t ms);
+/* Returns whether `at_ms` has been reached. If not, schedules a step for that time. */
+bool migrator_is_due(struct migrator *migrator, int64_t at_ms);
 /* Returns whether the next message of `rpc` may be sent now. If it is too early, schedules a step for that time. */
 bool migrator_can_send(struct migrator *migrator, const struct pending_rpc *rpc);
 /* Fills in the fields common to all messages, and sends the request. */

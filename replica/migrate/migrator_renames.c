@@ -2,6 +2,7 @@
  * others (kvcore/store/migrate/rename_source.h).
  */
 #include "kvcore/base/error.h"
+#include "kvcore/os/disk.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/rename_source.h"
@@ -77,7 +78,7 @@ static void finish_with_reply(struct migrator *migrator, struct rename_state *re
 void rename_handle_reply(struct migrator *migrator, struct rename_state *rename, const struct migrate_reply *result,
                          const struct kv_reply *reply)
 {
-    if (reply->error == -ENOSPC || reply->error == -EDQUOT)
+    if (disk_is_full_error(reply->error))
         rename->abort_error = reply->error;
     if (!result || result->status == MIGRATE_REPLY_RETRY) {
         back_off(migrator, rename,
@@ -171,9 +172,7 @@ static uint64_t send_file(struct migrator *migrator, const struct rename_intent 
 static void end_pause(struct migrator *migrator)
 {
     struct shard_runtime *runtime = &migrator->store->runtime;
-    if (runtime->renames_paused && migrator->now_ms < migrator->paused_until_ms) {
-        migrator_wake_in(migrator, migrator->paused_until_ms - migrator->now_ms);
-    } else if (runtime->renames_paused) {
+    if (runtime->renames_paused && migrator_is_due(migrator, migrator->paused_until_ms)) {
         runtime->renames_paused = false;
         store_wake_parked(migrator->store);
     }

@@ -140,8 +140,6 @@ int sample_log_setup(void **state)
 }
 
 static const struct recovery_options options = {
-    .log = true,
-    .snapshots = true,
     .initial = {.hash_seed = HASH_SEED, .uid = 10, .gid = 20, .mode = 0755, .time_ns = ROOT_TIME},
 };
 

@@ -282,7 +282,7 @@ static int repair_from(struct disk *from, struct disk *to, const struct recovery
 int check_repair(struct disk *from, struct disk *to)
 {
     struct recovery_files files = {0};
-    int rc = recovery_files_list(from, true, true, &files);
+    int rc = recovery_files_list(from, &files);
     if (rc == 0)
         rc = repair_from(from, to, &files);
     recovery_files_close(&files);

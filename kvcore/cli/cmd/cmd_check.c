@@ -193,7 +193,7 @@ static bool would_start(struct check_run *check, struct disk *disk, struct recov
     char copy[LOG_NAME_BYTES] = "";
     if (check_find_full_sync(disk, copy) == 0 && copy[0])
         return load_full_sync(check, disk, copy, recovery, errmsg);
-    struct recovery_options options = {.log = true, .snapshots = true, .initial.mode = 0755};
+    struct recovery_options options = {.initial.mode = 0755};
     struct nodeconf conf = {0};
     int rc = nodeconf_load(disk, &conf, errmsg);
     if (rc < 0 && rc != -ENOENT) /* a new node's directory has no node.conf */

@@ -42,11 +42,9 @@ static bool on_gap_record(struct record_builder *builder, uint64_t index, struct
 
 int aof_writer_error(const struct aof_writer *writer) { return aof_error(writer->aof); }
 
-static bool is_disk_full(int error) { return error == -ENOSPC || error == -EDQUOT; }
-
 void aof_writer_format_error(int error, char *text, size_t text_bytes)
 {
-    if (is_disk_full(error))
+    if (disk_is_full_error(error))
         snprintf(text, text_bytes,
                  "no disk space for the log (%s); free some space, or delete keys, which still works; writes resume as "
                  "soon as there is space",
@@ -64,9 +62,9 @@ static void fail(struct aof_writer *writer, int error)
     writer->last_error = error;
     writer->errors++;
     if (!writer->error_logged)
-        log_error("the log cannot be %s: %s; %s", is_disk_full(error) ? "extended" : "written", error_text(error),
-                  is_disk_full(error) ? "free some disk space"
-                                      : "writes are rejected until a snapshot has repaired it");
+        log_error("the log cannot be %s: %s; %s", disk_is_full_error(error) ? "extended" : "written", error_text(error),
+                  disk_is_full_error(error) ? "free some disk space"
+                                            : "writes are rejected until a snapshot has repaired it");
     writer->error_logged = true;
     if (writer->on_failure)
         writer->on_failure(writer);
@@ -88,9 +86,9 @@ int aof_writer_reserve(struct aof_writer *writer, uint64_t bytes, bool shrinks, 
     if (rc == 0)
         return 0;
     writer->last_error = rc;
-    writer->full |= is_disk_full(rc);
+    writer->full |= disk_is_full_error(rc);
     aof_writer_format_error(rc, text, sizeof text);
-    rc = is_disk_full(rc) ? rc : -EIO;
+    rc = disk_is_full_error(rc) ? rc : -EIO;
     return reply ? kv_reply_fail(reply, rc, "%s", text) : rc;
 }
 

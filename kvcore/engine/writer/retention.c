@@ -59,7 +59,7 @@ static int list_bases(struct disk *disk, struct recovery_base **ret_bases, size_
     struct recovery_files files = {0};
     struct nodeconf conf;
     int64_t created_ns = nodeconf_load(disk, &conf, NULL) == 0 ? conf.initial.time_ns : 0;
-    int rc = recovery_files_list(disk, true, true, &files);
+    int rc = recovery_files_list(disk, &files);
     if (rc == 0)
         rc = recovery_base_list(disk, &files, created_ns, ret_bases, ret_count);
     recovery_files_close(&files);

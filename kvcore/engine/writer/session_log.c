@@ -5,6 +5,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/varint.h"
+#include "kvcore/topology/peer_codec.h"
 
 enum {
     FLAG_SAME_HOST = 1,
@@ -17,18 +18,6 @@ enum {
 };
 
 /* --- encoding --- */
-
-static int append_varint(struct buf *out, uint64_t number)
-{
-    char bytes[VARINT_BYTES_MAX];
-    return buf_append(out, bytes, (size_t)(put_varint(bytes, number) - bytes));
-}
-
-static int append_bytes(struct buf *out, struct bytes bytes)
-{
-    int rc = append_varint(out, bytes.len);
-    return rc < 0 ? rc : buf_append(out, bytes.data, bytes.len);
-}
 
 static bool has_scopes(const struct resumable_session *session)
 {
@@ -52,10 +41,8 @@ int session_log_encode_event(struct buf *out, enum session_event event, const st
 
 static int append_reply(struct buf *out, uint64_t message, uint64_t index, struct bytes reply)
 {
-    int rc = append_varint(out, message);
-    if (rc == 0)
-        rc = append_varint(out, index);
-    return rc < 0 ? rc : append_bytes(out, reply);
+    int rc = PEER_CODEC_PUT(out, message, index);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, reply);
 }
 
 int session_log_encode(struct buf *out, const struct resumable_session *session)
@@ -67,11 +54,11 @@ int session_log_encode(struct buf *out, const struct resumable_session *session)
         count += session->slots[i] && session->slots[i]->message;
     int rc = session_log_encode_event(&event, SESSION_STARTED, session);
     if (rc == 0)
-        rc = append_varint(out, session->session.id);
+        rc = PEER_CODEC_PUT(out, session->session.id);
     if (rc == 0)
-        rc = append_bytes(out, buf_bytes(&event));
+        rc = peer_codec_put_bytes(out, buf_bytes(&event));
     if (rc == 0)
-        rc = append_varint(out, count);
+        rc = PEER_CODEC_PUT(out, count);
     if (rc == 0 && has_scopes(session))
         rc = append_reply(out, 0, 0, session_scopes_encode(scopes, &session->lease_scope, &session->lock_scope, true));
     for (uint32_t i = 0; rc == 0 && i < session->slot_count; i++) {

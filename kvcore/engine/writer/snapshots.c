@@ -80,8 +80,6 @@ static void on_removed(uv_work_t *work, int status)
         aof_writer_notify_synced(snapshots->writer);
 }
 
-static bool is_disk_full(int error) { return error == -ENOSPC || error == -EDQUOT; }
-
 /* Returns how much disk space is lacking for a snapshot of the current state at its largest possible size. */
 static uint64_t space_shortfall(const struct snapshots *snapshots)
 {
@@ -96,7 +94,7 @@ static void finish_failed(struct snapshots *snapshots, int error)
     snapshots->failed++;
     snapshots->last_error = error;
     snapshots->state.failed_ms = now_ms(snapshots);
-    snapshots->missing_bytes = is_disk_full(error) ? space_shortfall(snapshots) : UINT64_MAX;
+    snapshots->missing_bytes = disk_is_full_error(error) ? space_shortfall(snapshots) : UINT64_MAX;
 }
 
 /* Called when the current snapshot is durable. */

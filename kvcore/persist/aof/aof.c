@@ -42,8 +42,6 @@ enum {
     KEEP_BYTES = 1 << 20,     /* a larger pending buffer is shrunk to this size when it is empty */
 };
 
-static bool is_disk_full(int rc) { return rc == -ENOSPC || rc == -EDQUOT; }
-
 uint64_t aof_appended(const struct aof *aof) { return atomic_load(&aof->appended); }
 uint64_t aof_written(const struct aof *aof) { return atomic_load(&aof->written); }
 uint64_t aof_synced(const struct aof *aof) { return atomic_load(&aof->synced); }
@@ -138,7 +136,7 @@ static void allocate_spare(struct aof *aof, struct spare_file *spare)
     uint64_t end = atomic_load(&aof->end), alloc_end = atomic_load(&aof->alloc_end);
     spare->allocated = AOF_ALLOC_STEP_BYTES;
     int rc = aof_can_preallocate(aof, spare->allocated) ? disk_allocate(spare->file, 0, spare->allocated) : -ENOSPC;
-    if (is_disk_full(rc) && aof->current && alloc_end > end) {
+    if (disk_is_full_error(rc) && aof->current && alloc_end > end) {
         spare->allocated = alloc_end - end;
         atomic_store(&aof->alloc_end, end);
         rc = disk_truncate(aof->current->file, end);
@@ -222,7 +220,7 @@ int aof_reserve(struct aof *aof, uint64_t bytes)
     /* Allocate one step more than needed, or only what is needed if the disk is too full for that. */
     uint64_t from = have > atomic_load(&aof->end) ? have : atomic_load(&aof->end), to = need + AOF_ALLOC_STEP_BYTES;
     int rc = aof_can_preallocate(aof, to - from) ? disk_allocate(aof->current->file, from, to - from) : -ENOSPC;
-    if (is_disk_full(rc)) {
+    if (disk_is_full_error(rc)) {
         to = need;
         rc = disk_allocate(aof->current->file, from, to - from);
     }
@@ -258,9 +256,9 @@ static int write_bytes(struct aof *aof, struct bytes bytes, const struct record_
     uint64_t end = atomic_load(&aof->end);
     int rc = gap ? write_around_gap(aof->current->file, end, bytes, gap)
                  : disk_write(aof->current->file, end, bytes.data, bytes.len);
-    aof->space_error = is_disk_full(rc) ? rc : 0;
+    aof->space_error = disk_is_full_error(rc) ? rc : 0;
     if (rc < 0)
-        return is_disk_full(rc) ? rc : aof_set_error(aof, rc);
+        return disk_is_full_error(rc) ? rc : aof_set_error(aof, rc);
     pthread_mutex_lock(&aof->lock);
     atomic_store(&aof->end, end + bytes.len);
     atomic_store(&aof->written, aof_appended(aof));
@@ -312,7 +310,7 @@ int aof_write_pending(struct aof *aof)
         return 0;
     int rc = write_bytes(aof, bytes_make(aof->pending.data + from, aof->pending.len - from), NULL);
     /* only a marker was pending, which can be written later */
-    if (is_disk_full(rc) && aof->pending.len == MARKER_BYTES) {
+    if (disk_is_full_error(rc) && aof->pending.len == MARKER_BYTES) {
         aof->space_error = 0;
         return 0;
     }
@@ -383,7 +381,7 @@ int aof_write_records(struct aof *aof, const struct log_end *last, struct bytes 
     if (rc == 0 && !is_direct)
         rc = buf_append(&aof->pending, records.data, records.len);
     if (rc < 0)
-        return is_disk_full(rc) ? -ENOSPC : rc;
+        return disk_is_full_error(rc) ? -ENOSPC : rc;
     atomic_store(&aof->appended, last->index);
     rc = is_direct ? write_bytes(aof, records, NULL) : aof_write_pending(aof);
     if (rc == 0 && is_direct)
@@ -393,7 +391,7 @@ int aof_write_records(struct aof *aof, const struct log_end *last, struct bytes 
         clear_pending(aof);
         truncate_tail(aof);
         aof->space_error = 0;
-        return is_disk_full(rc) ? -ENOSPC : rc;
+        return disk_is_full_error(rc) ? -ENOSPC : rc;
     }
     aof->options.epoch = last->epoch;
     rotate_if_full(aof);

@@ -4,9 +4,9 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/os/random.h"
 #include "kvcore/persist/aof/aof_internal.h"
+#include "kvcore/persist/aof/file_index.h"
 #include "kvcore/persist/aof/salt.h"
 #include "kvcore/persist/aof/segment.h"
-#include "kvcore/persist/aof/segment_list.h"
 
 #include <stdlib.h>
 
@@ -59,26 +59,26 @@ int aof_remove_segment(struct disk *disk, uint64_t first_index)
 {
     char name[LOG_NAME_BYTES];
     segment_name(first_index, name);
-    int rc = disk_remove(disk, name);
-    return rc == -ENOENT ? 0 : rc;
+    return disk_remove_if_exists(disk, name);
 }
 
 /* Removes the segments after the end, and adopts those before it. Skips `kept`, the segment in which the log continues
  * or that a new segment is about to replace, so that a log exists at all times. Removal starts with the last segment,
  * and each removal is synced, so that a power loss cannot leave a gap between segments. */
-static int adopt_segments(struct aof *aof, const struct segment_list *names, const struct aof_end *end, uint64_t kept)
+static int adopt_segments(struct aof *aof, const struct file_index_list *names, const struct aof_end *end,
+                          uint64_t kept)
 {
     int rc = 0;
     for (size_t i = names->count; rc == 0 && i-- > 0;) {
-        if (names->first[i] <= end->index || names->first[i] == kept)
+        if (names->indexes[i] <= end->index || names->indexes[i] == kept)
             continue;
-        rc = aof_remove_segment(aof->disk, names->first[i]);
+        rc = aof_remove_segment(aof->disk, names->indexes[i]);
         if (rc == 0)
             rc = disk_sync_names(aof->disk);
     }
     for (size_t i = 0; rc == 0 && i < names->count; i++)
-        if (names->first[i] <= end->index && names->first[i] != kept)
-            rc = adopt_segment(aof, names->first[i], &end->synced);
+        if (names->indexes[i] <= end->index && names->indexes[i] != kept)
+            rc = adopt_segment(aof, names->indexes[i], &end->synced);
     return rc;
 }
 
@@ -132,13 +132,13 @@ static int open_current(struct aof *aof, uint64_t first_index, const struct aof_
 
 static int open_segments(struct aof *aof, const struct aof_end *end)
 {
-    struct segment_list names = {0};
+    struct file_index_list names = {.index_of = segment_index_of};
     uint64_t kept = end->index + 1;
     if (end->segment && (!segment_index_of(end->segment, &kept) || end->segment_bytes < SEGMENT_HEADER_BYTES))
         return -EINVAL;
     (void)disk_remove(aof->disk, AOF_NEXT_NAME); /* left behind by a killed process */
     (void)disk_remove(aof->disk, AOF_NOW_NAME);
-    int rc = segment_list_read(aof->disk, &names);
+    int rc = file_index_list(aof->disk, &names, 1);
     if (rc == 0)
         rc = adopt_segments(aof, &names, end, kept);
     if (rc == 0)
@@ -146,7 +146,7 @@ static int open_segments(struct aof *aof, const struct aof_end *end)
     if (rc == 0)
         rc = disk_sync_names(aof->disk);
     aof->names_changed = false;
-    free(names.first);
+    free(names.indexes);
     return rc;
 }
 
@@ -194,7 +194,7 @@ int aof_begin_epoch(struct aof *aof, uint64_t epoch, uint64_t index, struct byte
     int rc = aof_append(aof, index, record);
     if (rc == 0)
         rc = aof_write(aof);
-    if (rc == -ENOSPC || rc == -EDQUOT)
+    if (disk_is_full_error(rc))
         return 0;
     return rc < 0 ? rc : aof_sync(aof, &synced);
 }

@@ -159,7 +159,7 @@ static int write_file(struct disk *disk, const char *name, unsigned flags, const
 int nodeconf_save(struct disk *disk, const struct nodeconf *conf)
 {
     int rc = write_file(disk, TMP_NAME, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, conf);
-    if (rc == -ENOSPC || rc == -EDQUOT) {
+    if (disk_is_full_error(rc)) {
         (void)disk_remove(disk, TMP_NAME);
         return write_file(disk, NODECONF_NAME, DISK_WRITE, conf) < 0 ? rc : 0;
     }

@@ -1,8 +1,8 @@
 #include "kvcore/persist/aof/salt.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/persist/aof/file_index.h"
 #include "kvcore/persist/aof/segment.h"
-#include "kvcore/persist/aof/segment_list.h"
 
 #include <stdlib.h>
 
@@ -28,13 +28,13 @@ static int read_salt(struct disk *disk, uint64_t first_index, uint64_t *ret_salt
 
 int salt_find(struct disk *disk, uint64_t first_index, uint64_t *ret_salt)
 {
-    struct segment_list segments = {0};
+    struct file_index_list segments = {.index_of = segment_index_of};
     uint64_t salt = 0;
-    int rc = segment_list_read(disk, &segments);
+    int rc = file_index_list(disk, &segments, 1);
     for (size_t i = segments.count; rc == 0 && i-- > 0;)
-        if (segments.first[i] <= first_index)
-            rc = read_salt(disk, segments.first[i], &salt);
-    free(segments.first);
+        if (segments.indexes[i] <= first_index)
+            rc = read_salt(disk, segments.indexes[i], &salt);
+    free(segments.indexes);
     if (rc < 0)
         return rc;
     *ret_salt = salt;

@@ -4,6 +4,7 @@
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/varint.h"
+#include "kvcore/persist/aof/file_index.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -19,15 +20,7 @@ void segment_name(uint64_t first_index, char name[LOG_NAME_BYTES])
 
 bool segment_index_of(const char *name, uint64_t *ret_first_index)
 {
-    uint64_t index;
-    char canonical[LOG_NAME_BYTES];
-    if (sscanf(name, "log-%" SCNu64 ".aof", &index) != 1)
-        return false;
-    segment_name(index, canonical);
-    if (strcmp(name, canonical) != 0)
-        return false;
-    *ret_first_index = index;
-    return true;
+    return file_index_parse(name, segment_name, ret_first_index);
 }
 
 void segment_header_encode(const struct segment_header *header, char out[SEGMENT_HEADER_BYTES])

@@ -1,6 +1,7 @@
 #include "kvcore/persist/recovery/full_sync.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/persist/aof/file_index.h"
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/aof/segment.h"
 #include "kvcore/persist/recovery/recovery_files.h"
@@ -14,22 +15,14 @@
 
 enum { BUFFER_BYTES = 1 << 20 };
 
-void full_sync_name(uint64_t index, char name[LOG_NAME_BYTES])
+static void full_sync_name(uint64_t index, char name[LOG_NAME_BYTES])
 {
     snprintf(name, LOG_NAME_BYTES, "copy-%020" PRIu64 ".rdb", index);
 }
 
 bool full_sync_index_of(const char *name, uint64_t *ret_index)
 {
-    uint64_t index;
-    char canonical[LOG_NAME_BYTES];
-    if (sscanf(name, "copy-%" SCNu64 ".rdb", &index) != 1)
-        return false;
-    full_sync_name(index, canonical);
-    if (strcmp(name, canonical) != 0)
-        return false;
-    *ret_index = index;
-    return true;
+    return file_index_parse(name, full_sync_name, ret_index);
 }
 
 /* --- at the primary ---------------------------------------------------------------------------------------------- */
@@ -57,14 +50,12 @@ static int try_source(struct disk *disk, uint64_t index, struct full_sync_source
 /* Skips a snapshot of index 0, because a log reader cannot continue from there (log_reader.h). */
 static int find_source(struct disk *disk, struct full_sync_source *source)
 {
-    struct recovery_files files;
-    int rc = recovery_files_list(disk, false, true, &files);
-    if (rc < 0)
-        return rc;
-    for (size_t i = files.snapshot_count; rc == 0 && i-- > 0;)
-        if (files.snapshots[i])
-            rc = try_source(disk, files.snapshots[i], source);
-    recovery_files_close(&files);
+    struct file_index_list snapshots = {.index_of = snapshot_index_of};
+    int rc = file_index_list(disk, &snapshots, 1);
+    for (size_t i = snapshots.count; rc == 0 && i-- > 0;)
+        if (snapshots.indexes[i])
+            rc = try_source(disk, snapshots.indexes[i], source);
+    free(snapshots.indexes);
     return rc;
 }
 
@@ -234,29 +225,23 @@ void full_sync_abort(struct full_sync_target *target)
 
 /* --- at the replica: installing ----------------------------------------------------------------------------------- */
 
-static int remove_file(struct disk *disk, const char *name)
-{
-    int rc = disk_remove(disk, name);
-    return rc == -ENOENT ? 0 : rc;
-}
-
 static int remove_store(struct disk *disk)
 {
     struct recovery_files files;
     char name[LOG_NAME_BYTES];
-    int rc = recovery_files_list(disk, true, true, &files);
+    int rc = recovery_files_list(disk, &files);
     if (rc < 0)
         return rc;
     for (size_t i = 0; rc == 0 && i < files.segment_count; i++) {
         segment_name(files.segments[i], name);
-        rc = remove_file(disk, name);
+        rc = disk_remove_if_exists(disk, name);
     }
     for (size_t i = 0; rc == 0 && i < files.snapshot_count; i++) {
         snapshot_name(files.snapshots[i], name);
-        rc = remove_file(disk, name);
+        rc = disk_remove_if_exists(disk, name);
     }
     recovery_files_close(&files);
-    return rc < 0 ? rc : remove_file(disk, TIMELINE_NAME);
+    return rc < 0 ? rc : disk_remove_if_exists(disk, TIMELINE_NAME);
 }
 
 /* Also syncs the directory. */

@@ -65,8 +65,7 @@ void full_sync_abort(struct full_sync_target *target);
  * partly removed. */
 int full_sync_install(struct disk *disk, struct errmsg *errmsg);
 
-/* These format and parse "copy-<20 digits>.rdb", the name of a completely received snapshot. */
-void full_sync_name(uint64_t index, char name[LOG_NAME_BYTES]);
+/* Parses "copy-<20 digits>.rdb", the name of a completely received snapshot. */
 bool full_sync_index_of(const char *name, uint64_t *ret_index);
 
 #endif

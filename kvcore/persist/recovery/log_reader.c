@@ -364,7 +364,7 @@ static int find_common(struct log_reader *reader, struct log_end theirs, struct 
 {
     struct recovery_files files = {0};
     struct buf scratch = {0};
-    int rc = recovery_files_list(reader->disk, true, true, &files);
+    int rc = recovery_files_list(reader->disk, &files);
     if (rc == 0)
         rc = ignore_unusable(continues_epoch(reader, theirs, ours, &scratch));
     if (rc == 0)

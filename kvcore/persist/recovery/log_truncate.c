@@ -13,6 +13,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/persist/aof/epoch.h"
+#include "kvcore/persist/aof/file_index.h"
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/aof/segment_reader.h"
 #include "kvcore/persist/recovery/recovery_files.h"
@@ -42,15 +43,7 @@ static void final_name(uint64_t index, unsigned nth, char name[LOG_NAME_BYTES])
 
 static bool is_pending_name(const char *name, uint64_t *ret_index)
 {
-    char canonical[LOG_NAME_BYTES];
-    uint64_t index;
-    if (sscanf(name, PENDING_PREFIX "%" SCNu64 ".aof", &index) != 1)
-        return false;
-    pending_name(index, canonical);
-    if (strcmp(name, canonical) != 0)
-        return false;
-    *ret_index = index;
-    return true;
+    return file_index_parse(name, pending_name, ret_index);
 }
 
 bool log_truncate_index_of(const char *name, uint64_t *ret_index)
@@ -222,12 +215,6 @@ static int save_tail(const struct truncation *truncation)
 
 /* --- truncating --- */
 
-static int remove_file(struct disk *disk, const char *name)
-{
-    int rc = disk_remove(disk, name);
-    return rc == -ENOENT ? 0 : rc;
-}
-
 /* Sets *ret_end to the offset after the last record before `index`, or to 0 if nothing follows that record. What
  * follows may be corrupt, because a power loss may have interrupted an earlier attempt. */
 static int find_end(struct segment_reader *reader, uint64_t index, uint64_t *ret_end)
@@ -283,13 +270,13 @@ static int truncate_files(struct disk *disk, uint64_t index, uint64_t *ret_segme
 {
     struct recovery_files files;
     char name[LOG_NAME_BYTES];
-    int rc = recovery_files_list(disk, true, true, &files);
+    int rc = recovery_files_list(disk, &files);
     if (rc < 0)
         return rc;
     *ret_segment = 0;
     for (size_t i = files.snapshot_count; rc == 0 && i-- > 0 && files.snapshots[i] >= index;) {
         snapshot_name(files.snapshots[i], name);
-        rc = remove_file(disk, name);
+        rc = disk_remove_if_exists(disk, name);
     }
     for (size_t i = files.segment_count; rc == 0 && i-- > 0 && *ret_segment == 0;) {
         if (files.segments[i] < index) {
@@ -297,7 +284,7 @@ static int truncate_files(struct disk *disk, uint64_t index, uint64_t *ret_segme
             break;
         }
         segment_name(files.segments[i], name);
-        rc = remove_file(disk, name);
+        rc = disk_remove_if_exists(disk, name);
     }
     recovery_files_close(&files);
     return rc == 0 && *ret_segment ? truncate_segment(disk, *ret_segment, index) : rc;
@@ -354,7 +341,7 @@ static int finalize_tail(struct disk *disk, uint64_t index)
     if (rc < 0)
         return rc;
     if (rc == 0) {
-        rc = remove_file(disk, name);
+        rc = disk_remove_if_exists(disk, name);
         return rc < 0 ? rc : disk_sync_names(disk);
     }
     rc = rename_tail(disk, index, name);
@@ -400,7 +387,7 @@ int log_truncate(struct disk *disk, struct log_end end, struct errmsg *errmsg)
     int rc = log_truncate_resume(disk, errmsg);
     if (rc < 0)
         return rc;
-    rc = recovery_files_list(disk, true, true, &truncation.files);
+    rc = recovery_files_list(disk, &truncation.files);
     if (rc == 0)
         rc = find_snapshot(&truncation);
     if (rc == 0)

@@ -325,7 +325,7 @@ int recovery_run(struct disk *disk, const struct recovery_options *options, stru
                  struct recovery_target *target, struct recovery *ret_recovery, struct errmsg *errmsg)
 {
     struct recovery_run run = {disk, options, progress, target, .errmsg = errmsg};
-    int rc = recovery_files_list(disk, options->log, options->snapshots, &run.files);
+    int rc = recovery_files_list(disk, &run.files);
     rc = rc < 0 ? fail_on(&run, "the data directory", rc) : run_all(&run, ret_recovery);
     if (rc < 0)
         tree_free(run.tree);

@@ -21,8 +21,6 @@
 #include "kvcore/tree/tree.h"
 
 struct recovery_options {
-    bool log;       /* read the log; false for a store that keeps only snapshots */
-    bool snapshots; /* read the snapshots */
     /* a segment must start at this index or later (nodeconf.h); 0 if none is required */
     uint64_t last_segment;
     struct initial_state initial; /* used if there is no snapshot */

@@ -1,46 +1,11 @@
 #include "kvcore/persist/recovery/recovery_files.h"
 
-#include "kvcore/base/buf.h"
 #include "kvcore/base/error.h"
+#include "kvcore/persist/aof/file_index.h"
 #include "kvcore/persist/aof/segment.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 
 #include <stdlib.h>
-
-struct index_lists {
-    struct buf snapshots, segments; /* arrays of uint64_t */
-    bool want_segments, want_snapshots;
-    int rc;
-};
-
-static void on_name(const char *name, void *user)
-{
-    struct index_lists *lists = user;
-    uint64_t index;
-    struct buf *into = NULL;
-    if (lists->want_segments && segment_index_of(name, &index))
-        into = &lists->segments;
-    else if (lists->want_snapshots && snapshot_index_of(name, &index))
-        into = &lists->snapshots;
-    if (into && lists->rc == 0)
-        lists->rc = buf_append(into, &index, sizeof index);
-}
-
-static int compare_numbers(const void *left, const void *right)
-{
-    uint64_t a = *(const uint64_t *)left, b = *(const uint64_t *)right;
-    return (a > b) - (a < b);
-}
-
-/* Sorts the list and moves the buffer's memory to *ret_list. */
-static void take_sorted(struct buf *buf, uint64_t **ret_list, size_t *ret_count)
-{
-    *ret_list = (uint64_t *)buf->data;
-    *ret_count = buf->len / sizeof **ret_list;
-    if (*ret_count)
-        qsort(*ret_list, *ret_count, sizeof **ret_list, compare_numbers);
-    *buf = (struct buf){0};
-}
 
 static int find_sizes(struct disk *disk, struct recovery_files *files)
 {
@@ -65,15 +30,14 @@ static int find_sizes(struct disk *disk, struct recovery_files *files)
     return 0;
 }
 
-int recovery_files_list(struct disk *disk, bool segments, bool snapshots, struct recovery_files *ret_files)
+int recovery_files_list(struct disk *disk, struct recovery_files *ret_files)
 {
-    struct index_lists lists = {.want_segments = segments, .want_snapshots = snapshots};
-    struct recovery_files files = {0};
-    int rc = disk_list(disk, on_name, &lists);
-    if (rc == 0)
-        rc = lists.rc;
-    take_sorted(&lists.segments, &files.segments, &files.segment_count);
-    take_sorted(&lists.snapshots, &files.snapshots, &files.snapshot_count);
+    struct file_index_list lists[] = {{.index_of = segment_index_of}, {.index_of = snapshot_index_of}};
+    int rc = file_index_list(disk, lists, 2);
+    struct recovery_files files = {.segments = lists[0].indexes,
+                                   .segment_count = lists[0].count,
+                                   .snapshots = lists[1].indexes,
+                                   .snapshot_count = lists[1].count};
     if (rc == 0)
         rc = find_sizes(disk, &files);
     if (rc < 0)

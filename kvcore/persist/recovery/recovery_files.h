@@ -13,8 +13,8 @@ struct recovery_files {
     uint64_t segment_bytes; /* total size of the segments */
 };
 
-/* Lists the segments, the snapshots or both. Returns -errno or -ENOMEM on failure. */
-int recovery_files_list(struct disk *disk, bool segments, bool snapshots, struct recovery_files *ret_files);
+/* Returns -errno or -ENOMEM on failure. */
+int recovery_files_list(struct disk *disk, struct recovery_files *ret_files);
 void recovery_files_close(struct recovery_files *files);
 
 #endif

@@ -12,10 +12,8 @@
 #include <stdio.h>
 
 /* Records why replay stops where record `bad_index` was expected. Returns 1. */
-static int stop(struct replay *replay, uint64_t bad_index, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-
-static int stop(struct replay *replay, uint64_t bad_index, const char *format, ...)
+static int __attribute__((format(printf, 3, 4)))
+stop(struct replay *replay, uint64_t bad_index, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
@@ -161,7 +159,6 @@ static int replay_segment(struct replay *replay, uint64_t first_index)
         return rc;
     replay->first_index = first_index;
     replay->end = 0;
-    replay->size = reader.size;
     rc = check_header(replay, &reader, first_index);
     if (rc == 0)
         rc = read_frames(replay, &reader);
@@ -195,13 +192,11 @@ int replay_run(struct replay *replay, const uint64_t *segments, size_t from, siz
     replay->next_index = replay->snapshot_index + 1;
     for (size_t i = from; i < count && !is_at_end(replay); i++) {
         int rc = check_order(replay, segments[i], i == from);
-        if (rc == 0) {
-            replay->segment = i;
+        replay->segment = i;
+        if (rc == 0)
             rc = replay_segment(replay, segments[i]);
-        } else {
-            replay->segment = i;
+        else
             replay->end = 0;
-        }
         if (rc != 0)
             return rc < 0 ? rc : 0;
     }

@@ -23,7 +23,6 @@ struct replay {
     size_t segment;       /* position in the list of the last segment read */
     uint64_t first_index; /* that segment's first index */
     uint64_t end;         /* offset after its last valid frame */
-    uint64_t size;        /* its file size */
     uint64_t next_index;
     struct log_offset synced; /* the sync markers prove that everything before this offset is on disk */
     struct log_offset marker; /* offset of the last sync marker, which follows record `marker_index` */

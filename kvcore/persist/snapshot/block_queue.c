@@ -6,23 +6,11 @@
 
 enum { EMPTY_KEPT = 4 };
 
-static void list_init(struct block_list *list) { *list = (struct block_list){NULL, &list->first}; }
-
-static void list_add(struct block_list *list, struct block *block)
+static struct block *list_take(struct block_list *blocks)
 {
-    block->next = NULL;
-    *list->end = block;
-    list->end = &block->next;
-}
-
-static struct block *list_take(struct block_list *list)
-{
-    struct block *block = list->first;
-    if (!block)
-        return NULL;
-    list->first = block->next;
-    if (!list->first)
-        list->end = &list->first;
+    struct block *block = STAILQ_FIRST(blocks);
+    if (block)
+        STAILQ_REMOVE_HEAD(blocks, list);
     return block;
 }
 
@@ -30,9 +18,10 @@ void block_queue_init(struct block_queue *blocks, struct mem *mem)
 {
     *blocks = (struct block_queue){.mem = mem};
     pthread_mutex_init(&blocks->lock, NULL);
-    list_init(&blocks->ready);
-    list_init(&blocks->used);
-    list_init(&blocks->deferred);
+    STAILQ_INIT(&blocks->ready);
+    STAILQ_INIT(&blocks->used);
+    STAILQ_INIT(&blocks->deferred);
+    STAILQ_INIT(&blocks->empty);
 }
 
 static void release_chunks(struct block_queue *blocks, struct block *block)
@@ -58,12 +47,8 @@ void block_queue_close(struct block_queue *blocks)
         return;
     struct block *block;
     while ((block = list_take(&blocks->ready)) || (block = list_take(&blocks->used)) ||
-           (block = list_take(&blocks->deferred)))
+           (block = list_take(&blocks->deferred)) || (block = list_take(&blocks->empty)))
         free_block(blocks, block);
-    while ((block = blocks->empty)) {
-        blocks->empty = block->next;
-        free_block(blocks, block);
-    }
     free_block(blocks, blocks->open);
     pthread_mutex_destroy(&blocks->lock);
     *blocks = (struct block_queue){0};
@@ -84,21 +69,18 @@ static void recycle(struct block_queue *blocks)
             free_block(blocks, block);
             continue;
         }
-        block->next = blocks->empty;
-        blocks->empty = block;
+        STAILQ_INSERT_HEAD(&blocks->empty, block, list);
         blocks->empty_count++;
     }
 }
 
 static struct block *new_block(struct block_queue *blocks)
 {
-    struct block *block = blocks->empty;
-    if (block) {
-        blocks->empty = block->next;
+    struct block *block = list_take(&blocks->empty);
+    if (block)
         blocks->empty_count--;
-    } else {
+    else
         block = mem_calloc(blocks->mem, sizeof *block);
-    }
     if (!block)
         return NULL;
     block->kind = BLOCK_INODES;
@@ -110,7 +92,7 @@ static struct block *new_block(struct block_queue *blocks)
 static void make_ready(struct block_queue *blocks, struct block *block)
 {
     pthread_mutex_lock(&blocks->lock);
-    list_add(&blocks->ready, block);
+    STAILQ_INSERT_TAIL(&blocks->ready, block, list);
     blocks->ready_bytes += block->length;
     pthread_mutex_unlock(&blocks->lock);
 }
@@ -124,7 +106,7 @@ static void close_open(struct block_queue *blocks)
     blocks->open = NULL;
     blocks->bytes += block->length;
     if (blocks->in_metadata && block->kind == BLOCK_INODES)
-        list_add(&blocks->deferred, block);
+        STAILQ_INSERT_TAIL(&blocks->deferred, block, list);
     else
         make_ready(blocks, block);
 }
@@ -370,6 +352,6 @@ void block_copy(const struct block *block, char *out)
 void block_queue_release(struct block_queue *blocks, struct block *block)
 {
     pthread_mutex_lock(&blocks->lock);
-    list_add(&blocks->used, block);
+    STAILQ_INSERT_TAIL(&blocks->used, block, list);
     pthread_mutex_unlock(&blocks->lock);
 }

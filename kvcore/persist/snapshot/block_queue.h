@@ -15,6 +15,7 @@
 #include "kvcore/persist/snapshot/snapshot_format.h"
 
 #include <pthread.h>
+#include <sys/queue.h>
 
 enum {
     REFERENCE_BYTES = 4096,    /* chunks of at least this size are referenced, not copied */
@@ -29,7 +30,7 @@ struct chunk_ref {
 };
 
 struct block {
-    struct block *next;
+    STAILQ_ENTRY(block) list;
     enum block_kind kind;
     char *bytes; /* the payload without the referenced chunks */
     size_t len, capacity;
@@ -38,16 +39,14 @@ struct block {
     uint64_t length; /* length on disk, including the header and the referenced chunks */
 };
 
-struct block_list {
-    struct block *first, **end;
-};
+STAILQ_HEAD(block_list, block);
 
 struct block_queue {
     struct mem *mem;
     /* Used only by the store's thread. */
     struct block *open;
     struct inode_codec_base base; /* delta base of the open block */
-    struct block *empty;
+    struct block_list empty;
     unsigned empty_count;
     bool in_metadata;           /* metadata is still being added */
     struct block_list deferred; /* inode blocks that wait until the metadata is complete */

@@ -32,8 +32,6 @@ enum { VARINTS_MAX = 20 }; /* upper bound on the varints of one inode, excluding
 
 /* --- encoding --- */
 
-static char *put_id(char *at, uint64_t id) { return put_varint(put_varint(at, id_slot(id)), id_sequence(id)); }
-
 static char *put_difference(char *at, uint64_t now, uint64_t before)
 {
     return put_varint(at, zigzag((int64_t)(now - before)));
@@ -160,9 +158,9 @@ char *inode_codec_put(char *at, struct inode_codec_base *base, const struct inod
         *at++ = (char)extra;
     at = put_delta(at, delta, base, record);
     at = put_extra(at, extra, record);
-    if (inode_record_has_rdev(record->mode))
+    if (inode_mode_has_rdev(record->mode))
         at = put_varint(at, record->rdev);
-    else if (inode_record_has_value(record->mode) && !record->is_rope)
+    else if (inode_mode_has_value(record->mode) && !record->is_rope)
         at = put_bytes(at, record->value);
     set_base(base, record);
     if (*ret_next)
@@ -186,12 +184,6 @@ char *inode_codec_put_chunk_header(char *at, uint64_t id, uint64_t number, size_
 }
 
 /* --- decoding --- */
-
-static uint64_t get_id(struct decode *decode)
-{
-    uint64_t slot = decode_varint_to(decode, SLOTS - 1);
-    return id_make(slot, decode_varint_to(decode, ID_SEQUENCE_MAX));
-}
 
 static int64_t get_difference(struct decode *decode, int64_t before)
 {
@@ -219,7 +211,7 @@ unsigned inode_codec_get_kind(struct decode *decode)
 static void get_delta(struct decode *decode, unsigned delta, const struct inode_codec_base *base, bool one_name,
                       struct inode_record *record)
 {
-    record->id = delta & DELTA_ID ? get_id(decode) : base->id + 1;
+    record->id = delta & DELTA_ID ? decode_id(decode) : base->id + 1;
     record->mode = delta & DELTA_MODE ? (uint32_t)decode_varint_to(decode, UINT16_MAX) : base->mode;
     record->uid = base->uid;
     record->gid = base->gid;
@@ -232,7 +224,7 @@ static void get_delta(struct decode *decode, unsigned delta, const struct inode_
         record->version = (uint64_t)get_difference(decode, (int64_t)base->version);
     record->mtime_ns = delta & DELTA_MTIME ? get_difference(decode, base->mtime_ns) : base->mtime_ns;
     record->btime_ns = delta & DELTA_BTIME ? get_difference(decode, record->mtime_ns) : record->mtime_ns;
-    record->dir = delta & DELTA_DIR ? get_id(decode) : base->dir;
+    record->dir = delta & DELTA_DIR ? decode_id(decode) : base->dir;
     if (one_name)
         record->name = decode_bytes(decode);
 }
@@ -261,19 +253,19 @@ void inode_codec_get(struct decode *decode, struct inode_codec_base *base, struc
     get_extra(decode, extra, ret_record);
     ret_record->value = (struct bytes){0};
     ret_record->rdev = 0;
-    if (inode_record_has_rdev(ret_record->mode))
+    if (inode_mode_has_rdev(ret_record->mode))
         ret_record->rdev = decode_varint(decode);
-    else if (inode_record_has_value(ret_record->mode) && !ret_record->is_rope)
+    else if (inode_mode_has_value(ret_record->mode) && !ret_record->is_rope)
         ret_record->value = decode_bytes(decode);
     if (extra & ~(unsigned)EXTRA_ALL || (extra & EXTRA_NAMES && ret_record->name_count == 1) ||
-        (ret_record->is_rope && !inode_record_has_value(ret_record->mode)))
+        (ret_record->is_rope && !inode_mode_has_value(ret_record->mode)))
         decode->bad = true;
     set_base(base, ret_record);
 }
 
 void inode_codec_get_name(struct decode *decode, uint64_t *ret_dir, struct bytes *ret_name)
 {
-    *ret_dir = get_id(decode);
+    *ret_dir = decode_id(decode);
     *ret_name = decode_bytes(decode);
 }
 
@@ -287,7 +279,7 @@ void inode_codec_get_xattr(struct decode *decode, struct bytes *ret_name, struct
 
 void inode_codec_get_chunk(struct decode *decode, struct chunk_record *ret_chunk)
 {
-    ret_chunk->id = get_id(decode);
+    ret_chunk->id = decode_id(decode);
     ret_chunk->number = decode_varint_to(decode, VALUE_BYTES_MAX / CHUNK_BYTES);
     ret_chunk->data = decode_bytes(decode);
 }

@@ -53,7 +53,7 @@ static int write_buffer(struct snapshot_file *file, size_t length)
         more = more < ALLOCATE_BYTES ? more : ALLOCATE_BYTES;
         more = more > length ? more : length;
         rc = disk_allocate(file->file, file->offset, more);
-        if (rc == -ENOSPC || rc == -EDQUOT) { /* on a nearly full disk, allocate only what this write needs */
+        if (disk_is_full_error(rc)) { /* on a nearly full disk, allocate only what this write needs */
             more = length;
             rc = disk_allocate(file->file, file->offset, more);
         }

@@ -4,6 +4,7 @@
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/varint.h"
+#include "kvcore/persist/aof/file_index.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 
 #include <inttypes.h>
@@ -23,15 +24,7 @@ void snapshot_name(uint64_t index, char name[LOG_NAME_BYTES])
 
 bool snapshot_index_of(const char *name, uint64_t *ret_index)
 {
-    uint64_t index;
-    char canonical[LOG_NAME_BYTES];
-    if (sscanf(name, "snapshot-%" SCNu64 ".rdb", &index) != 1)
-        return false;
-    snapshot_name(index, canonical);
-    if (strcmp(name, canonical) != 0)
-        return false;
-    *ret_index = index;
-    return true;
+    return file_index_parse(name, snapshot_name, ret_index);
 }
 
 void snapshot_header_encode(const struct snapshot_header *header, char out[SNAPSHOT_HEADER_BYTES])

@@ -121,7 +121,7 @@ static int create_inode(struct tree *tree, struct effect *effect, struct inode *
     if (is_rope) {
         inode->flags |= INODE_ROPE;
         rc = rope_write(&inode_ext(inode)->rope, &tree->mem, 0, effect->value);
-    } else if (!inode_mode_has_value(effect->mode) && !inode_is_dir(inode)) {
+    } else if (inode_mode_has_rdev(effect->mode)) {
         inode_ext(inode)->rdev = effect->rdev;
     }
     if (rc == 0)
@@ -242,18 +242,6 @@ static int apply_unlink(struct tree *tree, struct effect *effect)
     return 0;
 }
 
-/* Returns whether `dir` is `top` or a descendant of `top`. */
-static bool is_in_subtree(const struct inode *dir, const struct inode *top)
-{
-    while (dir != top) {
-        struct dentry *dentry = inode_dir_dentry(dir);
-        if (!dentry)
-            return false;
-        dir = dentry->dir;
-    }
-    return true;
-}
-
 /* The resolved source and target of a rename. */
 struct rename_args {
     struct dentry *source;
@@ -287,10 +275,10 @@ static int check_rename(const struct rename_args *args, uint32_t flags)
         return -EEXIST;
     if (source == target)
         return 1;
-    if (inode_is_dir(source) && is_in_subtree(args->to_dir, source))
+    if (inode_is_dir(source) && inode_is_within(args->to_dir, source))
         return -EINVAL;
     if (flags & EFFECT_EXCHANGE)
-        return inode_is_dir(target) && is_in_subtree(args->from_dir, target) ? -EINVAL : 0;
+        return inode_is_dir(target) && inode_is_within(args->from_dir, target) ? -EINVAL : 0;
     if (!target)
         return 0;
     if (inode_is_dir(target) != inode_is_dir(source))

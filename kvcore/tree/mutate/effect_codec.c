@@ -6,9 +6,8 @@
  *   time      zigzag varint, if HAS_TIME: differs from the record's
  *   fields    those in fields_of[kind], in the order of enum field; no others are stored
  *
- * An id is encoded as two varints, origin slot and sequence number, because its high bits would make a single varint
- * ten bytes long. The last fields of CREATE and ATTR depend on earlier ones: the mode determines whether a value or a
- * device number follows, and the mask determines which attributes follow.
+ * The last fields of CREATE and ATTR depend on earlier ones: the mode determines whether a value or a device number
+ * follows, and the mask determines which attributes follow.
  */
 #include "kvcore/tree/mutate/effect_codec.h"
 
@@ -18,6 +17,7 @@
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/varint.h"
 #include "kvcore/containers/key.h"
+#include "kvcore/tree/inode.h"
 #include "kvcore/tree/tree.h"
 
 enum { KIND_BITS = 0x1f, HAS_FLAGS = 0x20, HAS_VERSION = 0x40, HAS_TIME = 0x80 };
@@ -66,17 +66,12 @@ static const uint16_t fields_of[] = {
 /* Upper bound on the encoded size of an effect, excluding its names and value. */
 enum { NUMBERS_BYTES = 1 + 16 * VARINT_BYTES_MAX };
 
-static bool has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
-static bool has_rdev(uint32_t mode) { return !has_value(mode) && !S_ISDIR(mode); }
-
 static bool is_tmpfile(const struct effect *effect)
 {
     return effect->kind == EFFECT_CREATE && effect->flags & EFFECT_HOLD;
 }
 
 /* --- encoding --- */
-
-static char *put_id(char *at, uint64_t id) { return put_varint(put_varint(at, id_slot(id)), id_sequence(id)); }
 
 static char *put_bytes(char *at, struct bytes bytes)
 {
@@ -91,9 +86,9 @@ static char *put_inode(char *at, const struct effect *effect)
     at = put_varint(at, effect->mode);
     at = put_varint(at, effect->uid);
     at = put_varint(at, effect->gid);
-    if (has_rdev(effect->mode))
+    if (inode_mode_has_rdev(effect->mode))
         return put_varint(at, effect->rdev);
-    return has_value(effect->mode) ? put_bytes(at, effect->value) : at;
+    return inode_mode_has_value(effect->mode) ? put_bytes(at, effect->value) : at;
 }
 
 static char *put_attr(char *at, const struct effect *effect)
@@ -179,12 +174,6 @@ int effect_encode(struct buf *out, const struct effect_base *base, const struct 
 
 /* --- decoding --- */
 
-static uint64_t read_id(struct decode *decode)
-{
-    uint64_t slot = decode_varint_to(decode, SLOTS - 1);
-    return id_make(slot, decode_varint_to(decode, ID_SEQUENCE_MAX));
-}
-
 static struct bytes read_name(struct decode *decode)
 {
     struct bytes name = decode_bytes(decode);
@@ -197,7 +186,7 @@ static void read_inode(struct decode *decode, struct effect *effect)
     effect->mode = (uint32_t)decode_varint_to(decode, UINT16_MAX);
     effect->uid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
     effect->gid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
-    if (has_value(effect->mode))
+    if (inode_mode_has_value(effect->mode))
         effect->value = decode_bytes(decode);
     else if (S_ISFIFO(effect->mode) || S_ISSOCK(effect->mode) || S_ISCHR(effect->mode) || S_ISBLK(effect->mode))
         effect->rdev = decode_varint(decode);
@@ -235,23 +224,23 @@ static void read_xattr_name(struct decode *decode, struct effect *effect)
 static void read_fields(struct decode *decode, unsigned fields, struct effect *effect)
 {
     if (fields & FIELD_DIR)
-        effect->dir = read_id(decode);
+        effect->dir = decode_id(decode);
     if (fields & FIELD_NAME && is_tmpfile(effect))
         decode->bad = decode_bytes(decode).len > 0 || decode->bad;
     else if (fields & FIELD_NAME)
         effect->name = read_name(decode);
     if (fields & FIELD_TO) {
-        effect->to_dir = read_id(decode);
+        effect->to_dir = decode_id(decode);
         effect->to_name = read_name(decode);
     }
     if (fields & FIELD_ID)
-        effect->id = read_id(decode);
+        effect->id = decode_id(decode);
     if (fields & FIELD_OFFSET)
         effect->offset = decode_varint(decode);
     if (fields & FIELD_LENGTH)
         effect->length = decode_varint(decode);
     if (fields & FIELD_SOURCE) {
-        effect->source = read_id(decode);
+        effect->source = decode_id(decode);
         effect->source_offset = decode_varint(decode);
     }
     if (fields & FIELD_EXPIRES)

@@ -33,9 +33,9 @@ void inode_record_fill(const struct inode *inode, struct inode_record *ret_recor
     if (inode->flags & INODE_ROPE) {
         record.is_rope = true;
         record.size = ext->rope.size;
-    } else if (inode_record_has_value(inode->mode)) {
+    } else if (inode_mode_has_value(inode->mode)) {
         record.value = bytes_make(inode_inline(inode), inode_inline_len(inode));
-    } else if (inode_record_has_rdev(inode->mode)) {
+    } else if (inode_mode_has_rdev(inode->mode)) {
         record.rdev = ext->rdev;
     }
     *ret_record = record;

@@ -28,10 +28,6 @@ struct inode_record {
     uint64_t rdev;      /* device number, for devices, FIFOs and sockets */
 };
 
-/* Return whether an inode of this mode has a value, or a device number. A directory has neither. */
-static inline bool inode_record_has_value(uint32_t mode) { return inode_mode_has_value(mode); }
-static inline bool inode_record_has_rdev(uint32_t mode) { return !inode_record_has_value(mode) && !S_ISDIR(mode); }
-
 /* Fills the record, which borrows from the inode. */
 void inode_record_fill(const struct inode *inode, struct inode_record *ret_record);
 

@@ -144,7 +144,7 @@ static int check_record(struct tree_loader *loader, const struct inode_record *r
         return fail_corrupt(loader, "an inode has fewer names than declared");
     if (!is_allocated_id(loader->tree, record->id))
         return fail_corrupt(loader, "an inode has an id that was never allocated");
-    if (record->mode >> 16 || !(is_dir || inode_record_has_value(record->mode) || S_ISCHR(record->mode) ||
+    if (record->mode >> 16 || !(is_dir || inode_mode_has_value(record->mode) || S_ISCHR(record->mode) ||
                                 S_ISBLK(record->mode) || S_ISFIFO(record->mode) || S_ISSOCK(record->mode)))
         return fail_corrupt(loader, "an inode has an invalid file type");
     if (record->name_count > (is_dir ? 1 : LINKS_MAX) || (record->id == ROOT_ID && (record->name_count || !is_dir)))
@@ -216,7 +216,7 @@ static int fill_ext(struct tree_loader *loader, const struct inode_record *recor
     ext->is_tmpfile = record->is_tmpfile;
     loader->names_left = inode_embeds_name(inode) ? 0 : record->name_count;
     loader->tail = &ext->links;
-    if (inode_record_has_rdev(record->mode))
+    if (inode_mode_has_rdev(record->mode))
         ext->rdev = record->rdev;
     if (!record->is_rope)
         return 0;

@@ -226,7 +226,7 @@ static void pinned_files_outlive_appends_and_removals(void **state)
         write_randomly(&rng);
         take_snapshot();
     }
-    const struct recovery_options options = {.log = true, .snapshots = true};
+    const struct recovery_options options = {0};
     assert_int_equal(recovery_run(pinned, &options, NULL, NULL, &recovery, NULL), 0);
     assert_int_equal(recovery.index, index);
     tree_free(recovery.tree);

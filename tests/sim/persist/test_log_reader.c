@@ -234,7 +234,7 @@ static void a_reloaded_log_also_costs_few_reads(void **state)
     struct aof *aof = long_log(disk, true);
     struct errmsg errmsg;
     assert_int_equal(aof_close(aof), 0);
-    assert_int_equal(recovery_run(disk, &(struct recovery_options){.log = true}, NULL, &target, &found, &errmsg), 0);
+    assert_int_equal(recovery_run(disk, &(struct recovery_options){0}, NULL, &target, &found, &errmsg), 0);
     const struct aof_end end = {found.index, found.segment, found.segment_bytes, found.synced, &found.offsets};
     assert_int_equal(aof_open(disk, &(struct aof_options){64 << 20, 1}, &end, &aof), 0);
     for (uint64_t had = LONG_RECORDS; had > 0; had -= SYNC_EVERY)

@@ -468,7 +468,7 @@ static void progress_and_records_are_reported_in_order(void **state)
     (void)state;
     struct disk *disk = make_log();
     struct observer observer = {.progress = {on_progress}, .target = {.apply = apply}};
-    const struct recovery_options options = {.log = true, .initial = {.hash_seed = 1, .mode = 0755}};
+    const struct recovery_options options = {.initial = {.hash_seed = 1, .mode = 0755}};
     struct recovery recovery;
     assert_int_equal(recovery_run(disk, &options, &observer.progress, &observer.target, &recovery, &sample_log_errmsg),
                      0);
