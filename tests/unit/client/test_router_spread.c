@@ -247,6 +247,55 @@ static void listing_of_the_parent_has_the_merged_attributes(void **state)
     expect_whole(&expect_result(page, 0)->entries[0].attr, true);
 }
 
+/* Starts to list the root. The home replies with its part of the directory, and shard 3 has yet to reply. */
+static struct result *begin_listing_of_the_parent(void)
+{
+    const struct kv_entry entry = {.name = bytes_of("d"), .cookie = 9, .attr = part_at(1, 1000)};
+    start_spread(true, 1, 2);
+    struct result *page = submit((struct kv_request){.op = KV_OP_READDIR, .options = KV_OPT_LEASE});
+    send_reply(1, KV_OP_READDIR, (struct kv_reply){.entries = &entry, .count = 1});
+    send_reply(2, KV_OP_READDIR, OK);
+    return page;
+}
+
+static void listing_of_the_parent_shows_no_part_after_the_copies_have_become_one(void **state)
+{
+    (void)state;
+    struct result *page = begin_listing_of_the_parent();
+    sim.map->owners[RANGE_FIRST + 1] = HOME;
+    sim.map->owners[id_slot(DIR_ID)] = HOME;
+    sim.map->version++;
+    router_set_map(sim.router, slot_map_next(sim.map));
+    send_reply(3, KV_OP_READDIR, OK);
+    send_reply(HOME, KV_OP_STAT, (struct kv_reply){.attr = part_at(1, 2000)});
+    assert_int_equal(expect_result(page, 0)->entries[0].attr.mtime_ns, 2000);
+}
+
+static void listing_of_the_parent_is_repeated_after_an_undo(void **state)
+{
+    (void)state;
+    struct result *page = begin_listing_of_the_parent();
+    spread_table_close(&sim.map->spreads);
+    sim.map->version++;
+    router_set_map(sim.router, slot_map_next(sim.map));
+    send_reply(3, KV_OP_READDIR, OK);
+    assert_false(page->done);
+    assert_queues(1, 1, 1);
+}
+
+static void delayed_post_op_attributes_have_no_lease_after_the_copies_have_become_one(void **state)
+{
+    const struct kv_attr part = part_at(1, 1000);
+    (void)state;
+    start_spread(true, 1, 2);
+    struct result *create = submit((struct kv_request){.op = KV_OP_CREATE, .inode = child_name_in(0)});
+    recall(1, 1, DIR_ID);
+    sim.map->owners[RANGE_FIRST + 1] = HOME;
+    publish_map();
+    send_reply(1, KV_OP_CREATE, (struct kv_reply){.has_post_op = true, .post_op_attrs = &part, .post_op_count = 1});
+    assert_true(create->done && !create->post_op_attr.leased);
+}
+
 static void stat_through_a_symlink_is_merged(void **state)
 {
     (void)state;
@@ -554,6 +603,9 @@ int main(void)
         TEST(link_count_is_unknown_while_the_map_is_being_read),
         TEST(delayed_reply_does_not_replace_a_newer_part),
         TEST(listing_of_the_parent_has_the_merged_attributes),
+        TEST(listing_of_the_parent_shows_no_part_after_the_copies_have_become_one),
+        TEST(listing_of_the_parent_is_repeated_after_an_undo),
+        TEST(delayed_post_op_attributes_have_no_lease_after_the_copies_have_become_one),
         TEST(stat_through_a_symlink_is_merged),
         TEST(error_of_the_home_wins_over_an_unknown_id),
         TEST(write_is_repeated_for_a_copy_that_a_migration_has_made),

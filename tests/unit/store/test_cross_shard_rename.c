@@ -297,6 +297,29 @@ static void last_piece_waits_for_leases_granted_during_the_rename(void **state)
     coherence_close(&coherence);
 }
 
+/* The rename's reply would not wait for a second recall. */
+static void source_directory_is_not_leased_after_the_last_piece_is_sent(void **state)
+{
+    struct pair *pair = *state;
+    struct side *source = pair->sides;
+    struct coherence coherence;
+    migrate_key(pair, "far");
+    put(pair, "m/a", "value");
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_id(attr_of(pair, "m").id), .options = KV_OPT_LEASE};
+    run_at(source, on_keys(KV_OP_RENAME, "m/a", "far"));
+    for (int left = 100; !has_sent_last(source); pair_step(pair))
+        assert_true(--left);
+    assert_int_equal(coherence_init(&coherence, 10000, 1, &source->clock), 0);
+    source->store.coherence = &coherence;
+    assert_int_equal(coherence_join(&coherence, &source->peer.lease_client), 0);
+    assert_false(waits(pair, stat));
+    bool is_leased = pair->reply.attr.leased;
+    coherence_leave(&coherence, &source->peer.lease_client);
+    source->store.coherence = NULL;
+    coherence_close(&coherence);
+    assert_false(is_leased);
+}
+
 static void a_new_primary_assumes_that_the_last_piece_was_sent(void **state)
 {
     struct pair *pair = *state;
@@ -443,6 +466,7 @@ int main(void)
         PAIR_TEST(file_in_flight_does_not_appear_to_expire_with_its_directory),
         PAIR_TEST(large_file_stays_readable_until_its_last_piece_is_sent),
         PAIR_TEST(last_piece_waits_for_leases_granted_during_the_rename),
+        PAIR_TEST(source_directory_is_not_leased_after_the_last_piece_is_sent),
         PAIR_TEST(a_new_primary_assumes_that_the_last_piece_was_sent),
         PAIR_TEST(file_expiring_in_flight_does_not_reappear_on_a_slower_clock),
         PAIR_TEST(hidden_target_is_indistinguishable_from_a_missing_one),

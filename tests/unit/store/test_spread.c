@@ -226,6 +226,7 @@ static void listing_of_a_part_is_rejected_after_the_undo(void **state)
     pair_publish_map(pair);
     assert_int_equal(run_at(pair->sides, by_key), KV_MOVED);
     assert_int_equal(run_at(pair->sides, by_id), KV_MOVED);
+    assert_int_equal(run_at(pair->sides + 1, by_id), KV_MOVED); /* -ESTALE would not name the map to read */
     assert_int_equal(run_at(pair->sides, on_key(KV_OP_LS, "d")), 0);
     assert_int_equal(pair->reply.count, 2);
 }
