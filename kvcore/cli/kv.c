@@ -467,17 +467,13 @@ static int option_fail(int code, const char *arg, const struct option *options)
     return code == ':' ? usage_fail("missing value after ", arg) : unknown_option_fail(arg);
 }
 
-static int timeout_fail(const char *text)
-{
-    cli_error(&(struct cli){0}, "--timeout: '%s' is not a duration: use 10, 10s, 500ms, 5m or 1h", text);
-    return EXIT_USAGE;
-}
-
 static int timeout_parse(struct cli *cli, const char *text)
 {
     int64_t ms;
-    if (duration_parse(text, &ms) < 0 || ms > UINT32_MAX)
-        return timeout_fail(text);
+    if (duration_parse(text, &ms) < 0 || ms > UINT32_MAX) {
+        cli_error(cli, "--timeout: '%s' is not a duration: use 10, 10s, 500ms, 5m or 1h", text);
+        return EXIT_USAGE;
+    }
     cli->timeout_ms = (uint32_t)ms;
     cli->has_timeout = true;
     return EXIT_OK;

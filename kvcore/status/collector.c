@@ -5,6 +5,7 @@
 #include "kvcore/status/collector.h"
 
 #include "kvcore/client/link/peers.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/status/findings.h"
 #include "kvcore/status/summary.h"
 #include "kvcore/topology/register_value.h"
@@ -69,7 +70,7 @@ static struct kv_request request_for(const struct target *target, enum query que
     if (json_array_size(events)) {
         const json_t *last = json_array_get(events, json_array_size(events) - 1);
         request.options = KV_OPT_SINCE;
-        request.offset = (uint64_t)json_integer_value(json_object_get(last, "number"));
+        request.offset = (uint64_t)row_integer(last, "number");
     }
     return request;
 }
@@ -113,10 +114,8 @@ static bool poll_target(struct collector *collector, struct target *target, int6
 
 static void report(struct collector *collector, int64_t now_ms)
 {
-    struct timespec wall;
-    clock_gettime(CLOCK_REALTIME, &wall);
     const struct summary_time time = {.now_ms = now_ms,
-                                      .wall_ms = wall.tv_sec * 1000ll + wall.tv_nsec / 1000000,
+                                      .wall_ms = clock_real_ns(clock_system()) / 1000000,
                                       .interval_ms = collector->options.interval_ms};
     json_t *status = summary_build(&collector->discovery, &time, collector->status);
     if (!status)

@@ -234,8 +234,7 @@ static void name_single_nodes(struct discovery *discovery)
         const json_t *info = target_last(node, QUERY_INFO);
         if (!is_in_cluster(node, discovery->map) || !row_is(info, "replication.role", "alone"))
             continue;
-        const struct map_shard *shard =
-            slot_map_shard(discovery->map, (uint32_t)json_integer_value(json_object_get(info, "cluster.number")));
+        const struct map_shard *shard = slot_map_shard(discovery->map, (uint32_t)row_integer(info, "cluster.number"));
         if (shard && !strchr(shard->addresses, ' '))
             snprintf(node->listed, sizeof node->listed, "%s", shard->addresses);
     }
@@ -391,7 +390,7 @@ static void keep_newer_map(struct discovery *discovery, struct slot_map *map)
 
 static void record_slots(struct target *node, const struct slot_map *map)
 {
-    uint32_t number = (uint32_t)json_integer_value(json_object_get(target_last(node, QUERY_INFO), "cluster.number"));
+    uint32_t number = (uint32_t)row_integer(target_last(node, QUERY_INFO), "cluster.number");
     const struct map_migration *migration = slot_map_migration_of(map, number);
     node->map_version = map->version;
     node->migrating_slots = migration ? migration->slots : (struct slot_set){0};

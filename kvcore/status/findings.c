@@ -130,10 +130,7 @@ static json_t *apply_rules(const json_t *status, const json_t *previous)
     return input.matches;
 }
 
-static const struct rule *rule_of(const json_t *match)
-{
-    return &rules[json_integer_value(json_object_get(match, "rule"))];
-}
+static const struct rule *rule_of(const json_t *match) { return &rules[row_integer(match, "rule")]; }
 
 static bool contains(const json_t *rows, const json_t *row)
 {

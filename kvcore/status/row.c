@@ -11,6 +11,8 @@ double row_number(const json_t *row, const char *field)
     return json_is_number(value) ? json_number_value(value) : NAN;
 }
 
+json_int_t row_integer(const json_t *row, const char *field) { return json_integer_value(json_object_get(row, field)); }
+
 const char *row_text(const json_t *row, const char *field)
 {
     const char *text = json_string_value(json_object_get(row, field));

@@ -15,6 +15,10 @@
 double row_number(const json_t *row, const char *field);
 const char *row_text(const json_t *row, const char *field);
 bool row_is(const json_t *row, const char *field, const char *text);
+
+/* Returns an integer field exactly, or 0 if it is missing or has another type. */
+json_int_t row_integer(const json_t *row, const char *field);
+
 /* Returns the first row with this text in `field`, or NULL. */
 json_t *row_find(const json_t *rows, const char *field, const char *text);
 

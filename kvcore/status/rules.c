@@ -33,7 +33,7 @@ const json_t *rule_primary(const json_t *shard)
 
 struct size_text rule_size(const json_t *row, const char *field)
 {
-    return progress_size((uint64_t)json_integer_value(json_object_get(row, field)));
+    return progress_size((uint64_t)row_integer(row, field));
 }
 
 struct title rule_title(const json_t *shard, const json_t *daemon)

@@ -140,8 +140,7 @@ static void describe_replication(const struct summary *summary, const struct lay
 
 static void describe_configuration(json_t *row, const json_t *info, const json_t *config)
 {
-    unsigned long long fingerprint =
-        (unsigned long long)json_integer_value(json_object_get(info, "clients.users_mark"));
+    unsigned long long fingerprint = (unsigned long long)row_integer(info, "clients.users_mark");
     json_object_set_new(row, "settings", shared_settings_read(config, info));
     row_set_integer(row, "users", row_number(info, "clients.users"));
     json_object_set_new(row, "users_fingerprint", fingerprint ? json_sprintf("%llx", fingerprint) : json_null());

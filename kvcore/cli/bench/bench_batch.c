@@ -101,35 +101,26 @@ static int batch_alloc(const struct bench_test *test, unsigned count, struct ben
 
 int bench_batch_build(const struct bench_test *test, const struct bench_options *options, struct bench_batch *ret_batch)
 {
-    struct bench_batch batch, other = {0};
-    char *fill = NULL;
-    int rc = batch_alloc(test, options->pipeline, &batch);
-    if (rc < 0)
-        goto err;
-    rc = -ENOMEM;
-    fill = malloc(options->value_bytes + 1);
-    if (!fill)
-        goto err;
-    memset(fill, 'x', options->value_bytes);
+    struct bench_batch batch, other = {.ends = calloc(options->pipeline, sizeof *other.ends)};
+    char *fill = malloc(options->value_bytes + 1);
     struct bytes value = {fill, test->value ? options->value_bytes : 0};
-    other.ends = calloc(options->pipeline, sizeof *other.ends);
-    if (!other.ends)
-        goto err;
-    rc = encode_all(test, options, "000000000000", value, &batch);
+    int rc = batch_alloc(test, options->pipeline, &batch);
+    if (!fill || !other.ends)
+        rc = -ENOMEM;
+    if (rc == 0) {
+        memset(fill, 'x', options->value_bytes);
+        rc = encode_all(test, options, "000000000000", value, &batch);
+    }
     if (rc == 0)
         rc = encode_all(test, options, "111111111111", value, &other);
-    if (rc < 0)
-        goto err;
-    digits_find(&batch, &other.bytes);
+    if (rc == 0) {
+        digits_find(&batch, &other.bytes);
+        *ret_batch = batch;
+    } else {
+        bench_batch_close(&batch);
+    }
     bench_batch_close(&other);
     free(fill);
-    *ret_batch = batch;
-    return 0;
-
-err:
-    free(fill);
-    bench_batch_close(&other);
-    bench_batch_close(&batch);
     return rc;
 }
 

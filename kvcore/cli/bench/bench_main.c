@@ -184,13 +184,12 @@ static void report(struct bench_command *command, const struct bench_test *test,
 /* Reports a run that could not be completed. */
 static int run_failed(struct cli *cli, int code, const char *message)
 {
-    bool unreachable = code == -ECONNREFUSED || code == -ECONNRESET || code == -ETIMEDOUT;
     fflush(stdout);
     if (code == -ECONNREFUSED)
         diagnose_connect_failure(cli, message);
     else
         cli_error(cli, "%s (%s)", message, error_name(code));
-    return unreachable ? EXIT_UNREACHABLE : EXIT_FAILED;
+    return cli_is_unreachable(code) ? EXIT_UNREACHABLE : EXIT_FAILED;
 }
 
 static int batch_failed(struct cli *cli, int code)

@@ -235,12 +235,10 @@ static void on_close(struct conn *conn, int error)
 {
     struct bench_client *client = conn->owner;
     struct bench *bench = client->bench;
-    if (bench->has_shards) { /* routed clients have replaced this connection */
-        client->state = CLIENT_CLOSED;
-        return;
-    }
-    bool is_protocol_error = error == -EPROTO || error == -E2BIG;
     client->state = CLIENT_CLOSED;
+    if (bench->has_shards) /* routed clients have replaced this connection */
+        return;
+    bool is_protocol_error = error == -EPROTO || error == -E2BIG;
     if (bench->tracker && bench->result && !bench->error && !is_protocol_error) {
         follow_failover(bench);
         return;

@@ -92,6 +92,9 @@ bool cluster_pause(struct cluster_admin *admin, uint32_t pause_ms, int64_t deadl
  * admin->last_error. */
 const struct kv_reply *cluster_call(struct cluster_admin *admin, const char *address, const struct kv_request *request,
                                     uint32_t timeout_ms);
+/* Returns the rows of a query without arguments, as rows_json does. */
+json_t *cluster_query_rows(struct cluster_admin *admin, const char *address, enum kv_op op);
+
 /* Copies a text field of a reply to `out` as a C string, and returns `out`. */
 const char *reply_text(const struct kv_reply *reply, const char *name, char *out, size_t out_bytes);
 /* Extracts the next address from a space-separated list. Returns false at the end. */

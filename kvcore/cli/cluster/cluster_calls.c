@@ -7,6 +7,7 @@
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/address_match.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/rows.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/member_address.h"
 
@@ -134,6 +135,11 @@ const struct kv_reply *cluster_call(struct cluster_admin *admin, const char *add
                                     uint32_t timeout_ms)
 {
     return call(admin, &admin->peers, address, request, timeout_ms);
+}
+
+json_t *cluster_query_rows(struct cluster_admin *admin, const char *address, enum kv_op op)
+{
+    return rows_json(cluster_call(admin, address, &(struct kv_request){.op = op}, CLUSTER_QUERY_MS));
 }
 
 const char *reply_text(const struct kv_reply *reply, const char *name, char *out, size_t out_bytes)

@@ -159,7 +159,7 @@ static void check_directories(struct check_state *state)
 static void add_sentinel_faults(struct check_state *state)
 {
     const struct kv_reply *reply = cluster_call_sentinels(state->admin, &(struct kv_request){.op = KV_OP_ADVICE}, 0);
-    json_t *rows = reply->error ? NULL : rows_json(reply);
+    json_t *rows = rows_json(reply);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
         const char *name = row_text(row, "name");

@@ -7,6 +7,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
+#include "kvcore/status/row.h"
 
 /* One shard's copy. */
 struct dir_copy {
@@ -135,19 +136,14 @@ size_t cluster_compare_copies(struct cluster_admin *admin, const struct spread_d
 
 /* --- repairing --- */
 
-static uint32_t number_of(const json_t *attributes, const char *name)
-{
-    return (uint32_t)json_integer_value(json_object_get(attributes, name));
-}
-
 static int write_copy(struct cluster_admin *admin, const struct spread_dir *dir, json_t *wanted,
                       const struct dir_copy *copy)
 {
     const struct kv_request setattr = {.op = KV_OP_SETATTR,
                                        .options = KV_OWNER_OPTIONS,
-                                       .mode = number_of(wanted, "mode"),
-                                       .uid = number_of(wanted, "uid"),
-                                       .gid = number_of(wanted, "gid")};
+                                       .mode = (uint32_t)row_integer(wanted, "mode"),
+                                       .uid = (uint32_t)row_integer(wanted, "uid"),
+                                       .gid = (uint32_t)row_integer(wanted, "gid")};
     json_t *xattrs = json_object_get(wanted, "xattrs"), *value;
     const char *name;
     int rc = 0;

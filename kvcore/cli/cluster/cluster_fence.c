@@ -12,7 +12,7 @@
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/address_match.h"
 #include "kvcore/cli/common/rows.h"
-#include "kvcore/cli/common/sentinels.h"
+#include "kvcore/status/row.h"
 
 #include <stdio.h>
 
@@ -32,11 +32,11 @@ static int find_register_name(struct cluster_admin *admin, struct shard_fence *f
         return 0;
     const struct kv_reply *reply =
         cluster_call_sentinels(admin, &(struct kv_request){.op = KV_OP_NODES}, cluster_deadline(admin));
-    json_t *rows = reply->error ? NULL : rows_json(reply);
+    json_t *rows = rows_json(reply);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
-        if (addresses_contain(fence->shard->addresses, sentinels_text(row, "address")))
-            snprintf(fence->name, sizeof fence->name, "%s", sentinels_text(row, "name"));
+        if (addresses_contain(fence->shard->addresses, row_text(row, "address")))
+            snprintf(fence->name, sizeof fence->name, "%s", row_text(row, "name"));
     }
     json_decref(rows);
     return reply->error == -ENOENT ? 0 : reply->error;

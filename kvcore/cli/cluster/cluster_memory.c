@@ -7,6 +7,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/cluster/memory_advice.h"
+#include "kvcore/cli/common/rows.h"
 #include "kvcore/os/clock.h"
 
 #include <stdlib.h>
@@ -36,19 +37,10 @@ static int walk(struct cluster_admin *admin, const char *address, struct kv_requ
     struct buf cursor = {0};
     const struct kv_reply *reply;
     while (!(reply = cluster_call(admin, address, &request, CLUSTER_COMMAND_MS))->error) {
-        for (size_t first = 0, end = 1; end < reply->count; end++) { /* the last row has the sums */
-            if (!reply->fields[end].starts_row)
-                continue;
-            const struct kv_reply row = {.fields = reply->fields + first, .count = end - first};
+        struct kv_reply row;
+        for (size_t at = 0; rows_next(reply, &at, &row) && at < reply->count;) /* the last row has the sums */
             on_row(user, kv_reply_text(&row, "key"), kv_reply_number(&row, "bytes"));
-            first = end;
-        }
-        struct bytes next = kv_reply_text(reply, "cursor");
-        cursor.len = 0;
-        CHECK(buf_append(&cursor, next.data, next.len) == 0);
-        request.options |= KV_OPT_CURSOR;
-        request.after = buf_bytes(&cursor);
-        if (!next.len || clock_now_ms() >= deadline_ms)
+        if (!rows_next_page(reply, &request, &cursor) || clock_now_ms() >= deadline_ms)
             break;
     }
     bool is_complete = !cursor.len;

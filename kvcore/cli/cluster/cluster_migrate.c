@@ -7,6 +7,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/rows.h"
 #include "kvcore/os/clock.h"
 
 #include <stdio.h>
@@ -43,15 +44,13 @@ struct migration_run {
 
 static uint64_t parse_link_groups(const struct kv_reply *reply, struct link_groups *links, json_t *keys)
 {
-    for (size_t first = 0, end; first < reply->count; first = end) {
-        struct bytes key = {0};
-        for (end = first; end < reply->count && (end == first || !reply->fields[end].starts_row); end++)
-            key = strcmp(reply->fields[end].name, "key") == 0 ? reply->fields[end].text : key;
-        const struct kv_reply row = {.fields = reply->fields + first, .count = end - first};
+    struct kv_reply row;
+    for (size_t at = 0; rows_next(reply, &at, &row);) {
+        const struct kv_field *key = kv_reply_field(&row, "key");
         unsigned slot = (unsigned)(kv_reply_number(&row, "slot") % SLOTS);
         link_groups_union(links, slot, (unsigned)(kv_reply_number(&row, "other") % SLOTS));
-        if (keys && key.data)
-            json_array_append_new(keys, json_pack("[io]", (int)slot, output_json_bytes(key)));
+        if (keys && key && key->text.data)
+            json_array_append_new(keys, json_pack("[io]", (int)slot, output_json_bytes(key->text)));
     }
     return kv_reply_number(reply, "cookie");
 }
@@ -162,16 +161,19 @@ int cluster_cancel(struct cluster_admin *admin, uint32_t shard)
     return rc;
 }
 
-static void track_migration(struct migration_run *run, const struct map_migration *migration, uint64_t number)
+/* Also sends the map to both shards, so that they need not wait for their next poll. */
+static void track_migration(struct migration_run *run, const struct map_migration *migration)
 {
     struct migration_source *source = &run->sources[migration->from];
     unsigned last;
-    source->migration = number;
+    source->migration = migration->number;
     source->to = migration->to;
     source->slot_count = slot_set_count(&migration->slots);
     source->deadline_ms = cluster_deadline(run->admin);
     CHECK(slot_set_next_range(&migration->slots, 0, &source->slot, &last));
     run->source_end = migration->from < run->source_end ? run->source_end : migration->from + 1;
+    cluster_push_map(run->admin, migration->to);
+    cluster_push_map(run->admin, migration->from);
 }
 
 static int start_migration(struct migration_run *run, const struct map_migration *migration)
@@ -207,9 +209,7 @@ static void track_new_migrations(struct migration_run *run)
          migration++) {
         if (run->sources[migration->from].migration || !affects_plan(run, migration))
             continue;
-        track_migration(run, migration, migration->number);
-        cluster_push_map(run->admin, migration->to);
-        cluster_push_map(run->admin, migration->from);
+        track_migration(run, migration);
     }
 }
 
@@ -310,9 +310,7 @@ int cluster_await_migration(struct cluster_admin *admin, uint32_t shard)
     const struct map_migration migration = *now;
     struct migration_run *run = run_new(admin, NULL, "waiting for a migration");
     int rc = 0;
-    track_migration(run, &migration, migration.number);
-    cluster_push_map(admin, migration.to);
-    cluster_push_map(admin, migration.from);
+    track_migration(run, &migration);
     while (rc == 0 && (now = slot_map_migration_of(admin->map, shard)) && now->number == migration.number)
         rc = await_change(run, 0, 1);
     progress_clear(&admin->progress);

@@ -7,7 +7,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/rows.h"
-#include "kvcore/cli/common/sentinels.h"
+#include "kvcore/status/row.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -68,8 +68,8 @@ static void update_address(struct cluster_admin *admin, struct hosted_view *host
     json_t *rows = rows_json(reply);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
-        if (strcmp(sentinels_text(row, "state"), "this") == 0 && sentinels_text(row, "address")[0])
-            snprintf(address, sizeof address, "%s", sentinels_text(row, "address"));
+        if (row_is(row, "state", "this") && row_text(row, "address")[0])
+            snprintf(address, sizeof address, "%s", row_text(row, "address"));
     }
     json_decref(rows);
     memcpy(hosted->sentinel, address, sizeof address);
@@ -95,7 +95,7 @@ int cluster_refresh_sentinels(struct cluster_admin *admin)
         return reply->error;
     json_t *rows = rows_json(reply);
     for (size_t i = 0; i < json_array_size(rows) && list.count < SENTINELS_MAX; i++) {
-        const char *address = sentinels_text(json_array_get(rows, i), "address");
+        const char *address = row_text(json_array_get(rows, i), "address");
         if (address[0])
             snprintf(list.addresses[list.count++], MEMBER_ADDRESS_BYTES, "%s", address);
     }

@@ -12,9 +12,9 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/rows.h"
-#include "kvcore/cli/common/sentinels.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
+#include "kvcore/status/row.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -204,17 +204,14 @@ static int check_shards(struct cluster_admin *admin, const struct map_shard *sha
  * sync. */
 static int sync_progress(struct cluster_admin *admin, const char *primary, uint64_t node)
 {
-    const struct kv_reply *reply =
-        cluster_call(admin, primary, &(struct kv_request){.op = KV_OP_REPLICAS}, CLUSTER_QUERY_MS);
-    json_t *rows = reply->error ? NULL : rows_json(reply);
+    json_t *rows = cluster_query_rows(admin, primary, KV_OP_REPLICAS);
     int percent = -1;
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
-        if (strtoull(sentinels_text(row, "node"), NULL, 16) != node ||
-            strcmp(sentinels_text(row, "state"), "away") == 0)
+        if (strtoull(row_text(row, "node"), NULL, 16) != node || row_is(row, "state", "away"))
             continue;
-        bool is_in_sync = json_integer_value(json_object_get(row, "in_sync"));
-        percent = is_in_sync ? 101 : (int)json_integer_value(json_object_get(row, "copied_percent"));
+        bool is_in_sync = row_integer(row, "in_sync");
+        percent = is_in_sync ? 101 : (int)row_integer(row, "copied_percent");
     }
     json_decref(rows);
     return percent;
@@ -451,7 +448,7 @@ static int add_shard(struct cluster_admin *admin, const struct map_shard *shard,
     struct node_view primary, listed;
     uint32_t number = 0;
     int rc = find_named_primary(admin, shard, &primary);
-    if (rc == 0 && !cluster_has_node(admin, &primary) && !number_in_map(admin, &primary))
+    if (rc == 0 && !number_in_map(admin, &primary))
         rc = cluster_unmonitor(admin, primary.address);
     while (rc == 0 && !(number = number_in_map(admin, &primary)))
         if ((rc = check_primary(admin, &primary, is_first && !admin->map)) == 0)

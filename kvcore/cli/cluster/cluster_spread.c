@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/cluster/spread_plan.h"
+#include "kvcore/cli/common/rows.h"
 
 enum { GATHERS_MAX = 2 * SPREAD_DIRS_MAX }; /* ends a contest with another command that moves the slots away again */
 
@@ -220,14 +221,9 @@ static uint64_t measure(struct cluster_admin *admin, const struct spread_dir *di
         .op = KV_OP_DU, .inode = kv_ref_id(dir->id), .options = KV_OPT_MAP, .map_version = primary->map};
     struct buf cursor = {0};
     const struct kv_reply *reply;
-    struct bytes next;
-    while (!(reply = cluster_call(admin, primary->address, &request, CLUSTER_QUERY_MS))->error &&
-           (next = kv_reply_text(reply, "cursor")).len) {
-        cursor.len = 0;
-        CHECK(buf_append(&cursor, next.data, next.len) == 0);
-        request.options |= KV_OPT_CURSOR;
-        request.after = buf_bytes(&cursor);
-    }
+    do
+        reply = cluster_call(admin, primary->address, &request, CLUSTER_QUERY_MS);
+    while (!reply->error && rows_next_page(reply, &request, &cursor));
     buf_close(&cursor);
     return reply->error ? 0 : kv_reply_number(reply, "bytes");
 }

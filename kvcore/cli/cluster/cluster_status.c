@@ -5,7 +5,7 @@
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
-#include "kvcore/cli/common/sentinels.h"
+#include "kvcore/status/row.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -33,13 +33,11 @@ static void add_member(json_t *members, const char *address, const char *role, c
 /* Adds the members as the primary reports them. */
 static void add_members(struct cluster_admin *admin, const struct node_view *primary, json_t *members)
 {
-    const struct kv_reply *reply =
-        cluster_call(admin, primary->address, &(struct kv_request){.op = KV_OP_REPLICAS}, CLUSTER_QUERY_MS);
-    json_t *rows = reply->error ? NULL : rows_json(reply);
+    json_t *rows = cluster_query_rows(admin, primary->address, KV_OP_REPLICAS);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
-        add_member(members, sentinels_text(row, "address"), sentinels_text(row, "role"), sentinels_text(row, "state"),
-                   json_integer_value(json_object_get(row, "in_sync")));
+        add_member(members, row_text(row, "address"), row_text(row, "role"), row_text(row, "state"),
+                   row_integer(row, "in_sync"));
     }
     if (!json_array_size(rows))
         add_member(members, primary->address, "primary", "serving", true);
@@ -94,7 +92,7 @@ static void add_link_groups(struct cluster_admin *admin, const struct node_view 
 static const char *state_of(const json_t *members)
 {
     for (size_t i = 0; i < json_array_size(members); i++)
-        if (!json_is_true(json_object_get(json_array_get(members, i), "in_sync")))
+        if (!row_flag(json_array_get(members, i), "in_sync"))
             return "degraded";
     return "ok";
 }
@@ -168,12 +166,12 @@ static json_t *spread_json(const struct slot_map *map)
 static json_t *sentinels_json(struct cluster_admin *admin)
 {
     const struct kv_reply *reply = cluster_call_sentinels(admin, &(struct kv_request){.op = KV_OP_SENTINELS}, 0);
-    json_t *rows = reply->error ? json_array() : rows_json(reply);
+    json_t *rows = rows_json(reply);
     for (uint32_t i = 0; reply->error && i < admin->sentinel_group.sentinels.count; i++)
         json_array_append_new(rows, json_pack("{ssssss}", "address", admin->sentinel_group.sentinels.addresses[i],
                                               "state", "silent", "note", ""));
     for (size_t i = 0; i < json_array_size(rows); i++)
-        if (strcmp(sentinels_text(json_array_get(rows, i), "state"), "this") == 0)
+        if (row_is(json_array_get(rows, i), "state", "this"))
             json_object_set_new(json_array_get(rows, i), "state", json_string("up"));
     return rows;
 }
@@ -209,9 +207,8 @@ static void format_shares(struct buf *out, const json_t *value, const json_t *ro
 {
     (void)row;
     for (size_t i = 0; i < json_array_size(value) && i < SHARES_SHOWN; i++)
-        CHECK(buf_printf(out, "%s%d:%d", i ? "," : "",
-                         (int)json_integer_value(json_object_get(json_array_get(value, i), "shard")),
-                         (int)json_integer_value(json_object_get(json_array_get(value, i), "slot_count"))) == 0);
+        CHECK(buf_printf(out, "%s%d:%d", i ? "," : "", (int)row_integer(json_array_get(value, i), "shard"),
+                         (int)row_integer(json_array_get(value, i), "slot_count")) == 0);
     if (json_array_size(value) > SHARES_SHOWN)
         CHECK(buf_printf(out, ",...") == 0);
 }
@@ -246,8 +243,8 @@ static void print_link_groups(const json_t *groups)
 {
     for (size_t i = 0; i < json_array_size(groups); i++) {
         const json_t *group = json_array_get(groups, i), *keys = json_object_get(group, "keys");
-        printf("%sHard links tie the slots %s of shard %d together:", i ? "" : "\n", sentinels_text(group, "slots"),
-               (int)json_integer_value(json_object_get(group, "shard")));
+        printf("%sHard links tie the slots %s of shard %d together:", i ? "" : "\n", row_text(group, "slots"),
+               (int)row_integer(group, "shard"));
         for (size_t j = 0; j < json_array_size(keys) && j < KEYS_SHOWN; j++) {
             const char *key = json_string_value(json_array_get(keys, j));
             putchar(' ');

@@ -3,8 +3,8 @@
  */
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/rows.h"
-#include "kvcore/cli/common/sentinels.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/status/row.h"
 
 #include <stdio.h>
 
@@ -66,11 +66,11 @@ int cluster_check_all_support(struct cluster_admin *admin)
 /* A program has a session on each shard, from different ports, so it is identified by its name and host. */
 static void count_if_old(json_t *programs, const json_t *row)
 {
-    const char *name = sentinels_text(row, "client"), *address = sentinels_text(row, "address");
+    const char *name = row_text(row, "client"), *address = row_text(row, "address");
     const char *port = strncmp(address, "pid:", 4) == 0 ? NULL : strrchr(address, ':');
     char text[128];
-    if ((strcmp(name, "kvfs") != 0 && strcmp(name, "kvproxy") != 0) || sentinels_text(row, "supports")[0] ||
-        strcmp(sentinels_text(row, "state"), "connected") != 0)
+    if ((strcmp(name, "kvfs") != 0 && strcmp(name, "kvproxy") != 0) || row_text(row, "supports")[0] ||
+        !row_is(row, "state", "connected"))
         return;
     snprintf(text, sizeof text, "%s at %.*s", name, (int)(port ? (size_t)(port - address) : strlen(address)), address);
     json_object_set_new(programs, text, json_true());
@@ -81,11 +81,11 @@ static void find_old_clients(struct cluster_admin *admin, const char *address, j
     struct kv_request request = {.op = KV_OP_CLIENTS, .options = KV_OPT_SINCE | KV_OPT_LIMIT, .limit = LISTING_MAX};
     for (size_t count = LISTING_MAX; count == LISTING_MAX;) {
         const struct kv_reply *reply = cluster_call(admin, address, &request, CLUSTER_QUERY_MS);
-        json_t *rows = reply->error ? NULL : rows_json(reply);
+        json_t *rows = rows_json(reply);
         count = json_array_size(rows);
         for (size_t i = 0; i < count; i++) {
             count_if_old(programs, json_array_get(rows, i));
-            request.offset = (uint64_t)json_integer_value(json_object_get(json_array_get(rows, i), "session"));
+            request.offset = (uint64_t)row_integer(json_array_get(rows, i), "session");
         }
         json_decref(rows);
     }

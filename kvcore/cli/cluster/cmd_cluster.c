@@ -29,8 +29,6 @@ enum {
 /* The parsed command line, without the verb. */
 struct cluster_args {
     struct args args;
-    char **operands;
-    int count;
     unsigned options; /* WITH_* */
     struct sentinel_list sentinels;
     const char *to;
@@ -125,9 +123,9 @@ static struct slot_map *parse_shards(const struct cluster_args *cmdline)
 {
     struct slot_map *named = slot_map_new(0);
     CHECK(named);
-    for (int i = 0; i < cmdline->count; i++) {
+    for (int i = 0; i < cmdline->args.count; i++) {
         struct buf all = {0};
-        if (parse_addresses(&cmdline->args, cmdline->operands[i], KV_PORT_DEFAULT, &all) > SHARD_MEMBERS_MAX)
+        if (parse_addresses(&cmdline->args, cmdline->args.operands[i], KV_PORT_DEFAULT, &all) > SHARD_MEMBERS_MAX)
             args_fail(&cmdline->args, "a shard has at most %d members", SHARD_MEMBERS_MAX);
         reject_duplicates(cmdline, named, all.data);
         if (slot_map_add(named, all.data) < 0)
@@ -240,18 +238,18 @@ static int verb_remove(struct cluster_admin *admin, const struct cluster_args *c
     uint32_t shard = 0;
     int rc = open_cluster(admin);
     if (rc == 0)
-        rc = find_shard(admin, cmdline, cmdline->operands[0], &shard);
+        rc = find_shard(admin, cmdline, cmdline->args.operands[0], &shard);
     return rc < 0 ? rc : cluster_remove(admin, shard);
 }
 
 static int verb_move(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
     struct migration_goal goal = {.kind = GOAL_MOVE};
-    for (int i = 0; i < cmdline->count; i++)
-        if (!slots_parse(cmdline->operands[i], &goal.slots))
+    for (int i = 0; i < cmdline->args.count; i++)
+        if (!slots_parse(cmdline->args.operands[i], &goal.slots))
             args_fail(&cmdline->args, "'%s' is not a slot or a range of slots from 0 to %d; use --key to name a key",
-                      cmdline->operands[i], SLOTS - 1);
-    if (!cmdline->to || !(cmdline->count + cmdline->key_count))
+                      cmdline->args.operands[i], SLOTS - 1);
+    if (!cmdline->to || !(cmdline->args.count + cmdline->key_count))
         args_fail(&cmdline->args,
                   "name the slots and their target: move --to SHARD SLOTS, or move --to SHARD --key KEY");
     int rc = open_cluster(admin);
@@ -281,15 +279,15 @@ static int verb_rebalance(struct cluster_admin *admin, const struct cluster_args
 
 static int verb_spread(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    for (int i = 0; i < cmdline->count; i++)
-        parse_directory(&cmdline->args, cmdline->operands[i]);
+    for (int i = 0; i < cmdline->args.count; i++)
+        parse_directory(&cmdline->args, cmdline->args.operands[i]);
     if (admin->cli->address.by_hash)
         return cluster_fail(admin, -ENOTSUP,
                             "the independent nodes of kv+hash:// cannot spread a directory: use top-level names, or a "
                             "cluster (`kv cluster create`)");
     int rc = open_cluster(admin);
-    for (int i = 0; rc == 0 && i < cmdline->count; i++)
-        rc = (cmdline->options & WITH_UNDO ? cluster_unspread : cluster_spread)(admin, cmdline->operands[i]);
+    for (int i = 0; rc == 0 && i < cmdline->args.count; i++)
+        rc = (cmdline->options & WITH_UNDO ? cluster_unspread : cluster_spread)(admin, cmdline->args.operands[i]);
     return rc;
 }
 
@@ -297,8 +295,8 @@ static int verb_cancel(struct cluster_admin *admin, const struct cluster_args *c
 {
     uint32_t shard = 0;
     int rc = open_cluster(admin);
-    if (rc == 0 && cmdline->count)
-        rc = find_shard(admin, cmdline, cmdline->operands[0], &shard);
+    if (rc == 0 && cmdline->args.count)
+        rc = find_shard(admin, cmdline, cmdline->args.operands[0], &shard);
     return rc < 0 ? rc : cluster_cancel(admin, shard);
 }
 
@@ -363,9 +361,9 @@ static int verb_locate(struct cluster_admin *admin, const struct cluster_args *c
     if (rc < 0)
         return rc;
     json_t *rows = json_array();
-    for (int i = 0; i < cmdline->count; i++) {
-        struct bytes key = bytes_of(cmdline->operands[i]);
-        unsigned slot = parse_slot_of(&cmdline->args, admin->map, cmdline->operands[i]),
+    for (int i = 0; i < cmdline->args.count; i++) {
+        struct bytes key = bytes_of(cmdline->args.operands[i]);
+        unsigned slot = parse_slot_of(&cmdline->args, admin->map, cmdline->args.operands[i]),
                  shard = admin->map->owners[slot];
         struct bytes primary = map_shard_primary(slot_map_shard(admin->map, shard));
         const struct spread_dir *dir = spread_by_key(&admin->map->spreads, trim_key(key));
@@ -483,8 +481,6 @@ static const struct verb *parse_verb(struct cluster_args *cmdline)
     for (const struct option *option = options; option->val != ARGS_JSON; option++)
         if (cmdline->options & ~verb->allowed_options & (unsigned)(option->val - OPTION_FIRST))
             args_fail(args, "%s does not accept --%s", verb->name, option->name);
-    cmdline->operands = args->operands;
-    cmdline->count = args->count;
     return verb;
 }
 
@@ -501,7 +497,7 @@ static int exit_for(int rc)
 {
     if (rc == -ENOENT)
         return EXIT_NO;
-    return rc == -ECONNREFUSED || rc == -ECONNRESET || rc == -ETIMEDOUT ? EXIT_UNREACHABLE : EXIT_FAILED;
+    return cli_is_unreachable(rc) ? EXIT_UNREACHABLE : EXIT_FAILED;
 }
 
 int run_cluster(struct cli *cli, int argc, char **argv)

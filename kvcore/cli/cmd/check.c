@@ -57,7 +57,7 @@ static int check_frames(struct segment_reader *reader, struct log_progress *prog
         if (rc < 0)
             return rc;
         file->valid_bytes = segment_reader_offset(reader);
-        if (progress && file->count % 4096 == 0)
+        if (file->count % 4096 == 0)
             progress->on_progress(progress, file->valid_bytes, file->bytes);
     }
     if (rc == -ENODATA)
@@ -268,23 +268,17 @@ static int copy_store(struct disk *from, struct disk *to, const struct recovery_
     return rc < 0 ? rc : copy_log(from, to, files, &replay);
 }
 
-static int repair_from(struct disk *from, struct disk *to, const struct recovery_files *files)
-{
-    char copy[LOG_NAME_BYTES] = "";
-    int rc = check_find_full_sync(from, copy);
-    if (rc == 0)
-        rc = copy[0] ? check_copy(from, copy, to, copy, UINT64_MAX) : copy_store(from, to, files);
-    if (rc == 0)
-        rc = copy_nodeconf(from, to);
-    return rc < 0 ? rc : disk_sync_names(to);
-}
-
 int check_repair(struct disk *from, struct disk *to)
 {
     struct recovery_files files = {0};
+    char copy[LOG_NAME_BYTES] = "";
     int rc = recovery_files_list(from, &files);
     if (rc == 0)
-        rc = repair_from(from, to, &files);
+        rc = check_find_full_sync(from, copy);
+    if (rc == 0)
+        rc = copy[0] ? check_copy(from, copy, to, copy, UINT64_MAX) : copy_store(from, to, &files);
     recovery_files_close(&files);
-    return rc;
+    if (rc == 0)
+        rc = copy_nodeconf(from, to);
+    return rc < 0 ? rc : disk_sync_names(to);
 }

@@ -36,12 +36,10 @@ static size_t count_of(const struct query *query) { return query->rows.len / siz
 static void add_rows(struct query *query, const struct kv_reply *reply, const char *server)
 {
     struct kv_field fields[ROW_FIELDS_MAX + 1];
-    for (size_t at = 0; reply->kind == KV_REPLY_ROWS && at < reply->count;) {
-        struct kv_reply one = {.kind = KV_REPLY_ROWS, .fields = fields};
-        do {
-            if (one.count < ROW_FIELDS_MAX)
-                fields[one.count++] = reply->fields[at];
-        } while (++at < reply->count && !reply->fields[at].starts_row);
+    struct kv_reply one;
+    for (size_t at = 0; reply->kind == KV_REPLY_ROWS && rows_next(reply, &at, &one);) {
+        one.count = one.count < ROW_FIELDS_MAX ? one.count : ROW_FIELDS_MAX;
+        one.fields = memcpy(fields, one.fields, one.count * sizeof *fields);
         if (*server)
             fields[one.count++] = (struct kv_field){.name = "server", .text = bytes_of(server)};
         struct sorted_row row = {.value = kv_reply_number(&one, query->sort_field), .arrival = count_of(query)};
@@ -76,10 +74,8 @@ static int query_run(struct cli *cli, struct query *query)
     const struct kv_reply *first = cli->address.by_hash ? NULL : cli_call(cli, &query->request);
     bool is_all = !first || (!query->only_node && cli->client && client_in_cluster(cli->client));
     int worst = is_all ? shards_begin(&shards, cli) : take_reply(cli, query, first, "");
-    while (is_all && shards_next(&shards)) {
-        int exit_code = take_reply(cli, query, cli_call(cli, &query->request), shards.address);
-        worst = exit_code > worst ? exit_code : worst;
-    }
+    while (is_all && shards_next(&shards))
+        worst = cli_worst(worst, take_reply(cli, query, cli_call(cli, &query->request), shards.address));
     shards_end(&shards);
     if (query->rows.len)
         qsort(query->rows.data, count_of(query), sizeof(struct sorted_row), compare_largest_first);

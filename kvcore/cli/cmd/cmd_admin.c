@@ -145,14 +145,12 @@ static int sum_shards(struct cli *cli, struct reply_copy *totals, json_t *lines)
         const struct kv_reply *info = cli_call(cli, &request);
         snprintf(name, sizeof name, "shard%" PRIu32, cli->shard);
         json_object_set_new(lines, name, shard_json(&shards, info));
-        if (info->error) {
-            int exit_code = cli_check(cli, NULL, info);
-            worst = exit_code > worst ? exit_code : worst;
-        } else if (totals->reply.count) {
+        if (info->error)
+            worst = cli_worst(worst, cli_check(cli, NULL, info));
+        else if (totals->reply.count)
             CHECK(merge_metrics(totals, info) == 0);
-        } else {
+        else
             CHECK(reply_copy_set(totals, info) == 0);
-        }
     }
     shards_end(&shards);
     return worst;
@@ -247,12 +245,8 @@ static int info_show_all(struct cli *cli, const struct kv_reply *reply, struct b
 
 int run_info(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {{"node", no_argument, NULL, 'n'}, ARGS_COMMON};
     struct args args;
-    bool only_node = false;
-    args_begin(&args, cli, argc, argv, "", options);
-    while (args_next(&args) != ARGS_END)
-        only_node = true;
+    bool only_node = args_parse_flag(&args, cli, argc, argv, "", "node");
     args_expect(&args, 0, 1);
     bool only_lines = args.count && strcmp(args.operands[0], SHARDS_SECTION) == 0;
     struct kv_request request = {.op = KV_OP_INFO};
@@ -351,6 +345,6 @@ int run_ping(struct cli *cli, int argc, char **argv)
     struct kv_request request = {.op = KV_OP_PING};
     int exit_code = cli_check(cli, NULL, cli_call(cli, &request));
     if (exit_code == EXIT_OK)
-        puts(cli->json ? "\"PONG\"" : "PONG");
+        cli_print_text(cli, bytes_of("PONG"));
     return exit_code;
 }

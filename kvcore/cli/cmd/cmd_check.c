@@ -37,12 +37,6 @@ static void on_progress(struct log_progress *progress, uint64_t done_bytes, uint
     progress_show_bar(&((struct check_run *)progress)->line, done_bytes, total_bytes);
 }
 
-static void raise_exit_code(struct check_run *check, int exit_code)
-{
-    if (exit_code > check->exit_code)
-        check->exit_code = exit_code;
-}
-
 /* --- one file --- */
 
 static void print_kind(const struct check_file *file)
@@ -109,7 +103,7 @@ static void check_one(struct check_run *check, const char *name, struct check_fi
 {
     int rc = check_file(check->disk, name, &check->progress, ret_file);
     progress_clear(&check->line);
-    raise_exit_code(check, rc == 0 ? EXIT_OK : rc == -EBADMSG ? EXIT_NO : EXIT_FAILED);
+    check->exit_code = cli_worst(check->exit_code, rc == 0 ? EXIT_OK : rc == -EBADMSG ? EXIT_NO : EXIT_FAILED);
     if (ret_file->kind == CHECK_OTHER && rc == 0)
         return;
     if (check->files)
@@ -156,7 +150,7 @@ static void show_changes(struct check_run *check, const char *name, const struct
     int rc = cut_report_read(check->disk, name, tree, on_change, changes);
     if (rc < 0) {
         cli_error(check->cli, "%s: %s", name, error_text(rc));
-        raise_exit_code(check, EXIT_FAILED);
+        check->exit_code = EXIT_FAILED;
     }
 }
 
@@ -213,7 +207,7 @@ static void print_result(struct check_run *check)
     bool starts = would_start(check, check->disk, &recovery, &errmsg);
     uint64_t index;
     if (!starts)
-        raise_exit_code(check, EXIT_NO);
+        check->exit_code = cli_worst(check->exit_code, EXIT_NO);
     for (size_t i = 0; i < check->count; i++)
         if (log_truncate_index_of(check->names[i], &index))
             show_changes(check, check->names[i], starts ? recovery.tree : NULL);
@@ -236,7 +230,7 @@ static void check_directory(struct check_run *check)
     int rc = disk_list(check->disk, on_name, check);
     if (rc < 0) {
         cli_error(check->cli, "%s: %s", check->path, error_text(rc));
-        raise_exit_code(check, EXIT_FAILED);
+        check->exit_code = EXIT_FAILED;
         return;
     }
     qsort(check->names, check->count, sizeof check->names[0], compare_names);
@@ -249,7 +243,7 @@ static void check_directory(struct check_run *check)
         return;
     }
     cli_error(check->cli, "%s: there is no store in this directory", check->path);
-    raise_exit_code(check, EXIT_FAILED);
+    check->exit_code = EXIT_FAILED;
 }
 
 /* --- repair --- */

@@ -11,7 +11,7 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
-#include "kvcore/cli/common/sentinels.h"
+#include "kvcore/status/row.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -34,17 +34,16 @@ static void add_target(struct config_run *run, const char *address)
     json_array_append_new(run->targets, json_string(address));
 }
 
-/* Adds the daemons in a reply to `replicas` or `sentinels`, and returns their number. */
-static size_t add_listed(struct config_run *run, const struct kv_reply *reply)
+/* Adds the daemons in the rows of `replicas` or `sentinels`, and returns their number. Frees the rows. */
+static size_t add_listed(struct config_run *run, json_t *rows)
 {
-    size_t i, count = 0;
-    const json_t *row;
-    json_t *rows = reply->error ? json_array() : rows_json(reply);
-    json_array_foreach(rows, i, row) if (strcmp(sentinels_text(row, "role"), "sub-replica") != 0 &&
-                                         strchr(sentinels_text(row, "address"), ':'))
-    {
-        add_target(run, sentinels_text(row, "address"));
-        count++;
+    size_t count = 0;
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const json_t *row = json_array_get(rows, i);
+        if (!row_is(row, "role", "sub-replica") && strchr(row_text(row, "address"), ':')) {
+            add_target(run, row_text(row, "address"));
+            count++;
+        }
     }
     json_decref(rows);
     return count;
@@ -53,10 +52,9 @@ static size_t add_listed(struct config_run *run, const struct kv_reply *reply)
 /* Adds the current members of the shard that has these addresses, or the addresses themselves if none lists any. */
 static void add_shard(struct config_run *run, const char *addresses)
 {
-    const struct kv_request request = {.op = KV_OP_REPLICAS};
     char address[MEMBER_ADDRESS_BYTES];
     for (const char *rest = addresses; addresses_next(&rest, address);)
-        if (add_listed(run, cluster_call(&run->admin, address, &request, CLUSTER_QUERY_MS)))
+        if (add_listed(run, cluster_query_rows(&run->admin, address, KV_OP_REPLICAS)))
             return;
     while (addresses_next(&addresses, address))
         add_target(run, address);
@@ -75,14 +73,12 @@ static void add_independent_nodes(struct config_run *run)
 /* A sub-replica lists itself without an address in its reply to `replicas`. */
 static bool is_from_sub_replica(const struct kv_reply *reply)
 {
-    size_t i;
-    const json_t *row;
-    json_t *rows = rows_json(reply);
-    bool is_sub = false;
-    json_array_foreach(rows, i, row) is_sub |=
-        strcmp(sentinels_text(row, "role"), "sub-replica") == 0 && strcmp(sentinels_text(row, "address"), "-") == 0;
-    json_decref(rows);
-    return is_sub;
+    struct kv_reply row;
+    for (size_t at = 0; rows_next(reply, &at, &row);)
+        if (bytes_equal(kv_reply_text(&row, "role"), bytes_of("sub-replica")) &&
+            bytes_equal(kv_reply_text(&row, "address"), bytes_of("-")))
+            return true;
+    return false;
 }
 
 /* Returns an exit code. */
@@ -96,7 +92,7 @@ static int find_targets(struct config_run *run)
     }
     const struct kv_reply *reply = cli_call(cli, &(struct kv_request){.op = KV_OP_REPLICAS});
     if (reply->error == -ENOTSUP) { /* a sentinel, a proxy or an embedded store */
-        add_listed(run, cli_call(cli, &(struct kv_request){.op = KV_OP_SENTINELS}));
+        add_listed(run, rows_json(cli_call(cli, &(struct kv_request){.op = KV_OP_SENTINELS})));
         return EXIT_OK;
     }
     if (reply->error == -EBUSY) /* the node is not a member yet */
@@ -105,7 +101,7 @@ static int find_targets(struct config_run *run)
         return cli_check(cli, NULL, reply);
     if (is_from_sub_replica(reply))
         return EXIT_OK;
-    add_listed(run, reply);
+    add_listed(run, rows_json(reply));
     reply = cli_call(cli, &(struct kv_request){.op = KV_OP_SLOT_MAP});
     if (reply->error && cli->client && client_in_cluster(cli->client))
         cli_error(cli, "cannot read the slot map (%s), so the other shards are left out", error_text(reply->error));
@@ -152,8 +148,7 @@ static int report_error(struct config_run *run, size_t index, const struct kv_re
     if (!json_array_size(run->targets))
         return cli_check(run->cli, NULL, reply);
     cli_error(run->cli, "%s: %s", name, text + (strncmp(text, "config: ", 8) == 0 ? 8 : 0));
-    bool is_down = reply->error == -ETIMEDOUT || reply->error == -ECONNREFUSED || reply->error == -ECONNRESET;
-    return is_down ? EXIT_UNREACHABLE : EXIT_FAILED;
+    return cli_is_unreachable(reply->error) ? EXIT_UNREACHABLE : EXIT_FAILED;
 }
 
 /* Returns EXIT_OK unless a daemon rejects the values. */
@@ -173,16 +168,12 @@ static int validate_on_all(struct config_run *run, struct bytes lines)
 /* Only its parent lists a sub-replica. */
 static void report_sub_replicas(struct config_run *run, size_t index)
 {
-    const struct kv_request request = {.op = KV_OP_REPLICAS};
-    const struct kv_reply *reply = json_array_size(run->targets)
-                                       ? cluster_call(&run->admin, name_target(run, index), &request, CLUSTER_QUERY_MS)
-                                       : NULL;
-    json_t *rows = reply && !reply->error ? rows_json(reply) : NULL;
+    json_t *rows = cluster_query_rows(&run->admin, name_target(run, index), KV_OP_REPLICAS);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
-        if (strcmp(sentinels_text(row, "role"), "sub-replica") == 0)
+        if (row_is(row, "role", "sub-replica"))
             cli_error(run->cli, "the sub-replica %s is not a member and is unchanged; name it with -s",
-                      sentinels_text(row, "address"));
+                      row_text(row, "address"));
     }
     json_decref(rows);
 }
@@ -193,8 +184,7 @@ static int execute_on_all(struct config_run *run, const char *action, struct byt
     for (size_t i = 0; i < count_targets(run); i++) {
         const struct kv_reply *reply = call(run, i, action, value);
         if (reply->error) {
-            int code = report_error(run, i, reply);
-            exit_code = code > exit_code ? code : exit_code;
+            exit_code = cli_worst(exit_code, report_error(run, i, reply));
             continue;
         }
         size_t at;
@@ -203,22 +193,17 @@ static int execute_on_all(struct config_run *run, const char *action, struct byt
         json_array_foreach(rows, at, row)
         {
             json_object_set_new(row, "node", json_string(name_target(run, i)));
-            json_object_set_new(row, "live", json_boolean(json_integer_value(json_object_get(row, "live"))));
+            json_object_set_new(row, "live", json_boolean(row_integer(row, "live")));
             json_array_append(run->rows, row);
         }
         json_decref(rows);
-        if (strcmp(action, "get") != 0)
+        if (strcmp(action, "get") != 0 && json_array_size(run->targets))
             report_sub_replicas(run, i);
     }
     return exit_code;
 }
 
 /* --- output --- */
-
-static bool have_same(const json_t *a, const json_t *b, const char *field)
-{
-    return json_equal(json_object_get(a, field), json_object_get(b, field));
-}
 
 /* Groups the rows by setting. A setting with the same value on all daemons gets one row. */
 static json_t *merge_rows(const struct config_run *run)
@@ -228,15 +213,17 @@ static json_t *merge_rows(const struct config_run *run)
     size_t i;
     json_array_foreach(run->rows, i, row)
     {
-        if (!json_object_get(groups, sentinels_text(row, "name")))
-            json_object_set_new(groups, sentinels_text(row, "name"), json_array());
-        json_array_append(json_object_get(groups, sentinels_text(row, "name")), row);
+        if (!json_object_get(groups, row_text(row, "name")))
+            json_object_set_new(groups, row_text(row, "name"), json_array());
+        json_array_append(json_object_get(groups, row_text(row, "name")), row);
     }
     json_object_foreach(groups, name, group)
     {
         json_t *first = json_array_get(group, 0);
         bool is_uniform = json_array_size(group) == count_targets(run);
-        json_array_foreach(group, i, row) is_uniform &= have_same(row, first, "value");
+        for (i = 0; i < json_array_size(group); i++)
+            is_uniform &=
+                json_equal(json_object_get(json_array_get(group, i), "value"), json_object_get(first, "value"));
         if (is_uniform) {
             json_object_set_new(first, "node", json_string("all"));
             json_array_append(merged, first);
@@ -246,13 +233,6 @@ static json_t *merge_rows(const struct config_run *run)
     }
     json_decref(groups);
     return merged;
-}
-
-static void format_value(struct buf *out, const json_t *value, const json_t *row)
-{
-    (void)row;
-    if (json_is_string(value) && !json_string_length(value))
-        CHECK(buf_printf(out, "-") == 0);
 }
 
 static void format_live(struct buf *out, const json_t *value, const json_t *row)
@@ -269,11 +249,8 @@ static void format_result(struct buf *out, const json_t *value, const json_t *ro
 
 static void print_settings(const struct config_run *run)
 {
-    static const struct column columns[] = {{"node", "node", NULL},
-                                            {"name", "name", NULL},
-                                            {"change", "live", format_live},
-                                            {"value", "value", format_value},
-                                            {0}};
+    static const struct column columns[] = {
+        {"node", "node", NULL}, {"name", "name", NULL}, {"change", "live", format_live}, {"value", "value", NULL}, {0}};
     json_t *merged = merge_rows(run);
     rows_print_columns(merged, columns + (count_targets(run) == 1));
     json_decref(merged);
@@ -283,8 +260,8 @@ static void print_changes(const struct config_run *run, bool is_reload)
 {
     static const struct column columns[] = {{"node", "node", NULL},
                                             {"name", "name", NULL},
-                                            {"before", "before", format_value},
-                                            {"value", "value", format_value},
+                                            {"before", "before", NULL},
+                                            {"value", "value", NULL},
                                             {"result", "live", format_result},
                                             {0}};
     size_t replied = json_array_size(run->replied);
@@ -345,13 +322,9 @@ static int execute_and_print(struct config_run *run, const char *action, struct 
 
 int run_config(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {{"node", no_argument, NULL, 'n'}, ARGS_COMMON};
     struct args args;
     struct buf value = {0};
-    bool is_one_node = false;
-    args_begin(&args, cli, argc, argv, "", options);
-    while (args_next(&args) != ARGS_END)
-        is_one_node = true;
+    bool is_one_node = args_parse_flag(&args, cli, argc, argv, "", "node");
     args_expect(&args, 1, -1);
     encode_operands(&args, &value);
     if (is_one_node && (cli->address.other_count || cli->address.by_sentinels))

@@ -8,15 +8,8 @@
 
 #include <inttypes.h>
 #include <stdio.h>
-#include <time.h>
 
 enum { POLL_MS = 20, IDLE_POLLS_MAX = 500 / POLL_MS };
-
-static void sleep_poll_interval(void)
-{
-    struct timespec wait = {0, POLL_MS * 1000000L};
-    nanosleep(&wait, NULL);
-}
 
 /* Requests the snapshot again. A node drops a pending request when it restarts or reloads its store, and after a
  * failover the client may be connected to another node. Lowers *index if the node has truncated its log. */
@@ -56,7 +49,7 @@ static int await_snapshot(struct cli *cli, uint64_t *index)
         idle_polls = kv_reply_number(info, "persistence.snapshot_running") ? 0 : idle_polls + 1;
         if (idle_polls && idle_polls % IDLE_POLLS_MAX == 0)
             exit_code = request_again(cli, index);
-        sleep_poll_interval();
+        uv_sleep(POLL_MS);
     }
     progress_clear(&bar);
     return exit_code;
@@ -85,10 +78,8 @@ static int take_snapshots(struct cli *cli, bool wait)
     struct shards shards;
     json_t *all = json_object();
     int worst = shards_begin(&shards, cli);
-    while (shards_next(&shards)) {
-        int exit_code = take_snapshot(cli, wait, shards.address, all);
-        worst = exit_code > worst ? exit_code : worst;
-    }
+    while (shards_next(&shards))
+        worst = cli_worst(worst, take_snapshot(cli, wait, shards.address, all));
     if (cli->json && shards.map)
         output_json(json_incref(all));
     json_decref(all);

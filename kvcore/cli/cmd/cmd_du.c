@@ -5,6 +5,7 @@
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/text/progress.h"
 
@@ -74,14 +75,12 @@ static void add_sums(struct du_row *sums, const struct du_row *row)
 static struct du_row add_page(struct du *du, const struct kv_reply *reply)
 {
     struct du_row row = {0};
-    for (size_t first = 0, end; first < reply->count; first = end) {
-        for (end = first + 1; end < reply->count && !reply->fields[end].starts_row;)
-            end++;
-        const struct kv_reply one = {.kind = KV_REPLY_ROWS, .fields = reply->fields + first, .count = end - first};
+    struct kv_reply one;
+    for (size_t at = 0; rows_next(reply, &at, &one);) {
         struct bytes key = kv_reply_text(&one, "key");
         row = (struct du_row){NULL, kv_reply_number(&one, "bytes"), kv_reply_number(&one, "keys"),
                               kv_reply_number(&one, "dirs")};
-        if (end == reply->count)
+        if (at == reply->count)
             break;
         CHECK(asprintf(&row.key, "%s%s%.*s", du->prefix, *du->prefix ? "/" : "", (int)key.len, key.data) >= 0);
         struct du_row *parts = find_parts(du, key);
@@ -120,14 +119,9 @@ static int walk(struct du *du, uint32_t shard)
     struct du_row sums = {0};
     const struct kv_reply *reply;
     while (!(reply = cli_call(du->cli, &request))->error) {
-        struct bytes next = kv_reply_text(reply, "cursor");
         sums = add_page(du, reply);
-        if (!next.len)
+        if (!rows_next_page(reply, &request, &cursor))
             break;
-        cursor.len = 0;
-        CHECK(buf_append(&cursor, next.data, next.len) == 0);
-        request.options |= KV_OPT_CURSOR;
-        request.after = buf_bytes(&cursor);
         progress_show(&du->progress, du->total.keys + sums.keys, du->total.bytes + sums.bytes, 0);
     }
     buf_close(&cursor);

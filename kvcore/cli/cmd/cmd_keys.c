@@ -98,12 +98,8 @@ int run_persist(struct cli *cli, int argc, char **argv)
 
 int run_ttl(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {{"ms", no_argument, NULL, 'm'}, ARGS_COMMON};
     struct args args;
-    bool in_ms = false;
-    args_begin(&args, cli, argc, argv, "", options);
-    while (args_next(&args) != ARGS_END)
-        in_ms = true;
+    bool in_ms = args_parse_flag(&args, cli, argc, argv, "", "ms");
     args_expect(&args, 1, 1);
     struct kv_request request = {.op = KV_OP_TTL, .inode = cli_ref(args.operands[0])};
     const struct kv_reply *reply = cli_call(cli, &request);

@@ -34,12 +34,8 @@ int run_mv(struct cli *cli, int argc, char **argv)
 
 int run_ln(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {{"symbolic", no_argument, NULL, 's'}, ARGS_COMMON};
     struct args args;
-    bool symbolic = false;
-    args_begin(&args, cli, argc, argv, "s", options);
-    while (args_next(&args) != ARGS_END)
-        symbolic = true;
+    bool symbolic = args_parse_flag(&args, cli, argc, argv, "s", "symbolic");
     args_expect(&args, 2, 2);
     struct kv_request request = {
         .op = KV_OP_LINK, .inode = cli_ref(args.operands[0]), .target = cli_ref(args.operands[1])};
@@ -56,13 +52,7 @@ int run_readlink(struct cli *cli, int argc, char **argv)
     struct kv_request request = {.op = KV_OP_READLINK, .inode = cli_ref(args.operands[0])};
     const struct kv_reply *reply = cli_call(cli, &request);
     int exit_code = cli_check(cli, args.operands[0], reply);
-    if (exit_code)
-        return exit_code;
-    if (cli->json) {
-        output_json(output_json_bytes(kv_reply_bytes(reply)));
-        return EXIT_OK;
-    }
-    output_bytes(kv_reply_bytes(reply));
-    fputc('\n', stdout);
-    return EXIT_OK;
+    if (exit_code == EXIT_OK)
+        cli_print_text(cli, kv_reply_bytes(reply));
+    return exit_code;
 }

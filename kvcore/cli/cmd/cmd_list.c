@@ -137,10 +137,12 @@ static int ls_directory(struct ls *ls, const char *key)
     const struct kv_entry *entry;
     int rc;
     listing_begin(&listing, ls->cli, cli_ref(key), ls->long_form || ls->quoted);
-    if (ls->limit)
-        listing_limit(&listing, ls->limit);
+    if (ls->limit) {
+        listing.limit = ls->limit;
+        listing.one_page = true;
+    }
     if (ls->after)
-        CHECK(listing_after(&listing, bytes_of(ls->after)) == 0);
+        CHECK(buf_append(&listing.after, ls->after, strlen(ls->after)) == 0);
     while ((rc = listing_peek(&listing, &entry)) > 0 && !output_failed()) {
         print_page(ls, &listing.page.reply);
         listing_skip_page(&listing);

@@ -50,11 +50,9 @@ static void print_stat(const char *key, const struct kv_attr *attr)
 
 int run_stat(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {{"follow", no_argument, NULL, 'L'}, ARGS_COMMON};
     struct args args;
     struct kv_request request = {.op = KV_OP_STAT};
-    args_begin(&args, cli, argc, argv, "L", options);
-    while (args_next(&args) != ARGS_END)
+    if (args_parse_flag(&args, cli, argc, argv, "L", "follow"))
         request.options |= KV_OPT_FOLLOW;
     args_expect(&args, 1, 1);
     const char *key = args_directory(args.operands[0]);
@@ -83,7 +81,7 @@ static int for_each_key(struct cli *cli, const struct args *args, struct kv_requ
         int exit_code = cli_check(cli, key, cli_call(cli, request));
         if (exit_code == EXIT_UNREACHABLE)
             return exit_code;
-        worst = exit_code > worst ? exit_code : worst;
+        worst = cli_worst(worst, exit_code);
     }
     if (worst == EXIT_OK)
         cli_print_done(cli);

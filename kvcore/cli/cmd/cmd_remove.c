@@ -49,8 +49,6 @@ static void progress_clear(struct remover *remover)
     remover->shown = false;
 }
 
-static int max_exit_code(int a, int b) { return a > b ? a : b; }
-
 /* Returns the exit code for a reply. A key that another client has already removed counts as success. */
 static int check_reply(struct remover *remover, const char *key, const struct kv_reply *reply)
 {
@@ -108,9 +106,9 @@ static int remove_page(struct remover *remover, uint64_t dir, const struct kv_re
         int dir_exit_code = empty_directory(remover, entry->attr.id);
         if (dir_exit_code == EXIT_OK)
             dir_exit_code = remove_directory(remover, &ref, NULL);
-        exit_code = max_exit_code(exit_code, dir_exit_code);
+        exit_code = cli_worst(exit_code, dir_exit_code);
     }
-    exit_code = max_exit_code(exit_code, remove_files(remover, files, count));
+    exit_code = cli_worst(exit_code, remove_files(remover, files, count));
     free(files);
     return exit_code;
 }
@@ -123,10 +121,10 @@ static int empty_directory(struct remover *remover, uint64_t id)
     listing_begin(&listing, remover->cli, kv_ref_id(id), true);
     while (!remover->unreachable && (rc = listing_peek(&listing, &entry)) != 0) {
         if (rc < 0) {
-            exit_code = max_exit_code(exit_code, check_reply(remover, NULL, &listing.page.reply));
+            exit_code = cli_worst(exit_code, check_reply(remover, NULL, &listing.page.reply));
             break;
         }
-        exit_code = max_exit_code(exit_code, remove_page(remover, id, &listing.page.reply));
+        exit_code = cli_worst(exit_code, remove_page(remover, id, &listing.page.reply));
         listing_skip_page(&listing);
     }
     listing_end(&listing);
@@ -172,7 +170,7 @@ int run_rm(struct cli *cli, int argc, char **argv)
         char *key = args_directory(args.operands[i]);
         if (!*key)
             args_fail(&args, "cannot remove the root; name the keys in it");
-        exit_code = max_exit_code(exit_code, remove_key(&remover, key));
+        exit_code = cli_worst(exit_code, remove_key(&remover, key));
     }
     if (cli->json)
         output_json(json_pack("{s:I}", "removed", (json_int_t)remover.removed));

@@ -6,6 +6,7 @@
 #include "kvcore/cli/common/health.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
+#include "kvcore/status/row.h"
 #include "kvcore/topology/member_address.h"
 
 #include <stdio.h>
@@ -23,7 +24,7 @@ static void format_duration(struct buf *out, const json_t *value, const json_t *
 /* "2/3" */
 static void format_member_ratio(struct buf *out, const json_t *value, const json_t *row)
 {
-    long long members = json_integer_value(json_object_get(row, "members"));
+    long long members = row_integer(row, "members");
     CHECK(buf_printf(out, "%lld/%lld", (long long)json_integer_value(value), members) == 0);
 }
 
@@ -115,8 +116,6 @@ static int run_switchover(struct cli *cli, int argc, char **argv)
     int exit_code = sentinels_find_named(&args, SENTINELS_NODE_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;
-    if (!cli->address.monitor[0])
-        args_fail(&args, "name the shard; `kv sentinel status` shows the names");
     cli_disconnect(cli);
     char *failover_argv[] = {argv[0], args.count == 2 ? args.operands[1] : NULL, NULL};
     return run_failover(cli, failover_argv[1] ? 2 : 1, failover_argv);
@@ -126,12 +125,12 @@ static int run_switchover(struct cli *cli, int argc, char **argv)
 static void use_listed_address(struct cli *cli, char address[MEMBER_ADDRESS_BYTES])
 {
     const struct kv_reply *reply = sentinels_call(cli, KV_OP_SENTINELS, 0);
-    json_t *rows = reply->error ? NULL : rows_json(reply);
+    json_t *rows = rows_json(reply);
     const char *match = NULL;
     unsigned matches = 0;
     cli_disconnect(cli);
     for (size_t i = 0; i < json_array_size(rows); i++) {
-        const char *listed = sentinels_text(json_array_get(rows, i), "address");
+        const char *listed = row_text(json_array_get(rows, i), "address");
         if (address_match(cli->loop, listed, address)) {
             match = listed;
             matches++;

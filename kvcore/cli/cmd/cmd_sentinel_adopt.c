@@ -9,6 +9,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/sentinels.h"
 #include "kvcore/os/random.h"
+#include "kvcore/status/row.h"
 #include "kvcore/topology/membership.h"
 
 #include <stdio.h>
@@ -38,11 +39,11 @@ static int call_register(struct cli *cli, const struct membership *next, struct 
 /* `row` is from the reply to `nodes`. Prints the reason if the member must not be abandoned. */
 static bool can_abandon(struct cli *cli, const json_t *row, bool force)
 {
-    const char *address = sentinels_text(row, "address");
+    const char *address = row_text(row, "address");
     bool is_replaced = !address[0] || json_object_get(row, "other_store");
     if (json_object_get(row, "in_cluster"))
         cli_error(cli, "this shard is part of a cluster: replace it with `kv cluster add --force ADDRESS`");
-    else if (!is_replaced && strcmp(sentinels_text(row, "state"), "silent") != 0)
+    else if (!is_replaced && !row_is(row, "state", "silent"))
         cli_error(cli, "%s is running with the shard's data: to abandon the data, stop it first", address);
     else if (!is_replaced && !force)
         cli_error(cli, "%s may still have the shard's data: start it, or make sure that it is stopped and add --force",
@@ -91,23 +92,14 @@ static int abandon_shard(struct cli *cli, bool force)
 
 int run_adopt(struct cli *cli, int argc, char **argv)
 {
-    static const struct option longs[] = {{"force", no_argument, NULL, 'f'}, ARGS_COMMON};
     static const char done[] = "the former shard is abandoned; the sentinels will monitor the one at their `nodes`";
     struct args args;
-    bool force = false;
-    args_begin(&args, cli, argc, argv, "", longs);
-    while (args_next(&args) != ARGS_END)
-        force = true;
+    bool force = args_parse_flag(&args, cli, argc, argv, "", "force");
     args_expect(&args, 0, 1);
     int exit_code = sentinels_find_named(&args, SENTINELS_NODE_SHARD);
-    if (exit_code != EXIT_OK)
-        return exit_code;
-    if (!cli->address.monitor[0])
-        args_fail(&args, "name the shard; `kv sentinel status` shows the names");
-    exit_code = abandon_shard(cli, force);
-    if (exit_code == EXIT_OK && cli->json)
-        output_json(json_string(done));
-    else if (exit_code == EXIT_OK)
-        puts(done);
+    if (exit_code == EXIT_OK)
+        exit_code = abandon_shard(cli, force);
+    if (exit_code == EXIT_OK)
+        cli_print_text(cli, bytes_of(done));
     return exit_code;
 }

@@ -9,6 +9,7 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
+#include "kvcore/status/row.h"
 
 #include <stdio.h>
 #include <time.h>
@@ -28,25 +29,20 @@ struct event_tail {
     int name_width;               /* length of the longest shard name so far */
 };
 
-static int64_t time_ns_of(const json_t *event) { return json_integer_value(json_object_get(event, "time_ns")); }
+static int64_t time_ns_of(const json_t *event) { return row_integer(event, "time_ns"); }
 
 static int wider(int width, const char *text) { return (int)strlen(text) > width ? (int)strlen(text) : width; }
 
 static void print_event(const json_t *event, int name_width)
 {
-    const char *name = sentinels_text(event, "name");
+    const char *name = row_text(event, "name");
     time_t seconds = (time_t)(time_ns_of(event) / 1000000000);
     struct tm local;
     char when[32] = "";
     if (localtime_r(&seconds, &local))
         strftime(when, sizeof when, "%Y-%m-%d %H:%M:%S", &local);
     output_line("%s.%03d  %-*s  %-11s  %s", when, (int)(time_ns_of(event) / 1000000 % 1000), name_width,
-                name[0] ? name : "-", sentinels_text(event, "event"), sentinels_text(event, "text"));
-}
-
-static bool is_equal(const json_t *a, const json_t *b, const char *field)
-{
-    return strcmp(sentinels_text(a, field), sentinels_text(b, field)) == 0;
+                name[0] ? name : "-", row_text(event, "event"), row_text(event, "text"));
 }
 
 /* Returns whether the events printed from another sentinel already cover this event. */
@@ -55,8 +51,9 @@ static bool is_duplicate(const json_t *recent, const json_t *event)
     for (size_t i = 0; i < json_array_size(recent); i++) {
         const json_t *printed = json_array_get(recent, i);
         int64_t later_ms = (time_ns_of(event) - time_ns_of(printed)) / 1000000;
-        if (time_ns_of(event) <= time_ns_of(printed) ||
-            (later_ms < DUPLICATE_WINDOW_MS && is_equal(event, printed, "name") && is_equal(event, printed, "text")))
+        bool is_same =
+            row_is(event, "name", row_text(printed, "name")) && row_is(event, "text", row_text(printed, "text"));
+        if (time_ns_of(event) <= time_ns_of(printed) || (later_ms < DUPLICATE_WINDOW_MS && is_same))
             return true;
     }
     return false;
@@ -67,10 +64,10 @@ static void print_new_events(struct event_tail *tail, const struct kv_reply *rep
     json_t *events = rows_json(reply), *before = tail->since ? NULL : json_copy(tail->recent);
     tail->name_width = wider(tail->name_width, tail->cli->address.monitor);
     for (size_t i = 0; i < json_array_size(events); i++)
-        tail->name_width = wider(tail->name_width, sentinels_text(json_array_get(events, i), "name"));
+        tail->name_width = wider(tail->name_width, row_text(json_array_get(events, i), "name"));
     for (size_t i = 0; i < json_array_size(events); i++) {
         json_t *event = json_array_get(events, i);
-        tail->since = (uint64_t)json_integer_value(json_object_get(event, "number"));
+        tail->since = (uint64_t)row_integer(event, "number");
         if (is_duplicate(before, event))
             continue;
         if (tail->cli->json)
@@ -94,8 +91,6 @@ static bool update_sentinel(struct event_tail *tail)
     return before.port != tail->sentinel.port || strcmp(before.host, tail->sentinel.host) != 0;
 }
 
-static bool is_unreachable(int error) { return error == -ETIMEDOUT || error == -ECONNREFUSED || error == -ECONNRESET; }
-
 /* Prints the events of the first `reply`, and then polls for more. */
 static int follow(struct event_tail *tail, const struct kv_reply *reply)
 {
@@ -107,7 +102,7 @@ static int follow(struct event_tail *tail, const struct kv_reply *reply)
     cli_disconnect(cli);
     for (uv_sleep(POLL_MS); !output_failed(); uv_sleep(POLL_MS)) {
         reply = sentinels_call(cli, KV_OP_EVENTS, tail->since);
-        if (reply->error && !is_unreachable(reply->error))
+        if (reply->error && !cli_is_unreachable(reply->error))
             return cli_check(cli, NULL, reply);
         if (reply->error && !is_disconnected)
             cli_error(cli, "%s; retrying", reply->text);
@@ -124,12 +119,8 @@ static int follow(struct event_tail *tail, const struct kv_reply *reply)
 
 int run_events(struct cli *cli, int argc, char **argv)
 {
-    static const struct option longs[] = {{"follow", no_argument, NULL, 'f'}, ARGS_COMMON};
     struct args args;
-    bool follows = false;
-    args_begin(&args, cli, argc, argv, "f", longs);
-    while (args_next(&args) != ARGS_END)
-        follows = true;
+    bool follows = args_parse_flag(&args, cli, argc, argv, "f", "follow");
     args_expect(&args, 0, 1);
     int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     if (exit_code != EXIT_OK)

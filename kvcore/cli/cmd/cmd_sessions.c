@@ -12,15 +12,6 @@ static int run_kill(struct cli *cli, uint64_t session)
     return cli_check(cli, NULL, cli_call(cli, &request));
 }
 
-/* Returns the session id of the last row, which is its first field. */
-static uint64_t last_session(const struct kv_reply *reply)
-{
-    const struct kv_field *field = &reply->fields[reply->count - 1];
-    while (!field->starts_row)
-        field--;
-    return field->number;
-}
-
 static uint32_t count_rows(const struct kv_reply *reply)
 {
     uint32_t rows = 0;
@@ -57,7 +48,9 @@ static int read_clients(struct cli *cli, const char *server, struct rows *rows)
         add_rows(rows, cli, reply, server);
         if (count_rows(reply) < request.limit)
             return EXIT_OK;
-        request.offset = last_session(reply);
+        struct kv_reply row;
+        for (size_t at = 0; rows_next(reply, &at, &row);)
+            request.offset = row.fields[0].number; /* the session id */
     }
 }
 
@@ -67,10 +60,8 @@ static int show_clients(struct cli *cli, bool all)
     struct shards shards = {0};
     struct rows rows = {0};
     int worst = all ? shards_begin(&shards, cli) : read_clients(cli, "", &rows);
-    while (all && shards_next(&shards)) {
-        int exit_code = read_clients(cli, shards.address, &rows);
-        worst = exit_code > worst ? exit_code : worst;
-    }
+    while (all && shards_next(&shards))
+        worst = cli_worst(worst, read_clients(cli, shards.address, &rows));
     if (worst == EXIT_OK || shards.map)
         rows_print(&rows);
     rows_close(&rows);

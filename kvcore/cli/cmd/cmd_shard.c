@@ -89,16 +89,9 @@ int run_admin_request(struct cli *cli, const struct kv_request *request)
 {
     const struct kv_reply *reply = cli_call(cli, request);
     int exit_code = cli_check(cli, NULL, reply);
-    if (exit_code != EXIT_OK)
-        return exit_code;
-    struct bytes text = kv_reply_bytes(reply);
-    if (cli->json) {
-        output_json(output_json_bytes(text));
-    } else {
-        output_bytes(text);
-        fputc('\n', stdout);
-    }
-    return EXIT_OK;
+    if (exit_code == EXIT_OK)
+        cli_print_text(cli, kv_reply_bytes(reply));
+    return exit_code;
 }
 
 /* Exits unless the address names exactly one node. */

@@ -79,12 +79,6 @@ static void value_print(const struct cli *cli, struct bytes value)
         fputc('\n', stdout);
 }
 
-static void count_print(const struct cli *cli, uint64_t count)
-{
-    (void)cli; /* a number looks the same in JSON */
-    printf("%llu\n", (unsigned long long)count);
-}
-
 /* --- get --- */
 
 static int check_read_by_id(struct cli *cli, const char *key, const struct kv_reply *reply)
@@ -184,9 +178,19 @@ static void set_parse(struct args *args, struct cli *cli, int argc, char **argv,
         args_fail(args, "--nx cannot be combined with --xx or --if-version, which require an existing key");
 }
 
-/* Sends a request whose value is `operand` or stdin, and prints the number in the reply with `print`. */
-static int send_value(struct cli *cli, const char *key, const char *operand, struct kv_request *request,
-                      void (*print)(const struct cli *cli, uint64_t number))
+/* `number` is the key's version after a set, and otherwise its length, which looks the same in JSON. */
+static void result_print(const struct cli *cli, enum kv_op op, uint64_t number)
+{
+    if (op != KV_OP_SET)
+        printf("%llu\n", (unsigned long long)number);
+    else if (cli->json)
+        output_json(json_pack("{s:I}", "version", (json_int_t)number));
+    else
+        puts("OK");
+}
+
+/* Sends a request whose value is `operand` or stdin, and prints the result. */
+static int send_value(struct cli *cli, const char *key, const char *operand, struct kv_request *request)
 {
     struct buf input = {0};
     request->inode = cli_ref(key);
@@ -197,7 +201,7 @@ static int send_value(struct cli *cli, const char *key, const char *operand, str
             reply->error == -EINVAL && reply->cause == ERROR_CAUSE_UNKNOWN_OPTION && request->options & KV_OPT_REPLACE;
         exit_code = is_too_old ? EXIT_FAILED : cli_check(cli, key, reply);
         if (exit_code == EXIT_OK)
-            print(cli, reply->uint);
+            result_print(cli, request->op, reply->uint);
         else if (is_too_old)
             cli_error(cli, "the server or proxy is too old for --replace; upgrade it, or set another key and kv mv it");
     }
@@ -205,20 +209,12 @@ static int send_value(struct cli *cli, const char *key, const char *operand, str
     return exit_code;
 }
 
-static void version_print(const struct cli *cli, uint64_t version)
-{
-    if (cli->json)
-        output_json(json_pack("{s:I}", "version", (json_int_t)version));
-    else
-        puts("OK");
-}
-
 int run_set(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct kv_request request = {.op = KV_OP_SET};
     set_parse(&args, cli, argc, argv, &request);
-    return send_value(cli, args.operands[0], args_value(&args, 1), &request, version_print);
+    return send_value(cli, args.operands[0], args_value(&args, 1), &request);
 }
 
 int run_append(struct cli *cli, int argc, char **argv)
@@ -226,7 +222,7 @@ int run_append(struct cli *cli, int argc, char **argv)
     struct args args;
     struct kv_request request = {.op = KV_OP_APPEND};
     args_parse_operands(&args, cli, argc, argv, 1, 2);
-    return send_value(cli, args.operands[0], args_value(&args, 1), &request, count_print);
+    return send_value(cli, args.operands[0], args_value(&args, 1), &request);
 }
 
 int run_setrange(struct cli *cli, int argc, char **argv)
@@ -235,7 +231,7 @@ int run_setrange(struct cli *cli, int argc, char **argv)
     struct kv_request request = {.op = KV_OP_SETRANGE};
     args_parse_operands(&args, cli, argc, argv, 2, 3);
     request.offset = (uint64_t)args_integer(&args, "OFFSET", args.operands[1], 0, (int64_t)VALUE_BYTES_MAX);
-    return send_value(cli, args.operands[0], args_value(&args, 2), &request, count_print);
+    return send_value(cli, args.operands[0], args_value(&args, 2), &request);
 }
 
 /* --- getrange, mget, mset --- */
@@ -322,12 +318,8 @@ static const char *find_failed_key(struct cli *cli, char **operands, int count, 
 
 int run_mset(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {{"split", no_argument, NULL, 'p'}, ARGS_COMMON};
     struct args args;
-    uint64_t split = 0;
-    args_begin(&args, cli, argc, argv, "", options);
-    while (args_next(&args) != ARGS_END)
-        split = KV_OPT_SPLIT;
+    uint64_t split = args_parse_flag(&args, cli, argc, argv, "", "split") ? KV_OPT_SPLIT : 0;
     args_expect(&args, 2, 2 * REFS_MAX);
     if (args.count % 2)
         args_fail(&args, "the last key has no value");

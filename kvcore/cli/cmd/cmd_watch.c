@@ -234,8 +234,7 @@ int run_watch(struct cli *cli, int argc, char **argv)
         exit_code = follow(&watch);
         uv_close((uv_handle_t *)&watch.interrupt, NULL);
         uv_close((uv_handle_t *)&watch.timer, NULL);
-        client_free(cli->client, NULL, NULL); /* also stops further on_state messages */
-        cli->client = NULL;
+        cli_disconnect(cli); /* also stops further on_state messages */
         uv_run(cli->loop, UV_RUN_DEFAULT);
     }
     buf_close(&watch.cursor);

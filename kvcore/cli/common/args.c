@@ -109,6 +109,17 @@ void args_parse_operands(struct args *args, struct cli *cli, int argc, char **ar
     args_expect(args, min, max);
 }
 
+bool args_parse_flag(struct args *args, struct cli *cli, int argc, char **argv, const char *shorts, const char *name)
+{
+    static struct option options[] = {{NULL, no_argument, NULL, 'f'}, ARGS_COMMON};
+    bool is_given = false;
+    options[0].name = name;
+    args_begin(args, cli, argc, argv, shorts, options);
+    while (args_next(args) != ARGS_END)
+        is_given = true;
+    return is_given;
+}
+
 void args_expect(const struct args *args, int min, int max)
 {
     if (args->count < min)

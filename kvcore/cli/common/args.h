@@ -37,6 +37,10 @@ int args_next(struct args *args);
 /* Parses all arguments of a command that has no options of its own. Exits unless there are `min` to `max` operands. */
 void args_parse_operands(struct args *args, struct cli *cli, int argc, char **argv, int min, int max);
 
+/* Parses all arguments of a command whose only option is the flag --`name`, with the short form in `shorts` if that is
+ * not "". Returns whether the flag was given. */
+bool args_parse_flag(struct args *args, struct cli *cli, int argc, char **argv, const char *shorts, const char *name);
+
 /* Exits unless there are `min` to `max` operands. A `max` of -1 means no limit. */
 void args_expect(const struct args *args, int min, int max);
 

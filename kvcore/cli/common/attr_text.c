@@ -48,16 +48,14 @@ struct mode_text attr_mode(uint32_t mode)
 
 const char *attr_type(uint32_t mode) { return types[type_of(mode)].name; }
 
-/* Splits `ns` into seconds and nanoseconds, rounding down even for times before 1970. */
-static int64_t seconds_of(int64_t ns, int64_t *ret_rest)
+struct timespec attr_timespec(int64_t ns)
 {
-    int64_t seconds = ns / 1000000000, rest = ns % 1000000000;
-    if (rest < 0) {
-        rest += 1000000000;
-        seconds--;
+    struct timespec time = {.tv_sec = ns / 1000000000, .tv_nsec = ns % 1000000000};
+    if (time.tv_nsec < 0) {
+        time.tv_nsec += 1000000000;
+        time.tv_sec--;
     }
-    *ret_rest = rest;
-    return seconds;
+    return time;
 }
 
 static struct time_text time_format(int64_t seconds, const char *format)
@@ -72,18 +70,16 @@ static struct time_text time_format(int64_t seconds, const char *format)
 
 struct time_text attr_time_full(int64_t ns)
 {
-    int64_t rest;
-    int64_t seconds = seconds_of(ns, &rest);
+    struct timespec time = attr_timespec(ns);
     char format[48];
-    snprintf(format, sizeof format, "%%Y-%%m-%%d %%H:%%M:%%S.%09lld %%z", (long long)rest);
-    return time_format(seconds, format);
+    snprintf(format, sizeof format, "%%Y-%%m-%%d %%H:%%M:%%S.%09lld %%z", (long long)time.tv_nsec);
+    return time_format(time.tv_sec, format);
 }
 
 struct time_text attr_time_short(int64_t ns, int64_t now_s)
 {
     enum { HALF_YEAR_S = 31556952 / 2 };
-    int64_t rest;
-    int64_t seconds = seconds_of(ns, &rest);
+    int64_t seconds = attr_timespec(ns).tv_sec;
     bool recent = seconds <= now_s && seconds > now_s - HALF_YEAR_S;
     return time_format(seconds, recent ? "%b %e %H:%M" : "%b %e  %Y");
 }

@@ -5,6 +5,7 @@
 #include "kvcore/rpc/request.h"
 
 #include <jansson.h>
+#include <time.h>
 
 /* "-rw-r--r--" */
 struct mode_text {
@@ -14,6 +15,9 @@ struct mode_text attr_mode(uint32_t mode);
 
 /* Returns a static string such as "regular file" or "directory". */
 const char *attr_type(uint32_t mode);
+
+/* Splits a time into seconds and nanoseconds, rounding down even for times before 1970. */
+struct timespec attr_timespec(int64_t ns);
 
 /* "2024-11-23 04:30:00.123456789 +0100" */
 struct time_text {

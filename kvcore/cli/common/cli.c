@@ -203,15 +203,10 @@ static int exit_for(enum kv_op op, int code)
         return EXIT_NO;
     case -ENOTDIR:
         return needs_existing_key(op) ? EXIT_NO : EXIT_FAILED;
-    case -ECONNREFUSED:
-    case -ECONNRESET:
-    case -ETIMEDOUT:
-    case KV_UNCERTAIN:
-        return EXIT_UNREACHABLE;
     case -ERANGE:
         return op == KV_OP_WATCH ? EXIT_HISTORY_LOST : EXIT_FAILED;
     default:
-        return EXIT_FAILED;
+        return cli_is_unreachable(code) || code == KV_UNCERTAIN ? EXIT_UNREACHABLE : EXIT_FAILED;
     }
 }
 
@@ -245,8 +240,7 @@ bool cli_in_cluster(const struct cli *cli)
     return map && map->cluster;
 }
 
-/* Prints the error message, if any, and returns the exit code. `to` may be NULL. */
-static int report_error(struct cli *cli, const char *key, const char *to, const struct kv_reply *reply)
+int cli_check_pair(struct cli *cli, const char *key, const char *to, const struct kv_reply *reply)
 {
     if (!reply->error)
         return EXIT_OK;
@@ -284,12 +278,7 @@ static int report_error(struct cli *cli, const char *key, const char *to, const 
 
 int cli_check(struct cli *cli, const char *key, const struct kv_reply *reply)
 {
-    return report_error(cli, key, NULL, reply);
-}
-
-int cli_check_pair(struct cli *cli, const char *from, const char *to, const struct kv_reply *reply)
-{
-    return report_error(cli, from, to, reply);
+    return cli_check_pair(cli, key, NULL, reply);
 }
 
 int cli_stat(struct cli *cli, const char *key, uint64_t options, struct kv_attr *ret_attr)
@@ -308,6 +297,16 @@ void cli_print_done(const struct cli *cli)
 {
     if (cli->json)
         puts("true");
+}
+
+void cli_print_text(const struct cli *cli, struct bytes text)
+{
+    if (cli->json) {
+        output_json(output_json_bytes(text));
+    } else {
+        output_bytes(text);
+        fputc('\n', stdout);
+    }
 }
 
 struct kv_ref *cli_refs_new(char **operands, int count, int step)

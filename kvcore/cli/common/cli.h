@@ -15,6 +15,15 @@ enum cli_exit {
     EXIT_HISTORY_LOST = 5, /* watch: the index is older than the retained history */
 };
 
+/* Returns the more severe of two exit codes. */
+static inline int cli_worst(int a, int b) { return a > b ? a : b; }
+
+/* Returns whether an error means that the server could not be reached, or did not reply. */
+static inline bool cli_is_unreachable(int error)
+{
+    return error == -ECONNREFUSED || error == -ECONNRESET || error == -ETIMEDOUT;
+}
+
 #define DEFAULT_TIMEOUT_MS 15000 /* longer than a lease, which a write may have to wait out */
 #define CLI_SOURCE_DEFAULT "the default"
 
@@ -75,8 +84,8 @@ int cli_check(struct cli *cli, const char *key, const struct kv_reply *reply);
 bool cli_in_cluster(const struct cli *cli);
 #define CLI_SHARD_DOWN "a shard of the cluster is down: `kv cluster check` shows what to do"
 
-/* Like cli_check, for a command with two keys: "kv: mv FROM -> TO: ...". */
-int cli_check_pair(struct cli *cli, const char *from, const char *to, const struct kv_reply *reply);
+/* Like cli_check, for a command with two keys: "kv: mv KEY -> TO: ...". `to` may be NULL. */
+int cli_check_pair(struct cli *cli, const char *key, const char *to, const struct kv_reply *reply);
 
 /* Fetches a key's attributes without changing last_op or printing anything. `options` is KV_OPT_FOLLOW or 0. Returns 0
  * or a negative error. Invalidates the last reply. */
@@ -84,6 +93,9 @@ int cli_stat(struct cli *cli, const char *key, uint64_t options, struct kv_attr 
 
 /* Reports the success of a write that has no other output: "true" with --json, otherwise nothing. */
 void cli_print_done(const struct cli *cli);
+
+/* Prints a result as one line, or as a JSON string with --json. */
+void cli_print_text(const struct cli *cli, struct bytes text);
 
 /* Prints "kv: COMMAND: ..." and a newline to stderr. */
 void cli_error(const struct cli *cli, const char *format, ...) __attribute__((format(printf, 2, 3)));

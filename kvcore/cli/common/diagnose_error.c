@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/text/quote.h"
 
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -10,7 +11,7 @@
 static bool print_key(FILE *out, const char *before, struct bytes key, const char *after)
 {
     fputs(before, out);
-    output_quoted(out, key.len ? key : bytes_of("/"));
+    quote_name(out, key.len ? key : bytes_of("/"));
     fputs(after, out);
     return true;
 }

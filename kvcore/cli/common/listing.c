@@ -7,17 +7,6 @@ void listing_begin(struct listing *listing, struct cli *cli, struct kv_ref dir, 
     *listing = (struct listing){.cli = cli, .dir = dir, .with_attr = with_attr, .limit = LISTING_DEFAULT};
 }
 
-int listing_after(struct listing *listing, struct bytes after)
-{
-    return buf_append(&listing->after, after.data, after.len);
-}
-
-void listing_limit(struct listing *listing, uint32_t limit)
-{
-    listing->limit = limit;
-    listing->one_page = true;
-}
-
 static int fetch_page(struct listing *listing)
 {
     struct kv_request request = {

@@ -19,13 +19,9 @@ struct listing {
     size_t index;
 };
 
-/* Prepares a listing of names, and of attributes if `with_attr` is set. Sends no request yet. */
+/* Prepares a listing of names, and of attributes if `with_attr` is set. Sends no request yet, so the caller may
+ * then set `limit` and `one_page`, and append to `after` the name after which the listing starts. */
 void listing_begin(struct listing *listing, struct cli *cli, struct kv_ref dir, bool with_attr);
-
-/* Call these before reading the first entry. listing_after starts the listing after the given name, and returns -ENOMEM
- * on failure. listing_limit restricts the listing to one page of `limit` entries. */
-int listing_after(struct listing *listing, struct bytes after);
-void listing_limit(struct listing *listing, uint32_t limit);
 
 /* Return 1 and the next entry, 0 at the end, or a negative error, whose reply is in listing->page.reply. listing_peek
  * does not advance. The entry is valid until the next page is fetched, which happens when the caller requests an entry

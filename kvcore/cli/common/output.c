@@ -57,8 +57,6 @@ void output_name(FILE *out, struct bytes name, bool quoted)
         record_error();
 }
 
-void output_quoted(FILE *out, struct bytes name) { quote_name(out, name); }
-
 void output_message(FILE *out, const char *format, va_list args)
 {
     char line[4 * PATH_MAX];

@@ -18,9 +18,6 @@ void output_bytes(struct bytes bytes);
  * invalid UTF-8. */
 void output_name(FILE *out, struct bytes name, bool quoted);
 
-/* Writes a name that is always quoted, for use inside a sentence. */
-void output_quoted(FILE *out, struct bytes name);
-
 /* Writes a message as one line, with control characters escaped. */
 void output_message(FILE *out, const char *format, va_list args) __attribute__((format(printf, 2, 0)));
 

@@ -1,6 +1,7 @@
 #include "kvcore/cli/common/rows.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/status/row.h"
 
 #include <ctype.h>
 #include <inttypes.h>
@@ -103,6 +104,28 @@ static void print_table(const struct rows *rows)
     free(widths);
 }
 
+bool rows_next(const struct kv_reply *reply, size_t *at, struct kv_reply *ret_row)
+{
+    size_t first = *at, end = first + 1;
+    if (first >= reply->count)
+        return false;
+    while (end < reply->count && !reply->fields[end].starts_row)
+        end++;
+    *ret_row = (struct kv_reply){.kind = KV_REPLY_ROWS, .fields = reply->fields + first, .count = end - first};
+    *at = end;
+    return true;
+}
+
+bool rows_next_page(const struct kv_reply *reply, struct kv_request *request, struct buf *cursor)
+{
+    struct bytes next = kv_reply_text(reply, "cursor");
+    cursor->len = 0;
+    CHECK(buf_append(cursor, next.data, next.len) == 0);
+    request->options |= KV_OPT_CURSOR;
+    request->after = buf_bytes(cursor);
+    return next.len;
+}
+
 /* An id has 64 bits, too many for a JSON number, so it becomes a string. */
 static json_t *cell_json(const struct kv_field *field)
 {
@@ -127,7 +150,8 @@ static void add_json(json_t *rows, const struct kv_reply *reply)
 json_t *rows_json(const struct kv_reply *reply)
 {
     json_t *rows = json_array();
-    add_json(rows, reply);
+    if (!reply->error)
+        add_json(rows, reply);
     return rows;
 }
 
@@ -166,11 +190,6 @@ void rows_close(struct rows *rows)
 
 /* --- selected columns of JSON rows --- */
 
-static const char *string_or_empty(const json_t *value)
-{
-    return json_is_string(value) ? json_string_value(value) : "";
-}
-
 void rows_format_yes_no(struct buf *out, const json_t *value, const json_t *row)
 {
     (void)row;
@@ -192,7 +211,7 @@ static void add_row(struct rows *rows, const json_t *row, const struct column *c
         else if (json_is_boolean(value))
             field.text = bytes_of(json_is_true(value) ? "yes" : "no");
         else
-            field.text = bytes_of(string_or_empty(value));
+            field.text = bytes_of(row_text(row, column->field));
         add_cell(rows, &field);
         buf_close(&formatted);
     }
@@ -209,8 +228,8 @@ void rows_print_columns(const json_t *array, const struct column *columns)
 
 void rows_print_note(const json_t *row, const char *subject, unsigned *count)
 {
-    const char *about = string_or_empty(json_object_get(row, subject));
-    const char *note = string_or_empty(json_object_get(row, "note"));
+    const char *about = row_text(row, subject);
+    const char *note = row_text(row, "note");
     if (!note[0])
         return;
     if ((*count)++ == 0)

@@ -8,6 +8,14 @@
 #include "kvcore/cli/common/cli.h"
 #include "kvcore/cli/common/output.h"
 
+/* Iterates over the rows of a reply, and presents each as a reply that borrows its fields. *at starts at 0. Returns
+ * false at the end. */
+bool rows_next(const struct kv_reply *reply, size_t *at, struct kv_reply *ret_row);
+
+/* Makes a `du` request continue after this reply, with a copy of its cursor in `cursor`. Returns false, and leaves
+ * `cursor` empty, if the reply was the last. */
+bool rows_next_page(const struct kv_reply *reply, struct kv_request *request, struct buf *cursor);
+
 /* A zeroed struct has no rows. */
 struct rows {
     struct buf headers, cells; /* table output: arrays of struct cell */
@@ -20,7 +28,7 @@ void rows_add(struct rows *rows, const struct cli *cli, const struct kv_reply *r
 void rows_print(const struct rows *rows);
 void rows_close(struct rows *rows);
 
-/* Returns the rows of one reply as an array of objects. The caller frees it. */
+/* Returns the rows of one reply as an array of objects, which is empty after an error. The caller frees it. */
 json_t *rows_json(const struct kv_reply *reply);
 
 struct column {

@@ -127,7 +127,10 @@ int sentinels_find_named(const struct args *args, enum sentinels_scope scope)
     const char *name = args->count ? args->operands[0] : NULL;
     if (name && !register_name_is_valid(bytes_of(name)))
         args_fail(args, "'%s' is not a valid shard name; `kv sentinel status` shows the names", name);
-    return sentinels_find(args->cli, name, scope);
+    int exit_code = sentinels_find(args->cli, name, scope);
+    if (exit_code == EXIT_OK && scope == SENTINELS_NODE_SHARD && !args->cli->address.monitor[0])
+        args_fail(args, "name the shard; `kv sentinel status` shows the names");
+    return exit_code;
 }
 
 static bool is_at(const struct address_node *node, const char *host, int port)
@@ -187,10 +190,4 @@ int sentinels_query(struct cli *cli, enum kv_op op, json_t **ret_rows)
     if (exit_code == EXIT_OK)
         *ret_rows = rows_json(reply);
     return exit_code;
-}
-
-const char *sentinels_text(const json_t *row, const char *field)
-{
-    const char *text = json_string_value(json_object_get(row, field));
-    return text ? text : "";
 }

@@ -19,7 +19,8 @@ enum sentinels_scope { SENTINELS_WHOLE_STORE, SENTINELS_NODE_SHARD };
  */
 int sentinels_find(struct cli *cli, const char *name, enum sentinels_scope scope);
 
-/* Like sentinels_find, with the first operand, if any, as the name. Exits if the name is invalid. */
+/* Like sentinels_find, with the first operand, if any, as the name. Exits if the name is invalid, or if
+ * SENTINELS_NODE_SHARD finds none. */
 int sentinels_find_named(const struct args *args, enum sentinels_scope scope);
 
 /* Removes a sentinel from cli->address. Returns false if it is the only one or is not in the address. */
@@ -33,8 +34,5 @@ const struct kv_reply *sentinels_call(struct cli *cli, enum kv_op op, uint64_t s
 /* Like sentinels_call, but stores the rows, which the caller frees. Returns an exit code, and prints a message unless
  * it is EXIT_OK. */
 int sentinels_query(struct cli *cli, enum kv_op op, json_t **ret_rows);
-
-/* Returns a borrowed string field of a row, or "" if the field is missing. */
-const char *sentinels_text(const json_t *row, const char *field);
 
 #endif

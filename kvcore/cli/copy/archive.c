@@ -15,6 +15,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/error.h"
+#include "kvcore/cli/common/attr_text.h"
 #include "kvcore/cli/copy/archive_xattrs.h"
 
 #include <archive.h>
@@ -71,13 +72,11 @@ static int write_meta_entry(struct sink_archive *sink, const char *name, const c
     return bad ? write_failed(sink) : 0;
 }
 
-static int64_t floor_seconds(int64_t ns) { return ns / 1000000000 - (ns % 1000000000 < 0); }
-
 static void set_times(struct archive_entry *entry, const struct copy_item *item)
 {
-    int64_t mtime_s = floor_seconds(item->mtime_ns), atime_s = floor_seconds(item->atime_ns);
-    archive_entry_set_mtime(entry, mtime_s, (long)(item->mtime_ns - mtime_s * 1000000000));
-    archive_entry_set_atime(entry, atime_s, (long)(item->atime_ns - atime_s * 1000000000));
+    struct timespec mtime = attr_timespec(item->mtime_ns), atime = attr_timespec(item->atime_ns);
+    archive_entry_set_mtime(entry, mtime.tv_sec, mtime.tv_nsec);
+    archive_entry_set_atime(entry, atime.tv_sec, atime.tv_nsec);
 }
 
 static void set_xattrs(struct archive_entry *entry, const struct copy_item *item)
@@ -103,11 +102,10 @@ static void set_holes(struct archive_entry *entry, const struct copy_item *item)
         archive_entry_sparse_add_entry(entry, 0, 0);
 }
 
-static int archive_make(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
+static int archive_make(struct item_sink *sink, const struct copy_item *item)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
     struct archive_entry *entry = archive_entry_new();
-    (void)copy;
     if (!entry)
         return -ENOMEM;
     archive_entry_set_pathname(entry, *item->path ? item->path : ".");
@@ -146,11 +144,11 @@ static int write_zeros(struct sink_archive *sink, uint64_t until)
     return 0;
 }
 
-static int archive_write_chunk(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
+static int archive_write_chunk(struct item_sink *sink, const struct copy_item *item, uint64_t offset,
                                struct bytes chunk)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
-    (void)copy, (void)item;
+    (void)item;
     int rc = write_zeros(to, offset);
     if (rc < 0)
         return rc;
@@ -163,26 +161,18 @@ static int archive_write_chunk(struct item_sink *sink, struct copy *copy, const 
 
 /* Ends a file. A file that could not be read completely is padded with zeros, because its length is already in the
  * archive. The error is still counted, so the dump is reported as incomplete. */
-static int archive_end(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
+static int archive_end(struct item_sink *sink, const struct copy_item *item, int rc)
 {
-    (void)copy;
     int filled = write_zeros((struct sink_archive *)sink, item->size);
     if (rc == -ESTALE) /* it is too late to skip a removed file */
         return COPY_CHANGED;
     return rc < 0 ? rc : filled;
 }
 
-static int archive_leave(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
-{
-    (void)sink, (void)copy, (void)item;
-    return 0;
-}
-
-static int archive_finish(struct item_sink *sink, struct copy *copy)
+static int archive_finish(struct item_sink *sink)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
     char text[META_TEXT_BYTES];
-    (void)copy;
     snprintf(text, sizeof text, "entries %" PRIu64 "\nbytes %" PRIu64 "\n", to->items, to->bytes);
     int rc = write_meta_entry(to, ENTRY_LAST, text);
     return rc == 0 && is_error(archive_write_close(to->archive)) ? write_failed(to) : rc;
@@ -221,7 +211,6 @@ struct item_sink *sink_archive_new(struct cli *cli, const char *path)
     sink->sink = (struct item_sink){.make = archive_make,
                                     .write = archive_write_chunk,
                                     .end = archive_end,
-                                    .leave = archive_leave,
                                     .finish = archive_finish,
                                     .close = archive_sink_close};
     sink->cli = cli;

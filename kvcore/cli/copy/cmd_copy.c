@@ -162,7 +162,7 @@ static int copy_all(struct copy *copy, struct item_source *source, struct item_s
         sink->close(sink);
     if (summary && (rc == 0 || copy->items || copy->unchanged))
         print_summary(copy, summary);
-    if (rc == -ECONNREFUSED || rc == -ETIMEDOUT || rc == -ECONNRESET)
+    if (cli_is_unreachable(rc))
         return EXIT_UNREACHABLE;
     return rc < 0 || copy->failed ? EXIT_FAILED : EXIT_OK;
 }
@@ -320,7 +320,7 @@ int run_import(struct cli *cli, int argc, char **argv)
     char *resolved = shards_resolve_key(cli, map, key, false);
     evictions_begin(&copy.evictions, cli, map);
     exit_code = copy_all(&copy, source_disk_new(cli, args.operands[0], resolved),
-                         sink_store_new(cli, map, resolved, false, true), stdout);
+                         sink_store_new(&copy, map, resolved, false, true), stdout);
     exit_code = evictions_end(&copy.evictions, exit_code, "import again");
     free(resolved);
     slot_map_free(map);
@@ -342,7 +342,7 @@ int run_export(struct cli *cli, int argc, char **argv)
         args_fail(&args, "a table is written to standard output: use [KEY] - > FILE");
     progress_begin(&copy.progress, "export", quiet);
     if (format)
-        return copy_all(&copy, source_store_new(cli, key, NULL), sink_text_new(format, key), NULL);
+        return copy_all(&copy, source_store_new(cli, key, NULL), sink_text_new(&copy, format, key), NULL);
     char *dir = args.operands[args.count - 1];
     for (size_t len = strlen(dir); len > 1 && dir[len - 1] == '/'; len--)
         dir[len - 1] = '\0';
@@ -404,17 +404,12 @@ static int dump_store(struct copy *copy, struct item_sink *sink, const char *fil
     return exit_code;
 }
 
-static const struct option quiet_options[] = {{"quiet", no_argument, NULL, 'q'}, ARGS_COMMON};
-
 int run_dump(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct copy copy = {.cli = cli};
     char file[PATH_MAX], part[PATH_MAX];
-    bool quiet = false;
-    args_begin(&args, cli, argc, argv, "q", quiet_options);
-    while (args_next(&args) != ARGS_END)
-        quiet = true;
+    bool quiet = args_parse_flag(&args, cli, argc, argv, "q", "quiet");
     args_expect(&args, 1, 1);
     bool to_stdout = strcmp(args.operands[0], "-") == 0, in_place = is_stream(args.operands[0]);
     if (to_stdout && isatty(STDOUT_FILENO))
@@ -494,7 +489,7 @@ int run_load(struct cli *cli, int argc, char **argv)
         evictions_begin(&copy.evictions, cli, map);
         struct item_source *source = source_archive_new(cli, file);
         exit_code =
-            source ? copy_all(&copy, source, sink_store_new(cli, map, "", !has_keys, false), stdout) : EXIT_FAILED;
+            source ? copy_all(&copy, source, sink_store_new(&copy, map, "", !has_keys, false), stdout) : EXIT_FAILED;
         exit_code = evictions_end(&copy.evictions, exit_code, "load with --merge");
     }
     slot_map_free(map);

@@ -28,7 +28,7 @@ void copy_report_error(struct copy *copy, const char *path, int rc, const char *
 void copy_count_error(struct copy *copy, int rc)
 {
     copy->failed++;
-    if (rc == -ECONNREFUSED || rc == -ETIMEDOUT || rc == -ECONNRESET)
+    if (cli_is_unreachable(rc))
         copy->fatal_error = rc;
 }
 
@@ -100,7 +100,7 @@ static void leave_dirs(struct copy *copy, struct item_sink *sink, struct open_di
     while (*dirs && (!path || !is_below(path, (*dirs)->item.path))) {
         struct open_dir *dir = *dirs;
         *dirs = dir->parent;
-        int rc = dir->is_blocked ? 0 : sink->leave(sink, copy, &dir->item);
+        int rc = dir->is_blocked || !sink->leave ? 0 : sink->leave(sink, &dir->item);
         if (rc < 0)
             copy_report_error(copy, dir->item.path, rc, NULL);
         dir_free(dir);
@@ -114,19 +114,19 @@ static int copy_data(struct copy *copy, struct item_source *source, struct item_
     struct bytes chunk;
     int rc;
     while ((rc = source->read(source, item, &offset, &chunk)) > 0) {
-        rc = sink->write(sink, copy, item, offset, chunk);
+        rc = sink->write(sink, item, offset, chunk);
         if (rc < 0)
             break;
         copy->bytes += chunk.len;
     }
-    return sink->end(sink, copy, item, rc);
+    return sink->end(sink, item, rc);
 }
 
 int copy_one(struct copy *copy, struct item_source *source, struct item_sink *sink, struct copy_item *item)
 {
     int rc = item->hard_link || !source->open ? 0 : source->open(source, item);
     if (rc == 0)
-        rc = sink->make(sink, copy, item);
+        rc = sink->make(sink, item);
     if (rc == 0 && S_ISREG(item->mode) && !item->hard_link)
         rc = copy_data(copy, source, sink, item);
     return rc;
@@ -137,7 +137,7 @@ static int process_item(struct copy *copy, struct item_source *source, struct it
                         struct open_dir **dirs)
 {
     bool is_dir = S_ISDIR(item->mode);
-    if (!is_dir && sink->has && sink->has(sink, copy, item)) {
+    if (!is_dir && sink->has && sink->has(sink, item)) {
         copy->unchanged++;
         return 0;
     }
@@ -177,7 +177,7 @@ int copy_run(struct copy *copy, struct item_source *source, struct item_sink *si
         progress_show(&copy->progress, copy->items + copy->unchanged, done, total);
     }
     leave_dirs(copy, sink, &dirs, NULL);
-    int finished = sink->finish ? sink->finish(sink, copy) : 0;
+    int finished = sink->finish ? sink->finish(sink) : 0;
     progress_clear(&copy->progress);
     return rc < 0 ? rc : finished;
 }

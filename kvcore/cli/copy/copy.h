@@ -73,18 +73,17 @@ struct item_source {
 
 struct item_sink {
     /* Returns whether the sink already has an identical item. May be NULL. */
-    bool (*has)(struct item_sink *sink, struct copy *copy, const struct copy_item *item);
+    bool (*has)(struct item_sink *sink, const struct copy_item *item);
     /* Creates the item. A regular file then needs `write` and `end`. A negative error affects only this item, except
      * that -EEXIST or -ENOTDIR for a directory (it or an ancestor exists as another type) also skips its contents. */
-    int (*make)(struct item_sink *sink, struct copy *copy, const struct copy_item *item);
-    int (*write)(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
-                 struct bytes chunk);
+    int (*make)(struct item_sink *sink, const struct copy_item *item);
+    int (*write)(struct item_sink *sink, const struct copy_item *item, uint64_t offset, struct bytes chunk);
     /* Finishes a file. A negative `rc` means that the file is incomplete and must not become visible. */
-    int (*end)(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc);
-    /* Finishes a directory after all its contents have been copied. */
-    int (*leave)(struct item_sink *sink, struct copy *copy, const struct copy_item *item);
+    int (*end)(struct item_sink *sink, const struct copy_item *item, int rc);
+    /* Finishes a directory after all its contents have been copied. May be NULL. */
+    int (*leave)(struct item_sink *sink, const struct copy_item *item);
     /* Waits for all requests in flight, after the last item. May be NULL. */
-    int (*finish)(struct item_sink *sink, struct copy *copy);
+    int (*finish)(struct item_sink *sink);
     void (*close)(struct item_sink *sink);
 };
 
@@ -126,7 +125,8 @@ struct item_source *source_download_new(struct cli *cli, const struct download *
 /* Creates a sink that writes below `key` in the store. `empty` promises that nothing exists there yet, which saves the
  * lookups. `sorted` promises that items arrive in name order, each directory directly followed by all its contents.
  * Borrows `map`, which is NULL if the store is a single node or shard. */
-struct item_sink *sink_store_new(struct cli *cli, const struct slot_map *map, const char *key, bool empty, bool sorted);
+struct item_sink *sink_store_new(struct copy *copy, const struct slot_map *map, const char *key, bool empty,
+                                 bool sorted);
 
 /* Creates a source for a local directory. `destination` is the key that receives the copy. It is skipped if the
  * directory is on a mount of the same store. */
@@ -139,7 +139,7 @@ struct item_sink *sink_disk_new(const char *path);
  * the keys in `copy` and returns an exit code. */
 int text_format_import(struct copy *copy, enum text_format format, const char *file, const char *directory);
 /* Creates a sink that writes a table to standard output. */
-struct item_sink *sink_text_new(enum text_format format, const char *directory);
+struct item_sink *sink_text_new(struct copy *copy, enum text_format format, const char *directory);
 
 /* Create a source or a sink for a dump, whose format archive.c describes. A `path` of "-" is standard input or
  * output. */

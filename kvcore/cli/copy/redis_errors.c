@@ -3,6 +3,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/copy/redis_internal.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/text/quote.h"
 
 __attribute__((format(printf, 2, 0))) static void print_line(struct redis_import *import, const char *format,
                                                              va_list args)
@@ -50,7 +51,7 @@ struct quoted_name redis_quote(struct bytes name)
     struct quoted_name quoted;
     FILE *out = fmemopen(quoted.text, sizeof quoted.text, "w");
     CHECK(out);
-    output_quoted(out, bytes_make(name.data, name.len < SHOWN_BYTES ? name.len : SHOWN_BYTES));
+    quote_name(out, bytes_make(name.data, name.len < SHOWN_BYTES ? name.len : SHOWN_BYTES));
     fputs(name.len > SHOWN_BYTES ? "..." : "", out);
     (void)fclose(out);
     return quoted;

@@ -123,12 +123,9 @@ static int import_databases(struct copy *copy, struct redis_loader *loader, cons
     monitor.timer.data = &monitor;
     uv_timer_start(&monitor.timer, check_server, MONITOR_INTERVAL_MS, MONITOR_INTERVAL_MS);
     int exit_code = cli_check(copy->cli, NULL, cli_call(copy->cli, &reconnect));
-    for (int db = 0; db < REDIS_LOADER_DATABASES && exit_code <= EXIT_NO; db++) {
-        if (!is_selected(loader, source, options, db))
-            continue;
-        int result = import_database(copy, loader, source->name, db, options);
-        exit_code = result > exit_code ? result : exit_code;
-    }
+    for (int db = 0; db < REDIS_LOADER_DATABASES && exit_code <= EXIT_NO; db++)
+        if (is_selected(loader, source, options, db))
+            exit_code = cli_worst(exit_code, import_database(copy, loader, source->name, db, options));
     if (exit_code > EXIT_NO)
         check_server(&monitor.timer);
     uv_close((uv_handle_t *)&monitor.timer, NULL);

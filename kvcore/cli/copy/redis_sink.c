@@ -113,8 +113,7 @@ static void submit_write(struct redis_import *import, size_t index)
 
 bool redis_sink_is_outage(int error)
 {
-    return error == -ETIMEDOUT || error == -ECONNREFUSED || error == -ECONNRESET || error == KV_UNCERTAIN ||
-           error == KV_BUSY || error == KV_LOADING;
+    return cli_is_unreachable(error) || error == KV_UNCERTAIN || error == KV_BUSY || error == KV_LOADING;
 }
 
 static bool concerns_only_key(int error)

@@ -7,6 +7,7 @@
 #include "kvcore/cli/copy/copy.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/cli/common/attr_text.h"
 
 #include <fcntl.h>
 #include <limits.h>
@@ -32,16 +33,6 @@ static int join(char *out, const char *top, const char *path)
 }
 
 static int result(int rc) { return rc < 0 ? -errno : 0; }
-
-static struct timespec time_of(int64_t ns)
-{
-    int64_t s = ns / 1000000000, rest = ns % 1000000000;
-    if (rest < 0) {
-        rest += 1000000000;
-        s--;
-    }
-    return (struct timespec){.tv_sec = s, .tv_nsec = rest};
-}
 
 static int64_t ns_of(struct timespec time) { return time.tv_sec * 1000000000 + time.tv_nsec; }
 
@@ -70,7 +61,7 @@ static int set_xattrs(const char *path, const struct copy_item *item)
 /* Sets the owner first, because chown clears set-id bits and capabilities. */
 static int set_attributes(const char *path, const struct copy_item *item)
 {
-    struct timespec times[] = {time_of(item->atime_ns), time_of(item->mtime_ns)};
+    struct timespec times[] = {attr_timespec(item->atime_ns), attr_timespec(item->mtime_ns)};
     int rc = result(lchown(path, item->uid, item->gid));
     if (rc == -EPERM && geteuid() != 0)
         rc = 0;
@@ -83,11 +74,10 @@ static int set_attributes(const char *path, const struct copy_item *item)
     return rc;
 }
 
-static bool disk_has(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
+static bool disk_has(struct item_sink *sink, const struct copy_item *item)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
     struct stat existing, first;
-    (void)copy;
     if (join(disk->path, disk->top, item->path) < 0 || lstat(disk->path, &existing) < 0)
         return false;
     if (item->hard_link)
@@ -137,10 +127,9 @@ static int make_other(struct sink_disk *disk, const struct copy_item *item)
     return rc < 0 ? rc : set_attributes(disk->path, item);
 }
 
-static int disk_make(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
+static int disk_make(struct item_sink *sink, const struct copy_item *item)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
-    (void)copy;
     int rc = join(disk->path, disk->top, item->path);
     if (rc < 0)
         return rc;
@@ -149,11 +138,10 @@ static int disk_make(struct item_sink *sink, struct copy *copy, const struct cop
     return S_ISREG(item->mode) && !item->hard_link ? begin_temporary(disk) : make_other(disk, item);
 }
 
-static int disk_write(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
-                      struct bytes chunk)
+static int disk_write(struct item_sink *sink, const struct copy_item *item, uint64_t offset, struct bytes chunk)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
-    (void)copy, (void)item;
+    (void)item;
     for (size_t done = 0; done < chunk.len;) {
         ssize_t put = pwrite(disk->fd, chunk.data + done, chunk.len - done, (off_t)(offset + done));
         if (put < 0)
@@ -163,10 +151,9 @@ static int disk_write(struct item_sink *sink, struct copy *copy, const struct co
     return 0;
 }
 
-static int disk_end(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
+static int disk_end(struct item_sink *sink, const struct copy_item *item, int rc)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
-    (void)copy;
     if (rc == 0)
         rc = result(ftruncate(disk->fd, (off_t)item->size));
     if (close(disk->fd) < 0 && rc == 0)
@@ -181,10 +168,9 @@ static int disk_end(struct item_sink *sink, struct copy *copy, const struct copy
     return rc;
 }
 
-static int disk_leave(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
+static int disk_leave(struct item_sink *sink, const struct copy_item *item)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
-    (void)copy;
     int rc = join(disk->path, disk->top, item->path);
     return rc < 0 ? rc : set_attributes(disk->path, item);
 }

@@ -23,6 +23,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/id_paths.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/resp/keymap.h"
 
 #include <inttypes.h>
@@ -233,14 +234,13 @@ static void dir_leave(struct sink_store *store)
 
 /* --- the sink --- */
 
-static bool store_has(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
+static bool store_has(struct item_sink *sink, const struct copy_item *item)
 {
     struct sink_store *store = (struct sink_store *)sink;
     const struct kv_attr *attr = &store->existing;
-    store->copy = copy;
     if (set_key(store, item->path) < 0)
         return false; /* store_make reports the error */
-    evictions_add_key(&copy->evictions, bytes_of(store->key), earliest_expiry_ns(store, item));
+    evictions_add_key(&store->copy->evictions, bytes_of(store->key), earliest_expiry_ns(store, item));
     find_existing(store, item);
     if (!store->exists || (attr->mode ^ item->mode) & S_IFMT || attr->mtime_ns != item->mtime_ns)
         return false;
@@ -252,9 +252,7 @@ static bool store_has(struct item_sink *sink, struct copy *copy, const struct co
 /* Returns the remaining time to live, at least 1 ms. */
 static int64_t left_ms(int64_t expires_ns)
 {
-    struct timespec now;
-    clock_gettime(CLOCK_REALTIME, &now);
-    int64_t left = (expires_ns - now.tv_sec * 1000000000 - now.tv_nsec) / 1000000;
+    int64_t left = (expires_ns - clock_real_ns(clock_system())) / 1000000;
     return left > 0 ? left : 1;
 }
 
@@ -388,10 +386,9 @@ static int make_other(struct sink_store *store, const struct copy_item *item)
     return rc < 0 ? rc : put_attributes(store, item, store->key);
 }
 
-static int store_make(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
+static int store_make(struct item_sink *sink, const struct copy_item *item)
 {
     struct sink_store *store = (struct sink_store *)sink;
-    store->copy = copy;
     store->is_temporary = store->is_set = store->has_failed = false;
     store->item++;
     int rc = set_key(store, item->path);
@@ -429,11 +426,9 @@ static int begin_temporary(struct sink_store *store, const struct copy_item *ite
     return rc;
 }
 
-static int store_write(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
-                       struct bytes chunk)
+static int store_write(struct item_sink *sink, const struct copy_item *item, uint64_t offset, struct bytes chunk)
 {
     struct sink_store *store = (struct sink_store *)sink;
-    (void)copy;
     if (offset == 0 && chunk.len == item->size) {
         struct kv_request set = {.op = KV_OP_SET, .inode = cli_ref(store->key), .value = chunk};
         store->is_set = true;
@@ -463,20 +458,16 @@ static int end_temporary(struct sink_store *store, const struct copy_item *item)
     return store->has_failed ? put_unlink(store, item, store->temp_key) : 0;
 }
 
-static int store_end(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
+static int store_end(struct item_sink *sink, const struct copy_item *item, int rc)
 {
     struct sink_store *store = (struct sink_store *)sink;
-    (void)copy;
     if (rc < 0) {
         if (store->is_temporary)
             put_unlink(store, item, store->temp_key);
         return rc;
     }
-    if (!store->is_set && !store->is_temporary && item->size == 0) {
-        struct kv_request set = {.op = KV_OP_SET, .inode = cli_ref(store->key), .value = bytes_of("")};
-        rc = put(store, item->path, &set, 0);
-        store->is_set = true;
-    }
+    if (!store->is_set && !store->is_temporary && item->size == 0)
+        rc = store_write(sink, item, 0, bytes_of(""));
     if (rc == 0 && store->is_set) {
         if (store->exists) /* if the `set` fails, the old file must not get the new mtime */
             wait_for(store, 0, 0);
@@ -487,10 +478,9 @@ static int store_end(struct item_sink *sink, struct copy *copy, const struct cop
     return rc < 0 ? rc : end_temporary(store, item);
 }
 
-static int store_leave(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
+static int store_leave(struct item_sink *sink, const struct copy_item *item)
 {
     struct sink_store *store = (struct sink_store *)sink;
-    (void)copy;
     CHECK(store->dirs && store->dirs->path_len == strlen(item->path));
     if (store->map && spread_by_key(&store->map->spreads, bytes_of(store->dirs->key)))
         wait_for(store, 0, 0); /* names that are still being created on other shards would change the times again */
@@ -499,11 +489,11 @@ static int store_leave(struct item_sink *sink, struct copy *copy, const struct c
     return rc;
 }
 
-static int store_finish(struct item_sink *sink, struct copy *copy)
+static int store_finish(struct item_sink *sink)
 {
     struct sink_store *store = (struct sink_store *)sink;
     wait_for(store, 0, 0);
-    progress_clear(&copy->progress);
+    progress_clear(&store->copy->progress);
     if (store->rejected_count > REPORTS_MAX)
         cli_error(store->cli, "%" PRIu64 " more failed, and are not listed", store->rejected_count - REPORTS_MAX);
     return 0;
@@ -519,7 +509,8 @@ static void store_close(struct item_sink *sink)
     free(store);
 }
 
-struct item_sink *sink_store_new(struct cli *cli, const struct slot_map *map, const char *key, bool empty, bool sorted)
+struct item_sink *sink_store_new(struct copy *copy, const struct slot_map *map, const char *key, bool empty,
+                                 bool sorted)
 {
     struct sink_store *store = calloc(1, sizeof *store);
     if (!store)
@@ -531,7 +522,8 @@ struct item_sink *sink_store_new(struct cli *cli, const struct slot_map *map, co
                                      .leave = store_leave,
                                      .finish = store_finish,
                                      .close = store_close};
-    store->cli = cli;
+    store->cli = copy->cli;
+    store->copy = copy;
     store->map = map;
     store->top = key;
     store->empty = empty;

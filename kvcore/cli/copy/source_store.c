@@ -74,23 +74,16 @@ enum { SLOT_VALUE, SLOT_NAMES, SLOTS_PER_ENTRY };
 
 /* --- directories --- */
 
-static void level_free(struct dir_level *level)
-{
-    listing_end(&level->listing);
-    batch_close(&level->batch);
-    free(level);
-}
-
-static int level_enter(struct source_store *store, struct kv_ref dir, size_t path_len)
+static int level_enter(struct source_store *store, uint64_t id, size_t path_len)
 {
     struct dir_level *level = calloc(1, sizeof *level);
     if (!level || batch_init(&level->batch, store->cli, PAGE_ENTRIES * SLOTS_PER_ENTRY) < 0) {
         free(level);
         return -ENOMEM;
     }
-    listing_begin(&level->listing, store->cli, dir, true);
+    listing_begin(&level->listing, store->cli, kv_ref_id(id), true);
     level->listing.limit = PAGE_ENTRIES;
-    level->id = dir.id;
+    level->id = id;
     level->path_len = path_len;
     level->parent = store->level;
     store->level = level;
@@ -101,7 +94,9 @@ static void level_leave(struct source_store *store)
 {
     struct dir_level *level = store->level;
     store->level = level->parent;
-    level_free(level);
+    listing_end(&level->listing);
+    batch_close(&level->batch);
+    free(level);
 }
 
 static void prefetch_page(struct dir_level *level)
@@ -207,12 +202,11 @@ static int first_item(struct source_store *store, struct copy *copy, struct copy
         return rc;
     }
     store->attr = reply->attr;
-    store->value = store->names = NULL;
     int rc = inventory_init(&store->inventory, store->cli, &store->attr);
     if (rc < 0)
         return rc;
     inventory_mark_copied(&store->inventory, &store->attr);
-    rc = level_enter(store, kv_ref_id(store->attr.id), 0);
+    rc = level_enter(store, store->attr.id, 0);
     if (rc == 0)
         rc = fill_item(store, ret_item);
     return rc < 0 ? rc : 1;
@@ -257,7 +251,7 @@ static int entry_to_item(struct source_store *store, struct copy *copy, size_t a
         return 0;
     }
     if (rc == 0 && S_ISDIR(store->attr.mode))
-        rc = level_enter(store, kv_ref_id(store->attr.id), strlen(store->path));
+        rc = level_enter(store, store->attr.id, strlen(store->path));
     if (rc == -ENOMEM)
         return rc;
     if (rc < 0) {

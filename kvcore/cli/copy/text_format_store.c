@@ -234,6 +234,7 @@ int text_format_import(struct copy *copy, enum text_format format, const char *f
 
 struct sink_text {
     struct item_sink sink; /* must be first */
+    struct copy *copy;
     enum text_format format;
     const char *directory; /* the key to which all paths are relative */
     struct buf value;      /* value of the current file */
@@ -242,26 +243,26 @@ struct sink_text {
     uint64_t skipped;
 };
 
-static void write_row(struct sink_text *to, struct copy *copy, const struct copy_item *item, struct bytes value)
+static void write_row(struct sink_text *to, const struct copy_item *item, struct bytes value)
 {
     text_format_write_row(stdout, to->format, to->rows++ == 0, bytes_of(item->path), value);
     if (ferror(stdout) && output_failed())
-        copy->fatal_error = -EPIPE; /* stdout has been closed by its reader */
+        to->copy->fatal_error = -EPIPE; /* stdout has been closed by its reader */
 }
 
 /* Writes the row for a hard link. The value is fetched again, because it is no longer in memory. */
-static int write_link(struct sink_text *to, struct copy *copy, const struct copy_item *item)
+static int write_link(struct sink_text *to, const struct copy_item *item)
 {
     char key[KEY_BYTES_MAX + 1];
     snprintf(key, sizeof key, "%s%s%s", to->directory, *to->directory ? "/" : "", item->path);
     struct kv_request get = {.op = KV_OP_GET, .inode = cli_ref(key)};
-    const struct kv_reply *reply = cli_call(copy->cli, &get);
+    const struct kv_reply *reply = cli_call(to->copy->cli, &get);
     if (!reply->error)
-        write_row(to, copy, item, kv_reply_bytes(reply));
+        write_row(to, item, kv_reply_bytes(reply));
     return reply->error == -ENOENT ? 0 : reply->error;
 }
 
-static int text_make(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
+static int text_make(struct item_sink *sink, const struct copy_item *item)
 {
     struct sink_text *to = (struct sink_text *)sink;
     to->value.len = 0;
@@ -269,7 +270,7 @@ static int text_make(struct item_sink *sink, struct copy *copy, const struct cop
         text_format_write_begin(stdout, to->format);
     to->is_started = true;
     if (S_ISREG(item->mode))
-        return item->size > READ_BYTES_MAX ? -EFBIG : item->hard_link ? write_link(to, copy, item) : 0;
+        return item->size > READ_BYTES_MAX ? -EFBIG : item->hard_link ? write_link(to, item) : 0;
     to->skipped += !S_ISDIR(item->mode);
     return 0;
 }
@@ -284,38 +285,32 @@ static int fill(struct buf *value, uint64_t until)
     return rc;
 }
 
-static int text_write(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
-                      struct bytes chunk)
+static int text_write(struct item_sink *sink, const struct copy_item *item, uint64_t offset, struct bytes chunk)
 {
     struct sink_text *to = (struct sink_text *)sink;
-    (void)copy, (void)item;
+    (void)item;
     int rc = offset + chunk.len > READ_BYTES_MAX ? -EFBIG : fill(&to->value, offset);
     return rc < 0 ? rc : buf_append(&to->value, chunk.data, chunk.len);
 }
 
-static int text_end(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
+static int text_end(struct item_sink *sink, const struct copy_item *item, int rc)
 {
     struct sink_text *to = (struct sink_text *)sink;
     rc = rc < 0 ? rc : fill(&to->value, item->size);
     if (rc == 0)
-        write_row(to, copy, item, buf_bytes(&to->value));
+        write_row(to, item, buf_bytes(&to->value));
     return rc;
 }
 
-static int text_leave(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
-{
-    (void)sink, (void)copy, (void)item;
-    return 0;
-}
-
-static int text_finish(struct item_sink *sink, struct copy *copy)
+static int text_finish(struct item_sink *sink)
 {
     struct sink_text *to = (struct sink_text *)sink;
     if (to->is_started)
         text_format_write_end(stdout, to->format);
-    progress_clear(&copy->progress);
+    progress_clear(&to->copy->progress);
     if (to->skipped)
-        cli_error(copy->cli, "%" PRIu64 " symbolic links, pipes, sockets and devices were skipped: they have no value",
+        cli_error(to->copy->cli,
+                  "%" PRIu64 " symbolic links, pipes, sockets and devices were skipped: they have no value",
                   to->skipped);
     return 0;
 }
@@ -326,17 +321,14 @@ static void text_sink_close(struct item_sink *sink)
     free(sink);
 }
 
-struct item_sink *sink_text_new(enum text_format format, const char *directory)
+struct item_sink *sink_text_new(struct copy *copy, enum text_format format, const char *directory)
 {
     struct sink_text *sink = calloc(1, sizeof *sink);
     if (!sink)
         return NULL;
-    sink->sink = (struct item_sink){.make = text_make,
-                                    .write = text_write,
-                                    .end = text_end,
-                                    .leave = text_leave,
-                                    .finish = text_finish,
-                                    .close = text_sink_close};
+    sink->sink = (struct item_sink){
+        .make = text_make, .write = text_write, .end = text_end, .finish = text_finish, .close = text_sink_close};
+    sink->copy = copy;
     sink->format = format;
     sink->directory = directory;
     return &sink->sink;

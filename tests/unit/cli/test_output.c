@@ -1,6 +1,7 @@
 #include "kvcore/cli/common/output.h"
 
 #include "kvcore/base/utf8.h"
+#include "kvcore/text/quote.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -55,7 +56,7 @@ static void expect_quoted(struct bytes name, const char *expected)
     char *text;
     size_t len;
     FILE *out = open_memstream(&text, &len);
-    output_quoted(out, name);
+    quote_name(out, name);
     fclose(out);
     assert_string_equal(text, expected);
     free(text);
