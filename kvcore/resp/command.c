@@ -16,30 +16,6 @@ enum {
     ARG_BYTES_MIN = 6,     /* "$0\r\n\r\n" */
 };
 
-static ssize_t decode_array(struct resp_decoder *decoder, struct bytes input, size_t bytes_max,
-                            struct resp_command *command);
-static ssize_t decode_inline(struct resp_decoder *decoder, struct bytes input, size_t bytes_max,
-                             struct resp_command *command);
-
-ssize_t resp_decode(struct resp_decoder *decoder, struct bytes input, size_t bytes_max,
-                    struct resp_command *ret_command)
-{
-    CHECK(bytes_max <= UINT32_MAX && decoder->offset <= input.len);
-    ret_command->args = ret_command->embedded;
-    ret_command->count = 0;
-    ret_command->heap = NULL;
-    decoder->needed = 1;
-    if (input.len == 0)
-        return 0;
-    ssize_t rc = input.data[0] == '*' ? decode_array(decoder, input, bytes_max, ret_command)
-                                      : decode_inline(decoder, input, bytes_max, ret_command);
-    if (rc != 0)
-        decoder->offset = decoder->remaining = 0;
-    if (rc < 0)
-        resp_command_close(ret_command);
-    return rc;
-}
-
 void resp_command_close(struct resp_command *command)
 {
     if (command->heap)
@@ -288,4 +264,23 @@ static ssize_t decode_inline(struct resp_decoder *decoder, struct bytes input, s
     if (is_http(command))
         return fail(decoder, -EPROTO, "this port does not serve HTTP");
     return line.len + 1;
+}
+
+ssize_t resp_decode(struct resp_decoder *decoder, struct bytes input, size_t bytes_max,
+                    struct resp_command *ret_command)
+{
+    CHECK(bytes_max <= UINT32_MAX && decoder->offset <= input.len);
+    ret_command->args = ret_command->embedded;
+    ret_command->count = 0;
+    ret_command->heap = NULL;
+    decoder->needed = 1;
+    if (input.len == 0)
+        return 0;
+    ssize_t rc = input.data[0] == '*' ? decode_array(decoder, input, bytes_max, ret_command)
+                                      : decode_inline(decoder, input, bytes_max, ret_command);
+    if (rc != 0)
+        decoder->offset = decoder->remaining = 0;
+    if (rc < 0)
+        resp_command_close(ret_command);
+    return rc;
 }

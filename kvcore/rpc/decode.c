@@ -21,9 +21,7 @@ enum { ZONE_BYTES = 65536 };
 struct decoder *decoder_new(void)
 {
     struct decoder *decoder = calloc(1, sizeof *decoder);
-    if (!decoder)
-        return NULL;
-    if (!msgpack_zone_init(&decoder->zone, ZONE_BYTES)) {
+    if (decoder && !msgpack_zone_init(&decoder->zone, ZONE_BYTES)) {
         free(decoder);
         return NULL;
     }
@@ -112,78 +110,33 @@ static const char *type_name(const msgpack_object *object)
     }
 }
 
-static const char *argument_name(char letter)
-{
-    switch (letter) {
-    case 'n':
-    case 'N':
-    case 'P':
-        return "inode";
-    case 't':
-        return "target";
-    case 'v':
-        return "value";
-    case 'x':
-        return "name";
-    case 'o':
-        return "offset";
-    case 'p':
-        return "target offset";
-    case 'l':
-        return "length";
-    case 'c':
-        return "cookie";
-    case 'b':
-        return "first";
-    case 'e':
-        return "last";
-    case 'd':
-        return "delta";
-    case 'k':
-        return "ticket";
-    case 'D':
-        return "database";
-    case 'F':
-        return "flags";
-    default:
-        return "milliseconds";
-    }
-}
+#define REF_TEXT   "a key (str or bin), an id (uint) or [directory id, name]"
+#define BYTES_TEXT "str or bin"
+#define UINT_TEXT  "a non-negative integer"
+#define INT_TEXT   "a 64-bit integer"
 
-static const char *argument_kind(char letter)
-{
-    switch (letter) {
-    case 'n':
-    case 'N':
-    case 'P':
-    case 't':
-        return "a key (str or bin), an id (uint) or [directory id, name]";
-    case 'v':
-    case 'x':
-        return "str or bin";
-    case 'o':
-    case 'p':
-    case 'l':
-    case 'c':
-    case 'k':
-    case 'D':
-    case 'F':
-        return "a non-negative integer";
-    default:
-        return "a 64-bit integer";
-    }
-}
+/* The name and the type of an argument in error messages, by its letter in op_list.h. */
+static const struct {
+    const char *name, *type;
+} arguments[] = {
+    ['n'] = {"inode", REF_TEXT},   ['N'] = {"inode", REF_TEXT},          ['P'] = {"inode", REF_TEXT},
+    ['t'] = {"target", REF_TEXT},  ['v'] = {"value", BYTES_TEXT},        ['x'] = {"name", BYTES_TEXT},
+    ['o'] = {"offset", UINT_TEXT}, ['p'] = {"target offset", UINT_TEXT}, ['l'] = {"length", UINT_TEXT},
+    ['c'] = {"cookie", UINT_TEXT}, ['k'] = {"ticket", UINT_TEXT},        ['D'] = {"database", UINT_TEXT},
+    ['F'] = {"flags", UINT_TEXT},  ['b'] = {"first", INT_TEXT},          ['e'] = {"last", INT_TEXT},
+    ['d'] = {"delta", INT_TEXT},   ['m'] = {"milliseconds", INT_TEXT},
+};
 
 static int reject_argument(struct reader *reader, size_t at, char letter)
 {
     return reject(reader->message, -EINVAL, "%s: argument %zu (%s) must be %s, not %s", reader->info->name, at + 1,
-                  argument_name(letter), argument_kind(letter), type_name(&reader->params[at]));
+                  arguments[(int)letter].name, arguments[(int)letter].type, type_name(&reader->params[at]));
 }
 
 static int reject_missing(struct reader *reader, char letter)
 {
     return reject(reader->message, -EINVAL, "%s: argument %zu (%s) is missing", reader->info->name, reader->count + 1,
-                  argument_name(letter));
+                  arguments[(int)letter].name);
 }
 
 static bool read_ref(const msgpack_object *object, struct kv_ref *ret_ref)
@@ -323,21 +276,11 @@ static int reject_option(struct reader *reader, struct bytes name)
     return -EINVAL;
 }
 
-static const char *option_kind_text(enum option_kind kind)
-{
-    switch (kind) {
-    case OPTION_BOOL:
-        return "true or false";
-    case OPTION_INT:
-        return "a 64-bit integer";
-    case OPTION_UINT:
-        return "a non-negative integer";
-    case OPTION_UINT32:
-        return "an integer from 0 to 4294967295";
-    default:
-        return "str or bin";
-    }
-}
+static const char *const option_kind_texts[] = {
+    [OPTION_BOOL] = "true or false", [OPTION_INT] = INT_TEXT,
+    [OPTION_UINT] = UINT_TEXT,       [OPTION_UINT32] = "an integer from 0 to 4294967295",
+    [OPTION_BYTES] = BYTES_TEXT,
+};
 
 static bool read_option(struct kv_request *request, unsigned bit, const msgpack_object *value)
 {
@@ -376,7 +319,7 @@ static int read_options(struct reader *reader, const msgpack_object_map *map)
             return reject_option(reader, name);
         if (!read_option(request, bit, value))
             return reject(reader->message, -EINVAL, "%s: option '%s' must be %s, not %s", reader->info->name,
-                          options[bit].name, option_kind_text(options[bit].kind), type_name(value));
+                          options[bit].name, option_kind_texts[options[bit].kind], type_name(value));
         bool off = options[bit].kind == OPTION_BOOL && !value->via.boolean;
         request->options = off ? request->options & ~(1ull << bit) : request->options | 1ull << bit;
     }
