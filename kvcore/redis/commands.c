@@ -50,63 +50,54 @@ static void reset(const struct redis_command *command)
     resp_write_simple(command->writer, "RESET");
 }
 
+static void echo(const struct redis_command *command) { resp_write_bulk(command->writer, command->args[1]); }
+
+static void select_database(const struct redis_command *command)
+{
+    if (redis_parse_database(command->args[1], command->writer, &command->redis->database))
+        resp_write_ok(command->writer);
+}
+
+static void quit(const struct redis_command *command)
+{
+    resp_write_ok(command->writer);
+    redis_finish(command->redis, 0);
+}
+
+static void unwatch(const struct redis_command *command)
+{
+    if (!command->redis->state->transaction.is_replying) /* EXEC drops the watched keys anyway */
+        transaction_reset(command->redis);
+    resp_write_ok(command->writer);
+}
+
+static void (*const local_handlers[RESP_CMD_COUNT])(const struct redis_command *command) = {
+    [RESP_CMD_PING] = ping,
+    [RESP_CMD_ECHO] = echo,
+    [RESP_CMD_SELECT] = select_database,
+    [RESP_CMD_AUTH] = redis_auth,
+    [RESP_CMD_HELLO] = redis_hello,
+    [RESP_CMD_RESET] = reset,
+    [RESP_CMD_QUIT] = quit,
+    [RESP_CMD_MULTI] = redis_multi,
+    [RESP_CMD_EXEC] = redis_exec,
+    [RESP_CMD_DISCARD] = redis_discard,
+    [RESP_CMD_WATCH] = redis_watch,
+    [RESP_CMD_UNWATCH] = unwatch,
+    [RESP_CMD_SCRIPT_EXISTS] = redis_script_exists,
+    [RESP_CMD_SCRIPT_FLUSH] = redis_script_flush,
+};
+
 static void execute_local(const struct redis_command *command)
 {
     struct redis_conn *redis = command->redis;
+    const struct resp_spec *spec = command->spec;
     struct resp_writer *writer = command->writer;
-    switch (command->spec->id) {
-    case RESP_CMD_PING:
-        ping(command);
-        return;
-    case RESP_CMD_ECHO:
-        resp_write_bulk(writer, command->args[1]);
-        return;
-    case RESP_CMD_SELECT:
-        if (redis_parse_database(command->args[1], writer, &redis->database))
-            resp_write_ok(writer);
-        return;
-    case RESP_CMD_AUTH:
-        redis_auth(command);
-        return;
-    case RESP_CMD_HELLO:
-        redis_hello(command);
-        return;
-    case RESP_CMD_RESET:
-        reset(command);
-        return;
-    case RESP_CMD_QUIT:
-        resp_write_ok(writer);
-        redis_finish(redis, 0);
-        return;
-    case RESP_CMD_MULTI:
-        redis_multi(command);
-        return;
-    case RESP_CMD_EXEC:
-        redis_exec(command);
-        return;
-    case RESP_CMD_DISCARD:
-        redis_discard(command);
-        return;
-    case RESP_CMD_WATCH:
-        redis_watch(command);
-        return;
-    case RESP_CMD_SCRIPT_EXISTS:
-        redis_script_exists(command);
-        return;
-    case RESP_CMD_SCRIPT_FLUSH:
-        redis_script_flush(command);
-        return;
-    case RESP_CMD_UNWATCH:
-        if (!redis->state->transaction.is_replying) /* EXEC drops the watched keys anyway */
-            transaction_reset(redis);
-        resp_write_ok(writer);
-        return;
-    default:
-        if (!redis_admin_execute(redis, command->spec, command->args, command->count, writer) &&
-            !resp_describe(writer, command->spec, command->args, command->count,
-                           redis->host->kind == REDIS_HOST_SENTINEL))
-            resp_write_unknown_command(writer, command->args, command->count);
-    }
+    if (local_handlers[spec->id])
+        local_handlers[spec->id](command);
+    else if (!redis_admin_execute(redis, spec, command->args, command->count, writer) &&
+             !resp_describe(writer, spec, command->args, command->count, redis->host->kind == REDIS_HOST_SENTINEL))
+        resp_write_unknown_command(writer, command->args, command->count);
 }
 
 /* --- commands for the store --- */
@@ -116,10 +107,7 @@ static void start_large_removal(const struct redis_command *command, struct byte
 {
     struct buf copy = {0};
     command->writer->out->len = reply_start;
-    if (!redis_check_removal(command))
-        return;
-    command->writer->failed |= buf_append(&copy, encoded.data, encoded.len) < 0;
-    if (!command->writer->failed)
+    if (redis_check_removal(command) && redis_append_command(&copy, command, encoded))
         redis_start_removal(command, &copy, 0);
     buf_close(&copy);
 }
@@ -130,12 +118,8 @@ static void submit_to_store(const struct redis_command *command, struct bytes en
     struct redis_paths paths = {0};
     struct buf array = {0};
     size_t reply_start = command->writer->out->len;
-    if (!encoded.len) {
-        struct resp_writer encoder = {.out = &array};
-        resp_write_command(&encoder, command->args, command->count);
-        command->writer->failed |= encoder.failed;
+    if (!encoded.len && redis_append_command(&array, command, encoded))
         encoded = buf_bytes(&array);
-    }
     if (!command->writer->failed && redis_paths_add(&paths, command->spec, command->args, command->count,
                                                     redis->database, encoded.len, command->writer)) {
         struct kv_request request;

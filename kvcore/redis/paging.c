@@ -115,13 +115,10 @@ void redis_start_paging(const struct redis_command *command)
         command->writer->failed = true;
         return;
     }
-    struct resp_writer encoder = {.out = &paging->command};
     paging->task = (struct redis_task){step, free_paging};
     paging->spec = command->spec;
     paging->group = command->redis->conn->group;
-    resp_write_command(&encoder, command->args, command->count);
-    command->writer->failed |= encoder.failed;
-    if (encoder.failed) {
+    if (!redis_append_command(&paging->command, command, (struct bytes){0})) {
         free_paging(&paging->task);
         return;
     }

@@ -108,6 +108,9 @@ void redis_count_task_input(struct redis_conn *redis, uint64_t bytes);
 /* Passes a request to the host, whose reply to it becomes the reply to the command that is being executed. */
 void redis_submit(struct redis_conn *redis, const struct kv_request *request);
 
+/* Appends the command as a RESP array, which is `encoded` unless that is empty. Fails the reply if memory runs out. */
+bool redis_append_command(struct buf *commands, const struct redis_command *command, struct bytes encoded);
+
 /* --- commands.c --- */
 
 /* Executes a command, or queues it in a transaction. `encoded` is the command as a RESP array, or empty if that is not

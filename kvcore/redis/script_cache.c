@@ -9,31 +9,17 @@
 
 struct cached_script {
     struct resp_sha1 digest; /* must be first */
-    struct cached_script *older, *newer;
+    TAILQ_ENTRY(cached_script) entry;
     size_t len;
     char source[];
 };
 
 static int compare_digests(const void *a, const void *b) { return strcasecmp(a, b); }
 
-static void unlist(struct script_cache *cache, struct cached_script *script)
-{
-    *(script->older ? &script->older->newer : &cache->oldest) = script->newer;
-    *(script->newer ? &script->newer->older : &cache->newest) = script->older;
-}
-
-static void list_as_newest(struct script_cache *cache, struct cached_script *script)
-{
-    script->older = cache->newest;
-    script->newer = NULL;
-    *(cache->newest ? &cache->newest->newer : &cache->oldest) = script;
-    cache->newest = script;
-}
-
 static void drop_oldest(struct script_cache *cache)
 {
-    struct cached_script *script = cache->oldest;
-    unlist(cache, script);
+    struct cached_script *script = TAILQ_FIRST(&cache->by_use);
+    TAILQ_REMOVE(&cache->by_use, script, entry);
     tdelete(script, &cache->by_digest, compare_digests);
     cache->count--;
     cache->bytes -= script->len;
@@ -42,7 +28,7 @@ static void drop_oldest(struct script_cache *cache)
 
 void script_cache_clear(struct script_cache *cache)
 {
-    while (cache->oldest)
+    while (cache->count)
         drop_oldest(cache);
 }
 
@@ -51,8 +37,8 @@ static struct cached_script *use(struct script_cache *cache, const struct resp_s
     struct cached_script **found = tfind(digest, &cache->by_digest, compare_digests);
     if (!found)
         return NULL;
-    unlist(cache, *found);
-    list_as_newest(cache, *found);
+    TAILQ_REMOVE(&cache->by_use, *found, entry);
+    TAILQ_INSERT_TAIL(&cache->by_use, *found, entry);
     return *found;
 }
 
@@ -71,7 +57,9 @@ int script_cache_add(struct script_cache *cache, struct bytes source)
         free(script);
         return -ENOMEM;
     }
-    list_as_newest(cache, script);
+    if (!cache->count)
+        TAILQ_INIT(&cache->by_use);
+    TAILQ_INSERT_TAIL(&cache->by_use, script, entry);
     cache->count++;
     cache->bytes += source.len;
     while (cache->count > SCRIPT_CACHE_COUNT_MAX || cache->bytes > SCRIPT_CACHE_BYTES_MAX)

@@ -8,14 +8,14 @@
 
 #include "kvcore/base/bytes.h"
 
-enum { SCRIPT_CACHE_COUNT_MAX = 4096, SCRIPT_CACHE_BYTES_MAX = 16 << 20 };
+#include <sys/queue.h>
 
-struct cached_script;
+enum { SCRIPT_CACHE_COUNT_MAX = 4096, SCRIPT_CACHE_BYTES_MAX = 16 << 20 };
 
 /* A zeroed struct is empty. */
 struct script_cache {
-    void *by_digest; /* for tsearch(3) */
-    struct cached_script *oldest, *newest;
+    void *by_digest;                    /* for tsearch(3) */
+    TAILQ_HEAD(, cached_script) by_use; /* the least recently used first */
     size_t count, bytes;
 };
 

@@ -1,6 +1,17 @@
 /* Lets a command get its reply from the host: through one request, or through a task that sends several. */
 #include "kvcore/redis/redis_internal.h"
 
+bool redis_append_command(struct buf *commands, const struct redis_command *command, struct bytes encoded)
+{
+    struct resp_writer encoder = {.out = commands};
+    if (encoded.len)
+        resp_write_raw(&encoder, encoded);
+    else
+        resp_write_command(&encoder, command->args, command->count);
+    command->writer->failed |= encoder.failed;
+    return !encoder.failed;
+}
+
 void redis_submit(struct redis_conn *redis, const struct kv_request *request)
 {
     struct message message;

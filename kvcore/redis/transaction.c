@@ -114,10 +114,7 @@ void redis_watch(const struct redis_command *command)
         resp_write_error(command->writer, "ERR WATCH inside MULTI is not allowed");
         return;
     }
-    struct resp_writer encoder = {.out = &transaction->store_commands};
-    resp_write_command(&encoder, command->args, command->count);
-    command->writer->failed |= encoder.failed;
-    if (!encoder.failed &&
+    if (redis_append_command(&transaction->store_commands, command, (struct bytes){0}) &&
         redis_paths_add(&transaction->paths, command->spec, command->args, command->count, redis->database,
                         transaction->store_commands.len, command->writer) &&
         check_memory(command)) {
@@ -164,17 +161,6 @@ void redis_discard(const struct redis_command *command)
     }
     transaction_reset(command->redis);
     resp_write_ok(command->writer);
-}
-
-static bool append_command(struct buf *commands, const struct redis_command *command, struct bytes encoded)
-{
-    struct resp_writer encoder = {.out = commands};
-    if (encoded.len)
-        resp_write_raw(&encoder, encoded);
-    else
-        resp_write_command(&encoder, command->args, command->count);
-    command->writer->failed |= encoder.failed;
-    return !encoder.failed;
 }
 
 /* Lets the host check a command whose paths start at `first_path`, and whose encoding starts at `offset` in
@@ -254,8 +240,8 @@ static bool enqueue(struct redis_transaction *transaction, const struct redis_co
         executor |= BY_STORE;
     transaction->has_write |= executor & BY_STORE && spec->flags & RESP_WRITE;
     command->writer->failed |= buf_append(&transaction->executors, &executor, 1) < 0;
-    if ((executor & BY_STORE && !append_command(&transaction->store_commands, command, encoded)) ||
-        (executor & BY_CONNECTION && !append_command(&transaction->local_commands, command, encoded)))
+    if ((executor & BY_STORE && !redis_append_command(&transaction->store_commands, command, encoded)) ||
+        (executor & BY_CONNECTION && !redis_append_command(&transaction->local_commands, command, encoded)))
         return false;
     if (!transaction->is_large_removal &&
         redis_paths_add(&transaction->paths, spec, command->args, command->count, transaction->database,

@@ -190,12 +190,10 @@ static int add_cluster_node(struct redis_cluster_map *map, const struct address_
             return (int)i;
     if (map->node_count == REDIS_NODES_MAX)
         return -EPROTO;
-    if (map->node_count % 64 == 0) {
-        struct address_node *nodes = reallocarray(map->nodes, map->node_count + 64, sizeof *nodes);
-        if (!nodes)
-            return -ENOMEM;
-        map->nodes = nodes;
-    }
+    struct address_node *nodes = reallocarray(map->nodes, map->node_count + 1, sizeof *nodes);
+    if (!nodes)
+        return -ENOMEM;
+    map->nodes = nodes;
     map->nodes[map->node_count] = *address;
     return (int)map->node_count++;
 }

@@ -75,6 +75,8 @@ struct source {
     } conn;
 };
 
+TAILQ_HEAD(redis_barrier_list, redis_barrier);
+
 struct redis_tracker {
     uv_timer_t timer;
     struct redis_client *client;
@@ -94,7 +96,7 @@ struct redis_tracker {
     /* Barriers are numbered. A scan covers those that began before it, even if changes are lost while it runs.
      * Otherwise repeated flushes, which are reported for any database, could starve them. */
     uint64_t next_id, scan_id, covered_id;
-    struct redis_barrier waiting, pinging; /* heads of circular lists */
+    struct redis_barrier_list waiting, pinging;
     char last_error[ERROR_TEXT_BYTES];
 };
 
@@ -128,45 +130,36 @@ static void wake(struct redis_tracker *tracker)
 
 /* --- lists of barriers --- */
 
-static void list_init(struct redis_barrier *list) { list->next = list->previous = list; }
-
-static bool list_is_empty(const struct redis_barrier *list) { return list->next == list; }
-
 void redis_barrier_cancel(struct redis_barrier *barrier)
 {
-    if (!barrier->next)
-        return;
-    barrier->next->previous = barrier->previous;
-    barrier->previous->next = barrier->next;
-    barrier->next = barrier->previous = NULL;
+    if (barrier->list)
+        TAILQ_REMOVE(barrier->list, barrier, entry);
+    barrier->list = NULL;
 }
 
-static void list_append(struct redis_barrier *list, struct redis_barrier *barrier)
+static void list_append(struct redis_barrier_list *list, struct redis_barrier *barrier)
 {
     redis_barrier_cancel(barrier);
-    barrier->next = list;
-    barrier->previous = list->previous;
-    list->previous = list->previous->next = barrier;
+    barrier->list = list;
+    TAILQ_INSERT_TAIL(list, barrier, entry);
 }
 
 /* Moves the barriers with an id below `end_id` that began before `end_ms`. */
-static void list_move(struct redis_barrier *to, struct redis_barrier *from, uint64_t end_id, uint64_t end_ms)
+static void list_move(struct redis_barrier_list *to, struct redis_barrier_list *from, uint64_t end_id, uint64_t end_ms)
 {
-    for (struct redis_barrier *barrier = from->next, *next; barrier != from; barrier = next) {
-        next = barrier->next;
+    for (struct redis_barrier *barrier = TAILQ_FIRST(from), *next; barrier; barrier = next) {
+        next = TAILQ_NEXT(barrier, entry);
         if (barrier->id < end_id && barrier->begin_ms < end_ms)
             list_append(to, barrier);
     }
 }
 
-static void complete_barriers(struct redis_tracker *tracker, struct redis_barrier *from, uint64_t end_id,
+static void complete_barriers(struct redis_tracker *tracker, struct redis_barrier_list *from, uint64_t end_id,
                               uint64_t end_ms, int error, const char *message)
 {
-    struct redis_barrier done;
-    list_init(&done);
+    struct redis_barrier_list done = TAILQ_HEAD_INITIALIZER(done);
     list_move(&done, from, end_id, end_ms);
-    while (!list_is_empty(&done)) {
-        struct redis_barrier *barrier = done.next;
+    for (struct redis_barrier *barrier; (barrier = TAILQ_FIRST(&done));) {
         redis_barrier_cancel(barrier);
         if (!tracker->is_closed)
             barrier->on_done(barrier, error, message);
@@ -444,12 +437,6 @@ static void poll_source(struct source *source)
 
 /* --- scans --- */
 
-static void record_round_trip(struct source *source, uint64_t elapsed_ns)
-{
-    if (!source->conn.round_trip_ns || elapsed_ns < source->conn.round_trip_ns)
-        source->conn.round_trip_ns = elapsed_ns;
-}
-
 /* Checks a whole reply to SCAN before any of it is used. */
 static bool parse_scan_reply(const struct redis_reply *reply, struct bytes *ret_cursor, struct bytes *ret_keys)
 {
@@ -577,7 +564,7 @@ static bool is_due(const struct redis_tracker *tracker, uint64_t at_ms, uint64_t
 
 static bool is_scan_urgent(const struct redis_tracker *tracker)
 {
-    return is_stale(tracker) && (!tracker->has_scanned || !list_is_empty(&tracker->waiting));
+    return is_stale(tracker) && (!tracker->has_scanned || !TAILQ_EMPTY(&tracker->waiting));
 }
 
 static uint64_t next_scan_ms(const struct redis_tracker *tracker)
@@ -629,7 +616,9 @@ static void on_ping_reply(void *user, const struct redis_reply *reply)
     if (is_lost(reply))
         return;
     source->conn.is_pinging = false;
-    record_round_trip(source, uv_hrtime() - source->conn.ping_sent_ns);
+    uint64_t elapsed_ns = uv_hrtime() - source->conn.ping_sent_ns;
+    if (!source->conn.round_trip_ns || elapsed_ns < source->conn.round_trip_ns)
+        source->conn.round_trip_ns = elapsed_ns;
     if (!is_pinging(tracker)) {
         complete_barriers(tracker, &tracker->pinging, first_uncovered_id(tracker), UINT64_MAX, 0, "");
         list_move(&tracker->waiting, &tracker->pinging, UINT64_MAX, UINT64_MAX);
@@ -640,7 +629,7 @@ static void on_ping_reply(void *user, const struct redis_reply *reply)
 static void send_pings(struct redis_tracker *tracker)
 {
     list_move(&tracker->pinging, &tracker->waiting, first_uncovered_id(tracker), UINT64_MAX);
-    if (list_is_empty(&tracker->pinging))
+    if (TAILQ_EMPTY(&tracker->pinging))
         return;
     for (struct source *source = tracker->sources; source; source = source->next) {
         source->conn.is_pinging = true; /* if sending fails, until the link closes */
@@ -656,7 +645,7 @@ static void expire_barriers(struct redis_tracker *tracker)
         tracker->progress_ms = now;
     if (!timeout_ms || now - tracker->progress_ms < timeout_ms)
         return;
-    if (tracker->has_started && list_is_empty(&tracker->waiting) && list_is_empty(&tracker->pinging))
+    if (tracker->has_started && TAILQ_EMPTY(&tracker->waiting) && TAILQ_EMPTY(&tracker->pinging))
         return;
     char message[ERROR_TEXT_BYTES + 64];
     snprintf(message, sizeof message, "timed out waiting for the list of keys: %s",
@@ -728,8 +717,8 @@ int redis_tracker_new(uv_loop_t *loop, struct redis_client *client, const struct
         destroy(tracker);
         return -ENOMEM;
     }
-    list_init(&tracker->waiting);
-    list_init(&tracker->pinging);
+    TAILQ_INIT(&tracker->waiting);
+    TAILQ_INIT(&tracker->pinging);
     uv_timer_init(loop, &tracker->timer);
     tracker->timer.data = tracker;
     tracker->progress_ms = now_ms(tracker);

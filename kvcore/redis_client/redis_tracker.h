@@ -21,6 +21,8 @@
 
 #include "kvcore/redis_client/redis_client.h"
 
+#include <sys/queue.h>
+
 struct redis_tracker;
 
 /* Any callback may be NULL. Keys include the prefix, and are borrowed until the callback returns. */
@@ -78,7 +80,8 @@ struct redis_barrier {
     /* `error` is 0, -ETIMEDOUT, or the reason why the tracker cannot connect or scan. */
     void (*on_done)(struct redis_barrier *barrier, int error, const char *message);
     /* private */
-    struct redis_barrier *next, *previous;
+    TAILQ_ENTRY(redis_barrier) entry;
+    struct redis_barrier_list *list; /* NULL unless it is waiting */
     uint64_t id, begin_ms;
 };
 

@@ -66,11 +66,6 @@ bool redis_url_has_scheme(const char *text)
 /* The text must have a scheme. */
 static bool has_two_slashes(const char *text) { return strchr(text, ':')[2] == '/'; }
 
-static bool is_scheme(struct bytes scheme, const char *name)
-{
-    return scheme.len == strlen(name) && strncasecmp(scheme.data, name, scheme.len) == 0;
-}
-
 static int decode_credential(struct bytes text, char ret_text[PASSWORD_BYTES], struct errmsg *errmsg)
 {
     if (address_decode(ret_text, PASSWORD_BYTES, text.data, text.len))
@@ -188,7 +183,7 @@ int redis_url_parse(const char *text, struct redis_url *ret_url, struct errmsg *
     const char *suffix = text + product_len(text);
     url.is_secure = *suffix == 's' || *suffix == 'S';
     struct bytes variant = bytes_between(suffix + url.is_secure, text + parts.scheme.len);
-    bool by_sentinels = is_scheme(variant, "+sentinel"), is_unix = !url.is_secure && is_scheme(variant, "+unix");
+    bool by_sentinels = resp_arg_is(variant, "+sentinel"), is_unix = !url.is_secure && resp_arg_is(variant, "+unix");
     if (variant.len && !by_sentinels && !is_unix)
         return errmsg_set(errmsg, -EINVAL, "unknown scheme '%.*s://': %s", (int)parts.scheme.len, text, schemes);
 
