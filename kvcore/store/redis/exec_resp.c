@@ -328,10 +328,9 @@ __attribute__((noinline)) static int run_transaction(struct redis_call *call, st
     call->database = request->database;
     resp_write_array(&call->out, transaction.commands);
     while (reader->input.len && !call->out.failed) {
-        if ((rc = reader_next(reader, call)) == 0)
-            run_in_transaction(call);
-        else
+        if ((rc = reader_next(reader, call)) < 0)
             return rc;
+        run_in_transaction(call);
     }
     return 0;
 }

@@ -29,22 +29,15 @@ int redis_parse_expiry(struct redis_call *call, struct bytes text, unsigned flag
     return 0;
 }
 
-static unsigned time_flags_of(enum resp_id id)
-{
-    switch (id) {
-    case RESP_CMD_PEXPIRE:
-    case RESP_CMD_PTTL:
-        return REDIS_TIME_MS;
-    case RESP_CMD_EXPIREAT:
-    case RESP_CMD_EXPIRETIME:
-        return REDIS_TIME_UNIX;
-    case RESP_CMD_PEXPIREAT:
-    case RESP_CMD_PEXPIRETIME:
-        return REDIS_TIME_MS | REDIS_TIME_UNIX;
-    default:
-        return 0;
-    }
-}
+/* The other commands count in seconds from now. */
+static const uint8_t time_flags[RESP_CMD_COUNT] = {
+    [RESP_CMD_PEXPIRE] = REDIS_TIME_MS,
+    [RESP_CMD_PTTL] = REDIS_TIME_MS,
+    [RESP_CMD_EXPIREAT] = REDIS_TIME_UNIX,
+    [RESP_CMD_EXPIRETIME] = REDIS_TIME_UNIX,
+    [RESP_CMD_PEXPIREAT] = REDIS_TIME_MS | REDIS_TIME_UNIX,
+    [RESP_CMD_PEXPIRETIME] = REDIS_TIME_MS | REDIS_TIME_UNIX,
+};
 
 struct expire_conditions {
     bool nx, xx, gt, lt;
@@ -91,7 +84,7 @@ int redis_EXPIRE(struct redis_call *call)
     if (rc > 0)
         return 0;
     if (rc == 0)
-        rc = redis_parse_expiry(call, call->argv[2], time_flags_of(call->spec->id), &expires_ns);
+        rc = redis_parse_expiry(call, call->argv[2], time_flags[call->spec->id], &expires_ns);
     if (rc == 0)
         rc = redis_key_find(call, call->paths, &key);
     if (rc < 0)
@@ -114,7 +107,7 @@ int redis_PERSIST(struct redis_call *call)
 int redis_TTL(struct redis_call *call)
 {
     const struct exec *exec = call->exec;
-    unsigned flags = time_flags_of(call->spec->id);
+    unsigned flags = time_flags[call->spec->id];
     struct redis_key key;
     int rc = redis_value_find(call, 0, &key);
     if (rc < 0)

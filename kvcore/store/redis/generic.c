@@ -48,18 +48,6 @@ int redis_TYPE(struct redis_call *call)
     return rc;
 }
 
-/* Replies null if the key is missing. */
-static int describe(struct redis_call *call, void (*write)(struct resp_writer *out, const struct inode *file))
-{
-    struct redis_key key;
-    int rc = redis_key_find(call, call->paths, &key);
-    if (rc == 0 && key.inode)
-        write(&call->out, key.inode);
-    else
-        resp_write_null(&call->out);
-    return rc;
-}
-
 static void write_encoding(struct resp_writer *out, const struct inode *file)
 {
     char text[INTEGER_BYTES];
@@ -71,20 +59,21 @@ static void write_encoding(struct resp_writer *out, const struct inode *file)
     resp_write_text(out, is_integer ? "int" : size <= EMBSTR_BYTES_MAX ? "embstr" : "raw");
 }
 
-static void write_refcount(struct resp_writer *out, const struct inode *file)
+/* OBJECT ENCODING, OBJECT REFCOUNT, and the reply to MEMORY USAGE. */
+int redis_OBJECT(struct redis_call *call)
 {
-    (void)file;
-    resp_write_int(out, 1);
+    struct redis_key key;
+    int rc = redis_key_find(call, call->paths, &key);
+    if (rc < 0 || !key.inode)
+        resp_write_null(&call->out);
+    else if (call->spec->id == RESP_CMD_OBJECT_ENCODING)
+        write_encoding(&call->out, key.inode);
+    else if (call->spec->id == RESP_CMD_OBJECT_REFCOUNT)
+        resp_write_int(&call->out, 1);
+    else
+        resp_write_int(&call->out, (int64_t)inode_memory_bytes(key.inode));
+    return rc;
 }
-
-static void write_memory(struct resp_writer *out, const struct inode *file)
-{
-    resp_write_int(out, (int64_t)inode_memory_bytes(file));
-}
-
-int redis_OBJECT_ENCODING(struct redis_call *call) { return describe(call, write_encoding); }
-
-int redis_OBJECT_REFCOUNT(struct redis_call *call) { return describe(call, write_refcount); }
 
 /* As in Redis, SAMPLES does not matter for a string. */
 int redis_MEMORY_USAGE(struct redis_call *call)
@@ -97,7 +86,7 @@ int redis_MEMORY_USAGE(struct redis_call *call)
         if (rc < 0 || samples < 0)
             return rc < 0 ? rc : redis_fail_syntax(call);
     }
-    return describe(call, write_memory);
+    return redis_OBJECT(call);
 }
 
 /* Reaches the store only in a transaction, whose later commands it affects. */

@@ -49,13 +49,13 @@
     X(EXISTS, EXISTS)                                                                                                  \
     X(TOUCH, EXISTS)                                                                                                   \
     X(TYPE, TYPE)                                                                                                      \
-    X(OBJECT_ENCODING, OBJECT_ENCODING)                                                                                \
-    X(OBJECT_REFCOUNT, OBJECT_REFCOUNT)                                                                                \
+    X(OBJECT_ENCODING, OBJECT)                                                                                         \
+    X(OBJECT_REFCOUNT, OBJECT)                                                                                         \
     X(MEMORY_USAGE, MEMORY_USAGE)                                                                                      \
     X(SELECT, SELECT)                                                                                                  \
     /* rename.c */                                                                                                     \
     X(RENAME, RENAME)                                                                                                  \
-    X(RENAMENX, RENAMENX)                                                                                              \
+    X(RENAMENX, RENAME)                                                                                                \
     X(MOVE, MOVE)                                                                                                      \
     X(COPY, COPY)                                                                                                      \
     /* keyspace.c */                                                                                                   \

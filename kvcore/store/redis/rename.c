@@ -31,11 +31,6 @@ static int reply_integer(struct redis_call *call, int rc, int64_t number)
     return rc;
 }
 
-static int fail_same_key(struct redis_call *call)
-{
-    return redis_fail(call, "ERR source and destination objects are the same");
-}
-
 /* --- the target --- */
 
 static int parse_database(struct redis_call *call, struct bytes text, unsigned *ret_database)
@@ -96,7 +91,9 @@ int redis_parse_target(struct redis_call *call, struct redis_target *ret_target)
                                              : parse_copy_options(call, &database, &ret_target->replaces);
     if (rc == 0 && database != call->database)
         rc = map_target(call, call->argv[1 + last], database, ret_target);
-    return rc == 0 && bytes_equal(ret_target->path.name, call->paths[0].name) ? fail_same_key(call) : rc;
+    if (rc == 0 && bytes_equal(ret_target->path.name, call->paths[0].name))
+        return redis_fail(call, "ERR source and destination objects are the same");
+    return rc;
 }
 
 /* --- renaming --- */
@@ -144,28 +141,20 @@ static int rename_key(struct redis_call *call, struct key_pair *pair)
     return 0;
 }
 
-static int find_for_rename(struct redis_call *call, struct key_pair *ret_pair)
-{
-    int rc = find_pair(call, &call->paths[1], ret_pair);
-    return rc == 0 && !ret_pair->from.inode ? redis_fail(call, "ERR no such key") : rc;
-}
-
 int redis_RENAME(struct redis_call *call)
 {
     struct key_pair pair;
-    int rc = find_for_rename(call, &pair);
-    if (rc == 0 && (rc = rename_key(call, &pair)) == 0)
+    int rc = find_pair(call, &call->paths[1], &pair);
+    if (rc < 0)
+        return rc;
+    if (!pair.from.inode)
+        return redis_fail(call, "ERR no such key");
+    if (call->spec->id == RESP_CMD_RENAMENX)
+        return pair.to.inode ? reply_integer(call, 0, 0) : reply_integer(call, rename_key(call, &pair), 1);
+    rc = rename_key(call, &pair);
+    if (rc == 0)
         resp_write_ok(&call->out);
     return rc;
-}
-
-int redis_RENAMENX(struct redis_call *call)
-{
-    struct key_pair pair;
-    int rc = find_for_rename(call, &pair);
-    if (rc < 0 || pair.to.inode)
-        return reply_integer(call, rc, 0);
-    return reply_integer(call, rename_key(call, &pair), 1);
 }
 
 int redis_MOVE(struct redis_call *call)

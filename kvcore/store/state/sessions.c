@@ -39,11 +39,13 @@ int sessions_add(struct sessions *sessions, uint64_t key, uint64_t id, int64_t n
     if (!resumable)
         return -ENOMEM;
     int rc = radix_set(&sessions->by_key, &sessions->mem, key, resumable);
-    if (rc < 0)
-        goto err_resumable;
-    rc = radix_set(&sessions->by_id, &sessions->mem, id, resumable);
-    if (rc < 0)
-        goto err_key;
+    if (rc == 0)
+        rc = radix_set(&sessions->by_id, &sessions->mem, id, resumable);
+    if (rc < 0) {
+        radix_remove(&sessions->by_key, &sessions->mem, key);
+        free(resumable);
+        return rc;
+    }
     resumable->key = key;
     resumable->walk = sessions->walks;
     resumable->session.id = id;
@@ -51,12 +53,6 @@ int sessions_add(struct sessions *sessions, uint64_t key, uint64_t id, int64_t n
     TAILQ_INSERT_TAIL(&sessions->connected, resumable, list);
     *ret_resumable = resumable;
     return 0;
-
-err_key:
-    radix_remove(&sessions->by_key, &sessions->mem, key);
-err_resumable:
-    free(resumable);
-    return rc;
 }
 
 struct resumable_session *sessions_find(const struct sessions *sessions, uint64_t key)

@@ -5,6 +5,7 @@
 #include "kvcore/tree/inode.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 enum ownership_record_kind {
     OWNERSHIP_MAP = 1,
@@ -190,11 +191,6 @@ static struct spread_part part_of(const struct slot_ownership *ownership, const 
                                 ownership->migration && slot_set_has_any(&ownership->migration->slots, &slots)};
 }
 
-static void raise_version_offset(struct slot_ownership *ownership, uint64_t version_offset)
-{
-    ownership->version_offset = version_offset > ownership->version_offset ? version_offset : ownership->version_offset;
-}
-
 static void leave_cluster(struct slot_ownership *ownership)
 {
     uint64_t version_offset = ownership->version_offset, generation = ownership->generation;
@@ -250,7 +246,7 @@ static int apply_stage(struct slot_ownership *ownership, struct decode *decode)
     if (decode->bad || (stage != STAGE_NONE && !ownership->migration))
         return -EBADMSG;
     ownership->stage = stage;
-    raise_version_offset(ownership, version_offset);
+    ownership->version_offset = MAX(ownership->version_offset, version_offset);
     update_slot_sets(ownership);
     return 0;
 }
@@ -337,7 +333,7 @@ static int apply_commit(struct slot_ownership *ownership, struct decode *decode)
     size_t kept = 0;
     for (size_t i = 0; i < ownership->commit_count; i++) {
         if (commits[i].from == low_water.from && commits[i].is_low_water)
-            low_water.number = commits[i].number > low_water.number ? commits[i].number : low_water.number;
+            low_water.number = MAX(low_water.number, commits[i].number);
         else if (commits[i].from != low_water.from || commits[i].number >= low_water.number)
             commits[kept++] = commits[i];
     }
@@ -349,7 +345,7 @@ static int apply_commit(struct slot_ownership *ownership, struct decode *decode)
     if (incoming)
         *incoming = ownership->incomings[--ownership->incoming_count];
     ownership->renames_received += is_new && !commit.error;
-    raise_version_offset(ownership, version_offset);
+    ownership->version_offset = MAX(ownership->version_offset, version_offset);
     return 0;
 }
 
