@@ -3,7 +3,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/route/subtree_root.h"
-#include "kvcore/os/clock.h"
 
 #include <stdlib.h>
 
@@ -223,13 +222,6 @@ void channel_recalled(struct channel *channel, uint64_t recall_seq)
         channel_notify(channel, &request);
 }
 
-/* Sends an empty `claim`, which ends the list that on_restart has reclaimed. */
-static void finish_reclaim(struct channel *channel)
-{
-    const struct kv_request claim = {.op = KV_OP_CLAIM};
-    channel_notify(channel, &claim);
-}
-
 /* --- connecting and disconnecting --- */
 
 static void report_state(struct channel *channel, bool up, const struct errmsg *reason)
@@ -238,8 +230,7 @@ static void report_state(struct channel *channel, bool up, const struct errmsg *
     if (channel->reported == state)
         return;
     channel->reported = state;
-    if (channel->options.on_state)
-        channel->options.on_state(channel->options.user, up, reason);
+    channel->options.on_state(channel->options.user, up, reason);
 }
 
 /* A channel with leases needs no extra polling: it pings its node anyway, and a recall announces migrations. */
@@ -282,10 +273,10 @@ static void on_up(struct primary_conn *link)
     }
     channel->ever_up = true;
     channel->table.resumable = link->machine.options.resumable == RESUMABLE_ALWAYS || session->key;
-    if (session->restarted && channel->options.on_restart)
+    if (session->restarted) {
         channel->options.on_restart(channel->options.user);
-    if (session->restarted)
-        finish_reclaim(channel);
+        channel_notify(channel, &(struct kv_request){.op = KV_OP_CLAIM}); /* an empty `claim` ends the reclaim */
+    }
     if (channel->options.mount) /* not an option of hello, which older servers would reject */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_MOUNTED, .name = bytes_of(channel->options.mount)});
     if (session->capabilities & PEER_SPREAD && !channel->options.fail_fast) /* short-lived commands save the message */
@@ -295,8 +286,7 @@ static void on_up(struct primary_conn *link)
     /* The lease's ping also sends the waiting requests, which must follow `supports`. */
     channel_lease_up(channel);
     send_waiting(channel);
-    if (channel->options.on_connect)
-        channel->options.on_connect(channel->options.user);
+    channel->options.on_connect(channel->options.user);
     if (monitors_locks(channel))
         primary_conn_expect_reply(link);
     report_state(channel, true, &errmsg);
@@ -386,7 +376,7 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
     struct kv_call *call = pending_complete(&channel->table, pending);
     if (call)
         call->on_reply(call, &reply);
-    else if (channel->options.on_late_reply && kv_op_info(op)->flags & KV_OP_W)
+    else if (kv_op_info(op)->flags & KV_OP_W)
         channel->options.on_late_reply(channel->options.user, op, &reply);
     if (!channel->closing)
         send_waiting(channel);
@@ -405,8 +395,7 @@ static void on_message(struct primary_conn *link, const struct message *message)
         channel->options.on_unlinked(channel->options.user, &message->inuse_query);
         return;
     }
-    if (message->type == MESSAGE_NOTIFICATION && message->is_open_inodes_query &&
-        channel->options.on_open_inodes_query) {
+    if (message->type == MESSAGE_NOTIFICATION && message->is_open_inodes_query) {
         channel->options.on_open_inodes_query(channel->options.user);
         return;
     }
@@ -647,7 +636,7 @@ static struct link_options link_options_of(const struct address *address, const 
     struct link_options link = all_options->link;
     bool this_node = options->this_node && !address->by_sentinels;
     link.mode = options->from_replica ? CONNECT_REPLICA : this_node ? CONNECT_ANY_NODE : CONNECT_PRIMARY;
-    link.wants_lease = options->on_lease && options->on_recall && options->on_unlinked;
+    link.wants_lease = options->on_lease;
     link.resumable = options->resumable || link.wants_lease ? RESUMABLE_ALWAYS
                      : options->resumable_in_shard          ? RESUMABLE_IN_SHARD
                                                             : RESUMABLE_NEVER;

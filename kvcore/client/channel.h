@@ -24,7 +24,7 @@ struct channel_events {
 };
 
 struct channel_options {
-    struct client_options client; /* its `user` is passed to `events` as well; on_map is unused */
+    struct client_options client; /* needs all callbacks but on_map and on_lease; `events` gets its `user` too */
     const char *text;             /* the channel's name in messages; NULL to use its address */
     struct link_options link;     /* only the options that do not follow from `client` */
     const struct channel_events *events;

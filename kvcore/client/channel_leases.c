@@ -13,8 +13,7 @@ static void lease_timer_set(struct channel *channel)
 
 static void report_deadline(const struct channel *channel)
 {
-    if (channel->options.on_lease_deadline)
-        channel->options.on_lease_deadline(channel->options.user, channel->lease.held ? channel->lease.until_ms : 0);
+    channel->options.on_lease_deadline(channel->options.user, channel->lease.held ? channel->lease.until_ms : 0);
 }
 
 static void on_pong(struct kv_call *call, const struct kv_reply *reply)

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/client/route/route_request.h"
 #include "kvcore/rpc/message.h"
 
 #include <stdlib.h>
@@ -118,13 +119,6 @@ int pending_add(struct pending_table *table, const struct kv_request *request, s
     return 0;
 }
 
-/* Returns whether the request may block indefinitely, like a contended lock or a watch without events. */
-static bool may_block(const struct pending_request *pending)
-{
-    return kv_op_info(pending->op)->flags & KV_OP_T &&
-           (pending->options & KV_OPT_WAIT || !(kv_op_info(pending->op)->options & KV_OPT_WAIT));
-}
-
 bool pending_may_resend(const struct pending_table *table, const struct pending_request *pending)
 {
     unsigned flags = kv_op_info(pending->op)->flags;
@@ -147,7 +141,7 @@ void pending_mark_sent(struct pending_table *table, struct pending_request *pend
     TAILQ_INSERT_TAIL(&table->sent, pending, queue);
     pending->state = PENDING_SENT;
     table->sent_count++;
-    pending->is_deadline_suspended = pending->deadline_ms && may_block(pending);
+    pending->is_deadline_suspended = pending->deadline_ms && route_may_block(pending->op, pending->options);
     if (pending->is_deadline_suspended)
         deadline_drop(table, pending);
 }

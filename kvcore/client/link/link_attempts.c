@@ -213,19 +213,18 @@ void attempts_fail(struct link_machine *machine, struct link_socket *sock, int c
 void attempts_reject(struct link_machine *machine, struct link_socket *sock, const struct hello_reply *reply)
 {
     struct client_node *node = sock->node;
-    if (reply->error != KV_MOVED || !machine->address->is_secure || machine->options.tunnel ||
-        sock == machine->current) {
-        attempts_fail(machine, sock, reply->error, reply->rejected, reply->reason);
-        node->cause = reply->cause;
-        return;
-    }
     nodes_record_error(node, reply->error, reply->rejected, reply->reason);
     node->cause = reply->cause;
-    unlist_socket(machine, sock);
-    sock->state = SOCKET_IDLE;
-    if (!sock->reuse_until_ms)
-        sock->reuse_until_ms = machine->now_ms + TLS_REUSE_MS;
-    TAILQ_INSERT_TAIL(&machine->idle, sock, list);
+    if (reply->error == KV_MOVED && machine->address->is_secure && !machine->options.tunnel &&
+        sock != machine->current) {
+        unlist_socket(machine, sock);
+        sock->state = SOCKET_IDLE;
+        if (!sock->reuse_until_ms)
+            sock->reuse_until_ms = machine->now_ms + TLS_REUSE_MS;
+        TAILQ_INSERT_TAIL(&machine->idle, sock, list);
+    } else {
+        attempts_close_socket(machine, sock, reply->error);
+    }
     if (!node->sockets)
         attempts_schedule_retry(machine, node);
 }

@@ -47,12 +47,8 @@ int nodes_init(struct nodes *nodes, const struct address *address)
 
 void nodes_close(struct nodes *nodes)
 {
-    struct client_node *node;
-    while (nodes->count) {
-        node = TAILQ_FIRST(&nodes->list);
+    for (struct client_node *node; (node = TAILQ_FIRST(&nodes->list)); free(node))
         nodes_remove(nodes, node);
-        free(node);
-    }
 }
 
 static bool parse(struct bytes host_port, struct address *ret_address)
@@ -212,15 +208,12 @@ static void append_reason(const struct client_node *first, struct errmsg *errmsg
     errmsg_append(errmsg, ": %s", first->reason);
 }
 
-static bool is_explained(const struct nodes *nodes, const struct client_node *node)
+/* Returns whether an earlier node has the same error. */
+static bool is_explained(const struct client_node *node)
 {
-    const struct client_node *before;
-    TAILQ_FOREACH(before, &nodes->list, list) {
-        if (before == node)
-            return false;
+    for (const struct client_node *before = node; (before = TAILQ_PREV(before, node_list, list));)
         if (strcmp(before->reason, node->reason) == 0)
             return true;
-    }
     return false;
 }
 
@@ -233,7 +226,7 @@ void nodes_summarize_failure(const struct nodes *nodes, bool was_up, struct conn
             errmsg.cause = node->cause;
         if (error_rank(node, was_up) > error_rank(best, was_up))
             best = node;
-        if (nodes->count > 1 && !is_explained(nodes, node)) {
+        if (nodes->count > 1 && !is_explained(node)) {
             errmsg_append(&errmsg, "%s", node == first ? "" : "; ");
             append_reason(node, &errmsg);
         }

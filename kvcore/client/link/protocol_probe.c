@@ -10,7 +10,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/resp/reply.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 enum { INPUT_BYTES_MAX = 64 << 10 };

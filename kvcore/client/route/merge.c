@@ -3,7 +3,6 @@
 #include "kvcore/rpc/fields.h"
 
 #include <errno.h>
-#include <stdlib.h>
 
 /* The entries of one shard's page that have not been merged yet. */
 struct page_run {

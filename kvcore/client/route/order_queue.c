@@ -15,7 +15,8 @@ void order_queue_assign(struct order_queue_set *set, const struct spread_table *
 {
     const struct kv_ref *inode = route_inode(request), *target = route_target(request);
     set->count = 0;
-    if (!inode || route_may_block(request) || request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE)
+    if (!inode || route_may_block(request->op, request->options) || request->op == KV_OP_KEEP ||
+        request->op == KV_OP_RELEASE)
         return;
     for (size_t i = 0; i < request->inode_count; i++)
         set->indexes[set->count++] = kv_op_is_resp(request->op)

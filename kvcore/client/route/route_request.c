@@ -14,12 +14,6 @@ const struct kv_ref *route_target(const struct kv_request *request)
     return has_two ? &request->target : NULL;
 }
 
-bool route_may_block(const struct kv_request *request)
-{
-    const struct kv_op_info *info = kv_op_info(request->op);
-    return info->flags & KV_OP_T && (request->options & KV_OPT_WAIT || !(info->options & KV_OPT_WAIT));
-}
-
 const struct spread_dir *ref_spread_dir(const struct spread_table *spreads, const struct kv_ref *ref)
 {
     if (ref->kind == KV_REF_NAME)

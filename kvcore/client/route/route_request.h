@@ -9,7 +9,12 @@
 #include "kvcore/rpc/request.h"
 
 /* Returns whether the request may block indefinitely at a shard. */
-bool route_may_block(const struct kv_request *request);
+static inline bool route_may_block(enum kv_op op, uint64_t options)
+{
+    const struct kv_op_info *info = kv_op_info(op);
+    return info->flags & KV_OP_T && (options & KV_OPT_WAIT || !(info->options & KV_OPT_WAIT));
+}
+
 /* Returns the request's first inode, which determines its shard, or NULL if it has none. */
 const struct kv_ref *route_inode(const struct kv_request *request);
 /* Returns the request's second inode, or NULL if it has none. */

@@ -129,7 +129,7 @@ static void expire(struct router *router, int64_t now_ms)
     struct route *route;
     while ((route = TAILQ_FIRST(&router->deadlines)) && route->deadline_ms <= now_ms) {
         route_stop_deadline(route);
-        if (route->state != ROUTE_SENT || !route_may_block(&route->request))
+        if (route->state != ROUTE_SENT || !route_may_block(route->request.op, route->request.options))
             route_cancel(route, -ETIMEDOUT);
     }
     if (route)

@@ -66,9 +66,7 @@ static void print_key(FILE *out, struct bytes key, bool raw, bool one_of_two)
         fputc('/', out);
     else if (raw && is_ambiguous(key, one_of_two))
         quote_escaped(out, key);
-    else if (raw)
-        fwrite(key.data, 1, key.len, out);
-    else if (quote_needed(key))
+    else if (!raw && quote_needed(key))
         quote_name(out, key);
     else
         fwrite(key.data, 1, key.len, out);

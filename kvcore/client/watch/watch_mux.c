@@ -358,9 +358,12 @@ static int add_last_row(struct mux_watcher *watcher)
 
 /* The rows borrow from the subrequests' replies, which stay valid until the watcher sends again in a later loop
  * iteration. */
-static void send_reply(struct mux_watcher *watcher)
+static int send_reply(struct mux_watcher *watcher)
 {
     struct kv_call *call = watcher->call;
+    int rc = add_last_row(watcher);
+    if (rc < 0)
+        return rc;
     const struct kv_reply reply = {.kind = KV_REPLY_ROWS,
                                    .fields = (const struct kv_field *)(void *)watcher->rows.data,
                                    .count = watcher->rows.len / sizeof(struct kv_field)};
@@ -371,6 +374,7 @@ static void send_reply(struct mux_watcher *watcher)
     watcher->replied_ms = now_ms(watcher);
     wake_in(watcher, WATCH_MUX_LINGER_MS);
     call->on_reply(call, &reply);
+    return 0;
 }
 
 /* Restarts a watcher whose slots migrated while it was querying the current position. Returns 0, 1 if the new map has
@@ -398,10 +402,7 @@ static int finish_stale(struct mux_watcher *watcher, struct kv_reply *failure)
         return kv_reply_fail(failure, -ERANGE,
                              "watch: the store has other nodes now; read the keys again and watch from there");
     subs_drop(watcher);
-    int rc = add_last_row(watcher);
-    if (rc == 0)
-        send_reply(watcher);
-    return rc;
+    return send_reply(watcher);
 }
 
 /* Returns 0 if the watcher has replied or is waiting for its subrequests, 1 if it must be polled again soon, or an
@@ -424,10 +425,7 @@ static int advance(struct mux_watcher *watcher, struct kv_reply *failure)
         return rc;
     if (!watcher->has_advanced || !watch_cursor_is_resolved(&watcher->cursor))
         return subs_send(watcher, failure);
-    rc = add_last_row(watcher);
-    if (rc == 0)
-        send_reply(watcher);
-    return rc;
+    return send_reply(watcher);
 }
 
 static void on_timer(uv_timer_t *timer)
