@@ -7,8 +7,6 @@
 #include "kvcore/base/error.h"
 #include "replica/member/member_internal.h"
 
-#include <stdio.h>
-
 enum {
     SWITCHOVER_TIMEOUT_MS = 2000,
     NOTICE_TIMEOUT_MS = 3000,

@@ -15,17 +15,9 @@ enum {
     SYNC_TIMEOUT_MS = 30000,  /* the primary may have to write a snapshot first */
 };
 
-static struct primary_link *primary_link_of(struct primary_conn *primary) { return primary->owner; }
-
 /* Breaks the connection, unless the link is already closing. */
-__attribute__((format(printf, 3, 4))) static void disconnect(struct primary_link *link, int code, const char *format,
-                                                             ...)
+static void disconnect(struct primary_link *link, int code, const char *reason)
 {
-    char reason[ERROR_TEXT_BYTES];
-    va_list args;
-    va_start(args, format);
-    vsnprintf(reason, sizeof reason, format, args);
-    va_end(args);
     if (!link->closing && primary_conn_is_up(&link->primary))
         primary_conn_break(&link->primary, code, "%s", reason);
 }
@@ -56,7 +48,7 @@ __attribute__((format(printf, 2, 3))) static void set_error(struct primary_link 
 void primary_link_abort(struct primary_link *link, int code, const char *reason)
 {
     set_error(link, "%s: %s", reason, error_text(code));
-    disconnect(link, code, "%s", reason);
+    disconnect(link, code, reason);
 }
 
 static void finish_close(struct primary_link *link)
@@ -136,7 +128,7 @@ static void on_sync_reply(struct primary_link *link, const struct message *messa
                  : -EPROTO;
     if (rc == 0 && reply.error) {
         record_error(link, reply.cause, reply.text);
-        disconnect(link, reply.error, "%s", reply.text);
+        disconnect(link, reply.error, reply.text);
         return;
     }
     if (rc == 0)
@@ -206,13 +198,11 @@ static void acknowledge(struct primary_link *link)
     struct ack ack = link->ack;
     struct buf bytes = {0};
     struct conn *conn = primary_conn_socket(&link->primary);
-    struct kv_request request = {.op = KV_OP_FEED};
     link->events->limit_ack(link, &link->sent_ack, &ack);
     link->sent_ack = ack;
     int rc = ack_encode(&bytes, &ack);
-    request.value = buf_bytes(&bytes);
     if (rc == 0)
-        rc = encode_notification(&conn->out, &request);
+        rc = encode_notification(&conn->out, &(struct kv_request){.op = KV_OP_FEED, .value = buf_bytes(&bytes)});
     buf_close(&bytes);
     if (rc < 0)
         disconnect(link, rc, "out of memory");
@@ -275,7 +265,7 @@ void primary_link_tick(struct primary_link *link, const struct shard_times *time
 
 static void on_message(struct primary_conn *primary, const struct message *message)
 {
-    struct primary_link *link = primary_link_of(primary);
+    struct primary_link *link = primary->owner;
     struct append append;
     struct ack ack = {0};
     if (link->state == PRIMARY_LINK_LOADING)
@@ -317,10 +307,9 @@ static void on_message(struct primary_conn *primary, const struct message *messa
 
 static void on_up(struct primary_conn *primary)
 {
-    struct primary_link *link = primary_link_of(primary);
+    struct primary_link *link = primary->owner;
     struct sync_request sync_request = {0};
     struct buf bytes = {0};
-    struct kv_request request = {.op = KV_OP_FOLLOW};
     link->idle_ticks = 0;
     if (link->state == PRIMARY_LINK_LOADING)
         return;
@@ -329,7 +318,7 @@ static void on_up(struct primary_conn *primary)
     if (link->needs_full_sync || engine_is_corrupt(link->engine))
         sync_request.tail = (struct log_position){0}; /* an empty log forces a full sync */
     int rc = sync_request_encode(&bytes, &sync_request);
-    request.value = buf_bytes(&bytes);
+    const struct kv_request request = {.op = KV_OP_FOLLOW, .value = buf_bytes(&bytes)};
     if (rc == 0)
         rc = encode_request(&primary_conn_socket(primary)->out, FOLLOW_ID, &request);
     buf_close(&bytes);
@@ -341,7 +330,7 @@ static void on_up(struct primary_conn *primary)
 
 static void on_down(struct primary_conn *primary, int code, bool was_up, bool is_rejected)
 {
-    struct primary_link *link = primary_link_of(primary);
+    struct primary_link *link = primary->owner;
     (void)code;
     (void)is_rejected;
     if (!was_up && link->state == PRIMARY_LINK_CONNECTING)
@@ -349,13 +338,12 @@ static void on_down(struct primary_conn *primary, int code, bool was_up, bool is
     if (link->state == PRIMARY_LINK_LOADING) /* the thread pool may be using link->copy */
         return;
     link->state = PRIMARY_LINK_CONNECTING;
-    full_sync_abort(link->copy);
-    link->copy = NULL;
+    end_copy(link, 0);
 }
 
 static void on_conn_closed(struct primary_conn *primary)
 {
-    struct primary_link *link = primary_link_of(primary);
+    struct primary_link *link = primary->owner;
     link->is_open = false;
     finish_close(link);
 }

@@ -14,47 +14,34 @@ enum {
 
 /* --- sending --- */
 
-static void send_append(struct replica_link *link, const struct append *append)
+/* Adds the membership to the message if the replica does not have the current one. */
+static void send_append(struct replica_link *link, struct append append)
 {
     struct senders *senders = link->senders;
+    struct buf membership = {0};
+    if (!link->has_membership && membership_encode(&membership, senders->membership) == 0) {
+        append.membership = buf_bytes(&membership);
+        link->has_membership = true;
+    }
     senders->scratch.len = 0;
-    int rc = append_encode(&senders->scratch, append);
+    int rc = append_encode(&senders->scratch, &append);
+    buf_close(&membership);
     if (rc == 0)
-        rc = encode_notification_start(&link->conn->out, KV_OP_FEED, buf_bytes(&senders->scratch), append->part.len);
+        rc = encode_notification_start(&link->conn->out, KV_OP_FEED, buf_bytes(&senders->scratch), append.part.len);
     if (rc == 0)
-        rc = conn_append(link->conn, append->part);
+        rc = conn_append(link->conn, append.part);
     if (rc < 0) {
         conn_close(link->conn, rc);
         return;
     }
-    link->sent += append->records.len + append->part.len + append->snapshot.len;
+    link->sent += append.records.len + append.part.len + append.snapshot.len;
     conn_flush(link->conn);
-}
-
-/* Returns the common header, plus the membership if the replica does not have the current one. */
-static struct append build_header(struct replica_link *link, struct buf *membership)
-{
-    struct append append = link->senders->header;
-    if (!link->has_membership && membership_encode(membership, link->senders->membership) == 0) {
-        append.membership = buf_bytes(membership);
-        link->has_membership = true;
-    }
-    return append;
-}
-
-static void send_heartbeat(struct replica_link *link)
-{
-    struct buf membership = {0};
-    struct append append = build_header(link, &membership);
-    send_append(link, &append);
-    buf_close(&membership);
 }
 
 /* Sends the chunk that was read last. */
 static void send_chunk(struct replica_link *link)
 {
-    struct buf membership = {0};
-    struct append append = build_header(link, &membership);
+    struct append append = link->senders->header;
     if (link->state == REPLICA_LINK_FULL_SYNC) {
         append.snapshot = buf_bytes(&link->chunk);
         append.snapshot_offset = link->copied;
@@ -65,9 +52,8 @@ static void send_chunk(struct replica_link *link)
     } else {
         append.records = buf_bytes(&link->chunk);
     }
-    send_append(link, &append);
+    send_append(link, append);
     link->chunk.len = 0;
-    buf_close(&membership);
 }
 
 /* Returns whether the window and the socket can take another chunk. Unsent data stays on disk until an acknowledgement
@@ -161,7 +147,7 @@ static void push(struct replica_link *link, bool with_heartbeat)
         return;
     }
     if (with_heartbeat)
-        send_heartbeat(link);
+        send_append(link, link->senders->header);
     if (!link->is_working && !is_near && (is_full_sync || has_backlog) && can_send(link))
         queue_work(link, work_read, on_read);
 }
@@ -197,13 +183,10 @@ static void send_sync_reply(struct replica_link *link)
                                     .membership = *senders->membership,
                                     .forced_epoch = senders->forced_epoch,
                                     .lineage = senders->lineage ? *senders->lineage : (struct lineage){0}};
-    struct kv_reply reply = {.kind = KV_REPLY_BYTES, .count = 1};
-    struct bytes bytes;
     senders->scratch.len = 0;
     int rc = sync_reply_encode(&senders->scratch, &sync_reply);
-    bytes = buf_bytes(&senders->scratch);
-    reply.pieces = &bytes;
-    reply.bytes = bytes.len;
+    const struct bytes bytes = buf_bytes(&senders->scratch);
+    const struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &bytes, .count = 1, .bytes = bytes.len};
     if (rc == 0)
         rc = encode_reply(&link->conn->out, link->id, &reply);
     if (rc < 0) {
@@ -304,7 +287,7 @@ int senders_add(struct senders *senders, struct conn *conn, uint32_t id, const s
 
 /* --- log retention --- */
 
-static void retain(struct senders *senders, uint64_t node, uint64_t index, int64_t now_ms)
+void senders_retain_log(struct senders *senders, uint64_t node, uint64_t index, int64_t now_ms)
 {
     struct retained_log *oldest = &senders->retained[0];
     for (size_t i = 0; i < SHARD_MEMBERS_MAX; i++) {
@@ -317,11 +300,6 @@ static void retain(struct senders *senders, uint64_t node, uint64_t index, int64
             oldest = entry;
     }
     *oldest = (struct retained_log){node, index, now_ms};
-}
-
-void senders_retain_log(struct senders *senders, uint64_t node, uint64_t index, int64_t now_ms)
-{
-    retain(senders, node, index, now_ms);
 }
 
 uint64_t senders_oldest_needed(const struct senders *senders, int64_t now_ms)
@@ -359,7 +337,7 @@ void senders_handle_ack(struct replica_link *link, const struct ack *ack, const 
     link->last_recv_ms = now_ms;
     if (ack->matched >= senders->header.end)
         link->caught_up_ms = now_ms;
-    retain(senders, link->replica.node, is_full_sync ? link->common.index : ack->matched, now_ms);
+    senders_retain_log(senders, link->replica.node, is_full_sync ? link->common.index : ack->matched, now_ms);
     if (senders->header.heartbeat_ms) /* a stale heartbeat time would look like queuing delay to the send window */
         senders->header.heartbeat_ms = now_ms;
     if (!link->is_working)
