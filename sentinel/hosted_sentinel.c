@@ -326,12 +326,12 @@ static void on_retry(uv_timer_t *timer) { start_job(timer->data, ACTION_RESTART)
 static int parse_sentinels(struct bytes text, struct sentinel_list *list, struct errmsg *errmsg)
 {
     char word[MEMBER_ADDRESS_BYTES];
-    for (size_t at = 0, disable; at < text.len; at = disable + 1) {
-        for (disable = at; disable < text.len && text.data[disable] != ' ';)
-            disable++;
-        if (list->count == SENTINELS_MAX || disable - at >= sizeof word)
+    for (size_t at = 0, end; at < text.len; at = end + 1) {
+        for (end = at; end < text.len && text.data[end] != ' ';)
+            end++;
+        if (list->count == SENTINELS_MAX || end - at >= sizeof word)
             return errmsg_set(errmsg, -EINVAL, "list at most %d sentinels, each as HOST:PORT", SENTINELS_MAX);
-        snprintf(word, sizeof word, "%.*s", (int)(disable - at), text.data + at);
+        snprintf(word, sizeof word, "%.*s", (int)(end - at), text.data + at);
         int rc = member_address_with_port(word, KV_SENTINEL_PORT_DEFAULT, list->addresses[list->count++], errmsg);
         if (rc < 0)
             return rc;

@@ -1,5 +1,4 @@
 /* Pings the other sentinels periodically for `kv sentinel status` and `kv sentinel check`, and replies to them. */
-#include "kvcore/base/error.h"
 #include "kvcore/net/socket_address.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/host_id.h"

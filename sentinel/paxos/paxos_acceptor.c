@@ -28,19 +28,16 @@ const struct paxos_vote *paxos_acceptor_find(const struct paxos_acceptor *accept
     return find(acceptor, name);
 }
 
-static struct paxos_vote *vote_new(const char *name)
+/* Returns NULL if out of memory. */
+static struct paxos_vote *add_vote(struct paxos_acceptor *acceptor, const char *name)
 {
     struct paxos_vote *vote = calloc(1, sizeof *vote);
-    if (vote)
-        snprintf(vote->name, sizeof vote->name, "%s", name);
+    if (!vote)
+        return NULL;
+    snprintf(vote->name, sizeof vote->name, "%s", name);
+    LIST_INSERT_HEAD(&acceptor->votes, vote, list);
+    acceptor->name_count += strcmp(vote->name, PAXOS_MEMBERS_NAME) != 0;
     return vote;
-}
-
-static void vote_free(struct paxos_vote *vote)
-{
-    buf_close(&vote->content);
-    buf_close(&vote->saved);
-    free(vote);
 }
 
 /* Decodes vote->content into the other fields. */
@@ -55,19 +52,6 @@ static int vote_decode(struct paxos_vote *vote)
     vote->value.request = decode_varint(&decode);
     vote->value.bytes = decode_bytes(&decode);
     return decode.bad ? -EBADMSG : 0;
-}
-
-static void vote_link(struct paxos_acceptor *acceptor, struct paxos_vote *vote)
-{
-    LIST_INSERT_HEAD(&acceptor->votes, vote, list);
-    acceptor->name_count += strcmp(vote->name, PAXOS_MEMBERS_NAME) != 0;
-}
-
-static void vote_drop(struct paxos_acceptor *acceptor, struct paxos_vote *vote)
-{
-    LIST_REMOVE(vote, list);
-    acceptor->name_count -= strcmp(vote->name, PAXOS_MEMBERS_NAME) != 0;
-    vote_free(vote);
 }
 
 static void mark_unsaved(struct paxos_save_state *save) { save->is_unsaved = save->is_due = true; }
@@ -91,10 +75,8 @@ static int set_vote(struct paxos_acceptor *acceptor, const char *name, struct pa
                             accepted.run, value->version, value->request);
     if (rc == 0)
         rc = peer_codec_put_bytes(&content, value->bytes);
-    if (rc == 0 && !vote && (vote = vote_new(name))) {
+    if (rc == 0 && !vote && (vote = add_vote(acceptor, name)))
         vote->is_new = true;
-        vote_link(acceptor, vote);
-    }
     if (rc < 0 || !vote) {
         buf_close(&content);
         return -ENOMEM;
@@ -209,10 +191,7 @@ static void on_file(const char *file, void *user)
     struct acceptor_loader *loader = user;
     if (strncmp(file, VOTE_PREFIX, strlen(VOTE_PREFIX)) != 0 || !paxos_name_is_valid(file + strlen(VOTE_PREFIX)))
         return;
-    struct paxos_vote *vote = vote_new(file + strlen(VOTE_PREFIX));
-    if (vote)
-        vote_link(loader->acceptor, vote);
-    else
+    if (!add_vote(loader->acceptor, file + strlen(VOTE_PREFIX)))
         loader->rc = -ENOMEM;
 }
 
@@ -320,8 +299,11 @@ int paxos_acceptor_open(struct paxos_acceptor *acceptor, struct disk *disk, uint
 
 void paxos_acceptor_close(struct paxos_acceptor *acceptor)
 {
-    while (!LIST_EMPTY(&acceptor->votes))
-        vote_drop(acceptor, LIST_FIRST(&acceptor->votes));
+    for (struct paxos_vote *vote; (vote = LIST_FIRST(&acceptor->votes)); free(vote)) {
+        LIST_REMOVE(vote, list);
+        buf_close(&vote->content);
+        buf_close(&vote->saved);
+    }
     buf_close(&acceptor->names);
 }
 

@@ -125,15 +125,11 @@ static void on_idle(uv_idle_t *idle)
  * be down, so the reason is passed to the core and logged. */
 static void handle_reply(struct paxos_uv *driver, const char *address, const struct kv_reply *reply)
 {
-    struct buf payload = {0};
     int rc = reply->error;
     if (driver->closing || rc == -ETIMEDOUT || rc == -ECONNREFUSED || rc == -ECONNRESET || rc == -ECANCELED)
         return;
-    for (size_t i = 0; rc == 0 && i < reply->count; i++)
-        rc = buf_append(&payload, reply->pieces[i].data, reply->pieces[i].len);
     if (rc == 0)
-        rc = payload.len ? paxos_deliver(driver->paxos, buf_bytes(&payload)) : -EPROTO;
-    buf_close(&payload);
+        rc = kv_reply_bytes(reply).len ? paxos_deliver(driver->paxos, kv_reply_bytes(reply)) : -EPROTO;
     if (rc == 0)
         return;
     const char *reason = reply->error && reply->text[0] ? reply->text : error_text(rc);
