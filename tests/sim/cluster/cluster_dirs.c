@@ -228,7 +228,7 @@ void dirs_end_call(struct actor *user, const struct kv_reply *reply)
         dir->writes.rejected++;
         raise_to(&dir->applied, call->number);
     } else if (reply->error) {
-        if (reply->error != KV_UNCERTAIN || !users_may_be_uncertain(call))
+        if (reply->error != KV_UNCERTAIN || !errors_may_be_uncertain(call))
             cluster_violation("user %u: %s of %s fails: %s: %s", user->number, call_name(call->kind), dir->key,
                               error_name(reply->error), reply->text);
     } else if (is_write(call)) {

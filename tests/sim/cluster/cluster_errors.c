@@ -9,12 +9,18 @@ static bool needs_memory(enum call_kind kind)
            kind == CALL_INCR || kind == CALL_MSET || kind == CALL_CHURN;
 }
 
+bool errors_may_be_uncertain(const struct call *call)
+{
+    return cluster.users[call->client].lost_sessions ||
+           (cluster.result.counts.removed && cluster.now_ms - call->started_ms >= CLIENT_REMOVED_MS);
+}
+
 bool errors_is_expected(const struct call *call, int error)
 {
     if (error == -ENOSPC)
         return needs_memory(call->kind) && cluster.rejected_ms >= call->started_ms;
     if (error == KV_UNCERTAIN)
-        return users_may_be_uncertain(call);
+        return errors_may_be_uncertain(call);
     if (error == -EACCES)
         return call->hidden && call->kind != CALL_LIST;
     if (call->kind == CALL_CHURN)

@@ -130,9 +130,10 @@ struct sim_dir {
 struct actor {
     unsigned number;
     struct host host;
-    uv_loop_t loop;          /* never runs; its `data` is the user */
-    struct client *client;   /* NULL once the run has ended */
-    int64_t lost_session_ms; /* when the user last tried to resume a session that may be lost */
+    uv_loop_t loop;         /* never runs; its `data` is the user */
+    struct client *client;  /* NULL once the run has ended */
+    unsigned lost_sessions; /* during the call: attempts to resume a session that may be lost */
+    bool is_idempotent;     /* the call is a write that the client resends even in a new session */
     bool is_mount, is_busy, has_lease;
     bool holds; /* the call has the option `hold` */
     struct call call;
@@ -359,7 +360,6 @@ void user_start(struct actor *user);
 /* If `invalidation` is NULL, drops the whole cache. */
 void user_invalidate(struct actor *user, const struct kv_invalidation *invalidation);
 bool user_sees(const struct actor *user, unsigned path);
-bool users_may_be_uncertain(const struct call *call);
 /* Passes an eviction to the model, if the model has that path. */
 void users_record_eviction(const char *name, uint64_t id, int64_t at_ms);
 bool users_are_idle(void);
@@ -369,6 +369,7 @@ void users_prolong(int64_t ms);
 
 /* --- cluster_errors.c --- */
 
+bool errors_may_be_uncertain(const struct call *call);
 bool errors_is_expected(const struct call *call, int error);
 
 /* --- cluster_dirs.c --- */

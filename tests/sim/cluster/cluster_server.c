@@ -125,8 +125,7 @@ static void track_session(struct sim_conn *conn)
     struct sim_session *tracked = &primary->shard->sessions[sim_user_of(conn)->number];
     bool is_new = conn->session->started_ms == cluster.now_ms;
     bool was_lost = tracked->may_be_lost;
-    if (was_lost)
-        sim_user_of(conn)->lost_session_ms = cluster.now_ms;
+    sim_user_of(conn)->lost_sessions += was_lost;
     tracked->may_be_lost &= primary->is_deposed;
     if (is_new || !tracked->index)
         tracked->index = primary->store.state.index;

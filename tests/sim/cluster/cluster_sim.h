@@ -26,7 +26,8 @@
  * - A spread directory keeps its key and its id, although users try to rename, remove and expire some of them.
  * - A watcher misses no event, and sees none that no user has caused (cluster_watcher.c).
  * - A full shard evicts what its policy allows, or rejects a request without any effect (cluster_memory.c).
- * - A write is executed at most once, and fails with KV_UNCERTAIN only if its session or shard is gone.
+ * - A write is executed once. Only if its session or shard is gone may it fail with KV_UNCERTAIN or, if it is
+ *   idempotent, be repeated.
  * - No lock is granted twice, and no id is allocated twice.
  * - A key is served by at most one shard, and at the end by exactly one.
  * - A migration's target has every attribute and byte that its source has frozen.
@@ -69,7 +70,7 @@
     X(HOME_OMITS_ATTRS, 162, "the name of a spread directory migrates without its attributes")                         \
     X(EVICTS_IMPORTED, 91, "a target evicts files of the slots that it is importing")                                  \
     X(EVICTS_FROZEN, 389, "a source evicts files of frozen slots")                                                     \
-    X(EVICTS_RENAMED, 1233, "a source evicts a file that it is renaming to another shard")                             \
+    X(EVICTS_RENAMED, 1296, "a source evicts a file that it is renaming to another shard")                             \
     X(EVICTS_LOCKED, 513, "a locked file is evicted")                                                                  \
     X(IGNORES_POLICY, 65, "a shard evicts any file under noeviction and volatile-ttl")                                 \
     X(STREAM_OMITS_EVICTION, 576, "a migration does not forward the source's evictions")                               \

@@ -4,8 +4,6 @@
 #include "kvcore/store/session/session_auth.h"
 #include "tests/sim/cluster/cluster_internal.h"
 
-#include "kvcore/base/container_of.h"
-
 #include <xxhash.h>
 
 enum { LINKED_TOP = 0, LINKED_DEEP = DEEP_PATH + 1, KNOWN_IDS = 6, THINK_MS = 12, EXPIRY_SLACK_MS = 30 };
@@ -493,12 +491,6 @@ static void apply_reply(struct actor *user, struct call *call, const struct kv_r
         cluster.result.counts.dir_renames += owner_of(call->path) != owner_of(call->other);
 }
 
-bool users_may_be_uncertain(const struct call *call)
-{
-    return call->started_ms <= cluster.users[call->client].lost_session_ms ||
-           (cluster.result.counts.removed && cluster.now_ms - call->started_ms >= CLIENT_REMOVED_MS);
-}
-
 static void end_call(struct actor *user)
 {
     user->is_busy = false;
@@ -541,6 +533,16 @@ static void handle_dir_reply(struct actor *user, const struct kv_reply *reply)
     }
     dirs_end_call(user, reply);
     end_call(user);
+}
+
+/* An idempotent write may also have been executed in a session that was then lost. */
+static void record_earlier_execution(struct call call)
+{
+    call.outcome = CALL_UNCERTAIN;
+    if (call.kind == CALL_MSET)
+        record_mset(call);
+    else if (call.kind < CALL_LIST)
+        record_call(&call);
 }
 
 static void cache_stat(struct actor *user, const struct kv_reply *reply)
@@ -594,6 +596,8 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
         user->held = reply->uint;
     cluster.result.counts.pinned += reply->error == -EBUSY;
     cluster.result.counts.rejected_renames += reply->error == -ENOSPC && call->kind == CALL_RENAME;
+    for (unsigned i = 0; user->is_idempotent && i < user->lost_sessions; i++)
+        record_earlier_execution(*call);
     if (call->kind == CALL_MSET)
         record_mset(*call);
     else if (call->kind < CALL_LIST && reply->error != -EBUSY && reply->error != -ENOSPC) /* no effect */
@@ -755,6 +759,8 @@ static void on_next_action(void *subject, uint64_t number, struct bytes bytes)
             user->dirs[i].attr.leased = false;
     }
     user->is_busy = true;
+    user->lost_sessions = 0;
+    user->is_idempotent = (kv_op_info(request.op)->flags & (KV_OP_W | KV_OP_I)) == (KV_OP_W | KV_OP_I);
     user->holds = request.options & KV_OPT_HOLD;
     user->pending = (struct kv_call){.on_reply = unlocks ? on_last_probe : on_reply};
     submit(user, &request);

@@ -33,10 +33,11 @@ static void a_cluster_behaves_as_one_store(void **state)
                 sums.denied > CORRECT_SEEDS && sums.spread > CORRECT_SEEDS);
 }
 
-/* With these seeds, a shard loses a session, and then the reply to the `hello` that starts a new one is lost. */
+/* With the first three seeds, a shard loses a session, and the reply to the `hello` that starts a new one is lost. With
+ * the last, an `mset` is executed in both sessions. */
 static void seeds_of_rare_races_pass(void **state)
 {
-    static const uint64_t seeds[] = {73, 105, 121};
+    static const uint64_t seeds[] = {25, 73, 105, 1233};
     (void)state;
     for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
         struct cluster_result result = {0};
