@@ -18,8 +18,8 @@ static inline bool fanout_has_shards(const struct route *route) { return route->
 
 static inline bool fanout_is_redirect(const struct route *sub)
 {
-    return sub && sub->result.reply.routing_version &&
-           (sub->result.reply.error == KV_MOVED || sub->result.reply.error == KV_DETOUR);
+    return sub && (sub->result.reply.error == KV_MOVED || sub->result.reply.error == KV_DETOUR) &&
+           sub->result.reply.routing_version;
 }
 
 /* Returns the divided directory that the request is about, or NULL. */
