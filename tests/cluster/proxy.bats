@@ -165,19 +165,22 @@ holder_is_at() { on "$1" --json clients | jq -en 'input | any(.locks == 1 and .s
 
 @test "a lock holder connects to a shard that is added after the lock's first shard was removed" {
     is_long
-    start_cluster 2
-    start_shard 3
+    start_cluster 3
+    start_shard 4
     start_proxy p "kv://$(address_of n2a)"
     local key
     key=$(key_of 2)
     hold_lock "$key"
+    move_key "$key" 1
     kv cluster remove --quiet 2
-    echo >"$T/held" # the holder's session learns that shard 2 is gone
+    # Whichever older map the holder's session has, its request is now redirected, and it learns that shard 2 is gone.
+    move_key "$key" 3
+    echo >"$T/held"
     wait_until test ! -s "$T/held"
     kill_node n2a
-    kv cluster add --quiet "$(members_of 3)"
-    move_key "$key" 3
-    wait_until holder_is_at n3a
+    kv cluster add --quiet "$(members_of 4)"
+    move_key "$key" 4
+    wait_until holder_is_at n4a
     release_lock
 }
 
