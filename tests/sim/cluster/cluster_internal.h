@@ -194,7 +194,8 @@ extern struct cluster_sim {
     bool may_pin_subtree; /* a command has tried to spread one of the subtrees that the model renames */
     struct watcher *watcher;
     struct buf calls, seen_ids, static_files, victims;
-    int64_t rejected_ms; /* when a full shard last rejected a request */
+    int64_t rejected_ms;     /* when a full shard last rejected a request */
+    bool has_running_rename; /* see history_end_renames */
     uint64_t last_number;
 } cluster;
 
@@ -364,8 +365,22 @@ bool user_sees(const struct actor *user, unsigned path);
 void users_record_eviction(const char *name, uint64_t id, int64_t at_ms);
 bool users_are_idle(void);
 void users_check_calls(void);
+
+/* --- cluster_history.c --- */
+
+void history_add(struct call call);
+/* Ends the renames with the outcome CALL_UNCERTAIN, once no shard has a cross-shard rename in progress. */
+void history_end_renames(void);
+/* Returns the start of the oldest such rename that has not ended, or INT64_MAX. */
+int64_t history_renaming_since_ms(void);
 /* Allows the files that had not expired `ms` ago to live that much longer. */
-void users_prolong(int64_t ms);
+void history_prolong_expiries(int64_t ms);
+/* Returns the start of the latest acknowledged call that has put a file at the path, or 0. */
+int64_t history_last_replaced_ms(unsigned path);
+/* Returns the id in the latest `stat` result, ignoring the `skipped` latest ones, or 0 if there is none. */
+uint64_t history_recent_id(unsigned skipped);
+/* Returns the first call that no order explains, or NULL. */
+const struct call *history_check(void);
 
 /* --- cluster_errors.c --- */
 

@@ -194,37 +194,37 @@ static bool succeeds(const struct state *state, const struct call *call, const s
     }
 }
 
-/* Applies a successful call. Returns false if the call would have had a different result. */
-static bool apply(struct state *state, const struct call *call, struct file file)
+static bool apply_set(struct state *state, const struct call *call, struct file file)
+{
+    if (call->result && call->result <= file.version && file.times)
+        return false;
+    if (!file.names)
+        file = (struct file){.names = 1u << call->path, .mode = 0644};
+    state->no_parent &= ~(1u << call->path);
+    state->no_subtree &= ~(1u << call->path);
+    memset(file.cells, 0, sizeof file.cells);
+    file.size = file.expiry = 0;
+    file.version = (call->result ? call->result : file.version) - 1;
+    write_cell(state, file, 0, call->number);
+    return true;
+}
+
+static void apply_to_file(struct state *state, const struct call *call, struct file file)
 {
     switch (call->kind) {
-    case CALL_SET:
-        if (call->result && call->result <= file.version && file.times)
-            return false;
-        if (!file.names)
-            file = (struct file){.names = 1u << call->path, .mode = 0644};
-        state->no_parent &= ~(1u << call->path);
-        state->no_subtree &= ~(1u << call->path);
-        memset(file.cells, 0, sizeof file.cells);
-        file.size = file.expiry = 0;
-        file.version = (call->result ? call->result : file.version) - 1;
-        write_cell(state, file, 0, call->number);
-        return true;
     case CALL_WRITE:
         write_cell(state, file, call->cell, call->number);
-        return true;
-    case CALL_READ:
-        return call->result == (file.size < end_of(call->cell) ? UINT64_MAX : file.cells[call->cell]);
+        break;
     case CALL_TRUNCATE:
         for (unsigned cell = call->cell + 1; cell < CELLS; cell++)
             file.cells[cell] = 0;
         file.size = end_of(call->cell);
         change(state, file);
-        return true;
+        break;
     case CALL_COPY:
         if (file.size >= end_of(call->cell))
             write_cell(state, state->files[call->other], call->cell, file.cells[call->cell]);
-        return true;
+        break;
     case CALL_CHMOD:
     case CALL_SETXATTR:
     case CALL_EXPIRE:
@@ -232,53 +232,74 @@ static bool apply(struct state *state, const struct call *call, struct file file
           : call->kind == CALL_EXPIRE ? &file.expiry
                                       : &file.xattr) = call->number;
         change(state, file);
-        return true;
-    case CALL_GETXATTR:
-        return call->result == file.xattr;
+        break;
+    default:
+        break;
+    }
+}
+
+static void apply_to_names(struct state *state, const struct call *call, struct file file)
+{
+    switch (call->kind) {
     case CALL_EXPIRED:
         rename_file(state, file, file.names, 0);
-        return true;
-    case CALL_EVICTED:
-        rename_file(state, file, file.names, 0);
-        return !file.id || file.id == call->id;
+        break;
     case CALL_EVICTED_PARENT:
         unlink_path(state, call->path);
         state->dirs &= ~(1u << call->path);
         state->no_parent |= 1u << call->path;
-        return true;
+        break;
     case CALL_EVICTED_SUBTREE:
         state->no_subtree |= 1u << call->path;
-        return true;
+        break;
     case CALL_UNLINK:
         unlink_path(state, call->path);
-        return true;
+        break;
     case CALL_RENAME:
     case CALL_NOREPLACE:
         if (file.names >> call->other & 1)
-            return true;
+            break;
         unlink_path(state, call->other);
         rename_file(state, file, 1u << call->path, 1u << call->other);
-        return true;
+        break;
     case CALL_LINK:
         rename_file(state, file, 0, 1u << call->other);
-        return true;
+        break;
     case CALL_PUBLISH:
         put(state, (struct file){.names = 1u << call->path, .mode = 0644, .id = call->id});
-        return true;
+        break;
     case CALL_PRUNE:
         state->no_parent |= 1u << call->path;
-        return true;
+        break;
     case CALL_MOVE_DIR:
         if (call->path != call->other)
             state->no_subtree |= 1u << call->other;
         /* fall through */
     case CALL_EXCHANGE:
         exchange(state, call->path, call->other);
-        return true;
+        break;
     case CALL_MKDIR:
     case CALL_RMDIR:
         state->dirs ^= 1u << call->path;
-        return true;
+        break;
+    default:
+        break;
+    }
+}
+
+/* Applies a successful call. Returns false if the call would have had a different result. */
+static bool apply(struct state *state, const struct call *call, struct file file)
+{
+    switch (call->kind) {
+    case CALL_SET:
+        return apply_set(state, call, file);
+    case CALL_READ:
+        return call->result == (file.size < end_of(call->cell) ? UINT64_MAX : file.cells[call->cell]);
+    case CALL_GETXATTR:
+        return call->result == file.xattr;
+    case CALL_EVICTED:
+        rename_file(state, file, file.names, 0);
+        return !file.id || file.id == call->id;
     case CALL_INCR:
         return call->result == ++state->counters[call->path];
     case CALL_COUNTER:
@@ -286,7 +307,9 @@ static bool apply(struct state *state, const struct call *call, struct file file
     case CALL_STAT:
     case CALL_FIND:
         return match_stat(state, file, &call->stat);
-    default:
+    default: /* the call has no result, and belongs to at most one of these groups */
+        apply_to_file(state, call, file);
+        apply_to_names(state, call, file);
         return true;
     }
 }

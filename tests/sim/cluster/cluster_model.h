@@ -69,7 +69,7 @@ enum call_kind {
         CALL_KINDS
 };
 
-/* CALL_DENIED: permission denied. CALL_UNCERTAIN: the shard was removed, and failed, before it replied. */
+/* CALL_DENIED: permission denied. CALL_UNCERTAIN: the session or the shard was lost before the reply. */
 enum call_outcome { CALL_DONE, CALL_FAILED, CALL_EXDEV, CALL_UNCERTAIN, CALL_DENIED };
 
 /* The result of `stat`. */

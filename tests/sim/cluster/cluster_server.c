@@ -176,7 +176,7 @@ static void allow_for_delay(const struct store *store, const struct kv_request *
         return;
     int64_t now_ns = expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock));
     if (now_ns - msg.expiry_now_ns >= MIGRATE_CLOCK_TOLERANCE_NS)
-        users_prolong((now_ns - msg.expiry_now_ns) / 1000000);
+        history_prolong_expiries((now_ns - msg.expiry_now_ns) / 1000000);
 }
 
 /* Injects the bugs that omit part of a message between shards. The request then points into `bytes`. */
@@ -362,6 +362,7 @@ static void on_tick(void *subject, uint64_t number, struct bytes bytes)
     store_reap(store, SLICE);
     primary->is_shrinking = primary->is_shrinking && eviction_shrink(store) < 0;
     coherence_send_inuse_queries(&primary->coherence);
+    history_end_renames();
     primary_flush(primary);
     sim_later(TICK_MS, on_tick, primary);
 }

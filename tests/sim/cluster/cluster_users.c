@@ -20,10 +20,6 @@ const char *const sim_counters[COUNTERS] = {"c0", "c1", "d2/c"};
 
 static void on_next_action(void *subject, uint64_t number, struct bytes bytes);
 
-static struct call *calls(void) { return (struct call *)(void *)cluster.calls.data; }
-
-static size_t call_count(void) { return cluster.calls.len / sizeof(struct call); }
-
 static uint32_t owner_of(unsigned path) { return sim_owner_of(sim_key(paths[path])); }
 
 static uint64_t base_id(void) { return cluster.dirs[0].id; }
@@ -45,7 +41,7 @@ static void record_call(const struct call *call)
 {
     if (cluster.traces)
         cluster_trace("%s", describe(call));
-    CHECK(buf_append(&cluster.calls, call, sizeof *call) == 0);
+    history_add(*call);
 }
 
 /* --- permissions --- */
@@ -440,14 +436,6 @@ static void record_expiry(struct call call)
     record_call(&call);
 }
 
-void users_prolong(int64_t ms)
-{
-    struct call *calls = (struct call *)(void *)cluster.calls.data;
-    for (size_t i = 0; i < cluster.calls.len / sizeof *calls; i++)
-        if (calls[i].kind == CALL_EXPIRED && calls[i].ended_ms >= cluster.now_ms - ms - cluster.skew_ms)
-            calls[i].ended_ms += ms;
-}
-
 void users_record_eviction(const char *name, uint64_t id, int64_t at_ms)
 {
     static const struct {
@@ -627,25 +615,15 @@ void user_invalidate(struct actor *user, const struct kv_invalidation *invalidat
     }
 }
 
-/* Returns the start of the latest acknowledged call that has put a file at the path, or 0. */
-static int64_t last_replaced_ms(unsigned path)
-{
-    int64_t last_ms = 0;
-    for (const struct call *call = calls(); call < calls() + call_count(); call++) {
-        bool sets = (call->kind == CALL_SET || call->kind == CALL_PUBLISH) && call->path == path;
-        bool links = call->kind >= CALL_RENAME && call->kind <= CALL_LINK && call->other == path && call->path != path;
-        if ((sets || links) && call->outcome == CALL_DONE && call->started_ms > last_ms)
-            last_ms = call->started_ms;
-    }
-    return last_ms;
-}
-
 /* A cache may show the state before any write or eviction that is still in flight. */
 static void read_cache(struct actor *user, struct call *call)
 {
-    int64_t evicted_ms = memory_evicting_since_ms(user->cache[call->path].stat.id, last_replaced_ms(call->path));
+    int64_t replaced_ms = history_last_replaced_ms(call->path), renaming_ms = history_renaming_since_ms();
+    int64_t evicted_ms = memory_evicting_since_ms(user->cache[call->path].stat.id, replaced_ms);
     if (evicted_ms < call->started_ms)
         call->started_ms = evicted_ms;
+    if (renaming_ms < call->started_ms)
+        call->started_ms = renaming_ms;
     for (const struct actor *other = cluster.users; other < cluster.users + SIM_USERS; other++)
         if (other->is_busy && other->call.started_ms < call->started_ms)
             call->started_ms = other->call.started_ms;
@@ -659,15 +637,7 @@ static void read_cache(struct actor *user, struct call *call)
 
 /* --- choosing calls --- */
 
-/* Returns an id from a recent `stat` result, or 0 if there is none. */
-static uint64_t known_id(void)
-{
-    unsigned skipped = sim_below(KNOWN_IDS);
-    for (size_t i = call_count(); i-- > 0;)
-        if (calls()[i].stat.id && calls()[i].ended_ms < cluster.now_ms && skipped-- == 0)
-            return calls()[i].stat.id;
-    return 0;
-}
+static uint64_t known_id(void) { return history_recent_id(sim_below(KNOWN_IDS)); }
 
 static enum call_kind any_kind(void)
 {
@@ -776,23 +746,9 @@ bool users_are_idle(void)
     return true;
 }
 
-/* A rename in flight may deliver a file that has expired in transit, so the expiry may take effect as late as the end
- * of that rename. */
-static void extend_expiries(void)
-{
-    for (struct call *expiry = calls(); expiry < calls() + call_count(); expiry++) {
-        int64_t due_ms = expiry->ended_ms;
-        for (const struct call *call = calls(); expiry->kind == CALL_EXPIRED && call < calls() + call_count(); call++)
-            if ((call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE || call->kind == CALL_MOVE_DIR) &&
-                call->started_ms <= due_ms && call->ended_ms > expiry->ended_ms)
-                expiry->ended_ms = call->ended_ms;
-    }
-}
-
 void users_check_calls(void)
 {
-    extend_expiries();
-    const struct call *call = cluster_model_check(calls(), call_count());
+    const struct call *call = history_check();
     if (call)
         cluster_violation("no order explains %s", describe(call));
 }

@@ -34,10 +34,10 @@ static void a_cluster_behaves_as_one_store(void **state)
 }
 
 /* With the first three seeds, a shard loses a session, and the reply to the `hello` that starts a new one is lost. With
- * the last, an `mset` is executed in both sessions. */
+ * the fourth, an `mset` is executed in both sessions. With the others, a cross-shard rename outlasts its session. */
 static void seeds_of_rare_races_pass(void **state)
 {
-    static const uint64_t seeds[] = {25, 73, 105, 1233};
+    static const uint64_t seeds[] = {25, 73, 105, 1233, 744282198, 744282705, 744283556, 744284141};
     (void)state;
     for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
         struct cluster_result result = {0};

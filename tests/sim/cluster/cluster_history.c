@@ -1,0 +1,95 @@
+/* The history of the users' calls, with the interval in which each call may have taken effect. */
+#include "tests/sim/cluster/cluster_internal.h"
+
+static const int64_t STILL_RUNNING = INT64_MAX; /* as a call's end time */
+
+static struct call *calls(void) { return (struct call *)(void *)cluster.calls.data; }
+
+static size_t call_count(void) { return cluster.calls.len / sizeof(struct call); }
+
+static bool may_cross_shards(const struct call *call)
+{
+    return call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE || call->kind == CALL_MOVE_DIR;
+}
+
+/* A cross-shard rename continues when its session is lost, and so may take effect after UNCERTAIN was reported. */
+void history_add(struct call call)
+{
+    if (call.outcome == CALL_UNCERTAIN && may_cross_shards(&call)) {
+        call.ended_ms = STILL_RUNNING;
+        cluster.has_running_rename = true;
+    }
+    CHECK(buf_append(&cluster.calls, &call, sizeof call) == 0);
+}
+
+static bool may_any_shard_have_an_intent(void)
+{
+    for (unsigned number = 1; cluster.shards[number]; number++)
+        if (!cluster.shards[number]->primary || cluster.shards[number]->primary->store.state.ownership.intent_count)
+            return true;
+    return false;
+}
+
+void history_end_renames(void)
+{
+    if (!cluster.has_running_rename || may_any_shard_have_an_intent())
+        return;
+    for (struct call *call = calls(); call < calls() + call_count(); call++)
+        if (call->ended_ms == STILL_RUNNING)
+            call->ended_ms = cluster.now_ms;
+    cluster.has_running_rename = false;
+}
+
+int64_t history_renaming_since_ms(void)
+{
+    int64_t since_ms = INT64_MAX;
+    for (const struct call *call = calls(); cluster.has_running_rename && call < calls() + call_count(); call++)
+        if (call->ended_ms == STILL_RUNNING && call->started_ms < since_ms)
+            since_ms = call->started_ms;
+    return since_ms;
+}
+
+void history_prolong_expiries(int64_t ms)
+{
+    for (struct call *call = calls(); call < calls() + call_count(); call++)
+        if (call->kind == CALL_EXPIRED && call->ended_ms >= cluster.now_ms - ms - cluster.skew_ms)
+            call->ended_ms += ms;
+}
+
+int64_t history_last_replaced_ms(unsigned path)
+{
+    int64_t last_ms = 0;
+    for (const struct call *call = calls(); call < calls() + call_count(); call++) {
+        bool sets = (call->kind == CALL_SET || call->kind == CALL_PUBLISH) && call->path == path;
+        bool links = call->kind >= CALL_RENAME && call->kind <= CALL_LINK && call->other == path && call->path != path;
+        if ((sets || links) && call->outcome == CALL_DONE && call->started_ms > last_ms)
+            last_ms = call->started_ms;
+    }
+    return last_ms;
+}
+
+uint64_t history_recent_id(unsigned skipped)
+{
+    for (size_t i = call_count(); i-- > 0;)
+        if (calls()[i].stat.id && calls()[i].ended_ms < cluster.now_ms && skipped-- == 0)
+            return calls()[i].stat.id;
+    return 0;
+}
+
+/* A rename in flight may deliver a file that has expired in transit, so the expiry may take effect as late as the end
+ * of that rename. */
+static void extend_expiries(void)
+{
+    for (struct call *expiry = calls(); expiry < calls() + call_count(); expiry++) {
+        int64_t due_ms = expiry->ended_ms;
+        for (const struct call *call = calls(); expiry->kind == CALL_EXPIRED && call < calls() + call_count(); call++)
+            if (may_cross_shards(call) && call->started_ms <= due_ms && call->ended_ms > expiry->ended_ms)
+                expiry->ended_ms = call->ended_ms;
+    }
+}
+
+const struct call *history_check(void)
+{
+    extend_expiries();
+    return cluster_model_check(calls(), call_count());
+}
