@@ -42,6 +42,15 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
                                       resumable->same_host ? SESSION_SAME_HOST_MS : lease_ms);
 }
 
+/* In a cluster only the id tells a session from a discarded one with the same key, whose id no log or snapshot keeps.
+ * New ids therefore start at the wall-clock time in ms, as ZooKeeper's are derived from it. */
+static void skip_earlier_ids(struct store *store)
+{
+    int64_t now_ms = clock_real_ns(store->options.clock) / 1000000;
+    if (store->state.ownership.map && now_ms > (int64_t)store->next_session)
+        store->next_session = (uint64_t)now_ms;
+}
+
 static void start_grace_period(struct store *store)
 {
     struct session_list early = TAILQ_HEAD_INITIALIZER(early);
@@ -51,6 +60,7 @@ static void start_grace_period(struct store *store)
     sessions_start_grace(&store->state.sessions, clock_mono_ms(store->options.clock));
     for (uint64_t from = 0; (resumable = radix_next(&store->state.sessions.by_id, from, &id)); from = id + 1)
         await_reclaim(store, resumable);
+    skip_earlier_ids(store);
     if (sessions_any(&store->state.sessions))
         renumber(store, &early);
     TAILQ_CONCAT(&store->all_sessions, &early, all);

@@ -1,5 +1,6 @@
 /* Tests cross-shard renames with concurrent requests and with an unreachable target shard. */
 #include "kvcore/store/ops/migrate_target.h"
+#include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
 #include "tests/support/two_shards.h"
 
@@ -109,6 +110,20 @@ static void lock_handoff_does_not_make_a_dropped_session_resumable(void **state)
     assert_non_null(sessions_find(&second->store.state.sessions, 42));
     resumable_session(second, 42);
     assert_int_equal(field(&pair->reply, "resumed"), 0);
+}
+
+static void new_primary_does_not_reuse_the_id_of_a_dropped_session(void **state)
+{
+    struct pair *pair = *state;
+    struct side *second = disconnect_from_second(pair);
+    uint64_t dropped = sessions_find(&second->store.state.sessions, 42)->session.id;
+    for (; sessions_find(&second->store.state.sessions, 42); pair->now_ms += 1000)
+        store_next_session_to_close(&second->store);
+    store_become_replica(&second->store, NULL);
+    second->store.next_session = dropped - 1; /* as on another member, which has had fewer connections */
+    store_become_primary(&second->store);
+    resumable_session(second, 42);
+    assert_true(field(&pair->reply, "session_id") > dropped);
 }
 
 static void migrated_lock_outlasts_even_the_shortest_lease(void **state)
@@ -457,6 +472,7 @@ int main(void)
         PAIR_TEST(replacement_shard_does_not_reuse_the_ids_of_a_lost_shard),
         PAIR_TEST(lock_handoff_does_not_hide_a_sessions_expiry),
         PAIR_TEST(lock_handoff_does_not_make_a_dropped_session_resumable),
+        PAIR_TEST(new_primary_does_not_reuse_the_id_of_a_dropped_session),
         PAIR_TEST(migrated_lock_outlasts_even_the_shortest_lease),
         PAIR_TEST(other_keys_expire_while_a_rename_is_stalled),
         PAIR_TEST(retries_do_not_reencode_the_whole_file),
