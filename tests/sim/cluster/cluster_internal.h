@@ -97,8 +97,8 @@ struct sim_shard {
     struct primary *former;  /* the most recently deposed primary */
     bool has_joined;
     struct sim_session {
-        uint64_t index;   /* of the record that started it */
-        bool may_be_lost; /* it was discarded, or a failover has dropped that record */
+        int64_t write_ms; /* when the shard last received a write in this session */
+        bool may_be_lost; /* the session was discarded */
     } sessions[SIM_USERS];
     uint64_t memory_bytes_max;
     enum evict_policy policy;
@@ -133,6 +133,7 @@ struct actor {
     uv_loop_t loop;         /* never runs; its `data` is the user */
     struct client *client;  /* NULL once the run has ended */
     unsigned lost_sessions; /* during the call: attempts to resume a session that may be lost */
+    unsigned lost_writes;   /* those of them at a shard that had received the call's write */
     bool is_idempotent;     /* the call is a write that the client resends even in a new session */
     bool is_mount, is_busy, has_lease;
     bool holds; /* the call has the option `hold` */
@@ -195,7 +196,7 @@ extern struct cluster_sim {
     struct watcher *watcher;
     struct buf calls, seen_ids, static_files, victims;
     int64_t rejected_ms;     /* when a full shard last rejected a request */
-    bool has_running_rename; /* see history_end_renames */
+    bool has_running_rename; /* see calls_end_renames */
     uint64_t last_number;
 } cluster;
 
@@ -366,21 +367,21 @@ void users_record_eviction(const char *name, uint64_t id, int64_t at_ms);
 bool users_are_idle(void);
 void users_check_calls(void);
 
-/* --- cluster_history.c --- */
+/* --- cluster_calls.c --- */
 
-void history_add(struct call call);
-/* Ends the renames with the outcome CALL_UNCERTAIN, once no shard has a cross-shard rename in progress. */
-void history_end_renames(void);
-/* Returns the start of the oldest such rename that has not ended, or INT64_MAX. */
-int64_t history_renaming_since_ms(void);
+void calls_add(struct call call);
+/* Ends the renames with the outcome CALL_UNCERTAIN, once no shard has an intent whose session is lost. */
+void calls_end_renames(void);
+/* Returns the start of the oldest such rename that has not ended and may affect the file at `path`, or INT64_MAX. */
+int64_t calls_renaming_since_ms(unsigned path, bool has_links);
 /* Allows the files that had not expired `ms` ago to live that much longer. */
-void history_prolong_expiries(int64_t ms);
+void calls_prolong_expiries(int64_t ms);
 /* Returns the start of the latest acknowledged call that has put a file at the path, or 0. */
-int64_t history_last_replaced_ms(unsigned path);
+int64_t calls_last_replaced_ms(unsigned path);
 /* Returns the id in the latest `stat` result, ignoring the `skipped` latest ones, or 0 if there is none. */
-uint64_t history_recent_id(unsigned skipped);
+uint64_t calls_recent_id(unsigned skipped);
 /* Returns the first call that no order explains, or NULL. */
-const struct call *history_check(void);
+const struct call *calls_check(void);
 
 /* --- cluster_errors.c --- */
 

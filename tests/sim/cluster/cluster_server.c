@@ -122,13 +122,13 @@ void primary_disconnect(struct sim_conn *conn)
 static void track_session(struct sim_conn *conn)
 {
     const struct primary *primary = conn->primary;
-    struct sim_session *tracked = &primary->shard->sessions[sim_user_of(conn)->number];
+    struct actor *user = sim_user_of(conn);
+    struct sim_session *tracked = &primary->shard->sessions[user->number];
     bool is_new = conn->session->started_ms == cluster.now_ms;
     bool was_lost = tracked->may_be_lost;
-    sim_user_of(conn)->lost_sessions += was_lost;
+    user->lost_sessions += was_lost;
+    user->lost_writes += was_lost && tracked->write_ms >= user->call.started_ms;
     tracked->may_be_lost &= primary->is_deposed;
-    if (is_new || !tracked->index)
-        tracked->index = primary->store.state.index;
     if (was_lost || !is_new) /* the leases of a session whose key no client knows would stall most of the run */
         faults_lose_reply(conn, was_lost ? 2 : 8);
 }
@@ -176,7 +176,7 @@ static void allow_for_delay(const struct store *store, const struct kv_request *
         return;
     int64_t now_ns = expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock));
     if (now_ns - msg.expiry_now_ns >= MIGRATE_CLOCK_TOLERANCE_NS)
-        history_prolong_expiries((now_ns - msg.expiry_now_ns) / 1000000);
+        calls_prolong_expiries((now_ns - msg.expiry_now_ns) / 1000000);
 }
 
 /* Injects the bugs that omit part of a message between shards. The request then points into `bytes`. */
@@ -237,6 +237,8 @@ static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes fra
     if (is_withheld(conn, &message.request))
         return;
     conn->session->message = message.type == MESSAGE_REQUEST ? message.id : 0;
+    if (conn->session->resumable && kv_op_info(message.request.op)->flags & KV_OP_W)
+        primary->shard->sessions[sim_user_of(conn)->number].write_ms = cluster.now_ms;
     allow_for_delay(&primary->store, &message.request);
     if (cluster.bug && message.request.op == KV_OP_CARRY)
         strip_message(&message.request, &stripped);
@@ -362,7 +364,7 @@ static void on_tick(void *subject, uint64_t number, struct bytes bytes)
     store_reap(store, SLICE);
     primary->is_shrinking = primary->is_shrinking && eviction_shrink(store) < 0;
     coherence_send_inuse_queries(&primary->coherence);
-    history_end_renames();
+    calls_end_renames();
     primary_flush(primary);
     sim_later(TICK_MS, on_tick, primary);
 }

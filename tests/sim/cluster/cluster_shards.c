@@ -262,8 +262,6 @@ void sim_shard_fail_over(struct sim_shard *shard)
     cluster_trace("shard %u loses its primary: %" PRIu64 " committed, %" PRIu64 " kept of %" PRIu64, shard->number,
                   committed, kept, end);
     commit(primary, kept);
-    for (unsigned user = 0; user < SIM_USERS; user++)
-        shard->sessions[user].may_be_lost |= shard->sessions[user].index > kept;
     if (!primary->log.len && sim_below(4) == 0)
         checks_replay(shard);
     if (cluster.bug == CLUSTER_LOSES_RECORD)

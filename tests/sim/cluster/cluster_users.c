@@ -41,7 +41,7 @@ static void record_call(const struct call *call)
 {
     if (cluster.traces)
         cluster_trace("%s", describe(call));
-    history_add(*call);
+    calls_add(*call);
 }
 
 /* --- permissions --- */
@@ -584,7 +584,7 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
         user->held = reply->uint;
     cluster.result.counts.pinned += reply->error == -EBUSY;
     cluster.result.counts.rejected_renames += reply->error == -ENOSPC && call->kind == CALL_RENAME;
-    for (unsigned i = 0; user->is_idempotent && i < user->lost_sessions; i++)
+    for (unsigned i = 0; user->is_idempotent && i < user->lost_writes; i++)
         record_earlier_execution(*call);
     if (call->kind == CALL_MSET)
         record_mset(*call);
@@ -618,8 +618,9 @@ void user_invalidate(struct actor *user, const struct kv_invalidation *invalidat
 /* A cache may show the state before any write or eviction that is still in flight. */
 static void read_cache(struct actor *user, struct call *call)
 {
-    int64_t replaced_ms = history_last_replaced_ms(call->path), renaming_ms = history_renaming_since_ms();
-    int64_t evicted_ms = memory_evicting_since_ms(user->cache[call->path].stat.id, replaced_ms);
+    const struct stat_result *stat = &user->cache[call->path].stat;
+    int64_t evicted_ms = memory_evicting_since_ms(stat->id, calls_last_replaced_ms(call->path));
+    int64_t renaming_ms = calls_renaming_since_ms(call->path, stat->nlink > 1);
     if (evicted_ms < call->started_ms)
         call->started_ms = evicted_ms;
     if (renaming_ms < call->started_ms)
@@ -637,7 +638,7 @@ static void read_cache(struct actor *user, struct call *call)
 
 /* --- choosing calls --- */
 
-static uint64_t known_id(void) { return history_recent_id(sim_below(KNOWN_IDS)); }
+static uint64_t known_id(void) { return calls_recent_id(sim_below(KNOWN_IDS)); }
 
 static enum call_kind any_kind(void)
 {
@@ -729,7 +730,7 @@ static void on_next_action(void *subject, uint64_t number, struct bytes bytes)
             user->dirs[i].attr.leased = false;
     }
     user->is_busy = true;
-    user->lost_sessions = 0;
+    user->lost_sessions = user->lost_writes = 0;
     user->is_idempotent = (kv_op_info(request.op)->flags & (KV_OP_W | KV_OP_I)) == (KV_OP_W | KV_OP_I);
     user->holds = request.options & KV_OPT_HOLD;
     user->pending = (struct kv_call){.on_reply = unlocks ? on_last_probe : on_reply};
@@ -748,7 +749,7 @@ bool users_are_idle(void)
 
 void users_check_calls(void)
 {
-    const struct call *call = history_check();
+    const struct call *call = calls_check();
     if (call)
         cluster_violation("no order explains %s", describe(call));
 }

@@ -12,27 +12,38 @@ static bool may_cross_shards(const struct call *call)
     return call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE || call->kind == CALL_MOVE_DIR;
 }
 
-/* A cross-shard rename continues when its session is lost, and so may take effect after UNCERTAIN was reported. */
-void history_add(struct call call)
+static bool has_orphaned_intent(const struct store_state *state)
 {
-    if (call.outcome == CALL_UNCERTAIN && may_cross_shards(&call)) {
+    for (uint32_t i = 0; i < state->ownership.intent_count; i++) {
+        const struct resumable_session *owner = sessions_by_id(&state->sessions, state->ownership.intents[i].session);
+        if (!owner || owner->is_closing)
+            return true;
+    }
+    return false;
+}
+
+/* Returns whether a cross-shard rename whose session is lost may be in progress. */
+static bool may_rename_be_orphaned(void)
+{
+    for (unsigned number = 1; cluster.shards[number]; number++)
+        if (!cluster.shards[number]->primary || has_orphaned_intent(&cluster.shards[number]->primary->store.state))
+            return true;
+    return false;
+}
+
+/* A cross-shard rename continues when its session is lost, and so may take effect after UNCERTAIN was reported. */
+void calls_add(struct call call)
+{
+    if (call.outcome == CALL_UNCERTAIN && may_cross_shards(&call) && may_rename_be_orphaned()) {
         call.ended_ms = STILL_RUNNING;
         cluster.has_running_rename = true;
     }
     CHECK(buf_append(&cluster.calls, &call, sizeof call) == 0);
 }
 
-static bool may_any_shard_have_an_intent(void)
+void calls_end_renames(void)
 {
-    for (unsigned number = 1; cluster.shards[number]; number++)
-        if (!cluster.shards[number]->primary || cluster.shards[number]->primary->store.state.ownership.intent_count)
-            return true;
-    return false;
-}
-
-void history_end_renames(void)
-{
-    if (!cluster.has_running_rename || may_any_shard_have_an_intent())
+    if (!cluster.has_running_rename || may_rename_be_orphaned())
         return;
     for (struct call *call = calls(); call < calls() + call_count(); call++)
         if (call->ended_ms == STILL_RUNNING)
@@ -40,23 +51,25 @@ void history_end_renames(void)
     cluster.has_running_rename = false;
 }
 
-int64_t history_renaming_since_ms(void)
+int64_t calls_renaming_since_ms(unsigned path, bool has_links)
 {
     int64_t since_ms = INT64_MAX;
-    for (const struct call *call = calls(); cluster.has_running_rename && call < calls() + call_count(); call++)
-        if (call->ended_ms == STILL_RUNNING && call->started_ms < since_ms)
+    for (const struct call *call = calls(); cluster.has_running_rename && call < calls() + call_count(); call++) {
+        bool affects = call->path == path || call->other == path || has_links;
+        if (call->ended_ms == STILL_RUNNING && affects && call->started_ms < since_ms)
             since_ms = call->started_ms;
+    }
     return since_ms;
 }
 
-void history_prolong_expiries(int64_t ms)
+void calls_prolong_expiries(int64_t ms)
 {
     for (struct call *call = calls(); call < calls() + call_count(); call++)
         if (call->kind == CALL_EXPIRED && call->ended_ms >= cluster.now_ms - ms - cluster.skew_ms)
             call->ended_ms += ms;
 }
 
-int64_t history_last_replaced_ms(unsigned path)
+int64_t calls_last_replaced_ms(unsigned path)
 {
     int64_t last_ms = 0;
     for (const struct call *call = calls(); call < calls() + call_count(); call++) {
@@ -68,7 +81,7 @@ int64_t history_last_replaced_ms(unsigned path)
     return last_ms;
 }
 
-uint64_t history_recent_id(unsigned skipped)
+uint64_t calls_recent_id(unsigned skipped)
 {
     for (size_t i = call_count(); i-- > 0;)
         if (calls()[i].stat.id && calls()[i].ended_ms < cluster.now_ms && skipped-- == 0)
@@ -88,7 +101,7 @@ static void extend_expiries(void)
     }
 }
 
-const struct call *history_check(void)
+const struct call *calls_check(void)
 {
     extend_expiries();
     return cluster_model_check(calls(), call_count());
