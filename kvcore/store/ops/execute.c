@@ -92,6 +92,10 @@ static struct durability_wait commit_wait_of(const struct exec *exec, enum durab
         return (struct durability_wait){store->state.index, DURABILITY_SYNCED, false};
     if (exec->changed)
         return store_wait_least(store, (struct durability_wait){exec->index, level, false});
+    /* If a failover lost a session that the client already uses, the client's writes would fail with KV_UNCERTAIN. */
+    const struct resumable_session *resumed = exec->outcome->session;
+    if (store->is_replicated && resumed && resumed->hello_index > store->committed)
+        return (struct durability_wait){resumed->hello_index, DURABILITY_REPLICATED, false};
     if (store->is_replicated && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
         return (struct durability_wait){0, DURABILITY_REPLICATED, true};
     if (!store_reads_wait(store, level) || store_is_status_request(exec->request))

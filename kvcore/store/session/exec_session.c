@@ -344,6 +344,8 @@ static void log_if_changed(struct exec *exec, struct resumable_session *resumabl
     resumable->lease_ms = lease_ms;
     exec_refresh(exec); /* removing an old session to make space may have written a record */
     exec_log_session(exec, SESSION_STARTED, resumable);
+    if (exec->changed)
+        resumable->hello_index = exec->index;
 }
 
 /* While writes are rejected, a new resumable session would block too. A client that needs no leases gets a

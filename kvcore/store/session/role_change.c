@@ -26,6 +26,7 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
 {
     struct session *session = &resumable->session;
     int64_t lease_ms = resumable->lease_ms > store_lease_ms(store) ? resumable->lease_ms : store_lease_ms(store);
+    resumable->hello_index = 0;
     session->resumable = resumable;
     session->authenticated = true;
     session->started_ms = session->last_recv_ms = clock_mono_ms(store->options.clock);
@@ -42,13 +43,13 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
                                       resumable->same_host ? SESSION_SAME_HOST_MS : lease_ms);
 }
 
-/* In a cluster only the id tells a session from a discarded one with the same key, whose id no log or snapshot keeps.
- * New ids therefore start at the wall-clock time in ms, as ZooKeeper's are derived from it. */
+/* In a cluster only the id distinguishes a session from a discarded one with the same key, and no log or snapshot keeps
+ * the ids of discarded sessions. The wall-clock time in microseconds grows faster than a node assigns ids. */
 static void skip_earlier_ids(struct store *store)
 {
-    int64_t now_ms = clock_real_ns(store->options.clock) / 1000000;
-    if (store->state.ownership.map && now_ms > (int64_t)store->next_session)
-        store->next_session = (uint64_t)now_ms;
+    int64_t now_us = clock_real_ns(store->options.clock) / 1000;
+    if (store->state.ownership.map && now_us > (int64_t)store->next_session)
+        store->next_session = (uint64_t)now_us;
 }
 
 static void start_grace_period(struct store *store)

@@ -70,7 +70,7 @@
     X(HOME_OMITS_ATTRS, 162, "the name of a spread directory migrates without its attributes")                         \
     X(EVICTS_IMPORTED, 91, "a target evicts files of the slots that it is importing")                                  \
     X(EVICTS_FROZEN, 389, "a source evicts files of frozen slots")                                                     \
-    X(EVICTS_RENAMED, 1296, "a source evicts a file that it is renaming to another shard")                             \
+    X(EVICTS_RENAMED, 1494, "a source evicts a file that it is renaming to another shard")                             \
     X(EVICTS_LOCKED, 513, "a locked file is evicted")                                                                  \
     X(IGNORES_POLICY, 65, "a shard evicts any file under noeviction and volatile-ttl")                                 \
     X(STREAM_OMITS_EVICTION, 576, "a migration does not forward the source's evictions")                               \

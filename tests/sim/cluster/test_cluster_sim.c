@@ -33,11 +33,14 @@ static void a_cluster_behaves_as_one_store(void **state)
                 sums.denied > CORRECT_SEEDS && sums.spread > CORRECT_SEEDS);
 }
 
-/* With the first three seeds, a shard loses a session, and the reply to the `hello` that starts a new one is lost. With
- * the fourth, an `mset` is executed in both sessions. With the others, a cross-shard rename outlasts its session. */
 static void seeds_of_rare_races_pass(void **state)
 {
-    static const uint64_t seeds[] = {25, 73, 105, 1233, 744282198, 744282705, 744283556, 744284141};
+    static const uint64_t seeds[] = {
+        25,        73,        105, /* a session is lost, and so is the reply to the `hello` that starts a new one */
+        1233,                      /* an `mset` is executed in both sessions */
+        744282198, 744282705, 744283556, 744284141, /* a cross-shard rename outlasts its session */
+        900000462, 900000623,                       /* a client resumes a session whose start a failover then loses */
+    };
     (void)state;
     for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
         struct cluster_result result = {0};

@@ -270,6 +270,20 @@ static void only_writes_in_a_dead_mounts_scope_wait_for_one_lease(void **state)
     assert_int_equal(take_replies(), 3);
 }
 
+static void resuming_waits_until_the_start_of_the_session_is_committed(void **state)
+{
+    struct store *store = &f.primary->store;
+    (void)state;
+    set_waits(hello(0), "a");
+    uint64_t started = store->state.index - 1;
+    hello(f.key);
+    assert_int_equal(f.outcome.commit_wait.index, started);
+    assert_int_equal(f.outcome.commit_wait.level, DURABILITY_REPLICATED);
+    store->committed = started;
+    hello(f.key);
+    assert_int_equal(f.outcome.commit_wait.index, 0);
+}
+
 static void only_the_first_lease_in_a_slot_logs_a_record(void **state)
 {
     (void)state;
@@ -618,6 +632,7 @@ int main(void)
         cmocka_unit_test(scope_membership_and_intersection_match_a_naive_list),
         cmocka_unit_test(oversized_or_truncated_scope_is_unbounded),
         IN_SHARD(only_writes_in_a_dead_mounts_scope_wait_for_one_lease),
+        IN_SHARD(resuming_waits_until_the_start_of_the_session_is_committed),
         IN_SHARD(only_the_first_lease_in_a_slot_logs_a_record),
         IN_SHARD(without_replicas_nothing_is_recorded),
         IN_SHARD(scopes_survive_a_snapshot_and_a_second_failover),
