@@ -80,6 +80,14 @@ static bool ping_needs_lease(const struct session *session)
     return session->lease_client.joined || (session->message == HEARTBEAT_ID && session->client[0]);
 }
 
+/* If a failover lost a session that the client has resumed, the client's writes would fail with KV_UNCERTAIN. While the
+ * record is stalled, writes are rejected, and reads must continue. */
+static bool must_await_start(const struct store *store, const struct resumable_session *resumed)
+{
+    return store->is_replicated && resumed->hello_index > store->committed &&
+           !store_is_stalled(store, resumed->hello_index);
+}
+
 /* Returns what the reply must wait for. On a single node no reply is sent before earlier writes are written, so a read
  * has to wait for other clients' writes only at the level `synced`. A replica serves only committed data, and waits for
  * nothing. */
@@ -92,10 +100,8 @@ static struct durability_wait commit_wait_of(const struct exec *exec, enum durab
         return (struct durability_wait){store->state.index, DURABILITY_SYNCED, false};
     if (exec->changed)
         return store_wait_least(store, (struct durability_wait){exec->index, level, false});
-    /* If a failover lost a session that the client already uses, the client's writes would fail with KV_UNCERTAIN. */
-    const struct resumable_session *resumed = exec->outcome->session;
-    if (store->is_replicated && resumed && resumed->hello_index > store->committed)
-        return (struct durability_wait){resumed->hello_index, DURABILITY_REPLICATED, false};
+    if (exec->outcome->session && must_await_start(store, exec->outcome->session))
+        return (struct durability_wait){exec->outcome->session->hello_index, DURABILITY_REPLICATED, false};
     if (store->is_replicated && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
         return (struct durability_wait){0, DURABILITY_REPLICATED, true};
     if (!store_reads_wait(store, level) || store_is_status_request(exec->request))

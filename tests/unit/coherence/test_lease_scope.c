@@ -284,6 +284,15 @@ static void resuming_waits_until_the_start_of_the_session_is_committed(void **st
     assert_int_equal(f.outcome.commit_wait.index, 0);
 }
 
+static void session_resumes_while_too_few_members_are_in_sync(void **state)
+{
+    (void)state;
+    role_set_readonly(&f.primary->store.role, "too few members are in sync");
+    hello(0);
+    hello(f.key);
+    assert_int_equal(f.outcome.commit_wait.index, 0);
+}
+
 static void only_the_first_lease_in_a_slot_logs_a_record(void **state)
 {
     (void)state;
@@ -633,6 +642,7 @@ int main(void)
         cmocka_unit_test(oversized_or_truncated_scope_is_unbounded),
         IN_SHARD(only_writes_in_a_dead_mounts_scope_wait_for_one_lease),
         IN_SHARD(resuming_waits_until_the_start_of_the_session_is_committed),
+        IN_SHARD(session_resumes_while_too_few_members_are_in_sync),
         IN_SHARD(only_the_first_lease_in_a_slot_logs_a_record),
         IN_SHARD(without_replicas_nothing_is_recorded),
         IN_SHARD(scopes_survive_a_snapshot_and_a_second_failover),
