@@ -55,14 +55,15 @@ uint64_t store_session_only_end(const struct store *store)
     return adjoins ? store->session_only_run.last : store->committed;
 }
 
-bool store_is_stalled(const struct store *store, uint64_t index)
+/* Returns whether this record cannot commit until more members are in sync. */
+static bool is_stalled(const struct store *store, uint64_t index)
 {
     return store->role.readonly_reason && index > store_session_only_end(store);
 }
 
 static bool can_log_scopes(struct store *store)
 {
-    return !store_is_stalled(store, store->state.index) && store_has_log_space(store, SESSION_SCOPES_BYTES_MAX);
+    return !is_stalled(store, store->state.index) && store_has_log_space(store, SESSION_SCOPES_BYTES_MAX);
 }
 
 /* Logs that the session's scopes have grown by these entries, or were replaced by them. Returns the record's index. */
@@ -119,7 +120,7 @@ void store_scope_add_leases(struct store *store, struct resumable_session *resum
     bool is_in_scope =
         (more.bounded && more.count == 0) || grow_scope(store, resumable, &resumable->lease_scope, &more);
     lease_scope_close(&more);
-    if (is_in_scope && !store_is_stalled(store, resumable->scope_index)) {
+    if (is_in_scope && !is_stalled(store, resumable->scope_index)) {
         await_scopes(store, resumable, wait);
         return;
     }

@@ -17,8 +17,6 @@ uint64_t store_session_only_end(const struct store *store);
 
 /* --- internal to the store --- */
 
-/* Returns whether this record cannot commit until more members are in sync. */
-bool store_is_stalled(const struct store *store, uint64_t index);
 /* Call this after a request that has granted leases. Adds them to the session's scope, and raises *wait so that the
  * reply is sent only after the scope is committed. If that is impossible, removes the leases from the reply. */
 void store_scope_add_leases(struct store *store, struct resumable_session *resumable, const struct kv_request *request,
