@@ -127,7 +127,10 @@ static void track_session(struct sim_conn *conn)
     bool is_new = conn->session->started_ms == cluster.now_ms;
     bool was_lost = tracked->may_be_lost;
     user->lost_sessions += was_lost;
-    user->lost_writes += was_lost && tracked->write_ms >= user->call.started_ms;
+    if (was_lost && tracked->write_ms >= user->call.started_ms) {
+        user->lost_writes++;
+        dirs_allow_repeat(user);
+    }
     tracked->may_be_lost &= primary->is_deposed;
     if (was_lost || !is_new) /* the leases of a session whose key no client knows would stall most of the run */
         faults_lose_reply(conn, was_lost ? 2 : 8);
