@@ -26,7 +26,6 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
 {
     struct session *session = &resumable->session;
     int64_t lease_ms = resumable->lease_ms > store_lease_ms(store) ? resumable->lease_ms : store_lease_ms(store);
-    resumable->hello_index = 0;
     session->resumable = resumable;
     session->authenticated = true;
     session->started_ms = session->last_recv_ms = clock_mono_ms(store->options.clock);

@@ -39,7 +39,7 @@ static void seeds_of_rare_races_pass(void **state)
         25,        73,        105, /* a session is lost, and so is the reply to the `hello` that starts a new one */
         1233,      410518594,      /* an `mset` or `setattr` is executed in both sessions */
         744282198, 744282705, 744283556, 744284141, /* a cross-shard rename outlasts its session */
-        900000462, 900000623,                       /* a client resumes a session whose start a failover then loses */
+        900000462, 900000623, 161245852,            /* a client resumes a session whose start a failover then loses */
     };
     (void)state;
     for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {

@@ -284,6 +284,18 @@ static void resuming_waits_until_the_start_of_the_session_is_committed(void **st
     assert_int_equal(f.outcome.commit_wait.index, 0);
 }
 
+static void resuming_still_waits_after_a_demotion_and_a_promotion(void **state)
+{
+    struct store *store = &f.primary->store;
+    (void)state;
+    hello(0);
+    uint64_t started = store->state.index;
+    store_become_replica(store, "");
+    store_become_primary(store);
+    hello(f.key);
+    assert_int_equal(f.outcome.commit_wait.index, started);
+}
+
 static void session_resumes_while_too_few_members_are_in_sync(void **state)
 {
     (void)state;
@@ -657,6 +669,7 @@ int main(void)
         cmocka_unit_test(oversized_or_truncated_scope_is_unbounded),
         IN_SHARD(only_writes_in_a_dead_mounts_scope_wait_for_one_lease),
         IN_SHARD(resuming_waits_until_the_start_of_the_session_is_committed),
+        IN_SHARD(resuming_still_waits_after_a_demotion_and_a_promotion),
         IN_SHARD(session_resumes_while_too_few_members_are_in_sync),
         IN_SHARD(session_resumes_while_the_log_has_failed),
         IN_SHARD(only_the_first_lease_in_a_slot_logs_a_record),
