@@ -80,12 +80,13 @@ static bool ping_needs_lease(const struct session *session)
     return session->lease_client.joined || (session->message == HEARTBEAT_ID && session->client[0]);
 }
 
-/* If a failover lost a session that the client has resumed, the client's writes would fail with KV_UNCERTAIN. While
- * writes are rejected, the start may be unable to commit, and reads must continue. */
-static bool must_await_start(struct store *store, const struct resumable_session *resumed)
+/* If a failover lost a session that the client has resumed, the client's writes would fail with KV_UNCERTAIN. A client
+ * that retries after a timeout does not wait again, because reads must continue while nothing can commit. */
+static bool must_await_start(const struct store *store, const struct resumable_session *resumed)
 {
-    return store->is_replicated && resumed->hello_index > store->committed && !store->role.readonly_reason &&
-           store_has_log_space(store, 0);
+    enum { RECENT_MS = CLIENT_CONNECT_MS - 1000 };
+    return store->is_replicated && resumed->hello_index > store->committed &&
+           clock_mono_ms(store->options.clock) - resumed->session.started_ms < RECENT_MS;
 }
 
 /* Returns what the reply must wait for. On a single node no reply is sent before earlier writes are written, so a read
@@ -100,7 +101,7 @@ static struct durability_wait commit_wait_of(const struct exec *exec, enum durab
         return (struct durability_wait){store->state.index, DURABILITY_SYNCED, false};
     if (exec->changed)
         return store_wait_least(store, (struct durability_wait){exec->index, level, false});
-    if (exec->outcome->session && must_await_start(exec->store, exec->outcome->session))
+    if (exec->outcome->session && must_await_start(store, exec->outcome->session))
         return (struct durability_wait){exec->outcome->session->hello_index, DURABILITY_REPLICATED, false};
     if (store->is_replicated && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
         return (struct durability_wait){0, DURABILITY_REPLICATED, true};

@@ -296,26 +296,11 @@ static void resuming_still_waits_after_a_demotion_and_a_promotion(void **state)
     assert_int_equal(f.outcome.commit_wait.index, started);
 }
 
-static void session_resumes_while_too_few_members_are_in_sync(void **state)
-{
-    (void)state;
-    role_set_readonly(&f.primary->store.role, "too few members are in sync");
-    hello(0);
-    hello(f.key);
-    assert_int_equal(f.outcome.commit_wait.index, 0);
-}
-
-static int reject(struct store_storage *storage, const struct storage_need *need, struct kv_reply *reply)
-{
-    (void)storage, (void)need, (void)reply;
-    return -EIO;
-}
-
-static void session_resumes_while_the_log_has_failed(void **state)
+static void retry_after_a_timeout_resumes_without_a_commit(void **state)
 {
     (void)state;
     hello(0);
-    f.storage.admit = reject;
+    f.now_ms += CLIENT_CONNECT_MS - 100;
     hello(f.key);
     assert_int_equal(f.outcome.commit_wait.index, 0);
 }
@@ -670,8 +655,7 @@ int main(void)
         IN_SHARD(only_writes_in_a_dead_mounts_scope_wait_for_one_lease),
         IN_SHARD(resuming_waits_until_the_start_of_the_session_is_committed),
         IN_SHARD(resuming_still_waits_after_a_demotion_and_a_promotion),
-        IN_SHARD(session_resumes_while_too_few_members_are_in_sync),
-        IN_SHARD(session_resumes_while_the_log_has_failed),
+        IN_SHARD(retry_after_a_timeout_resumes_without_a_commit),
         IN_SHARD(only_the_first_lease_in_a_slot_logs_a_record),
         IN_SHARD(without_replicas_nothing_is_recorded),
         IN_SHARD(scopes_survive_a_snapshot_and_a_second_failover),
