@@ -130,7 +130,7 @@ static bool is_write(const struct call *call)
 
 void dirs_allow_repeat(const struct actor *user)
 {
-    if (user->is_busy && is_write(&user->call))
+    if (user->is_busy && user->is_idempotent && is_write(&user->call))
         cluster.dirs[user->call.path].repeated[user->number] = (struct repeated_write){user->call.number, UINT64_MAX};
 }
 
@@ -237,7 +237,7 @@ void dirs_end_call(struct actor *user, const struct kv_reply *reply)
     struct sim_dir *dir = &cluster.dirs[call->path];
     cluster_trace("user %u, %" PRId64 " to %" PRId64 ": %s %s (number %" PRIu64 ") %s", user->number, call->started_ms,
                   cluster.now_ms, call_name(call->kind), dir->key, call->number, reply->error ? reply->text : "done");
-    if (is_write(call) && user->lost_writes)
+    if (is_write(call) && call->number == dir->repeated[user->number].number)
         dir->repeated[user->number].overwrites = dir->writes.started;
     if (call->kind == CALL_DIR_GETXATTR && (!reply->error || reply->error == -ENODATA)) {
         check_xattr(user, dir, reply);
