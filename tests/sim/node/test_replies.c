@@ -384,6 +384,7 @@ static void a_replayed_reply_also_waits_for_the_commit(void **state)
         if (strcmp(f.client.reply.fields[i].name, "session") == 0)
             hello.session = f.client.reply.fields[i].number;
     aof_writer_set_replicated(&f.node.engine.writer, true);
+    commit(1, 1); /* the start of the session */
     send_set(&f.client, NULL);
     assert_int_equal(count_replies(&f.client), 0);
     uint32_t id = f.client.id;
