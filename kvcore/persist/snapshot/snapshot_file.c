@@ -57,7 +57,8 @@ static int write_buffer(struct snapshot_file *file, size_t length)
             more = length;
             rc = disk_allocate(file->file, file->offset, more);
         }
-        file->allocated = file->offset + more;
+        if (rc == 0)
+            file->allocated = file->offset + more;
     }
     if (rc == 0)
         rc = disk_write(file->file, file->offset, file->buffer, length);
@@ -110,6 +111,7 @@ int snapshot_file_finish(struct snapshot_file *file)
 
 void snapshot_file_abandon(struct snapshot_file *file)
 {
+    file->allocated = 0; /* before the space becomes free, or the disk budget would count it twice */
     disk_close(file->file);
     file->file = NULL;
     if (file->tmp_exists)
