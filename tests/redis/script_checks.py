@@ -85,8 +85,10 @@ def check_cache_evicts(client):
         transaction.eval(huge.replace('2000', '20'), 2, 'count', f'e{number}')
     # On a slow machine the last scripts fail because the transaction has taken too long.
     assert any('OOM' in str(reply) for reply in transaction.execute(raise_on_error=False))
+    assert client.info('stats')['evicted_keys'] > 0
+    # The log has grown enough to start a snapshot, which keeps evicted values until it has written them.
     memory = client.info('memory')
-    assert client.info('stats')['evicted_keys'] > 0 and memory['used_memory'] < memory['maxmemory'] + 2**21, memory
+    assert memory['used_memory'] - memory['mem_not_counted_for_evict'] < memory['maxmemory'] + 2**21, memory
 
 
 def check_release_above_limit(client):

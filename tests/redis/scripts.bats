@@ -42,6 +42,8 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     is_long
     start_node a --maxmemory 16mb --maxmemory-policy allkeys-lru
     check a cache_evicts
+    is_near_limit() { [ "$(info_field a memory used_bytes)" -lt $((18 << 20)) ]; }
+    wait_until is_near_limit
     start_node b --maxmemory 16mb
     check b full_store
     start_node c --maxmemory 8mb --maxmemory-policy volatile-ttl
