@@ -37,12 +37,20 @@ static uint64_t reclaimable_bytes(const struct snapshots *snapshots)
     return (all > newest ? all - newest : 0) + aof_removable_bytes(snapshots->writer->aof, snapshots->state.last_index);
 }
 
+static uint64_t current_file_bytes(const struct snapshots *snapshots)
+{
+    return snapshots->current ? snapshot_allocated_bytes(snapshots->current) : 0;
+}
+
 void snapshots_update_budget(struct snapshots *snapshots)
 {
     struct disk_budget *budget = &snapshots->budget;
     struct aof_writer *writer = snapshots->writer;
-    uint64_t taken = snapshots->current ? snapshot_allocated_bytes(snapshots->current) : 0;
+    /* The thread pool may grow or remove the file meanwhile, and the larger size could include free space. */
+    uint64_t before = current_file_bytes(snapshots);
     budget->free = disk_free_bytes(snapshots->disk);
+    uint64_t after = current_file_bytes(snapshots);
+    uint64_t taken = before < after ? before : after;
     budget->data = budget->reserved = snapshots_bytes_max(snapshots);
     if (snapshots->current)
         budget->reserved = snapshots->planned_bytes > taken ? snapshots->planned_bytes - taken : 0;

@@ -238,12 +238,78 @@ static void a_slow_sync_of_a_snapshot_does_not_stop_the_store(void **state)
     assert_in_range(ms, SNAPSHOTS_STALL_MS, SNAPSHOTS_TOTAL_STALL_MS + 100);
 }
 
+static const struct disk_ops *sim_ops;
+
+/* These two replace one call of disk_free_bytes, and run the thread pool's next job before or after that call. */
+static uint64_t free_bytes_after_job(struct disk *disk)
+{
+    disk->ops = sim_ops;
+    uv_sleep(1);
+    return disk_free_bytes(disk);
+}
+
+static uint64_t free_bytes_before_job(struct disk *disk)
+{
+    disk->ops = sim_ops;
+    uint64_t bytes = disk_free_bytes(disk);
+    uv_sleep(1);
+    return bytes;
+}
+
+/* Queues enough blocks for a write, and updates the budget while the thread pool writes them. Asserts that the budget
+ * does not count the snapshot's file. */
+static void update_budget_during_job(struct fixture *fixture, uint64_t (*free_bytes)(struct disk *))
+{
+    struct snapshots *snapshots = &fixture->node.engine.snapshots;
+    for (int i = 0; i < 1000 && !(snapshots->current && snapshots->walk == SNAPSHOT_WAITING); i++)
+        pass_time(fixture, 10);
+    assert_non_null(snapshots->current);
+    sim_ops = fixture->node.disk->ops;
+    struct disk_ops ops = *sim_ops;
+    ops.free_bytes = free_bytes;
+    fixture->node.disk->ops = &ops;
+    snapshots_update_budget(snapshots);
+    assert_int_equal(snapshots->budget.reserved, snapshots->planned_bytes);
+    assert_int_equal(snapshots->budget.snapshots, snapshots->files.bytes);
+}
+
+static void the_budget_counts_no_free_space_as_part_of_a_snapshot(void **state)
+{
+    (void)state;
+    static struct fixture fixture;
+    fixture = (struct fixture){.rng = {1}, .disk_bytes = 80 * MB};
+    loop_sim_begin();
+    node_sim_init(&fixture.node, 1);
+    disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);
+    start(&fixture);
+    for (unsigned i = 0; i < 90; i++)
+        assert_int_equal(set(&fixture, i, VALUE_BYTES_LIMIT), 0);
+    node_sim_run_until_idle(&fixture.node);
+    struct snapshots *snapshots = &fixture.node.engine.snapshots;
+    snapshots_request(snapshots);
+
+    update_budget_during_job(&fixture, free_bytes_before_job);
+    assert_int_not_equal(snapshot_allocated_bytes(snapshots->current), 0);
+    loop_sim_deliver();
+    pass_time(&fixture, 10);
+
+    disk_sim_fail(fixture.node.disk, DISK_SIM_WRITE, 1, -EIO, false);
+    update_budget_during_job(&fixture, free_bytes_after_job);
+    assert_int_equal(snapshot_allocated_bytes(snapshots->current), 0);
+    loop_sim_deliver();
+
+    node_sim_stop(&fixture.node);
+    client_sim_close(&fixture.client);
+    node_sim_free(&fixture.node);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_snapshot_always_fits_and_the_store_stays_writable),
         cmocka_unit_test(the_log_releases_space_that_the_next_snapshot_needs),
         cmocka_unit_test(a_slow_sync_of_a_snapshot_does_not_stop_the_store),
+        cmocka_unit_test(the_budget_counts_no_free_space_as_part_of_a_snapshot),
         cmocka_unit_test(a_node_starts_on_a_full_disk_and_recovers),
     };
     return cmocka_run_group_tests_name("full_disk", tests, node_sim_setup_logging, NULL);
