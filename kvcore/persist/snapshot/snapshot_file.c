@@ -84,13 +84,18 @@ int snapshot_file_put(struct snapshot_file *file, const struct block *block)
     return 0;
 }
 
-/* Writes the remaining bytes, padded with zeros to the alignment, and then truncates the padding. */
+/* Writes the remaining bytes, padded with zeros to the alignment, and then truncates the padding and the
+ * preallocated space. */
 static int write_end(struct snapshot_file *file)
 {
     size_t padded = (file->filled + DISK_STREAM_BYTES - 1) & ~(size_t)(DISK_STREAM_BYTES - 1);
     memset(file->buffer + file->filled, 0, padded - file->filled);
     int rc = write_buffer(file, padded);
-    return rc < 0 ? rc : disk_truncate(file->file, file->offset + file->filled);
+    if (rc == 0)
+        rc = disk_truncate(file->file, file->offset + file->filled);
+    if (rc == 0)
+        file->allocated = file->offset + file->filled;
+    return rc;
 }
 
 int snapshot_file_finish(struct snapshot_file *file)

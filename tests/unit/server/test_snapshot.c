@@ -124,6 +124,7 @@ static int take_snapshot(struct fixture *f, unsigned changes_max)
     assert_in_range(snapshot_bytes_max(f->tree), bytes_max, bytes_max + 10000);
     rc = run(f, snapshot, changes_max);
     assert_true(rc != 1 || snapshot_result(snapshot)->bytes <= bytes_max);
+    assert_true(rc != 1 || snapshot_allocated_bytes(snapshot) == snapshot_result(snapshot)->bytes);
     assert_true((rc != -ENOSPC && rc != -EIO) || snapshot_allocated_bytes(snapshot) == 0);
     snapshot_end(snapshot);
     assert_null(f->tree->cow_hook);
