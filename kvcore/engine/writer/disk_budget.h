@@ -35,7 +35,7 @@ struct disk_budget {
     uint64_t reclaimable;
     uint64_t snapshots; /* used by all snapshots, including one in progress */
     uint64_t data;      /* upper bound on the size of a snapshot of the current state */
-    uint64_t reserved;  /* must stay free: `data`, or what the snapshot in progress may still need */
+    uint64_t reserved;  /* must stay free: `data`, or the planned size of a running snapshot minus its file */
 };
 
 /* Returns whether there is space for a write whose record takes record_bytes and which adds data_bytes to the next

@@ -46,11 +46,11 @@ void snapshots_update_budget(struct snapshots *snapshots)
 {
     struct disk_budget *budget = &snapshots->budget;
     struct aof_writer *writer = snapshots->writer;
-    /* The thread pool may grow or remove the file meanwhile, and the larger size could include free space. */
-    uint64_t before = current_file_bytes(snapshots);
-    budget->free = disk_free_bytes(snapshots->disk);
-    uint64_t after = current_file_bytes(snapshots);
-    uint64_t taken = before < after ? before : after;
+    uint64_t taken;
+    do { /* the thread pool may resize or remove the file between the two reads */
+        taken = current_file_bytes(snapshots);
+        budget->free = disk_free_bytes(snapshots->disk);
+    } while (taken != current_file_bytes(snapshots));
     budget->data = budget->reserved = snapshots_bytes_max(snapshots);
     if (snapshots->current)
         budget->reserved = snapshots->planned_bytes > taken ? snapshots->planned_bytes - taken : 0;

@@ -256,8 +256,8 @@ static uint64_t free_bytes_before_job(struct disk *disk)
     return bytes;
 }
 
-/* Queues enough blocks for a write, and updates the budget while the thread pool writes them. Asserts that the budget
- * does not count the snapshot's file. */
+/* Queues enough blocks for a write, and updates the budget while the thread pool writes them. Asserts that all values
+ * of the budget describe the disk after that job. */
 static void update_budget_during_job(struct fixture *fixture, uint64_t (*free_bytes)(struct disk *))
 {
     struct snapshots *snapshots = &fixture->node.engine.snapshots;
@@ -269,11 +269,13 @@ static void update_budget_during_job(struct fixture *fixture, uint64_t (*free_by
     ops.free_bytes = free_bytes;
     fixture->node.disk->ops = &ops;
     snapshots_update_budget(snapshots);
-    assert_int_equal(snapshots->budget.reserved, snapshots->planned_bytes);
-    assert_int_equal(snapshots->budget.snapshots, snapshots->files.bytes);
+    uint64_t allocated = snapshot_allocated_bytes(snapshots->current);
+    assert_int_equal(snapshots->budget.free, disk_free_bytes(fixture->node.disk));
+    assert_int_equal(snapshots->budget.snapshots, snapshots->files.bytes + allocated);
+    assert_int_equal(snapshots->budget.reserved, snapshots->planned_bytes - allocated);
 }
 
-static void the_budget_counts_no_free_space_as_part_of_a_snapshot(void **state)
+static void the_budget_counts_the_space_of_a_changing_snapshot_once(void **state)
 {
     (void)state;
     static struct fixture fixture;
@@ -309,7 +311,7 @@ int main(void)
         cmocka_unit_test(a_snapshot_always_fits_and_the_store_stays_writable),
         cmocka_unit_test(the_log_releases_space_that_the_next_snapshot_needs),
         cmocka_unit_test(a_slow_sync_of_a_snapshot_does_not_stop_the_store),
-        cmocka_unit_test(the_budget_counts_no_free_space_as_part_of_a_snapshot),
+        cmocka_unit_test(the_budget_counts_the_space_of_a_changing_snapshot_once),
         cmocka_unit_test(a_node_starts_on_a_full_disk_and_recovers),
     };
     return cmocka_run_group_tests_name("full_disk", tests, node_sim_setup_logging, NULL);
