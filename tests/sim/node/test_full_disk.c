@@ -240,30 +240,37 @@ static void a_slow_sync_of_a_snapshot_does_not_stop_the_store(void **state)
 
 static const struct disk_ops *sim_ops;
 
-/* These two replace one call of disk_free_bytes, and run the thread pool's next job before or after that call. */
-static uint64_t free_bytes_after_job(struct disk *disk)
+/* These two replace one call of disk_free_bytes, and run the thread pool's jobs before or after that call. */
+static uint64_t free_bytes_after_jobs(struct disk *disk)
 {
     disk->ops = sim_ops;
-    uv_sleep(1);
+    uv_sleep((unsigned)loop_sim_waiting());
     return disk_free_bytes(disk);
 }
 
-static uint64_t free_bytes_before_job(struct disk *disk)
+static uint64_t free_bytes_before_jobs(struct disk *disk)
 {
     disk->ops = sim_ops;
     uint64_t bytes = disk_free_bytes(disk);
-    uv_sleep(1);
+    uv_sleep((unsigned)loop_sim_waiting());
     return bytes;
 }
 
-/* Queues enough blocks for a write, and updates the budget while the thread pool writes them. Asserts that all values
- * of the budget describe the disk after that job. */
-static void update_budget_during_job(struct fixture *fixture, uint64_t (*free_bytes)(struct disk *))
+/* Runs the loop until the snapshot has queued enough blocks for a write. */
+static void queue_blocks(struct fixture *fixture)
+{
+    const struct snapshots *snapshots = &fixture->node.engine.snapshots;
+    int steps = 0;
+    do {
+        assert_true(steps++ < 1000);
+        pass_time(fixture, 10);
+    } while (!snapshots->current || snapshots->walk != SNAPSHOT_WAITING);
+}
+
+/* Asserts that `free`, `snapshots` and `reserved` describe the disk after the jobs. */
+static void update_budget_during_jobs(struct fixture *fixture, uint64_t (*free_bytes)(struct disk *))
 {
     struct snapshots *snapshots = &fixture->node.engine.snapshots;
-    for (int i = 0; i < 1000 && !(snapshots->current && snapshots->walk == SNAPSHOT_WAITING); i++)
-        pass_time(fixture, 10);
-    assert_non_null(snapshots->current);
     sim_ops = fixture->node.disk->ops;
     struct disk_ops ops = *sim_ops;
     ops.free_bytes = free_bytes;
@@ -275,9 +282,8 @@ static void update_budget_during_job(struct fixture *fixture, uint64_t (*free_by
     assert_int_equal(snapshots->budget.reserved, snapshots->planned_bytes - allocated);
 }
 
-static void the_budget_counts_the_space_of_a_changing_snapshot_once(void **state)
+static void grow_and_fail_snapshot(uint64_t (*free_bytes)(struct disk *))
 {
-    (void)state;
     static struct fixture fixture;
     fixture = (struct fixture){.rng = {1}, .disk_bytes = 80 * MB};
     loop_sim_begin();
@@ -290,19 +296,27 @@ static void the_budget_counts_the_space_of_a_changing_snapshot_once(void **state
     struct snapshots *snapshots = &fixture.node.engine.snapshots;
     snapshots_request(snapshots);
 
-    update_budget_during_job(&fixture, free_bytes_before_job);
+    queue_blocks(&fixture);
+    update_budget_during_jobs(&fixture, free_bytes);
     assert_int_not_equal(snapshot_allocated_bytes(snapshots->current), 0);
     loop_sim_deliver();
-    pass_time(&fixture, 10);
 
+    queue_blocks(&fixture);
     disk_sim_fail(fixture.node.disk, DISK_SIM_WRITE, 1, -EIO, false);
-    update_budget_during_job(&fixture, free_bytes_after_job);
+    update_budget_during_jobs(&fixture, free_bytes);
     assert_int_equal(snapshot_allocated_bytes(snapshots->current), 0);
     loop_sim_deliver();
 
     node_sim_stop(&fixture.node);
     client_sim_close(&fixture.client);
     node_sim_free(&fixture.node);
+}
+
+static void the_budget_counts_the_space_of_a_changing_snapshot_once(void **state)
+{
+    (void)state;
+    grow_and_fail_snapshot(free_bytes_before_jobs);
+    grow_and_fail_snapshot(free_bytes_after_jobs);
 }
 
 int main(void)
