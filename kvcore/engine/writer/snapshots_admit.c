@@ -47,7 +47,7 @@ void snapshots_update_budget(struct snapshots *snapshots)
     struct disk_budget *budget = &snapshots->budget;
     struct aof_writer *writer = snapshots->writer;
     uint64_t taken;
-    do { /* the thread pool may resize or remove the file meanwhile, but only a few times for the queued blocks */
+    do { /* the thread pool may resize or remove the file meanwhile; this ends, because no blocks are queued here */
         taken = current_file_bytes(snapshots);
         budget->free = disk_free_bytes(snapshots->disk);
     } while (taken != current_file_bytes(snapshots));
