@@ -175,12 +175,12 @@ int main(int argc, char **argv)
 {
     static struct kvsentinel daemon;
     struct errmsg errmsg = {0};
-    daemon_init_process();
+    daemon_init_process("kvsentinel");
     read_command_line(&daemon, argc, argv);
     int rc = read_settings(&daemon, &daemon.settings, NULL, &errmsg);
     if (rc == 0)
         rc = settings_check(&daemon.settings, &errmsg);
-    log_open("kvsentinel", daemon.settings.log_level);
+    log_set_level(daemon.settings.log_level);
     if (rc == 0 && daemon.checks_only && (rc = settings_check_files(&daemon.settings, &errmsg)) == 0)
         return puts("kvsentinel: the configuration is valid") < 0;
     init_live_config(&daemon);

@@ -3,6 +3,7 @@
 #include "fsd/fuse/kernel_notify.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/proc_status.h"
+#include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
 
 #include <errno.h>
@@ -209,6 +210,7 @@ int watchdog_main(void)
 {
     prctl(PR_SET_NAME, WATCHDOG_NAME);
     syscall(SYS_close_range, PAGE_FD + 1, ~0u, 0);
+    log_to_syslog(); /* for a crash report */
     const struct watchdog_page *page = mmap(NULL, sizeof *page, PROT_READ, MAP_SHARED, PAGE_FD, 0);
     if (page == MAP_FAILED)
         return 1;

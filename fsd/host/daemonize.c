@@ -62,6 +62,6 @@ void daemonize_ready(struct daemonize_state *state)
         continue;
     close(state->ready_fd);
     state->ready_fd = -1;
-    log_open("kvfs", LOG_LEVEL_INFO);
+    log_set_level(LOG_LEVEL_INFO);
     log_to_syslog();
 }

@@ -10,7 +10,7 @@
             check_failed(#condition, __FILE__, __LINE__);                                                              \
     } while (0)
 
-/* Prints the failed condition and its source location to stderr, then aborts. */
+/* Logs the failed condition and its source location, then aborts. */
 void check_failed(const char *condition, const char *file, int line) __attribute__((noreturn, cold));
 
 #endif

@@ -29,7 +29,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { TEXT_BYTES = 1024, LINE_BYTES = TEXT_BYTES + 128 };
+enum { TEXT_BYTES = 1024, LINE_BYTES = TEXT_BYTES + 128, FATAL_WAIT_MS = 250, DAY_S = 24 * 3600 };
 
 const char *const log_level_names[] = {"error", "warning", "info", "debug", NULL};
 
@@ -37,16 +37,25 @@ const char *const log_level_names[] = {"error", "warning", "info", "debug", NULL
 static const char *log_name = "kvfs";
 static _Atomic enum log_level log_max = LOG_LEVEL_INFO;
 static _Atomic uint64_t dropped;
+static _Atomic long utc_offset_s; /* of the local time, as of the last line */
 static bool log_syslog;
 static int syslog_fd = -1;
-static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER; /* protects the two variables below */
+static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER; /* serializes lines, and protects dropped_reported */
 static uint64_t dropped_reported;
-static bool is_mid_line; /* the last line was written only in part */
+static atomic_bool is_mid_line; /* the last line was written only in part */
+
+static void update_utc_offset(void)
+{
+    struct tm local;
+    if (localtime_r(&(time_t){time(NULL)}, &local))
+        utc_offset_s = local.tm_gmtoff;
+}
 
 void log_open(const char *name, enum log_level level)
 {
     log_name = name;
     log_max = level;
+    update_utc_offset();
 }
 
 void log_set_level(enum log_level level) { log_max = level; }
@@ -113,14 +122,28 @@ static bool send_to_syslog(enum log_level level, const char *text, const struct 
     return true;
 }
 
+/* Like gmtime_r(3), but without its lock, which a thread may hold when it crashes. Valid from 1970 to 2099. */
+static struct tm split_time(time_t time_s)
+{
+    static const int month_days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
+    int days = (int)(time_s / DAY_S), seconds = (int)(time_s % DAY_S);
+    struct tm fields = {.tm_year = 70, .tm_hour = seconds / 3600, .tm_min = seconds / 60 % 60, .tm_sec = seconds % 60};
+    for (int length; days >= (length = 365 + (fields.tm_year % 4 == 0)); fields.tm_year++)
+        days -= length;
+    for (int length; days >= (length = month_days[fields.tm_mon] + (fields.tm_mon == 1 && fields.tm_year % 4 == 0));
+         fields.tm_mon++)
+        days -= length;
+    fields.tm_mday = days + 1;
+    return fields;
+}
+
 /* Returns whether the whole line was written. */
 static bool emit(enum log_level level, const char *text)
 {
     struct timespec now;
-    struct tm local;
     char line[LINE_BYTES], when[32];
     clock_gettime(CLOCK_REALTIME, &now);
-    localtime_r(&now.tv_sec, &local);
+    struct tm local = split_time(now.tv_sec + utc_offset_s);
     if (log_syslog)
         return send_to_syslog(level, text, &local);
     strftime(when, sizeof when, "%Y-%m-%d %H:%M:%S", &local);
@@ -158,8 +181,22 @@ void log_line(enum log_level level, const char *format, ...)
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
     utf8_escape_message(text, sizeof text);
+    update_utc_offset();
     pthread_mutex_lock(&mutex);
     dropped += !report_dropped() || !emit(level, text);
     pthread_mutex_unlock(&mutex);
     errno = saved_errno;
+}
+
+void log_fatal(const char *format, ...)
+{
+    static _Atomic int waited_ms;
+    char text[TEXT_BYTES];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(text, sizeof text, format, args);
+    va_end(args);
+    /* A syslog socket may queue as few as ten lines, which is less than a crash report. */
+    while (!emit(LOG_LEVEL_ERROR, text) && errno == EAGAIN && waited_ms++ < FATAL_WAIT_MS)
+        poll(NULL, 0, 1);
 }

@@ -23,6 +23,10 @@ void log_to_syslog(void);
 
 void log_line(enum log_level level, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
+/* Logs an error of a process that is about to crash, at any log level. Takes no lock and allocates nothing, so a signal
+ * handler may call it. Unlike other lines, these wait for a slow reader, for a quarter of a second in total. */
+void log_fatal(const char *format, ...) __attribute__((format(printf, 1, 2)));
+
 /* Like dprintf(3), but drops what `fd` does not accept at once: for a daemon's ready line and its fatal errors. */
 void log_print(int fd, const char *format, ...) __attribute__((format(printf, 2, 3)));
 

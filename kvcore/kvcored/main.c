@@ -405,11 +405,11 @@ int main(int argc, char **argv)
     static struct kvcored daemon;
     struct config *config = &daemon.config;
     struct errmsg errmsg = {0};
-    daemon_init_process();
+    daemon_init_process("kvcored");
     daemon.argc = argc;
     daemon.argv = argv;
     bool checks_only = config_load(config, argc, argv);
-    log_open("kvcored", config->log_level);
+    log_set_level(config->log_level);
     int rc = config_check(config, &errmsg);
     if (rc == 0 && checks_only)
         rc = config_check_files(config, &errmsg);

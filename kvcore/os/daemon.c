@@ -1,6 +1,7 @@
 #include "kvcore/os/daemon.h"
 
 #include "kvcore/base/log.h"
+#include "kvcore/os/crash.h"
 #include "kvcore/os/signal_state.h"
 #include "kvcore/os/stdio_fds.h"
 
@@ -51,8 +52,9 @@ void daemon_signals_close(struct daemon_signals *signals)
     signal(SIGUSR1, SIG_IGN); /* libuv has restored the default action, which would abort the shutdown */
 }
 
-void daemon_init_process(void)
+void daemon_init_process(const char *name)
 {
+    crash_init(name);
     stdio_fds_ensure_open();
     signal(SIGPIPE, SIG_IGN);
     signal(SIGUSR1, SIG_IGN);

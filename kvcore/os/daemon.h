@@ -27,9 +27,9 @@ int daemon_signals_start(struct daemon_signals *signals, uv_loop_t *loop);
  * valid until the loop has ended. */
 void daemon_signals_close(struct daemon_signals *signals);
 
-/* The first call of a daemon: opens any closed standard descriptor, ignores SIGPIPE, ignores SIGUSR1 until there is
- * something to reload, and sizes the thread pool. */
-void daemon_init_process(void);
+/* The first call of a daemon: calls crash_init, opens any closed standard descriptor, ignores SIGPIPE, ignores SIGUSR1
+ * until there is something to reload, and sizes the thread pool. */
+void daemon_init_process(const char *name);
 
 /* Raises the soft limit on open files to the hard limit. */
 void daemon_raise_file_limit(void);

@@ -1,6 +1,7 @@
 #include "kvcore/os/random.h"
 
-#include <stdio.h>
+#include "kvcore/base/log.h"
+
 #include <stdlib.h>
 #include <uv.h>
 
@@ -8,7 +9,7 @@ void random_fill(void *ret_data, size_t len)
 {
     int rc = uv_random(NULL, NULL, ret_data, len, 0, NULL);
     if (rc < 0) {
-        fprintf(stderr, "cannot get random numbers from getrandom(2) or /dev/urandom: %s\n", uv_strerror(rc));
+        log_fatal("crash: cannot get random numbers from getrandom(2) or /dev/urandom: %s", uv_strerror(rc));
         abort();
     }
 }

@@ -130,11 +130,11 @@ int main(int argc, char **argv)
 {
     static struct proxy_daemon daemon;
     struct errmsg errmsg = {0};
-    daemon_init_process();
+    daemon_init_process("kvproxy");
     daemon.argc = argc;
     daemon.argv = argv;
     bool checks_only = proxy_settings_read(argc, argv, &daemon.settings);
-    log_open("kvproxy", daemon.settings.log_level);
+    log_set_level(daemon.settings.log_level);
     if (checks_only && proxy_settings_check_files(&daemon.settings, &errmsg) < 0) {
         log_print(STDERR_FILENO, "kvproxy: %s\n", errmsg.text);
         return 1;

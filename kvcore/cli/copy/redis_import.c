@@ -395,7 +395,7 @@ int redis_import_run(struct copy *copy, struct redis_import_options *options)
         cli_error(copy->cli, "%s", errmsg.text);
         return EXIT_FAILED;
     }
-    log_open("kv", LOG_LEVEL_WARNING);
+    log_set_level(LOG_LEVEL_WARNING);
     struct import_run *run = calloc(1, sizeof *run);
     CHECK(run);
     run->import.copy = copy;

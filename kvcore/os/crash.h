@@ -1,0 +1,15 @@
+/* Logs a report when the process crashes: the version, the signal and the stack of the thread that received it. A
+ * failed CHECK logs its condition, and then crashes with SIGABRT. The process ends by the same signal as without a
+ * report, with a core dump if those are enabled.
+ *
+ * Operators pass reports on, so a report has no registers, no memory contents, and no address that could be stored
+ * data.
+ */
+#ifndef KV_OS_CRASH_H
+#define KV_OS_CRASH_H
+
+/* The first call of every program. Opens the log as `name`, a static string, and installs the handlers for all threads.
+ * A signal that already has a handler, such as a sanitizer's, keeps that handler. */
+void crash_init(const char *name);
+
+#endif
