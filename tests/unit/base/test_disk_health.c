@@ -54,6 +54,26 @@ static void an_error_counts_once_it_has_lasted(void **state)
     assert_int_equal(observe(&monitor, 0, 0, 100), DISK_HEALTHY);
 }
 
+static void brief_errors_do_not_add_up(void **state)
+{
+    struct disk_monitor monitor = {0};
+    (void)state;
+    for (int i = 0; i < 3; i++) {
+        assert_int_equal(observe(&monitor, 0, -EIO, 900), DISK_HEALTHY);
+        assert_int_equal(observe(&monitor, 0, 0, 100), DISK_HEALTHY);
+    }
+}
+
+static void a_full_disk_that_hangs_is_hung(void **state)
+{
+    struct disk_monitor monitor = {0};
+    (void)state;
+    assert_int_equal(observe(&monitor, 1, -EFBIG, 3000), DISK_FULL);
+    assert_int_equal(observe(&monitor, 1, -ENOSPC, 100), DISK_HUNG);
+    assert_int_equal(observe(&monitor, 0, -ENOSPC, 4900), DISK_HUNG);
+    assert_int_equal(observe(&monitor, 0, -ENOSPC, 100), DISK_FULL);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -61,6 +81,8 @@ int main(void)
         cmocka_unit_test(a_disk_stays_hung_between_calls_that_are_too_slow),
         cmocka_unit_test(a_paused_process_does_not_blame_its_disk),
         cmocka_unit_test(an_error_counts_once_it_has_lasted),
+        cmocka_unit_test(brief_errors_do_not_add_up),
+        cmocka_unit_test(a_full_disk_that_hangs_is_hung),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

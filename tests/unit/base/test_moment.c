@@ -62,6 +62,9 @@ static void invalid_and_ambiguous_times_are_rejected(void **state)
                                         "+10m",
                                         "25:00",
                                         "14:30 pm",
+                                        "0:30 am",
+                                        "14:30 CEST",
+                                        "@1x",
                                         "14:30 XYZ",
                                         "yesterday",
                                         "2025-02-30",
@@ -76,12 +79,31 @@ static void invalid_and_ambiguous_times_are_rejected(void **state)
             fail_msg("%s", texts[i]);
 }
 
+static void expect_time(const char *text, int64_t now_ns, const char *expected)
+{
+    struct moment moment;
+    assert_int_equal(moment_parse(text, now_ns, &moment, NULL), 0);
+    struct moment_text found = moment_format(moment.time_ns);
+    assert_string_equal(found.text, expected);
+}
+
+static void today_is_the_date_in_the_given_zone(void **state)
+{
+    const int64_t night_ns = NOW_NS + 10 * 3600000000000; /* 2025-03-02 00:40 CET */
+    (void)state;
+    expect_time("01:30+12:00", NOW_NS, "2025-03-01T14:30:00.000+0100");
+    expect_time("yesterday 01:30+12:00", NOW_NS, "2025-02-28T14:30:00.000+0100");
+    expect_time("23:30 UTC", night_ns, "2025-03-02T00:30:00.000+0100");
+    expect_time("00:30", night_ns, "2025-03-02T00:30:00.000+0100");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(each_form_gives_the_same_time),
         cmocka_unit_test(missing_parts_are_completed),
         cmocka_unit_test(invalid_and_ambiguous_times_are_rejected),
+        cmocka_unit_test(today_is_the_date_in_the_given_zone),
     };
     setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3", 1);
     return cmocka_run_group_tests(tests, NULL, NULL);

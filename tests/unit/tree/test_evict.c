@@ -329,6 +329,28 @@ static void nothing_is_evicted_without_a_policy(void **state)
     cache_free(&cache);
 }
 
+static void ttl_policy_returns_to_a_new_file_among_locked_ones(void **state)
+{
+    (void)state;
+    enum { LOCKED = 1000, NEW = LOCKED / 2 + 1 };
+    struct cache cache = cache_new(EVICT_TTL);
+    for (int key = 0; key < LOCKED; key += 2)
+        add_expiring(&cache, key, key);
+    for (int key = LOCKED + 1; key < 2 * LOCKED; key += 2)
+        add_expiring(&cache, key, key);
+    assert_int_equal(evict_one(&cache, EVICT_LOCKED), LOCKED + 1);
+    add_expiring(&cache, NEW, NEW);
+    cache.steps = 0;
+    unsigned late_victims = 0;
+    while (evict_one(&cache, EVICT_LOCKED) > LOCKED)
+        late_victims++;
+    assert_in_range(late_victims, 0, 2 * CAPACITY / EXPIRY_NODE_MAX);
+    for (int i = 0; i < 100; i++)
+        evict_one(&cache, EVICT_LOCKED);
+    assert_in_range(cache.steps, 0, 100 * LOCKED / 2); /* the locked files are not visited for each victim */
+    cache_free(&cache);
+}
+
 int main(void)
 {
     rng = rng_start("evict");
@@ -344,6 +366,7 @@ int main(void)
         cmocka_unit_test(evict_last_files_are_evicted_after_all_others),
         cmocka_unit_test(only_unlocked_regular_files_are_evicted),
         cmocka_unit_test(nothing_is_evicted_without_a_policy),
+        cmocka_unit_test(ttl_policy_returns_to_a_new_file_among_locked_ones),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -115,12 +115,36 @@ static void effect_of_unknown_kind_is_rejected(void **state)
     tree_free(NULL);
 }
 
+static void a_batch_keeps_no_pointer_to_a_moved_directory(void **state)
+{
+    (void)state;
+    struct tree *tree = tree_new(1, 0, 0, 0755, 0);
+    struct inode *inode = tree->root;
+    for (int depth = 0; depth < 2; depth++) {
+        struct effect effect = {
+            .kind = EFFECT_CREATE, .dir = inode->id, .name = bytes_of("a"), .mode = depth ? S_IFREG : S_IFDIR};
+        effect.id = tree_next_id(tree, inode, effect.name);
+        assert_int_equal(tree_apply(tree, &effect), 0);
+        inode = effect.ret_inode;
+    }
+    const struct bytes key = bytes_of("a/a");
+    struct eager_mover mover = {{move_block}, &tree->mem};
+    struct lookup_result found;
+    walk_batch_run(tree, &key, 1);
+    assert_true(walk_batch_find(&tree->batch, key, 0, &found));
+    for (struct tree_cursor cursor = {0}; defrag_step(tree, &cursor, &mover.mover);)
+        continue;
+    assert_false(walk_batch_find(&tree->batch, key, 0, &found));
+    tree_free(tree);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(equals_a_naive_model_under_random_effects),
         cmocka_unit_test(link_count_is_bounded),
         cmocka_unit_test(effect_of_unknown_kind_is_rejected),
+        cmocka_unit_test(a_batch_keeps_no_pointer_to_a_moved_directory),
     };
     return cmocka_run_group_tests_name("tree", tests, NULL, NULL);
 }
