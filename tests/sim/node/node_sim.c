@@ -8,7 +8,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
-#include <sys/un.h>
 #include <unistd.h>
 
 #include <cmocka.h>
@@ -20,19 +19,15 @@ enum { IDLE_ITERATIONS = 4, ITERATIONS_MAX = 20000, READ_BYTES = 1 << 16 };
 void node_sim_init(struct node_sim *node, uint64_t seed)
 {
     static unsigned count;
-    *node = (struct node_sim){.disk = disk_sim_new(seed), .number = ++count};
+    *node = (struct node_sim){.disk = disk_sim_new(seed), .socket.sun_family = AF_UNIX};
+    snprintf(node->socket.sun_path, sizeof node->socket.sun_path, "/tmp/kvfs-test-node-%ld-%u", (long)getpid(),
+             ++count);
     store_config_init(&node->config);
     node->config.snapshots.rule_count = 0;
     node->config.snapshots.history_ms = seed % 2 ? 0 : SNAPSHOTS_HISTORY_AUTO; /* a short log causes full syncs */
 }
 
 void node_sim_free(struct node_sim *node) { disk_free(node->disk); }
-
-static void socket_of(const struct node_sim *node, struct sockaddr_un *address)
-{
-    *address = (struct sockaddr_un){.sun_family = AF_UNIX};
-    snprintf(address->sun_path, sizeof address->sun_path, "/tmp/kvfs-test-node-%ld-%u", (long)getpid(), node->number);
-}
 
 void node_sim_step(struct node_sim *node) { uv_run(&node->loop, UV_RUN_NOWAIT); }
 
@@ -43,6 +38,21 @@ void node_sim_run_until_idle(struct node_sim *node)
         node_sim_step(node);
         if (loop_sim_work(0) || node->engine.store.stats.requests != requests) /* requests run in time slices */
             quiet = 0;
+    }
+}
+
+void node_sim_pass_time(struct node_sim *node, uint64_t ms)
+{
+    loop_sim_advance(ms);
+    node_sim_run_until_idle(node);
+}
+
+void node_sim_snapshot(struct node_sim *node)
+{
+    uint64_t index = snapshots_request(&node->engine.snapshots);
+    for (int iterations = 0; node->engine.snapshots.state.last_index < index; iterations++) {
+        assert_true(iterations < ITERATIONS_MAX);
+        node_sim_pass_time(node, SNAPSHOTS_PERIOD_MS);
     }
 }
 
@@ -82,8 +92,6 @@ int node_sim_try_start(struct node_sim *node, struct errmsg *errmsg)
                                            .lease_ms = node->lease_ms,
                                            .history_bytes = node->history_bytes,
                                            .is_member = node->member};
-    struct sockaddr_un address;
-    socket_of(node, &address);
     node->closed = false;
     assert_int_equal(uv_loop_init(&node->loop), 0);
     assert_int_equal(engine_open(&node->engine, &node->loop, &options, errmsg), 0);
@@ -95,7 +103,7 @@ int node_sim_try_start(struct node_sim *node, struct errmsg *errmsg)
     }
     assert_int_equal(server_new(&node->loop, &node->engine.store, &server, &node->server), 0);
     server_use_aof_writer(node->server, engine_aof_writer(&node->engine));
-    assert_int_equal(listeners_add_unix(server_listeners(node->server), address.sun_path, errmsg), 0);
+    assert_int_equal(listeners_add_unix(server_listeners(node->server), node->socket.sun_path, errmsg), 0);
     return 0;
 }
 
@@ -127,12 +135,10 @@ int node_sim_setup_logging(void **state)
 
 void client_sim_open(struct client_sim *client, struct node_sim *node)
 {
-    struct sockaddr_un address;
-    socket_of(node, &address);
     *client = (struct client_sim){.fd = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0)};
     client->decoder = decoder_new();
     assert_non_null(client->decoder);
-    assert_int_equal(connect(client->fd, (struct sockaddr *)&address, sizeof address), 0);
+    assert_int_equal(connect(client->fd, (struct sockaddr *)&node->socket, sizeof node->socket), 0);
     node_sim_step(node);
 }
 

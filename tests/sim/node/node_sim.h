@@ -11,13 +11,15 @@
 #include "kvcore/server/server.h"
 #include "tests/support/disk_sim.h"
 
+#include <sys/un.h>
+
 struct node_sim {
     struct disk *disk; /* owned; survives restarts of the node */
     struct store_config config;
     uint32_t lease_ms;      /* 0 disables leases */
     uint64_t history_bytes; /* 0 disables `watch` */
     bool member;            /* the node belongs to a shard, and starts as a replica */
-    unsigned number;        /* part of the socket's name */
+    struct sockaddr_un socket;
     /* Valid while the node is running. */
     uv_loop_t loop;
     struct engine engine;
@@ -38,6 +40,10 @@ int node_sim_try_start(struct node_sim *node, struct errmsg *errmsg);
 void node_sim_step(struct node_sim *node);
 /* Runs the event loop and the thread pool until no work is left at the current time. */
 void node_sim_run_until_idle(struct node_sim *node);
+/* Advances the clock, and runs the node until it is idle. */
+void node_sim_pass_time(struct node_sim *node, uint64_t ms);
+/* Requests a snapshot, and runs the node until the obsolete files are removed. */
+void node_sim_snapshot(struct node_sim *node);
 /* Stops the node as SIGTERM would. The caller must close the node's clients afterwards. */
 void node_sim_stop(struct node_sim *node);
 /* Stops the node without any further disk write. With `power`, unsynced data may be lost too. */

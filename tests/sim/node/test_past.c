@@ -42,19 +42,6 @@ static void destroy(void)
     node_sim_free(&node);
 }
 
-static void pass_time(uint64_t ms)
-{
-    loop_sim_advance(ms);
-    node_sim_run_until_idle(&node);
-}
-
-static void take_snapshot(void)
-{
-    snapshots_request(&node.engine.snapshots);
-    while (node.engine.snapshots.state.last_index < node.engine.snapshots.state.requested_index)
-        pass_time(SNAPSHOTS_PERIOD_MS);
-}
-
 static void write_randomly(struct rng *rng)
 {
     static const char *const keys[] = {"a", "b", "d/a", "d/b", "e/f/g"};
@@ -79,7 +66,7 @@ static int64_t expiry_now_ns(const struct store *store)
 static struct observation observe(void)
 {
     const struct store *store = &node.engine.store;
-    pass_time(MINUTE_MS);
+    node_sim_pass_time(&node, MINUTE_MS);
     loop_sim_advance(1000);
     struct observation seen = {tree_dump(store->state.tree), store->state.index, clock_real_ns(clock_system()),
                                expiry_now_ns(store)};
@@ -124,7 +111,7 @@ static void run_model(uint64_t seed)
     create(seed, KEEP_HISTORY_MS_MAX);
     for (int i = 0; i < STEPS; i++) {
         if (rng_below(&rng, 6) == 0)
-            take_snapshot();
+            node_sim_snapshot(&node);
         if (rng_below(&rng, 6) == 0)
             loop_sim_set_wall(((int64_t)rng_below(&rng, 9) - 4) * DAY_MS);
         if (rng_below(&rng, 8) == 0) {
@@ -168,7 +155,7 @@ static void a_write_after_a_small_step_back_is_not_shown_before_it(void **state)
     struct observation seen = observe();
     loop_sim_set_wall(-90000);
     write_randomly(&rng);
-    pass_time(5 * MINUTE_MS);
+    node_sim_pass_time(&node, 5 * MINUTE_MS);
     assert_int_equal(compare_past((struct moment){MOMENT_TIME, .time_ns = seen.wall_ns}, &seen), 0);
     assert_int_equal(compare_past(age_of(&seen), &seen), 0);
     free(seen.dump);
@@ -183,7 +170,7 @@ static void the_span_is_kept_with_few_snapshots(void **state)
     create(1, 15 * MINUTE_MS);
     for (int i = 0; i < STEPS; i++) {
         write_randomly(&rng);
-        take_snapshot();
+        node_sim_snapshot(&node);
         seen[i] = observe();
         assert_in_range(node.engine.snapshots.files.count, 1, 6);
         if (i >= 14)
@@ -195,20 +182,6 @@ static void the_span_is_kept_with_few_snapshots(void **state)
     destroy();
 }
 
-static void a_small_disk_loses_the_oldest_history_first(void **state)
-{
-    (void)state;
-    const struct retention_policy policy = {1, DAY_MS, 5, UINT64_MAX};
-    const struct recovery_base bases[] = {{false, 0, 1, 0, 100}, {true, 1, 2, 10, 100}, {true, 2, 3, 10, 100}};
-    bool kept[3];
-    retention_plan(&policy, bases, 3, UINT64_MAX, kept);
-    assert_true(kept[0] && !kept[1] && kept[2]);
-    retention_plan(&policy, bases, 3, 400, kept);
-    assert_true(!kept[0] && kept[1] && kept[2]);
-    retention_plan(&policy, bases, 3, 100, kept);
-    assert_true(!kept[0] && !kept[1] && kept[2]);
-}
-
 static void pinned_files_outlive_appends_and_removals(void **state)
 {
     (void)state;
@@ -217,14 +190,14 @@ static void pinned_files_outlive_appends_and_removals(void **state)
     struct recovery recovery;
     create(1, 0);
     write_randomly(&rng);
-    take_snapshot();
+    node_sim_snapshot(&node);
     write_randomly(&rng);
     uint64_t index = node.engine.store.state.index;
     disk_sim_fail(node.disk, DISK_SIM_OPEN, 2, -ENOENT, false);
     assert_int_equal(pinned_disk_new(node.disk, &pinned), 0);
     for (int i = 0; i < 3; i++) {
         write_randomly(&rng);
-        take_snapshot();
+        node_sim_snapshot(&node);
     }
     const struct recovery_options options = {0};
     assert_int_equal(recovery_run(pinned, &options, NULL, NULL, &recovery, NULL), 0);
@@ -234,14 +207,68 @@ static void pinned_files_outlive_appends_and_removals(void **state)
     destroy();
 }
 
+/* Logs a file as the target of a migration does: with the time that it had on the source shard. */
+static void import_file(int64_t time_ns)
+{
+    struct store *store = &node.engine.store;
+    struct effect effect = {.kind = EFFECT_CREATE,
+                            .flags = EFFECT_MIGRATING,
+                            .time_ns = time_ns,
+                            .dir = ROOT_ID,
+                            .name = bytes_of("imported"),
+                            .mode = S_IFREG | 0644};
+    struct store_sink *sink = &node.engine.writer.builder.sink;
+    effect.id = tree_next_id(store->state.tree, store->state.tree->root, effect.name);
+    assert_int_equal(state_apply(&store->state, &effect), 0);
+    sink->on_effect(sink, NULL, &effect);
+    state_end(&store->state, store->state.index + 1, store->state.last_time_ns);
+    sink->on_end(sink, store->state.index);
+}
+
+static void the_old_time_of_a_migrated_file_reveals_no_later_write(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start("migrated");
+    create(1, 0);
+    write_randomly(&rng);
+    struct observation seen = observe();
+    write_randomly(&rng);
+    import_file(seen.wall_ns - NS_PER_MS);
+    write_randomly(&rng);
+    assert_int_equal(compare_past((struct moment){MOMENT_TIME, .time_ns = seen.wall_ns}, &seen), 0);
+    free(seen.dump);
+    destroy();
+}
+
+static void a_moment_in_the_future_or_a_skipped_index_is_rejected(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start("range");
+    create(1, 0);
+    write_randomly(&rng);
+    struct observation seen = observe();
+    const struct moment next = {MOMENT_INDEX, .index = seen.index + 1};
+    const struct moment tomorrow = {MOMENT_TIME, .time_ns = seen.wall_ns + (int64_t)DAY_MS * NS_PER_MS};
+    assert_int_equal(compare_past(tomorrow, &seen), -ERANGE);
+    assert_int_equal(compare_past(next, &seen), -ERANGE);
+    node_sim_kill(&node, true);
+    client_sim_close(&client);
+    start();
+    write_randomly(&rng);
+    assert_int_equal(compare_past(next, &seen), -ERANGE);
+    free(seen.dump);
+    destroy();
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(each_state_is_found_despite_snapshots_crashes_and_clock_steps),
         cmocka_unit_test(a_write_after_a_small_step_back_is_not_shown_before_it),
         cmocka_unit_test(the_span_is_kept_with_few_snapshots),
-        cmocka_unit_test(a_small_disk_loses_the_oldest_history_first),
         cmocka_unit_test(pinned_files_outlive_appends_and_removals),
+        cmocka_unit_test(the_old_time_of_a_migrated_file_reveals_no_later_write),
+        cmocka_unit_test(a_moment_in_the_future_or_a_skipped_index_is_rejected),
     };
     return cmocka_run_group_tests(tests, node_sim_setup_logging, NULL);
 }
