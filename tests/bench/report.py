@@ -34,7 +34,7 @@ class Report:
 
     def table(self, title, first):
         """Prints the rows from index `first` to the end."""
-        cells = [["", "ours", "theirs", "ratio", "range", "target", "", ""]]
+        cells = [["", "ours", "theirs", "ratio (>1 wins)", "range", "target", "", ""]]
         for row in self.rows[first:]:
             number = f",.{row['digits']}f"
             constant = row["ratio"] is None
