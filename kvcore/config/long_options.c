@@ -77,6 +77,12 @@ static const struct released_options {
     {"prefixes", "limit node"},
     {"cluster", "undo by dry-run"},
     {"ready", "wait"},
+
+    /* b4058765 */
+    {"kvcored", "keep-history redis-allow-scripts shard-member"},
+    {"set", "replace"},
+    {"policy", "set"},
+    {"import", "verify redis-skip-name-check db files"},
 };
 
 /* Rewritten arguments must live as long as argv, so they are never freed. The list keeps them reachable. */

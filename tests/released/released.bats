@@ -48,6 +48,8 @@ opens_intact() {
 
 @test "a store that was upgraded to 5609303 loads" { opens_intact 5609303 upgraded lease/token moved; }
 
+@test "a store that was upgraded to b4058765 loads" { opens_intact b4058765 upgraded lease/token moved; }
+
 @test "a server loads the policies, TTLs and Redis keys of 5609303" {
     unpack 5609303 upgraded
     start_server --dir "$DATA"
@@ -60,4 +62,10 @@ opens_intact() {
         redis-cli -s "$T/s.sock" -n 3 keys "*$dir*" | LC_ALL=C sort | tr -s x >"$T/keys"
         printf '%s\n' "https://h/$dir?q=%20" "$dir"{//empty,/r,/r/below,x} | diff - "$T/keys"
     done
+}
+
+@test "a server loads the set policy of b4058765" {
+    unpack b4058765 upgraded
+    start_server --dir "$DATA"
+    for dir in in-snapshot in-log; do exits 0 '^set: replace$' kv policy $dir/b405/conf; done
 }

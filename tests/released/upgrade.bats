@@ -157,6 +157,16 @@ upgrade_monitored_shard() {
     stop_load
 }
 
+@test "a cluster of b4058765 with a spread directory is upgraded node by node under load" {
+    use_release b4058765 --mount
+    upgrade_cluster cache
+}
+
+@test "a shard and its sentinels of b4058765 are upgraded one by one under load" {
+    use_release b4058765 --mount
+    upgrade_monitored_shard
+}
+
 @test "a cluster of 5609303 with a spread directory is upgraded node by node under load" {
     use_release 5609303 --mount
     upgrade_cluster cache
@@ -175,6 +185,30 @@ upgrade_monitored_shard() {
 @test "a shard and its sentinels of 8e19f6d are upgraded one by one under load" {
     use_release 8e19f6d --mount
     upgrade_monitored_shard
+}
+
+# Asserts that the selected release loads a snapshot and a log that the new kvcored has written.
+downgrades_in_place() {
+    KV_BIN=$NEW_BIN start_node a
+    on a set in-snapshot 1
+    on a snapshot --wait
+    on a set in-log old
+    PATH=$NEW_BIN:$PATH on a set --replace in-log 2
+    stop_node a
+    start_node a
+    fails runs_new_program a kvcored
+    is 1 on a get in-snapshot
+    is 2 on a get in-log
+}
+
+@test "a node is downgraded to b4058765 on its data directory" {
+    use_release b4058765
+    downgrades_in_place
+}
+
+@test "a node is downgraded to 5609303 on its data directory" {
+    use_release 5609303
+    downgrades_in_place
 }
 
 @test "an upgraded member is downgraded to 8e19f6d by a full sync from the new primary" {
