@@ -38,7 +38,9 @@
 
 static command_run run_help;
 
+/* A row without a name is the heading of a group in `kv help`. */
 static const struct command commands[] = {
+    {.summary = "Read and write values"},
     {"get", "KEY", "Write a key's value to standard output",
      "The bytes are written unchanged. On a terminal, a newline is added if the value does not end with one.\n",
      run_get},
@@ -72,21 +74,8 @@ static const struct command commands[] = {
      "one name in the root or in a spread directory, or below names there that have the same {tag}.\n\n"
      "  --split    accept keys on several shards; each shard's part is atomic, but may fail on its own\n",
      run_mset},
-    {"expire", "KEY DURATION", "Set the time to live of a key, or of a directory with its contents", DURATION_HELP,
-     run_expire},
-    {"ttl", "[--ms] KEY", "Print the seconds until a key expires, or -1 if it does not expire",
-     "  --ms    print milliseconds\n", run_ttl},
-    {"persist", "KEY", "Remove the time to live of a key", NULL, run_persist},
-    {"policy", "[--evict never|unit] [--default-ttl DURATION] [--set replace|in-place] DIR",
-     "Show or set how files below DIR are evicted, expire and are set",
-     "Without an option, shows the settings in effect. The nearest directory with a setting determines it; the\n"
-     "value inherit removes a setting.\n\n"
-     "  --evict never             never evict anything below DIR\n"
-     "  --evict unit              evict each child of DIR as a whole\n"
-     "  --default-ttl DURATION    time to live for files that are created or replaced below DIR\n"
-     "  --set replace             every set below DIR acts like set --replace, also from Redis clients\n"
-     "  --set in-place            a set writes into the existing file (the default)\n\n" DURATION_HELP,
-     run_policy},
+
+    {.summary = "Browse and watch keys"},
     {"ls", "[-l] [-0] [--after NAME] [--limit N] [PREFIX]", "List a directory, sorted by name",
      "PREFIX is the key of a directory; the default is the root.\n\n"
      "  -l, --long      show mode, links, owner, group, size, modification time and name\n"
@@ -103,6 +92,23 @@ static const struct command commands[] = {
      "  -n, --limit N    list the N largest entries (default 20)\n",
      run_du},
     {"stat", "[-L] KEY", "Show the attributes of a key", "  -L, --follow    follow a symbolic link\n", run_stat},
+    {"watch", "[--since INDEX] [--count N] [--timeout DURATION] [--raw] [--places] [--index] [PREFIX]...",
+     "Print changes as they happen",
+     "PREFIX is a key, or a directory with everything below it; the default is the whole store. Each line is\n"
+     "INDEX EVENT KEY, followed by -> KEY if the event involves two keys. EVENT is create, change (of the value),\n"
+     "attr, rename, exchange, remove, expire or evict.\n\n"
+     "  -s, --since INDEX     start after this INDEX, taken from an earlier line\n"
+     "  -c, --count N         exit after N lines\n"
+     "  --timeout DURATION    exit after this time; exit code 1 if there were no lines, or fewer than N\n"
+     "  --raw                 do not quote keys for a shell unless they contain a newline; for `while read`\n"
+     "  --places              after each batch of lines, print `INDEX place`, for --since\n"
+     "  --index               only print the store's current INDEX, for --since\n\n"
+     "Each shard has its own indexes. With several shards, --since accepts only the cursors that --index and\n"
+     "--places print. If the connection is lost, the command waits for the server and then resumes. Exit code 5\n"
+     "means that the events after INDEX are no longer in the history.\n",
+     run_watch},
+
+    {.summary = "Organize keys and directories"},
     {"mkdir", "[-p] [-m MODE] KEY...", "Create directories",
      "  -p, --parents      also create missing parents; an existing directory is not an error\n"
      "  -m, --mode MODE    permissions, in octal\n",
@@ -123,6 +129,25 @@ static const struct command commands[] = {
      "  -s, --symbolic    create a symbolic link\n",
      run_ln},
     {"readlink", "KEY", "Print the target of a symbolic link", NULL, run_readlink},
+
+    {.summary = "Expire and evict keys"},
+    {"expire", "KEY DURATION", "Set the time to live of a key, or of a directory with its contents", DURATION_HELP,
+     run_expire},
+    {"ttl", "[--ms] KEY", "Print the seconds until a key expires, or -1 if it does not expire",
+     "  --ms    print milliseconds\n", run_ttl},
+    {"persist", "KEY", "Remove the time to live of a key", NULL, run_persist},
+    {"policy", "[--evict never|unit] [--default-ttl DURATION] [--set replace|in-place] DIR",
+     "Show or set how files below DIR are evicted, expire and are set",
+     "Without an option, shows the settings in effect. The nearest directory with a setting determines it; the\n"
+     "value inherit removes a setting.\n\n"
+     "  --evict never             never evict anything below DIR\n"
+     "  --evict unit              evict each child of DIR as a whole\n"
+     "  --default-ttl DURATION    time to live for files that are created or replaced below DIR\n"
+     "  --set replace             every set below DIR acts like set --replace, also from Redis clients\n"
+     "  --set in-place            a set writes into the existing file (the default)\n\n" DURATION_HELP,
+     run_policy},
+
+    {.summary = "Copy, back up and restore"},
     {"import", "[-q] DIR|RDB|AOF [KEY] | --lines|--json|--csv [FILE [KEY]] | [-f] redis://HOST:PORT[/DB] [KEY]",
      "Copy a local directory, a table of keys and values, or a Redis into the store",
      "The contents of DIR are copied into the directory KEY, or into the root, with owners, modes, times, xattrs,\n"
@@ -173,21 +198,22 @@ static const struct command commands[] = {
      "next start truncates it.\n\n"
      "  --repair OUT   write a usable copy with all data up to the corruption; the original is unchanged\n" QUIET_HELP,
      run_check},
-    {"watch", "[--since INDEX] [--count N] [--timeout DURATION] [--raw] [--places] [--index] [PREFIX]...",
-     "Print changes as they happen",
-     "PREFIX is a key, or a directory with everything below it; the default is the whole store. Each line is\n"
-     "INDEX EVENT KEY, followed by -> KEY if the event involves two keys. EVENT is create, change (of the value),\n"
-     "attr, rename, exchange, remove, expire or evict.\n\n"
-     "  -s, --since INDEX     start after this INDEX, taken from an earlier line\n"
-     "  -c, --count N         exit after N lines\n"
-     "  --timeout DURATION    exit after this time; exit code 1 if there were no lines, or fewer than N\n"
-     "  --raw                 do not quote keys for a shell unless they contain a newline; for `while read`\n"
-     "  --places              after each batch of lines, print `INDEX place`, for --since\n"
-     "  --index               only print the store's current INDEX, for --since\n\n"
-     "Each shard has its own indexes. With several shards, --since accepts only the cursors that --index and\n"
-     "--places print. If the connection is lost, the command waits for the server and then resumes. Exit code 5\n"
-     "means that the events after INDEX are no longer in the history.\n",
-     run_watch},
+    {"sync", "", "Wait until all earlier writes are on the server's disk", NULL, run_sync},
+    {"snapshot", "[-w] [--all]", "Make the server write a snapshot",
+     "Prints the index of the last write that the snapshot includes, and returns without waiting for the snapshot.\n\n"
+     "  -w, --wait    wait until the snapshot is on disk, with a progress bar on a terminal\n"
+     "  --all         snapshot the primaries of all shards, not only the node that -s names\n",
+     run_snapshot},
+
+    {.summary = "Monitor and diagnose servers"},
+    {"ping", "[-c COUNT] [-i DURATION]", "Check whether the server replies",
+     "  -c, --count COUNT          send COUNT pings and print their round-trip times\n"
+     "  -i, --interval DURATION    time between pings (default 1s)\n",
+     run_ping},
+    {"ready", "[-w DURATION]", "Check whether a node, sentinel or proxy can do its job now",
+     "Exits with 0 if it can, and with 1 and the reason if it cannot.\n"
+     "  -w, --wait DURATION    wait this long for the server to start and become ready\n",
+     run_ready},
     {"info", "[--node] [SECTION]", "Show server information and statistics",
      "Shows all sections, or only SECTION. If the store has several shards, counters are totals, and the section\n"
      "shards has one line per shard.\n\n"
@@ -207,14 +233,10 @@ static const struct command commands[] = {
      "  --kill SESSION    end the session: close its connection and release all that it holds;\n"
      "                    each node numbers its own sessions, so in a cluster use -s kv://SERVER\n",
      run_clients},
-    {"config", "[--node] get [PATTERN] | set NAME VALUE... | reload", "Show or change the settings of running daemons",
-     "  get [PATTERN]        show the settings, and whether each is live or needs a restart; PATTERN is a shell glob\n"
-     "  set NAME VALUE...    change live settings, all or none, until the next restart or reload\n"
-     "  reload               read the configuration file and the password files again\n\n"
-     "If -s names a node, the command reaches every member of its shard or cluster. If it names a sentinel, the\n"
-     "command reaches all sentinels. At a proxy, it reaches only that proxy.\n\n"
-     "  --node    reach only the daemon that -s names\n",
-     run_config},
+    {"locks", "[KEY]", "List file locks and their waiters",
+     "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n"
+     "MOUNT is the host and mount point, if the client is a mount.\n",
+     run_locks},
     {"slowlog", "[-n COUNT] [--node] [reset]", "Show the slowest recent requests, and what they waited for",
      "A node keeps its last requests that took at least slowlog-threshold (default: 10ms). SPENT_ON is recall,\n"
      "migration, replica, disk, run (execution) or queue (behind other requests). RECALLED_FROM is the mount that\n"
@@ -225,6 +247,30 @@ static const struct command commands[] = {
      "DEPTH is the number of components: 1 (default), 2 or 3. The counts cover the last 5 to 10 seconds, and are\n"
      "estimated from samples above 256 requests a second.\n\n" ACTIVITY_HELP,
      run_prefixes},
+    {"bench",
+     "[-t TESTS] [-c CLIENTS] [-P PIPELINE] [-d BYTES] [-n REQUESTS] [-r KEYSPACE] [-k PREFIX] [-q] [--seed N]",
+     "Measure the server's throughput and latency",
+     "  -t TESTS        comma-separated list of set, get, incr, append, mset, ls, ping (default set,get)\n"
+     "  -c CLIENTS      number of connections (default 50)\n"
+     "  -P PIPELINE     requests sent together on each connection (default 1)\n"
+     "  -d BYTES        size of a value (default 64)\n"
+     "  -n REQUESTS     total requests per test (default 100000)\n"
+     "  -r KEYSPACE     use this many keys in random order, instead of a single key\n"
+     "  -k PREFIX       prefix for all keys\n"
+     "  -q, --quiet     print one line per test\n"
+     "  --seed N        seed for the random order (default 1)\n\n"
+     "The keys that the tests write are not removed. Name the server with -s, before the command.\n",
+     run_bench},
+
+    {.summary = "Manage settings and users"},
+    {"config", "[--node] get [PATTERN] | set NAME VALUE... | reload", "Show or change the settings of running daemons",
+     "  get [PATTERN]        show the settings, and whether each is live or needs a restart; PATTERN is a shell glob\n"
+     "  set NAME VALUE...    change live settings, all or none, until the next restart or reload\n"
+     "  reload               read the configuration file and the password files again\n\n"
+     "If -s names a node, the command reaches every member of its shard or cluster. If it names a sentinel, the\n"
+     "command reaches all sentinels. At a proxy, it reaches only that proxy.\n\n"
+     "  --node    reach only the daemon that -s names\n",
+     run_config},
     {"whoami", "", "Show the current user and its permissions", NULL, run_whoami},
     {"passwd", "[-f FILE [-k | -D]] [USER [PERMISSION...]]",
      "Hash a password, or create or change a line of the users file",
@@ -236,10 +282,8 @@ static const struct command commands[] = {
      "  -k, --keep-password    change only the user's permissions\n"
      "  -D, --delete           remove the user\n",
      run_passwd},
-    {"locks", "[KEY]", "List file locks and their waiters",
-     "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n"
-     "MOUNT is the host and mount point, if the client is a mount.\n",
-     run_locks},
+
+    {.summary = "Manage replicas and clusters"},
     {"replicas", "", "Show the members of a node's shard and their replication lag",
      "BEHIND is the number of records that a replica lacks, and BEHIND_MS is how long it has lagged. IN_SYNC means\n"
      "that it has every acknowledged write. COPIED is the progress of a full sync, which a new replica "
@@ -308,34 +352,8 @@ static const struct command commands[] = {
      "                      directory does not fit on one shard\n"
      "  -q, --quiet         print only errors\n",
      run_cluster},
-    {"sync", "", "Wait until all earlier writes are on the server's disk", NULL, run_sync},
-    {"snapshot", "[-w] [--all]", "Make the server write a snapshot",
-     "Prints the index of the last write that the snapshot includes, and returns without waiting for the snapshot.\n\n"
-     "  -w, --wait    wait until the snapshot is on disk, with a progress bar on a terminal\n"
-     "  --all         snapshot the primaries of all shards, not only the node that -s names\n",
-     run_snapshot},
-    {"ping", "[-c COUNT] [-i DURATION]", "Check whether the server replies",
-     "  -c, --count COUNT          send COUNT pings and print their round-trip times\n"
-     "  -i, --interval DURATION    time between pings (default 1s)\n",
-     run_ping},
-    {"ready", "[-w DURATION]", "Check whether a node, sentinel or proxy can do its job now",
-     "Exits with 0 if it can, and with 1 and the reason if it cannot.\n"
-     "  -w, --wait DURATION    wait this long for the server to start and become ready\n",
-     run_ready},
-    {"bench",
-     "[-t TESTS] [-c CLIENTS] [-P PIPELINE] [-d BYTES] [-n REQUESTS] [-r KEYSPACE] [-k PREFIX] [-q] [--seed N]",
-     "Measure the server's throughput and latency",
-     "  -t TESTS        comma-separated list of set, get, incr, append, mset, ls, ping (default set,get)\n"
-     "  -c CLIENTS      number of connections (default 50)\n"
-     "  -P PIPELINE     requests sent together on each connection (default 1)\n"
-     "  -d BYTES        size of a value (default 64)\n"
-     "  -n REQUESTS     total requests per test (default 100000)\n"
-     "  -r KEYSPACE     use this many keys in random order, instead of a single key\n"
-     "  -k PREFIX       prefix for all keys\n"
-     "  -q, --quiet     print one line per test\n"
-     "  --seed N        seed for the random order (default 1)\n\n"
-     "The keys that the tests write are not removed. Name the server with -s, before the command.\n",
-     run_bench},
+
+    {.summary = "Get help"},
     {"help", "[COMMAND]", "List the commands, or show the usage of one", NULL, run_help},
 };
 
@@ -344,7 +362,7 @@ enum { COMMANDS = sizeof commands / sizeof commands[0] };
 static const struct command *command_find(const char *name)
 {
     for (int i = 0; i < COMMANDS; i++)
-        if (strcmp(commands[i].name, name) == 0)
+        if (commands[i].name && strcmp(commands[i].name, name) == 0)
             return &commands[i];
     return NULL;
 }
@@ -352,9 +370,13 @@ static const struct command *command_find(const char *name)
 static void print_help(FILE *out)
 {
     enum { HELP_COLUMN = 27 };
-    fprintf(out, "usage: kv [OPTIONS] COMMAND [ARGUMENTS]\n\nCommands:\n");
+    fprintf(out, "usage: kv [OPTIONS] COMMAND [ARGUMENTS]\n"
+                 "Keys are paths. For example: kv set app/color blue; kv get app/color; kv ls app\n");
     for (int i = 0; i < COMMANDS; i++)
-        fprintf(out, "  %-9s %s\n", commands[i].name, commands[i].summary);
+        if (commands[i].name)
+            fprintf(out, "  %-10s %s\n", commands[i].name, commands[i].summary);
+        else
+            fprintf(out, "\n%s:\n", commands[i].summary);
     fprintf(out,
             "\nOptions:\n"
             "  -s, --store STORE        kv://[USER@]HOST[:PORT][,HOST[:PORT]...], kv+sentinel://HOST,HOST,HOST/NAME,\n"

@@ -127,7 +127,7 @@ _kv() {
             candidates=$(command kv help $command 2>/dev/null | grep -oE -- '--[a-z][a-z-]*')
             mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")
         elif [[ -z $command || $command == help ]]; then
-            candidates=$(command kv help | sed -nE '/^Commands:/,/^$/s/^  ([a-z]+) .*/\1/p')
+            candidates=$(command kv help | sed -nE 's/^  ([a-z]+) .*/\1/p')
             mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")
         else
             case $command in

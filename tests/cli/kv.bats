@@ -406,7 +406,7 @@ example_of_manual() {
     kv help >"$T/help"
     grep -q 'for each reply (default 15s' "$T/help"
     kv --help | cmp - "$T/help"
-    mapfile -t commands < <(sed -n '/^Commands/,/^$/s/^  \([a-z]\+\) .*/\1/p' "$T/help")
+    mapfile -t commands < <(sed -n 's/^  \([a-z]\+\) .*/\1/p' "$T/help")
     [ ${#commands[@]} -gt 20 ]
     for command in "${commands[@]}"; do
         kv help "$command" | grep -q "^usage: kv \[OPTIONS\] $command"
@@ -465,6 +465,15 @@ completed() {
     COMP_LINE=$1 COMP_POINT=${#1} COMPREPLY=()
     _kv
     printf '%s\n' "${COMPREPLY[@]}"
+}
+
+@test "help groups the commands by task, and bash completes those of every group" {
+    kv help | sed '/^Options:/,$d' >"$T/help"
+    [ "$(grep -m 1 -A 2 ':$' "$T/help" | awk '{ print $1 }' | xargs)" = 'Read get set' ]
+    # Each group has a heading, and from 1 to 12 commands.
+    awk -v RS= -F '\n' 'NR > 1 && ($1 !~ /^[A-Z].*:$/ || NF < 2 || NF > 13) { exit 1 }' "$T/help"
+    source "$KV_TOP/scripts/completion/kv.bash"
+    [ "$(completed 'kv ' | xargs)" = "$(awk '/^ / { print $1 }' "$T/help" | xargs)" ]
 }
 
 @test "bash completion handles keys with special characters" {
