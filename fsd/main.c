@@ -86,48 +86,12 @@ static const char usage[] =
     "  -f                 stay in the foreground and log to stderr\n"
     "  -d                 like -f, and log every FUSE request\n"
     "  -h, --help         print this help\n"
-    "  -V, --version      print the version\n"
-    "  -o hard            wait for an unreachable server; a signal interrupts the wait (default)\n"
-    "  -o soft            fail with \"Connection timed out\" after timeo seconds instead\n"
-    "  -o timeo=SECONDS   the timeout for soft (default 15)\n"
-    "  -o cache-size=SIZE memory for small files of a server that were just written or are read ahead\n"
-    "                     (default 64M; 0 disables both)\n"
-    "  -o replica         read from a replica, which may lag slightly; the mount is read-only\n"
-    "  -o at=TIME         show a data directory read-only as it was at TIME: 14:30, 2025-03-01T14:30:05,\n"
-    "                     -10m or a log index; its node may be running\n"
-    "  -o writeback       buffer writes and attribute changes until close, fsync or at most a second, as NFS does\n"
-    "  -o nolock          keep file locks local to this mount, as NFS does; opens and closes are then faster\n"
-    "  -o password-file=FILE\n"
-    "                     read the password from the first line of FILE\n"
-    "  -o user=NAME       log in as this user; the mount gets the user's permissions\n"
-    "  -o tls             connect with TLS, like kvs:// instead of kv://; implied by each tls-* option\n"
-    "  -o tls-skip-name-check\n"
-    "                     for Redis: accept a certificate from tls-ca-cert-file that does not name the host\n"
-    "  -o sep=TEXT        for Redis: split keys into directories at TEXT, such as : (default /)\n"
-    "  -o prefix=TEXT     for Redis: show only the keys that start with TEXT, and without it\n"
-    "  -o uid=N, gid=N    show all files with this owner or group\n"
-    "  -o umask=OCTAL     show all files with mode 0777 minus these bits\n"
-    "  -o allow_other     allow access by other users (default for root; others need user_allow_other\n"
-    "                     in /etc/fuse.conf)\n"
-    "  -o noallow_other   allow access only by the user who mounts\n"
-    "  -o nonempty        allow a mount point that is not empty\n"
-    "  -o submounts       allow mounting other file systems inside this mount; a server's directory entries\n"
-    "                     are then cached by kvfs, not by the kernel; conflicts with soft\n"
-    "  -o auto_unmount    unmount automatically if kvfs is killed\n"
-    "  -o mountpoint=DIR  with /dev/fd/N: where the device is mounted (detected since Linux 6.16)\n"
-    "  -o context=CONTEXT the SELinux context of all files; also fscontext, defcontext and rootcontext\n"
-    "  -o ro, dev, suid, noexec, sync, dirsync and their opposites, as in mount(8)\n"
-    "  -o remount,...     replace these flags of an existing mount\n";
+    "  -V, --version      print the version\n";
 
 static int print_help(void)
 {
-    enum { HELP_COLUMN = 21 };
     fputs(usage, stdout);
-    settings_print_help(stdout, &http_settings_table, "  -o ", HELP_COLUMN);
-    puts("\nTLS, as in kv(1):");
-    settings_print_help(stdout, &tls_client_table, "  -o ", HELP_COLUMN);
-    puts("\nFor an embedded store, as in kvcored.conf(5):");
-    settings_print_help(stdout, &store_config_table, "  -o ", HELP_COLUMN);
+    option_table_print_help(stdout, &store_config_table);
     return puts("\nTo unmount, run umount MOUNTPOINT or fusermount3 -u MOUNTPOINT.\n"
                 "See kvfs(8), and kvfs-redis(5) for a Redis.") < 0;
 }

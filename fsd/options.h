@@ -10,6 +10,7 @@
 #define KV_FSD_OPTIONS_H
 
 #include "fsd/cache/attr.h"
+#include "fsd/option_table.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/http/settings.h"
@@ -23,6 +24,13 @@ struct redis_options {
     struct redis_url url;
     char prefix[1024];
     char separator[32];
+};
+
+struct given_option {
+    struct given_option *next;
+    const struct mount_option *row;
+    bool is_skipped; /* invalid, but accepted because of -s; only a remount compares it */
+    char text[];     /* NAME or NAME=VALUE */
 };
 
 struct options {
@@ -42,6 +50,8 @@ struct options {
     char at_text[64];
     bool foreground;
     bool debug;
+    bool soft;
+    bool sloppy; /* mount -s: ignore unknown options */
     bool nonempty;
     bool allow_other;
     bool from_replica;         /* read from a replica; implies a read-only mount */
@@ -54,8 +64,7 @@ struct options {
     bool help;
     bool version;
     bool ignores_user;          /* the option user= is given without a password */
-    struct buf given;           /* all recognized options except settings, as NUL-terminated strings */
-    struct buf fixed;           /* likewise, the options and settings that a remount cannot change */
+    struct given_option *given; /* in the order of the command line */
     struct buf store_options;   /* the settings of an embedded store, as NUL-terminated "name=value" strings */
     struct buf mount_options;   /* options for libfuse, each preceded by a comma */
     struct buf selinux_options; /* likewise; they apply only where SELinux is enabled */
@@ -67,6 +76,9 @@ struct options {
 int options_parse(int argc, char **argv, bool is_root, const struct setting_table *store_table,
                   struct options *ret_options, struct errmsg *errmsg);
 void options_close(struct options *options);
+
+/* Returns the first of a row's errors or warnings that concerns this mount, or NULL. */
+const char *options_find_reason(const struct options *options, const char *const reasons[MOUNT_KINDS]);
 
 /* Returns the effective options as "name: value" lines, which the caller must free, or NULL if memory runs out.
  * `http_url` is the address of the mount's HTTP server, or NULL. */

@@ -1,7 +1,5 @@
 #include "fsd/unapplied.h"
 
-#include "fsd/fuse/kernel_init.h"
-#include "fsd/host/kernel.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 
@@ -14,13 +12,6 @@
 #include <unistd.h>
 
 enum { CONFIG_BYTES = 16384, CONFIG_TIMEOUT_MS = 3000 };
-
-/* Returns the element after `option` in a buffer of strings, the first for NULL, and NULL after the last. */
-static const char *next_option(const struct buf *list, const char *option)
-{
-    size_t at = option ? (size_t)(option - list->data) + strlen(option) + 1 : 0;
-    return at < list->len ? list->data + at : NULL;
-}
 
 /* Returns the last element of `list` that is the option's name, or NULL. */
 static const char *find_name(const char *option, const char *list)
@@ -40,34 +31,15 @@ static void warn(const char *option, const char *reason)
               reason);
 }
 
-/* Returns why the option has no effect, or NULL. */
-static const char *find_reason(const struct options *options, const char *option)
-{
-    if (find_name(option, "atime diratime relatime strictatime"))
-        return "reads never update access times";
-    if (find_name(option, "lazytime"))
-        return "times are stored with each write";
-    if (find_name(option, "max_read") && strtol(strchr(option, '=') + 1, NULL, 10) != KERNEL_IO_BYTES)
-        return "the size of reads is fixed";
-    if (find_name(option, "-N"))
-        return "kvfs stays in the caller's mount namespace; use nsenter(1)";
-    if (options->remount)
-        return NULL;
-    if (options->passed_fd && find_name(option, "noexec context fscontext defcontext rootcontext"))
-        return "the program that has mounted the device decides that";
-    if (find_name(option, "context fscontext defcontext rootcontext") && !kernel_has_selinux())
-        return "this host does not use SELinux";
-    if (!options->is_redis && options->store.kind == ADDRESS_DIRECTORY && find_name(option, "soft timeo cache-size"))
-        return "it concerns only the mount of a server";
-    return NULL;
-}
-
 void unapplied_warn(const struct options *options)
 {
-    for (const char *option = NULL; (option = next_option(&options->given, option));) {
-        const char *reason = find_reason(options, option);
-        if (reason)
-            warn(option, reason);
+    for (const struct given_option *given = options->given; given; given = given->next) {
+        const struct mount_option *row = given->row;
+        const char *reason = options_find_reason(options, row->warning);
+        bool is_in_effect =
+            row->type == OPTION_IGNORED && row->value && strtoull(strchr(given->text, '=') + 1, NULL, 10) == row->value;
+        if (reason && !given->is_skipped && !is_in_effect)
+            warn(given->text, reason);
     }
     if (options->ignores_user)
         warn("user", "a login needs a password; set password-file");
@@ -86,34 +58,25 @@ static const char *find_value(const char *config, const char *option)
     return value;
 }
 
-static bool is_changed(const char *current, const char *wanted, const char *option)
+static bool is_changed(const char *current, const char *wanted, const struct given_option *given)
 {
-    if (find_name(option, "auto_unmount"))
-        return !find_name(option, find_value(current, "mount"));
-    if (find_name(option, "allow_other noallow_other")) /* .kvfs/config omits it for a passed device */
-        return !find_name("allow_other", find_value(current, "kernel")) !=
-               !find_name("allow_other", find_value(wanted, "mount"));
-    const char *name = find_name(option, "soft hard") ? "server_away" : option;
-    const char *before = find_value(current, name), *after = find_value(wanted, name);
+    const char *key = given->row->key ? given->row->key : given->text;
+    if (given->row->remount == REMOUNT_FIXED_FUSE)
+        return !find_name(key, find_value(current, "mount"));
+    if (given->row->remount == REMOUNT_FIXED_KERNEL) /* .kvfs/config omits it for a passed device */
+        return !find_name(key, find_value(current, "kernel")) != !find_name(key, find_value(wanted, "mount"));
+    const char *before = find_value(current, key), *after = find_value(wanted, key);
     return strncmp(before, after, strcspn(after, "\n") + 1) != 0;
 }
 
-static bool is_comparable(const char *current, const char *wanted, const char *option)
+static bool is_comparable(const char *current, const char *wanted, const struct given_option *given)
 {
-    if (find_name(option, "allow_other noallow_other"))
+    if (given->row->remount == REMOUNT_FIXED_KERNEL)
         return current[0];
-    if (find_name(option, "timeo")) /* not listed for a hard mount */
-        return find_value(current, option)[0];
+    if (given->row->remount == REMOUNT_FIXED_SOFT)
+        return find_value(current, given->text)[0];
     return find_value(current, "server_away")[0] &&
-           (find_name(option, "auto_unmount soft hard cache-size") || find_value(wanted, option)[0]);
-}
-
-static bool is_store_setting(const struct options *options, const char *option)
-{
-    for (const char *setting = NULL; (setting = next_option(&options->store_options, setting));)
-        if (strcmp(setting, option) == 0)
-            return true;
-    return false;
+           (given->row->remount == REMOUNT_FIXED_FUSE || given->row->key || find_value(wanted, given->text)[0]);
 }
 
 /* Writes the kernel's options as the lines "kernel" and "mount". Returns whether the mount has a .kvfs/config. */
@@ -190,19 +153,21 @@ int unapplied_check_remount(const struct options *options, struct errmsg *errmsg
     as_soft.timeout_ms = options->timeo_ms;
     read_config(options->mountpoint, current);
     int rc = check_flags(options, current, errmsg);
-    for (const char *option = NULL; rc == 0 && (option = next_option(&options->fixed, option));) {
-        char *wanted = options_text(find_name(option, "timeo") ? &as_soft : options, NULL);
+    for (const struct given_option *given = options->given; rc == 0 && given; given = given->next) {
+        if (given->row->remount == REMOUNT_ACCEPT)
+            continue;
+        char *wanted = options_text(given->row->remount == REMOUNT_FIXED_SOFT ? &as_soft : options, NULL);
         if (!wanted)
             rc = errmsg_set(errmsg, -ENOMEM, "out of memory");
-        else if (!is_comparable(current, wanted, option))
-            warn(option, "a remount keeps the mount's current setting");
-        else if (is_store_setting(options, option) && is_changed(current, wanted, option)) /* 1g may be 1024m */
-            warn(option, "a remount keeps the store's current setting; see `kv config`");
-        else if (is_changed(current, wanted, option))
+        else if (!is_comparable(current, wanted, given))
+            warn(given->text, "a remount keeps the mount's current setting");
+        else if (given->row->remount == REMOUNT_WARN && is_changed(current, wanted, given))
+            warn(given->text, "a remount keeps the store's current setting; see `kv config`");
+        else if (is_changed(current, wanted, given))
             rc = errmsg_set(errmsg, -EINVAL,
                             "%s: cannot remount with %s: a remount changes only flags such as ro and noexec; unmount "
                             "and mount again",
-                            options->mountpoint, option);
+                            options->mountpoint, given->text);
         free(wanted);
     }
     return rc;

@@ -101,7 +101,7 @@ static void options_of_the_other_kind_of_store_are_rejected(void **state)
         {"kvfs redis://cache /mnt -o cache-size=64M", "option cache-size: "},
         {"kvfs redis://cache /mnt -o replica", "option replica: "},
         {"kvfs redis://cache /mnt -o submounts", "option submounts: "},
-        {"kvfs redis://cache /mnt -o sync", "option sync or dirsync: "},
+        {"kvfs redis://cache /mnt -o sync", "option sync: "},
         {"kvfs redis://cache /mnt -o http=127.0.0.1:0", "option http: "},
         {"kvfs redis://cache /mnt -o maxmemory=1G", "configure Redis instead"},
     };
@@ -109,6 +109,82 @@ static void options_of_the_other_kind_of_store_are_rejected(void **state)
         assert_int_equal(parse(cases[i][0]), -EINVAL);
         assert_non_null(strstr(errmsg.text, cases[i][1]));
     }
+}
+
+/* Returns a valid use of the row. */
+static const char *example_of(const struct mount_option *row)
+{
+    static char text[64];
+    if (!row->syntax[0])
+        return !row->table                       ? "maxmemory=1G"
+               : row->table == &tls_client_table ? "tls-protocols=TLSv1.3"
+                                                 : "http=[::1]:0";
+    snprintf(text, sizeof text, "%.*s%s", (int)strcspn(row->syntax, "="), row->syntax,
+             strchr(row->syntax, '=') ? "=7" : "");
+    return text;
+}
+
+static int parse_example(const char *start, const struct mount_option *row)
+{
+    char line[256];
+    snprintf(line, sizeof line, "%s -o %s", start, example_of(row));
+    return parse(line);
+}
+
+static void every_row_is_parsed_and_has_help_and_a_remount_rule(void **state)
+{
+    (void)state;
+    char help[16384] = "", line[64];
+    FILE *file = fmemopen(help, sizeof help, "w");
+    option_table_print_help(file, &store_config_table);
+    fclose(file);
+    for (const struct mount_option *row = option_table; row->syntax; row++) {
+        assert_int_equal(parse_example("kvfs /m -o remount", row), 0);
+        assert_ptr_equal(options.given->next->row, row);
+        snprintf(line, sizeof line, "  -o %s", row->syntax);
+        assert_true(row->type == OPTION_IGNORED || strstr(help, line));
+        /* A remount changes only the flags, so it must not silently accept an option with a lasting effect. */
+        if (row->remount == REMOUNT_ACCEPT && row->bytes)
+            assert_true(row->offset == offsetof(struct options, remount) || options.nonempty);
+        if (row->type == OPTION_FEATURE || row->type == OPTION_SIZE || row->given_offset) {
+            char *config = options_text(&options, NULL);
+            snprintf(line, sizeof line, "\n%.*s: ", (int)strcspn(row->syntax, "="), row->syntax);
+            assert_non_null(strstr(config, line));
+            free(config);
+        }
+    }
+}
+
+static void every_row_applies_to_the_mounts_that_it_declares(void **state)
+{
+    (void)state;
+    static const struct {
+        const char *line;
+        enum mount_kind kinds[3];
+    } mounts[] = {
+        {"kvfs /d /m", {ON_EMBEDDED, ON_DIRECTORY}},
+        {"kvfs kv://h /m", {ON_SERVER, ON_DIRECTORY}},
+        {"kvfs redis://h /m", {ON_REDIS, ON_DIRECTORY}},
+        {"kvfs kv://h /dev/fd/777", {ON_SERVER, ON_PASSED_FD}},
+        {"mount.kvfs /d /m -o at=1", {ON_EMBEDDED, ON_PAST, ON_DIRECTORY}},
+    };
+    for (const struct mount_option *row = option_table; row->syntax; row++)
+        for (size_t i = 0; i < sizeof mounts / sizeof mounts[0]; i++) {
+            const char *error = NULL, *warning = row->warning[ON_ANY];
+            for (int k = 0; k < 3; k++) {
+                error = error ? error : row->error[mounts[i].kinds[k]];
+                warning = warning ? warning : row->warning[mounts[i].kinds[k]];
+            }
+            /* Credentials also depend on files, and on each other. */
+            bool is_credential = row->type == OPTION_PASSWORD_FILE || row->type == OPTION_USER ||
+                                 row->type == OPTION_TLS || row->table == &tls_client_table;
+            int rc = parse_example(mounts[i].line, row);
+            if (error ? rc != -EINVAL || !strstr(errmsg.text, error) : rc < 0 && !is_credential)
+                fail_msg("%s -o %s: %s", mounts[i].line, example_of(row), rc < 0 ? errmsg.text : "accepted");
+            if (rc == 0 && (warning || !row->warning[ON_NO_SELINUX]))
+                assert_ptr_equal(options_find_reason(&options, row->warning), warning);
+        }
+    assert_int_equal(parse("kvfs redis://h /m -o sync,async"), 0);
 }
 
 static void two_operands_are_store_and_mount_point(void **state)
@@ -498,6 +574,8 @@ static void unsuitable_mount_points_are_rejected_with_a_reason(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(every_row_is_parsed_and_has_help_and_a_remount_rule),
+        cmocka_unit_test(every_row_applies_to_the_mounts_that_it_declares),
         cmocka_unit_test(two_operands_are_store_and_mount_point),
         cmocka_unit_test(single_operand_mounts_the_default_store),
         cmocka_unit_test(relative_paths_become_absolute),

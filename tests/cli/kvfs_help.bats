@@ -1,0 +1,31 @@
+#!/usr/bin/env bats
+# The bash completion and the manual follow the mount options in `kvfs --help`.
+
+load ../lib/common
+
+# completed TEXT: prints bash's completions for `kvfs -o TEXT`.
+completed() {
+    local COMP_WORDS=(kvfs -o "$1") COMP_CWORD=2
+    compopt() { :; }
+    source "$KV_TOP/scripts/completion/kvfs.bash"
+    _kvfs
+    echo "${COMPREPLY[*]}"
+}
+
+@test "bash completes mount options and their choices" {
+    [ "$(completed ro,nol)" = ro,nolock ]
+    [ "$(completed cache)" = cache-size= ]
+    [ "$(completed snap)" = 'snapshot-at-exit=yes snapshot-at-exit=no' ]
+    [ "$(completed dura)" = "$(echo durability={memory,written,replicated,synced})" ]
+}
+
+@test "the manual names every mount option" {
+    local option options
+    options=$(completed '')
+    [[ $options == *nolock* ]]
+    sed 's/\\-/-/g; s/\\f[A-Z]//g' "$KV_TOP"/docs/man/{kvfs.8,kvfs-redis.5} >"$T/page"
+    for option in $options; do
+        echo "$option"
+        grep -qw -- "${option%=*}" "$T/page"
+    done
+}
