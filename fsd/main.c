@@ -27,6 +27,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
 #include "kvcore/engine/datadir.h"
+#include "kvcore/os/crash.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/page/page.h"
 #include "kvcore/server/embedded.h"
@@ -641,7 +642,7 @@ static int start(struct kvfs *kvfs)
     signal(SIGPIPE, SIG_IGN);
     /* A kvfs that is about to daemonize prints only warnings and errors to the terminal. */
     enum log_level level = options->foreground ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING;
-    log_open("kvfs", options->debug ? LOG_LEVEL_DEBUG : level);
+    log_set_level(options->debug ? LOG_LEVEL_DEBUG : level);
     warn_of_another_mount(options);
     warn_of_request_timeout(options);
     warn_of_unknown_mountpoint(options);
@@ -653,6 +654,7 @@ static int start(struct kvfs *kvfs)
 
 int main(int argc, char **argv)
 {
+    crash_init("kvfs");
     if (argc == 1 && strcmp(argv[0], WATCHDOG_NAME) == 0)
         return watchdog_main();
     if (argc == 3 && strcmp(argv[0], DEVICE_UNMOUNT_NAME) == 0)

@@ -16,6 +16,7 @@
 #include "kvcore/cli/tls_init.h"
 #include "kvcore/cli/top/cmd_top.h"
 #include "kvcore/config/long_options.h"
+#include "kvcore/os/crash.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/text/duration.h"
 #include "kvcore/tls/link.h"
@@ -597,6 +598,7 @@ int main(int argc, char **argv)
     static struct cli cli = {.timeout_ms = DEFAULT_TIMEOUT_MS, .loop = &loop};
     static struct connect_options connection;
     const char *store = NULL;
+    crash_init("kv");
     cli.argv = argv;
     stdio_fds_ensure_open();
     setlocale(LC_TIME, "");
