@@ -1,6 +1,7 @@
 #include "replica/sync/election.h"
 
 #include "kvcore/base/bytes.h"
+#include "kvcore/base/check.h"
 
 #include <string.h>
 
@@ -55,6 +56,17 @@ static uint64_t skipped_by_operator(uint64_t random)
     return EPOCHS_SKIPPED_MIN + random % (EPOCHS_SKIPPED_MAX - EPOCHS_SKIPPED_MIN);
 }
 
+static void check_elected(const struct shard_config *before, const struct shard_config *config,
+                          const struct member_status *primary)
+{
+    const struct shard_member *entry = shard_config_find(config, config->primary);
+    CHECK(entry && entry->in_sync && entry->incarnation == primary->incarnation);
+    /* Only a primary admits a replica to the in-sync set, after it has seen the replica's log. */
+    for (uint32_t i = 0; i < config->count; i++)
+        CHECK(&config->members[i] == entry || !config->members[i].in_sync ||
+              (before->members[i].in_sync && before->members[i].incarnation == config->members[i].incarnation));
+}
+
 /* Builds the configuration of a new epoch with this primary. With `shrinks_set`, only members that have replied and
  * have the primary's whole log stay in sync. The old primary may have removed any other member from the set without the
  * repliers knowing. */
@@ -83,6 +95,7 @@ static void elect(struct election_result *result, const struct membership *lates
             member->in_sync &= status && has_intact_log(&latest->config, status) &&
                                !log_position_is_after(primary->tail, status->tail);
     }
+    check_elected(&latest->config, config, primary);
     result->outcome = ELECTION_ELECTED;
 }
 
@@ -199,6 +212,14 @@ static bool check_disk(const struct membership *latest, const struct member_stat
     return true;
 }
 
+static void elect_self(struct election_result *result, const struct membership *latest,
+                       const struct member_status *members, size_t count, bool forced, bool shrinks_set,
+                       uint64_t random)
+{
+    CHECK(forced || !result->may_lose_writes);
+    elect(result, latest, members, count, &members[0], shrinks_set, skipped_by_operator(random));
+}
+
 void election_promote(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
                       uint64_t random, struct election_result *ret_result)
 {
@@ -209,8 +230,7 @@ void election_promote(const struct member_status *members, size_t count, uint32_
         return;
     if (latest->group.registers_id) {
         if (can_promote_monitored(latest, members, count, forced, ret_result))
-            elect(ret_result, latest, members, count, &members[0], ret_result->may_lose_writes,
-                  skipped_by_operator(random));
+            elect_self(ret_result, latest, members, count, forced, ret_result->may_lose_writes, random);
         return;
     }
     for (size_t i = 0; i < count; i++)
@@ -223,7 +243,7 @@ void election_promote(const struct member_status *members, size_t count, uint32_
                       missing, latest->config.count, min_in_sync ? min_in_sync : 1);
         return;
     }
-    elect(ret_result, latest, members, count, &members[0], true, skipped_by_operator(random));
+    elect_self(ret_result, latest, members, count, forced, true, random);
 }
 
 void election_unmonitor(const struct member_status *members, size_t count, bool forced, uint64_t random,
@@ -231,6 +251,11 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
 {
     const struct membership *latest = newest_membership(members, count);
     *ret_result = (struct election_result){.outcome = ELECTION_BLOCKED};
+    /* A primary that is alone in sync keeps serving until it learns that an operator has replaced it. */
+    if (members[0].is_serving && (latest != &members[0].membership || latest->config.primary != members[0].node)) {
+        errmsg_append(&ret_result->errmsg, "the shard has changed meanwhile; `kv replicas` shows its primary");
+        return;
+    }
     if (!members[0].is_serving && !(can_promote(latest, members, count, ret_result) &&
                                     can_promote_monitored(latest, members, count, forced, ret_result)))
         return;
@@ -249,6 +274,6 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
             return;
         ret_result->may_lose_writes = true;
     }
-    elect(ret_result, latest, members, count, &members[0], true, skipped_by_operator(random));
+    elect_self(ret_result, latest, members, count, forced, true, random);
     ret_result->membership.group = (struct sentinel_group){0};
 }

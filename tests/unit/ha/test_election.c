@@ -163,6 +163,186 @@ static void promotion_is_rejected_if_another_member_was_just_promoted(void **sta
     assert_non_null(strstr(result.errmsg.text, "c:1 is the primary already"));
 }
 
+/* The replies to B, which comes first. Every member is in sync, and all logs are equal. */
+static void poll_from_b(bool is_monitored, struct member_status ret_members[3])
+{
+    struct membership membership = shard_of(3, 3);
+    membership.group.registers_id = is_monitored;
+    ret_members[0] = status_of(B, FIRST, 9, membership);
+    ret_members[1] = status_of(C, FIRST, 9, membership);
+    ret_members[2] = status_of(A, FIRST, 9, membership);
+}
+
+static void assert_blocked(const struct election_result *result, const char *words)
+{
+    assert_int_equal(result->outcome, ELECTION_BLOCKED);
+    if (!strstr(result->errmsg.text, words))
+        fail_msg("expected \"%s\" in \"%s\"", words, result->errmsg.text);
+}
+
+static void assert_elected(const struct election_result *result, uint64_t node, enum epoch_cause cause,
+                           uint32_t in_sync)
+{
+    assert_int_equal(result->outcome, ELECTION_ELECTED);
+    assert_int_equal(result->membership.config.primary, node);
+    assert_int_equal(result->membership.config.old_primary, A);
+    assert_int_equal(result->membership.config.cause, cause);
+    assert_int_equal(result->may_lose_writes, cause == CAUSE_UNCLEAN_FAILOVER);
+    assert_int_equal(shard_config_count_in_sync(&result->membership.config), in_sync);
+}
+
+static void a_bad_disk_is_not_promoted_in_place_of_a_healthy_one(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status members[3];
+    for (enum disk_health health = DISK_FULL; health <= DISK_HUNG; health++) {
+        poll_from_b(health == DISK_FAILING, members);
+        members[0].disk_health = health;
+        election_promote(members, 2, 2, true, 0, &result);
+        assert_blocked(&result, disk_health_name(health));
+        assert_blocked(&result, "promote c:1");
+        members[1].disk_health = DISK_FULL;
+        election_promote(members, 3, 2, false, 0, &result);
+        assert_blocked(&result, "promote a:1");
+    }
+}
+
+static void a_bad_disk_is_promoted_if_no_healthy_member_has_its_writes(void **state)
+{
+    (void)state;
+    enum { IS_FULL, IS_BEHIND, HAS_REBOOTED, IS_OUT_OF_SYNC, DEFECTS };
+    struct election_result result;
+    struct member_status members[3];
+    for (int defect = 0; defect < DEFECTS; defect++) {
+        poll_from_b(false, members);
+        members[0].disk_health = DISK_FAILING;
+        members[1].disk_health = defect == IS_FULL ? DISK_FULL : DISK_HEALTHY;
+        members[1].tail.index -= defect == IS_BEHIND;
+        members[1].incarnation += defect == HAS_REBOOTED;
+        members[0].membership.config.members[C - 1].in_sync = defect != IS_OUT_OF_SYNC;
+        election_promote(members, 2, 3, false, 0, &result);
+        assert_elected(&result, B, CAUSE_FAILOVER, defect == IS_FULL ? 2 : 1);
+    }
+}
+
+static void disk_and_priority_only_break_ties_between_replicas(void **state)
+{
+    (void)state;
+    static const struct {
+        uint32_t b_priority, c_priority;
+        enum disk_health b_disk;
+        uint64_t c_index, winner;
+    } cases[] = {{1, 1, DISK_HEALTHY, 9, B},
+                 {1, 1, DISK_FULL, 9, C},
+                 {1, 0, DISK_FULL, 9, B},
+                 {0, 1, DISK_HEALTHY, 9, C},
+                 {0, 1, DISK_FULL, 8, B}};
+    struct election_result result;
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        struct member_status members[] = {status_of(A, SECOND, 9, shard_of(3, 3)),
+                                          status_of(B, FIRST, 9, shard_of(3, 3)),
+                                          status_of(C, FIRST, cases[i].c_index, shard_of(3, 3))};
+        members[1].priority = cases[i].b_priority;
+        members[1].disk_health = cases[i].b_disk;
+        members[2].priority = cases[i].c_priority;
+        election_after_restart(members, 3, 0, &result);
+        assert_int_equal(result.membership.config.primary, cases[i].winner);
+    }
+}
+
+static void an_empty_log_is_not_elected_while_another_member_may_have_data(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status self = status_of(A, SECOND, 0, shard_of(2, 1));
+    election_after_restart(&self, 1, 0, &result);
+    assert_blocked(&result, "data is outdated");
+    self.membership = shard_of(1, 1);
+    election_after_restart(&self, 1, 0, &result);
+    assert_elected(&result, A, CAUSE_UNCLEAN_FAILOVER, 1);
+}
+
+static void a_promotion_exceeds_every_promise_and_any_concurrent_restart(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status members[3];
+    poll_from_b(false, members);
+    members[2].promised = 1000;
+    election_promote(members, 3, 0, false, 0, &result);
+    assert_int_equal(result.membership.config.epoch, 1001 + ELECTION_PROMOTION_EPOCHS);
+}
+
+static void a_removed_node_is_not_promoted(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status members[3];
+    poll_from_b(false, members);
+    membership_remove(&members[1].membership, B);
+    members[1].membership.config.version++;
+    election_promote(members, 2, 1, true, 0, &result);
+    assert_blocked(&result, "has been removed");
+}
+
+static void with_sentinels_only_an_in_sync_member_is_promoted_without_loss(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status members[3];
+    poll_from_b(true, members);
+    election_promote(members, 1, 1, false, 0, &result);
+    assert_elected(&result, B, CAUSE_FAILOVER, 3);
+    members[0].membership.config.members[B - 1].in_sync = false;
+    election_promote(members, 2, 1, true, 0, &result);
+    assert_blocked(&result, "c:1 is in sync, and this node is not");
+    members[1].incarnation = SECOND;
+    election_promote(members, 2, 1, false, 0, &result);
+    assert_blocked(&result, "some may be lost");
+    election_promote(members, 2, 1, true, 0, &result);
+    assert_elected(&result, B, CAUSE_UNCLEAN_FAILOVER, 1);
+}
+
+static void leaving_the_sentinels_needs_every_in_sync_member_or_force(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status members[3];
+    poll_from_b(true, members);
+    election_unmonitor(members, 3, false, 0, &result);
+    assert_elected(&result, B, CAUSE_FAILOVER, 3);
+    assert_int_equal(result.membership.group.registers_id, 0);
+    election_unmonitor(members, 2, false, 0, &result);
+    assert_blocked(&result, "not replying: a:1");
+    election_unmonitor(members, 2, true, 0, &result);
+    assert_elected(&result, B, CAUSE_UNCLEAN_FAILOVER, 2);
+    members[0].incarnation = SECOND;
+    election_unmonitor(members, 3, true, 0, &result);
+    assert_blocked(&result, "is in sync, and this node is not");
+    members[2].is_serving = true;
+    election_unmonitor(members, 3, true, 0, &result);
+    assert_blocked(&result, "a:1 is the primary, and is serving");
+}
+
+static void a_replaced_primary_cannot_take_the_shard_back_by_leaving_the_sentinels(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct membership monitored = shard_of(2, 1);
+    monitored.group.registers_id = 1;
+    struct member_status members[] = {status_of(A, FIRST, 9, monitored), status_of(B, FIRST, 9, monitored)};
+    members[0].is_serving = true;
+    election_unmonitor(members, 2, false, 0, &result);
+    assert_elected(&result, A, CAUSE_RESTART, 1);
+    election_unmonitor(&members[1], 1, true, 0, &result); /* at B, during a partition */
+    members[1].membership = result.membership;
+    members[1].tail = (struct log_position){result.membership.config.epoch, 20};
+    members[1].is_serving = true;
+    election_unmonitor(members, 2, false, 0, &result);
+    assert_blocked(&result, "has changed meanwhile");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -174,6 +354,15 @@ int main(void)
         cmocka_unit_test(promotion_is_rejected_if_it_may_lose_writes),
         cmocka_unit_test(promotion_is_rejected_if_another_member_has_a_longer_log),
         cmocka_unit_test(promotion_is_rejected_if_another_member_was_just_promoted),
+        cmocka_unit_test(a_bad_disk_is_not_promoted_in_place_of_a_healthy_one),
+        cmocka_unit_test(a_bad_disk_is_promoted_if_no_healthy_member_has_its_writes),
+        cmocka_unit_test(disk_and_priority_only_break_ties_between_replicas),
+        cmocka_unit_test(an_empty_log_is_not_elected_while_another_member_may_have_data),
+        cmocka_unit_test(a_promotion_exceeds_every_promise_and_any_concurrent_restart),
+        cmocka_unit_test(a_removed_node_is_not_promoted),
+        cmocka_unit_test(with_sentinels_only_an_in_sync_member_is_promoted_without_loss),
+        cmocka_unit_test(leaving_the_sentinels_needs_every_in_sync_member_or_force),
+        cmocka_unit_test(a_replaced_primary_cannot_take_the_shard_back_by_leaving_the_sentinels),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
