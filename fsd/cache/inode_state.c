@@ -1,5 +1,7 @@
 #include "fsd/cache/inode_state.h"
 
+#include "kvcore/base/check.h"
+
 #include <xxhash.h>
 
 enum { PAGE_BYTES = 4096 };
@@ -243,7 +245,7 @@ static unsigned on_name_changed(struct inode_state *state, uint32_t thread)
     return (take_other_readers(state, thread) ? INODE_INVALIDATE : 0) | (state->listings ? INODE_DROP_LISTING : 0);
 }
 
-unsigned inode_state_step(struct inode_state *state, const struct inode_event *event)
+static unsigned handle_event(struct inode_state *state, const struct inode_event *event)
 {
     switch (event->kind) {
     case INODE_FETCHED:
@@ -292,6 +294,25 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
         break;
     }
     return 0;
+}
+
+/* These hold for any order of events, and so for any behaviour of the kernel and the store. */
+static void check_invariants(const struct inode_state *state, unsigned results)
+{
+    CHECK(state->perms != PART_DROPPING && state->size != PART_DROPPING);
+    /* No repair of the attributes lasts while the kernel may still apply an older reply. */
+    CHECK(state->reply != REPLY_OVERTAKEN || (state->perms == PART_STALE && state->size == PART_STALE));
+    CHECK(state->reply != REPLY_TRUNCATING || state->reply_sets_size);
+    CHECK(!(results & INODE_CONTENTS) || state->contents == PART_STALE);
+    CHECK(state->suspect_listings <= INODE_SUSPECT_LISTINGS);
+    CHECK(!state->suspect_listings || (state->listings && state->idle_listings <= state->listings));
+}
+
+unsigned inode_state_step(struct inode_state *state, const struct inode_event *event)
+{
+    unsigned results = handle_event(state, event);
+    check_invariants(state, results);
+    return results;
 }
 
 /* --- queries --- */

@@ -267,6 +267,7 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     if (!member->in_shard || member->host->is_loading(member->host))
         return;
     if (member->identity.is_unverified) {
+        CHECK(!member_is_primary(member));
         identity_tick(member);
         return;
     }

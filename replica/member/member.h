@@ -8,6 +8,7 @@
  *    member_switchover.c   a planned change of primary
  *    member_addresses.c    corrects the addresses of members that have moved
  *    member_identity.c     clones, restored disks, and committed records that must not be discarded
+ *    member_invariants.c   the assertions after each step
  *    member_progress.c     heartbeats during a long operation
  *    member_save.c         the saves of shard.conf, which run in the background
  *    member_status.c       queries

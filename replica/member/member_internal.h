@@ -19,6 +19,11 @@ void member_explain_register(const struct member *member, char ret_text[ERROR_TE
 /* Returns whether the register is reachable, and is still writing this version. */
 bool member_awaits_register(const struct member *member, uint64_t version);
 
+/* --- member_invariants.c --- */
+
+/* Runs in member_begin_save, which the host calls after each step. */
+void member_check_invariants(const struct member *member);
+
 /* --- member_register.c --- */
 
 void member_read_register(struct member *member);

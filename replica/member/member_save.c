@@ -47,6 +47,7 @@ void member_unstage(struct member *member)
 bool member_begin_save(struct member *member, struct shard_file *ret_file)
 {
     struct member_save *save = &member->save;
+    member_check_invariants(member);
     if (!save->is_due || save->is_running)
         return false;
     *ret_file = member->file;

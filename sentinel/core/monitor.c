@@ -1,6 +1,7 @@
 /* The monitor's state machine: phase transitions, and the probes and register calls that are due in each phase. */
 #include "sentinel/core/monitor.h"
 
+#include "kvcore/base/check.h"
 #include "sentinel/core/monitor_internal.h"
 
 #include <stdio.h>
@@ -440,6 +441,25 @@ static void call_register(struct monitor *monitor, int64_t now_ms, struct monito
     monitor->called_ms = now_ms;
 }
 
+static void check_invariants(const struct monitor *monitor, const struct monitor_actions *actions)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    enum monitor_phase phase = monitor->phase;
+    CHECK(config->count <= monitor->node_count && monitor->node_count <= MONITOR_NODES_MAX);
+    for (uint32_t i = 0; i < config->count; i++) /* a promise is attributed to the member with the node's index */
+        CHECK(!monitor->nodes[i].reported_ms &&
+              strcmp(monitor->nodes[i].address, monitor->membership.addresses[i]) == 0);
+    if (monitor_has_membership(monitor))
+        CHECK(!monitor->tombstone_version && shard_config_find(config, config->primary));
+    else
+        CHECK(phase == MONITOR_IDLE && !monitor->has_served);
+    CHECK(phase != MONITOR_PREPARE || monitor->epoch >= config->epoch + 1); /* also holds if the epoch wraps */
+    CHECK(phase != MONITOR_PROMOTE || monitor->call_pending);
+    CHECK(!monitor->call_ends_phase ||
+          (monitor->call_pending && (phase == MONITOR_READ_CONFIG || phase == MONITOR_PROMOTE)));
+    CHECK(!actions->swap || (!actions->get && actions->swap->config.version > actions->expected));
+}
+
 void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct sentinel_list *sentinels, int64_t now_ms,
                   struct monitor_actions *ret_actions)
 {
@@ -465,6 +485,7 @@ void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct s
         schedule_probes(monitor, now_ms, ret_actions);
     monitor_update_blocked_reason(monitor, count_votes(monitor, now_ms), now_ms);
     monitor->wake_ms = ret_actions->wake_ms;
+    check_invariants(monitor, ret_actions);
 }
 
 void monitor_build_request(const struct monitor *monitor, uint32_t node, struct status_request *ret_request)

@@ -1,6 +1,7 @@
 /* Chooses the member to promote among those that have promised the new epoch. monitor.h explains why the choice is
  * safe.
  */
+#include "kvcore/base/check.h"
 #include "sentinel/core/monitor_internal.h"
 
 bool monitor_has_all_writes(const struct monitor *monitor, uint32_t i)
@@ -105,6 +106,8 @@ void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct mem
     bool loss_not_logged =
         /* no log record marks the earlier loss yet */
         before->cause == CAUSE_UNCLEAN_FAILOVER && promise->tail.epoch < before->epoch;
+    CHECK(promise->is_given && is_eligible(monitor, candidate));
+    CHECK(!is_unclean || (has_lost_all(monitor) && promise->tail.index));
     *ret_membership = monitor->membership;
     config->version++;
     config->epoch = monitor->epoch;

@@ -1,4 +1,5 @@
 /* Tracks a shard's current membership and its nodes, and enrolls a new shard in the register. */
+#include "kvcore/base/check.h"
 #include "sentinel/core/monitor_internal.h"
 
 #include <stdio.h>
@@ -10,6 +11,7 @@ enum { LIST_UPDATE_MS = 2000 };
 
 struct monitor_node *monitor_add_node(struct monitor *monitor, const char *address)
 {
+    CHECK(monitor->node_count < MONITOR_NODES_MAX);
     struct monitor_node *node = &monitor->nodes[monitor->node_count++];
     *node = (struct monitor_node){0};
     snprintf(node->address, sizeof node->address, "%s", address);

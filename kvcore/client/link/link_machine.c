@@ -1,3 +1,4 @@
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/link_machine_internal.h"
 #include "kvcore/client/link/store_vote.h"
@@ -462,6 +463,38 @@ static int64_t next_due_ms(const struct link_machine *machine)
     return machine->check_due_ms && machine->check_due_ms < due_ms ? machine->check_due_ms : due_ms;
 }
 
+static void check_sockets(const struct link_machine *machine)
+{
+    const struct link_socket *sock;
+    const struct client_node *node;
+    size_t listed = 0, counted = 0;
+    TAILQ_FOREACH(sock, &machine->sockets, list) {
+        CHECK(sock->node && sock->state != SOCKET_IDLE);
+        CHECK(sock == machine->current || (sock->state != SOCKET_SELECTED && sock->state != SOCKET_UP));
+        listed++;
+    }
+    TAILQ_FOREACH(sock, &machine->idle, list)
+        CHECK(sock->node && sock->state == SOCKET_IDLE);
+    TAILQ_FOREACH(node, &machine->nodes.list, list)
+        counted += node->sockets;
+    CHECK(listed == counted);
+}
+
+static void check_invariants(const struct link_machine *machine, const struct link_actions *actions)
+{
+    const struct link_socket *current = machine->current;
+    if (link_machine_is_up(machine)) /* the socket is closed already if a new primary has removed its node */
+        CHECK(current && current->state == SOCKET_UP);
+    else if (machine->state == LINK_SELECTED)
+        CHECK(current && current->node && (current->state == SOCKET_CANDIDATE || current->state == SOCKET_SELECTED));
+    else
+        CHECK(!current);
+    CHECK(link_machine_is_up(machine) || !(actions->polls || actions->pings || actions->report == LINK_REPORT_UP));
+    CHECK(!actions->hello || actions->hello->node);
+    CHECK(machine->state != LINK_CLOSED || (TAILQ_EMPTY(&machine->sockets) && TAILQ_EMPTY(&machine->idle)));
+    check_sockets(machine);
+}
+
 void link_machine_step(struct link_machine *machine, const struct link_event *event, int64_t now_ms,
                        struct link_actions *ret_actions)
 {
@@ -476,4 +509,5 @@ void link_machine_step(struct link_machine *machine, const struct link_event *ev
     ret_actions->due_ms = machine->state == LINK_CLOSED ? INT64_MAX : next_due_ms(machine);
     machine->event = NULL;
     machine->actions = NULL;
+    check_invariants(machine, ret_actions);
 }

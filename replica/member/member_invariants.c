@@ -1,0 +1,37 @@
+/* The invariants of a member. They relate only fields that the member itself sets, and so hold whatever its peers send
+ * and whatever shard.conf contains.
+ */
+#include "kvcore/base/check.h"
+#include "replica/member/member_internal.h"
+
+static void check_role(const struct shard *shard)
+{
+    if (shard->role == ROLE_PRIMARY) {
+        CHECK(shard->config.primary == shard->node && shard->config.epoch == shard->epoch);
+        /* Inherited records are committed only together with the epoch's first record. */
+        CHECK(!shard->committed || (shard->first_index && shard->committed >= shard->first_index));
+        CHECK(shard->committed <= shard->tail.index);
+    } else {
+        CHECK(!shard->first_index && !shard->committed);
+    }
+    CHECK(!shard->proposed.version || shard->proposed.version == shard->config.version + 1);
+}
+
+/* A change that waits for shard.conf has a save that is due, running, or to be retried. */
+static void check_save(const struct member *member)
+{
+    const struct member_save *save = &member->save;
+    CHECK(!member->unsaved || save->is_due || save->is_running || save->error);
+    CHECK(save->error >= 0 || member->unsaved);
+    CHECK(save->stage != STAGED_DUE || save->is_due);
+    CHECK(save->stage != STAGED_SAVING || save->is_running || save->error);
+}
+
+void member_check_invariants(const struct member *member)
+{
+    check_role(&member->shard);
+    check_save(member);
+    CHECK(member->poll.kind != POLL_NONE || !member->poll.in_flight);
+    CHECK(member->poll.in_flight <= SHARD_MEMBERS_MAX && member->poll.reply_count <= SHARD_MEMBERS_MAX);
+    CHECK((member->switchover.stage == SWITCHOVER_NONE) == !member->switchover.target);
+}
