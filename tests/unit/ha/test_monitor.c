@@ -397,6 +397,106 @@ static void register_that_lost_the_membership_is_not_written(void **state)
     assert_non_null(strstr(f.monitor.blocked_reason, "kv sentinel release"));
 }
 
+static void candidates_rank_by_disk_then_register_then_priority_then_log(void **state)
+{
+    static const struct node_status ranking[] = {
+        {.priority = 1},
+        {.priority = 2},
+        {.priority = 1, .register_unreachable = true},
+        {.priority = 1, .disk_health = DISK_FULL},
+        {.priority = 1, .disk_health = DISK_HUNG},
+        {.priority = 0},
+    };
+    for (size_t i = 0; i + 1 < sizeof ranking / sizeof ranking[0]; i++)
+        for (int better = B; better <= C; better++) {
+            set_up(state);
+            fail_primary();
+            for (int node = B; node <= C; node++) {
+                const struct node_status *rank = &ranking[i + (node != better)];
+                f.nodes[node].priority = rank->priority;
+                f.nodes[node].disk_health = rank->disk_health;
+                f.nodes[node].register_unreachable = rank->register_unreachable;
+                f.nodes[node].tail.index += node != better;
+                receive_status(node, EPOCH + 1);
+            }
+            assert_promotes(better, CAUSE_FAILOVER);
+        }
+}
+
+static void a_new_primary_is_alone_in_sync_only_if_it_is_synced_and_can_serve(void **state)
+{
+    enum { NONE, UNSYNCED, FULL, NO_REGISTER, DEFECTS };
+    for (int defect = 0; defect < DEFECTS; defect++) {
+        set_up(state);
+        f.monitor.membership.config.members[C].in_sync = false;
+        fail_primary();
+        f.nodes[B].is_synced = defect != UNSYNCED;
+        f.nodes[B].disk_health = defect == FULL ? DISK_FULL : DISK_HEALTHY;
+        f.nodes[B].register_unreachable = defect == NO_REGISTER;
+        receive_status(B, EPOCH + 1);
+        assert_promotes(B, CAUSE_FAILOVER);
+        assert_int_equal(f.actions.swap->config.members[A].in_sync, defect != NONE);
+    }
+}
+
+static void an_unclean_failover_waits_if_the_longest_log_has_priority_0(void **state)
+{
+    (void)state;
+    fail_primary();
+    f.nodes[B].priority = 0;
+    f.nodes[B].tail.index++;
+    for (int i = 0; i < NODES; i++) {
+        f.nodes[i].incarnation++;
+        receive_status(i, EPOCH + 1);
+    }
+    advance(1000);
+    assert_null(f.actions.swap);
+}
+
+static void a_failover_inherits_a_loss_that_no_log_records_yet(void **state)
+{
+    for (int is_logged = 0; is_logged <= 1; is_logged++) {
+        set_up(state);
+        f.monitor.membership.config.cause = CAUSE_UNCLEAN_FAILOVER;
+        fail_primary();
+        f.nodes[B].tail.epoch -= !is_logged;
+        receive_status(B, EPOCH + 1);
+        advance(150);
+        assert_promotes(B, is_logged ? CAUSE_FAILOVER : CAUSE_UNCLEAN_FAILOVER);
+    }
+}
+
+static void a_failover_waits_for_a_slow_disk_but_not_for_a_hung_one(void **state)
+{
+    (void)state;
+    fail_primary();
+    f.nodes[C].is_busy = true;
+    receive_status(C, 0);
+    receive_status(B, EPOCH + 1);
+    advance(300);
+    assert_null(f.actions.swap);
+    f.nodes[C].disk_health = DISK_HUNG;
+    receive_status(C, 0);
+    advance(150);
+    assert_promotes(B, CAUSE_FAILOVER);
+}
+
+static void an_election_is_discarded_if_the_membership_changes_before_its_swap(void **state)
+{
+    (void)state;
+    fail_primary();
+    monitor_on_register_hint(&f.monitor); /* the swap has to wait for this read */
+    receive_status(B, EPOCH + 1);
+    receive_status(C, EPOCH + 1);
+    assert_int_equal(f.monitor.phase, MONITOR_PROMOTE);
+    f.membership.config.version++;
+    f.membership.config.members[B].in_sync = false;
+    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
+    step();
+    assert_null(f.actions.swap);
+    assert_int_equal(f.monitor.phase, MONITOR_SDOWN);
+}
+
 /* --- health checks and events --- */
 
 /* Returns whether the health check has a row of this level that contains `substring`. */
@@ -575,6 +675,12 @@ int main(void)
         TEST(a_replica_with_less_memory_is_reported),
         TEST(replicas_that_cannot_take_over_are_reported),
         TEST(event_log_keeps_the_latest_events_in_order),
+        TEST(candidates_rank_by_disk_then_register_then_priority_then_log),
+        TEST(a_new_primary_is_alone_in_sync_only_if_it_is_synced_and_can_serve),
+        TEST(an_unclean_failover_waits_if_the_longest_log_has_priority_0),
+        TEST(a_failover_inherits_a_loss_that_no_log_records_yet),
+        TEST(a_failover_waits_for_a_slow_disk_but_not_for_a_hung_one),
+        TEST(an_election_is_discarded_if_the_membership_changes_before_its_swap),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -15,7 +15,7 @@
 #define SLOWLOG(fields)     STORE("'slowlog': [{'mount_session': 4, 'time_ms': 99000, 'recall_us': 500000," fields "}]")
 #define MIGRATION(fields)   SHARD("'migration': {'to': 2, 'slots': 7}," fields)
 #define STALLED(ms)         SHARD("'migration': {'to': 2, 'slots': 7, 'stalled_ms': " #ms "}")
-#define CACHE(fields)       PRIMARY("'evictions_per_s': 0.5, 'hits_per_s': 4, 'misses_per_s': 1, 'hit_ratio': 0.79," fields)
+#define CACHE(fields)       PRIMARY("'evictions_per_s': 0.5, 'hits_per_s': 4, 'misses_per_s': 1, 'hit_ratio': 0," fields)
 #define REJECTED(used, max) PRIMARY("'rejected': 1, 'used_bytes': " #used ", 'max_bytes': " #max)
 #define OUT_OF_SYNC         REPLICA("'in_sync': false")
 
