@@ -56,6 +56,19 @@ void node_sim_snapshot(struct node_sim *node)
     }
 }
 
+void node_sim_apply(struct node_sim *node, struct effect *effect)
+{
+    struct store_state *state = &node->engine.store.state;
+    assert_int_equal(state_apply(state, effect), 0);
+    for (struct store_sink *sink = node->engine.store.sinks; sink; sink = sink->next)
+        if (sink->on_effect)
+            sink->on_effect(sink, NULL, effect);
+    state_end(state, state->index + 1, state->last_time_ns);
+    for (struct store_sink *sink = node->engine.store.sinks; sink; sink = sink->next)
+        if (sink->on_end)
+            sink->on_end(sink, state->index);
+}
+
 static void on_engine_closed(void *user) { ((struct node_sim *)user)->closed = true; }
 
 static void on_server_closed(void *user)

@@ -44,6 +44,8 @@ void node_sim_run_until_idle(struct node_sim *node);
 void node_sim_pass_time(struct node_sim *node, uint64_t ms);
 /* Requests a snapshot, and runs the node until the obsolete files are removed. */
 void node_sim_snapshot(struct node_sim *node);
+/* Applies and logs an effect that only a migration would cause. */
+void node_sim_apply(struct node_sim *node, struct effect *effect);
 /* Stops the node as SIGTERM would. The caller must close the node's clients afterwards. */
 void node_sim_stop(struct node_sim *node);
 /* Stops the node without any further disk write. With `power`, unsynced data may be lost too. */

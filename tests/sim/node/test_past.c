@@ -1,5 +1,7 @@
 /* Tests that an earlier state is recovered exactly as the running node had it, and that the history is kept. */
 #include "kvcore/base/error.h"
+#include "kvcore/engine/engine_internal.h"
+#include "kvcore/persist/aof/segment.h"
 #include "kvcore/persist/recovery/pinned_disk.h"
 #include "tests/sim/node/node_sim.h"
 #include "tests/support/loop_sim.h"
@@ -102,6 +104,15 @@ static struct moment age_of(const struct observation *seen)
 {
     int64_t age_ns = expiry_now_ns(&node.engine.store) - seen->expiry_ns;
     return (struct moment){MOMENT_AGE, .time_ns = clock_real_ns(clock_system()) - age_ns};
+}
+
+/* Asserts that the state is found by its time, and ends the test. */
+static void expect_found_and_destroy(struct observation *seen)
+{
+    node_sim_run_until_idle(&node);
+    assert_int_equal(compare_past((struct moment){MOMENT_TIME, .time_ns = seen->wall_ns}, seen), 0);
+    free(seen->dump);
+    destroy();
 }
 
 static void run_model(uint64_t seed)
@@ -217,12 +228,8 @@ static void import_file(int64_t time_ns)
                             .dir = ROOT_ID,
                             .name = bytes_of("imported"),
                             .mode = S_IFREG | 0644};
-    struct store_sink *sink = &node.engine.writer.builder.sink;
     effect.id = tree_next_id(store->state.tree, store->state.tree->root, effect.name);
-    assert_int_equal(state_apply(&store->state, &effect), 0);
-    sink->on_effect(sink, NULL, &effect);
-    state_end(&store->state, store->state.index + 1, store->state.last_time_ns);
-    sink->on_end(sink, store->state.index);
+    node_sim_apply(&node, &effect);
 }
 
 static void the_old_time_of_a_migrated_file_reveals_no_later_write(void **state)
@@ -235,9 +242,7 @@ static void the_old_time_of_a_migrated_file_reveals_no_later_write(void **state)
     write_randomly(&rng);
     import_file(seen.wall_ns - NS_PER_MS);
     write_randomly(&rng);
-    assert_int_equal(compare_past((struct moment){MOMENT_TIME, .time_ns = seen.wall_ns}, &seen), 0);
-    free(seen.dump);
-    destroy();
+    expect_found_and_destroy(&seen);
 }
 
 static void a_moment_in_the_future_or_a_skipped_index_is_rejected(void **state)
@@ -260,6 +265,72 @@ static void a_moment_in_the_future_or_a_skipped_index_is_rejected(void **state)
     destroy();
 }
 
+static void a_record_without_effects_after_a_clock_step_reveals_no_later_write(void **state)
+{
+    (void)state;
+    const struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION};
+    struct rng rng = rng_start("no effects");
+    for (int starts_epoch = 0; starts_epoch < 2; starts_epoch++) {
+        create(1, 0);
+        write_randomly(&rng);
+        struct observation seen = observe();
+        write_randomly(&rng);
+        uint64_t before = node.engine.store.state.index, index;
+        loop_sim_set_wall(MINUTE_MS / 2);
+        engine_check_clock(&node.engine);
+        client_sim_close(&client);
+        client_sim_open(&client, &node);
+        assert_int_equal(
+            starts_epoch ? engine_promote(&node.engine, 9, false, &index) : client_sim_call(&client, &node, &hello), 0);
+        assert_int_equal(node.engine.store.state.index, before + 1);
+        expect_found_and_destroy(&seen);
+    }
+}
+
+static void a_step_before_the_first_write_does_not_extend_the_history(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start("first");
+    create(1, 0);
+    loop_sim_set_wall(-DAY_MS);
+    write_randomly(&rng);
+    struct observation seen = observe(), earlier = seen;
+    earlier.expiry_ns -= 10ll * MINUTE_MS * NS_PER_MS;
+    assert_int_equal(compare_past(age_of(&earlier), &earlier), -ERANGE);
+    expect_found_and_destroy(&seen);
+}
+
+static void the_newest_of_too_many_clock_steps_are_kept(void **state)
+{
+    (void)state;
+    struct clock_steps steps = {0};
+    for (int i = 0; i <= (int)CLOCK_STEPS_MAX; i++)
+        clock_steps_add(&steps, (struct clock_step){.index = (uint64_t)i, .delta_ns = i ? 1 : 1000});
+    assert_int_equal(clock_steps_offset_at(&steps, CLOCK_STEPS_MAX, 0), 0);
+}
+
+static void a_missing_last_segment_fails_only_the_times_after_it(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start("missing");
+    char name[LOG_NAME_BYTES];
+    create(1, 0);
+    write_randomly(&rng);
+    struct observation early = observe();
+    write_randomly(&rng);
+    segment_name(node.engine.store.state.index + 1, name);
+    assert_int_equal(aof_rotate(node.engine.writer.aof), 0);
+    write_randomly(&rng);
+    node_sim_stop(&node);
+    client_sim_close(&client);
+    start();
+    struct observation late = observe();
+    assert_int_equal(disk_remove(node.disk, name), 0);
+    assert_true(compare_past(age_of(&late), &late) < 0);
+    free(late.dump);
+    expect_found_and_destroy(&early);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -269,6 +340,10 @@ int main(void)
         cmocka_unit_test(pinned_files_outlive_appends_and_removals),
         cmocka_unit_test(the_old_time_of_a_migrated_file_reveals_no_later_write),
         cmocka_unit_test(a_moment_in_the_future_or_a_skipped_index_is_rejected),
+        cmocka_unit_test(a_record_without_effects_after_a_clock_step_reveals_no_later_write),
+        cmocka_unit_test(a_step_before_the_first_write_does_not_extend_the_history),
+        cmocka_unit_test(the_newest_of_too_many_clock_steps_are_kept),
+        cmocka_unit_test(a_missing_last_segment_fails_only_the_times_after_it),
     };
     return cmocka_run_group_tests(tests, node_sim_setup_logging, NULL);
 }

@@ -238,6 +238,16 @@ static void a_snapshot_stays_if_its_log_cannot_be_removed(void **state)
     assert_int_equal(snapshots->files.count, 1);
 }
 
+static void a_changed_setting_applies_to_the_next_snapshot(void **state)
+{
+    (void)state;
+    start();
+    node.config.snapshots.history_ms = 0;
+    engine_configure(&node.engine, &node.config);
+    write_and_snapshot();
+    assert_false(has_history());
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, begin, end)
@@ -255,6 +265,7 @@ int main(void)
         TEST(an_exceeded_quota_removes_the_history),
         cmocka_unit_test(an_old_snapshot_is_removed_only_after_the_new_name_is_durable),
         TEST(a_snapshot_stays_if_its_log_cannot_be_removed),
+        TEST(a_changed_setting_applies_to_the_next_snapshot),
     };
     return cmocka_run_group_tests(tests, node_sim_setup_logging, NULL);
 }

@@ -351,6 +351,82 @@ TEST(a_name_whose_lease_was_recalled_with_the_whole_directory_is_waited_for)
     assert_int_equal(acknowledge(&f.mount), 1);
 }
 
+TEST(an_acknowledgement_of_an_unsent_recall_releases_no_reply)
+{
+    lease(&f.mount, entry("", "file"));
+    assert_true(set_waits("file"));
+    struct lease_client *client = &f.mount.lease_client;
+    assert_int_equal(coherence_acknowledge(&f.coherence, client, client->holder.recall_seq), -EINVAL);
+    assert_int_equal(take_replies(), 0);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(a_recall_that_does_not_fit_the_message_needs_its_own_acknowledgement)
+{
+    char name[32];
+    for (unsigned i = 0; i <= RECALL_ITEMS_MAX; i++) {
+        snprintf(name, sizeof name, "%u", i);
+        lease(&f.mount, entry("", name));
+        assert_true(set_waits(name));
+    }
+    send_recalls();
+    assert_int_equal(coherence_acknowledge(&f.coherence, &f.mount.lease_client, 1), 0);
+    assert_int_equal(take_replies(), RECALL_ITEMS_MAX);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(a_mount_that_renews_but_does_not_acknowledge_expires)
+{
+    lease(&f.mount, entry("", "file"));
+    assert_true(set_waits("file"));
+    assert_int_equal(advance_ms(LEASE_MS - 1), 0);
+    coherence_renew(&f.coherence, &f.mount.lease_client);
+    coherence_renew(&f.coherence, &f.other_mount.lease_client);
+    f.now_ms++;
+    assert_ptr_equal(coherence_next_expired(&f.coherence), &f.mount.lease_client);
+}
+
+/* This test and the next set the flag that a failed allocation sets. */
+TEST(a_mount_whose_recall_was_lost_expires)
+{
+    f.other_mount.lease_client.must_close = true;
+    assert_ptr_equal(coherence_next_expired(&f.coherence), &f.other_mount.lease_client);
+}
+
+TEST(an_untracked_reply_waits_for_a_whole_lease)
+{
+    lease(&f.mount, entry("", "file"));
+    f.coherence.waits.next->is_untracked = true;
+    assert_true(set_waits("file"));
+    assert_int_equal(acknowledge(&f.mount), 0);
+    assert_int_equal(advance_ms(LEASE_MS - 1), 0);
+    waits_tick(&f.coherence.waits, f.now_ms + 1, LEASE_MS);
+    assert_int_equal(take_replies(), 1);
+}
+
+TEST(a_delayed_reply_leases_no_descendant_and_no_post_op_attributes)
+{
+    struct kv_entry descendant = {.attr.leased = true};
+    struct kv_attr post_op = {.leased = true};
+    struct kv_reply reply = {.kind = KV_REPLY_ATTR,
+                             .attr.leased = true,
+                             .entries = &descendant,
+                             .descendant_count = 1,
+                             .has_post_op = true,
+                             .post_op_attrs = &post_op,
+                             .post_op_count = 1};
+    coherence_hide_leases(&reply);
+    assert_false(reply.attr.leased || descendant.attr.leased || post_op.leased);
+}
+
+TEST(both_names_of_a_delayed_exchange_are_recalled)
+{
+    const struct kv_request exchange = {
+        .op = KV_OP_RENAME, .options = KV_OPT_EXCHANGE, .inode = entry("", "a"), .target = entry("", "b")};
+    coherence_recall_renamed(&f.coherence, &f.mount.lease_client, &exchange);
+    assert_int_equal(f.mount.lease_client.change_count, 2);
+}
+
 #define CASE(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -373,6 +449,13 @@ int main(void)
         CASE(a_listing_ends_a_traversal_lease),
         CASE(a_traversal_lease_is_not_renewed_by_an_ordinary_stat),
         CASE(a_name_whose_lease_was_recalled_with_the_whole_directory_is_waited_for),
+        CASE(an_acknowledgement_of_an_unsent_recall_releases_no_reply),
+        CASE(a_recall_that_does_not_fit_the_message_needs_its_own_acknowledgement),
+        CASE(a_mount_that_renews_but_does_not_acknowledge_expires),
+        CASE(a_mount_whose_recall_was_lost_expires),
+        CASE(an_untracked_reply_waits_for_a_whole_lease),
+        CASE(a_delayed_reply_leases_no_descendant_and_no_post_op_attributes),
+        CASE(both_names_of_a_delayed_exchange_are_recalled),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -647,6 +647,15 @@ static void writes_to_cached_inodes_wait_after_random_renames_and_links(void **s
 
 #define IN_SHARD(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
+static void the_union_with_an_unbounded_scope_is_unbounded(void **state)
+{
+    (void)state;
+    struct lease_scope scope = LEASE_SCOPE_EMPTY;
+    assert_false(lease_scope_has(&scope, ROOT_ID));
+    lease_scope_add_all(&scope, &(struct lease_scope){.bounded = false});
+    assert_true(lease_scope_has(&scope, ROOT_ID));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -673,6 +682,7 @@ int main(void)
         IN_SHARD(scopes_cannot_grow_after_a_write_that_lacks_replicas),
         IN_SHARD(renamed_entry_is_recalled_if_the_scope_cannot_grow),
         IN_SHARD(writes_to_cached_inodes_wait_after_random_renames_and_links),
+        cmocka_unit_test(the_union_with_an_unbounded_scope_is_unbounded),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
