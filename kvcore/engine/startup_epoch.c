@@ -39,16 +39,6 @@ static void set_initial_state(struct engine_loading *loading, uint64_t random)
     loading->conf.initial = initial_state_of(tree);
 }
 
-/* A shard member may have received its data from another node, so the tree, not node.conf, determines where new ids
- * start. */
-static void inherit(struct engine_loading *loading)
-{
-    const struct tree *tree = loading->recovery.tree;
-    loading->conf.first_sequence = tree->first_sequence;
-    if (tree->hash_seed != loading->conf.initial.hash_seed)
-        loading->conf.initial = initial_state_of(tree);
-}
-
 /* Returns whether the store still has everything that was durable before engine_reload. A truncation removes only
  * uncommitted records, but the snapshot of a full sync may be older. */
 static bool has_kept_all(const struct engine_loading *loading)
@@ -65,8 +55,8 @@ int startup_plan_epoch(struct engine_loading *loading, struct disk *disk, bool r
     uint64_t random = random_nonzero();
     if (!nodeconf_has_reservations(&loading->conf))
         set_initial_state(loading, random);
-    else if (is_member)
-        inherit(loading);
+    else if (is_member) /* the records of another primary may have changed where new ids start */
+        loading->conf.first_sequence = tree->first_sequence;
     const struct recovered_state found = {loading->recovery.epoch, loading->recovery.index, tree_next_sequence(tree),
                                           disk_boot_id(disk), has_kept_all(loading)};
     if (is_member)

@@ -1,5 +1,7 @@
 /* Tests ids, watchers, sessions and unlinked inodes across a change of primary. */
 #include "kvcore/base/error.h"
+#include "kvcore/engine/writer/session_log.h"
+#include "kvcore/persist/aof/epoch.h"
 #include "tests/sim/node/members.h"
 #include "tests/support/loop_sim.h"
 
@@ -38,6 +40,11 @@ static int end(void **state)
     (void)state;
     members_end(&f);
     return 0;
+}
+
+static int call(struct kv_request request)
+{
+    return client_sim_call(&f.mounts[0].client, members_primary(&f), &request);
 }
 
 static struct kv_attr create(const char *key)
@@ -235,6 +242,28 @@ static void watchers_resume_at_the_next_primary(void **state)
     assert_true(index > since);
 }
 
+/* The first migration to an empty shard changes the id of its history. */
+static void watchers_from_before_and_after_an_import_resume_after_a_restart(void **state)
+{
+    (void)state;
+    const struct store_state *stored = &members_engine(&f, 0)->store.state;
+    uint64_t since = create("a").version, index, before = 0, after = 0;
+    assert_int_equal(call((struct kv_request){.op = KV_OP_UNLINK, .inode = kv_ref_key(bytes_of("a"))}), 0);
+    assert_int_equal(watch(since, &before, &index), 0);
+    node_sim_apply(members_primary(&f), &(struct effect){.kind = EFFECT_ALIGN, .offset = stored->tree->hash_seed + 1});
+    uint64_t id = create("b").id;
+    assert_int_equal(watch(since, &after, &index), 0);
+    assert_int_not_equal(before, after);
+    for (int restarts = 0; restarts < 2; restarts++) {
+        kill_primary(false);
+        members_start(&f, 0);
+        promote(0, false);
+        assert_non_null(tree_find(stored->tree, id));
+        assert_int_equal(watch(since, &(uint64_t){after}, &index), 0);
+        assert_int_equal(watch(since, &(uint64_t){before}, &index), 0);
+    }
+}
+
 /* --- time --------------------------------------------------------------------------------------------------------- */
 
 /* The first primary's wall clock was an hour ahead when its store was created. */
@@ -314,6 +343,129 @@ static void an_unlinked_inode_survives_switchovers(void **state)
     }
 }
 
+/* --- failures and background work --- */
+
+static void a_demoted_store_with_an_unlogged_write_is_neither_saved_nor_promoted(void **state)
+{
+    (void)state;
+    struct engine *engine = members_engine(&f, f.primary);
+    uint64_t index;
+    disk_sim_fail(engine->disk, DISK_SIM_WRITE, 1, -EIO, false);
+    assert_int_equal(call(request_set("unlogged", bytes_of("x"), NULL)), -EIO);
+    engine_demote(engine, "");
+    assert_true(engine_is_corrupt(engine));
+    assert_int_equal(engine_apply(engine, UINT64_MAX), -EIO);
+    assert_int_equal(engine_append_part(engine, 0, bytes_of("part")), -EIO);
+    assert_int_equal(engine_promote(engine, f.epoch + 1, false, &index), -EIO);
+    for (int i = 0; i < 10; i++)
+        node_sim_pass_time(members_primary(&f), SNAPSHOTS_PERIOD_MS);
+    engine->snapshots.policy.at_exit = true;
+    members_stop(&f, f.primary);
+    assert_int_equal(engine->snapshots.taken, 0);
+}
+
+static void an_epoch_beyond_the_last_id_is_not_applied(void **state)
+{
+    (void)state;
+    struct engine *engine = members_engine(&f, 1);
+    struct buf record = {0};
+    uint64_t last = engine_log_end(engine).index;
+    assert_int_equal(epoch_encode_record(&record, f.epoch + 1, last + 1, 0, last, ID_SEQUENCE_MAX + 1, 0), 0);
+    assert_int_equal(engine_append(engine, buf_bytes(&record)), 0);
+    assert_int_equal(engine_apply(engine, UINT64_MAX), -EBADMSG);
+    assert_true(engine_is_corrupt(engine));
+    buf_close(&record);
+}
+
+static void a_restored_id_is_used_only_once_it_is_durable(void **state)
+{
+    (void)state;
+    struct engine *engine = members_engine(&f, 1);
+    struct nodeconf conf;
+    node_sim_run_until_idle(&f.nodes[1]);
+    disk_sim_fail(engine->disk, DISK_SIM_SYNC, 1, -EIO, false);
+    assert_int_equal(engine_restore_id(engine, 42), -EINPROGRESS);
+    node_sim_run_until_idle(&f.nodes[1]);
+    assert_int_equal(engine_restore_id(engine, 42), -EIO);
+    assert_int_not_equal(engine->store.node_id, 42);
+    node_sim_pass_time(&f.nodes[1], RESERVATIONS_RETRY_MS);
+    assert_int_equal(engine_restore_id(engine, 42), 0);
+    assert_int_equal(nodeconf_load(engine->disk, &conf, NULL), 0);
+    assert_int_equal(conf.node_id, 42);
+}
+
+static void a_full_sync_closes_the_dumps_of_the_old_tree(void **state)
+{
+    (void)state;
+    assert_int_equal(call((struct kv_request){.op = KV_OP_DUMP, .name = bytes_of("open")}), 0);
+    assert_int_equal(call((struct kv_request){.op = KV_OP_DUMP, .name = bytes_of("start")}), 0);
+    members_switch_over(&f, 1);
+    node_sim_snapshot(members_primary(&f));
+    members_full_sync(&f, 0, 1);
+    assert_int_equal(members_engine(&f, 0)->dumps.count, 0);
+}
+
+static bool deny_logging(void *user)
+{
+    (void)user;
+    return false;
+}
+
+/* Asserts that the primary removes its only file once its lease is renewed, and logs nothing before. */
+static void expect_removal_only_with_lease(void)
+{
+    struct store *store = &members_engine(&f, f.primary)->store;
+    uint64_t index = store->state.index;
+    store->may_log = deny_logging;
+    node_sim_pass_time(members_primary(&f), 2000);
+    store->may_log = NULL;
+    assert_int_equal(store->state.index, index);
+    assert_int_equal(store->state.tree->inode_count, 2);
+    node_sim_pass_time(members_primary(&f), 2000);
+    assert_int_equal(store->state.tree->inode_count, 1);
+}
+
+static void a_primary_without_its_lease_neither_expires_nor_evicts(void **state)
+{
+    (void)state;
+    struct store_config config = members_primary(&f)->config;
+    struct kv_ref expiring = kv_ref_id(create("expiring").id);
+    assert_int_equal(call((struct kv_request){.op = KV_OP_EXPIRE, .inode = expiring, .ttl_ms = 1000}), 0);
+    expect_removal_only_with_lease();
+    create("evicted");
+    config.memory_bytes_max = 1;
+    config.eviction = EVICT_LRU;
+    engine_configure(members_engine(&f, f.primary), &config);
+    expect_removal_only_with_lease();
+}
+
+static void a_replicas_snapshot_has_the_sessions_as_they_were_at_its_start(void **state)
+{
+    (void)state;
+    struct sessions *sessions = &members_engine(&f, 1)->store.state.sessions;
+    for (int step = 0; step < 300; step++) {
+        struct buf before[4 * MOUNTS] = {0};
+        struct session_walk walk;
+        const struct resumable_session *session;
+        size_t count = 0, bytes = 0;
+        for (uint64_t id = 0; (session = radix_next(&sessions->by_id, id, &id)); id++) {
+            assert_true(count < 4 * MOUNTS);
+            assert_int_equal(session_log_encode(&before[count++], session), 0);
+        }
+        session_walk_start(&walk, sessions);
+        members_random_step(&f);
+        members_catch_up(&f, 1);
+        assert_int_equal(session_walk_slice(&walk, SIZE_MAX), 1);
+        for (size_t i = 0; i < count; i++) {
+            assert_non_null(memmem(walk.out.data, walk.out.len, before[i].data, before[i].len));
+            bytes += before[i].len;
+            buf_close(&before[i]);
+        }
+        assert_int_equal(walk.out.len, bytes);
+        session_walk_stop(&walk);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -325,9 +477,17 @@ int main(void)
         cmocka_unit_test_setup_teardown(no_id_is_reused_after_a_full_sync, begin, end),
         cmocka_unit_test_setup_teardown(a_switchover_skips_no_id_and_no_index, begin, end),
         cmocka_unit_test_setup_teardown(watchers_resume_at_the_next_primary, begin, end),
+        cmocka_unit_test_setup_teardown(watchers_from_before_and_after_an_import_resume_after_a_restart, begin, end),
         cmocka_unit_test_setup_teardown(a_ttl_is_preserved_across_a_switchover, begin, end),
         cmocka_unit_test_setup_teardown(a_replica_expires_no_key_and_no_session, begin, end),
         cmocka_unit_test_setup_teardown(an_unlinked_inode_survives_switchovers, begin_with_leases, end),
+        cmocka_unit_test_setup_teardown(a_demoted_store_with_an_unlogged_write_is_neither_saved_nor_promoted, begin,
+                                        end),
+        cmocka_unit_test_setup_teardown(an_epoch_beyond_the_last_id_is_not_applied, begin, end),
+        cmocka_unit_test_setup_teardown(a_restored_id_is_used_only_once_it_is_durable, begin, end),
+        cmocka_unit_test_setup_teardown(a_full_sync_closes_the_dumps_of_the_old_tree, begin, end),
+        cmocka_unit_test_setup_teardown(a_primary_without_its_lease_neither_expires_nor_evicts, begin, end),
+        cmocka_unit_test_setup_teardown(a_replicas_snapshot_has_the_sessions_as_they_were_at_its_start, begin, end),
     };
     return cmocka_run_group_tests_name("roles", tests, node_sim_setup_logging, NULL);
 }
