@@ -18,8 +18,8 @@ static int call(struct kv_request request)
     return rc;
 }
 
-/* Replaces the node's disk by a copy of `original`, cuts the power at the nth call of a start, and starts again. Returns
- * whether the first start made that many calls. */
+/* Replaces the node's disk by a copy of `original`, cuts the power at the nth call of a start, and starts again.
+ * Returns whether the first start made that many calls. */
 static bool interrupt_start(const struct disk *original, uint64_t nth)
 {
     struct errmsg errmsg;
