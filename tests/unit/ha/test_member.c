@@ -25,7 +25,7 @@ static struct {
     uint64_t last_write;
     enum disk_health disk;
     int save_error, log_error;
-    bool log_fails, is_register_down;
+    bool log_fails, is_register_down, has_primary;
     /* Calls in flight: */
     member_on_status *queries[C + 1];
     bool register_calls[2]; /* a read and a swap */
@@ -43,7 +43,8 @@ static void ignore_log(struct member_host *host, enum log_level level, const cha
 {
     (void)host, (void)level, (void)text;
 }
-static bool never(const struct member_host *host) { return (void)host, false; }
+static bool is_loading(const struct member_host *host) { return (void)host, false; }
+static bool has_primary(const struct member_host *host) { return (void)host, f.has_primary; }
 static uint64_t last_write(const struct member_host *host) { return (void)host, f.last_write; }
 static enum disk_health disk_health(const struct member_host *host) { return (void)host, f.disk; }
 static void pause_clients(struct member_host *host, bool paused) { (void)host, f.is_paused = paused; }
@@ -103,8 +104,8 @@ static struct member_host host = {.save_committed = ignore,
                                   .call_register = call_register,
                                   .admin_done = admin_done,
                                   .log = ignore_log,
-                                  .is_loading = never,
-                                  .has_primary = never,
+                                  .is_loading = is_loading,
+                                  .has_primary = has_primary,
                                   .last_write = last_write,
                                   .disk_health = disk_health,
                                   .find_replica = find_replica};
@@ -496,6 +497,96 @@ static void a_member_that_replies_at_two_addresses_counts_once(void **state)
     assert_not_promoted("1 of 3 members are missing");
 }
 
+/* --- epochs and leases --- */
+
+static void a_primary_steps_down_for_records_of_a_later_epoch(void **state)
+{
+    (void)state;
+    struct ack ack;
+    start(A, false);
+    assert_false(member_accept_append(&f.member, &(struct append){.epoch = EPOCH}, f.now_ms, &ack));
+    assert_true(member_accept_append(&f.member, &(struct append){.epoch = EPOCH + 1}, f.now_ms, &ack));
+    assert_false(member_is_primary(&f.member));
+}
+
+static void a_membership_that_is_being_saved_does_not_replace_a_newer_one(void **state)
+{
+    (void)state;
+    struct shard_file file;
+    start(A, false);
+    assert_true(switch_over(B));
+    ADVANCE_UNTIL(!member_is_primary(&f.member));
+    assert_true(member_begin_save(&f.member, &file));
+    f.stored.config.primary = C;
+    f.stored.config.epoch += ELECTION_PROMOTION_EPOCHS;
+    f.stored.config.version++;
+    member_adopt(&f.member, &f.stored, f.now_ms);
+    member_end_save(&f.member, &file, 0, f.now_ms);
+    assert_true(f.member.unsaved);
+    assert_true(member_begin_save(&f.member, &file));
+    assert_int_equal(file.membership.config.primary, C);
+}
+
+static void a_busy_replica_extends_only_a_promise_that_is_on_disk(void **state)
+{
+    (void)state;
+    struct member_heartbeats heartbeats;
+    struct ack ack;
+    start(B, false);
+    f.has_primary = true;
+    assert_true(
+        member_accept_append(&f.member, &(struct append){.epoch = EPOCH + 1, .heartbeat_ms = 1}, f.now_ms, &ack));
+    for (int is_saved = 0; is_saved <= 1; is_saved++, tick()) {
+        assert_false(member_report_progress(&f.member, f.now_ms, &heartbeats));
+        f.now_ms += 2 * SHARD_TICK_MS;
+        assert_true(member_report_progress(&f.member, f.now_ms, &heartbeats));
+        assert_int_equal(heartbeats.to_primary_ms > 0, is_saved);
+    }
+}
+
+static void a_busy_primary_that_reaches_no_replica_does_not_block_a_failover(void **state)
+{
+    (void)state;
+    struct member_heartbeats heartbeats;
+    for (int is_isolated = 0; is_isolated <= 1; is_isolated++) {
+        start(A, true);
+        f.is_register_down = true;
+        if (is_isolated)
+            f.replicas[B].address = f.replicas[C].address = NULL;
+        advance(SHARD_TIMEOUT_MS);
+        assert_true(member_report_progress(&f.member, f.now_ms + 1000, &heartbeats));
+        assert_int_equal(heartbeats.to_replicas_ms == 0, is_isolated);
+    }
+}
+
+static void many_restarts_do_not_make_a_member_a_copy_of_itself(void **state)
+{
+    (void)state;
+    for (uint64_t is_foreign = 0; is_foreign <= 1; is_foreign++) {
+        uint64_t incarnations[UNLISTED_MAX + 1];
+        start(B, false);
+        for (int i = 0; i <= UNLISTED_MAX; i++, tick()) {
+            member_reload_log(&f.member, &(struct member_log){.is_complete = false}, f.now_ms);
+            incarnations[i] = f.member.file.incarnation;
+        }
+        f.stored.config.version++;
+        f.stored.config.members[A - 1].incarnation = is_foreign ? incarnations[1] + 1 : incarnations[0];
+        member_adopt(&f.member, &f.stored, f.now_ms);
+        assert_int_equal(f.member.file.state, is_foreign ? DISK_SUPERSEDED : DISK_CURRENT);
+    }
+}
+
+static void a_late_failure_of_the_register_is_ignored_after_leaving_the_sentinels(void **state)
+{
+    (void)state;
+    start(A, true);
+    member_promote(&f.member, false, true, f.now_ms);
+    assert_result(0, "no sentinels monitor");
+    member_handle_register_reply(&f.member, &(struct register_reply){.error = "no majority"}, f.now_ms);
+    assert_string_equal(f.member.register_client.error, "");
+    ADVANCE_UNTIL(member_is_serving(&f.member, f.now_ms));
+}
+
 /* --- committed records --- */
 
 static void a_replica_discards_committed_records_only_by_force(void **state)
@@ -585,6 +676,12 @@ int main(void)
         cmocka_unit_test(a_primary_that_lacks_committed_records_steps_down_unless_it_has_writes),
         cmocka_unit_test(a_replica_gets_another_address_only_after_it_has_timed_out),
         cmocka_unit_test(a_record_is_synced_only_once_every_in_sync_member_has_synced_it),
+        cmocka_unit_test(a_primary_steps_down_for_records_of_a_later_epoch),
+        cmocka_unit_test(a_membership_that_is_being_saved_does_not_replace_a_newer_one),
+        cmocka_unit_test(a_busy_replica_extends_only_a_promise_that_is_on_disk),
+        cmocka_unit_test(a_busy_primary_that_reaches_no_replica_does_not_block_a_failover),
+        cmocka_unit_test(many_restarts_do_not_make_a_member_a_copy_of_itself),
+        cmocka_unit_test(a_late_failure_of_the_register_is_ignored_after_leaving_the_sentinels),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
