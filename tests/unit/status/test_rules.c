@@ -171,7 +171,7 @@ static json_t *status_with(const char *overrides)
     json_object_set_new(status, "shards", json_array());
     json_object_set_new(shard, "members",
                         json_pack("[O,O]", json_object_get(parts, "primary"), json_object_get(parts, "replica")));
-    json_object_foreach(changes, name, fields) json_object_update(json_object_get(parts, name), fields);
+    json_object_foreach(changes, name, fields) { json_object_update(json_object_get(parts, name), fields); }
     json_array_append(json_object_get(status, "shards"), shard);
     json_decref(parts);
     json_decref(changes);
