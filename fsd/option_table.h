@@ -38,7 +38,7 @@ enum remount_rule {
     REMOUNT_WARN,         /* like REMOUNT_FIXED, but a difference is only a warning, because 1g may be 1024m */
 };
 
-/* A mount is of several kinds at once. A remount is only of the first. */
+/* Several kinds can apply to one mount. Only ON_ANY applies to a remount. */
 enum mount_kind {
     ON_ANY,
     ON_EMBEDDED,

@@ -485,7 +485,8 @@ static int apply_restore_times(struct tree *tree, struct effect *effect)
     return 0;
 }
 
-/* The base sequence never increases, so that earlier AOF records still apply to a tree that starts with the new value.
+/* The base sequence never increases, so that earlier AOF records still apply to a tree that starts with the new value,
+ * which releases before 0.3.0 wrote into node.conf.
  * A non-empty tree keeps its base: it was aligned earlier, and no shard allocates ids below the first shard's base. */
 static int apply_align(struct tree *tree, const struct effect *effect)
 {
