@@ -39,7 +39,8 @@ static _Atomic enum log_level log_max = LOG_LEVEL_INFO;
 static _Atomic uint64_t dropped;
 static _Atomic long utc_offset_s; /* of the local time, as of the last line */
 static bool log_syslog;
-static int syslog_fd = -1;
+static const struct sockaddr_un syslog_address = {.sun_family = AF_UNIX, .sun_path = _PATH_LOG};
+static int syslog_fd = -1, syslog_stream_fd = -1;
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER; /* serializes lines, and protects dropped_reported */
 static uint64_t dropped_reported;
 static atomic_bool is_mid_line; /* the last line was written only in part */
@@ -62,7 +63,6 @@ void log_set_level(enum log_level level) { log_max = level; }
 
 void log_to_syslog(void)
 {
-    openlog(log_name, LOG_PID, LOG_DAEMON);
     syslog_fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     log_syslog = true;
 }
@@ -82,6 +82,7 @@ static ssize_t write_without_blocking(int fd, const char *data, size_t len)
     int private_fd = open(path, O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
     if (private_fd < 0) {
         struct pollfd ready = {.fd = fd, .events = POLLOUT};
+        errno = EAGAIN;
         return poll(&ready, 1, 0) == 1 && ready.revents == POLLOUT ? write(fd, data, len) : -1;
     }
     ssize_t written = write(private_fd, data, len);
@@ -106,20 +107,31 @@ void log_print(int fd, const char *format, ...)
     }
 }
 
-/* syslog(3) blocks while the syslog daemon does not read, so it is used only for a socket that takes no datagrams. */
+/* For a syslog daemon that takes no datagrams. A null byte ends each line. */
+static bool send_to_syslog_stream(const char *line)
+{
+    if (send(syslog_stream_fd, line, strlen(line) + 1, MSG_NOSIGNAL) >= 0)
+        return true;
+    if (errno == EAGAIN)
+        return false;
+    if (syslog_stream_fd >= 0)
+        close(syslog_stream_fd);
+    syslog_stream_fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    return connect(syslog_stream_fd, (const struct sockaddr *)&syslog_address, sizeof syslog_address) == 0 &&
+           send(syslog_stream_fd, line, strlen(line) + 1, MSG_NOSIGNAL) >= 0;
+}
+
+/* Rejected: syslog(3), which takes a lock, and blocks while the syslog daemon does not read. */
 static bool send_to_syslog(enum log_level level, const char *text, const struct tm *local)
 {
     static const int priorities[] = {LOG_ERR, LOG_WARNING, LOG_INFO, LOG_DEBUG};
-    static const struct sockaddr_un address = {.sun_family = AF_UNIX, .sun_path = _PATH_LOG};
     char line[LINE_BYTES], when[32];
     strftime(when, sizeof when, "%b %e %H:%M:%S", local);
     snprintf(line, sizeof line, "<%d>%s %s[%d]: %s", LOG_DAEMON | priorities[level], when, log_name, getpid(), text);
-    if (sendto(syslog_fd, line, strlen(line), MSG_NOSIGNAL, (const struct sockaddr *)&address, sizeof address) >= 0)
+    if (sendto(syslog_fd, line, strlen(line), MSG_NOSIGNAL, (const struct sockaddr *)&syslog_address,
+               sizeof syslog_address) >= 0)
         return true;
-    if (errno != EPROTOTYPE)
-        return false;
-    syslog(priorities[level], "%s", text);
-    return true;
+    return errno == EPROTOTYPE && send_to_syslog_stream(line);
 }
 
 /* Like gmtime_r(3), but without its lock, which a thread may hold when it crashes. Valid from 1970 to 2099. */

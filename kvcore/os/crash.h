@@ -1,6 +1,6 @@
 /* Logs a report when the process crashes: the version, the signal and the stack of the thread that received it. A
  * failed CHECK logs its condition, and then crashes with SIGABRT. The process ends by the same signal as without a
- * report, with a core dump if those are enabled.
+ * report, with a core dump if those are enabled; a container's first process exits with 128 plus the signal's number.
  *
  * Operators pass reports on, so a report has no registers, no memory contents, and no address that could be stored
  * data.

@@ -13,7 +13,13 @@ setup() {
     ulimit -c 0
 }
 
-teardown() { teardown_sentinels; }
+teardown() {
+    if [ -n "${SYSLOG_PID:-}" ]; then
+        kill "$SYSLOG_PID"
+        wait "$SYSLOG_PID" || true
+    fi
+    teardown_sentinels
+}
 
 # crash SIGNAL PID: the process must be a child of the test.
 crash() {
@@ -61,8 +67,8 @@ has_report() {
     has_report "$T/p.log" kvproxy SEGV
     unset 'NODE_PID[s1]' 'NODE_PID[p]'
 
-    kv -s "kv://$(address_of a)" watch / >/dev/null 2>"$T/kv.log" 3>&- &
-    wait_until grep -q poll "/proc/$!/wchan"
+    kv -s "kv://$(address_of a)" watch / >"$T/events" 2>"$T/kv.log" 3>&- &
+    wait_until sh -c 'kv -s "$0" set key value && test -s "$1"' "kv://$(address_of a)" "$T/events"
     crash SEGV $!
     has_report "$T/kv.log" kv SEGV
 }
@@ -79,18 +85,24 @@ has_report() {
     has_report "$T/server.log" kvcored SEGV
 }
 
-@test "a background mount and its watchdog report to syslog" {
+# crash_background_mount SOCKET-TYPE: crashes the watchdog and then the daemon, and expects both reports in syslog.
+crash_background_mount() {
     needs_mount
     needs_root "to give the mount a private /dev/log"
     unshare --mount true || skip "cannot create a mount namespace"
     start_server
     mkdir "$T/dev" "$T/mnt"
-    /usr/bin/python3 -uc 'import socket, sys
-log = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    /usr/bin/python3 -uc 'import socket, sys, threading
+log = socket.socket(socket.AF_UNIX, getattr(socket, sys.argv[2]))
 log.bind(sys.argv[1])
+while log.type == socket.SOCK_DGRAM:
+    print(log.recv(4096).decode())
+log.listen()
 while True:
-    print(log.recv(4096).decode())' "$T/dev/log" >"$T/syslog" 3>&- &
-    local syslog=$! daemon watchdog
+    threading.Thread(target=lambda peer: print(peer.makefile().read().replace("\0", "\n")), args=log.accept()[:1]).start()
+' "$T/dev/log" "$1" >"$T/syslog" 3>&- &
+    SYSLOG_PID=$!
+    local daemon watchdog
     wait_until test -S "$T/dev/log"
     unshare --mount sh -ec 'for name in null fuse; do touch "$0/dev/$name" && mount --bind /dev/$name "$0/dev/$name"; done
         mount --rbind "$0/dev" /dev
@@ -107,6 +119,12 @@ while True:
     wait_until grep -q "kvfs\[$daemon\]: crash: .* __libc_start_main" "$T/syslog"
     grep -F "kvfs[$daemon]" "$T/syslog" >"$T/daemon.log"
     has_report "$T/daemon.log" kvfs SEGV
-    kill $syslog
-    wait $syslog || true
+}
+
+@test "a background mount and its watchdog report to syslog" {
+    crash_background_mount SOCK_DGRAM
+}
+
+@test "a background mount reports to a syslog daemon with a stream socket" {
+    crash_background_mount SOCK_STREAM
 }

@@ -15,6 +15,7 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -23,6 +24,8 @@
 #include <cmocka.h>
 
 #define FAULTY __attribute__((noinline, no_sanitize("address", "undefined", "thread")))
+
+enum { HANG_S = 30 };
 
 static char report[16 * 1024];
 
@@ -182,6 +185,31 @@ static void process_ends_although_log_is_not_read(void **state)
     expect_crash(SIGABRT, fail_check_with_full_log);
 }
 
+static bool log_hangs;
+
+/* Replaces glibc's function, with which the log examines standard error, to simulate a file system that hangs. */
+int fstat(int fd, struct stat *ret_file)
+{
+    if (log_hangs) {
+        sleep(HANG_S);
+        _exit(0);
+    }
+    return fstatat(fd, "", ret_file, AT_EMPTY_PATH);
+}
+
+static void abort_with_hung_log(void)
+{
+    log_hangs = true;
+    abort();
+}
+
+static void process_ends_although_report_blocks(void **state)
+{
+    (void)state;
+    expect_crash(SIGABRT, abort_with_hung_log);
+    assert_string_equal(report, "");
+}
+
 static void report_has_local_time(void **state)
 {
     (void)state;
@@ -204,6 +232,7 @@ int main(void)
         cmocka_unit_test(damaged_stack_gives_partial_report_and_original_signal),
         cmocka_unit_test(simultaneous_crashes_give_one_report),
         cmocka_unit_test(process_ends_although_log_is_not_read),
+        cmocka_unit_test(process_ends_although_report_blocks),
         cmocka_unit_test(report_has_local_time),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
