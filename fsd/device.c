@@ -250,7 +250,7 @@ void device_close(struct device *device)
     device->conn.state = KERNEL_CONN_ENDED;
     uv_close((uv_handle_t *)&device->timer, NULL);
     for (int i = 0; i < DEVICE_SIGNALS; i++)
-        uv_close((uv_handle_t *)&device->signals[i], NULL);
+        signal_close_and_ignore(&device->signals[i]); /* the store has yet to save its data */
     if (device->session)
         disconnect(device);
     else

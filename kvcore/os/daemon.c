@@ -48,8 +48,7 @@ int daemon_signals_start(struct daemon_signals *signals, uv_loop_t *loop)
 void daemon_signals_close(struct daemon_signals *signals)
 {
     for (int i = 0; i < signals->count; i++)
-        uv_close((uv_handle_t *)&signals->handles[i], NULL);
-    signal(SIGUSR1, SIG_IGN); /* libuv has restored the default action, which would abort the shutdown */
+        signal_close_and_ignore(&signals->handles[i]);
 }
 
 void daemon_init_process(const char *name)

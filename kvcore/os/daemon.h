@@ -23,8 +23,8 @@ struct daemon_signals {
 
 /* Installs the handlers. Returns a libuv error on failure; the caller must still call daemon_signals_close. */
 int daemon_signals_start(struct daemon_signals *signals, uv_loop_t *loop);
-/* Closes the handlers, and ignores SIGUSR1 from now on. Accepts a struct that was never started. The struct must stay
- * valid until the loop has ended. */
+/* Closes the handlers, and ignores their signals from now on, so that none aborts the shutdown. Accepts a struct that
+ * was never started. The struct must stay valid until the loop has ended. */
 void daemon_signals_close(struct daemon_signals *signals);
 
 /* The first call of a daemon: calls crash_init, opens any closed standard descriptor, ignores SIGPIPE, ignores SIGUSR1
