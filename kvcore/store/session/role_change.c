@@ -8,6 +8,7 @@
  */
 #include "kvcore/store/session/role_change.h"
 
+#include "kvcore/os/random.h"
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/fencing.h"
 
@@ -43,12 +44,15 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
 }
 
 /* In a cluster only the id distinguishes a session from a discarded one with the same key, and no log or snapshot keeps
- * the ids of discarded sessions. The wall-clock time in microseconds grows faster than a node assigns ids. */
+ * the ids of discarded sessions. A random step makes it improbable that one of them is assigned again. It is small
+ * enough that ids stay exact as JSON numbers through 100,000 failovers. */
 static void skip_earlier_ids(struct store *store)
 {
-    int64_t now_us = clock_real_ns(store->options.clock) / 1000;
-    if (store->state.ownership.map && now_us > (int64_t)store->next_session)
-        store->next_session = (uint64_t)now_us;
+    enum { STEP_BITS = 36 };
+    uint64_t step = 0;
+    if (store->state.ownership.map)
+        random_fill(&step, sizeof step);
+    store->next_session += step >> (64 - STEP_BITS);
 }
 
 static void start_grace_period(struct store *store)

@@ -20,6 +20,7 @@ WRAPPED(timerfd_settime);
 WRAPPED(clock_system);
 WRAPPED(random_jitter);
 WRAPPED(random_nonzero);
+WRAPPED(random_fill);
 WRAPPED(host_boot_id);
 
 /* Outlives its handle, because events may still refer to it. */
@@ -161,6 +162,14 @@ struct clock *__wrap_clock_system(void)
 uint32_t __wrap_random_jitter(uint32_t max) { return sim_below(max + 1ull); }
 
 uint64_t __wrap_random_nonzero(void) { return rng_next(&cluster.rng) | 1; }
+
+/* Uses a copy of the generator, so that the events of a seed do not depend on these calls. */
+void __wrap_random_fill(void *ret_data, size_t len)
+{
+    struct rng rng = cluster.rng;
+    for (size_t i = 0; i < len; i++)
+        ((uint8_t *)ret_data)[i] = (uint8_t)rng_next(&rng);
+}
 
 /* Without an id, a primary takes no client for a process on its own host. */
 const char *__wrap_host_boot_id(void) { return ""; }

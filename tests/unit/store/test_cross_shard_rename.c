@@ -126,6 +126,19 @@ static void new_primary_does_not_reuse_the_id_of_a_dropped_session(void **state)
     assert_true(field(&pair->reply, "session_id") > dropped);
 }
 
+static void primaries_that_start_at_the_same_time_assign_different_session_ids(void **state)
+{
+    struct store *store = &disconnect_from_second(*state)->store;
+    uint64_t last_ids[2];
+    for (size_t i = 0; i < 2; i++) {
+        store_become_replica(store, NULL);
+        store->next_session = 0;
+        store_become_primary(store);
+        last_ids[i] = store->next_session;
+    }
+    assert_int_not_equal(last_ids[0], last_ids[1]);
+}
+
 static void migrated_lock_outlasts_even_the_shortest_lease(void **state)
 {
     struct pair *pair = *state;
@@ -473,6 +486,7 @@ int main(void)
         PAIR_TEST(lock_handoff_does_not_hide_a_sessions_expiry),
         PAIR_TEST(lock_handoff_does_not_make_a_dropped_session_resumable),
         PAIR_TEST(new_primary_does_not_reuse_the_id_of_a_dropped_session),
+        PAIR_TEST(primaries_that_start_at_the_same_time_assign_different_session_ids),
         PAIR_TEST(migrated_lock_outlasts_even_the_shortest_lease),
         PAIR_TEST(other_keys_expire_while_a_rename_is_stalled),
         PAIR_TEST(retries_do_not_reencode_the_whole_file),
