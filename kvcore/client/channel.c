@@ -32,9 +32,9 @@ static void describe_timeout(struct channel *channel, const struct pending_reque
     const struct primary_conn *link = &channel->link;
     bool writes = kv_op_info(ended->op)->flags & KV_OP_W;
     errmsg_append(errmsg, "%s: no reply within %g s", channel->text, channel->options.timeout_ms / 1000.0);
-    if (ended->was_sent && writes)
+    if ((ended->was_sent || ended->was_tried) && writes)
         errmsg_append(errmsg, "; the write may or may not have been executed");
-    else if (!primary_conn_is_up(link) && link->machine.failures)
+    if (!primary_conn_is_up(link) && link->machine.failures)
         errmsg_append(errmsg, "; %u connection attempt%s failed, last: %s", link->machine.failures,
                       link->machine.failures == 1 ? "" : "s", link->machine.last_error);
     else if (!primary_conn_is_up(link) && link->address.by_sentinels && link->machine.last_error[0] &&
@@ -638,6 +638,7 @@ static struct link_options link_options_of(const struct address *address, const 
     link.mode = options->from_replica ? CONNECT_REPLICA : this_node ? CONNECT_ANY_NODE : CONNECT_PRIMARY;
     link.wants_lease = options->on_lease;
     link.resumable = options->resumable || link.wants_lease ? RESUMABLE_ALWAYS
+                     : options->resumable_at_node           ? RESUMABLE_AT_NODE
                      : options->resumable_in_shard          ? RESUMABLE_IN_SHARD
                                                             : RESUMABLE_NEVER;
     link.while_loading = options->while_loading;

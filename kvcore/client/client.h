@@ -69,6 +69,8 @@ struct client_options {
     /* Like `resumable`, but only if the store has replicas or is a cluster, where a failover should not cause
      * errors. */
     bool resumable_in_shard;
+    /* Like `resumable`, but not through a proxy, which would need tunnels and may reject them. */
+    bool resumable_at_node;
     /* Read from a replica if there is one. Writes and locks fail with KV_READONLY. Incompatible with leases. */
     bool from_replica;
     /* Use the node at the address regardless of its role, for requests about the node itself. With a sentinel address,

@@ -18,7 +18,7 @@
  *
  * Flags:
  *      W   write; the operation also accepts KV_WRITE_OPTIONS
- *      I   idempotent: safe to resend after a broken connection
+ *      I   idempotent: safe to resend in a new session. No data write is: it could undo another client's later write
  *      A   allowed before authentication
  *      F   follows a symlink in the last component of a key
  *      L   allowed while the node is loading its data
@@ -90,9 +90,9 @@
       KV_OP_W | KV_OP_F, UINT)                                                                                         \
     X(INCR, "incr", "n?d", KV_OWNER_OPTIONS, KV_OP_W | KV_OP_F, INT)                                                   \
     X(GETRANGE, "getrange", "nbe", 0, KV_OP_I | KV_OP_F, BYTES)                                                        \
-    X(SETRANGE, "setrange", "nov", KV_OWNER_OPTIONS, KV_OP_W | KV_OP_I | KV_OP_F, UINT)                                \
+    X(SETRANGE, "setrange", "nov", KV_OWNER_OPTIONS, KV_OP_W | KV_OP_F, UINT)                                          \
     X(MGET, "mget", "N", KV_OPT_PEEK, KV_OP_I | KV_OP_F, VALUES)                                                       \
-    X(MSET, "mset", "P", KV_OWNER_OPTIONS | KV_OPT_SPLIT, KV_OP_W | KV_OP_I | KV_OP_F, NIL)                            \
+    X(MSET, "mset", "P", KV_OWNER_OPTIONS | KV_OPT_SPLIT, KV_OP_W | KV_OP_F, NIL)                                      \
     X(LS, "ls", "?n", KV_OPT_AFTER | KV_OPT_LIMIT | KV_OPT_LONG | KV_OPT_MAP, KV_OP_I | KV_OP_F, ENTRIES)              \
     X(DU, "du", "nl", KV_OPT_CURSOR | KV_OPT_LIMIT | KV_OPT_SHARD | KV_OPT_MAP, KV_OP_I, ROWS)                         \
     X(EXPIRE, "expire", "nm", 0, KV_OP_W | KV_OP_F, BOOL)                                                              \
@@ -124,17 +124,15 @@
     X(SETATTR, "setattr", "n",                                                                                         \
       KV_OWNER_OPTIONS | KV_OPT_SIZE | KV_OPT_ATIME | KV_OPT_MTIME | KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW |             \
           KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED | KV_OPT_MAP,             \
-      KV_OP_W | KV_OP_I, ATTR)                                                                                         \
+      KV_OP_W, ATTR)                                                                                                   \
     X(READ, "read", "nol", KV_OPT_LOCKED, KV_OP_I, BYTES)                                                              \
     X(WRITE, "write", "nov",                                                                                           \
-      KV_OPT_TRUNCATE | KV_OPT_SIZE | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE,                \
-      KV_OP_W | KV_OP_I, UINT)                                                                                         \
+      KV_OPT_TRUNCATE | KV_OPT_SIZE | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W, UINT) \
     X(FALLOCATE, "fallocate", "nol",                                                                                   \
       KV_OPT_HOLE | KV_OPT_ZERO | KV_OPT_KEEP_SIZE | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED, \
-      KV_OP_W | KV_OP_I, UINT)                                                                                         \
+      KV_OP_W, UINT)                                                                                                   \
     X(SEEK, "seek", "no", KV_OPT_HOLE, KV_OP_I, UINT)                                                                  \
-    X(COPY, "copy", "notpl", KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W | KV_OP_I,      \
-      UINT)                                                                                                            \
+    X(COPY, "copy", "notpl", KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W, UINT)          \
     X(SYNC, "sync", "?n", KV_OPT_LOCKED, KV_OP_I, NIL)                                                                 \
     X(KEEP, "keep", "k?N", 0, 0, NIL)                                                                                  \
     X(INUSE, "inuse", "?N", 0, KV_OP_I, NIL)                                                                           \

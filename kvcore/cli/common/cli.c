@@ -112,6 +112,15 @@ static bool is_read_only(const struct command *command)
     return false;
 }
 
+/* Returns whether the command continues after a broken connection even to a standalone node. Other commands save the
+ * round trip and the two log records of a resumable session there. */
+static bool resumes_at_any_node(const struct command *command)
+{
+    const char *name = command->name;
+    return strcmp(name, "import") == 0 || strcmp(name, "load") == 0 || strcmp(name, "mset") == 0 ||
+           strcmp(name, "setrange") == 0;
+}
+
 struct client_options cli_client_options(const struct cli *cli, enum kv_op op)
 {
     return (struct client_options){
@@ -121,6 +130,7 @@ struct client_options cli_client_options(const struct cli *cli, enum kv_op op)
         .probes_protocol = true,
         .while_loading = kv_op_info(op)->flags & KV_OP_L,
         .resumable_in_shard = !cli->replica && !is_node_op(op) && !is_read_only(cli->command),
+        .resumable_at_node = !cli->replica && resumes_at_any_node(cli->command),
         .from_replica = cli->replica,
         .this_node = is_node_op(op),
     };

@@ -180,6 +180,7 @@ static void start_session(struct link_machine *machine)
     if (!identity->in_shard)
         update_members(machine, sock, &sock->reply);
     bool wants_session = machine->options.resumable == RESUMABLE_ALWAYS ||
+                         machine->options.resumable == RESUMABLE_AT_NODE ||
                          (machine->options.resumable == RESUMABLE_IN_SHARD && (machine->in_shard || identity->cluster));
     if (!wants_session || identity->is_proxy || sock->hello.wants_session) {
         establish(machine);

@@ -45,7 +45,7 @@ enum link_mode {
 };
 
 /* When to request a resumable session. */
-enum link_resumable { RESUMABLE_NEVER, RESUMABLE_IN_SHARD, RESUMABLE_ALWAYS };
+enum link_resumable { RESUMABLE_NEVER, RESUMABLE_IN_SHARD, RESUMABLE_AT_NODE, RESUMABLE_ALWAYS };
 
 struct link_options {
     enum link_mode mode;

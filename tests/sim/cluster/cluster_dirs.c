@@ -44,21 +44,12 @@ void dirs_record_change(unsigned path, int64_t started_ms)
 
 /* --- attributes --- */
 
-/* A write that is resent in a new session is executed again, and may overwrite later ones. */
-static bool is_stale(const struct sim_dir *dir, uint64_t number, uint64_t least)
-{
-    for (const struct repeated_write *repeat = dir->repeated; repeat < dir->repeated + SIM_USERS; repeat++)
-        if (number == repeat->number && least <= repeat->overwrites)
-            return false;
-    return number < least;
-}
-
 static void check_attr(const struct actor *user, unsigned index, const struct kv_attr *attr)
 {
     const struct sim_dir *dir = &cluster.dirs[index];
     const struct dir_state *least = &user->dirs[index].least;
     const char *wrong = NULL;
-    if (is_stale(dir, attr->uid, least->uid) || attr->uid > dir->writes.started ||
+    if (attr->uid < least->uid || attr->uid > dir->writes.started ||
         (attr->uid && (attr->mode & 07777) != mode_for(attr->uid)))
         wrong = "owner or mode";
     else if (attr->mtime_ns < sim_real_ns(least->changed_ms[user->number]))
@@ -126,12 +117,6 @@ void dirs_invalidate(struct actor *user, uint64_t id)
 static bool is_write(const struct call *call)
 {
     return call->kind == CALL_DIR_CHMOD || call->kind == CALL_DIR_SETXATTR;
-}
-
-void dirs_allow_repeat(const struct actor *user)
-{
-    if (user->is_busy && user->is_idempotent && is_write(&user->call))
-        cluster.dirs[user->call.path].repeated[user->number] = (struct repeated_write){user->call.number, UINT64_MAX};
 }
 
 /* Restricted users can only traverse the directories, and cannot see the last ones. */
@@ -225,7 +210,7 @@ static void check_xattr(const struct actor *user, struct sim_dir *dir, const str
     uint64_t number = 0, least = cluster.contends && user->is_mount ? 0 : user->dirs[user->call.path].least.xattr;
     if (!reply->error && kv_reply_bytes(reply).len == sizeof number)
         memcpy(&number, kv_reply_bytes(reply).data, sizeof number);
-    if (is_stale(dir, number, least) || number > dir->writes.started)
+    if (number < least || number > dir->writes.started)
         cluster_violation("user %u sees the stale xattr %" PRIu64 " of %s", user->number, number, dir->key);
     raise_to(&dir->applied, number);
 }
@@ -237,8 +222,6 @@ void dirs_end_call(struct actor *user, const struct kv_reply *reply)
     struct sim_dir *dir = &cluster.dirs[call->path];
     cluster_trace("user %u, %" PRId64 " to %" PRId64 ": %s %s (number %" PRIu64 ") %s", user->number, call->started_ms,
                   cluster.now_ms, call_name(call->kind), dir->key, call->number, reply->error ? reply->text : "done");
-    if (is_write(call) && call->number == dir->repeated[user->number].number)
-        dir->repeated[user->number].overwrites = dir->writes.started;
     if (call->kind == CALL_DIR_GETXATTR && (!reply->error || reply->error == -ENODATA)) {
         check_xattr(user, dir, reply);
     } else if (call->kind == CALL_DIR_SETXATTR && reply->error == -ENOSPC && cluster.rejected_ms >= call->started_ms) {

@@ -97,7 +97,6 @@ struct sim_shard {
     struct primary *former;  /* the most recently deposed primary */
     bool has_joined;
     struct sim_session {
-        int64_t write_ms; /* when the shard last received a write in this session */
         bool may_be_lost; /* the session was discarded */
     } sessions[SIM_USERS];
     uint64_t memory_bytes_max;
@@ -125,10 +124,6 @@ struct sim_dir {
     uint64_t applied;           /* the number of the last write that has been acknowledged or read */
     uint64_t read_uid;          /* the highest owner that has been read */
     struct dir_state acked;
-    struct repeated_write {
-        uint64_t number;
-        uint64_t overwrites; /* the last write that had started when this one ended */
-    } repeated[SIM_USERS];   /* each user's last write that was resent in a new session */
 };
 
 struct actor {
@@ -137,8 +132,6 @@ struct actor {
     uv_loop_t loop;         /* never runs; its `data` is the user */
     struct client *client;  /* NULL once the run has ended */
     unsigned lost_sessions; /* during the call: attempts to resume a session that may be lost */
-    unsigned lost_writes;   /* those of them at a shard that had received the call's write */
-    bool is_idempotent;     /* the call is a write that the client resends even in a new session */
     bool is_mount, is_busy, has_lease;
     bool holds; /* the call has the option `hold` */
     struct call call;
@@ -401,8 +394,6 @@ void dirs_record_change(unsigned path, int64_t started_ms);
 /* Called for every call and every reply, of any kind. They check the directories' attributes. */
 void dirs_begin_call(struct actor *user);
 void dirs_take_reply(struct actor *user, const struct kv_reply *reply);
-/* Call this when a shard has lost the session in which it had received the user's current write. */
-void dirs_allow_repeat(const struct actor *user);
 /* Drops a directory's cached attributes, or those of all directories if `id` is 0. */
 void dirs_invalidate(struct actor *user, uint64_t id);
 /* The steps of CALL_DIR_STAT and the later kinds. dirs_next_page returns true if a listing continues. */

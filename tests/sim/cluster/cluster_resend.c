@@ -50,8 +50,18 @@ void __wrap_pending_connection_lost(struct pending_table *table, int resend_code
     }
 }
 
+/* These writes would be idempotent if the store had only one client. */
+static bool only_overwrites(enum kv_op op)
+{
+    return op == KV_OP_MSET || op == KV_OP_SETATTR || op == KV_OP_WRITE || op == KV_OP_COPY;
+}
+
 void __wrap_pending_session_lost(struct pending_table *table)
 {
+    struct pending_request *pending;
+    TAILQ_FOREACH(pending, &table->waiting, queue)
+        if (cluster.bug == CLUSTER_RESENDS_OVERWRITES && only_overwrites(pending->op))
+            pending->was_tried = false;
     if (cluster.bug != CLUSTER_RESENDS_IN_NEW_SESSION)
         __real_pending_session_lost(table);
 }

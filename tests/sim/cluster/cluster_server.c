@@ -127,10 +127,6 @@ static void track_session(struct sim_conn *conn)
     bool is_new = conn->session->started_ms == cluster.now_ms;
     bool was_lost = tracked->may_be_lost;
     user->lost_sessions += was_lost;
-    if (was_lost && tracked->write_ms >= user->call.started_ms) {
-        user->lost_writes++;
-        dirs_allow_repeat(user);
-    }
     tracked->may_be_lost &= primary->is_deposed;
     if (was_lost || !is_new) /* the leases of a session whose key no client knows would stall most of the run */
         faults_lose_reply(conn, was_lost ? 2 : 8);
@@ -240,8 +236,6 @@ static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes fra
     if (is_withheld(conn, &message.request))
         return;
     conn->session->message = message.type == MESSAGE_REQUEST ? message.id : 0;
-    if (conn->session->resumable && kv_op_info(message.request.op)->flags & KV_OP_W)
-        primary->shard->sessions[sim_user_of(conn)->number].write_ms = cluster.now_ms;
     allow_for_delay(&primary->store, &message.request);
     if (cluster.bug && message.request.op == KV_OP_CARRY)
         strip_message(&message.request, &stripped);

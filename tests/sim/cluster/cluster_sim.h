@@ -26,8 +26,7 @@
  * - A spread directory keeps its key and its id, although users try to rename, remove and expire some of them.
  * - A watcher misses no event, and sees none that no user has caused (cluster_watcher.c).
  * - A full shard evicts what its policy allows, or rejects a request without any effect (cluster_memory.c).
- * - A write is executed once. Only if its session or shard is gone may it fail with KV_UNCERTAIN or, if it is
- *   idempotent, be repeated.
+ * - A write is executed at most once, and fails with KV_UNCERTAIN only if its session or shard is gone.
  * - No lock is granted twice, and no id is allocated twice.
  * - A key is served by at most one shard, and at the end by exactly one.
  * - A migration's target has every attribute and byte that its source has frozen.
@@ -51,6 +50,7 @@
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
     X(RESENDS_WITH_NEW_ID, 9, "a write without a reply is resent under a new id")                                      \
     X(RESENDS_IN_NEW_SESSION, 25, "a write is resent although the session was not resumed")                            \
+    X(RESENDS_OVERWRITES, 1233, "`mset`, `setattr`, `write` and `copy` are resent in a new session")                   \
     X(IGNORES_SESSION_ID, 25, "a new session under the old key is mistaken for the old one")                           \
     X(NEVER_RESENDS, 1, "a write without a reply is neither resent nor failed")                                        \
     X(REUSES_RESENT_ID, 17, "the next request gets the id of a resent one")                                            \

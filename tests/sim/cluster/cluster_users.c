@@ -523,16 +523,6 @@ static void handle_dir_reply(struct actor *user, const struct kv_reply *reply)
     end_call(user);
 }
 
-/* An idempotent write may also have been executed in a session that was then lost. */
-static void record_earlier_execution(struct call call)
-{
-    call.outcome = CALL_UNCERTAIN;
-    if (call.kind == CALL_MSET)
-        record_mset(call);
-    else if (call.kind < CALL_LIST)
-        record_call(&call);
-}
-
 static void cache_stat(struct actor *user, const struct kv_reply *reply)
 {
     struct cached *cached = &user->cache[user->call.path];
@@ -584,8 +574,6 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
         user->held = reply->uint;
     cluster.result.counts.pinned += reply->error == -EBUSY;
     cluster.result.counts.rejected_renames += reply->error == -ENOSPC && call->kind == CALL_RENAME;
-    for (unsigned i = 0; user->is_idempotent && i < user->lost_writes; i++)
-        record_earlier_execution(*call);
     if (call->kind == CALL_MSET)
         record_mset(*call);
     else if (call->kind < CALL_LIST && reply->error != -EBUSY && reply->error != -ENOSPC) /* no effect */
@@ -730,8 +718,7 @@ static void on_next_action(void *subject, uint64_t number, struct bytes bytes)
             user->dirs[i].attr.leased = false;
     }
     user->is_busy = true;
-    user->lost_sessions = user->lost_writes = 0;
-    user->is_idempotent = (kv_op_info(request.op)->flags & (KV_OP_W | KV_OP_I)) == (KV_OP_W | KV_OP_I);
+    user->lost_sessions = 0;
     user->holds = request.options & KV_OPT_HOLD;
     user->pending = (struct kv_call){.on_reply = unlocks ? on_last_probe : on_reply};
     submit(user, &request);

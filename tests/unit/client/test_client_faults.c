@@ -186,11 +186,11 @@ static void unresponsive_server_is_retried(void **state)
 static void disconnect_resends_idempotent_requests_and_fails_others_as_uncertain(void **state)
 {
     struct fixture *f = *state;
-    struct call get, append, set, write, waiting;
+    struct call get, append, write, read, waiting;
     call_start(f, &get, KV_OP_GET, 1);
     call_start(f, &append, KV_OP_APPEND, 2);
-    call_start(f, &write, KV_OP_WRITE, 3);
-    call_start(f, &set, KV_OP_SET, 4);
+    call_start(f, &read, KV_OP_READ, 3);
+    call_start(f, &write, KV_OP_WRITE, 4);
     run_until(f, f->server.count == 4);
     mock_server_stop_listening(&f->server);
     mock_server_disconnect_all(&f->server);
@@ -200,7 +200,7 @@ static void disconnect_resends_idempotent_requests_and_fails_others_as_uncertain
     run_until(f, f->server.count == 7);
     assert_int_equal(f->completions, 2);
     assert_int_equal(append.error, KV_UNCERTAIN);
-    assert_int_equal(set.error, KV_UNCERTAIN);
+    assert_int_equal(write.error, KV_UNCERTAIN);
     assert_non_null(strstr(append.text, "the write may or may not have been executed"));
     assert_int_equal(f->server.requests[4].tag, 1);
     assert_int_equal(f->server.requests[5].tag, 3);
@@ -209,11 +209,19 @@ static void disconnect_resends_idempotent_requests_and_fails_others_as_uncertain
     assert_int_equal(f->server.requests[6].tag, 5);
     for (int i = 4; i < 7; i++)
         mock_reply(&f->server.requests[i]);
-    run_until(f, get.completions && write.completions && waiting.completions);
+    run_until(f, get.completions && read.completions && waiting.completions);
     assert_int_equal(get.error, 0);
-    assert_int_equal(write.error, 0);
+    assert_int_equal(read.error, 0);
     assert_int_equal(f->downs, 1);
     assert_int_equal(f->ups, 2);
+}
+
+static void no_data_write_is_idempotent(void **state)
+{
+    (void)state;
+    for (enum kv_op op = 0; op < KV_OP_COUNT; op++)
+        if (kv_op_info(op)->flags & KV_OP_W && kv_op_info(op)->flags & KV_OP_I)
+            assert_true(op == KV_OP_JOIN || op == KV_OP_PIN);
 }
 
 static void deadline_applies_across_a_disconnect(void **state)
@@ -456,6 +464,7 @@ int main(void)
         TEST_FRESH(client_waits_for_a_loading_server),
         TEST_FRESH(unresponsive_server_is_retried),
         TEST_CONNECTED(disconnect_resends_idempotent_requests_and_fails_others_as_uncertain),
+        cmocka_unit_test(no_data_write_is_idempotent),
         TEST_FRESH(deadline_applies_across_a_disconnect),
         TEST_FRESH(lock_has_a_deadline_unless_it_is_waiting_on_the_server),
         TEST_CONNECTED(late_reply_to_a_cancelled_write_is_reported),

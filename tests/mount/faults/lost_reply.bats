@@ -1,0 +1,62 @@
+#!/usr/bin/env bats
+# A write is executed, its reply is lost, and another client overwrites it. The first write must not run again.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/mounts
+load ../../lib/lost_reply
+
+teardown() {
+    stop_mute_relay
+    teardown_kvfs
+}
+
+is_written() { [ "$(kv get key)" = FIRST ]; }
+
+# overwrite_after EVENT STATUS COMMAND...: the command writes FIRST through the relay, and must exit with the status.
+overwrite_after() {
+    KV_STORE=kv+unix://$T/mute.sock "${@:3}" 3>&- &
+    local writer=$! status=0
+    wait_until is_written
+    $1
+    kv set key later
+    break_connections
+    wait $writer || status=$?
+    is later kv get key
+    [ $status = "$2" ]
+}
+
+overwrite_kv_after() {
+    start_mute_relay "$T/s.sock" FIRST
+    overwrite_after "$1" "$2" kv --timeout 30s "${@:3}"
+}
+
+restart() {
+    kill_server
+    start_server --dir "$T/data"
+}
+
+kill_mount_session() { kv clients --kill "$(kv clients --json | jq '.[] | select(.client == "kvfs") | .session')"; }
+
+@test "mset, setrange and import succeed and run once, also across a restart" {
+    start_server --dir "$T/data"
+    overwrite_kv_after true 0 mset key FIRST
+    overwrite_kv_after restart 0 setrange key 0 FIRST
+    echo key,FIRST >"$T/table.csv"
+    overwrite_kv_after restart 0 import --csv "$T/table.csv"
+}
+
+@test "kv fails if it has no session, or the server has lost it" {
+    start_server
+    overwrite_kv_after true 3 set key FIRST
+    overwrite_kv_after restart 3 mset key FIRST
+}
+
+@test "a mount's write fails if its session was killed" {
+    start_server --lease 1s
+    kv set key old
+    start_mute_relay "$T/s.sock" FIRST
+    mount_kvfs "kv+unix://$T/mute.sock" "$T/mnt"
+    printf FIRST >"$T/value"
+    overwrite_after kill_mount_session 1 dd if="$T/value" of="$T/mnt/key" conv=notrunc
+}
