@@ -88,12 +88,13 @@ static void on_written(struct mount_call *call, const struct redis_reply *replie
         redis_expiry_update(expiry, ttl_ms ? ttl_ms : ttl_of(replies), now_ms);
     struct redis_number ttl = redis_number(ttl_ms);
     if (ttl_ms)
-        mount_call_send(call, COMMAND("PEXPIRE", mount_call_key(call), bytes_of(ttl.text)), 0, on_expiry_set);
+        mount_call_send(call, COMMAND("PEXPIRE", mount_call_key(call), bytes_of(ttl.text)), REDIS_SEND_ONCE,
+                        on_expiry_set);
     else
         call->expiry.then(call);
 }
 
-void mount_call_write(struct mount_call *call, struct redis_args command, unsigned flags, redis_step *then)
+void mount_call_write(struct mount_call *call, struct redis_args command, redis_step *then)
 {
     const struct redis_expiry *expiry = &key_inode(call)->expiry;
     int64_t field_ttl_ms = call->at.is_field ? redis_expiry_ttl_ms(call->inode->expiry, uv_now(call->fs->loop)) : 0;
@@ -105,9 +106,6 @@ void mount_call_write(struct mount_call *call, struct redis_args command, unsign
     call->expiry.index = expiry->ttl_ms > 0;
     call->expiry.count = call->expiry.index + 1 + (field_ttl_ms > 0);
     call->expiry.then = then;
-    if (call->expiry.count > 1)
-        flags |= REDIS_SEND_ATOMIC;
-    if (expiry->ttl_ms && expiry->is_missing) /* a repeated PTTL would find the key that the first attempt created */
-        flags |= REDIS_SEND_ONCE;
+    unsigned flags = REDIS_SEND_ONCE | (call->expiry.count > 1 ? REDIS_SEND_ATOMIC : 0);
     mount_call_send_all(call, commands + 1 - call->expiry.index, call->expiry.count, flags, on_written);
 }

@@ -148,7 +148,7 @@ static void save_and_log(struct redis_fs *fs, const struct redis_file *file, con
 }
 
 /* A program that was told of a failure does not expect the value to be stored later, so the draft is dropped. It is
- * saved first, because a shell ignores the error. After a signal it is kept, and stored at the last close. */
+ * saved first, because a shell ignores the error. After a signal, an unsent draft is stored at the last close. */
 static void on_store_failure(struct mount_call *call, int error, const char *message)
 {
     struct redis_fs *fs = call->fs;
@@ -207,10 +207,10 @@ static void send_value(struct mount_call *call)
     struct bytes key = mount_call_key(call), value = buf_bytes(&file->value->buf);
     call->store.edits = file->edits;
     if (call->at.is_field)
-        mount_call_write(call, COMMAND(file->is_new ? "HSETNX" : "HSET", key, mount_call_field(call), value), 0,
+        mount_call_write(call, COMMAND(file->is_new ? "HSETNX" : "HSET", key, mount_call_field(call), value),
                          on_stored);
     else
-        mount_call_write(call, COMMAND("SET", key, value, bytes_of(file->is_new ? "NX" : "KEEPTTL")), 0, on_stored);
+        mount_call_write(call, COMMAND("SET", key, value, bytes_of(file->is_new ? "NX" : "KEEPTTL")), on_stored);
 }
 
 static void on_type(struct mount_call *call, const struct redis_reply *reply)

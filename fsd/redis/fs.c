@@ -213,11 +213,12 @@ static bool is_interrupted(const struct mount_call *call)
     return call->store.file && signals_is_killed(call->thread); /* the FLUSH of an exiting process is not interrupted */
 }
 
-static void time_out(struct mount_call *call)
+/* A write that was sent may still execute. After EINTR, the program or the last close would send it again. */
+static void cancel_call(struct mount_call *call, int error)
 {
     bool is_uncertain = call->pending && redis_client_cancel(call->pending) && !call->is_idempotent;
     call->pending = NULL;
-    mount_call_fail(call, is_uncertain ? KV_UNCERTAIN : -ETIMEDOUT, NULL);
+    mount_call_fail(call, is_uncertain ? KV_UNCERTAIN : error, NULL);
 }
 
 static void abandon_request(struct mount_call *call)
@@ -274,10 +275,8 @@ static void on_timer(uv_timer_t *timer)
             continue;
         if (call->must_finish)
             abandon_request(call);
-        else if (is_late)
-            time_out(call);
         else
-            mount_call_fail(call, -EINTR, NULL);
+            cancel_call(call, is_late ? -ETIMEDOUT : -EINTR);
     }
     fs->is_resuming = false;
     resume_calls(fs);

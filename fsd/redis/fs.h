@@ -258,7 +258,7 @@ bool mount_call_expect(struct mount_call *call, const struct redis_reply *reply,
 void mount_call_lock(struct mount_call *call, struct redis_inode *inode, redis_step *next);
 
 enum redis_send_flags {
-    REDIS_SEND_ONCE = 1,   /* not idempotent */
+    REDIS_SEND_ONCE = 1,   /* for writes: a repetition could undo another client's later write */
     REDIS_SEND_ATOMIC = 2, /* in MULTI and EXEC */
 };
 

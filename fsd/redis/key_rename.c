@@ -63,7 +63,7 @@ static void on_field_removed(struct mount_call *call, const struct redis_reply *
     if (replies[0].item.type != RESP_TYPE_BULK || bytes_equal(value, buf_bytes(&call->value->buf)))
         finish(call);
     else
-        mount_call_write(call, COMMAND("HSET", target_key(call), buf_bytes(&call->to.field), value), 0, finish);
+        mount_call_write(call, COMMAND("HSET", target_key(call), buf_bytes(&call->to.field), value), finish);
 }
 
 static void remove_field(struct mount_call *call)
@@ -87,7 +87,7 @@ static void on_field_read(struct mount_call *call, const struct redis_reply *rep
     mount_call_write(
         call,
         COMMAND(may_replace(call) ? "HSET" : "HSETNX", target_key(call), buf_bytes(&call->to.field), reply->item.text),
-        REDIS_SEND_ONCE, remove_field);
+        remove_field);
 }
 
 /* --- between hash slots --- */
@@ -252,7 +252,7 @@ static void on_renamed(struct mount_call *call, const struct redis_reply *reply)
     if (!may_replace(call) && reply->item.integer == 0)
         mount_call_reply(call, -EEXIST);
     else if (!may_replace(call) && call->ttl_ms)
-        mount_call_send(call, COMMAND("PEXPIRE", target_key(call), bytes_of(ttl.text)), 0, on_last_reply);
+        mount_call_send(call, COMMAND("PEXPIRE", target_key(call), bytes_of(ttl.text)), REDIS_SEND_ONCE, on_last_reply);
     else
         finish(call);
 }

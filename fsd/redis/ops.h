@@ -37,7 +37,7 @@ bool mount_call_send_with_ttl(struct mount_call *call, const struct redis_args *
                               redis_reply_step *next);
 /* Sends a command that writes the key of call->inode, or the field that is its second argument, and keeps the inode's
  * expiries. Sets call->result to an integer reply, 1 for OK, or 0 for a null. */
-void mount_call_write(struct mount_call *call, struct redis_args command, unsigned flags, redis_step *then);
+void mount_call_write(struct mount_call *call, struct redis_args command, redis_step *then);
 
 /* key_rename.c */
 /* Renames call->at to call->to, with the RENAME_NOREPLACE of call->flags. If neither has an expiry, and call->to is

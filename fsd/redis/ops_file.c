@@ -188,9 +188,9 @@ static void create_file(struct mount_call *call)
     if (!(call->info.flags & O_EXCL))
         mount_call_probe(call, read_for_open);
     else if (call->at.is_field)
-        mount_call_write(call, COMMAND("HSETNX", key, mount_call_field(call), empty), REDIS_SEND_ONCE, on_created);
+        mount_call_write(call, COMMAND("HSETNX", key, mount_call_field(call), empty), on_created);
     else
-        mount_call_write(call, COMMAND("SET", key, empty, bytes_of("NX")), REDIS_SEND_ONCE, on_created);
+        mount_call_write(call, COMMAND("SET", key, empty, bytes_of("NX")), on_created);
 }
 
 void redis_op_create(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode,
@@ -277,7 +277,7 @@ static void append_to_field(struct mount_call *call, const struct redis_reply *r
         mount_call_reply(call, -ENOMEM);
     else
         mount_call_write(call, COMMAND("HSET", mount_call_key(call), mount_call_field(call), buf_bytes(&value)),
-                         REDIS_SEND_ONCE, on_appended);
+                         on_appended);
     buf_close(&value);
 }
 
@@ -296,7 +296,7 @@ static void append(struct mount_call *call)
     } else if (call->at.is_field) {
         mount_call_send_with_ttl(call, &COMMAND("HGET", key, mount_call_field(call)), 1, append_to_field);
     } else {
-        mount_call_write(call, COMMAND("APPEND", key, data), REDIS_SEND_ONCE, on_appended);
+        mount_call_write(call, COMMAND("APPEND", key, data), on_appended);
     }
 }
 
@@ -419,9 +419,9 @@ static void store_truncated(struct mount_call *call)
     if (rc < 0)
         mount_call_reply(call, rc);
     else if (call->at.is_field)
-        mount_call_write(call, COMMAND("HSET", key, mount_call_field(call), value), 0, on_truncated);
+        mount_call_write(call, COMMAND("HSET", key, mount_call_field(call), value), on_truncated);
     else
-        mount_call_write(call, COMMAND("SET", key, value, bytes_of("KEEPTTL")), 0, on_truncated);
+        mount_call_write(call, COMMAND("SET", key, value, bytes_of("KEEPTTL")), on_truncated);
 }
 
 static int truncate_value(struct mount_call *call, struct redis_file *file)

@@ -136,9 +136,10 @@ static void unlink_file(struct mount_call *call)
     call->on_failure = NULL;
     keep_parent(call);
     if (call->at.is_field)
-        mount_call_send(call, COMMAND("HDEL", mount_call_key(call), mount_call_field(call)), 0, on_unlinked);
+        mount_call_send(call, COMMAND("HDEL", mount_call_key(call), mount_call_field(call)), REDIS_SEND_ONCE,
+                        on_unlinked);
     else
-        mount_call_send(call, COMMAND("UNLINK", mount_call_key(call)), 0, on_unlinked);
+        mount_call_send(call, COMMAND("UNLINK", mount_call_key(call)), REDIS_SEND_ONCE, on_unlinked);
 }
 
 static void check_unlink(struct mount_call *call) { mount_call_check_removal(call, unlink_file); }

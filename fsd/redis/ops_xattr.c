@@ -112,7 +112,8 @@ static void set_expiry(struct mount_call *call)
     if (call->inode->is_unlinked)
         mount_call_reply(call, -ENOENT);
     else
-        mount_call_send(call, COMMAND("PEXPIRE", mount_call_key(call), bytes_of(ttl.text)), 0, on_expiry_set);
+        mount_call_send(call, COMMAND("PEXPIRE", mount_call_key(call), bytes_of(ttl.text)), REDIS_SEND_ONCE,
+                        on_expiry_set);
 }
 
 /* A file that is being written may have no key yet. */
@@ -159,7 +160,7 @@ static void persist(struct mount_call *call)
     if (call->inode->is_unlinked)
         mount_call_reply(call, -ENODATA);
     else
-        mount_call_send(call, COMMAND("PERSIST", mount_call_key(call)), 0, on_persisted);
+        mount_call_send(call, COMMAND("PERSIST", mount_call_key(call)), REDIS_SEND_ONCE, on_persisted);
 }
 
 void redis_op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
