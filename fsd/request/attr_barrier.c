@@ -1,8 +1,6 @@
-#include "fsd/request/attr_barrier.h"
+#include "fsd/request/attr_barrier_internal.h"
 
 #include "fsd/cache/logged_path.h"
-#include "fsd/host/inode_probe.h"
-#include "fsd/request/fs.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -13,36 +11,11 @@
 #include <unistd.h>
 
 enum {
-    TICK_MS = 1,
-    PREEMPTION_MS = 200, /* how long a runnable writer may need to apply its reply */
     WARNING_INTERVAL_MS = 60000,
     READ_FETCHES_MAX = 100,
-    OPTIONAL_FETCHES_MAX = 20,
     RESERVED_THREADS = 2, /* for READs and writes, and as many again for repairs that take no lock */
     ATTRS = INODE_PERMS | INODE_SIZE,
-    LOCKING_PARTS = INODE_REPLY | INODE_DIRTY, /* their repair takes the inode's lock */
 };
-
-static bool is_read(const struct attr_wait *wait) { return wait->kind == ATTR_WAIT_READ; }
-
-static bool is_drop(const struct attr_wait *wait)
-{
-    return wait->kind == ATTR_WAIT_STEP && wait->parts == INODE_CONTENTS;
-}
-
-static void set_result(struct attr_wait *wait, enum attr_wait_result result)
-{
-    wait->parts = 0;
-    wait->result = result;
-}
-
-static struct attr_wait *find_wait(const struct attr_barrier *barrier, uint64_t id, enum attr_wait_kind kind)
-{
-    struct attr_wait *wait = TAILQ_FIRST(&barrier->waits);
-    while (wait && (wait->attr.id != id || wait->kind != kind || !wait->parts))
-        wait = TAILQ_NEXT(wait, link);
-    return wait;
-}
 
 /* Returns the wait that the inode's workers serve first, or NULL. Waits that need the inode's lock come last, because
  * the program of another wait may hold it. */
@@ -141,19 +114,6 @@ void attr_barrier_on_notified(struct attr_barrier *barrier)
 
 /* --- the progress of a repair --- */
 
-static uint64_t age_ms(const struct attr_barrier *barrier, const struct attr_wait *wait)
-{
-    return uv_now(barrier->timer.loop) - wait->since_ms;
-}
-
-/* Without /proc, a worker counts as blocked once the wait is overdue. */
-static bool is_blocked(const struct attr_worker *worker, bool is_overdue)
-{
-    pid_t thread = worker->thread;
-    int state = thread ? inode_probe_thread_state(thread) : 'R';
-    return state == 'D' || (state < 0 && is_overdue);
-}
-
 /* A worker that has changed the size zeroes the rest of the last page whenever it resumes, even if that page was read
  * or written later. */
 static bool may_zero(const struct attr_repair *repair, uint64_t id)
@@ -222,9 +182,7 @@ static unsigned compare(struct attr_repair *repair, const struct attr_wait *wait
            (cached.st_size == wanted.st_size || S_ISDIR(cached.st_mode) ? INODE_SIZE : 0);
 }
 
-/* Checks the kernel's attributes against the first wait, and returns whether that has made progress. The notification
- * makes the kernel discard all checked replies in flight, so the second comparison stays true. */
-static bool verify(struct attr_repair *repair)
+bool attr_barrier_verify(struct attr_repair *repair)
 {
     struct attr_barrier *barrier = repair->barrier;
     uint64_t id = repair->worker.id;
@@ -244,7 +202,7 @@ static bool verify(struct attr_repair *repair)
     return gained;
 }
 
-static void abandon(struct attr_barrier *barrier, struct attr_wait *wait, const char *reason)
+void attr_barrier_abandon(struct attr_barrier *barrier, struct attr_wait *wait, const char *reason)
 {
     struct logged_path path;
     uint64_t now_ms = uv_now(barrier->timer.loop);
@@ -280,7 +238,7 @@ static void on_failed(struct attr_repair *repair)
             continue;
         if (is_evicted)
             wait->required = 0;
-        abandon(barrier, wait, reason);
+        attr_barrier_abandon(barrier, wait, reason);
         if (wait->kind == ATTR_WAIT_INODE)
             record_repaired(barrier, wait->attr.id, ATTRS | INODE_REPLY);
     }
@@ -307,7 +265,7 @@ static bool serves(const struct attr_repair *repair, const struct attr_wait *wai
     return !(is_read(wait) ? may_await_page(repair, wait) : repair->blocking & ~wait->parts & LOCKING_PARTS);
 }
 
-static struct attr_worker *find_worker(struct attr_barrier *barrier, const struct attr_wait *wait)
+struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, const struct attr_wait *wait)
 {
     for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
         if (serves(&barrier->repairs[i], wait))
@@ -369,22 +327,20 @@ static bool is_behind_read(const struct attr_barrier *barrier, const struct attr
     return read && read != wait && (is_read(wait) || (wait->kind == ATTR_WAIT_INODE && read->parts & INODE_REPLY));
 }
 
-/* Threads are reserved for the waits whose programs may hold a page or a lock for which the other workers wait. */
-static void start_workers(struct attr_barrier *barrier)
+void attr_barrier_start_workers(struct attr_barrier *barrier)
 {
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         unsigned reserved = wait->parts & LOCKING_PARTS ? 2 * RESERVED_THREADS : is_read(wait) ? 0 : RESERVED_THREADS;
         if (is_drop(wait))
             reserved = 1;
         if (wait->parts & ~INODE_ZEROING && barrier->busy + reserved < ATTR_BARRIER_THREADS &&
-            !find_worker(barrier, wait) && !is_behind_read(barrier, wait) && !is_behind_resize(barrier, wait))
+            !attr_barrier_find_worker(barrier, wait) && !is_behind_read(barrier, wait) &&
+            !is_behind_resize(barrier, wait))
             start_worker(barrier, wait);
     }
 }
 
-/* Ends the complete waits. If possible, a wait lasts until its worker has left the mount, so that an unmount directly
- * after the call succeeds. A worker of inode `finished` has just done so. */
-static void end_waits(struct attr_barrier *barrier, uint64_t finished)
+void attr_barrier_end_waits(struct attr_barrier *barrier, uint64_t finished)
 {
     struct attr_wait *wait = TAILQ_FIRST(&barrier->waits);
     while (wait) {
@@ -417,112 +373,15 @@ static void on_work_done(uv_work_t *work, int status)
         pass_blocking_steps(repair);
     repair->worker.id = 0;
     barrier->busy--;
-    end_waits(barrier, id);
-    start_workers(barrier);
+    attr_barrier_end_waits(barrier, id);
+    attr_barrier_start_workers(barrier);
 }
 
-/* --- deadlocks --- */
-
-static bool has_pending(const struct kernel_conn *conn, uint32_t opcode)
-{
-    const struct kernel_request *req = LIST_FIRST(&conn->pending);
-    while (req && req->opcode != opcode)
-        req = LIST_NEXT(req, link);
-    return req;
-}
-
-/* Ends the wait of a READ with the size that the kernel has, which can change only after the page is unlocked. */
-static void keep_size(struct attr_barrier *barrier, struct attr_wait *read, uint64_t kernel_bytes)
+void attr_barrier_keep_size(struct attr_barrier *barrier, struct attr_wait *read, uint64_t kernel_bytes)
 {
     set_result(read, ATTR_WAIT_SIZE_KEPT);
     read->kernel_bytes = kernel_bytes;
     attr_barrier_note(barrier, read->attr.id, INODE_MISWRITTEN);
-}
-
-/* A writer that waits for the last page has applied its previous reply, or will drop that page before it does. */
-static bool is_reply_harmless(const struct inode_state *state, const struct attr_wait *read)
-{
-    uint64_t page_bytes = (uint64_t)getpagesize();
-    return !state->reply_sets_size &&
-           (state->reply_bytes - 1) / page_bytes <= MAX(read->attr.size, read->read_start) / page_bytes;
-}
-
-/* A READ waits for the inode's lock, whose holder may be waiting for the READ's page. */
-static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *read)
-{
-    const struct inode_state *state = attr_barrier_state(barrier, read->attr.id);
-    struct attr_worker *worker = find_worker(barrier, read);
-    struct stat cached;
-    bool is_overdue = age_ms(barrier, read) >= ATTR_BARRIER_OPTIONAL_MS;
-    if (worker ? !is_blocked(worker, is_overdue) : !is_overdue)
-        return;
-    int writer = inode_probe_thread_state((pid_t)state->writer);
-    if (writer != 'D' &&
-        age_ms(barrier, read) < (writer == 'R' || writer < 0 ? PREEMPTION_MS : ATTR_BARRIER_OPTIONAL_MS))
-        return;
-    if ((writer != 'D' && writer > 0) || is_reply_harmless(state, read))
-        read->parts = INODE_SIZE;
-    else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
-             (uint64_t)cached.st_size == state->reply_bytes)
-        keep_size(barrier, read, state->reply_bytes);
-    else
-        set_result(read, ATTR_WAIT_TOO_LARGE);
-}
-
-/* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end.
- * A truncation also blocks the write-back of a modified page, and then drops all pages itself. */
-static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *write)
-{
-    const struct attr_worker *worker = find_worker(barrier, write);
-    bool is_overdue = age_ms(barrier, write) >= ATTR_BARRIER_OPTIONAL_MS;
-    bool is_complete = worker && worker->is_at_last_page;
-    if (!worker || !(is_complete || is_overdue) || !is_blocked(worker, is_overdue))
-        return;
-    for (struct attr_wait *read; (read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ));)
-        set_result(read, is_complete ? ATTR_WAIT_OUTDATED : ATTR_WAIT_TOO_LARGE);
-    if (is_complete || (has_pending(barrier->fs->conn, FUSE_SETATTR) && !has_pending(barrier->fs->conn, FUSE_READ) &&
-                        !has_pending(barrier->fs->conn, FUSE_WRITE)))
-        set_result(write, ATTR_WAIT_DONE);
-}
-
-/* --- waits --- */
-
-static void on_tick(uv_timer_t *timer)
-{
-    struct attr_barrier *barrier = timer->data;
-    for (struct attr_repair *repair = barrier->repairs; repair < barrier->repairs + ATTR_BARRIER_THREADS; repair++)
-        while (find_wait(barrier, repair->worker.id, ATTR_WAIT_READ) && verify(repair))
-            continue;
-    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
-        if (is_read(wait) && wait->parts & INODE_REPLY)
-            break_lock_deadlock(barrier, wait);
-        if (is_drop(wait))
-            break_drop_deadlock(barrier, wait);
-        if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
-            wait->parts &= wait->required | (wait->fetches < OPTIONAL_FETCHES_MAX ? INODE_SIZE : 0);
-        if (wait->parts && age_ms(barrier, wait) >= ATTR_BARRIER_DEADLINE_MS)
-            abandon(barrier, wait, "the inode has been busy for a second");
-    }
-    end_waits(barrier, 0);
-    start_workers(barrier);
-    if (TAILQ_EMPTY(&barrier->waits))
-        uv_timer_stop(timer);
-}
-
-void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait)
-{
-    wait->parts =
-        wait->kind == ATTR_WAIT_INODE ? inode_state_stale(attr_barrier_state(barrier, wait->attr.id)) : wait->required;
-    if (!wait->parts || barrier->is_stopped) {
-        wait->on_done(wait);
-        return;
-    }
-    wait->number = ++barrier->wait_count;
-    wait->since_ms = uv_now(barrier->timer.loop);
-    TAILQ_INSERT_TAIL(&barrier->waits, wait, link);
-    if (!uv_is_active((uv_handle_t *)&barrier->timer))
-        uv_timer_start(&barrier->timer, on_tick, TICK_MS, TICK_MS);
-    start_workers(barrier);
 }
 
 bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id)
@@ -595,7 +454,7 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
     if (wanted->st_size > cached->st_size && (may_truncate_pages(repair->barrier, wait->attr.id, cached->st_size) ||
                                               has_old_last_page(repair->barrier, wait, (uint64_t)cached->st_size))) {
         if (is_read(wait))
-            keep_size(repair->barrier, wait, (uint64_t)cached->st_size);
+            attr_barrier_keep_size(repair->barrier, wait, (uint64_t)cached->st_size);
         return false;
     }
     if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX) {
@@ -617,7 +476,7 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
     struct attr_barrier *barrier = repair->barrier;
     end_resize(repair, cached);
     pass_blocking_steps(repair);
-    while (verify(repair))
+    while (attr_barrier_verify(repair))
         continue;
     struct attr_wait *wait = find_first_wait(barrier, repair->worker.id);
     struct stat wanted = wait ? wanted_attr(barrier, wait, cached) : *cached;
@@ -634,7 +493,7 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
     } else {
         kernel_reply_error(req, EALREADY);
     }
-    end_waits(barrier, 0);
+    attr_barrier_end_waits(barrier, 0);
 }
 
 /* Querying the store would lease a directory that the worker only traverses, and other clients would have to wait for
