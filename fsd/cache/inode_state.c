@@ -61,6 +61,7 @@ static unsigned add_reply(struct inode_state *state, enum inode_reply_state repl
     state->reply = reply;
     state->writer = event->thread;
     state->reply_sets_size = event->kind == INODE_SET;
+    state->reply_keeps_size = event->keeps_size;
     state->reply_bytes = state->reply_sets_size ? event->attr->size : event->end;
     if (state->is_file)
         state->read_pages = 0;
@@ -324,6 +325,11 @@ unsigned inode_state_stale(const struct inode_state *state)
            (has_old_contents ? INODE_CONTENTS : 0) | (state->reply == REPLY_OVERTAKEN ? INODE_REPLY : 0);
 }
 
+bool inode_state_has_size(const struct inode_state *state, uint64_t bytes)
+{
+    return state->size != PART_STALE && state->bytes == bytes;
+}
+
 /* A full reply may go to a mapping, whose program then follows a pointer to the new end of the file. But a larger size
  * would expose the null bytes at the end of an old last page. */
 bool inode_state_delays_read(const struct inode_state *state, bool is_short)
@@ -338,6 +344,12 @@ bool inode_state_awaits_reply(const struct inode_state *state, uint64_t end)
 {
     return state->reply == REPLY_OVERTAKEN &&
            (state->reply_bytes > end || (state->reply_sets_size && state->reply_bytes < end && state->reply_bytes));
+}
+
+bool inode_state_may_restore_size(const struct inode_state *state, uint64_t bytes)
+{
+    return state->is_file && state->reply != REPLY_APPLIED && state->reply_sets_size && state->reply_bytes &&
+           state->reply_bytes != bytes;
 }
 
 bool inode_state_hides_reply(const struct inode_state *state) { return state->is_file && state->size == PART_STALE; }

@@ -17,7 +17,8 @@
  *
  * 1. The kernel often discards the reply to a getattr or lookup, so sending new attributes does not update its copy.
  * 2. It applies the reply to a setattr or link unchecked, and raises the size to the end of a write, whenever the
- *    calling thread resumes. That thread holds the inode's lock until then.
+ *    calling thread resumes. That thread holds the inode's lock until then. If the size changes, the thread
+ *    later zeroes the last page from there, even if the file has grown again or a reader is copying from that page.
  * 3. It drops pages when it sees a new mtime, but a writer may restore the mtime, and other threads use the new
  *    attributes before the pages are gone. So contents are stale if the version has changed without a lease.
  * 4. It fills a short READ reply with null bytes, and copies from the page up to its own size of the file.
@@ -84,6 +85,7 @@ struct inode_state {
     enum inode_part_state perms, size, contents;
     enum inode_reply_state reply;
     bool reply_sets_size : 1;
+    bool reply_keeps_size : 1; /* the kernel had that size already when the reply was sent */
     bool is_appending : 1;     /* the rest of a split append may follow (rule 8) */
     bool has_direct_write : 1; /* a write is in flight whose data is not in the cached pages */
     bool is_file : 1;
@@ -117,6 +119,7 @@ struct inode_event {
     uint32_t thread;     /* the thread that waits for the reply, or 0 if unknown */
     uint64_t start, end; /* `end` is 0 for a write that leaves the kernel's size alone */
     unsigned parts;
+    bool keeps_size; /* INODE_SET: the kernel has the size of `attr` already */
     bool is_last;
     bool is_open; /* the file has a handle */
 };
@@ -127,11 +130,17 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
 /* Returns the parts that need a repair. */
 unsigned inode_state_stale(const struct inode_state *state);
 
+/* Returns whether the kernel has the size `bytes` once it has applied the last unchecked reply. */
+bool inode_state_has_size(const struct inode_state *state, uint64_t bytes);
+
 /* Returns whether a READ reply must wait until the kernel's size equals `bytes`. */
 bool inode_state_delays_read(const struct inode_state *state, bool is_short);
 
 /* Returns whether an unchecked reply may still put null bytes into or after the data of a file that ends at `end`. */
 bool inode_state_awaits_reply(const struct inode_state *state, uint64_t end);
+
+/* Returns whether an unchecked reply may still replace the size `bytes`, and expose null bytes by that. */
+bool inode_state_may_restore_size(const struct inode_state *state, uint64_t bytes);
 
 /* Returns whether the kernel must discard a reply that cannot wait. Its size may not fit the cached pages, and its
  * thread would zero the rest of the last page at an unknown time. */

@@ -133,7 +133,7 @@ static bool buffer_setattr(struct kernel_request *req, struct kv_request request
     if (modes & (S_ISUID | S_ISGID) || (request.options & KV_OPT_IF_OWNER && request.if_owner != current.uid) ||
         (request.options & KV_OPT_SIZE && request.size > VALUE_BYTES_MAX) || !writeback_add(req, &request, handle))
         return false;
-    fs_reply_setattr(req, &base, base.leased);
+    fs_reply_setattr(req, &base, base.leased, request.options & KV_OPT_SIZE);
     return true;
 }
 
@@ -159,6 +159,7 @@ void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int
     if (!call)
         return;
     call->second = request;
+    call->truncates = valid & FATTR_SIZE;
     call->last_change = fs->writeback ? fs->writeback->buffer.last_number : 0;
     if (!valid) {
         first = drop_setid(call);

@@ -306,7 +306,7 @@ static void run_request(struct kernel_request *req, const struct kv_request *req
         return;
     }
     *delayed = (struct delayed_unlock){
-        {ATTR_WAIT_STEP, file, .required = INODE_DIRTY, .on_done = on_written_back}, req, *request, waits};
+        {ATTR_WAIT_STEP, file, .required = INODE_DIRTY, .req = req, .on_done = on_written_back}, req, *request, waits};
     attr_barrier_wait(&fs->barrier, &delayed->wait);
 }
 

@@ -103,7 +103,7 @@ static void on_size_stored(struct attr_wait *wait)
     const struct buf *data = is_short ? choose_data(fs_of(read->req), read) : &read->data;
     if (wait->result == ATTR_WAIT_OUTDATED)
         start_read(read->req, wait->attr.id, wait->read_start, size, false);
-    else if (data)
+    else if (data && wait->result != ATTR_WAIT_ABORTED)
         kernel_reply_data(read->req, data->data, data->len);
     else
         kernel_reply_error(read->req, EINTR);
@@ -137,6 +137,8 @@ static void delay_reply(struct fs_call *call, const struct kv_reply *reply, cons
                                     .read_start = call->offset,
                                     .read_end = call->offset + call->size,
                                     .required = INODE_SIZE | (awaits_reply ? INODE_REPLY : 0),
+                                    .req = call->req,
+                                    .may_abort = true,
                                     .on_done = on_size_stored};
     kernel_request_set_interrupt(call->req, NULL, NULL);
     attr_barrier_wait(&call->fs->barrier, &read->wait);

@@ -163,7 +163,7 @@ static void pass_blocking_steps(struct attr_repair *repair)
 static struct stat wanted_attr(const struct attr_barrier *barrier, const struct attr_wait *wait,
                                const struct stat *cached)
 {
-    struct stat wanted = is_read(wait) ? *cached : attr_to_stat(&wait->attr, &barrier->fs->view);
+    struct stat wanted = is_read(wait) || wait->only_size ? *cached : attr_to_stat(&wait->attr, &barrier->fs->view);
     if (!S_ISDIR(wanted.st_mode))
         wanted.st_size = (off_t)(is_read(wait) ? wait->attr.size : attr_barrier_state(barrier, wait->attr.id)->bytes);
     return wanted;
@@ -176,8 +176,8 @@ static unsigned compare(struct attr_repair *repair, const struct attr_wait *wait
     if (!attr_worker_peek(&repair->worker, &cached))
         return 0;
     struct stat wanted = wanted_attr(repair->barrier, wait, &cached);
-    bool has_perms = !is_read(wait) && cached.st_mode == wanted.st_mode && cached.st_uid == wanted.st_uid &&
-                     cached.st_gid == wanted.st_gid;
+    bool has_perms = !is_read(wait) && !wait->only_size && cached.st_mode == wanted.st_mode &&
+                     cached.st_uid == wanted.st_uid && cached.st_gid == wanted.st_gid;
     return (has_perms ? INODE_PERMS : 0) |
            (cached.st_size == wanted.st_size || S_ISDIR(cached.st_mode) ? INODE_SIZE : 0);
 }
@@ -347,8 +347,8 @@ void attr_barrier_end_waits(struct attr_barrier *barrier, uint64_t finished)
         uint64_t id = wait->attr.id;
         if (wait->parts == INODE_ZEROING && !attr_barrier_may_zero(barrier, id))
             wait->parts = 0;
-        if (wait->parts ||
-            !(wait->kind != ATTR_WAIT_INODE || id == finished || age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)) {
+        if (wait->parts || !(wait->kind != ATTR_WAIT_INODE || wait->is_urgent || id == finished ||
+                             age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)) {
             wait = TAILQ_NEXT(wait, link);
             continue;
         }
@@ -391,18 +391,20 @@ bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id)
             return true;
     for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
         if (barrier->repairs[i].worker.id == id && barrier->repairs[i].is_resizing &&
-            uv_now(barrier->timer.loop) - barrier->repairs[i].sent_ms < ATTR_BARRIER_DEADLINE_MS)
+            uv_now(barrier->timer.loop) - barrier->repairs[i].sent_ms < ATTR_BARRIER_LOCK_MS)
             return true;
     return false;
 }
 
 /* --- the workers' requests --- */
 
-/* The kernel discards all fetches during a truncation, but that needs no page until it has stored its own size. */
+/* The kernel discards all fetches during a truncation, but that needs no page until it has stored its own size,
+ * unless its reply waits for a drop. */
 static void count_fetch(struct attr_barrier *barrier, uint64_t id)
 {
+    bool is_transient = has_pending(barrier->fs->conn, FUSE_SETATTR) && !find_wait(barrier, id, ATTR_WAIT_STEP);
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
-        wait->fetches += wait->attr.id == id && !(is_read(wait) && has_pending(barrier->fs->conn, FUSE_SETATTR));
+        wait->fetches += wait->attr.id == id && !(is_read(wait) && is_transient);
 }
 
 static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, off_t size)
@@ -447,17 +449,33 @@ static bool has_old_last_page(const struct attr_barrier *barrier, const struct a
            inode_state_stale(attr_barrier_state(barrier, wait->attr.id)) & INODE_CONTENTS;
 }
 
+/* A thread that has its reply stays runnable until it has stored the size. But it may also have returned long ago, and
+ * the waiting program may hold the lock that would prove that. */
+bool attr_barrier_awaits_writer(const struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    const struct inode_state *state = attr_barrier_state(barrier, wait->attr.id);
+    if (!inode_state_may_restore_size(state, is_read(wait) ? wait->attr.size : state->bytes))
+        return false;
+    int writer = inode_probe_thread_state((pid_t)state->writer);
+    return wait->timer.elapsed_ms < (writer == 'R' ? ATTR_BARRIER_LOCK_MS : writer < 0 ? PREEMPTION_MS : 0);
+}
+
 /* Returns whether the worker should store `wanted`. A new size beside old pages would expose their null bytes. */
 static bool should_store(struct attr_repair *repair, struct attr_wait *wait, const struct stat *wanted,
                          const struct stat *cached)
 {
+    if (attr_barrier_awaits_writer(repair->barrier, wait)) {
+        wait->parts |= INODE_REPLY;
+        return false;
+    }
     if (wanted->st_size > cached->st_size && (may_truncate_pages(repair->barrier, wait->attr.id, cached->st_size) ||
                                               has_old_last_page(repair->barrier, wait, (uint64_t)cached->st_size))) {
         if (is_read(wait))
             attr_barrier_keep_size(repair->barrier, wait, (uint64_t)cached->st_size);
         return false;
     }
-    if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX) {
+    if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX &&
+        (cached->st_size <= wanted->st_size || wait->timer.elapsed_ms >= PREEMPTION_MS)) {
         set_result(wait, cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE);
         /* The writer will overwrite the data beyond the kernel's size, and sends no request if it is killed. */
         attr_barrier_note(repair->barrier, wait->attr.id, INODE_MISWRITTEN);

@@ -14,13 +14,16 @@
  * A READ whose end of file disagrees with the kernel's size waits in the same way, and takes precedence, because its
  * page is locked. The worker that stores the size then blocks on that page, so a timer checks the kernel's size too.
  *
- * The reply to a write or setattr can raise the kernel's size, which would expose the null bytes of an old last page.
- * Such a reply therefore waits until the stale pages are gone. A page that the write keeps locked has no valid data.
+ * The reply to a write or truncation can raise the kernel's size, which would expose the null bytes of an old last
+ * page. Such a reply therefore waits until the stale pages are gone. A page that the write keeps locked has no valid
+ * data. The reply to any other setattr, or to a link, waits until the kernel has the size that the reply contains. No
+ * worker then stores another size until the kernel has applied that reply, so the reply never resizes the file.
  *
- * A worker may wait for a page or a lock that the waiting program holds. Two deadlines prevent a deadlock. After
- * ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that the kernel keeps discarding, unless it
- * requires them. After ATTR_BARRIER_DEADLINE_MS, or if the worker cannot open the inode, the reply is sent unverified,
- * which is counted and logged. For READs and writes, the threads' states in /proc reveal a deadlock sooner.
+ * A worker may wait for a page or a lock that the waiting program holds. For READs and writes, the threads' states in
+ * /proc reveal such a deadlock. After ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that
+ * the kernel keeps discarding, unless it requires them. A deadline ends any other deadlock (deadlock_timer.h): a READ
+ * or getattr then fails. The reply to a change that the store has made cannot fail, and is sent unverified, as is any
+ * reply if the worker cannot open the inode. That is counted and logged.
  */
 #ifndef KV_FSD_REQUEST_ATTR_BARRIER_H
 #define KV_FSD_REQUEST_ATTR_BARRIER_H
@@ -28,12 +31,14 @@
 #include "fsd/cache/inode_state.h"
 #include "fsd/cache/recent_resizes.h"
 #include "fsd/request/attr_worker.h"
+#include "fsd/request/deadlock_timer.h"
 #include "kvcore/base/buf.h"
 
 enum {
     ATTR_BARRIER_THREADS = 8, /* from libuv's pool */
     ATTR_BARRIER_OPTIONAL_MS = 20,
-    ATTR_BARRIER_DEADLINE_MS = 1000,
+    ATTR_BARRIER_LOCK_MS = 1000, /* the deadline for a lock that the waiting program may hold itself */
+    ATTR_BARRIER_DEADLINE_MS = 10000,
 };
 
 struct fs;
@@ -47,6 +52,7 @@ enum attr_wait_kind {
 enum attr_wait_result {
     ATTR_WAIT_DONE,
     ATTR_WAIT_UNVERIFIED, /* the reply must be sent although the repair has failed */
+    ATTR_WAIT_ABORTED,    /* the deadline or a signal has ended a wait with `may_abort` */
     ATTR_WAIT_OUTDATED,   /* a READ must be repeated, because this mount has changed the file meanwhile */
     ATTR_WAIT_TOO_LARGE,  /* the kernel's size is or may become too large, because a local write is in progress */
     ATTR_WAIT_SIZE_KEPT,  /* the kernel's size cannot change until the READ's page is unlocked */
@@ -60,6 +66,10 @@ struct attr_wait {
     uint64_t read_start, read_end; /* the pages that a READ has locked */
     uint64_t write_end;            /* the end of a write that may keep its last page locked, or 0 */
     unsigned required;             /* the parts on which the call is known to depend */
+    struct kernel_request *req;    /* the request whose signals end the wait, or NULL */
+    bool may_abort;                /* the caller can do without sending the reply */
+    bool only_size;                /* ATTR_WAIT_INODE: the permissions in `attr` may be old, and are not repaired */
+    bool is_urgent;                /* ATTR_WAIT_INODE: the wait ends before its worker has left the mount */
     void (*on_done)(struct attr_wait *wait);
 
     enum attr_wait_result result;
@@ -67,6 +77,7 @@ struct attr_wait {
     unsigned parts;        /* the parts that are still to be repaired */
     unsigned fetches;      /* attempts to store the attributes */
     uint64_t number, since_ms;
+    struct deadlock_timer timer;
     TAILQ_ENTRY(attr_wait) link;
 };
 

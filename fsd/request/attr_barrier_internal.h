@@ -64,5 +64,7 @@ void attr_barrier_start_workers(struct attr_barrier *barrier);
 void attr_barrier_end_waits(struct attr_barrier *barrier, uint64_t finished);
 /* Ends the wait of a READ with the size that the kernel has, which can change only after the page is unlocked. */
 void attr_barrier_keep_size(struct attr_barrier *barrier, struct attr_wait *read, uint64_t kernel_bytes);
+/* Returns whether the wait must not store its size yet, because a preempted thread would restore an older one. */
+bool attr_barrier_awaits_writer(const struct attr_barrier *barrier, const struct attr_wait *wait);
 
 #endif

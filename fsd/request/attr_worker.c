@@ -8,7 +8,8 @@
 #include <errno.h>
 #include <unistd.h>
 
-enum { FETCHES_WITHOUT_PAUSE = 8 };
+/* The kernel discards every fetch while a truncation is at the store, which may last a whole outage. */
+enum { FETCHES_WITHOUT_PAUSE = 8, SHORT_PAUSES = 200, LONG_PAUSE_US = 5000 };
 
 void attr_worker_init(struct attr_worker *worker, const char *mountpoint, const char *device_number)
 {
@@ -77,7 +78,9 @@ static int repair(struct attr_worker *worker)
     if (rc == 0 && worker->parts & INODE_CONTENTS)
         drop_contents(worker);
     for (unsigned fetches = 0; rc == 0 && inode_probe_fetch(fd) == 0; fetches++)
-        if (fetches >= FETCHES_WITHOUT_PAUSE)
+        if (fetches >= SHORT_PAUSES)
+            usleep(LONG_PAUSE_US);
+        else if (fetches >= FETCHES_WITHOUT_PAUSE)
             inode_probe_pause();
     set_fd(worker, -1);
     inode_probe_close(fd);

@@ -7,7 +7,7 @@ struct deferred_walk {
     struct kernel_request *req;
     struct fuse_in_header header;
     struct fuse_getattr_in body;
-    uint64_t deadline_ms;
+    struct deadlock_timer timer;
     bool is_path_walk; /* the thread's stack has been checked */
 };
 
@@ -131,7 +131,8 @@ static bool may_resume(struct fs *fs, struct deferred_walk *walk)
             return true;
         walk->is_path_walk = call == PROC_STACK_PATH_WALK;
     }
-    if (now_ms(fs) < walk->deadline_ms)
+    deadlock_timer_tick(&walk->timer, fs, CONTENDED_DIRS_POLL_MS);
+    if (walk->timer.elapsed_ms < CONTENDED_DIRS_WAIT_MS)
         return false;
     unblock_by_epoch(fs);
     return true;
@@ -147,6 +148,8 @@ static void on_poll(uv_timer_t *timer)
         if (may_resume(fs, &walks[i])) {
             contended->resumed = walks[i].req;
             fs->conn->driver->on_request(walks[i].req, &walks[i].header);
+        } else if (deadlock_timer_is_interrupted(&walks[i].timer, walks[i].req)) {
+            kernel_reply_error(walks[i].req, EINTR);
         } else {
             walks[kept++] = walks[i];
         }
@@ -164,8 +167,7 @@ bool contended_dirs_defer(struct kernel_request *req, const struct fuse_in_heade
     if (req->opcode != FUSE_GETATTR || req == contended->resumed ||
         !contended_dirs_is_blocked(fs, id_of_ino(message->nodeid)))
         return false;
-    struct deferred_walk walk = {req, *message, *(const struct fuse_getattr_in *)(message + 1),
-                                 .deadline_ms = now_ms(fs) + CONTENDED_DIRS_WAIT_MS};
+    struct deferred_walk walk = {req, *message, .body = *(const struct fuse_getattr_in *)(message + 1)};
     if (buf_append(&contended->deferred, &walk, sizeof walk) < 0) {
         unblock_by_epoch(fs);
         return false;

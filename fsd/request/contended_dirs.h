@@ -9,7 +9,7 @@
  *
  * A call that was already waiting for the lock also sends a getattr, once it has the lock. That getattr must pass, but
  * only the thread's kernel stack distinguishes it from a path walk (proc_stack.h). If the stack is not readable, the
- * wait ends after CONTENDED_DIRS_WAIT_MS with an epoch.
+ * wait ends after CONTENDED_DIRS_WAIT_MS (deadlock_timer.h) with an epoch.
  */
 #ifndef KV_FSD_REQUEST_CONTENDED_DIRS_H
 #define KV_FSD_REQUEST_CONTENDED_DIRS_H

@@ -101,6 +101,7 @@ struct fs_call {
     bool is_open_file;        /* a getattr that refers to an open file */
     bool is_direct;           /* an O_DIRECT read, which bypasses the mount's cache */
     bool is_mapped;           /* the write-back of a mapping */
+    bool truncates;           /* setattr: the request has a size */
     bool waits;               /* a blocking lock request, which a signal withdraws immediately */
     bool awaits_kernel;       /* the call waits for the notifier, not the store (fs_await_kernel) */
     bool is_aborted;          /* the call ended without a reply, and the store may still execute it */
@@ -241,6 +242,8 @@ void fs_submit_buffered(struct fs_call *call, const struct kv_request *request);
 void fs_resume(struct fs_call *call, const struct kv_request *request, int error);
 /* Lets a signal end a waiting call. fs_submit does this itself. */
 void fs_allow_interrupt(struct fs_call *call);
+/* Returns whether the request waits for a reply from the store, other than the grant of a blocking lock. */
+bool fs_awaits_store(const struct kernel_request *req);
 /* Suspends the call until the notifier has sent all notifications. A finish function that calls this must return NULL.
  * On resuming, the call sends call->second if `sends_second` is true, and otherwise runs call->finish with an empty
  * reply. */
@@ -274,7 +277,7 @@ void fs_reply_no_capability(struct kernel_request *req, uint64_t id);
 /* Sends the empty last page of a listing, once the stale pages of the directory are gone. */
 void fs_reply_listing_end(struct kernel_request *req, uint64_t id);
 /* Replies to a setattr. */
-void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *attr, bool leased);
+void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *attr, bool leased, bool truncates);
 /* Replies to a getattr with attributes from the mount's cache. */
 void fs_reply_cached(struct kernel_request *req, bool is_open_file, const struct kv_attr *attr);
 /* Replies to a getattr or a statx. */

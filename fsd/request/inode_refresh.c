@@ -6,8 +6,7 @@
 #include <stdlib.h>
 
 struct refresh_wait {
-    struct attr_wait wait;
-    struct kernel_request *lock; /* NULL for a scheduled refresh */
+    struct attr_wait wait; /* its request is the lock, or NULL for a scheduled refresh */
     struct attr_barrier *barrier;
     bool is_repeated;
 };
@@ -18,17 +17,23 @@ bool inode_refresh_is_current(const struct fs *fs, uint64_t id)
     return !fs_kernel_has_inode(fs, id) || (state->is_leased && !inode_state_stale(state));
 }
 
-/* A worker that cannot open the inode drops the pages only if nothing else is stale (attr_worker_run). */
+/* A worker that cannot open the inode drops the pages only if nothing else is stale (attr_worker_run). A
+ * refresh holds no lock in the kernel, so only a signal must end its wait. */
 static void on_repaired(struct attr_wait *wait)
 {
     struct refresh_wait *refresh = container_of(wait, struct refresh_wait, wait);
+    if (wait->result == ATTR_WAIT_ABORTED && wait->timer.elapsed_ms >= ATTR_BARRIER_DEADLINE_MS) {
+        attr_barrier_wait(refresh->barrier, wait);
+        return;
+    }
+    refresh->barrier->unverified_count += wait->result == ATTR_WAIT_ABORTED;
     if (wait->result == ATTR_WAIT_UNVERIFIED && !refresh->is_repeated) {
         refresh->is_repeated = true;
         attr_barrier_wait(refresh->barrier, wait);
         return;
     }
-    if (refresh->lock)
-        kernel_reply_error(refresh->lock, 0);
+    if (wait->req)
+        kernel_reply_error(wait->req, 0);
     free(refresh);
 }
 
@@ -43,7 +48,8 @@ void inode_refresh_repair(struct fs *fs, const struct kv_attr *attr, struct kern
         return;
     }
     *refresh = (struct refresh_wait){
-        .wait = {.attr = *attr, .required = ALL_PARTS, .on_done = on_repaired}, .lock = lock, .barrier = &fs->barrier};
+        .wait = {.attr = *attr, .required = ALL_PARTS, .req = lock, .may_abort = true, .on_done = on_repaired},
+        .barrier = &fs->barrier};
     if (lock)
         kernel_request_set_interrupt(lock, NULL, NULL);
     attr_barrier_wait(&fs->barrier, &refresh->wait);

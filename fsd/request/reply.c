@@ -88,6 +88,17 @@ static bool may_cache_name(const struct fs_call *call)
     return (fs->caches_entries && !contended_dirs_has(fs, dir)) || fs->from_replica || !fs->backend->shared;
 }
 
+/* Returns whether a program may be reading the file through the page cache. */
+static bool may_use_pages(const struct fs *fs, uint64_t id)
+{
+    return attr_barrier_state(&fs->barrier, id)->is_file && (!fs_has_handles(fs) || fs_is_open(fs, id));
+}
+
+static bool is_link_to_paged_file(const struct fs_call *call, uint64_t id)
+{
+    return call->req->opcode == FUSE_LINK && may_use_pages(call->fs, id);
+}
+
 int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_entry *ret_entry)
 {
     struct fs *fs = call->fs;
@@ -100,7 +111,9 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
     if (S_ISDIR(attr->mode))
         lookup_counts_set_flag(&fs->inodes, attr->id, LOOKUP_DIRECTORY);
     double timeout = timeout_of(call, attr);
-    const struct inode_state *state = record_reply(call->req, attr, fs_is_leased(call, attr));
+    if (!is_link_to_paged_file(call, attr->id)) /* otherwise the reply is recorded when it is sent */
+        record_reply(call->req, attr, fs_is_leased(call, attr));
+    const struct inode_state *state = attr_barrier_state(&fs->barrier, attr->id);
     /* An embedded store's clients wait until the kernel has created a new inode, and has then invalidated it. */
     bool may_be_old =
         is_unchecked(call->req) && (fs->backend->shared || state->reply != REPLY_APPLIED || !state->is_leased);
@@ -202,12 +215,14 @@ static void send_no_capability(struct kernel_request *req, uint64_t id)
     kernel_reply_error(req, ENODATA);
 }
 
-static void on_repaired(struct attr_wait *wait)
+static void send_reply(const struct delayed_reply *delayed)
 {
-    struct delayed_reply *delayed = container_of(wait, struct delayed_reply, wait);
+    const struct attr_wait *wait = &delayed->wait;
     struct kernel_request *req = delayed->req;
     struct fs *fs = fs_of(req);
-    if (req->opcode == FUSE_GETATTR || req->opcode == FUSE_STATX || req->opcode == FUSE_SETATTR)
+    if (wait->result == ATTR_WAIT_ABORTED)
+        kernel_reply_error(req, EINTR);
+    else if (req->opcode == FUSE_GETATTR || req->opcode == FUSE_STATX || req->opcode == FUSE_SETATTR)
         fs_reply_stat(req, &wait->attr, 0);
     else if (req->opcode == FUSE_GETXATTR)
         send_no_capability(req, wait->attr.id);
@@ -215,6 +230,12 @@ static void on_repaired(struct attr_wait *wait)
         send_success(req, delayed->written_bytes);
     else if (kernel_reply_entry(req, &delayed->entry) < 0)
         fs_forget(fs, wait->attr.id, 1);
+}
+
+static void on_repaired(struct attr_wait *wait)
+{
+    struct delayed_reply *delayed = container_of(wait, struct delayed_reply, wait);
+    send_reply(delayed);
     free(delayed);
 }
 
@@ -225,7 +246,9 @@ static bool delay_reply(struct delayed_reply reply)
     if (!delayed)
         return false;
     *delayed = reply;
-    delayed->wait.on_done = on_repaired;
+    delayed->wait.req = reply.req;
+    if (!reply.wait.on_done)
+        delayed->wait.on_done = on_repaired;
     kernel_request_set_interrupt(reply.req, NULL, NULL); /* no server request is left to interrupt */
     attr_barrier_wait(&fs_of(reply.req)->barrier, &delayed->wait);
     return true;
@@ -268,6 +291,60 @@ void fs_reply_listing_end(struct kernel_request *req, uint64_t id)
         send_success(req, 0);
 }
 
+/* Sends the reply to a setattr or link with the newest size. Unless the kernel has that size, the old pages go first. */
+static void send_unchecked(struct delayed_reply reply, bool leased, bool keeps_size)
+{
+    struct fs *fs = fs_of(reply.req);
+    struct kv_attr attr = reply.wait.attr;
+    attr.size = attr_barrier_state(&fs->barrier, attr.id)->bytes;
+    const struct inode_event event = {INODE_SET, &attr, leased, .thread = (uint32_t)reply.req->caller.pid,
+                                      .keeps_size = keeps_size};
+    attr_barrier_record(&fs->barrier, attr.id, &event);
+    reply.wait = pages_wait(&attr, 0);
+    reply.entry.attr = attr_to_stat(&attr, &fs->view);
+    reply.entry.attr_timeout_s = 0;
+    if (keeps_size || !has_stale_pages(reply.req, attr.id) || !delay_reply(reply))
+        send_reply(&reply);
+}
+
+/* The size may have changed again while the worker was leaving the mount. */
+static void on_size_repaired(struct attr_wait *wait)
+{
+    struct delayed_reply *delayed = container_of(wait, struct delayed_reply, wait);
+    struct attr_barrier *barrier = &fs_of(delayed->req)->barrier;
+    const struct inode_state *state = attr_barrier_state(barrier, wait->attr.id);
+    bool is_current = inode_state_has_size(state, state->bytes);
+    if (wait->result == ATTR_WAIT_DONE && !is_current && state->reply == REPLY_APPLIED) {
+        wait->is_urgent = true;
+        attr_barrier_wait(barrier, wait);
+        return;
+    }
+    send_unchecked(*delayed, false, wait->result == ATTR_WAIT_DONE && is_current);
+    free(delayed);
+}
+
+/* Replies to a link, or to a setattr without a size, once that cannot resize the kernel's inode (attr_barrier.h). The
+ * caller holds the inode's lock, so the previous unchecked reply has been applied. */
+static void reply_without_resize(struct kernel_request *req, struct kv_attr attr, struct kernel_entry entry,
+                                 bool leased)
+{
+    struct attr_barrier *barrier = &fs_of(req)->barrier;
+    const struct inode_state *state = attr_barrier_state(barrier, attr.id);
+    writeback_apply(fs_of(req), &attr);
+    struct delayed_reply reply = {{ATTR_WAIT_INODE, attr, .required = INODE_SIZE | INODE_CONTENTS, .only_size = true,
+                                   .on_done = on_size_repaired},
+                                  req,
+                                  .entry = entry};
+    attr_barrier_record(barrier, attr.id, &(struct inode_event){INODE_REPAIRED, .parts = INODE_REPLY});
+    if (attr.version >= state->version && !inode_state_has_size(state, attr.size))
+        attr_barrier_record(barrier, attr.id, &(struct inode_event){INODE_FETCHED, &attr, .is_leased = leased});
+    bool keeps_size = inode_state_has_size(state, state->bytes);
+    if (!keeps_size)
+        reply.entry.entry_timeout_s = 0;
+    if (keeps_size || !delay_reply(reply))
+        send_unchecked(reply, leased, keeps_size);
+}
+
 /* Returns true if the reply waits at the barrier. */
 static bool delay_entry(struct kernel_request *req, const struct kv_attr *attr, const struct kernel_entry *entry)
 {
@@ -286,12 +363,17 @@ static void reply_entry(struct fs_call *call, const struct kv_attr *attr)
 {
     struct kernel_entry entry;
     int rc = fs_entry(call, attr, &entry);
-    if (rc < 0)
+    const struct fs_dentry *dentry = call->target.dir ? &call->target : &call->dentry;
+    if (rc < 0) {
         kernel_reply_error(call->req, -rc);
-    else if (!delay_entry(call->req, attr, &entry) && kernel_reply_entry(call->req, &entry) < 0)
+    } else if (is_link_to_paged_file(call, attr->id)) {
+        reply_without_resize(call->req, *attr, entry, fs_is_leased(call, attr));
+        fs_record_dentry(call->fs, dentry, attr->id);
+    } else if (!delay_entry(call->req, attr, &entry) && kernel_reply_entry(call->req, &entry) < 0) {
         fs_forget(call->fs, attr->id, 1); /* the kernel has aborted the request */
-    else
-        fs_record_dentry(call->fs, call->target.dir ? &call->target : &call->dentry, attr->id);
+    } else {
+        fs_record_dentry(call->fs, dentry, attr->id);
+    }
 }
 
 /* Replies to a getattr once the kernel's inode is current. Only read(2) and lseek(2) name an open file, and only they
@@ -307,12 +389,17 @@ static void reply_getattr(struct kernel_request *req, const struct kv_attr *stor
         return;
     }
     unsigned required = INODE_PERMS | INODE_CONTENTS | (is_open_file ? INODE_SIZE : 0);
-    if (!delay_reply((struct delayed_reply){{ATTR_WAIT_INODE, attr, .required = required}, .req = req}))
+    if (!delay_reply(
+            (struct delayed_reply){{ATTR_WAIT_INODE, attr, .required = required, .may_abort = true}, .req = req}))
         kernel_reply_error(req, ENOMEM);
 }
 
-void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, bool leased)
+void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, bool leased, bool truncates)
 {
+    if (!truncates && may_use_pages(fs_of(req), stored->id)) {
+        reply_without_resize(req, *stored, (struct kernel_entry){0}, leased);
+        return;
+    }
     struct kv_attr attr = *stored;
     writeback_apply(fs_of(req), &attr);
     record_reply(req, &attr, leased);
@@ -323,7 +410,7 @@ void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, 
 
 static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
 {
-    fs_reply_setattr(call->req, attr, fs_is_leased(call, attr));
+    fs_reply_setattr(call->req, attr, fs_is_leased(call, attr), call->truncates);
 }
 
 void fs_reply_cached(struct kernel_request *req, bool is_open_file, const struct kv_attr *attr)

@@ -381,6 +381,12 @@ struct fs_call *fs_call_buffered(struct fs *fs, fs_finish *finish, uint64_t id)
 
 void fs_allow_interrupt(struct fs_call *call) { kernel_request_set_interrupt(call->req, on_interrupt, call); }
 
+bool fs_awaits_store(const struct kernel_request *req)
+{
+    const struct fs_call *call = req->on_interrupt == on_interrupt ? req->user : NULL;
+    return call && !call->waits && !call->awaits_kernel;
+}
+
 static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref *ref, struct fs_dentry *ret_dentry)
 {
     ret_dentry->dir = ret_dentry->id = ret_dentry->name_len = 0;

@@ -179,9 +179,14 @@ static void caller_without_a_pid_is_not_mistaken_for_a_worker(void **state)
     assert_int_equal(((const struct fuse_attr_out *)reply_body())->attr.mode, S_IFREG | 0644);
 }
 
-static void barrier_times_out_when_all_workers_are_busy(void **state)
+static void tick_barrier(unsigned count)
 {
-    (void)state;
+    while (count--)
+        fs.barrier.timer.timer_cb(&fs.barrier.timer);
+}
+
+static void start_wait_without_workers(void)
+{
     struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
     store.backend.shared = fs.leased = true;
     fs.lease_end_ms = INT64_MAX;
@@ -193,9 +198,32 @@ static void barrier_times_out_when_all_workers_are_busy(void **state)
     fs.barrier.busy = ATTR_BARRIER_THREADS;
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(kernel_reply_count, 1);
+}
+
+static void getattr_fails_at_the_deadline_of_the_barrier(void **state)
+{
+    (void)state;
+    start_wait_without_workers();
+    tick_barrier(ATTR_BARRIER_DEADLINE_MS - 1);
+    assert_true(TAILQ_FIRST(&fs.barrier.waits)->parts);
     loop_until(&loop, kernel_reply_count == 2);
-    assert_int_equal(fs.barrier.unverified_count, 1);
-    assert_int_equal(reply_error(), 0);
+    assert_int_equal(reply_error(), EINTR);
+    assert_int_equal(fs.barrier.unverified_count, 0);
+}
+
+static void deadlock_timer_stops_only_for_earlier_requests(void **state)
+{
+    (void)state;
+    start_wait_without_workers();
+    const struct deadlock_timer *timer = &TAILQ_FIRST(&fs.barrier.waits)->timer;
+    store.defer_replies = true;
+    for (unsigned periods = 1; periods <= 3; periods++) {
+        send_message(FUSE_UNLINK, 1, NULL, 0, "other");
+        tick_barrier(ATTR_BARRIER_DEADLINE_MS);
+        assert_int_equal(timer->elapsed_ms, periods * DEADLOCK_TIMER_PERIOD_MS);
+        deliver(&(struct kv_reply){.error = -ENOENT});
+    }
+    attr_barrier_stop(&fs.barrier);
 }
 
 int main(void)
@@ -210,7 +238,8 @@ int main(void)
         TEST(post_op_attributes_save_requests),
         TEST(getattr_of_a_recalled_open_file_waits_for_the_barrier),
         TEST(caller_without_a_pid_is_not_mistaken_for_a_worker),
-        TEST(barrier_times_out_when_all_workers_are_busy),
+        TEST(getattr_fails_at_the_deadline_of_the_barrier),
+        TEST(deadlock_timer_stops_only_for_earlier_requests),
     };
     return cmocka_run_group_tests_name("fsd_shared", tests, NULL, NULL);
 }
