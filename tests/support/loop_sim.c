@@ -72,7 +72,7 @@ int clock_gettime(clockid_t clock, struct timespec *ret_now)
     if (started)
         shown_ns = (now_ns += read_ns) + (clock == CLOCK_REALTIME ? wall_ahead_ns : 0);
     else if (idle_slowdown && clock != CLOCK_REALTIME)
-        shown_ns = idle_ns += IDLE_CLOCK_READ_NS;
+        shown_ns = atomic_fetch_add(&idle_ns, IDLE_CLOCK_READ_NS) + IDLE_CLOCK_READ_NS;
     else
         return (int)syscall(SYS_clock_gettime, clock, ret_now);
     *ret_now = (struct timespec){(time_t)(shown_ns / 1000000000), (long)(shown_ns % 1000000000)};
