@@ -52,7 +52,7 @@ int inode_probe_open_handle(uint64_t ino)
     struct {
         struct file_handle head;
         uint32_t ino_high, ino_low, generation;
-    } handle = {{HANDLE_BYTES, HANDLE_TYPE}, (uint32_t)(ino >> 32), (uint32_t)ino, 0};
+    } handle = {{.handle_bytes = HANDLE_BYTES, .handle_type = HANDLE_TYPE}, (uint32_t)(ino >> 32), (uint32_t)ino, 0};
     int fd = open_by_handle_at(AT_FDCWD, &handle.head, O_PATH | O_CLOEXEC);
     return fd < 0 ? -errno : fd;
 }

@@ -289,7 +289,7 @@ static int send_reply(struct exec *exec, const struct migrate_request *msg, stru
 int exec_CARRY(struct exec *exec)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
-    struct migrate_reply reply = {MIGRATE_REPLY_OK};
+    struct migrate_reply reply = {.status = MIGRATE_REPLY_OK};
     struct migrate_request msg;
     if (migrate_request_decode(exec->request->value, &msg) < 0)
         return kv_reply_fail(exec->reply, -EPROTO, "carry: the message is invalid, or from another version of kvfs");

@@ -82,8 +82,8 @@ static void monitor_section_is_parsed_in_any_layout(void **state)
         BASE "monitor m.1 { nodes = {a, b} quorum = 2 down-after = 1s }",
         BASE "monitor m.1{nodes={a,b} quorum=2 down-after=1s}",
         BASE "password =\nmonitor \"m.1\" # why\n{\n\tnodes = {a,\n b}\n\tquorum = 2 # of 3\n\tdown-after = 1s\n}",
-        "\xef\xbb\xbfmonitor m.1 {\r\nnodes = {a, b}\r\nquorum = 2\r\ndown-after = 1s\r\n}\r\ndir = /d\r\nsentinels = "
-        "{a, b}\r\n",
+        ("\xef\xbb\xbfmonitor m.1 {\r\nnodes = {a, b}\r\nquorum = 2\r\ndown-after = 1s\r\n}\r\ndir = /d\r\nsentinels = "
+         "{a, b}\r\n"),
     };
     for (size_t i = 0; i < sizeof texts / sizeof texts[0]; i++) {
         expect_accepted(texts[i]);

@@ -397,7 +397,7 @@ static void hidden_target_is_indistinguishable_from_a_missing_one(void **state)
     struct pair *pair = *state;
     struct side *side = pair->sides;
     struct grant grant = {.permission = PERM_WRITE, .prefix = bytes_of("mine")};
-    const struct user user = {.name = "al", .permissions = {&grant, 1}};
+    const struct user user = {.name = "al", .permissions = {.grants = &grant, .count = 1}};
     struct session session;
     char text[ERROR_TEXT_BYTES];
     migrate_key(pair, "far");
@@ -427,7 +427,7 @@ static void owning_shard_checks_permissions_using_all_hard_links(void **state)
     struct pair *pair = *state;
     struct grant grants[] = {{.permission = PERM_READ, .prefix = bytes_of("{far}r")},
                              {.permission = PERM_WRITE, .prefix = bytes_of("{far}w")}};
-    const struct user user = {.name = "al", .permissions = {grants, 2}};
+    const struct user user = {.name = "al", .permissions = {.grants = grants, .count = 2}};
     const struct kv_request write = {
         .op = KV_OP_WRITE, .inode = kv_ref_name(ROOT_ID, bytes_of("{far}r")), .value = bytes_of("w")};
     put(pair, "{far}r", "v");

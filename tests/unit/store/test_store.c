@@ -256,8 +256,8 @@ static void incr_adds_and_rejects_non_integers(void **state)
     assert_int_equal(run(fixture, &request), 0);
     expect_contents(fixture, "n", "9223372036854775806");
     static const char *const as_typed[] = {"5\n", "5\r\n", "5 \t\n\n", "       5\n",
-                                           "\xef\xbb\xbf"
-                                           "5\r\n"};
+                                           ("\xef\xbb\xbf"
+                                            "5\r\n")};
     for (size_t i = 0; i < sizeof as_typed / sizeof as_typed[0]; i++) {
         assert_int_equal(set(fixture, "n", as_typed[i], 0), 0);
         assert_int_equal(run(fixture, &request), 0);
