@@ -61,6 +61,10 @@ TEST_LIBS = $(call pkg_config,TEST_LIBS,--libs cmocka)
 MALLOC_LIBS = $(if $(SAN),,$(call pkg_config,MALLOC_LIBS,--libs jemalloc))
 
 CFLAGS ?= -O2 -g
+# Optimized, most unit tests take longer to compile than to run.
+UNIT_CFLAGS := -Og
+# cmocka 2 deprecates assert_in_range, and cmocka 1 lacks its replacements.
+TEST_DEFINES := -DCMOCKA_DISABLE_DEPRECATION_WARNINGS
 # CI sets WERROR=yes. It is not the default, because a newer compiler with a new warning must not stop a user's build.
 WARNINGS := -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes $(if $(WERROR),-Werror)
 SAN_FLAGS := $(if $(SAN),-fsanitize=$(SAN) $(if $(filter-out thread,$(SAN)),-fno-sanitize-recover=all))
@@ -108,11 +112,16 @@ BENCH_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/bench/*.c))
 
 # --- targets -----------------------------------------------------------------------------------------
 
-.PHONY: all test-programs run cluster stop check crash failover cluster-faults simulate coherence differ stress soak bench lint fmt fuzz fuzz-run install uninstall deb check-kernel check-packages clean help packages
+.PHONY: all test-programs dev-programs run cluster stop check check-clang coverage coverage-run crash failover \
+	cluster-faults simulate coherence differ stress soak bench lint fmt fuzz fuzz-run install uninstall deb check-kernel \
+	check-packages compile_commands.json clean help packages
 
 all: $(PROGRAMS)
 
 test-programs: all $(UNIT_TESTS) $(COHERENCE_TOOLS) $(REDIS_TOOLS)
+
+# Every program but the fuzzers, which need clang.
+dev-programs: test-programs $(call test_programs,simulate%) $(BENCH_TOOLS)
 
 help:
 	@echo 'make                 build the programs into $(BIN)'
@@ -125,8 +134,11 @@ help:
 	@echo 'make check           run the tests; LONG=yes adds the slow ones, and SEED= replaces the fixed seed'
 	@echo '                     TESTS="tests/cli/kv.bats build/tests/unit/tree/test_dir" selects some'
 	@echo '                     SAN=address,undefined or SAN=thread runs them under sanitizers'
+	@echo 'make check-clang     run the main unit tests and the fuzz corpus with clang, ASan and UBSan (TESTS=)'
+	@echo 'make coverage        run the tests, and report the lines that they execute (TESTS=, LONG=)'
 	@echo 'make check-kernel    run the tests of the mount on Debian kernels in qemu (KERNELS=, TESTS=)'
 	@echo 'make lint            check the style and the layering; make fmt formats the sources'
+	@echo '                     make compile_commands.json describes the build to editors'
 	@echo 'make bench           run the benchmarks, also against other servers (ON="store large", VALKEY=)'
 	@echo
 	@echo 'make differ          compare random system calls on a mount and on tmpfs (SECONDS=, SEED=, OPTIONS=)'
@@ -142,7 +154,7 @@ help:
 	@echo 'make simulate        simulate shards under virtual time (SEEDS=; SEED= is the first)'
 	@echo '                     KIND=cluster: clusters, half of them with spread directories (SEEDS= or SECONDS=)'
 	@echo '                     KIND=mount: mounts, with a model of the caches of the kernel (SEEDS= or SECONDS=)'
-	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS))'
+	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS), ON="frame script")'
 	@echo 'make check-packages  build, mount and install on fresh Debian systems (RELEASES=)'
 	@echo '                     ON="run install container oldest aarch64" selects parts'
 
@@ -163,10 +175,34 @@ RUN_SEED = $(or $(SEED),$(KV_TEST_SEED),$(call print_seed,$(shell shuf -i 1-9999
 # With TESTS=, only the named unit tests are built, and for bats files the programs that they run.
 NAMED_TESTS := $(patsubst ./%,%,$(TESTS) $(wildcard $(TESTS)))
 BATS_TOOLS := $(COHERENCE_TOOLS) $(REDIS_TOOLS) $(call test_programs,test_busy_poll)
-NAMED_PROGRAMS := $(filter $(NAMED_TESTS),$(UNIT_TESTS)) $(if $(filter %.bats,$(NAMED_TESTS)),$(BATS_TOOLS))
+NAMED_PROGRAMS := $(filter $(NAMED_TESTS),$(UNIT_TESTS) $(FUZZERS)) $(if $(filter %.bats,$(NAMED_TESTS)),$(BATS_TOOLS))
 
-check: all $(if $(TESTS),$(NAMED_PROGRAMS),test-programs)
-	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_MOUNT_OPTIONS='$(OPTIONS)' $(GIVEN_SEED) tests/run $(TESTS)
+RUN_TESTS = KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_MOUNT_OPTIONS='$(OPTIONS)' $(GIVEN_SEED) tests/run $(TESTS)
+# $(call tests_in,DIRECTORY,TESTS) renames the programs among TESTS for another build directory.
+tests_in = $(patsubst $(BUILD)/tests/%,$1/tests/%,$2)
+
+check coverage-run: all $(if $(TESTS),$(NAMED_PROGRAMS),test-programs)
+
+check:
+	@$(RUN_TESTS)
+
+# With optimization, the build would take much longer than these tests.
+CLANG_TESTS := $(filter $(foreach part,tree store server fsd,$(BUILD)/tests/unit/$(part)/%),$(UNIT_TESTS)) $(FUZZERS)
+check-clang: | packages
+	@$(MAKE) --no-print-directory BUILD=build/clang CC=clang CFLAGS='-O0 -g1' SAN=address,undefined \
+		TESTS='$(call tests_in,build/clang,$(or $(TESTS),$(CLANG_TESTS)))' check
+
+coverage:
+	@$(MAKE) --no-print-directory BUILD=build/coverage CFLAGS='-O0 --coverage' \
+		TESTS='$(call tests_in,build/coverage,$(TESTS))' coverage-run
+
+# The report is written even if a test fails. gcov prints a negative count for a few branches, which gcovr cannot parse.
+coverage-run:
+	@rm -rf $(BUILD)/report && mkdir $(BUILD)/report && find $(BUILD) -name '*.gcda' -delete
+	@$(RUN_TESTS); status=$$?; \
+		gcovr --gcov-ignore-parse-errors --exclude tests/ --exclude build/ --print-summary \
+			--txt $(BUILD)/report/lines.txt --html-details $(BUILD)/report/index.html $(BUILD)/obj && \
+		echo 'The report is $(BUILD)/report/index.html.' && exit $$status
 
 check-kernel: all $(COHERENCE_TOOLS) $(REDIS_TOOLS)
 	@KV_BUILD='$(BUILD)' KERNELS='$(KERNELS)' $(GIVEN_SEED) tests/kernel/run $(TESTS)
@@ -246,14 +282,17 @@ lint: all
 fmt: | packages
 	@clang-format -i $(SOURCES)
 
+compile_commands.json: | packages
+	@$(MAKE) -n -B -o packages V=1 $(call objects,%) | scripts/compile-commands >$@
+
 fuzz:
 	@$(MAKE) --no-print-directory CC=clang SAN=fuzzer-no-link,address,undefined CFLAGS='-O2 -g -DSLOTS=16' fuzz-run
 
 # The seed corpus is in tests/fuzz/corpus/NAME/. New inputs that a run finds stay below build/.
-fuzz-run: $(FUZZERS)
-	@set -e; for fuzzer in $(FUZZERS); do \
+fuzz-run: $(if $(ON),$(addprefix $(BUILD)/tests/fuzz/fuzz_,$(ON)),$(FUZZERS))
+	@set -e; for fuzzer in $^; do \
 		name=$${fuzzer##*/fuzz_}; found=$(BUILD)/corpus/$$name; given=tests/fuzz/corpus/$$name; \
-		mkdir -p $$found; [ -d $$given ] || given=; \
+		mkdir -p $$found; \
 		echo "fuzzing $$name for $(FUZZ_SECONDS) s"; \
 		$$fuzzer -max_total_time=$(FUZZ_SECONDS) -print_final_stats=1 -verbosity=0 \
 			-artifact_prefix=$(BUILD)/ $$found $$given; \
@@ -274,10 +313,12 @@ clean:
 
 # $(call for_goals,GOALS,TEXT) is TEXT if one of GOALS is being made.
 for_goals = $(if $(filter $1,$(MAKECMDGOALS)),$2)
-PACKAGE_GROUPS := $(sort $(call for_goals,check check-kernel coherence crash differ failover cluster-faults stress soak,test) \
-	$(filter bench stress soak,$(MAKECMDGOALS)) $(call for_goals,lint fmt,lint) $(call for_goals,fuzz%,fuzz) \
-	$(call for_goals,check,$(if $(LONG),long)) $(call for_goals,check-kernel,kernel) $(call for_goals,deb check-packages,packages))
-UNIT_GROUP := $(call for_goals,check check-kernel test-programs simulate bench fuzz% $(BUILD)/tests/%,unit)
+PACKAGE_GROUPS := $(sort $(call for_goals,check check-kernel coverage-run coherence crash differ failover cluster-faults stress soak,test) \
+	$(filter bench stress soak,$(MAKECMDGOALS)) $(call for_goals,lint fmt,lint) $(call for_goals,fuzz% check-clang,fuzz) \
+	$(call for_goals,check coverage-run,$(if $(LONG),long)) $(call for_goals,coverage-run,coverage) \
+	$(call for_goals,check-kernel,kernel) $(call for_goals,deb check-packages,packages))
+UNIT_GROUP := $(call for_goals,check check-kernel coverage-run %-programs simulate bench fuzz% compile_commands.json \
+	$(BUILD)/tests/%,unit)
 DEMO_GROUP := $(call for_goals,run cluster,demo)
 quote = '$(subst ','\'',$1)'
 BUILD_CHECK := $(foreach name,CC CPPFLAGS CFLAGS PKG_CONFIG,$(name)=$(call quote,$($(name)))) scripts/build-check $(UNIT_GROUP)
@@ -289,23 +330,48 @@ packages:
 	@$(BUILD_CHECK) 2>/dev/null || { $(if $(CROSS),,scripts/install build $(UNIT_GROUP) $(DEMO_GROUP);) $(BUILD_CHECK); }
 	@$(if $(DEMO_GROUP),scripts/install demo || echo 'Continuing without these packages.')
 
+# --- changed flags -------------------------------------------------------------------------------------
+
+# Objects depend on compile.flags, and programs on link.flags. Each file holds the output of one of these commands, and
+# is rewritten only when that changes. A new variable with compiler flags must be added here.
+print_compile := { printf '%s\n' $(call quote,$(strip $(COMPILE) $(UNIT_CFLAGS) $(TEST_DEFINES))); \
+	LC_ALL=C $(CC) --version | head -n 1; $(PKG_CONFIG) --cflags $(CORE_PACKAGES) fuse3 libcurl; }
+print_link := printf '%s\n' $(call quote,$(strip $(LINK) $(AR)))
+changed_flags = $(shell $(print_$1) 2>/dev/null | cmp -s - $(BUILD)/$1.flags || echo $(BUILD)/$1.flags)
+
+# sudo drops the environment, so `make install` installs what was built, unless its own command line has flags.
+GIVEN_FLAGS := $(findstring command,$(foreach name,CC CPPFLAGS CFLAGS LDFLAGS,$(origin $(name))))
+ifneq ($(MAKECMDGOALS)$(GIVEN_FLAGS),install)
+.PHONY: $(call changed_flags,compile) $(call changed_flags,link)
+endif
+
+$(BUILD)/compile.flags $(BUILD)/link.flags: | packages
+	@mkdir -p $(@D) && rm -f $@ && $(print_$(basename $(@F))) >$@
+
+# --- progress ------------------------------------------------------------------------------------------
+
+# The first step counts all steps, with a dry run that starts no sub-make.
+DRY_RUN = MAKEFLAGS=$(call quote,$(findstring B,$(filter-out -%,$(firstword $(MAKEFLAGS)))) -- $(MAKEOVERRIDES)) \
+	$(MAKE) -n -o compile_commands.json MAKE=: STEP_TOTAL=0 $(MAKECMDGOALS)
+STEP_TOTAL = $(eval STEP_TOTAL := $(shell $(DRY_RUN) 2>/dev/null | grep -c '^scripts/build-step'))$(STEP_TOTAL)
+STEPS_STARTED :=
+# $(call step,ACTION FILE) precedes a command.
+step = $(if $(V),,$(eval STEPS_STARTED += x)@scripts/build-step $(words $(STEPS_STARTED)) $(STEP_TOTAL) $1 )
+
 # --- build rules -------------------------------------------------------------------------------------
 
-$(BUILD)/obj/fsd/%.o: CPPFLAGS += $(FUSE_CFLAGS)
-$(BUILD)/obj/sentinel/etcd/%.o: CPPFLAGS += $(CURL_CFLAGS)
-# cmocka 2 deprecates assert_in_range, and cmocka 1 lacks its replacements.
-$(BUILD)/obj/tests/%.o: CPPFLAGS += $(TEST_CFLAGS) $(FUSE_CFLAGS) -DCMOCKA_DISABLE_DEPRECATION_WARNINGS
-# Optimized, most of these take longer to compile than to run.
-$(BUILD)/obj/tests/unit/%.o: CFLAGS += -Og
+$(BUILD)/obj/fsd/%.o: override CPPFLAGS += $(FUSE_CFLAGS)
+$(BUILD)/obj/sentinel/etcd/%.o: override CPPFLAGS += $(CURL_CFLAGS)
+$(BUILD)/obj/tests/%.o: override CPPFLAGS += $(TEST_CFLAGS) $(FUSE_CFLAGS) $(TEST_DEFINES)
+$(BUILD)/obj/tests/unit/%.o: CFLAGS += $(UNIT_CFLAGS)
 
-$(BUILD)/obj/%.o: %.c Makefile | packages
+$(BUILD)/obj/%.o: %.c $(BUILD)/compile.flags | packages
 	@mkdir -p $(@D)
-	$(if $(V),,@echo 'cc $<')
-	$(Q)$(COMPILE) $(CORE_CFLAGS) -MMD -MP -c -o $@ $<
+	$(call step,cc $<)$(COMPILE) $(CORE_CFLAGS) -MMD -MP -c -o $@ $<
 
 # A new commit recompiles only version.c. The stamp's name holds the commit, so a different commit has no stamp yet.
 COMMIT_STAMP := $(BUILD)/commit/is-$(KVFS_COMMIT)
-$(BUILD)/obj/kvcore/base/version.o: CPPFLAGS += $(if $(KVFS_COMMIT),-DKVFS_COMMIT='"$(KVFS_COMMIT)"')
+$(BUILD)/obj/kvcore/base/version.o: override CPPFLAGS += $(if $(KVFS_COMMIT),-DKVFS_COMMIT='"$(KVFS_COMMIT)"')
 $(BUILD)/obj/kvcore/base/version.o: $(COMMIT_STAMP) $(if $(wildcard $(COMMIT_STAMP)),,new-commit)
 .PHONY: new-commit
 $(COMMIT_STAMP):
@@ -313,17 +379,17 @@ $(COMMIT_STAMP):
 
 # The status page's files, as C strings. The directory is a prerequisite because a file may have been removed.
 PAGE_ASSETS := $(sort $(wildcard kvcore/page/assets/*))
-$(BUILD)/obj/page_assets.o: $(PAGE_ASSETS) kvcore/page/assets kvcore/page/assets.h scripts/embed Makefile | packages
+$(BUILD)/obj/page_assets.o: $(PAGE_ASSETS) kvcore/page/assets kvcore/page/assets.h scripts/embed \
+		$(BUILD)/compile.flags | packages
 	@mkdir -p $(@D)
-	$(if $(V),,@echo 'embed kvcore/page/assets')
 	$(Q)scripts/embed $(PAGE_ASSETS) >$(@:.o=.c)
-	$(Q)$(COMPILE) -c -o $@ $(@:.o=.c)
+	$(call step,embed kvcore/page/assets)$(COMPILE) -c -o $@ $(@:.o=.c)
 
 # The archive is removed first, or it would keep the objects of deleted sources.
 $(LIBKVCORE): $(CORE) $(BUILD)/obj/page_assets.o
 $(LIBKVFS): $(FSD)
 $(LIBTESTS): $(SHARED)
-$(LIBKVCORE) $(LIBKVFS) $(LIBTESTS): Makefile | packages
+$(LIBKVCORE) $(LIBKVFS) $(LIBTESTS): Makefile $(BUILD)/link.flags | packages
 	@mkdir -p $(@D)
 	@rm -f $@
 	$(Q)$(AR) rcs $@ $(filter %.o,$^)
@@ -338,16 +404,14 @@ $(BIN)/kvcored $(BIN)/kvproxy: EXTRA_LIBS = $(MALLOC_LIBS)
 $(BIN)/kvfs: EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
 $(BIN)/kvcored $(BIN)/kvsentinel $(BIN)/kvproxy $(BIN)/kv $(BIN)/kvfs $(LIBEXEC)/kv-copy:
 	@mkdir -p $(@D)
-	$(if $(V),,@echo 'link $@')
-	$(Q)$(LINK) $(SAN_STATIC) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm
+	$(call step,link $@)$(LINK) $(SAN_STATIC) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm
 
 $(BIN)/mount.kvfs: $(BIN)/kvfs
 	$(Q)ln -sf kvfs $@
 
 $(BUILD)/tests/%: $(BUILD)/obj/tests/%.o $(LIBTESTS) $(LIBKVFS) $(LIBKVCORE)
 	@mkdir -p $(@D)
-	$(if $(V),,@echo 'link $@')
-	$(Q)$(LINK) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm
+	$(call step,link $@)$(LINK) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm
 
 $(UNIT_TESTS): EXTRA_LIBS = $(TEST_LIBS) $(FUSE_LIBS)
 # Measures memory with the allocator that the programs use.
@@ -377,6 +441,8 @@ $(call test_programs,test_mount_sim simulate_mount): EXTRA_LIBS += $(FUSE_LIBS) 
 $(call test_programs,test_paxos_search test_paxos_faults): EXTRA_LIBS += \
 	$(foreach name,acceptor_handle proposer_handle_reply members_drop save_run,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names
 $(FUZZERS): EXTRA_LIBS = -fsanitize=fuzzer $(FUSE_LIBS)
+# Keeps the input from naming a file to read.
+$(call test_programs,fuzz_mount_options): EXTRA_LIBS += -Wl,--wrap=password_read
 # Benchmarks use the same allocator as the programs.
 $(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
 

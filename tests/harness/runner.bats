@@ -91,3 +91,14 @@ SAMPLE
     exits 0 '^1 passed' "${CLEAN[@]}" HOME="$T" LC_ALL=C KV_PASSWORD=x GIT_DIR=x PYTHONOPTIMIZE=1 \
         tests/run tests/sample.bats
 }
+
+@test "a fuzzer runs on each file of its corpus, and fails without a corpus" {
+    mkdir -p tests/fuzz/corpus/sample
+    cp "$KV_TOP/tests/fuzz/replay" tests/fuzz
+    ln -s /bin/sh tests/fuzz_sample
+    exits 1 'ran no test' "${CLEAN[@]}" tests/run tests/fuzz_sample
+    echo true >tests/fuzz/corpus/sample/good
+    echo false >tests/fuzz/corpus/sample/bad
+    exits 1 'ONLY=bad make check CC=clang TESTS' "${CLEAN[@]}" CC=clang tests/run tests/fuzz_sample
+    is '1 passed, 1 failed' tail -n 1 last.out
+}

@@ -232,7 +232,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
 
 # installed PREFIX: runs make install with DESTDIR=$T/root.
 installed() {
-    make -s -C "$KV_TOP" -o all install PREFIX="$1" DESTDIR="$T/root" SAN="${SAN:-}" >"$T/install.log" 2>&1 3>&- || {
+    make -s -C "$KV_TOP" -o all install PREFIX="$1" DESTDIR="$T/root" BUILD="${KV_BUILD:-build}" >"$T/install.log" 2>&1 3>&- || {
         cat "$T/install.log"
         return 1
     }
