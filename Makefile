@@ -186,7 +186,7 @@ check coverage-run: all $(if $(TESTS),$(NAMED_PROGRAMS),test-programs)
 check:
 	@$(RUN_TESTS)
 
-# With optimization, the build would take much longer than these tests.
+# -O0 keeps the build short. tests/run replays the corpus of each fuzzer.
 CLANG_TESTS := $(filter $(foreach part,tree store server fsd,$(BUILD)/tests/unit/$(part)/%),$(UNIT_TESTS)) $(FUZZERS)
 check-clang: | packages
 	@$(MAKE) --no-print-directory BUILD=build/clang CC=clang CFLAGS='-O0 -g1' SAN=address,undefined \
