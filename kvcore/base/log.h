@@ -1,4 +1,4 @@
-/* Diagnostic logging for daemons: to stderr with a timestamp and level, or to syslog(3) after daemonizing.
+/* Diagnostic logging for daemons: to stderr with a timestamp and level, or to syslog after daemonizing.
  *
  * Modules return errors instead of logging them. Only daemons log, along with event-driven code that has no caller to
  * return an error to, such as a connection or a reconnect.

@@ -253,7 +253,7 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
     *ret_result = (struct election_result){.outcome = ELECTION_BLOCKED};
     /* A primary that is alone in sync keeps serving until it learns that an operator has replaced it. */
     if (members[0].is_serving && (latest != &members[0].membership || latest->config.primary != members[0].node)) {
-        errmsg_append(&ret_result->errmsg, "the shard has changed meanwhile; repeat the command at its primary, %s",
+        errmsg_append(&ret_result->errmsg, "the shard has changed meanwhile; its primary is %s",
                       membership_address(latest, latest->config.primary));
         return;
     }

@@ -197,16 +197,16 @@ int fstat(int fd, struct stat *ret_file)
     return fstatat(fd, "", ret_file, AT_EMPTY_PATH);
 }
 
-static void abort_with_hung_log(void)
+static void fail_check_with_hung_log(void)
 {
     log_hangs = true;
-    abort();
+    fail_check();
 }
 
 static void process_ends_although_report_blocks(void **state)
 {
     (void)state;
-    expect_crash(SIGABRT, abort_with_hung_log);
+    expect_crash(SIGABRT, fail_check_with_hung_log);
     assert_string_equal(report, "");
 }
 

@@ -340,7 +340,7 @@ static void a_replaced_primary_cannot_take_the_shard_back_by_leaving_the_sentine
     members[1].tail = (struct log_position){result.membership.config.epoch, 20};
     members[1].is_serving = true;
     election_unmonitor(members, 2, false, 0, &result);
-    assert_blocked(&result, "has changed meanwhile");
+    assert_blocked(&result, "its primary is b:");
 }
 
 int main(void)
