@@ -15,6 +15,7 @@ SBINDIR ?= $(if $(SYSTEM_PREFIX),/usr/sbin,$(PREFIX)/sbin)
 SYSCONFDIR ?= $(if $(SYSTEM_PREFIX),/etc,$(PREFIX)/etc)
 LOCALSTATEDIR ?= $(if $(SYSTEM_PREFIX),/var,$(PREFIX)/var)
 FUZZ_SECONDS ?= 20
+FUZZ_DEFINES := -DSLOTS=16
 # V=1 shows the commands.
 Q := $(if $(V),,@)
 
@@ -186,9 +187,12 @@ check coverage-run: all $(if $(TESTS),$(NAMED_PROGRAMS),test-programs)
 check:
 	@$(RUN_TESTS)
 
-# -O0 keeps the build short. tests/run replays the corpus of each fuzzer.
+# -O0 keeps the build short. tests/run replays the corpus of each fuzzer. The first command checks the sources that
+# `make fuzz` compiles differently.
 CLANG_TESTS := $(filter $(foreach part,tree store server fsd,$(BUILD)/tests/unit/$(part)/%),$(UNIT_TESTS)) $(FUZZERS)
 check-clang: | packages
+	@clang -fsyntax-only -std=c11 -D_GNU_SOURCE -I. $(FUZZ_DEFINES) $(CORE_CFLAGS) $(FUSE_CFLAGS) \
+		$$(grep -rlw --include='*.c' SLOTS kvcore replica sentinel fsd tests/fuzz tests/support tests/sim)
 	@$(MAKE) --no-print-directory BUILD=build/clang CC=clang CFLAGS='-O0 -g1' SAN=address,undefined \
 		TESTS='$(call tests_in,build/clang,$(or $(TESTS),$(CLANG_TESTS)))' check
 
@@ -286,7 +290,7 @@ compile_commands.json: | packages
 	@$(MAKE) -n -B -o packages V=1 $(call objects,%) | scripts/compile-commands >$@
 
 fuzz:
-	@$(MAKE) --no-print-directory CC=clang SAN=fuzzer-no-link,address,undefined CFLAGS='-O2 -g -DSLOTS=16' fuzz-run
+	@$(MAKE) --no-print-directory CC=clang SAN=fuzzer-no-link,address,undefined CFLAGS='-O2 -g $(FUZZ_DEFINES)' fuzz-run
 
 # The seed corpus is in tests/fuzz/corpus/NAME/. New inputs that a run finds stay below build/.
 fuzz-run: $(if $(ON),$(addprefix $(BUILD)/tests/fuzz/fuzz_,$(ON)),$(FUZZERS))
@@ -339,10 +343,15 @@ print_compile := { printf '%s\n' $(call quote,$(strip $(COMPILE) $(UNIT_CFLAGS) 
 print_link := printf '%s\n' $(call quote,$(strip $(LINK) $(AR)))
 changed_flags = $(shell $(print_$1) 2>/dev/null | cmp -s - $(BUILD)/$1.flags || echo $(BUILD)/$1.flags)
 
-# sudo drops the environment, so `make install` installs what was built, unless its own command line has flags.
-GIVEN_FLAGS := $(findstring command,$(foreach name,CC CPPFLAGS CFLAGS LDFLAGS,$(origin $(name))))
+# sudo drops the environment, so `make install` installs what was built, unless it is given flags.
+GIVEN_FLAGS := $(filter command environment,$(foreach name,CC CPPFLAGS CFLAGS LDFLAGS,$(origin $(name))))
 ifneq ($(MAKECMDGOALS)$(GIVEN_FLAGS),install)
 .PHONY: $(call changed_flags,compile) $(call changed_flags,link)
+else ifneq ($(call changed_flags,compile),)
+# A changed source would be compiled with other flags than the rest.
+REJECT_MIXED_BUILD = $(if $(filter-out %/version.c,$<),$(if $(WAS_BUILT), \
+	$(error $< has changed since a build with other flags: repeat that build, or run make, before make install)))
+WAS_BUILT := $(wildcard $(BUILD)/compile.flags)
 endif
 
 $(BUILD)/compile.flags $(BUILD)/link.flags: | packages
@@ -366,7 +375,7 @@ $(BUILD)/obj/tests/%.o: override CPPFLAGS += $(TEST_CFLAGS) $(FUSE_CFLAGS) $(TES
 $(BUILD)/obj/tests/unit/%.o: CFLAGS += $(UNIT_CFLAGS)
 
 $(BUILD)/obj/%.o: %.c $(BUILD)/compile.flags | packages
-	@mkdir -p $(@D)
+	@mkdir -p $(@D) $(REJECT_MIXED_BUILD)
 	$(call step,cc $<)$(COMPILE) $(CORE_CFLAGS) -MMD -MP -c -o $@ $<
 
 # A new commit recompiles only version.c. The stamp's name holds the commit, so a different commit has no stamp yet.

@@ -2,7 +2,8 @@
  * reply that fits the kernel's buffer, a read-only mount must send no write, and the tree must stay valid.
  *
  * kernel_dispatch trusts the kernel, so each message is first made well-formed: its names are terminated, its lengths
- * are true, and its inode numbers come from earlier replies. All other fields are arbitrary.
+ * are true, and its inode numbers come from earlier replies. All other fields are arbitrary. Lock requests and the
+ * files in .kvfs are not covered.
  */
 #include "fsd/ops/ops.h"
 #include "fsd/store_driver.h"

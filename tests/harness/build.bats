@@ -68,7 +68,9 @@ on_terminal() {
     CFLAGS=-DSTATUS=3 make
     make install PREFIX="$T/prefix"
     exits 3 '' prefix/bin/kv
-    make install PREFIX="$T/prefix" CFLAGS=-DSTATUS=4
+    touch fsd/main.c
+    exits 2 'fsd/main.c has changed since a build with other flags' make install PREFIX="$T/prefix"
+    CFLAGS=-DSTATUS=4 make install PREFIX="$T/prefix"
     exits 4 '' prefix/bin/kv
 }
 

@@ -28,5 +28,8 @@ export GIT_CONFIG_KEY_1=safe.directory GIT_CONFIG_VALUE_1=$KV_TOP
 # A proxy cannot reach the tests' servers. A script that downloads restores the caller's list.
 export KV_CALLER_NO_PROXY=${no_proxy:-${NO_PROXY:-}} no_proxy='*' NO_PROXY='*'
 
+# make exports the flags of its command line, such as --coverage, which do not suit the programs that tests build.
+unset CPPFLAGS CFLAGS LDFLAGS
+
 unset KV_STORE KV_USER KV_PASSWORD KV_SENTINEL_PASSWORD "${!KV_TLS_@}" REDISCLI_AUTH "${!ETCD_@}" "${!ETCDCTL_@}"
 unset KVFS_COPIES CREDENTIALS_DIRECTORY XDG_DATA_HOME
