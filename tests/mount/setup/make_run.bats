@@ -26,6 +26,17 @@ extract_examples() {
     exits 0 Unmounted scripts/stop
 }
 
+@test "make stop ends the store although another mount namespace has a copy of the mount" {
+    needs_mount
+    unshare --mount true || skip "cannot create a mount namespace"
+    exits 0 '^Mounted at' scripts/run 3>&-
+    unshare --mount sh -c 'touch copied && exec sleep infinity' 3>&- &
+    wait_until test -e copied
+    exits 0 Unmounted scripts/stop
+    kill $!
+    wait $! || true
+}
+
 @test "without a mount, make run says why and serves kv, Redis clients and the status page" {
     needs_redis_cli
     deny_mounts
