@@ -12,16 +12,22 @@ _kvfs_options() {
 }
 
 _kvfs() {
-    local cur=${COMP_WORDS[COMP_CWORD]} prev=${COMP_WORDS[COMP_CWORD - 1]} prefix
-    if [[ $prev == -o ]]; then
-        prefix=${cur%"${cur##*,}"}
-        mapfile -t COMPREPLY < <(compgen -P "$prefix" -W "$(_kvfs_options)" -- "${cur##*,}")
+    local cur=${COMP_WORDS[COMP_CWORD]} after_o=' -o +([^ ]*)$' list last
+    # bash splits COMP_WORDS at = and :, and replaces only the text after the last of those, which is $2.
+    if [[ ${COMP_LINE:0:COMP_POINT} =~ $after_o ]]; then
+        list=${BASH_REMATCH[1]} last=${list##*,}
+        if [[ $last == *-file=* ]]; then
+            mapfile -t COMPREPLY < <(compgen -P "${list%=*}=" -f -- "${last#*=}")
+        else
+            mapfile -t COMPREPLY < <(compgen -P "${list%"$last"}" -W "$(_kvfs_options)" -- "$last")
+        fi
+        COMPREPLY=("${COMPREPLY[@]#"${list%"$2"}"}")
         compopt -o nospace
     elif [[ $cur == -* ]]; then
         mapfile -t COMPREPLY < <(compgen -W '-o -f -d -h --help -V --version' -- "$cur")
     else
         mapfile -t COMPREPLY < <(compgen -d -- "$cur" &&
-            compgen -W 'kv:// kvs:// kv+sentinel:// kv+unix:// redis:// rediss:// redis+sentinel://' -- "$cur")
+            compgen -W 'kv:// kvs:// kv+sentinel:// kv+hash:// kv+unix:// redis:// rediss:// redis+sentinel://' -- "$cur")
         compopt -o filenames
     fi
 }

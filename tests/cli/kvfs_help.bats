@@ -5,10 +5,10 @@ load ../lib/common
 
 # completed TEXT: prints bash's completions for `kvfs -o TEXT`.
 completed() {
-    local COMP_WORDS=(kvfs -o "$1") COMP_CWORD=2
+    local COMP_WORDS=(kvfs -o "$1") COMP_CWORD=2 COMP_LINE="kvfs -o $1" COMP_POINT=$((8 + ${#1}))
     compopt() { :; }
     source "$KV_TOP/scripts/completion/kvfs.bash"
-    _kvfs
+    _kvfs kvfs "${1##*[=:]}"
     echo "${COMPREPLY[*]}"
 }
 
@@ -17,6 +17,9 @@ completed() {
     [ "$(completed cache)" = cache-size= ]
     [ "$(completed snap)" = 'snapshot-at-exit=yes snapshot-at-exit=no' ]
     [ "$(completed dura)" = "$(echo durability={memory,written,replicated,synced})" ]
+    [ "$(completed durability=s)" = synced ]
+    [ "$(completed uid=1,nol)" = 1,nolock ]
+    [ "$(completed "password-file=$KV_TOP/READ")" = "$KV_TOP/README.md" ]
 }
 
 @test "the manual names every mount option" {
