@@ -3,22 +3,22 @@
 #include "kvcore/base/log.h"
 
 #include <signal.h>
+#include <stdbool.h>
 #include <stdlib.h>
-#include <unistd.h>
+#include <time.h>
 
-enum { LOG_TIMEOUT_S = 1 }; /* the log may be a file on a disk that hangs */
+enum { LOG_TIMEOUT_S = 1 };
 
-static void on_timeout(int number)
-{
-    (void)number;
-    abort();
-}
-
+/* A timer aborts if the write to the log blocks. alarm(2) would replace the timeout of another thread's report. */
 void check_failed(const char *condition, const char *file, int line)
 {
-    signal(SIGALRM, on_timeout);
-    alarm(LOG_TIMEOUT_S);
+    struct sigevent event = {.sigev_notify = SIGEV_SIGNAL, .sigev_signo = SIGABRT};
+    timer_t timer;
+    bool has_timer = timer_create(CLOCK_MONOTONIC, &event, &timer) == 0;
+    if (has_timer)
+        timer_settime(timer, 0, &(struct itimerspec){.it_value.tv_sec = LOG_TIMEOUT_S}, NULL);
     log_fatal("crash: %s:%d: assertion failed: %s", file, line, condition);
-    alarm(0);
+    if (has_timer)
+        timer_delete(timer);
     abort();
 }

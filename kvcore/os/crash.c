@@ -42,7 +42,7 @@ static _Thread_local bool is_reporting;
 static void log_cause(const siginfo_t *info)
 {
     char detail[48] = "";
-    if (info->si_code <= 0 && info->si_pid != getpid())
+    if (info->si_code == SI_USER && info->si_pid)
         snprintf(detail, sizeof detail, ", sent by process %d", info->si_pid);
     else if (info->si_signo == SIGSEGV && info->si_code == SEGV_MAPERR && (uintptr_t)info->si_addr < NULL_PAGE_BYTES)
         snprintf(detail, sizeof detail, ", at a null pointer");
