@@ -350,7 +350,7 @@ ifneq ($(MAKECMDGOALS)$(GIVEN_FLAGS),install)
 else ifneq ($(call changed_flags,compile),)
 # A changed source would be compiled with other flags than the rest.
 REJECT_MIXED_BUILD = $(if $(filter-out %/version.c,$<),$(if $(WAS_BUILT), \
-	$(error $< has changed since a build with other flags: repeat that build, or run make, before make install)))
+	$(error $< must be recompiled, but the build had other flags: repeat that build, or run make, before make install)))
 WAS_BUILT := $(wildcard $(BUILD)/compile.flags)
 endif
 

@@ -82,7 +82,7 @@ const struct mount_option option_table[] = {
     {"rootcontext=CONTEXT", OPTION_CONTEXT, REMOUNT_FIXED, SELINUX_ONLY, .help = "SELinux context of the root"},
     {"debug", OPTION_BOOL, REMOUNT_FIXED, OPTION_FIELD(debug), .value = true, .help = "the same as -d"},
     {"remount", OPTION_BOOL, REMOUNT_ACCEPT, OPTION_FIELD(remount), .value = true,
-     .help = "replace the following flags of an existing mount"},
+     .help = "replace the flags of an existing mount, such as ro and noexec"},
     {"ro", OPTION_SET_FLAG, REMOUNT_ACCEPT, .value = MS_RDONLY, .help = "reject writes"},
     {"rw", OPTION_CLEAR_FLAG, REMOUNT_ACCEPT, .value = MS_RDONLY, .help = "allow writes (default)"},
     {"suid", OPTION_CLEAR_FLAG, REMOUNT_ACCEPT, .value = MS_NOSUID, .help = "honor setuid and setgid bits"},

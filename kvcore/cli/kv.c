@@ -138,7 +138,7 @@ static const struct command commands[] = {
      "  --ms    print milliseconds\n", run_ttl},
     {"persist", "KEY", "Remove the time to live of a key", NULL, run_persist},
     {"policy", "[--evict never|unit] [--default-ttl DURATION] [--set replace|in-place] DIR",
-     "Show or set how files below DIR are evicted, expire and are set",
+     "Show or set the eviction, expiry and overwrite policy below DIR",
      "Without an option, shows the settings in effect. The nearest directory with a setting determines it; the\n"
      "value inherit removes a setting.\n\n"
      "  --evict never             never evict anything below DIR\n"

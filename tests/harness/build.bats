@@ -69,7 +69,7 @@ on_terminal() {
     make install PREFIX="$T/prefix"
     exits 3 '' prefix/bin/kv
     touch fsd/main.c
-    exits 2 'fsd/main.c has changed since a build with other flags' make install PREFIX="$T/prefix"
+    exits 2 'fsd/main.c must be recompiled' make install PREFIX="$T/prefix"
     CFLAGS=-DSTATUS=4 make install PREFIX="$T/prefix"
     exits 4 '' prefix/bin/kv
 }
