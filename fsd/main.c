@@ -487,6 +487,8 @@ static int mount_store(struct kvfs *kvfs)
     kvfs->fs.signal_timeout_ms = options->timeo_ms;
     kvfs->fs.submounts = options->submounts;
     kvfs->fs.meta_cache.values.bytes_max = options->cache_bytes;
+    kvfs->fs.direct_io.is_forced = options->direct_io;
+    kvfs->fs.direct_io.client = kvfs->client;
     kvfs->fs.from_replica = options->from_replica;
     if (options->store.kind == ADDRESS_TCP)
         kvfs->fs.subdir = bytes_of(options->store.path);

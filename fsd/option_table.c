@@ -43,8 +43,7 @@ const struct mount_option option_table[] = {
      .error[ON_EMBEDDED] = "an embedded store has no replicas; specify a server's address",
      .error[ON_REDIS] = "a mount of Redis always uses the primary" OMIT},
     {"cache-size=SIZE", OPTION_SIZE, REMOUNT_FIXED, OPTION_FIELD(cache_bytes), .value = 64 << 20, .key = "cache-size",
-     .help =
-         "memory for small files of a server that were just written or are read ahead (default 64M; 0 disables both)",
+     .help = "memory for a server's data that is read ahead or bypasses the page cache (default 64M; 0 disables it)",
      REMOTE_ONLY, .error[ON_REDIS] = "a mount of Redis caches no values" OMIT},
     {"submounts", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(submounts),
      .help = "allow mounting other file systems inside this mount; a server's directory entries are then cached by "
@@ -56,6 +55,9 @@ const struct mount_option option_table[] = {
      .error[ON_REDIS] = "a mount of Redis always stores a file when it is closed" OMIT},
     {"nolock", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(nolock),
      .help = "keep file locks local to this mount, as NFS does; opens and closes are then faster"},
+    {"direct_io", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(direct_io),
+     .help = "bypass the kernel's page cache for all reads and writes; cached reads are then slower",
+     .error[ON_REDIS] = "does not apply to a mount of Redis" OMIT},
     {"sep=TEXT", OPTION_TEXT, REMOUNT_FIXED, OPTION_FIELD(redis.separator), REDIS_ONLY,
      .help = "for Redis: split keys into directories at TEXT, such as : (default /)"},
     {"prefix=TEXT", OPTION_TEXT, REMOUNT_FIXED, OPTION_FIELD(redis.prefix), REDIS_ONLY,

@@ -15,7 +15,7 @@
  *   READDIRPLUS      on even before a server has replied, because the results are cacheable once there are leases
  *   PARALLEL_DIROPS  on: lookups and listings in one directory overlap; a change of a name still excludes them
  *   EXPORT_SUPPORT   off for a subdirectory mount, which a forged file handle could escape
- *   ALLOW_MMAP       on, so that a file that is open for appending can be mapped (ops_open.c)
+ *   ALLOW_MMAP       on, so that a direct handle can be mapped (direct_io.h)
  *   FLOCK, POSIX     on if other hosts may compete for locks; otherwise the kernel manages them
  */
 static uint64_t on_init(void *user)

@@ -38,6 +38,7 @@ void store_events_on_change(struct store_events *events, const struct kv_invalid
     if (change->kind == KV_INVAL_PERMS && !events->fs->conn->features.can_expire_entries)
         return; /* the attributes get their own notification, and the store also checks the owner */
     events->fs->recall_count++;
+    open_files_set_no_capability(&events->fs->open_files, change->id, false);
     if (!kv_invalidation_has_name(change))
         attr_barrier_note(&events->fs->barrier, change->id, INODE_LEASE_ENDED);
     if (!fs_kernel_has_inode(events->fs, change->id) || !notifier_change(&events->notifier, change))

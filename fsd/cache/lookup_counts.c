@@ -9,7 +9,7 @@
 
 enum { CAPACITY_MIN = 64 };
 
-static_assert(sizeof(struct lookup_entry) == 80, "lookup_counts.h documents this size");
+static_assert(sizeof(struct lookup_entry) == 88, "lookup_counts.h documents this size");
 
 static struct hash_table table_of(const struct lookup_counts *inodes)
 {
@@ -116,6 +116,19 @@ uint32_t lookup_counts_paged(const struct lookup_counts *inodes, uint64_t id)
 {
     const struct lookup_entry *entry = find(inodes, id);
     return entry ? entry->paged : 0;
+}
+
+void lookup_counts_set_quiet_ms(struct lookup_counts *inodes, uint64_t id, uint64_t quiet_ms)
+{
+    struct lookup_entry *entry = find(inodes, id);
+    if (entry)
+        entry->quiet_ms = quiet_ms;
+}
+
+uint64_t lookup_counts_quiet_ms(const struct lookup_counts *inodes, uint64_t id)
+{
+    const struct lookup_entry *entry = find(inodes, id);
+    return entry ? entry->quiet_ms : UINT64_MAX;
 }
 
 struct inode_state *lookup_counts_state(struct lookup_counts *inodes, uint64_t id)

@@ -7,10 +7,11 @@
  *            mount, which must release it when the kernel forgets it.
  *   paged    The minute in which the kernel last got data of the file for its page cache. A direct write may have
  *            to invalidate that data (direct_io.h).
+ *   quiet    When the file will count as quiet, in loop time (quiet_time.h).
  *   owner    The owner and group that the kernel checks permissions against (caller.h).
  *   state    How current the kernel's copy of the inode is (inode_state.h).
  *
- * This is a hash table (hash_table.h) with 80 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
+ * This is a hash table (hash_table.h) with 88 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
  * caches.
  */
 #ifndef KV_FSD_CACHE_LOOKUP_COUNTS_H
@@ -55,6 +56,7 @@ struct lookup_entry {
     uint64_t paged : 24; /* in minutes; 0 means never */
     uint64_t held : 1;
     uint64_t has_owner : 1;
+    uint64_t quiet_ms;
     struct kernel_owner owner;
     struct inode_state state;
 };
@@ -88,6 +90,10 @@ bool lookup_counts_unhold(struct lookup_counts *inodes, uint64_t id);
 /* Set and get the minute in which the kernel last got data of the file for its page cache. 0 means that it has none. */
 void lookup_counts_set_paged(struct lookup_counts *inodes, uint64_t id, uint32_t minute);
 uint32_t lookup_counts_paged(const struct lookup_counts *inodes, uint64_t id);
+
+void lookup_counts_set_quiet_ms(struct lookup_counts *inodes, uint64_t id, uint64_t quiet_ms);
+/* Returns UINT64_MAX if the kernel does not reference the inode yet, as during its creation. */
+uint64_t lookup_counts_quiet_ms(const struct lookup_counts *inodes, uint64_t id);
 
 /* Returns the inode's state for attr_barrier.c, valid until the next call, or NULL if the kernel does not reference the
  * inode. */

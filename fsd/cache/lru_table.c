@@ -63,6 +63,12 @@ void *lru_table_add(struct lru_table *table, uint64_t key, size_t bytes)
     return entry;
 }
 
+void lru_table_demote(struct lru_table *table, struct lru_entry *entry)
+{
+    TAILQ_REMOVE(&table->entries, entry, list);
+    TAILQ_INSERT_HEAD(&table->entries, entry, list);
+}
+
 void lru_table_remove(struct lru_table *table, void *entry)
 {
     struct lru_entry *removed = entry;

@@ -30,6 +30,8 @@ void lru_table_clear(struct lru_table *table);
 void *lru_table_find(struct lru_table *table, uint64_t key);
 /* Adds a zeroed entry of `bytes` under a key that is absent and not 0. Returns NULL if out of memory. */
 void *lru_table_add(struct lru_table *table, uint64_t key, size_t bytes);
+/* Makes an entry the least recently used one. */
+void lru_table_demote(struct lru_table *table, struct lru_entry *entry);
 /* Removes and frees an entry. Accepts NULL. */
 void lru_table_remove(struct lru_table *table, void *entry);
 /* Returns the least recently used entry, or NULL if the table is empty. */

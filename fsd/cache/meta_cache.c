@@ -158,7 +158,6 @@ static void remove_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
 void meta_cache_init(struct meta_cache *cache, uint64_t seed, struct clock *clock)
 {
     *cache = (struct meta_cache){.seed = seed, .clock = clock};
-    TAILQ_INIT(&cache->values.inodes);
 }
 
 void meta_cache_close(struct meta_cache *cache) { meta_cache_set_enabled(cache, false); }
@@ -168,8 +167,7 @@ static void drop_all(struct meta_cache *cache)
     cache->invalidations++;
     while (cache->dirs.count)
         drop_dir(cache, lru_table_oldest(&cache->dirs));
-    while (!TAILQ_EMPTY(&cache->values.inodes))
-        meta_cache_drop_value(cache, TAILQ_FIRST(&cache->values.inodes));
+    meta_cache_drop_values(cache);
     lru_table_clear(&cache->dirs);
     lru_table_clear(&cache->entries);
     lru_table_clear(&cache->inodes);
@@ -250,6 +248,7 @@ struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const 
         .is_write = info->flags & KV_OP_W && info->options & KV_OPT_LEASE,
         .number = ++cache->last_sent,
         .invalidations = cache->invalidations,
+        .offset = request->offset,
     };
     if (request->op == KV_OP_READDIR) {
         sent.dir = request->inode.id;
@@ -411,6 +410,10 @@ const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
     cache->hits++;
     return &inode->attr;
 }
+
+bool meta_cache_has_inode(struct meta_cache *cache, uint64_t id) { return meta_cache_find_inode(cache, id); }
+
+bool meta_cache_is_writing(struct meta_cache *cache, uint64_t id) { return meta_cache_writes_of(cache, id)->in_flight; }
 
 bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id)
 {

@@ -1,4 +1,4 @@
-/* The mount's own cache. While the session has leases, it serves lookups, getattr, getxattr and reads of small files
+/* The mount's own cache. While the session has leases, it serves lookups, getattr, getxattr and reads
  * without a round trip to the server. A kernel without FUSE epochs sends a LOOKUP for every path component, and every
  * kernel sends several messages for one system call, of which all but one ask for what earlier replies contained:
  *
@@ -15,8 +15,9 @@
  *                the server's lease table, a name is stored only as its seeded 64-bit hash.
  *   directories  All names of directories that this mount created or listed completely, so that any other name is
  *                known to be absent. An extra hash costs a request, but a missing one would be an error.
- *   values       The contents of small files that this mount has written, or has fetched before the kernel asks for
- *                them (meta_cache_values.c, meta_cache_prefetch.c). A value is dropped with its attributes.
+ *   values       Blocks of the files that are read through direct handles, and of small files that this mount has
+ *                written or has fetched in advance (meta_cache_values.c, meta_cache_prefetch.c). A file's blocks are
+ *                dropped with its attributes.
  *
  * Correctness: a write by another client causes a recall before that client gets its reply, and a change to a
  * directory's names recalls the directory. The mount's own writes cause no recall, so all of them must pass through
@@ -53,7 +54,10 @@ enum {
     META_CACHE_FETCHED_BYTES_MAX = 64 << 10,  /* the largest file that is read ahead, or fetched with its lookup */
     META_CACHE_BATCH_FILES = 256,             /* files per read-ahead request */
     META_CACHE_BATCH_BYTES = 1 << 20,
-    META_CACHE_REPORT_FILES = 1024, /* files per report of use */
+    META_CACHE_BLOCK_BYTES = 64 << 10,
+    META_CACHE_READ_BLOCKS = 17,       /* the blocks that an unaligned read of 1 MiB touches */
+    META_CACHE_WINDOW_BYTES = 2 << 20, /* the read-ahead within a file */
+    META_CACHE_REPORT_FILES = 1024,    /* files per report of use */
 };
 
 /* The number of recent lookups of absent names in one directory. */
@@ -74,8 +78,8 @@ struct meta_cache_values {
     uint64_t fetched;      /* values that were read ahead, or came with a lookup */
     uint64_t unused;       /* those of them that were dropped before any read */
     /* The fields below are private. */
-    TAILQ_HEAD(, cached_inode) inodes; /* the inodes with a value, in the order in which they are dropped */
-    struct bytes piece;                /* the data of the last hit */
+    struct lru_table blocks;
+    struct bytes pieces[META_CACHE_READ_BLOCKS]; /* the data of the last hit */
     uint64_t used[META_CACHE_REPORT_FILES];
     size_t used_count;
     struct kv_ref report[META_CACHE_REPORT_FILES];
@@ -120,7 +124,7 @@ struct meta_cache_request {
     enum kv_op op;
     bool is_write;
     uint64_t number, invalidations;
-    uint64_t cookie;
+    uint64_t cookie, offset;
     uint32_t leased_limit; /* readdir: the page size, if the entries are to be leased; else 0 */
     uint64_t dir, name;    /* the directory and the hash of the name that is looked up, removed or exchanged, or 0 */
     bool removes;          /* `name` is absent afterwards */
@@ -148,6 +152,12 @@ static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { r
  * calling thread, or 0 if unknown. */
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                       struct kv_reply *ret_reply);
+/* Likewise for a read through a direct handle. On a miss, may extend the request to whole blocks and read-ahead. */
+bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *request, uint32_t thread,
+                             struct kv_reply *ret_reply);
+/* Caches the blocks that start within the reply to a read, unless a recall or write of the file has overlapped it. */
+void meta_cache_fill_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent,
+                            struct bytes data);
 /* Adds the options `value` and `long` to a stat by name, if the thread will probably read a file. */
 void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
 /* Call this when a thread gets a regular file from a lookup. */
@@ -169,6 +179,9 @@ bool meta_cache_next_report(struct meta_cache *cache, struct kv_request *ret_req
 
 /* Returns the inode's attributes, valid until the next call into this module, or NULL on a cache miss. */
 const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id);
+bool meta_cache_has_inode(struct meta_cache *cache, uint64_t id);
+/* Returns whether a write of this mount to the file's value may be in flight. */
+bool meta_cache_is_writing(struct meta_cache *cache, uint64_t id);
 /* Returns true if the inode is cached and has no xattrs, and hence no ACLs. */
 bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id);
 /* Returns true if the directory is known not to contain the name, and false if the server must be queried. Also returns

@@ -14,11 +14,10 @@ struct cached_inode {
     struct kv_attr attr;
     uint64_t added_at; /* `last_sent` when the record was added */
     uint64_t parent;   /* the directory in which the inode was last seen, or 0 */
-    char *value;       /* the whole value, or NULL */
-    uint32_t value_bytes;
+    uint64_t read_end; /* where the last direct read ended */
+    LIST_HEAD(, cached_block) blocks;
     bool is_fetched;    /* the value came from the server, and has not been read yet */
     bool is_unreported; /* the record came from a listing, which the server does not count as a use */
-    TAILQ_ENTRY(cached_inode) value_list;
 };
 
 /* One pass of read-ahead over a directory. */
@@ -77,6 +76,7 @@ void meta_cache_account_dir(struct meta_cache *cache, struct cached_dir *dir);
 /* Returns the size of the largest value that may be kept, given the limit for its origin. */
 uint64_t meta_cache_value_bytes_max(const struct meta_cache *cache, uint64_t limit);
 void meta_cache_drop_value(struct meta_cache *cache, struct cached_inode *inode);
+void meta_cache_drop_values(struct meta_cache *cache);
 /* Applies a write that is about to be sent to the cached value. Returns the id of the file whose value it changes, or
  * 0. */
 uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_request *request);

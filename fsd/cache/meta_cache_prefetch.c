@@ -197,7 +197,8 @@ static void fill_batch(struct meta_cache *cache, struct read_ahead *ahead, size_
     while (ahead->next < end && ahead->next < file_count(ahead) && prefetch->batch_count < META_CACHE_BATCH_FILES &&
            bytes < bytes_max) {
         const struct cached_inode *inode = meta_cache_find_inode(cache, files[ahead->next++]);
-        if (!inode || inode->value || !is_small(cache, inode) || hash_set_has(ahead->read, inode->attr.id))
+        if (!inode || !LIST_EMPTY(&inode->blocks) || !is_small(cache, inode) ||
+            hash_set_has(ahead->read, inode->attr.id))
             continue;
         prefetch->batch[prefetch->batch_count++] = kv_ref_id(inode->attr.id);
         bytes += inode->attr.size;

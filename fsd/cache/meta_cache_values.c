@@ -1,17 +1,33 @@
-/* The values in the mount's cache, and the reports of their use.
+/* The values in the mount's cache, as aligned blocks, and the reports of their use.
  *
- * The kernel drops a file's pages when it sees the mtime that its own write has caused, so the first read after a write
- * always reaches the mount. A write is therefore applied to the cached value when it is sent. The value is served only
- * after the write has succeeded, and is dropped if the order of two writes is in doubt.
+ * The first read after a write always reaches the mount. A write is therefore applied to the cached blocks when it is
+ * sent. They are served only after the write has succeeded, and are dropped if the order of two writes is in doubt.
  *
- * Beyond the limit, the values that the kernel has read are dropped first, because the page cache has them, and then
- * the oldest. They are not dropped at once, because the kernel may reclaim its pages, and drops them at the next write.
+ * A read is served either completely or not at all, so it never mixes two values.
+ *
+ * Beyond the limit, the blocks that the page cache has are dropped first, and then the least recently used. The former
+ * are not dropped at once, because the kernel may reclaim its pages, and drops them at the next write.
  */
 #include "fsd/cache/meta_cache_internal.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
-enum { VALUE_SHARE = 4 }; /* one value takes at most 1/VALUE_SHARE of the cache */
+enum {
+    BLOCK_BYTES = META_CACHE_BLOCK_BYTES,
+    VALUE_SHARE = 4, /* one written value or one request takes at most 1/VALUE_SHARE of the cache */
+};
+
+/* The first `len` bytes of a block of a file. */
+struct cached_block {
+    struct lru_entry lru;
+    LIST_ENTRY(cached_block) link;
+    struct cached_inode *inode;
+    uint64_t start;
+    char *data;
+    uint32_t len;
+    bool was_read; /* by a direct handle; a cached handle would have the data in its pages */
+};
 
 uint64_t meta_cache_value_bytes_max(const struct meta_cache *cache, uint64_t limit)
 {
@@ -19,46 +35,107 @@ uint64_t meta_cache_value_bytes_max(const struct meta_cache *cache, uint64_t lim
     return share < limit ? share : limit;
 }
 
-/* Removes the value from the cache, and returns its memory. */
-static char *take_value(struct meta_cache *cache, struct cached_inode *inode)
+/* --- blocks --- */
+
+static uint64_t block_start(uint64_t offset) { return offset - offset % BLOCK_BYTES; }
+
+static uint64_t block_key(const struct cached_inode *inode, uint64_t start)
 {
-    char *value = inode->value;
-    if (value)
-        TAILQ_REMOVE(&cache->values.inodes, inode, value_list);
+    return (meta_cache_mix(inode->attr.id) + start / BLOCK_BYTES) | 1ull << 63;
+}
+
+static struct cached_block *find_block(struct meta_cache *cache, const struct cached_inode *inode, uint64_t start)
+{
+    struct cached_block *block = lru_table_find(&cache->values.blocks, block_key(inode, start));
+    return block && block->inode == inode ? block : NULL;
+}
+
+static void discard_fetched(struct meta_cache *cache, struct cached_inode *inode)
+{
     if (inode->is_fetched)
         meta_cache_count_unused(cache);
-    cache->values.bytes -= inode->value_bytes;
-    inode->value = NULL;
-    inode->value_bytes = 0;
     inode->is_fetched = false;
-    return value;
+}
+
+static void drop_block(struct meta_cache *cache, struct cached_block *block)
+{
+    if (!block)
+        return;
+    discard_fetched(cache, block->inode);
+    cache->values.bytes -= block->len;
+    LIST_REMOVE(block, link);
+    free(block->data);
+    lru_table_remove(&cache->values.blocks, block);
 }
 
 void meta_cache_drop_value(struct meta_cache *cache, struct cached_inode *inode)
 {
-    if (inode)
-        free(take_value(cache, inode));
+    while (inode && !LIST_EMPTY(&inode->blocks))
+        drop_block(cache, LIST_FIRST(&inode->blocks));
 }
 
-/* Copies `data`, which is not empty, into the value at an offset that leaves no hole. */
-static void patch_value(struct meta_cache *cache, struct cached_inode *inode, uint64_t offset, struct bytes data)
+void meta_cache_drop_values(struct meta_cache *cache)
+{
+    while (cache->values.blocks.count)
+        drop_block(cache, lru_table_oldest(&cache->values.blocks));
+    lru_table_clear(&cache->values.blocks);
+}
+
+/* Returns an empty block, or NULL if memory runs out. */
+static struct cached_block *add_block(struct meta_cache *cache, struct cached_inode *inode, uint64_t start)
+{
+    uint64_t key = block_key(inode, start);
+    drop_block(cache, lru_table_find(&cache->values.blocks, key)); /* another file's block may have the same key */
+    struct cached_block *block = lru_table_add(&cache->values.blocks, key, sizeof *block);
+    if (!block)
+        return NULL;
+    block->inode = inode;
+    block->start = start;
+    LIST_INSERT_HEAD(&inode->blocks, block, link);
+    return block;
+}
+
+/* Copies `data`, which is not empty, into the block at an offset that leaves no hole. May drop any block. */
+static void patch_block(struct meta_cache *cache, struct cached_block *block, uint64_t offset, struct bytes data)
 {
     struct meta_cache_values *values = &cache->values;
-    uint64_t size = offset + data.len > inode->value_bytes ? offset + data.len : inode->value_bytes;
-    char *old = take_value(cache, inode);
-    char *value = size <= meta_cache_value_bytes_max(cache, META_CACHE_WRITTEN_BYTES_MAX) ? realloc(old, size) : NULL;
-    if (!value) {
-        free(old);
+    uint64_t len = MAX(offset + data.len, block->len);
+    char *grown = realloc(block->data, len);
+    if (!grown) {
+        drop_block(cache, block);
         return;
     }
-    while (values->bytes + size > values->bytes_max)
-        meta_cache_drop_value(cache, TAILQ_FIRST(&values->inodes));
-    memcpy(value + offset, data.data, data.len);
-    inode->value = value;
-    inode->value_bytes = (uint32_t)size;
-    values->bytes += size;
-    TAILQ_INSERT_TAIL(&values->inodes, inode, value_list);
+    memcpy(grown + offset, data.data, data.len);
+    values->bytes += len - block->len;
+    block->data = grown;
+    block->len = (uint32_t)len;
+    while (values->bytes > values->bytes_max)
+        drop_block(cache, lru_table_oldest(&values->blocks));
 }
+
+enum patch_mode {
+    PATCH_CACHED, /* adds no block */
+    PATCH_ALL,
+    PATCH_READ, /* adds only whole blocks, and sets was_read */
+};
+
+static void patch_blocks(struct meta_cache *cache, struct cached_inode *inode, uint64_t offset, struct bytes data,
+                         enum patch_mode mode)
+{
+    for (uint64_t at = offset, end = offset + data.len; at < end; at = block_start(at) + BLOCK_BYTES) {
+        uint64_t start = block_start(at), len = MIN(end, start + BLOCK_BYTES) - at;
+        struct cached_block *block = find_block(cache, inode, start);
+        bool is_whole = len == BLOCK_BYTES || end >= inode->attr.size;
+        if (!block && at == start && (mode == PATCH_ALL || (mode == PATCH_READ && is_whole)))
+            block = add_block(cache, inode, start);
+        if (!block || at - start > block->len)
+            continue;
+        block->was_read |= mode == PATCH_READ;
+        patch_block(cache, block, at - start, bytes_make(data.data + (at - offset), len));
+    }
+}
+
+/* --- writes and replies --- */
 
 /* Returns the file whose value a write may change, or 0. The mount writes values only by id. */
 static uint64_t written_file(const struct kv_request *request)
@@ -89,50 +166,134 @@ uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_reques
     uint64_t size = request->options & KV_OPT_TRUNCATE ? 0 : inode->attr.size;
     uint64_t offset = request->op == KV_OP_APPEND ? size : request->offset;
     bool has_data = (request->op == KV_OP_WRITE || request->op == KV_OP_APPEND) && request->value.len;
-    bool is_known = inode->value_bytes == size ? offset <= size : offset == 0 && request->value.len >= size;
-    if (has_data && is_known && !meta_cache_writes_of(cache, id)->in_flight)
-        patch_value(cache, inode, offset, request->value);
-    else
+    uint64_t end = offset + request->value.len;
+    bool is_small = MAX(size, end) <= meta_cache_value_bytes_max(cache, META_CACHE_WRITTEN_BYTES_MAX);
+    discard_fetched(cache, inode);
+    if (has_data && !meta_cache_writes_of(cache, id)->in_flight) {
+        patch_blocks(cache, inode, offset, request->value, is_small ? PATCH_ALL : PATCH_CACHED);
+    } else if (has_data && end <= size) {
+        for (uint64_t start = block_start(offset); start < end; start += BLOCK_BYTES)
+            drop_block(cache, find_block(cache, inode, start));
+    } else {
         meta_cache_drop_value(cache, inode);
+    }
     return id;
 }
 
 void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode, const struct meta_cache_request *sent,
                            struct bytes value)
 {
-    if (!inode || inode->value || !value.len || value.len != inode->attr.size ||
+    if (!inode || !LIST_EMPTY(&inode->blocks) || value.len != inode->attr.size ||
+        value.len > meta_cache_value_bytes_max(cache, META_CACHE_FETCHED_BYTES_MAX) ||
         meta_cache_overlaps_write(cache, inode->attr.id, sent))
         return;
-    patch_value(cache, inode, 0, value);
-    inode->is_fetched = inode->value;
+    patch_blocks(cache, inode, 0, value, PATCH_ALL);
+    inode->is_fetched = !LIST_EMPTY(&inode->blocks);
     cache->values.fetched += inode->is_fetched;
 }
 
-bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
-                           struct kv_reply *ret_reply)
+void meta_cache_fill_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent,
+                            struct bytes data)
+{
+    struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    if (inode && inode->added_at < sent->number && !meta_cache_overlaps_write(cache, id, sent))
+        patch_blocks(cache, inode, sent->offset, data, PATCH_READ);
+}
+
+/* --- reads --- */
+
+/* The blocks that serve one read. */
+struct block_range {
+    struct cached_block *blocks[META_CACHE_READ_BLOCKS];
+    size_t count;
+    uint64_t bytes;
+    bool was_read; /* true of all blocks */
+};
+
+/* Fills `range` and values.pieces. Returns false if a part of the data is not cached. */
+static bool find_range(struct meta_cache *cache, const struct cached_inode *inode, const struct kv_request *read,
+                       struct block_range *range)
+{
+    uint64_t at = MIN(read->offset, inode->attr.size);
+    *range = (struct block_range){.bytes = MIN(read->length, inode->attr.size - at), .was_read = true};
+    for (uint64_t end = at + range->bytes; at < end; at = block_start(at) + BLOCK_BYTES) {
+        uint64_t start = block_start(at), len = MIN(end - start, BLOCK_BYTES);
+        struct cached_block *block = find_block(cache, inode, start);
+        if (!block || block->len < len || range->count == META_CACHE_READ_BLOCKS)
+            return false;
+        cache->values.pieces[range->count] = bytes_make(block->data + (at - start), start + len - at);
+        range->blocks[range->count++] = block;
+        range->was_read &= block->was_read;
+    }
+    return true;
+}
+
+/* A repeated direct read follows the rules of a hit in the page cache. It is also served under a lock, and needs no
+ * report, because the server recalls a leased file to learn whether it is in use. */
+static bool serve_blocks(struct meta_cache *cache, const struct kv_request *read, uint32_t thread, bool is_direct,
+                         struct kv_reply *ret_reply)
 {
     struct meta_cache_values *values = &cache->values;
-    struct cached_inode *inode = meta_cache_find_inode(cache, request->inode.id);
-    bool is_hit = inode && inode->value && inode->value_bytes == inode->attr.size &&
-                  !meta_cache_writes_of(cache, inode->attr.id)->in_flight;
-    if (inode && (is_hit ? inode->is_fetched : request->offset == 0))
+    struct cached_inode *inode = meta_cache_find_inode(cache, read->inode.id);
+    struct block_range range;
+    bool is_locked = read->options & KV_OPT_LOCKED;
+    bool is_hit = inode && !meta_cache_writes_of(cache, inode->attr.id)->in_flight &&
+                  find_range(cache, inode, read, &range) && (range.was_read || !is_locked);
+    if (inode && !is_locked && (is_hit ? inode->is_fetched : read->offset == 0))
         meta_cache_count_read(cache, inode, thread);
     if (!is_hit) {
         values->misses++;
         return false;
     }
-    uint64_t size = inode->value_bytes, offset = request->offset < size ? request->offset : size;
-    uint64_t length = request->length < size - offset ? request->length : size - offset;
     values->hits++;
-    values->piece = bytes_make(inode->value + offset, length);
-    *ret_reply = (struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = &values->piece, .count = 1, .bytes = length};
     inode->is_fetched = false;
-    meta_cache_record_use(cache, inode);
-    if (offset + length == size) {
-        TAILQ_REMOVE(&values->inodes, inode, value_list);
-        TAILQ_INSERT_HEAD(&values->inodes, inode, value_list);
+    if (!is_direct || !range.was_read)
+        meta_cache_record_use(cache, inode);
+    for (size_t i = 0; i < range.count; i++) {
+        struct cached_block *block = range.blocks[i];
+        block->was_read |= is_direct;
+        if (!block->was_read && read->offset + range.bytes >= block->start + block->len)
+            lru_table_demote(&values->blocks, &block->lru);
     }
+    *ret_reply =
+        (struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = values->pieces, .count = range.count, .bytes = range.bytes};
     return true;
+}
+
+bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
+                           struct kv_reply *ret_reply)
+{
+    return serve_blocks(cache, request, thread, false, ret_reply);
+}
+
+/* A random read of a file that exceeds the cache stays as it is, because the rest of its block would not be used. */
+static void extend_read(struct meta_cache *cache, const struct cached_inode *inode, struct kv_request *read)
+{
+    enum { FIRST_WINDOW_READS = 4 }; /* many programs read only a header */
+    uint64_t start = block_start(read->offset), end = roundup(read->offset + read->length, BLOCK_BYTES);
+    uint64_t window = meta_cache_value_bytes_max(
+        cache, start ? META_CACHE_WINDOW_BYTES : MIN(FIRST_WINDOW_READS * read->length, META_CACHE_WINDOW_BYTES));
+    bool is_sequential = !start || read->offset == inode->read_end || find_block(cache, inode, start - BLOCK_BYTES);
+    if (inode->attr.size > cache->values.bytes_max && (!is_sequential || window < BLOCK_BYTES))
+        return;
+    while (is_sequential && end < MIN(start + window, inode->attr.size) && !find_block(cache, inode, end))
+        end += BLOCK_BYTES;
+    read->offset = start;
+    read->length = end - start;
+}
+
+bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *request, uint32_t thread,
+                             struct kv_reply *ret_reply)
+{
+    bool is_hit = serve_blocks(cache, request, thread, true, ret_reply);
+    struct cached_inode *inode = meta_cache_find_inode(cache, request->inode.id);
+    uint64_t end = request->offset + request->length;
+    if (!inode)
+        return is_hit;
+    if (!is_hit && !meta_cache_writes_of(cache, inode->attr.id)->in_flight)
+        extend_read(cache, inode, request);
+    inode->read_end = end;
+    return is_hit;
 }
 
 /* --- reports of use --- */

@@ -100,6 +100,12 @@ uint64_t open_files_find_writeback(const struct open_files *files, uint64_t fh)
     return file ? file->writeback : 0;
 }
 
+bool open_files_is_direct(const struct open_files *files, uint64_t fh)
+{
+    const struct open_file *file = open_files_find(files, fh);
+    return file && file->is_direct;
+}
+
 void open_files_set_no_capability(struct open_files *files, uint64_t id, bool has_no_capability)
 {
     struct open_inode *inode = open_files_find_inode(files, id);

@@ -62,6 +62,8 @@ struct open_file *open_files_find(const struct open_files *files, uint64_t fh);
 struct open_inode *open_files_find_inode(const struct open_files *files, uint64_t id);
 /* Returns open_file.writeback, or 0 for an unknown handle. */
 uint64_t open_files_find_writeback(const struct open_files *files, uint64_t fh);
+/* Returns open_file.is_direct, or false for an unknown handle. */
+bool open_files_is_direct(const struct open_files *files, uint64_t fh);
 /* Sets open_inode.has_no_capability if the inode has a handle. */
 void open_files_set_no_capability(struct open_files *files, uint64_t id, bool has_no_capability);
 

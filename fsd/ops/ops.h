@@ -52,4 +52,7 @@ void op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, con
 void op_listxattr(struct kernel_request *req, uint64_t ino, size_t size);
 void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name);
 
+/* Runs a READ that bypasses the page cache. `flags` are those of the open file. */
+void direct_read_start(struct kernel_request *req, uint64_t id, uint64_t offset, size_t size, int flags);
+
 #endif

@@ -15,12 +15,20 @@
 /* The maximum file size. */
 static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
 
+/* The reply may raise the kernel's size, and so expose the null bytes of a stale last page outside the written range.
+ * An append has dropped that page, and a write with O_DIRECT is often asynchronous and must not wait (direct_io.h). */
+static bool awaits_stale_pages(const struct fs_call *call)
+{
+    return !call->is_mapped && (attr_barrier_may_zero(&call->fs->barrier, call->id) ||
+                                (!(call->flags & (O_APPEND | O_DIRECT)) && !call->is_aborted));
+}
+
 static const struct kv_request *reply_to_write(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error) {
         fs_drop_unwritten(call->fs, call->id, call->offset, call->size);
         kernel_reply_error(call->req, fs_errno(call, reply->error));
-    } else if (!call->is_mapped && attr_barrier_may_zero(&call->fs->barrier, call->id)) {
+    } else if (awaits_stale_pages(call)) {
         fs_reply_write(call->req, call->id, call->size, 0);
     } else {
         kernel_reply_write(call->req, call->size);
@@ -111,6 +119,15 @@ static const struct kv_request *finish_append(struct fs_call *call, const struct
     return reply_to_cached_write(call, reply);
 }
 
+/* Returns whether the caller has CAP_FSETID in a user namespace that maps the file's owner and group. */
+static bool may_keep_setgid(struct fs *fs, const struct caller_info *caller, uint64_t id)
+{
+    const struct kv_attr *cached = fs_cached_attr(fs, id, false);
+    struct kernel_owner owner = lookup_counts_owner(&fs->inodes, id);
+    struct stat file = attr_to_stat(cached ? cached : &(struct kv_attr){.uid = owner.uid, .gid = owner.gid}, &fs->view);
+    return caller_has_cap_for(caller, CAP_FSETID, &file);
+}
+
 /* Makes the request clear the file's set-id bits, unless the caller has CAP_FSETID. Slow: see caller_identify. */
 static void drop_setid(struct kernel_request *req, struct kv_request *request, uint64_t id)
 {
@@ -126,7 +143,7 @@ static void drop_setid(struct kernel_request *req, struct kv_request *request, u
     if (caller_has_cap(&caller, CAP_FSETID))
         return;
     request->options |= KV_OPT_DROP_SETID;
-    if (!fs->view.has_gid) {
+    if (!fs->view.has_gid && !may_keep_setgid(fs, &caller, id)) {
         request->options |= KV_OPT_GROUPS;
         request->groups = caller.groups;
     }
@@ -163,8 +180,7 @@ static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes d
  * capabilities nor sends a setattr for its set-id bits. */
 static bool is_direct_handle(struct kernel_request *req)
 {
-    const struct open_file *opened = open_files_find(&fs_of(req)->open_files, req->fh);
-    return opened && opened->is_direct;
+    return open_files_is_direct(&fs_of(req)->open_files, req->fh);
 }
 
 static fs_finish *choose_write_finish(const struct kernel_file *file)
@@ -232,7 +248,8 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         request.durability = bytes_of("synced");
     }
     struct fs *fs = call->fs;
-    bool may_continue = append && !fs->backend->shared && ends_first_page(paged.start, paged.end);
+    bool may_continue =
+        append && !is_direct_handle(req) && !fs->backend->shared && ends_first_page(paged.start, paged.end);
     fs_submit(call, &request);
     if (may_continue)
         attr_barrier_note(&fs->barrier, id_of_ino(ino), INODE_APPEND_SPLIT);

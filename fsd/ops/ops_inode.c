@@ -25,7 +25,9 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
         return;
     }
     bool must_flush = writeback_is_dirty(fs, id_of_ino(ino)) && !writeback_holds_truncation(fs, id_of_ino(ino));
-    const struct kv_attr *cached = must_flush ? NULL : fs_cached_attr(fs, id_of_ino(ino), file);
+    /* A direct read may already have returned the data of a write in flight. */
+    bool may_lag = meta_cache_is_writing(&fs->meta_cache, id_of_ino(ino)) && fs_is_open(fs, id_of_ino(ino));
+    const struct kv_attr *cached = must_flush || may_lag ? NULL : fs_cached_attr(fs, id_of_ino(ino), file);
     if (cached) {
         fs_reply_cached(req, file != NULL, cached);
         return;

@@ -13,15 +13,6 @@
 #include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
 
-/* The kernel splits a cached write at page boundaries, and another client's append could land between the parts. So
- * appends bypass the page cache, unless that would make mmap(2) fail. */
-static bool needs_direct_io(const struct kernel_conn *conn, int flags)
-{
-    int access = flags & O_ACCMODE;
-    return (flags & (O_APPEND | O_DIRECT)) == O_APPEND &&
-           (access == O_WRONLY || (access == O_RDWR && conn->features.can_map_direct));
-}
-
 int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
@@ -41,7 +32,7 @@ int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *f
     if (may_write)
         open_files_add_writer(&fs->open_files, opened);
     file->fh = opened->fh;
-    file->direct_io = opened->is_direct = needs_direct_io(req->conn, file->flags);
+    file->direct_io = opened->is_direct = direct_io_is_needed(fs, opened->inode, file->flags);
     file->noflush = !opened->writeback && !fs->lock_release; /* a reader's close ends POSIX locks too */
     return 0;
 }

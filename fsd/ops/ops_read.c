@@ -21,22 +21,7 @@ struct delayed_read {
     struct buf data;
 };
 
-static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, bool is_direct);
-
-/* The data goes from the store's memory to the kernel without a copy, unless it has too many pieces for writev(2). */
-static const struct kv_request *reply_to_read(struct fs_call *call, const struct kv_reply *reply)
-{
-    struct buf *all = &call->fs->scratch;
-    if (reply->error)
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
-    else if (reply->count <= KERNEL_REPLY_PIECES_MAX)
-        kernel_reply_pieces(call->req, reply->pieces, reply->count);
-    else if (kept_reads_gather(all, reply) < 0)
-        kernel_reply_error(call->req, ENOMEM);
-    else
-        kernel_reply_data(call->req, all->data, all->len);
-    return NULL;
-}
+static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size);
 
 /* A recall or a new size makes the kernel drop the page, often before the program has copied it. If each new attempt
  * went to the store, a busy writer would starve the program. So the data is kept for that attempt. */
@@ -102,7 +87,7 @@ static void on_size_stored(struct attr_wait *wait)
     bool is_short = read->data.len < size;
     const struct buf *data = is_short ? choose_data(fs_of(read->req), read) : &read->data;
     if (wait->result == ATTR_WAIT_OUTDATED)
-        start_read(read->req, wait->attr.id, wait->read_start, size, false);
+        start_read(read->req, wait->attr.id, wait->read_start, size);
     else if (data && wait->result != ATTR_WAIT_ABORTED)
         kernel_reply_data(read->req, data->data, data->len);
     else
@@ -152,7 +137,10 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     struct attr_barrier *barrier = &call->fs->barrier;
     const struct inode_state *state = attr_barrier_state(barrier, call->id);
     if (reply->error || writeback_is_dirty(call->fs, call->id))
-        return reply_to_read(call, reply);
+        return finish_data(call, reply);
+    /* The next mapping of a direct handle drops these pages. */
+    if (call->fs->leased && call->sent.number && open_files_is_direct(&call->fs->open_files, call->req->fh))
+        meta_cache_fill_blocks(&call->fs->meta_cache, call->id, &call->sent, kv_reply_bytes(reply));
     bool is_short = reply->bytes < call->size, shows_end = is_short && (reply->bytes || !call->offset);
     const struct inode_event end = {.kind = INODE_END_SEEN, .end = call->offset + reply->bytes};
     if (shows_end)
@@ -163,16 +151,15 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     if (is_delayed || (call->fs->leased && (!state->is_leased || state->contents != PART_CURRENT)))
         keep_data(call, state, reply);
     if (!is_delayed)
-        return reply_to_read(call, reply);
+        return finish_data(call, reply);
     delay_reply(call, reply, state);
     return NULL;
 }
 
 static const struct kv_request *request_data(struct fs_call *call)
 {
-    if (!call->is_direct)
-        record_read(call->req, call->id, call->offset, call->size);
-    call->finish = call->is_direct ? reply_to_read : finish_read;
+    record_read(call->req, call->id, call->offset, call->size);
+    call->finish = finish_read;
     call->second = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};
     return &call->second;
@@ -181,7 +168,7 @@ static const struct kv_request *request_data(struct fs_call *call)
 static const struct kv_request *finish_stat(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
-        return reply_to_read(call, reply);
+        return finish_data(call, reply);
     fs_record_attr(call, &reply->attr);
     return request_data(call);
 }
@@ -193,7 +180,7 @@ static const struct kv_request *request_attr(struct fs_call *call)
     return &call->second;
 }
 
-static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, bool is_direct)
+static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
 {
     struct fs *fs = fs_of(req);
     struct fs_call *call = fs_call(req, NULL, id);
@@ -201,8 +188,7 @@ static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset,
         return;
     call->offset = offset;
     call->size = size;
-    call->is_direct = is_direct;
-    bool needs_lease = !is_direct && (fs->leased || !fs->backend->shared) && fs_kernel_has_inode(fs, id) &&
+    bool needs_lease = (fs->leased || !fs->backend->shared) && fs_kernel_has_inode(fs, id) &&
                        !attr_barrier_state(&fs->barrier, id)->is_leased;
     fs_submit(call, needs_lease ? request_attr(call) : request_data(call));
 }
@@ -214,6 +200,8 @@ void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
     if (writeback_holds_truncation(fs_of(req), id_of_ino(ino)))
         kernel_reply_data(req, NULL, 0);
-    else if (direct_io_is_direct(file) || !reply_with_kept_data(req, id_of_ino(ino), (uint64_t)offset, size))
-        start_read(req, id_of_ino(ino), (uint64_t)offset, size, direct_io_is_direct(file));
+    else if (direct_io_is_direct(file))
+        direct_read_start(req, id_of_ino(ino), (uint64_t)offset, size, file->flags);
+    else if (!reply_with_kept_data(req, id_of_ino(ino), (uint64_t)offset, size))
+        start_read(req, id_of_ino(ino), (uint64_t)offset, size);
 }

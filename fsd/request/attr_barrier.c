@@ -71,7 +71,10 @@ void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct
     if (!state)
         return;
     bool was_dropping = state->contents == PART_DROPPING;
+    uint64_t old_version = state->version;
     unsigned results = inode_state_step(state, event);
+    if (event->attr && state->version != old_version)
+        direct_io_record_version(barrier->fs, event->attr);
     if (state->contents == PART_DROPPING && !was_dropping)
         (void)buf_append(&barrier->dropping, &id, sizeof id); /* otherwise a worker drops the contents again */
     if (results & INODE_INVALIDATE)

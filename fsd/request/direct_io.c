@@ -1,6 +1,45 @@
 #include "fsd/request/direct_io.h"
 
+#include "fsd/cache/quiet_time.h"
 #include "fsd/request/fs.h"
+#include "fsd/request/writeback.h"
+#include "kvcore/client/client.h"
+
+#include <fcntl.h>
+
+enum { OPEN_FOR_EXEC = 040 }; /* the kernel's __FMODE_EXEC */
+
+void direct_io_record_version(struct fs *fs, const struct kv_attr *attr)
+{
+    if (!S_ISREG(attr->mode) || !fs->direct_io.client)
+        return;
+    uint32_t left_ms = quiet_time_left_ms(attr, client_store_time_ms(fs->direct_io.client, attr->id));
+    lookup_counts_set_quiet_ms(&fs->inodes, attr->id, uv_now(fs->deadlines.timer.loop) + left_ms);
+}
+
+static bool is_quiet(struct fs *fs, uint64_t id)
+{
+    return uv_now(fs->deadlines.timer.loop) >= lookup_counts_quiet_ms(&fs->inodes, id) &&
+           !meta_cache_is_writing(&fs->meta_cache, id) && !writeback_is_dirty(fs, id);
+}
+
+/* Before Linux 6.6, a direct handle cannot have shared mappings. Its write also does not wait for the write-back of a
+ * mapped page, which would then overwrite it. */
+static bool is_needed_on_old_kernel(const struct open_inode *inode, int flags)
+{
+    return (flags & (O_ACCMODE | O_DIRECT)) == O_WRONLY && (flags & O_APPEND || !inode->may_be_dirty);
+}
+
+bool direct_io_is_needed(struct fs *fs, const struct open_inode *inode, int flags)
+{
+    if (flags & OPEN_FOR_EXEC) /* each mapping of a direct handle drops all pages of the file */
+        return false;
+    if (fs->direct_io.is_forced)
+        return true;
+    if (!fs->conn->features.can_map_direct)
+        return is_needed_on_old_kernel(inode, flags);
+    return (flags & O_ACCMODE) != O_RDONLY || !is_quiet(fs, inode->id);
+}
 
 /* Counts from 1, because 0 means never in struct lookup_entry. */
 static uint32_t minute_now(const struct fs *fs) { return 1 + (uint32_t)(uv_now(fs->deadlines.timer.loop) / 60000); }
@@ -15,10 +54,9 @@ void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct kernel_f
 static bool invalidate_range(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
 {
     uint32_t paged = lookup_counts_paged(&fs->inodes, id);
-    if (!fs->notifier || !paged) {
-        kernel_notify_attrs(fs->conn, ino_of_id(id));
+    kernel_notify_attrs(fs->conn, ino_of_id(id));
+    if (!fs->notifier || !paged)
         return false;
-    }
     if (minute_now(fs) - paged < DIRECT_IO_COLD_MINUTES)
         return notifier_range(fs->notifier, id, offset, size);
     lookup_counts_set_paged(&fs->inodes, id, 0);

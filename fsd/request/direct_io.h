@@ -1,4 +1,7 @@
-/* Keeps the page cache coherent when a file gets both direct writes (O_DIRECT, O_APPEND) and buffered I/O.
+/* Decides which handles bypass the page cache, and keeps that cache coherent with their writes.
+ *
+ * The kernel combines cached pages with its own size of the file, and splits a cached write at page boundaries. Both go
+ * wrong while another host changes the size. So only the readers of quiet files (quiet_time.h) use pages.
  *
  * The kernel invalidates the written range before it sends a direct write. For an asynchronous write (AIO, io_uring) it
  * does not invalidate the range again when the reply arrives. A buffered read in between would put the old data, or the
@@ -24,13 +27,23 @@
 
 #include <stdbool.h>
 
+struct client;
 struct fs;
+struct kv_attr;
+struct open_inode;
 
 enum { DIRECT_IO_COLD_MINUTES = 2 };
 
 struct direct_io {
     unsigned waiting, waiting_max; /* the number of direct writes that wait for the notifier, and its limit */
+    bool is_forced;                /* the mount option direct_io */
+    const struct client *client;   /* borrowed; NULL for an embedded store */
 };
+
+/* Returns whether a new handle with these open(2) flags gets FOPEN_DIRECT_IO. */
+bool direct_io_is_needed(struct fs *fs, const struct open_inode *inode, int flags);
+/* Call this for each new version of an inode that the kernel references. */
+void direct_io_record_version(struct fs *fs, const struct kv_attr *attr);
 
 /* Returns whether a read or write is direct. The kernel sets lock_owner only for direct I/O. */
 static inline bool direct_io_is_direct(const struct kernel_file *file) { return file->lock_owner; }

@@ -100,6 +100,7 @@ struct fs_call {
     int flags;                /* create: open(2) flags; rename: renameat2(2) flags; readdir: true for readdirplus */
     bool is_open_file;        /* a getattr that refers to an open file */
     bool is_direct;           /* an O_DIRECT read, which bypasses the mount's cache */
+    bool uses_blocks;         /* a read for which the mount's cache takes the place of the page cache */
     bool is_mapped;           /* the write-back of a mapping */
     bool truncates;           /* setattr: the request has a size */
     bool waits;               /* a blocking lock request, which a signal withdraws immediately */
@@ -221,10 +222,10 @@ void fs_on_lock_loss(void *user, uint64_t id);
 
 static inline struct fs *fs_of(struct kernel_request *req) { return req->conn->fs; }
 
-/* Returns whether the kernel reports each open and close of a file, which the store's locks and writeback need. */
+/* Returns whether the kernel reports each open and close of a file, for locks, writeback or direct_io. */
 static inline bool fs_has_handles(const struct fs *fs)
 {
-    return fs->writeback || (fs->lock_release && !fs->from_replica);
+    return fs->writeback || fs->direct_io.is_forced || (fs->lock_release && !fs->from_replica);
 }
 
 /* submit.c: the lifecycle of a call */
@@ -335,6 +336,7 @@ static inline bool fs_kernel_has_inode(const struct fs *fs, uint64_t id)
 static inline bool fs_is_open(const struct fs *fs, uint64_t id) { return open_files_find_inode(&fs->open_files, id); }
 
 fs_finish finish_none;  /* replies with only the error code, or 0 for success */
+fs_finish finish_data;  /* replies with the data of a read or an error */
 fs_finish finish_entry; /* replies with an entry or an error */
 fs_finish finish_attr;  /* replies with attributes or an error */
 

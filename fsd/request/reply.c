@@ -441,6 +441,21 @@ const struct kv_request *finish_none(struct fs_call *call, const struct kv_reply
     return NULL;
 }
 
+/* The data goes from the store's memory to the kernel without a copy, unless it has too many pieces for writev(2). */
+const struct kv_request *finish_data(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct buf *all = &call->fs->scratch;
+    if (reply->error)
+        kernel_reply_error(call->req, fs_errno(call, reply->error));
+    else if (reply->count <= KERNEL_REPLY_PIECES_MAX)
+        kernel_reply_pieces(call->req, reply->pieces, reply->count);
+    else if (kept_reads_gather(all, reply) < 0)
+        kernel_reply_error(call->req, ENOMEM);
+    else
+        kernel_reply_data(call->req, all->data, all->len);
+    return NULL;
+}
+
 const struct kv_request *finish_entry(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)

@@ -46,7 +46,11 @@ static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
     if (kv_op_info(request->op)->flags & KV_OP_W || call->is_direct || !fs_has_leases(fs))
         return false;
     uint32_t thread = (uint32_t)call->req->caller.pid;
-    bool is_hit = meta_cache_serve(&fs->meta_cache, request, thread, &fs->cached_reply);
+    bool uses_blocks = call->uses_blocks && request->op == KV_OP_READ;
+    if (uses_blocks && fence_forbids_caching(fs, call->id))
+        return false;
+    bool is_hit = uses_blocks ? meta_cache_serve_direct(&fs->meta_cache, request, thread, &fs->cached_reply)
+                              : meta_cache_serve(&fs->meta_cache, request, thread, &fs->cached_reply);
     if (request->op == KV_OP_READ)
         prefetcher_run(&fs->prefetcher);
     if (!is_hit) {
@@ -361,8 +365,8 @@ static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_fi
     call->id = id;
     call->flags = 0;
     call->dentry.id = call->target.id = call->changed_dirs[0] = call->changed_dirs[1] = 0;
-    call->is_open_file = call->is_direct = call->is_mapped = call->waits = call->awaits_kernel = call->is_aborted =
-        false;
+    call->is_open_file = call->is_direct = call->uses_blocks = call->is_mapped = false;
+    call->waits = call->awaits_kernel = call->is_aborted = false;
     return call;
 }
 

@@ -156,6 +156,20 @@ void client_check_lease(struct client *client)
         channel_check_lease(conn->channel);
 }
 
+int64_t client_store_time_ms(const struct client *client, uint64_t id)
+{
+    enum { DRIFT_DIVISOR = 10000 }; /* the node's clock may run 100 ppm slower */
+    const struct shard_channel *conn;
+    TAILQ_FOREACH(conn, &client->channels, list) {
+        if (conn->closing || (client->router && !(conn->shard && router_shard_has_inode(conn->shard, id))))
+            continue;
+        const struct link_machine *machine = &channel_link(conn->channel)->machine;
+        int64_t elapsed_ms = (int64_t)uv_now(client->loop) - machine->up_ms;
+        return machine->session.time_ms ? machine->session.time_ms + elapsed_ms - elapsed_ms / DRIFT_DIVISOR : 0;
+    }
+    return 0;
+}
+
 /* --- shards --------------------------------------------------------------------------------------------------- */
 
 const struct slot_map *client_map(const struct client *client)

@@ -150,6 +150,9 @@ void client_confirm_locks(struct client *client);
  * late if the process was stopped or the machine is busy. */
 void client_check_lease(struct client *client);
 
+/* Returns a low estimate of the Unix time at the node that has this inode, or 0 if it is unknown. Needs leases. */
+int64_t client_store_time_ms(const struct client *client, uint64_t id);
+
 struct backend *client_backend(struct client *client);
 
 /* Returns the slot map that the client routes by; its cluster id is 0 for kv+hash://. Returns NULL if the store is a

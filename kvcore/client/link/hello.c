@@ -73,6 +73,7 @@ static struct link_session decode_session(const struct kv_reply *raw)
     struct link_session session = {.key = kv_reply_number(raw, "session"),
                                    .id = kv_reply_number(raw, "session_id"),
                                    .lease_ms = (int64_t)number_of(raw, "lease_ms", LEASE_MS_MAX),
+                                   .time_ms = (int64_t)number_of(raw, "time_ms", INT64_MAX / 2),
                                    .resumed = number_of(raw, "resumed", 1),
                                    .restarted = number_of(raw, "restarted", 1)};
     for (size_t i = 0; i < sizeof capabilities / sizeof *capabilities; i++)

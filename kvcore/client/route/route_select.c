@@ -87,3 +87,9 @@ struct router_shard *route_destination(const struct route *route)
     inode = route_inode(&route->request);
     return inode ? route_shard_of(router, inode) : any_shard(router, router->origin);
 }
+
+bool router_shard_has_inode(const struct router_shard *shard, uint64_t id)
+{
+    const struct kv_ref ref = kv_ref_id(id);
+    return shard->router->map && route_shard_of(shard->router, &ref) == shard;
+}

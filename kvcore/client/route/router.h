@@ -121,6 +121,8 @@ bool router_shard_accepts(const struct router_shard *shard, const struct router_
 void router_shard_identify(struct router_shard *shard, const struct router_identity *identity);
 
 uint32_t router_shard_number(const struct router_shard *shard);
+/* Returns whether a request for this inode would go to the shard. */
+bool router_shard_has_inode(const struct router_shard *shard, uint64_t id);
 /* Creates the backends of all shards, in the current map and in later maps. */
 void router_connect_all(struct router *router);
 

@@ -447,6 +447,7 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "traverse", 1);
         fields_number(&fields, "value", 1);
         fields_number(&fields, "descendants", 1);
+        fields_number(&fields, "time_ms", (uint64_t)(clock_real_ns(store->options.clock) / 1000000));
     }
     add_shard_fields(&fields, store);
     return fields_finish(&fields, exec->reply);

@@ -2,6 +2,7 @@
  * bugs filter calls between the modules of kvfs here, and its system calls in mount_system.c.
  */
 #include "fsd/cache/inode_state.h"
+#include "fsd/cache/meta_cache_internal.h"
 #include "fsd/fuse/kernel_reply.h"
 #include "fsd/request/inode_refresh.h"
 #include "fsd/request/recalls.h"
@@ -15,6 +16,7 @@ WRAP(fs_reply_listing_end);
 WRAP(attr_barrier_may_zero);
 WRAP(recent_resizes_add);
 WRAP(kernel_reply_open);
+WRAP(meta_cache_write_value);
 WRAP(recalls_on_recall);
 WRAP(open_files_find_inode);
 
@@ -90,6 +92,12 @@ int __wrap_kernel_reply_open(struct kernel_request *req, const struct kernel_fil
     struct kernel_file altered = *file;
     altered.direct_io &= !run_has_bug(BUG_CACHED_APPEND);
     return __real_kernel_reply_open(req, &altered);
+}
+
+uint64_t __wrap_meta_cache_write_value(struct meta_cache *cache, const struct kv_request *request)
+{
+    bool is_skipped = run_has_bug(BUG_STALE_BLOCKS) && request->op == KV_OP_WRITE;
+    return is_skipped ? request->inode.id : __real_meta_cache_write_value(cache, request);
 }
 
 /* Any recall drops the pages of an open file, which would mask most effects of these two bugs. */

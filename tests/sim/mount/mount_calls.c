@@ -77,6 +77,10 @@ static struct vfs_file *get_file(struct program *program, enum call call)
     struct vfs_file **slot = is_dir ? &program->dir : call == CALL_APPEND ? &program->appended : &program->file;
     unsigned name = program->is_quiescent ? 0 : run_below(program->names);
     int flags = is_dir ? O_RDONLY : call == CALL_APPEND ? O_WRONLY | O_APPEND : O_RDWR;
+    if (slot == &program->file && program->opens_read_only) {
+        slot = call < CALL_FIRST_CHANGE ? slot : &program->written;
+        flags = call < CALL_FIRST_CHANGE ? O_RDONLY : O_RDWR;
+    }
     if (!*slot)
         *slot = open_name(program, is_dir ? past_dir_of(name) : name, flags);
     return *slot;
@@ -85,6 +89,7 @@ static struct vfs_file *get_file(struct program *program, enum call call)
 void calls_close_files(struct program *program)
 {
     close_file(program, &program->file);
+    close_file(program, &program->written);
     close_file(program, &program->appended);
     close_file(program, &program->dir);
 }
@@ -97,6 +102,11 @@ static bool end_io(const struct observer *call, const struct vfs_file *file, int
     if (is_exception)
         run_fail(VIOLATION_EINTR, "%s on %c fails after a local change", call->call, call->host->name);
     return end_call(call, rc, is_exception);
+}
+
+static bool end_handle_io(const struct observer *call, const struct vfs_file *file, int rc)
+{
+    return vfs_is_direct(file) ? end_call(call, rc, false) : end_io(call, file, rc);
 }
 
 static void run_stat(struct program *program, struct vfs_file *file)
@@ -121,7 +131,7 @@ static void run_read(struct program *program, struct vfs_file *file)
     struct cells cells = {.wanted = FILE_CELLS};
     if (!program->is_quiescent && run_one_in(4))
         cells = (struct cells){.offset = run_below(program->size_max), .wanted = 1};
-    if (!end_io(&call, file, vfs_read(file, &cells)))
+    if (!end_handle_io(&call, file, vfs_read(file, &cells)))
         return;
     past_check_cells(&call, id_of(file), &cells);
     if (cells.wanted == FILE_CELLS)
@@ -207,7 +217,9 @@ static void check_file_caches(const struct observer *call, const struct vfs_inod
 void calls_check_caches(struct program *program)
 {
     struct observer call = {program->host, "a new call", past_tick(), VIOLATION_NONE};
-    if (program->file)
+    if (program->file && vfs_is_direct(program->file))
+        past_check_attrs(&call, &program->file->inode->attr, vfs_peek_attrs(program->file->inode));
+    else if (program->file)
         check_file_caches(&call, program->file->inode, &program->valid_tick);
     if (program->names == 1 && program->host->vfs.has_detached_dir)
         run_fail(VIOLATION_DETACHED, "%c has dropped the dentry of a directory", program->host->name);
@@ -331,7 +343,7 @@ static void change_inode(struct program *program, struct vfs_file *file, enum ca
         change.call = CALL_TRUNCATE;
     struct observer call = begin_file_call(program, names[change.call] ? names[change.call] : "pwrite", file);
     struct local_change *local = past_begin_change(&call, id, change.value);
-    bool succeeded = end_io(&call, file, apply_change(file, &change));
+    bool succeeded = end_handle_io(&call, file, apply_change(file, &change));
     if (program->host->buffers_writes)
         calls_close_files(program);
     if (succeeded)
@@ -379,6 +391,8 @@ static void run_locked_write(struct program *program, struct vfs_file *file)
         run_fail(VIOLATION_LOCK, "%c gets a lock that %c holds", program->host->name, holder->host->name);
     holder = program;
     read_mapping(program, file, VIOLATION_LOCK);
+    if (vfs_is_direct(file))
+        run_read(program, file);
     change_inode(program, file, run_one_in(3) ? CALL_TRUNCATE : CALL_WRITE);
     holder = NULL;
     if (run_one_in(4)) {

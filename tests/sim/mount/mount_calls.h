@@ -38,10 +38,11 @@ enum call {
 /* A thread on a mount, or a key client. */
 struct program {
     struct host *host;
-    unsigned names;                         /* it uses this many of past_paths */
-    unsigned size_max;                      /* in cells; only appends exceed it */
-    bool is_quiescent;                      /* all other programs and the mounts are idle */
-    struct vfs_file *file, *appended, *dir; /* NULL until their first use */
+    unsigned names;                                   /* it uses this many of past_paths */
+    unsigned size_max;                                /* in cells; only appends exceed it */
+    bool is_quiescent;                                /* all other programs and the mounts are idle */
+    bool opens_read_only;                             /* `file` is read-only, and changes use `written` */
+    struct vfs_file *file, *written, *appended, *dir; /* NULL until their first use */
     uint64_t valid_tick; /* the last time at which a read of `file` could start and pass its check, or 0 */
 };
 

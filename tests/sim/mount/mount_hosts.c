@@ -1,5 +1,6 @@
 #include "tests/sim/mount/mount_hosts.h"
 
+#include "fsd/cache/quiet_time.h"
 #include "fsd/device.h"
 #include "fsd/fuse/kernel_dispatch.h"
 #include "kvcore/client/client.h"
@@ -17,6 +18,7 @@ enum { LEASE_MS = 10000, START_US = 2000 };
 WRAP(uv_run);
 WRAP(device_mount);
 WRAP(engine_open);
+WRAP(quiet_time_left_ms);
 
 /* --- the event loops --- */
 
@@ -138,14 +140,22 @@ int __wrap_device_mount(struct device *device, uv_loop_t *loop, const struct opt
     return 0;
 }
 
+/* A run is too short for its files to become quiet, so the seed decides which readers use pages. */
+uint32_t __wrap_quiet_time_left_ms(const struct kv_attr *attr, int64_t store_time_ms)
+{
+    return run_one_in(4) ? __real_quiet_time_left_ms(attr, store_time_ms) : 0;
+}
+
 static void run_kvfs(void *server)
 {
     struct host *host = fiber_self()->host;
     char *store =
         strdup(server ? network_connect(host, server, socket_of(server)) : run_format("%s/data", mount_run.dir));
-    char *options = strdup(!server ? "persistence=none" : host->buffers_writes ? "writeback" : "rw");
+    const char *mode = !server ? "persistence=none" : host->buffers_writes ? "writeback" : "rw";
+    bool is_old = run_one_in(4);
+    char *options = strdup(run_format("%s%s", mode, !is_old && run_one_in(5) ? ",direct_io" : ""));
     char *argv[] = {"kvfs", store, strdup(run_format("/nonexistent/%c", host->name)), "-f", "-o", options, NULL};
-    vfs_init(&host->vfs, run_one_in(4), host);
+    vfs_init(&host->vfs, is_old, host);
     TRACE("mounts on Linux %s with -o %s", host->vfs.is_old ? "6.1" : "6.18", options);
     kvfs_main(6, argv);
     abort();

@@ -162,6 +162,7 @@ static void add_programs(struct host *host, struct program program, unsigned cal
     program.host = host;
     for (unsigned i = 0; i < (host->client ? 1 : MOUNT_PROGRAMS); i++) {
         struct actor *actor = &sim.actors[sim.count++];
+        program.opens_read_only = !run_one_in(3);
         *actor = (struct actor){program, i == 0, .calls = i && host->buffers_writes ? calls & READS : calls};
         struct fiber *fiber = fiber_start(host, run_format("%c%u", host->name, i + 1), run_actor, actor);
         fiber->uid = PROGRAM_UID;

@@ -80,6 +80,7 @@
     X(STALE_LOCK, "stale-lock")               /* a lock is granted without a refresh */                                \
     X(CACHED_APPEND, "cached-append")         /* an append goes through the page cache */                              \
     X(ZEROED_WRITE, "zeroed-write")           /* a write neither waits for a resize nor is checked after one */        \
+    X(STALE_BLOCKS, "stale-blocks")           /* the mount's own write leaves its cached blocks unchanged */           \
     X(SHORT_READ, "short-read")               /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,

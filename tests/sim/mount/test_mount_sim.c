@@ -26,6 +26,7 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_MAPPINGS, SETTING_ROOT, BUG_NO_REFRESH, VIOLATION_MAPPING},
     {1, WORKLOAD_LOCKS, SETTING_ROOT, BUG_STALE_LOCK, VIOLATION_LOCK},
     {1, WORKLOAD_APPEND, SETTING_ROOT, BUG_CACHED_APPEND, VIOLATION_SPLIT},
+    {1, WORKLOAD_OVERWRITE, SETTING_ROOT, BUG_STALE_BLOCKS, VIOLATION_DATA},
 };
 
 _Static_assert(sizeof searches / sizeof *searches == MOUNT_BUGS - 1, "each bug has a search");

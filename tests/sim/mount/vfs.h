@@ -174,4 +174,6 @@ bool vfs_peek_cells(const struct vfs_inode *inode, struct cells *cells);
 const struct vfs_listing *vfs_peek_listing(const struct vfs_inode *dir);
 const struct vfs_dentry *vfs_peek_name(const struct vfs_inode *dir, const char *name);
 
+static inline bool vfs_is_direct(const struct vfs_file *file) { return file->opened.open_flags & FOPEN_DIRECT_IO; }
+
 #endif

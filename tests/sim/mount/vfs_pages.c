@@ -167,11 +167,27 @@ int vfs_read_mapping(struct vfs_file *file, struct cells *cells)
     return rc;
 }
 
-/* fuse_cache_read_iter */
+/* fuse_direct_read_iter uses neither pages nor attributes. */
+static int read_direct(struct vfs_file *file, struct cells *cells)
+{
+    char bytes[FILE_CELLS * CELL_BYTES];
+    struct fuse_read_in in = {
+        file->opened.fh,   (uint64_t)cells->offset * CELL_BYTES, cells->wanted * CELL_BYTES, FUSE_READ_LOCKOWNER,
+        fiber_self()->tid, .flags = (uint32_t)file->flags};
+    struct vfs_args args = {FUSE_READ, file->inode->nodeid, {BYTES_OF(in)}, bytes, .out_bytes = in.size};
+    int rc = vfs_call(file->inode->vfs, &args);
+    for (int at = 0; at < rc; at += CELL_BYTES)
+        cells->data[cells->count++] = bytes[at];
+    file->inode->invalid |= STATX_ATIME;
+    return MIN(rc, 0);
+}
+
+/* fuse_file_read_iter */
 int vfs_read(struct vfs_file *file, struct cells *cells)
 {
     struct vfs_inode *inode = file->inode;
-    CHECK(!(file->opened.open_flags & FOPEN_DIRECT_IO)); /* not modelled */
+    if (vfs_is_direct(file))
+        return read_direct(file, cells);
     bool needs_size = inode->vfs->flags & FUSE_AUTO_INVAL_DATA || cells->offset + cells->wanted > vfs_size(inode);
     int rc = needs_size ? vfs_refresh_attrs(file, STATX_SIZE) : 0;
     return rc < 0 ? rc : vfs_read_mapping(file, cells);
@@ -186,7 +202,7 @@ static int send_write(struct vfs_file *file, unsigned offset, unsigned count, ch
     struct fuse_write_in in = {file->opened.fh, (uint64_t)offset * CELL_BYTES, count * CELL_BYTES,
                                .flags = (uint32_t)file->flags};
     struct fuse_write_out out;
-    if (file->opened.open_flags & FOPEN_DIRECT_IO) {
+    if (vfs_is_direct(file)) {
         in.write_flags = FUSE_WRITE_LOCKOWNER;
         in.lock_owner = fiber_self()->tid;
     }
@@ -252,8 +268,8 @@ int vfs_write(struct vfs_file *file, unsigned offset, unsigned count, char value
     fiber_lock(&inode->lock, "the inode's lock");
     if (file->flags & O_APPEND)
         offset = vfs_size(inode);
-    int rc = file->opened.open_flags & FOPEN_DIRECT_IO ? write_direct(file, offset, count, value)
-                                                       : write_through(file, offset, offset + count, value);
+    int rc = vfs_is_direct(file) ? write_direct(file, offset, count, value)
+                                 : write_through(file, offset, offset + count, value);
     if (rc == 0 && offset + count > vfs_size(inode)) {
         TRACE("  raises the size of %s to %u", text_of_nodeid(inode->nodeid), offset + count);
         inode->attr.size = (uint64_t)(offset + count) * CELL_BYTES;

@@ -202,8 +202,9 @@ static void check_entry(uint64_t dir, size_t name)
 /* The file must have had the cached data at some time since the last completed write to it. */
 static void check_value(struct rng *rng, uint64_t id)
 {
+    uint64_t offset = rng_below(rng, 4) != 0;
     const struct kv_request read = {
-        .op = KV_OP_READ, .inode = kv_ref_id(id), .offset = rng_below(rng, 4) != 0, .length = VALUE_MAX};
+        .op = KV_OP_READ, .inode = kv_ref_id(id), .offset = offset, .length = VALUE_MAX - offset};
     struct kv_reply reply;
     bool is_hit = meta_cache_serve(&sim.cache, &read, THREAD, &reply);
     assert_in_range(sim.cache.values.bytes, 0, CACHE_BYTES);
@@ -213,8 +214,8 @@ static void check_value(struct rng *rng, uint64_t id)
         const struct modification *write = &sim.modifications[i];
         if (write->id != id)
             continue;
-        if (write->value_len >= read.offset &&
-            bytes_equal(kv_reply_bytes(&reply), bytes_make(write->value + read.offset, write->value_len - read.offset)))
+        size_t start = write->value_len ? read.offset : 0;
+        if (bytes_equal(kv_reply_bytes(&reply), bytes_make(write->value + start, write->value_len - start)))
             return;
         assert_false(sim.completed[write->index]);
     }

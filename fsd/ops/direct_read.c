@@ -1,0 +1,69 @@
+/* FUSE read that bypasses the page cache. The program gets exactly the reply, whatever size the kernel has.
+ *
+ *   READ ──> stat, unless the inode is in the mount's cache ──> cached blocks, or else one read ──> reply
+ *
+ * The blocks take the place of the kernel's pages, and are valid under the lease of the inode. A read with O_DIRECT
+ * always goes to the store.
+ */
+#include "fsd/ops/ops.h"
+
+#include <fcntl.h>
+#include <sys/param.h>
+
+/* The program may get data before the kernel has learned of its write, and call fstat(2) next. */
+static void expire_older_size(struct fs *fs, uint64_t id)
+{
+    if (!inode_refresh_is_current(fs, id) || meta_cache_is_writing(&fs->meta_cache, id))
+        kernel_notify_attrs(fs->conn, ino_of_id(id));
+}
+
+static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
+{
+    expire_older_size(call->fs, call->id);
+    return finish_data(call, reply);
+}
+
+/* The request to the server may have been extended to whole blocks. Its reply has one piece. */
+static const struct kv_request *finish_blocks(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || !call->sent.number)
+        return finish_read(call, reply);
+    struct bytes data = kv_reply_bytes(reply);
+    uint64_t skipped = MIN(call->offset - call->sent.offset, data.len);
+    expire_older_size(call->fs, call->id);
+    kernel_reply_data(call->req, skipped ? data.data + skipped : data.data, MIN(call->size, data.len - skipped));
+    meta_cache_fill_blocks(&call->fs->meta_cache, call->id, &call->sent, data);
+    return NULL;
+}
+
+static const struct kv_request *request_data(struct fs_call *call)
+{
+    call->finish = call->uses_blocks ? finish_blocks : finish_read;
+    call->second = (struct kv_request){
+        .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};
+    return &call->second;
+}
+
+static const struct kv_request *finish_stat(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error)
+        return finish_none(call, reply);
+    fs_record_attr(call, &reply->attr);
+    inode_refresh_soon(&call->fs->refresh, call->id);
+    return request_data(call);
+}
+
+void direct_read_start(struct kernel_request *req, uint64_t id, uint64_t offset, size_t size, int flags)
+{
+    struct fs *fs = fs_of(req);
+    struct fs_call *call = fs_call(req, finish_stat, id);
+    if (!call)
+        return;
+    call->offset = offset;
+    call->size = size;
+    call->uses_blocks = !(flags & O_DIRECT) && fs->leased && fs->meta_cache.values.bytes_max;
+    call->is_direct = !call->uses_blocks;
+    call->second = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)};
+    bool needs_lease = call->uses_blocks && !meta_cache_has_inode(&fs->meta_cache, id);
+    fs_submit(call, needs_lease ? &call->second : request_data(call));
+}
