@@ -336,12 +336,16 @@ static void reply_without_resize(struct kernel_request *req, struct kv_attr attr
                                   req,
                                   .entry = entry};
     attr_barrier_record(barrier, attr.id, &(struct inode_event){INODE_REPAIRED, .parts = INODE_REPLY});
-    if (attr.version >= state->version && !inode_state_has_size(state, attr.size))
+    /* With an embedded store, no getattr would keep the next read from the pages of an earlier change. */
+    bool checks_pages = !fs_of(req)->backend->shared && state->contents != PART_ABSENT;
+    if (attr.version >= state->version &&
+        (!inode_state_has_size(state, attr.size) || (checks_pages && !state->is_leased)))
         attr_barrier_record(barrier, attr.id, &(struct inode_event){INODE_FETCHED, &attr, .is_leased = leased});
     bool keeps_size = inode_state_has_size(state, state->bytes);
-    if (!keeps_size)
+    bool waits = !keeps_size || (checks_pages && inode_state_stale(state) & INODE_CONTENTS);
+    if (waits)
         reply.entry.entry_timeout_s = 0;
-    if (keeps_size || !delay_reply(reply))
+    if (!waits || !delay_reply(reply))
         send_unchecked(reply, leased, keeps_size);
 }
 
