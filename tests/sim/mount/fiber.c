@@ -145,7 +145,8 @@ static uint64_t choose_delay_us(struct coroutine *delayed, const char *point, bo
     uint64_t hash = XXH3_64bits_withSeed(point, strlen(point), fibers.stall_salt + delayed->fiber.tid);
     bool is_slow = hash % (!delayed->fiber.is_program ? 24 : was_blocked ? 3 : 8) == 0;
     if (fibers.slow_point)
-        is_slow = (is_slow && run_one_in(4)) || (delayed->fiber.is_program && strcmp(point, fibers.slow_point) == 0);
+        is_slow = (is_slow && run_one_in(4)) ||
+                  ((delayed->fiber.is_program || !was_blocked) && strcmp(point, fibers.slow_point) == 0);
     if (!fibers.stall_us_max || !run_one_in(is_slow ? 2 : 256) || delayed->stalls++ >= STALLS_MAX)
         return run_one_in(2) ? 0 : run_below(STEP_US_MAX);
     delayed->events_left = 1 + run_below(STALL_EVENTS_MAX >> run_below(3));

@@ -4,12 +4,18 @@
 #include "fsd/cache/inode_state.h"
 #include "fsd/cache/meta_cache_internal.h"
 #include "fsd/fuse/kernel_reply.h"
+#include "fsd/request/attr_barrier_internal.h"
 #include "fsd/request/inode_refresh.h"
 #include "fsd/request/recalls.h"
 #include "tests/sim/mount/mount_run.h"
 
 WRAP(inode_state_step);
 WRAP(inode_state_delays_read);
+WRAP(inode_state_has_size);
+WRAP(inode_state_may_restore_size);
+WRAP(attr_barrier_find_worker);
+WRAP(attr_barrier_wait);
+WRAP(fs_awaits_store);
 WRAP(inode_refresh_soon);
 WRAP(inode_refresh_is_current);
 WRAP(fs_reply_listing_end);
@@ -55,6 +61,38 @@ unsigned __wrap_inode_state_step(struct inode_state *state, const struct inode_e
 bool __wrap_inode_state_delays_read(const struct inode_state *state, bool is_short)
 {
     return !run_has_bug(BUG_SHORT_READ) && __real_inode_state_delays_read(state, is_short);
+}
+
+bool __wrap_inode_state_has_size(const struct inode_state *state, uint64_t bytes)
+{
+    return run_has_bug(BUG_RESIZING_SETATTR) ? state->bytes == bytes : __real_inode_state_has_size(state, bytes);
+}
+
+bool __wrap_inode_state_may_restore_size(const struct inode_state *state, uint64_t bytes)
+{
+    return !run_has_bug(BUG_PREEMPTED_SETATTR) && __real_inode_state_may_restore_size(state, bytes);
+}
+
+/* Each check for a deadlock begins with this call. */
+struct attr_worker *__wrap_attr_barrier_find_worker(struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    struct attr_worker *worker = __real_attr_barrier_find_worker(barrier, wait);
+    struct attr_wait *read = find_wait(barrier, wait->attr.id, ATTR_WAIT_READ);
+    if (run_has_bug(BUG_FAILED_READ) && is_drop(wait) && read && worker &&
+        age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS && is_blocked(worker, true))
+        set_result(read, ATTR_WAIT_TOO_LARGE);
+    return worker;
+}
+
+void __wrap_attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    wait->may_abort &= !run_has_bug(BUG_UNVERIFIED_READ);
+    __real_attr_barrier_wait(barrier, wait);
+}
+
+bool __wrap_fs_awaits_store(const struct kernel_request *req)
+{
+    return !run_has_bug(BUG_RUNNING_TIMER) && !run_has_bug(BUG_UNVERIFIED_READ) && __real_fs_awaits_store(req);
 }
 
 void __wrap_inode_refresh_soon(struct inode_refresh *refresh, uint64_t id)

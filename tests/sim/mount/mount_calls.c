@@ -98,6 +98,11 @@ void calls_close_files(struct program *program)
 
 static bool end_io(const struct observer *call, const struct vfs_file *file, int rc)
 {
+    enum mount_workload workload = mount_run.options.workload;
+    if (rc == -EINTR && network_is_paused())
+        run_fail(VIOLATION_TIMEOUT, "%s on %c fails while a host is unresponsive", call->call, call->host->name);
+    if (rc == -EINTR && (workload == WORKLOAD_OVERWRITE || workload == WORKLOAD_PREEMPTED_WORKER))
+        run_fail(VIOLATION_SIGBUS, "%s on %c fails at a constant size", call->call, call->host->name);
     bool is_exception = rc == -EINTR && past_has_changed(call, id_of(file));
     if (is_exception)
         run_fail(VIOLATION_EINTR, "%s on %c fails after a local change", call->call, call->host->name);

@@ -13,7 +13,7 @@
 
 #include <poll.h>
 
-enum { LEASE_MS = 10000, START_US = 2000 };
+enum { LEASE_MS = 10000, LONG_LEASE_MS = 60000, START_US = 2000 };
 
 WRAP(uv_run);
 WRAP(device_mount);
@@ -106,7 +106,8 @@ int __wrap_engine_open(struct engine *engine, uv_loop_t *loop, const struct engi
 struct host *host_start_server(void)
 {
     const struct server_options limits = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
-    struct engine_options options = {.mode = "server", .lease_ms = LEASE_MS};
+    struct engine_options options = {
+        .mode = "server", .lease_ms = mount_run.options.workload == WORKLOAD_UNRESPONSIVE ? LONG_LEASE_MS : LEASE_MS};
     struct engine *engine = run_alloc(sizeof *engine);
     struct server *server;
     struct errmsg errmsg;

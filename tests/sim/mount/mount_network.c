@@ -14,6 +14,7 @@ struct relay_end {
     struct host *host;
     int fd;          /* -1 while disconnected */
     struct buf sent; /* by the host, and not yet delivered */
+    uint64_t paused_until_us;
     struct relay_end *peer;
 };
 
@@ -61,6 +62,8 @@ static void run_direction(void *user)
             fiber_wait(from, "a message", FIBER_FOREVER);
             fiber_sleep(LATENCY_US);
         }
+        if (fiber_now_us() < from->paused_until_us)
+            fiber_sleep(from->paused_until_us - fiber_now_us());
         deliver(from, decoder);
     }
 }
@@ -138,6 +141,22 @@ void network_cut(const struct host *client)
     for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++)
         if (relay->client.host == client)
             disconnect(&relay->client);
+}
+
+void network_pause(const struct host *client, uint64_t until_us)
+{
+    TRACE("pauses the messages of %c", client->name);
+    for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++)
+        if (relay->client.host == client)
+            relay->client.paused_until_us = until_us;
+}
+
+bool network_is_paused(void)
+{
+    for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++)
+        if (fiber_now_us() < relay->client.paused_until_us)
+            return true;
+    return false;
 }
 
 uint64_t network_requests(void) { return network.requests; }

@@ -13,6 +13,9 @@ const char *network_connect(struct host *client, struct host *server, const char
 void network_collect(const struct host *host);
 /* Breaks the client's connection, if any, and loses the messages in flight. */
 void network_cut(const struct host *client);
+/* Delivers none of the client's messages before this time. */
+void network_pause(const struct host *client, uint64_t until_us);
+bool network_is_paused(void);
 /* Returns the number of requests that have reached the store, apart from pings. */
 uint64_t network_requests(void);
 

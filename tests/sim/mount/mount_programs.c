@@ -1,5 +1,6 @@
 #include "tests/sim/mount/mount_programs.h"
 
+#include "fsd/request/attr_barrier.h"
 #include "tests/sim/mount/mount_calls.h"
 #include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
@@ -12,6 +13,8 @@ enum {
     PAUSE_EVENTS_MAX = 8,
     SHORT_STALL_US = 3000,
     LONG_STALL_US = 16000, /* longer than RECALLS_STUCK_MS */
+    PREEMPTION_US = 3 * ATTR_BARRIER_OPTIONAL_MS * 1000,
+    UNRESPONSIVE_US = ATTR_BARRIER_DEADLINE_MS * 2200, /* a getattr and its READ have a deadline each */
     IDLE_US = 100000,
     UNTHROTTLED_US = LEASE_THROTTLE_MS * 1000 + IDLE_US, /* after this pause, the server leases contended names again */
     NO_PROGRESS_US = 450000,                             /* two such periods fit into FS_GRACE_MS */
@@ -34,6 +37,7 @@ static const struct workload {
     unsigned mount_calls, key_calls; /* masks of enum call */
     unsigned names_max;
     const char *slow_point; /* if set, each round has all calls, and there is only one mount */
+    bool is_preempted;
 } workloads[MOUNT_WORKLOADS] = {
     [WORKLOAD_REMOTE] = {FILE_READS, IN_PLACE | RESIZES | BIT(SET), .names_max = 1},
     [WORKLOAD_OVERWRITE] = {FILE_READS | IN_PLACE, IN_PLACE, .names_max = 1},
@@ -42,10 +46,13 @@ static const struct workload {
     [WORKLOAD_NAMES] = {BIT(REOPEN) | BIT(STAT) | BIT(STAT_DIR) | BIT(RECLAIM) | RENAMES | BIT(LINK),
                         RENAMES | BIT(LINK), .names_max = FILE_NAMES},
     [WORKLOAD_LISTINGS] = {DIR_READS | RENAMES, RENAMES | BIT(UTIMES_DIR), .names_max = 2},
-    [WORKLOAD_SLOW_CHMOD] = {BIT(READ) | BIT(CHMOD), BIT(APPEND), 1, "setattr"},
-    [WORKLOAD_SLOW_WRITE] = {BIT(READ) | BIT(OVERWRITE), BIT(SET), 1, "write"},
-    [WORKLOAD_SLOW_STAT] = {BIT(STAT_DIR) | BIT(LIST) | BIT(CREATE) | BIT(UNLINK), 0, 2, "getattr"},
-    [WORKLOAD_SLOW_LISTING] = {BIT(LIST), BIT(CREATE) | BIT(UNLINK), 2, "readdirplus"},
+    [WORKLOAD_SLOW_CHMOD] = {BIT(READ) | BIT(CHMOD), BIT(APPEND), 1, .slow_point = "setattr"},
+    [WORKLOAD_SLOW_WRITE] = {BIT(READ) | BIT(OVERWRITE), BIT(SET), 1, .slow_point = "write"},
+    [WORKLOAD_SLOW_STAT] = {BIT(STAT_DIR) | BIT(LIST) | BIT(CREATE) | BIT(UNLINK), 0, 2, .slow_point = "getattr"},
+    [WORKLOAD_SLOW_LISTING] = {BIT(LIST), BIT(CREATE) | BIT(UNLINK), 2, .slow_point = "readdirplus"},
+    [WORKLOAD_PREEMPTED_TOUCH] = {BIT(READ) | BIT(UTIMES) | BIT(CHMOD), BIT(APPEND), 1, "setattr", true},
+    [WORKLOAD_PREEMPTED_WORKER] = {BIT(MAP) | BIT(STAT) | IN_PLACE, BIT(OVERWRITE), 1, "start work", true},
+    [WORKLOAD_UNRESPONSIVE] = {BIT(READ) | BIT(MAP) | BIT(TRUNCATE) | BIT(WRITE), 0, .names_max = 1},
     [WORKLOAD_MAPPINGS] = {BIT(MAP) | BIT(STAT), IN_PLACE | RESIZES, .names_max = 1},
     [WORKLOAD_LOCKS] = {BIT(STAT) | BIT(READ) | BIT(LOCKED_WRITE), 0, .names_max = 1},
     [WORKLOAD_WRITEBACK] = {FILE_READS | RESIZES, RESIZES, .names_max = 1},
@@ -66,6 +73,7 @@ static struct {
     unsigned count, busy;
     unsigned round_calls, key_calls_max, pause_us_max;
     uint64_t checked_calls;
+    uint64_t paused_until_us;
 } sim;
 
 /* A cache can become stale only when it gains contents, or when a write returns. */
@@ -142,7 +150,7 @@ static void await_tasks(void)
     for (uint64_t start_us = fiber_now_us(); sim.busy;) {
         uint64_t calls = mount_run.result->calls;
         fiber_wait(&sim.busy, "the programs", NO_PROGRESS_US);
-        if (!sim.busy || calls != mount_run.result->calls)
+        if (!sim.busy || calls != mount_run.result->calls || fiber_now_us() - NO_PROGRESS_US < sim.paused_until_us)
             continue;
         fiber_trace_blocked();
         if (!(sim.round_calls & BIT(CUT))) /* a client waits before it reconnects */
@@ -190,6 +198,8 @@ static void run_round(const struct workload *workload, unsigned stall_us_max)
     sim.round_calls = 0;
     for (unsigned call = 0; call < CALLS; call++)
         sim.round_calls |= (unsigned)run_one_in(workload->slow_point ? 1 : RARE & 1u << call ? 6 : 2) << call;
+    if (network_is_paused())
+        sim.round_calls = ~0u;
     sim.round_calls &= workload->mount_calls | workload->key_calls;
     sim.key_calls_max = run_one_in(2) ? 1 : ROUND_CALLS_MAX; /* a further recall often repairs a stale cache */
     sim.pause_us_max = stall_us_max >> (1 + run_below(4));
@@ -234,6 +244,14 @@ static void check_caching(enum mount_violation kind)
         run_fail(kind, "repeated reads send %" PRIu64 " requests", network_requests() - requests);
 }
 
+/* The last mount gets a lease, and then acknowledges no recall. */
+static void pause_last_mount(void)
+{
+    read_after(IDLE_US);
+    sim.paused_until_us = fiber_now_us() + UNRESPONSIVE_US;
+    network_pause(sim.actors[sim.count - 1].program.host, sim.paused_until_us);
+}
+
 void programs_run(void)
 {
     const struct workload *workload = &workloads[mount_run.options.workload];
@@ -244,7 +262,9 @@ void programs_run(void)
     await_tasks();
     for (unsigned round = 1; round <= ROUNDS; round++) {
         TRACE("--- round %u ---", round);
-        run_round(workload, run_one_in(3) ? LONG_STALL_US : SHORT_STALL_US);
+        if (mount_run.options.workload == WORKLOAD_UNRESPONSIVE && round % (ROUNDS / 2) == 0)
+            pause_last_mount();
+        run_round(workload, workload->is_preempted ? PREEMPTION_US : run_one_in(3) ? LONG_STALL_US : SHORT_STALL_US);
         if (run_one_in(3))
             read_after(IDLE_US);
         if (run_one_in(lists ? 2 : 8)) /* the kernel stops caching a directory after some races */

@@ -26,6 +26,9 @@
     X(SLOW_WRITE, "slow-write")                                                                                        \
     X(SLOW_STAT, "slow-stat")                                                                                          \
     X(SLOW_LISTING, "slow-listing")                                                                                    \
+    X(PREEMPTED_TOUCH, "preempted-touch") /* in these two, threads stall for longer than the barrier's short waits */  \
+    X(PREEMPTED_WORKER, "preempted-worker")                                                                            \
+    X(UNRESPONSIVE, "unresponsive") /* a mount delays the changes of another beyond every deadline */                  \
     X(MAPPINGS, "mappings")                                                                                            \
     X(LOCKS, "locks")                                                                                                  \
     X(WRITEBACK, "writeback")                                                                                          \
@@ -58,6 +61,8 @@
     X(UNCACHED, "uncached")     /* a repeated read sends a request to the server */                                    \
     X(UNCACHED_LISTING, "uncached-listing") /* likewise, but only until the kernel evicts the directory */             \
     X(EINTR, "eintr")                       /* a read or write fails on a host that also changes the file */           \
+    X(SIGBUS, "sigbus")                     /* a page fault or read fails although the file's size is constant */      \
+    X(TIMEOUT, "timeout")                   /* a deadline fails a call */                                              \
     X(ESTALE, "estale")                                                                                                \
     X(ERROR, "error")                                                                                                  \
     X(STALL, "stall") /* only a deadline ends a wait */                                                                \
@@ -74,6 +79,11 @@
     X(OLD_DIR_REPLY, "old-dir-reply")   /* a local create or unlink lets older attributes of its directory apply */    \
     X(OVERTAKEN_LISTING, "overtaken-listing") /* a change during a listing is ignored */                               \
     X(SECOND_LISTING, "second-listing")       /* the start of a listing clears the mark of a stale one */              \
+    X(RESIZING_SETATTR, "resizing-setattr")   /* the reply to a setattr or link does not wait for the size */          \
+    X(PREEMPTED_SETATTR, "preempted-setattr") /* a worker stores a size before such a reply is applied */              \
+    X(FAILED_READ, "failed-read")             /* a READ with a slow worker fails, as in a deadlock with a write */     \
+    X(RUNNING_TIMER, "running-timer")         /* deadlock timers run while requests are at the store */                \
+    X(UNVERIFIED_READ, "unverified-read")     /* likewise, and the deadline sends the reply */                         \
     X(NO_BARRIER, "no-barrier")               /* no worker enters the mount */                                         \
     X(HANDLES_ONLY, "handles-only")           /* a worker opens no inode by path */                                    \
     X(NO_REFRESH, "no-refresh")               /* an open file is not fetched again after a recall */                   \

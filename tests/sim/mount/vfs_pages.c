@@ -131,13 +131,14 @@ static bool has_page(const struct vfs_inode *inode, unsigned index)
     return inode->pages[index] && inode->pages[index]->is_uptodate;
 }
 
-/* filemap_get_pages */
-static int load_page(struct vfs_file *file, unsigned index)
+/* filemap_get_pages and filemap_fault. Only a failed readahead is repeated. */
+static int load_page(struct vfs_file *file, unsigned index, bool reads_ahead)
 {
     struct vfs_inode *inode = file->inode;
     int rc = 0;
     while (rc == 0 && !has_page(inode, index)) {
-        read_ahead(file, index);
+        if (reads_ahead)
+            read_ahead(file, index);
         if (inode->pages[index] && inode->pages[index]->lock.has_writer) {
             fiber_wait(&inode->pages[index]->lock, "a page", FIBER_FOREVER);
         } else if (!has_page(inode, index)) {
@@ -158,14 +159,17 @@ bool vfs_peek_cells(const struct vfs_inode *inode, struct cells *cells)
     return true;
 }
 
-/* A page fault uses the cached size, and never refreshes it. */
-int vfs_read_mapping(struct vfs_file *file, struct cells *cells)
+static int copy_cells(struct vfs_file *file, struct cells *cells, bool reads_ahead)
 {
     int rc = 0;
     while (rc == 0 && !vfs_peek_cells(file->inode, cells))
-        rc = load_page(file, (cells->offset + cells->count) / PAGE_CELLS);
+        rc = load_page(file, (cells->offset + cells->count) / PAGE_CELLS, reads_ahead);
     return rc;
 }
+
+/* A page fault uses the cached size, and never refreshes it. After many misses or MADV_RANDOM it skips the readahead, so
+ * a single failed READ raises SIGBUS. */
+int vfs_read_mapping(struct vfs_file *file, struct cells *cells) { return copy_cells(file, cells, run_one_in(2)); }
 
 /* fuse_direct_read_iter uses neither pages nor attributes. */
 static int read_direct(struct vfs_file *file, struct cells *cells)
@@ -190,7 +194,7 @@ int vfs_read(struct vfs_file *file, struct cells *cells)
         return read_direct(file, cells);
     bool needs_size = inode->vfs->flags & FUSE_AUTO_INVAL_DATA || cells->offset + cells->wanted > vfs_size(inode);
     int rc = needs_size ? vfs_refresh_attrs(file, STATX_SIZE) : 0;
-    return rc < 0 ? rc : vfs_read_mapping(file, cells);
+    return rc < 0 ? rc : copy_cells(file, cells, true);
 }
 
 /* --- writing --- */
