@@ -348,8 +348,8 @@ bool inode_state_awaits_reply(const struct inode_state *state, uint64_t end)
 
 bool inode_state_may_restore_size(const struct inode_state *state, uint64_t bytes)
 {
-    return state->is_file && state->reply != REPLY_APPLIED && state->reply_sets_size && state->reply_bytes &&
-           state->reply_bytes != bytes;
+    return state->is_file && state->reply != REPLY_APPLIED && state->reply_sets_size && state->reply_bytes != bytes &&
+           (state->reply_bytes || state->reply_keeps_size);
 }
 
 bool inode_state_hides_reply(const struct inode_state *state) { return state->is_file && state->size == PART_STALE; }

@@ -139,7 +139,8 @@ bool inode_state_delays_read(const struct inode_state *state, bool is_short);
 /* Returns whether an unchecked reply may still put null bytes into or after the data of a file that ends at `end`. */
 bool inode_state_awaits_reply(const struct inode_state *state, uint64_t end);
 
-/* Returns whether an unchecked reply may still replace the size `bytes`, and expose null bytes by that. */
+/* Returns whether an unchecked reply may still replace the size `bytes`. A truncation to 0 zeroes no page,
+ * and does not count. */
 bool inode_state_may_restore_size(const struct inode_state *state, uint64_t bytes);
 
 /* Returns whether the kernel must discard a reply that cannot wait. Its size may not fit the cached pages, and its

@@ -16,11 +16,11 @@
 static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
 
 /* The reply may raise the kernel's size, and so expose the null bytes of a stale last page outside the written range.
- * An append has dropped that page, and a write with O_DIRECT is often asynchronous and must not wait (direct_io.h). */
+ * An append has dropped that page, unless the notifier was stuck. A write with O_DIRECT is often asynchronous and must not wait (direct_io.h). */
 static bool awaits_stale_pages(const struct fs_call *call)
 {
     return !call->is_mapped && (attr_barrier_may_zero(&call->fs->barrier, call->id) ||
-                                (!(call->flags & (O_APPEND | O_DIRECT)) && !call->is_aborted));
+                                (!(call->flags & O_DIRECT) && (!(call->flags & O_APPEND) || call->is_aborted)));
 }
 
 static const struct kv_request *reply_to_write(struct fs_call *call, const struct kv_reply *reply)
@@ -65,7 +65,7 @@ static const struct kv_request *finish_notified_write(struct fs_call *call, cons
     return reply_to_write(call, reply);
 }
 
-/* Replies once the range is gone from the page cache. If the notifier is stuck, the barrier drops the pages later. */
+/* Replies once the range is gone from the page cache. If the notifier is stuck, the barrier drops the pages. */
 static const struct kv_request *reply_to_direct_write(struct fs_call *call, const struct kv_reply *reply,
                                                       uint64_t offset, uint64_t size)
 {

@@ -463,6 +463,17 @@ bool attr_barrier_awaits_writer(const struct attr_barrier *barrier, const struct
     return wait->timer.elapsed_ms < (writer == 'R' ? ATTR_BARRIER_LOCK_MS : writer < 0 ? PREEMPTION_MS : 0);
 }
 
+/* Returns whether the kernel probably discards a READ's size because of a preempted thread, and not because a cached
+ * write waits for the READ's page. */
+static bool may_be_preempted(const struct attr_barrier *barrier, const struct attr_wait *read)
+{
+    const struct inode_state *state = attr_barrier_state(barrier, read->attr.id);
+    if (state->reply == REPLY_TRUNCATING && inode_probe_thread_state((pid_t)state->writer) == 'R')
+        return read->timer.elapsed_ms < ATTR_BARRIER_LOCK_MS;
+    return fs_has_handles(barrier->fs) && barrier->fs->conn->features.can_map_direct &&
+           read->timer.elapsed_ms < PREEMPTION_MS;
+}
+
 /* Returns whether the worker should store `wanted`. A new size beside old pages would expose their null bytes. */
 static bool should_store(struct attr_repair *repair, struct attr_wait *wait, const struct stat *wanted,
                          const struct stat *cached)
@@ -478,7 +489,7 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
         return false;
     }
     if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX &&
-        (cached->st_size <= wanted->st_size || wait->timer.elapsed_ms >= PREEMPTION_MS)) {
+        (cached->st_size <= wanted->st_size || !may_be_preempted(repair->barrier, wait))) {
         set_result(wait, cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE);
         /* The writer will overwrite the data beyond the kernel's size, and sends no request if it is killed. */
         attr_barrier_note(repair->barrier, wait->attr.id, INODE_MISWRITTEN);

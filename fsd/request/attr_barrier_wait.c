@@ -49,16 +49,26 @@ static bool peek(struct attr_barrier *barrier, uint64_t id, struct stat *ret_att
     return false;
 }
 
+/* A truncation exposes no null bytes if it lowers the kernel's size, or if the READ has locked the old last page. The
+ * kernel then drops all pages itself. */
+static bool is_safe_truncation(const struct inode_state *state, const struct attr_wait *read, uint64_t kernel_bytes)
+{
+    return state->reply != REPLY_APPLIED && state->reply_sets_size && state->reply_bytes != kernel_bytes &&
+           (state->reply_bytes < kernel_bytes || (read->read_start <= kernel_bytes && kernel_bytes < read->read_end));
+}
+
 /* A READ depends on the write only if it needs the inode's lock, or if the kernel keeps discarding its size. Any other
  * READ merely has a slow worker, and an error would raise SIGBUS in a program that has mapped the page. */
-static void release_page(struct attr_barrier *barrier, struct attr_wait *read)
+static void release_page(struct attr_barrier *barrier, struct attr_wait *write, struct attr_wait *read)
 {
     struct stat cached;
-    if (read->parts & INODE_REPLY)
+    uint64_t bytes = peek(barrier, read->attr.id, &cached) ? (uint64_t)cached.st_size : read->attr.size;
+    if (bytes != read->attr.size && is_safe_truncation(attr_barrier_state(barrier, read->attr.id), read, bytes))
+        set_result(write, ATTR_WAIT_DONE);
+    else if (read->parts & INODE_REPLY)
         set_result(read, ATTR_WAIT_TOO_LARGE);
-    else if (read->fetches >= OPTIONAL_FETCHES_MAX && peek(barrier, read->attr.id, &cached) &&
-             (uint64_t)cached.st_size != read->attr.size)
-        attr_barrier_keep_size(barrier, read, (uint64_t)cached.st_size);
+    else if (bytes != read->attr.size && read->fetches >= OPTIONAL_FETCHES_MAX)
+        attr_barrier_keep_size(barrier, read, bytes);
 }
 
 /* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end.
@@ -74,7 +84,7 @@ static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *
     for (; read && is_complete; read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ))
         set_result(read, ATTR_WAIT_OUTDATED);
     if (read)
-        release_page(barrier, read);
+        release_page(barrier, write, read);
     if (is_complete || (has_pending(barrier->fs->conn, FUSE_SETATTR) && !has_pending(barrier->fs->conn, FUSE_READ) &&
                         !has_pending(barrier->fs->conn, FUSE_WRITE)))
         set_result(write, ATTR_WAIT_DONE);
