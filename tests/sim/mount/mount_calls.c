@@ -1,5 +1,6 @@
 #include "tests/sim/mount/mount_calls.h"
 
+#include "fsd/request/attr_barrier.h"
 #include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_text.h"
@@ -99,7 +100,7 @@ void calls_close_files(struct program *program)
 static bool end_io(const struct observer *call, const struct vfs_file *file, int rc)
 {
     enum mount_workload workload = mount_run.options.workload;
-    if (rc == -EINTR && network_is_paused())
+    if (rc == -EINTR && network_is_paused(ATTR_BARRIER_LOCK_MS * 1000ull))
         run_fail(VIOLATION_TIMEOUT, "%s on %c fails while a host is unresponsive", call->call, call->host->name);
     if (rc == -EINTR && (workload == WORKLOAD_OVERWRITE || workload == WORKLOAD_PREEMPTED_WORKER))
         run_fail(VIOLATION_SIGBUS, "%s on %c fails at a constant size", call->call, call->host->name);

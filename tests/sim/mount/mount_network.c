@@ -28,6 +28,7 @@ static struct {
     struct relay relays[RELAYS_MAX];
     unsigned count;
     uint64_t requests;
+    uint64_t paused_us; /* when the last pause started */
 } network;
 
 /* Returns the length of the first message, or 0 if there is no complete one. */
@@ -146,15 +147,16 @@ void network_cut(const struct host *client)
 void network_pause(const struct host *client, uint64_t until_us)
 {
     TRACE("pauses the messages of %c", client->name);
+    network.paused_us = fiber_now_us();
     for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++)
         if (relay->client.host == client)
             relay->client.paused_until_us = until_us;
 }
 
-bool network_is_paused(void)
+bool network_is_paused(uint64_t min_us)
 {
     for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++)
-        if (fiber_now_us() < relay->client.paused_until_us)
+        if (fiber_now_us() < relay->client.paused_until_us && fiber_now_us() - network.paused_us >= min_us)
             return true;
     return false;
 }

@@ -15,7 +15,8 @@ void network_collect(const struct host *host);
 void network_cut(const struct host *client);
 /* Delivers none of the client's messages before this time. */
 void network_pause(const struct host *client, uint64_t until_us);
-bool network_is_paused(void);
+/* Returns whether a pause is in progress, and has lasted this long. */
+bool network_is_paused(uint64_t min_us);
 /* Returns the number of requests that have reached the store, apart from pings. */
 uint64_t network_requests(void);
 

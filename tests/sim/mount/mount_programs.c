@@ -198,7 +198,7 @@ static void run_round(const struct workload *workload, unsigned stall_us_max)
     sim.round_calls = 0;
     for (unsigned call = 0; call < CALLS; call++)
         sim.round_calls |= (unsigned)run_one_in(workload->slow_point ? 1 : RARE & 1u << call ? 6 : 2) << call;
-    if (network_is_paused())
+    if (network_is_paused(0))
         sim.round_calls = ~0u;
     sim.round_calls &= workload->mount_calls | workload->key_calls;
     sim.key_calls_max = run_one_in(2) ? 1 : ROUND_CALLS_MAX; /* a further recall often repairs a stale cache */
@@ -244,10 +244,12 @@ static void check_caching(enum mount_violation kind)
         run_fail(kind, "repeated reads send %" PRIu64 " requests", network_requests() - requests);
 }
 
-/* The last mount gets a lease, and then acknowledges no recall. */
+/* The last mount gets a lease, and then acknowledges no recall. The other mount has no pages. */
 static void pause_last_mount(void)
 {
-    read_after(IDLE_US);
+    drop_caches();
+    start_task(&sim.actors[sim.count - 1], read_everything);
+    await_tasks();
     sim.paused_until_us = fiber_now_us() + UNRESPONSIVE_US;
     network_pause(sim.actors[sim.count - 1].program.host, sim.paused_until_us);
 }
