@@ -150,3 +150,54 @@ check_dead_mount() {
     exec 5<&-
     is 6 echo "$size"
 }
+
+@test "a reader of pages waits for a delayed truncation, and a signal ends that wait" {
+    is_long
+    kv set file old
+    mount_leased "$KV_STORE" "$SLOW"
+    mount_leased "$KV_STORE" "$FAST"
+    touch -d @1 "$FAST/file" # a quiet file is read through the page cache
+    file_is "$SLOW/file" old
+    exec 5<"$FAST/file" 6<"$FAST/file"
+    stop_mount "$SLOW"
+    truncate -s 0 "$FAST/file" 3>&- &
+    local changer=$! status=0
+    wait_until replies_waiting 1
+    dd status=none <&5 >"$T/read" 3>&- &
+    local reader=$!
+    timeout 2 dd status=none <&6 || status=$?
+    exec 5<&- 6<&-
+    replies_waiting 1
+    resume_mounts
+    wait "$changer"
+    wait "$reader"
+    is 124 echo "$status"
+    [ ! -s "$T/read" ]
+    grep -x 'cache.unverified: 0' "$FAST/.kvfs/stats"
+}
+
+@test "a path walk that waits for a delayed mkdir leaves nested mounts alone" {
+    is_long
+    needs_root "to mount a tmpfs"
+    kv mkdir -p dir/removed project/volume
+    mount_leased "$KV_STORE" "$SLOW"
+    mount_leased "$KV_STORE" "$FAST"
+    mount -t tmpfs none "$FAST/project/volume"
+    touch "$FAST/project/volume/file"
+    is removed ls "$SLOW/dir"
+    [ -d "$FAST/dir/removed" ]
+    stop_mount "$SLOW"
+    mkdir "$FAST/dir/new" 3>&- &
+    local maker=$!
+    wait_until replies_waiting 1
+    kv mv dir/removed dir/moved 3>&- &
+    local mover=$! status=0
+    wait_until grep -q '^recalls.stuck: [1-9]' "$FAST/.kvfs/stats"
+    timeout 2 stat "$FAST/dir/removed" || status=$?
+    resume_mounts
+    wait "$maker"
+    wait "$mover"
+    [ -e "$FAST/project/volume/file" ]
+    umount "$FAST/project/volume"
+    is 124 echo "$status"
+}

@@ -1,0 +1,21 @@
+#!/usr/bin/env bats
+# Reads a changing file through the page cache. The checks are in page_readers.py.
+
+load ../../lib/common
+
+check() {
+    is_long
+    start_server
+    mount_kvfs "$KV_STORE" "$T/a"
+    mount_kvfs "$KV_STORE" "$T/b"
+    timeout 300 /usr/bin/python3 "$BATS_TEST_DIRNAME/page_readers.py" "$T/a" "$T/b" "$@"
+    grep -x 'cache.unverified: 0' "$T/a/.kvfs/stats"
+}
+
+@test "a touch gives the readers of a growing file no null bytes" { check follow touch 1000; }
+
+@test "a chmod gives the readers of a growing file no null bytes" { check follow chmod 1000; }
+
+@test "a link gives the readers of a growing file no null bytes" { check follow link 1000; }
+
+@test "a mapping of a file that is overwritten in place gets no SIGBUS" { check map 100; }
