@@ -42,6 +42,7 @@ signal_during_shutdown() {
 @test "kvcored saves its data despite further signals" {
     for PERSISTENCE in snapshots log; do
         with_disk a start_program kvcored --unix "$T/s.sock" --dir "$T/data" --persistence $PERSISTENCE
+        # shellcheck disable=SC2034 # for the teardown
         SERVER_PID=$PID KV_STORE=kv+unix://$T/s.sock
         wait_until kv ls
         signal_during_shutdown kill "$PID"

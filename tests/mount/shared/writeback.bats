@@ -253,6 +253,7 @@ check() {
     kill -STOP "$SERVER_PID"
     chmod 604 "$M/open"
     fusermount3 -u "$M"
+    for signal in TERM HUP TERM; do kill -$signal "$MOUNT_PID"; done
     kill -CONT "$SERVER_PID"
     wait "$MOUNT_PID"
     is 604 stat -c %a "$T/other/open"
