@@ -190,7 +190,7 @@ check_dead_mount() {
     mkdir "$FAST/dir/new" 3>&- &
     local maker=$!
     wait_until replies_waiting 1
-    kv mv dir/removed dir/moved 3>&- &
+    kv --timeout 90 mv dir/removed dir/moved 3>&- &
     local mover=$! status=0
     wait_until grep -q '^recalls.stuck: [1-9]' "$FAST/.kvfs/stats"
     timeout 2 stat "$FAST/dir/removed" || status=$?

@@ -116,7 +116,7 @@ static void run_job(const struct plan *plan, uint64_t job, struct sums *sums)
 
 static void print_row(const struct sums *sums, enum mount_workload workload, enum mount_setting setting)
 {
-    printf("%-10s %-13s %6u runs", mount_workload_names[workload], mount_setting_names[setting],
+    printf("%-16s %-13s %6u runs", mount_workload_names[workload], mount_setting_names[setting],
            (unsigned)sums->runs[workload][setting]);
     for (unsigned kind = 1; kind < MOUNT_VIOLATIONS; kind++)
         if (sums->violations[workload][setting][kind])
