@@ -225,7 +225,7 @@ differ: all
 # With the fault `spread`, all rounds are in spread directories.
 # SENTINELS=yes adds sentinels, PROXY=yes kvproxy, and USERS=yes users with different permissions. LEASE is in seconds.
 # OPTIONS are mount options; with OPTIONS=submounts the mounts behave as on a kernel before Linux 6.16.
-# EMBEDDED=yes checks one mount with an embedded store.
+# EMBEDDED=yes checks one mount with an embedded store, by default with OPTIONS=direct_io.
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \

@@ -18,16 +18,26 @@ run_checker() {
 }
 
 @test "the history of three mounts and two key-value clients is consistent" {
-    run_checker --seconds 5 --lease 5
+    run_checker --seconds 4 --lease 5 --variants fresh
+}
+
+@test "reads through the page cache and beside a dead host return only written bytes" {
+    is_long
+    run_checker --seconds 1 --variants quiet dead-host
 }
 
 @test "the history is consistent when the clients are users with different permissions" {
-    run_checker --seconds 1.5 --lease 5 --users
+    run_checker --seconds 1.5 --lease 5 --users --records flock journal fcntl --variants fresh
 }
 
 @test "the history of an embedded mount and its key-value clients is consistent" {
     is_long
     run_checker --seconds 2 --embedded
+}
+
+@test "the history of an embedded mount without direct_io is consistent" {
+    is_long
+    run_checker --seconds 2 --embedded --mount-options rw --variants fresh
 }
 
 @test "the history is consistent when a host is paused, or its mount is killed and restarted" {

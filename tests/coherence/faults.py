@@ -36,6 +36,7 @@ KINDS = ("stop", "daemon", "cut", "link", "server", "mount", "handover", "primar
          "spread", "proxy")
 MIGRATIONS = ("move", "spread")
 KEEP_LOCKS = ("handover", "primary", "pause", "replica", *MIGRATIONS)  # every mount can still reach the current primary
+STOP_DAEMON = ("stop", "daemon", "frozen")  # a stopped daemon misses its deadlines
 NEED_ROOT = ("cut", "link")
 
 

@@ -18,6 +18,7 @@ from model import HELD, is_prefix, key_in
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
 START_S = 30
+CAN_MAP_DIRECT = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 6)  # a direct handle allows MAP_SHARED
 # A loopback address that only this run uses, so that no other process takes the port of a node that is not running.
 HOST = socket.inet_ntoa((0x7F010000 + os.getpid()).to_bytes(4, "big"))
 PASSWORD = "coherence"  # required because the server listens beyond loopback for the fault `link`
@@ -172,6 +173,7 @@ class Harness:
     shards = ()  # see shards.py
     has_users = False  # see users.py
     mount_options = ""
+    allows_unverified = False
 
     def __init__(self, mounts, lease_s, link=False, replicas=0, has_sentinels=False):
         self.workdir = tempfile.mkdtemp(prefix="kvfs-coherence.")
@@ -265,8 +267,36 @@ class Harness:
     def processes(self):
         return [node.process for node in self.all_nodes()[::-1]] + list(self.sentinels.values())
 
-    def run_kv(self, *command):
-        return subprocess.check_output([f"{BIN}/kv", *command], env={**os.environ, "KV_STORE": self.address_for(None)})
+    def run_kv(self, *command, stdin=b""):
+        return subprocess.check_output([f"{BIN}/kv", *command], input=stdin,
+                                       env={**os.environ, "KV_STORE": self.address_for(None)})
+
+    def has_option(self, name):
+        return name in self.mount_options.split(",")
+
+    def has_handles(self):
+        return self.has_option("direct_io") or (bool(self.all_nodes()) and not self.has_option("nolock"))
+
+    def caches_changing_files(self):
+        """Returns whether files that are being written use the page cache, with the races under LIMITS in kvfs(8)."""
+        return not CAN_MAP_DIRECT or not self.has_handles()
+
+    def check_unverified(self, round_name):
+        if not self.allows_unverified and any(mount.count_unverified() for mount in self.mounts):
+            print(f"\nround {round_name}: a mount has sent an unverified reply")
+            raise SystemExit(1)
+
+    @contextlib.contextmanager
+    def dead_host(self, key):
+        """Adds a mount that has cached the key and never responds again. Its connection stays open."""
+        mount = Mount(self, f"dead-{key}")
+        try:
+            with open(f"{mount.path}/{key}", "rb") as file:
+                file.read()
+            mount.send_signal(signal.SIGSTOP)
+            yield
+        finally:
+            mount.kill()
 
     def create_round(self, name):
         """Creates a round's directory and files in the initial state of model.py."""

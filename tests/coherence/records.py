@@ -1,9 +1,9 @@
 """Checks two files of records that all workers share and keep open. Records straddle page boundaries.
 
-TABLE is used only under a lock. Each transaction may read the file in one of several ways, and may then change it. The
+The table is used only under a lock. Each transaction may read the file in one of several ways, and may then change it. The
 locks order the transactions, so a replay gives the exact contents that each of them must see.
 
-JOURNAL is appended to and read without a lock. Each record must land once and in one piece. A read must show the records
+The journal is appended to and read without a lock. Each record must land once and in one piece. A read must show the records
 where they have landed, including all whose append returned before it started.
 """
 import itertools
@@ -14,16 +14,18 @@ from model import BYTES, HOLE
 from mtime import running_max
 from search import host_of, may_race, text_of
 
-TABLE, JOURNAL = "table", "journal"  # in the root, outside the rounds' directories
+PREFIX = "data-"  # of the files' keys, which are in the root
+JOURNAL = "journal"
 RECORD_BYTES = 125 * BYTES
-INITIAL_TABLE = (b"initial".ljust(BYTES),) * 5  # the table never has fewer records
+INITIAL = b"initial".ljust(BYTES)
+INITIAL_TABLE = (INITIAL,) * 5  # the table never has fewer records
 ROUNDS = ("flock", JOURNAL, "fcntl")  # the table has a round for each family of locks
 CALLS = ("transact", "append_record", "read_records")
 
 
 class Transaction(NamedTuple):
     lock: str  # "flock", "posix" or "ofd"
-    read: str  # "pread", "mapping", "sendfile" or ""
+    read: str  # "pread", "reader" (a read-only descriptor), "mapping", "sendfile" or ""
     change: str  # "pwrite", "mapping", "append", "seek", "truncate", or "" under a shared lock
     index: int  # the record that "pwrite" and "mapping" overwrite
     release: str  # "unlock" or "close"
@@ -32,7 +34,7 @@ class Transaction(NamedTuple):
 
 
 class Tail(NamedTuple):
-    """The journal from the record `first` to its end."""
+    """A file from the record `first` to its end."""
 
     first: int
     seen: tuple
@@ -53,10 +55,23 @@ def decode(data):
     return tuple(token_of(data[at : at + RECORD_BYTES]) for at in range(0, len(data), RECORD_BYTES))
 
 
+def tokens_in(record):
+    """Returns the texts of the tokens in a record from decode()."""
+    return {part.partition(":")[0] for part in text_of(record).split("+")}
+
+
+def is_partial(record):
+    return 0 < sum(map(int, re.findall(rb":(\d+)", record))) < RECORD_BYTES
+
+
+def context(changes, last):
+    """Returns a call, after the changes that most closely precede it."""
+    near = [call for call in changes if call.start < last.end and call is not last]
+    return sorted(near, key=lambda call: call.end)[-8:] + [last]
+
+
 def find_violation(calls, stored):
     """Returns a description and the calls that prove it, or None. `stored` has the file's records after the round."""
-    if failed := [call for call in calls if call.error]:
-        return "a call on a file of records failed", failed[:1]
     transactions, appends, reads = ([call for call in calls if call.what == what] for what in CALLS)
     return check_table(transactions, stored) if transactions else check_journal(appends, reads, stored)
 
@@ -77,10 +92,6 @@ def check_table(calls, stored):
 
 
 def check_journal(appends, reads, journal):
-    def context(last):
-        near = [call for call in appends if call.start < last.end and call is not last]
-        return sorted(near, key=lambda call: call.end)[-8:] + [last]
-
     if sorted(journal) != sorted(call.token for call in appends):
         odd = set(journal) ^ {call.token for call in appends}
         proof = [call for call in appends if call.token in odd]
@@ -91,17 +102,17 @@ def check_journal(appends, reads, journal):
         first, seen = call.result or (index[call.token], ())
         seen = without_partial_record(seen, journal[first:])
         if seen != journal[first : first + len(seen)]:
-            return f"the last call must see {list_of(journal[first : first + len(seen)])}", context(call)
+            return f"the last call must see {list_of(journal[first : first + len(seen)])}", context(appends, call)
         if (before := last_append(call.start)) and first + len(seen) <= index[before.token]:
-            return f"the last call has missed the append of {text_of(before.token)}", context(call)
+            return f"the last call has missed the append of {text_of(before.token)}", context(appends, call)
     return None
 
 
 def without_partial_record(seen, journal):
     """Omits a last record of which only the start was read. A local disk, too, shows an append page by page."""
-    is_partial = 0 < len(seen) <= len(journal) and re.fullmatch(
+    is_start = 0 < len(seen) <= len(journal) and re.fullmatch(
         re.escape(text_of(journal[len(seen) - 1]).encode()) + rb":\d+", seen[-1])
-    return seen[:-1] if is_partial else seen
+    return seen[:-1] if is_start else seen
 
 
 def local_appends(read, calls):
@@ -124,14 +135,16 @@ def list_of(tokens):
 
 
 def line_of(call, zero):
-    done = call.result
+    done, what = call.result, f"{call.what} {call.variant}".strip()
     if call.error:
-        text = f"{call.what} -> {call.error}"
+        text = f"{what} -> {call.error}"
     elif call.what == "transact":
         text = f"{done.lock} at {(done.granted_ns - zero) / 1e6:.3f}"
         text += f", {done.read} -> {list_of(done.seen)}" if done.read else ""
         text += f", {done.change} {text_of(call.token)} (index {done.index})" if done.change else ""
         text += f", {done.release}"
+    elif isinstance(done, Tail):
+        text = f"{what} from record {done.first} -> {list_of(done.seen)}"
     else:
-        text = f"read from record {done.first} -> {list_of(done.seen)}" if done else f"append {text_of(call.token)}"
+        text = what + f" {text_of(call.token)}" * call.what.endswith("_record") + f" (index {done})" * (done is not None)
     return f"{(call.start - zero) / 1e6:9.3f} {(call.end - zero) / 1e6:9.3f} ms  {call.who:5} {text}"

@@ -9,7 +9,9 @@ violation, the script prints the few calls that prove it, saves the round's hist
 reproduces the calls but not their timing, so a race may take several runs to recur. faults.py lists the faults that can
 be injected.
 
-A run without faults starts with rounds on data under locks, mappings and large appends (records.py).
+A run without faults starts with rounds on locks, mappings, appends and disjoint writes (record_rounds.py).
+
+EINTR, a short write, SIGBUS and an unverified reply are failures too. docs/internals/testing.md has the exceptions.
 
 With --shards, two of three rounds put their names directly in the root, so that the names belong to different shards.
 The same applies with --users (users.py), where no user sees the whole root. With the fault `spread`, all rounds are
@@ -30,17 +32,18 @@ import time
 import exclusion
 import faults
 import mtime
-import records
+import record_rounds
 import search
+import syscalls
 import users
-from harness import PASSWORD, EmbeddedHarness, Harness
+from harness import CAN_MAP_DIRECT, PASSWORD, EmbeddedHarness, Harness
 from shards import ClusterHarness
 from spread import SpreadHarness
 from users import TOPS
-from worker import ByKey, ByMount, ByShard, ByWritebackMount, Worker
+from worker import SHORT_WRITE, ByKey, ByMount, ByShard, ByWritebackMount, Worker
 
 ROUND_S = 0.3
-RECORDS_SHARE = 1 / 3  # of the run's duration
+RECORDS_SHARE = 1 / 2  # of the run's duration
 UNDECIDED_MAX = 10  # a run fails if it starts with this many inconclusive rounds
 FOREVER_S = 1 << 40
 LOCKS_LEASE_S = 3  # with a shorter lease, a mount on a busy machine may reclaim its locks too late
@@ -48,18 +51,19 @@ CALL_TIMEOUT_S = 60  # a call that takes longer is a failure
 
 
 def worker_main(worker, pipe):
-    """The main loop of a worker process: runs one round for each name received."""
+    """The main loop of a worker process: calls each method of Worker that the parent requests."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     random.seed(worker.seed)  # for the choice of a node, which must not affect the sequence of calls
-    while name := pipe.recv():
-        pipe.send(worker.round_on_records(name) if name in records.ROUNDS else worker.round(name))
+    while True:
+        method, argument = pipe.recv()
+        pipe.send(getattr(worker, method)(argument))
 
 
 class Workers:
     def __init__(self, harness, options):
         self.until = multiprocessing.Value("d", 0, lock=False)
         never = multiprocessing.Value("b", 0, lock=False)
-        by_mount = ByWritebackMount if "writeback" in harness.mount_options.split(",") else ByMount
+        by_mount = ByWritebackMount if harness.has_option("writeback") else ByMount
         clients = [(f"{mount.name}.{i + 1}", by_mount(mount.path, f"{mount.name}{i}"), mount, mount.user)
                    for mount in harness.mounts for i in range(options.workers)]
         by_key = ByShard if options.shards and not options.proxy else ByKey
@@ -67,35 +71,48 @@ class Workers:
             login = {"password": PASSWORD, **({"user": users.user_of(i)} if options.users else {})}
             clients.append((f"kv.{i + 1}", by_key(harness.key_addresses(), login), None, login.get("user")))
         self.readers = {who for who, _, _, user in clients if user == "reader"}
-        self.pipes = {}
+        self.on_mounts = [who for who, _, mount, _ in clients if mount]
+        self.pipes, self.processes, self.round = {}, {}, None
         for number, (who, by, mount, _) in enumerate(clients):
             ours, theirs = multiprocessing.Pipe()
             worker = Worker(who, by, options.seed, number, len(clients), self.until,
-                            mount.suspension if mount else never, "spread" in options.faults)
+                            mount.suspension if mount else never, options.faults)
             if mount and who in self.readers:
                 worker.exclude(users.NOT_FOR_READERS)
             if mount:
                 mount.busy.append(worker.busy)
-            multiprocessing.Process(target=worker_main, args=(worker, theirs), daemon=True).start()
+            self.processes[who] = multiprocessing.Process(target=worker_main, args=(worker, theirs), daemon=True)
+            self.processes[who].start()
             theirs.close()
             self.pipes[who] = ours
 
-    def begin(self, name):
-        self.until.value = FOREVER_S
-        for pipe in self.pipes.values():
-            pipe.send(name)
+    def request(self, who, method, argument):
+        self.round = argument
+        self.pipes[who].send((method, argument))
+        return self.receive(who)
 
-    def end_soon(self):
-        self.until.value = time.monotonic() + ROUND_S
+    def receive(self, who):
+        if not self.pipes[who].poll(max(self.until.value - time.monotonic(), 0) + CALL_TIMEOUT_S):
+            raise SystemExit(f"round {self.round}: {who} has waited for a reply for more than {CALL_TIMEOUT_S} s")
+        try:
+            return self.pipes[who].recv()
+        except EOFError:
+            self.processes[who].join()
+            status = self.processes[who].exitcode
+            print(f"\nround {self.round}: {who} " + (f"was killed by {signal.Signals(-status).name}" if status < 0 else "failed"))
+            raise SystemExit(1) from None
+
+    def begin(self, method, argument):
+        self.until.value, self.round = FOREVER_S, argument
+        for pipe in self.pipes.values():
+            pipe.send((method, argument))
+
+    def end_soon(self, extra_s=0):
+        self.until.value = time.monotonic() + ROUND_S + extra_s
 
     def calls(self):
         """Waits for the round to end and returns all its calls."""
-        calls = []
-        for who, pipe in self.pipes.items():
-            if not pipe.poll(max(self.until.value - time.monotonic(), 0) + CALL_TIMEOUT_S):
-                raise SystemExit(f"{who} has waited for a reply for more than {CALL_TIMEOUT_S} s")
-            calls += pipe.recv()
-        return users.without_denied(calls, self.readers)
+        return users.without_denied([call for who in self.pipes for call in self.receive(who)], self.readers)
 
 
 def check_exdev(harness, name, fault, calls):
@@ -129,6 +146,10 @@ def check(name, fault, calls, options):
     A mount that is disconnected for longer than a lease loses its locks silently. Locks are therefore checked only in
     rounds without a fault, or with a fault in faults.KEEP_LOCKS.
     """
+    if failed := [call for call in calls if call.error in ("EINTR", "EIO", SHORT_WRITE)]:
+        print(f"\nround {name}{fault and f' ({fault})'}: {failed[0].what} by {failed[0].who} ended with {failed[0].error}")
+        print(f"\nAll calls of the round are in {save_history(exclusion.split(calls)[0])}")
+        raise SystemExit(1)
     calls, locks = exclusion.split(calls)
     kept = not fault or (fault.split()[0] in faults.KEEP_LOCKS and options.lease >= LOCKS_LEASE_S)
     both = kept and exclusion.overlap(locks)
@@ -155,34 +176,6 @@ def check(name, fault, calls, options):
         raise SystemExit(1) from None
 
 
-def check_records(harness, workers, name):
-    """Runs and checks one of records.ROUNDS. Returns the number of calls."""
-    harness.run_kv("set", records.TABLE, records.encode(*records.INITIAL_TABLE))
-    harness.run_kv("set", records.JOURNAL, "")
-    workers.begin(name)
-    workers.end_soon()
-    calls = workers.calls()
-    if "writeback" in harness.mount_options.split(","):
-        calls = records.without_buffered_views(calls)
-    if isinstance(harness, EmbeddedHarness):
-        calls = records.without_cached_appends(calls)
-    stored = records.decode(harness.run_kv("get", name if name == records.JOURNAL else records.TABLE))
-    if violation := records.find_violation(calls, stored):
-        description, proof = violation
-        print(f"\nround {name}: {description}:")
-        print("\n".join("  " + records.line_of(call, proof[0].start) for call in proof))
-        raise SystemExit(1)
-    return len(calls)
-
-
-def run_record_rounds(harness, workers, names, seconds):
-    deadline, counts = time.monotonic() + seconds, collections.Counter()
-    while not counts or time.monotonic() < deadline:
-        for name in names:
-            counts[name] += check_records(harness, workers, name)
-    print("calls on records: " + ", ".join(f"{count} ({name})" for name, count in counts.items()))
-
-
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=10)
@@ -191,20 +184,30 @@ def parse_options():
     parser.add_argument("--workers", type=int, help="processes on each mount (2, or 4 with --embedded)")
     parser.add_argument("--embedded", action="store_true", help="use one mount with an embedded store, and no server")
     parser.add_argument("--keys", type=int, default=2, help="key-value clients (2)")
-    parser.add_argument("--lease", type=float, default=1, help="the server's --lease, in seconds (1)")
+    parser.add_argument("--lease", type=float, help="the server's --lease, in seconds (3, or 1 with --faults)")
     parser.add_argument("--replicas", type=int, default=0, help="number of replicas; replication faults need 2 (0)")
     parser.add_argument("--sentinels", action="store_true", help="monitor the store with three sentinels; needs replicas")
     parser.add_argument("--shards", type=int, default=0, help="use a cluster of this many shards, each with --replicas")
     parser.add_argument("--proxy", action="store_true", help="mounts and key clients reach the cluster through kvproxy")
     parser.add_argument("--users", action="store_true", help="mounts and key clients are users with different permissions")
-    parser.add_argument("--mount-options", default="", help="as for kvfs -o; submounts acts like Linux before 6.16")
+    parser.add_argument("--mount-options", help="as for kvfs -o (direct_io with --embedded, since Linux 6.6)")
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"inject one of these per round: {' '.join(faults.KINDS)}")
-    parser.add_argument("--records", nargs="*", choices=[[], *records.ROUNDS], metavar="ROUND",
-                        help=f"the rounds of records.py to run: {' '.join(records.ROUNDS)} (all, or none with --faults)")
+    parser.add_argument("--records", nargs="*", choices=[[], *record_rounds.KINDS], metavar="ROUND",
+                        help=f"the rounds on records: {' '.join(record_rounds.KINDS)} (all, or none with --faults)")
+    parser.add_argument("--variants", nargs="+", choices=record_rounds.VARIANTS, metavar="VARIANT",
+                        help=f"of the rounds on records: {' '.join(record_rounds.VARIANTS)} (all that apply)")
     options = parser.parse_args()
+    if options.lease is None:  # a write must wait for a dead host beyond the mount's deadline of one second
+        options.lease = 1 if options.faults else 3
+    if options.mount_options is None:
+        options.mount_options = "direct_io" * (options.embedded and CAN_MAP_DIRECT)
+    if options.variants is None:
+        options.variants = [each for each in record_rounds.VARIANTS if each != record_rounds.DEAD_HOST or not options.embedded]
+    if options.embedded and record_rounds.DEAD_HOST in options.variants:
+        parser.error("the variant dead-host needs a server, which --embedded does not have")
     if options.records is None:
-        options.records = () if options.faults else records.ROUNDS
+        options.records = () if options.faults else record_rounds.KINDS
     if options.workers is None:
         options.workers = 4 if options.embedded else 2
     if options.embedded and (options.replicas or options.shards or options.users or options.faults):
@@ -242,7 +245,7 @@ def rounds(harness, workers, options, seconds, has_result):
         harness.create_round(name)
         if options.users:
             users.check_listings(harness.mounts, name)
-        workers.begin(name)
+        workers.begin("round", name)
         fault = injector.inject(time.monotonic() >= deadline) if options.faults else ""
         workers.end_soon()
         if last:
@@ -260,7 +263,6 @@ def create_harness(options):
 
 
 def report_unverified(harness):
-    """An unverified call may explain a violation. It is none itself, because a busy machine can cause one."""
     print("cache.unverified: " + ", ".join(f"{mount.count_unverified()} on {mount.name}" for mount in harness.mounts))
     with open(harness.log.name, encoding="utf-8") as log:
         sys.stdout.writelines(line for line in log if "cache.unverified" in line)
@@ -287,16 +289,19 @@ def main():
     across = collections.Counter()
     Harness.has_users, Harness.mount_options = options.users, options.mount_options
     with create_harness(options) as harness:
+        syscalls.retries_io = harness.caches_changing_files()
+        harness.allows_unverified = syscalls.retries_io or bool(set(options.faults) & set(faults.STOP_DAEMON))
         workers, records_s = Workers(harness, options), options.seconds * RECORDS_SHARE * bool(options.records)
         if options.records:
             with explaining_violations(harness, options):
-                run_record_rounds(harness, workers, options.records, records_s)
+                record_rounds.RecordRounds(harness, workers, options).run(records_s)
         for name, fault, calls in rounds(harness, workers, options, options.seconds - records_s, lambda: done > undecided):
             check_exdev(harness, name, fault, calls)
             across.update(call.error for call in calls if options.shards and call.what == "rename" and
                           call.error in (None, "EXDEV") and harness.may_cross_shards(name, call, ()))
             with explaining_violations(harness, options):
                 undecided += not check(name, fault, calls, options)
+                harness.check_unverified(name)
             count, done = count + len(calls), done + 1
             kind = fault.partition(" ")[0]
             for call in calls:  # these simple key-value clients wait for a stopped primary to resume

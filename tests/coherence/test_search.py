@@ -1,8 +1,13 @@
 """Tests search.py on fixed histories. It must reject the impossible ones and accept the possible ones."""
 import itertools
+import os
+import signal
+from unittest import TestCase
 
 import mtime
+import ranges
 import records
+import syscalls
 from exclusion import overlap
 from model import BYTES, HOLE, Call, Directory, Inode
 from search import UNKNOWN, Violation, check, excerpt
@@ -293,6 +298,44 @@ def appended_records_are_whole_and_are_seen_where_they_landed():
     local = read(3, x, HOLE)._replace(who=appends[1].who)
     assert records.find_violation([*appends, local], (x, y))
     assert records.find_violation(records.without_cached_appends([*appends, local]), (x, y))
+
+
+def a_record_shows_its_last_write_or_a_concurrent_one():
+    def violation(start, data, what="read_records"):
+        read = call(start, start + 1, what, "", result=records.Tail(0, records.decode(data)))
+        return ranges.find_violation(ranges.DISJOINT, [*writes, read], (), (y, x))
+
+    writes = [call(0, 1, "write_record", "", value="x", result=1), call(5, 9, "write_record", "", value="y", result=0)]
+    x, y = (write.token for write in writes)
+    old, new = records.encode(HOLE, x), records.encode(y, x)
+    mixed = y + old[BYTES:]
+    for right in ((2, old), (6, old), (6, mixed), (6, new), (10, new), (10, old, "read_mapping")):
+        assert not violation(*right)
+    for wrong in ((2, new), (10, old), (10, mixed), (10, new[:-BYTES]), (10, records.encode(y)), (10, new + HOLE),
+                  (6, new[:-BYTES] + HOLE)):
+        assert violation(*wrong)
+    for stored in (old, mixed, records.encode(y)):
+        assert ranges.find_violation(ranges.DISJOINT, writes, (), records.decode(stored))
+
+
+def a_rewritten_file_is_empty_or_has_written_bytes():
+    def violation(*seen):
+        read = call(1, 2, "read_records", "", result=records.Tail(0, seen))
+        return ranges.find_violation(ranges.REWRITE, [write, read], (records.INITIAL,), (write.token,))
+
+    write = call(0, 9, "rewrite_record", "", value="x")
+    assert not violation() and not violation(records.INITIAL) and not violation(write.token)
+    assert violation(HOLE) and violation(write.token, write.token)
+    assert ranges.find_violation(ranges.REWRITE, [write], (records.INITIAL,), (records.INITIAL,))
+
+
+def short_and_interrupted_writes_are_not_retried():
+    _, pipe = os.pipe()
+    signal.signal(signal.SIGALRM, lambda *_: None)
+    signal.setitimer(signal.ITIMER_REAL, 0.01, 0.01)
+    for error in (syscalls.ShortWrite, InterruptedError):  # the first write fills the pipe
+        TestCase().assertRaises(error, syscalls.write, pipe, bytes(1 << 21))
+    signal.setitimer(signal.ITIMER_REAL, 0)
 
 
 for name, test in list(globals().items()):

@@ -8,13 +8,13 @@ import subprocess
 
 from exclusion import FILE
 from model import MUTATIONS
-from records import JOURNAL, TABLE
+from records import PREFIX
 
 TOPS = 4  # number of top-level names that the rounds cycle through
 ROUNDS = ["r*"] + [f"top{top}/{middle}r*" for top in range(TOPS) for middle in ("", "mid/")]
 PERMISSIONS = {
-    "writer": [f"write={prefix}" for prefix in ROUNDS + ["spare-*", FILE, TABLE, JOURNAL]],
-    "reader": [f"read={prefix}" for prefix in ROUNDS] + [f"write={key}" for key in (FILE, TABLE, JOURNAL)],
+    "writer": [f"write={prefix}" for prefix in ROUNDS + ["spare-*", FILE, PREFIX + "*"]],
+    "reader": [f"read={prefix}" for prefix in ROUNDS] + [f"write={key}" for key in (FILE, PREFIX + "*")],
 }
 # A kernel exposes the bytes of a write(2) to other processes before the store rejects the write.
 NOT_FOR_READERS = ("write", "append")

@@ -10,21 +10,31 @@ import stat
 import sys
 import time
 
+import syscalls
 from exclusion import FILE, is_shared
 from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, UP, VIA, Call, Directory, Inode, is_prefix, key_in
-from record_io import RecordFiles, choose_transaction
+from ranges import DISJOINT, OVERWRITE, REWRITE
+from record_io import RecordFile, choose_transaction
 from records import JOURNAL, encode
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from raw_client import RawClient  # pylint: disable=wrong-import-position
 
 NO_REPLY = {errno.ETIMEDOUT, errno.EIO, errno.ENOTCONN, errno.ECONNABORTED, errno.ECONNRESET, errno.ECONNREFUSED,
-            errno.EINTR, errno.EPIPE}
+            errno.EPIPE}
+SHORT_WRITE = "a short write"
 READ_BYTES = 1 << 16
 NOBODY = 65534
 SLOTS = 16384
 
-libc = ctypes.CDLL(None)
+read_buffer = ctypes.create_string_buffer(READ_BYTES)
+allocated_records = multiprocessing.get_context("fork").Value("i", 0)  # by all workers, in a round of disjoint writes
+
+
+def allocate_record():
+    with allocated_records.get_lock():
+        allocated_records.value += 1
+        return allocated_records.value - 1
 
 
 def tokens_of(data):
@@ -34,7 +44,7 @@ def tokens_of(data):
 def inode_of(file):
     """Returns the inode number, or None if another client has already removed the file. The create still succeeded."""
     try:
-        return os.fstat(file).st_ino
+        return os.stat(file).st_ino
     except OSError:
         return None
 
@@ -70,12 +80,12 @@ def open_with_retry(path, flags):
     """Opens a file, retrying while the mount is unavailable because of a fault."""
     for _ in range(3000):
         try:
-            return os.open(path, flags)
+            return syscalls.open_file(path, flags)
         except OSError as error:
             if error.errno not in NO_REPLY:
                 raise
             time.sleep(0.01)
-    return os.open(path, flags)
+    return syscalls.open_file(path, flags)
 
 
 class ByMount:
@@ -83,14 +93,20 @@ class ByMount:
 
     def __init__(self, mountpoint, who):
         self.top, self.spare, self.locked = mountpoint, f"{mountpoint}/spare-{who}", None
+        self.records = None
 
     def begin(self, round_name):
         self.round = round_name
         self.held = {(name,): open_with_retry(self.path((name,)), os.O_RDWR) for name in HELD}
         self.held[()] = open_with_retry(self.path(()), os.O_PATH)  # another user may be unable to traverse the path
 
-    def open_records(self):
-        self.records = RecordFiles(self.top)
+    def open_reader(self, plan):
+        if self.records:
+            self.records.close()
+        self.records = RecordFile(self.top, plan)
+        return plan.offset > 0 and syscalls.uses_page_cache(self.records.reader)
+
+    def using_records(self, plan):
         return contextlib.closing(self.records)
 
     def end(self):
@@ -123,7 +139,7 @@ class ByMount:
         """A listing of the parent gives the kernel the directory's attributes, which the stat(2) then shows."""
         if call.variant == "parent":
             os.listdir(os.path.dirname(self.target(call)))
-        status = os.fstat(self.held[()]) if call.variant == "open" else os.stat(self.target(call))
+        status = os.stat(self.held[()]) if call.variant == "open" else os.stat(self.target(call))
         return directory_of(status.st_mode, status.st_nlink, status.st_mtime_ns)
 
     def chmod_dir(self, call):
@@ -134,17 +150,17 @@ class ByMount:
 
     def access(self, call):
         """Opens the file as another user of the same group. Python has no wrapper for setfsuid(2)."""
-        libc.setfsuid(NOBODY)
+        syscalls.libc.setfsuid(NOBODY)
         try:
             os.close(os.open(os.path.basename(self.path(call.path)), os.O_RDONLY, dir_fd=self.held[()]))
             return True
         except PermissionError:
             return False
         finally:
-            libc.setfsuid(os.geteuid())
+            syscalls.libc.setfsuid(os.geteuid())
 
     def with_file(self, path, flags, act):
-        file = os.open(path, flags, MODE)
+        file = syscalls.open_file(path, flags, MODE)
         try:
             return act(file)
         finally:
@@ -152,8 +168,8 @@ class ByMount:
 
     def read(self, call):
         if call.path in self.held and call.number % 4:
-            return tokens_of(os.pread(self.held[call.path], READ_BYTES, 0))
-        return tokens_of(self.with_file(self.target(call), os.O_RDONLY, lambda file: os.read(file, READ_BYTES)))
+            return tokens_of(syscalls.pread(self.held[call.path], read_buffer, 0))
+        return tokens_of(self.with_file(self.target(call), os.O_RDONLY, lambda file: syscalls.pread(file, read_buffer, 0)))
 
     def list(self, call):
         return names_in(self.round, call.path, os.listdir(self.target(call)))
@@ -163,8 +179,8 @@ class ByMount:
 
     def replace(self, call):
         def fill(file):
-            os.write(file, call.token)
-            return os.fstat(file).st_ino
+            syscalls.write(file, call.token)
+            return os.stat(file).st_ino
 
         inode = self.with_file(self.spare, os.O_CREAT | os.O_TRUNC | os.O_WRONLY, fill)
         os.rename(self.spare, self.target(call))
@@ -172,12 +188,12 @@ class ByMount:
 
     def write(self, call):
         if call.path in self.held:
-            os.pwrite(self.held[call.path], call.token, 0)
+            syscalls.write(self.held[call.path], call.token, 0)
             return
-        self.with_file(self.target(call), os.O_WRONLY, lambda file: os.pwrite(file, call.token, 0))
+        self.with_file(self.target(call), os.O_WRONLY, lambda file: syscalls.write(file, call.token, 0))
 
     def append(self, call):
-        self.with_file(self.target(call), os.O_WRONLY | os.O_APPEND, lambda file: os.write(file, call.token))
+        self.with_file(self.target(call), os.O_WRONLY | os.O_APPEND, lambda file: syscalls.write(file, call.token))
 
     def truncate(self, call):
         os.truncate(self.target(call), 0)
@@ -209,9 +225,9 @@ class ByMount:
                     raise
 
     def lock(self, call):
-        file = os.open(f"{self.top}/{FILE}", os.O_CREAT | os.O_RDWR, MODE)
+        file = syscalls.open_file(f"{self.top}/{FILE}", os.O_CREAT | os.O_RDWR, MODE)
         try:
-            fcntl.flock(file, fcntl.LOCK_NB | (fcntl.LOCK_SH if is_shared(call) else fcntl.LOCK_EX))
+            syscalls.call("flock", file, fcntl.LOCK_NB | (fcntl.LOCK_SH if is_shared(call) else fcntl.LOCK_EX))
         except OSError:
             os.close(file)
             raise
@@ -222,7 +238,7 @@ class ByMount:
         file, self.locked = self.locked, None
         try:
             if is_shared(call):
-                fcntl.flock(file, fcntl.LOCK_UN)
+                syscalls.call("flock", file, fcntl.LOCK_UN)
         finally:
             os.close(file)
 
@@ -233,7 +249,24 @@ class ByMount:
         self.records.append_record(call.token)
 
     def read_records(self, call):
-        return self.records.read_records()
+        if call.variant == "reopen":
+            return self.with_file(self.records.path, os.O_RDONLY, self.records.read_records)
+        return self.records.read_records(self.records.reader)
+
+    def read_mapping(self, call):
+        return self.records.read_mapping()
+
+    def write_record(self, call):
+        return self.records.write_record(call.result, call.token, call.variant == "O_WRONLY")
+
+    def rewrite_record(self, call):
+        self.records.rewrite_record(call.token)
+
+    def touch_records(self, call):
+        os.utime(self.records.path)
+
+    def chmod_records(self, call):
+        os.chmod(self.records.path, call.mode)
 
 
 class ByWritebackMount(ByMount):
@@ -242,19 +275,24 @@ class ByWritebackMount(ByMount):
     def write(self, call):
         super().write(call)
         if call.path in self.held:
-            os.fsync(self.held[call.path])
+            syscalls.call("fsync", self.held[call.path])
 
     def append_record(self, call):
         super().append_record(call)
-        os.fsync(self.records.journal_end)
+        syscalls.call("fsync", self.records.appender)
+
+    def write_record(self, call):
+        index = super().write_record(call)
+        syscalls.call("fsync", self.records.writer)
+        return index
 
     def truncate(self, call):
-        os.close(os.open(self.target(call), os.O_WRONLY | os.O_TRUNC))
+        os.close(syscalls.open_file(self.target(call), os.O_WRONLY | os.O_TRUNC))
 
     def chmod(self, call):
         def change(file):
-            os.fchmod(file, call.mode)
-            os.fsync(file)
+            os.chmod(file, call.mode)
+            syscalls.call("fsync", file)
 
         self.with_file(self.target(call), os.O_RDONLY, change)
 
@@ -268,7 +306,8 @@ class ByKey:
     def begin(self, round_name):
         self.top = round_name
 
-    def open_records(self):
+    def using_records(self, plan):
+        self.records_key = plan.key
         return contextlib.nullcontext()
 
     def end(self):
@@ -352,7 +391,7 @@ class ByKey:
         self.request("mkdir", self.target(call))
 
     def append_record(self, call):
-        self.request("append", JOURNAL, encode(call.token))
+        self.request("append", self.records_key, encode(call.token))
 
 
 class ByShard(ByKey):
@@ -440,6 +479,15 @@ MOUNT_CALLS_HELD = OBSERVATIONS_HELD + ["write", "write", "append", "truncate", 
 KEY_CALLS_HELD = ["read", "stat"] + ["set"] * 3 + ["append"] + ["chmod"] * 3
 # Calls on the round's directory, in runs with spread directories:
 DIR_CALLS = ["stat_dir"] * 10 + ["list"] * 4 + ["mkdir", "rmdir"] + ["chmod_dir"] * 2
+# Calls on a file of records, by the kind of round. The last one writes.
+RECORD_CALLS = {"flock": ["transact"] * 4, "fcntl": ["transact"] * 4,
+                JOURNAL: ["read_records"] * 3 + ["append_record"],
+                DISJOINT: ["read_records", "write_record"] * 2,
+                OVERWRITE: ["read_records", "read_mapping", "read_mapping", "write_record"],
+                REWRITE: ["read_records"] * 3 + ["rewrite_record"]}
+SETATTR_CALLS = ["touch_records", "touch_records", "chmod_records"]
+RECORD_VARIANTS = {"read_records": ("", "", "", "reopen"), "write_record": ("O_WRONLY", "O_RDWR")}
+READER_PAUSE_S = 0.0005  # limits the history of a worker that only reads
 
 
 def a_path(rng, what):
@@ -457,24 +505,22 @@ class Worker:
     """One worker. Shared memory holds `until` (the round's end), `suspension` (no call may start) and `busy` (a call is
     running)."""
 
-    def __init__(self, who, by, seed, number, count, until, suspension, has_spread):
+    def __init__(self, who, by, seed, number, count, until, suspension, faults):
         self.who, self.by, self.seed = who, by, f"{seed} {who}"
         self.rng = random.Random(self.seed)
         self.until, self.suspension, self.busy = until, suspension, multiprocessing.Value("b", 0, lock=False)
-        self.number, self.step = number + 1, count
+        self.index, self.number, self.step = number, number + 1, count
         by_mount = isinstance(by, ByMount)
         self.kinds = MOUNT_CALLS if by_mount else KEY_CALLS
         self.kinds_held = MOUNT_CALLS_HELD if by_mount else KEY_CALLS_HELD
-        self.kinds_table = ["transact"] * by_mount
-        self.kinds_journal = ["append_record"] + ["read_records"] * 3 * by_mount
         if os.geteuid():
             self.kinds_held = [kind for kind in self.kinds_held if kind != "access"]
         self.on_held = 0  # fraction of this round's calls that use the files in HELD
         self.extra = []  # additional kinds of calls for this round
         self.locks = "lock" in self.kinds
-        self.has_spread = has_spread
+        self.has_faults, self.has_spread = bool(faults), "spread" in faults
         # A client without a router sees only one shard's part of the attributes.
-        self.kinds_dir = [kind for kind in DIR_CALLS if has_spread and not isinstance(by, ByShard) and (
+        self.kinds_dir = [kind for kind in DIR_CALLS if self.has_spread and not isinstance(by, ByShard) and (
             by_mount or kind != "rmdir")]
 
     def exclude(self, kinds):
@@ -536,21 +582,53 @@ class Worker:
             try:
                 result = getattr(self.by, call.what)(call)
             except OSError as error:
-                problem = UNKNOWN if error.errno in NO_REPLY else errno.errorcode[error.errno]
+                problem = UNKNOWN if error.errno in NO_REPLY and self.has_faults else errno.errorcode[error.errno]
+            except syscalls.ShortWrite:
+                problem = SHORT_WRITE
             end = time.monotonic_ns()
             if self.suspension.value < 0 and call.what in ("read", "seek") and self.by.is_orphan(call.path):
                 problem, result = UNKNOWN, None
         return call._replace(start=start, end=end, error=problem, result=result)
 
-    def round_on_records(self, name):
-        """Makes random calls on the table or on the journal until the round ends. Returns the calls."""
-        calls = []
-        kinds = self.kinds_journal if name == JOURNAL else self.kinds_table
-        with self.by.open_records():
+    def open_reader(self, plan):
+        """Prepares a round on records. Returns whether the file is large and is read through the page cache."""
+        allocated_records.value = 0
+        return self.by.open_reader(plan)
+
+    def record_calls(self, plan):
+        """Returns this worker's kinds of calls for a round on records. One call can repair what another has left stale,
+        so some rounds give each worker one role. A worker that only reads also continues while writes wait for a dead host."""
+        kinds, round_rng = RECORD_CALLS[plan.kind], random.Random(plan.key)
+        reads, writes = [kind for kind in kinds if kind.startswith("read")], kinds[-1:]
+        roles = round_rng.choice(("all write", "one writes") + ("mixed",) * (not plan.has_dead_host)) if reads else "mixed"
+        setattrs = SETATTR_CALLS * (round_rng.random() < 0.6)
+        if isinstance(self.by, ByKey):
+            return writes * (plan.kind == JOURNAL and roles != "one writes")
+        if roles == "mixed":
+            return kinds * 3 + setattrs
+        if self.index % 2:
+            return reads
+        if roles == "all write":
+            return writes * 3 + setattrs
+        return SETATTR_CALLS if self.index else writes
+
+    def next_record_call(self, plan, what):
+        call = self.new_call(what, ())._replace(variant=self.rng.choice(RECORD_VARIANTS.get(what, ("",))))
+        if what == "transact":
+            return call._replace(result=choose_transaction(self.rng, plan.kind == "flock"))
+        if what == "write_record":
+            return call._replace(result=allocate_record() if plan.kind == DISJOINT else self.index)
+        return call
+
+    def round_on_records(self, plan):
+        """Makes random calls on a file of records until the round ends. Returns the calls."""
+        calls, kinds = [], self.record_calls(plan)
+        only_reads = all(kind.startswith("read") for kind in kinds)
+        with self.by.using_records(plan):
             while kinds and (not calls or time.monotonic() < self.until.value):
-                call = self.new_call(self.rng.choice(kinds), ())
-                plan = choose_transaction(self.rng, name == "flock") if call.what == "transact" else None
-                calls.append(self.make(call._replace(result=plan)))
+                calls.append(self.make(self.next_record_call(plan, self.rng.choice(kinds) if calls else kinds[0])))
+                if only_reads:
+                    time.sleep(READER_PAUSE_S)
         return calls
 
     def round(self, name):
