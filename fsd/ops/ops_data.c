@@ -16,7 +16,8 @@
 static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
 
 /* The reply may raise the kernel's size, and so expose the null bytes of a stale last page outside the written range.
- * An append has dropped that page, unless the notifier was stuck. A write with O_DIRECT is often asynchronous and must not wait (direct_io.h). */
+ * An append has dropped that page, unless the notifier was stuck. A write with O_DIRECT is often asynchronous and
+ * must not wait (direct_io.h). */
 static bool awaits_stale_pages(const struct fs_call *call)
 {
     return !call->is_mapped && (attr_barrier_may_zero(&call->fs->barrier, call->id) ||

@@ -8,7 +8,7 @@ static uint64_t find_last_request(const struct fs *fs, uint64_t limit)
 {
     uint64_t last = 0;
     for (const struct kernel_request *req = LIST_FIRST(&fs->conn->pending); req; req = LIST_NEXT(req, link))
-        if (req->unique > last && req->unique <= limit && fs_awaits_store(req))
+        if (req->unique > last && req->unique <= limit && fs->awaits_store(req))
             last = req->unique;
     return last;
 }

@@ -204,7 +204,8 @@ struct fs {
     size_t call_count;          /* calls allocated so far, either in progress or in the free list */
     uint32_t signal_timeout_ms; /* how long a call continues after an unknown signal */
     struct fs_deadlines deadlines;
-    struct fs_call *awaiting; /* calls that wait for the notifier */
+    bool (*awaits_store)(const struct kernel_request *req); /* fs_awaits_store, for the modules that submit.c calls */
+    struct fs_call *awaiting;                               /* calls that wait for the notifier */
     struct direct_io direct_io;
 };
 

@@ -22,6 +22,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
     contended_dirs_init(fs, loop);
     moved_dirs_init(fs, loop);
     inode_refresh_init(&fs->refresh, loop, fs);
+    fs->awaits_store = fs_awaits_store;
     attr_barrier_init(&fs->barrier, loop, fs);
     int rc = releases_init(&fs->releases, loop, backend);
     return rc < 0 ? rc : uv_timer_init(loop, &fs->deadlines.timer);

@@ -291,7 +291,7 @@ void fs_reply_listing_end(struct kernel_request *req, uint64_t id)
         send_success(req, 0);
 }
 
-/* Sends the reply to a setattr or link with the newest size. Unless the kernel has that size, the old pages go first. */
+/* Sends the reply to a setattr or link with the newest size. Unless the kernel has that size, old pages go first. */
 static void send_unchecked(struct delayed_reply reply, bool leased, bool keeps_size)
 {
     struct fs *fs = fs_of(reply.req);
