@@ -151,12 +151,12 @@ static void run_seek(struct program *program, struct vfs_file *file)
         past_check_attrs(&call, &file->inode->attr, STATX_SIZE);
 }
 
-/* A write may return before mapped pages are dropped. So the result is checked only if `kind` is set. On a mount
- * without OPEN, the size of a mapped file need not grow. */
+/* A write may return before mapped pages are dropped. So the result is checked only if `kind` is set. With an
+ * embedded store, whose locks are local, the size of a mapped file need not grow. */
 static void read_mapping(struct program *program, struct vfs_file *file, enum mount_violation kind)
 {
     struct observer call = begin_file_call(program, "mapped read", file);
-    struct cells cells = {.wanted = program->host->vfs.skips_open ? vfs_size(file->inode) : FILE_CELLS};
+    struct cells cells = {.wanted = program->host->vfs.flags & FUSE_FLOCK_LOCKS ? FILE_CELLS : vfs_size(file->inode)};
     call.kind = kind;
     if (end_io(&call, file, vfs_read_mapping(file, &cells)) && kind)
         past_check_cells(&call, id_of(file), &cells);

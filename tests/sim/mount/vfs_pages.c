@@ -167,8 +167,8 @@ static int copy_cells(struct vfs_file *file, struct cells *cells, bool reads_ahe
     return rc;
 }
 
-/* A page fault uses the cached size, and never refreshes it. After many misses or MADV_RANDOM it skips the readahead, so
- * a single failed READ raises SIGBUS. */
+/* A page fault uses the cached size, and never refreshes it. After many misses or MADV_RANDOM it skips the readahead,
+ * so a single failed READ raises SIGBUS. */
 int vfs_read_mapping(struct vfs_file *file, struct cells *cells) { return copy_cells(file, cells, run_one_in(2)); }
 
 /* fuse_direct_read_iter uses neither pages nor attributes. */
