@@ -17,6 +17,9 @@ static int begin_epoch(struct store_state *state, const struct record *record, u
     uint64_t sequence = epoch_first_sequence(record);
     if (sequence > ID_SEQUENCE_MAX)
         return -EBADMSG;
+    if (record->header.index > before + 1)
+        state->kept =
+            (struct kept_writes){state->tree->first_sequence, state->applied_epoch, state_version(state, before)};
     tree_skip_ids(state->tree, sequence);
     history_skip(&state->history, state_version(state, before), state_version(state, record->header.index));
     if (epoch_flags(record) & EPOCH_TAKEN_OVER)
@@ -55,6 +58,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
         return rc;
     /* If this runs out of memory, the client must start a new session. */
     (void)session_log_replay(&state->sessions, record, unlinked, &changed);
+    state->applied_epoch = record->header.epoch;
     state_end(state, record->header.index, time_ns);
     for (struct store_sink *sink = sinks; sink; sink = sink->next)
         if (sink->on_end)

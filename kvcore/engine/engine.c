@@ -326,7 +326,7 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     engine->expiry_timer.data = engine->load_timer.data = engine->load_work.data = engine;
     if (engine->disk)
         role_begin_loading(&engine->store.role);
-    engine->backing = (struct store_storage){admit, request_snapshot, disk_space};
+    engine->backing = (struct store_storage){admit, request_snapshot, disk_space, .has_log = false};
     engine_role_open(engine, options->is_member);
     engine->info.add = add_info;
     engine->info.describe = describe;

@@ -266,6 +266,7 @@ static int adopt(struct engine *engine)
         history_begin(&state->history, state_version(state, recovery->index));
     state->tree = recovery->tree;
     state->index = recovery->index;
+    state->applied_epoch = recovery->last_epoch;
     state->last_time_ns = recovery->time_ns;
     recovery->tree = NULL;
     int rc = engine->loading.epoch_record.len ? record_read(buf_bytes(&engine->loading.epoch_record), &record) : 0;
@@ -386,6 +387,7 @@ static int finish_load(struct engine *engine, struct errmsg *errmsg)
                    aof ? aof_bytes(aof) - aof_removable_bytes(aof, last.index) : 0);
     engine->snapshots.disk_monitor = disk_monitor;
     engine->has_snapshots = true;
+    engine->backing.has_log = engine->has_writer;
     engine->store.storage = &engine->backing;
     role_end_loading(&engine->store.role);
     if (loading->is_reload)

@@ -158,6 +158,14 @@ int reservations_set_node_id(struct reservations *reservations, uint64_t node_id
     return reservations->saved.node_id == node_id ? 0 : unsaved_error(reservations);
 }
 
+void reservations_clear_loss(struct reservations *reservations)
+{
+    if (!reservations->conf.lost_writes)
+        return;
+    reservations->conf.lost_writes = false;
+    save(reservations);
+}
+
 void reservations_mark_unclean(struct reservations *reservations)
 {
     if (!reservations->disk || !reservations->conf.boot_id)

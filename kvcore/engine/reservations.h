@@ -80,6 +80,8 @@ int reservations_set_node_id(struct reservations *reservations, uint64_t node_id
 /* Records that the log could not be written, so that the next start does not trust it to be complete even if the
  * machine has not rebooted. */
 void reservations_mark_unclean(struct reservations *reservations);
+/* Records that a primary has replaced the writes that this node lost, so that its next epoch skips nothing. */
+void reservations_clear_loss(struct reservations *reservations);
 
 /* Saves node.conf for the last time. `last_index` is the last index in the log, or that of the last snapshot if there
  * is no log. `is_clean` means that everything up to that index is durable. Calls on_closed when the struct may be

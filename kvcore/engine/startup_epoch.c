@@ -63,7 +63,8 @@ int startup_plan_epoch(struct engine_loading *loading, struct disk *disk, bool r
         loading->is_complete = epoch_plan_member(&loading->conf, &found, random);
     else
         loading->is_complete = (index = epoch_plan(&loading->conf, &found, random)) == 0;
-    tree_skip_ids(tree, loading->conf.first_sequence);
+    if (!index) /* otherwise the epoch's first record does this */
+        tree_skip_ids(tree, loading->conf.first_sequence);
     loading->conf.boot_id = replies_after_write ? found.boot_id : 0;
     return index ? epoch_encode_record(&loading->epoch_record, loading->conf.promised_epoch, index,
                                        loading->recovery.time_ns, loading->recovery.index, loading->conf.first_sequence,

@@ -62,6 +62,8 @@ void store_adopt(struct store *store, struct store_state *from)
     state_set_tree(state, from->tree);
     state->index = from->index;
     state->names_index = from->names_index;
+    state->applied_epoch = from->applied_epoch;
+    state->kept = from->kept;
     if (store->role.is_replica || from->last_time_ns > state->last_time_ns)
         state->last_time_ns = from->last_time_ns;
     if (store->role.is_replica)

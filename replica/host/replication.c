@@ -70,6 +70,11 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
     const struct shard_config *config = &replication->member.file.membership.config;
     struct log_end before = engine_log_end(replication->engine);
     replication_close_link(replication);
+    /* A replica that has caught up since its power failure must not make clients report lost writes. If its log ends
+     * in an older epoch, a loss may not have been logged yet. */
+    if (!lost && (config->cause == CAUSE_SWITCHOVER ||
+                  (config->cause == CAUSE_FAILOVER && before.epoch + 1 == replication->member.shard.epoch)))
+        reservations_clear_loss(&replication->engine->reservations);
     int rc = engine_promote(replication->engine, replication->member.shard.epoch, lost, ret_index);
     if (rc < 0)
         return rc;

@@ -72,6 +72,7 @@ struct store_storage {
     uint64_t (*snapshot)(struct store_storage *storage);
     /* Returns about how many bytes the data may grow by, or UINT64_MAX if no limit is known. Must be cheap. */
     uint64_t (*free_bytes)(struct store_storage *storage);
+    bool has_log; /* false if the store keeps only snapshots */
 };
 
 /* The interface to the snapshots that are streamed to clients. */

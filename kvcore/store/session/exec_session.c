@@ -332,6 +332,24 @@ static void add_shard_fields(struct kv_fields *fields, const struct store *store
         fields_number(fields, "no_lease", 1);
 }
 
+/* Every epoch that may follow a loss raises first_sequence (epoch.h), which logs, snapshots and replicas all have. The
+ * verifier adds 1, because 0 means none. */
+static void add_verifier_fields(struct kv_fields *fields, const struct store *store)
+{
+    const struct store_state *state = &store->state;
+    fields_number(fields, "verifier", state->tree->first_sequence + 1);
+    fields_number(fields, "index", state->index);
+    if (state->kept.version) {
+        fields_number(fields, "kept_verifier", state->kept.first_sequence + 1);
+        fields_number(fields, "kept_epoch", state->kept.epoch);
+        fields_number(fields, "kept_version", state->kept.version);
+    }
+    if (!store->storage || !store->storage->has_log)
+        fields_number(fields, "no_log", 1);
+    else if (store->options.durability == DURABILITY_SYNCED)
+        fields_number(fields, "synced", 1);
+}
+
 /* Logs the session state that a restarted store needs, unless the log already has it. */
 static void log_if_changed(struct exec *exec, struct resumable_session *resumable, bool is_known, uint32_t lease_ms)
 {
@@ -442,6 +460,8 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "restarted", 1);
     if (store->role.is_loading)
         fields_number(&fields, "loading", store->role.loaded_percent);
+    else if (!store->role.is_replica)
+        add_verifier_fields(&fields, store);
     if (leases) {
         fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
         fields_number(&fields, "traverse", 1);

@@ -14,6 +14,12 @@
 #include "kvcore/store/state/traverse_dirs.h"
 #include "kvcore/tree/tree.h"
 
+/* What the store still had when it last started an epoch after a possible loss of writes. Snapshots omit it. */
+struct kept_writes {
+    uint64_t first_sequence; /* of the tree before that epoch */
+    uint64_t epoch, version; /* of the last record before that epoch; 0 if unknown */
+};
+
 struct store_state {
     struct tree *tree;
     struct sessions sessions;
@@ -22,7 +28,9 @@ struct store_state {
     struct traverse_dirs traverse_dirs; /* not logged, but updated by every effect */
     uint64_t index;                     /* log index of the last write */
     int64_t last_time_ns;               /* time of the last write */
-    uint64_t names_index; /* version of the last write that renamed a directory or raised the version offset */
+    uint64_t names_index;   /* version of the last write that renamed a directory or raised the version offset */
+    uint64_t applied_epoch; /* a lower bound for the epoch of the last record */
+    struct kept_writes kept;
 };
 
 /* Returns the version that the write with this log index assigns. Clients see only versions, including as the indexes
