@@ -246,6 +246,19 @@ void channel_monitor_locks(struct channel *channel)
         primary_conn_expect_reply(&channel->link);
 }
 
+static void on_write_loss(void *user, uint64_t id)
+{
+    struct channel *channel = user;
+    channel->has_lost_writes = !channel->options.caller_reports_loss;
+    channel->events->on_write_loss(channel->options.user, id);
+}
+
+void channel_refresh_verifier(struct channel *channel)
+{
+    if (channel->unsynced.last_number)
+        primary_conn_query_identity(&channel->link);
+}
+
 static void on_up(struct primary_conn *link)
 {
     struct channel *channel = link->owner;
@@ -253,6 +266,7 @@ static void on_up(struct primary_conn *link)
     struct address_node node;
     struct errmsg errmsg = {0};
     channel->in_on_identity = true;
+    unsynced_on_hello(&channel->unsynced, &link->machine.server, true, on_write_loss, channel);
     channel->events->on_identity(channel->options.user, &link->machine.server, true);
     channel->in_on_identity = false;
     if (channel->closing)
@@ -372,6 +386,11 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
         channel->events->on_redirect(channel->options.user);
     if (channel->is_routed && channel->lease.duration_ms && !channel->lease.held)
         strip_leases(&reply);
+    unsynced_on_reply(&channel->unsynced, &pending->unsynced, &reply);
+    if (op == KV_OP_SYNC && channel->has_lost_writes && !reply.error && pending->call && !pending->ending) {
+        channel->has_lost_writes = false;
+        kv_reply_fail(&reply, -EIO, UNSYNCED_LOSS_MESSAGE);
+    }
     subtree_root_reply(channel->root, &reply);
     struct kv_call *call = pending_complete(&channel->table, pending);
     if (call)
@@ -431,7 +450,8 @@ static const char *check_node(const struct primary_conn *link, const struct iden
 
 static void on_identity(struct primary_conn *link)
 {
-    const struct channel *channel = link->owner;
+    struct channel *channel = link->owner;
+    unsynced_on_hello(&channel->unsynced, &link->machine.server, false, on_write_loss, channel);
     channel->events->on_identity(channel->options.user, &link->machine.server, false);
 }
 
@@ -467,6 +487,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
         return reject(channel, rc, "the request exceeds the maximum message size");
     if (rc < 0)
         return reject(channel, rc, error_text(rc));
+    pending->unsynced = unsynced_describe(&channel->unsynced, request);
     call->backend_state = pending;
     deadline_set(channel);
     send_waiting(channel);
@@ -606,6 +627,7 @@ static void unref(struct channel *channel)
     if (--channel->refs > 0)
         return;
     pending_close(&channel->table);
+    unsynced_close(&channel->unsynced);
     void (*on_closed)(void *user) = channel->on_closed;
     void *user = channel->on_closed_user;
     channel_discard(channel);
@@ -681,6 +703,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     channel->is_routed = link_options.verifies_first_node;
     primary_conn_inherit(&channel->link, all_options->inherits);
     pending_init(&channel->table);
+    channel->unsynced.tracks_inodes = options->on_write_loss;
     uv_timer_init(loop, &channel->deadline);
     uv_timer_init(loop, &channel->callback_timer);
     channel->deadline.data = channel->callback_timer.data = channel;

@@ -21,6 +21,8 @@ struct channel_events {
     void (*on_redirect)(void *user);
     /* The connection was lost, or a round of connection attempts has failed. */
     void (*on_down)(void *user);
+    /* Like client_options.on_write_loss, with the server's id. Without that option, the id is always 0. */
+    void (*on_write_loss)(void *user, uint64_t id);
 };
 
 struct channel_options {
@@ -61,6 +63,9 @@ void channel_monitor_locks(struct channel *channel);
 /* Updates the shard's name for messages, and its members (space-separated HOST:PORT). A tunnel uses the shard `number`
  * from now on. */
 void channel_describe(struct channel *channel, const char *text, uint32_t number, struct bytes members);
+
+/* Fetches the node's write verifier again if the channel has written, because a slot migration changes it. */
+void channel_refresh_verifier(struct channel *channel);
 
 /* Transfers all requests to the router, to which the channel has just been attached. */
 void channel_transfer_requests(struct channel *channel, struct router *router);

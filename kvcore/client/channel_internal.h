@@ -21,7 +21,9 @@ struct channel {
     uint64_t root; /* see subtree_root.h; 0 for the store's root */
     struct primary_conn link;
     struct pending_table table;
-    uv_timer_t deadline; /* active while any request has a deadline; may fire early, but never late */
+    struct unsynced unsynced;
+    bool has_lost_writes; /* the next `sync` fails */
+    uv_timer_t deadline;  /* active while any request has a deadline; may fire early, but never late */
     uv_timer_t callback_timer;
     struct boottime_timer lease_timer; /* initialized only if the channel requests leases */
     struct lease lease;

@@ -180,6 +180,8 @@ const struct slot_map *client_map(const struct client *client)
 
 bool client_in_cluster(const struct client *client) { return client->in_cluster; }
 
+uint64_t client_loss_count(const struct client *client) { return client ? client->loss_count : 0; }
+
 bool client_is_routed(const struct client *client) { return client->router; }
 
 static int rebuild_ring(struct client *client, uint32_t ejected)

@@ -76,6 +76,9 @@ struct client_options {
     /* Use the node at the address regardless of its role, for requests about the node itself. With a sentinel address,
      * use the primary. Requests are not routed to other shards. */
     bool this_node;
+    /* By default, the first `sync` after a shard may have lost this client's writes fails with -EIO. A caller that
+     * serves several programs reports the loss itself, from on_write_loss or client_loss_count. */
+    bool caller_reports_loss;
     bool for_mount;        /* see router_options; leases imply this */
     uint32_t root_wait_ms; /* see router_options */
     /* An earlier client of the same address, or NULL. The new client accepts only the parent's store, and also tries
@@ -115,6 +118,9 @@ struct client_options {
     /* The reply to a write has arrived after its call timed out or was cancelled. Borrowed for the callback. May be
      * NULL. */
     void (*on_late_reply)(void *user, enum kv_op op, const struct kv_reply *reply);
+    /* A shard may have lost acknowledged writes to this inode or directory, or with an id of 0, to inodes that are no
+     * longer tracked (unsynced.h). Runs before any request is resent, so the caller can cancel some. May be NULL. */
+    void (*on_write_loss)(void *user, uint64_t id);
     /* The slot map has changed (client_map). May be NULL. */
     void (*on_map)(void *user);
     void *user;
@@ -170,6 +176,9 @@ const struct kv_reply *client_submit_to(struct client *client, uint32_t shard, c
 
 /* Returns whether the node last reported being in a cluster. Also works with `this_node`. */
 bool client_in_cluster(const struct client *client);
+
+/* Returns a number that grows whenever a shard may have lost unsynced writes of this client. Accepts NULL. */
+uint64_t client_loss_count(const struct client *client);
 
 /* Returns whether the client routes its requests, or is about to. */
 bool client_is_routed(const struct client *client);

@@ -59,6 +59,7 @@ struct client {
     /* While the client is direct: the last unacknowledged recall and in-use query, or 0. */
     uint64_t open_recall, open_query;
     struct map_search map_search;
+    uint64_t loss_count;
     bool reports_inuse;
     struct buf inuse; /* The last client_report_inuse: one struct kv_ref per inode, with the server's id. */
     bool aborted, closing, timer_closed;

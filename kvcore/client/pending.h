@@ -25,6 +25,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/client/link/stall.h"
+#include "kvcore/client/unsynced.h"
 #include "kvcore/rpc/backend.h"
 
 #include <sys/queue.h>
@@ -50,6 +51,7 @@ struct pending_request {
     struct kv_call *call;       /* NULL once the callback has fired */
     int64_t deadline_ms;        /* 0 if none */
     struct buf frame;
+    struct unsynced_request unsynced;
     TAILQ_ENTRY(pending_request) queue; /* in the table's list `free`, `waiting` or `sent` */
     TAILQ_ENTRY(pending_request) by_deadline;
     TAILQ_ENTRY(pending_request) by_ending;

@@ -224,6 +224,14 @@ static void on_connect(void *user)
         options->on_connect(options->user);
 }
 
+static void on_write_loss(void *user, uint64_t id)
+{
+    struct client *client = ((struct shard_channel *)user)->client;
+    client->loss_count++;
+    if (client->options.on_write_loss)
+        client->options.on_write_loss(client->options.user, id ? subtree_root_swap(client->root, id) : 0);
+}
+
 static void on_late_reply(void *user, enum kv_op op, const struct kv_reply *reply)
 {
     const struct shard_channel *conn = user;
@@ -242,7 +250,7 @@ static void on_late_reply(void *user, enum kv_op op, const struct kv_reply *repl
 static int shard_channel_new(struct client *client, const struct address *address, struct channel_options options,
                              struct shard_channel **ret_conn)
 {
-    static const struct channel_events events = {check_node, on_identity, on_redirect, on_down};
+    static const struct channel_events events = {check_node, on_identity, on_redirect, on_down, on_write_loss};
     struct shard_channel *conn = calloc(1, sizeof *conn);
     if (!conn)
         return -ENOMEM;
@@ -434,6 +442,8 @@ static void on_map(void *user, bool moved)
             continue;
         describe(client, entry, text, sizeof text);
         channel_describe(conn->channel, text, entry->number, bytes_of(entry->addresses));
+        if (moved && router_map(client->router)->cluster)
+            channel_refresh_verifier(conn->channel);
     }
     watch_mux_on_map(client->watchers);
     if (moved && client->until_ms)

@@ -4,6 +4,7 @@
 #include "kvcore/proxy/downstream.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/client/unsynced.h"
 #include "kvcore/proxy/classify.h"
 #include "kvcore/resp/reply_limit.h"
 
@@ -25,6 +26,7 @@ struct forward {
     enum reply_kind kind;
     struct buf frame; /* with REPLY_LIMITED: the request, encoded without its limit */
     TAILQ_ENTRY(forward) by_repeat;
+    uint64_t covered_writes; /* for a `sync` of the whole store: downstream.writes when it was sent */
     bool withdrawn;
     bool is_atomic_exec; /* a Redis transaction that is not split by shard */
 };
@@ -70,6 +72,28 @@ static void reply_single_map(struct reply_target target)
     buf_close(&map);
 }
 
+/* Records a successful reply. Returns true if it is for a `sync` that must fail. A store client is shared, so its loss
+ * counts for each of its downstreams that has unsynced writes. */
+static bool take_write_loss(const struct forward *forward)
+{
+    struct downstream *downstream = forward->target.downstream;
+    bool is_write = kv_op_info(forward->target.op)->flags & KV_OP_W;
+    if (!is_write && forward->target.op != KV_OP_SYNC)
+        return false;
+    uint64_t loss_count = client_loss_count(downstream->pool ? downstream->pool->client : downstream->proxy->pool) +
+                          client_loss_count(downstream->dedicated);
+    downstream->has_lost_writes |=
+        loss_count != downstream->loss_count && downstream->writes > downstream->synced_writes;
+    downstream->loss_count = loss_count;
+    downstream->writes += is_write;
+    if (forward->covered_writes > downstream->synced_writes)
+        downstream->synced_writes = forward->covered_writes;
+    if (is_write || !forward->target.wants_reply || !downstream->has_lost_writes)
+        return false;
+    downstream->has_lost_writes = false;
+    return true;
+}
+
 /* Errors are relayed without redirect information, because a thin client can reach only the proxy. */
 static void relay_reply(const struct forward *forward, const struct kv_reply *reply)
 {
@@ -84,6 +108,8 @@ static void relay_reply(const struct forward *forward, const struct kv_reply *re
                           "a node behind this proxy is too old to execute Redis commands; upgrade kvcored");
     else if (reply->error)
         downstream_relay_error(forward->target, reply->error, reply->cause, reply->text);
+    else if (take_write_loss(forward))
+        downstream_reject(forward->target, -EIO, UNSYNCED_LOSS_MESSAGE);
     else
         bytes = downstream_reply(forward->target, reply);
     bytes = bytes > remembered ? bytes : remembered;
@@ -204,6 +230,8 @@ void forward_begin_redis(struct reply_target target, const struct kv_request *re
                          .window_bytes = classify_may_block(request) ? 0 : bytes + downstream->reply_estimate_bytes};
     forward->is_atomic_exec =
         kv_op_is_resp(request->op) && request->resp_flags & KV_RESP_EXEC && !(request->options & KV_OPT_SPLIT);
+    if (request->op == KV_OP_SYNC && (!client_map(client) || (!request->inode.id && !request->inode.name.len)))
+        forward->covered_writes = downstream->writes;
     if (!forward->window_bytes) /* the time for which it blocks is no latency */
         downstream_record_latency(&forward->target);
     LIST_INSERT_HEAD(&downstream->forwards, forward, list);

@@ -73,6 +73,7 @@ struct client_options proxy_client_options(const struct proxy *proxy)
                                    .timeout_ms = proxy->settings->timeout_ms,
                                    .resumable = !proxy->settings->ejects,
                                    .resumable_in_shard = true,
+                                   .caller_reports_loss = true,
                                    .parent = proxy->pool};
 }
 

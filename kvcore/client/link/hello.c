@@ -81,6 +81,17 @@ static struct link_session decode_session(const struct kv_reply *raw)
     return session;
 }
 
+static struct write_verifier decode_verifier(const struct kv_reply *raw)
+{
+    return (struct write_verifier){.value = kv_reply_number(raw, "verifier"),
+                                   .index = kv_reply_number(raw, "index"),
+                                   .kept_verifier = kv_reply_number(raw, "kept_verifier"),
+                                   .kept_epoch = kv_reply_number(raw, "kept_epoch"),
+                                   .kept_version = kv_reply_number(raw, "kept_version"),
+                                   .has_no_log = number_of(raw, "no_log", 1),
+                                   .syncs_writes = number_of(raw, "synced", 1)};
+}
+
 void hello_decode(struct decoder *decoder, const struct message *message, bool while_loading,
                   struct hello_reply *ret_reply)
 {
@@ -118,6 +129,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
             .cluster = kv_reply_number(&raw, "cluster"),
             .map_version = kv_reply_number(&raw, "map"),
             .number = (uint32_t)number_of(&raw, "number", SHARD_NUMBER_MAX),
+            .verifier = decode_verifier(&raw),
         };
         reply.session = decode_session(&raw);
     }

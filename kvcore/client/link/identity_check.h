@@ -15,6 +15,14 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+/* The fields of `hello` from which a client detects lost writes (unsynced.h). */
+struct write_verifier {
+    uint64_t value; /* 0 from a replica, a proxy or an older node */
+    uint64_t index;
+    uint64_t kept_verifier, kept_epoch, kept_version;
+    bool has_no_log, syncs_writes;
+};
+
 /* A node's identity, from its reply to `hello`. */
 struct identity {
     bool in_shard;
@@ -27,6 +35,7 @@ struct identity {
     uint64_t cluster;     /* cluster id; 0 outside a cluster */
     uint64_t map_version; /* version of the node's slot map, in a cluster */
     uint32_t number;      /* shard number, in a cluster */
+    struct write_verifier verifier;
 };
 
 enum identity_result {

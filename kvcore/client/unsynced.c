@@ -1,0 +1,152 @@
+#include "kvcore/client/unsynced.h"
+
+#include "kvcore/base/hash_table.h"
+
+#include <stdlib.h>
+#include <sys/param.h>
+
+enum {
+    CAPACITY_FIRST = 64,
+    SKIPPED_INDEXES_MIN = 1 << 26, /* an epoch that follows a loss skips at least twice as many (epoch.h) */
+};
+
+static struct hash_table hash_of(const struct unsynced_table *table)
+{
+    return HASH_TABLE(table->entries, table->capacity);
+}
+
+void unsynced_close(struct unsynced *unsynced)
+{
+    free(unsynced->newer.entries);
+    free(unsynced->older.entries);
+    unsynced->newer = unsynced->older = (struct unsynced_table){0};
+}
+
+/* --- recording --- */
+
+/* A write with a higher number has a higher version, except for a pipelined or replayed one, so both are maxima. */
+static void merge(const struct unsynced *unsynced, struct unsynced_write *into, const struct unsynced_write *write)
+{
+    if (write->number <= unsynced->synced_number)
+        return;
+    into->version = into->number > unsynced->synced_number ? MAX(into->version, write->version) : write->version;
+    into->number = MAX(into->number, write->number);
+}
+
+static void drop_older(struct unsynced *unsynced)
+{
+    for (size_t i = 0; i < unsynced->older.capacity; i++)
+        merge(unsynced, &unsynced->untracked, &unsynced->older.entries[i]);
+    free(unsynced->older.entries);
+    unsynced->older = unsynced->newer;
+    unsynced->newer = (struct unsynced_table){0};
+}
+
+static bool grow(struct unsynced_table *table)
+{
+    struct unsynced_table grown = {.count = table->count, .capacity = MAX(2 * table->capacity, CAPACITY_FIRST)};
+    if (!(grown.entries = calloc(grown.capacity, sizeof *grown.entries)))
+        return false;
+    hash_table_rehash(hash_of(&grown), hash_of(table));
+    free(table->entries);
+    *table = grown;
+    return true;
+}
+
+static struct unsynced_write *get_entry(struct unsynced *unsynced, uint64_t id)
+{
+    struct unsynced_table *table = &unsynced->newer;
+    struct unsynced_write *entry = hash_table_find(hash_of(table), id);
+    if (entry)
+        return entry;
+    if (table->count == UNSYNCED_INODES_MAX)
+        drop_older(unsynced);
+    if (2 * table->count >= table->capacity && !grow(table))
+        return &unsynced->untracked;
+    struct unsynced_write *earlier = hash_table_find(hash_of(&unsynced->older), id);
+    entry = hash_table_probe(hash_of(table), id);
+    *entry = earlier ? *earlier : (struct unsynced_write){.id = id};
+    table->count++;
+    if (earlier)
+        earlier->number = 0;
+    return entry;
+}
+
+static uint64_t version_of(enum kv_op op, const struct kv_reply *reply)
+{
+    uint64_t version = reply->kind == KV_REPLY_ATTR ? reply->attr.version : op == KV_OP_SET ? reply->uint : 0;
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
+        version = MAX(version, reply->post_op_attrs[i].version);
+    return version ? version : UINT64_MAX;
+}
+
+/* The source of a link or copy keeps its contents, whatever happens to the request. */
+struct unsynced_request unsynced_describe(const struct unsynced *unsynced, const struct kv_request *request)
+{
+    bool has_source = request->op == KV_OP_LINK || request->op == KV_OP_COPY;
+    return (struct unsynced_request){
+        .ids = {has_source ? 0 : request->inode.id, request->target.id},
+        .last_number = unsynced->last_number,
+        .op = request->op,
+        .is_synced = request->options & KV_OPT_DURABILITY && bytes_equal(request->durability, bytes_of("synced")),
+    };
+}
+
+void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request *request, const struct kv_reply *reply)
+{
+    const struct write_verifier *verifier = &unsynced->node.verifier;
+    enum kv_op op = request->op;
+    if (reply->error)
+        return;
+    if (op == KV_OP_SYNC && !verifier->has_no_log)
+        unsynced->synced_number = MAX(unsynced->synced_number, request->last_number);
+    bool is_synced = !verifier->has_no_log && (request->is_synced || verifier->syncs_writes);
+    if (!(kv_op_info(op)->flags & KV_OP_W) || op == KV_OP_RELEASE || is_synced)
+        return;
+    const struct unsynced_write write = {.number = ++unsynced->last_number, .version = version_of(op, reply)};
+    if (!unsynced->tracks_inodes) {
+        merge(unsynced, &unsynced->untracked, &write);
+        return;
+    }
+    const uint64_t ids[] = {request->ids[0], request->ids[1],
+                            reply->kind == KV_REPLY_ATTR && op != KV_OP_LINK ? reply->attr.id : 0};
+    for (size_t i = 0; i < sizeof ids / sizeof *ids; i++)
+        if (ids[i])
+            merge(unsynced, get_entry(unsynced, ids[i]), &write);
+}
+
+/* --- detecting a loss --- */
+
+/* A slot migration also changes the target's verifier, but skips no indexes. */
+static bool may_have_lost(const struct identity *before, const struct identity *now, bool is_new)
+{
+    const struct write_verifier *a = &before->verifier, *b = &now->verifier;
+    if (!a->value || !b->value || a->value == b->value || (!is_new && before->epoch == now->epoch))
+        return false;
+    bool is_same_store = (now->node && now->node == before->node) || (now->shard && now->shard == before->shard);
+    return !is_same_store || MAX(a->index, b->index) - MIN(a->index, b->index) >= SKIPPED_INDEXES_MIN;
+}
+
+/* A log that ends in an older epoch may have other records at the same indexes. */
+static uint64_t kept_version(const struct identity *before, const struct write_verifier *now)
+{
+    return now->kept_verifier == before->verifier.value && now->kept_epoch >= before->epoch ? now->kept_version : 0;
+}
+
+void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
+                       void (*on_loss)(void *user, uint64_t id), void *user)
+{
+    if (!may_have_lost(&unsynced->node, node, is_new)) {
+        unsynced->node = *node;
+        return;
+    }
+    struct unsynced old = *unsynced;
+    *unsynced = (struct unsynced){old.tracks_inodes, *node, old.last_number, .synced_number = old.last_number};
+    const struct unsynced_table tables[] = {old.newer, old.older, {&old.untracked, .capacity = 1}};
+    uint64_t kept = kept_version(&old.node, &node->verifier);
+    for (const struct unsynced_table *table = tables; table < tables + sizeof tables / sizeof *tables; table++)
+        for (size_t i = 0; i < table->capacity; i++)
+            if (table->entries[i].number > old.synced_number && table->entries[i].version > kept)
+                on_loss(user, table->entries[i].id);
+    unsynced_close(&old);
+}

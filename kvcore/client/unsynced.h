@@ -1,0 +1,58 @@
+/* Tracks the writes that one shard has acknowledged but not synced, and decides after a reconnect which of them the
+ * shard may have lost (docs/reference/protocol.md, "Lost writes"). No I/O.
+ *
+ * Writes are numbered in the order of their replies. A `sync` covers those that were acknowledged before it was sent.
+ *
+ * The last write to each inode is kept in the newer of two tables. When that is full, the older table is reduced to one
+ * entry with the id 0, which stands for all inodes that are no longer tracked.
+ */
+#ifndef KV_CLIENT_UNSYNCED_H
+#define KV_CLIENT_UNSYNCED_H
+
+#include "kvcore/client/link/identity_check.h"
+#include "kvcore/rpc/request.h"
+
+enum { UNSYNCED_INODES_MAX = 16384 }; /* in each of the two tables */
+
+#define UNSYNCED_LOSS_MESSAGE                                                                                          \
+    "sync: the store may have lost writes that it acknowledged since the last sync; write them again"
+
+/* What must be remembered of a request until its reply arrives. */
+struct unsynced_request {
+    uint64_t ids[2];      /* the inodes that it modifies, or 0 */
+    uint64_t last_number; /* the last write that was acknowledged before the request */
+    enum kv_op op;
+    bool is_synced; /* it has the durability `synced` */
+};
+
+struct unsynced_write {
+    uint64_t id, number;
+    uint64_t version; /* UINT64_MAX if the reply had none */
+};
+
+struct unsynced_table {
+    struct unsynced_write *entries;
+    size_t count, capacity;
+};
+
+/* A zeroed struct is valid. */
+struct unsynced {
+    bool tracks_inodes; /* otherwise all writes are recorded under the id 0 */
+    struct identity node;
+    uint64_t last_number, synced_number;
+    /* The fields below are private. */
+    struct unsynced_table newer, older;
+    struct unsynced_write untracked;
+};
+
+void unsynced_close(struct unsynced *unsynced);
+
+struct unsynced_request unsynced_describe(const struct unsynced *unsynced, const struct kv_request *request);
+void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request *request, const struct kv_reply *reply);
+
+/* Call this with each reply to `hello`; `is_new` is true for a new connection. Calls on_loss once for each inode with a
+ * write that may be lost, and then forgets all writes. */
+void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
+                       void (*on_loss)(void *user, uint64_t id), void *user);
+
+#endif

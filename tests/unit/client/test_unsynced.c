@@ -1,0 +1,102 @@
+/* Tests which writes a client considers lost after a reconnect. */
+#include "kvcore/client/unsynced.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+
+#include <cmocka.h>
+
+static const struct identity first = {.node = 1, .epoch = 5, .verifier = {.value = 10, .index = 100}};
+static const struct identity lossy = {.node = 1, .epoch = 6, .verifier = {20, 1 << 28, 10, 5, .kept_version = 101}};
+
+static struct unsynced unsynced;
+
+/* Ids below 64 are collected as a mask. */
+static void on_loss(void *user, uint64_t id) { *(uint64_t *)user |= id < 64 ? 1ull << id : 0; }
+
+static uint64_t lost_at(struct identity node)
+{
+    uint64_t lost = 0;
+    unsynced_on_hello(&unsynced, &node, true, on_loss, &lost);
+    return lost;
+}
+
+static void write_inode(uint64_t id, uint64_t version)
+{
+    const struct kv_attr attr = {.id = id, .version = version};
+    const struct kv_reply reply = {.has_post_op = version, .post_op_attrs = &attr, .post_op_count = 1};
+    struct unsynced_request write =
+        unsynced_describe(&unsynced, &(struct kv_request){KV_OP_WRITE, .inode = kv_ref_id(id)});
+    unsynced_on_reply(&unsynced, &write, &reply);
+}
+
+static int setup(void **state)
+{
+    (void)state;
+    unsynced_close(&unsynced);
+    unsynced = (struct unsynced){.tracks_inodes = true, .node = first};
+    write_inode(1, 101);
+    write_inode(2, 102);
+    return 0;
+}
+
+static void writes_above_the_kept_version_or_without_one_are_lost_once(void **state)
+{
+    (void)state;
+    write_inode(3, 0);
+    assert_int_equal(lost_at(first), 0);
+    assert_int_equal(lost_at(lossy), 1 << 2 | 1 << 3);
+    assert_int_equal(lost_at(first), 0);
+}
+
+static void kept_version_of_another_history_proves_nothing(void **state)
+{
+    struct identity diverged = lossy, lost_twice = lossy;
+    diverged.verifier.kept_epoch--;
+    lost_twice.verifier.kept_verifier++;
+    assert_int_equal(lost_at(diverged), 1 << 1 | 1 << 2);
+    setup(state);
+    assert_int_equal(lost_at(lost_twice), 1 << 1 | 1 << 2);
+}
+
+static void sync_covers_only_earlier_writes(void **state)
+{
+    (void)state;
+    struct unsynced_request sync = unsynced_describe(&unsynced, &(struct kv_request){.op = KV_OP_SYNC});
+    write_inode(3, 103);
+    unsynced_on_reply(&unsynced, &sync, &(struct kv_reply){0});
+    assert_int_equal(lost_at(lossy), 1 << 3);
+}
+
+static void migration_and_older_node_lose_nothing_but_another_store_does(void **state)
+{
+    (void)state;
+    assert_int_equal(lost_at((struct identity){.node = 1, .verifier = {11, .index = 200}}), 0);
+    assert_int_equal(lost_at((struct identity){.node = 1}), 0);
+    assert_int_equal(lost_at(first), 0);
+    assert_int_equal(lost_at((struct identity){.verifier = {11, .index = 200}}), 1 << 1 | 1 << 2);
+}
+
+static void inodes_beyond_the_limit_are_reported_together(void **state)
+{
+    (void)state;
+    for (uint64_t i = 0; i < 3 * UNSYNCED_INODES_MAX; i++) {
+        write_inode(64 + i, 103);
+        write_inode(3, 103);
+    }
+    assert_true(unsynced.newer.count + unsynced.older.count <= 2 * UNSYNCED_INODES_MAX);
+    assert_int_equal(lost_at(lossy), 1 << 0 | 1 << 3);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup(writes_above_the_kept_version_or_without_one_are_lost_once, setup),
+        cmocka_unit_test_setup(kept_version_of_another_history_proves_nothing, setup),
+        cmocka_unit_test_setup(sync_covers_only_earlier_writes, setup),
+        cmocka_unit_test_setup(migration_and_older_node_lose_nothing_but_another_store_does, setup),
+        cmocka_unit_test_setup(inodes_beyond_the_limit_are_reported_together, setup),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
