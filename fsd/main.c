@@ -62,7 +62,7 @@ struct kvfs {
     bool has_handles;                 /* fs_has_handles, for the opener's thread */
     bool denies_write;                /* the user who runs kvfs may not write to the mount */
     struct lock_release lock_release; /* used only with a server */
-    struct writeback writeback;       /* used only with the option writeback */
+    struct writeback writeback;       /* used only with a server */
     struct auth *http_auth;           /* NULL without the option http */
     struct http_server *http;         /* likewise */
     struct page *page;                /* likewise */
@@ -495,7 +495,8 @@ static int mount_store(struct kvfs *kvfs)
     kvfs->fs.no_negative_dentries = uname(&kernel) != 0 || !kernel_invalidates_negative(kernel.release);
     kvfs->fs.syncs_writes = options->mount_flags & (MS_SYNCHRONOUS | MS_DIRSYNC);
     store_events_attach(&kvfs->events);
-    if (options->writeback)
+    kvfs->fs.buffers_writes = options->writeback;
+    if (!kvfs->embedded)
         writeback_init(&kvfs->writeback, &kvfs->loop, &kvfs->fs);
     const struct lock_mount mount = {.backend = kvfs->fs.backend,
                                      .files = &kvfs->fs.open_files,

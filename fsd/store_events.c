@@ -2,6 +2,7 @@
 
 #include "fsd/cache/detached_call.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/request/writeback.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -238,6 +239,8 @@ static void on_late(void *user, enum kv_op op, const struct kv_reply *reply)
     store_events_on_late_reply(user, op, reply);
 }
 
+static void on_write_loss(void *user, uint64_t id) { writeback_on_write_loss(((struct store_events *)user)->fs, id); }
+
 static void on_state(void *user, bool connected, const struct errmsg *reason)
 {
     const char *message = reason->text;
@@ -272,6 +275,8 @@ void store_events_init_server(struct store_events *events, struct fs *fs, uv_loo
     options->on_unlinked = on_gone;
     options->on_open_inodes_query = on_inuse_query;
     options->on_late_reply = on_late;
+    options->on_write_loss = on_write_loss;
+    options->caller_reports_loss = true;
     options->user = events;
 }
 

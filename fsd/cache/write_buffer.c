@@ -20,6 +20,8 @@ struct write_buffer_file {
     bool is_emptying;                   /* a truncation to size 0 is in flight, with or without a write */
     int error;
     bool is_reported;            /* write_buffer_report_error has returned the error */
+    bool is_lost;                /* the error is from write_buffer_mark_lost, and is unreported */
+    bool has_unseen_writers;     /* like write_buffer_handle.predates_loss, on a mount without handles */
     uint64_t error_number;       /* the newest change that has failed */
     uint64_t emptied_number;     /* the newest change that empties the file */
     uint64_t resized_number;     /* the newest change that sets the size */
@@ -58,7 +60,7 @@ static struct write_buffer_file *file_get(struct write_buffer *buffer, uint64_t 
 
 static void file_free_if_unused(struct write_buffer_file *file)
 {
-    if (!TAILQ_EMPTY(&file->changes) || !LIST_EMPTY(&file->handles) || file->error)
+    if (!TAILQ_EMPTY(&file->changes) || !LIST_EMPTY(&file->handles) || file->error || file->has_unseen_writers)
         return;
     LIST_REMOVE(file, link);
     free(file);
@@ -566,12 +568,21 @@ static void record_error(struct write_buffer_file *file, uint64_t number, int er
             handle->error = error;
 }
 
+static void set_lost(struct write_buffer_file *file, bool is_lost)
+{
+    file->is_lost = is_lost;
+    for (struct write_buffer_handle *handle = LIST_FIRST(&file->handles); handle; handle = LIST_NEXT(handle, link))
+        handle->predates_loss = handle->fails_next_write = is_lost;
+}
+
 static void clear_errors(struct write_buffer_file *file, uint64_t number)
 {
     if (file->error_number > number)
         return;
     file->error = 0;
     set_truncation_error(file, 0);
+    set_lost(file, false);
+    file->has_unseen_writers = false;
 }
 
 static void record_loss(struct write_buffer *buffer, const struct write_buffer_change *change,
@@ -672,6 +683,7 @@ int write_buffer_take_error(struct write_buffer *buffer, uint64_t id)
         return 0;
     int error = file->error;
     file->error = 0;
+    file->is_lost = false;
     file_free_if_unused(file);
     return error;
 }
@@ -682,6 +694,7 @@ int write_buffer_report_error(struct write_buffer *buffer, uint64_t id)
     if (!file || file->is_reported)
         return 0;
     file->is_reported = true;
+    file->is_lost = false;
     return file->error;
 }
 
@@ -692,6 +705,38 @@ void write_buffer_on_emptied(struct write_buffer *buffer, uint64_t id, uint64_t 
         return;
     clear_errors(file, number);
     file_free_if_unused(file);
+}
+
+/* --- lost writes --- */
+
+bool write_buffer_mark_lost(struct write_buffer *buffer, uint64_t id, bool has_handles)
+{
+    struct write_buffer_file *file = file_get(buffer, id);
+    if (!file)
+        return false;
+    record_error(file, buffer->last_number, -EIO);
+    set_lost(file, true);
+    file->has_unseen_writers = !has_handles;
+    file->stored_size = 0;
+    return true;
+}
+
+int write_buffer_check_loss(struct write_buffer *buffer, uint64_t id)
+{
+    struct write_buffer_file *file = file_find(buffer, id);
+    if (!file || !file->is_lost)
+        return 0;
+    file->is_lost = !file->has_unseen_writers;
+    return -EIO;
+}
+
+bool write_buffer_may_be_short(const struct write_buffer *buffer, uint64_t id)
+{
+    const struct write_buffer_file *file = file_find(buffer, id);
+    const struct write_buffer_handle *handle = file ? LIST_FIRST(&file->handles) : NULL;
+    while (handle && !handle->predates_loss)
+        handle = LIST_NEXT(handle, link);
+    return handle || (file && (file->is_lost || file->has_unseen_writers));
 }
 
 /* --- queries --- */

@@ -30,6 +30,11 @@
  * A write that is sent before the reply to a write that it depends on is *conditional*: the store rejects it if the
  * file lacks the size that the earlier write gives it. If no such write has failed, another client has truncated the
  * file, and the write is sent again. So later changes to the same bytes or to the size wait for its reply.
+ *
+ * Lost writes: the store may lose changes that it has acknowledged, which leaves a gap at an unknown offset. All writes
+ * are then rejected until the error has been reported. Later ones are conditional on the file reaching their offset,
+ * until the file is emptied or the handles that it had at the loss are released. A mount without handles sees no close,
+ * so there a rejected write counts as the report, and the condition lasts until the file is emptied or forgotten.
  */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_H
 #define KV_FSD_CACHE_WRITE_BUFFER_H
@@ -66,12 +71,14 @@ struct write_buffer_change {
 
 /* An open file description that may write. */
 struct write_buffer_handle {
-    int error;          /* the first error since the file was opened or last synced, or 0 */
-    uint32_t opener;    /* the thread that opened the file */
-    bool has_truncated; /* the last change through this handle was a truncation */
-    uint32_t truncator; /* if so, the calling thread */
+    int error;             /* the first error since the file was opened or last synced, or 0 */
+    bool fails_next_write; /* `error` is from write_buffer_mark_lost, and no write has returned it */
+    uint32_t opener;       /* the thread that opened the file */
+    bool has_truncated;    /* the last change through this handle was a truncation */
+    uint32_t truncator;    /* if so, the calling thread */
     /* The fields below are private. */
     int truncation_error, gap_error;
+    bool predates_loss;
     struct write_buffer_file *file;
     LIST_ENTRY(write_buffer_handle) link;
 };
@@ -156,6 +163,14 @@ int write_buffer_check_gap(struct write_buffer *buffer, uint64_t id, const struc
 /* Call this when the store has emptied the file after the changes up to `number`. Clears the file's error if only such
  * changes have failed. */
 void write_buffer_on_emptied(struct write_buffer *buffer, uint64_t id, uint64_t number);
+
+/* Records that the store may have lost acknowledged changes of the file. `has_handles` is false if the mount does not
+ * see opens. Returns false if memory runs out. */
+bool write_buffer_mark_lost(struct write_buffer *buffer, uint64_t id, bool has_handles);
+/* Returns -EIO if a write must fail because such a loss has not been reported, or 0. */
+int write_buffer_check_loss(struct write_buffer *buffer, uint64_t id);
+/* Returns whether a writer's offset may be beyond the end of the file because of such a loss. */
+bool write_buffer_may_be_short(const struct write_buffer *buffer, uint64_t id);
 
 /* Returns whether the file has a change that is not complete. */
 bool write_buffer_is_dirty(const struct write_buffer *buffer, uint64_t id);

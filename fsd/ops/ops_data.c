@@ -28,7 +28,7 @@ static const struct kv_request *reply_to_write(struct fs_call *call, const struc
 {
     if (reply->error) {
         fs_drop_unwritten(call->fs, call->id, call->offset, call->size);
-        kernel_reply_error(call->req, fs_errno(call, reply->error));
+        kernel_reply_error(call->req, fs_errno(call, writeback_write_error(call, reply->error)));
     } else if (awaits_stale_pages(call)) {
         fs_reply_write(call->req, call->id, call->size, 0);
     } else {
@@ -158,8 +158,8 @@ static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes d
 {
     struct fs *fs = fs_of(req);
     uint64_t handle = open_files_find_writeback(&fs->open_files, file->fh);
-    if (!handle || file->writepage || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) || fs->setid_pending_id == id ||
-        offset > MAX_OFFSET - (off_t)data.len)
+    if (!fs->buffers_writes || !handle || file->writepage || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) ||
+        fs->setid_pending_id == id || offset > MAX_OFFSET - (off_t)data.len)
         return false;
     struct kv_request request = {.op = file->flags & O_APPEND ? KV_OP_APPEND : KV_OP_WRITE,
                                  .options = req->drops_setid ? KV_OPT_DROP_SETID : 0,
@@ -240,6 +240,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         .op = append ? KV_OP_APPEND : KV_OP_WRITE, .inode = kv_ref_id(id_of_ino(ino)), .value = bytes_make(data, size)};
     if (!append)
         request.offset = call->offset;
+    writeback_add_condition(call->fs, &request);
     if (call->fs->setid_pending_id == call->id || has_setid || (checks_setid && !cached))
         drop_setid(req, &request, call->id);
     else if (req->drops_setid)
@@ -457,7 +458,9 @@ void op_copy_file_range(struct kernel_request *req, uint64_t ino, off_t offset, 
 
 static const struct kv_request *finish_fsync(struct fs_call *call, const struct kv_reply *reply)
 {
-    int error = reply->error ? reply->error : writeback_take_error(call->fs, call->id, call->handle);
+    bool is_complete = !reply->error || fs_errno(call, reply->error) == ESTALE; /* the whole file may be lost */
+    int error = is_complete ? writeback_take_error(call->fs, call->id, call->handle) : 0;
+    error = error ? error : reply->error;
     kernel_reply_error(call->req, error ? fs_errno(call, error) : 0);
     return NULL;
 }

@@ -154,7 +154,7 @@ void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int
     uint64_t id = id_of_ino(ino), handle = file ? open_files_find_writeback(&fs_of(req)->open_files, file->fh) : 0;
     const struct kv_request request = setattr_request(id, attr, valid, req->drops_setid), *first;
     const struct kv_request stat = {.op = KV_OP_STAT, .inode = request.inode};
-    const struct kv_attr *cached = fs->writeback && valid ? fs_cached_attr(fs, id, false) : NULL;
+    const struct kv_attr *cached = fs->buffers_writes && valid ? fs_cached_attr(fs, id, false) : NULL;
     if (cached && buffer_setattr(req, request, setattr_needs_owner(valid), cached, handle))
         return;
     struct fs_call *call = fs_call(req, finish_setattr, id);
@@ -165,7 +165,7 @@ void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int
     call->last_change = fs->writeback ? fs->writeback->buffer.last_number : 0;
     if (!valid) {
         first = drop_setid(call);
-    } else if (fs->writeback && !cached && valid & FATTR_SIZE && !attr->st_size && !setattr_needs_owner(valid)) {
+    } else if (fs->buffers_writes && !cached && valid & FATTR_SIZE && !attr->st_size && !setattr_needs_owner(valid)) {
         call->finish = finish_stat_for_truncation;
         call->handle = handle;
         first = &stat;

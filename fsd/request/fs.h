@@ -117,9 +117,11 @@ struct fs_call {
     uint64_t interrupted_ms;         /* in loop time; valid if req->is_interrupted */
     struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
     struct fs_call *next_awaiting;
+    struct fs_call *next_allocated;
     uint64_t changed_dirs[2];        /* the directories whose names the request changes, or 0 */
     struct fs_dentry dentry, target; /* the `inode` and `target` of the first request */
-    /* used with the option writeback */
+    /* used by writeback.c */
+    uint64_t dependent_ids[2];          /* the files that the request in flight writes to or gives a name, or 0 */
     uint64_t handle;                    /* open_file.writeback */
     struct write_buffer_change *change; /* the buffered change that the call sends */
     uint64_t last_change;               /* setattr: the number of the last change that was buffered before it */
@@ -168,7 +170,8 @@ struct fs {
     uint64_t recall_count;
     struct lock_release *lock_release;      /* NULL if the kernel manages locks, for this host only */
     struct recalls *recalls;                /* NULL for an embedded store */
-    struct writeback *writeback;            /* NULL without the option writeback */
+    struct writeback *writeback;            /* NULL for an embedded store */
+    bool buffers_writes;                    /* the option writeback */
     const struct fs_buffer_ops *buffer_ops; /* set with `writeback` */
     struct kv_reply buffer_failure;         /* scratch space for an error from buffer_ops->delay */
     struct meta_cache meta_cache;
@@ -200,7 +203,7 @@ struct fs {
     struct kv_attr root; /* the root's last known attributes */
     struct buf scratch;  /* a buffer for listings and xattr names */
     struct buf groups;   /* the groups of the last identified caller (caller.h) */
-    struct fs_call *free_calls;
+    struct fs_call *free_calls, *allocated_calls;
     size_t call_count;          /* calls allocated so far, either in progress or in the free list */
     uint32_t signal_timeout_ms; /* how long a call continues after an unknown signal */
     struct fs_deadlines deadlines;
@@ -226,7 +229,7 @@ static inline struct fs *fs_of(struct kernel_request *req) { return req->conn->f
 /* Returns whether the kernel reports each open and close of a file, for locks, writeback or direct_io. */
 static inline bool fs_has_handles(const struct fs *fs)
 {
-    return fs->writeback || fs->direct_io.is_forced || (fs->lock_release && !fs->from_replica);
+    return fs->buffers_writes || fs->direct_io.is_forced || (fs->lock_release && !fs->from_replica);
 }
 
 /* submit.c: the lifecycle of a call */

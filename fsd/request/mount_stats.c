@@ -96,6 +96,9 @@ void mount_stats_add(struct fs *fs, struct kv_fields *fields)
     if (fs_records_dentries(fs))
         add_caches(fs, fields);
     if (fs->writeback)
+        fields_counter(fields, "lost_files", fs->writeback->lost_files,
+                       "Files and directories whose unsynced changes the store may have lost.");
+    if (fs->buffers_writes)
         add_writeback(fs->writeback, fields);
     fields_gauge(fields, "trace.readers", fs->trace.reader_count, "Programs that have .kvfs/trace open.");
 }

@@ -169,6 +169,7 @@ static bool advance(struct fs_call *call, const struct kv_reply *reply)
 {
     while (reply) {
         const struct kv_request *next = fence_retry(call, reply);
+        call->dependent_ids[0] = call->dependent_ids[1] = 0;
         if (!reply->error)
             invalidate_changed_dirs(call);
         keep_value(call, reply);
@@ -357,6 +358,8 @@ static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_fi
         if (!call)
             return NULL;
         fs->call_count++;
+        call->next_allocated = fs->allocated_calls;
+        fs->allocated_calls = call;
         call->fs = fs;
         call->call.on_reply = on_reply;
     }

@@ -42,14 +42,14 @@ static void run_soon(struct writeback *writeback) { uv_timer_start(&writeback->t
 static void writeback_forget(struct fs *fs, uint64_t id)
 {
     struct writeback *writeback = fs->writeback;
-    if (!write_buffer_peek_error(&writeback->buffer, id))
+    if (!write_buffer_peek_error(&writeback->buffer, id) && !write_buffer_may_be_short(&writeback->buffer, id))
         return;
     for (size_t i = 0; i < WRITEBACK_FORGOTTEN_MAX; i++)
         if (writeback->forgotten[i] == id)
             return;
     uint64_t *oldest = &writeback->forgotten[writeback->next_forgotten++ % WRITEBACK_FORGOTTEN_MAX];
     if (*oldest && !fs_kernel_has_inode(fs, *oldest))
-        write_buffer_take_error(&writeback->buffer, *oldest);
+        write_buffer_on_emptied(&writeback->buffer, *oldest, UINT64_MAX);
     *oldest = id;
 }
 
@@ -137,6 +137,7 @@ static void send_change(struct writeback *writeback, struct write_buffer_change 
         return;
     }
     call->change = change;
+    call->dependent_ids[0] = call->id;
     change->user = call;
     writeback->requests++;
     struct kv_request request = change->request;
@@ -170,16 +171,23 @@ void writeback_send_all(struct fs *fs)
     send_due(fs->writeback);
 }
 
+/* Returns the file whose earlier contents the request builds on, or 0. */
+static uint64_t written_id(const struct kv_request *request)
+{
+    enum kv_op op = request->op;
+    bool resizes = op == KV_OP_SETATTR && request->options & KV_OPT_SIZE && request->size;
+    if (op == KV_OP_WRITE || op == KV_OP_APPEND || op == KV_OP_FALLOCATE || resizes)
+        return request->inode.id;
+    return op == KV_OP_COPY ? request->target.id : 0;
+}
+
 /* Returns an earlier change's error if the request would skip a gap, or change contents that should have been
  * truncated. Otherwise returns 0. */
 static int write_error(struct writeback *writeback, const struct kv_request *request)
 {
-    enum kv_op op = request->op;
-    uint64_t id = op == KV_OP_COPY ? request->target.id : request->inode.id;
-    bool resizes = op == KV_OP_SETATTR && request->options & KV_OPT_SIZE && request->size;
-    bool writes = op == KV_OP_WRITE || op == KV_OP_APPEND || op == KV_OP_FALLOCATE || op == KV_OP_COPY || resizes;
-    int error = writes ? write_buffer_write_error(&writeback->buffer, id) : 0;
-    return error ? error : write_buffer_check_gap(&writeback->buffer, id, request);
+    uint64_t id = written_id(request);
+    int error = id ? write_buffer_write_error(&writeback->buffer, id) : 0;
+    return error ? error : write_buffer_check_gap(&writeback->buffer, id ? id : request->inode.id, request);
 }
 
 /* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */
@@ -193,7 +201,8 @@ static bool has_lock_waiter(const struct writeback *writeback, uint64_t id)
 
 static bool may_buffer(struct writeback *writeback, uint64_t id)
 {
-    return !writeback->is_stopping && !writeback->fs->syncs_writes && !has_lost_lock(writeback->fs, id) &&
+    return writeback->fs->buffers_writes && !write_buffer_may_be_short(&writeback->buffer, id) &&
+           !writeback->is_stopping && !writeback->fs->syncs_writes && !has_lost_lock(writeback->fs, id) &&
            !has_lock_waiter(writeback, id) && !recovery_file_is_full(&writeback->recovery);
 }
 
@@ -307,17 +316,35 @@ static bool suspend(struct fs_call *call, const uint64_t ids[WAITER_IDS], bool w
     return call->waiter;
 }
 
+/* The close that reported the loss may have been that of an exiting child, so each handle's next write fails too. */
+static bool take_loss(const struct fs_call *call, uint64_t id)
+{
+    struct write_buffer_handle *handle = handle_of(open_files_find_writeback(&call->fs->open_files, call->req->fh));
+    bool fails = handle && handle->fails_next_write && handle->error;
+    if (fails)
+        handle->fails_next_write = false;
+    return write_buffer_check_loss(&call->fs->writeback->buffer, id) || fails;
+}
+
 /* Returns the error with which a request fails because of an earlier change, or 0. A file whose changes have failed
  * must not get a new name unnoticed. The kernel would retry a rename or link after ESTALE. */
 static int take_request_error(struct fs_call *call, const struct kv_request *request)
 {
-    if (call->is_mapped) /* ignores a gap, because the kernel would discard the rejected page */
-        return write_buffer_write_error(&call->fs->writeback->buffer, call->id);
+    struct write_buffer *buffer = &call->fs->writeback->buffer;
+    uint64_t *ids = call->dependent_ids;
+    if ((ids[0] = written_id(request)) && take_loss(call, ids[0]))
+        return -EIO;
+    if (request->op == KV_OP_COPY && request->target_offset && write_buffer_may_be_short(buffer, ids[0]))
+        return -EOPNOTSUPP; /* a copy cannot be conditional; the kernel falls back to writes */
+    if (call->is_mapped)    /* ignores a gap, because the kernel would discard the rejected page */
+        return write_buffer_write_error(buffer, call->id);
     if (request->op != KV_OP_RENAME && request->op != KV_OP_LINK)
         return write_error(call->fs->writeback, request);
-    int error = writeback_take_error(call->fs, request->op == KV_OP_RENAME ? call->dentry.id : request->inode.id, 0);
-    if (!error && request->options & KV_OPT_EXCHANGE)
-        error = writeback_take_error(call->fs, call->target.id, 0);
+    ids[0] = request->op == KV_OP_RENAME ? call->dentry.id : request->inode.id;
+    ids[1] = request->options & KV_OPT_EXCHANGE ? call->target.id : 0;
+    int error = write_buffer_take_error(buffer, ids[0]);
+    if (!error)
+        error = write_buffer_take_error(buffer, ids[1]);
     return error == -ESTALE ? -EIO : error;
 }
 
@@ -341,6 +368,10 @@ static bool has_prefix(struct bytes name, const char *prefix)
  * a held truncation, or have it applied. The kernel also queries security.capability, which depends on no change. */
 static bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error)
 {
+    if (!call->fs->buffers_writes) {
+        *ret_error = take_request_error(call, request);
+        return false;
+    }
     const uint64_t ids[WAITER_IDS] = {request->inode.id, request->target.id, call->dentry.id, call->target.id};
     bool is_xattr = request->op == KV_OP_GETXATTR, is_virtual = is_xattr && has_prefix(request->name, "user.kv.");
     bool is_query = request->op == KV_OP_STAT || request->op == KV_OP_LISTXATTR || (is_xattr && !is_virtual);
@@ -398,6 +429,7 @@ static void resume(struct writeback *writeback, struct writeback_waiter *waiter,
     TAILQ_REMOVE(&writeback->waiters, waiter, link);
     if (call) {
         call->waiter = NULL;
+        writeback_add_condition(writeback->fs, &waiter->request);
         int error = waiter->is_rewrite ? write_buffer_peek_error(&writeback->buffer, call->id) : 0;
         fs_resume(call, request, is_closing ? -ECANCELED : request ? take_request_error(call, request) : error);
     } else if (!is_closing) {
@@ -524,6 +556,59 @@ void writeback_on_lock_loss(struct fs *fs, uint64_t id)
         return;
     report_loss(fs->writeback, id, write_buffer_discard(&fs->writeback->buffer, id, KV_LOCKLOST), KV_LOCKLOST, false);
     run_soon(fs->writeback);
+}
+
+/* --- writes that the store has lost --- */
+
+static void fail_lost_file(struct writeback *writeback, uint64_t id)
+{
+    struct fs *fs = writeback->fs;
+    struct logged_path path;
+    writeback->lost_files++;
+    log_error("the store may have lost unsynced changes of inode %" PRIu64 " (%s); check it, or write it again", id,
+              id == ROOT_ID ? "." : logged_path_find(&fs->dentries, id, &path));
+    if (!write_buffer_mark_lost(&writeback->buffer, id, fs_has_handles(fs)))
+        log_error("cannot report that loss to programs: out of memory");
+    report_loss(writeback, id, write_buffer_discard(&writeback->buffer, id, -EIO), -EIO, false);
+    for (struct fs_call *call = fs->allocated_calls; call; call = call->next_allocated)
+        if (call->dependent_ids[0] == id || call->dependent_ids[1] == id)
+            backend_cancel(fs->backend, &call->call, -EIO);
+    if (!fs_kernel_has_inode(fs, id))
+        writeback_forget(fs, id);
+    run_soon(writeback);
+}
+
+void writeback_on_write_loss(struct fs *fs, uint64_t id)
+{
+    const struct open_file *file;
+    if (!fs->writeback)
+        return;
+    if (id) {
+        fail_lost_file(fs->writeback, id);
+        return;
+    }
+    log_error("the store may also have lost older changes, of more files than this mount tracks");
+    LIST_FOREACH(file, &fs->open_files.writers, writer_link)
+        if (!write_buffer_check_loss(&fs->writeback->buffer, file->inode->id))
+            fail_lost_file(fs->writeback, file->inode->id);
+}
+
+static bool may_be_short(const struct fs *fs, uint64_t id)
+{
+    return fs->writeback && write_buffer_may_be_short(&fs->writeback->buffer, id);
+}
+
+void writeback_add_condition(const struct fs *fs, struct kv_request *request)
+{
+    if (request->op != KV_OP_WRITE || !may_be_short(fs, request->inode.id))
+        return;
+    request->options |= KV_OPT_SIZE;
+    request->size = request->offset;
+}
+
+int writeback_write_error(const struct fs_call *call, int error)
+{
+    return error == -ERANGE || (fs_errno(call, error) == ESTALE && may_be_short(call->fs, call->id)) ? -EIO : error;
 }
 
 /* --- lifecycle --- */

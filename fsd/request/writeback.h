@@ -23,7 +23,8 @@
  * Rejected: the kernel's write-back cache (FUSE_WRITEBACK_CACHE). The kernel then ignores the size and mtime in
  * replies, so other hosts' writes would stay invisible, and it computes the offset of an append itself.
  *
- * Unless noted, the functions accept a mount without the option, and then do nothing.
+ * Without the option, nothing is buffered, but the buffer still holds the errors of files whose acknowledged changes
+ * the server may have lost. Unless noted, the functions accept an embedded mount, and then do nothing.
  */
 #ifndef KV_FSD_REQUEST_WRITEBACK_H
 #define KV_FSD_REQUEST_WRITEBACK_H
@@ -50,11 +51,11 @@ struct writeback {
     struct recovery_file recovery;
     struct free_space space;
     /* totals, for .kvfs/stats */
-    uint64_t requests, waits;
+    uint64_t requests, waits, lost_files;
     struct write_buffer_loss lost;
 };
 
-/* Enables the option for `fs`, which must use a server. */
+/* `fs` must use a server. Set fs->buffers_writes first. */
 void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs);
 /* Sends everything and buffers no more. Calls on_stopped when all changes are complete, or after timeout_ms; possibly
  * before it returns. */
@@ -62,7 +63,7 @@ void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void 
 /* Close the backend first. The loop must run once more afterwards. */
 void writeback_close(struct fs *fs);
 
-/* Returns a new handle, or 0 if memory runs out. Requires the option. */
+/* Returns a new handle, or 0 if memory runs out. Requires a server. */
 uint64_t writeback_open(struct fs *fs, uint64_t id, uint32_t thread);
 void writeback_release(struct fs *fs, uint64_t id, uint64_t fh);
 /* Serves FLUSH: waits for the file's changes, and replies with the handle's error. `fh` is not 0. */
@@ -97,6 +98,14 @@ bool writeback_await_unlock(struct fs_call *call, int *ret_error);
 int writeback_take_error(struct fs *fs, uint64_t id, uint64_t handle);
 /* Returns the file's error if no close or unlock has reported it yet, or 0. The file keeps it for a rename or link. */
 int writeback_report_error(struct fs *fs, uint64_t id);
+
+/* See client_options.on_write_loss. Gives the file the error -EIO, and cancels the requests that depend on its
+ * contents. An id of 0 stands for every file that is open for writing. */
+void writeback_on_write_loss(struct fs *fs, uint64_t id);
+/* Makes an unbuffered `write` to such a file fail instead of leaving a hole. */
+void writeback_add_condition(const struct fs *fs, struct kv_request *request);
+/* Returns the error to report for a write that the store has rejected with `error`. */
+int writeback_write_error(const struct fs_call *call, int error);
 
 /* Call this when the mount has lost its locks on the file. Discards the changes that have not been sent. */
 void writeback_on_lock_loss(struct fs *fs, uint64_t id);

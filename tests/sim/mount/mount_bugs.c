@@ -7,8 +7,11 @@
 #include "fsd/request/attr_barrier_internal.h"
 #include "fsd/request/inode_refresh.h"
 #include "fsd/request/recalls.h"
+#include "fsd/request/writeback.h"
 #include "tests/sim/mount/mount_run.h"
 
+WRAP(writeback_on_write_loss);
+WRAP(writeback_add_condition);
 WRAP(inode_state_step);
 WRAP(inode_state_delays_read);
 WRAP(inode_state_has_size);
@@ -27,6 +30,18 @@ WRAP(recalls_on_recall);
 WRAP(open_files_find_inode);
 
 static bool hides_open_files;
+
+void __wrap_writeback_on_write_loss(struct fs *fs, uint64_t id)
+{
+    if (!run_has_bug(BUG_NO_VERIFIER))
+        __real_writeback_on_write_loss(fs, id);
+}
+
+void __wrap_writeback_add_condition(const struct fs *fs, struct kv_request *request)
+{
+    if (!run_has_bug(BUG_BLIND_WRITE))
+        __real_writeback_add_condition(fs, request);
+}
 
 static bool is_ignored(const struct inode_event *event)
 {

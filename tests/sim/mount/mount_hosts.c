@@ -99,24 +99,37 @@ int __wrap_engine_open(struct engine *engine, uv_loop_t *loop, const struct engi
                        struct errmsg *errmsg)
 {
     CHECK(__real_engine_open(engine, loop, options, errmsg) == 0);
-    past_attach(&engine->store);
+    if (!options->disk)
+        past_attach(&engine->store);
     return 0;
 }
 
-struct host *host_start_server(void)
+void host_open_store(struct host *host, struct disk *disk)
 {
     const struct server_options limits = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
-    struct engine_options options = {
-        .mode = "server", .lease_ms = mount_run.options.workload == WORKLOAD_UNRESPONSIVE ? LONG_LEASE_MS : LEASE_MS};
-    struct engine *engine = run_alloc(sizeof *engine);
-    struct server *server;
+    struct engine_options options = {.disk = disk,
+                                     .mode = "server",
+                                     .lease_ms = mount_run.options.workload == WORKLOAD_UNRESPONSIVE ? LONG_LEASE_MS
+                                                                                                     : LEASE_MS};
+    struct engine *engine = host->engine = run_alloc(sizeof *engine);
     struct errmsg errmsg;
-    uv_loop_t *loop = new_loop();
-    struct host *host = new_host('S', run_loop, loop);
+    uv_loop_t *loop = host->server_loop;
+    fiber_self()->host = host;
     store_config_init(&options.config);
     CHECK(__wrap_engine_open(engine, loop, &options, &errmsg) == 0 && engine_load_now(engine, &errmsg) == 0);
-    CHECK(server_new(loop, &engine->store, &limits, &server) == 0);
-    CHECK(listeners_add_unix(server_listeners(server), socket_of(host), &errmsg) == 0);
+    CHECK(server_new(loop, &engine->store, &limits, &host->server) == 0);
+    if (disk)
+        server_use_aof_writer(host->server, engine_aof_writer(engine));
+    CHECK(listeners_add_unix(server_listeners(host->server), socket_of(host), &errmsg) == 0);
+    host_wake(host);
+}
+
+struct host *host_start_server(struct disk *disk)
+{
+    uv_loop_t *loop = new_loop();
+    struct host *host = new_host('S', run_loop, loop);
+    host->server_loop = loop;
+    host_open_store(host, disk);
     return host;
 }
 
@@ -177,7 +190,8 @@ struct host *host_start_mount(char name, struct host *server, bool is_privileged
 
 struct host *host_start_client(char name, struct host *server)
 {
-    const struct client_options options = {.name = strdup(run_format("%c", name))};
+    const struct client_options options = {.name = strdup(run_format("%c", name)),
+                                           .resumable = mount_run.options.workload == WORKLOAD_POWER};
     struct address address;
     struct errmsg errmsg;
     uv_loop_t *loop = new_loop();

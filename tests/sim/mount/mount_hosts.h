@@ -14,6 +14,10 @@ struct host {
     struct fiber *loop;
     bool has_events; /* the loop has something to do */
     uv_timer_t lease_timer;
+    /* for a server: */
+    uv_loop_t *server_loop;
+    struct engine *engine;
+    struct server *server;
     /* for a mount: */
     struct device *device;
     struct vfs vfs;
@@ -23,7 +27,12 @@ struct host {
     struct client *client;
 };
 
-struct host *host_start_server(void);
+struct disk;
+
+/* `disk` may be NULL. Only a store without one records its history (mount_history.h). */
+struct host *host_start_server(struct disk *disk);
+/* Opens the engine and the server, at the start or after both were closed. The calling fiber moves to this host. */
+void host_open_store(struct host *host, struct disk *disk);
 /* Returns when the mount is ready. With a `server` of NULL, the store is embedded. */
 struct host *host_start_mount(char name, struct host *server, bool is_privileged, bool buffers_writes);
 struct host *host_start_client(char name, struct host *server);

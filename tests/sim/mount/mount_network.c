@@ -29,6 +29,7 @@ static struct {
     unsigned count;
     uint64_t requests;
     uint64_t paused_us; /* when the last pause started */
+    bool is_down;
 } network;
 
 /* Returns the length of the first message, or 0 if there is no complete one. */
@@ -129,7 +130,7 @@ void network_collect(const struct host *host)
         if (relay->client.host != host)
             continue;
         receive(&relay->client);
-        if (relay->client.fd < 0) {
+        if (relay->client.fd < 0 && !network.is_down) {
             accept_client(relay);
             receive(&relay->client);
         }
@@ -159,6 +160,15 @@ bool network_is_paused(uint64_t min_us)
         if (fiber_now_us() < relay->client.paused_until_us && fiber_now_us() - network.paused_us >= min_us)
             return true;
     return false;
+}
+
+void network_set_down(bool is_down)
+{
+    network.is_down = is_down;
+    for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++) {
+        disconnect(&relay->client);
+        host_wake(relay->client.host);
+    }
 }
 
 uint64_t network_requests(void) { return network.requests; }

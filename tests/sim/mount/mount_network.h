@@ -17,6 +17,8 @@ void network_cut(const struct host *client);
 void network_pause(const struct host *client, uint64_t until_us);
 /* Returns whether a pause is in progress, and has lasted this long. */
 bool network_is_paused(uint64_t min_us);
+/* Breaks all connections. New ones wait while the network is down. */
+void network_set_down(bool is_down);
 /* Returns the number of requests that have reached the store, apart from pings. */
 uint64_t network_requests(void);
 

@@ -182,7 +182,7 @@ static void start_hosts(const struct workload *workload, enum mount_setting sett
 {
     bool is_privileged = setting == SETTING_ROOT || setting == SETTING_EMBEDDED;
     bool buffers_writes = mount_run.options.workload == WORKLOAD_WRITEBACK;
-    struct host *server = setting == SETTING_ROOT || setting == SETTING_USER ? host_start_server() : NULL;
+    struct host *server = setting == SETTING_ROOT || setting == SETTING_USER ? host_start_server(NULL) : NULL;
     struct host *mount = host_start_mount('A', server, is_privileged, buffers_writes);
     struct program program = {.size_max = run_one_in(2) ? PAGE_CELLS - 1 : 2 * PAGE_CELLS + 1};
     program.names = workload->names_max > 2 && run_one_in(2) ? 2 : workload->names_max;

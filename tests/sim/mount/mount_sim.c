@@ -1,5 +1,6 @@
 #include "tests/sim/mount/mount_sim.h"
 
+#include "tests/sim/mount/mount_power.h"
 #include "tests/sim/mount/mount_programs.h"
 #include "tests/sim/mount/mount_run.h"
 
@@ -39,7 +40,10 @@ static void run_child(const struct mount_options *options, const char *dir, uint
         .tolerated = options->wanted ? ~(1u << options->wanted) : MOUNT_EXCEPTIONS,
         .rng = {XXH3_64bits_withSeed(&options->seed, sizeof options->seed, options->workload) | 1},
     };
-    programs_run();
+    if (options->workload == WORKLOAD_POWER)
+        power_run();
+    else
+        programs_run();
     run_exit();
 }
 

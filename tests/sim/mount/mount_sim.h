@@ -32,6 +32,7 @@
     X(MAPPINGS, "mappings")                                                                                            \
     X(LOCKS, "locks")                                                                                                  \
     X(WRITEBACK, "writeback")                                                                                          \
+    X(POWER, "power") /* see mount_power.h; always has a server */                                                     \
     X(MIXED, "mixed") /* most of the above, with broken connections */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
@@ -55,6 +56,7 @@
     X(UNWRITTEN, "unwritten") /* other bytes that the file never had at that offset */                                 \
     X(TORN, "torn")           /* a read of one page mixes two values */                                                \
     X(ZEROED, "zeroed-write")                                                                                          \
+    X(LOST, "lost-write")                                                                                              \
     X(SPLIT, "split-append")                                                                                           \
     X(LOCK, "lock")             /* a lock has two holders, or its holder has stale data */                             \
     X(DETACHED, "detached-dir") /* changes of a file drop the dentry of its directory, so getcwd(3) fails */           \
@@ -72,6 +74,8 @@
 /* Each bug omits one rule (mount_bugs.c). */
 #define MOUNT_BUG_LIST(X)                                                                                              \
     X(NONE, "none")                                                                                                    \
+    X(NO_VERIFIER, "no-verifier")       /* a mount ignores that the server has lost writes */                          \
+    X(BLIND_WRITE, "blind-write")       /* a write after a reported loss has no condition */                           \
     X(LATE_SETATTR, "late-setattr")     /* no wait for the kernel to apply the reply to a setattr or link */           \
     X(LATE_WRITE, "late-write")         /* likewise for a write, which raises the size */                              \
     X(UNLEASED_PAGES, "unleased-pages") /* the kernel is trusted to drop pages at a new mtime */                       \

@@ -9,7 +9,12 @@
 
 const char *text_of_error(int rc) { return rc < 0 ? error_text(rc) : "ok"; }
 
-const char *text_of_id(uint64_t id) { return !id ? "nothing" : id == ROOT_ID ? "root" : past_label(id); }
+const char *text_of_id(uint64_t id)
+{
+    if (id > ROOT_ID && mount_run.options.workload == WORKLOAD_POWER)
+        return run_format("i%" PRIu64, id % 1000);
+    return !id ? "nothing" : id == ROOT_ID ? "root" : past_label(id);
+}
 
 const char *text_of_nodeid(uint64_t nodeid) { return text_of_id(id_of_ino(nodeid)); }
 

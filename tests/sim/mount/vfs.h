@@ -136,6 +136,7 @@ int vfs_open(struct vfs *vfs, const char *path, int flags, struct vfs_file **ret
 int vfs_open_handle(struct vfs *vfs, uint64_t nodeid, struct vfs_file **ret_file);
 /* Accepts NULL. */
 int vfs_close(struct vfs_file *file);
+int vfs_fsync(struct vfs_file *file);
 int vfs_unlink(struct vfs *vfs, const char *path);
 int vfs_link(struct vfs_inode *inode, const char *path);
 int vfs_rename(struct vfs *vfs, const char *from, const char *to);

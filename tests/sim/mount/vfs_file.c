@@ -92,6 +92,15 @@ int vfs_close(struct vfs_file *file)
     return rc;
 }
 
+int vfs_fsync(struct vfs_file *file)
+{
+    struct fuse_fsync_in in = {.fh = file->opened.fh};
+    fiber_lock(&file->inode->lock, "the inode's lock");
+    int rc = vfs_call(file->inode->vfs, &(struct vfs_args){FUSE_FSYNC, file->inode->nodeid, .in = {BYTES_OF(in)}});
+    fiber_unlock(&file->inode->lock);
+    return rc;
+}
+
 /* fuse_file_llseek sends its GETATTR under the inode's lock. */
 int vfs_seek_end(struct vfs_file *file)
 {

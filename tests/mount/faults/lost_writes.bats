@@ -1,0 +1,292 @@
+#!/usr/bin/env bats
+# What programs see when the store loses writes that it has acknowledged, and when it does not.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/shard
+load ../../lib/cluster
+load ../../lib/proxy
+
+setup() {
+    setup_nodes
+    M=$T/mnt
+}
+
+teardown() {
+    close_files
+    teardown_nodes
+}
+
+# mount_logged STORE [ARGUMENT...]: mounts at $M, with the log in $T/kvfs.log.
+mount_logged() {
+    needs_mount
+    mkdir "$M"
+    "$KV_BIN/kvfs" -f "$@" "$M" 2>>"$T/kvfs.log" </dev/null 3>&- &
+    MOUNT_PID=$!
+    wait_until is_mounted "$M"
+}
+
+# The shell abandons the other redirections of a command if a close fails.
+close_files() {
+    exec 5>&- || true
+    exec 6>&- || true
+}
+
+restart_node() { start_node "$@" 5>&- 6>&-; }
+
+# save_log NODE: marks the point after which cut_power loses the node's writes.
+save_log() {
+    mkdir "$T/$1.saved"
+    cp "$T/$1"/log-*.aof "$T/$1.saved"
+}
+
+# cut_power NODE: the node must have the durability `memory`, with which it does not trust its log after a kill.
+cut_power() {
+    kill_node "$1"
+    cp "$T/$1.saved"/* "$T/$1"
+}
+
+# put FD TEXT: writes and closes a duplicate, which also sends buffered changes.
+put() { env printf %s "$2" >&"$1"; }
+
+gets_eio() { exits 1 'Input/output error' "$@"; }
+
+put_gets_eio() { gets_eio sh -c "env printf %s $2 >&$1"; }
+
+lost_files_are() { is "$1" awk '$1 ~ /^lost_files/ { print $2 }' "$M/.kvfs/stats"; }
+
+# check_power_failure NODE DIR
+check_power_failure() {
+    local node=$1 dir=$2 name
+    mkdir "$dir/quiet"
+    for name in closed moved linked removed quiet/survivor; do echo old >"$dir/$name"; done
+    exec 5>"$dir/open"
+    put 5 first
+    save_log "$node"
+    put 5 second
+    for name in closed moved linked removed new; do echo lost >>"$dir/$name"; done
+    cut_power "$node"
+    restart_node "$node"
+
+    is first cat "$dir/open"
+    put_gets_eio 5 third
+    gets_eio sync "$dir/open"
+    put_gets_eio 5 fourth
+    is first cat "$dir/open"
+    gets_eio sync "$dir/closed"
+    gets_eio mv "$dir/moved" "$dir/published"
+    gets_eio ln "$dir/linked" "$dir/published"
+    gets_eio sync "$dir"
+    sync "$dir" "$dir/quiet" "$dir/quiet/survivor"
+    lost_files_are 7
+    grep 'may have lost unsynced changes of inode .*open)' "$T/kvfs.log"
+
+    close_files
+    rm "$dir/removed"
+    echo more >>"$dir/closed"
+    echo again >"$dir/open"
+    sync "$dir/open" "$dir/closed"
+    mv "$dir/open" "$dir/published"
+    is again cat "$dir/published"
+}
+
+start_fragile_node() {
+    NODE_ARGUMENTS=(--durability memory)
+    start_node a
+    STORE=kv://$(address_of a)
+}
+
+@test "after a power failure, only files with lost changes report EIO, and they can be rewritten" {
+    start_fragile_node
+    mount_logged "$STORE"
+    check_power_failure a "$M"
+}
+
+@test "a mount with writeback reports a power failure" {
+    start_fragile_node
+    mount_logged "$STORE" -o writeback
+    check_power_failure a "$M"
+}
+
+@test "a mount with nolock reports a power failure" {
+    start_fragile_node
+    mount_logged "$STORE" -o nolock
+    check_power_failure a "$M"
+}
+
+@test "a mount of a subdirectory through a proxy reports a power failure" {
+    start_fragile_node
+    on a set sub/key value
+    start_proxy p "$STORE"
+    mount_logged "kv://$(address_of p)/sub"
+    check_power_failure a "$M"
+}
+
+@test "a write that waits during the outage leaves no hole, even after a snapshot and another restart" {
+    start_fragile_node
+    mount_logged "$STORE"
+    exec 5>"$M/file" 6>"$M/synced"
+    put 5 first
+    put 6 first
+    sync "$M/synced"
+    save_log a
+    put 5 second
+    cut_power a
+    env printf third >&5 3>&- &
+    local writer=$!
+    wait_until waits_for_mount $writer
+    close_files
+    kill -STOP "$MOUNT_PID"
+    start_node a
+    on a snapshot --wait
+    stop_node a
+    start_node a
+    kill -CONT "$MOUNT_PID"
+    fails wait $writer
+    is first on a get file
+    sync "$M/synced"
+}
+
+@test "a node without a log loses even the changes before an fsync" {
+    NODE_ARGUMENTS=(--persistence snapshots)
+    start_node a
+    mount_logged "kv://$(address_of a)"
+    exec 5>"$M/file"
+    put 5 first
+    stop_node a
+    restart_node a
+    put 5 second
+    sync "$M/file"
+    kill_node a
+    restart_node a
+    put_gets_eio 5 third
+    is first cat "$M/file"
+}
+
+@test "a restart without persistence is reported" {
+    NODE_ARGUMENTS=(--persistence none)
+    start_node a
+    mount_logged "kv://$(address_of a)"
+    echo new >"$M/file"
+    stop_node a
+    start_node a
+    gets_eio sync "$M"
+    sync "$M"
+}
+
+@test "an append fails although another process has closed the descriptor since the loss" {
+    start_fragile_node
+    mount_logged "$STORE"
+    exec 5>>"$M/log"
+    put 5 a
+    save_log a
+    put 5 b
+    cut_power a
+    restart_node a
+    is a cat "$M/log"
+    put_gets_eio 5 c
+    is a cat "$M/log"
+}
+
+@test "a restore is reported, and a kill or a clean restart is not" {
+    start_node a
+    mount_logged "kv://$(address_of a)"
+    exec 5>"$M/file"
+    put 5 a
+    kill_node a
+    restart_node a
+    put 5 b
+    stop_node a
+    cp -r "$T/a" "$T/backup"
+    restart_node a
+    put 5 c
+    lost_files_are 0
+    stop_node a
+    restart_node a --dir "$T/backup"
+    put_gets_eio 5 d
+    is ab cat "$M/file"
+}
+
+@test "a forced promotion is reported, and a switchover is not" {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    mount_logged "kv://$(address_of a),$(address_of b)"
+    exec 5>"$M/file"
+    put 5 a
+    on a failover
+    put 5 b
+    wait_until in_sync b a
+    stop_node a
+    put 5 c
+    lost_files_are 0
+    kill_node b
+    restart_node a
+    wait_until on a promote --force
+    put_gets_eio 5 d
+    is ab cat "$M/file"
+}
+
+verifier_of() {
+    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B -c 'import raw_client, sys
+print(raw_client.RawClient(sys.argv[1]).call("hello")["verifier"])' "kv://$(address_of "$1")"
+}
+
+@test "a switchover to a replica that has caught up after a power failure keeps the verifier" {
+    start_fragile_node
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    local verifier
+    verifier=$(verifier_of a)
+    save_log b
+    on a set key value
+    cut_power b
+    start_node b
+    wait_until in_sync a b
+    on a failover
+    wait_until is_primary b
+    [ "$(verifier_of b)" = "$verifier" ]
+}
+
+@test "in a cluster, a migration loses nothing, and a power failure concerns the files of one shard" {
+    NODE_ARGUMENTS=(--durability memory)
+    start_cluster 3
+    local moved stays
+    moved=$(key_of 1 m) stays=$(key_of 1 s)
+    mount_logged "$KV_STORE"
+    mkdir "$M/$moved"
+    echo unsynced >"$M/$stays"
+    echo unsynced >"$M/$(key_of 2)"
+    move_key "$moved" 2
+    stop_node n2a
+    restart_node n2a
+    check_power_failure n2a "$M/$moved"
+    sync "$M/$stays"
+}
+
+@test "through a proxy, sync fails once for each connection that had unsynced writes" {
+    start_fragile_node
+    start_proxy p "$STORE"
+    save_log a
+    mkfifo "$T/restarted"
+    PYTHONPATH=$KV_TOP/tests/lib timeout 60 /usr/bin/python3 -B -c 'import raw_client, sys
+synced, idle, *writers = (raw_client.RawClient(sys.argv[1]) for _ in range(4))
+synced.call("set", "a", "1")
+synced.call("sync")
+for writer in writers:
+    writer.call("set", "b", "1")
+print("written", flush=True)
+open(sys.argv[2]).read()
+idle.call("set", "c", "1")
+idle.call("sync")
+synced.call("sync")
+for writer in writers:
+    writer.expect_error("EIO", "may have lost writes", "sync")
+    writer.call("sync")' "kv://$(address_of p)" "$T/restarted" >"$T/out" 3>&- &
+    local client=$!
+    wait_until test -s "$T/out"
+    cut_power a
+    start_node a
+    : >"$T/restarted"
+    wait $client
+}
