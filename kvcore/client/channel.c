@@ -6,6 +6,7 @@
 
 #include <stdlib.h>
 
+enum { VERIFIER_WAIT_MS = 10000 };
 enum { RESETS_MAX = 3 }; /* fail_fast gives up on a node that closes this many connections during `hello` */
 
 /* A batch of this many requests is flushed without waiting for the end of the loop iteration. Otherwise everything that
@@ -255,8 +256,22 @@ static void on_write_loss(void *user, uint64_t id)
 
 void channel_refresh_verifier(struct channel *channel)
 {
-    if (channel->unsynced.last_number)
-        primary_conn_query_identity(&channel->link);
+    if (!channel->unsynced.last_number)
+        return;
+    channel->verifier_due_ms = uv_now(channel->loop) + VERIFIER_WAIT_MS;
+    primary_conn_query_identity(&channel->link);
+}
+
+bool channel_awaits_verifier(const struct channel *channel, uint64_t id)
+{
+    return uv_now(channel->loop) < channel->verifier_due_ms && !primary_conn_is_up(&channel->link) &&
+           unsynced_has_inode(&channel->unsynced, id);
+}
+
+static void check_verifier(struct channel *channel, bool is_new)
+{
+    channel->verifier_due_ms = 0;
+    unsynced_on_hello(&channel->unsynced, &channel->link.machine.server, is_new, on_write_loss, channel);
 }
 
 static void on_up(struct primary_conn *link)
@@ -266,7 +281,7 @@ static void on_up(struct primary_conn *link)
     struct address_node node;
     struct errmsg errmsg = {0};
     channel->in_on_identity = true;
-    unsynced_on_hello(&channel->unsynced, &link->machine.server, true, on_write_loss, channel);
+    check_verifier(channel, true);
     channel->events->on_identity(channel->options.user, &link->machine.server, true);
     channel->in_on_identity = false;
     if (channel->closing)
@@ -451,7 +466,7 @@ static const char *check_node(const struct primary_conn *link, const struct iden
 static void on_identity(struct primary_conn *link)
 {
     struct channel *channel = link->owner;
-    unsynced_on_hello(&channel->unsynced, &link->machine.server, false, on_write_loss, channel);
+    check_verifier(channel, false);
     channel->events->on_identity(channel->options.user, &link->machine.server, false);
 }
 

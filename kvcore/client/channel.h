@@ -66,6 +66,9 @@ void channel_describe(struct channel *channel, const char *text, uint32_t number
 
 /* Fetches the node's write verifier again if the channel has written, because a slot migration changes it. */
 void channel_refresh_verifier(struct channel *channel);
+/* Returns whether the inode has unsynced writes at this shard, and that fetch is waiting for a connection. The wait is
+ * limited, because a shard without slots may never return. */
+bool channel_awaits_verifier(const struct channel *channel, uint64_t id);
 
 /* Transfers all requests to the router, to which the channel has just been attached. */
 void channel_transfer_requests(struct channel *channel, struct router *router);

@@ -22,8 +22,9 @@ struct channel {
     struct primary_conn link;
     struct pending_table table;
     struct unsynced unsynced;
-    bool has_lost_writes; /* the next `sync` fails */
-    uv_timer_t deadline;  /* active while any request has a deadline; may fire early, but never late */
+    uint64_t verifier_due_ms; /* see channel_awaits_verifier; 0 once `hello` has a reply */
+    bool has_lost_writes;     /* the next `sync` fails */
+    uv_timer_t deadline;      /* active while any request has a deadline; may fire early, but never late */
     uv_timer_t callback_timer;
     struct boottime_timer lease_timer; /* initialized only if the channel requests leases */
     struct lease lease;

@@ -452,5 +452,24 @@ static void on_map(void *user, bool moved)
         client->options.on_map(client->options.user);
 }
 
-const struct router_ops shard_channel_router_ops = {
-    .open = open_shard, .close = close_shard, .now_ms = now_ms, .wake = wake, .on_map = on_map, .notify = notify};
+/* A rename does not identify its file, so the directory stands for it. Other changes of names need not wait. */
+static bool awaits_verifier(void *user, const struct kv_request *request)
+{
+    const struct client *client = user;
+    const struct shard_channel *conn;
+    const struct kv_ref *ref = request->op == KV_OP_COPY ? &request->target : &request->inode;
+    if (!client->options.on_write_loss || (ref->kind != KV_REF_ID && request->op != KV_OP_RENAME))
+        return false;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (!conn->closing && channel_awaits_verifier(conn->channel, ref->id))
+            return true;
+    return false;
+}
+
+const struct router_ops shard_channel_router_ops = {.open = open_shard,
+                                                    .close = close_shard,
+                                                    .now_ms = now_ms,
+                                                    .wake = wake,
+                                                    .on_map = on_map,
+                                                    .notify = notify,
+                                                    .awaits_verifier = awaits_verifier};

@@ -115,6 +115,13 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
             merge(unsynced, get_entry(unsynced, ids[i]), &write);
 }
 
+bool unsynced_has_inode(const struct unsynced *unsynced, uint64_t id)
+{
+    const struct unsynced_write *write = hash_table_find(hash_of(&unsynced->newer), id);
+    write = write ? write : hash_table_find(hash_of(&unsynced->older), id);
+    return write && write->number > unsynced->synced_number;
+}
+
 /* --- detecting a loss --- */
 
 /* A slot migration also changes the target's verifier, but skips no indexes. */

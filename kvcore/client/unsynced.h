@@ -50,6 +50,9 @@ void unsynced_close(struct unsynced *unsynced);
 struct unsynced_request unsynced_describe(const struct unsynced *unsynced, const struct kv_request *request);
 void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request *request, const struct kv_reply *reply);
 
+/* Returns whether this inode is known to have an unsynced write. */
+bool unsynced_has_inode(const struct unsynced *unsynced, uint64_t id);
+
 /* Call this with each reply to `hello`; `is_new` is true for a new connection. Calls on_loss once for each inode with a
  * write that may be lost, and then forgets all writes. */
 void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,

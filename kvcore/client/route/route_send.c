@@ -2,6 +2,8 @@
 #include "kvcore/base/check.h"
 #include "kvcore/client/route/router_internal.h"
 
+enum { VERIFIER_POLL_MS = 20 };
+
 static void on_shard_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     route_handle_reply((struct route *)call, reply);
@@ -119,12 +121,23 @@ void route_send_in_order(struct route *route)
         send_to(route, shard);
 }
 
+static bool awaits_verifier(const struct route *route)
+{
+    const struct router *router = route->router;
+    enum kv_op op = route->request.op;
+    return router->ops->awaits_verifier && route->call && !route->pinned && router->map &&
+           (op == KV_OP_SYNC || kv_op_info(op)->flags & KV_OP_W) &&
+           router->ops->awaits_verifier(router->user, &route->request);
+}
+
 void route_admit(struct route *route)
 {
     struct router *router = route->router;
     CHECK(route->state == ROUTE_NEW && route->queues.state == ORDER_NONE);
     if (route->due_ms && route->due_ms <= router_now_ms(router))
         route->due_ms = 0;
+    if (!route->due_ms && awaits_verifier(route))
+        route->due_ms = router_now_ms(router) + VERIFIER_POLL_MS;
     if (route->cancel_code) {
         route_fail_as_cancelled(route);
     } else if (route->due_ms || (!router->map && !(route->pinned && route->pinned->backend))) {

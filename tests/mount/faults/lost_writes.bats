@@ -264,6 +264,31 @@ print(raw_client.RawClient(sys.argv[1]).call("hello")["verifier"])' "kv://$(addr
     sync "$M/$stays"
 }
 
+@test "a file that migrates after the power failure, while the mount is disconnected, gets no hole" {
+    NODE_ARGUMENTS=(--durability memory --lease 500ms)
+    start_cluster 3
+    local key writer
+    key=$(key_of 2)
+    mount_logged "$KV_STORE"
+    exec 5>"$M/$key"
+    put 5 first
+    save_log n2a
+    put 5 second
+    cut_power n2a
+    env printf third >&5 3>&- &
+    writer=$!
+    wait_until waits_for_mount $writer
+    close_files
+    kill -STOP "$MOUNT_PID"
+    start_node n2a
+    wait_until move_key "$key" 3
+    stop_node n2a
+    kill -CONT "$MOUNT_PID"
+    start_node n2a
+    fails wait $writer
+    is first kv get "$key"
+}
+
 @test "through a proxy, sync fails once for each connection that had unsynced writes" {
     start_fragile_node
     start_proxy p "$STORE"

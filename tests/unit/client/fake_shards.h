@@ -262,7 +262,7 @@ static inline void migrate_key(struct kv_ref key, uint16_t shard)
 
 static inline void start_router(uint64_t cluster, bool for_mount)
 {
-    static const struct router_ops ops = {on_open, on_close, on_now, on_wake, NULL, on_notify};
+    static const struct router_ops ops = {on_open, on_close, on_now, on_wake, .notify = on_notify};
     const struct router_options options = {TIMEOUT_MS, for_mount, for_mount ? ROOT_WAIT_MS : 0};
     memset(&sim, 0, sizeof sim);
     sim.now_ms = 1000;
