@@ -2,6 +2,7 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/ops/caller.h"
+#include "fsd/ops/paged_write.h"
 #include "fsd/request/direct_io.h"
 #include "fsd/request/writeback.h"
 #include "kvcore/base/error.h"
@@ -10,7 +11,6 @@
 #include <linux/capability.h>
 #include <linux/falloc.h>
 #include <sys/uio.h>
-#include <unistd.h>
 
 /* The maximum file size. */
 static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
@@ -37,18 +37,14 @@ static const struct kv_request *reply_to_write(struct fs_call *call, const struc
     return NULL;
 }
 
-static const struct kv_request *reply_to_cached_write(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *finish_paged_write(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (reply->error)
+    if (reply->error) {
+        fs_record_write(call, reply, 0);
         return reply_to_write(call, reply);
-    fs_reply_write(call->req, call->id, call->size, call->offset + call->size);
+    }
+    paged_write_end(call, reply);
     return NULL;
-}
-
-static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
-{
-    fs_record_write(call, reply, call->offset + call->size);
-    return reply_to_cached_write(call, reply);
 }
 
 /* The write-back of a mapping neither holds the inode's lock nor changes the kernel's size. */
@@ -91,33 +87,13 @@ static const struct kv_request *finish_buffered_direct_write(struct fs_call *cal
     return reply_to_direct_write(call, reply, call->offset, call->size);
 }
 
-static void record_moved_append(struct fs_call *call, const struct kv_reply *reply)
-{
-    const struct inode_event moved = {.kind = INODE_MISWRITTEN, .end = call->offset + call->size};
-    fs_record_write(call, reply, reply->uint);
-    attr_barrier_record(&call->fs->barrier, call->id, &moved);
-}
-
 /* The reply raises the kernel's size, which must not expose the null bytes at the end of a cached last page. */
 static const struct kv_request *finish_direct_append(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error || reply->uint == call->offset + call->size)
         return finish_direct_write(call, reply);
-    record_moved_append(call, reply);
+    fs_record_moved_append(call, reply);
     return reply_to_direct_write(call, reply, 0, 0);
-}
-
-/* The kernel has cached the data at the offset where it assumed the file to end. If the file ended elsewhere, the pages
- * and the size are wrong. */
-static const struct kv_request *finish_append(struct fs_call *call, const struct kv_reply *reply)
-{
-    struct fs *fs = call->fs;
-    if (reply->error || reply->uint == call->offset + call->size)
-        return finish_write(call, reply);
-    record_moved_append(call, reply);
-    if (!fs->backend->shared && fs->notifier)
-        notifier_inode(fs->notifier, call->id, true);
-    return reply_to_cached_write(call, reply);
 }
 
 /* Returns whether the caller has CAP_FSETID in a user namespace that maps the file's owner and group. */
@@ -188,15 +164,9 @@ static fs_finish *choose_write_finish(const struct kernel_file *file)
 {
     if (file->writepage)
         return finish_mapped_write;
-    if (file->flags & O_APPEND)
-        return direct_io_is_direct(file) ? finish_direct_append : finish_append;
-    return direct_io_is_direct(file) ? finish_direct_write : finish_write;
-}
-
-static bool ends_first_page(uint64_t start, uint64_t end)
-{
-    uint64_t page_bytes = (uint64_t)getpagesize();
-    return end - start < page_bytes && end % page_bytes == 0;
+    if (paged_write_is_paged(file))
+        return finish_paged_write;
+    return file->flags & O_APPEND ? finish_direct_append : finish_direct_write;
 }
 
 /* An O_APPEND write goes to the current end of the file in the store, because other hosts may have appended since the
@@ -207,16 +177,13 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     bool append = file->flags & O_APPEND && !file->writepage;
     if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
         size = (size_t)(MAX_OFFSET - offset); /* a short write, as in write(2) */
-    const struct inode_event paged = {.kind = INODE_PAGES_WRITTEN,
-                                      .thread = (uint32_t)req->caller.pid,
-                                      .start = (uint64_t)offset,
-                                      .end = (uint64_t)offset + size};
-    if (!direct_io_is_direct(file) && !file->writepage)
-        attr_barrier_record(&fs_of(req)->barrier, id_of_ino(ino), &paged);
+    bool is_paged = paged_write_is_paged(file);
+    if (is_paged && !paged_write_begin(req, id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)))
+        return;
     if (direct_io_is_direct(file))
         attr_barrier_note(&fs_of(req)->barrier, id_of_ino(ino), INODE_DIRECT_WRITE);
-    if (!direct_io_is_direct(file) && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file, false)) {
-        fs_reply_write(req, id_of_ino(ino), size, paged.end);
+    if (is_paged && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file, false)) {
+        fs_reply_write(req, id_of_ino(ino), size, (uint64_t)offset + size);
         return;
     }
     struct fs_call *call = fs_call(req, choose_write_finish(file), id_of_ino(ino));
@@ -250,11 +217,9 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         request.durability = bytes_of("synced");
     }
     struct fs *fs = call->fs;
-    bool may_continue =
-        append && !is_direct_handle(req) && !fs->backend->shared && ends_first_page(paged.start, paged.end);
     fs_submit(call, &request);
-    if (may_continue)
-        attr_barrier_note(&fs->barrier, id_of_ino(ino), INODE_APPEND_SPLIT);
+    if (is_paged && append)
+        paged_write_on_append(fs, id_of_ino(ino), (uint64_t)offset, size);
 }
 
 /* Removes security.capability if the file has it, and then starts the write. */
@@ -285,26 +250,9 @@ static bool may_have_capability(struct kernel_request *req)
     return !inode->has_no_capability;
 }
 
-/* Fails the write and returns true if the kernel may have zeroed a part of its data (recent_resizes.h). */
-static bool reject_zeroed(struct kernel_request *req, uint64_t id, uint64_t offset, struct bytes data)
-{
-    struct fs *fs = fs_of(req);
-    bool is_zeroed = recent_resizes_has_zeroed(&fs->barrier.resizes, id, (uint32_t)req->caller.pid, offset, data);
-    if (!attr_barrier_may_zero(&fs->barrier, id))
-        recent_resizes_drop(&fs->barrier.resizes, id);
-    if (!is_zeroed)
-        return false;
-    fs_drop_unwritten(fs, id, offset, data.len);
-    kernel_reply_error(req, EINTR);
-    return true;
-}
-
 void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
               struct kernel_file *file)
 {
-    if (!direct_io_is_direct(file) && !file->writepage &&
-        reject_zeroed(req, id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)))
-        return;
     if (!is_direct_handle(req) || !may_have_capability(req)) {
         write_data(req, ino, data, size, offset, file);
         return;

@@ -35,3 +35,10 @@ void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, u
     attr_barrier_record(&fs->barrier, call->id, &event);
     inode_refresh_soon(&fs->refresh, call->id);
 }
+
+void fs_record_moved_append(const struct fs_call *call, const struct kv_reply *reply)
+{
+    const struct inode_event moved = {.kind = INODE_MISWRITTEN, .end = call->offset + call->size};
+    fs_record_write(call, reply, reply->uint);
+    attr_barrier_record(&call->fs->barrier, call->id, &moved);
+}
