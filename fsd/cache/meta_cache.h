@@ -4,7 +4,7 @@
  *
  *   unlink(2)           GETATTR of the directory, UNLINK
  *   rename(2)           GETATTR of the directories, LOOKUP of the new name, RENAME
- *   open(2), write(2)   GETATTR of the directory, LOOKUP of the new name, CREATE, GETXATTR, WRITE
+ *   open(2), write(2)   GETATTR of the directory, LOOKUP of the new name, CREATE, WRITE
  *
  * The module does no I/O: the caller passes it every request, reply and recall. It caches four things:
  *

@@ -110,7 +110,7 @@ enum mount_violation { MOUNT_VIOLATION_LIST(X) MOUNT_VIOLATIONS };
 enum mount_bug { MOUNT_BUG_LIST(X) MOUNT_BUGS };
 #undef X
 
-/* The exceptions "A write on the same host" and "Page cache" of kvfs(8). They are counted, but do not fail a run. */
+/* The exceptions under "Rare stale results" and "Page cache" in kvfs(8). They are counted, but do not fail a run. */
 enum {
     MOUNT_EXCEPTIONS =
         1 << VIOLATION_BESIDE | 1 << VIOLATION_OVERTAKING | 1 << VIOLATION_EINTR | 1 << VIOLATION_UNCACHED_LISTING
