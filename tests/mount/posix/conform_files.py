@@ -226,10 +226,13 @@ def bad_pointers():
     touch("file", b"content" * 1000)
     os.symlink("file", "link")
     descriptor = os.open("file", os.O_RDWR)
+    touch("quiet", b"content")
+    os.utime("quiet", (1, 1))
+    paged = os.open("quiet", os.O_RDONLY)  # the kernel checks the buffer of a direct read before kvfs gets the request
     bad = ctypes.c_void_p(1)
     for label, function in {
             "read": lambda: libc.read(descriptor, bad, 10), "write": lambda: libc.write(descriptor, bad, 10),
-            "pread at the end": lambda: libc.pread(descriptor, bad, 10, ctypes.c_long(7000)),
+            "pread at the end": lambda: libc.pread(paged, bad, 10, ctypes.c_long(7)),
             "stat": lambda: libc.stat(b"file", bad), "stat of": lambda: libc.stat(bad, bad), "open": lambda: libc.open(bad, 0),
             "readlink": lambda: libc.readlink(b"link", bad, 10), "readlink of no size": lambda: libc.readlink(b"link", bad, 0),
             "mkdir": lambda: libc.mkdir(bad, 0), "link": lambda: libc.link(b"file", bad),

@@ -201,6 +201,7 @@ PY
     two_mounts 1s
     local daemon holder shown reads
     echo same >"$A/unchanged"
+    touch -d @1 "$A/unchanged" # only a quiet file is read through pages
     is same cat "$B/unchanged"
     cache_on_b
     # Keeps the inodes in the kernel. Every child of this shell would wait for the stopped mount to close them.
