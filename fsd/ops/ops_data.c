@@ -229,9 +229,13 @@ static const struct kv_request *finish_capability(struct fs_call *call, const st
         call->second.op = KV_OP_REMOVEXATTR;
         return &call->second;
     }
-    if (reply->error && reply->error != -ENODATA)
+    /* The write then fails too, but with EIO if its caller has lost a lock. */
+    bool is_inaccessible = call->second.op == KV_OP_GETXATTR &&
+                           (reply->error == -EACCES || reply->error == -ENOENT || reply->error == -ESTALE);
+    if (reply->error && reply->error != -ENODATA && !is_inaccessible)
         return finish_none(call, reply);
-    open_files_set_no_capability(&call->fs->open_files, call->id, call->recall_count == call->fs->recall_count);
+    open_files_set_no_capability(&call->fs->open_files, call->id,
+                                 !is_inaccessible && call->recall_count == call->fs->recall_count);
     struct kernel_file file;
     memcpy(&file, call->second_bytes.data, sizeof file);
     kernel_request_set_interrupt(call->req, NULL, NULL);

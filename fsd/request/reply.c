@@ -266,11 +266,24 @@ static struct attr_wait pages_wait(const struct kv_attr *attr, uint64_t write_en
     return (struct attr_wait){ATTR_WAIT_STEP, *attr, .write_end = write_end, .required = INODE_CONTENTS};
 }
 
+/* No setattr precedes a direct write that clears set-id bits, and link(2) checks even an expired mode. Returns the
+ * attributes that the kernel must get before the reply, or NULL. */
+static const struct kv_attr *find_cleared_mode(struct kernel_request *req, uint64_t id)
+{
+    struct fs *fs = fs_of(req);
+    bool is_cleared = req->drops_setid && inode_state_stale(attr_barrier_state(&fs->barrier, id)) == INODE_PERMS &&
+                      open_files_is_direct(&fs->open_files, req->fh) && !writeback_is_dirty(fs, id);
+    return is_cleared ? fs_cached_attr(fs, id, false) : NULL;
+}
+
 void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64_t write_end)
 {
     const struct kv_attr file = {.id = id, .mode = S_IFREG};
-    if (!has_stale_pages(req, id) ||
-        !delay_reply((struct delayed_reply){pages_wait(&file, write_end), req, .written_bytes = size}))
+    bool drops_pages = has_stale_pages(req, id);
+    const struct kv_attr *cleared = drops_pages ? NULL : find_cleared_mode(req, id);
+    const struct attr_wait wait =
+        cleared ? (struct attr_wait){ATTR_WAIT_INODE, *cleared, .required = INODE_PERMS} : pages_wait(&file, write_end);
+    if (!(drops_pages || cleared) || !delay_reply((struct delayed_reply){wait, req, .written_bytes = size}))
         send_success(req, size);
 }
 
