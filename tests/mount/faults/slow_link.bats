@@ -30,11 +30,11 @@ keep_writing() {
     kv set file value
     wait_until test -s "$T/port"
     mount_kvfs "kv://127.0.0.1:$(cat "$T/port")" "$T/mnt"
+    exec 4<"$T/mnt/file" # the file is still quiet, so this descriptor uses pages
     for i in {1..8}; do
-        keep_writing >/dev/null 2>&1 3>&- &
+        keep_writing >/dev/null 2>&1 3>&- 4<&- &
         HELPERS+=" $!"
     done
-    exec 4<"$T/mnt/file"
     is value timeout 20 cat <&4
     exec 4<&-
 }

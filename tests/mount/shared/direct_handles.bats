@@ -5,6 +5,8 @@ load ../../lib/common
 load ../../lib/clocks
 load ../../lib/expect
 
+VALUE=abcdefghijklmnopqrstuvwxyz
+
 needs_direct_readers() { printf '6.6\n%s\n' "$(uname -r)" | sort -CV || skip "readers use pages before Linux 6.6"; }
 
 counter() { sed -n "s/^$1: //p" "$M/.kvfs/stats" | grep . || echo 0; }
@@ -15,8 +17,8 @@ requests() { kv info calls | sed -n "s/^$1://p" | grep . || echo 0; }
 read_mode() {
     local before
     before=$(counter calls.read)
-    dd if="$M/$1" of=/dev/null bs=1 count=5 status=none
-    if (($(counter calls.read) - before == 5)); then echo direct; else echo pages; fi
+    dd if="$M/$1" of=/dev/null bs=1 count=20 status=none
+    if (($(counter calls.read) - before >= 20)); then echo direct; else echo pages; fi
 }
 
 @test "each write is one request, also across pages" {
@@ -34,7 +36,7 @@ read_mode() {
     with_clock start_server
     for ahead_s in -90000 90000; do
         move_clock $ahead_s 0
-        kv mset "quiet$ahead_s" value "busy$ahead_s" value
+        kv mset "quiet$ahead_s" "$VALUE" "busy$ahead_s" "$VALUE"
         move_clock $((ahead_s + 1000)) 0
         kv append "quiet$ahead_s" more
         move_clock $((ahead_s + 2000)) 0
@@ -55,10 +57,10 @@ read_mode() {
     for store in "$KV_STORE" "$T/data"; do
         M=$(mktemp -d "$T/mnt.XXX")
         mount_kvfs "$store" "$M" -o direct_io,nolock
-        kv -s "$store" set file value
+        kv -s "$store" set file "$VALUE"
         [ "$(read_mode file)" = direct ]
         kv -s "$store" append file s
-        file_is "$M/file" values
+        file_is "$M/file" "${VALUE}s"
         cp /bin/sh "$M/sh"
         is runs "$M/sh" -c 'echo runs'
     done
