@@ -13,6 +13,7 @@
 enum {
     WARNING_INTERVAL_MS = 60000,
     READ_FETCHES_MAX = 100,
+    OPENS_MAX = 4,
     RESERVED_THREADS = 2, /* for READs and writes, and as many again for repairs that take no lock */
     ATTRS = INODE_PERMS | INODE_SIZE,
 };
@@ -233,14 +234,16 @@ static void on_failed(struct attr_repair *repair)
         return;
     }
     /* A file may be closed during its refresh, and the FORGET may still be queued. */
-    bool is_evicted = (repair->error == -ENOENT || repair->error == -ESTALE) &&
-                      kernel_notify_attrs(barrier->fs->conn, ino_of_id(repair->worker.id)) == -ENOENT;
+    bool is_missing = repair->error == -ENOENT || repair->error == -ESTALE;
+    bool is_evicted = is_missing && kernel_notify_attrs(barrier->fs->conn, ino_of_id(repair->worker.id)) == -ENOENT;
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         if (wait->attr.id != repair->worker.id || !wait->parts || wait->number > repair->last_wait ||
             (repair->worker.parts ^ wait->parts) & (INODE_DIRTY | INODE_ZEROING))
             continue;
         if (is_evicted)
             wait->required = 0;
+        else if (is_missing && ++wait->opens < OPENS_MAX) /* the kernel may have created the inode again since */
+            continue;
         attr_barrier_abandon(barrier, wait, reason);
         if (wait->kind == ATTR_WAIT_INODE)
             record_repaired(barrier, wait->attr.id, ATTRS | INODE_REPLY);

@@ -76,6 +76,7 @@ struct attr_wait {
     uint64_t kernel_bytes; /* the kernel's size, with ATTR_WAIT_SIZE_KEPT */
     unsigned parts;        /* the parts that are still to be repaired */
     unsigned fetches;      /* attempts to store the attributes */
+    unsigned opens;        /* attempts that have not found the inode */
     uint64_t number, since_ms;
     struct deadlock_timer timer;
     TAILQ_ENTRY(attr_wait) link;
