@@ -14,7 +14,7 @@ static inline bool paged_write_is_paged(const struct kernel_file *file)
     return !direct_io_is_direct(file) && !file->writepage;
 }
 
-/* Records that the pages have the data. Fails the write and returns false if the kernel may have zeroed a part of it. */
+/* Records that the pages have the data. Fails the write and returns false if the kernel may have zeroed some. */
 bool paged_write_begin(struct kernel_request *req, uint64_t id, uint64_t offset, struct bytes data);
 /* Call this after submitting an append. An embedded store delays other writers if a second part may follow. */
 void paged_write_on_append(struct fs *fs, uint64_t id, uint64_t offset, size_t size);
