@@ -442,7 +442,8 @@ static void on_map(void *user, bool moved)
             continue;
         describe(client, entry, text, sizeof text);
         channel_describe(conn->channel, text, entry->number, bytes_of(entry->addresses));
-        if (moved && router_map(client->router)->cluster)
+        /* Only mounts and proxies stay connected for so many writes that a migration could look like a loss. */
+        if (moved && router_map(client->router)->cluster && client->options.caller_reports_loss)
             channel_refresh_verifier(conn->channel);
     }
     watch_mux_on_map(client->watchers);

@@ -45,8 +45,8 @@ struct router_ops {
     void (*on_map)(void *user, bool moved);
     /* Sends a notification (a request without a reply). Required only with leases. */
     void (*notify)(void *user, struct backend *backend, const struct kv_request *request);
-    /* Returns whether a write or `sync` must wait, because the shard that had its inode before a migration may yet report
-     * that it lost earlier writes. May be NULL. */
+    /* Returns whether a write or `sync` must wait, because the shard that had its inode before a migration may yet
+     * report that it lost earlier writes. May be NULL. */
     bool (*awaits_verifier)(void *user, const struct kv_request *request);
 };
 
