@@ -620,7 +620,7 @@ c.recv(1)' >"$T/port" 3>&- &
     is bytes cat "$M/file"
     # A time to live leaves the pages without a lease, so the thread drops them at the next stat.
     kv expire file 1h
-    stat "$M/file"
+    exits 1 'Interrupted system call' stat "$M/file" # at the deadline, because the thread is held
     wait_until test -e "$T/held"
     for pid in $(processes_of "$T"); do [ "$(cat "/proc/$pid/comm")" != kvfs ] || kill -TERM "$pid"; done
     wait_until eval '! is_mounted "$M"'
