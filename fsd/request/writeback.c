@@ -104,7 +104,7 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
         write_buffer_visit_dependents(call->change, cancel_change, error);
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
     fs_record_write(call, reply, 0);
-    if (error == -ETIMEDOUT || error == -ENOTCONN || error == -ECANCELED) { /* the server has not replied */
+    if (error == -ETIMEDOUT || error == -ENOTCONN || error == -ECANCELED || error == KV_UNCERTAIN) { /* no reply */
         sent.save_error = loss.save_error;
         report_loss(writeback, call->id, sent, error, true);
         loss.changes -= sent.changes;
