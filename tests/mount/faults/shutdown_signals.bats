@@ -23,11 +23,15 @@ start_program() {
     PID=$!
 }
 
+# The shutdown removes the handler of SIGTERM. A sync that hangs before that may be a periodic one.
+has_closed_handlers() { ! ((0x$(awk '/^SigCgt:/ { print $2 }' "/proc/$PID/status") >> ($(kill -l TERM) - 1) & 1)); }
+
 # signal_during_shutdown COMMAND...: the command starts the shutdown, which then waits for the disk.
 signal_during_shutdown() {
     kv set key kept
     set_disk a hang
     "$@"
+    wait_until has_closed_handlers
     wait_until sync_hangs a
     for signal in TERM INT HUP TERM; do kill -$signal "$PID"; done
     set_disk a 0
