@@ -12,6 +12,7 @@
 #include "fsd/redis/ops.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/log.h"
 
 enum { COMMANDS_MAX = 4, HPTTL_RETRY_MS = 60000 };
 
@@ -64,10 +65,61 @@ bool mount_call_send_with_ttl(struct mount_call *call, const struct redis_args *
 
 /* --- writing --- */
 
+static void send_expiry(struct mount_call *call);
+
+static void finish_restore(struct mount_call *call)
+{
+    call->on_failure = call->expiry.on_failure;
+    call->expiry.then(call);
+}
+
+/* The write has succeeded. If a signal or timeout failed the call, the program could repeat the write. */
+static void on_restore_failure(struct mount_call *call, int error, const char *message)
+{
+    log_warning("%s is stored, but may have no time to live: %s", redis_location_describe(call->expiry.at).text,
+                message);
+    call->on_failure = call->expiry.on_failure;
+    if (error == -EINTR || error == -ETIMEDOUT || error == KV_UNCERTAIN)
+        call->expiry.then(call);
+    else
+        mount_call_fail(call, error, message);
+}
+
+static void on_expiry_checked(struct mount_call *call, const struct redis_reply *reply)
+{
+    if (!mount_call_expect(call, reply, RESP_TYPE_INT))
+        return;
+    if (reply->item.integer < 0 && reply->item.integer != REDIS_TTL_MISSING)
+        send_expiry(call);
+    else
+        finish_restore(call);
+}
+
+/* A lost PEXPIRE is repeated only if the key is permanent, so that another client's later expiry stays. */
 static void on_expiry_set(struct mount_call *call, const struct redis_reply *reply)
 {
-    if (mount_call_expect(call, reply, RESP_TYPE_INT))
-        call->expiry.then(call);
+    if (reply->error == KV_UNCERTAIN)
+        mount_call_send(call, COMMAND("PTTL", buf_bytes(&call->expiry.at->key)), 0, on_expiry_checked);
+    else if (mount_call_expect(call, reply, RESP_TYPE_INT))
+        finish_restore(call);
+}
+
+static void send_expiry(struct mount_call *call)
+{
+    struct redis_number ttl = redis_number(call->expiry.restored_ms);
+    mount_call_send(call, COMMAND("PEXPIRE", buf_bytes(&call->expiry.at->key), bytes_of(ttl.text)), REDIS_SEND_ONCE,
+                    on_expiry_set);
+}
+
+void mount_call_restore_expiry(struct mount_call *call, const struct redis_location *at, int64_t ttl_ms,
+                               redis_step *then)
+{
+    call->expiry.at = at;
+    call->expiry.restored_ms = ttl_ms;
+    call->expiry.then = then;
+    call->expiry.on_failure = call->on_failure;
+    call->on_failure = on_restore_failure;
+    send_expiry(call);
 }
 
 static void on_written(struct mount_call *call, const struct redis_reply *replies)
@@ -86,10 +138,8 @@ static void on_written(struct mount_call *call, const struct redis_reply *replie
     int64_t ttl_ms = is_created ? redis_expiry_ttl_ms(*expiry, now_ms) : 0;
     if (has_pttl)
         redis_expiry_update(expiry, ttl_ms ? ttl_ms : ttl_of(replies), now_ms);
-    struct redis_number ttl = redis_number(ttl_ms);
     if (ttl_ms)
-        mount_call_send(call, COMMAND("PEXPIRE", mount_call_key(call), bytes_of(ttl.text)), REDIS_SEND_ONCE,
-                        on_expiry_set);
+        mount_call_restore_expiry(call, &call->at, ttl_ms, call->expiry.then);
     else
         call->expiry.then(call);
 }

@@ -132,19 +132,31 @@ static int save(uv_loop_t *loop, struct bytes data, char path[PATH_MAX])
 }
 
 /* Saves a value that will never be stored, and logs why. */
-static void save_and_log(struct redis_fs *fs, const struct redis_file *file, const char *reason)
+static void save_and_log(struct redis_fs *fs, const char *key, struct bytes value, const char *reason)
 {
     char path[PATH_MAX];
-    struct redis_description key = describe(fs, file->inode);
-    size_t len = file->value->buf.len;
-    int rc = save(fs->loop, buf_bytes(&file->value->buf), path);
+    size_t len = value.len;
+    int rc = save(fs->loop, value, path);
     if (rc < 0)
-        log_error("cannot store %s (%zu bytes): %s; cannot save the value in %s either: %s", key.text, len, reason,
-                  path, error_text(rc));
+        log_error("cannot store %s (%zu bytes): %s; cannot save the value in %s either: %s", key, len, reason, path,
+                  error_text(rc));
     else
-        log_error("cannot store %s (%zu bytes): %s; the value is in %s", key.text, len, reason, path);
+        log_error("cannot store %s (%zu bytes): %s; the value is in %s", key, len, reason, path);
     fs->saved_files++;
     fs->saved_bytes += len;
+}
+
+static void log_discarded(const char *key, size_t len, const char *reason, const char *cause)
+{
+    log_error("cannot store %s (%zu bytes): %s; the value is discarded, because %s", key, len, reason, cause);
+}
+
+void redis_fs_save_value(struct redis_fs *fs, const char *key, struct bytes value, const char *reason)
+{
+    if (fs->saved_files < REDIS_FS_SAVED_FILES_MAX && fs->saved_bytes + value.len <= REDIS_FS_SAVED_BYTES_MAX)
+        save_and_log(fs, key, value, reason);
+    else
+        log_discarded(key, value.len, reason, "this mount has saved too many");
 }
 
 /* A program that was told of a failure does not expect the value to be stored later, so the draft is dropped. It is
@@ -154,14 +166,11 @@ static void on_store_failure(struct mount_call *call, int error, const char *mes
     struct redis_fs *fs = call->fs;
     struct redis_file *file = call->store.file;
     if (error != -EINTR && error != -ECANCELED && file->is_dirty) {
-        size_t len = file->value->buf.len;
-        bool has_room = fs->saved_files < REDIS_FS_SAVED_FILES_MAX && fs->saved_bytes + len <= REDIS_FS_SAVED_BYTES_MAX;
-        if (has_room && !file->write_error)
-            save_and_log(fs, file, message);
+        struct redis_description key = describe(fs, file->inode);
+        if (file->write_error)
+            log_discarded(key.text, file->value->buf.len, message, "it is incomplete");
         else
-            log_error("cannot store %s (%zu bytes): %s; the value is discarded, because %s",
-                      describe(fs, call->inode).text, len, message,
-                      file->write_error ? "it is incomplete" : "this mount has saved too many");
+            redis_fs_save_value(fs, key.text, buf_bytes(&file->value->buf), message);
         file->error = error;
         redis_file_set_dirty(fs, file, false);
     }
@@ -290,7 +299,7 @@ size_t redis_fs_save_unstored(struct redis_fs *fs)
     for (struct redis_file *file = fs->files; file; file = file->next_open) {
         if (!file->is_dirty || file->inode->is_unlinked)
             continue;
-        save_and_log(fs, file, "the file system was unmounted");
+        save_and_log(fs, describe(fs, file->inode).text, buf_bytes(&file->value->buf), "the file system was unmounted");
         count++;
     }
     return count;

@@ -386,6 +386,7 @@ void mount_call_end(struct mount_call *call)
     redis_location_close(&call->at);
     redis_location_close(&call->to);
     redis_location_close(&call->rename.temporary);
+    buf_close(&call->rename.newer);
     buf_close(&call->move.from);
     buf_close(&call->move.to);
     contents_unref(call->value);

@@ -183,11 +183,15 @@ struct mount_call {
         int64_t ttl_ms;      /* the reply to PTTL, or for a field to HPTTL */
         size_t index, count; /* of the commands */
         bool has_hpttl;
+        const struct redis_location *at; /* of the key whose expiry is being restored */
+        int64_t restored_ms;
+        void (*on_failure)(struct mount_call *call, int error, const char *message); /* after the restore */
         redis_reply_step *on_reply;
         redis_step *then;
     } expiry;
     struct {
         struct redis_location temporary;
+        struct buf newer;   /* the value that another client has written to the field during the rename */
         bool may_be_undone; /* the server of the source must then have room too */
         int error;          /* that the rollback will report */
         void (*on_failure)(struct mount_call *call, int error, const char *message); /* after the rollback */

@@ -32,12 +32,6 @@ static void finish(struct mount_call *call)
     call->rename.then(call);
 }
 
-static void on_last_reply(struct mount_call *call, const struct redis_reply *reply)
-{
-    if (mount_call_expect(call, reply, RESP_TYPE_INT))
-        finish(call);
-}
-
 /* Returns whether the reply has the source's value. Otherwise fails the call. */
 static bool expect_source(struct mount_call *call, const struct redis_reply *reply)
 {
@@ -55,6 +49,28 @@ static int64_t ttl_of(const struct redis_reply *reply)
 
 /* --- a field --- */
 
+static void on_newer_stored(struct mount_call *call)
+{
+    call->on_failure = call->rename.on_failure;
+    finish(call);
+}
+
+static void on_newer_failure(struct mount_call *call, int error, const char *message)
+{
+    redis_fs_save_value(call->fs, redis_location_describe(&call->to).text, buf_bytes(&call->rename.newer), message);
+    call->on_failure = call->rename.on_failure;
+    mount_call_fail(call, error, NULL);
+}
+
+/* After HDEL only the mount has the value, so it keeps a copy to save. Without memory for that, it still sends HSET. */
+static void store_newer(struct mount_call *call, struct bytes value)
+{
+    call->rename.on_failure = call->on_failure;
+    if (buf_append(&call->rename.newer, value.data, value.len) == 0)
+        call->on_failure = on_newer_failure;
+    mount_call_write(call, COMMAND("HSET", target_key(call), buf_bytes(&call->to.field), value), on_newer_stored);
+}
+
 static void on_field_removed(struct mount_call *call, const struct redis_reply *replies)
 {
     struct bytes value = replies[0].item.text;
@@ -63,7 +79,7 @@ static void on_field_removed(struct mount_call *call, const struct redis_reply *
     if (replies[0].item.type != RESP_TYPE_BULK || bytes_equal(value, buf_bytes(&call->value->buf)))
         finish(call);
     else
-        mount_call_write(call, COMMAND("HSET", target_key(call), buf_bytes(&call->to.field), value), finish);
+        store_newer(call, value);
 }
 
 static void remove_field(struct mount_call *call)
@@ -242,7 +258,6 @@ static void rename_between_slots(struct mount_call *call)
 
 static void on_renamed(struct mount_call *call, const struct redis_reply *reply)
 {
-    struct redis_number ttl = redis_number(call->ttl_ms);
     if (reply->error == KV_CROSSSLOT) { /* a proxy hides the cluster */
         rename_between_slots(call);
         return;
@@ -252,7 +267,7 @@ static void on_renamed(struct mount_call *call, const struct redis_reply *reply)
     if (!may_replace(call) && reply->item.integer == 0)
         mount_call_reply(call, -EEXIST);
     else if (!may_replace(call) && call->ttl_ms)
-        mount_call_send(call, COMMAND("PEXPIRE", target_key(call), bytes_of(ttl.text)), REDIS_SEND_ONCE, on_last_reply);
+        mount_call_restore_expiry(call, &call->to, call->ttl_ms, finish);
     else
         finish(call);
 }

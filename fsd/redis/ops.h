@@ -38,6 +38,9 @@ bool mount_call_send_with_ttl(struct mount_call *call, const struct redis_args *
 /* Sends a command that writes the key of call->inode, or the field that is its second argument, and keeps the inode's
  * expiries. Sets call->result to an integer reply, 1 for OK, or 0 for a null. */
 void mount_call_write(struct mount_call *call, struct redis_args command, redis_step *then);
+/* Sets the expiry of a key that the call has just created. `then` also runs after a signal or timeout. */
+void mount_call_restore_expiry(struct mount_call *call, const struct redis_location *at, int64_t ttl_ms,
+                               redis_step *then);
 
 /* key_rename.c */
 /* Renames call->at to call->to, with the RENAME_NOREPLACE of call->flags. If neither has an expiry, and call->to is
@@ -104,6 +107,8 @@ void redis_file_release(struct redis_fs *fs, struct redis_file *file);
 /* Releases the files that seem closed. An unmount discards the kernel's queued RELEASE requests, but after `umount -f`
  * other files may still be open and incomplete. */
 void redis_fs_release_closed(struct redis_fs *fs);
+/* Logs that a value cannot be stored, and saves it in a file unless the mount has saved too many. */
+void redis_fs_save_value(struct redis_fs *fs, const char *key, struct bytes value, const char *reason);
 /* Saves the contents that are still unstored in files, and logs their names. Returns their number. */
 size_t redis_fs_save_unstored(struct redis_fs *fs);
 

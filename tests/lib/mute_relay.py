@@ -1,8 +1,9 @@
 """A relay between Unix sockets that discards all replies from the first request that contains TEXT until SIGUSR1.
 
-    mute_relay.py LISTEN SERVER TEXT
+    mute_relay.py LISTEN SERVER TEXT [drop]
 
-SIGUSR1 also breaks the open connections.
+SIGUSR1 also breaks the open connections. With `drop`, that request and the later ones are discarded too, and each
+prints "dropped".
 """
 import contextlib
 import os
@@ -43,7 +44,9 @@ while True:
         with contextlib.suppress(OSError):
             if data := source.recv(65536):
                 is_muted |= source in clients and text is not None and text in data
-                if source in clients or not is_muted:
+                if is_muted and source in clients and sys.argv[4:]:
+                    print("dropped", flush=True)
+                elif source in clients or not is_muted:
                     peers[source].sendall(data)
                 continue
         disconnect([source, peers[source]])

@@ -63,3 +63,61 @@ later_write_survives() {
     wait_until redis_replies a '^[0-9]+$' ttl key
     later_write_survives
 }
+
+# start_recreating_append [drop]: an append creates an expired key again, and its PEXPIRE gets no reply. Sets WRITER.
+start_recreating_append() {
+    redis_at a expire key 1000
+    start_mute_relay "$T/a.sock" PEXPIRE "$@"
+    mount_through_relay redis
+    exec 8>>"$M/key"
+    redis_at a del key
+    /usr/bin/python3 -c 'import os, signal
+signal.signal(signal.SIGTERM, lambda *_: None)
+os.write(8, b"FIRST")' 3>&- &
+    WRITER=$!
+    exec 8>&-
+}
+
+@test "a key that is created again gets its time to live despite a broken connection" {
+    start_recreating_append drop
+    wait_until grep -q dropped "$T/mute.out"
+    break_connections
+    wait "$WRITER"
+    is FIRST redis_at a get key
+    redis_replies a '^[0-9]+$' ttl key
+}
+
+@test "a key that is created again keeps another client's later time to live" {
+    start_recreating_append
+    wait_until redis_replies a '^[0-9]+$' ttl key
+    redis_at a set key later ex 90000
+    break_connections
+    wait "$WRITER"
+    redis_replies a '^[0-9]{5}$' ttl key
+}
+
+@test "a signal between an append and its time to live does not fail the append" {
+    start_recreating_append drop
+    wait_until grep -q dropped "$T/mute.out"
+    kill "$WRITER"
+    wait "$WRITER"
+    is FIRST redis_at a get key
+    grep -q 'may have no time to live' "$T/mount.log"
+}
+
+@test "another client's value is saved if the rename of its field cannot store it" {
+    redis_at a hset hash from one to two
+    start_mute_relay "$T/a.sock" NEWER drop
+    mount_through_relay redis
+    redis_at a client pause 60000 write
+    mv "$M/hash/from" "$M/hash/to" 3>&- &
+    WRITER=$!
+    wait_until redis_replies a blocked_clients:1 info clients
+    redis_at a hset hash from NEWER 3>&- &
+    wait_until redis_replies a blocked_clients:2 info clients
+    redis_at a client unpause
+    wait_until grep -q dropped "$T/mute.out"
+    break_connections
+    fails wait "$WRITER"
+    is NEWER cat "$(sed -n 's/.*cannot store field .*the value is in //p' "$T/mount.log")"
+}
