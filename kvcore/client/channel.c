@@ -28,12 +28,16 @@ static void schedule_callbacks(struct channel *channel)
         uv_timer_start(&channel->callback_timer, on_callback_timer, 0, 0);
 }
 
+static bool may_have_written(const struct pending_request *ended)
+{
+    return (ended->was_sent || ended->was_tried) && kv_op_info(ended->op)->flags & KV_OP_W;
+}
+
 static void describe_timeout(struct channel *channel, const struct pending_request *ended, struct errmsg *errmsg)
 {
     const struct primary_conn *link = &channel->link;
-    bool writes = kv_op_info(ended->op)->flags & KV_OP_W;
     errmsg_append(errmsg, "%s: no reply within %g s", channel->text, channel->options.timeout_ms / 1000.0);
-    if ((ended->was_sent || ended->was_tried) && writes)
+    if (may_have_written(ended))
         errmsg_append(errmsg, "; the write may or may not have been executed");
     if (!primary_conn_is_up(link) && link->machine.failures)
         errmsg_append(errmsg, "; %u connection attempt%s failed, last: %s", link->machine.failures,
@@ -52,6 +56,11 @@ static void reply_for_ended(struct channel *channel, const struct pending_reques
 {
     struct errmsg errmsg;
     errmsg.text[0] = '\0';
+    if (ended->code == -EINTR && may_have_written(ended)) { /* programs repeat a call after EINTR */
+        kv_reply_fail(ret_reply, KV_UNCERTAIN, "%s: interrupted: the write may or may not have been executed",
+                      channel->text);
+        return;
+    }
     if (ended->code == -ETIMEDOUT)
         describe_timeout(channel, ended, &errmsg);
     else if (ended->code == KV_UNCERTAIN)
@@ -333,8 +342,10 @@ static void on_down(struct primary_conn *link, int code, bool was_up, bool rejec
         pending_connection_lost(&channel->table, code == -EPROTO ? code : 0, deadline_from_now(channel));
     deadline_set(channel);
     bool was_rejected = channel->rejected;
-    if (rejected)
+    if (rejected) {
         channel->rejected = code;
+        pending_session_lost(&channel->table); /* the login error would imply that a sent write has not executed */
+    }
     bool is_transient = code == -ETIMEDOUT || code == KV_LOADING || code == KV_MOVED ||
                         (code == -ECONNRESET && link->machine.failures < RESETS_MAX);
     if (rejected || (channel->options.fail_fast && !channel->ever_up && !is_transient))
@@ -384,7 +395,8 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
         return;
     }
     if (reply.error == KV_MOVED && !reply.routing_version && channel->link.machine.options.mode == CONNECT_PRIMARY &&
-        pending_may_resend(&channel->table, pending)) {
+        (pending_may_resend(&channel->table, pending) || kv_op_info(op)->flags & KV_OP_W)) {
+        pending->is_redirected = true;
         primary_conn_redirect(&channel->link, reply.primary);
         return;
     }

@@ -140,6 +140,7 @@ void pending_mark_sent(struct pending_table *table, struct pending_request *pend
     TAILQ_REMOVE(&table->waiting, pending, queue);
     TAILQ_INSERT_TAIL(&table->sent, pending, queue);
     pending->state = PENDING_SENT;
+    pending->is_redirected = false;
     table->sent_count++;
     pending->is_deadline_suspended = pending->deadline_ms && route_may_block(pending->op, pending->options);
     if (pending->is_deadline_suspended)
@@ -249,9 +250,9 @@ void pending_connection_lost(struct pending_table *table, int resend_code, int64
         bool is_idempotent = kv_op_info(pending->op)->flags & KV_OP_I;
         if (pending->withdrawn && (resend_code || !table->resumable))
             pending_end(table, pending, -EINTR);
-        else if (resend_code || !pending_may_resend(table, pending))
+        else if (resend_code || !(pending->is_redirected || pending_may_resend(table, pending)))
             pending_end(table, pending, is_idempotent ? resend_code : KV_UNCERTAIN);
-        pending->was_tried = true;
+        pending->was_tried |= !pending->is_redirected;
         unlist(table, pending);
         if (pending->call && !pending->ending) {
             pending->state = PENDING_WAITING;

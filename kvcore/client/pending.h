@@ -45,6 +45,7 @@ struct pending_request {
     bool ending;                /* the call fails with `code` as soon as callbacks may fire */
     bool was_sent;              /* with `ending`: the request was in flight when it failed */
     bool was_tried;             /* the request was sent over a connection that broke */
+    bool is_redirected;         /* the reply on this connection was KV_MOVED, so this attempt has not executed */
     bool withdrawn;             /* the caller has withdrawn the request */
     bool is_deadline_suspended; /* the request is at the server and may block indefinitely */
     int code;                   /* with `ending`: the error for the call */

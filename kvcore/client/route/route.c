@@ -261,11 +261,23 @@ static struct backend *backend_of(const struct route *route)
     return route->shard ? route->shard->backend : route->router->watch_backend;
 }
 
+/* Returns whether a shard may have applied a part of the write. A channel can tell that only for its own part. */
+static bool may_be_partly_applied(const struct route *route)
+{
+    const struct route *sub;
+    TAILQ_FOREACH(sub, &route->subrequests, sibling)
+        if (kv_op_info(sub->request.op)->flags & KV_OP_W && sub->state != ROUTE_BLOCKED)
+            return true;
+    return route->is_partly_applied;
+}
+
 void route_cancel(struct route *route, int code)
 {
     struct route *sub;
     if (route->cancel_code || route->state == ROUTE_DONE)
         return;
+    if (code == -EINTR && may_be_partly_applied(route))
+        code = KV_UNCERTAIN;
     route->cancel_code = code;
     route_stop_deadline(route);
     if (route->state == ROUTE_SENT && !route->is_rerouting && !route->router->closing)

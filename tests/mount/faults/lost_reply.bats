@@ -60,3 +60,32 @@ kill_mount_session() { kv clients --kill "$(kv clients --json | jq '.[] | select
     printf FIRST >"$T/value"
     overwrite_after kill_mount_session 1 dd if="$T/value" of="$T/mnt/key" conv=notrunc
 }
+
+@test "a handled signal does not make a program repeat an append" {
+    is_long
+    start_server
+    kv set key ''
+    start_mute_relay "$T/s.sock" FIRST
+    mount_kvfs "kv+unix://$T/mute.sock" "$T/mnt"
+    /usr/bin/python3 -c 'import os, signal, sys
+signal.signal(signal.SIGTERM, lambda *_: None)
+os.write(os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND), b"FIRST")' "$T/mnt/key" 2>"$T/error" 3>&- &
+    local writer=$!
+    wait_until is_written
+    kill $writer
+    wait_until grep -q 'Input/output error' "$T/error"
+    break_connections
+    fails wait $writer
+    is FIRST kv get key
+}
+
+@test "a buffered write is not logged as discarded if its session was killed" {
+    is_long
+    start_server --lease 1s
+    kv set key old
+    start_mute_relay "$T/s.sock" FIRST
+    mount_through_relay kv -o writeback
+    printf FIRST >"$T/value"
+    overwrite_after kill_mount_session 1 dd if="$T/value" of="$T/mnt/key" conv=notrunc,fsync
+    grep -q '5 bytes may or may not have been applied' "$T/mount.log"
+}

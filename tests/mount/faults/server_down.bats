@@ -72,20 +72,16 @@ expect_exit_status() {
 
 @test "a handled signal interrupts a blocked write or fsync" {
     local call
-    for call in 'os.write(fd, b"x")' 'os.fsync(fd)'; do
+    for call in 'EIO syswrite($file, "x")' 'EINTR $file->sync'; do
         start_server
         M=$T/mnt
         mount_kvfs "$KV_STORE" "$M"
         kv set file v
         exec 9<>"$M/file"
         kill -STOP "$SERVER_PID"
-        # Python raises the exception only after the system call has returned.
-        start_blocked /usr/bin/python3 -c "import os, sys
-fd = 9
-try:
-    $call
-except KeyboardInterrupt:
-    sys.exit(42)"
+        # The write has been sent, so it must not fail with EINTR, after which a program would repeat it.
+        start_blocked perl -MIO::Handle -e '$SIG{INT} = sub {}; open $file, "+<&=9" or die;' \
+            -e "${call#* } or \$!{${call%% *}} and exit 42"
         kill -INT "$WAITER"
         expect_exit_status 42
         exec 9>&-

@@ -267,6 +267,61 @@ static void lock_has_a_deadline_unless_it_is_waiting_on_the_server(void **state)
     assert_int_equal(waits.error, -ETIMEDOUT);
 }
 
+/* Leaves two appends waiting in a resumable session, of which the server has received the first. */
+static void disconnect_between_appends(struct fixture *f, struct call *tried, struct call *unsent)
+{
+    struct address address = mock_server_address(&f->server);
+    const struct client_options options = {.name = "test", .resumable = true, .on_state = on_state, .user = f};
+    assert_int_equal(client_new(&f->loop, &address, &options, &f->client), 0);
+    call_start(f, tried, KV_OP_APPEND, 1);
+    run_until(f, f->server.count == 1);
+    mock_server_stop_listening(&f->server);
+    mock_server_disconnect_all(&f->server);
+    run_until(f, f->downs == 1);
+    call_start(f, unsent, KV_OP_APPEND, 2);
+}
+
+static void interrupted_write_is_uncertain_if_it_was_ever_sent(void **state)
+{
+    struct fixture *f = *state;
+    struct call tried, unsent;
+    disconnect_between_appends(f, &tried, &unsent);
+    backend_cancel(client_backend(f->client), &tried.call, -EINTR);
+    backend_cancel(client_backend(f->client), &unsent.call, -EINTR);
+    run_until(f, f->completions == 2);
+    assert_int_equal(tried.error, KV_UNCERTAIN);
+    assert_int_equal(unsent.error, -EINTR);
+}
+
+static void rejected_reconnect_leaves_a_sent_write_uncertain(void **state)
+{
+    struct fixture *f = *state;
+    struct call tried, unsent;
+    disconnect_between_appends(f, &tried, &unsent);
+    f->server.hello_error = KV_NOAUTH;
+    mock_server_listen(&f->server);
+    run_until(f, f->completions == 2);
+    assert_int_equal(tried.error, KV_UNCERTAIN);
+    assert_non_null(strstr(tried.text, "no entry"));
+    assert_int_equal(unsent.error, KV_NOAUTH);
+}
+
+static void redirected_write_is_resent_once_and_in_order_without_a_session(void **state)
+{
+    struct fixture *f = *state;
+    static struct call write, get;
+    call_start(f, &write, KV_OP_WRITE, 1);
+    call_start(f, &get, KV_OP_GET, 2);
+    run_until(f, f->server.count == 2);
+    mock_send(&f->server.requests[0], &(struct kv_reply){.error = KV_MOVED});
+    run_until(f, f->server.count == 4 || write.completions);
+    assert_false(write.completions);
+    assert_int_equal(f->server.requests[2].op, KV_OP_WRITE);
+    mock_server_disconnect_all(&f->server);
+    run_until(f, write.completions);
+    assert_int_equal(write.error, KV_UNCERTAIN);
+}
+
 /* --- late replies --- */
 
 /* Without the report, the caller would assume that the write was not executed. */
@@ -280,6 +335,8 @@ static void late_reply_to_a_cancelled_write_is_reported(void **state)
     backend_cancel(client_backend(f->client), &append.call, -EINTR);
     backend_cancel(client_backend(f->client), &get.call, -EINTR);
     run_until(f, f->completions == 2);
+    assert_int_equal(append.error, KV_UNCERTAIN);
+    assert_int_equal(get.error, -EINTR);
     assert_int_equal(f->late_count, 0);
     mock_reply(&f->server.requests[1]);
     mock_reply(&f->server.requests[0]);
@@ -459,6 +516,9 @@ int main(void)
         TEST_FRESH(fail_fast_retries_after_a_closed_connection),
         TEST_FRESH(fail_fast_fails_calls_when_every_connection_is_closed),
         TEST_FRESH(fail_fast_reports_a_missing_socket),
+        TEST_FRESH(interrupted_write_is_uncertain_if_it_was_ever_sent),
+        TEST_FRESH(rejected_reconnect_leaves_a_sent_write_uncertain),
+        TEST_CONNECTED(redirected_write_is_resent_once_and_in_order_without_a_session),
         TEST_FRESH(wrong_password_fails_all_calls_immediately),
         TEST_FRESH(foreign_protocol_is_reported),
         TEST_FRESH(client_waits_for_a_loading_server),

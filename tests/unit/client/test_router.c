@@ -77,6 +77,19 @@ static void withdrawn_lock_request_is_not_redirected(void **state)
     assert_queues(0, 0, 0);
 }
 
+static void interrupted_write_is_uncertain_if_one_shard_has_applied_it(void **state)
+{
+    (void)state;
+    start_router(7, false);
+    const struct kv_ref keys[] = {key_at(1), key_at(2)};
+    struct result *del = submit((struct kv_request){.op = KV_OP_DEL, .inodes = keys, .inode_count = 2});
+    send_reply(1, KV_OP_DEL, OK);
+    send_reply(2, KV_OP_DEL, MOVED);
+    backend_cancel(router_backend(sim.router), &del->call, -EINTR);
+    advance(1);
+    expect_result(del, KV_UNCERTAIN);
+}
+
 static void remove_third_shard(void)
 {
     for (unsigned slot = 2; slot < SLOTS; slot += SHARDS)
@@ -492,6 +505,7 @@ int main(void)
         TEST(only_unsent_requests_are_rerouted_from_a_removed_shard),
         TEST(removed_shard_that_reconnects_in_time_completes_its_write),
         TEST(unsent_write_is_rerouted_even_if_its_old_shard_reconnects),
+        TEST(interrupted_write_is_uncertain_if_one_shard_has_applied_it),
         TEST(symlink_redirects_are_limited),
         TEST(mget_keeps_its_order_when_a_subrequest_is_split_again),
         TEST(mset_across_shards_requires_split_which_is_not_forwarded),
