@@ -15,6 +15,7 @@ struct cached_inode {
     uint64_t added_at; /* `last_sent` when the record was added */
     uint64_t parent;   /* the directory in which the inode was last seen, or 0 */
     uint64_t read_end; /* where the last direct read ended */
+    uint64_t window;   /* the bytes that the next sequential miss may fetch */
     LIST_HEAD(, cached_block) blocks;
     bool is_fetched;    /* the value came from the server, and has not been read yet */
     bool is_unreported; /* the record came from a listing, which the server does not count as a use */

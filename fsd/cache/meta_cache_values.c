@@ -272,7 +272,7 @@ static void extend_read(struct meta_cache *cache, const struct cached_inode *ino
     enum { FIRST_WINDOW_READS = 4 }; /* many programs read only a header */
     uint64_t start = block_start(read->offset), end = roundup(read->offset + read->length, BLOCK_BYTES);
     uint64_t window = meta_cache_value_bytes_max(
-        cache, start ? META_CACHE_WINDOW_BYTES : MIN(FIRST_WINDOW_READS * read->length, META_CACHE_WINDOW_BYTES));
+        cache, start ? MAX(inode->window, BLOCK_BYTES) : MIN(FIRST_WINDOW_READS * read->length, META_CACHE_WINDOW_BYTES));
     bool is_sequential = !start || read->offset == inode->read_end || find_block(cache, inode, start - BLOCK_BYTES);
     if (inode->attr.size > cache->values.bytes_max && (!is_sequential || window < BLOCK_BYTES))
         return;
@@ -287,11 +287,15 @@ bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *reques
 {
     bool is_hit = serve_blocks(cache, request, thread, true, ret_reply);
     struct cached_inode *inode = meta_cache_find_inode(cache, request->inode.id);
-    uint64_t end = request->offset + request->length;
+    uint64_t length = request->length, end = request->offset + length;
     if (!inode)
         return is_hit;
     if (!is_hit && !meta_cache_writes_of(cache, inode->attr.id)->in_flight)
         extend_read(cache, inode, request);
+    /* Each read adds twice its length to the window, and each miss subtracts what it fetches. That limits the waste if
+     * blocks are dropped before they are read. */
+    inode->window -= is_hit ? 0 : MIN(inode->window, request->length);
+    inode->window = MIN(inode->window + 2 * length, META_CACHE_WINDOW_BYTES);
     inode->read_end = end;
     return is_hit;
 }

@@ -20,7 +20,7 @@ static struct kv_request last_read; /* as sent to the server */
 static void lease_file(void)
 {
     struct meta_cache_request sent =
-        meta_cache_on_request(&cache, &(struct kv_request){KV_OP_STAT, .inode = kv_ref_id(ID)});
+        meta_cache_on_request(&cache, &(struct kv_request){KV_OP_STAT, .inode = kv_ref_id(attr.id)});
     meta_cache_on_reply(&cache, &sent, &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr = attr});
 }
 
@@ -57,12 +57,12 @@ static struct bytes range_of(uint64_t offset, uint64_t length)
 /* Returns whether the read was a hit, whose data it checks. A miss fills the cache. */
 static bool read_file(uint64_t offset, uint64_t length, uint64_t options)
 {
-    struct kv_request read = {KV_OP_READ, options, .inode = kv_ref_id(ID), .offset = offset, .length = length};
+    struct kv_request read = {KV_OP_READ, options, .inode = kv_ref_id(attr.id), .offset = offset, .length = length};
     struct kv_reply reply;
     if (!meta_cache_serve_direct(&cache, &read, 0, &reply)) {
         assert_true(read.offset <= offset && read.offset + read.length >= offset + length);
         struct meta_cache_request sent = meta_cache_on_request(&cache, &read);
-        meta_cache_fill_blocks(&cache, ID, &sent, range_of(read.offset, read.length));
+        meta_cache_fill_blocks(&cache, attr.id, &sent, range_of(read.offset, read.length));
         last_read = read;
         return false;
     }
@@ -135,8 +135,24 @@ static void sequential_reads_fetch_ahead(void **state)
     (void)state;
     for (uint64_t offset = 0; offset <= FILE_BYTES; offset += PAGE)
         read_file(offset, PAGE, 0);
-    assert_int_equal(cache.values.misses, 1 + howmany(FILE_BYTES - BLOCK, META_CACHE_WINDOW_BYTES));
+    enum { SMALLER_WINDOWS = 5 }; /* of 1, 2, 4, 8 and 16 blocks */
+    assert_int_equal(cache.values.misses, SMALLER_WINDOWS + howmany(FILE_BYTES - 31 * BLOCK, META_CACHE_WINDOW_BYTES));
     assert_true(read_file(1, 1 << 20, 0));
+}
+
+static void interleaved_streams_fetch_little_more_than_they_read(void **state)
+{
+    (void)state;
+    enum { STREAMS = 40, READ_BYTES = 16 * BLOCK };
+    uint64_t fetched = 0;
+    cache.values.bytes_max = 8 << 20;
+    for (attr.id = ID; attr.id < ID + STREAMS; attr.id++)
+        lease_file();
+    for (uint64_t offset = 0; offset < READ_BYTES; offset += PAGE) {
+        for (attr.id = ID; attr.id < ID + STREAMS; attr.id++)
+            fetched += read_file(offset, PAGE, 0) ? 0 : last_read.length;
+        assert_in_range(fetched, 0, 3 * STREAMS * READ_BYTES);
+    }
 }
 
 static void random_read_fetches_its_block_only_if_the_file_fits(void **state)
@@ -219,6 +235,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(hits_equal_the_file_after_random_changes, setup, teardown),
         cmocka_unit_test_setup_teardown(sequential_reads_fetch_ahead, setup, teardown),
+        cmocka_unit_test_setup_teardown(interleaved_streams_fetch_little_more_than_they_read, setup, teardown),
         cmocka_unit_test_setup_teardown(random_read_fetches_its_block_only_if_the_file_fits, setup, teardown),
         cmocka_unit_test_setup_teardown(read_that_overlaps_a_change_is_not_cached, setup, teardown),
         cmocka_unit_test_setup_teardown(only_a_repeated_read_is_served_under_a_lock, setup, teardown),
