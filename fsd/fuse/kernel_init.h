@@ -22,10 +22,11 @@ struct kernel_features {
     bool can_expire_entries;
     /* The kernel distrusts the reply to a lookup if it has evicted the inode since the request (Linux 6.14). */
     bool detects_evictions;
-    bool has_killpriv_v2;  /* a write, truncate or chown states whether it clears set-id bits (Linux 5.11) */
-    bool can_skip_flush;   /* the kernel knows FOPEN_NOFLUSH (Linux 5.16) */
-    bool can_map_direct;   /* a file with FOPEN_DIRECT_IO can have shared mappings (Linux 6.6) */
-    bool has_setxattr_ext; /* setting an ACL states whether it clears S_ISGID (Linux 5.13) */
+    bool has_killpriv_v2;    /* a write, truncate or chown states whether it clears set-id bits (Linux 5.11) */
+    bool can_skip_flush;     /* the kernel knows FOPEN_NOFLUSH (Linux 5.16) */
+    bool can_map_direct;     /* a file with FOPEN_DIRECT_IO can have shared mappings (Linux 6.6) */
+    bool has_direct_map_bug; /* but writes through them can be lost (before Linux 6.9) */
+    bool has_setxattr_ext;   /* setting an ACL states whether it clears S_ISGID (Linux 5.13) */
 };
 
 /* Returns the offset of the name in the body of a SETXATTR. */

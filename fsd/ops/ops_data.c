@@ -66,7 +66,9 @@ static const struct kv_request *finish_notified_write(struct fs_call *call, cons
 static const struct kv_request *reply_to_direct_write(struct fs_call *call, const struct kv_reply *reply,
                                                       uint64_t offset, uint64_t size)
 {
-    if (reply->error || !direct_io_on_written(call->fs, call->id, offset, size))
+    if (reply->error)
+        pending_writes_end(&call->fs->direct_io.pending, call, false);
+    if (reply->error || !direct_io_on_written(call, offset, size))
         return reply_to_write(call, reply);
     /* Until then, the reply to a lookup or getattr must not give the kernel the new size. */
     if (call->flags & O_APPEND && attr_barrier_state(&call->fs->barrier, call->id)->contents != PART_ABSENT)
@@ -180,6 +182,8 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     bool is_paged = paged_write_is_paged(file);
     if (is_paged && !paged_write_begin(req, id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)))
         return;
+    if (is_paged)
+        pending_writes_on_fill(&fs_of(req)->direct_io.pending, id_of_ino(ino), (uint64_t)offset, size);
     if (direct_io_is_direct(file))
         attr_barrier_note(&fs_of(req)->barrier, id_of_ino(ino), INODE_DIRECT_WRITE);
     if (is_paged && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file, false)) {
@@ -194,6 +198,10 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     call->size = size;
     call->flags = file->flags;
     call->is_mapped = file->writepage;
+    if (direct_io_is_direct(file) && direct_io_begin_write(call, bytes_make(data, size)) < 0) {
+        fs_resume(call, NULL, -ENOMEM);
+        return;
+    }
     bool checks_setid = req->drops_setid && is_direct_handle(req);
     const struct kv_attr *cached = checks_setid ? fs_cached_attr(call->fs, call->id, false) : NULL;
     bool has_setid = cached && cached->mode & (S_ISUID | S_ISGID);
@@ -254,9 +262,24 @@ static bool may_have_capability(struct kernel_request *req)
     return !inode->has_no_capability;
 }
 
+static void write_mapped(struct kernel_request *req, uint64_t ino, struct bytes data, off_t offset,
+                         struct kernel_file *file)
+{
+    struct buf copy = {0};
+    if (pending_writes_apply(&fs_of(req)->direct_io.pending, id_of_ino(ino), (uint64_t)offset, &data, &copy) < 0)
+        kernel_reply_error(req, ENOMEM);
+    else
+        write_data(req, ino, data.data, data.len, offset, file);
+    buf_close(&copy);
+}
+
 void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
               struct kernel_file *file)
 {
+    if (file->writepage) {
+        write_mapped(req, ino, bytes_make(data, size), offset, file);
+        return;
+    }
     if (!is_direct_handle(req) || !may_have_capability(req)) {
         write_data(req, ino, data, size, offset, file);
         return;

@@ -159,6 +159,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
 static const struct kv_request *request_data(struct fs_call *call)
 {
     record_read(call->req, call->id, call->offset, call->size);
+    pending_writes_on_fill(&call->fs->direct_io.pending, call->id, call->offset, call->size);
     call->finish = finish_read;
     call->second = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};

@@ -1,4 +1,4 @@
-/* The rules for a write(2) that goes through the page cache. Only a mount without handles and a kernel before Linux 6.6
+/* The rules for a write(2) that goes through the page cache. Only a mount without handles and a kernel before Linux 6.9
  * send such writes (direct_io.h).
  *
  * The kernel copies the data into its pages before it sends the request, at an offset that follows from its own size of

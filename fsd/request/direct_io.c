@@ -23,8 +23,8 @@ static bool is_quiet(struct fs *fs, uint64_t id)
            !meta_cache_is_writing(&fs->meta_cache, id) && !writeback_is_dirty(fs, id);
 }
 
-/* Before Linux 6.6, a direct handle cannot have shared mappings. Its write also does not wait for the write-back of a
- * mapped page, which would then overwrite it. */
+/* Before Linux 6.6, a direct handle cannot have shared mappings. Its write also does not wait for a write-back in
+ * progress. */
 static bool is_needed_on_old_kernel(const struct open_inode *inode, int flags)
 {
     return (flags & (O_ACCMODE | O_DIRECT)) == O_WRONLY && (flags & O_APPEND || !inode->may_be_dirty);
@@ -34,6 +34,8 @@ bool direct_io_is_needed(struct fs *fs, const struct open_inode *inode, int flag
 {
     if (flags & OPEN_FOR_EXEC) /* each mapping of a direct handle drops all pages of the file */
         return false;
+    if (fs->conn->features.has_direct_map_bug && (flags & O_ACCMODE) == O_RDWR)
+        return (flags & (O_APPEND | O_DIRECT)) == O_APPEND; /* a paged append could be split */
     if (fs->direct_io.is_forced)
         return true;
     if (!fs->conn->features.can_map_direct)
@@ -63,9 +65,20 @@ static bool invalidate_range(struct fs *fs, uint64_t id, uint64_t offset, uint64
     return notifier_inode(fs->notifier, id, true);
 }
 
-bool direct_io_on_written(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
+/* No write-back covers an append, which is beyond the kernel's size. open(2) warns against mappings with O_DIRECT. */
+int direct_io_begin_write(const struct fs_call *call, struct bytes data)
 {
-    bool waits = invalidate_range(fs, id, offset, size) && fs->direct_io.waiting < fs->direct_io.waiting_max;
+    if (call->flags & (O_APPEND | O_DIRECT) || !lookup_counts_paged(&call->fs->inodes, call->id))
+        return 0;
+    return pending_writes_add(&call->fs->direct_io.pending, call, call->id, call->offset, data);
+}
+
+bool direct_io_on_written(const struct fs_call *call, uint64_t offset, uint64_t size)
+{
+    struct fs *fs = call->fs;
+    bool is_queued = invalidate_range(fs, call->id, offset, size);
+    pending_writes_end(&fs->direct_io.pending, call, is_queued);
+    bool waits = is_queued && fs->direct_io.waiting < fs->direct_io.waiting_max;
     fs->direct_io.waiting += waits;
     return waits;
 }

@@ -23,12 +23,14 @@
 #ifndef KV_FSD_REQUEST_DIRECT_IO_H
 #define KV_FSD_REQUEST_DIRECT_IO_H
 
+#include "fsd/cache/pending_writes.h"
 #include "fsd/fuse/kernel_reply.h"
 
 #include <stdbool.h>
 
 struct client;
 struct fs;
+struct fs_call;
 struct kv_attr;
 struct open_inode;
 
@@ -38,6 +40,7 @@ struct direct_io {
     unsigned waiting, waiting_max; /* the number of direct writes that wait for the notifier, and its limit */
     bool is_forced;                /* the mount option direct_io */
     const struct client *client;   /* borrowed; NULL for an embedded store */
+    struct pending_writes pending;
 };
 
 /* Returns whether a new handle with these open(2) flags gets FOPEN_DIRECT_IO. */
@@ -51,9 +54,11 @@ static inline bool direct_io_is_direct(const struct kernel_file *file) { return 
 /* Records that the page cache may get data of this file, unless the read or write is direct. */
 void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct kernel_file *file);
 
-/* Call this after each direct write. If it returns true, wait for the notifier (fs_await_kernel), call
+/* Call this before a direct write is sent or buffered. Returns -ENOMEM on failure. */
+int direct_io_begin_write(const struct fs_call *call, struct bytes data);
+/* Call this after each successful direct write. If it returns true, wait for the notifier (fs_await_kernel), call
  * direct_io_on_notified, and only then reply to the write. */
-bool direct_io_on_written(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
+bool direct_io_on_written(const struct fs_call *call, uint64_t offset, uint64_t size);
 void direct_io_on_notified(struct direct_io *direct_io);
 
 #endif

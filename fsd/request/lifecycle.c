@@ -38,6 +38,7 @@ void fs_close(struct fs *fs)
         free(call);
     }
     CHECK(!fs->call_count);
+    pending_writes_on_dropped(&fs->direct_io.pending);
     releases_close(&fs->releases);
     inuse_replies_reset(&fs->inuse);
     control_files_close(&fs->control);

@@ -18,7 +18,7 @@ from model import HELD, is_prefix, key_in
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
 START_S = 30
-CAN_MAP_DIRECT = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 6)  # a direct handle allows MAP_SHARED
+CAN_MAP_DIRECT = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 9)  # O_RDWR handles are direct
 # A loopback address that only this run uses, so that no other process takes the port of a node that is not running.
 HOST = socket.inet_ntoa((0x7F010000 + os.getpid()).to_bytes(4, "big"))
 PASSWORD = "coherence"  # required because the server listens beyond loopback for the fault `link`

@@ -190,7 +190,7 @@ def parse_options():
     parser.add_argument("--shards", type=int, default=0, help="use a cluster of this many shards, each with --replicas")
     parser.add_argument("--proxy", action="store_true", help="mounts and key clients reach the cluster through kvproxy")
     parser.add_argument("--users", action="store_true", help="mounts and key clients are users with different permissions")
-    parser.add_argument("--mount-options", help="as for kvfs -o (direct_io with --embedded, since Linux 6.6)")
+    parser.add_argument("--mount-options", help="as for kvfs -o (direct_io with --embedded, since Linux 6.9)")
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"inject one of these per round: {' '.join(faults.KINDS)}")
     parser.add_argument("--records", nargs="*", choices=[[], *record_rounds.KINDS], metavar="ROUND",

@@ -90,3 +90,25 @@ finally:
     os.kill(holder, signal.SIGCONT)
 PY
 }
+
+mapped_writes() { timeout 200 /usr/bin/python3 "$BATS_TEST_DIRNAME/mapped_writes.py" "$1" "$M/$1" "$2" 3>&-; }
+
+@test "the write-back of a mapping does not undo a write through an older descriptor" {
+    start_server
+    M=$T/mnt
+    mount_kvfs "$KV_STORE" "$M"
+    mapped_writes earlier 1
+}
+
+@test "concurrent writes to one page through a descriptor and a mapping both last" {
+    local option
+    is_long
+    printf '6.9\n%s\n' "$(uname -r)" | sort -CV || skip "O_RDWR uses pages before Linux 6.9"
+    start_server
+    for option in rw writeback; do
+        M=$T/$option
+        mount_kvfs "$KV_STORE" "$M" -o $option
+        mapped_writes concurrent 1000
+        mapped_writes later 300
+    done
+}
