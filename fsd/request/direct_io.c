@@ -23,13 +23,8 @@ static bool is_quiet(struct fs *fs, uint64_t id)
            !meta_cache_is_writing(&fs->meta_cache, id) && !writeback_is_dirty(fs, id);
 }
 
-/* Before Linux 6.6, a direct handle cannot have shared mappings. Its write also does not wait for a write-back in
- * progress. */
-static bool is_needed_on_old_kernel(const struct open_inode *inode, int flags)
-{
-    return (flags & (O_ACCMODE | O_DIRECT)) == O_WRONLY && (flags & O_APPEND || !inode->may_be_dirty);
-}
-
+/* Before Linux 6.6, a direct handle cannot have shared mappings. Its write also does not wait for the write-back of a
+ * mapped page, so only appends are direct. */
 bool direct_io_is_needed(struct fs *fs, const struct open_inode *inode, int flags)
 {
     if (flags & OPEN_FOR_EXEC) /* each mapping of a direct handle drops all pages of the file */
@@ -39,7 +34,7 @@ bool direct_io_is_needed(struct fs *fs, const struct open_inode *inode, int flag
     if (fs->direct_io.is_forced)
         return true;
     if (!fs->conn->features.can_map_direct)
-        return is_needed_on_old_kernel(inode, flags);
+        return (flags & (O_ACCMODE | O_APPEND | O_DIRECT)) == (O_WRONLY | O_APPEND);
     return (flags & O_ACCMODE) != O_RDONLY || !is_quiet(fs, inode->id);
 }
 

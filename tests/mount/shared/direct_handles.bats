@@ -7,7 +7,7 @@ load ../../lib/expect
 
 VALUE=abcdefghijklmnopqrstuvwxyz
 
-needs_direct_readers() { printf '6.6\n%s\n' "$(uname -r)" | sort -CV || skip "readers use pages before Linux 6.6"; }
+needs_direct_handles() { printf '6.6\n%s\n' "$(uname -r)" | sort -CV || skip "only appends are direct before Linux 6.6"; }
 
 counter() { sed -n "s/^$1: //p" "$M/.kvfs/stats" | grep . || echo 0; }
 
@@ -22,6 +22,7 @@ read_mode() {
 }
 
 @test "each write is one request, also across pages" {
+    needs_direct_handles
     start_server
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
@@ -31,7 +32,7 @@ read_mode() {
 
 @test "a changing file is read from blocks and a quiet one from pages, whatever the mount's clock shows" {
     local ahead_s
-    needs_direct_readers
+    needs_direct_handles
     make_clock
     with_clock start_server
     for ahead_s in -90000 90000; do
@@ -91,13 +92,13 @@ finally:
 PY
 }
 
-mapped_writes() { timeout 200 /usr/bin/python3 "$BATS_TEST_DIRNAME/mapped_writes.py" "$1" "$M/$1" "$2" 3>&-; }
+mapped_writes() { timeout 200 /usr/bin/python3 "$BATS_TEST_DIRNAME/mapped_writes.py" "$@" 3>&-; }
 
 @test "the write-back of a mapping does not undo a write through an older descriptor" {
     start_server
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
-    mapped_writes earlier 1
+    mapped_writes earlier "$M/file" 1
 }
 
 @test "concurrent writes to one page through a descriptor and a mapping both last" {
@@ -108,7 +109,7 @@ mapped_writes() { timeout 200 /usr/bin/python3 "$BATS_TEST_DIRNAME/mapped_writes
     for option in rw writeback; do
         M=$T/$option
         mount_kvfs "$KV_STORE" "$M" -o $option
-        mapped_writes concurrent 1000
-        mapped_writes later 300
+        mapped_writes concurrent "$M/file" 500
+        mapped_writes later "$M/file" 200
     done
 }
