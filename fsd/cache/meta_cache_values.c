@@ -271,8 +271,9 @@ static void extend_read(struct meta_cache *cache, const struct cached_inode *ino
 {
     enum { FIRST_WINDOW_READS = 4 }; /* many programs read only a header */
     uint64_t start = block_start(read->offset), end = roundup(read->offset + read->length, BLOCK_BYTES);
-    uint64_t window = meta_cache_value_bytes_max(
-        cache, start ? MAX(inode->window, BLOCK_BYTES) : MIN(FIRST_WINDOW_READS * read->length, META_CACHE_WINDOW_BYTES));
+    uint64_t window =
+        meta_cache_value_bytes_max(cache, start ? MAX(inode->window, BLOCK_BYTES)
+                                                : MIN(FIRST_WINDOW_READS * read->length, META_CACHE_WINDOW_BYTES));
     bool is_sequential = !start || read->offset == inode->read_end || find_block(cache, inode, start - BLOCK_BYTES);
     if (inode->attr.size > cache->values.bytes_max && (!is_sequential || window < BLOCK_BYTES))
         return;
