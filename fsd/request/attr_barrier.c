@@ -477,15 +477,6 @@ static bool may_be_preempted(const struct attr_barrier *barrier, const struct at
            read->timer.elapsed_ms < PREEMPTION_MS;
 }
 
-/* A truncation that has stored its size makes the kernel discard any other until it has dropped the READ's page. */
-static bool is_truncation_blocked(const struct attr_barrier *barrier, const struct attr_wait *read,
-                                  const struct stat *cached)
-{
-    const struct inode_state *state = attr_barrier_state(barrier, read->attr.id);
-    return state->reply == REPLY_OVERTAKEN && state->reply_sets_size &&
-           state->reply_bytes == (uint64_t)cached->st_size && inode_probe_thread_state((pid_t)state->writer) == 'D';
-}
-
 /* Returns whether the worker should store `wanted`. A new size beside old pages would expose their null bytes. */
 static bool should_store(struct attr_repair *repair, struct attr_wait *wait, const struct stat *wanted,
                          const struct stat *cached)
@@ -498,10 +489,6 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
                                               has_old_last_page(repair->barrier, wait, (uint64_t)cached->st_size))) {
         if (is_read(wait))
             attr_barrier_keep_size(repair->barrier, wait, (uint64_t)cached->st_size);
-        return false;
-    }
-    if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX && is_truncation_blocked(repair->barrier, wait, cached)) {
-        attr_barrier_keep_size(repair->barrier, wait, (uint64_t)cached->st_size);
         return false;
     }
     if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX &&

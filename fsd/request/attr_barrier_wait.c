@@ -31,13 +31,10 @@ static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *
     if (writer != 'D' &&
         age_ms(barrier, read) < (writer == 'R' || writer < 0 ? PREEMPTION_MS : ATTR_BARRIER_OPTIONAL_MS))
         return;
-    bool is_stored = state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
-                     (uint64_t)cached.st_size == state->reply_bytes;
-    /* The thread may be in its next write already. The kernel then accepts a smaller size. */
-    bool may_shrink = is_stored && state->reply_bytes > read->attr.size;
-    if ((writer != 'D' && writer > 0) || is_reply_harmless(state, read) || may_shrink)
+    if ((writer != 'D' && writer > 0) || is_reply_harmless(state, read))
         read->parts = INODE_SIZE;
-    else if (is_stored)
+    else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
+             (uint64_t)cached.st_size == state->reply_bytes)
         attr_barrier_keep_size(barrier, read, state->reply_bytes);
     else
         set_result(read, ATTR_WAIT_TOO_LARGE);
@@ -52,25 +49,12 @@ static bool peek(struct attr_barrier *barrier, uint64_t id, struct stat *ret_att
     return false;
 }
 
-static bool has_locked(const struct attr_wait *read, uint64_t offset)
+/* A truncation exposes no null bytes if it lowers the kernel's size, or if the READ has locked the old last page. The
+ * kernel then drops all pages itself. */
+static bool is_safe_truncation(const struct inode_state *state, const struct attr_wait *read, uint64_t kernel_bytes)
 {
-    return read->read_start <= offset && offset < read->read_end;
-}
-
-/* Returns whether the reply to a truncation or direct write may precede the drop. It exposes no null bytes if it does
- * not raise the kernel's size, or if the READ has locked the old last page. A truncation that changes the size drops
- * all pages itself. Otherwise they stay stale, and the next getattr waits for their drop. */
-static bool may_precede_drop(const struct attr_barrier *barrier, const struct attr_wait *write,
-                             const struct attr_wait *read, uint64_t kernel_bytes)
-{
-    const struct inode_state *state = attr_barrier_state(barrier, read->attr.id);
-    if (state->reply == REPLY_APPLIED || (state->reply_bytes > kernel_bytes && !has_locked(read, kernel_bytes)))
-        return false;
-    bool sends_getattr = barrier->fs->backend->shared;
-    if (state->reply_sets_size)
-        return kernel_bytes != read->attr.size &&
-               (state->reply_bytes != kernel_bytes || (sends_getattr && kernel_bytes > read->attr.size));
-    return sends_getattr && read->parts & INODE_REPLY && !write->write_end;
+    return state->reply != REPLY_APPLIED && state->reply_sets_size && state->reply_bytes != kernel_bytes &&
+           (state->reply_bytes < kernel_bytes || (read->read_start <= kernel_bytes && kernel_bytes < read->read_end));
 }
 
 /* A READ depends on the write only if it needs the inode's lock, or if the kernel keeps discarding its size. Any other
@@ -78,16 +62,8 @@ static bool may_precede_drop(const struct attr_barrier *barrier, const struct at
 static void release_page(struct attr_barrier *barrier, struct attr_wait *write, struct attr_wait *read)
 {
     struct stat cached;
-    if (!peek(barrier, read->attr.id, &cached)) {
-        if (read->parts & INODE_REPLY && age_ms(barrier, read) >= PREEMPTION_MS)
-            set_result(read, ATTR_WAIT_TOO_LARGE);
-        return;
-    }
-    uint64_t bytes = (uint64_t)cached.st_size;
-    if (read->parts & INODE_REPLY && bytes == read->attr.size &&
-        attr_barrier_state(barrier, read->attr.id)->reply_bytes <= bytes)
-        read->parts = INODE_SIZE; /* the data fits the kernel's size, which the reply cannot raise */
-    else if (may_precede_drop(barrier, write, read, bytes))
+    uint64_t bytes = peek(barrier, read->attr.id, &cached) ? (uint64_t)cached.st_size : read->attr.size;
+    if (bytes != read->attr.size && is_safe_truncation(attr_barrier_state(barrier, read->attr.id), read, bytes))
         set_result(write, ATTR_WAIT_DONE);
     else if (read->parts & INODE_REPLY)
         set_result(read, ATTR_WAIT_TOO_LARGE);

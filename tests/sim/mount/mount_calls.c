@@ -105,9 +105,6 @@ static bool end_io(const struct observer *call, const struct vfs_file *file, int
     if (rc == -EINTR && (workload == WORKLOAD_OVERWRITE || workload == WORKLOAD_PREEMPTED_WORKER))
         run_fail(VIOLATION_SIGBUS, "%s on %c fails at a constant size", call->call, call->host->name);
     bool is_exception = rc == -EINTR && past_has_changed(call, id_of(file));
-    /* A direct write of the last page must fail no READ. A truncation in progress may, because it fixes the size. */
-    if (workload == WORKLOAD_TAIL && !call->host->vfs.is_old && mount_run.options.setting <= SETTING_USER)
-        is_exception &= file->inode->is_size_unstable;
     if (is_exception)
         run_fail(VIOLATION_EINTR, "%s on %c fails after a local change", call->call, call->host->name);
     return end_call(call, rc, is_exception);
@@ -259,10 +256,6 @@ static struct change choose_change(const struct program *program, enum call call
         change.count = end - change.offset;
     if (call == CALL_APPEND && size >= FULL_CELLS)
         change.call = CALL_TRUNCATE;
-    if (mount_run.options.workload == WORKLOAD_TAIL && (call == CALL_WRITE || call == CALL_TRUNCATE)) {
-        change.offset = PAGE_CELLS;
-        change.count = 1;
-    }
     if (call == CALL_UTIMES_DIR)
         change.name = past_dir_of(change.name);
     return change;

@@ -43,8 +43,6 @@ static const struct workload {
     [WORKLOAD_OVERWRITE] = {FILE_READS | IN_PLACE, IN_PLACE, .names_max = 1},
     [WORKLOAD_APPEND] = {BIT(STAT) | BIT(READ) | BIT(SEEK) | BIT(APPEND), BIT(APPEND), .names_max = 1},
     [WORKLOAD_RESIZE] = {FILE_READS | BIT(WRITE) | BIT(TRUNCATE) | BIT(CHMOD), RESIZES | BIT(SET), .names_max = 1},
-    [WORKLOAD_TAIL] = {BIT(READ) | BIT(MAP) | BIT(WRITE) | BIT(TRUNCATE), BIT(WRITE) | BIT(TRUNCATE), 1,
-                       .slow_point = "drop pages"},
     [WORKLOAD_NAMES] = {BIT(REOPEN) | BIT(STAT) | BIT(STAT_DIR) | BIT(RECLAIM) | RENAMES | BIT(LINK),
                         RENAMES | BIT(LINK), .names_max = FILE_NAMES},
     [WORKLOAD_LISTINGS] = {DIR_READS | RENAMES, RENAMES | BIT(UTIMES_DIR), .names_max = 2},

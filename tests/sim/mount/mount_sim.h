@@ -20,7 +20,6 @@
     X(OVERWRITE, "overwrite") /* a file of constant size, with chmod and utimes */                                     \
     X(APPEND, "append")                                                                                                \
     X(RESIZE, "resize")                                                                                                \
-    X(TAIL, "tail") /* all hosts truncate the last page and write it again */                                          \
     X(NAMES, "names")                                                                                                  \
     X(LISTINGS, "listings")                                                                                            \
     X(SLOW_CHMOD, "slow-chmod") /* each of these four has few calls, and delays one kind of reply */                   \
