@@ -362,7 +362,7 @@ static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch
     return rc;
 }
 
-int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index)
+static int promote(struct engine *engine, uint64_t epoch, bool lost, bool scopes_valid, uint64_t *ret_index)
 {
     struct store *store = &engine->store;
     uint64_t committed = store->role.has_uncommitted ? 0 : store->state.index;
@@ -372,7 +372,6 @@ int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *r
     CHECK(epoch > engine_log_end(engine).epoch);
     drop_partial(&engine->role);
     struct epoch_start start = {.sequence = store->state.tree->first_sequence};
-    bool scopes_valid = !lost && (store->role.is_replica || store->is_replicated);
     unsigned flags = (store->role.is_replica ? EPOCH_TAKEN_OVER : 0) | (scopes_valid ? EPOCH_SCOPES_VALID : 0);
     rc = reservations_plan_epoch(&engine->reservations, epoch, lost, &start);
     if (rc == 0)
@@ -390,6 +389,18 @@ int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *r
     store_become_primary(store);
     engine_start_primary(engine);
     return 0;
+}
+
+int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index)
+{
+    bool scopes_valid = !lost && (engine->store.role.is_replica || engine->store.is_replicated);
+    return promote(engine, epoch, lost, scopes_valid, ret_index);
+}
+
+int engine_promote_standalone(struct engine *engine)
+{
+    uint64_t index;
+    return promote(engine, engine_log_end(engine).epoch + 1, engine->store.role.is_replica, false, &index);
 }
 
 int engine_restore_id(struct engine *engine, uint64_t node_id)

@@ -74,6 +74,8 @@ bool engine_is_corrupt(const struct engine *engine);
  * save is in progress. The store then keeps its role, and the caller may repeat the call, also with a higher epoch.
  */
 int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index);
+/* Like engine_promote, for a node that leaves its shard. A primary has lost nothing, so it keeps its write verifier. */
+int engine_promote_standalone(struct engine *engine);
 
 /* Restores the original node id in a copied data directory, which was given a new id, so that the copy replaces the
  * original. Returns -errno on failure, or -EINPROGRESS if the call must be repeated when node.conf has been saved. */

@@ -75,6 +75,8 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
     if (!lost && (config->cause == CAUSE_SWITCHOVER ||
                   (config->cause == CAUSE_FAILOVER && before.epoch + 1 == replication->member.shard.epoch)))
         reservations_clear_loss(&replication->engine->reservations);
+    if (lost && !replication->engine->store.role.is_replica) /* clients must fetch the new write verifier */
+        replication->server.close_clients(replication->server.user);
     int rc = engine_promote(replication->engine, replication->member.shard.epoch, lost, ret_index);
     if (rc < 0)
         return rc;

@@ -99,7 +99,6 @@ static void on_removed(uv_work_t *work, int status)
 void replication_advance_leave(struct replication *replication)
 {
     struct engine *engine = replication->engine;
-    uint64_t index;
     if (replication->leave == LEAVE_DUE && !replication->member.save.is_running) {
         replication->leave = LEAVE_REMOVING;
         queue_work(replication, work_remove, on_removed);
@@ -108,7 +107,7 @@ void replication_advance_leave(struct replication *replication)
         return;
     int rc = replication->save.rc;
     if (rc == 0 && (replication->member.in_shard || engine->store.role.is_replica))
-        rc = engine_promote(engine, engine_log_end(engine).epoch + 1, true, &index);
+        rc = engine_promote_standalone(engine);
     if (rc != -EINPROGRESS)
         finish_leave(replication, rc);
 }
