@@ -239,7 +239,10 @@ static void on_late(void *user, enum kv_op op, const struct kv_reply *reply)
     store_events_on_late_reply(user, op, reply);
 }
 
-static void on_write_loss(void *user, uint64_t id) { writeback_on_write_loss(((struct store_events *)user)->fs, id); }
+static void on_write_loss(void *user, uint64_t id, bool is_unverified)
+{
+    writeback_on_write_loss(((struct store_events *)user)->fs, id, is_unverified);
+}
 
 static void on_state(void *user, bool connected, const struct errmsg *reason)
 {

@@ -721,6 +721,16 @@ bool write_buffer_mark_lost(struct write_buffer *buffer, uint64_t id, bool has_h
     return true;
 }
 
+void write_buffer_mark_short(struct write_buffer *buffer, uint64_t id, bool has_handles)
+{
+    struct write_buffer_file *file = has_handles ? file_find(buffer, id) : file_get(buffer, id);
+    if (!file)
+        return;
+    file->has_unseen_writers = !has_handles;
+    for (struct write_buffer_handle *handle = LIST_FIRST(&file->handles); handle; handle = LIST_NEXT(handle, link))
+        handle->predates_loss = true;
+}
+
 int write_buffer_check_loss(struct write_buffer *buffer, uint64_t id)
 {
     struct write_buffer_file *file = file_find(buffer, id);

@@ -167,6 +167,8 @@ void write_buffer_on_emptied(struct write_buffer *buffer, uint64_t id, uint64_t 
 /* Records that the store may have lost acknowledged changes of the file. `has_handles` is false if the mount does not
  * see opens. Returns false if memory runs out. */
 bool write_buffer_mark_lost(struct write_buffer *buffer, uint64_t id, bool has_handles);
+/* Like write_buffer_mark_lost, but records no error: it affects only write_buffer_may_be_short. */
+void write_buffer_mark_short(struct write_buffer *buffer, uint64_t id, bool has_handles);
 /* Returns -EIO if a write must fail because such a loss has not been reported, or 0. */
 int write_buffer_check_loss(struct write_buffer *buffer, uint64_t id);
 /* Returns whether a writer's offset may be beyond the end of the file because of such a loss. */

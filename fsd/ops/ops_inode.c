@@ -148,6 +148,15 @@ static const struct kv_request *finish_stat_for_truncation(struct fs_call *call,
     return &call->second;
 }
 
+/* Continues a resize of a file whose end the store may have lost. An extension would put null bytes in its place. */
+static const struct kv_request *finish_stat_for_resize(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || call->second.size > reply->attr.size)
+        return finish_setattr(call, reply->error ? reply : &(struct kv_reply){.error = -EIO});
+    call->finish = finish_setattr;
+    return &call->second;
+}
+
 void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int valid, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
@@ -168,6 +177,9 @@ void op_setattr(struct kernel_request *req, uint64_t ino, struct stat *attr, int
     } else if (fs->buffers_writes && !cached && valid & FATTR_SIZE && !attr->st_size && !setattr_needs_owner(valid)) {
         call->finish = finish_stat_for_truncation;
         call->handle = handle;
+        first = &stat;
+    } else if (valid & FATTR_SIZE && attr->st_size && !setattr_needs_owner(valid) && writeback_may_be_short(fs, id)) {
+        call->finish = finish_stat_for_resize;
         first = &stat;
     } else if (req->caller.uid && setattr_needs_groups(attr, valid)) {
         call->finish = finish_attr;

@@ -38,11 +38,14 @@ static void on_timer(uv_timer_t *timer);
 
 static void run_soon(struct writeback *writeback) { uv_timer_start(&writeback->timer, on_timer, 0, 0); }
 
-/* The inode's error is kept until newer ones displace it. */
+/* The inode's error is kept until newer ones displace it. Lost writes have their own ring. */
 static void writeback_forget(struct fs *fs, uint64_t id)
 {
     struct writeback *writeback = fs->writeback;
-    if (!write_buffer_peek_error(&writeback->buffer, id) && !write_buffer_may_be_short(&writeback->buffer, id))
+    bool has_error = write_buffer_peek_error(&writeback->buffer, id), is_short = writeback_may_be_short(fs, id);
+    if (is_short && !has_error) /* no writer is left */
+        write_buffer_on_emptied(&writeback->buffer, id, UINT64_MAX);
+    if (is_short || !has_error)
         return;
     for (size_t i = 0; i < WRITEBACK_FORGOTTEN_MAX; i++)
         if (writeback->forgotten[i] == id)
@@ -104,7 +107,8 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
         write_buffer_visit_dependents(call->change, cancel_change, error);
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
     fs_record_write(call, reply, 0);
-    if (error == -ETIMEDOUT || error == -ENOTCONN || error == -ECANCELED || error == KV_UNCERTAIN) { /* no reply */
+    bool is_cancelled = error == -ECANCELED || (error == -EIO && writeback_may_be_short(fs, call->id));
+    if (error == -ETIMEDOUT || error == -ENOTCONN || is_cancelled || error == KV_UNCERTAIN) { /* no reply */
         sent.save_error = loss.save_error;
         report_loss(writeback, call->id, sent, error, true);
         loss.changes -= sent.changes;
@@ -332,12 +336,16 @@ static int take_request_error(struct fs_call *call, const struct kv_request *req
 {
     struct write_buffer *buffer = &call->fs->writeback->buffer;
     uint64_t *ids = call->dependent_ids;
-    if ((ids[0] = written_id(request)) && take_loss(call, ids[0]))
-        return -EIO;
-    if (request->op == KV_OP_COPY && request->target_offset && write_buffer_may_be_short(buffer, ids[0]))
-        return -EOPNOTSUPP; /* a copy cannot be conditional; the kernel falls back to writes */
-    if (call->is_mapped)    /* ignores a gap, because the kernel would discard the rejected page */
+    ids[0] = written_id(request);
+    /* The kernel would discard a rejected page, and skip the FSYNC that reports and clears a loss. */
+    if (call->is_mapped)
         return write_buffer_write_error(buffer, call->id);
+    if (ids[0] && take_loss(call, ids[0]))
+        return -EIO;
+    bool may_pad = (request->op == KV_OP_COPY && request->target_offset) ||
+                   (request->op == KV_OP_FALLOCATE && !(request->options & (KV_OPT_KEEP_SIZE | KV_OPT_HOLE)));
+    if (may_pad && write_buffer_may_be_short(buffer, ids[0]))
+        return -EOPNOTSUPP; /* these cannot be conditional; the kernel or the C library falls back to writes */
     if (request->op != KV_OP_RENAME && request->op != KV_OP_LINK)
         return write_error(call->fs->writeback, request);
     ids[0] = request->op == KV_OP_RENAME ? call->dentry.id : request->inode.id;
@@ -560,12 +568,23 @@ void writeback_on_lock_loss(struct fs *fs, uint64_t id)
 
 /* --- writes that the store has lost --- */
 
+static void add_lost_id(struct writeback *writeback, uint64_t id)
+{
+    size_t index = writeback->lost_files++ % WRITEBACK_LOST_MAX;
+    if (!writeback->lost_ids && !(writeback->lost_ids = calloc(WRITEBACK_LOST_MAX, sizeof id)))
+        return;
+    uint64_t oldest = writeback->lost_ids[index];
+    if (oldest && !fs_kernel_has_inode(writeback->fs, oldest))
+        write_buffer_on_emptied(&writeback->buffer, oldest, UINT64_MAX);
+    writeback->lost_ids[index] = id;
+}
+
 static void fail_lost_file(struct writeback *writeback, uint64_t id)
 {
     struct fs *fs = writeback->fs;
     struct logged_path path;
-    writeback->lost_files++;
-    log_error("the store may have lost unsynced changes of inode %" PRIu64 " (%s); check it, or write it again", id,
+    add_lost_id(writeback, id);
+    log_error("the store may have lost changes of inode %" PRIu64 " (%s); check it, or write it again", id,
               id == ROOT_ID ? "." : logged_path_find(&fs->dentries, id, &path));
     if (!write_buffer_mark_lost(&writeback->buffer, id, fs_has_handles(fs)))
         log_error("cannot report that loss to programs: out of memory");
@@ -573,34 +592,58 @@ static void fail_lost_file(struct writeback *writeback, uint64_t id)
     for (struct fs_call *call = fs->allocated_calls; call; call = call->next_allocated)
         if (call->dependent_ids[0] == id || call->dependent_ids[1] == id)
             backend_cancel(fs->backend, &call->call, -EIO);
-    if (!fs_kernel_has_inode(fs, id))
-        writeback_forget(fs, id);
     run_soon(writeback);
 }
 
-void writeback_on_write_loss(struct fs *fs, uint64_t id)
+/* A change that is already buffered or submitted has no condition, so it could leave a hole. */
+static void guard_file(struct fs *fs, uint64_t id)
 {
-    const struct open_file *file;
-    if (!fs->writeback)
-        return;
-    if (id) {
+    const struct fs_call *call = fs->allocated_calls;
+    while (call && call->dependent_ids[0] != id)
+        call = call->next_allocated;
+    if (call || writeback_is_dirty(fs, id))
         fail_lost_file(fs->writeback, id);
-        return;
-    }
-    log_error("the store may also have lost older changes, of more files than this mount tracks");
-    LIST_FOREACH(file, &fs->open_files.writers, writer_link)
-        if (!write_buffer_check_loss(&fs->writeback->buffer, file->inode->id))
-            fail_lost_file(fs->writeback, file->inode->id);
+    else if (fs_kernel_has_inode(fs, id))
+        write_buffer_mark_short(&fs->writeback->buffer, id, fs_has_handles(fs));
 }
 
-static bool may_be_short(const struct fs *fs, uint64_t id)
+/* On a mount without handles, any inode that the kernel references may be open. */
+static void on_untracked_loss(struct fs *fs, bool is_unverified)
+{
+    const struct open_file *file;
+    log_error("the store may also have lost older changes, of more files than this mount tracks");
+    LIST_FOREACH(file, &fs->open_files.writers, writer_link)
+        if (!is_unverified && !write_buffer_check_loss(&fs->writeback->buffer, file->inode->id))
+            fail_lost_file(fs->writeback, file->inode->id);
+    for (size_t i = 0; i < fs->inodes.capacity; i++)
+        if (fs->inodes.entries[i].id && !writeback_may_be_short(fs, fs->inodes.entries[i].id))
+            guard_file(fs, fs->inodes.entries[i].id);
+}
+
+void writeback_on_write_loss(struct fs *fs, uint64_t id, bool is_unverified)
+{
+    struct logged_path path;
+    if (!fs->writeback)
+        return;
+    if (!id) {
+        on_untracked_loss(fs, is_unverified);
+    } else if (is_unverified) {
+        log_warning("the store cannot show that it has the synced changes of inode %" PRIu64 " (%s); check it", id,
+                    id == ROOT_ID ? "." : logged_path_find(&fs->dentries, id, &path));
+        guard_file(fs, id);
+    } else {
+        fail_lost_file(fs->writeback, id);
+    }
+}
+
+bool writeback_may_be_short(const struct fs *fs, uint64_t id)
 {
     return fs->writeback && write_buffer_may_be_short(&fs->writeback->buffer, id);
 }
 
 void writeback_add_condition(const struct fs *fs, struct kv_request *request)
 {
-    if (request->op != KV_OP_WRITE || !may_be_short(fs, request->inode.id))
+    if (request->op != KV_OP_WRITE || !writeback_may_be_short(fs, request->inode.id))
         return;
     request->options |= KV_OPT_SIZE;
     request->size = request->offset;
@@ -608,7 +651,8 @@ void writeback_add_condition(const struct fs *fs, struct kv_request *request)
 
 int writeback_write_error(const struct fs_call *call, int error)
 {
-    return error == -ERANGE || (fs_errno(call, error) == ESTALE && may_be_short(call->fs, call->id)) ? -EIO : error;
+    return error == -ERANGE || (fs_errno(call, error) == ESTALE && writeback_may_be_short(call->fs, call->id)) ? -EIO
+                                                                                                               : error;
 }
 
 /* --- lifecycle --- */
@@ -655,6 +699,7 @@ void writeback_close(struct fs *fs)
     free_space_close(&writeback->space);
     recovery_file_close(&writeback->recovery, writeback->timer.loop);
     write_buffer_close(&writeback->buffer);
+    free(writeback->lost_ids);
     uv_close((uv_handle_t *)&writeback->timer, NULL);
     uv_close((uv_handle_t *)&writeback->stop_timer, NULL);
     fs->writeback = NULL;

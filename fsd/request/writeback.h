@@ -34,7 +34,7 @@
 #include "fsd/request/fs.h"
 #include "fsd/request/recovery_file.h"
 
-enum { WRITEBACK_FORGOTTEN_MAX = 1024 };
+enum { WRITEBACK_FORGOTTEN_MAX = 1024, WRITEBACK_LOST_MAX = 65536 };
 
 struct writeback {
     struct fs *fs;
@@ -48,6 +48,7 @@ struct writeback {
     void *user;
     uint64_t forgotten[WRITEBACK_FORGOTTEN_MAX]; /* a ring of files with an error that the kernel has forgotten */
     size_t next_forgotten;
+    uint64_t *lost_ids; /* a ring of the last WRITEBACK_LOST_MAX files with lost writes; NULL before the first */
     struct recovery_file recovery;
     struct free_space space;
     /* totals, for .kvfs/stats */
@@ -101,7 +102,9 @@ int writeback_report_error(struct fs *fs, uint64_t id);
 
 /* See client_options.on_write_loss. Gives the file the error -EIO, and cancels the requests that depend on its
  * contents. An id of 0 stands for every file that is open for writing. */
-void writeback_on_write_loss(struct fs *fs, uint64_t id);
+void writeback_on_write_loss(struct fs *fs, uint64_t id, bool is_unverified);
+/* Returns whether extending the file could replace lost data with null bytes. */
+bool writeback_may_be_short(const struct fs *fs, uint64_t id);
 /* Makes an unbuffered `write` to such a file fail instead of leaving a hole. */
 void writeback_add_condition(const struct fs *fs, struct kv_request *request);
 /* Returns the error to report for a write that the store has rejected with `error`. */

@@ -256,11 +256,11 @@ void channel_monitor_locks(struct channel *channel)
         primary_conn_expect_reply(&channel->link);
 }
 
-static void on_write_loss(void *user, uint64_t id)
+static void on_write_loss(void *user, uint64_t id, bool is_unverified)
 {
     struct channel *channel = user;
-    channel->has_lost_writes = !channel->options.caller_reports_loss;
-    channel->events->on_write_loss(channel->options.user, id);
+    channel->has_lost_writes |= !is_unverified && !channel->options.caller_reports_loss;
+    channel->events->on_write_loss(channel->options.user, id, is_unverified);
 }
 
 void channel_refresh_verifier(struct channel *channel)
@@ -273,8 +273,18 @@ void channel_refresh_verifier(struct channel *channel)
 
 bool channel_awaits_verifier(const struct channel *channel, uint64_t id)
 {
-    return uv_now(channel->loop) < channel->verifier_due_ms && !primary_conn_is_up(&channel->link) &&
-           unsynced_has_inode(&channel->unsynced, id);
+    return uv_now(channel->loop) < channel->verifier_due_ms && unsynced_has_inode(&channel->unsynced, id);
+}
+
+void channel_forget_inode(struct channel *channel, uint64_t id)
+{
+    if (!channel->verifier_due_ms)
+        unsynced_forget_inode(&channel->unsynced, id);
+}
+
+bool channel_has_loss_at(const struct channel *channel, const struct identity *node)
+{
+    return unsynced_is_lost_at(&channel->unsynced, node);
 }
 
 static void check_verifier(struct channel *channel, bool is_new)
@@ -414,6 +424,8 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
     if (channel->is_routed && channel->lease.duration_ms && !channel->lease.held)
         strip_leases(&reply);
     unsynced_on_reply(&channel->unsynced, &pending->unsynced, &reply);
+    if (op == KV_OP_SYNC && !reply.error)
+        channel->events->on_synced(channel->options.user, pending->unsynced.ids[0]);
     if (op == KV_OP_SYNC && channel->has_lost_writes && !reply.error && pending->call && !pending->ending) {
         channel->has_lost_writes = false;
         kv_reply_fail(&reply, -EIO, UNSYNCED_LOSS_MESSAGE);

@@ -22,7 +22,9 @@ struct channel_events {
     /* The connection was lost, or a round of connection attempts has failed. */
     void (*on_down)(void *user);
     /* Like client_options.on_write_loss, with the server's id. Without that option, the id is always 0. */
-    void (*on_write_loss)(void *user, uint64_t id);
+    void (*on_write_loss)(void *user, uint64_t id, bool is_unverified);
+    /* A `sync` of this inode has succeeded. */
+    void (*on_synced)(void *user, uint64_t id);
 };
 
 struct channel_options {
@@ -66,9 +68,13 @@ void channel_describe(struct channel *channel, const char *text, uint32_t number
 
 /* Fetches the node's write verifier again if the channel has written, because a slot migration changes it. */
 void channel_refresh_verifier(struct channel *channel);
-/* Returns whether the inode has unsynced writes at this shard, and that fetch is waiting for a connection. The wait is
+/* Returns whether the inode has unsynced writes at this shard, and that fetch is waiting for its reply. The wait is
  * limited, because a shard without slots may never return. */
 bool channel_awaits_verifier(const struct channel *channel, uint64_t id);
+/* Forgets the writes to an inode that has migrated away, unless that fetch may yet show that they were lost. */
+void channel_forget_inode(struct channel *channel, uint64_t id);
+/* See unsynced_is_lost_at. */
+bool channel_has_loss_at(const struct channel *channel, const struct identity *node);
 
 /* Transfers all requests to the router, to which the channel has just been attached. */
 void channel_transfer_requests(struct channel *channel, struct router *router);

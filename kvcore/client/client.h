@@ -119,8 +119,9 @@ struct client_options {
      * NULL. */
     void (*on_late_reply)(void *user, enum kv_op op, const struct kv_reply *reply);
     /* A shard may have lost acknowledged writes to this inode or directory, or with an id of 0, to inodes that are no
-     * longer tracked (unsynced.h). Runs before any request is resent, so the caller can cancel some. May be NULL. */
-    void (*on_write_loss)(void *user, uint64_t id);
+     * longer tracked (unsynced.h). Runs before any request is resent, so the caller can cancel some.
+     * `is_unverified` means that the writes were synced, and the node cannot show whether it has them. May be NULL. */
+    void (*on_write_loss)(void *user, uint64_t id, bool is_unverified);
     /* The slot map has changed (client_map). May be NULL. */
     void (*on_map)(void *user);
     void *user;
@@ -179,6 +180,8 @@ bool client_in_cluster(const struct client *client);
 
 /* Returns a number that grows whenever a shard may have lost unsynced writes of this client. Accepts NULL. */
 uint64_t client_loss_count(const struct client *client);
+/* Returns whether that number will grow once the client reconnects, given the nodes that `other` has reached. */
+bool client_has_pending_loss(const struct client *client, const struct client *other);
 
 /* Returns whether the client routes its requests, or is about to. */
 bool client_is_routed(const struct client *client);

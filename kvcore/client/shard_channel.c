@@ -224,12 +224,28 @@ static void on_connect(void *user)
         options->on_connect(options->user);
 }
 
-static void on_write_loss(void *user, uint64_t id)
+static void on_write_loss(void *user, uint64_t id, bool is_unverified)
 {
     struct client *client = ((struct shard_channel *)user)->client;
-    client->loss_count++;
+    client->loss_count += !is_unverified;
     if (client->options.on_write_loss)
-        client->options.on_write_loss(client->options.user, id ? subtree_root_swap(client->root, id) : 0);
+        client->options.on_write_loss(client->options.user, id ? subtree_root_swap(client->root, id) : 0,
+                                      is_unverified);
+}
+
+/* The inode no longer depends on the shards that it has left. The root and spread directories exist on all. */
+static void on_synced(void *user, uint64_t id)
+{
+    const struct shard_channel *synced = user, *conn;
+    const struct slot_map *map = client_map(synced->client);
+    if (!map || !map->cluster || id == ROOT_ID)
+        return;
+    for (uint32_t i = 0; i < map->spreads.count; i++)
+        if (map->spreads.dirs[i].id == id)
+            return;
+    TAILQ_FOREACH(conn, &synced->client->channels, list)
+        if (conn != synced && !conn->closing)
+            channel_forget_inode(conn->channel, id);
 }
 
 static void on_late_reply(void *user, enum kv_op op, const struct kv_reply *reply)
@@ -250,7 +266,8 @@ static void on_late_reply(void *user, enum kv_op op, const struct kv_reply *repl
 static int shard_channel_new(struct client *client, const struct address *address, struct channel_options options,
                              struct shard_channel **ret_conn)
 {
-    static const struct channel_events events = {check_node, on_identity, on_redirect, on_down, on_write_loss};
+    static const struct channel_events events = {check_node, on_identity,   on_redirect,
+                                                 on_down,    on_write_loss, on_synced};
     struct shard_channel *conn = calloc(1, sizeof *conn);
     if (!conn)
         return -ENOMEM;
@@ -299,6 +316,19 @@ const struct primary_conn *client_link(const struct client *client, uint32_t sha
             found = channel_link(conn->channel);
     }
     return found;
+}
+
+bool client_has_pending_loss(const struct client *client, const struct client *other)
+{
+    const struct shard_channel *conn;
+    TAILQ_FOREACH(conn, &client->channels, list) {
+        if (conn->closing || (!conn->shard && other->router))
+            continue;
+        const struct primary_conn *link = client_link(other, conn->shard ? router_shard_number(conn->shard) : 0);
+        if (link && channel_has_loss_at(conn->channel, &link->machine.server))
+            return true;
+    }
+    return false;
 }
 
 int shard_channel_open_seed(struct client *client)

@@ -24,13 +24,27 @@ void unsynced_close(struct unsynced *unsynced)
 
 /* --- recording --- */
 
-/* A write with a higher number has a higher version, except for a pipelined or replayed one, so both are maxima. */
+static bool is_unsynced(const struct unsynced *unsynced, const struct unsynced_write *write)
+{
+    return write->number > unsynced->synced_number;
+}
+
+/* A write with a higher number has a higher version, except for a pipelined or replayed one, so both are maxima. The
+ * unknown version of a synced write must not make an unsynced write look lost. */
 static void merge(const struct unsynced *unsynced, struct unsynced_write *into, const struct unsynced_write *write)
 {
-    if (write->number <= unsynced->synced_number)
+    if (!write->version ||
+        (write->version == UINT64_MAX && !is_unsynced(unsynced, write) && is_unsynced(unsynced, into)))
         return;
-    into->version = into->number > unsynced->synced_number ? MAX(into->version, write->version) : write->version;
+    bool replaces = into->version == UINT64_MAX && !is_unsynced(unsynced, into);
+    into->version = replaces ? write->version : MAX(into->version, write->version);
     into->number = MAX(into->number, write->number);
+}
+
+static void clear_write(struct unsynced_write *write)
+{
+    if (write)
+        write->number = write->version = 0;
 }
 
 static void drop_older(struct unsynced *unsynced)
@@ -67,14 +81,15 @@ static struct unsynced_write *get_entry(struct unsynced *unsynced, uint64_t id)
     entry = hash_table_probe(hash_of(table), id);
     *entry = earlier ? *earlier : (struct unsynced_write){.id = id};
     table->count++;
-    if (earlier)
-        earlier->number = 0;
+    clear_write(earlier);
     return entry;
 }
 
+/* The result of a rename or link may come from another shard, whose versions are unrelated. */
 static uint64_t version_of(enum kv_op op, const struct kv_reply *reply)
 {
-    uint64_t version = reply->kind == KV_REPLY_ATTR ? reply->attr.version : op == KV_OP_SET ? reply->uint : 0;
+    bool has_attr = reply->kind == KV_REPLY_ATTR && op != KV_OP_RENAME && op != KV_OP_LINK;
+    uint64_t version = has_attr ? reply->attr.version : op == KV_OP_SET ? reply->uint : 0;
     for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
         version = MAX(version, reply->post_op_attrs[i].version);
     return version ? version : UINT64_MAX;
@@ -101,9 +116,11 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
     if (op == KV_OP_SYNC && !verifier->has_no_log)
         unsynced->synced_number = MAX(unsynced->synced_number, request->last_number);
     bool is_synced = !verifier->has_no_log && (request->is_synced || verifier->syncs_writes);
-    if (!(kv_op_info(op)->flags & KV_OP_W) || op == KV_OP_RELEASE || is_synced)
+    if (!(kv_op_info(op)->flags & KV_OP_W) || op == KV_OP_RELEASE)
         return;
-    const struct unsynced_write write = {.number = ++unsynced->last_number, .version = version_of(op, reply)};
+    unsynced->last_number++;
+    const struct unsynced_write write = {.number = is_synced ? 0 : unsynced->last_number,
+                                         .version = version_of(op, reply)};
     if (!unsynced->tracks_inodes) {
         merge(unsynced, &unsynced->untracked, &write);
         return;
@@ -119,7 +136,13 @@ bool unsynced_has_inode(const struct unsynced *unsynced, uint64_t id)
 {
     const struct unsynced_write *write = hash_table_find(hash_of(&unsynced->newer), id);
     write = write ? write : hash_table_find(hash_of(&unsynced->older), id);
-    return write && write->number > unsynced->synced_number;
+    return write && is_unsynced(unsynced, write);
+}
+
+void unsynced_forget_inode(struct unsynced *unsynced, uint64_t id)
+{
+    clear_write(hash_table_find(hash_of(&unsynced->newer), id));
+    clear_write(hash_table_find(hash_of(&unsynced->older), id));
 }
 
 /* --- detecting a loss --- */
@@ -140,20 +163,39 @@ static uint64_t kept_version(const struct identity *before, const struct write_v
     return now->kept_verifier == before->verifier.value && now->kept_epoch >= before->epoch ? now->kept_version : 0;
 }
 
-void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
-                       void (*on_loss)(void *user, uint64_t id), void *user)
+static bool is_lost(const struct unsynced *unsynced, const struct unsynced_write *write, const struct identity *node)
 {
-    if (!may_have_lost(&unsynced->node, node, is_new)) {
-        unsynced->node = *node;
-        return;
-    }
-    struct unsynced old = *unsynced;
-    *unsynced = (struct unsynced){old.tracks_inodes, *node, old.last_number, .synced_number = old.last_number};
-    const struct unsynced_table tables[] = {old.newer, old.older, {&old.untracked, .capacity = 1}};
-    uint64_t kept = kept_version(&old.node, &node->verifier);
-    for (const struct unsynced_table *table = tables; table < tables + sizeof tables / sizeof *tables; table++)
-        for (size_t i = 0; i < table->capacity; i++)
-            if (table->entries[i].number > old.synced_number && table->entries[i].version > kept)
-                on_loss(user, table->entries[i].id);
-    unsynced_close(&old);
+    const struct write_verifier *now = &node->verifier;
+    if (is_unsynced(unsynced, write))
+        return write->version > kept_version(&unsynced->node, now);
+    return now->kept_version && write->version != UINT64_MAX && write->version > now->kept_version;
+}
+
+/* A node keeps what it has synced itself. A restored copy or a promoted replica has another node id. */
+static bool is_unverified(const struct unsynced *unsynced, const struct unsynced_write *write,
+                          const struct identity *node)
+{
+    return node->node != unsynced->node.node && write->version > kept_version(&unsynced->node, &node->verifier);
+}
+
+bool unsynced_is_lost_at(const struct unsynced *unsynced, const struct identity *node)
+{
+    return may_have_lost(&unsynced->node, node, true) && is_lost(unsynced, &unsynced->untracked, node);
+}
+
+void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
+                       void (*on_loss)(void *user, uint64_t id, bool is_unverified), void *user)
+{
+    const struct unsynced_table tables[] = {unsynced->newer, unsynced->older, {&unsynced->untracked, .capacity = 1}};
+    size_t count = may_have_lost(&unsynced->node, node, is_new) ? sizeof tables / sizeof *tables : 0;
+    for (const struct unsynced_table *table = tables; table < tables + count; table++)
+        for (size_t i = 0; i < table->capacity; i++) {
+            struct unsynced_write *write = &table->entries[i];
+            bool lost = is_lost(unsynced, write, node);
+            if (!lost && !is_unverified(unsynced, write, node))
+                continue;
+            clear_write(write);
+            on_loss(user, write->id, !lost);
+        }
+    unsynced->node = *node;
 }

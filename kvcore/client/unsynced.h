@@ -1,7 +1,8 @@
-/* Tracks the writes that one shard has acknowledged but not synced, and decides after a reconnect which of them the
+/* Tracks the writes that one shard has acknowledged, and decides after a reconnect which of them the
  * shard may have lost (docs/reference/protocol.md, "Lost writes"). No I/O.
  *
  * Writes are numbered in the order of their replies. A `sync` covers those that were acknowledged before it was sent.
+ * Synced writes keep their versions, because a restore or a forced promotion can lose them too.
  *
  * The last write to each inode is kept in the newer of two tables. When that is full, the older table is reduced to one
  * entry with the id 0, which stands for all inodes that are no longer tracked.
@@ -27,7 +28,7 @@ struct unsynced_request {
 
 struct unsynced_write {
     uint64_t id, number;
-    uint64_t version; /* UINT64_MAX if the reply had none */
+    uint64_t version; /* UINT64_MAX if the reply had none; 0 if the entry has no write */
 };
 
 struct unsynced_table {
@@ -52,10 +53,14 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
 
 /* Returns whether this inode is known to have an unsynced write. */
 bool unsynced_has_inode(const struct unsynced *unsynced, uint64_t id);
+void unsynced_forget_inode(struct unsynced *unsynced, uint64_t id);
+
+/* Returns whether a new connection to this node would report a loss for the id 0. */
+bool unsynced_is_lost_at(const struct unsynced *unsynced, const struct identity *node);
 
 /* Call this with each reply to `hello`; `is_new` is true for a new connection. Calls on_loss once for each inode with a
- * write that may be lost, and then forgets all writes. */
+ * write that may be lost, and forgets that write. See client_options.on_write_loss. */
 void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
-                       void (*on_loss)(void *user, uint64_t id), void *user);
+                       void (*on_loss)(void *user, uint64_t id, bool is_unverified), void *user);
 
 #endif

@@ -47,6 +47,7 @@ struct downstream {
     struct pool *pool;                          /* the user's pool; NULL without a user, to use the proxy's pool */
     struct client *dedicated;                   /* NULL while requests go through the pool */
     uint64_t writes, synced_writes;             /* the acknowledged writes, and how many of them a `sync` has covered */
+    uint64_t pool_writes;                       /* how many of them went through the pool */
     uint64_t loss_count;                        /* of the store clients, at the last write or `sync` */
     bool has_lost_writes;                       /* the next `sync` fails */
     LIST_HEAD(, forward) forwards;              /* requests in flight */

@@ -80,12 +80,16 @@ static bool take_write_loss(const struct forward *forward)
     bool is_write = kv_op_info(forward->target.op)->flags & KV_OP_W;
     if (!is_write && forward->target.op != KV_OP_SYNC)
         return false;
-    uint64_t loss_count = client_loss_count(downstream->pool ? downstream->pool->client : downstream->proxy->pool) +
-                          client_loss_count(downstream->dedicated);
+    const struct client *pool = downstream->pool ? downstream->pool->client : downstream->proxy->pool;
+    uint64_t loss_count = client_loss_count(pool) + client_loss_count(downstream->dedicated);
+    /* A dedicated client may reach the restarted node before the pool does. */
+    if (forward->covered_writes && pool && downstream->dedicated && downstream->pool_writes > downstream->synced_writes)
+        downstream->has_lost_writes |= client_has_pending_loss(pool, downstream->dedicated);
     downstream->has_lost_writes |=
         loss_count != downstream->loss_count && downstream->writes > downstream->synced_writes;
     downstream->loss_count = loss_count;
     downstream->writes += is_write;
+    downstream->pool_writes += is_write && !downstream->dedicated;
     if (forward->covered_writes > downstream->synced_writes)
         downstream->synced_writes = forward->covered_writes;
     if (is_write || !forward->target.wants_reply || !downstream->has_lost_writes)

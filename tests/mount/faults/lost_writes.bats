@@ -6,6 +6,7 @@ load ../../lib/expect
 load ../../lib/shard
 load ../../lib/cluster
 load ../../lib/proxy
+load ../../lib/sentinel
 
 setup() {
     setup_nodes
@@ -72,6 +73,9 @@ check_power_failure() {
     put_gets_eio 5 third
     gets_eio sync "$dir/open"
     put_gets_eio 5 fourth
+    gets_eio truncate -s 20 "$dir/open"
+    fails fallocate -l 20 "$dir/open"
+    truncate -s 5 "$dir/open"
     is first cat "$dir/open"
     gets_eio sync "$dir/closed"
     gets_eio mv "$dir/moved" "$dir/published"
@@ -79,7 +83,7 @@ check_power_failure() {
     gets_eio sync "$dir"
     sync "$dir" "$dir/quiet" "$dir/quiet/survivor"
     lost_files_are 7
-    grep 'may have lost unsynced changes of inode .*open)' "$T/kvfs.log"
+    grep 'may have lost changes of inode .*open)' "$T/kvfs.log"
 
     close_files
     rm "$dir/removed"
@@ -132,7 +136,7 @@ start_fragile_node() {
     save_log a
     put 5 second
     cut_power a
-    env printf third >&5 3>&- &
+    env printf third >&5 2>"$T/writer.err" 3>&- &
     local writer=$!
     wait_until waits_for_mount $writer
     close_files
@@ -143,6 +147,7 @@ start_fragile_node() {
     start_node a
     kill -CONT "$MOUNT_PID"
     fails wait $writer
+    grep 'Input/output error' "$T/writer.err"
     is first on a get file
     sync "$M/synced"
 }
@@ -200,6 +205,7 @@ start_fragile_node() {
     cp -r "$T/a" "$T/backup"
     restart_node a
     put 5 c
+    sync "$M/file"
     lost_files_are 0
     stop_node a
     restart_node a --dir "$T/backup"
@@ -219,12 +225,151 @@ start_fragile_node() {
     wait_until in_sync b a
     stop_node a
     put 5 c
+    sync "$M/file"
     lost_files_are 0
     kill_node b
     restart_node a
     wait_until on a promote --force
     put_gets_eio 5 d
     is ab cat "$M/file"
+}
+
+@test "a restore that cannot show what it has kept is logged, and leaves no hole in a synced file" {
+    is_long
+    NODE_ARGUMENTS=(--durability synced)
+    start_node a
+    mount_logged "kv://$(address_of a)"
+    exec 5>"$M/file"
+    put 5 a
+    cp -r "$T/a" "$T/b"
+    put 5 b
+    restart_node b
+    on b snapshot --wait
+    stop_node b
+    stop_node a
+    restart_node a --dir "$T/b"
+    wait_until grep -q 'cannot show that it has the synced changes' "$T/kvfs.log"
+    put_gets_eio 5 c
+    is a cat "$M/file"
+}
+
+# survives_restart NODE: a file that is written now has no error after a clean restart of the node.
+survives_restart() {
+    echo line >>"$M/file"
+    stop_node "$1"
+    start_node "$1"
+    sync "$M/file"
+    lost_files_are 0
+}
+
+@test "a primary that forms a shard and leaves it loses nothing" {
+    is_long
+    start_node a
+    mount_logged "kv://$(address_of a)"
+    echo line >"$M/file"
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    stop_node b
+    wait_until on a forget "$(address_of b)"
+    wait_until on a replicaof none
+    survives_restart a
+}
+
+@test "a serving primary that is released from its sentinels by force loses nothing" {
+    is_long
+    setup_sentinel_addresses
+    start_monitored_shard
+    mount_logged "kv://$(address_of a)"
+    echo line >"$M/file"
+    for name in s1 s2 s3 c; do kill_node $name; done
+    wait_until on a sentinel release --force
+    wait_until on a forget "$(address_of c)"
+    survives_restart a
+}
+
+@test "creating and dissolving a cluster loses nothing" {
+    is_long
+    start_node a
+    mount_logged "kv://$(address_of a)"
+    echo line >"$M/file"
+    on a cluster create "$(address_of a)"
+    survives_restart a
+    on a cluster dissolve
+    survives_restart a
+}
+
+@test "msync reports a loss once, and then succeeds" {
+    start_fragile_node
+    mount_logged "$STORE"
+    printf old >"$M/file"
+    save_log a
+    printf bad 1<>"$M/file"
+    cut_power a
+    start_node a
+    wait_until lost_files_are 1
+    /usr/bin/python3 -c 'import errno, mmap, os, sys
+mapping = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 3)
+def store():
+    mapping[:] = b"new"
+    try:
+        mapping.flush()
+    except OSError as error:
+        return error.errno
+assert [store(), store()] == [errno.EIO, None]' "$M/file"
+    is new on a get file
+}
+
+@test "many lost files displace neither a closed file's error nor the check for holes with nolock" {
+    is_long
+    start_fragile_node
+    mount_logged "$STORE" -o nolock
+    touch "$M/closed"{1..9}
+    exec 5>"$M/open"
+    sync "$M"
+    cp -r "$T/a" "$T/backup"
+    put 5 lost
+    /usr/bin/python3 -c 'import concurrent.futures, os, sys
+def fill(path):
+    os.mkdir(path)
+    for number in range(260):
+        os.mknod(f"{path}/{number}")
+        if number > 220:
+            os.unlink(f"{path}/{number}")
+list(concurrent.futures.ThreadPoolExecutor(128).map(fill, (f"{sys.argv[1]}/{i}" for i in range(128))))' "$M"
+    local name
+    for name in "$M/closed"{1..9}; do
+        echo lost >>"$name"
+        rm "$name" # the kernel forgets the inode
+    done
+    kill_node a
+    restart_node a --dir "$T/backup"
+    wait_until grep -q 'more files than this mount tracks' "$T/kvfs.log"
+    for name in "$M/closed"{1..9}; do
+        wait_until test -e "$name"
+        gets_eio sync "$name"
+    done
+    put_gets_eio 5 more
+}
+
+@test "a file that was synced after its migration does not depend on its old shard" {
+    is_long
+    NODE_ARGUMENTS=(--durability memory)
+    start_cluster 3
+    local key
+    key=$(key_of 2)
+    mount_logged "$KV_STORE"
+    echo data >"$M/$key"
+    move_key "$key" 3
+    sync "$M/$key" "$M/$key" # the first may precede the new slot map
+    kill -STOP "$MOUNT_PID"
+    kill_node n2a
+    start_node n2a
+    wait_until on n2a snapshot --wait
+    stop_node n2a
+    start_node n2a
+    kill -CONT "$MOUNT_PID"
+    touch "$M/$(key_of 2 other)"
+    sync "$M/$key"
 }
 
 verifier_of() {
@@ -267,25 +412,29 @@ print(raw_client.RawClient(sys.argv[1]).call("hello")["verifier"])' "kv://$(addr
 @test "a file that migrates after the power failure, while the mount is disconnected, gets no hole" {
     NODE_ARGUMENTS=(--durability memory --lease 500ms)
     start_cluster 3
-    local key writer
-    key=$(key_of 2)
+    local key later writer
+    key=$(key_of 2) later=$(key_of 1 later)
     mount_logged "$KV_STORE"
     exec 5>"$M/$key"
     put 5 first
     save_log n2a
     put 5 second
     cut_power n2a
-    env printf third >&5 3>&- &
+    env printf third >&5 2>"$T/writer.err" 3>&- &
     writer=$!
     wait_until waits_for_mount $writer
     close_files
     kill -STOP "$MOUNT_PID"
     start_node n2a
     wait_until move_key "$key" 3
+    kv set "$later/file" moved
+    move_key "$later" 3
     stop_node n2a
     kill -CONT "$MOUNT_PID"
+    is moved cat "$M/$later/file" # needs the new slot map
     start_node n2a
     fails wait $writer
+    grep 'Input/output error' "$T/writer.err"
     is first kv get "$key"
 }
 
@@ -313,5 +462,33 @@ for writer in writers:
     cut_power a
     start_node a
     : >"$T/restarted"
+    wait $client
+}
+
+@test "through a proxy, sync fails for a connection that requests a lock after the loss" {
+    is_long
+    start_fragile_node
+    start_proxy p "$STORE"
+    on a set key old
+    save_log a
+    mkfifo "$T/starting"
+    PYTHONPATH=$KV_TOP/tests/lib timeout 60 /usr/bin/python3 -B -c 'import contextlib, raw_client, sys
+client = raw_client.RawClient(sys.argv[1])
+client.call("set", "key", "lost")
+print("written", flush=True)
+open(sys.argv[2]).read()
+while True:
+    with contextlib.suppress(OSError):
+        if not raw_client.RawClient(sys.argv[3]).try_call("get", "key")[0]:
+            break
+client.try_call("lock", "missing")
+client.expect_error("EIO", "may have lost writes", "sync")
+client.call("sync")' "kv://$(address_of p)" "$T/starting" "$STORE" >"$T/out" 3>&- &
+    local client=$!
+    wait_until test -s "$T/out"
+    cut_power a
+    fails on p --timeout 2s get key # meanwhile, the pool backs off
+    : >"$T/starting"
+    start_node a
     wait $client
 }

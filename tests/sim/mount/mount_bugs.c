@@ -31,10 +31,10 @@ WRAP(open_files_find_inode);
 
 static bool hides_open_files;
 
-void __wrap_writeback_on_write_loss(struct fs *fs, uint64_t id)
+void __wrap_writeback_on_write_loss(struct fs *fs, uint64_t id, bool is_unverified)
 {
     if (!run_has_bug(BUG_NO_VERIFIER))
-        __real_writeback_on_write_loss(fs, id);
+        __real_writeback_on_write_loss(fs, id, is_unverified);
 }
 
 void __wrap_writeback_add_condition(const struct fs *fs, struct kv_request *request)

@@ -12,8 +12,11 @@ static const struct identity lossy = {.node = 1, .epoch = 6, .verifier = {20, 1 
 
 static struct unsynced unsynced;
 
-/* Ids below 64 are collected as a mask. */
-static void on_loss(void *user, uint64_t id) { *(uint64_t *)user |= id < 64 ? 1ull << id : 0; }
+/* Ids below 8 are collected as a mask. Unverified ones are shifted by 8. */
+static void on_loss(void *user, uint64_t id, bool is_unverified)
+{
+    *(uint64_t *)user |= id < 8 ? 1ull << (id + 8 * is_unverified) : 0;
+}
 
 static uint64_t lost_at(struct identity node)
 {
@@ -47,7 +50,7 @@ static void writes_above_the_kept_version_or_without_one_are_lost_once(void **st
     write_inode(3, 0);
     assert_int_equal(lost_at(first), 0);
     assert_int_equal(lost_at(lossy), 1 << 2 | 1 << 3);
-    assert_int_equal(lost_at(first), 0);
+    assert_int_equal(lost_at(first), 1 << 1); /* the survivor is still unsynced */
 }
 
 static void kept_version_of_another_history_proves_nothing(void **state)
@@ -66,7 +69,18 @@ static void sync_covers_only_earlier_writes(void **state)
     struct unsynced_request sync = unsynced_describe(&unsynced, &(struct kv_request){.op = KV_OP_SYNC});
     write_inode(3, 103);
     unsynced_on_reply(&unsynced, &sync, &(struct kv_reply){0});
-    assert_int_equal(lost_at(lossy), 1 << 3);
+    assert_int_equal(lost_at((struct identity){.node = 1, .verifier = {20, .index = 1 << 28}}), 1 << 3);
+}
+
+static void synced_writes_are_lost_above_the_kept_version_and_unverified_at_another_node(void **state)
+{
+    (void)state;
+    unsynced.synced_number = unsynced.last_number;
+    unsynced.node.verifier.syncs_writes = true;
+    write_inode(3, 103);
+    write_inode(4, 0);
+    assert_int_equal(lost_at(lossy), 1 << 2 | 1 << 3);
+    assert_int_equal(lost_at((struct identity){.node = 2, .verifier.value = 30}), (1 << 1 | 1 << 4) << 8);
 }
 
 static void migration_and_older_node_lose_nothing_but_another_store_does(void **state)
@@ -95,6 +109,7 @@ int main(void)
         cmocka_unit_test_setup(writes_above_the_kept_version_or_without_one_are_lost_once, setup),
         cmocka_unit_test_setup(kept_version_of_another_history_proves_nothing, setup),
         cmocka_unit_test_setup(sync_covers_only_earlier_writes, setup),
+        cmocka_unit_test_setup(synced_writes_are_lost_above_the_kept_version_and_unverified_at_another_node, setup),
         cmocka_unit_test_setup(migration_and_older_node_lose_nothing_but_another_store_does, setup),
         cmocka_unit_test_setup(inodes_beyond_the_limit_are_reported_together, setup),
     };
