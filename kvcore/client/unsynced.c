@@ -119,6 +119,7 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
     if (!(kv_op_info(op)->flags & KV_OP_W) || op == KV_OP_RELEASE)
         return;
     unsynced->last_number++;
+    unsynced->write_epoch = unsynced->node.epoch;
     const struct unsynced_write write = {.number = is_synced ? 0 : unsynced->last_number,
                                          .version = version_of(op, reply)};
     if (!unsynced->tracks_inodes) {
@@ -158,16 +159,17 @@ static bool may_have_lost(const struct identity *before, const struct identity *
 }
 
 /* A log that ends in an older epoch may have other records at the same indexes. */
-static uint64_t kept_version(const struct identity *before, const struct write_verifier *now)
+static uint64_t kept_version(const struct unsynced *unsynced, const struct write_verifier *now)
 {
-    return now->kept_verifier == before->verifier.value && now->kept_epoch >= before->epoch ? now->kept_version : 0;
+    bool is_same_log = now->kept_verifier == unsynced->node.verifier.value && now->kept_epoch >= unsynced->write_epoch;
+    return is_same_log ? now->kept_version : 0;
 }
 
 static bool is_lost(const struct unsynced *unsynced, const struct unsynced_write *write, const struct identity *node)
 {
     const struct write_verifier *now = &node->verifier;
     if (is_unsynced(unsynced, write))
-        return write->version > kept_version(&unsynced->node, now);
+        return write->version > kept_version(unsynced, now);
     return now->kept_version && write->version != UINT64_MAX && write->version > now->kept_version;
 }
 
@@ -175,7 +177,7 @@ static bool is_lost(const struct unsynced *unsynced, const struct unsynced_write
 static bool is_unverified(const struct unsynced *unsynced, const struct unsynced_write *write,
                           const struct identity *node)
 {
-    return node->node != unsynced->node.node && write->version > kept_version(&unsynced->node, &node->verifier);
+    return node->node != unsynced->node.node && write->version > kept_version(unsynced, &node->verifier);
 }
 
 bool unsynced_is_lost_at(const struct unsynced *unsynced, const struct identity *node)

@@ -44,6 +44,7 @@ struct unsynced {
     /* The fields below are private. */
     struct unsynced_table newer, older;
     struct unsynced_write untracked;
+    uint64_t write_epoch; /* of the last write; `hello` may report a later one before its first record is logged */
 };
 
 void unsynced_close(struct unsynced *unsynced);

@@ -48,7 +48,7 @@ static void writes_above_the_kept_version_or_without_one_are_lost_once(void **st
 {
     (void)state;
     write_inode(3, 0);
-    assert_int_equal(lost_at(first), 0);
+    assert_int_equal(lost_at((struct identity){.node = 1, .epoch = lossy.epoch, .verifier = first.verifier}), 0);
     assert_int_equal(lost_at(lossy), 1 << 2 | 1 << 3);
     assert_int_equal(lost_at(first), 1 << 1); /* the survivor is still unsynced */
 }
