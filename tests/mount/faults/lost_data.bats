@@ -18,9 +18,10 @@ expect_stale_after() {
     start_server "$@" 8>&- 9<&-
     kv set dir/a "a new one" >/dev/null
     kv set dir/b "and another" >/dev/null
-    exits 1 'Stale file handle' bash -c 'echo "line 2" >&8'
+    exits 1 'Input/output error' bash -c 'echo "line 2" >&8'
     exits 1 'Stale file handle' bash -c 'cat <&9'
-    exec 8>&- 9<&-
+    exec 8>&- || true
+    exec 9<&-
     is "a new one" kv get dir/a
     is "and another" cat "$mount/dir/b"
 }
@@ -38,14 +39,16 @@ expect_stale_after() {
     stop_server
     cp -a "$T/data" "$T/backup"
     start_server --dir "$T/data"
-    exec 8>>"$T/mnt/dir/log"
+    exec 8>>"$T/mnt/dir/log" 9<"$T/mnt/dir/log"
     echo "line 1" >&8
     stop_server
     rm -r "$T/data"
     cp -a "$T/backup" "$T/data"
-    start_server --dir "$T/data" 8>&-
+    start_server --dir "$T/data" 8>&- 9<&-
     kv set dir/a "a new one" >/dev/null
-    exits 1 'Stale file handle' bash -c 'echo "line 2" >&8'
-    exec 8>&-
+    exits 1 'Input/output error' bash -c 'echo "line 2" >&8'
+    exits 1 'Stale file handle' bash -c 'cat <&9'
+    exec 8>&- || true
+    exec 9<&-
     is "a new one" kv get dir/a
 }
