@@ -6,6 +6,7 @@
  */
 #include "fsd/ops/ops.h"
 
+#include "fsd/host/inode_probe.h"
 #include "fsd/request/direct_io.h"
 #include "fsd/request/writeback.h"
 #include "kvcore/base/container_of.h"
@@ -13,15 +14,19 @@
 
 #include <stdlib.h>
 
-enum { KEEP_MS = 100 }; /* a program on a busy host may wait this long for a processor */
+enum {
+    KEEP_MS = 100,  /* a program on a busy host may wait this long for a processor */
+    RETRY_MS = 500, /* how long a READ waits for a truncated file to be written again */
+};
 
 struct delayed_read {
     struct attr_wait wait;
     struct kernel_request *req;
     struct buf data;
+    uint64_t retry_end_ms;
 };
 
-static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size);
+static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, uint64_t retry_end_ms);
 
 /* A recall or a new size makes the kernel drop the page, often before the program has copied it. If each new attempt
  * went to the store, a busy writer would starve the program. So the data is kept for that attempt. */
@@ -78,6 +83,20 @@ static const struct buf *choose_data(const struct fs *fs, const struct delayed_r
     return prefix && memcmp(older->data, prefix->data, older->len) == 0 ? prefix : NULL;
 }
 
+/* Returns whether a READ with too little data for the kernel's size is repeated instead of failed. Another host has
+ * truncated the file, and most programs write directly after that. The failure of a readahead is harmless, and its
+ * thread waits for the page instead of the reply. */
+static bool should_retry(struct delayed_read *read)
+{
+    const struct fs *fs = fs_of(read->req);
+    uint64_t now_ms = uv_now(fs->deadlines.timer.loop);
+    if (!fs->leased || read->req->is_interrupted || inode_probe_thread_state(read->req->caller.pid) == 'D')
+        return false;
+    if (!read->retry_end_ms)
+        read->retry_end_ms = now_ms + RETRY_MS;
+    return now_ms < read->retry_end_ms;
+}
+
 /* An error unlocks the page for the thread that blocks the size. After a failed readahead, the kernel reads the page
  * once more, before it passes the error to the program. */
 static void on_size_stored(struct attr_wait *wait)
@@ -86,8 +105,8 @@ static void on_size_stored(struct attr_wait *wait)
     uint64_t size = wait->read_end - wait->read_start;
     bool is_short = read->data.len < size;
     const struct buf *data = is_short ? choose_data(fs_of(read->req), read) : &read->data;
-    if (wait->result == ATTR_WAIT_OUTDATED)
-        start_read(read->req, wait->attr.id, wait->read_start, size);
+    if (wait->result == ATTR_WAIT_OUTDATED || ((!data || wait->blocks_write) && should_retry(read)))
+        start_read(read->req, wait->attr.id, wait->read_start, size, read->retry_end_ms);
     else if (data && wait->result != ATTR_WAIT_ABORTED)
         kernel_reply_data(read->req, data->data, data->len);
     else
@@ -116,7 +135,7 @@ static void delay_reply(struct fs_call *call, const struct kv_reply *reply, cons
     }
     bool awaits_reply =
         data.len < call->size && inode_state_awaits_reply(state, state->bytes) && !precedes_drop(call, state);
-    *read = (struct delayed_read){.req = call->req, .data = data};
+    *read = (struct delayed_read){.req = call->req, .data = data, .retry_end_ms = call->retry_end_ms};
     read->wait = (struct attr_wait){.kind = ATTR_WAIT_READ,
                                     .attr = {.id = call->id, .mode = S_IFREG, .size = state->bytes},
                                     .read_start = call->offset,
@@ -181,7 +200,7 @@ static const struct kv_request *request_attr(struct fs_call *call)
     return &call->second;
 }
 
-static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
+static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, uint64_t retry_end_ms)
 {
     struct fs *fs = fs_of(req);
     struct fs_call *call = fs_call(req, NULL, id);
@@ -189,6 +208,7 @@ static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset,
         return;
     call->offset = offset;
     call->size = size;
+    call->retry_end_ms = retry_end_ms;
     bool needs_lease = (fs->leased || !fs->backend->shared) && fs_kernel_has_inode(fs, id) &&
                        !attr_barrier_state(&fs->barrier, id)->is_leased;
     fs_submit(call, needs_lease ? request_attr(call) : request_data(call));
@@ -204,5 +224,5 @@ void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset
     else if (direct_io_is_direct(file))
         direct_read_start(req, id_of_ino(ino), (uint64_t)offset, size, file->flags);
     else if (!reply_with_kept_data(req, id_of_ino(ino), (uint64_t)offset, size))
-        start_read(req, id_of_ino(ino), (uint64_t)offset, size);
+        start_read(req, id_of_ino(ino), (uint64_t)offset, size, 0);
 }

@@ -221,6 +221,36 @@ void attr_barrier_abandon(struct attr_barrier *barrier, struct attr_wait *wait, 
                 wait->attr.id, logged_path_find(&barrier->fs->dentries, wait->attr.id, &path), reason);
 }
 
+bool attr_barrier_restart_call(struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    if (!wait->may_abort || !wait->req || !S_ISDIR(wait->attr.mode) || !fs_records_dentries(barrier->fs))
+        return false;
+    uint64_t *last_id = &barrier->restarted_ids[(unsigned)wait->req->caller.pid % ATTR_BARRIER_RESTARTS];
+    if (*last_id == wait->attr.id) {
+        *last_id = 0;
+        return false;
+    }
+    *last_id = wait->attr.id;
+    set_result(wait, ATTR_WAIT_RESTART);
+    return true;
+}
+
+/* The kernel may have created the inode again since the last attempt, and a directory may have a new path. */
+static bool retry_open(struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    if (++wait->opens >= OPENS_MAX)
+        return false;
+    wait->awaits_path =
+        S_ISDIR(wait->attr.mode) && barrier->follow_dir && barrier->follow_dir(barrier->follower, wait->attr.id);
+    return true;
+}
+
+void attr_barrier_on_dirs_followed(struct attr_barrier *barrier)
+{
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
+        wait->awaits_path = false;
+}
+
 /* Without access to the inode, the replies themselves must update it. The attributes then count as current, because the
  * kernel could otherwise never cache them again. */
 static void on_failed(struct attr_repair *repair)
@@ -235,6 +265,7 @@ static void on_failed(struct attr_repair *repair)
     }
     /* A file may be closed during its refresh, and the FORGET may still be queued. */
     bool is_missing = repair->error == -ENOENT || repair->error == -ESTALE;
+    bool has_no_path = is_missing || repair->error == -ENOTDIR || (repair->error == -EPERM && !repair->worker.path[0]);
     bool is_evicted = is_missing && kernel_notify_attrs(barrier->fs->conn, ino_of_id(repair->worker.id)) == -ENOENT;
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         if (wait->attr.id != repair->worker.id || !wait->parts || wait->number > repair->last_wait ||
@@ -242,7 +273,7 @@ static void on_failed(struct attr_repair *repair)
             continue;
         if (is_evicted)
             wait->required = 0;
-        else if (is_missing && ++wait->opens < OPENS_MAX) /* the kernel may have created the inode again since */
+        else if (has_no_path && (retry_open(barrier, wait) || attr_barrier_restart_call(barrier, wait)))
             continue;
         attr_barrier_abandon(barrier, wait, reason);
         if (wait->kind == ATTR_WAIT_INODE)
@@ -259,13 +290,22 @@ static bool may_await_page(const struct attr_repair *repair, const struct attr_w
     return repair->blocking || (repair->sent_size >= 0 && (is_silent || repair->sent_size != (off_t)read->attr.size));
 }
 
+/* A program that keeps writing to one page may lock it again before the worker gets it. A worker for each write would
+ * use up the threads. */
+static bool awaits_same_page(const struct attr_worker *worker, const struct attr_wait *write)
+{
+    uint64_t page_bytes = (uint64_t)getpagesize();
+    return is_drop(write) && worker->is_at_last_page &&
+           howmany(worker->write_end, page_bytes) == howmany(write->write_end, page_bytes);
+}
+
 /* Returns whether the worker makes progress for this wait, and cannot be blocked needlessly by its program. */
 static bool serves(const struct attr_repair *repair, const struct attr_wait *wait)
 {
     if (repair->worker.id != wait->attr.id)
         return false;
     if (wait->kind == ATTR_WAIT_STEP)
-        return repair->first_wait == wait->number;
+        return repair->first_wait == wait->number || awaits_same_page(&repair->worker, wait);
     if (is_read(wait) && wait->parts & INODE_REPLY)
         return repair->blocking == INODE_REPLY;
     return !(is_read(wait) ? may_await_page(repair, wait) : repair->blocking & ~wait->parts & LOCKING_PARTS);
@@ -327,6 +367,25 @@ static void start_worker(struct attr_barrier *barrier, const struct attr_wait *w
     CHECK(uv_queue_work(barrier->timer.loop, &repair->work, on_work, on_work_done) == 0);
 }
 
+void attr_barrier_exclude_writers(struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    const struct attr_wait lock = {ATTR_WAIT_STEP, wait->attr, .parts = INODE_REPLY};
+    if (barrier->busy + 2 * RESERVED_THREADS < ATTR_BARRIER_THREADS && !attr_barrier_find_worker(barrier, &lock))
+        start_worker(barrier, &lock);
+}
+
+void attr_barrier_admit_writers(struct attr_repair *repair)
+{
+    const struct attr_barrier *barrier = repair->barrier;
+    if (!repair->lock_request)
+        return;
+    const struct attr_wait *wait = find_first_wait(barrier, repair->worker.id);
+    if (wait && !(wait->parts & INODE_REPLY) && uv_now(barrier->timer.loop) < repair->unlock_ms)
+        return;
+    kernel_reply_error(repair->lock_request, EOPNOTSUPP);
+    repair->lock_request = NULL;
+}
+
 static bool is_behind_read(const struct attr_barrier *barrier, const struct attr_wait *wait)
 {
     const struct attr_wait *read = find_wait(barrier, wait->attr.id, ATTR_WAIT_READ);
@@ -341,7 +400,7 @@ void attr_barrier_start_workers(struct attr_barrier *barrier)
             reserved = 1;
         if (wait->parts & ~INODE_ZEROING && barrier->busy + reserved < ATTR_BARRIER_THREADS &&
             !attr_barrier_find_worker(barrier, wait) && !is_behind_read(barrier, wait) &&
-            !is_behind_resize(barrier, wait))
+            !is_behind_resize(barrier, wait) && !wait->awaits_path)
             start_worker(barrier, wait);
     }
 }
@@ -582,6 +641,11 @@ bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req
         kernel_reply_open(req, &(struct kernel_file){.keep_cache = true, .noflush = true});
     } else if (req->opcode == FUSE_FSYNC) {
         kernel_reply_error(req, 0);
+    } else if (req->opcode == FUSE_REMOVEXATTR && !repair->first_wait) {
+        repair->lock_request = req;
+        repair->unlock_ms = uv_now(barrier->timer.loop) + ATTR_BARRIER_OPTIONAL_MS;
+        record_repaired(barrier, repair->worker.id, INODE_REPLY);
+        attr_barrier_admit_writers(repair);
     } else if (req->opcode == FUSE_STATFS || req->opcode == FUSE_REMOVEXATTR) {
         repair->worker.is_recognized = true;
         barrier->doubts_thread_ids = false;
@@ -615,6 +679,8 @@ void attr_barrier_stop(struct attr_barrier *barrier)
         wait->result = ATTR_WAIT_UNVERIFIED;
         wait->on_done(wait);
     }
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        attr_barrier_admit_writers(&barrier->repairs[i]);
 }
 
 void attr_barrier_close(struct attr_barrier *barrier)

@@ -36,6 +36,7 @@
 
 enum {
     ATTR_BARRIER_THREADS = 8, /* from libuv's pool */
+    ATTR_BARRIER_RESTARTS = 64,
     ATTR_BARRIER_OPTIONAL_MS = 20,
     ATTR_BARRIER_LOCK_MS = 1000, /* the deadline for a lock that the waiting program may hold itself */
     ATTR_BARRIER_DEADLINE_MS = 10000,
@@ -53,6 +54,7 @@ enum attr_wait_result {
     ATTR_WAIT_DONE,
     ATTR_WAIT_UNVERIFIED, /* the reply must be sent although the repair has failed */
     ATTR_WAIT_ABORTED,    /* the deadline or a signal has ended a wait with `may_abort` */
+    ATTR_WAIT_RESTART,    /* a directory's getattr must fail with ESTALE */
     ATTR_WAIT_OUTDATED,   /* a READ must be repeated, because this mount has changed the file meanwhile */
     ATTR_WAIT_TOO_LARGE,  /* the kernel's size is or may become too large, because a local write is in progress */
     ATTR_WAIT_SIZE_KEPT,  /* the kernel's size cannot change until the READ's page is unlocked */
@@ -74,9 +76,11 @@ struct attr_wait {
 
     enum attr_wait_result result;
     uint64_t kernel_bytes; /* the kernel's size, with ATTR_WAIT_SIZE_KEPT */
+    bool blocks_write;     /* a write may raise the size as soon as the READ has unlocked its page */
     unsigned parts;        /* the parts that are still to be repaired */
     unsigned fetches;      /* attempts to store the attributes */
     unsigned opens;        /* attempts that have not found the inode */
+    bool awaits_path;      /* the next attempt follows attr_barrier_on_dirs_followed */
     uint64_t number, since_ms;
     struct deadlock_timer timer;
     TAILQ_ENTRY(attr_wait) link;
@@ -89,7 +93,7 @@ struct attr_repair {
     uv_work_t work;
     int error;
     uint32_t type;       /* S_IFMT of the inode */
-    uint64_t first_wait; /* the number of the wait for which the worker was started */
+    uint64_t first_wait; /* the number of the wait for which the worker was started; 0 if it excludes writers */
     uint64_t last_wait;  /* the number of the last wait that began before the worker */
     unsigned blocking;   /* the parts other than attributes, until the worker is known to have passed those steps */
     unsigned results;    /* those of inode_state_step since the worker's start */
@@ -97,7 +101,9 @@ struct attr_repair {
     off_t sent_size;     /* the size in the last reply to the worker, or -1 */
     off_t previous_size; /* the kernel's size before that reply, if the reply has added a recent resize, or -1 */
     uint64_t sent_ms;
-    uint64_t sent_after; /* the number of the last wait that began before that reply */
+    uint64_t sent_after;                 /* the number of the last wait that began before that reply */
+    struct kernel_request *lock_request; /* the worker holds the inode's lock until the reply to this; may be NULL */
+    uint64_t unlock_ms;
 };
 
 struct attr_barrier {
@@ -112,6 +118,10 @@ struct attr_barrier {
     bool is_stopped;
     uint64_t wait_count, unverified_count;
     uint64_t next_warning_ms;
+    /* Starts a lookup of the directory's current path (dir_follower.h), or returns false. May be NULL. */
+    bool (*follow_dir)(void *follower, uint64_t id);
+    void *follower;
+    uint64_t restarted_ids[ATTR_BARRIER_RESTARTS]; /* the inode of the last ATTR_WAIT_RESTART, by thread id */
 };
 
 /* Borrows the loop and `fs`. */
@@ -131,6 +141,8 @@ void attr_barrier_note(struct attr_barrier *barrier, uint64_t id, enum inode_eve
 void attr_barrier_on_leases_ended(struct attr_barrier *barrier);
 /* Call this when the notifier has drained its queue. */
 void attr_barrier_on_notified(struct attr_barrier *barrier);
+/* Call this when the lookups that `follow_dir` has started are complete. */
+void attr_barrier_on_dirs_followed(struct attr_barrier *barrier);
 
 /* Calls wait->on_done once the inode's stale parts are repaired, which may be immediately. */
 void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait);

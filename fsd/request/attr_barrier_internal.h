@@ -56,9 +56,17 @@ static inline bool has_pending(const struct kernel_conn *conn, uint32_t opcode)
  * makes the kernel discard all checked replies in flight, so the second comparison stays true. */
 bool attr_barrier_verify(struct attr_repair *repair);
 void attr_barrier_abandon(struct attr_barrier *barrier, struct attr_wait *wait, const char *reason);
+/* Ends the getattr of a directory that no worker can reach with ESTALE. The kernel then releases the call's locks and
+ * resolves its path again, but only once. Returns false for that second attempt, and for any other request. */
+bool attr_barrier_restart_call(struct attr_barrier *barrier, struct attr_wait *wait);
 struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, const struct attr_wait *wait);
 /* Threads are reserved for the waits whose programs may hold a page or a lock for which the other workers wait. */
 void attr_barrier_start_workers(struct attr_barrier *barrier);
+/* Starts a worker that takes the inode's lock and keeps it briefly. The kernel discards every size during a paged write
+ * that extends the file, so consecutive writes would starve the wait. */
+void attr_barrier_exclude_writers(struct attr_barrier *barrier, const struct attr_wait *wait);
+/* Makes such a worker release the lock, unless a wait still needs it. */
+void attr_barrier_admit_writers(struct attr_repair *repair);
 /* Ends the complete waits. If possible, a wait lasts until its worker has left the mount, so that an unmount directly
  * after the call succeeds. A worker of inode `finished` has just done so. */
 void attr_barrier_end_waits(struct attr_barrier *barrier, uint64_t finished);

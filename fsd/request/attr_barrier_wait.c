@@ -31,6 +31,7 @@ static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *
     if (writer != 'D' &&
         age_ms(barrier, read) < (writer == 'R' || writer < 0 ? PREEMPTION_MS : ATTR_BARRIER_OPTIONAL_MS))
         return;
+    read->blocks_write = (writer == 'D' || writer < 0) && !state->reply_sets_size;
     if ((writer != 'D' && writer > 0) || is_reply_harmless(state, read))
         read->parts = INODE_SIZE;
     else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
@@ -96,10 +97,12 @@ static bool may_block_worker(struct attr_barrier *barrier, const struct attr_wai
 {
     if (wait->kind == ATTR_WAIT_STEP)
         return wait->parts & LOCKING_PARTS;
+    if (wait->awaits_path)
+        return true;
     struct attr_worker *worker = attr_barrier_find_worker(barrier, wait);
     struct stat cached;
-    return !(wait->may_abort && wait->required & INODE_SIZE) && worker && !attr_worker_peek(worker, &cached) &&
-           is_blocked(worker, true);
+    return !(wait->may_abort && wait->required & INODE_SIZE) && worker && !worker->only_drops &&
+           !attr_worker_peek(worker, &cached) && is_blocked(worker, true);
 }
 
 /* --- waits --- */
@@ -121,7 +124,8 @@ static void check_deadlines(struct attr_barrier *barrier, struct attr_wait *wait
         set_result(wait, ATTR_WAIT_ABORTED);
     else if (is_interrupted)
         attr_barrier_abandon(barrier, wait, "a signal has ended the call");
-    else if (is_expired || (wait->timer.elapsed_ms >= ATTR_BARRIER_LOCK_MS && may_block_worker(barrier, wait)))
+    else if (is_expired || (wait->timer.elapsed_ms >= ATTR_BARRIER_LOCK_MS && may_block_worker(barrier, wait) &&
+                            !attr_barrier_restart_call(barrier, wait)))
         attr_barrier_abandon(barrier, wait, "the inode has been busy for too long");
 }
 
@@ -138,11 +142,16 @@ static void on_tick(uv_timer_t *timer)
             break_drop_deadlock(barrier, wait);
         if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
             drop_optional_parts(barrier, wait);
+        if (wait->kind == ATTR_WAIT_INODE && wait->parts & wait->required & INODE_SIZE &&
+            wait->fetches >= OPTIONAL_FETCHES_MAX && has_pending(barrier->fs->conn, FUSE_WRITE))
+            attr_barrier_exclude_writers(barrier, wait);
         if (wait->parts)
             check_deadlines(barrier, wait);
     }
     attr_barrier_end_waits(barrier, 0);
     attr_barrier_start_workers(barrier);
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        attr_barrier_admit_writers(&barrier->repairs[i]);
     if (TAILQ_EMPTY(&barrier->waits))
         uv_timer_stop(timer);
 }

@@ -100,6 +100,7 @@ static void follow_next(struct dir_follower *follower)
     }
     uv_timer_stop(&follower->timer);
     follower->state = DIR_FOLLOWER_IDLE;
+    attr_barrier_on_dirs_followed(&follower->fs->barrier);
     follower->on_done(follower->user);
 }
 
@@ -124,13 +125,29 @@ static void on_start(uv_timer_t *timer)
     follow_next(timer->data);
 }
 
+/* Follows a directory that a worker of the barrier has not found. No writer waits for that. */
+static bool follow_dir(void *user, uint64_t id)
+{
+    struct dir_follower *follower = user;
+    if (follower->state == DIR_FOLLOWER_STOPPED || follower->count == DIR_FOLLOWER_DIRS_MAX)
+        return false;
+    follower->ids[follower->count++] = follower->ids[follower->ready];
+    follower->ids[follower->ready++] = id;
+    if (follower->state == DIR_FOLLOWER_IDLE) {
+        follower->state = DIR_FOLLOWER_OVERDUE;
+        uv_timer_start(&follower->timer, on_start, 0, 0);
+    }
+    return true;
+}
+
 void dir_follower_start(struct dir_follower *follower, uv_loop_t *loop, struct fs *fs, void (*on_done)(void *user),
                         void *user)
 {
     *follower = (struct dir_follower){
         .call.on_reply = on_key, .fs = fs, .on_done = on_done, .user = user, .state = DIR_FOLLOWER_IDLE};
     CHECK(uv_timer_init(loop, &follower->timer) == 0);
-    follower->timer.data = follower->work.data = follower;
+    follower->timer.data = follower->work.data = fs->barrier.follower = follower;
+    fs->barrier.follow_dir = fs_records_dentries(fs) ? follow_dir : NULL;
 }
 
 void dir_follower_stop(struct dir_follower *follower)

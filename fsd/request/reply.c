@@ -222,6 +222,8 @@ static void send_reply(const struct delayed_reply *delayed)
     struct fs *fs = fs_of(req);
     if (wait->result == ATTR_WAIT_ABORTED)
         kernel_reply_error(req, EINTR);
+    else if (wait->result == ATTR_WAIT_RESTART)
+        kernel_reply_error(req, ESTALE);
     else if (req->opcode == FUSE_GETATTR || req->opcode == FUSE_STATX || req->opcode == FUSE_SETATTR)
         fs_reply_stat(req, &wait->attr, 0);
     else if (req->opcode == FUSE_GETXATTR)

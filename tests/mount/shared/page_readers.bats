@@ -6,7 +6,7 @@ load ../../lib/common
 check() {
     is_long
     start_server
-    mount_kvfs "$KV_STORE" "$T/a"
+    mount_kvfs "$KV_STORE" "$T/a" -o "${OPTIONS:-rw}"
     mount_kvfs "$KV_STORE" "$T/b"
     timeout 300 /usr/bin/python3 "$BATS_TEST_DIRNAME/page_readers.py" "$T/a" "$T/b" "$@"
     grep -x 'cache.unverified: 0' "$T/a/.kvfs/stats"
@@ -19,3 +19,7 @@ check() {
 @test "a link gives the readers of a growing file no null bytes" { check follow link 1000; }
 
 @test "a mapping of a file that is overwritten in place gets no SIGBUS" { check map 100; }
+
+@test "a read does not fail while its host and another rewrite the end of the file" { check rewrite 1500; }
+
+@test "paged appends starve neither a reader nor each other" { OPTIONS=nolock check append 100; }

@@ -2,6 +2,8 @@
 
     page_readers.py A B follow touch|chmod|link COUNT    B appends COUNT records, and A changes the attributes
     page_readers.py A B map COUNT                        each writer overwrites a mapped file COUNT times
+    page_readers.py A B rewrite COUNT                    A and B truncate the file's end and write it again COUNT times
+    page_readers.py A B append COUNT                     A reads COUNT times, while A and B append without a pause
 """
 import ctypes
 import itertools
@@ -16,6 +18,7 @@ RECORD = b"x" * 1000
 FIRST_RECORDS = 2000
 PAUSE_S = 0.001  # varies the order of the calls; no result depends on it
 FORK = multiprocessing.get_context("fork")
+LIBC, BUFFER = ctypes.CDLL(None, use_errno=True), ctypes.create_string_buffer(1 << 15)
 is_done = FORK.RawValue("b")
 
 
@@ -60,21 +63,18 @@ def follow(change, count):
         log.write(RECORD * FIRST_RECORDS)
     reader, writer = open_cached(path), os.open(f"{B}/log", os.O_WRONLY | os.O_APPEND)
     size = FORK.RawValue("q", FIRST_RECORDS * len(RECORD))
-    libc, buffer, pipe = ctypes.CDLL(None, use_errno=True), ctypes.create_string_buffer(1 << 15), os.pipe()
-    numbers = itertools.count()
+    pipe, numbers = os.pipe(), itertools.count()
 
     def append():
         size.value += os.write(writer, RECORD)
 
     def read():
-        """os.pread would hide EINTR."""
-        length = libc.pread(reader, buffer, ctypes.c_size_t(len(buffer)), ctypes.c_long(size.value - 9000))
-        assert length >= 0, os.strerror(ctypes.get_errno())
+        length = pread(reader, size.value - 9000)
         assert length >= 9000, "the read has missed a record"
-        assert 0 not in buffer[:length], "read(2) has returned null bytes"
+        assert 0 not in BUFFER[:length], "read(2) has returned null bytes"
 
     def send():
-        length = os.sendfile(pipe[1], reader, size.value - 9000, len(buffer))
+        length = os.sendfile(pipe[1], reader, size.value - 9000, len(BUFFER))
         assert 0 not in os.read(pipe[0], length), "sendfile(2) has sent null bytes"
 
     def link():
@@ -104,4 +104,37 @@ def map_file(count):
     run([writer(mount) for mount in [A, B] * 3], [reader(mount) for mount in [A, A, B, B] * 6], int(count))
 
 
-{"follow": follow, "map": map_file}[CHECK](*ARGUMENTS)
+def pread(file, offset):
+    """Returns the number of bytes read. os.pread would hide EINTR."""
+    length = LIBC.pread(file, BUFFER, ctypes.c_size_t(len(BUFFER)), ctypes.c_long(offset))
+    assert length >= 0, os.strerror(ctypes.get_errno())
+    return length
+
+
+def rewrite(count):
+    offset = 100 * mmap.PAGESIZE - len(RECORD) // 2
+    with open(f"{B}/file", "wb") as file:
+        file.write(b"x" * offset + RECORD)
+    reader = open_cached(f"{A}/file")
+
+    def writer(mount):
+        file = os.open(f"{mount}/file", os.O_WRONLY)
+        return lambda: (os.ftruncate(file, offset), os.pwrite(file, RECORD, offset))
+
+    run([writer(A), writer(B)], [lambda: pread(reader, offset)] * 3, int(count))
+
+
+def append_constantly(count):
+    def appender(mount):
+        file = os.open(f"{mount}/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+
+        def append():
+            while not is_done.value:
+                os.write(file, RECORD[:100])
+        return append
+
+    local, remote, reader = appender(A), appender(B), os.open(f"{A}/log", os.O_RDONLY)
+    run([lambda: pread(reader, 1 << 40)], [local, remote, local], int(count))
+
+
+{"follow": follow, "map": map_file, "rewrite": rewrite, "append": append_constantly}[CHECK](*ARGUMENTS)
