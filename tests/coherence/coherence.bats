@@ -13,7 +13,7 @@ python() { PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/coherence/$
 
 run_checker() {
     needs_mount
-    python run.py --count-unverified "$@" >"$T/last.out" 2>&1 || { cat "$T/last.out" && return 1; }
+    python run.py "$@" >"$T/last.out" 2>&1 || { cat "$T/last.out" && return 1; }
     sed 's/^/# /' "$T/last.out" >&3
 }
 
@@ -23,7 +23,7 @@ run_checker() {
 
 @test "reads through the page cache and beside a dead host return only written bytes" {
     is_long
-    run_checker --seconds 1 --variants quiet dead-host --records flock journal fcntl disjoint overwrite
+    run_checker --seconds 1 --variants quiet dead-host
 }
 
 @test "the history is consistent when the clients are users with different permissions" {

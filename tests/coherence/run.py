@@ -195,8 +195,6 @@ def parse_options():
                         help=f"inject one of these per round: {' '.join(faults.KINDS)}")
     parser.add_argument("--records", nargs="*", choices=[[], *record_rounds.KINDS], metavar="ROUND",
                         help=f"the rounds on records: {' '.join(record_rounds.KINDS)} (all, or none with --faults)")
-    parser.add_argument("--count-unverified", action="store_true",
-                        help="only count the unverified replies in the rounds of random calls; results are still checked")
     parser.add_argument("--variants", nargs="+", choices=record_rounds.VARIANTS, metavar="VARIANT",
                         help=f"of the rounds on records: {' '.join(record_rounds.VARIANTS)} (all that apply)")
     options = parser.parse_args()
@@ -303,8 +301,7 @@ def main():
                           call.error in (None, "EXDEV") and harness.may_cross_shards(name, call, ()))
             with explaining_violations(harness, options):
                 undecided += not check(name, fault, calls, options)
-                if not options.count_unverified:
-                    harness.check_unverified(name)
+                harness.check_unverified(name)
             count, done = count + len(calls), done + 1
             kind = fault.partition(" ")[0]
             for call in calls:  # these simple key-value clients wait for a stopped primary to resume

@@ -22,7 +22,7 @@ check_in() {
     local reason
     reason=$(in_setting "$1" sh <"$KV_TOP/scripts/fuse-check" 2>&1) || skip "no setting $1: ${reason%%$'\n'*}"
     in_setting "$1" sh -c '$KV_MOUNT_PREFIX test ! -e /proc/$$/fd/1'
-    in_setting "$1" /usr/bin/python3 -B tests/coherence/run.py --seconds 2 --lease 5 --count-unverified \
+    in_setting "$1" /usr/bin/python3 -B tests/coherence/run.py --seconds 2 --lease 5 \
         --records flock journal fcntl disjoint --variants fresh quiet
 }
 
