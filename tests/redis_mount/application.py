@@ -18,6 +18,8 @@ import redis
 
 PAUSE_S = 0.0002  # leaves CPU time for the programs under test
 MODE, DIR = sys.argv[1:3]
+# redis-py 4 reads these attributes to describe a reset connection, and raises AttributeError for a Unix socket.
+redis.UnixDomainSocketConnection.host = redis.UnixDomainSocketConnection.port = None
 # Unlike the constructor of redis-py 6, from_url does not retry with backoff when a server is down.
 SERVERS = [redis.Redis.from_url(f"unix://{DIR}/{name}.sock") for name in sys.argv[3:]]
 

@@ -50,10 +50,20 @@ def error_of(call, *arguments):
     return 0
 
 
+def stop(pid):
+    """kill(2) returns before the process has stopped."""
+    def state():
+        with open(f"/proc/{pid}/stat", encoding="ascii") as stat:
+            return stat.read().rpartition(")")[2].split()[0]
+
+    os.kill(pid, signal.SIGSTOP)
+    wait_until(lambda: state() == "T")
+
+
 @contextlib.contextmanager
 def stopped(pid):
-    os.kill(pid, signal.SIGSTOP)
     try:
+        stop(pid)
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
@@ -486,7 +496,7 @@ def executes():
         kept, closed = create("kept"), create("closed")
         os.set_inheritable(kept, True)
         fcntl.lockf(kept, fcntl.LOCK_EX)
-        os.kill(SERVER_PID, signal.SIGSTOP)
+        stop(SERVER_PID)
         os.write(closed, b"data")
         os.execv("/bin/true", ["true"])
     wait_until(lambda: metric("writeback.waits"))
@@ -520,7 +530,7 @@ def appends():
 def abandoned():
     """Leaves the server stopped, with changes in flight and one that is not sent."""
     written, rewritten = create("written"), create("rewritten")
-    os.kill(SERVER_PID, signal.SIGSTOP)
+    stop(SERVER_PID)
     os.write(written, b"w" * (512 << 10))
     os.ftruncate(rewritten, 0)
     os.write(rewritten, b"new")
