@@ -134,6 +134,14 @@ static void add_member(struct replication *replication, struct kv_fields *fields
         fields_text(fields, "note", "%s", slow);
 }
 
+/* A replica that returns with another incarnation may have lost writes. The configuration shows that only after the
+ * primary's next change. */
+static bool is_in_sync(struct replication *replication, const struct shard_member *member)
+{
+    const struct replica_link *link = senders_find_node(&replication->senders, member->node);
+    return member->in_sync && (!link || link->replica.incarnation == member->incarnation);
+}
+
 static void list_members(struct replication *replication, struct conn *conn, uint32_t id)
 {
     const struct membership *membership = &replication->member.file.membership;
@@ -147,7 +155,7 @@ static void list_members(struct replication *replication, struct conn *conn, uin
     }
     for (uint32_t i = 0; replication->member.in_shard && i < membership->config.count; i++)
         add_member(replication, &fields, membership->config.members[i].node, membership->addresses[i],
-                   membership->config.members[i].in_sync);
+                   is_in_sync(replication, &membership->config.members[i]));
     if (replication->member.in_shard && !shard_config_find(&membership->config, replication->member.file.node))
         add_member(replication, &fields, replication->member.file.node, "-", false);
     for (const struct replica_link *link = replication->senders.first; link; link = link->next)

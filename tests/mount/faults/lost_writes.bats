@@ -393,6 +393,19 @@ print(raw_client.RawClient(sys.argv[1]).call("hello")["verifier"])' "kv://$(addr
     [ "$(verifier_of b)" = "$verifier" ]
 }
 
+is_following() { [ "$(member_field "$1" "$2" STATE)" = following ]; }
+
+@test "a replica that returns from a power failure is not listed as in sync before it has rejoined" {
+    is_long
+    setup_sentinel_addresses
+    NODE_ARGUMENTS+=(--durability memory)
+    start_monitored_shard
+    for name in s1 s2 s3 b; do kill_node $name; done # without sentinels, the configuration cannot change
+    start_node b
+    wait_until is_following a b
+    [ "$(member_field a b IN_SYNC)" = no ]
+}
+
 @test "in a cluster, a migration loses nothing, and a power failure concerns the files of one shard" {
     NODE_ARGUMENTS=(--durability memory)
     start_cluster 3
