@@ -34,7 +34,7 @@
 #include "fsd/request/fs.h"
 #include "fsd/request/recovery_file.h"
 
-enum { WRITEBACK_FORGOTTEN_MAX = 1024, WRITEBACK_LOST_MAX = 65536 };
+enum { WRITEBACK_FORGOTTEN_MAX = 1024, WRITEBACK_LOST_MAX = 131072 };
 
 struct writeback {
     struct fs *fs;

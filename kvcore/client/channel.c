@@ -6,7 +6,6 @@
 
 #include <stdlib.h>
 
-enum { VERIFIER_WAIT_MS = 10000 };
 enum { RESETS_MAX = 3 }; /* fail_fast gives up on a node that closes this many connections during `hello` */
 
 /* A batch of this many requests is flushed without waiting for the end of the loop iteration. Otherwise everything that
@@ -256,43 +255,6 @@ void channel_monitor_locks(struct channel *channel)
         primary_conn_expect_reply(&channel->link);
 }
 
-static void on_write_loss(void *user, uint64_t id, bool is_unverified)
-{
-    struct channel *channel = user;
-    channel->has_lost_writes |= !is_unverified && !channel->options.caller_reports_loss;
-    channel->events->on_write_loss(channel->options.user, id, is_unverified);
-}
-
-void channel_refresh_verifier(struct channel *channel)
-{
-    if (!channel->unsynced.last_number)
-        return;
-    channel->verifier_due_ms = uv_now(channel->loop) + VERIFIER_WAIT_MS;
-    primary_conn_query_identity(&channel->link);
-}
-
-bool channel_awaits_verifier(const struct channel *channel, uint64_t id)
-{
-    return uv_now(channel->loop) < channel->verifier_due_ms && unsynced_has_inode(&channel->unsynced, id);
-}
-
-void channel_forget_inode(struct channel *channel, uint64_t id)
-{
-    if (!channel->verifier_due_ms)
-        unsynced_forget_inode(&channel->unsynced, id);
-}
-
-bool channel_has_loss_at(const struct channel *channel, const struct identity *node)
-{
-    return unsynced_is_lost_at(&channel->unsynced, node);
-}
-
-static void check_verifier(struct channel *channel, bool is_new)
-{
-    channel->verifier_due_ms = 0;
-    unsynced_on_hello(&channel->unsynced, &channel->link.machine.server, is_new, on_write_loss, channel);
-}
-
 static void on_up(struct primary_conn *link)
 {
     struct channel *channel = link->owner;
@@ -300,7 +262,7 @@ static void on_up(struct primary_conn *link)
     struct address_node node;
     struct errmsg errmsg = {0};
     channel->in_on_identity = true;
-    check_verifier(channel, true);
+    channel_check_verifier(channel, true);
     channel->events->on_identity(channel->options.user, &link->machine.server, true);
     channel->in_on_identity = false;
     if (channel->closing)
@@ -426,7 +388,8 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
     unsynced_on_reply(&channel->unsynced, &pending->unsynced, &reply);
     if (op == KV_OP_SYNC && !reply.error)
         channel->events->on_synced(channel->options.user, pending->unsynced.ids[0]);
-    if (op == KV_OP_SYNC && channel->has_lost_writes && !reply.error && pending->call && !pending->ending) {
+    if (op == KV_OP_SYNC && channel->has_lost_writes && !reply.error && pending->call &&
+        pending->call != &channel->sync && !pending->ending) {
         channel->has_lost_writes = false;
         kv_reply_fail(&reply, -EIO, UNSYNCED_LOSS_MESSAGE);
     }
@@ -436,6 +399,8 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
         call->on_reply(call, &reply);
     else if (kv_op_info(op)->flags & KV_OP_W)
         channel->options.on_late_reply(channel->options.user, op, &reply);
+    if (kv_op_info(op)->flags & KV_OP_W)
+        channel_sync_if_needed(channel);
     if (!channel->closing)
         send_waiting(channel);
 }
@@ -490,7 +455,7 @@ static const char *check_node(const struct primary_conn *link, const struct iden
 static void on_identity(struct primary_conn *link)
 {
     struct channel *channel = link->owner;
-    check_verifier(channel, false);
+    channel_check_verifier(channel, false);
     channel->events->on_identity(channel->options.user, &link->machine.server, false);
 }
 
@@ -610,7 +575,7 @@ static void transfer_request(struct channel *channel, struct pending_request *pe
         .withdrawn = pending->withdrawn,
         .deadline_ms = pending->deadline_ms,
     };
-    if (!pending->call || pending->ending || pending->call == &channel->ping)
+    if (!pending->call || pending->ending || pending->call == &channel->ping || pending->call == &channel->sync)
         return;
     int rc = request_of(pending, decoder, &request);
     if (rc == 0) {

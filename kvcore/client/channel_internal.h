@@ -1,4 +1,4 @@
-/* The state of a channel, shared by channel.c and channel_leases.c. */
+/* The state of a channel, shared by channel.c, channel_leases.c and channel_unsynced.c. */
 #ifndef KV_CLIENT_CHANNEL_INTERNAL_H
 #define KV_CLIENT_CHANNEL_INTERNAL_H
 
@@ -22,6 +22,8 @@ struct channel {
     struct primary_conn link;
     struct pending_table table;
     struct unsynced unsynced;
+    struct kv_call sync; /* in flight while is_syncing */
+    bool is_syncing;
     uint64_t verifier_due_ms; /* see channel_awaits_verifier; 0 once `hello` has a reply */
     bool has_lost_writes;     /* the next `sync` fails */
     uv_timer_t deadline;      /* active while any request has a deadline; may fire early, but never late */
@@ -57,5 +59,12 @@ bool channel_lease_has_expired(const struct channel *channel);
 /* Renews the leases, unless a renewal is in flight. */
 void channel_lease_ping(struct channel *channel);
 void channel_on_lease_timer(struct boottime_timer *timer);
+
+/* --- channel_unsynced.c --- */
+
+/* Handles a reply to `hello`; see unsynced_on_hello. */
+void channel_check_verifier(struct channel *channel, bool is_new);
+/* Starts a background sync if unsynced_needs_sync asks for one. */
+void channel_sync_if_needed(struct channel *channel);
 
 #endif

@@ -47,12 +47,19 @@ static void clear_write(struct unsynced_write *write)
         write->number = write->version = 0;
 }
 
+bool unsynced_needs_sync(const struct unsynced *unsynced)
+{
+    const struct write_verifier *verifier = &unsynced->node.verifier;
+    return unsynced->older_number > unsynced->synced_number && verifier->value && !verifier->has_no_log;
+}
+
 static void drop_older(struct unsynced *unsynced)
 {
     for (size_t i = 0; i < unsynced->older.capacity; i++)
         merge(unsynced, &unsynced->untracked, &unsynced->older.entries[i]);
     free(unsynced->older.entries);
     unsynced->older = unsynced->newer;
+    unsynced->older_number = unsynced->last_number;
     unsynced->newer = (struct unsynced_table){0};
 }
 
@@ -73,7 +80,7 @@ static struct unsynced_write *get_entry(struct unsynced *unsynced, uint64_t id)
     struct unsynced_write *entry = hash_table_find(hash_of(table), id);
     if (entry)
         return entry;
-    if (table->count == UNSYNCED_INODES_MAX)
+    if (table->count >= (unsynced_needs_sync(unsynced) ? UNSYNCED_BACKLOG_MAX : UNSYNCED_INODES_MAX))
         drop_older(unsynced);
     if (2 * table->count >= table->capacity && !grow(table))
         return &unsynced->untracked;

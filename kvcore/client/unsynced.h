@@ -5,7 +5,8 @@
  * Synced writes keep their versions, because a restore or a forced promotion can lose them too.
  *
  * The last write to each inode is kept in the newer of two tables. When that is full, the older table is reduced to one
- * entry with the id 0, which stands for all inodes that are no longer tracked.
+ * entry with the id 0, which stands for all inodes that are no longer tracked. The caller syncs the older table
+ * before that, so a power failure concerns only tracked inodes.
  */
 #ifndef KV_CLIENT_UNSYNCED_H
 #define KV_CLIENT_UNSYNCED_H
@@ -13,7 +14,10 @@
 #include "kvcore/client/link/identity_check.h"
 #include "kvcore/rpc/request.h"
 
-enum { UNSYNCED_INODES_MAX = 16384 }; /* in each of the two tables */
+enum {
+    UNSYNCED_INODES_MAX = 16384,  /* in each of the two tables */
+    UNSYNCED_BACKLOG_MAX = 65536, /* replaces that limit while the older table waits for its sync */
+};
 
 #define UNSYNCED_LOSS_MESSAGE                                                                                          \
     "sync: the store may have lost writes that it acknowledged since the last sync; write them again"
@@ -44,13 +48,17 @@ struct unsynced {
     /* The fields below are private. */
     struct unsynced_table newer, older;
     struct unsynced_write untracked;
-    uint64_t write_epoch; /* of the last write; `hello` may report a later one before its first record is logged */
+    uint64_t older_number; /* no write in `older` has a higher number */
+    uint64_t write_epoch;  /* of the last write; `hello` may report a later one before its first record is logged */
 };
 
 void unsynced_close(struct unsynced *unsynced);
 
 struct unsynced_request unsynced_describe(const struct unsynced *unsynced, const struct kv_request *request);
 void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request *request, const struct kv_reply *reply);
+
+/* Returns whether the caller should send `sync`, because unsynced writes will soon be untracked. */
+bool unsynced_needs_sync(const struct unsynced *unsynced);
 
 /* Returns whether this inode is known to have an unsynced write. */
 bool unsynced_has_inode(const struct unsynced *unsynced, uint64_t id);

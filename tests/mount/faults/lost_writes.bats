@@ -319,6 +319,39 @@ assert [store(), store()] == [errno.EIO, None]' "$M/file"
     is new on a get file
 }
 
+# Changes more than twice UNSYNCED_INODES_MAX files.
+change_many_files() {
+    /usr/bin/python3 -c 'import concurrent.futures, os, sys
+def fill(path):
+    os.mkdir(path)
+    for number in range(260):
+        os.mknod(f"{path}/{number}")
+        if number > 220:
+            os.unlink(f"{path}/{number}")
+list(concurrent.futures.ThreadPoolExecutor(128).map(fill, (f"{sys.argv[1]}/{i}" for i in range(128))))' "$M"
+}
+
+@test "a mount syncs the files that it stops tracking, so a power failure does not concern them" {
+    is_long
+    start_fragile_node
+    mount_logged "$STORE"
+    exec 5>"$M/early"
+    put 5 first
+    change_many_files
+    on a sync # the mount's sync ends no later
+    echo unsynced >"$M/late"
+    # After two failures, the node cannot show which writes it has kept. The mount does not know the port of b.
+    kill_node a
+    restart_node b --dir "$T/a"
+    wait_until on b sync
+    kill_node b
+    restart_node a
+    gets_eio sync "$M/late"
+    put 5 second
+    sync "$M/early"
+    fails grep 'more files than this mount tracks' "$T/kvfs.log"
+}
+
 @test "many lost files displace neither a closed file's error nor the check for holes with nolock" {
     is_long
     start_fragile_node
@@ -328,14 +361,8 @@ assert [store(), store()] == [errno.EIO, None]' "$M/file"
     sync "$M"
     cp -r "$T/a" "$T/backup"
     put 5 lost
-    /usr/bin/python3 -c 'import concurrent.futures, os, sys
-def fill(path):
-    os.mkdir(path)
-    for number in range(260):
-        os.mknod(f"{path}/{number}")
-        if number > 220:
-            os.unlink(f"{path}/{number}")
-list(concurrent.futures.ThreadPoolExecutor(128).map(fill, (f"{sys.argv[1]}/{i}" for i in range(128))))' "$M"
+    change_many_files
+    sync "$M"
     local name
     for name in "$M/closed"{1..9}; do
         echo lost >>"$name"

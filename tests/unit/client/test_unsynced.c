@@ -95,12 +95,28 @@ static void migration_and_older_node_lose_nothing_but_another_store_does(void **
 static void inodes_beyond_the_limit_are_reported_together(void **state)
 {
     (void)state;
-    for (uint64_t i = 0; i < 3 * UNSYNCED_INODES_MAX; i++) {
+    for (uint64_t i = 0; i < 3 * UNSYNCED_BACKLOG_MAX; i++) {
         write_inode(64 + i, 103);
         write_inode(3, 103);
     }
-    assert_true(unsynced.newer.count + unsynced.older.count <= 2 * UNSYNCED_INODES_MAX);
+    assert_true(unsynced.newer.count + unsynced.older.count <= 2 * UNSYNCED_BACKLOG_MAX);
     assert_int_equal(lost_at(lossy), 1 << 0 | 1 << 3);
+}
+
+static void inodes_stay_tracked_until_a_slow_sync_ends(void **state)
+{
+    (void)state;
+    assert_false(unsynced_needs_sync(&unsynced));
+    for (uint64_t i = 0; i < 3 * UNSYNCED_INODES_MAX; i++)
+        write_inode(64 + i, 103);
+    assert_true(unsynced_needs_sync(&unsynced));
+    assert_true(unsynced_has_inode(&unsynced, 2));
+    struct unsynced_request sync = unsynced_describe(&unsynced, &(struct kv_request){.op = KV_OP_SYNC});
+    unsynced_on_reply(&unsynced, &sync, &(struct kv_reply){0});
+    assert_false(unsynced_needs_sync(&unsynced));
+    write_inode(3, 104);
+    assert_int_equal(unsynced.newer.count, 1);
+    assert_int_equal(lost_at((struct identity){.node = 1, .verifier = {20, .index = 1 << 28}}), 1 << 3);
 }
 
 int main(void)
@@ -112,6 +128,7 @@ int main(void)
         cmocka_unit_test_setup(synced_writes_are_lost_above_the_kept_version_and_unverified_at_another_node, setup),
         cmocka_unit_test_setup(migration_and_older_node_lose_nothing_but_another_store_does, setup),
         cmocka_unit_test_setup(inodes_beyond_the_limit_are_reported_together, setup),
+        cmocka_unit_test_setup(inodes_stay_tracked_until_a_slow_sync_ends, setup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
