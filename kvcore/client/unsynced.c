@@ -129,6 +129,8 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
     unsynced->write_epoch = unsynced->node.epoch;
     const struct unsynced_write write = {.number = is_synced ? 0 : unsynced->last_number,
                                          .version = version_of(op, reply)};
+    if (write.version != UINT64_MAX)
+        unsynced->max_version = MAX(unsynced->max_version, write.version);
     if (!unsynced->tracks_inodes) {
         merge(unsynced, &unsynced->untracked, &write);
         return;
@@ -187,21 +189,44 @@ static bool is_unverified(const struct unsynced *unsynced, const struct unsynced
     return node->node != unsynced->node.node && write->version > kept_version(unsynced, &node->verifier);
 }
 
+/* Returns whether the node may have lost writes. A node that was restored from a disk image is unaware of its loss, so
+ * this function sets the `kept` fields for it. */
+static bool detect_loss(const struct unsynced *unsynced, struct identity *node, bool is_new)
+{
+    const struct write_verifier *before = &unsynced->node.verifier;
+    struct write_verifier *now = &node->verifier;
+    if (may_have_lost(&unsynced->node, node, is_new))
+        return true;
+    bool has_restarted =
+        node->node == unsynced->node.node && before->run_id && now->run_id && before->run_id != now->run_id;
+    if (!has_restarted || now->start_version >= unsynced->max_version)
+        return false;
+    now->kept_verifier = before->value;
+    now->kept_epoch = unsynced->write_epoch;
+    now->kept_version = now->start_version;
+    return true;
+}
+
 bool unsynced_is_lost_at(const struct unsynced *unsynced, const struct identity *node)
 {
-    return may_have_lost(&unsynced->node, node, true) && is_lost(unsynced, &unsynced->untracked, node);
+    struct identity now = *node;
+    return detect_loss(unsynced, &now, true) && is_lost(unsynced, &unsynced->untracked, &now);
 }
 
 void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
                        void (*on_loss)(void *user, uint64_t id, bool is_unverified), void *user)
 {
     const struct unsynced_table tables[] = {unsynced->newer, unsynced->older, {&unsynced->untracked, .capacity = 1}};
-    size_t count = may_have_lost(&unsynced->node, node, is_new) ? sizeof tables / sizeof *tables : 0;
+    struct identity now = *node;
+    bool has_loss = detect_loss(unsynced, &now, is_new);
+    size_t count = has_loss ? sizeof tables / sizeof *tables : 0;
+    if (has_loss || !unsynced->node.verifier.value) /* the versions may start again at a lower number */
+        unsynced->max_version = 0;
     for (const struct unsynced_table *table = tables; table < tables + count; table++)
         for (size_t i = 0; i < table->capacity; i++) {
             struct unsynced_write *write = &table->entries[i];
-            bool lost = is_lost(unsynced, write, node);
-            if (!lost && !is_unverified(unsynced, write, node))
+            bool lost = is_lost(unsynced, write, &now);
+            if (!lost && !is_unverified(unsynced, write, &now))
                 continue;
             clear_write(write);
             on_loss(user, write->id, !lost);

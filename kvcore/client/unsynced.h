@@ -49,6 +49,7 @@ struct unsynced {
     struct unsynced_table newer, older;
     struct unsynced_write untracked;
     uint64_t older_number; /* no write in `older` has a higher number */
+    uint64_t max_version;  /* the highest known version of a write since the last loss */
     uint64_t write_epoch;  /* of the last write; `hello` may report a later one before its first record is logged */
 };
 

@@ -165,6 +165,7 @@ static int make_store(struct engine *engine, const struct engine_options *option
         return rc;
     /* avoid the ids of an earlier in-memory store */
     tree_set_base_sequence(engine->store.state.tree, epoch_random_sequence(0, random));
+    engine->store.run_id = random;
     rc = make_history(engine, options->history_bytes);
     if (rc == 0)
         rc = slowlog_configure(&engine->store.activity.slowlog, options->config.slowlog_threshold_ms,

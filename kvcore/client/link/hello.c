@@ -88,6 +88,8 @@ static struct write_verifier decode_verifier(const struct kv_reply *raw)
                                    .kept_verifier = kv_reply_number(raw, "kept_verifier"),
                                    .kept_epoch = kv_reply_number(raw, "kept_epoch"),
                                    .kept_version = kv_reply_number(raw, "kept_version"),
+                                   .run_id = kv_reply_number(raw, "run_id"),
+                                   .start_version = kv_reply_number(raw, "start_version"),
                                    .has_no_log = number_of(raw, "no_log", 1),
                                    .syncs_writes = number_of(raw, "synced", 1)};
 }

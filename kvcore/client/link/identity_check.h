@@ -20,6 +20,7 @@ struct write_verifier {
     uint64_t value; /* 0 from a replica, a proxy or an older node */
     uint64_t index;
     uint64_t kept_verifier, kept_epoch, kept_version;
+    uint64_t run_id, start_version;
     bool has_no_log, syncs_writes;
 };
 

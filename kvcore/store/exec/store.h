@@ -209,6 +209,9 @@ struct store {
     uint64_t id_wait;    /* while requests wait for ids: 1 + ownership.generation. store_wake_parked resets it to 0 */
     uint64_t last_write; /* index of the last request with effects that this process has executed, or 0 */
     struct live_config *live_config; /* serves the operation `config`; borrowed; may be NULL */
+    uint64_t run_id;                 /* a random number for this process */
+    bool has_been_primary;           /* with data loaded from a disk */
+    uint64_t start_version;          /* of the last write when has_been_primary was set */
     uint64_t node_id;                /* id of the data directory; 0 if there is none or it is not known yet */
     bool (*may_log)(void *user);     /* see store_may_log; NULL if the node needs no lease */
     void *may_log_user;

@@ -339,6 +339,10 @@ static void add_verifier_fields(struct kv_fields *fields, const struct store *st
     const struct store_state *state = &store->state;
     fields_number(fields, "verifier", state->tree->first_sequence + 1);
     fields_number(fields, "index", state->index);
+    if (store->has_been_primary) {
+        fields_number(fields, "run_id", store->run_id);
+        fields_number(fields, "start_version", store->start_version);
+    }
     if (state->kept.version) {
         fields_number(fields, "kept_verifier", state->kept.first_sequence + 1);
         fields_number(fields, "kept_epoch", state->kept.epoch);

@@ -55,6 +55,15 @@ static void skip_earlier_ids(struct store *store)
     store->next_session += step >> (64 - STEP_BITS);
 }
 
+/* A node cannot tell that its disk was restored from an image, but a client with a later write can. */
+static void record_start_version(struct store *store)
+{
+    if (store->has_been_primary)
+        return;
+    store->has_been_primary = true;
+    store->start_version = state_version(&store->state, store->state.index);
+}
+
 static void start_grace_period(struct store *store)
 {
     struct session_list early = TAILQ_HEAD_INITIALIZER(early);
@@ -65,6 +74,7 @@ static void start_grace_period(struct store *store)
     for (uint64_t from = 0; (resumable = radix_next(&store->state.sessions.by_id, from, &id)); from = id + 1)
         await_reclaim(store, resumable);
     skip_earlier_ids(store);
+    record_start_version(store);
     if (sessions_any(&store->state.sessions))
         renumber(store, &early);
     TAILQ_CONCAT(&store->all_sessions, &early, all);

@@ -404,6 +404,31 @@ verifier_of() {
 print(raw_client.RawClient(sys.argv[1]).call("hello")["verifier"])' "kv://$(address_of "$1")"
 }
 
+@test "a restored disk image is reported, even if other clients write first" {
+    is_long
+    NODE_ARGUMENTS=(--lease 500ms)
+    start_node a
+    mount_logged "kv://$(address_of a)"
+    local verifier
+    verifier=$(verifier_of a)
+    echo kept >"$M/survivor"
+    printf a >"$M/file"
+    stop_node a
+    cp -r "$T/a" "$T/image"
+    ln -f "$T/a/node.conf" "$T/image" # like an image, this keeps the file's creation time
+    start_node a
+    printf b >>"$M/file"
+    kill -STOP "$MOUNT_PID"
+    stop_node a
+    start_node a --dir "$T/image"
+    [ "$(verifier_of a)" = "$verifier" ]
+    for i in {1..9}; do on a set other "$i"; done
+    kill -CONT "$MOUNT_PID"
+    gets_eio sync "$M/file"
+    is a cat "$M/file"
+    sync "$M/survivor"
+}
+
 @test "a switchover to a replica that has caught up after a power failure keeps the verifier" {
     start_fragile_node
     start_node b --replica-of "$(address_of a)"

@@ -119,6 +119,27 @@ static void inodes_stay_tracked_until_a_slow_sync_ends(void **state)
     assert_int_equal(lost_at((struct identity){.node = 1, .verifier = {20, .index = 1 << 28}}), 1 << 3);
 }
 
+static void restart_below_an_acknowledged_version_loses_the_later_writes(void **state)
+{
+    (void)state;
+    struct identity node = first;
+    node.verifier.run_id = 1;
+    assert_int_equal(lost_at(node), 0);
+    write_inode(3, 0);
+    assert_int_equal(lost_at(node), 0); /* the same run */
+    node.node = node.verifier.run_id = 2;
+    assert_int_equal(lost_at(node), 0); /* a failover to a former primary */
+    node.verifier.run_id++;
+    node.verifier.start_version = 102;
+    assert_int_equal(lost_at(node), 0);
+    node.verifier.run_id++;
+    node.verifier.start_version = 101;
+    assert_int_equal(lost_at(node), 1 << 2 | 1 << 3);
+    write_inode(3, 0);
+    node.verifier.run_id++;
+    assert_int_equal(lost_at(node), 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -129,6 +150,7 @@ int main(void)
         cmocka_unit_test_setup(migration_and_older_node_lose_nothing_but_another_store_does, setup),
         cmocka_unit_test_setup(inodes_beyond_the_limit_are_reported_together, setup),
         cmocka_unit_test_setup(inodes_stay_tracked_until_a_slow_sync_ends, setup),
+        cmocka_unit_test_setup(restart_below_an_acknowledged_version_loses_the_later_writes, setup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
