@@ -238,8 +238,9 @@ static void cancel(struct backend *backend, struct kv_call *call, int code)
         deferred_drop(parked->deferred);
     else
         commit_queue_remove(&parked->wait);
+    bool has_written = !parked->deferred && kv_op_info(parked->op)->flags & KV_OP_W;
     parked->deferred = NULL;
-    parked->code = code;
+    parked->code = code == -EINTR && has_written ? KV_UNCERTAIN : code; /* programs repeat a call after EINTR */
     parked->next = embedded->cancelled;
     embedded->cancelled = parked;
     uv_idle_start(&embedded->canceller, on_canceller);

@@ -5,8 +5,10 @@ load ../../lib/common
 load ../../lib/expect
 load ../../lib/mounts
 load ../../lib/lost_reply
+load ../../lib/slow_disk
 
 teardown() {
+    release_disks
     stop_mute_relay
     teardown_kvfs
 }
@@ -52,6 +54,17 @@ kill_mount_session() { kv clients --kill "$(kv clients --json | jq '.[] | select
     overwrite_kv_after restart 3 mset key FIRST
 }
 
+@test "kv fails if a proxy's reply is lost" {
+    start_server
+    kvproxy --listen 127.0.0.1:0 --unix "$T/proxy.sock" "$KV_STORE" >"$T/proxy.out" 3>&- &
+    local proxy=$!
+    wait_until test -s "$T/proxy.out"
+    start_mute_relay "$T/proxy.sock" FIRST
+    overwrite_after true 3 kv --timeout 30s mset key FIRST
+    kill $proxy
+    wait $proxy
+}
+
 @test "a mount's write fails if its session was killed" {
     start_server --lease 1s
     kv set key old
@@ -77,6 +90,31 @@ os.write(os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND), b"FIRST")' "$T/mnt/key
     break_connections
     fails wait $writer
     is FIRST kv get key
+}
+
+@test "an embedded mount that cannot see a signal does not make a program repeat an append" {
+    is_long
+    needs_mount
+    needs_root "to create a PID namespace"
+    make_slow_disk
+    mkdir "$T/mnt"
+    with_disk a unshare --pid --fork kvfs -f "$T/data" "$T/mnt" -o durability=synced </dev/null 3>&- &
+    local mount=$!
+    wait_until is_mounted "$T/mnt"
+    touch "$T/mnt/key"
+    set_disk a 'hang log-0'
+    perl -e '$SIG{USR1} = sub {}; open my $file, ">>", $ARGV[0]; syswrite $file, "FIRST" or warn $!' \
+        "$T/mnt/key" 2>"$T/error" 3>&- &
+    local writer=$!
+    wait_until sync_hangs a
+    kill -USR1 $writer
+    wait_until test -s "$T/error"
+    release_disks
+    wait $writer
+    grep 'Input/output error' "$T/error"
+    is FIRST cat "$T/mnt/key"
+    umount "$T/mnt"
+    wait $mount
 }
 
 @test "a buffered write is not logged as discarded if its session was killed" {
