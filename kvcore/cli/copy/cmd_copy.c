@@ -152,6 +152,15 @@ static void print_summary(const struct copy *copy, FILE *out)
     fputc('\n', out);
 }
 
+/* A copy continues across a restart of the store, which may have lost the earlier part. */
+static int check_lost_writes(struct cli *cli)
+{
+    if (!client_loss_count(cli->client))
+        return EXIT_OK;
+    cli_error(cli, "the store may have lost writes that it acknowledged during the copy; copy the data again");
+    return EXIT_FAILED;
+}
+
 /* Runs the copy and frees the source and the sink. Prints the totals to `summary` unless that is NULL. */
 static int copy_all(struct copy *copy, struct item_source *source, struct item_sink *sink, FILE *summary)
 {
@@ -164,7 +173,7 @@ static int copy_all(struct copy *copy, struct item_source *source, struct item_s
         print_summary(copy, summary);
     if (cli_is_unreachable(rc))
         return EXIT_UNREACHABLE;
-    return rc < 0 || copy->failed ? EXIT_FAILED : EXIT_OK;
+    return check_lost_writes(copy->cli) != EXIT_OK || rc < 0 || copy->failed ? EXIT_FAILED : EXIT_OK;
 }
 
 /* Returns 1 if the store has any key, 0 if it is empty, or a negative error after printing a message. */
@@ -303,6 +312,8 @@ int run_import(struct cli *cli, int argc, char **argv)
     args_expect(&args, format ? 0 : 1, 2);
     if (format) {
         int exit_code = text_format_import(&copy, format, args.count ? args.operands[0] : "-", key);
+        if (exit_code == EXIT_OK)
+            exit_code = check_lost_writes(cli);
         if (exit_code == EXIT_OK)
             print_summary(&copy, stdout);
         return exit_code;

@@ -48,6 +48,28 @@ kill_mount_session() { kv clients --kill "$(kv clients --json | jq '.[] | select
     overwrite_kv_after restart 0 import --csv "$T/table.csv"
 }
 
+@test "import fails if the store may have lost its earlier writes" {
+    is_long
+    start_server --dir "$T/data" --durability memory
+    mkdir -p "$T/tree/dir"
+    touch "$T/tree/dir/"{1..1100} # more than are in flight, so the first ones are acknowledged
+    printf FIRST >"$T/tree/dir/key"
+    start_mute_relay "$T/s.sock" FIRST
+    KV_STORE=kv+unix://$T/mute.sock kv --timeout 30s import "$T/tree" 2>"$T/error" 3>&- &
+    local importer=$!
+    wait_until is FIRST kv get dir/key
+    kill -STOP "$MUTE_PID"
+    for _ in 1 2; do # after two failures, the node cannot show which writes it has kept
+        wait_until kv sync
+        kill_server
+        start_server --dir "$T/data" --durability memory
+    done
+    break_connections
+    kill -CONT "$MUTE_PID"
+    fails wait $importer
+    grep 'may have lost writes' "$T/error"
+}
+
 @test "kv fails if it has no session, or the server has lost it" {
     start_server
     overwrite_kv_after true 3 set key FIRST

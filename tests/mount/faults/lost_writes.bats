@@ -399,9 +399,30 @@ list(concurrent.futures.ThreadPoolExecutor(128).map(fill, (f"{sys.argv[1]}/{i}" 
     sync "$M/$key"
 }
 
-verifier_of() {
-    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B -c 'import raw_client, sys
-print(raw_client.RawClient(sys.argv[1]).call("hello")["verifier"])' "kv://$(address_of "$1")"
+# raw_call NODE CALL: prints the result of a method call on a RawClient.
+raw_call() {
+    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B -c "import raw_client, sys
+print(raw_client.RawClient(sys.argv[1]).$2)" "kv://$(address_of "$1")"
+}
+
+hello_field() { raw_call "$1" "call('hello')['$2']"; }
+
+verifier_of() { hello_field "$1" verifier; }
+
+@test "a client without the library can tell from hello which of its writes are lost" {
+    start_fragile_node
+    local verifier kept lost
+    verifier=$(verifier_of a)
+    kept=$(raw_call a 'call("set", "kept", "1", {"durability": "written"})')
+    save_log a
+    lost=$(raw_call a 'call("set", "lost", "1")')
+    cut_power a
+    start_node a
+    [ "$(verifier_of a)" != "$verifier" ]
+    [ "$(hello_field a index)" -ge $((lost + (1 << 26))) ]
+    [ "$(hello_field a kept_verifier)" = "$verifier" ]
+    [ "$(hello_field a kept_version)" = "$kept" ]
+    is kept on a ls
 }
 
 @test "a restored disk image is reported, even if other clients write first" {
