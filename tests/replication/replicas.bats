@@ -180,7 +180,9 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     start_node c --min-in-sync 2 --replica-of "$(address_of a)"
     wait_until in_sync a b c
-    on a set key value
+    # kv does not wait for the record that ends its session, so c could get ahead of b.
+    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B -c 'import raw_client, sys
+raw_client.RawClient(sys.argv[1]).call("set", "key", "value")' "kv://$(address_of a)"
     kill_node a
     exits 0 'primary' on b promote
     wait_until is_primary b
