@@ -86,11 +86,15 @@ static const struct buf *choose_data(const struct fs *fs, const struct delayed_r
 /* Returns whether a READ with too little data for the kernel's size is repeated instead of failed. Another host has
  * truncated the file, and most programs write directly after that. The failure of a readahead is harmless, and its
  * thread waits for the page instead of the reply. */
-static bool should_retry(struct delayed_read *read)
+static bool should_retry(struct delayed_read *read, bool has_data)
 {
+    const struct attr_wait *wait = &read->wait;
+    bool is_too_short = wait->result == ATTR_WAIT_TOO_LARGE || (wait->result == ATTR_WAIT_DONE && wait->blocks_write) ||
+                        (!has_data && wait->kernel_bytes > wait->attr.size);
     const struct fs *fs = fs_of(read->req);
     uint64_t now_ms = uv_now(fs->deadlines.timer.loop);
-    if (!fs->leased || read->req->is_interrupted || inode_probe_thread_state(read->req->caller.pid) == 'D')
+    if (!is_too_short || !fs->leased ||
+        (!read->req->is_interrupted && inode_probe_thread_state(read->req->caller.pid) == 'D'))
         return false;
     if (!read->retry_end_ms)
         read->retry_end_ms = now_ms + RETRY_MS;
@@ -105,7 +109,7 @@ static void on_size_stored(struct attr_wait *wait)
     uint64_t size = wait->read_end - wait->read_start;
     bool is_short = read->data.len < size;
     const struct buf *data = is_short ? choose_data(fs_of(read->req), read) : &read->data;
-    if (wait->result == ATTR_WAIT_OUTDATED || ((!data || wait->blocks_write) && should_retry(read)))
+    if (wait->result == ATTR_WAIT_OUTDATED || (is_short && should_retry(read, data)))
         start_read(read->req, wait->attr.id, wait->read_start, size, read->retry_end_ms);
     else if (data && wait->result != ATTR_WAIT_ABORTED)
         kernel_reply_data(read->req, data->data, data->len);

@@ -72,7 +72,7 @@ void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct
     if (!state)
         return;
     bool was_dropping = state->contents == PART_DROPPING;
-    uint64_t old_version = state->version;
+    uint64_t old_version = state->version, old_bytes = state->bytes;
     unsigned results = inode_state_step(state, event);
     if (event->attr && state->version != old_version)
         direct_io_record_version(barrier->fs, event->attr);
@@ -86,9 +86,12 @@ void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct
         kept_reads_on_attr(&barrier->fs->kept_reads, event->attr);
     if (results & INODE_DROP_RANGE && barrier->fs->notifier)
         notifier_range(barrier->fs->notifier, id, event->start, event->end - event->start);
-    for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
-        if (barrier->repairs[i].worker.id == id)
-            barrier->repairs[i].results |= results;
+    for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++) {
+        if (barrier->repairs[i].worker.id != id)
+            continue;
+        barrier->repairs[i].results |= results;
+        barrier->repairs[i].has_shrunk |= state->bytes < old_bytes;
+    }
     update_waits(barrier, id, event, results);
 }
 
@@ -223,14 +226,14 @@ void attr_barrier_abandon(struct attr_barrier *barrier, struct attr_wait *wait, 
 
 bool attr_barrier_restart_call(struct attr_barrier *barrier, struct attr_wait *wait)
 {
-    if (!wait->may_abort || !wait->req || !S_ISDIR(wait->attr.mode) || !fs_records_dentries(barrier->fs))
+    if (!wait->may_abort || !wait->req || !(wait->parts & wait->required) || !S_ISDIR(wait->attr.mode) ||
+        wait->attr.id == ROOT_ID || !fs_records_dentries(barrier->fs))
         return false;
-    uint64_t *last_id = &barrier->restarted_ids[(unsigned)wait->req->caller.pid % ATTR_BARRIER_RESTARTS];
-    if (*last_id == wait->attr.id) {
-        *last_id = 0;
+    uint64_t now_ms = uv_now(barrier->timer.loop);
+    struct attr_restart *last = &barrier->restarts[(unsigned)wait->req->caller.pid % ATTR_BARRIER_RESTARTS];
+    if (last->id == wait->attr.id && wait->since_ms - last->at_ms < ATTR_BARRIER_LOCK_MS)
         return false;
-    }
-    *last_id = wait->attr.id;
+    *last = (struct attr_restart){wait->attr.id, now_ms};
     set_result(wait, ATTR_WAIT_RESTART);
     return true;
 }
@@ -291,11 +294,12 @@ static bool may_await_page(const struct attr_repair *repair, const struct attr_w
 }
 
 /* A program that keeps writing to one page may lock it again before the worker gets it. A worker for each write would
- * use up the threads. */
-static bool awaits_same_page(const struct attr_worker *worker, const struct attr_wait *write)
+ * use up the threads. Unless the file has shrunk, no earlier page can be the last one, whose null bytes matter. */
+static bool awaits_same_page(const struct attr_repair *repair, const struct attr_wait *write)
 {
+    const struct attr_worker *worker = &repair->worker;
     uint64_t page_bytes = (uint64_t)getpagesize();
-    return is_drop(write) && worker->is_at_last_page &&
+    return is_drop(write) && worker->is_at_last_page && !repair->has_shrunk &&
            howmany(worker->write_end, page_bytes) == howmany(write->write_end, page_bytes);
 }
 
@@ -305,7 +309,7 @@ static bool serves(const struct attr_repair *repair, const struct attr_wait *wai
     if (repair->worker.id != wait->attr.id)
         return false;
     if (wait->kind == ATTR_WAIT_STEP)
-        return repair->first_wait == wait->number || awaits_same_page(&repair->worker, wait);
+        return repair->first_wait == wait->number || awaits_same_page(repair, wait);
     if (is_read(wait) && wait->parts & INODE_REPLY)
         return repair->blocking == INODE_REPLY;
     return !(is_read(wait) ? may_await_page(repair, wait) : repair->blocking & ~wait->parts & LOCKING_PARTS);
@@ -361,6 +365,7 @@ static void start_worker(struct attr_barrier *barrier, const struct attr_wait *w
     repair->last_wait = barrier->wait_count;
     repair->blocking = wait->parts & ~ATTRS;
     repair->results = 0;
+    repair->has_shrunk = false;
     repair->sent_size = -1;
     repair->is_resizing = false;
     barrier->busy++;
@@ -574,7 +579,7 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
         continue;
     struct attr_wait *wait = find_first_wait(barrier, repair->worker.id);
     struct stat wanted = wait ? wanted_attr(barrier, wait, cached) : *cached;
-    if (wait && should_store(repair, wait, &wanted, cached)) {
+    if (wait && repair->first_wait && should_store(repair, wait, &wanted, cached)) {
         repair->sent_size = wanted.st_size;
         repair->is_resizing = wanted.st_size != cached->st_size;
         repair->sent_after = barrier->wait_count;

@@ -23,7 +23,8 @@
  * /proc reveal such a deadlock. After ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that
  * the kernel keeps discarding, unless it requires them. A deadline ends any other deadlock (deadlock_timer.h): a READ
  * or getattr then fails. The reply to a change that the store has made cannot fail, and is sent unverified, as is any
- * reply if the worker cannot open the inode. That is counted and logged.
+ * reply if the worker cannot open the inode. That is counted and logged. For a directory, the barrier first looks up
+ * the current path, and then makes the kernel restart the call once.
  */
 #ifndef KV_FSD_REQUEST_ATTR_BARRIER_H
 #define KV_FSD_REQUEST_ATTR_BARRIER_H
@@ -97,6 +98,7 @@ struct attr_repair {
     uint64_t last_wait;  /* the number of the last wait that began before the worker */
     unsigned blocking;   /* the parts other than attributes, until the worker is known to have passed those steps */
     unsigned results;    /* those of inode_state_step since the worker's start */
+    bool has_shrunk;     /* the file has become shorter since then */
     bool is_resizing;    /* the worker may still be applying a reply that changes the size */
     off_t sent_size;     /* the size in the last reply to the worker, or -1 */
     off_t previous_size; /* the kernel's size before that reply, if the reply has added a recent resize, or -1 */
@@ -121,7 +123,9 @@ struct attr_barrier {
     /* Starts a lookup of the directory's current path (dir_follower.h), or returns false. May be NULL. */
     bool (*follow_dir)(void *follower, uint64_t id);
     void *follower;
-    uint64_t restarted_ids[ATTR_BARRIER_RESTARTS]; /* the inode of the last ATTR_WAIT_RESTART, by thread id */
+    struct attr_restart {
+        uint64_t id, at_ms;
+    } restarts[ATTR_BARRIER_RESTARTS]; /* the last ATTR_WAIT_RESTART, indexed by thread id */
 };
 
 /* Borrows the loop and `fs`. */

@@ -142,7 +142,7 @@ static void on_tick(uv_timer_t *timer)
             break_drop_deadlock(barrier, wait);
         if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
             drop_optional_parts(barrier, wait);
-        if (wait->kind == ATTR_WAIT_INODE && wait->parts & wait->required & INODE_SIZE &&
+        if (wait->kind == ATTR_WAIT_INODE && !wait->only_size && wait->parts & wait->required & INODE_SIZE &&
             wait->fetches >= OPTIONAL_FETCHES_MAX && has_pending(barrier->fs->conn, FUSE_WRITE))
             attr_barrier_exclude_writers(barrier, wait);
         if (wait->parts)

@@ -131,10 +131,13 @@ static bool follow_dir(void *user, uint64_t id)
     struct dir_follower *follower = user;
     if (follower->state == DIR_FOLLOWER_STOPPED || follower->count == DIR_FOLLOWER_DIRS_MAX)
         return false;
+    for (size_t i = 0; i < follower->ready; i++)
+        if (follower->ids[i] == id)
+            return true;
     follower->ids[follower->count++] = follower->ids[follower->ready];
     follower->ids[follower->ready++] = id;
     if (follower->state == DIR_FOLLOWER_IDLE) {
-        follower->state = DIR_FOLLOWER_OVERDUE;
+        follower->state = DIR_FOLLOWER_BACKGROUND;
         uv_timer_start(&follower->timer, on_start, 0, 0);
     }
     return true;
@@ -181,10 +184,11 @@ bool dir_follower_run(struct dir_follower *follower)
 {
     if (follower->count && !follower->fs->notifier->unsent_entries)
         follower->ready = follower->count;
-    if (follower->state == DIR_FOLLOWER_IDLE && follower->ready) {
+    if (follower->state == DIR_FOLLOWER_IDLE && follower->ready)
+        uv_timer_start(&follower->timer, on_start, 0, 0);
+    if ((follower->state == DIR_FOLLOWER_IDLE || follower->state == DIR_FOLLOWER_BACKGROUND) && follower->ready) {
         follower->state = DIR_FOLLOWER_AWAITED;
         follower->start_ms = uv_now(follower->timer.loop);
-        uv_timer_start(&follower->timer, on_start, 0, 0);
     }
     return follower->state == DIR_FOLLOWER_AWAITED;
 }

@@ -8,8 +8,8 @@
  * The writer's reply waits for on_done. The lookup may need a lock whose holder waits for that writer, so the wait is
  * limited. After any failure, such as a server without `dirkey`, the dentry moves when a program looks up the new name.
  *
- * A mount that caches no names invalidates no dentry, and so cannot tell whether one is in use. Such a mount follows only
- * the directories that need a repair (attr_barrier.h).
+ * A mount that caches no names invalidates no dentry, and so cannot tell whether one is in use. Such a mount follows
+ * only the directories that need a repair (attr_barrier.h).
  */
 #ifndef KV_FSD_REQUEST_DIR_FOLLOWER_H
 #define KV_FSD_REQUEST_DIR_FOLLOWER_H
@@ -33,7 +33,13 @@ struct dir_follower {
     uint64_t ids[DIR_FOLLOWER_DIRS_MAX];
     size_t count;
     size_t ready; /* the number of ids, from the first, whose old names have been invalidated */
-    enum { DIR_FOLLOWER_STOPPED, DIR_FOLLOWER_IDLE, DIR_FOLLOWER_AWAITED, DIR_FOLLOWER_OVERDUE } state;
+    enum {
+        DIR_FOLLOWER_STOPPED,
+        DIR_FOLLOWER_IDLE,
+        DIR_FOLLOWER_BACKGROUND,
+        DIR_FOLLOWER_AWAITED,
+        DIR_FOLLOWER_OVERDUE
+    } state;
     uint64_t start_ms;        /* when the wait started, in loop time */
     uint64_t key_deadline_ms; /* 0 unless a `dirkey` is in flight */
     uv_timer_t timer;

@@ -2,17 +2,33 @@
 # A mount whose kvfs cannot open inodes by handle or read the stacks of its callers.
 
 load ../../lib/common
+load ../../lib/mounts
 
-@test "an unprivileged mount repairs the mode of an open directory that another host has moved" {
+setup() {
+    setup_kvfs
     needs_root "to drop capabilities"
     start_server
-    KV_MOUNT_PREFIX="setpriv --inh-caps -all --bounding-set -all,+sys_admin" mount_kvfs "$KV_STORE" "$T/a" -o submounts
+    KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_kvfs "$KV_STORE" "$T/a" -o submounts
     mount_kvfs "$KV_STORE" "$T/b"
     mkdir -m 755 "$T/b/dir"
     exec 4<"$T/a/dir"
     chmod 700 "$T/b/dir"
+}
+
+@test "the mode of an open directory that another host has moved is repaired" {
     mv "$T/b/dir" "$T/b/moved"
     [ "$(stat -c %a - <&4)" = 700 ]
     exec 4<&-
     grep -x 'cache.unverified: 0' "$T/a/.kvfs/stats"
+}
+
+@test "a call on a removed directory fails once instead of using its old mode" {
+    rmdir "$T/b/dir"
+    run /usr/bin/python3 -c 'import errno, os
+try:
+    os.fstat(4)
+except OSError as error:
+    print(errno.errorcode[error.errno], oct(os.fstat(4).st_mode))'
+    exec 4<&-
+    [ "$output" = "ESTALE 0o40700" ]
 }
