@@ -6,7 +6,9 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 
+#include <inttypes.h>
 #include <unistd.h>
 
 /* A queued notification. For a dentry, the NUL-terminated name follows in the queue. */
@@ -109,9 +111,7 @@ static bool retry_missed(struct notifier *notifier)
     notifier->missed = (struct buf){0};
     notifier->retries++;
     if (notifier->retries > NOTIFIER_RETRIES_MAX) {
-        if (!notifier->no_epochs)
-            /* forces a new lookup of inodes that are created late */
-            kernel_notify_epoch(notifier->conn);
+        notifier_begin_epoch(notifier, "the kernel has not finished a lookup of a changed file");
         missed.len = 0;
     }
     for (size_t at = 0; at < missed.len; at += sizeof message) {
@@ -168,6 +168,20 @@ bool notifier_change(struct notifier *notifier, const struct kv_invalidation *ch
     if (change->kind == KV_INVAL_PERMS)
         return notifier_expire_entry(notifier, change->id, change->name);
     return notifier_entry(notifier, change->id, change->name);
+}
+
+void notifier_begin_epoch(struct notifier *notifier, const char *cause)
+{
+    if (notifier->no_epochs || kernel_notify_epoch(notifier->conn) < 0)
+        return;
+    notifier->epochs++;
+    int64_t now_ms = clock_now_ms();
+    if (now_ms < notifier->next_epoch_log_ms)
+        return;
+    notifier->next_epoch_log_ms = now_ms + NOTIFIER_EPOCH_LOG_MS;
+    log_warning("invalidated all cached names because %s (%" PRIu64 " so far). That unmounts any file system inside "
+                "this mount; -o submounts prevents it",
+                cause, notifier->epochs);
 }
 
 int notifier_start(struct notifier *notifier, uv_loop_t *loop, struct kernel_conn *conn,

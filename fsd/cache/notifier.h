@@ -22,6 +22,7 @@ enum {
     NOTIFIER_BYTES_MAX = 64 << 20, /* the queue's size; further notifications are dropped and an error is logged */
     NOTIFIER_RETRY_US = 200,       /* the delay before missed notifications are retried */
     NOTIFIER_RETRIES_MAX = 5000,   /* after that, a new FUSE epoch invalidates all dentries without blocking */
+    NOTIFIER_EPOCH_LOG_MS = 10000, /* the minimum interval between log lines about epochs */
 };
 
 struct kernel_conn;
@@ -37,6 +38,8 @@ struct notifier {
     struct buf missed;
     unsigned retries; /* how often the missed notifications have been retried */
     bool no_epochs;   /* never increment the FUSE epoch, because no dentries are cached (recalls.h) */
+    uint64_t epochs;  /* how often the FUSE epoch was incremented */
+    int64_t next_epoch_log_ms;
     bool started;
     bool ended; /* the thread is about to return */
     atomic_bool stopping;
@@ -71,5 +74,9 @@ bool notifier_entry(struct notifier *notifier, uint64_t dir, struct bytes name);
 bool notifier_expire_entry(struct notifier *notifier, uint64_t dir, struct bytes name);
 /* Queues the notification that matches `change`, which must not be KV_INVAL_ALL. */
 bool notifier_change(struct notifier *notifier, const struct kv_invalidation *change);
+
+/* Increments the FUSE epoch without blocking, unless `no_epochs` is set, and counts and logs that. This is a last
+ * resort, because it unmounts nested mounts (recalls.h). `cause` completes "invalidated all cached names because". */
+void notifier_begin_epoch(struct notifier *notifier, const char *cause);
 
 #endif

@@ -113,10 +113,9 @@ bool contended_dirs_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_
 
 /* --- path walks --- */
 
-static void unblock_by_epoch(struct fs *fs)
+static void unblock_by_epoch(struct fs *fs, const char *cause)
 {
-    if (!fs->notifier->no_epochs)
-        kernel_notify_epoch(fs->conn);
+    notifier_begin_epoch(fs->notifier, cause);
     for (unsigned i = 0; i < fs->contended_dirs.count; i++)
         fs->contended_dirs.dirs[i].blocked_seq = fs->contended_dirs.dirs[i].expired_seq = 0;
 }
@@ -134,7 +133,7 @@ static bool may_resume(struct fs *fs, struct deferred_walk *walk)
     deadlock_timer_tick(&walk->timer, fs, CONTENDED_DIRS_POLL_MS);
     if (walk->timer.elapsed_ms < CONTENDED_DIRS_WAIT_MS)
         return false;
-    unblock_by_epoch(fs);
+    unblock_by_epoch(fs, "a directory has stayed locked during a recall");
     return true;
 }
 
@@ -169,7 +168,7 @@ bool contended_dirs_defer(struct kernel_request *req, const struct fuse_in_heade
         return false;
     struct deferred_walk walk = {req, *message, .body = *(const struct fuse_getattr_in *)(message + 1)};
     if (buf_append(&contended->deferred, &walk, sizeof walk) < 0) {
-        unblock_by_epoch(fs);
+        unblock_by_epoch(fs, "memory has run out");
         return false;
     }
     if (!uv_is_active((uv_handle_t *)&contended->timer))

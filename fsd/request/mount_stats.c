@@ -47,6 +47,8 @@ static void add_traffic(const struct fs *fs, struct kv_fields *fields)
     fields_counter(fields, "cache.repairs", fs->barrier.wait_count,
                    "Times that a stale inode in the kernel was awaited.");
     fields_counter(fields, "cache.unverified", fs->barrier.unverified_count, "Calls that may have used a stale inode.");
+    fields_counter(fields, "cache.epochs", fs->notifier ? fs->notifier->epochs : 0,
+                   "Times that all names in the kernel's cache were invalidated at once.");
     fields_counter(fields, "requests.total", fs->control.requests, "Requests sent to the store for FUSE calls.");
     fields_export_as(fields, "requests");
     fields_gauge(fields, "requests.allocated", fs->call_count, "The most requests that were in flight at once.");

@@ -13,12 +13,6 @@ static uint64_t hash_name(uint64_t dir, struct bytes name)
     return XXH3_64bits_withSeed(name.data, name.len, dir) | 1;
 }
 
-static void begin_epoch(const struct recalls *recalls)
-{
-    if (recalls->uses_epochs)
-        kernel_notify_epoch(recalls->fs->conn);
-}
-
 /* Invalidates the inode's attributes. Returns false if the kernel has yet to create the inode from an older reply. */
 static bool expire_attrs(struct fs *fs, uint64_t id)
 {
@@ -118,9 +112,9 @@ static bool expire_pending_attrs(struct recalls *recalls)
 
 /* Invalidates everything that the pending notifications cover, without taking a lock. An inode that the kernel is still
  * creating from an older reply will be looked up again, because its dentry belongs to the previous epoch. */
-static void expire_pending(struct recalls *recalls)
+static void expire_pending(struct recalls *recalls, const char *cause)
 {
-    begin_epoch(recalls);
+    notifier_begin_epoch(recalls->notifier, cause);
     expire_pending_attrs(recalls);
     recalls->stuck++;
 }
@@ -131,7 +125,7 @@ static void expire_all(struct recalls *recalls)
     if (!recalls->started)
         return;
     attr_barrier_on_leases_ended(&fs->barrier);
-    begin_epoch(recalls);
+    notifier_begin_epoch(recalls->notifier, "the mount has lost its leases, or a write has completed late");
     expire_attrs(fs, FUSE_ROOT_ID);
     for (size_t i = 0; i < fs->inodes.capacity; i++)
         if (fs->inodes.entries[i].id && !expire_attrs(fs, fs->inodes.entries[i].id))
@@ -200,8 +194,10 @@ static void on_stuck(uv_timer_t *timer)
             acknowledge_nameless(recalls);
         return;
     }
-    if (!is_expired || (has_names && !block_pending_dirs(recalls)))
-        expire_pending(recalls);
+    if (!is_expired)
+        expire_pending(recalls, "the kernel has not finished a lookup of a changed file");
+    else if (has_names && !block_pending_dirs(recalls))
+        expire_pending(recalls, "too many directories are contended");
     else
         recalls->stuck++;
     acknowledge(recalls);
@@ -258,7 +254,7 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
         missed += !fits;
     }
     if (missed || needs_epoch) { /* only a new epoch invalidates every dentry of a directory */
-        expire_pending(recalls);
+        expire_pending(recalls, missed ? "too many invalidations are pending" : "the server has recalled a whole tree");
         acknowledge(recalls);
     } else if (!must_notify && !uv_is_active((uv_handle_t *)&recalls->timer)) {
         acknowledge(recalls);
@@ -296,7 +292,7 @@ static void on_dentry_moved(struct recalls *recalls, const struct fs_dentry *fro
     bool may_be_stale = is_pending(recalls, from) || contended_dirs_is_blocked(fs, from->dir);
     if (!contended_dirs_on_rename(fs, from->dir, to, may_be_stale) ||
         (may_be_stale && !has_changed_inode(reply, from->id)))
-        begin_epoch(recalls);
+        notifier_begin_epoch(recalls->notifier, "another host has replaced a file while this host renamed it");
 }
 
 void recalls_on_rename(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply)

@@ -11,7 +11,9 @@ static uv_sem_t permits; /* each post lets one notification complete */
 
 static int on_notification(struct kernel_conn *sender, const struct iovec *iov, int count)
 {
-    (void)sender, (void)iov, (void)count;
+    (void)sender;
+    if (((const struct fuse_out_header *)iov[0].iov_base)->error == FUSE_NOTIFY_INC_EPOCH)
+        return fs.conn->send(fs.conn, iov, count);
     uv_sem_wait(&permits);
     return 0;
 }
