@@ -20,7 +20,7 @@ struct write_buffer_file {
     bool is_emptying;                   /* a truncation to size 0 is in flight, with or without a write */
     int error;
     bool is_reported;            /* write_buffer_report_error has returned the error */
-    bool is_lost;                /* the error is from write_buffer_mark_lost, and is unreported */
+    enum loss_state loss;        /* writes fail unless this is LOSS_NONE */
     bool has_unseen_writers;     /* like write_buffer_handle.predates_loss, on a mount without handles */
     uint64_t error_number;       /* the newest change that has failed */
     uint64_t emptied_number;     /* the newest change that empties the file */
@@ -561,8 +561,7 @@ static void record_error(struct write_buffer_file *file, uint64_t number, int er
     if (!file->error || file->is_reported)
         file->error = error;
     file->is_reported = false;
-    if (number > file->error_number)
-        file->error_number = number;
+    file->error_number = MAX(file->error_number, number);
     for (struct write_buffer_handle *handle = LIST_FIRST(&file->handles); handle; handle = LIST_NEXT(handle, link))
         if (!handle->error)
             handle->error = error;
@@ -570,7 +569,7 @@ static void record_error(struct write_buffer_file *file, uint64_t number, int er
 
 static void set_lost(struct write_buffer_file *file, bool is_lost)
 {
-    file->is_lost = is_lost;
+    file->loss = is_lost ? LOSS_DETECTED : LOSS_NONE;
     for (struct write_buffer_handle *handle = LIST_FIRST(&file->handles); handle; handle = LIST_NEXT(handle, link))
         handle->predates_loss = handle->fails_next_write = is_lost;
 }
@@ -683,7 +682,7 @@ int write_buffer_take_error(struct write_buffer *buffer, uint64_t id)
         return 0;
     int error = file->error;
     file->error = 0;
-    file->is_lost = false;
+    file->loss = LOSS_NONE;
     file_free_if_unused(file);
     return error;
 }
@@ -691,10 +690,11 @@ int write_buffer_take_error(struct write_buffer *buffer, uint64_t id)
 int write_buffer_report_error(struct write_buffer *buffer, uint64_t id)
 {
     struct write_buffer_file *file = file_find(buffer, id);
+    if (file && file->loss == LOSS_WRITE_REJECTED)
+        file->loss = LOSS_NONE;
     if (!file || file->is_reported)
         return 0;
     file->is_reported = true;
-    file->is_lost = false;
     return file->error;
 }
 
@@ -734,9 +734,9 @@ void write_buffer_mark_short(struct write_buffer *buffer, uint64_t id, bool has_
 int write_buffer_check_loss(struct write_buffer *buffer, uint64_t id)
 {
     struct write_buffer_file *file = file_find(buffer, id);
-    if (!file || !file->is_lost)
+    if (!file || file->loss == LOSS_NONE)
         return 0;
-    file->is_lost = !file->has_unseen_writers;
+    file->loss = file->has_unseen_writers ? LOSS_NONE : LOSS_WRITE_REJECTED;
     return -EIO;
 }
 
@@ -746,7 +746,7 @@ bool write_buffer_may_be_short(const struct write_buffer *buffer, uint64_t id)
     const struct write_buffer_handle *handle = file ? LIST_FIRST(&file->handles) : NULL;
     while (handle && !handle->predates_loss)
         handle = LIST_NEXT(handle, link);
-    return handle || (file && (file->is_lost || file->has_unseen_writers));
+    return handle || (file && (file->loss != LOSS_NONE || file->has_unseen_writers));
 }
 
 /* --- queries --- */

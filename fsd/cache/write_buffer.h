@@ -164,12 +164,16 @@ int write_buffer_check_gap(struct write_buffer *buffer, uint64_t id, const struc
  * changes have failed. */
 void write_buffer_on_emptied(struct write_buffer *buffer, uint64_t id, uint64_t number);
 
+/* A close or unlock (write_buffer_report_error) allows writes again only after one was rejected, because a shell closes
+ * a duplicate before it writes, and ignores the result. */
+enum loss_state { LOSS_NONE, LOSS_DETECTED, LOSS_WRITE_REJECTED };
+
 /* Records that the store may have lost acknowledged changes of the file. `has_handles` is false if the mount does not
  * see opens. Returns false if memory runs out. */
 bool write_buffer_mark_lost(struct write_buffer *buffer, uint64_t id, bool has_handles);
 /* Like write_buffer_mark_lost, but records no error: it affects only write_buffer_may_be_short. */
 void write_buffer_mark_short(struct write_buffer *buffer, uint64_t id, bool has_handles);
-/* Returns -EIO if a write must fail because such a loss has not been reported, or 0. */
+/* Returns -EIO if a write must fail because of such a loss, and records the rejection. Otherwise returns 0. */
 int write_buffer_check_loss(struct write_buffer *buffer, uint64_t id);
 /* Returns whether a writer's offset may be beyond the end of the file because of such a loss. */
 bool write_buffer_may_be_short(const struct write_buffer *buffer, uint64_t id);

@@ -320,7 +320,7 @@ static bool suspend(struct fs_call *call, const uint64_t ids[WAITER_IDS], bool w
     return call->waiter;
 }
 
-/* The close that reported the loss may have been that of an exiting child, so each handle's next write fails too. */
+/* Another process may have received the file's error, so the next write of each handle fails too. */
 static bool take_loss(const struct fs_call *call, uint64_t id)
 {
     struct write_buffer_handle *handle = handle_of(open_files_find_writeback(&call->fs->open_files, call->req->fh));
@@ -607,13 +607,20 @@ static void guard_file(struct fs *fs, uint64_t id)
         write_buffer_mark_short(&fs->writeback->buffer, id, fs_has_handles(fs));
 }
 
+static bool has_pending_loss(const struct fs *fs, const struct open_file *file)
+{
+    const struct write_buffer_handle *handle = handle_of(file->writeback);
+    return handle && handle->fails_next_write && handle->error &&
+           write_buffer_peek_error(&fs->writeback->buffer, file->inode->id);
+}
+
 /* On a mount without handles, any inode that the kernel references may be open. */
 static void on_untracked_loss(struct fs *fs, bool is_unverified)
 {
     const struct open_file *file;
     log_error("the store may also have lost older changes, of more files than this mount tracks");
     LIST_FOREACH(file, &fs->open_files.writers, writer_link)
-        if (!is_unverified && !write_buffer_check_loss(&fs->writeback->buffer, file->inode->id))
+        if (!is_unverified && !has_pending_loss(fs, file))
             fail_lost_file(fs->writeback, file->inode->id);
     for (size_t i = 0; i < fs->inodes.capacity; i++)
         if (fs->inodes.entries[i].id && !writeback_may_be_short(fs, fs->inodes.entries[i].id))

@@ -193,6 +193,39 @@ start_fragile_node() {
     is a cat "$M/log"
 }
 
+# The shell and dd both close a duplicate before they write, and ignore the result.
+check_reopened_files() {
+    local name
+    start_fragile_node
+    mount_logged "$STORE" "$@"
+    for name in log table; do echo old >"$M/$name"; done
+    sync "$M/log"
+    save_log a
+    for name in log table; do echo new >>"$M/$name"; done
+    cut_power a
+    start_node a
+    wait_until lost_files_are 2
+
+    gets_eio bash -c "echo rejected >>'$M/log'"
+    echo accepted >>"$M/log"
+    is $'old\naccepted' on a get log
+    gets_eio sync "$M/log"
+    sync "$M/log"
+
+    bash -c ": >>'$M/table'"
+    gets_eio dd if=/dev/zero of="$M/table" bs=1 count=1 seek=8 conv=notrunc
+    is 4 stat -c %s "$M/table"
+}
+
+@test "the first write fails in a file that is opened after the loss" {
+    check_reopened_files
+}
+
+@test "with writeback, the first write fails in a file that is opened after the loss" {
+    is_long
+    check_reopened_files -o writeback
+}
+
 @test "a restore is reported, and a kill or a clean restart is not" {
     start_node a
     mount_logged "kv://$(address_of a)"
