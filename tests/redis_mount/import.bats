@@ -5,6 +5,7 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 load ../lib/cluster
+load ../lib/lost_reply
 load ../lib/redis
 load ../lib/redis_servers
 load application
@@ -14,6 +15,7 @@ setup() { setup_nodes; }
 teardown() {
     local name
     stop_applications
+    stop_mute_relay
     [ -z "${FOLLOWER:-}" ] || { kill -KILL "$FOLLOWER" || true; cat "$T/follow.log"; } || true
     for name in "${!REDIS_PID[@]}"; do kill_redis "$name"; done
     teardown_nodes
@@ -547,6 +549,27 @@ copy_equals() {
     wait_until has_caught_up 2
     stop_following TERM
     copy_equals a
+}
+
+@test "an import fails if the store may have lost writes during the comparison" {
+    is_long
+    start_redis a
+    start_store --dir "$T/data" --durability memory
+    redis_at a set key value
+    start_mute_relay "$T/s.sock" GETRANGE drop
+    KV_STORE=kv+unix://$T/mute.sock kv --timeout 30s import "$REDIS_URL" >"$T/follow.log" 2>&1 3>&- &
+    FOLLOWER=$!
+    wait_until grep -q dropped "$T/mute.out"
+    kill -STOP "$FOLLOWER"
+    for _ in 1 2; do # after two failures, it is unknown which writes survived
+        wait_until kv sync
+        kill_server
+        start_store --dir "$T/data" --durability memory
+    done
+    break_connections
+    kill -CONT "$FOLLOWER"
+    await_import 4
+    grep 'may have lost writes' "$T/follow.log"
 }
 
 @test "an import fails if the source restarts without its keys" {
