@@ -76,12 +76,15 @@ struct open_file *open_files_add(struct open_files *files, uint64_t id)
 void open_files_add_writer(struct open_files *files, struct open_file *file)
 {
     LIST_INSERT_HEAD(&files->writers, file, writer_link);
+    file->inode->writer_count++;
 }
 
 void open_files_remove(struct open_files *files, struct open_file *file)
 {
-    if (file->writer_link.le_prev)
+    if (file->writer_link.le_prev) {
         LIST_REMOVE(file, writer_link);
+        file->inode->writer_count--;
+    }
     if (--file->inode->file_count == 0)
         remove_entry(&files->inodes, file->inode);
     remove_entry(&files->files, file);

@@ -17,8 +17,12 @@ void direct_io_record_version(struct fs *fs, const struct kv_attr *attr)
     lookup_counts_set_quiet_ms(&fs->inodes, attr->id, uv_now(fs->deadlines.timer.loop) + left_ms);
 }
 
-static bool is_quiet(struct fs *fs, uint64_t id)
+/* A local writer is probably about to change the file. A large file is too slow to read directly on that suspicion. */
+static bool is_quiet(struct fs *fs, const struct open_inode *inode)
 {
+    uint64_t id = inode->id;
+    if (inode->writer_count && attr_barrier_state(&fs->barrier, id)->bytes <= INODE_SMALL_BYTES)
+        return false;
     return uv_now(fs->deadlines.timer.loop) >= lookup_counts_quiet_ms(&fs->inodes, id) &&
            !meta_cache_is_writing(&fs->meta_cache, id) && !writeback_is_dirty(fs, id);
 }
@@ -35,7 +39,7 @@ bool direct_io_is_needed(struct fs *fs, const struct open_inode *inode, int flag
         return true;
     if (!fs->conn->features.can_map_direct)
         return (flags & (O_ACCMODE | O_APPEND | O_DIRECT)) == (O_WRONLY | O_APPEND);
-    return (flags & O_ACCMODE) != O_RDONLY || !is_quiet(fs, inode->id);
+    return (flags & O_ACCMODE) != O_RDONLY || !is_quiet(fs, inode);
 }
 
 /* Counts from 1, because 0 means never in struct lookup_entry. */

@@ -52,6 +52,16 @@ read_mode() {
     done
 }
 
+@test "a small file is not quiet while it is open for writing" {
+    needs_direct_handles
+    start_server
+    M=$T/mnt
+    mount_kvfs "$KV_STORE" "$M"
+    kv set file "$VALUE"
+    is direct read_mode file 4>>"$M/file"
+    wait_until is pages read_mode file
+}
+
 @test "direct_io makes the readers of quiet files direct, also with nolock and embedded" {
     local store
     start_server
