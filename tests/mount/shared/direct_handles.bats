@@ -58,8 +58,8 @@ read_mode() {
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
     kv set file "$VALUE"
-    is direct read_mode file 4>>"$M/file"
-    wait_until is pages read_mode file
+    [ "$(read_mode file)" = pages ]
+    [ "$(read_mode file 5>>"$M/file")" = direct ]
 }
 
 @test "direct_io makes the readers of quiet files direct, also with nolock and embedded" {
