@@ -32,7 +32,7 @@
  * file, and the write is sent again. So later changes to the same bytes or to the size wait for its reply.
  *
  * Lost writes: the store may lose changes that it has acknowledged, which leaves a gap at an unknown offset. All writes
- * are then rejected until the error has been reported. Later ones are conditional on the file reaching their offset,
+ * are then rejected until the program has seen the error. Later ones require that the file reaches their offset,
  * until the file is emptied or the handles that it had at the loss are released. A mount without handles sees no close,
  * so there a rejected write counts as the report, and the condition lasts until the file is emptied or forgotten.
  */

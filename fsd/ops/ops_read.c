@@ -85,11 +85,12 @@ static const struct buf *choose_data(const struct fs *fs, const struct delayed_r
 
 /* Returns whether a READ with too little data for the kernel's size is repeated instead of failed. Another host has
  * truncated the file, and most programs write directly after that. The failure of a readahead is harmless, and its
- * thread waits for the page instead of the reply. */
+ * thread waits for the page instead of the reply. After a signal, both waits have the same state. */
 static bool should_retry(struct delayed_read *read, bool has_data)
 {
     const struct attr_wait *wait = &read->wait;
-    bool is_too_short = wait->result == ATTR_WAIT_TOO_LARGE || (wait->result == ATTR_WAIT_DONE && wait->blocks_write) ||
+    bool has_size = wait->result == ATTR_WAIT_DONE || wait->result == ATTR_WAIT_SIZE_KEPT;
+    bool is_too_short = wait->result == ATTR_WAIT_TOO_LARGE || (has_size && wait->blocks_write) ||
                         (!has_data && wait->kernel_bytes > wait->attr.size);
     const struct fs *fs = fs_of(read->req);
     uint64_t now_ms = uv_now(fs->deadlines.timer.loop);

@@ -148,6 +148,9 @@ static bool is_behind_resize(const struct attr_barrier *barrier, const struct at
 static void record_repaired(struct attr_barrier *barrier, uint64_t id, unsigned parts)
 {
     attr_barrier_record(barrier, id, &(struct inode_event){.kind = INODE_REPAIRED, .parts = parts});
+    for (size_t i = 0; parts & INODE_PERMS && i < ATTR_BARRIER_RESTARTS; i++)
+        if (barrier->restarts[i].id == id)
+            barrier->restarts[i].id = 0;
 }
 
 /* Records that the worker has taken the lock and dropped the contents, as far as it had to. That suffices for the waits
@@ -231,8 +234,9 @@ bool attr_barrier_restart_call(struct attr_barrier *barrier, struct attr_wait *w
         return false;
     uint64_t now_ms = uv_now(barrier->timer.loop);
     struct attr_restart *last = &barrier->restarts[(unsigned)wait->req->caller.pid % ATTR_BARRIER_RESTARTS];
-    if (last->id == wait->attr.id && wait->since_ms - last->at_ms < ATTR_BARRIER_LOCK_MS)
-        return false;
+    for (const struct attr_restart *at = barrier->restarts; at < barrier->restarts + ATTR_BARRIER_RESTARTS; at++)
+        if (at->id == wait->attr.id && wait->since_ms >= at->at_ms + (at == last ? 0 : ATTR_BARRIER_LOCK_MS))
+            return false;
     *last = (struct attr_restart){wait->attr.id, now_ms};
     set_result(wait, ATTR_WAIT_RESTART);
     return true;
@@ -579,6 +583,7 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
         continue;
     struct attr_wait *wait = find_first_wait(barrier, repair->worker.id);
     struct stat wanted = wait ? wanted_attr(barrier, wait, cached) : *cached;
+    /* A worker that has excluded writers ends, so that another can do that again. */
     if (wait && repair->first_wait && should_store(repair, wait, &wanted, cached)) {
         repair->sent_size = wanted.st_size;
         repair->is_resizing = wanted.st_size != cached->st_size;

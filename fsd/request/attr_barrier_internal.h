@@ -57,7 +57,8 @@ static inline bool has_pending(const struct kernel_conn *conn, uint32_t opcode)
 bool attr_barrier_verify(struct attr_repair *repair);
 void attr_barrier_abandon(struct attr_barrier *barrier, struct attr_wait *wait, const char *reason);
 /* Ends the getattr of a directory that no worker can reach with ESTALE. The kernel then releases the call's locks and
- * resolves its path again, but only once. Returns false for that second attempt, and for any other request. */
+ * resolves its path again, but only once. Returns false for that second attempt, if an earlier restart has not
+ * led to a repair within a second, and for any other request. */
 bool attr_barrier_restart_call(struct attr_barrier *barrier, struct attr_wait *wait);
 struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, const struct attr_wait *wait);
 /* Threads are reserved for the waits whose programs may hold a page or a lock for which the other workers wait. */

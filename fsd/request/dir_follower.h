@@ -36,7 +36,7 @@ struct dir_follower {
     enum {
         DIR_FOLLOWER_STOPPED,
         DIR_FOLLOWER_IDLE,
-        DIR_FOLLOWER_BACKGROUND,
+        DIR_FOLLOWER_BACKGROUND, /* following for the barrier; becomes AWAITED when a writer needs it */
         DIR_FOLLOWER_AWAITED,
         DIR_FOLLOWER_OVERDUE
     } state;

@@ -238,7 +238,6 @@ void redis_verify_run(struct redis_import *import)
     progress_clear(progress);
     progress_begin(progress, "verify", !progress->enabled);
     import->is_comparing = true;
-    uint64_t loss_count = client_loss_count(import->copy->cli->client); /* the comparison finds earlier losses */
     redis_source_check(import, &before);
     if (import->exit_code == EXIT_OK)
         compare_keys(import, before.is_migrating);
@@ -249,8 +248,8 @@ void redis_verify_run(struct redis_import *import)
         redis_import_fail(import, EXIT_FAILED,
                           "Redis has restarted, failed over, swapped databases or moved slots during the comparison, "
                           "so keys may be missing; run kv import --verify");
-    if (client_loss_count(import->copy->cli->client) > loss_count)
-        redis_import_fail(import, EXIT_FAILED, "the store may have lost writes during the comparison; import again");
+    if (client_loss_count(import->copy->cli->client))
+        redis_import_fail(import, EXIT_FAILED, "the store may have lost writes or removals; run kv import --verify");
     if (import->differences && import->exit_code == EXIT_OK)
         print_conclusion(import);
     buf_close(&before.identity);
