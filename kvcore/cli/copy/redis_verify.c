@@ -248,6 +248,8 @@ void redis_verify_run(struct redis_import *import)
         redis_import_fail(import, EXIT_FAILED,
                           "Redis has restarted, failed over, swapped databases or moved slots during the comparison, "
                           "so keys may be missing; run kv import --verify");
+    if (client_loss_count(import->copy->cli->client))
+        redis_import_fail(import, EXIT_FAILED, "the store may have lost writes or removals; run kv import --verify");
     if (import->differences && import->exit_code == EXIT_OK)
         print_conclusion(import);
     buf_close(&before.identity);
