@@ -28,11 +28,18 @@ static bool grant_entry(struct coherence *coherence, const struct kv_ref *ref, b
                               clock_mono_ms(coherence->clock));
 }
 
-static bool grant_named(struct coherence *coherence, const struct kv_ref *ref, uint64_t id, bool always)
+/* A file is throttled only in post-op attributes, because the kernel validates its cached contents against the others.
+ * Its name is never throttled, because a writer waits for the recall of the inode anyway. */
+static bool grant_named(struct coherence *coherence, const struct kv_ref *ref, const struct kv_attr *attr,
+                        enum dir_grant grant)
 {
-    record_grant(coherence, id);
-    return leases_grant(&coherence->leases, &coherence->current->holder, id, always, clock_mono_ms(coherence->clock)) &&
-           (ref->kind != KV_REF_NAME || grant_entry(coherence, ref, false));
+    struct lease_holder *holder = &coherence->current->holder;
+    int64_t now_ms = clock_mono_ms(coherence->clock);
+    bool is_dir = S_ISDIR(attr->mode);
+    record_grant(coherence, attr->id);
+    bool is_granted = is_dir ? leases_grant_dir(&coherence->leases, holder, attr->id, attr->version, grant, now_ms)
+                             : leases_grant(&coherence->leases, holder, attr->id, grant != DIR_GRANT_POST_OP, now_ms);
+    return is_granted && (ref->kind != KV_REF_NAME || grant_entry(coherence, ref, !is_dir));
 }
 
 static void recall_granted_entry(struct coherence *coherence, struct lease_holder *holder, const struct kv_ref *ref)
@@ -50,11 +57,10 @@ static void grant_renamed(struct coherence *coherence, const struct kv_ref *ref)
         recall_granted_entry(coherence, &coherence->current->holder, ref);
 }
 
-/* Leases an inode's attributes. A file is never throttled, because the kernel validates its cached contents against
- * these attributes. `plain` is sent only on request, because other clients do not expect the field. */
+/* Leases an inode's attributes. `plain` is sent only on request, because other clients do not expect the field. */
 static void grant_attr(struct coherence *coherence, const struct kv_ref *ref, struct kv_attr *attr, bool sends_plain)
 {
-    attr->leased = grant_named(coherence, ref, attr->id, !S_ISDIR(attr->mode));
+    attr->leased = grant_named(coherence, ref, attr, DIR_GRANT_ORDINARY);
     attr->no_xattrs &= sends_plain;
 }
 
@@ -65,7 +71,7 @@ static void grant_post_op_attrs(struct coherence *coherence, struct kv_reply *re
     for (size_t i = 0; i < reply->post_op_count; i++) {
         struct kv_ref ref = kv_ref_id(post_op_attrs[i].id);
         if (post_op_attrs[i].mode)
-            post_op_attrs[i].leased = grant_named(coherence, &ref, post_op_attrs[i].id, false);
+            post_op_attrs[i].leased = grant_named(coherence, &ref, &post_op_attrs[i], DIR_GRANT_POST_OP);
     }
 }
 
@@ -117,8 +123,11 @@ static void grant(struct coherence *coherence, const struct kv_request *request,
     case KV_OP_MKDIR:
     case KV_OP_SYMLINK:
     case KV_OP_SETATTR:
-        if (!reply->error && request->inode.kind != KV_REF_KEY)
-            grant_attr(coherence, &request->inode, &reply->attr, has_lease_option);
+        if (reply->error || request->inode.kind == KV_REF_KEY)
+            return;
+        reply->attr.leased = grant_named(coherence, &request->inode, &reply->attr,
+                                         request->options & KV_OPT_SHORT ? DIR_GRANT_PERMISSIONS : DIR_GRANT_ORDINARY);
+        reply->attr.no_xattrs &= has_lease_option;
         return;
     case KV_OP_LINK:
         if (!reply->error && request->target.kind == KV_REF_NAME)

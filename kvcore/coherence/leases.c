@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024, THROTTLE_ENTRIES = 4096 };
+enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024, THROTTLE_ENTRIES = 4096, THROTTLE_REFUSALS = 3 };
 
 /* One holder's leases on one inode and its entries. The record is in the table's LRU list while it has leases, and then
  * in its holder's list of ended records. */
@@ -23,6 +23,7 @@ struct lease_record {
     bool attributes;
     bool ended;
     bool is_pending_entry;   /* has no leases; `inode` is the entry_key of a pending entry */
+    bool omits_times;        /* the attribute lease is a permission lease */
     bool is_traversal;       /* the current or last attribute lease is a traversal lease */
     bool was_recalled_fully; /* an unacknowledged recall covers more than an entry or a traversal lease's times */
     bool is_linker;          /* see leases_mark_linker */
@@ -35,6 +36,8 @@ struct lease_throttle {
     int64_t since_ms;
     int64_t until_ms;
     uint32_t recalls;
+    uint32_t refusals; /* of a directory's lease, at `version` */
+    uint64_t version;
 };
 
 static struct lease_record *at(const struct leases *leases, uint32_t index)
@@ -337,6 +340,7 @@ static void count_recall(struct leases *leases, uint64_t key, int64_t now_ms)
     struct lease_throttle *throttle = throttle_of(leases, key);
     if (throttle->key != key || now_ms - throttle->since_ms >= LEASE_THROTTLE_MS)
         *throttle = (struct lease_throttle){.key = key, .since_ms = now_ms};
+    throttle->refusals = 0;
     if (++throttle->recalls >= LEASE_THROTTLE_RECALLS)
         throttle->until_ms = now_ms + LEASE_THROTTLE_MS;
 }
@@ -392,7 +396,37 @@ bool leases_grant(struct leases *leases, struct lease_holder *holder, uint64_t i
     adjust_count(leases, holder, !record->attributes);
     leases->granted += !record->attributes;
     record->is_traversal &= record->attributes;
+    record->omits_times = false;
     record->attributes = true;
+    return true;
+}
+
+/* Returns whether the holder has been refused often enough since another client last changed the directory. */
+static bool count_refusal(struct leases *leases, uint64_t key, uint64_t version, bool is_own_write)
+{
+    struct lease_throttle *throttle = throttle_of(leases, key);
+    if (throttle->key != key)
+        return false;
+    throttle->refusals = throttle->version == version || is_own_write ? throttle->refusals + 1 : 0;
+    throttle->version = version;
+    return throttle->refusals >= THROTTLE_REFUSALS;
+}
+
+bool leases_grant_dir(struct leases *leases, struct lease_holder *holder, uint64_t id, uint64_t version,
+                      enum dir_grant grant, int64_t now_ms)
+{
+    uint32_t index = record_find(leases, holder, id);
+    bool is_held = index && at(leases, index)->attributes;
+    if (is_held && !at(leases, index)->omits_times)
+        return leases_grant(leases, holder, id, true, now_ms);
+    if (is_held && grant == DIR_GRANT_POST_OP)
+        return false;
+    bool always = grant == DIR_GRANT_PERMISSIONS ||
+                  count_refusal(leases, throttle_key(holder, id, 0), version, grant == DIR_GRANT_POST_OP);
+    if (!leases_grant(leases, holder, id, always, now_ms))
+        return false;
+    if (grant == DIR_GRANT_PERMISSIONS)
+        at(leases, record_find(leases, holder, id))->omits_times = true;
     return true;
 }
 
@@ -539,7 +573,7 @@ static void report_unacknowledged(struct leases *leases, const struct lease_reco
     struct lease_holder *holder = leases->holders[record->holder];
     if (record->recall_seq <= holder->acknowledged)
         return;
-    if (!record->is_traversal || record->was_recalled_fully || change->kind == KV_INVAL_ATTR)
+    if (!(record->is_traversal || record->omits_times) || record->was_recalled_fully || change->kind == KV_INVAL_ATTR)
         leases->on_recall(leases->user, holder, NULL, record->recall_seq);
     else if (is_advisory(record, change))
         leases->on_advisory_recall(leases->user, holder, NULL, record->recall_seq);
@@ -609,7 +643,7 @@ static bool record_recall(struct leases *leases, struct lease_record *record, co
         hash_set_remove(&record->names, hash);
         leases->memory_bytes += hash_set_bytes(record->names);
     } else {
-        if (!record->attributes)
+        if (!record->attributes || (record->omits_times && change->kind == KV_INVAL_DATA))
             return false;
         record->attributes = false;
     }

@@ -26,13 +26,17 @@
  * walks, and caches no listing. Adding or removing a name then makes only the times and the link count stale, so that
  * recall is reported through on_advisory_recall instead of on_recall.
  *
+ * Permission leases: a holder may instead lease a directory without its times, link count and listing. Adding or
+ * removing a name does not recall that lease at all. It never replaces an ordinary lease that is still held.
+ *
  * Limit: at LEASES_MAX, all leases of the record with the least recent grant are recalled (KV_INVAL_ALL).
  *
  * Throttling: after an inode or entry was recalled from a holder LEASE_THROTTLE_RECALLS times within LEASE_THROTTLE_MS,
  * that holder gets no lease on it for LEASE_THROTTLE_MS, unless the caller passes `always`. A client that reads a
  * directory which another keeps modifying then pays one round trip per access, and the writer no longer waits for the
  * reader's kernel. The writer keeps its leases, because nothing is recalled from it. Recalls are counted in a small
- * direct-mapped table, so a collision resets a count and only delays throttling.
+ * direct-mapped table, so a collision resets a count and only delays throttling. A holder that is refused a directory
+ * several times at one version reads much more often than others write, and gets the lease after all.
  */
 #ifndef KV_COHERENCE_LEASES_H
 #define KV_COHERENCE_LEASES_H
@@ -106,6 +110,16 @@ void leases_purge(struct leases *leases, size_t max);
 bool leases_grant(struct leases *leases, struct lease_holder *holder, uint64_t id, bool always, int64_t now_ms);
 bool leases_grant_entry(struct leases *leases, struct lease_holder *holder, uint64_t dir, struct bytes name,
                         bool always, int64_t now_ms);
+
+enum dir_grant {
+    DIR_GRANT_ORDINARY,
+    DIR_GRANT_PERMISSIONS, /* at least a permission lease; never throttled */
+    DIR_GRANT_POST_OP,     /* an ordinary lease, unless the holder has a permission lease */
+};
+
+/* Like leases_grant, for a directory with this version. */
+bool leases_grant_dir(struct leases *leases, struct lease_holder *holder, uint64_t id, uint64_t version,
+                      enum dir_grant grant, int64_t now_ms);
 /* Turns the holder's lease on the directory into a traversal lease, or back into an ordinary lease. */
 void leases_set_traversal(struct leases *leases, const struct lease_holder *holder, uint64_t dir, bool is_traversal);
 

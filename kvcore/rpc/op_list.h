@@ -104,7 +104,7 @@
     /* names */                                                                                                        \
     X(STAT, "stat", "n",                                                                                               \
       KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE | KV_OPT_LOCKED | KV_OPT_VALUE |     \
-          KV_OPT_LONG,                                                                                                 \
+          KV_OPT_LONG | KV_OPT_SHORT,                                                                                  \
       KV_OP_I, ATTR)                                                                                                   \
     X(CREATE, "create", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_NX | KV_OPT_LEASE, KV_OP_W, ATTR)                \
     X(TMPFILE, "tmpfile", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_LEASE, KV_OP_W, ATTR)                          \

@@ -171,7 +171,8 @@ static void cache_part(struct dir_part *part, const struct route *route, const s
     part->cached_at = ++route->router->parts_cached;
     bool was_plain = part->attr.no_xattrs && attr->version == part->attr.version;
     part->attr = *attr;
-    part->attr.leased = attr->leased && part->invalidated_at <= route->invalidations;
+    bool lacks_times = route->request.options & KV_OPT_SHORT; /* a permission lease */
+    part->attr.leased = attr->leased && !lacks_times && part->invalidated_at <= route->invalidations;
     part->attr.no_xattrs = part->attr.leased && (attr->no_xattrs || was_plain);
 }
 

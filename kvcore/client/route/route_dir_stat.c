@@ -39,6 +39,24 @@ static bool is_partial(const struct route *parent, const struct merged_dir *dir)
     return parent->failures;
 }
 
+/* The router caches no part under a permission lease, so those leases are taken from the subrequests. */
+static void merge_permission_leases(const struct route *parent, const struct merged_dir *dir, struct kv_attr *whole)
+{
+    const struct router_shard *shard;
+    const struct route *sub;
+    whole->leased = whole->no_xattrs = !router_map_is_stale(parent->router);
+    TAILQ_FOREACH(shard, &parent->router->shards, list) {
+        const struct kv_attr *part = &dir_part_at(dir, shard)->attr;
+        if (!dir_part_at(dir, shard)->is_merged)
+            continue;
+        TAILQ_FOREACH(sub, &parent->subrequests, sibling)
+            if (sub->pinned == shard && sub->state == ROUTE_DONE && !sub->result.reply.error)
+                part = &sub->result.reply.attr;
+        whole->leased &= part->leased;
+        whole->no_xattrs &= part->leased && part->no_xattrs;
+    }
+}
+
 static void finish_stat(struct route *parent, struct merged_dir *dir, const struct route *lookup)
 {
     struct kv_reply reply = {.kind = KV_REPLY_ATTR};
@@ -46,6 +64,8 @@ static void finish_stat(struct route *parent, struct merged_dir *dir, const stru
         route_retry(parent);
         return;
     }
+    if (parent->request.options & KV_OPT_SHORT && !is_partial(parent, dir))
+        merge_permission_leases(parent, dir, &reply.attr);
     if (parent->request.inode.kind == KV_REF_NAME &&
         !(lookup && lookup->state == ROUTE_DONE && !lookup->result.reply.error && lookup->result.reply.attr.leased))
         reply.attr.leased = reply.attr.no_xattrs = false;
@@ -94,8 +114,9 @@ static void start(struct route *route)
     const struct kv_request stat = {.op = KV_OP_STAT,
                                     /* a shard grants no lease for a key */
                                     .inode = dir->index ? route->request.inode : kv_ref_id(ROOT_ID),
-                                    .options = (route->request.options & (KV_OPT_LEASE | KV_OPT_TRAVERSE)) |
-                                               (router_in_cluster(router) ? KV_OPT_MAP : 0),
+                                    .options =
+                                        (route->request.options & (KV_OPT_LEASE | KV_OPT_TRAVERSE | KV_OPT_SHORT)) |
+                                        (router_in_cluster(router) ? KV_OPT_MAP : 0),
                                     .map_version = router->map->version};
     *state = (struct dir_stat){dir->entry->id, router->map->version, NULL};
     route->request.options &= ~KV_OPT_TRAVERSE; /* a retry could reach a shard after a readdir that was sent later */

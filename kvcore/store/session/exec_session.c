@@ -469,6 +469,7 @@ int exec_HELLO(struct exec *exec)
     if (leases) {
         fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
         fields_number(&fields, "traverse", 1);
+        fields_number(&fields, "short_stat", 1);
         fields_number(&fields, "value", 1);
         fields_number(&fields, "descendants", 1);
         fields_number(&fields, "time_ms", (uint64_t)(clock_real_ns(store->options.clock) / 1000000));

@@ -209,6 +209,50 @@ static void frequently_recalled_inode_is_throttled(void **state)
     leases_close(&leases);
 }
 
+static bool is_recalled(struct leases *leases, enum kv_invalidation_kind kind)
+{
+    memset(&last_recall, 0, sizeof last_recall);
+    leases_recall(leases, &(struct kv_invalidation){.id = 7, .kind = kind}, NULL, 0);
+    return last_recall.recalled[0];
+}
+
+static void throttled_directory_is_leased_after_three_refusals_at_one_version(void **state)
+{
+    (void)state;
+    struct leases leases;
+    uint64_t version = 1;
+    assert_int_equal(leases_init(&leases, 1, on_recall, NULL), 0);
+    assert_int_equal(leases_join(&leases, &holders[0]), 0);
+    for (int i = 0; i < 2 * LEASE_THROTTLE_RECALLS; i++) {
+        leases_grant_dir(&leases, &holders[0], 7, version++, DIR_GRANT_ORDINARY, 0);
+        assert_int_equal(is_recalled(&leases, KV_INVAL_DATA), i < LEASE_THROTTLE_RECALLS);
+    }
+    for (int i = 0; i < 5; i++)
+        assert_int_equal(leases_grant_dir(&leases, &holders[0], 7, version, DIR_GRANT_ORDINARY, 0), i >= 3);
+    assert_true(leases_grant_dir(&leases, &holders[0], 7, version + 1, DIR_GRANT_POST_OP, 0));
+    leases_close(&leases);
+}
+
+static void permission_lease_ignores_names_and_weakens_no_other_lease(void **state)
+{
+    (void)state;
+    struct leases leases;
+    assert_int_equal(leases_init(&leases, 1, on_recall, NULL), 0);
+    assert_int_equal(leases_join(&leases, &holders[0]), 0);
+    assert_true(leases_grant_dir(&leases, &holders[0], 7, 1, DIR_GRANT_PERMISSIONS, 0));
+    assert_false(leases_grant_dir(&leases, &holders[0], 7, 2, DIR_GRANT_POST_OP, 0));
+    assert_false(is_recalled(&leases, KV_INVAL_DATA));
+    assert_true(is_recalled(&leases, KV_INVAL_ATTR));
+
+    assert_true(leases_grant_dir(&leases, &holders[0], 7, 3, DIR_GRANT_PERMISSIONS, 0));
+    assert_false(is_recalled(&leases, KV_INVAL_DATA));
+    assert_int_not_equal(last_recall.recall_seq[0], 0); /* the writer still waits for the earlier recall */
+    assert_true(leases_grant_dir(&leases, &holders[0], 7, 4, DIR_GRANT_ORDINARY, 0));
+    assert_true(leases_grant_dir(&leases, &holders[0], 7, 4, DIR_GRANT_PERMISSIONS, 0));
+    assert_true(is_recalled(&leases, KV_INVAL_DATA));
+    leases_close(&leases);
+}
+
 static void entry_lease_survives_a_permission_change(void **state)
 {
     (void)state;
@@ -300,6 +344,8 @@ int main(void)
         cmocka_unit_test(one_million_leases_take_at_most_64_bytes_each),
         cmocka_unit_test(full_table_recalls_all_leases_on_the_oldest_inode),
         cmocka_unit_test(frequently_recalled_inode_is_throttled),
+        cmocka_unit_test(throttled_directory_is_leased_after_three_refusals_at_one_version),
+        cmocka_unit_test(permission_lease_ignores_names_and_weakens_no_other_lease),
         cmocka_unit_test(entry_lease_survives_a_permission_change),
         cmocka_unit_test(reply_is_released_when_all_holders_acknowledge_or_leave),
         cmocka_unit_test(reply_without_an_owner_is_not_sent),
