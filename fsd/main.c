@@ -487,6 +487,7 @@ static int mount_store(struct kvfs *kvfs)
     kvfs->fs.signal_timeout_ms = options->timeo_ms;
     kvfs->fs.submounts = options->submounts;
     kvfs->fs.meta_cache.values.bytes_max = options->cache_bytes;
+    kvfs->fs.meta_cache.has_lazy_dir_times = options->lazy_dir_times;
     kvfs->fs.direct_io.is_forced = options->direct_io;
     kvfs->fs.direct_io.client = kvfs->client;
     kvfs->fs.from_replica = options->from_replica;

@@ -9,6 +9,10 @@ enum { STAT_BLOCK_BYTES = 512, NS_PER_S = 1000000000 };
  * buffer, and creating an inode takes ten times as long as listing an entry. */
 enum { DIR_BLOCK_BYTES = 4096 };
 
+/* st_blksize of an empty file, so that cp(1) and cat(1) fill it with the largest writes. Other files report less,
+ * because Python allocates a buffer of that size for each file that it reads. */
+enum { EMPTY_BLOCK_BYTES = 1 << 20 };
+
 /* The kernel clamps this value to its limit. */
 static const double forever_s = 1e9;
 
@@ -34,6 +38,8 @@ struct stat attr_to_stat(const struct kv_attr *attr, const struct attr_view *vie
         .st_mtim = attr_to_timespec(attr->mtime_ns),
         .st_ctim = attr_to_timespec(attr->ctime_ns),
     };
+    if (S_ISREG(attr->mode) && !attr->size)
+        stat.st_blksize = EMPTY_BLOCK_BYTES;
     if (view->has_umask)
         stat.st_mode = (attr->mode & S_IFMT) | (0777 & ~view->umask);
     return stat;

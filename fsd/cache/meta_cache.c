@@ -19,9 +19,27 @@ static uint64_t hash_of(const struct meta_cache *cache, uint64_t dir, struct byt
     return hash ? hash : 1;
 }
 
-static uint64_t *negative_at(struct meta_cache *cache, uint64_t hash)
+static struct meta_cache_negative *negative_at(struct meta_cache *cache, uint64_t hash)
 {
     return &cache->negatives[hash % META_CACHE_NEGATIVES];
+}
+
+/* --- the order of replies and recalls --- */
+
+/* `key` is an id, or the key of an entry. */
+static uint64_t *overtaken_at(struct meta_cache *cache, uint64_t key)
+{
+    return &cache->overtaken[meta_cache_mix(key) % META_CACHE_OVERTAKEN_SLOTS];
+}
+
+static bool is_newest(struct meta_cache *cache, const struct meta_cache_request *sent, uint64_t key)
+{
+    return sent->number > cache->all_overtaken && (!key || sent->number > *overtaken_at(cache, key));
+}
+
+bool meta_cache_is_current(struct meta_cache *cache, const struct meta_cache_request *sent, uint64_t id)
+{
+    return is_newest(cache, sent, id) && is_newest(cache, sent, sent->name);
 }
 
 /* --- attributes --- */
@@ -49,16 +67,21 @@ static struct cached_inode *add_inode(struct meta_cache *cache, uint64_t id)
     return inode;
 }
 
-/* Applies the attributes from a reply; mode 0 means that the inode was deleted. `is_newest` is true if no recall or
- * later reply has overtaken this reply. A reply without a lease does not end an earlier lease. Returns the inode's
- * record if the attributes were cached, and otherwise NULL. */
-static struct cached_inode *update_attr(struct meta_cache *cache, const struct kv_attr *attr, bool is_newest)
+/* Applies the attributes from a reply; mode 0 means that the inode was deleted. A reply without a lease does not end an
+ * earlier lease. Returns the inode's record if the attributes were cached, and otherwise NULL. */
+static struct cached_inode *update_attr(struct meta_cache *cache, const struct meta_cache_request *sent,
+                                        const struct kv_attr *attr)
 {
     struct cached_inode *inode = lru_table_find(&cache->inodes, attr->id);
-    if (is_newest && attr->leased) {
+    bool is_cacheable = is_newest(cache, sent, attr->id) && attr->leased;
+    uint64_t *overtaken = overtaken_at(cache, attr->id);
+    *overtaken = sent->number > *overtaken ? sent->number - 1 : *overtaken;
+    if (is_cacheable) {
         inode = inode ? inode : add_inode(cache, attr->id);
-        if (inode)
+        if (inode) {
             inode->attr = *attr;
+            inode->lazy_until_ms = 0;
+        }
         return inode;
     }
     if (inode && (inode->attr.version < attr->version || inode->attr.expires_ns != attr->expires_ns || !attr->mode))
@@ -73,13 +96,14 @@ static void drop_entry(struct meta_cache *cache, uint64_t hash)
     lru_table_remove(&cache->entries, lru_table_find(&cache->entries, hash));
 }
 
-/* Caches a leased entry from the newest reply. `inode` is NULL for an absent name. */
+/* Caches a leased entry, unless it may be outdated. `inode` is NULL for an absent name. */
 static void set_entry(struct meta_cache *cache, const struct meta_cache_request *sent, uint64_t dir, uint64_t hash,
                       struct cached_inode *inode)
 {
     if (inode)
         inode->parent = dir;
-    if (sent->is_write ? meta_cache_writes_of(cache, hash)->in_flight : meta_cache_overlaps_write(cache, hash, sent))
+    if (!is_newest(cache, sent, hash) ||
+        (sent->is_write ? meta_cache_writes_of(cache, hash)->in_flight : meta_cache_overlaps_write(cache, hash, sent)))
         return;
     struct cached_entry *entry = lru_table_find(&cache->entries, hash);
     if (!entry && cache->entries.count == META_CACHE_ENTRIES)
@@ -106,7 +130,7 @@ static void drop_dir(struct meta_cache *cache, struct cached_dir *dir)
 static bool is_listable(struct meta_cache *cache, uint64_t id)
 {
     const struct cached_inode *inode = meta_cache_find_inode(cache, id);
-    return inode && inode->attr.nlink != 1;
+    return inode && !inode->lazy_until_ms && inode->attr.nlink != 1;
 }
 
 struct cached_dir *meta_cache_open_dir(struct meta_cache *cache, uint64_t id)
@@ -133,8 +157,8 @@ void meta_cache_account_dir(struct meta_cache *cache, struct cached_dir *dir)
 static void add_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
 {
     struct cached_dir *dir = lru_table_find(&cache->dirs, id);
-    if (*negative_at(cache, hash) == hash)
-        *negative_at(cache, hash) = 0;
+    if (negative_at(cache, hash)->hash == hash)
+        negative_at(cache, hash)->hash = 0;
     if (!dir)
         return;
     dir->last_cookie = 0;
@@ -160,11 +184,15 @@ void meta_cache_init(struct meta_cache *cache, uint64_t seed, struct clock *cloc
     *cache = (struct meta_cache){.seed = seed, .clock = clock};
 }
 
-void meta_cache_close(struct meta_cache *cache) { meta_cache_set_enabled(cache, false); }
+void meta_cache_close(struct meta_cache *cache)
+{
+    meta_cache_set_enabled(cache, false);
+    lru_table_clear(&cache->histories);
+}
 
 static void drop_all(struct meta_cache *cache)
 {
-    cache->invalidations++;
+    cache->all_overtaken = cache->last_sent;
     while (cache->dirs.count)
         drop_dir(cache, lru_table_oldest(&cache->dirs));
     meta_cache_drop_values(cache);
@@ -183,15 +211,23 @@ void meta_cache_set_enabled(struct meta_cache *cache, bool enabled)
 
 void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *change)
 {
-    cache->invalidations++;
-    if (kv_invalidation_has_name(change))
-        drop_entry(cache, hash_of(cache, change->id, change->name));
+    bool has_name = kv_invalidation_has_name(change);
+    uint64_t key = has_name ? hash_of(cache, change->id, change->name) : change->id;
+    bool covers_one_key = has_name || change->kind == KV_INVAL_ATTR || change->kind == KV_INVAL_DATA;
+    *(covers_one_key ? overtaken_at(cache, key) : &cache->all_overtaken) = cache->last_sent;
+    meta_cache_count_recall(cache, change);
+    if (has_name)
+        drop_entry(cache, key);
     if (change->kind == KV_INVAL_PERMS) /* a permission change does not modify the directory */
         return;
     if (change->kind == KV_INVAL_ALL) /* may stand for a whole subtree, like the FUSE epoch that it causes */
         lru_table_clear(&cache->entries);
-    drop_inode(cache, lru_table_find(&cache->inodes, change->id));
-    drop_dir(cache, lru_table_find(&cache->dirs, change->id));
+    struct cached_inode *inode = lru_table_find(&cache->inodes, change->id);
+    struct cached_dir *dir = lru_table_find(&cache->dirs, change->id);
+    if (inode && !(has_name && inode->lazy_until_ms))
+        drop_inode(cache, inode);
+    meta_cache_prefetch_on_recall(cache, dir);
+    drop_dir(cache, dir);
     if (change->kind == KV_INVAL_DATA && change->id == ROOT_ID) { /* the kernel drops its listing */
         cache->is_root_listed = cache->root_readdirs > 0;
         meta_cache_reset_misses(cache, ROOT_ID);
@@ -240,6 +276,22 @@ static void begin_write(struct meta_cache *cache, const struct kv_request *reque
     count_write(cache, sent, true);
 }
 
+void meta_cache_add_stat_options(struct meta_cache *cache, uint32_t thread, struct kv_request *request)
+{
+    if (request->op != KV_OP_STAT)
+        return;
+    meta_cache_add_value_option(cache, thread, request);
+    if (!cache->has_lazy_dir_times || request->options & KV_OPT_PARENT)
+        return;
+    uint64_t id = request->inode.id;
+    if (request->inode.kind == KV_REF_NAME) {
+        const struct cached_entry *entry = lru_table_find(&cache->entries, hash_of(cache, id, request->inode.name));
+        id = entry ? entry->id : 0;
+    }
+    if (meta_cache_lazy_deadline(cache, id, clock_mono_ms(cache->clock)))
+        request->options |= KV_OPT_SHORT;
+}
+
 struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const struct kv_request *request)
 {
     const struct kv_op_info *info = kv_op_info(request->op);
@@ -247,12 +299,15 @@ struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const 
         .op = request->op,
         .is_write = info->flags & KV_OP_W && info->options & KV_OPT_LEASE,
         .number = ++cache->last_sent,
-        .invalidations = cache->invalidations,
+        .is_lazy = request->op == KV_OP_STAT && request->options & KV_OPT_SHORT,
+        .is_incidental = request->op == KV_OP_STAT && !(request->options & KV_OPT_LONG),
+        .sent_ms = cache->has_lazy_dir_times ? clock_mono_ms(cache->clock) : 0,
         .offset = request->offset,
     };
     if (request->op == KV_OP_READDIR) {
         sent.dir = request->inode.id;
         sent.cookie = request->cookie;
+        sent.omits_attrs = request->options & KV_OPT_SHORT;
         sent.leased_limit = request->options & KV_OPT_LEASE ? request->limit : 0;
     }
     if (lists_root(&sent)) {
@@ -277,12 +332,11 @@ static bool is_rejection(int error)
            error == -ENODATA || error == -EINVAL || error == -ESTALE || error == -EACCES;
 }
 
-static void apply_error(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
-                        bool is_newest)
+static void apply_error(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
     if (sent->op == KV_OP_STAT && sent->dir && reply->error == -ENOENT) {
         meta_cache_count_miss(cache, sent->dir);
-        if (is_newest && reply->leased)
+        if (reply->leased)
             set_entry(cache, sent, sent->dir, sent->name, NULL);
     }
     meta_cache_drop_value(cache, lru_table_find(&cache->inodes, sent->written));
@@ -300,9 +354,11 @@ static bool add_page(struct meta_cache *cache, struct cached_dir *dir, const str
         dir->last_cookie = last_cookie;
     if (dir->is_complete || (sent->cookie >= COOKIE_FIRST && sent->cookie > dir->cookie))
         return true;
-    for (size_t i = 0; i < reply->count; i++)
+    for (size_t i = 0; i < reply->count; i++) {
         if (!hash_set_add(&dir->names, hash_of(cache, sent->dir, reply->entries[i].name)))
             return false;
+        dir->listed += reply->entries[i].cookie > dir->cookie;
+    }
     dir->cookie = last_cookie > dir->cookie ? last_cookie : dir->cookie;
     dir->is_complete = !reply->count;
     return true;
@@ -310,10 +366,10 @@ static bool add_page(struct meta_cache *cache, struct cached_dir *dir, const str
 
 /* Caches an entry that no program has looked up. Returns the inode's record, or NULL if it was not cached. */
 static struct cached_inode *apply_entry(struct meta_cache *cache, const struct meta_cache_request *sent, uint64_t dir,
-                                        const struct kv_entry *entry, bool is_newest)
+                                        const struct kv_entry *entry)
 {
     bool is_new = !lru_table_find(&cache->inodes, entry->attr.id);
-    struct cached_inode *inode = update_attr(cache, &entry->attr, is_newest);
+    struct cached_inode *inode = update_attr(cache, sent, &entry->attr);
     if (!inode)
         return NULL;
     inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
@@ -322,12 +378,13 @@ static struct cached_inode *apply_entry(struct meta_cache *cache, const struct m
 }
 
 /* Caches one page of a listing. A directory's names are cached only while the directory is leased. */
-static void apply_page(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
-                       bool is_newest)
+static void apply_page(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
+    bool is_current = is_newest(cache, sent, sent->dir);
     for (size_t i = 0; i < reply->count; i++)
-        apply_entry(cache, sent, sent->dir, &reply->entries[i], is_newest);
-    struct cached_dir *dir = is_newest ? meta_cache_open_dir(cache, sent->dir) : NULL;
+        apply_entry(cache, sent, sent->dir, &reply->entries[i]);
+    meta_cache_track_attrs(cache, sent, reply);
+    struct cached_dir *dir = is_current ? meta_cache_open_dir(cache, sent->dir) : NULL;
     if (!dir)
         return;
     if (!add_page(cache, dir, sent, reply)) {
@@ -338,10 +395,41 @@ static void apply_page(struct meta_cache *cache, const struct meta_cache_request
     meta_cache_account_dir(cache, dir);
 }
 
-static void apply_attr(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
-                       bool is_newest)
+/* Like update_attr, for a directory under a permission lease. A program may have listed it in the meantime. */
+static struct cached_inode *update_lazy_attr(struct meta_cache *cache, const struct meta_cache_request *sent,
+                                             struct kv_attr attr)
 {
-    struct cached_inode *inode = update_attr(cache, &reply->attr, is_newest);
+    int64_t until_ms = meta_cache_lazy_deadline(cache, attr.id, sent->sent_ms);
+    attr.leased &= until_ms != 0;
+    struct cached_inode *inode = update_attr(cache, sent, &attr);
+    if (inode) {
+        inode->lazy_until_ms = until_ms;
+        drop_dir(cache, lru_table_find(&cache->dirs, attr.id));
+    }
+    return inode;
+}
+
+/* A permission lease outlasts the mount's own change of a name, although the reply does not show it. A router sets the
+ * highest version if it could not merge the attributes of several shards. */
+static void apply_post_op(struct meta_cache *cache, const struct meta_cache_request *sent, struct kv_attr attr)
+{
+    bool is_parent = attr.id == sent->dir || attr.id == sent->to_dir;
+    const struct cached_inode *inode = is_parent && !attr.leased ? lru_table_find(&cache->inodes, attr.id) : NULL;
+    if (inode && inode->lazy_until_ms && inode->attr.version <= attr.version && attr.version != UINT64_MAX) {
+        attr.leased = true;
+        attr.no_xattrs = inode->attr.no_xattrs;
+        update_lazy_attr(cache, sent, attr);
+    } else {
+        update_attr(cache, sent, &attr);
+    }
+}
+
+static void apply_attr(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
+{
+    struct cached_inode *inode = sent->is_lazy && S_ISDIR(reply->attr.mode) ? update_lazy_attr(cache, sent, reply->attr)
+                                                                            : update_attr(cache, sent, &reply->attr);
+    if (sent->op == KV_OP_STAT)
+        meta_cache_count_lookup(cache, sent->dir);
     if (!inode)
         return;
     if (sent->created)
@@ -349,24 +437,24 @@ static void apply_attr(struct meta_cache *cache, const struct meta_cache_request
     else if (sent->name)
         set_entry(cache, sent, sent->dir, sent->name, inode);
     for (size_t i = 0; inode && i < reply->descendant_count; i++)
-        inode = apply_entry(cache, sent, inode->attr.id, &reply->entries[i], is_newest);
+        inode = apply_entry(cache, sent, inode->attr.id, &reply->entries[i]);
     meta_cache_fill_value(cache, inode, sent, kv_reply_bytes(reply));
 }
 
-static void apply_write(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
-                        bool is_newest)
+static void apply_write(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
     if (!reply->has_post_op || !reply->post_op_attrs) {
         drop_all(cache);
         return;
     }
     for (size_t i = 0; i < reply->post_op_count; i++)
-        update_attr(cache, &reply->post_op_attrs[i], is_newest);
-    if (sent->removes && is_newest && reply->post_op_count) /* rename(2) between two links to one inode does nothing */
+        apply_post_op(cache, sent, reply->post_op_attrs[i]);
+    /* rename(2) between two links to one inode does nothing. */
+    if (sent->removes && is_newest(cache, sent, sent->dir) && reply->post_op_count)
         remove_name(cache, sent->dir, sent->name);
     if (sent->created)
         add_name(cache, sent->to_dir, sent->created);
-    bool is_empty_dir = sent->op == KV_OP_MKDIR && is_newest && reply->attr.leased;
+    bool is_empty_dir = sent->op == KV_OP_MKDIR && is_newest(cache, sent, reply->attr.id) && reply->attr.leased;
     struct cached_dir *dir = is_empty_dir ? meta_cache_open_dir(cache, reply->attr.id) : NULL;
     if (dir)
         dir->is_complete = true;
@@ -374,12 +462,10 @@ static void apply_write(struct meta_cache *cache, const struct meta_cache_reques
 
 void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
-    bool is_newest = sent->invalidations == cache->invalidations && sent->number > cache->last_replied;
-    if (sent->op == KV_OP_MGET) { /* has no attributes, so it makes no other reply outdated */
+    if (sent->op == KV_OP_MGET) {
         meta_cache_prefetch_on_values(cache, sent, reply);
         return;
     }
-    cache->last_replied = sent->number > cache->last_replied ? sent->number : cache->last_replied;
     if (lists_root(sent))
         cache->root_readdirs--;
     if (sent->is_write)
@@ -387,15 +473,15 @@ void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_reque
     if (!cache->enabled)
         return;
     if (reply->error) {
-        apply_error(cache, sent, reply, is_newest);
+        apply_error(cache, sent, reply);
         return;
     }
     if (sent->op == KV_OP_READDIR)
-        apply_page(cache, sent, reply, is_newest);
+        apply_page(cache, sent, reply);
     if (reply->kind == KV_REPLY_ATTR)
-        apply_attr(cache, sent, reply, is_newest);
+        apply_attr(cache, sent, reply);
     if (sent->is_write)
-        apply_write(cache, sent, reply, is_newest);
+        apply_write(cache, sent, reply);
 }
 
 /* --- queries --- */
@@ -403,7 +489,7 @@ void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_reque
 const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
 {
     struct cached_inode *inode = meta_cache_find_inode(cache, id);
-    if (!inode)
+    if (!inode || (inode->lazy_until_ms && inode->lazy_until_ms <= clock_mono_ms(cache->clock)))
         return NULL;
     if (inode->is_unreported)
         meta_cache_record_use(cache, inode);
@@ -426,13 +512,16 @@ bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id)
 
 bool meta_cache_is_absent(struct meta_cache *cache, uint64_t id, struct bytes name)
 {
-    const struct cached_dir *dir = lru_table_find(&cache->dirs, id);
+    struct cached_dir *dir = lru_table_find(&cache->dirs, id);
     if (!dir || !dir->is_complete)
         return false;
-    uint64_t hash = hash_of(cache, id, name), *negative = negative_at(cache, hash);
-    if (hash_set_has(dir->names, hash) || *negative == hash)
+    uint64_t hash = hash_of(cache, id, name);
+    struct meta_cache_negative *negative = negative_at(cache, hash);
+    uint64_t lookups = negative->hash == hash ? negative->lookups : 0;
+    if (hash_set_has(dir->names, hash) || lookups == META_CACHE_ABSENT_LOOKUPS)
         return false;
-    *negative = hash;
+    *negative = (struct meta_cache_negative){hash, lookups + 1};
+    dir->savings++;
     cache->hits++;
     return true;
 }
@@ -443,10 +532,13 @@ static bool serve_lookup(struct meta_cache *cache, const struct kv_ref *ref, str
     const struct kv_attr *attr = entry ? meta_cache_attr(cache, entry->id) : NULL;
     if (attr) {
         *ret_reply = (struct kv_reply){.kind = KV_REPLY_ATTR, .attr = *attr};
+        meta_cache_count_lookup(cache, ref->id);
         return true;
     }
-    if (!entry || entry->id)
+    if (!entry || entry->id) {
+        cache->prefetch.attrs_dir = ref->id;
         return false;
+    }
     *ret_reply = (struct kv_reply){.error = -ENOENT, .leased = true};
     cache->hits++;
     return true;

@@ -22,7 +22,7 @@
  * Correctness: a write by another client causes a recall before that client gets its reply, and a change to a
  * directory's names recalls the directory. The mount's own writes cause no recall, so all of them must pass through
  * this module. Replies arrive in execution order, except for a reply that was delayed at the server. So a reply adds
- * nothing to the cache if a recall arrived after its request was sent, or if a later request has already had its reply.
+ * no inode or entry that was recalled after its request was sent, or that the reply to a later request has shown.
  * Such a reply only evicts older entries. A program may see the old attributes while a write is in flight. An entry or
  * a value that the write changes is neither served nor fetched in that time (struct meta_cache_writes). The kernel
  * locks a directory while it changes an entry, so two writes to the same name are never in flight together.
@@ -44,11 +44,15 @@ enum {
     META_CACHE_DIRS = 1 << 13,      /* directories whose names are cached */
     META_CACHE_NAMES_MAX = 1 << 20, /* names and ids in all of these directories together: 8 to 22 MiB */
     META_CACHE_NEGATIVES = 256,
+    META_CACHE_ABSENT_LOOKUPS = 4, /* lookups of one absent name that a complete directory serves in a row */
+    META_CACHE_OVERTAKEN_SLOTS = 4096,
+    META_CACHE_LISTED_MS = 10000,        /* how long a directory counts as listed by a program */
+    META_CACHE_STAT_BYTES_MAX = 4 << 10, /* the largest file that is fetched with any stat */
     META_CACHE_MISS_COUNTERS = 64,
     META_CACHE_WRITE_COUNTERS = 1024,
     META_CACHE_READERS = 64,
     META_CACHE_PAGE = 64,          /* names per prefetch request; the store's minimum page size */
-    META_CACHE_LISTED_MAX = 65536, /* prefetching stops at this number of names in a directory */
+    META_CACHE_LISTED_MAX = 65536, /* the names of a larger directory are not prefetched */
     META_CACHE_ROOT_MISSES = 16,   /* lookups of absent names in the mount point before its listing is prefetched */
     META_CACHE_WRITTEN_BYTES_MAX = 256 << 10, /* the largest file that is kept after a write */
     META_CACHE_FETCHED_BYTES_MAX = 64 << 10,  /* the largest file that is read ahead, or fetched with its lookup */
@@ -63,6 +67,11 @@ enum {
 /* The number of recent lookups of absent names in one directory. */
 struct meta_cache_misses {
     uint64_t dir, count;
+};
+
+/* A name for which meta_cache_is_absent has recently returned true. */
+struct meta_cache_negative {
+    uint64_t hash, lookups;
 };
 
 /* The mount's own writes to the entries and values with one hash. A collision only costs a request. */
@@ -88,9 +97,10 @@ struct meta_cache_values {
 /* The state of prefetching. Private. */
 struct meta_cache_prefetch {
     uint64_t names_dir; /* the directory whose next page of names should be prefetched, or 0 */
+    uint64_t attrs_dir; /* the directory whose next page of attributes should be prefetched, or 0 */
     uint64_t files_dir; /* the directory whose next files may be read ahead, or 0 */
     struct meta_cache_misses misses[META_CACHE_MISS_COUNTERS];
-    uint32_t readers[META_CACHE_READERS];        /* threads that have read a file since they last looked one up */
+    uint32_t readers[META_CACHE_READERS];        /* threads that have opened or read a file since their last lookup */
     struct kv_ref batch[META_CACHE_BATCH_FILES]; /* the files of the read-ahead request in flight */
     size_t batch_count;
     unsigned penalty; /* rises with each unused value, and falls with each read */
@@ -98,19 +108,21 @@ struct meta_cache_prefetch {
 };
 
 struct meta_cache {
-    uint64_t hits;         /* requests served without the server */
-    size_t locking_writes; /* writes in flight whose caller may hold a directory's lock */
+    uint64_t hits;           /* requests served without the server */
+    size_t locking_writes;   /* writes in flight whose caller may hold a directory's lock */
+    bool has_lazy_dir_times; /* the option lazydirtimes (meta_cache_history.c) */
     struct meta_cache_values values;
     /* The fields below are private. */
     bool enabled;
     struct clock *clock;
     uint64_t seed;
-    uint64_t last_sent, last_replied; /* request numbers */
-    uint64_t invalidations;           /* counts recalls and other events that make earlier replies uncacheable */
-    struct lru_table inodes, entries, dirs;
+    uint64_t last_sent; /* a request number */
+    /* The replies to requests up to these numbers may be outdated: entirely, or for the ids and entries with one hash.
+     * A collision only costs a request. */
+    uint64_t all_overtaken, overtaken[META_CACHE_OVERTAKEN_SLOTS];
+    struct lru_table inodes, entries, dirs, histories;
     size_t name_count;
-    /* hashes of names for which meta_cache_is_absent recently returned true */
-    uint64_t negatives[META_CACHE_NEGATIVES];
+    struct meta_cache_negative negatives[META_CACHE_NEGATIVES];
     struct meta_cache_writes writes[META_CACHE_WRITE_COUNTERS];
     struct meta_cache_prefetch prefetch;
     /* A readdir of the mount point has been in flight since another session last changed its names. The kernel may
@@ -123,8 +135,12 @@ struct meta_cache {
 struct meta_cache_request {
     enum kv_op op;
     bool is_write;
-    uint64_t number, invalidations;
+    bool is_lazy;       /* a stat that accepts a permission lease */
+    bool is_incidental; /* a stat that fetches a small value without any sign that it will be read */
+    uint64_t number;
+    int64_t sent_ms; /* only with has_lazy_dir_times */
     uint64_t cookie, offset;
+    bool omits_attrs;      /* readdir: the option `short` */
     uint32_t leased_limit; /* readdir: the page size, if the entries are to be leased; else 0 */
     uint64_t dir, name;    /* the directory and the hash of the name that is looked up, removed or exchanged, or 0 */
     bool removes;          /* `name` is absent afterwards */
@@ -158,8 +174,13 @@ bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *reques
 /* Caches the blocks that start within the reply to a read, unless a recall or write of the file has overlapped it. */
 void meta_cache_fill_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent,
                             struct bytes data);
-/* Adds the options `value` and `long` to a stat by name, if the thread will probably read a file. */
-void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
+/* Adds the options `value`, `long` and `short` to a stat, where they will probably save requests. */
+void meta_cache_add_stat_options(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
+/* Call this when a thread opens a file for reading. */
+void meta_cache_on_open(struct meta_cache *cache, uint32_t thread);
+/* Call this when a program requests a page of a listing, and when it gets one. Returns true if the caller must
+ * invalidate the kernel's attributes of the directory, because their times may lag. */
+bool meta_cache_on_listing(struct meta_cache *cache, uint64_t id);
 /* Call this when a thread gets a regular file from a lookup. */
 void meta_cache_on_file_lookup(struct meta_cache *cache, uint32_t thread);
 
@@ -167,6 +188,12 @@ void meta_cache_on_file_lookup(struct meta_cache *cache, uint32_t thread);
  * including errors. */
 struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const struct kv_request *request);
 void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply);
+/* Returns whether nothing has overtaken what the reply to `sent` shows of the inode `id`, which may be 0, and of the
+ * name that the request looks up. */
+bool meta_cache_is_current(struct meta_cache *cache, const struct meta_cache_request *sent, uint64_t id);
+/* Returns how much longer attributes under a permission lease may be cached, or -1 for any other attributes. They are
+ * from the reply to `sent`, or from the cache if that is NULL. */
+int64_t meta_cache_lazy_ms(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_attr *attr);
 
 /* Returns whether a directory page or a batch of values should be prefetched. If so, the caller sends *ret_request like
  * any other request, and calls this function again only after its reply. */
@@ -185,7 +212,7 @@ bool meta_cache_is_writing(struct meta_cache *cache, uint64_t id);
 /* Returns true if the inode is cached and has no xattrs, and hence no ACLs. */
 bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id);
 /* Returns true if the directory is known not to contain the name, and false if the server must be queried. Also returns
- * false for a repeated lookup of the same name, because the kernel may cache the server's negative reply but not one
+ * false after several lookups of the same name, because the kernel may cache the server's negative reply but not one
  * from this function. */
 bool meta_cache_is_absent(struct meta_cache *cache, uint64_t dir, struct bytes name);
 

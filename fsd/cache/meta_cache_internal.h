@@ -5,6 +5,7 @@
 #include "fsd/cache/meta_cache.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/base/hash_set.h"
+#include "kvcore/rpc/notifications.h"
 
 enum { COOKIE_FIRST = 3 }; /* the lowest cookie of an entry; a lower one restarts the listing (ops_dir.c) */
 
@@ -12,12 +13,15 @@ enum { COOKIE_FIRST = 3 }; /* the lowest cookie of an entry; a lower one restart
 struct cached_inode {
     struct lru_entry lru; /* the key is the id */
     struct kv_attr attr;
-    uint64_t added_at; /* `last_sent` when the record was added */
-    uint64_t parent;   /* the directory in which the inode was last seen, or 0 */
-    uint64_t read_end; /* where the last direct read ended */
-    uint64_t window;   /* the bytes that the next sequential miss may fetch */
+    uint64_t added_at;     /* `last_sent` when the record was added */
+    uint64_t parent;       /* the directory in which the inode was last seen, or 0 */
+    uint64_t read_end;     /* where the last direct read ended */
+    uint64_t window;       /* the bytes that the next sequential miss may fetch */
+    int64_t lazy_until_ms; /* under a permission lease, when the times expire; otherwise 0 */
     LIST_HEAD(, cached_block) blocks;
     bool is_fetched;    /* the value came from the server, and has not been read yet */
+    bool is_incidental; /* with is_fetched: as in struct meta_cache_request */
+    bool is_counted;    /* with is_fetched: the server has counted the fetch as a use */
     bool is_unreported; /* the record came from a listing, which the server does not count as a use */
 };
 
@@ -37,10 +41,24 @@ struct cached_dir {
     struct lru_entry lru; /* the key is the id */
     struct hash_set *names;
     uint64_t cookie; /* the readdir cookie up to which names are cached */
+    uint64_t listed; /* the number of entries that pages have shown up to that cookie */
     bool is_complete;
     uint64_t last_cookie; /* the cookie of the last entry, or 0 if unknown */
     struct read_ahead ahead;
     size_t name_count; /* its share of meta_cache.name_count */
+    int64_t savings;   /* the requests that prefetching has saved, less those that it has sent */
+};
+
+/* The state of a directory that outlasts its lease. */
+struct dir_history {
+    struct lru_entry lru; /* the key is the id */
+    int64_t listed_until_ms, busy_until_ms;
+    int64_t paused_until_ms; /* no names or values are prefetched until then */
+    uint64_t recalls;
+    int64_t recalled_ms[LEASE_THROTTLE_RECALLS]; /* a ring, indexed by `recalls` */
+    bool lacks_attrs; /* a program has listed the entries after attrs_cookie without attributes */
+    uint64_t attrs_cookie;
+    uint64_t lookups; /* of existing names, since the last page of attributes */
 };
 
 static inline uint64_t meta_cache_mix(uint64_t id)
@@ -72,6 +90,15 @@ struct cached_dir *meta_cache_open_dir(struct meta_cache *cache, uint64_t id);
 /* Call this after a directory's record has grown or shrunk. May drop any directory, including this one. */
 void meta_cache_account_dir(struct meta_cache *cache, struct cached_dir *dir);
 
+/* meta_cache_history.c */
+
+/* Returns the directory's history, and adds one if necessary. Returns NULL if memory runs out. */
+struct dir_history *meta_cache_open_history(struct meta_cache *cache, uint64_t id);
+/* Call this before a recall drops anything. */
+void meta_cache_count_recall(struct meta_cache *cache, const struct kv_invalidation *change);
+/* Returns when times that were requested at `sent_ms` expire, or 0 if the directory needs an ordinary lease. */
+int64_t meta_cache_lazy_deadline(struct meta_cache *cache, uint64_t id, int64_t sent_ms);
+
 /* meta_cache_values.c */
 
 /* Returns the size of the largest value that may be kept, given the limit for its origin. */
@@ -94,7 +121,15 @@ void meta_cache_count_miss(struct meta_cache *cache, uint64_t dir);
 void meta_cache_reset_misses(struct meta_cache *cache, uint64_t dir);
 /* Records that a thread starts to read a file that this mount has not just written. */
 void meta_cache_count_read(struct meta_cache *cache, const struct cached_inode *inode, uint32_t thread);
-void meta_cache_count_unused(struct meta_cache *cache);
+void meta_cache_count_unused(struct meta_cache *cache, const struct cached_inode *inode);
+/* Records the lookup of an existing name. */
+void meta_cache_count_lookup(struct meta_cache *cache, uint64_t dir);
+void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
+/* Call this before a recall drops the directory's record, which may be NULL. */
+void meta_cache_prefetch_on_recall(struct meta_cache *cache, const struct cached_dir *dir);
+/* Records which entries of a listing the mount has without attributes. */
+void meta_cache_track_attrs(struct meta_cache *cache, const struct meta_cache_request *sent,
+                            const struct kv_reply *reply);
 void meta_cache_prefetch_on_page(struct meta_cache *cache, struct cached_dir *dir,
                                  const struct meta_cache_request *sent, const struct kv_reply *reply);
 void meta_cache_prefetch_on_values(struct meta_cache *cache, const struct meta_cache_request *sent,

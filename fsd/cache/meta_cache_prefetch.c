@@ -1,10 +1,16 @@
 /* Decides what the mount's cache fetches before the kernel asks for it.
  *
  * Names: if programs repeatedly look up absent names in a directory, its listing is prefetched, one page for each such
- * lookup.
+ * lookup. A recall discards that work. If it had not paid off by then, the directory's names and values are not
+ * prefetched for PAUSE_MS.
  *
- * A value with its lookup: a LOOKUP does not say whether the program will open the file. So the value is requested only
- * for a thread that has read a file since it last looked one up, which ls(1), find(1) and stat(1) never have. Rejected:
+ * Attributes: the kernel requests them only for the first page of a listing, unless the program looks up entries while
+ * it lists. du(1), find(1) and tar(1) look them up afterwards. A lookup that misses in a listed directory therefore
+ * fetches the next page again, with attributes. That needs no lease on the directory, so other hosts may write there.
+ *
+ * A value with its lookup: a LOOKUP does not say whether the program will open the file. A value of a few KiB costs
+ * little, and comes with every stat. A larger one is requested only for a thread that has opened or read a file since
+ * it last looked one up, which ls(1), find(1) and stat(1) never have. Rejected:
  * reading the caller's system call from /proc, which needs ptrace access and may block the event loop.
  *
  * Descendants with a lookup: if such a thread finds a directory with one entry, its path probably continues there. The
@@ -20,9 +26,12 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/id.h"
+#include "kvcore/os/clock.h"
 
 enum {
-    READS_MIN = 2, /* files that programs read in a directory before the first batch */
+    PAUSE_MS = 1000,
+    LOOKUPS_PER_PAGE = 16, /* limits the pages of attributes that a program with few lookups fetches in vain */
+    READS_MIN = 2,         /* files that programs read in a directory before the first batch */
     FILES_PER_READ = 16,
     BATCH_FILES_MIN = READS_MIN * FILES_PER_READ,
     RESTART_SHARE = 8, /* a new pass starts after misses on 1/RESTART_SHARE of the files */
@@ -31,6 +40,28 @@ enum {
     PENALTY_PAUSE = META_CACHE_BATCH_FILES * PENALTY_STEP,
     PENALTY_MAX = 4 * PENALTY_PAUSE,
 };
+
+void meta_cache_prefetch_on_recall(struct meta_cache *cache, const struct cached_dir *dir)
+{
+    struct dir_history *history = dir && dir->savings < 0 ? meta_cache_open_history(cache, dir->lru.key) : NULL;
+    if (history)
+        history->paused_until_ms = clock_mono_ms(cache->clock) + PAUSE_MS;
+}
+
+static bool is_paused(struct meta_cache *cache, uint64_t dir)
+{
+    const struct dir_history *history = lru_table_find(&cache->histories, dir);
+    return history && clock_mono_ms(cache->clock) < history->paused_until_ms;
+}
+
+static struct kv_request leased_page(uint64_t dir, uint64_t cookie, uint32_t limit)
+{
+    return (struct kv_request){.op = KV_OP_READDIR,
+                               .options = KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG,
+                               .inode = kv_ref_id(dir),
+                               .cookie = cookie,
+                               .limit = limit};
+}
 
 /* --- names --- */
 
@@ -63,18 +94,70 @@ void meta_cache_reset_misses(struct meta_cache *cache, uint64_t dir)
         misses_of(cache, dir)->count = 0;
 }
 
+/* Cookies are uniform hashes of 63 bits, so the first page shows the approximate size of a directory. A listing that
+ * passes this check is finished, unless the directory proves to be twice as large. */
+static bool is_too_large(const struct cached_dir *dir)
+{
+    uint64_t names_max = (dir->listed > META_CACHE_PAGE ? 2 : 1) * (uint64_t)META_CACHE_LISTED_MAX;
+    return dir->listed >= META_CACHE_PAGE / 2 && dir->cookie / dir->listed < INT64_MAX / names_max;
+}
+
 static bool next_names(struct meta_cache *cache, struct kv_request *ret_request)
 {
     uint64_t id = cache->prefetch.names_dir;
     cache->prefetch.names_dir = 0;
-    const struct cached_dir *dir = meta_cache_open_dir(cache, id);
-    if (!dir || dir->is_complete || (dir->names && dir->names->count >= META_CACHE_LISTED_MAX))
+    struct cached_dir *dir = meta_cache_open_dir(cache, id);
+    if (!dir || dir->is_complete || is_too_large(dir) || is_paused(cache, id))
         return false;
+    dir->savings--;
     *ret_request = (struct kv_request){.op = KV_OP_READDIR,
                                        .options = KV_OPT_LIMIT,
                                        .inode = kv_ref_id(id),
                                        .cookie = dir->cookie,
                                        .limit = META_CACHE_PAGE};
+    return true;
+}
+
+/* --- attributes --- */
+
+void meta_cache_track_attrs(struct meta_cache *cache, const struct meta_cache_request *sent,
+                            const struct kv_reply *reply)
+{
+    struct dir_history *history = lru_table_find(&cache->histories, sent->dir);
+    uint64_t last_cookie = reply->count ? reply->entries[reply->count - 1].cookie : 0;
+    if (!history || (history->lacks_attrs && sent->cookie > history->attrs_cookie))
+        return;
+    if (sent->omits_attrs && reply->count) {
+        history->lacks_attrs = true;
+        history->attrs_cookie = sent->cookie;
+        history->lookups = 0;
+    } else if (sent->leased_limit) {
+        history->lacks_attrs &= reply->count > 0;
+        history->attrs_cookie = last_cookie > history->attrs_cookie ? last_cookie : history->attrs_cookie;
+    }
+}
+
+void meta_cache_count_lookup(struct meta_cache *cache, uint64_t dir)
+{
+    struct dir_history *history = lru_table_find(&cache->histories, dir);
+    if (history)
+        history->lookups++;
+}
+
+static bool next_attrs(struct meta_cache *cache, struct kv_request *ret_request)
+{
+    uint64_t id = cache->prefetch.attrs_dir;
+    struct dir_history *history = lru_table_find(&cache->histories, id);
+    cache->prefetch.attrs_dir = 0;
+    if (!history || !history->lacks_attrs || history->lookups < LOOKUPS_PER_PAGE)
+        return false;
+    /* Long after the listing, a pass continues only for a program that has used most of the last page. */
+    history->lacks_attrs =
+        clock_mono_ms(cache->clock) < history->listed_until_ms || history->lookups > META_CACHE_BATCH_FILES / 2;
+    if (!history->lacks_attrs)
+        return false;
+    history->lookups = 0;
+    *ret_request = leased_page(id, history->attrs_cookie, META_CACHE_BATCH_FILES);
     return true;
 }
 
@@ -87,12 +170,15 @@ static uint32_t *reader_at(struct meta_cache *cache, uint32_t thread)
 
 void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, struct kv_request *request)
 {
-    if (request->op != KV_OP_STAT || request->inode.kind != KV_REF_NAME || !thread ||
-        *reader_at(cache, thread) != thread)
+    bool will_read = request->inode.kind == KV_REF_NAME && thread && *reader_at(cache, thread) == thread;
+    if (!will_read && request->options & (KV_OPT_VALUE | KV_OPT_LOCKED))
         return;
-    request->options |= KV_OPT_VALUE | KV_OPT_LONG;
-    request->limit = (uint32_t)meta_cache_value_bytes_max(cache, META_CACHE_FETCHED_BYTES_MAX);
+    request->options |= KV_OPT_VALUE | (will_read ? KV_OPT_LONG : 0);
+    request->limit = (uint32_t)meta_cache_value_bytes_max(cache, will_read ? META_CACHE_FETCHED_BYTES_MAX
+                                                                           : META_CACHE_STAT_BYTES_MAX);
 }
+
+void meta_cache_on_open(struct meta_cache *cache, uint32_t thread) { *reader_at(cache, thread) = thread; }
 
 void meta_cache_on_file_lookup(struct meta_cache *cache, uint32_t thread)
 {
@@ -116,17 +202,18 @@ void meta_cache_reset_read_ahead(struct read_ahead *ahead)
     *ahead = (struct read_ahead){0};
 }
 
-void meta_cache_count_unused(struct meta_cache *cache)
+void meta_cache_count_unused(struct meta_cache *cache, const struct cached_inode *inode)
 {
     cache->values.unused++;
-    if (cache->prefetch.penalty < PENALTY_MAX)
+    if (!inode->is_incidental && cache->prefetch.penalty < PENALTY_MAX)
         cache->prefetch.penalty += PENALTY_STEP;
 }
 
 void meta_cache_count_read(struct meta_cache *cache, const struct cached_inode *inode, uint32_t thread)
 {
     struct meta_cache_prefetch *prefetch = &cache->prefetch;
-    unsigned relief = inode->is_fetched ? PENALTY_STEP : 1;
+    bool was_predicted = inode->is_fetched && !inode->is_incidental;
+    unsigned relief = was_predicted ? PENALTY_STEP : 1;
     if (!is_small(cache, inode))
         return;
     *reader_at(cache, thread) = thread;
@@ -135,7 +222,8 @@ void meta_cache_count_read(struct meta_cache *cache, const struct cached_inode *
     if (!dir)
         return;
     struct read_ahead *ahead = &dir->ahead;
-    if (inode->is_fetched)
+    dir->savings += inode->is_fetched && !inode->is_counted;
+    if (was_predicted)
         ahead->unread_bytes -= inode->attr.size < ahead->unread_bytes ? inode->attr.size : ahead->unread_bytes;
     else if (ahead->is_listed && ahead->next == file_count(ahead) &&
              ++ahead->late_misses > RESTART_SHARE + file_count(ahead) / RESTART_SHARE)
@@ -212,7 +300,7 @@ static bool next_files(struct meta_cache *cache, struct kv_request *ret_request)
     uint64_t id = prefetch->files_dir;
     struct cached_dir *dir = lru_table_find(&cache->dirs, id);
     prefetch->files_dir = 0;
-    if (!dir || prefetch->lacks_peek || prefetch->penalty > PENALTY_PAUSE ||
+    if (!dir || is_paused(cache, id) || prefetch->lacks_peek || prefetch->penalty > PENALTY_PAUSE ||
         dir->ahead.unread_bytes > meta_cache_value_bytes_max(cache, UINT64_MAX))
         return false;
     struct read_ahead *ahead = &dir->ahead;
@@ -220,6 +308,7 @@ static bool next_files(struct meta_cache *cache, struct kv_request *ret_request)
     fill_batch(cache, ahead, end);
     if (prefetch->batch_count) {
         prefetch->files_dir = id;
+        dir->savings--;
         *ret_request = (struct kv_request){
             .op = KV_OP_MGET, .options = KV_OPT_PEEK, .inodes = prefetch->batch, .inode_count = prefetch->batch_count};
         return true;
@@ -227,15 +316,12 @@ static bool next_files(struct meta_cache *cache, struct kv_request *ret_request)
     /* A listing of the mount point would make every new top-level key wait for this mount. */
     if (ahead->next == end || ahead->is_listed || (id == ROOT_ID && !cache->is_root_listed))
         return false;
-    *ret_request = (struct kv_request){.op = KV_OP_READDIR,
-                                       .options = KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG,
-                                       .inode = kv_ref_id(id),
-                                       .cookie = ahead->cookie,
-                                       .limit = ahead->cookie ? META_CACHE_BATCH_FILES : META_CACHE_PAGE};
+    dir->savings--;
+    *ret_request = leased_page(id, ahead->cookie, ahead->cookie ? META_CACHE_BATCH_FILES : META_CACHE_PAGE);
     return true;
 }
 
 bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_request)
 {
-    return next_names(cache, ret_request) || next_files(cache, ret_request);
+    return next_names(cache, ret_request) || next_attrs(cache, ret_request) || next_files(cache, ret_request);
 }

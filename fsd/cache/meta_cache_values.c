@@ -53,7 +53,7 @@ static struct cached_block *find_block(struct meta_cache *cache, const struct ca
 static void discard_fetched(struct meta_cache *cache, struct cached_inode *inode)
 {
     if (inode->is_fetched)
-        meta_cache_count_unused(cache);
+        meta_cache_count_unused(cache, inode);
     inode->is_fetched = false;
 }
 
@@ -189,6 +189,8 @@ void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode,
         return;
     patch_blocks(cache, inode, 0, value, PATCH_ALL);
     inode->is_fetched = !LIST_EMPTY(&inode->blocks);
+    inode->is_incidental = sent->is_incidental;
+    inode->is_counted = sent->op == KV_OP_STAT && !inode->is_unreported;
     cache->values.fetched += inode->is_fetched;
 }
 
@@ -246,9 +248,9 @@ static bool serve_blocks(struct meta_cache *cache, const struct kv_request *read
         return false;
     }
     values->hits++;
-    inode->is_fetched = false;
-    if (!is_direct || !range.was_read)
+    if ((!is_direct || !range.was_read) && !(inode->is_fetched && inode->is_counted))
         meta_cache_record_use(cache, inode);
+    inode->is_fetched = false;
     for (size_t i = 0; i < range.count; i++) {
         struct cached_block *block = range.blocks[i];
         block->was_read |= is_direct;

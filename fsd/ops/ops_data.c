@@ -242,8 +242,7 @@ static const struct kv_request *finish_capability(struct fs_call *call, const st
                            (reply->error == -EACCES || reply->error == -ENOENT || reply->error == -ESTALE);
     if (reply->error && reply->error != -ENODATA && !is_inaccessible)
         return finish_none(call, reply);
-    open_files_set_no_capability(&call->fs->open_files, call->id,
-                                 !is_inaccessible && call->recall_count == call->fs->recall_count);
+    open_files_set_no_capability(&call->fs->open_files, call->id, !is_inaccessible && !fs_is_overtaken(call, call->id));
     struct kernel_file file;
     memcpy(&file, call->second_bytes.data, sizeof file);
     kernel_request_set_interrupt(call->req, NULL, NULL);

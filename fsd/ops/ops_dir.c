@@ -83,13 +83,20 @@ static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing,
     return (ssize_t)whole;
 }
 
+static void record_listing(const struct fs_call *call, const struct inode_event *event)
+{
+    if (meta_cache_on_listing(&call->fs->meta_cache, call->id))
+        kernel_notify_attrs(call->fs->conn, ino_of_id(call->id));
+    attr_barrier_record(&call->fs->barrier, call->id, event);
+}
+
 static const struct kv_request *finish_readdir(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
     bool is_last = reply->error || (!reply->count && call->offset >= COOKIE_DOT_DOT);
     const struct inode_event listed = {
         .kind = INODE_LISTED, .thread = (uint32_t)call->req->caller.pid, .is_last = is_last};
-    attr_barrier_record(&fs->barrier, call->id, &listed);
+    record_listing(call, &listed);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
@@ -134,7 +141,7 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
     call->flags = plus;
     const struct inode_event requested = {
         .kind = INODE_LISTING_REQUESTED, .thread = (uint32_t)req->caller.pid, .start = call->offset};
-    attr_barrier_record(&call->fs->barrier, call->id, &requested);
+    record_listing(call, &requested);
     size_t limit = size / (plus ? PLUS_BYTES_MIN : ENTRY_BYTES_MIN) + 1;
     if (limit < PAGE_ENTRIES_MIN)
         limit = PAGE_ENTRIES_MIN;

@@ -67,7 +67,7 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
         moved_dirs_on_lookup(call->fs, (uint32_t)call->req->caller.pid, call->dentry.dir, reply->attr.id);
     if (reply->error == -ENOENT)
         fs_record_dentry(call->fs, &call->dentry, 0);
-    if (reply->error != -ENOENT || call->id || !fs_may_cache(call, reply->leased) ||
+    if (reply->error != -ENOENT || call->id || !fs_may_cache(call, 0, reply->leased) ||
         (call->fs->backend->shared && !call->fs->caches_entries) || call->fs->no_negative_dentries ||
         contended_dirs_has(call->fs, call->dentry.dir))
         return finish_entry(call, reply);

@@ -54,6 +54,8 @@ void op_open(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
     /* The caller may have created the inode from an old reply after a reconnect, when no recall waits for it. */
     if (fs->recalls && !inode_refresh_is_current(fs, id_of_ino(ino)))
         kernel_notify_attrs(fs->conn, ino);
+    if ((file->flags & O_ACCMODE) == O_RDONLY)
+        meta_cache_on_open(&fs->meta_cache, (uint32_t)req->caller.pid);
     int rc = fs_has_handles(fs) ? ops_open_file(req, id_of_ino(ino), file) : -ENOSYS;
     if (rc < 0)
         kernel_reply_error(req, -rc);

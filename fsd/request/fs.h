@@ -166,8 +166,7 @@ struct fs {
     struct bytes subdir;       /* the key of the mounted directory; empty for the whole store (subdir.h) */
     bool submounts;            /* other file systems may be mounted inside, so no dentries are cached (recalls.h) */
     int64_t lease_end_ms;      /* when the leases expire, on clock_mono_ms */
-    /* counts recalls and gains or losses of leases; a reply is not cached if this changed while its request was in
-     * flight */
+    /* counts recalls and gains or losses of leases (fs_is_overtaken) */
     uint64_t recall_count;
     struct lock_release *lock_release;      /* NULL if the kernel manages locks, for this host only */
     struct recalls *recalls;                /* NULL for an embedded store */
@@ -303,8 +302,10 @@ static inline bool fs_has_no_xattrs(struct fs *fs, uint64_t id)
 {
     return fs_has_leases(fs) && meta_cache_has_no_xattrs(&fs->meta_cache, id);
 }
-/* Returns whether the kernel may cache this call's reply. */
-bool fs_may_cache(const struct fs_call *call, bool leased);
+/* Returns whether the inode, or the name that the call looks up, may have been recalled since the request was sent. */
+bool fs_is_overtaken(const struct fs_call *call, uint64_t id);
+/* Returns whether the kernel may cache this call's reply about the inode `id`, which is 0 for an absent name. */
+bool fs_may_cache(const struct fs_call *call, uint64_t id, bool leased);
 /* Returns whether a later change would cause a recall of these attributes, which are from the call's reply. */
 bool fs_is_leased(const struct fs_call *call, const struct kv_attr *attr);
 /* Records attributes that the mount has fetched for itself, and returns them with the buffered changes applied. */

@@ -21,7 +21,7 @@
  * the inode, but only for a limited time, because the program may be blocked on another program's lookup.
  *
  * Replies in flight: replies and recalls arrive in the server's order, except that the reply to a write may have been
- * delayed there. So a reply is not cached if a recall arrived after its request was sent (fs_call.recall_count).
+ * delayed there. So a reply is not cached if a recall may have overtaken it (fs_may_cache).
  *
  * Submounts: the kernel unmounts, in all namespaces, whatever is mounted on a dentry from an older epoch. So with the
  * option submounts, epochs are not used and no dentries are cached. The option soft is then rejected, because a lookup

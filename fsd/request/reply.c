@@ -13,10 +13,19 @@ int fs_errno(const struct fs_call *call, int error)
     return error == -ENOENT && call->id ? ESTALE : error_to_errno(error);
 }
 
-bool fs_may_cache(const struct fs_call *call, bool leased)
+bool fs_is_overtaken(const struct fs_call *call, uint64_t id)
+{
+    struct fs *fs = call->fs;
+    return call->recall_count != fs->recall_count &&
+           !(fs->leased && meta_cache_is_current(&fs->meta_cache, &call->sent, id));
+}
+
+bool fs_may_cache(const struct fs_call *call, uint64_t id, bool leased)
 {
     const struct fs *fs = call->fs;
-    return !fs->backend->shared || (leased && fs_has_leases(fs) && call->recall_count == fs->recall_count);
+    bool is_overtaken =
+        call->sent.op == KV_OP_STAT ? fs_is_overtaken(call, id) : call->recall_count != fs->recall_count;
+    return !fs->backend->shared || (leased && fs_has_leases(fs) && !is_overtaken);
 }
 
 /* Only the reply to a write can be older than a recall that arrived before it. Buffered changes may hide another
@@ -26,16 +35,25 @@ bool fs_is_leased(const struct fs_call *call, const struct kv_attr *attr)
     if (!call->fs->backend->shared)
         return call->recall_count == call->fs->recall_count;
     return attr->leased && fs_has_leases(call->fs) && !writeback_is_dirty(call->fs, attr->id) &&
-           (!call->sent.is_write || call->recall_count == call->fs->recall_count);
+           (!call->sent.is_write || !fs_is_overtaken(call, attr->id)) &&
+           meta_cache_lazy_ms(&call->fs->meta_cache, &call->sent, attr) < 0;
 }
 
 static double timeout_of(const struct fs_call *call, const struct kv_attr *attr)
 {
     const double replica_s = FS_REPLICA_CACHE_MS / 1000.0;
     bool from_replica = call->fs->from_replica;
-    double timeout_s = attr_timeout(attr, from_replica || fs_may_cache(call, attr->leased),
+    double timeout_s = attr_timeout(attr, from_replica || fs_may_cache(call, attr->id, attr->leased),
                                     attr->expires_ns ? clock_real_ns(clock_system()) : 0);
     return from_replica && timeout_s > replica_s ? replica_s : timeout_s;
+}
+
+/* Shortens the timeout of attributes under a permission lease. `sent` is NULL for cached attributes. */
+static double limit_lazy(struct fs *fs, const struct meta_cache_request *sent, const struct kv_attr *attr,
+                         double timeout_s)
+{
+    double lazy_s = (double)meta_cache_lazy_ms(&fs->meta_cache, sent, attr) / 1000;
+    return lazy_s >= 0 && lazy_s < timeout_s ? lazy_s : timeout_s;
 }
 
 /* Returns whether the kernel applies this reply unchecked. For a getattr or lookup, the kernel checks whether something
@@ -130,6 +148,7 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
             is_dirty || may_be_old || inode_state_stale(state) || forbids_caching_attr(fs, attr->id) ? 0 : timeout,
         .entry_timeout_s = may_cache_name(call) ? timeout : 0,
     };
+    ret_entry->attr_timeout_s = limit_lazy(fs, &call->sent, attr, ret_entry->attr_timeout_s);
     return 0;
 }
 
@@ -438,7 +457,8 @@ void fs_reply_cached(struct kernel_request *req, bool is_open_file, const struct
     if (attr->id == FUSE_ROOT_ID)
         fs->root = *attr;
     double timeout_s = attr_timeout(attr, true, attr->expires_ns ? clock_real_ns(clock_system()) : 0);
-    reply_getattr(req, attr, is_open_file, true, timeout_s);
+    reply_getattr(req, attr, is_open_file, meta_cache_lazy_ms(&fs->meta_cache, NULL, attr) < 0,
+                  limit_lazy(fs, NULL, attr, timeout_s));
 }
 
 void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, double timeout_s)
@@ -521,7 +541,8 @@ const struct kv_request *finish_attr(struct fs_call *call, const struct kv_reply
     if (is_unchecked(call->req))
         reply_setattr(call, attr);
     else
-        reply_getattr(call->req, attr, call->is_open_file, fs_is_leased(call, attr), timeout_of(call, attr));
+        reply_getattr(call->req, attr, call->is_open_file, fs_is_leased(call, attr),
+                      limit_lazy(call->fs, &call->sent, attr, timeout_of(call, attr)));
     return NULL;
 }
 

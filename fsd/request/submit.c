@@ -51,10 +51,10 @@ static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
         return false;
     bool is_hit = uses_blocks ? meta_cache_serve_direct(&fs->meta_cache, request, thread, &fs->cached_reply)
                               : meta_cache_serve(&fs->meta_cache, request, thread, &fs->cached_reply);
-    if (request->op == KV_OP_READ)
+    if (request->op == KV_OP_READ || (request->op == KV_OP_STAT && !is_hit))
         prefetcher_run(&fs->prefetcher);
     if (!is_hit) {
-        meta_cache_add_value_option(&fs->meta_cache, thread, request);
+        meta_cache_add_stat_options(&fs->meta_cache, thread, request);
         return false;
     }
     call->sent = (struct meta_cache_request){.op = request->op};

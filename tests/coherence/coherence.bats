@@ -50,6 +50,11 @@ run_checker() {
     run_checker --seconds 8 --lease 0.5 --replicas 2 --faults handover primary pause replica host
 }
 
+@test "the history is consistent with lazydirtimes" {
+    is_long
+    run_checker --seconds 3 --lease 5 --mount-options lazydirtimes
+}
+
 # The lease is long enough for run.py to check locks too.
 @test "the history is consistent and locks stay exclusive across failovers by sentinels" {
     is_long

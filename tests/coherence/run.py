@@ -79,6 +79,8 @@ class Workers:
                             mount.suspension if mount else never, options.faults)
             if mount and who in self.readers:
                 worker.exclude(users.NOT_FOR_READERS)
+            if mount in harness.mounts[1:] and harness.has_option("lazydirtimes"):
+                worker.avoid_listings()
             if mount:
                 mount.busy.append(worker.busy)
             self.processes[who] = multiprocessing.Process(target=worker_main, args=(worker, theirs), daemon=True)
@@ -157,7 +159,10 @@ def check(name, fault, calls, options):
         print(f"\nround {name}{fault and f' ({fault})'}: two processes held conflicting locks at the same time:")
         print("\n".join("  " + exclusion.line_of(lock, both[0].since) for lock in both))
         raise SystemExit(1)
-    if stale := mtime.find_stale(calls):
+    is_lazy = "lazydirtimes" in options.mount_options.split(",")
+    if is_lazy:
+        calls = mtime.without_link_counts(calls)
+    if stale := mtime.find_stale(calls, mtime.lazy_lag(calls) if is_lazy else 0):
         print(f"\nround {name}{fault and f' ({fault})'}: the directory's mtime does not show a completed change:")
         print("\n".join("  " + search.line_of(call, stale[0].start) for call in stale))
         print(f"\nAll calls of the round are in {save_history(calls)}")

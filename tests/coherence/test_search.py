@@ -207,6 +207,8 @@ def the_mtime_of_the_directory_advances_with_a_completed_change():
     create = call(3, 6, "create", "a")
     assert mtime.find_stale([stat(1, 10), create, stat(7, 10)])
     assert not mtime.find_stale([stat(1, 10), create, stat(5, 10), stat(7, 11)])
+    assert not mtime.find_stale([stat(1, 10), create, stat(7, 10)], lag=2)
+    assert mtime.find_stale([stat(1, 10), create, stat(9, 10)], lag=2)
     assert not mtime.find_stale([stat(3, 11), create, stat(7, 11)])
 
 

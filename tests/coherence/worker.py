@@ -527,6 +527,11 @@ class Worker:
         self.kinds = [kind for kind in self.kinds if kind not in kinds]
         self.kinds_held = [kind for kind in self.kinds_held if kind not in kinds]
 
+    def avoid_listings(self):
+        """A listing would turn lazydirtimes off for the round's directory."""
+        self.exclude(["list"])
+        self.kinds_dir = [kind for kind in self.kinds_dir if kind != "list"]
+
     def next_call(self):
         # In rounds on the held files, a lock is kept until the end and thus across the fault, while others keep
         # requesting it.

@@ -35,6 +35,17 @@ child_of() { key_of "$2" "$1/c"; }
     run_case coherence "kv://$(address_of p)" app/users "$M/app/users" "$OTHER/users" "$T/own" "$T/cached"
 }
 
+@test "lazydirtimes saves recalls in a spread directory, whose names and permissions stay exact" {
+    start_cluster 3
+    start_proxy p "$KV_STORE"
+    kv mkdir -p dir
+    kv cluster spread dir
+    mount_kvfs "$KV_STORE" "$M" -o lazydirtimes
+    for name in lazy_reads lazy_limits; do
+        /usr/bin/python3 -B "$BATS_TEST_DIRNAME/../workloads/busy_directory.py" $name "kv://$(address_of p)" "$M"
+    done
+}
+
 @test "settings, symlinks, several keys and file handles work in nested spread directories" {
     local shard key keys=() group=7
     [ "$EUID" -eq 0 ] || group=$(id -g)

@@ -27,20 +27,20 @@ set_files() {
     /usr/bin/python3 "$BATS_TEST_DIRNAME/cached_reads.py" "$T/writer" "$T/reader" "$T/old"
 }
 
-@test "ls -l, find and stat fetch no values, but a reader gets them with its lookups" {
+@test "ls -l, find and stat fetch no values above 4 KiB, but a reader gets them with its lookups" {
     start_server
     M=$T/mnt
-    set_files dir 40 10
-    kv mset a/file 1 b/file 2 c/file 3 b/other 4 c/other 5
+    set_files dir 40 5000
+    for dir in a b c; do set_files $dir 2 5000; done
     mount_kvfs "$KV_STORE" "$M" -o submounts
-    file_is "$M/a/file" 1
+    cat "$M/a/1" >/dev/null
     stat "$M"/dir/{1..10}
     ls -l "$M/dir"
     find "$M/dir" -size +0
     [ "$(counter data.fetched)" -eq 0 ]
-    [ "$(cat "$M"/{a,b,c}/file "$M/dir/1")" = 1230000000000 ]
-    [ "$(counter data.fetched)" -eq 1 ]
-    [ "$(requests read)" -eq 3 ]
+    [ "$(cat "$M"/{a,b,c,dir}/1 | wc -c)" -eq 20000 ]
+    [ "$(counter data.fetched)" -eq 2 ]
+    [ "$(requests read)" -eq 2 ]
 }
 
 @test "cache-size bounds the cached values, and O_DIRECT and locked reads bypass them" {

@@ -447,7 +447,7 @@ static void run_mount_request(struct rng *rng)
     sim.is_prefetching |= is_prefetch;
     sim.prefetches += is_prefetch;
     sim.batches += request.op == KV_OP_MGET;
-    meta_cache_add_value_option(&sim.cache, THREAD, &request);
+    meta_cache_add_stat_options(&sim.cache, THREAD, &request);
     uint64_t dir = request.inode.kind == KV_REF_NAME ? request.inode.id : 0;
     uint64_t to_dir = request.target.kind == KV_REF_NAME ? request.target.id : 0;
     if (request.op == KV_OP_STAT) /* the kernel revalidates a name without the directory's lock */

@@ -260,16 +260,16 @@ static void reply_is_not_cached_after_a_recall_or_without_leases(void **state)
 {
     (void)state;
     struct fs_call call = {.fs = &fs, .recall_count = fs.recall_count};
-    assert_true(fs_may_cache(&call, true));
-    assert_false(fs_may_cache(&call, false));
+    assert_true(fs_may_cache(&call, 0, true));
+    assert_false(fs_may_cache(&call, 0, false));
     recall(5, KV_INVAL_ATTR, 77, "");
-    assert_false(fs_may_cache(&call, true));
+    assert_false(fs_may_cache(&call, 0, true));
     send_lookup(7, "file");
     kernel_reply_count = 0;
     recalls_set_leased(&recalls, false);
     assert_int_equal(kernel_reply_count, 2); /* the root and the file */
     call.recall_count = fs.recall_count;
-    assert_false(fs_may_cache(&call, true));
+    assert_false(fs_may_cache(&call, 0, true));
 }
 
 static void repeated_expiry_requests_are_coalesced(void **state)

@@ -1,0 +1,98 @@
+"""busy_directory.py CASE ADDRESS MOUNT: uses the directory `dir` on the mount while a key client adds names to it."""
+import itertools
+import os
+import pathlib
+import re
+import sys
+import time
+
+sys.path.insert(0, os.path.join(os.path.dirname(__file__), "../../lib"))
+from raw_client import RawClient  # pylint: disable=wrong-import-position
+
+CLIENT, MOUNT = RawClient(sys.argv[2]), pathlib.Path(sys.argv[3])
+DIR, NUMBERS = MOUNT / "dir", itertools.count()
+
+
+def counter(name):
+    return int(re.search(rf"^{name}: (\d+)", (MOUNT / ".kvfs/stats").read_text(), re.M)[1])
+
+
+def add_name():
+    CLIENT.call("set", f"dir/{sys.argv[1]}{next(NUMBERS)}", "")
+
+
+def shows_change():
+    before = DIR.stat().st_mtime_ns
+    add_name()
+    return DIR.stat().st_mtime_ns != before
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 20
+    while not condition():
+        assert time.monotonic() < deadline
+
+
+def make_lazy():
+    wait_until(lambda: not shows_change())
+
+
+def read_between_changes(changes, reads):
+    """Returns the number of requests."""
+    CLIENT.call("set", "dir/old", "value")
+    before = counter("requests.total")
+    for _ in range(changes):
+        add_name()
+        for _ in range(reads):
+            assert (DIR / "old").read_text() == "value"
+    return counter("requests.total") - before
+
+
+def cached_reads():
+    requests = read_between_changes(20, 30)
+    assert requests <= 20 * 6, requests
+
+
+def stat_after_listing():
+    CLIENT.call("mset", *(word for i in range(1500) for word in (f"dir/{i}", "x")))
+    before = counter("requests.total")
+    for i, name in enumerate(os.listdir(DIR)):
+        if i % 200 == 0:
+            add_name()
+        assert (DIR / name).stat().st_size == 1
+    requests = counter("requests.total") - before
+    assert requests <= 100, requests
+
+
+def lazy_reads():
+    make_lazy()
+    start, before = time.monotonic(), counter("recalls.received")
+    requests = read_between_changes(200, 1)
+    recalls, seconds = counter("recalls.received") - before, time.monotonic() - start
+    assert requests <= 20 + 30 * seconds and recalls <= 10 + 10 * seconds, (requests, recalls, seconds)
+
+
+def lazy_limits():
+    for i in range(3):
+        make_lazy()
+        CLIENT.call("setattr", "dir", {"mode": 0o775 + i})
+        assert DIR.stat().st_mode & 0o777 == 0o775 + i
+        make_lazy()
+        assert not (DIR / f"name{i}").exists()
+        CLIENT.call("mset", f"dir/name{i}", "")
+        assert (DIR / f"name{i}").exists()
+    make_lazy()
+    before = DIR.stat().st_mtime_ns
+    (DIR / "own").touch()
+    assert DIR.stat().st_mtime_ns > before
+    make_lazy()
+    before = DIR.stat().st_mtime_ns
+    add_name()
+    wait_until(lambda: DIR.stat().st_mtime_ns > before)
+    make_lazy()
+    for _ in range(3):
+        assert f"lazy_limits{next(NUMBERS) - 1}" in os.listdir(DIR)
+        assert all(shows_change() for _ in range(12))
+
+
+globals()[sys.argv[1]]()
