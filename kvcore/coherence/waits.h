@@ -42,9 +42,9 @@ struct wait {
     void *owner;                  /* NULL if the reply should be discarded */
     uint64_t output_bytes;        /* for the owner's accounting of pending output */
     struct request_timing timing; /* belongs to the owner */
+    int64_t since_ms;
     /* The fields below are private. */
     size_t acks_left;
-    int64_t since_ms;
     bool is_untracked;      /* an edge could not be allocated, so the reply waits a full lease duration */
     TAILQ_ENTRY(wait) list; /* in the list `ready` or `untracked` */
     struct wait *owner_next, **owner_link; /* links in the owner's list */

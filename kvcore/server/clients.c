@@ -44,8 +44,8 @@ static void log_closed(const struct session *session, int error)
 {
     if (error && error != -ECONNRESET && error != -EPIPE && error != KV_BUSY && error != KV_TLS && error != KV_NOAUTH &&
         error != -ENOBUFS)
-        log_warning("connection of session %llu%s%s closed: %s (%s)", (unsigned long long)session->id,
-                    session->client[0] ? " " : "", session->client,
+        log_warning("connection of session %llu%s%s%s%s closed: %s (%s)", (unsigned long long)session->id,
+                    session->client[0] ? " " : "", session->client, session->mount[0] ? " at " : "", session->mount,
                     error == -E2BIG ? "a message exceeds the size limit" : error_text(error), error_name(error));
 }
 

@@ -1,6 +1,7 @@
 #include "kvcore/server/latency.h"
 
 #include "kvcore/base/container_of.h"
+#include "kvcore/base/log.h"
 #include "kvcore/server/server_internal.h"
 #include "kvcore/store/exec/activity.h"
 
@@ -9,6 +10,8 @@ enum {
     SHARED_RUN_DIVISOR = 8,     /* requests share a record while they have run for this part of the threshold */
     GETS_PER_READING = 8,
     SHORT_VALUE_BYTES = 4096,
+    SLOW_RECALL_MS = 500,
+    WARNING_INTERVAL_MS = 60000,
 };
 
 static struct latency_record *records_of(const struct buf *list) { return (struct latency_record *)(void *)list->data; }
@@ -158,11 +161,26 @@ void latency_begin_recalls(struct client_conn *client, const struct kv_request *
     request_times_end_phase(&wait->timing.times, PHASE_RUN, read_clock(client->server));
 }
 
+static void log_if_slow(struct server *server, const struct session *holder, const struct wait *wait)
+{
+    struct latency *latency = &server->latency;
+    int64_t now_ms = clock_mono_ms(server->store->options.clock), waited_ms = now_ms - wait->since_ms;
+    int64_t *next_ms = &latency->next_warning_ms[holder->id % (sizeof latency->next_warning_ms / sizeof *next_ms)];
+    if (waited_ms < SLOW_RECALL_MS || now_ms < *next_ms || holder->lease_client.awaits_reclaim)
+        return;
+    *next_ms = now_ms + WARNING_INTERVAL_MS;
+    log_warning("the mount %s (%s, session %llu) delayed a write by %lld ms: it did not acknowledge a recall in time; "
+                "check whether its host is stopped, overloaded or cut off",
+                holder->mount[0] ? holder->mount : holder->client, holder->address, (unsigned long long)holder->id,
+                (long long)waited_ms);
+}
+
 void latency_on_last_ack(struct waits *waits, struct wait *wait, struct wait_queue *queue)
 {
     struct server *server = container_of(waits, struct coherence, waits)->owner;
     const struct session *holder = container_of(queue->owner, struct session, lease_client);
     wait->timing.holder = holder->id;
+    log_if_slow(server, holder, wait);
     activity_save_label(server->store, holder);
 }
 

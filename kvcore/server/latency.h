@@ -32,8 +32,9 @@ struct latency_record {
 
 /* A server's state. Initialize to zero. */
 struct latency {
-    int64_t now_ns;  /* the end of the batch's last request; 0 if the next request must read the clock */
-    bool is_now_old; /* short gets have run since now_ns */
+    int64_t next_warning_ms[64]; /* when a slow mount may be logged again, indexed by its session id */
+    int64_t now_ns;              /* the end of the batch's last request; 0 if the next request must read the clock */
+    bool is_now_old;             /* short gets have run since now_ns */
     bool in_batch;
     bool are_replies_paused;
     struct buf unsent;           /* array of struct latency_record */

@@ -77,6 +77,18 @@ void rule_mount_idle(const struct rule_input *input)
     }
 }
 
+void rule_lease_table_full(const struct rule_input *input)
+{
+    double max = row_number(input->row, "leases_max");
+    if (100 * row_number(input->row, "leases") / max >= FULL_PERCENT ||
+        row_number(input->row, "leases_pushed_out_per_s") > 0)
+        rule_report(input,
+                    "The lease table of %s is full: at its limit of %.0f leases, the mounts with the most lose cached "
+                    "attributes and names.\n"
+                    "Find them with `kv clients`, and keep programs such as updatedb out of them, or add a shard.",
+                    input->subject, max);
+}
+
 /* --- Redis clients --- */
 
 void rule_unknown_commands(const struct rule_input *input)

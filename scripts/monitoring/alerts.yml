@@ -197,6 +197,14 @@ groups:
           summary: 'A mount of {{ $labels.instance }} was unresponsive for longer than its lease'
           description: Writes may have waited for it. kv slowlog names the mount.
 
+      - alert: KvfsLeaseTableFull
+        expr: increase(kvfs_leases_pushed_out_total[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The lease table of {{ $labels.instance }} is full'
+          description: The mounts with the most leases must repeat requests. kv clients shows them.
+
       - alert: KvfsMountDisconnected
         expr: kvfs_mount_connected == 0
         for: 1m

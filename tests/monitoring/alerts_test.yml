@@ -231,6 +231,14 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'kvfs_leases_pushed_out_total{instance="bad"}', values: 0+1x60}
+      - {series: 'kvfs_leases_pushed_out_total{instance="good"}', values: 1x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsLeaseTableFull",instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'kvfs_mount_connected{instance="bad"}', values: 0x60}
       - {series: 'kvfs_mount_connected{instance="good"}', values: 1x60}
     promql_expr_test:

@@ -107,6 +107,7 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     kill -CONT "${MOUNT_PIDS[@]}"
     eventually_shows "^[0-9]+s ago +The mount [^ ]*:$T/mnt .* delayed writers" \
         "set +config +kv .* recall by [^ ]*:$T/mnt"
+    grep "the mount [^ ]*:$T/mnt .* delayed a write" "$T/a.log"
 }
 
 @test "top shows a replica that lags because it is stopped" {
