@@ -6,9 +6,10 @@
 #include "kvcore/base/limits.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 #include <xxhash.h>
 
-enum { CAPACITY_MIN = 64, RECORDS_PER_BUCKET_MAX = 2 };
+enum { CAPACITY_MIN = 64, RECORDS_PER_BUCKET_MAX = 2, TICK_MS = 128 };
 
 struct dentry_record {
     LIST_ENTRY(dentry_record) by_name, by_dir;
@@ -17,6 +18,8 @@ struct dentry_record {
         TAILQ_ENTRY(dentry_record) by_age;
     };
     uint64_t dir, id;
+    uint64_t expiry_seq;
+    uint32_t until_ticks; /* see dentries_set_timeout */
     bool is_retained;
     uint8_t name_len;
     char name[];
@@ -122,6 +125,7 @@ static struct dentry_record *add_record(struct dentries *dentries, uint64_t dir,
     if (!record)
         return NULL;
     record->dir = dir;
+    record->expiry_seq = record->until_ticks = 0;
     record->is_retained = false;
     record->name_len = (uint8_t)name.len;
     memcpy(record->name, name.data, name.len);
@@ -161,8 +165,24 @@ void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, ui
     }
     record->id = id;
     link_inode(dentries, record);
-    if (dentries->negative_count > DENTRIES_NEGATIVE_MAX)
-        remove_record(dentries, TAILQ_FIRST(&dentries->negatives));
+    if (dentries->negative_count <= DENTRIES_NEGATIVE_MAX)
+        return;
+    struct dentry_record *oldest = TAILQ_FIRST(&dentries->negatives);
+    dentries->aged_until_ms = MAX(dentries->aged_until_ms, (int64_t)oldest->until_ticks * TICK_MS);
+    remove_record(dentries, oldest);
+}
+
+uint64_t *dentries_expiry_seq(struct dentries *dentries, uint64_t dir, struct bytes name)
+{
+    struct dentry_record *record = find(dentries, dir, name);
+    return record ? &record->expiry_seq : NULL;
+}
+
+void dentries_set_timeout(struct dentries *dentries, uint64_t dir, struct bytes name, int64_t until_ms)
+{
+    struct dentry_record *record = find(dentries, dir, name);
+    if (record)
+        record->until_ticks = (uint32_t)howmany(until_ms, TICK_MS);
 }
 
 bool dentries_retain(struct dentries *dentries, uint64_t dir, struct bytes name)

@@ -41,7 +41,8 @@ enum {
 
 struct dentries {
     size_t count;
-    bool incomplete; /* a name was not recorded */
+    bool incomplete;       /* a name was not recorded */
+    int64_t aged_until_ms; /* until then, a negative dentry whose record has aged out may be valid */
     /* The fields below are private. */
     struct dentry_bucket *buckets;
     size_t capacity; /* a power of two, or 0 */
@@ -51,7 +52,7 @@ struct dentries {
     size_t scan_next; /* the next bucket of the scan in progress, or 0 if there is no scan */
 };
 
-/* Must not change the table. `name` is borrowed for the call. */
+/* Must not add or remove records. `name` is borrowed for the call. */
 typedef void dentries_visitor(void *user, uint64_t dir, struct bytes name);
 
 /* `seed` randomizes the hashes of names, because other hosts choose the names. */
@@ -66,6 +67,16 @@ void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, ui
 bool dentries_retain(struct dentries *dentries, uint64_t dir, struct bytes name);
 /* Returns the inode that the name refers to, or 0 if the dentry is negative or not recorded. */
 uint64_t dentries_find(const struct dentries *dentries, uint64_t dir, struct bytes name);
+/* Returns the location of the number of the notification that ends the dentry's validity (notifier.queued_entries), or
+ * NULL without a record. The number is 0 in a new record, and the caller sets UINT64_MAX when it grants a timeout. */
+uint64_t *dentries_expiry_seq(struct dentries *dentries, uint64_t dir, struct bytes name);
+/* Records when a negative dentry that is not retained times out. */
+void dentries_set_timeout(struct dentries *dentries, uint64_t dir, struct bytes name, int64_t until_ms);
+/* Returns whether every valid dentry has a record. */
+static inline bool dentries_is_complete(const struct dentries *dentries, int64_t now_ms)
+{
+    return !dentries->incomplete && now_ms >= dentries->aged_until_ms;
+}
 /* Removes the dentries of an inode that the kernel has forgotten, and those inside it if it is a directory. */
 void dentries_forget(struct dentries *dentries, uint64_t id);
 

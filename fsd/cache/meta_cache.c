@@ -220,7 +220,7 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
         drop_entry(cache, key);
     if (change->kind == KV_INVAL_PERMS) /* a permission change does not modify the directory */
         return;
-    if (change->kind == KV_INVAL_ALL) /* may stand for a whole subtree, like the FUSE epoch that it causes */
+    if (change->kind == KV_INVAL_ALL || change->kind == KV_INVAL_NAMES) /* entries have no index by directory */
         lru_table_clear(&cache->entries);
     struct cached_inode *inode = lru_table_find(&cache->inodes, change->id);
     struct cached_dir *dir = lru_table_find(&cache->dirs, change->id);

@@ -72,8 +72,14 @@ bool notifier_range(struct notifier *notifier, uint64_t id, uint64_t offset, uin
 bool notifier_entry(struct notifier *notifier, uint64_t dir, struct bytes name);
 /* Makes the kernel look the name up again at its next use, without dropping it. Needs Linux 6.2. */
 bool notifier_expire_entry(struct notifier *notifier, uint64_t dir, struct bytes name);
-/* Queues the notification that matches `change`, which must not be KV_INVAL_ALL. */
+/* Queues the notification that matches `change`. It covers no dentry unless `change` has a name. */
 bool notifier_change(struct notifier *notifier, const struct kv_invalidation *change);
+
+/* Returns the number of the last dentry notification that was sent. They are numbered by `queued_entries`. */
+static inline uint64_t notifier_sent_seq(const struct notifier *notifier)
+{
+    return notifier->queued_entries - notifier->unsent_entries;
+}
 
 /* Increments the FUSE epoch without blocking, unless `no_epochs` is set, and counts and logs that. This is a last
  * resort, because it unmounts nested mounts (recalls.h). `cause` completes "invalidated all cached names because". */

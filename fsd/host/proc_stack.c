@@ -15,10 +15,12 @@ enum proc_stack_call proc_stack_classify(pid_t thread)
     snprintf(path, sizeof path, "/proc/%d/stack", (int)thread);
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
-        return PROC_STACK_UNKNOWN;
+        return PROC_STACK_UNREADABLE;
     ssize_t len = read(fd, stack, sizeof stack - 1);
     close(fd);
-    stack[len > 0 ? len : 0] = '\0';
+    if (len < 0)
+        return PROC_STACK_UNREADABLE;
+    stack[len] = '\0';
     if (strstr(stack, " link_path_walk"))
         return PROC_STACK_PATH_WALK;
     for (size_t i = 0; i < sizeof locked / sizeof *locked; i++)

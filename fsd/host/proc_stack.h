@@ -7,6 +7,7 @@
 
 enum proc_stack_call {
     PROC_STACK_UNKNOWN,
+    PROC_STACK_UNREADABLE,
     PROC_STACK_PATH_WALK,
     PROC_STACK_LOCKED_DIR, /* the thread has resolved its paths, and holds a directory's lock */
 };

@@ -3,11 +3,15 @@
 #include "fsd/host/proc_stack.h"
 #include "fsd/request/fs.h"
 
+#include <stdio.h>
+#include <sys/param.h>
+
 struct deferred_walk {
     struct kernel_request *req;
     struct fuse_in_header header;
     struct fuse_getattr_in body;
     struct deadlock_timer timer;
+    uint64_t sent_seq; /* the notifier's progress when the timer started */
     bool is_path_walk; /* the thread's stack has been checked */
 };
 
@@ -25,10 +29,7 @@ void contended_dirs_close(struct fs *fs)
 
 static uint64_t now_ms(const struct fs *fs) { return uv_now(fs->contended_dirs.timer.loop); }
 
-static bool is_sent(const struct fs *fs, uint64_t seq)
-{
-    return fs->notifier->queued_entries - fs->notifier->unsent_entries >= seq;
-}
+static bool is_sent(const struct fs *fs, uint64_t seq) { return notifier_sent_seq(fs->notifier) >= seq; }
 
 /* Also removes the directories that are no longer contended, which invalidates earlier results. */
 static struct contended_dir *find(struct fs *fs, uint64_t id)
@@ -52,25 +53,53 @@ bool contended_dirs_is_blocked(struct fs *fs, uint64_t id)
     return dir && !is_sent(fs, dir->blocked_seq);
 }
 
-bool contended_dirs_is_uncached(struct fs *fs, uint64_t id)
+uint64_t contended_dirs_expiry_seq(struct fs *fs, uint64_t dir, struct bytes name)
 {
-    const struct contended_dir *dir = find(fs, id);
-    return dir && is_sent(fs, dir->expired_seq);
+    if (!find(fs, dir) || !dentries_is_complete(&fs->dentries, clock_now_ms()))
+        return UINT64_MAX;
+    const uint64_t *seq = dentries_expiry_seq(&fs->dentries, dir, name);
+    return seq ? *seq : 0;
+}
+
+static struct bytes name_of(const struct fs_dentry *dentry) { return bytes_make(dentry->name, dentry->name_len); }
+
+bool contended_dirs_may_be_valid(struct fs *fs, const struct fs_dentry *dentry)
+{
+    return !is_sent(fs, contended_dirs_expiry_seq(fs, dentry->dir, name_of(dentry)));
+}
+
+static void set_expiry_seq(struct fs *fs, uint64_t dir, struct bytes name, uint64_t seq)
+{
+    uint64_t *stored = dentries_expiry_seq(&fs->dentries, dir, name);
+    if (stored)
+        *stored = seq;
+}
+
+void contended_dirs_on_cached(struct fs *fs, uint64_t dir, struct bytes name)
+{
+    set_expiry_seq(fs, dir, name, UINT64_MAX);
+}
+
+static bool expire_name(struct fs *fs, uint64_t dir, struct bytes name)
+{
+    bool is_queued = notifier_expire_entry(fs->notifier, dir, name);
+    set_expiry_seq(fs, dir, name, is_queued ? fs->notifier->queued_entries : UINT64_MAX);
+    return is_queued;
+}
+
+static void expire_if_valid(void *user, uint64_t dir, struct bytes name)
+{
+    struct fs *fs = user;
+    const uint64_t *seq = dentries_expiry_seq(&fs->dentries, dir, name);
+    if (seq && *seq == UINT64_MAX)
+        expire_name(fs, dir, name);
 }
 
 static void skip_name(void *user, uint64_t dir, struct bytes name) { (void)user, (void)dir, (void)name; }
 
-static void expire_name(void *user, uint64_t dir, struct bytes name) { notifier_expire_entry(user, dir, name); }
-
-/* Returns the directory's expired_seq. */
-static uint64_t expire_names(struct fs *fs, uint64_t id)
+static bool is_large(const struct fs *fs, uint64_t id)
 {
-    size_t count = dentries_visit_children(&fs->dentries, id, skip_name, NULL);
-    uint64_t seq = fs->notifier->queued_entries + count;
-    if (count > CONTENDED_DIRS_NAMES_MAX || fs->dentries.incomplete || clock_now_ms() < fs->negatives_expire_ms)
-        return UINT64_MAX;
-    dentries_visit_children(&fs->dentries, id, expire_name, fs->notifier);
-    return fs->notifier->queued_entries == seq ? seq : UINT64_MAX;
+    return dentries_visit_children(&fs->dentries, id, skip_name, NULL) > CONTENDED_DIRS_NAMES_MAX;
 }
 
 /* Starts or extends the directory's contention. Returns NULL if the table is full. */
@@ -82,20 +111,23 @@ static struct contended_dir *add(struct fs *fs, uint64_t id)
         return NULL;
     if (!dir) {
         dir = &contended->dirs[contended->count++];
-        *dir = (struct contended_dir){.id = id, .expired_seq = expire_names(fs, id)};
+        *dir = (struct contended_dir){.id = id};
+        if (!is_large(fs, id))
+            dentries_visit_children(&fs->dentries, id, expire_if_valid, fs);
     }
     dir->until_ms = now_ms(fs) + CONTENDED_DIRS_QUIET_MS;
     return dir;
 }
 
-bool contended_dirs_block(struct fs *fs, uint64_t id)
+bool contended_dirs_block(struct fs *fs, uint64_t id, uint64_t seq)
 {
+    if (is_sent(fs, seq))
+        return true;
     struct contended_dir *dir = add(fs, id);
     if (!dir)
         return false;
-    dir->blocked_seq = dir->expired_seq == UINT64_MAX ? fs->notifier->queued_entries : dir->expired_seq;
-    if (!is_sent(fs, dir->blocked_seq))
-        kernel_notify_attrs(fs->conn, ino_of_id(id));
+    dir->blocked_seq = MAX(dir->blocked_seq, seq);
+    kernel_notify_attrs(fs->conn, ino_of_id(id));
     return true;
 }
 
@@ -104,11 +136,58 @@ bool contended_dirs_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_
     if (!may_be_stale && !contended_dirs_has(fs, to->dir))
         return true;
     add(fs, from_dir); /* so that its next dentries arrive without a timeout */
-    bool is_queued = notifier_expire_entry(fs->notifier, to->dir, bytes_make(to->name, to->name_len));
-    struct contended_dir *target = find(fs, to->dir);
-    if (target && target->expired_seq != UINT64_MAX)
-        target->expired_seq = fs->notifier->queued_entries;
-    return is_queued && (!may_be_stale || contended_dirs_block(fs, to->dir));
+    return expire_name(fs, to->dir, name_of(to)) &&
+           (!may_be_stale || contended_dirs_block(fs, to->dir, fs->notifier->queued_entries));
+}
+
+/* --- simultaneous changes --- */
+
+static struct changed_dir *changed_at(struct fs *fs, uint64_t id)
+{
+    return &fs->contended_dirs.changed[(id * 0x9e3779b97f4a7c15ull >> 32) % CONTENDED_DIRS_MAX];
+}
+
+void contended_dirs_on_change(const struct fs_call *call)
+{
+    struct fs *fs = call->fs;
+    struct contended_dirs *contended = &fs->contended_dirs;
+    if (!fs_records_dentries(fs) || !fs->caches_entries)
+        return;
+    if (now_ms(fs) >= contended->next_stack_check_ms) {
+        contended->next_stack_check_ms = now_ms(fs) + CONTENDED_DIRS_QUIET_MS;
+        contended->lacks_stacks =
+            fs->barrier.doubts_thread_ids || proc_stack_classify(call->req->caller.pid) == PROC_STACK_UNREADABLE;
+    }
+    for (size_t i = 0; i < 2; i++) {
+        uint64_t id = call->changed_dirs[i];
+        struct changed_dir *changed = changed_at(fs, id);
+        if (id)
+            *changed = (struct changed_dir){id, now_ms(fs), changed->id == id ? changed->large_until_ms : 0};
+    }
+    if (!call->dentry.dir || !call->target.dir)
+        return;
+    /* A rename moves the timeout to the new name, whose recall may overtake the reply. */
+    if (contended_dirs_may_be_valid(fs, &call->dentry))
+        contended_dirs_on_cached(fs, call->target.dir, name_of(&call->target));
+    if (call->flags & RENAME_EXCHANGE && contended_dirs_may_be_valid(fs, &call->target))
+        contended_dirs_on_cached(fs, call->dentry.dir, name_of(&call->dentry));
+}
+
+void contended_dirs_on_recall(struct fs *fs, uint64_t id)
+{
+    struct changed_dir *changed = changed_at(fs, id);
+    if (!fs->contended_dirs.lacks_stacks || changed->id != id || now_ms(fs) < changed->large_until_ms)
+        return;
+    bool is_contended = find(fs, id);
+    uint64_t window_ms =
+        is_contended || fs->meta_cache.locking_writes ? CONTENDED_DIRS_QUIET_MS : CONTENDED_DIRS_OVERLAP_MS;
+    if (now_ms(fs) - changed->at_ms >= window_ms ||
+        (!is_contended && fs->contended_dirs.count >= CONTENDED_DIRS_MAX / 2))
+        return; /* the other half of the table is for directories that must be blocked */
+    if (!is_contended && is_large(fs, id))
+        changed->large_until_ms = now_ms(fs) + CONTENDED_DIRS_QUIET_MS;
+    else
+        add(fs, id);
 }
 
 /* --- path walks --- */
@@ -117,7 +196,7 @@ static void unblock_by_epoch(struct fs *fs, const char *cause)
 {
     notifier_begin_epoch(fs->notifier, cause);
     for (unsigned i = 0; i < fs->contended_dirs.count; i++)
-        fs->contended_dirs.dirs[i].blocked_seq = fs->contended_dirs.dirs[i].expired_seq = 0;
+        fs->contended_dirs.dirs[i].blocked_seq = 0;
 }
 
 static bool may_resume(struct fs *fs, struct deferred_walk *walk)
@@ -130,6 +209,10 @@ static bool may_resume(struct fs *fs, struct deferred_walk *walk)
             return true;
         walk->is_path_walk = call == PROC_STACK_PATH_WALK;
     }
+    uint64_t sent_seq = notifier_sent_seq(fs->notifier);
+    if (walk->sent_seq != sent_seq)
+        walk->timer.elapsed_ms = 0;
+    walk->sent_seq = sent_seq;
     deadlock_timer_tick(&walk->timer, fs, CONTENDED_DIRS_POLL_MS);
     if (walk->timer.elapsed_ms < CONTENDED_DIRS_WAIT_MS)
         return false;

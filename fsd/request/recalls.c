@@ -5,7 +5,13 @@
 #include "kvcore/base/log.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 #include <xxhash.h>
+
+struct pending_dir {
+    uint64_t id;
+    uint64_t seq; /* the notification after which none of its recalled dentries is valid */
+};
 
 /* A collision only blocks a directory unnecessarily. */
 static uint64_t hash_name(uint64_t dir, struct bytes name)
@@ -46,6 +52,7 @@ static void clear_pending(struct recalls *recalls)
     hash_set_free(&recalls->names);
     recalls->nameless_seq = 0;
     recalls->waits = 0;
+    recalls->needs_notifier = false;
 }
 
 static void acknowledge(struct recalls *recalls)
@@ -73,7 +80,8 @@ void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struc
     *recalls = (struct recalls){.fs = fs, .notifier = notifier, .acknowledge = on_done, .user = user};
     uv_timer_init(loop, &recalls->timer);
     uv_timer_init(loop, &recalls->expire_timer);
-    recalls->timer.data = recalls->expire_timer.data = recalls;
+    uv_timer_init(loop, &recalls->repeat_timer);
+    recalls->timer.data = recalls->repeat_timer.data = recalls->expire_timer.data = recalls;
     overlay_init(&recalls->overlay, loop, fs, end_epochs, recalls);
 }
 
@@ -94,6 +102,8 @@ void recalls_close(struct recalls *recalls)
     acknowledge(recalls);
     buf_close(&recalls->ids);
     buf_close(&recalls->dirs);
+    buf_close(&recalls->expired_dirs);
+    uv_close((uv_handle_t *)&recalls->repeat_timer, NULL);
     overlay_close(&recalls->overlay);
     uv_close((uv_handle_t *)&recalls->timer, NULL);
     uv_close((uv_handle_t *)&recalls->expire_timer, NULL);
@@ -172,11 +182,33 @@ static void acknowledge_nameless(struct recalls *recalls)
 
 static bool block_pending_dirs(struct recalls *recalls)
 {
-    const uint64_t *dirs = (const void *)recalls->dirs.data;
+    const struct pending_dir *dirs = (const void *)recalls->dirs.data;
     for (size_t i = 0; i < recalls->dirs.len / sizeof *dirs; i++)
-        if ((!i || dirs[i] != dirs[i - 1]) && !contended_dirs_block(recalls->fs, dirs[i]))
+        if (!contended_dirs_block(recalls->fs, dirs[i].id, dirs[i].seq))
             return false;
     return true;
+}
+
+/* Returns how many directories have a recalled dentry that may still be valid. */
+static size_t count_stale_dirs(const struct recalls *recalls)
+{
+    const struct pending_dir *dirs = (const void *)recalls->dirs.data;
+    size_t count = 0;
+    for (size_t i = 0; i < recalls->dirs.len / sizeof *dirs; i++)
+        count += dirs[i].seq > notifier_sent_seq(recalls->notifier);
+    return count;
+}
+
+/* Returns whether waiting for the notifier is better than blocking the directories, which could end with an epoch. */
+static bool should_await_names(struct recalls *recalls)
+{
+    size_t count = count_stale_dirs(recalls);
+    bool is_many = count > CONTENDED_DIRS_MAX / 2;
+    uint64_t sent_seq = notifier_sent_seq(recalls->notifier);
+    if (is_many && sent_seq != recalls->sent_seq)
+        recalls->waits = 0;
+    recalls->sent_seq = sent_seq;
+    return is_many || !recalls->fs->meta_cache.locking_writes || (count && recalls->fs->contended_dirs.lacks_stacks);
 }
 
 static void on_stuck(uv_timer_t *timer)
@@ -187,7 +219,7 @@ static void on_stuck(uv_timer_t *timer)
     bool has_names = recalls->uses_epochs && recalls->names && recalls->notifier->unsent_entries;
     /* A recall that only waits for a batch of an overlay's notifications must not cause an epoch. */
     bool is_expired = recalls->overlay.state != OVERLAY_EXPIRING && expire_pending_attrs(recalls);
-    if (recalls->waits < RECALLS_WAITS_MAX && (!is_expired || (has_names && !recalls->fs->meta_cache.locking_writes))) {
+    if ((!is_expired || (has_names && should_await_names(recalls))) && recalls->waits < RECALLS_WAITS_MAX) {
         recalls->waits++;
         uv_timer_start(timer, on_stuck, RECALLS_STUCK_MS, 0);
         if (is_expired)
@@ -203,20 +235,79 @@ static void on_stuck(uv_timer_t *timer)
     acknowledge(recalls);
 }
 
-/* Returns false if the notifier's queue is full or memory runs out. */
+/* Like the two functions below, returns false if the notifier's queue is full or memory runs out. */
+static bool queue_name(struct recalls *recalls, const struct kv_invalidation *change)
+{
+    struct fs *fs = recalls->fs;
+    if (!hash_set_add(&recalls->names, hash_name(change->id, change->name)) ||
+        !notifier_change(recalls->notifier, change))
+        return false;
+    uint64_t seq = contended_dirs_expiry_seq(fs, change->id, change->name);
+    uint64_t id = dentries_find(&fs->dentries, change->id, change->name);
+    recalls->needs_notifier |= seq > notifier_sent_seq(recalls->notifier) ||
+                               (id && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY)); /* dir_follower.h */
+    struct pending_dir dir = {change->id, MIN(seq, recalls->notifier->queued_entries)},
+                       *dirs = (void *)recalls->dirs.data;
+    uint64_t *stored_seq = dentries_expiry_seq(&fs->dentries, change->id, change->name);
+    if (stored_seq && change->kind == KV_INVAL_ENTRY)
+        *stored_seq = dir.seq;
+    size_t count = recalls->dirs.len / sizeof dir;
+    if (!count || dirs[count - 1].id != dir.id)
+        return buf_append(&recalls->dirs, &dir, sizeof dir) == 0;
+    dirs[count - 1].seq = MAX(dirs[count - 1].seq, dir.seq);
+    return true;
+}
+
+static void expire_name(void *user, uint64_t dir, struct bytes name) { notifier_expire_entry(user, dir, name); }
+
+static void on_repeat(uv_timer_t *timer)
+{
+    struct recalls *recalls = timer->data;
+    const uint64_t *ids = (const void *)recalls->expired_dirs.data;
+    for (size_t i = 0; i < recalls->expired_dirs.len / sizeof *ids; i++)
+        dentries_visit_children(&recalls->fs->dentries, ids[i], expire_name, recalls->notifier);
+    recalls->expired_dirs.len = 0;
+}
+
+struct dir_expiry {
+    struct recalls *recalls;
+    bool fits;
+};
+
+static void queue_child(void *user, uint64_t dir, struct bytes name)
+{
+    struct dir_expiry *expiry = user;
+    expiry->fits = expiry->fits && queue_name(expiry->recalls, &(struct kv_invalidation){dir, KV_INVAL_PERMS, name});
+}
+
+static bool queue_all_names(struct recalls *recalls, uint64_t dir)
+{
+    struct dir_expiry expiry = {recalls, dentries_is_complete(&recalls->fs->dentries, clock_now_ms())};
+    dentries_visit_children(&recalls->fs->dentries, dir, queue_child, &expiry);
+    if (!recalls->expired_dirs.len)
+        uv_timer_start(&recalls->repeat_timer, on_repeat, RECALLS_REPEAT_MS, 0);
+    return expiry.fits && buf_append(&recalls->expired_dirs, &dir, sizeof dir) == 0;
+}
+
 static bool queue_notification(struct recalls *recalls, const struct kv_invalidation *change)
 {
     struct fs *fs = recalls->fs;
-    bool named = kv_invalidation_has_name(change);
-    if (named && !hash_set_add(&recalls->names, hash_name(change->id, change->name)))
-        return false;
-    if (named && buf_append(&recalls->dirs, &change->id, sizeof change->id) < 0)
-        return false;
-    if (!named && buf_append(&recalls->ids, &change->id, sizeof change->id) < 0) {
+    if (kv_invalidation_has_name(change))
+        return queue_name(recalls, change);
+    recalls->needs_notifier |= may_be_mapped(fs, change->id);
+    if (buf_append(&recalls->ids, &change->id, sizeof change->id) < 0) {
         expire_attrs(fs, change->id);
         return false;
     }
-    return notifier_change(recalls->notifier, change);
+    return notifier_change(recalls->notifier, change) &&
+           (change->kind != KV_INVAL_NAMES || !recalls->recalls_entries || queue_all_names(recalls, change->id));
+}
+
+/* Returns whether the notifier is probably waiting for a directory's lock, on which no pending recall depends. */
+static bool may_bypass_notifier(const struct recalls *recalls)
+{
+    return !recalls->needs_notifier && recalls->notifier->unsent_entries &&
+           (recalls->names || recalls->fs->meta_cache.locking_writes);
 }
 
 void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
@@ -247,16 +338,24 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
             (kv_invalidation_has_name(change) && !recalls->recalls_entries))
             continue;
         must_notify = true;
-        needs_epoch |= change->kind == KV_INVAL_ALL;
+        needs_epoch |=
+            change->kind == KV_INVAL_ALL &&
+            (change->id == FUSE_ROOT_ID || lookup_counts_has_flag(&recalls->fs->inodes, change->id, LOOKUP_DIRECTORY));
+        if (change->kind == KV_INVAL_ENTRY || change->kind == KV_INVAL_DATA)
+            contended_dirs_on_recall(recalls->fs, change->id);
         bool fits = queue_notification(recalls, change);
         if (fits && change->kind == KV_INVAL_DATA)
             attr_barrier_note(&recalls->fs->barrier, change->id, INODE_DROP_QUEUED);
         missed += !fits;
     }
-    if (missed || needs_epoch) { /* only a new epoch invalidates every dentry of a directory */
+    if (missed || needs_epoch) { /* only a new epoch invalidates every dentry of a subtree */
         expire_pending(recalls, missed ? "too many invalidations are pending" : "the server has recalled a whole tree");
         acknowledge(recalls);
     } else if (!must_notify && !uv_is_active((uv_handle_t *)&recalls->timer)) {
+        acknowledge(recalls);
+    } else if (may_bypass_notifier(recalls) && expire_pending_attrs(recalls)) {
+        if (recalls->names)
+            fs_on_notifier_stuck(recalls->fs);
         acknowledge(recalls);
     } else if (!uv_is_active((uv_handle_t *)&recalls->timer)) {
         uv_timer_start(&recalls->timer, on_stuck, RECALLS_STUCK_MS, 0);
@@ -287,7 +386,7 @@ static void on_dentry_moved(struct recalls *recalls, const struct fs_dentry *fro
 {
     struct fs *fs = recalls->fs;
     overlay_on_rename(&recalls->overlay, to);
-    if (!recalls->uses_epochs || contended_dirs_is_uncached(fs, from->dir))
+    if (!recalls->uses_epochs || !contended_dirs_may_be_valid(fs, from))
         return;
     bool may_be_stale = is_pending(recalls, from) || contended_dirs_is_blocked(fs, from->dir);
     if (!contended_dirs_on_rename(fs, from->dir, to, may_be_stale) ||

@@ -16,6 +16,13 @@
  * happens at once only while this mount is changing a name or attributes. Otherwise the lock's holder is probably a
  * lookup or a listing, which never waits for another mount.
  *
+ * Contended directories: their locks are rarely free, so a recall does not wait for the notification of a dentry that
+ * has no timeout.
+ *
+ * All names of a directory: each recorded dentry is expired, which keeps nested mounts and working directories. The
+ * kernel revalidates a dentry without a lock, so a program that already has an older reply could make it valid again,
+ * without a lease. The names are therefore expired once more within RECALLS_REPEAT_MS.
+ *
  * Inodes not yet created: a program may have received an older reply and not run since, so that the kernel has not
  * created the inode yet. The program would then open the file with stale attributes. So the acknowledgement waits for
  * the inode, but only for a limited time, because the program may be blocked on another program's lookup.
@@ -48,6 +55,7 @@
 enum {
     RECALLS_STUCK_MS = 5,
     RECALLS_WAITS_MAX = 20, /* how many periods of RECALLS_STUCK_MS a stuck recall may wait */
+    RECALLS_REPEAT_MS = 1000,
 };
 
 struct watchdog;
@@ -64,10 +72,14 @@ struct recalls {
     bool started;            /* the notifier is running */
     uint64_t recall_seq;     /* the recall to acknowledge when the notifier has drained, or 0 */
     struct buf ids;          /* the inodes whose attributes the pending notifications invalidate */
-    struct buf dirs;         /* the directories of the dentries that they invalidate */
+    struct buf dirs;         /* an array of struct pending_dir, for the dentries that they invalidate */
     struct hash_set *names;  /* the hashes of the dentries that they invalidate, or NULL */
     uint64_t nameless_seq;   /* the last pending recall before the first that has a dentry, or 0 */
     unsigned waits;          /* how often the timer was restarted without acknowledging */
+    bool needs_notifier;     /* invalidating attributes cannot replace the pending notifications */
+    uint64_t sent_seq;       /* the notifier's progress when the timer last fired */
+    struct buf expired_dirs; /* the ids of the directories whose names repeat_timer expires again */
+    uv_timer_t repeat_timer;
     bool uses_epochs;
     /* Dentry recalls are passed to the kernel. That continues under an overlay, because a reply that was in flight may
      * have revalidated a dentry after it was expired. */

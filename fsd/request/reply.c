@@ -191,6 +191,8 @@ void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id)
     if (!dir || !fs_records_names(fs))
         return;
     dentries_set(&fs->dentries, dir, name, id);
+    if (id && !contended_dirs_has(fs, dir))
+        contended_dirs_on_cached(fs, dir, name);
     if (lookup_counts_is_held(&fs->inodes, dir) || (id && lookup_counts_is_held(&fs->inodes, id)))
         invalidate_dentry(fs, dir, name);
 }
@@ -204,9 +206,12 @@ double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry)
 {
     static const struct kv_attr no_expiry;
     enum { MARGIN_MS = 100 }; /* the timeout starts when the caller has read the reply */
-    if (!dentry->dir || dentries_retain(&fs->dentries, dentry->dir, bytes_make(dentry->name, dentry->name_len)))
+    struct bytes name = bytes_make(dentry->name, dentry->name_len);
+    contended_dirs_on_cached(fs, dentry->dir, name);
+    if (!dentry->dir || dentries_retain(&fs->dentries, dentry->dir, name))
         return attr_timeout(&no_expiry, true, 0);
     fs->negatives_expire_ms = clock_now_ms() + FS_NEGATIVE_CACHE_MS + MARGIN_MS;
+    dentries_set_timeout(&fs->dentries, dentry->dir, name, fs->negatives_expire_ms);
     return FS_NEGATIVE_CACHE_MS / 1000.0;
 }
 

@@ -429,6 +429,8 @@ bool fs_submit(struct fs_call *call, const struct kv_request *request)
     copy_dentry(call->fs, request->op, &request->target, &call->target);
     if (control_files_has_target(request))
         return advance(call, &rejected);
+    if (call->changed_dirs[0] || call->changed_dirs[1])
+        contended_dirs_on_change(call);
     if (!advance(call, send_request(call, request)))
         return false;
     enum kv_reply_kind kind = kv_op_info(request->op)->reply;

@@ -9,8 +9,9 @@
 #include <xxhash.h>
 
 enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024, THROTTLE_ENTRIES = 4096, THROTTLE_REFUSALS = 3 };
+enum { VICTIM_RECORDS = 64 }; /* the largest holder is determined again after this many push-outs */
 
-/* One holder's leases on one inode and its entries. The record is in the table's LRU list while it has leases, and then
+/* One holder's leases on one inode and its entries. The record is in an LRU list while it has leases, and then
  * in its holder's list of ended records. */
 struct lease_record {
     uint64_t inode;
@@ -21,7 +22,8 @@ struct lease_record {
     uint32_t newer, older; /* links in the LRU list or the list of ended records */
     uint32_t holder_next, holder_previous;
     bool attributes;
-    bool ended;
+    bool ended : 1;
+    bool is_dir : 1;         /* has had entry leases */
     bool is_pending_entry;   /* has no leases; `inode` is the entry_key of a pending entry */
     bool omits_times;        /* the attribute lease is a permission lease */
     bool is_traversal;       /* the current or last attribute lease is a traversal lease */
@@ -129,7 +131,7 @@ static uint32_t record_find(const struct leases *leases, const struct lease_hold
     return index;
 }
 
-/* A record is in either the LRU list or a list of ended records, so both lists use the same links. */
+/* A record is in either an LRU list or a list of ended records, so both lists use the same links. */
 static void list_remove(struct leases *leases, uint32_t *oldest, uint32_t *newest, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
@@ -146,14 +148,29 @@ static void list_append(struct leases *leases, uint32_t *oldest, uint32_t *newes
     *newest = index;
 }
 
+static struct lease_lru *lru_of(const struct leases *leases, const struct lease_record *record)
+{
+    struct lease_holder *holder = leases->holders[record->holder];
+    return record->is_dir ? &holder->dirs : &holder->inodes;
+}
+
+static void lru_append(struct leases *leases, uint32_t index)
+{
+    struct lease_lru *lru = lru_of(leases, at(leases, index));
+    list_append(leases, &lru->oldest, &lru->newest, index);
+    lru->count++;
+}
+
 static void unlist(struct leases *leases, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
     struct lease_holder *holder = leases->holders[record->holder];
+    struct lease_lru *lru = lru_of(leases, record);
+    lru->count -= !record->ended;
     if (record->ended)
         list_remove(leases, &holder->oldest_ended, &holder->newest_ended, index);
     else
-        list_remove(leases, &leases->oldest, &leases->newest, index);
+        list_remove(leases, &lru->oldest, &lru->newest, index);
 }
 
 static uint32_t record_new(struct leases *leases, struct lease_holder *holder, uint64_t inode)
@@ -174,7 +191,7 @@ static uint32_t record_new(struct leases *leases, struct lease_holder *holder, u
     holder->first = index;
     leases->record_count++;
     bucket_insert(leases, index);
-    list_append(leases, &leases->oldest, &leases->newest, index);
+    lru_append(leases, index);
     return index;
 }
 
@@ -352,19 +369,37 @@ static uint64_t throttle_key(const struct lease_holder *holder, uint64_t inode, 
 
 /* --- grants --- */
 
-/* Recalls all leases of a record, for example because LEASES_MAX is reached. */
-static void recall_all(struct leases *leases, uint32_t index);
+/* Recalls all leases of a record with one item. */
+static void recall_all(struct leases *leases, uint32_t index, enum kv_invalidation_kind kind);
+
+static size_t count_held(const struct leases *leases, uint32_t holder)
+{
+    return leases->holders[holder] ? leases->holders[holder]->count : 0;
+}
+
+static void push_out(struct leases *leases)
+{
+    if (leases->evicted++ % VICTIM_RECORDS == 0 || !count_held(leases, leases->victim))
+        for (uint32_t i = 0; i < leases->holder_count; i++)
+            if (count_held(leases, i) > count_held(leases, leases->victim))
+                leases->victim = i;
+    const struct lease_holder *holder = leases->holders[leases->victim];
+    uint32_t index = holder->inodes.count > holder->count / 4 ? holder->inodes.oldest : holder->dirs.oldest;
+    recall_all(leases, index, at(leases, index)->names ? KV_INVAL_NAMES : KV_INVAL_ATTR);
+}
 
 static uint32_t record_for_grant(struct leases *leases, struct lease_holder *holder, uint64_t inode)
 {
-    for (; leases->count >= leases->max && leases->oldest; leases->evicted++)
-        recall_all(leases, leases->oldest);
+    while (leases->count >= leases->max && leases->abandoned)
+        leases_purge(leases, 1);
+    while (leases->count >= leases->max)
+        push_out(leases);
     uint32_t index = record_find(leases, holder, inode);
     if (!index)
         return record_new(leases, holder, inode);
     unlist(leases, index);
     at(leases, index)->ended = false;
-    list_append(leases, &leases->oldest, &leases->newest, index);
+    lru_append(leases, index);
     return index;
 }
 
@@ -449,6 +484,9 @@ bool leases_grant_entry(struct leases *leases, struct lease_holder *holder, uint
     struct lease_record *record = at(leases, index);
     if (hash_set_has(record->names, hash))
         return true;
+    unlist(leases, index);
+    record->is_dir = true;
+    lru_append(leases, index);
     leases->memory_bytes -= hash_set_bytes(record->names);
     bool added = hash_set_add(&record->names, hash);
     leases->memory_bytes += hash_set_bytes(record->names);
@@ -579,10 +617,10 @@ static void report_unacknowledged(struct leases *leases, const struct lease_reco
         leases->on_advisory_recall(leases->user, holder, NULL, record->recall_seq);
 }
 
-static void recall_all(struct leases *leases, uint32_t index)
+static void recall_all(struct leases *leases, uint32_t index, enum kv_invalidation_kind kind)
 {
     struct lease_record *record = at(leases, index);
-    struct kv_invalidation all = {.id = record->inode, .kind = KV_INVAL_ALL};
+    struct kv_invalidation all = {.id = record->inode, .kind = kind};
     adjust_count(leases, leases->holders[record->holder], -count_leases(record));
     record->attributes = false;
     names_drop(leases, record);
@@ -596,7 +634,7 @@ void leases_recall_entries(struct leases *leases, uint64_t dir)
     for (uint32_t index = *bucket_of(leases, dir), next; index; index = next) {
         next = at(leases, index)->next;
         if (at(leases, index)->inode == dir && at(leases, index)->names)
-            recall_all(leases, index);
+            recall_all(leases, index, KV_INVAL_NAMES);
     }
 }
 
@@ -605,17 +643,15 @@ void leases_recall_inode(struct leases *leases, uint64_t id)
     for (uint32_t index = *bucket_of(leases, id), next; index; index = next) {
         next = at(leases, index)->next;
         if (at(leases, index)->inode == id)
-            recall_all(leases, index);
+            recall_all(leases, index, KV_INVAL_ALL);
     }
 }
 
 void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, uint64_t id), void *user)
 {
-    for (uint32_t index = leases->oldest, next; index; index = next) {
-        next = at(leases, index)->newer;
-        if (is_recalled(user, at(leases, index)->inode))
-            recall_all(leases, index);
-    }
+    for (uint32_t i = 0; i < leases->holder_count; i++)
+        if (leases->holders[i])
+            leases_recall_holder(leases, leases->holders[i], is_recalled, user);
 }
 
 void leases_recall_holder(struct leases *leases, struct lease_holder *holder,
@@ -624,7 +660,7 @@ void leases_recall_holder(struct leases *leases, struct lease_holder *holder,
     for (uint32_t index = holder->first, next; index; index = next) {
         next = at(leases, index)->holder_next;
         if (!at(leases, index)->ended && is_recalled(user, at(leases, index)->inode))
-            recall_all(leases, index);
+            recall_all(leases, index, KV_INVAL_ALL);
     }
 }
 

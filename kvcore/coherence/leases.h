@@ -29,7 +29,9 @@
  * Permission leases: a holder may instead lease a directory without its times, link count and listing. Adding or
  * removing a name does not recall that lease at all. It never replaces an ordinary lease that is still held.
  *
- * Limit: at LEASES_MAX, all leases of the record with the least recent grant are recalled (KV_INVAL_ALL).
+ * Limit: at LEASES_MAX, the holder with the most leases loses those that were granted least recently. Inodes without
+ * entry leases go first (KV_INVAL_ATTR), because the holder keeps their names and pages. Once they are only a quarter
+ * of its leases, directories go (KV_INVAL_NAMES); otherwise old names would leave no room for the files in use.
  *
  * Throttling: after an inode or entry was recalled from a holder LEASE_THROTTLE_RECALLS times within LEASE_THROTTLE_MS,
  * that holder gets no lease on it for LEASE_THROTTLE_MS, unless the caller passes `always`. A client that reads a
@@ -46,6 +48,11 @@
 struct lease_throttle;
 struct lease_record;
 
+/* Records in the order of their last grant. */
+struct lease_lru {
+    uint32_t oldest, newest, count;
+};
+
 /* A session's state in the lease table. Embedded in the caller's struct. */
 struct lease_holder {
     /* sequence number of the message that will carry the next recall; starts at 1 */
@@ -54,6 +61,7 @@ struct lease_holder {
     size_t count;                        /* number of leases held */
     uint32_t index;                      /* this and the fields below are private */
     uint32_t first;                      /* head of the list of its records */
+    struct lease_lru inodes, dirs;       /* its records with leases; `dirs` have had entry leases */
     uint32_t oldest_ended, newest_ended; /* list of its records that only await an acknowledgement */
     uint32_t pending_hint;               /* its record for leases.hinted_key; may refer to a freed record */
     bool is_abandoned;                   /* a copy that outlives the session until leases_purge has freed its records */
@@ -87,7 +95,7 @@ struct leases {
     uint32_t bucket_count; /* allocated buckets; a power of two */
     uint32_t buckets_used; /* buckets in use; more than half of bucket_count */
     uint64_t hinted_key;   /* the pending entry whose records are cached in each holder's pending_hint */
-    uint32_t oldest, newest;
+    uint32_t victim;       /* index of the holder from which a full table recalls */
     struct lease_holder **holders;
     uint32_t holder_count;
     struct lease_throttle *throttle;

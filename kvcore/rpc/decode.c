@@ -380,6 +380,8 @@ static bool read_invalidation(const msgpack_object *object, struct kv_invalidati
                              : parts[1].type == MSGPACK_OBJECT_NIL   ? KV_INVAL_ALL
                              : object->via.array.size == 3           ? KV_INVAL_PERMS
                                                                      : KV_INVAL_ENTRY;
+    if (ret_invalidation->kind == KV_INVAL_ALL && object->via.array.size == 3)
+        ret_invalidation->kind = KV_INVAL_NAMES;
     return !kv_invalidation_has_name(ret_invalidation) ||
            (object_bytes(&parts[1], &ret_invalidation->name) && ret_invalidation->name.len <= NAME_BYTES_MAX);
 }

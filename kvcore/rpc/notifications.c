@@ -9,15 +9,16 @@ int recall_add(struct buf *invalidations, const struct kv_invalidation *invalida
     int rc = writer_begin(&writer, invalidations, 4 * WRITER_HEADER_BYTES + invalidation->name.len);
     if (rc < 0)
         return rc;
-    writer_array(&writer, invalidation->kind == KV_INVAL_ATTR ? 1 : invalidation->kind == KV_INVAL_PERMS ? 3 : 2);
+    bool has_flag = invalidation->kind == KV_INVAL_PERMS || invalidation->kind == KV_INVAL_NAMES;
+    writer_array(&writer, invalidation->kind == KV_INVAL_ATTR ? 1 : has_flag ? 3 : 2);
     writer_uint64(&writer, invalidation->id);
     if (invalidation->kind == KV_INVAL_DATA)
         writer_true(&writer);
     else if (kv_invalidation_has_name(invalidation))
         writer_name(&writer, invalidation->name);
-    else if (invalidation->kind == KV_INVAL_ALL)
+    else if (invalidation->kind != KV_INVAL_ATTR)
         writer_nil(&writer);
-    if (invalidation->kind == KV_INVAL_PERMS)
+    if (has_flag)
         writer_true(&writer);
     writer_end(&writer, invalidations);
     return 0;

@@ -15,7 +15,8 @@ enum kv_invalidation_kind {
     KV_INVAL_DATA,  /* [id, true]: the attributes and the file data or directory listing */
     KV_INVAL_ENTRY, /* [id, name]: the dentry `name` in directory `id` */
     KV_INVAL_PERMS, /* [id, name, true]: the dentry is unchanged, but the permissions of its inode have changed */
-    KV_INVAL_ALL,   /* [id, nil]: everything cached for the inode, including its dentries */
+    KV_INVAL_ALL,   /* [id, nil]: everything cached for the inode, including the dentries below it */
+    KV_INVAL_NAMES, /* [id, nil, true]: the attributes and dentries of one directory; older clients read KV_INVAL_ALL */
 };
 
 /* One item that the client must drop from its cache. */

@@ -597,7 +597,7 @@ void user_invalidate(struct actor *user, const struct kv_invalidation *invalidat
             cached->is_valid = false;
         else if (invalidation->id != base_id())
             cached->is_valid &= invalidation->id != cached->stat.id;
-        else if (invalidation->kind == KV_INVAL_ALL ||
+        else if (invalidation->kind == KV_INVAL_ALL || invalidation->kind == KV_INVAL_NAMES ||
                  (kv_invalidation_has_name(invalidation) && bytes_equal(invalidation->name, bytes_of(paths[path]))))
             cached->is_valid = false;
     }

@@ -1,6 +1,7 @@
 #include "tests/sim/mount/mount_programs.h"
 
 #include "fsd/request/attr_barrier.h"
+#include "kvcore/engine/engine.h"
 #include "tests/sim/mount/mount_calls.h"
 #include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
@@ -16,6 +17,8 @@ enum {
     PREEMPTION_US = 3 * ATTR_BARRIER_OPTIONAL_MS * 1000,
     UNRESPONSIVE_US = ATTR_BARRIER_DEADLINE_MS * 2200, /* a getattr and its READ have a deadline each */
     IDLE_US = 100000,
+    FULL_TABLE_SEEDS = 11, /* one seed in so many has a lease table of FULL_TABLE_LEASES */
+    FULL_TABLE_LEASES = 8,
     UNTHROTTLED_US = LEASE_THROTTLE_MS * 1000 + IDLE_US, /* after this pause, the server leases contended names again */
     NO_PROGRESS_US = 450000,                             /* two such periods fit into FS_GRACE_MS */
     DEADLOCK_US = 30000000,
@@ -74,6 +77,7 @@ static struct {
     unsigned round_calls, key_calls_max, pause_us_max;
     uint64_t checked_calls;
     uint64_t paused_until_us;
+    struct host *server; /* NULL if the store is embedded */
 } sim;
 
 /* A cache can become stale only when it gains contents, or when a write returns. */
@@ -182,7 +186,8 @@ static void start_hosts(const struct workload *workload, enum mount_setting sett
 {
     bool is_privileged = setting == SETTING_ROOT || setting == SETTING_EMBEDDED;
     bool buffers_writes = mount_run.options.workload == WORKLOAD_WRITEBACK;
-    struct host *server = setting == SETTING_ROOT || setting == SETTING_USER ? host_start_server(NULL) : NULL;
+    struct host *server = sim.server =
+        setting == SETTING_ROOT || setting == SETTING_USER ? host_start_server(NULL) : NULL;
     struct host *mount = host_start_mount('A', server, is_privileged, buffers_writes);
     struct program program = {.size_max = run_one_in(2) ? PAGE_CELLS - 1 : 2 * PAGE_CELLS + 1};
     program.names = workload->names_max > 2 && run_one_in(2) ? 2 : workload->names_max;
@@ -254,6 +259,12 @@ static void pause_last_mount(void)
     network_pause(sim.actors[sim.count - 1].program.host, sim.paused_until_us);
 }
 
+static void limit_leases(size_t max)
+{
+    if (sim.server && mount_run.options.seed % FULL_TABLE_SEEDS == 0)
+        sim.server->engine->coherence.leases.max = max;
+}
+
 void programs_run(void)
 {
     const struct workload *workload = &workloads[mount_run.options.workload];
@@ -262,6 +273,7 @@ void programs_run(void)
     start_hosts(workload, mount_run.options.setting);
     start_task(&sim.actors[0], populate);
     await_tasks();
+    limit_leases(FULL_TABLE_LEASES);
     for (unsigned round = 1; round <= ROUNDS; round++) {
         TRACE("--- round %u ---", round);
         if (mount_run.options.workload == WORKLOAD_UNRESPONSIVE && round % (ROUNDS / 2) == 0)
@@ -272,6 +284,7 @@ void programs_run(void)
         if (run_one_in(lists ? 2 : 8)) /* the kernel stops caching a directory after some races */
             drop_caches();
     }
+    limit_leases(LEASES_MAX);
     if (lists) {
         check_caching(VIOLATION_UNCACHED_LISTING);
         drop_caches();

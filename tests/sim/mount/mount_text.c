@@ -93,11 +93,9 @@ static const char *describe_name(uint64_t id, struct bytes name)
 
 static const char *describe_recall(const struct kv_recall *recall)
 {
-    static const char *const kinds[] = {[KV_INVAL_ATTR] = "attributes",
-                                        [KV_INVAL_DATA] = "data",
-                                        [KV_INVAL_ENTRY] = "name",
-                                        [KV_INVAL_PERMS] = "permissions",
-                                        [KV_INVAL_ALL] = "all"};
+    static const char *const kinds[] = {
+        [KV_INVAL_ATTR] = "attributes",   [KV_INVAL_DATA] = "data", [KV_INVAL_ENTRY] = "name",
+        [KV_INVAL_PERMS] = "permissions", [KV_INVAL_ALL] = "all",   [KV_INVAL_NAMES] = "names"};
     const char *text = run_format("recall %" PRIu64, recall->ticket);
     for (size_t i = 0; i < recall->count; i++) {
         const struct kv_invalidation *item = &recall->invalidations[i];

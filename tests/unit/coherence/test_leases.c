@@ -165,22 +165,38 @@ static void one_million_leases_take_at_most_64_bytes_each(void **state)
     leases_close(&leases);
 }
 
-static void full_table_recalls_all_leases_on_the_oldest_inode(void **state)
+static void expect_push_out(struct leases *leases, uint64_t granted, enum kv_invalidation_kind kind, uint64_t id)
+{
+    memset(&last_recall, 0, sizeof last_recall);
+    leases->max = leases->count;
+    assert_true(leases_grant(leases, &holders[0], granted, false, 0));
+    assert_false(last_recall.recalled[0]);
+    assert_true(last_recall.recalled[1]);
+    assert_int_equal(last_recall.kind, kind);
+    assert_int_equal(last_recall.id, id);
+}
+
+static void full_table_recalls_files_and_then_names_of_the_largest_holder(void **state)
 {
     (void)state;
     struct leases leases;
     assert_int_equal(leases_init(&leases, 1, on_recall, NULL), 0);
     assert_int_equal(leases_join(&leases, &holders[0]), 0);
-    leases.max = 3;
-    assert_true(leases_grant_entry(&leases, &holders[0], 7, bytes_of("a"), false, 0));
-    assert_true(leases_grant(&leases, &holders[0], 7, false, 0));
-    assert_true(leases_grant(&leases, &holders[0], 8, false, 0));
-    memset(&last_recall, 0, sizeof last_recall);
-    assert_true(leases_grant(&leases, &holders[0], 9, false, 0));
-    assert_true(last_recall.recalled[0]);
-    assert_int_equal(last_recall.kind, KV_INVAL_ALL);
-    assert_int_equal(last_recall.id, 7);
-    assert_int_equal(leases.count, 2);
+    assert_int_equal(leases_join(&leases, &holders[1]), 0);
+    assert_true(leases_grant(&leases, &holders[0], 1, false, 0));
+    for (unsigned name = 1; name <= NAMES; name++)
+        assert_true(leases_grant_entry(&leases, &holders[1], 7, name_of(name), false, 0));
+    for (uint64_t id = 10; id < 13; id++)
+        assert_true(leases_grant(&leases, &holders[1], id, false, 0));
+    expect_push_out(&leases, 2, KV_INVAL_ATTR, 10);
+    expect_push_out(&leases, 3, KV_INVAL_ATTR, 11);
+    expect_push_out(&leases, 4, KV_INVAL_NAMES, 7);
+    assert_int_equal(holders[1].count, 1);
+    leases.leave_max = 0;
+    leases_leave(&leases, &holders[1]);
+    leases.max = leases.count;
+    assert_true(leases_grant(&leases, &holders[0], 5, false, 0));
+    assert_int_equal(holders[0].count, 5); /* the abandoned lease has made room */
     leases_leave(&leases, &holders[0]);
     leases_close(&leases);
 }
@@ -342,7 +358,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(table_matches_a_naive_model),
         cmocka_unit_test(one_million_leases_take_at_most_64_bytes_each),
-        cmocka_unit_test(full_table_recalls_all_leases_on_the_oldest_inode),
+        cmocka_unit_test(full_table_recalls_files_and_then_names_of_the_largest_holder),
         cmocka_unit_test(frequently_recalled_inode_is_throttled),
         cmocka_unit_test(throttled_directory_is_leased_after_three_refusals_at_one_version),
         cmocka_unit_test(permission_lease_ignores_names_and_weakens_no_other_lease),

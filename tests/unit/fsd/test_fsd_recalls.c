@@ -158,6 +158,7 @@ static void rename_blocks_its_directory_only_if_it_moves_a_recalled_name(void **
     struct kv_attr moved = {.id = recalled.id};
     const struct kv_reply reply = {.has_post_op = true, .post_op_attrs = &moved, .post_op_count = 1};
     epoch_count = 0;
+    dentries_set(&fs.dentries, 1, bytes_of("a"), 0);
     recall(5, KV_INVAL_ENTRY, 1, "a");
     recalls_on_rename(&recalls, &(struct fs_call){.dentry = other, .target = recalled}, &reply);
     assert_false(contended_dirs_is_blocked(&fs, 1));
@@ -243,17 +244,71 @@ static void submounts_disable_dentry_caching_and_epochs(void **state)
     recalls_start(&recalls, true);
     assert_false(fs.caches_entries);
     assert_true(notifier.no_epochs);
-    send_lookup(7, "dir");
-    recall(5, KV_INVAL_ALL, 7, "");
+    recall(5, KV_INVAL_ALL, 1, "");
     assert_int_equal(epoch_count, 0);
 }
 
 static void recall_of_a_whole_directory_is_acknowledged_immediately(void **state)
 {
     (void)state;
-    send_lookup(7, "dir");
-    recall(5, KV_INVAL_ALL, 7, "");
+    recall(5, KV_INVAL_ALL, 1, "");
     assert_int_equal(acknowledged, 5);
+    assert_int_equal(notifier.epochs, 1);
+}
+
+static void recall_of_all_names_expires_each_without_an_epoch(void **state)
+{
+    (void)state;
+    fs.recalls = &recalls;
+    send_lookup(7, "a");
+    send_lookup(8, "b");
+    recall(5, KV_INVAL_NAMES, 1, "");
+    assert_int_equal(notifier.queued_entries, 2);
+    loop_until(&loop, acknowledged);
+    assert_true(contended_dirs_is_blocked(&fs, 1));
+    assert_int_equal(notifier.epochs, 0);
+}
+
+static void recall_of_all_names_needs_an_epoch_only_while_one_is_unrecorded(void **state)
+{
+    (void)state;
+    dentries_set(&fs.dentries, 1, bytes_of("absent"), 0);
+    dentries_set_timeout(&fs.dentries, 1, bytes_of("absent"), clock_now_ms() + 3600000);
+    recall(5, KV_INVAL_NAMES, 1, "");
+    assert_int_equal(notifier.epochs, 0);
+    for (uint64_t i = 0; i < DENTRIES_NEGATIVE_MAX; i++)
+        dentries_set(&fs.dentries, 2 + i, bytes_of("absent"), 0);
+    recall(6, KV_INVAL_NAMES, 1, "");
+    assert_int_equal(notifier.epochs, 1);
+}
+
+/* An older server sends this when its lease table is full. */
+static void recall_of_a_whole_file_causes_no_epoch(void **state)
+{
+    (void)state;
+    send_lookup(7, "file");
+    recall(5, KV_INVAL_ALL, 7, "");
+    loop_until(&loop, acknowledged);
+    assert_int_equal(notifier.epochs, 0);
+}
+
+static void contended_directory_is_blocked_only_for_a_valid_dentry(void **state)
+{
+    (void)state;
+    fs.recalls = &recalls;
+    fs.barrier.doubts_thread_ids = true;
+    send_lookup(7, "early");
+    store.replies[store.count] = (struct kv_reply){.error = -ENOENT};
+    send_message(FUSE_UNLINK, 1, NULL, 0, "file");
+    recall(5, KV_INVAL_ENTRY, 1, "other");
+    assert_true(contended_dirs_has(&fs, 1));
+    send_lookup(8, "late");
+    recall(6, KV_INVAL_ENTRY, 1, "late");
+    assert_int_equal(acknowledged, 6);
+    assert_false(contended_dirs_is_blocked(&fs, 1));
+    recall(7, KV_INVAL_ENTRY, 1, "early");
+    loop_until(&loop, acknowledged == 7);
+    assert_true(contended_dirs_is_blocked(&fs, 1));
 }
 
 static void reply_is_not_cached_after_a_recall_or_without_leases(void **state)
@@ -299,6 +354,10 @@ int main(void)
         TEST_RECALL(acknowledgement_waits_for_an_inode_being_created),
         TEST_RECALL(permission_recall_keeps_cached_names),
         TEST_RECALL(recall_of_a_whole_directory_is_acknowledged_immediately),
+        TEST_RECALL(recall_of_all_names_expires_each_without_an_epoch),
+        TEST_RECALL(recall_of_all_names_needs_an_epoch_only_while_one_is_unrecorded),
+        TEST_RECALL(recall_of_a_whole_file_causes_no_epoch),
+        TEST_RECALL(contended_directory_is_blocked_only_for_a_valid_dentry),
         TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),

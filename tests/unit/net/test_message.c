@@ -627,6 +627,7 @@ static void recall_round_trips_and_malformed_recall_is_rejected(void **state)
                                                     {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("name")},
                                                     {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("\xff")},
                                                     {.id = 7, .kind = KV_INVAL_PERMS, .name = bytes_of("name")},
+                                                    {.id = 9, .kind = KV_INVAL_NAMES},
                                                     {.id = 9, .kind = KV_INVAL_ALL}};
     size_t count = sizeof invalidations / sizeof invalidations[0];
     struct buf batch = {0}, out = {0};
