@@ -45,7 +45,7 @@ read_mode() {
         M=$T/mnt$ahead_s
         mount_kvfs "$KV_STORE" "$M"
         [ "$(read_mode "busy$ahead_s")" = direct ]
-        [ "$(counter data.misses)" = 1 ]
+        [ "$(counter data.misses)" = 0 ] # the value comes with the lookup
         [ "$(read_mode "quiet$ahead_s")" = pages ]
         kv append "quiet$ahead_s" again
         [ "$(read_mode "quiet$ahead_s")" = direct ]

@@ -9,7 +9,7 @@ load ../../lib/expect
     start_server --lease 60s
     mount_kvfs "$KV_STORE" "$M"
     mkdir "$M/dir"
-    [ ! -e "$M/dir/repeated" ] # the mount serves only the first lookup of an absent name itself
+    for _ in 1 2 3 4; do [ ! -e "$M/dir/repeated" ]; done # the mount serves only four lookups of an absent name itself
     kill -STOP "$SERVER_PID"
     stat "$M/dir/repeated" 2>/dev/null 3>&- &
     slow=$!
