@@ -130,7 +130,7 @@ expect_exit_status() {
     start_server
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
-    kv set file v
+    kv set file "$(printf %05000d 0)" # too large to come with the stat
     stat "$M/file"
     kill -STOP "$SERVER_PID"
     env --default-signal=INT cat "$M/file" >"$T/out" 2>"$T/err" </dev/null 3>&- &
