@@ -64,6 +64,16 @@ def stat_after_listing():
     assert requests <= 100, requests
 
 
+def shared_writes():
+    """A mount may check for capabilities every 40 ms."""
+    start = time.monotonic()
+    with open(DIR / "file", "wb", buffering=0) as file:
+        for _ in range(8):
+            CLIENT.call("append", "dir/file", "x")
+            file.write(b"y")
+    assert CLIENT.call("info", "calls")["calls"].get("getxattr", 0) <= (time.monotonic() - start) / 0.039
+
+
 def lazy_reads():
     make_lazy()
     start, before = time.monotonic(), counter("recalls.received")
