@@ -87,6 +87,8 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
     uint32_t perm_hash = hash_perms(attr), mtime_hash = hash_mtime(attr);
     bool has_changed = attr->version != state->version || mtime_hash != state->mtime_hash;
     bool may_be_foreign = has_changed && !state->is_leased;
+    bool keeps_data = state->has_valid_version && kv_attr_keeps_data(attr, state->version) &&
+                      mtime_hash == state->mtime_hash && attr->size == state->bytes;
     if (perm_hash != state->perm_hash)
         state->perms = PART_STALE;
     if (!S_ISDIR(attr->mode))
@@ -104,7 +106,9 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
     state->mtime_hash = mtime_hash;
     /* A reply without a lease does not end an earlier one, but a directory may have leases at only some shards. */
     state->is_leased = event->is_leased || (state->is_leased && !S_ISDIR(attr->mode));
-    return INODE_NEW_ATTR | (may_be_foreign || state->contents == PART_DROPPING ? mark_contents_stale(state) : 0);
+    state->has_valid_version = state->is_leased;
+    bool has_old_contents = (may_be_foreign && !keeps_data) || state->contents == PART_DROPPING;
+    return INODE_NEW_ATTR | (has_old_contents ? mark_contents_stale(state) : 0);
 }
 
 static void assume_attr(struct inode_state *state, const struct kv_attr *attr)
@@ -280,6 +284,9 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         break;
     case INODE_LEASE_ENDED:
         state->is_leased = false;
+        break;
+    case INODE_ALL_LEASES_ENDED:
+        state->is_leased = state->has_valid_version = false;
         break;
     case INODE_DROP_QUEUED:
         state->contents = state->contents == PART_ABSENT ? PART_ABSENT : PART_DROPPING;

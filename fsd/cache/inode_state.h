@@ -20,7 +20,8 @@
  *    calling thread resumes. That thread holds the inode's lock until then. If the size changes, the thread
  *    later zeroes the last page from there, even if the file has grown again or a reader is copying from that page.
  * 3. It drops pages when it sees a new mtime, but a writer may restore the mtime, and other threads use the new
- *    attributes before the pages are gone. So contents are stale if the version has changed without a lease.
+ *    attributes before the pages are gone. So contents are stale if the version has changed without a lease,
+ *    unless the data version shows that only the attributes have changed.
  * 4. It fills a short READ reply with null bytes, and copies from the page up to its own size of the file.
  * 5. It notes a listing's mtime when any thread starts to read the directory, until the first page is cached. So after
  *    a change during a listing, the contents are stale until all listings in progress have ended.
@@ -89,6 +90,7 @@ struct inode_state {
     bool is_appending : 1;     /* the rest of a split append may follow (rule 8) */
     bool has_direct_write : 1; /* a write is in flight whose data is not in the cached pages */
     bool is_file : 1;
+    bool has_valid_version : 1; /* the store cannot have lost the write of `version`, and reused that number */
     bool is_leased : 1; /* the mount would have learned of any change by another client since the newest reply */
 };
 
@@ -103,6 +105,7 @@ enum inode_event_kind {
     INODE_APPEND_SPLIT,      /* an append has filled the rest of a page, and may continue in another request */
     INODE_END_SEEN,          /* a read has shown that the file ends at `end` */
     INODE_LEASE_ENDED,       /* another client has changed the inode, or may do so without notice */
+    INODE_ALL_LEASES_ENDED,  /* likewise, and the store may have lost writes */
     INODE_DROP_QUEUED,       /* the notifier will drop the contents */
     INODE_DROP_DONE,         /* the notifier has drained its queue */
     INODE_REPAIRED,          /* `parts` are current; INODE_NEW_CONTENTS means that pages have come since the drop */

@@ -57,13 +57,16 @@ static void drop_inode(struct meta_cache *cache, struct cached_inode *inode)
     lru_table_remove(&cache->inodes, inode);
 }
 
-static struct cached_inode *add_inode(struct meta_cache *cache, uint64_t id)
+static struct cached_inode *add_inode(struct meta_cache *cache, const struct kv_attr *attr)
 {
     if (cache->inodes.count == META_CACHE_INODES)
         drop_inode(cache, lru_table_oldest(&cache->inodes));
-    struct cached_inode *inode = lru_table_add(&cache->inodes, id, sizeof *inode);
-    if (inode)
-        inode->added_at = cache->last_sent;
+    struct cached_inode *inode = lru_table_add(&cache->inodes, attr->id, sizeof *inode);
+    if (!inode)
+        return NULL;
+    inode->added_at = cache->last_sent;
+    inode->attr = *attr;
+    meta_cache_restore_value(cache, inode);
     return inode;
 }
 
@@ -77,15 +80,18 @@ static struct cached_inode *update_attr(struct meta_cache *cache, const struct m
     uint64_t *overtaken = overtaken_at(cache, attr->id);
     *overtaken = sent->number > *overtaken ? sent->number - 1 : *overtaken;
     if (is_cacheable) {
-        inode = inode ? inode : add_inode(cache, attr->id);
+        inode = inode ? inode : add_inode(cache, attr);
         if (inode) {
             inode->attr = *attr;
             inode->lazy_until_ms = 0;
         }
         return inode;
     }
-    if (inode && (inode->attr.version < attr->version || inode->attr.expires_ns != attr->expires_ns || !attr->mode))
+    if (inode && (inode->attr.version < attr->version || inode->attr.expires_ns != attr->expires_ns || !attr->mode)) {
+        if (kv_attr_keeps_data(attr, inode->attr.version))
+            meta_cache_retain_value(cache, inode);
         drop_inode(cache, inode);
+    }
     return NULL;
 }
 
@@ -224,6 +230,8 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
         lru_table_clear(&cache->entries);
     struct cached_inode *inode = lru_table_find(&cache->inodes, change->id);
     struct cached_dir *dir = lru_table_find(&cache->dirs, change->id);
+    if (change->kind == KV_INVAL_ATTR)
+        meta_cache_retain_value(cache, inode);
     if (inode && !(has_name && inode->lazy_until_ms))
         drop_inode(cache, inode);
     meta_cache_prefetch_on_recall(cache, dir);

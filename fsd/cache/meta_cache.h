@@ -17,7 +17,7 @@
  *                known to be absent. An extra hash costs a request, but a missing one would be an error.
  *   values       Blocks of the files that are read through direct handles, and of small files that this mount has
  *                written or has fetched in advance (meta_cache_values.c, meta_cache_prefetch.c). A file's blocks are
- *                dropped with its attributes.
+ *                served only under its lease, but may outlast a recall of its attributes.
  *
  * Correctness: a write by another client causes a recall before that client gets its reply, and a change to a
  * directory's names recalls the directory. The mount's own writes cause no recall, so all of them must pass through
@@ -88,6 +88,7 @@ struct meta_cache_values {
     uint64_t unused;       /* those of them that were dropped before any read */
     /* The fields below are private. */
     struct lru_table blocks;
+    struct lru_table retained; /* the struct cached_inode of each file that has kept its blocks without a lease */
     struct bytes pieces[META_CACHE_READ_BLOCKS]; /* the data of the last hit */
     uint64_t used[META_CACHE_REPORT_FILES];
     size_t used_count;

@@ -105,6 +105,10 @@ int64_t meta_cache_lazy_deadline(struct meta_cache *cache, uint64_t id, int64_t 
 uint64_t meta_cache_value_bytes_max(const struct meta_cache *cache, uint64_t limit);
 void meta_cache_drop_value(struct meta_cache *cache, struct cached_inode *inode);
 void meta_cache_drop_values(struct meta_cache *cache);
+/* Takes the blocks of a record that is about to be dropped, if they are worth keeping until the next lease. */
+void meta_cache_retain_value(struct meta_cache *cache, struct cached_inode *inode);
+/* Gives a record its retained blocks if the value is unchanged, and otherwise drops them. */
+void meta_cache_restore_value(struct meta_cache *cache, struct cached_inode *inode);
 /* Applies a write that is about to be sent to the cached value. Returns the id of the file whose value it changes, or
  * 0. */
 uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_request *request);

@@ -5,16 +5,22 @@
  *
  * A read is served either completely or not at all, so it never mixes two values.
  *
+ * A recall of only the attributes ends the lease, so the value may then change without notice. The blocks are
+ * *retained*: they are not served until the data version of the next lease shows that they are still valid.
+ *
  * Beyond the limit, the blocks that the page cache has are dropped first, and then the least recently used. The former
  * are not dropped at once, because the kernel may reclaim its pages, and drops them at the next write.
  */
 #include "fsd/cache/meta_cache_internal.h"
+
+#include "kvcore/base/limits.h"
 
 #include <stdlib.h>
 #include <sys/param.h>
 
 enum {
     BLOCK_BYTES = META_CACHE_BLOCK_BYTES,
+    RETAINED_FILES_MAX = 16384,
     VALUE_SHARE = 4, /* one written value or one request takes at most 1/VALUE_SHARE of the cache */
 };
 
@@ -79,6 +85,7 @@ void meta_cache_drop_values(struct meta_cache *cache)
     while (cache->values.blocks.count)
         drop_block(cache, lru_table_oldest(&cache->values.blocks));
     lru_table_clear(&cache->values.blocks);
+    lru_table_clear(&cache->values.retained);
 }
 
 /* Returns an empty block, or NULL if memory runs out. */
@@ -135,6 +142,47 @@ static void patch_blocks(struct meta_cache *cache, struct cached_inode *inode, u
     }
 }
 
+/* --- retained values --- */
+
+static void move_blocks(struct cached_inode *from, struct cached_inode *to)
+{
+    for (struct cached_block *block; (block = LIST_FIRST(&from->blocks));) {
+        LIST_REMOVE(block, link);
+        LIST_INSERT_HEAD(&to->blocks, block, link);
+        block->inode = to;
+    }
+}
+
+static void drop_retained(struct meta_cache *cache, struct cached_inode *retained)
+{
+    meta_cache_drop_value(cache, retained);
+    lru_table_remove(&cache->values.retained, retained);
+}
+
+/* A small value has no data version. A write in flight has already changed the blocks, and may still fail. */
+void meta_cache_retain_value(struct meta_cache *cache, struct cached_inode *inode)
+{
+    struct lru_table *table = &cache->values.retained;
+    if (!inode || LIST_EMPTY(&inode->blocks) || inode->is_fetched || inode->attr.size <= INLINE_BYTES_MAX ||
+        meta_cache_writes_of(cache, inode->attr.id)->in_flight)
+        return;
+    if (table->count == RETAINED_FILES_MAX)
+        drop_retained(cache, lru_table_oldest(table));
+    struct cached_inode *retained = lru_table_add(table, inode->attr.id, sizeof *retained);
+    if (!retained)
+        return;
+    retained->attr = inode->attr;
+    move_blocks(inode, retained);
+}
+
+void meta_cache_restore_value(struct meta_cache *cache, struct cached_inode *inode)
+{
+    struct cached_inode *retained = lru_table_find(&cache->values.retained, inode->attr.id);
+    if (retained && kv_attr_keeps_data(&inode->attr, retained->attr.version))
+        move_blocks(retained, inode);
+    drop_retained(cache, retained);
+}
+
 /* --- writes and replies --- */
 
 /* Returns the file whose value a write may change, or 0. The mount writes values only by id. */
@@ -159,6 +207,7 @@ uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_reques
 {
     uint64_t id = written_file(request);
     struct cached_inode *inode = lru_table_find(&cache->inodes, id);
+    drop_retained(cache, lru_table_find(&cache->values.retained, id));
     if (!inode)
         return id;
     if (request->options & KV_OPT_TRUNCATE)

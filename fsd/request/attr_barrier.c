@@ -102,7 +102,7 @@ void attr_barrier_note(struct attr_barrier *barrier, uint64_t id, enum inode_eve
 
 void attr_barrier_on_leases_ended(struct attr_barrier *barrier)
 {
-    static const struct inode_event event = {.kind = INODE_LEASE_ENDED};
+    static const struct inode_event event = {.kind = INODE_ALL_LEASES_ENDED};
     struct lookup_counts *inodes = &barrier->fs->inodes;
     inode_state_step(&inodes->root.state, &event);
     for (size_t i = 0; i < inodes->capacity; i++)

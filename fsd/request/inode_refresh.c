@@ -76,7 +76,8 @@ static void start_refresh(struct fs *fs, uint64_t id)
     if (!call)
         return;
     call->is_direct = true;
-    fs_submit_buffered(call, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)});
+    uint64_t options = attr_barrier_state(&fs->barrier, id)->contents == PART_ABSENT ? KV_OPT_TRAVERSE : 0;
+    fs_submit_buffered(call, &(struct kv_request){.op = KV_OP_STAT, .options = options, .inode = kv_ref_id(id)});
 }
 
 static bool needs_refresh(const struct fs *fs, uint64_t id)

@@ -2,8 +2,10 @@
  *
  * A mapping, sendfile(2) and splice(2) use the kernel's pages and size unchecked. So when the lease of an open file
  * ends, the mount fetches its attributes again after INODE_REFRESH_MS, which renews the lease, and repairs the inode
- * (attr_barrier.h). The delay limits the recalls that an idle descriptor costs a busy writer. A lock is granted only
- * after such a refresh, as in NFS.
+ * (attr_barrier.h). A lock is granted only after such a refresh, as in NFS.
+ *
+ * If the kernel has no pages of the file, only its size has to follow. The scheduled refresh then requests a
+ * subscription instead of a lease, so that no writer waits for an idle descriptor. The next read takes a lease.
  */
 #ifndef KV_FSD_REQUEST_INODE_REFRESH_H
 #define KV_FSD_REQUEST_INODE_REFRESH_H

@@ -292,6 +292,8 @@ static void on_up(struct primary_conn *link)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_MOUNTED, .name = bytes_of(channel->options.mount)});
     if (session->capabilities & PEER_SPREAD && !channel->options.fail_fast) /* short-lived commands save the message */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")});
+    if (session->capabilities & PEER_FILE_CACHE)
+        channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("file_cache")});
     if (!primary_conn_is_up(link))
         return; /* a notification ran out of memory, which broke the connection */
     /* The lease's ping also sends the waiting requests, which must follow `supports`. */

@@ -105,10 +105,18 @@ static void on_advisory_recall(void *user, struct lease_holder *holder, const st
         add_recall(coherence, client, change);
 }
 
+static void on_subscribed_change(void *user, struct lease_holder *holder, const struct kv_invalidation *change,
+                                 uint64_t recall_seq)
+{
+    (void)recall_seq;
+    add_recall(user, client_of(holder), change);
+}
+
 static int init_leases(struct coherence *coherence, struct leases *leases, uint64_t seed)
 {
     int rc = leases_init(leases, seed, on_recall, coherence);
     leases->on_advisory_recall = on_advisory_recall;
+    leases->on_subscribed_change = on_subscribed_change;
     return rc;
 }
 

@@ -92,6 +92,7 @@ struct lease_client {
     struct buf messages; /* complete messages waiting to be sent */
     int64_t last_recv_ms;
     bool has_output;
+    bool supports_file_cache; /* accepts data versions and subscriptions */
     uint64_t stale_seq; /* while in stale_clients, the recall that ends its stale view of coherence.entry; else 0 */
     SLIST_ENTRY(lease_client) stale_list;
     TAILQ_ENTRY(lease_client) output_list;

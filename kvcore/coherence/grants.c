@@ -30,9 +30,11 @@ static bool grant_entry(struct coherence *coherence, const struct kv_ref *ref, b
 
 /* A file is throttled only in post-op attributes, because the kernel validates its cached contents against the others.
  * Its name is never throttled, because a writer waits for the recall of the inode anyway. */
-static bool grant_named(struct coherence *coherence, const struct kv_ref *ref, const struct kv_attr *attr,
+static bool grant_named(struct coherence *coherence, const struct kv_ref *ref, struct kv_attr *attr,
                         enum dir_grant grant)
 {
+    if (!coherence->current->supports_file_cache)
+        attr->data_version = 0; /* an older client would reject the reply */
     struct lease_holder *holder = &coherence->current->holder;
     int64_t now_ms = clock_mono_ms(coherence->clock);
     bool is_dir = S_ISDIR(attr->mode);
@@ -107,6 +109,16 @@ static void update_traversal(struct coherence *coherence, const struct kv_reques
         leases_set_traversal(&coherence->leases, holder, reply->attr.id, true);
 }
 
+/* Returns true if a stat gets a subscription instead of a lease. */
+static bool subscribe(struct coherence *coherence, const struct kv_request *request, const struct kv_reply *reply)
+{
+    if (!(request->options & KV_OPT_TRAVERSE) || !coherence->current->supports_file_cache || reply->error ||
+        request->inode.kind != KV_REF_ID || !S_ISREG(reply->attr.mode))
+        return false;
+    record_grant(coherence, reply->attr.id);
+    return leases_subscribe(&coherence->leases, &coherence->current->holder, reply->attr.id);
+}
+
 static void grant(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
 {
     bool has_lease_option = request->options & KV_OPT_LEASE;
@@ -114,6 +126,8 @@ static void grant(struct coherence *coherence, const struct kv_request *request,
         grant_post_op_attrs(coherence, reply);
     switch (request->op) {
     case KV_OP_STAT:
+        if (subscribe(coherence, request, reply))
+            return;
         grant_descendants(coherence, request, reply);
         if (reply->error == -ENOENT && request->inode.kind == KV_REF_NAME)
             reply->leased = grant_entry(coherence, &request->inode, false);

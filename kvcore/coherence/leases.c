@@ -28,6 +28,7 @@ struct lease_record {
     bool omits_times;        /* the attribute lease is a permission lease */
     bool is_traversal;       /* the current or last attribute lease is a traversal lease */
     bool was_recalled_fully; /* an unacknowledged recall covers more than an entry or a traversal lease's times */
+    bool is_subscription;    /* the current or last attribute lease is only a subscription */
     bool is_linker;          /* see leases_mark_linker */
 };
 
@@ -237,6 +238,7 @@ int leases_init(struct leases *leases, uint64_t seed, leases_recall_fn *on_recal
                               .seed = seed,
                               .on_recall = on_recall,
                               .on_advisory_recall = on_recall,
+                              .on_subscribed_change = on_recall,
                               .user = user};
     leases->throttle = calloc(THROTTLE_ENTRIES, sizeof *leases->throttle);
     if (leases->throttle && buckets_resize(leases, BUCKETS_FIRST)) {
@@ -433,6 +435,17 @@ bool leases_grant(struct leases *leases, struct lease_holder *holder, uint64_t i
     record->is_traversal &= record->attributes;
     record->omits_times = false;
     record->attributes = true;
+    record->is_subscription = false;
+    return true;
+}
+
+bool leases_subscribe(struct leases *leases, struct lease_holder *holder, uint64_t id)
+{
+    uint32_t index = record_find(leases, holder, id);
+    bool has_lease = index && at(leases, index)->attributes && !at(leases, index)->is_subscription;
+    if (has_lease || !leases_grant(leases, holder, id, true, 0))
+        return false;
+    at(leases, record_find(leases, holder, id))->is_subscription = true;
     return true;
 }
 
@@ -595,6 +608,12 @@ static bool is_advisory(const struct lease_record *record, const struct kv_inval
 static void report_recall(struct leases *leases, struct lease_record *record, const struct kv_invalidation *change)
 {
     struct lease_holder *holder = leases->holders[record->holder];
+    if (record->is_subscription) {
+        leases->on_subscribed_change(leases->user, holder, change, holder->recall_seq);
+        if (record->recall_seq > holder->acknowledged) /* the holder may still be serving data of an earlier lease */
+            leases->on_recall(leases->user, holder, NULL, record->recall_seq);
+        return;
+    }
     record->was_recalled_fully &= record->recall_seq > holder->acknowledged;
     record->was_recalled_fully |= !is_advisory(record, change) && !kv_invalidation_has_name(change);
     record->recall_seq = holder->recall_seq;
@@ -706,7 +725,7 @@ void leases_recall_except(struct leases *leases, const struct kv_invalidation *c
             (is_exempt && is_exempt(leases->user, leases->holders[record->holder])))
             continue;
         if (record_recall(leases, record, change, hash)) {
-            if (change->kind != KV_INVAL_PERMS)
+            if (change->kind != KV_INVAL_PERMS && !record->is_subscription)
                 count_recall(leases, throttle_key(leases->holders[record->holder], change->id, hash), now_ms);
             report_recall(leases, record, change);
             end_if_empty(leases, index);

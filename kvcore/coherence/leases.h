@@ -26,6 +26,9 @@
  * walks, and caches no listing. Adding or removing a name then makes only the times and the link count stale, so that
  * recall is reported through on_advisory_recall instead of on_recall.
  *
+ * Subscriptions: a holder that caches nothing of a file may ask to learn of its next change. That recall is reported
+ * through on_subscribed_change, and needs no acknowledgement. A grant turns the subscription into a lease.
+ *
  * Permission leases: a holder may instead lease a directory without its times, link count and listing. Adding or
  * removing a name does not recall that lease at all. It never replaces an ordinary lease that is still held.
  *
@@ -78,10 +81,11 @@ struct leases {
     size_t count; /* number of leases */
     uint64_t granted, recalled, throttled, evicted;
     uint64_t memory_bytes;
-    uint64_t steps;                       /* total number of records visited by recalls */
-    size_t leave_max;                     /* maximum number of records that leases_leave frees; SIZE_MAX by default */
-    struct lease_holder *abandoned;       /* list of holders for leases_purge; NULL if there are none */
-    leases_recall_fn *on_advisory_recall; /* reports advisory recalls of traversal leases; on_recall by default */
+    uint64_t steps;                         /* total number of records visited by recalls */
+    size_t leave_max;                       /* maximum number of records that leases_leave frees; SIZE_MAX by default */
+    struct lease_holder *abandoned;         /* list of holders for leases_purge; NULL if there are none */
+    leases_recall_fn *on_advisory_recall;   /* reports advisory recalls of traversal leases; on_recall by default */
+    leases_recall_fn *on_subscribed_change; /* on_recall by default */
     leases_recall_fn *on_recall;
     /* The fields below are private. */
     void *user;
@@ -128,6 +132,8 @@ enum dir_grant {
 /* Like leases_grant, for a directory with this version. */
 bool leases_grant_dir(struct leases *leases, struct lease_holder *holder, uint64_t id, uint64_t version,
                       enum dir_grant grant, int64_t now_ms);
+/* Subscribes to a file. Returns false, and changes nothing, if the holder has a lease on it or memory is exhausted. */
+bool leases_subscribe(struct leases *leases, struct lease_holder *holder, uint64_t id);
 /* Turns the holder's lease on the directory into a traversal lease, or back into an ordinary lease. */
 void leases_set_traversal(struct leases *leases, const struct lease_holder *holder, uint64_t dir, bool is_traversal);
 

@@ -33,6 +33,8 @@
 /* Data ends at a page boundary, as on local file systems, because programs that search for holes expect that. */
 enum { PAGE_BYTES = 4096 };
 
+static_assert(VALUE_BYTES_MAX < 1ull << ROPE_SIZE_BITS, "a rope must hold the size of the largest value");
+
 /* The contents of every hole. */
 static const char zeros[CHUNK_BYTES];
 

@@ -16,10 +16,14 @@
 
 struct chunk;
 
-struct rope {
-    uint64_t size;        /* logical length, holes included */
-    uint64_t stored : 63; /* total capacity of the chunks */
+enum { ROPE_SIZE_BITS = 45, ROPE_AGE_BITS = 37 };
+
+/* Packed, because one more word would move the extension of every inode into a larger size class. */
+struct __attribute__((packed, aligned(8))) rope {
+    uint64_t size : ROPE_SIZE_BITS; /* logical length, holes included */
     bool chunked : 1;
+    uint64_t age : ROPE_AGE_BITS;     /* for the owner: see inode_data_version */
+    uint64_t stored : ROPE_SIZE_BITS; /* total capacity of the chunks */
     union {
         struct chunk *block; /* if !chunked; NULL if the value is one hole */
         struct radix chunks; /* if chunked: chunk number -> struct chunk * */

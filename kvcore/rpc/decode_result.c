@@ -17,6 +17,9 @@ static bool read_attr(const msgpack_object *object, struct kv_attr *ret_attr)
         return false;
     const msgpack_object *at = object->via.array.ptr;
     uint32_t size = object->via.array.size;
+    ret_attr->data_version = 0;
+    if (size > ATTR_FIELDS + 1 && object_uint(at + size - 1, &ret_attr->data_version))
+        size--;
     if (size < ATTR_FIELDS || size > ATTR_FIELDS + 2)
         return false;
     for (uint32_t i = ATTR_FIELDS; i < size; i++)

@@ -157,7 +157,15 @@ struct kv_attr {
     int64_t expires_ns; /* 0 if the inode has no TTL */
     bool leased;        /* the session may cache these attributes, and the dentry that was looked up, until a recall */
     bool no_xattrs;     /* leased, and the inode has no xattrs; set only if the request has KV_OPT_LEASE */
+    /* A version below `version` since which the value has not changed, or 0. It is sent only with a lease. */
+    uint64_t data_version;
 };
+
+/* Returns whether the file still has the value that it had at `version`, provided that the store has lost no write. */
+static inline bool kv_attr_keeps_data(const struct kv_attr *attr, uint64_t version)
+{
+    return version <= attr->version && version >= (attr->data_version ? attr->data_version : attr->version);
+}
 
 /* Returns the mode after a write, truncate or chown. These clear S_ISUID, and also S_ISGID if the file is
  * group-executable. (Otherwise S_ISGID historically meant mandatory locking; see inode(7).) */

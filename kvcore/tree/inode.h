@@ -246,6 +246,13 @@ static inline bool inode_is_tmpfile(const struct inode *inode)
     return inode_ext(inode) && inode_ext(inode)->is_tmpfile;
 }
 
+/* Returns a version since which the value has not changed. It is lower than the inode's version only for a rope whose
+ * attributes have changed since it was last written, loaded or migrated. */
+static inline uint64_t inode_data_version(const struct inode *inode)
+{
+    return inode->flags & INODE_ROPE ? inode->version - inode_ext(inode)->rope.age : inode->version;
+}
+
 uint64_t inode_size(const struct inode *inode);
 uint64_t inode_stored_bytes(const struct inode *inode);
 

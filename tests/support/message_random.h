@@ -184,6 +184,7 @@ static inline struct kv_attr random_attr(struct random_message *random)
         .expires_ns = random_int(random),
         .leased = leased,
         .no_xattrs = leased && rng_below(&random->rng, 2),
+        .data_version = leased && rng_below(&random->rng, 2) ? random_uint(random) : 0,
     };
 }
 
@@ -315,7 +316,7 @@ static inline bool same_pieces(const struct kv_reply *sent, const struct kv_repl
 static inline bool same_attr(const struct kv_attr *a, const struct kv_attr *b)
 {
     return memcmp(a, b, offsetof(struct kv_attr, leased)) == 0 && a->leased == b->leased &&
-           a->no_xattrs == b->no_xattrs;
+           a->no_xattrs == b->no_xattrs && a->data_version == b->data_version;
 }
 
 static inline bool same_entries(const struct kv_reply *sent, const struct kv_reply *got)

@@ -65,10 +65,11 @@ static struct link_session decode_session(const struct kv_reply *raw)
         const char *field;
         unsigned bit;
     } capabilities[] = {
-        {"rounds", PEER_ROUND},      {"traverse", PEER_TRAVERSE},
-        {"value", PEER_VALUE},       {"descendants", PEER_DESCENDANTS},
-        {"min_size", PEER_MIN_SIZE}, {"spread", PEER_SPREAD},
-        {"fencing", PEER_FENCING},   {"short_stat", PEER_SHORT_STAT},
+        {"rounds", PEER_ROUND},          {"traverse", PEER_TRAVERSE},
+        {"value", PEER_VALUE},           {"descendants", PEER_DESCENDANTS},
+        {"min_size", PEER_MIN_SIZE},     {"spread", PEER_SPREAD},
+        {"fencing", PEER_FENCING},       {"short_stat", PEER_SHORT_STAT},
+        {"file_cache", PEER_FILE_CACHE},
     };
     struct link_session session = {.key = kv_reply_number(raw, "session"),
                                    .id = kv_reply_number(raw, "session_id"),

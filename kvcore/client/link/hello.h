@@ -37,6 +37,7 @@ enum {
     PEER_MIN_SIZE = 1 << 4,    /* the option `size` of write */
     PEER_SPREAD = 1 << 5,      /* spread directories */
     PEER_FENCING = 1 << 6,     /* KV_FENCING_OPTIONS */
+    PEER_FILE_CACHE = 1 << 10, /* data versions and subscriptions */
     PEER_SHORT_STAT = 1 << 11, /* the option `short` of stat */
 };
 

@@ -76,6 +76,7 @@ void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct k
         .rdev = device ? ext->rdev : 0,
         .expires_ns = expires ? attrs.expires_ns + exec->store->expiry_clock.wall_offset_ns : 0,
         .no_xattrs = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(inode),
+        .data_version = inode_data_version(inode) < inode->version ? inode_data_version(inode) : 0,
     };
     if (exec->tree->spreads && tree_spread_of(exec->tree, inode))
         subtract_foreign_copies(exec, inode, ret_attr);

@@ -36,6 +36,7 @@ int exec_PREFIXES(struct exec *exec)
 int exec_SUPPORTS(struct exec *exec)
 {
     exec->session->supports_spread |= bytes_equal(exec->request->name, bytes_of("spread"));
+    exec->session->lease_client.supports_file_cache |= bytes_equal(exec->request->name, bytes_of("file_cache"));
     return 0;
 }
 

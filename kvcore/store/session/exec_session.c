@@ -472,6 +472,7 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "short_stat", 1);
         fields_number(&fields, "value", 1);
         fields_number(&fields, "descendants", 1);
+        fields_number(&fields, "file_cache", 1);
         fields_number(&fields, "time_ms", (uint64_t)(clock_real_ns(store->options.clock) / 1000000));
     }
     add_shard_fields(&fields, store);

@@ -31,12 +31,27 @@ static void touch(const struct tree *tree, struct inode *inode, const struct eff
         inode_set_ctime(inode, effect->time_ns);
 }
 
+static void reset_data_version(struct inode *inode)
+{
+    if (inode->flags & INODE_ROPE)
+        inode_ext(inode)->rope.age = 0;
+}
+
+/* Sets the version after a change that has left the value alone. */
+static void set_attr_version(struct inode *inode, const struct effect *effect)
+{
+    uint64_t age = effect->version - inode_data_version(inode);
+    if (inode->flags & INODE_ROPE)
+        inode_ext(inode)->rope.age = age >> ROPE_AGE_BITS || effect->flags & EFFECT_MIGRATING ? 0 : age;
+    inode->version = effect->version;
+}
+
 /* Updates the ctime and version after a change to the attributes. The inode must have a field for the ctime. */
 static void touch_attr(const struct tree *tree, struct inode *inode, const struct effect *effect)
 {
     if (preserves_times(tree, effect, inode))
         return;
-    inode->version = effect->version;
+    set_attr_version(inode, effect);
     inode_set_ctime(inode, effect->time_ns);
 }
 
@@ -381,6 +396,7 @@ static int apply_value(struct tree *tree, struct effect *effect)
     if (rc < 0)
         return rc;
     touch(tree, inode, effect);
+    reset_data_version(inode);
     effect->ret_inode = inode;
     return 0;
 }
@@ -462,7 +478,7 @@ static int apply_expire(struct tree *tree, struct effect *effect)
         for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name))
             file_counts_add(name->dir, (struct file_counts){.expiring = 1}, change);
     if (!preserves_times(tree, effect, inode))
-        inode->version = effect->version;
+        set_attr_version(inode, effect);
     effect->ret_inode = inode;
     return 0;
 }
@@ -481,6 +497,7 @@ static int apply_restore_times(struct tree *tree, struct effect *effect)
     if (rc < 0)
         return rc;
     inode->version = effect->version;
+    reset_data_version(inode);
     effect->ret_inode = inode;
     return 0;
 }
