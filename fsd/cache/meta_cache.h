@@ -169,9 +169,10 @@ static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { r
  * calling thread, or 0 if unknown. */
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                       struct kv_reply *ret_reply);
-/* Likewise for a read through a direct handle. On a miss, may extend the request to whole blocks and read-ahead. */
+/* Likewise for a read through a direct handle. On a miss, may extend the request to whole blocks, and by read-ahead
+ * to a length of `ahead_bytes_max`. */
 bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *request, uint32_t thread,
-                             struct kv_reply *ret_reply);
+                             uint64_t ahead_bytes_max, struct kv_reply *ret_reply);
 /* Caches the blocks that start within the reply to a read, unless a recall or write of the file has overlapped it. */
 void meta_cache_fill_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent,
                             struct bytes data);

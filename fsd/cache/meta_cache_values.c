@@ -318,7 +318,8 @@ bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *re
 }
 
 /* A random read of a file that exceeds the cache stays as it is, because the rest of its block would not be used. */
-static void extend_read(struct meta_cache *cache, const struct cached_inode *inode, struct kv_request *read)
+static void extend_read(struct meta_cache *cache, const struct cached_inode *inode, uint64_t ahead_bytes_max,
+                        struct kv_request *read)
 {
     enum { FIRST_WINDOW_READS = 4 }; /* many programs read only a header */
     uint64_t start = block_start(read->offset), end = roundup(read->offset + read->length, BLOCK_BYTES);
@@ -328,14 +329,15 @@ static void extend_read(struct meta_cache *cache, const struct cached_inode *ino
     bool is_sequential = !start || read->offset == inode->read_end || find_block(cache, inode, start - BLOCK_BYTES);
     if (inode->attr.size > cache->values.bytes_max && (!is_sequential || window < BLOCK_BYTES))
         return;
-    while (is_sequential && end < MIN(start + window, inode->attr.size) && !find_block(cache, inode, end))
+    while (is_sequential && end < MIN(start + MIN(window, ahead_bytes_max), inode->attr.size) &&
+           !find_block(cache, inode, end))
         end += BLOCK_BYTES;
     read->offset = start;
     read->length = end - start;
 }
 
 bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *request, uint32_t thread,
-                             struct kv_reply *ret_reply)
+                             uint64_t ahead_bytes_max, struct kv_reply *ret_reply)
 {
     bool is_hit = serve_blocks(cache, request, thread, true, ret_reply);
     struct cached_inode *inode = meta_cache_find_inode(cache, request->inode.id);
@@ -343,7 +345,7 @@ bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *reques
     if (!inode)
         return is_hit;
     if (!is_hit && !meta_cache_writes_of(cache, inode->attr.id)->in_flight)
-        extend_read(cache, inode, request);
+        extend_read(cache, inode, ahead_bytes_max, request);
     /* Each read adds twice its length to the window, and each miss subtracts what it fetches. That limits the waste if
      * blocks are dropped before they are read. */
     inode->window -= is_hit ? 0 : MIN(inode->window, request->length);

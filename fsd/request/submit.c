@@ -4,6 +4,7 @@
 #include "fsd/host/signals.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/client/client.h"
 
 #include <stdlib.h>
 
@@ -38,6 +39,12 @@ static bool is_synced(const struct fs *fs, const struct kv_request *request)
            request->op != KV_OP_APPEND;
 }
 
+static uint64_t ahead_bytes_max(const struct fs_call *call)
+{
+    const struct client *client = call->fs->direct_io.client;
+    return client ? client_read_bytes_max(client, call->id) : UINT64_MAX;
+}
+
 /* Returns true if the mount's cache has put the reply into fs.cached_reply. Otherwise may add options to the request.
  * Read-ahead is sent before the read that causes it, so that its values arrive before the program continues. */
 static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
@@ -49,7 +56,8 @@ static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
     bool uses_blocks = call->uses_blocks && request->op == KV_OP_READ;
     if (uses_blocks && fence_forbids_caching(fs, call->id))
         return false;
-    bool is_hit = uses_blocks ? meta_cache_serve_direct(&fs->meta_cache, request, thread, &fs->cached_reply)
+    bool is_hit = uses_blocks ? meta_cache_serve_direct(&fs->meta_cache, request, thread, ahead_bytes_max(call),
+                                                        &fs->cached_reply)
                               : meta_cache_serve(&fs->meta_cache, request, thread, &fs->cached_reply);
     if (request->op == KV_OP_READ || (request->op == KV_OP_STAT && !is_hit))
         prefetcher_run(&fs->prefetcher);

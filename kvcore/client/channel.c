@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/route/subtree_root.h"
+#include "kvcore/os/clock.h"
 
 #include <stdlib.h>
 
@@ -171,16 +172,23 @@ static int append_request(const struct channel *channel, struct conn *conn, cons
     return rc;
 }
 
+/* Only a client with leases makes other clients wait when its link is congested. */
+static bool limits_bulk(const struct channel *channel) { return channel->link.machine.options.wants_lease; }
+
 /* Appends the waiting requests to the connection, within the bounds on requests in flight. */
 static void send_waiting(struct channel *channel)
 {
     struct pending_table *table = &channel->table;
-    struct pending_request *pending;
+    struct pending_request *pending, *next = TAILQ_FIRST(&table->waiting);
     if (!primary_conn_is_up(&channel->link) || channel->in_on_identity)
         return;
     struct conn *conn = primary_conn_socket(&channel->link);
     bool sent = false;
-    while ((pending = TAILQ_FIRST(&table->waiting)) && may_send(channel, conn)) {
+    bulk_flow_begin_pass(&channel->flow);
+    while ((pending = next) && may_send(channel, conn)) {
+        next = TAILQ_NEXT(pending, queue);
+        if (limits_bulk(channel) && !bulk_flow_admit(&channel->flow, &pending->bulk, (int64_t)uv_now(channel->loop)))
+            continue;
         conn_reuse_buffer(conn);
         channel->batched = conn->out.len ? channel->batched + 1 : 1;
         int rc = append_request(channel, conn, pending);
@@ -194,7 +202,9 @@ static void send_waiting(struct channel *channel)
             pending_end(table, pending, -EINTR);
         sent = true;
     }
-    if (!sent)
+    if (bulk_flow_needs_probe(&channel->flow))
+        channel_send_probe(channel);
+    if (!sent || !primary_conn_is_up(&channel->link))
         return;
     if (channel->batched >= BATCH_MAX && !conn->in_batch)
         conn_flush(conn);
@@ -262,6 +272,7 @@ static void on_up(struct primary_conn *link)
     const struct link_session *session = &link->machine.session;
     struct address_node node;
     struct errmsg errmsg = {0};
+    bulk_flow_init(&channel->flow, clock_now_ms() - link->hello_sent_ms);
     channel->in_on_identity = true;
     channel_check_verifier(channel, true);
     channel->events->on_identity(channel->options.user, &link->machine.server, true);
@@ -376,6 +387,9 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
         return;
     }
     link_machine_reset_backoff(&channel->link.machine);
+    if (limits_bulk(channel))
+        bulk_flow_on_reply(&channel->flow, &pending->bulk, op == KV_OP_READ && !reply.error ? reply.bytes : 0,
+                           (int64_t)uv_now(channel->loop));
     if (op == KV_OP_LOCK && !reply.error && pending->call && !pending->ending && channel_lease_has_expired(channel)) {
         /* The node may have expired the session since it granted the lock, and granted it to another client. */
         pending_resend(&channel->table, pending, deadline_from_now(channel));
@@ -495,6 +509,8 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     if (rc < 0)
         return reject(channel, rc, error_text(rc));
     pending->unsynced = unsynced_describe(&channel->unsynced, request);
+    if (limits_bulk(channel))
+        pending->bulk = bulk_flow_describe(request);
     call->backend_state = pending;
     deadline_set(channel);
     send_waiting(channel);
@@ -578,7 +594,8 @@ static void transfer_request(struct channel *channel, struct pending_request *pe
         .withdrawn = pending->withdrawn,
         .deadline_ms = pending->deadline_ms,
     };
-    if (!pending->call || pending->ending || pending->call == &channel->ping || pending->call == &channel->sync)
+    if (!pending->call || pending->ending || pending->call == &channel->ping || pending->call == &channel->sync ||
+        pending->call == &channel->probe)
         return;
     int rc = request_of(pending, decoder, &request);
     if (rc == 0) {

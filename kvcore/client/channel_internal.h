@@ -7,7 +7,7 @@
 #include "kvcore/client/pending.h"
 #include "kvcore/os/boottime_timer.h"
 
-/* Two invariants hold between loop iterations. While connected, a request stays unsent only if may_send forbids sending
+/* Two invariants hold between loop iterations. While connected, a request stays unsent only if may_send or `flow` holds
  * it. A failed request whose callback has not fired is in table.ending, and callback_timer is active; so no callback
  * fires inside submit or cancel. */
 enum reported_state { REPORTED_NONE, REPORTED_DOWN, REPORTED_UP };
@@ -21,6 +21,9 @@ struct channel {
     uint64_t root; /* see subtree_root.h; 0 for the store's root */
     struct primary_conn link;
     struct pending_table table;
+    struct bulk_flow flow;
+    struct kv_call probe; /* the ping for `flow`; in flight while is_probing */
+    bool is_probing;
     struct unsynced unsynced;
     struct kv_call sync; /* in flight while is_syncing */
     bool is_syncing;
@@ -58,6 +61,8 @@ void channel_lease_down(struct channel *channel);
 bool channel_lease_has_expired(const struct channel *channel);
 /* Renews the leases, unless a renewal is in flight. */
 void channel_lease_ping(struct channel *channel);
+/* Sends the ping of bulk_flow_needs_probe, unless it is in flight. */
+void channel_send_probe(struct channel *channel);
 void channel_on_lease_timer(struct boottime_timer *timer);
 
 /* --- channel_unsynced.c --- */

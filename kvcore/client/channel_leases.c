@@ -88,3 +88,23 @@ void channel_lease_down(struct channel *channel)
         report_deadline(channel);
     }
 }
+
+/* --- flow control, which keeps renewals and recalls prompt (bulk_flow.h) --- */
+
+static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    (void)reply;
+    container_of(call, struct channel, probe)->is_probing = false;
+}
+
+void channel_send_probe(struct channel *channel)
+{
+    if (channel->is_probing)
+        return;
+    channel->is_probing = true;
+    channel->probe = (struct kv_call){.on_reply = on_probe_reply, .no_deadline = true};
+    if (backend_submit(&channel->backend, &(struct kv_request){.op = KV_OP_PING}, &channel->probe))
+        channel->is_probing = false;
+}
+
+uint64_t channel_read_bytes_max(const struct channel *channel) { return bulk_flow_read_bytes_max(&channel->flow); }

@@ -1,5 +1,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/client/bulk_flow.h"
 #include "kvcore/client/client_internal.h"
 #include "kvcore/client/route/ring.h"
 #include "kvcore/client/route/subtree_root.h"
@@ -156,18 +157,30 @@ void client_check_lease(struct client *client)
         channel_check_lease(conn->channel);
 }
 
+static struct channel *find_channel(const struct client *client, uint64_t id)
+{
+    const struct shard_channel *conn;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (!conn->closing && (!client->router || (conn->shard && router_shard_has_inode(conn->shard, id))))
+            return conn->channel;
+    return NULL;
+}
+
 int64_t client_store_time_ms(const struct client *client, uint64_t id)
 {
     enum { DRIFT_DIVISOR = 10000 }; /* the node's clock may run 100 ppm slower */
-    const struct shard_channel *conn;
-    TAILQ_FOREACH(conn, &client->channels, list) {
-        if (conn->closing || (client->router && !(conn->shard && router_shard_has_inode(conn->shard, id))))
-            continue;
-        const struct link_machine *machine = &channel_link(conn->channel)->machine;
-        int64_t elapsed_ms = (int64_t)uv_now(client->loop) - machine->up_ms;
-        return machine->session.time_ms ? machine->session.time_ms + elapsed_ms - elapsed_ms / DRIFT_DIVISOR : 0;
-    }
-    return 0;
+    struct channel *channel = find_channel(client, id);
+    if (!channel)
+        return 0;
+    const struct link_machine *machine = &channel_link(channel)->machine;
+    int64_t elapsed_ms = (int64_t)uv_now(client->loop) - machine->up_ms;
+    return machine->session.time_ms ? machine->session.time_ms + elapsed_ms - elapsed_ms / DRIFT_DIVISOR : 0;
+}
+
+uint64_t client_read_bytes_max(const struct client *client, uint64_t id)
+{
+    const struct channel *channel = find_channel(client, id);
+    return channel ? channel_read_bytes_max(channel) : BULK_FLOW_FIRST_BYTES;
 }
 
 /* --- shards --------------------------------------------------------------------------------------------------- */

@@ -23,7 +23,7 @@
  *
  * Limits: at most CLIENT_INFLIGHT_MAX requests are in flight, with at most CLIENT_OUTPUT_BYTES buffered; further
  * requests are queued. Above CLIENT_REQUESTS_MAX requests or CLIENT_HELD_BYTES_MAX encoded bytes for one shard, a
- * request fails with KV_BUSY.
+ * request fails with KV_BUSY. With leases, large reads and writes also wait for a window (bulk_flow.h).
  *
  * Leases: if on_lease, on_recall and on_unlinked are set, the client requests leases and renews them with pings.
  * Recalls and replies are delivered in the order in which the server sent them. A reply that arrives before a recall
@@ -159,6 +159,8 @@ void client_check_lease(struct client *client);
 
 /* Returns a low estimate of the Unix time at the node that has this inode, or 0 if it is unknown. Needs leases. */
 int64_t client_store_time_ms(const struct client *client, uint64_t id);
+/* Returns the length up to which a read of this inode may be extended by read-ahead (bulk_flow.h). Needs leases. */
+uint64_t client_read_bytes_max(const struct client *client, uint64_t id);
 
 struct backend *client_backend(struct client *client);
 

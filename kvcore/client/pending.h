@@ -24,6 +24,7 @@
 #define KV_CLIENT_PENDING_H
 
 #include "kvcore/base/buf.h"
+#include "kvcore/client/bulk_flow.h"
 #include "kvcore/client/link/stall.h"
 #include "kvcore/client/unsynced.h"
 #include "kvcore/rpc/backend.h"
@@ -53,6 +54,7 @@ struct pending_request {
     int64_t deadline_ms;        /* 0 if none */
     struct buf frame;
     struct unsynced_request unsynced;
+    struct bulk_request bulk;           /* used only by a channel that requests leases */
     TAILQ_ENTRY(pending_request) queue; /* in the table's list `free`, `waiting` or `sent` */
     TAILQ_ENTRY(pending_request) by_deadline;
     TAILQ_ENTRY(pending_request) by_ending;

@@ -275,7 +275,7 @@ int senders_add(struct senders *senders, struct conn *conn, uint32_t id, const s
                                   .next = senders->first,
                                   .pprev = &senders->first};
     link->work.data = link;
-    send_window_init(&link->window);
+    send_window_init(&link->window, SHARD_HEARTBEAT_MS);
     if (link->next)
         link->next->pprev = &link->next;
     senders->first = link;

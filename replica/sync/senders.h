@@ -15,10 +15,10 @@
 #define KV_REPLICA_SYNC_SENDERS_H
 
 #include "kvcore/net/conn.h"
+#include "kvcore/net/send_window.h"
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/recovery/full_sync.h"
 #include "kvcore/persist/recovery/log_reader.h"
-#include "replica/sync/send_window.h"
 #include "replica/sync/shard.h"
 #include "replica/sync/sync_codec.h"
 

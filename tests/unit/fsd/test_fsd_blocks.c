@@ -14,6 +14,7 @@ enum { BLOCK = META_CACHE_BLOCK_BYTES, FILE_BYTES = 100 * BLOCK, PAGE = 4096, ID
 
 static struct meta_cache cache;
 static struct kv_attr attr;
+static uint64_t ahead_bytes_max;
 static char contents[FILE_BYTES];
 static struct kv_request last_read; /* as sent to the server */
 
@@ -34,6 +35,7 @@ static int setup(void **state)
 {
     (void)state;
     attr = (struct kv_attr){.id = ID, .mode = S_IFREG, .nlink = 1, .size = FILE_BYTES, .leased = true};
+    ahead_bytes_max = UINT64_MAX;
     meta_cache_init(&cache, 1, NULL);
     cache.values.bytes_max = 64 << 20;
     meta_cache_set_enabled(&cache, true);
@@ -59,7 +61,7 @@ static bool read_file(uint64_t offset, uint64_t length, uint64_t options)
 {
     struct kv_request read = {KV_OP_READ, options, .inode = kv_ref_id(attr.id), .offset = offset, .length = length};
     struct kv_reply reply;
-    if (!meta_cache_serve_direct(&cache, &read, 0, &reply)) {
+    if (!meta_cache_serve_direct(&cache, &read, 0, ahead_bytes_max, &reply)) {
         assert_true(read.offset <= offset && read.offset + read.length >= offset + length);
         struct meta_cache_request sent = meta_cache_on_request(&cache, &read);
         meta_cache_fill_blocks(&cache, attr.id, &sent, range_of(read.offset, read.length));

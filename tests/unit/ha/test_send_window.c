@@ -1,5 +1,6 @@
 /* Tests the send window on a model link with a fixed bandwidth, a latency with jitter, and an unbounded queue. */
-#include "replica/sync/send_window.h"
+#include "kvcore/net/send_window.h"
+#include "replica/sync/shard.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -33,7 +34,7 @@ static struct result transfer(uint64_t bytes_per_ms, int64_t first_ms, int64_t l
     struct result result = {0};
     uint64_t flight_bytes = 0, total_bytes = 0;
     int64_t now_us = 0, link_free_us = 0;
-    send_window_init(&window);
+    send_window_init(&window, SHARD_HEARTBEAT_MS);
     for (size_t head = 0, tail = 0; now_us < DURATION_US; head++) {
         for (; flight_bytes < window.bytes; tail++) {
             uint64_t bytes = send_window_piece_bytes(&window);
