@@ -32,6 +32,12 @@ static bool may_be_mapped(const struct fs *fs, uint64_t id)
     return state->contents != PART_ABSENT && (fs_has_handles(fs) ? fs_is_open(fs, id) : state->is_file);
 }
 
+/* The refresh of an open file shows whether its data has changed, and only then drops the pages. */
+static bool awaits_data_version(const struct fs *fs, uint64_t id)
+{
+    return fs_is_open(fs, id) && attr_barrier_state(&fs->barrier, id)->bytes > INLINE_BYTES_MAX;
+}
+
 /* Runs when the mount has leases again. An earlier drop would block programs that run from the mount. */
 static void refresh_open_files(struct recalls *recalls)
 {
@@ -344,7 +350,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
     }
     for (size_t i = 0; i < recall->count && recalls->started; i++) {
         struct kv_invalidation widened = recall->invalidations[i], *change = &widened;
-        if (change->kind == KV_INVAL_ATTR && may_be_mapped(recalls->fs, change->id))
+        if (change->kind == KV_INVAL_ATTR && may_be_mapped(recalls->fs, change->id) &&
+            !awaits_data_version(recalls->fs, change->id))
             change->kind = KV_INVAL_DATA;
         if (change->kind == KV_INVAL_ALL && may_be_mapped(recalls->fs, change->id))
             notifier_inode(recalls->notifier, change->id, true);

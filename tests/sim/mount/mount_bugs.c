@@ -8,6 +8,7 @@
 #include "fsd/request/inode_refresh.h"
 #include "fsd/request/recalls.h"
 #include "fsd/request/writeback.h"
+#include "kvcore/coherence/leases.h"
 #include "tests/sim/mount/mount_run.h"
 
 WRAP(writeback_on_write_loss);
@@ -26,6 +27,8 @@ WRAP(attr_barrier_may_zero);
 WRAP(recent_resizes_add);
 WRAP(kernel_reply_open);
 WRAP(meta_cache_write_value);
+WRAP(meta_cache_restore_value);
+WRAP(leases_subscribe);
 WRAP(recalls_on_recall);
 WRAP(open_files_find_inode);
 
@@ -55,6 +58,8 @@ static bool keeps_contents(const struct inode_state *before, const struct inode_
 {
     if (event->kind != INODE_FETCHED || after->contents != PART_STALE)
         return false;
+    if (run_has_bug(BUG_OLD_DATA_VERSION))
+        return event->attr->data_version && before->contents == PART_CURRENT;
     return run_has_bug(before->mtime_hash == after->mtime_hash ? BUG_HIDDEN_CHANGE : BUG_UNLEASED_PAGES);
 }
 
@@ -153,7 +158,21 @@ uint64_t __wrap_meta_cache_write_value(struct meta_cache *cache, const struct kv
     return is_skipped ? request->inode.id : __real_meta_cache_write_value(cache, request);
 }
 
-/* Any recall drops the pages of an open file, which would mask most effects of these two bugs. */
+void __wrap_meta_cache_restore_value(struct meta_cache *cache, struct cached_inode *inode)
+{
+    uint64_t data_version = inode->attr.data_version;
+    if (run_has_bug(BUG_RETAINED_BLOCKS))
+        inode->attr.data_version = 1;
+    __real_meta_cache_restore_value(cache, inode);
+    inode->attr.data_version = data_version;
+}
+
+bool __wrap_leases_subscribe(struct leases *leases, struct lease_holder *holder, uint64_t id)
+{
+    return run_has_bug(BUG_NO_SUBSCRIPTION) || __real_leases_subscribe(leases, holder, id);
+}
+
+/* Any recall drops the pages of a small open file, which would mask most effects of these two bugs. */
 void __wrap_recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
 {
     hides_open_files = run_has_bug(BUG_UNLEASED_PAGES) || run_has_bug(BUG_HIDDEN_CHANGE);

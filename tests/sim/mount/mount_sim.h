@@ -94,6 +94,9 @@
     X(STALE_LOCK, "stale-lock")               /* a lock is granted without a refresh */                                \
     X(CACHED_APPEND, "cached-append")         /* an append goes through the page cache */                              \
     X(ZEROED_WRITE, "zeroed-write")           /* a write neither waits for a resize nor is checked after one */        \
+    X(OLD_DATA_VERSION, "old-data-version")   /* any data version keeps the pages */                                   \
+    X(RETAINED_BLOCKS, "retained-blocks")     /* retained blocks return whatever the data version is */                \
+    X(NO_SUBSCRIPTION, "no-subscription")     /* a refresh without a lease learns of no further change */              \
     X(STALE_BLOCKS, "stale-blocks")           /* the mount's own write leaves its cached blocks unchanged */           \
     X(SHORT_READ, "short-read")               /* a READ does not wait for the kernel's size */
 

@@ -353,6 +353,48 @@ static void reply_without_an_owner_is_not_sent(void **state)
     waits_close(&waits);
 }
 
+static void count_change(void *user, struct lease_holder *holder, const struct kv_invalidation *change,
+                         uint64_t recall_seq)
+{
+    (void)holder;
+    (void)change;
+    (void)recall_seq;
+    ++*(unsigned *)user;
+}
+
+/* Returns whether a write to inode 1 waits for the first holder. */
+static bool write_waits(struct leases *leases)
+{
+    memset(&last_recall, 0, sizeof last_recall);
+    leases_recall(leases, &(struct kv_invalidation){.id = 1, .kind = KV_INVAL_DATA}, NULL, 0);
+    leases_advance_seq(holders);
+    return last_recall.recall_seq[0];
+}
+
+static void subscription_delays_no_writer_and_weakens_no_lease(void **state)
+{
+    (void)state;
+    struct leases leases;
+    unsigned changes = 0;
+    assert_int_equal(leases_init(&leases, 1, on_recall, &changes), 0);
+    leases.on_subscribed_change = count_change;
+    assert_int_equal(leases_join(&leases, holders), 0);
+    assert_true(leases_subscribe(&leases, holders, 1));
+    assert_false(write_waits(&leases));
+    assert_false(write_waits(&leases));
+    assert_int_equal(changes, 1);
+
+    assert_true(leases_subscribe(&leases, holders, 1));
+    assert_true(leases_grant(&leases, holders, 1, true, 0));
+    assert_false(leases_subscribe(&leases, holders, 1));
+    assert_true(write_waits(&leases));
+    assert_true(leases_subscribe(&leases, holders, 1));
+    assert_true(write_waits(&leases)); /* the recall of the lease is still unacknowledged */
+    assert_int_equal(changes, 2);
+    assert_int_equal(leases.count, 0);
+    leases_close(&leases);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -365,6 +407,7 @@ int main(void)
         cmocka_unit_test(entry_lease_survives_a_permission_change),
         cmocka_unit_test(reply_is_released_when_all_holders_acknowledge_or_leave),
         cmocka_unit_test(reply_without_an_owner_is_not_sent),
+        cmocka_unit_test(subscription_delays_no_writer_and_weakens_no_lease),
     };
     return cmocka_run_group_tests_name("leases", tests, NULL, NULL);
 }

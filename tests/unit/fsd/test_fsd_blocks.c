@@ -232,6 +232,52 @@ static void quiet_time_follows_from_the_timestamps(void **state)
     }
 }
 
+/* Caches the first block, and then changes only the attributes, as another host would. */
+static void read_and_recall_attr(void)
+{
+    attr.version++;
+    attr.data_version = 0;
+    recall_and_lease();
+    assert_false(read_file(0, PAGE, 0));
+    attr.data_version = attr.version++;
+    meta_cache_recall(&cache, &(struct kv_invalidation){.id = ID, .kind = KV_INVAL_ATTR});
+}
+
+static void blocks_return_with_a_lease_on_the_same_data(void **state)
+{
+    (void)state;
+    read_and_recall_attr();
+    assert_false(read_file(0, PAGE, 0));
+    lease_file();
+    assert_true(read_file(0, PAGE, 0));
+}
+
+static void retained_blocks_end_with_any_write_or_a_reconnect(void **state)
+{
+    (void)state;
+    read_and_recall_attr();
+    attr.data_version = attr.version++;
+    lease_file();
+    assert_int_equal(cache.values.bytes, 0);
+    read_and_recall_attr();
+    struct meta_cache_request write = begin_write(0, PAGE);
+    assert_int_equal(cache.values.bytes, 0);
+    end_write(write);
+    read_and_recall_attr();
+    meta_cache_set_enabled(&cache, true);
+    assert_int_equal(cache.values.bytes, 0);
+}
+
+static void slow_link_limits_read_ahead_but_not_the_read(void **state)
+{
+    (void)state;
+    ahead_bytes_max = 2 * BLOCK;
+    assert_false(read_file(0, BLOCK, 0));
+    assert_int_equal(last_read.length, 2 * BLOCK);
+    assert_false(read_file(2 * BLOCK, 5 * BLOCK, 0));
+    assert_int_equal(last_read.length, 5 * BLOCK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -243,6 +289,9 @@ int main(void)
         cmocka_unit_test_setup_teardown(only_a_repeated_read_is_served_under_a_lock, setup, teardown),
         cmocka_unit_test_setup_teardown(first_hit_is_reported_as_a_use, setup, teardown),
         cmocka_unit_test(quiet_time_follows_from_the_timestamps),
+        cmocka_unit_test_setup_teardown(blocks_return_with_a_lease_on_the_same_data, setup, teardown),
+        cmocka_unit_test_setup_teardown(retained_blocks_end_with_any_write_or_a_reconnect, setup, teardown),
+        cmocka_unit_test_setup_teardown(slow_link_limits_read_ahead_but_not_the_read, setup, teardown),
     };
     return cmocka_run_group_tests_name("fsd_blocks", tests, NULL, NULL);
 }

@@ -233,6 +233,30 @@ static void size_of_a_direct_write_does_not_fit_the_cached_pages(void **state)
     assert_true(inode_state_hides_reply(&inode));
 }
 
+static void pages_survive_new_attributes_only_with_an_old_data_version(void **state)
+{
+    (void)state;
+    const struct {
+        enum inode_event_kind end;
+        uint64_t data_version;
+        unsigned stale;
+    } cases[] = {
+        {INODE_LEASE_ENDED, 1, 0},
+        {INODE_LEASE_ENDED, 2, INODE_CONTENTS},
+        {INODE_LEASE_ENDED, 0, INODE_CONTENTS},
+        {INODE_ALL_LEASES_ENDED, 1, INODE_CONTENTS},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        start(S_IFREG);
+        STEP(INODE_PAGES_READ, .end = 10);
+        STEP(cases[i].end);
+        attr.version = 3;
+        attr.data_version = cases[i].data_version;
+        fetch(READER);
+        assert_stale(cases[i].stale);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -250,6 +274,7 @@ int main(void)
         cmocka_unit_test(listing_that_starts_in_the_cache_ends_no_other),
         cmocka_unit_test(size_of_a_direct_write_does_not_fit_the_cached_pages),
         cmocka_unit_test(changed_name_invalidates_the_replies_of_other_threads),
+        cmocka_unit_test(pages_survive_new_attributes_only_with_an_old_data_version),
     };
     return cmocka_run_group_tests_name("fsd_inode_state", tests, NULL, NULL);
 }

@@ -1,0 +1,122 @@
+/* Tests the order of a mount's requests, and its windows on a model link with an unbounded queue. */
+#include "kvcore/client/bulk_flow.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <sys/param.h>
+
+#include <cmocka.h>
+
+enum { PIECE = 128 << 10, FLIGHT_MAX = 256, DURATION_MS = 30000 };
+
+static struct bulk_flow flow;
+
+static struct bulk_request describe(enum kv_op op, uint64_t id, uint64_t bytes)
+{
+    return bulk_flow_describe(&(struct kv_request){op, .inode = kv_ref_id(id), .value.len = bytes, .length = bytes});
+}
+
+static bool admits(enum kv_op op, uint64_t id, uint64_t bytes)
+{
+    struct bulk_request request = describe(op, id, bytes);
+    return bulk_flow_admit(&flow, &request, 0);
+}
+
+/* Fills a window, so that a request for inode 2 is held. */
+static void fill(enum kv_op op)
+{
+    bulk_flow_init(&flow, 0);
+    assert_true(admits(op, 1, 2 * BULK_FLOW_FIRST_BYTES));
+    assert_false(bulk_flow_needs_probe(&flow));
+    assert_false(admits(op, 2, PIECE));
+    assert_true(bulk_flow_needs_probe(&flow));
+}
+
+static void only_requests_for_the_same_file_follow_a_held_read(void **state)
+{
+    (void)state;
+    fill(KV_OP_READ);
+    assert_true(admits(KV_OP_READ, 3, 4096));
+    assert_true(admits(KV_OP_WRITE, 3, PIECE));
+    assert_true(admits(KV_OP_RENAME, 4, 0));
+    assert_false(admits(KV_OP_UNLOCK, 2, 0));
+}
+
+static void dependent_changes_follow_a_held_write(void **state)
+{
+    (void)state;
+    fill(KV_OP_WRITE);
+    assert_false(admits(KV_OP_APPEND, 2, 1));
+    assert_false(admits(KV_OP_READ, 2, 1));
+    assert_true(admits(KV_OP_WRITE, 3, 1));
+    assert_false(admits(KV_OP_RENAME, 4, 0));
+    assert_false(admits(KV_OP_STAT, 4, 0));
+    assert_false(admits(KV_OP_CREATE, 5, 0));
+    assert_true(admits(KV_OP_STAT, 6, 0));
+    assert_true(admits(KV_OP_PING, 0, 0));
+}
+
+static void write_that_waits_at_the_node_leaves_the_window(void **state)
+{
+    (void)state;
+    struct bulk_request ping = describe(KV_OP_PING, 0, 0);
+    fill(KV_OP_WRITE);
+    assert_true(bulk_flow_admit(&flow, &ping, 0));
+    bulk_flow_on_reply(&flow, &ping, 0, 1000);
+    bulk_flow_begin_pass(&flow);
+    assert_true(admits(KV_OP_WRITE, 2, PIECE));
+}
+
+static void one_fast_reply_allows_the_full_read_ahead(void **state)
+{
+    (void)state;
+    struct bulk_request read = describe(KV_OP_READ, 1, PIECE);
+    bulk_flow_init(&flow, 100);
+    assert_true(bulk_flow_admit(&flow, &read, 0));
+    bulk_flow_on_reply(&flow, &read, PIECE, 102);
+    assert_int_equal(bulk_flow_read_bytes_max(&flow), 2 << 20);
+}
+
+static void expect_full_link_and_short_queue(enum kv_op op, int64_t bytes_per_ms, int64_t round_trip_ms)
+{
+    struct bulk_request requests[FLIGHT_MAX];
+    int64_t replies_us[FLIGHT_MAX] = {0}, now_us = 0, link_free_us = 0;
+    size_t head = 0, tail = 0;
+    bulk_flow_init(&flow, round_trip_ms);
+    for (; now_us < DURATION_MS * 1000; head++) {
+        for (bulk_flow_begin_pass(&flow); tail - head < FLIGHT_MAX; tail++) {
+            requests[tail % FLIGHT_MAX] = describe(op, 1, PIECE);
+            if (!bulk_flow_admit(&flow, &requests[tail % FLIGHT_MAX], now_us / 1000))
+                break;
+            link_free_us = MAX(link_free_us, now_us) + PIECE * 1000 / bytes_per_ms;
+            replies_us[tail % FLIGHT_MAX] = link_free_us + round_trip_ms * 1000;
+            assert_in_range((link_free_us - now_us) / 1000, 0, 3 * BULK_FLOW_DELAY_MS);
+        }
+        now_us = replies_us[head % FLIGHT_MAX];
+        bulk_flow_on_reply(&flow, &requests[head % FLIGHT_MAX], op == KV_OP_READ ? PIECE : 0, now_us / 1000);
+    }
+    assert_in_range((int64_t)head * PIECE * 100 / (bytes_per_ms * DURATION_MS), 90, 100);
+}
+
+static void slow_fast_and_distant_links_are_full_with_a_short_queue(void **state)
+{
+    (void)state;
+    const int64_t bandwidths[] = {1250, 2500, 12500, 100000}, round_trips[] = {0, 20, 100, 300};
+    for (size_t i = 0; i < sizeof bandwidths / sizeof *bandwidths; i++)
+        for (size_t j = 0; j < sizeof round_trips / sizeof *round_trips; j++) {
+            expect_full_link_and_short_queue(KV_OP_READ, bandwidths[i], round_trips[j]);
+            expect_full_link_and_short_queue(KV_OP_WRITE, bandwidths[i], round_trips[j]);
+        }
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(only_requests_for_the_same_file_follow_a_held_read),
+        cmocka_unit_test(dependent_changes_follow_a_held_write),
+        cmocka_unit_test(write_that_waits_at_the_node_leaves_the_window),
+        cmocka_unit_test(one_fast_reply_allows_the_full_read_ahead),
+        cmocka_unit_test(slow_fast_and_distant_links_are_full_with_a_short_queue),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
