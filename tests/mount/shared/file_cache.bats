@@ -63,3 +63,21 @@ check_metadata_changes() {
     is 4 cat <&4
     exec 4<&-
 }
+
+@test "only a session that supports data versions gets them" {
+    start_server
+    seq 50000 | kv set file
+    kv expire file 1h
+    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 - "$KV_STORE" <<'END'
+import sys
+from raw_client import RawClient
+
+client = RawClient(sys.argv[1])
+client.call("hello", {"lease": True})
+attr = client.call("stat", [1, "file"])
+assert attr[14:] == [True], attr
+assert client.call("stat", attr[0], {"traverse": True}) == attr
+client.call("supports", "file_cache")
+assert client.call("stat", attr[0])[14:] == [True, attr[1] - 1]
+END
+}
