@@ -384,6 +384,7 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
                                             .mount = kvfs->label,
                                             .timeout_ms = options->timeout_ms,
                                             .probes_protocol = true,
+                                            .accepts_cache_lease = !options->longlease,
                                             .for_mount = true,
                                             .root_wait_ms = options->timeo_ms};
     struct client *client = NULL;

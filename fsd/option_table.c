@@ -59,6 +59,10 @@ const struct mount_option option_table[] = {
      .error[ON_REDIS] = "does not apply to a mount of Redis" OMIT},
     {"nolock", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(nolock),
      .help = "keep file locks local to this mount, as NFS does; opens and closes are then faster"},
+    {"longlease", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(longlease), REMOTE_ONLY,
+     .help =
+         "decline the short cache lease: cached reads outlast longer outages, but this host can delay writers longer",
+     .error[ON_REDIS] = "a mount of Redis has no leases" OMIT},
     {"direct_io", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(direct_io),
      .help = "bypass the kernel's page cache for all reads and writes; cached reads are then slower",
      .error[ON_REDIS] = "does not apply to a mount of Redis" OMIT},

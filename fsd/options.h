@@ -58,6 +58,7 @@ struct options {
     bool submounts;            /* other file systems may be mounted inside this mount */
     bool writeback;            /* buffer writes and attribute changes */
     bool lazy_dir_times;       /* the times and link count of a busy directory may lag */
+    bool longlease;            /* decline the short cache lease */
     bool nolock;               /* the kernel manages file locks, for this mount only */
     bool direct_io;            /* every handle bypasses the page cache */
     bool remount;              /* only apply mount_flags to the existing mount */

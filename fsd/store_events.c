@@ -173,8 +173,14 @@ static void on_lease(void *user, bool held)
 static void on_trust(void *user, int64_t until_ms)
 {
     struct store_events *events = user;
-    events->lease_end_ms = events->fs->lease_end_ms = until_ms;
-    watchdog_set_deadline(&events->watchdog, until_ms);
+    events->lease_end_ms = events->fs->lease.session_end_ms = until_ms;
+}
+
+static void on_cache_lease(void *user, int64_t end_ms, bool is_shortened)
+{
+    struct store_events *events = user;
+    events->cache_end_ms = end_ms;
+    recalls_on_cache_lease(&events->recalls, end_ms, is_shortened);
 }
 
 static void on_recall(void *user, const struct kv_recall *recall)
@@ -257,13 +263,13 @@ static void on_state(void *user, bool connected, const struct errmsg *reason)
                   "password-file, or mount again",
                   message);
     else
-        log_warning("%s; requests %s", message, events->soft ? "fail until it is back" : "wait for it");
+        log_warning("%s; requests %s", message, events->timeout_ms ? "fail until it is back" : "wait for it");
 }
 
 void store_events_init_server(struct store_events *events, struct fs *fs, uv_loop_t *loop,
                               struct client_options *options)
 {
-    *events = (struct store_events){.fs = fs, .soft = options->timeout_ms};
+    *events = (struct store_events){.fs = fs, .timeout_ms = options->timeout_ms};
     recalls_init(&events->recalls, loop, fs, &events->notifier, acknowledge, events);
     events->recalls.watchdog = &events->watchdog;
     uv_timer_init(loop, &events->overdue_timer);
@@ -272,6 +278,7 @@ void store_events_init_server(struct store_events *events, struct fs *fs, uv_loo
     options->on_state = on_state;
     options->on_lease = on_lease;
     options->on_lease_deadline = on_trust;
+    options->on_cache_lease = on_cache_lease;
     options->on_recall = on_recall;
     options->on_restart = on_restart;
     options->on_connect = options->on_map = check_locks;
@@ -288,7 +295,10 @@ void store_events_init_server(struct store_events *events, struct fs *fs, uv_loo
 void store_events_attach(struct store_events *events)
 {
     struct fs *fs = events->fs;
-    fs->lease_end_ms = events->lease_end_ms;
+    fs->lease.session_end_ms = events->lease_end_ms;
+    cache_lease_renew(&fs->lease, events->cache_end_ms, false);
+    fs->lease_wait.client = events->client;
+    fs->lease_wait.timeout_ms = events->timeout_ms;
     fs->recalls = events->client ? &events->recalls : NULL;
     fs->notifier = &events->notifier;
     fs->inuse.send_keep = send_keep;
@@ -307,6 +317,7 @@ static void on_drained(void *user)
     fs_on_notified(events->fs);
     if (events->client) {
         recalls_on_notified(&events->recalls);
+        lease_wait_wake(events->fs);
         dir_follower_run(&events->follower); /* for recalls that were acknowledged while the notifier was stuck */
         if (uv_timer_get_due_in(&events->unpin_timer) > INUSE_FORGET_MS &&
             uv_is_active((uv_handle_t *)&events->unpin_timer))
@@ -362,11 +373,11 @@ void store_events_start(struct store_events *events, uv_loop_t *loop)
     if (!notifies)
         return;
     dir_follower_start(&events->follower, loop, fs, on_followed, events);
-    int rc = watchdog_start(&events->watchdog, fs->conn->fd, fs->mountpoint, &fs->inodes, !fs->submounts);
+    int rc = watchdog_start(&events->watchdog, fs->conn->fd, fs->mountpoint, &fs->inodes);
     if (rc < 0)
         log_warning("cannot start the watchdog: %s; if kvfs is stopped or killed, the mount may show stale data",
                     error_text(rc));
-    watchdog_set_deadline(&events->watchdog, events->lease_end_ms);
+    watchdog_set_deadline(&events->watchdog, fs->lease.end_ms);
 }
 
 static void on_notifier_stopped(void *user)
@@ -385,6 +396,7 @@ void store_events_stop(struct store_events *events, void (*on_stopped)(void *use
     dir_follower_stop(&events->follower);
     acknowledge_delayed(events);
     prefetcher_stop(&events->fs->prefetcher);
+    events->fs->lease_wait.client = NULL;
     if (events->client)
         client_abort(events->client);
     if (!notifier_stop(&events->notifier, on_notifier_stopped))
@@ -393,6 +405,7 @@ void store_events_stop(struct store_events *events, void (*on_stopped)(void *use
 
 void store_events_close(struct store_events *events)
 {
+    events->fs->lease_wait.client = NULL;
     open_reporter_stop(&events->reporter);
     fs_on_notified(events->fs);
     attr_barrier_stop(&events->fs->barrier);

@@ -162,13 +162,20 @@ uint64_t lookup_counts_get(const struct lookup_counts *inodes, uint64_t id)
 
 void lookup_counts_set_flag(struct lookup_counts *inodes, uint64_t id, enum lookup_flag flag)
 {
-    struct lookup_entry *entry = find(inodes, id);
+    struct lookup_entry *entry = id == ROOT_ID ? &inodes->root : find(inodes, id);
     if (entry)
         entry->flags |= flag;
 }
 
+void lookup_counts_clear_flag(struct lookup_counts *inodes, uint64_t id, enum lookup_flag flag)
+{
+    struct lookup_entry *entry = id == ROOT_ID ? &inodes->root : find(inodes, id);
+    if (entry)
+        entry->flags &= ~flag;
+}
+
 bool lookup_counts_has_flag(const struct lookup_counts *inodes, uint64_t id, enum lookup_flag flag)
 {
-    const struct lookup_entry *entry = find(inodes, id);
+    const struct lookup_entry *entry = id == ROOT_ID ? &inodes->root : find(inodes, id);
     return entry && entry->flags & flag;
 }

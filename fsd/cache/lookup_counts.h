@@ -47,12 +47,14 @@ struct kernel_owner {
 enum lookup_flag {
     LOOKUP_HIDDEN_SETID = 1, /* a reply has omitted set-id bits that a write was about to clear (ops_inode.c) */
     LOOKUP_DIRECTORY = 2,
+    LOOKUP_UNLEASED_NAMES = 4, /* see unleased_names.h */
+    LOOKUP_KEPT_OPEN = 8,      /* a program has kept the file open, so the watchdog expires it early */
 };
 
 struct lookup_entry {
     uint64_t id; /* 0 in an empty entry */
-    uint64_t lookups : 36;
-    uint64_t flags : 2;  /* enum lookup_flag */
+    uint64_t lookups : 34;
+    uint64_t flags : 4;  /* enum lookup_flag */
     uint64_t paged : 24; /* in minutes; 0 means never */
     uint64_t held : 1;
     uint64_t has_owner : 1;
@@ -103,8 +105,9 @@ struct inode_state *lookup_counts_state(struct lookup_counts *inodes, uint64_t i
 void lookup_counts_record_owner(struct lookup_counts *inodes, uint64_t id, struct kernel_owner owner, bool is_applied);
 struct kernel_owner lookup_counts_owner(const struct lookup_counts *inodes, uint64_t id);
 
-/* A flag stays set until the kernel forgets the inode. */
+/* A flag stays set until it is cleared or the kernel forgets the inode. */
 void lookup_counts_set_flag(struct lookup_counts *inodes, uint64_t id, enum lookup_flag flag);
+void lookup_counts_clear_flag(struct lookup_counts *inodes, uint64_t id, enum lookup_flag flag);
 bool lookup_counts_has_flag(const struct lookup_counts *inodes, uint64_t id, enum lookup_flag flag);
 
 /* Returns the inode's lookup count, which is 0 if the kernel does not reference it. */

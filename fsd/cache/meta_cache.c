@@ -59,8 +59,15 @@ static void drop_inode(struct meta_cache *cache, struct cached_inode *inode)
 
 static struct cached_inode *add_inode(struct meta_cache *cache, const struct kv_attr *attr)
 {
-    if (cache->inodes.count == META_CACHE_INODES)
-        drop_inode(cache, lru_table_oldest(&cache->inodes));
+    enum { CANDIDATES_MAX = 8 };
+    for (int i = 0; i < CANDIDATES_MAX && cache->inodes.count >= META_CACHE_INODES; i++) {
+        struct cached_inode *oldest = lru_table_oldest(&cache->inodes);
+        if (cache->inodes.count < 2 * META_CACHE_INODES && cache->is_pinned &&
+            cache->is_pinned(cache->user, &oldest->attr))
+            lru_table_find(&cache->inodes, oldest->attr.id); /* marks it as used */
+        else
+            drop_inode(cache, oldest);
+    }
     struct cached_inode *inode = lru_table_add(&cache->inodes, attr->id, sizeof *inode);
     if (!inode)
         return NULL;

@@ -113,6 +113,9 @@ struct meta_cache {
     size_t locking_writes;   /* writes in flight whose caller may hold a directory's lock */
     bool has_lazy_dir_times; /* the option lazydirtimes (meta_cache_history.c) */
     struct meta_cache_values values;
+    /* Returns whether to keep an inode beyond META_CACHE_INODES, up to twice that number. May be NULL. */
+    bool (*is_pinned)(void *user, const struct kv_attr *attr);
+    void *user;
     /* The fields below are private. */
     bool enabled;
     struct clock *clock;

@@ -37,7 +37,6 @@ struct watchdog_page {
     pid_t kvfs;
     char mountpoint[PATH_MAX];
     const struct lookup_counts *inodes; /* an address in kvfs's memory */
-    atomic_bool caches_names;           /* the kernel may cache dentries */
 };
 
 /* --- the kvfs process --- */
@@ -88,8 +87,7 @@ static int spawn(int fuse_fd, int page_fd, pid_t *ret_pid)
     return -rc;
 }
 
-int watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint, const struct lookup_counts *inodes,
-                   bool caches_names)
+int watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint, const struct lookup_counts *inodes)
 {
     struct watchdog_page *page = NULL;
     int page_fd = page_new(&page);
@@ -97,7 +95,6 @@ int watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoin
         return page_fd;
     page->kvfs = getpid();
     page->inodes = inodes;
-    page->caches_names = caches_names;
     snprintf(page->mountpoint, sizeof page->mountpoint, "%s", mountpoint);
     int rc = spawn(fuse_fd, page_fd, &watchdog->pid);
     close(page_fd);
@@ -115,12 +112,6 @@ void watchdog_set_deadline(struct watchdog *watchdog, int64_t until_ms)
 {
     if (watchdog->page)
         atomic_store(&watchdog->page->until_ms, until_ms);
-}
-
-void watchdog_disable_epochs(struct watchdog *watchdog)
-{
-    if (watchdog->page)
-        watchdog->page->caches_names = false;
 }
 
 void watchdog_stop(struct watchdog *watchdog)
@@ -142,20 +133,22 @@ static bool read_memory(pid_t pid, const void *from, void *to, size_t bytes)
     return process_vm_readv(pid, &local, 1, &remote, 1, 0) == (ssize_t)bytes;
 }
 
-/* Errors are ignored: an inode that the kernel has already forgotten needs no invalidation. */
-static void expire_inodes(struct kernel_conn *conn, const struct watchdog_page *page)
+/* Expires either the directories and open files, which are urgent, or the other inodes. Stops at a renewal.
+ * Errors are ignored: an inode that the kernel has already forgotten needs no invalidation. */
+static void expire_inodes(struct kernel_conn *conn, const struct watchdog_page *page, int64_t until_ms, bool urgent)
 {
     static struct lookup_entry entries[ENTRIES_PER_READ];
     struct lookup_counts inodes = {0};
     kernel_notify_attrs(conn, FUSE_ROOT_ID);
     if (!read_memory(page->kvfs, page->inodes, &inodes, sizeof inodes))
         return;
-    for (size_t at = 0, count; at < inodes.capacity; at += count) {
+    for (size_t at = 0, count; at < inodes.capacity && (page->until_ms == until_ms || page->until_ms <= clock_now_ms());
+         at += count) {
         count = inodes.capacity - at < ENTRIES_PER_READ ? inodes.capacity - at : ENTRIES_PER_READ;
         if (!read_memory(page->kvfs, inodes.entries + at, entries, count * sizeof *entries))
             return;
         for (size_t i = 0; i < count; i++)
-            if (entries[i].id)
+            if (entries[i].id && urgent == ((entries[i].flags & (LOOKUP_DIRECTORY | LOOKUP_KEPT_OPEN)) != 0))
                 kernel_notify_attrs(conn, ino_of_id(entries[i].id));
     }
 }
@@ -165,7 +158,7 @@ static void expire_inodes(struct kernel_conn *conn, const struct watchdog_page *
  * deadline does not wake the watchdog. */
 static bool wait_for_exit(int kvfs, int timer, int64_t until_ms, int64_t done_ms)
 {
-    enum { POLL_MS = 1000 };
+    enum { POLL_MS = 500 };
     int64_t at_ms = until_ms && until_ms != done_ms ? until_ms + DELAY_MS : 0; /* 0 disarms the timer */
     struct itimerspec when = {.it_value = {at_ms / 1000, at_ms % 1000 * 1000000}};
     struct pollfd fds[] = {{.fd = kvfs, .events = POLLIN}, {.fd = timer, .events = POLLIN}};
@@ -228,9 +221,8 @@ int watchdog_main(void)
             abort_connection(connection, page->mountpoint);
         if (!until_ms || until_ms == done_ms || clock_now_ms() < until_ms + DELAY_MS)
             continue;
-        if (page->caches_names)
-            kernel_notify_epoch(&conn);
-        expire_inodes(&conn, page);
+        expire_inodes(&conn, page, until_ms, true);
+        expire_inodes(&conn, page, until_ms, false);
         done_ms = until_ms;
     }
     kernel_notify_epoch(&conn);

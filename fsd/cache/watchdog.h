@@ -1,16 +1,16 @@
 /* The watchdog: a small helper process that invalidates the kernel's caches when kvfs cannot, because kvfs was killed
  * or has been stopped for longer than its leases last (SIGSTOP, a debugger, a host that is out of memory).
  *
- *   kvfs ── lease deadline ──> shared page <── checks at the deadline ── watchdog ── epoch, attributes ──> kernel
+ *   kvfs ── lease deadline ──> shared page <── checks at the deadline ── watchdog ── attributes ──> kernel
  *
- * The kernel caches dentries and attributes without a timeout (recalls.h), and only a write to the FUSE device
+ * The kernel caches most attributes without a timeout (cache_lease.h), and only a write to the FUSE device
  * invalidates them. The watchdog is a process because a thread would be stopped together with kvfs. It is started with
  * execve(2), so it costs a few hundred KiB and no copy of the store's memory. It keeps the device open, so the mount of
  * a killed kvfs is disconnected only after the watchdog has invalidated the caches and exited, which takes less than a
  * millisecond.
  *
- * The watchdog's notifications take no lock in the kernel. One increments the FUSE epoch, so that every name is looked
- * up again, and one for each inode invalidates its attributes. The watchdog reads the inode table from the memory of
+ * The watchdog's notifications take no lock in the kernel. When the cache lease ends, one for each inode invalidates
+ * its attributes. When kvfs exits, one increments the FUSE epoch. The watchdog reads the inode table from the memory of
  * the stopped kvfs (process_vm_readv(2)). If kvfs was killed, that table is gone, and a program that has a file open
  * may still read its cached pages.
  *
@@ -38,17 +38,11 @@ struct watchdog {
     struct watchdog_page *page;
 };
 
-/* Starts the watchdog. Borrows the device and `inodes`. `caches_names` is true if the kernel may cache dentries.
- * Returns -errno on failure. */
-int watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint, const struct lookup_counts *inodes,
-                   bool caches_names);
+/* Starts the watchdog. Borrows the device and `inodes`. Returns -errno on failure. */
+int watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint, const struct lookup_counts *inodes);
 
 /* Sets the time, on clock_mono_ms, until which the kernel's caches are valid. 0 means that they never expire. */
 void watchdog_set_deadline(struct watchdog *watchdog, int64_t until_ms);
-
-/* Stops the watchdog from incrementing the epoch while kvfs is alive. Call it once the kernel caches no more dentries
- * (overlay.h). */
-void watchdog_disable_epochs(struct watchdog *watchdog);
 
 /* Terminates the watchdog. On return, its descriptor of the device is closed. */
 void watchdog_stop(struct watchdog *watchdog);

@@ -61,7 +61,7 @@ void direct_read_start(struct kernel_request *req, uint64_t id, uint64_t offset,
         return;
     call->offset = offset;
     call->size = size;
-    call->uses_blocks = !(flags & O_DIRECT) && fs->leased && fs->meta_cache.values.bytes_max;
+    call->uses_blocks = !(flags & O_DIRECT) && fs->lease.is_held && fs->meta_cache.values.bytes_max;
     call->is_open_file = true; /* the stat is fenced like the read */
     call->is_direct = !call->uses_blocks;
     call->second = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)};

@@ -154,7 +154,7 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
     };
     if (!plus)
         request.options |= KV_OPT_SHORT;
-    else if (call->fs->leased)
+    else if (call->fs->lease.is_held)
         request.options |= KV_OPT_LEASE | KV_OPT_LONG;
     fs_submit(call, &request);
 }

@@ -20,7 +20,7 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
     struct fs *fs = fs_of(req);
     if (control_files_getattr(req, ino))
         return;
-    if (ino == FUSE_ROOT_ID && !backend_connected(fs->backend)) {
+    if (ino == FUSE_ROOT_ID && (!backend_connected(fs->backend) || cache_lease_is_outage(&fs->lease, clock_now_ms()))) {
         fs_reply_last_known_root(req);
         return;
     }

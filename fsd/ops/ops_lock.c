@@ -105,7 +105,8 @@ static const struct kv_request *finish_refresh(struct fs_call *call, const struc
 {
     struct fs *fs = call->fs;
     call->finish = finish_lock;
-    if (reply->error || call->lock.lost_leases != fs->recalls->lost || (fs->leased && !fs_has_leases(fs))) {
+    if (reply->error || call->lock.lost_leases != fs->recalls->lost ||
+        (fs->lease.is_held && !cache_lease_has_session(&fs->lease, clock_now_ms()))) {
         call->lock.has_unrecorded_grant = true;
         int rc = call->waits && call->req->is_interrupted ? -EINTR : reply->error;
         return rc ? complete_lock(call, rc, NULL) : &call->second;

@@ -94,7 +94,7 @@ static bool should_retry(struct delayed_read *read, bool has_data)
                         (!has_data && wait->kernel_bytes > wait->attr.size);
     const struct fs *fs = fs_of(read->req);
     uint64_t now_ms = uv_now(fs->deadlines.timer.loop);
-    if (!is_too_short || !fs->leased ||
+    if (!is_too_short || !fs->lease.is_held ||
         (!read->req->is_interrupted && inode_probe_thread_state(read->req->caller.pid) == 'D'))
         return false;
     if (!read->retry_end_ms)
@@ -163,7 +163,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     if (reply->error || writeback_is_dirty(call->fs, call->id))
         return finish_data(call, reply);
     /* The next mapping of a direct handle drops these pages. */
-    if (call->fs->leased && call->sent.number && open_files_is_direct(&call->fs->open_files, call->req->fh))
+    if (call->fs->lease.is_held && call->sent.number && open_files_is_direct(&call->fs->open_files, call->req->fh))
         meta_cache_fill_blocks(&call->fs->meta_cache, call->id, &call->sent, kv_reply_bytes(reply));
     bool is_short = reply->bytes < call->size, shows_end = is_short && (reply->bytes || !call->offset);
     const struct inode_event end = {.kind = INODE_END_SEEN, .end = call->offset + reply->bytes};
@@ -172,7 +172,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     else if (is_short && state->bytes > call->offset)
         return request_attr(call);
     bool is_delayed = inode_state_delays_read(state, is_short);
-    if (is_delayed || (call->fs->leased && (!state->is_leased || state->contents != PART_CURRENT)))
+    if (is_delayed || (call->fs->lease.is_held && (!state->is_leased || state->contents != PART_CURRENT)))
         keep_data(call, state, reply);
     if (!is_delayed)
         return finish_data(call, reply);
@@ -214,7 +214,7 @@ static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset,
     call->offset = offset;
     call->size = size;
     call->retry_end_ms = retry_end_ms;
-    bool needs_lease = (fs->leased || !fs->backend->shared) && fs_kernel_has_inode(fs, id) &&
+    bool needs_lease = (fs->lease.is_held || !fs->backend->shared) && fs_kernel_has_inode(fs, id) &&
                        !attr_barrier_state(&fs->barrier, id)->is_leased;
     fs_submit(call, needs_lease ? request_attr(call) : request_data(call));
 }

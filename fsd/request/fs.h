@@ -30,6 +30,7 @@
 #define KV_FSD_REQUEST_FS_H
 
 #include "fsd/cache/attr.h"
+#include "fsd/cache/cache_lease.h"
 #include "fsd/cache/dentries.h"
 #include "fsd/cache/inuse_replies.h"
 #include "fsd/cache/kept_reads.h"
@@ -48,9 +49,11 @@
 #include "fsd/request/direct_io.h"
 #include "fsd/request/fence.h"
 #include "fsd/request/inode_refresh.h"
+#include "fsd/request/lease_wait.h"
 #include "fsd/request/moved_dirs.h"
 #include "fsd/request/prefetcher.h"
 #include "fsd/request/trace.h"
+#include "fsd/request/unleased_names.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/clock.h"
@@ -157,15 +160,16 @@ struct fs {
     bool has_pending_names;
     struct pending_names pending_names;
     struct buf pending_ids; /* the inodes that such clients have changed since */
-    bool leased;            /* the kernel may cache replies that the server marks as leased, until they are recalled */
-    bool caches_entries;    /* the kernel may also cache dentries (recalls.h) */
+    struct cache_lease lease;
+    struct lease_wait lease_wait;
+    struct unleased_names unleased_names;
+    bool caches_entries; /* the kernel may cache dentries (recalls.h) */
     /* The mount reads from a replica, which lags slightly and sends no recalls. The kernel therefore caches each reply
      * only for FS_REPLICA_CACHE_MS. */
     bool from_replica;
     bool no_negative_dentries; /* the kernel must not cache negative lookups (kernel.h) */
     struct bytes subdir;       /* the key of the mounted directory; empty for the whole store (subdir.h) */
     bool submounts;            /* other file systems may be mounted inside, so no dentries are cached (recalls.h) */
-    int64_t lease_end_ms;      /* when the leases expire, on clock_mono_ms */
     /* counts recalls and gains or losses of leases (fs_is_overtaken) */
     uint64_t recall_count;
     struct lock_release *lock_release;      /* NULL if the kernel manages locks, for this host only */
@@ -291,7 +295,10 @@ void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, doubl
 void fs_reply_last_known_root(struct kernel_request *req);
 /* Returns whether the leases are valid, so that the mount's cache may be used. Checks the clock, because the leases
  * may have expired while kvfs was stopped or the host was suspended, before the loop has noticed. */
-static inline bool fs_has_leases(const struct fs *fs) { return fs->leased && clock_now_ms() < fs->lease_end_ms; }
+static inline bool fs_has_leases(const struct fs *fs)
+{
+    return fs->lease.is_held && cache_lease_is_valid(&fs->lease, clock_now_ms());
+}
 /* Returns the attributes with which a getattr can be served from the mount's cache, or NULL. */
 static inline const struct kv_attr *fs_cached_attr(struct fs *fs, uint64_t id, bool is_open_file)
 {

@@ -60,7 +60,7 @@ static const struct kv_request *finish_stat(struct fs_call *call, const struct k
 {
     struct fs *fs = call->fs;
     if (reply->error) {
-        if (fs->leased)
+        if (fs->lease.is_held)
             notifier_inode(fs->notifier, call->id, true);
         return NULL;
     }
@@ -82,7 +82,7 @@ static void start_refresh(struct fs *fs, uint64_t id)
 
 static bool needs_refresh(const struct fs *fs, uint64_t id)
 {
-    return fs->leased && !fs->barrier.is_stopped && fs_is_open(fs, id) && !inode_refresh_is_current(fs, id);
+    return fs->lease.is_held && !fs->barrier.is_stopped && fs_is_open(fs, id) && !inode_refresh_is_current(fs, id);
 }
 
 static int compare_ids(const void *a, const void *b) { return memcmp(a, b, sizeof(uint64_t)); }

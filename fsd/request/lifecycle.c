@@ -7,11 +7,19 @@
 
 #include <stdlib.h>
 
+/* The kernel requests these attributes again after each cache lease. */
+static bool is_pinned(void *user, const struct kv_attr *attr)
+{
+    return S_ISDIR(attr->mode) ? fs_kernel_has_inode(user, attr->id) : fs_is_open(user, attr->id);
+}
+
 int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struct attr_view *view)
 {
     uint64_t seed = random_nonzero();
     *fs = (struct fs){.backend = backend, .view = *view};
     meta_cache_init(&fs->meta_cache, seed, clock_system());
+    fs->meta_cache.is_pinned = is_pinned;
+    fs->meta_cache.user = fs;
     dentries_init(&fs->dentries, seed);
     prefetcher_init(&fs->prefetcher, loop, &fs->meta_cache, backend);
     fs->root = attr_placeholder_root(clock_real_ns(clock_system()));
@@ -22,7 +30,9 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
     contended_dirs_init(fs, loop);
     moved_dirs_init(fs, loop);
     inode_refresh_init(&fs->refresh, loop, fs);
-    fs->awaits_store = fs_awaits_store;
+    lease_wait_init(fs, loop);
+    unleased_names_init(fs, loop);
+    fs->awaits_store = lease_wait_awaits_store;
     attr_barrier_init(&fs->barrier, loop, fs);
     int rc = releases_init(&fs->releases, loop, backend);
     return rc < 0 ? rc : uv_timer_init(loop, &fs->deadlines.timer);
@@ -53,6 +63,8 @@ void fs_close(struct fs *fs)
     dentries_close(&fs->dentries);
     contended_dirs_close(fs);
     moved_dirs_close(fs);
+    lease_wait_close(fs);
+    unleased_names_close(fs);
     inode_refresh_close(&fs->refresh);
     kept_reads_close(&fs->kept_reads);
     pending_names_clear(&fs->pending_names);

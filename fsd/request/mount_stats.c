@@ -3,6 +3,7 @@
 #include "fsd/request/fs.h"
 #include "fsd/request/recalls.h"
 #include "fsd/request/writeback.h"
+#include "kvcore/client/client.h"
 
 #include <inttypes.h>
 
@@ -15,7 +16,7 @@ static const char *timeout_text(const struct fs *fs)
         return "1 s";
     if (!fs->backend->shared)
         return "unlimited";
-    return !fs->leased ? "none" : fs->caches_entries ? "leased" : "leased, names not";
+    return !fs->lease.is_held ? "none" : fs->caches_entries ? "leased" : "leased, names not";
 }
 
 static void add_calls(const struct call_meter *meter, struct kv_fields *fields)
@@ -63,6 +64,10 @@ static void add_caches(const struct fs *fs, struct kv_fields *fields)
     fields_gauge(fields, "cache.dentries", fs->dentries.count, "Directory entries that the kernel may have cached.");
     fields_counter(fields, "cache.hits", fs->meter.cache_hits, "Reading FUSE calls served from the mount's caches.");
     fields_counter(fields, "cache.misses", fs->meter.cache_misses, "Reading FUSE calls that waited for the server.");
+    fields_gauge(fields, "cache.lease_ms",
+                 fs->lease_wait.client ? (uint64_t)client_cache_lease_ms(fs->lease_wait.client) : 0,
+                 "The duration of the cache lease.");
+    fields_counter(fields, "cache.lease_waits", fs->lease_wait.count, "FUSE calls that waited for the cache lease.");
     fields_counter(fields, "recalls.received", fs->recalls->received, "Recalls received from the server.");
     fields_counter(fields, "recalls.stuck", fs->recalls->stuck, "Times that an invalidation blocked in the kernel.");
     fields_counter(fields, "leases.lost", fs->recalls->lost, "Times that the mount lost its leases and its caches.");

@@ -61,11 +61,19 @@ static void clear_pending(struct recalls *recalls)
     recalls->needs_notifier = false;
 }
 
+static void update_watchdog(const struct recalls *recalls)
+{
+    if (recalls->watchdog)
+        watchdog_set_deadline(recalls->watchdog, recalls->fs->lease.end_ms);
+}
+
 static void acknowledge(struct recalls *recalls)
 {
     uint64_t recall_seq = recalls->recall_seq;
     recalls->recall_seq = 0;
     clear_pending(recalls);
+    cache_lease_on_recalled(&recalls->fs->lease);
+    update_watchdog(recalls);
     if (recall_seq)
         recalls->acknowledge(recalls->user, recall_seq);
 }
@@ -75,8 +83,6 @@ static void end_epochs(void *user)
     struct recalls *recalls = user;
     recalls->uses_epochs = false;
     recalls->notifier->no_epochs = true;
-    if (recalls->watchdog)
-        watchdog_disable_epochs(recalls->watchdog);
     log_info("an overlay uses this mount as a layer: the kernel caches no names from now on");
 }
 
@@ -98,8 +104,8 @@ void recalls_start(struct recalls *recalls, bool notifies)
     fs->caches_entries = notifies && !fs->submounts && kernel_notify_epoch(fs->conn) == 0;
     recalls->uses_epochs = recalls->recalls_entries = fs->caches_entries;
     recalls->notifier->no_epochs = !fs->caches_entries;
-    fs->leased = notifies && recalls->has_leases;
-    meta_cache_set_enabled(&fs->meta_cache, fs->leased);
+    fs->lease.is_held = notifies && recalls->has_leases;
+    meta_cache_set_enabled(&fs->meta_cache, fs->lease.is_held);
 }
 
 void recalls_close(struct recalls *recalls)
@@ -141,7 +147,8 @@ static void expire_all(struct recalls *recalls)
     if (!recalls->started)
         return;
     attr_barrier_on_leases_ended(&fs->barrier);
-    notifier_begin_epoch(recalls->notifier, "the mount has lost its leases, or a write has completed late");
+    if (recalls->uses_epochs)
+        unleased_names_mark_all(fs);
     expire_attrs(fs, FUSE_ROOT_ID);
     for (size_t i = 0; i < fs->inodes.capacity; i++)
         if (fs->inodes.entries[i].id && !expire_attrs(fs, fs->inodes.entries[i].id))
@@ -152,19 +159,30 @@ static void on_expire_timer(uv_timer_t *timer) { expire_all(timer->data); }
 
 void recalls_expire_soon(struct recalls *recalls)
 {
-    meta_cache_set_enabled(&recalls->fs->meta_cache, recalls->fs->leased);
+    meta_cache_set_enabled(&recalls->fs->meta_cache, recalls->fs->lease.is_held);
     if (recalls->started)
         uv_timer_start(&recalls->expire_timer, on_expire_timer, 0, 0);
+}
+
+void recalls_on_cache_lease(struct recalls *recalls, int64_t end_ms, bool is_shortened)
+{
+    cache_lease_renew(&recalls->fs->lease, end_ms, recalls->recall_seq);
+    update_watchdog(recalls);
+    unleased_names_on_renewal(recalls->fs);
+    if (!is_shortened || !recalls->started)
+        return;
+    expire_all(recalls); /* the kernel has longer timeouts */
+    refresh_open_files(recalls);
 }
 
 void recalls_set_leased(struct recalls *recalls, bool has_leases)
 {
     struct fs *fs = recalls->fs;
     recalls->has_leases = has_leases;
-    fs->leased = has_leases && recalls->started;
+    fs->lease.is_held = has_leases && recalls->started;
     fs->recall_count++;
-    meta_cache_set_enabled(&fs->meta_cache, fs->leased);
-    if (fs->leased) {
+    meta_cache_set_enabled(&fs->meta_cache, fs->lease.is_held);
+    if (fs->lease.is_held) {
         for (struct open_file *file = LIST_FIRST(&fs->open_files.writers); file; file = LIST_NEXT(file, writer_link))
             file->inode->has_no_capability = false; /* the mount may have missed a recall */
         attr_barrier_on_leases_ended(&fs->barrier);
@@ -410,7 +428,9 @@ static void on_dentry_moved(struct recalls *recalls, const struct fs_dentry *fro
     overlay_on_rename(&recalls->overlay, to);
     if (!recalls->uses_epochs || !contended_dirs_may_be_valid(fs, from))
         return;
-    bool may_be_stale = is_pending(recalls, from) || contended_dirs_is_blocked(fs, from->dir);
+    unleased_names_on_rename(fs, from->dir, to);
+    bool may_be_stale =
+        is_pending(recalls, from) || unleased_names_has(fs, from->dir) || contended_dirs_is_blocked(fs, from->dir);
     if (!contended_dirs_on_rename(fs, from->dir, to, may_be_stale) ||
         (may_be_stale && !has_changed_inode(reply, from->id)))
         notifier_begin_epoch(recalls->notifier, "another host has replaced a file while this host renamed it");

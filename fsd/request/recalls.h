@@ -42,7 +42,8 @@
  * a notification for the old name is pending when a rename completes, the new name's directory is blocked first. That
  * does not stop a call in progress, so the epoch is incremented too if the cached inode never had the new name.
  *
- * Lost leases: when the leases end, all dentries and attributes are invalidated in the same lock-free way.
+ * Lost leases: when the leases end, all attributes are invalidated at once, and the dentries of each directory before
+ * its next use (unleased_names.h).
  */
 #ifndef KV_FSD_REQUEST_RECALLS_H
 #define KV_FSD_REQUEST_RECALLS_H
@@ -98,6 +99,8 @@ void recalls_start(struct recalls *recalls, bool notifies);
 void recalls_close(struct recalls *recalls);
 
 void recalls_set_leased(struct recalls *recalls, bool has_leases);
+/* See client_options.on_cache_lease. */
+void recalls_on_cache_lease(struct recalls *recalls, int64_t end_ms, bool is_shortened);
 void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall);
 /* Empties the mount's cache, and invalidates all of the kernel's caches in the next loop iteration. */
 void recalls_expire_soon(struct recalls *recalls);

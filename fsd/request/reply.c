@@ -4,6 +4,7 @@
 #include "fsd/request/writeback.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/client/client.h"
 #include "kvcore/os/clock.h"
 
 #include <stdlib.h>
@@ -17,7 +18,7 @@ bool fs_is_overtaken(const struct fs_call *call, uint64_t id)
 {
     struct fs *fs = call->fs;
     return call->recall_count != fs->recall_count &&
-           !(fs->leased && meta_cache_is_current(&fs->meta_cache, &call->sent, id));
+           !(fs->lease.is_held && meta_cache_is_current(&fs->meta_cache, &call->sent, id));
 }
 
 bool fs_may_cache(const struct fs_call *call, uint64_t id, bool leased)
@@ -25,7 +26,7 @@ bool fs_may_cache(const struct fs_call *call, uint64_t id, bool leased)
     const struct fs *fs = call->fs;
     bool is_overtaken =
         call->sent.op == KV_OP_STAT ? fs_is_overtaken(call, id) : call->recall_count != fs->recall_count;
-    return !fs->backend->shared || (leased && fs_has_leases(fs) && !is_overtaken);
+    return !fs->backend->shared || (leased && cache_lease_has_session(&fs->lease, clock_now_ms()) && !is_overtaken);
 }
 
 /* Only the reply to a write can be older than a recall that arrived before it. Buffered changes may hide another
@@ -34,8 +35,8 @@ bool fs_is_leased(const struct fs_call *call, const struct kv_attr *attr)
 {
     if (!call->fs->backend->shared)
         return call->recall_count == call->fs->recall_count;
-    return attr->leased && fs_has_leases(call->fs) && !writeback_is_dirty(call->fs, attr->id) &&
-           (!call->sent.is_write || !fs_is_overtaken(call, attr->id)) &&
+    return attr->leased && cache_lease_has_session(&call->fs->lease, clock_now_ms()) &&
+           !writeback_is_dirty(call->fs, attr->id) && (!call->sent.is_write || !fs_is_overtaken(call, attr->id)) &&
            meta_cache_lazy_ms(&call->fs->meta_cache, &call->sent, attr) < 0;
 }
 
@@ -66,11 +67,21 @@ static bool is_unchecked(const struct kernel_request *req)
            req->opcode != FUSE_STATX;
 }
 
+static bool has_shards(const struct fs *fs) { return fs->lease_wait.client && client_map(fs->lease_wait.client); }
+
+/* Without a cache lease, an inode may have left a shard whose recall has not arrived, and changed at another. */
+static void check_lease(struct fs *fs, uint64_t id)
+{
+    if (has_shards(fs) && !fs_has_leases(fs))
+        attr_barrier_note(&fs->barrier, id, INODE_LEASE_ENDED);
+}
+
 struct kv_attr fs_record_attr(const struct fs_call *call, const struct kv_attr *stored)
 {
     struct kv_attr attr = *stored;
     writeback_apply(call->fs, &attr);
     const struct inode_event event = {.kind = INODE_FETCHED, .attr = &attr, .is_leased = fs_is_leased(call, &attr)};
+    check_lease(call->fs, attr.id);
     attr_barrier_record(&call->fs->barrier, attr.id, &event);
     return attr;
 }
@@ -84,6 +95,7 @@ static const struct inode_state *record_reply(struct kernel_request *req, const 
                                       .is_leased = leased,
                                       .is_open = attr->size > INODE_SMALL_BYTES && fs_is_open(fs_of(req), attr->id),
                                       .thread = (uint32_t)req->caller.pid};
+    check_lease(fs_of(req), attr->id);
     attr_barrier_record(barrier, attr->id, &event);
     return attr_barrier_state(barrier, attr->id);
 }
@@ -99,10 +111,43 @@ static bool forbids_caching_attr(struct fs *fs, uint64_t id)
     return fence_forbids_caching(fs, id) || contended_dirs_is_blocked(fs, id);
 }
 
+static double limit_attr_timeout(struct fs *fs, const struct kv_attr *attr, double timeout_s)
+{
+    if (!fs->lease.is_held)
+        return timeout_s;
+    if (S_ISDIR(attr->mode) && unleased_names_has(fs, attr->id))
+        return 0;
+    bool may_be_open = !fs_has_handles(fs) || fs_is_open(fs, attr->id);
+    enum cache_lease_item item = S_ISDIR(attr->mode) ? CACHE_LEASE_DIRECTORY
+                                 : may_be_open       ? CACHE_LEASE_OPEN_FILE
+                                                     : CACHE_LEASE_OTHER;
+    return cache_lease_limit_timeout(&fs->lease, item, timeout_s, clock_now_ms());
+}
+
+static double limit_name_timeout(const struct fs *fs, uint64_t dir, double timeout_s)
+{
+    if (!fs->lease.is_held)
+        return timeout_s;
+    enum cache_lease_item item = unleased_names_is_top_dir(fs, dir) ? CACHE_LEASE_TOP_NAME : CACHE_LEASE_OTHER;
+    return cache_lease_limit_timeout(&fs->lease, item, timeout_s, clock_now_ms());
+}
+
+/* Last known attributes would validate the kernel's listing. No request keeps a page of a listing locked. */
+static void drop_listing(struct fs *fs, uint64_t id)
+{
+    if (fs_records_dentries(fs))
+        kernel_notify_inode(fs->conn, ino_of_id(id), 0, 0);
+}
+
+static uint64_t parent_of(const struct fs_call *call)
+{
+    return call->target.dir ? call->target.dir : call->dentry.dir ? call->dentry.dir : call->id;
+}
+
 static bool may_cache_name(const struct fs_call *call)
 {
     struct fs *fs = call->fs;
-    uint64_t dir = call->target.dir ? call->target.dir : call->dentry.dir ? call->dentry.dir : call->id;
+    uint64_t dir = parent_of(call);
     return (fs->caches_entries && !contended_dirs_has(fs, dir)) || fs->from_replica || !fs->backend->shared;
 }
 
@@ -146,9 +191,12 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
         .attr = attr_to_stat(attr, &fs->view),
         .attr_timeout_s =
             is_dirty || may_be_old || inode_state_stale(state) || forbids_caching_attr(fs, attr->id) ? 0 : timeout,
-        .entry_timeout_s = may_cache_name(call) ? timeout : 0,
+        .entry_timeout_s = may_cache_name(call) ? limit_name_timeout(fs, parent_of(call), timeout) : 0,
     };
     ret_entry->attr_timeout_s = limit_lazy(fs, &call->sent, attr, ret_entry->attr_timeout_s);
+    ret_entry->attr_timeout_s = limit_attr_timeout(fs, attr, ret_entry->attr_timeout_s);
+    if (call->req->opcode == FUSE_LOOKUP && ret_entry->entry_timeout_s > 0)
+        unleased_names_on_lookup(fs, &call->dentry);
     return 0;
 }
 
@@ -209,10 +257,10 @@ double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry)
     struct bytes name = bytes_make(dentry->name, dentry->name_len);
     contended_dirs_on_cached(fs, dentry->dir, name);
     if (!dentry->dir || dentries_retain(&fs->dentries, dentry->dir, name))
-        return attr_timeout(&no_expiry, true, 0);
+        return limit_name_timeout(fs, dentry->dir, attr_timeout(&no_expiry, true, 0));
     fs->negatives_expire_ms = clock_now_ms() + FS_NEGATIVE_CACHE_MS + MARGIN_MS;
     dentries_set_timeout(&fs->dentries, dentry->dir, name, fs->negatives_expire_ms);
-    return FS_NEGATIVE_CACHE_MS / 1000.0;
+    return limit_name_timeout(fs, dentry->dir, FS_NEGATIVE_CACHE_MS / 1000.0);
 }
 
 /* A reply that waits at the barrier. */
@@ -398,7 +446,7 @@ static bool delay_entry(struct kernel_request *req, const struct kv_attr *attr, 
     if (is_lookup)
         reply.wait = (struct attr_wait){ATTR_WAIT_INODE, *attr, .required = INODE_PERMS | INODE_CONTENTS};
     writeback_apply(fs_of(req), &reply.wait.attr);
-    reply.entry.entry_timeout_s = 0;
+    reply.entry.entry_timeout_s = reply.entry.attr_timeout_s = 0;
     return delay_reply(reply);
 }
 
@@ -427,6 +475,9 @@ static void reply_getattr(struct kernel_request *req, const struct kv_attr *stor
     struct kv_attr attr = *stored;
     if (writeback_apply(fs_of(req), &attr))
         timeout_s = 0;
+    if (!leased && has_shards(fs_of(req)) && unleased_names_is_top_dir(fs_of(req), attr.id) &&
+        attr_barrier_state(&fs_of(req)->barrier, attr.id)->contents != PART_ABSENT)
+        drop_listing(fs_of(req), attr.id);
     if (!inode_state_stale(record_reply(req, &attr, leased))) {
         fs_reply_stat(req, &attr, timeout_s);
         return;
@@ -469,6 +520,7 @@ void fs_reply_cached(struct kernel_request *req, bool is_open_file, const struct
 void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, double timeout_s)
 {
     struct stat stat = attr_to_stat(attr, &fs_of(req)->view);
+    timeout_s = limit_attr_timeout(fs_of(req), attr, timeout_s);
     if (forbids_caching_attr(fs_of(req), attr->id))
         timeout_s = 0;
     lookup_counts_record_owner(&fs_of(req)->inodes, attr->id, (struct kernel_owner){attr->uid, attr->gid},
@@ -551,4 +603,9 @@ const struct kv_request *finish_attr(struct fs_call *call, const struct kv_reply
     return NULL;
 }
 
-void fs_reply_last_known_root(struct kernel_request *req) { fs_reply_stat(req, &fs_of(req)->root, 0); }
+void fs_reply_last_known_root(struct kernel_request *req)
+{
+    unleased_names_on_outage(fs_of(req));
+    drop_listing(fs_of(req), ROOT_ID);
+    fs_reply_stat(req, &fs_of(req)->root, 0);
+}

@@ -91,7 +91,7 @@ static bool may_be_read(const struct fs *fs, uint64_t id)
  * the value of that size (ops_read.c). */
 static bool needs_value(struct fs *fs, const struct kv_ref *ref)
 {
-    if (!fs->leased)
+    if (!fs->lease.is_held)
         return false;
     uint64_t id = ref->kind == KV_REF_NAME ? dentries_find(&fs->dentries, ref->id, ref->name) : ref->id;
     return id && may_be_read(fs, id) && !attr_barrier_state(&fs->barrier, id)->is_leased;
@@ -134,7 +134,7 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
     if (info->flags & KV_OP_W && request->op != KV_OP_UNLINK && request->op != KV_OP_RMDIR)
         releases_send(&fs->releases); /* this write may need the memory of released inodes */
     fs->request = *request;
-    if (fs->leased && request->op != KV_OP_READDIR)
+    if (fs->lease.is_held && request->op != KV_OP_READDIR)
         fs->request.options |= info->options & KV_OPT_LEASE;
     const struct kv_reply *reply = fence_prepare(call, request, &fs->request.options);
     if (reply)
@@ -236,7 +236,7 @@ void fs_fetch_attr(struct kernel_request *req, uint64_t id, bool is_open_file, b
     if (!call)
         return;
     call->is_open_file = is_open_file;
-    bool only_traverses = id == ROOT_ID && call->fs->leased && !meta_cache_is_root_listed(&call->fs->meta_cache);
+    bool only_traverses = id == ROOT_ID && call->fs->lease.is_held && !meta_cache_is_root_listed(&call->fs->meta_cache);
     struct kv_request request = {
         .op = KV_OP_STAT, .options = only_traverses ? KV_OPT_TRAVERSE : 0, .inode = kv_ref_id(id)};
     if (fs_submit(call, &request) && has_deadline)

@@ -307,7 +307,6 @@ static void on_up(struct primary_conn *link)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("file_cache")});
     if (!primary_conn_is_up(link))
         return; /* a notification ran out of memory, which broke the connection */
-    /* The lease's ping also sends the waiting requests, which must follow `supports`. */
     channel_lease_up(channel);
     send_waiting(channel);
     channel->options.on_connect(channel->options.user);
@@ -394,7 +393,7 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
         /* The node may have expired the session since it granted the lock, and granted it to another client. */
         pending_resend(&channel->table, pending, deadline_from_now(channel));
         deadline_set(channel);
-        channel_lease_ping(channel);
+        primary_conn_ping(&channel->link);
         send_waiting(channel);
         return;
     }
@@ -594,8 +593,7 @@ static void transfer_request(struct channel *channel, struct pending_request *pe
         .withdrawn = pending->withdrawn,
         .deadline_ms = pending->deadline_ms,
     };
-    if (!pending->call || pending->ending || pending->call == &channel->ping || pending->call == &channel->sync ||
-        pending->call == &channel->probe)
+    if (!pending->call || pending->ending || pending->call == &channel->sync || pending->call == &channel->probe)
         return;
     int rc = request_of(pending, decoder, &request);
     if (rc == 0) {
@@ -672,6 +670,7 @@ static const struct primary_conn_events link_events = {.on_up = on_up,
                                                        .in_flight = in_flight,
                                                        .check_node = check_node,
                                                        .on_identity = on_identity,
+                                                       .on_pong = channel_on_pong,
                                                        .on_closed = on_link_closed};
 
 static void on_unused_timer_closed(struct boottime_timer *timer) { channel_discard(timer->data); }

@@ -82,4 +82,11 @@ void channel_transfer_requests(struct channel *channel, struct router *router);
 /* Returns whether the call has failed but its callback has not fired yet. Such a call is not transferred. */
 bool channel_is_ending(const struct channel *channel, const struct kv_call *call);
 
+/* Ends the leases until the node replies again, if the cache lease has ended and the node is the cause: `other` has the
+ * reply to a much later ping. */
+void channel_suspend_if_late(struct channel *channel, const struct channel *other);
+bool channel_is_suspended(const struct channel *channel);
+/* Returns the duration of the cache lease, or 0 while disconnected. */
+int64_t channel_cache_lease_ms(const struct channel *channel);
+
 #endif

@@ -33,8 +33,7 @@ struct channel {
     uv_timer_t callback_timer;
     struct boottime_timer lease_timer; /* initialized only if the channel requests leases */
     struct lease lease;
-    struct kv_call ping; /* in flight while ping_sent_ms is not 0 */
-    int64_t ping_sent_ms;
+    int64_t cache_lease_ms;       /* promised to this or an earlier node, or 0 */
     enum reported_state reported; /* the state last reported to on_state */
     bool ever_up;
     unsigned batched;    /* requests in the connection's output buffer */
@@ -59,10 +58,9 @@ void channel_lease_up(struct channel *channel);
 void channel_lease_down(struct channel *channel);
 /* Returns whether the node grants leases and may have expired the session by now. */
 bool channel_lease_has_expired(const struct channel *channel);
-/* Renews the leases, unless a renewal is in flight. */
-void channel_lease_ping(struct channel *channel);
 /* Sends the ping of bulk_flow_needs_probe, unless it is in flight. */
 void channel_send_probe(struct channel *channel);
+void channel_on_pong(struct primary_conn *link, int64_t sent_ms);
 void channel_on_lease_timer(struct boottime_timer *timer);
 
 /* --- channel_unsynced.c --- */

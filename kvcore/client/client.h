@@ -33,6 +33,10 @@
  * immediately true again if other shards' leases remain. Replies from that shard are then not marked as leased. If the
  * address is a proxy, a client with a resumable session opens a tunnel through it to each shard.
  *
+ * Each shard has its own cache lease, and the caller gets the earliest end. If one shard's ends while another shard
+ * replies, that shard's leases end as above, so that the others stay usable. Rejected: a deadline for each inode's
+ * shard, because an inode may have left the shard that has leased it.
+ *
  * Threads: all calls and callbacks run on the loop's thread.
  */
 #ifndef KV_CLIENT_CLIENT_H
@@ -79,8 +83,9 @@ struct client_options {
     /* By default, the first `sync` after a shard may have lost this client's writes fails with -EIO. A caller that
      * serves several programs reports the loss itself, from on_write_loss or client_loss_count. */
     bool caller_reports_loss;
-    bool for_mount;        /* see router_options; leases imply this */
-    uint32_t root_wait_ms; /* see router_options */
+    bool accepts_cache_lease; /* the caller obeys on_cache_lease, so the server need not wait longer for it */
+    bool for_mount;           /* see router_options; leases imply this */
+    uint32_t root_wait_ms;    /* see router_options */
     /* An earlier client of the same address, or NULL. The new client accepts only the parent's store, and also tries
      * the members that the parent has discovered, because the given nodes may be down or their addresses reused.
      * Borrowed until client_free. */
@@ -99,6 +104,9 @@ struct client_options {
     /* Called at each renewal: cached data is valid until `until_ms` on clock_now_ms, or not at all if that is 0. May be
      * NULL. */
     void (*on_lease_deadline)(void *user, int64_t until_ms);
+    /* Follows on_lease_deadline. Once the caller has applied all recalls so far, it may use cached data until `end_ms`.
+     * With `is_shortened`, the caller must stop relying on earlier values before it returns. May be NULL. */
+    void (*on_cache_lease)(void *user, int64_t end_ms, bool is_shortened);
     /* The caller must drop the listed items from its cache, and then call client_recalled. The recall is borrowed for
      * the callback. */
     void (*on_recall)(void *user, const struct kv_recall *recall);
@@ -156,6 +164,11 @@ void client_confirm_locks(struct client *client);
 /* Ends the leases if they have expired. Call this before serving from a cache, because the client's own timer may be
  * late if the process was stopped or the machine is busy. */
 void client_check_lease(struct client *client);
+
+/* Returns whether the client holds leases at every shard that it uses. */
+bool client_has_all_leases(const struct client *client);
+/* Returns the duration of the longest cache lease at a connected shard, or 0 if there is none. */
+int64_t client_cache_lease_ms(const struct client *client);
 
 /* Returns a low estimate of the Unix time at the node that has this inode, or 0 if it is unknown. Needs leases. */
 int64_t client_store_time_ms(const struct client *client, uint64_t id);

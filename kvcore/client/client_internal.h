@@ -24,7 +24,7 @@ struct shard_channel {
     struct router_shard *shard; /* NULL while the client is direct */
     bool connected;
     bool has_lease; /* its leases are valid */
-    int64_t until_ms;
+    int64_t until_ms, cache_end_ms;
     bool closing;
     TAILQ_ENTRY(shard_channel) list;
 };

@@ -8,6 +8,8 @@
  *        |----- T/3 ------|----- T/3 ------|
  *        |---------------- T - margin ----------------|                  valid because of hello
  *                         |---------------- T - margin ----------------| valid because of the first ping
+ *
+ * A client that has promised a cache lease C uses its cached data only until C - C/5 after a ping was sent.
  */
 #ifndef KV_CLIENT_LEASE_H
 #define KV_CLIENT_LEASE_H
@@ -20,7 +22,9 @@ struct lease {
     int64_t duration_ms; /* 0 if the server grants no leases or the client is disconnected */
     int64_t until_ms;    /* end of validity */
     int64_t ping_ms;     /* when to send the next ping */
+    int64_t renewed_ms;  /* when the last message was sent that has renewed the leases */
     bool held;
+    bool is_suspended; /* `held` is false only because the cache lease has ended */
 };
 
 /* Records a reply to a message sent at sent_ms, and returns whether the leases are valid now. A reply that is too late
@@ -31,6 +35,7 @@ static inline bool lease_renew(struct lease *lease, int64_t sent_ms, int64_t now
     if (!lease->duration_ms)
         return false;
     lease->until_ms = until_ms > lease->until_ms ? until_ms : lease->until_ms;
+    lease->renewed_ms = sent_ms > lease->renewed_ms ? sent_ms : lease->renewed_ms;
     lease->held = lease->held || now_ms < lease->until_ms;
     return now_ms < lease->until_ms;
 }
@@ -39,6 +44,21 @@ static inline bool lease_begin(struct lease *lease, int64_t duration_ms, int64_t
 {
     *lease = (struct lease){.duration_ms = duration_ms, .ping_ms = now_ms + duration_ms / 3};
     return lease_renew(lease, sent_ms, now_ms);
+}
+
+/* Returns the cache lease to obey from now on, or 0 for none. It never grows, because the next primary may rely on an
+ * earlier promise. A distant client declines the offer, because its renewals would arrive too late. */
+static inline int64_t lease_choose_cache_ms(int64_t promised_ms, int64_t offered_ms, int64_t round_trip_ms)
+{
+    bool accepts = offered_ms && 10 * round_trip_ms <= 3 * offered_ms && (!promised_ms || offered_ms < promised_ms);
+    return accepts ? offered_ms : promised_ms;
+}
+
+/* Returns until when cached data may be used under a cache lease of `cache_ms`, which may be 0. */
+static inline int64_t lease_cache_end_ms(const struct lease *lease, int64_t cache_ms)
+{
+    int64_t end_ms = lease->renewed_ms + cache_ms - cache_ms / 5;
+    return cache_ms && end_ms < lease->until_ms ? end_ms : lease->until_ms;
 }
 
 static inline void lease_end(struct lease *lease) { *lease = (struct lease){0}; }

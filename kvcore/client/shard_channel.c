@@ -2,6 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_internal.h"
 #include "kvcore/client/route/subtree_root.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
 
 #include <stdio.h>
@@ -144,7 +145,9 @@ static void on_lease(void *user, bool held)
     struct shard_channel *conn = user;
     const struct client *client = conn->client;
     conn->has_lease = held;
-    if (!held && conn->shard)
+    if (!held && conn->shard && channel_is_suspended(conn->channel))
+        router_shard_suspended(conn->shard);
+    else if (!held && conn->shard)
         router_shard_expired(conn->shard);
     client->options.on_lease(client->options.user, held);
     if (!held && lease_deadline_ms(client))
@@ -159,6 +162,40 @@ static void on_lease_deadline(void *user, int64_t until_ms)
     client->until_ms = lease_deadline_ms(client);
     if (client->options.on_lease_deadline)
         client->options.on_lease_deadline(client->options.user, client->until_ms);
+}
+
+static void on_cache_lease(void *user, int64_t end_ms, bool is_shortened)
+{
+    struct shard_channel *renewed = user, *conn;
+    const struct client *client = renewed->client;
+    renewed->cache_end_ms = end_ms;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (end_ms && conn != renewed && !conn->closing)
+            channel_suspend_if_late(conn->channel, renewed->channel);
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (conn->cache_end_ms && (!end_ms || conn->cache_end_ms < end_ms))
+            end_ms = conn->cache_end_ms;
+    if (client->options.on_cache_lease)
+        client->options.on_cache_lease(client->options.user, end_ms, is_shortened);
+}
+
+int64_t client_cache_lease_ms(const struct client *client)
+{
+    const struct shard_channel *conn;
+    int64_t longest_ms = 0;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (!conn->closing && channel_cache_lease_ms(conn->channel) > longest_ms)
+            longest_ms = channel_cache_lease_ms(conn->channel);
+    return longest_ms;
+}
+
+bool client_has_all_leases(const struct client *client)
+{
+    const struct shard_channel *conn;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (!conn->has_lease && !conn->closing && !(conn->shard && router_shard_number(conn->shard) == ROUTER_NO_SHARD))
+            return false;
+    return true;
 }
 
 static bool recalls_whole_root(const struct client *client, const struct kv_recall *recall)
@@ -275,6 +312,7 @@ static int shard_channel_new(struct client *client, const struct address *addres
     options.client.on_state = on_state;
     options.client.on_lease = wants_lease(client) ? on_lease : NULL;
     options.client.on_lease_deadline = on_lease_deadline;
+    options.client.on_cache_lease = on_cache_lease;
     options.client.on_recall = on_recall;
     options.client.on_restart = on_restart;
     options.client.on_connect = on_connect;
@@ -351,6 +389,11 @@ static void on_channel_closed(void *user)
     TAILQ_REMOVE(&client->channels, conn, list);
     if (client->seed == conn)
         client->seed = NULL;
+    /* A removed shard has stopped waiting for its recalls, which will never arrive. */
+    if (conn->has_lease && !client->closing && !client->aborted && clock_now_ms() >= conn->cache_end_ms) {
+        conn->shard = NULL;
+        on_lease(conn, false);
+    }
     free(conn);
     client_finish_close(client);
 }

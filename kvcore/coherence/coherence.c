@@ -21,6 +21,12 @@ enum {
     ANY_SYMLINK = 0, /* the directory of a pending entry for a changed symlink, which may be on any path */
 };
 
+/* The recalls up to recall_seq count as acknowledged at `at_ms`. */
+struct recall_deadline {
+    uint64_t recall_seq;
+    int64_t at_ms;
+};
+
 static struct lease_client *client_of(struct lease_holder *holder)
 {
     return container_of(holder, struct lease_client, holder);
@@ -150,7 +156,7 @@ int coherence_join(struct coherence *coherence, struct lease_client *client)
     wait_queue_init(&client->advisory_queue);
     client->wait_queue.owner = client->advisory_queue.owner = client;
     client->joined = true;
-    client->last_recv_ms = now_of(coherence);
+    client->last_recv_ms = client->renewed_ms = now_of(coherence);
     TAILQ_INSERT_TAIL(&coherence->clients, client, list);
     coherence->client_count++;
     return 0;
@@ -182,6 +188,7 @@ static void remove_client(struct coherence *coherence, struct lease_client *clie
     coherence->client_count--;
     buf_close(&client->changes);
     buf_close(&client->messages);
+    buf_close(&client->deadlines);
     *client = (struct lease_client){.inuse = client->inuse};
 }
 
@@ -252,7 +259,7 @@ static void send_inuse_query(struct coherence *coherence, struct lease_client *c
 void coherence_renew(struct coherence *coherence, struct lease_client *client)
 {
     const struct inuse_batch *batch = NULL;
-    client->last_recv_ms = now_of(coherence);
+    client->last_recv_ms = client->renewed_ms = now_of(coherence);
     if (client->is_active)
         return;
     client->is_active = true;
@@ -582,6 +589,34 @@ struct wait *coherence_deferred_wait(struct coherence *coherence)
 
 /* --- messages, acknowledgements, expired sessions --- */
 
+/* Runs when recalls are sent, because the reply to any later ping follows them. If memory runs out, the next recall's
+ * deadline or the session's expiry ends the wait. */
+static void add_deadline(struct lease_client *client)
+{
+    const struct recall_deadline next = {client->holder.recall_seq - 1, client->renewed_ms + client->cache_lease_ms};
+    struct recall_deadline *deadlines = (void *)client->deadlines.data;
+    size_t count = client->deadlines.len / sizeof next;
+    if (count && deadlines[count - 1].at_ms == next.at_ms)
+        deadlines[count - 1] = next;
+    else
+        (void)buf_append(&client->deadlines, &next, sizeof next);
+}
+
+static void apply_deadlines(struct coherence *coherence, struct lease_client *client, int64_t now_ms)
+{
+    const struct recall_deadline *deadlines = (void *)client->deadlines.data;
+    size_t done = 0;
+    for (; done < client->deadlines.len / sizeof *deadlines; done++) {
+        if (deadlines[done].recall_seq <= client->holder.acknowledged)
+            continue;
+        if (now_ms < deadlines[done].at_ms)
+            break;
+        CHECK(coherence_acknowledge(coherence, client, deadlines[done].recall_seq) == 0);
+    }
+    if (done)
+        buf_consume(&client->deadlines, done * sizeof *deadlines);
+}
+
 struct lease_client *coherence_next_output(struct coherence *coherence, struct buf *ret_messages)
 {
     struct lease_client *client = TAILQ_FIRST(&coherence->output_clients);
@@ -590,6 +625,10 @@ struct lease_client *coherence_next_output(struct coherence *coherence, struct b
     TAILQ_REMOVE(&coherence->output_clients, client, output_list);
     client->has_output = false;
     seal_recalls(coherence, client);
+    if (client->cache_lease_ms) {
+        add_deadline(client);
+        apply_deadlines(coherence, client, now_of(coherence));
+    }
     *ret_messages = client->messages;
     client->messages = (struct buf){0};
     return client;
@@ -643,6 +682,7 @@ struct lease_client *coherence_next_expired(struct coherence *coherence)
     struct lease_client *client;
     waits_tick(&coherence->waits, now_ms, coherence->lease_ms);
     TAILQ_FOREACH(client, &coherence->clients, list) {
+        apply_deadlines(coherence, client, now_ms);
         if (waits_since(&client->advisory_queue, &since_ms) && now_ms - since_ms >= ADVISORY_TIMEOUT_MS) {
             waits_drain(&coherence->waits, &client->advisory_queue);
             client->is_unresponsive = true;

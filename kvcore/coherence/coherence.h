@@ -36,6 +36,10 @@
  * replies drops its caches on its own, a tenth of the duration earlier. A stopped or partitioned holder thus delays a
  * writer by at most one lease duration.
  *
+ * Cache leases: a mount may promise to use its caches for only a short time after it has sent a ping, and only once it
+ * has applied the recalls that precede the reply (fsd/cache/cache_lease.h). A recall then counts as acknowledged one
+ * cache lease after the last message that arrived before the recall was sent. The session and its other leases remain.
+ *
  * Mount points: every path walk checks the mount point's permissions, so every mount leases that directory, and the
  * kernel cannot cache a mode without the times. A dead mount would then delay each new top-level key by a lease
  * duration. A mount that caches no listing of its mount point therefore requests a traversal lease (leases.h). Adding
@@ -71,7 +75,7 @@ struct kv_fields;
 struct effect;
 struct tree;
 
-enum { ADVISORY_TIMEOUT_MS = 500 };
+enum { ADVISORY_TIMEOUT_MS = 500, CACHE_LEASE_MS_DEFAULT = 1000 };
 
 /* The coherence state of one session. It is zeroed until the session requests leases. */
 struct lease_client {
@@ -89,8 +93,11 @@ struct lease_client {
     bool missed_root_recall;          /* the root was recalled before is_active was set */
     struct buf changes;               /* encoded recalls for the message under construction */
     size_t change_count;
-    struct buf messages; /* complete messages waiting to be sent */
-    int64_t last_recv_ms;
+    struct buf messages;     /* complete messages waiting to be sent */
+    int64_t last_recv_ms;    /* backdated to make the session expire sooner */
+    int64_t renewed_ms;      /* when the last message really arrived */
+    uint32_t cache_lease_ms; /* what the client has promised on this connection, or 0 */
+    struct buf deadlines;    /* a struct recall_deadline for its unacknowledged recalls, oldest first */
     bool has_output;
     bool supports_file_cache; /* accepts data versions and subscriptions */
     uint64_t stale_seq; /* while in stale_clients, the recall that ends its stale view of coherence.entry; else 0 */
@@ -133,6 +140,7 @@ struct coherence {
     struct inuse_queries inuse_queries; /* unlinked inodes that mounts may have open */
     struct clock *clock;
     int64_t lease_ms;
+    uint32_t cache_lease_ms;          /* offered to mounts if it is shorter than lease_ms; 0 for none */
     struct lease_client *current;     /* the client whose request is executing */
     bool in_request;                  /* a request is executing */
     uint64_t request;                 /* number of the current request */

@@ -172,6 +172,7 @@ static int make_store(struct engine *engine, const struct engine_options *option
                                options->config.slowlog_entries);
     if (rc == 0 && options->lease_ms) {
         rc = coherence_init(&engine->coherence, options->lease_ms, seed, store.clock);
+        engine->coherence.cache_lease_ms = options->cache_lease_ms;
         engine->store.coherence = rc == 0 ? &engine->coherence : NULL;
     }
     if (rc < 0) {

@@ -366,6 +366,7 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
                                     .mode = "server",
                                     .config = config->store,
                                     .lease_ms = config->lease_ms,
+                                    .cache_lease_ms = config->cache_lease_ms,
                                     .rejects_cluster_copy = !config->restored,
                                     .is_member = config->dir[0] &&
                                                  (config->replica_of[0] || replication_has_shard_file(config->dir)),

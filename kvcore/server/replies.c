@@ -6,6 +6,7 @@
 #include "kvcore/store/exec/activity.h"
 
 enum {
+    RECALL_CHECK_MS = 25, /* the interval of the session timer while replies wait for recalls */
     REPLY_OVERHEAD_BYTES = 256 + sizeof(struct request_timing), /* memory overhead of a reply that waits for recalls */
 };
 
@@ -128,6 +129,17 @@ static void append(struct client_conn *client, const struct buf *bytes)
 
 static void on_inuse_timer(uv_timer_t *timer);
 
+/* The session timer also ends the waits for cache leases, for which its usual period is too long. */
+static void advance_session_timer(uv_timer_t *timer)
+{
+    uint64_t period_ms = uv_timer_get_repeat(timer);
+    if (!uv_is_active((uv_handle_t *)timer) || uv_timer_get_due_in(timer) <= RECALL_CHECK_MS)
+        return;
+    uv_timer_set_repeat(timer, RECALL_CHECK_MS);
+    uv_timer_again(timer);
+    uv_timer_set_repeat(timer, period_ms);
+}
+
 void replies_send_recalls(struct server *server)
 {
     struct coherence *coherence = server->store->coherence;
@@ -149,6 +161,8 @@ void replies_send_recalls(struct server *server)
         latency_end_recalls(server, wait, wait->owner ? send_recalled(wait) : OUTBOX_NOTHING);
         wait_free(wait);
     }
+    if (coherence->waits.count)
+        advance_session_timer(&server->session_timer);
 }
 
 static void on_inuse_timer(uv_timer_t *timer)

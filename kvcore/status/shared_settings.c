@@ -22,6 +22,7 @@ static const struct shared_setting {
     {.name = "keep-snapshots"},
     {.name = "keep-history"},
     {.name = "snapshot-at-exit"},
+    {.name = "cache-lease"},
     {.name = "watch-history"},
     {.name = "max-connections"},
     {.name = "tls-protocols"},

@@ -17,6 +17,7 @@ _kvcored() {
         ;;
     --slowlog-threshold | --slowlog-max-len) ;;
     --save | --keep-snapshots | --listen | -l | --maxmemory | --max-connections | --lease | --watch-history | \
+        --cache-lease | \
         --keep-history | \
         --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
         --sentinel-port | --announce-sentinel-port | --http) ;;

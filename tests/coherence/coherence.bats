@@ -40,6 +40,11 @@ run_checker() {
     run_checker --seconds 2 --embedded --mount-options rw --variants fresh
 }
 
+@test "the history is consistent when pauses end the cache lease" {
+    is_long
+    run_checker --seconds 6 --lease 10 --faults stop daemon
+}
+
 @test "the history is consistent when a host is paused, or its mount is killed and restarted" {
     is_long
     run_checker --seconds 4 --lease 0.5 --faults stop mount

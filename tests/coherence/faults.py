@@ -38,6 +38,7 @@ MIGRATIONS = ("move", "spread")
 KEEP_LOCKS = ("handover", "primary", "pause", "replica", *MIGRATIONS)  # every mount can still reach the current primary
 STOP_DAEMON = ("stop", "daemon", "frozen")  # a stopped daemon misses its deadlines
 NEED_ROOT = ("cut", "link")
+LONG_LEASE_S, PAUSE_MIN_S, PAUSE_MAX_S = 5, 0.5, 12  # most pauses are short, and end only the cache lease
 
 
 class Faults:
@@ -75,7 +76,9 @@ class Faults:
         self.harness.start_proxy()
 
     def random_duration_s(self):
-        """Returns a random duration, which may be shorter or longer than a lease."""
+        """Returns a random duration, which may be shorter or longer than a lease and than a cache lease."""
+        if self.harness.lease_s >= LONG_LEASE_S:
+            return PAUSE_MIN_S * (PAUSE_MAX_S / PAUSE_MIN_S) ** self.rng.random()
         return self.rng.uniform(0, 2.5 * self.harness.lease_s)
 
     def stop(self, mount):

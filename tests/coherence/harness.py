@@ -43,7 +43,8 @@ def await_exit(process, send_signal):
 
 
 class Mount:
-    def __init__(self, harness, name, namespace=None):
+    def __init__(self, harness, name, namespace=None, options=()):
+        self.options = options
         self.harness, self.name, self.path, self.namespace = harness, name, f"{harness.workdir}/{name}", namespace
         # 1: the mount's workers must not start calls. -1: they may, and the mount has been killed before.
         self.suspension = multiprocessing.Value("b", 0, lock=False)
@@ -58,6 +59,7 @@ class Mount:
         command = os.environ.get("KV_MOUNT_PREFIX", "").split()
         command += [f"{BIN}/kvfs", "-f", self.harness.address_as(self.user, self.namespace), self.path]
         command += ["-o", self.harness.mount_options] if self.harness.mount_options else []
+        command += self.options
         if self.namespace:  # not `ip netns exec`, which creates a mount namespace
             command = ["nsenter", f"--net=/run/netns/{self.namespace.name}"] + command
         self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.harness.log,
@@ -289,7 +291,7 @@ class Harness:
     @contextlib.contextmanager
     def dead_host(self, key):
         """Adds a mount that has cached the key and never responds again. Its connection stays open."""
-        mount = Mount(self, f"dead-{key}")
+        mount = Mount(self, f"dead-{key}", options=("-o", "longlease"))  # so that writes wait beyond all deadlines
         try:
             with open(f"{mount.path}/{key}", "rb") as file:
                 file.read()

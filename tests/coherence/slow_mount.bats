@@ -8,7 +8,7 @@ load ../lib/cluster
 
 setup() {
     setup_nodes
-    start_server --lease 60s
+    start_server --lease 60s --cache-lease 60s
     SLOW=$T/slow FAST=$T/fast STOPPED=()
 }
 
@@ -93,14 +93,14 @@ check_dead_mount() {
 @test "a dead mount does not delay new top-level keys" { check_dead_mount; }
 
 @test "a dead subdirectory mount does not delay new keys in its directory" {
-    start_node a --lease 60s
+    start_node a --lease 60s --cache-lease 60s
     KV_STORE=kv://$(address_of a)
     check_dead_mount cache
 }
 
 @test "a dead mount of a cluster does not delay new top-level keys" {
     is_long
-    start_cluster 3 0 --lease 60s
+    start_cluster 3 0 --lease 60s --cache-lease 60s
     check_dead_mount
 }
 

@@ -87,7 +87,7 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
 
 @test "top names a stopped mount while it delays writers, and afterwards" {
     is_long
-    start_store --lease 600s
+    start_store --lease 600s --cache-lease 600s
     kv set config old
     mount_kvfs "$KV_STORE" "$T/mnt"
     mount_kvfs "$KV_STORE" "$T/healthy"

@@ -133,7 +133,7 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
 
 @test "the page names a stopped mount that delays writers" {
     needs_browser
-    start_node a "${HTTP[@]}" --lease 60s
+    start_node a "${HTTP[@]}" --lease 60s --cache-lease 60s
     KV_STORE=kv://$(address_of a)
     export KV_STORE
     mount_with_page mnt "$KV_STORE"

@@ -88,7 +88,7 @@ stop_caching_mount() {
 }
 
 @test "a stopped mount shows in clients while it delays a write, and in the slow log afterwards" {
-    start_a --lease 60s --slowlog-threshold 0
+    start_a --lease 60s --cache-lease 60s --slowlog-threshold 0
     stop_caching_mount
     kv set d/f new 3>&- &
     local writer=$! mount="\"$HOSTNAME:$T/mnt\""
@@ -104,7 +104,7 @@ stop_caching_mount() {
 
 @test "a writer that gave up on a stopped mount is logged when the mount's lease has run out" {
     is_long
-    start_a --lease 3s
+    start_a --lease 3s --cache-lease 3s
     stop_caching_mount
     kv set d/f new 3>&- &
     local writer=$!

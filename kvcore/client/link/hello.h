@@ -42,13 +42,14 @@ enum {
 };
 
 struct link_session {
-    uint64_t key;          /* of the resumable session; 0 if there is none */
-    uint64_t id;           /* distinguishes sessions that had the same key; 0 from an older node */
-    int64_t lease_ms;      /* lease duration; 0 if the node grants no leases */
-    int64_t time_ms;       /* the node's Unix time at the hello; 0 if it was not sent */
-    unsigned capabilities; /* PEER_* */
-    bool resumed;          /* the node has resumed the session */
-    bool restarted;        /* with `resumed`: the node has restarted since the last connection */
+    uint64_t key;           /* of the resumable session; 0 if there is none */
+    uint64_t id;            /* distinguishes sessions that had the same key; 0 from an older node */
+    int64_t lease_ms;       /* lease duration; 0 if the node grants no leases */
+    int64_t cache_lease_ms; /* the cache lease that the node offers, or 0 */
+    int64_t time_ms;        /* the node's Unix time at the hello; 0 if it was not sent */
+    unsigned capabilities;  /* PEER_* */
+    bool resumed;           /* the node has resumed the session */
+    bool restarted;         /* with `resumed`: the node has restarted since the last connection */
 };
 
 struct hello_reply {

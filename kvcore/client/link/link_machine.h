@@ -227,11 +227,17 @@ static inline bool link_machine_is_poll_due(const struct link_machine *machine, 
     return machine->options.mode != CONNECT_ANY_NODE && now_ms >= machine->poll_due_ms;
 }
 
+/* A client with leases also checks a single server, because it loses its locks unless it reconnects in time. */
+static inline bool link_machine_checks_peer(const struct link_machine *machine)
+{
+    return machine->in_shard || (machine->session.lease_ms && machine->address->kind == ADDRESS_TCP);
+}
+
 /* Returns whether LINK_EXPECT_REPLY would start no check. */
 static inline bool link_machine_is_watching(const struct link_machine *machine)
 {
     return machine->options.mode == CONNECT_ANY_NODE ||
-           (machine->expects_reply && (machine->check_due_ms || !machine->in_shard));
+           (machine->expects_reply && (machine->check_due_ms || !link_machine_checks_peer(machine)));
 }
 
 #endif

@@ -51,8 +51,9 @@ static void send_ping(struct primary_conn *link)
     struct conn *conn = primary_conn_socket(link);
     if (!link->pings)
         link->pinged_ms = now_ms(link);
-    if (encode_request(&conn->out, PING_ID, &(struct kv_request){.op = KV_OP_PING}) == 0)
-        link->pings++;
+    if (link->pings < PRIMARY_CONN_PINGS_MAX &&
+        encode_request(&conn->out, PING_ID, &(struct kv_request){.op = KV_OP_PING}) == 0)
+        link->ping_sent_ms[link->pings++] = clock_now_ms();
     conn_flush_soon(conn);
 }
 
@@ -110,7 +111,8 @@ void primary_conn_step(struct primary_conn *link, struct link_event event)
 {
     struct link_actions actions;
     do {
-        event.is_waiting = link->machine.expects_reply && link->events->is_waiting(link);
+        event.is_waiting = link->machine.expects_reply &&
+                           ((link->pings && link->machine.session.lease_ms) || link->events->is_waiting(link));
         event.is_transferring = link->machine.check_due_ms && primary_conn_is_transferring(link);
         if (link->machine.state == LINK_SUSPECT && link->events->in_flight)
             event.in_flight = link->events->in_flight(link);
@@ -134,6 +136,16 @@ static void on_hello_reply(struct node_socket *sock, const struct message *messa
     primary_conn_step(link, (struct link_event){.kind = LINK_HELLO_REPLY, .socket = &sock->base, .reply = &reply});
 }
 
+static void handle_pong(struct primary_conn *link)
+{
+    struct kv_reply reply;
+    int64_t sent_ms = link->ping_sent_ms[0];
+    memmove(link->ping_sent_ms, link->ping_sent_ms + 1, --link->pings * sizeof sent_ms);
+    link->pinged_ms = now_ms(link);
+    if (link->events->on_pong && decode_result(link->group.decoder, KV_OP_PING, 0, &reply) == 0 && !reply.error)
+        link->events->on_pong(link, sent_ms);
+}
+
 static void on_socket_message(struct conn *conn, const struct message *message)
 {
     struct node_socket *sock = conn->owner;
@@ -147,8 +159,7 @@ static void on_socket_message(struct conn *conn, const struct message *message)
     if (link_machine_record_message(&link->machine))
         primary_conn_step(link, (struct link_event){.kind = LINK_RECEIVED});
     if (link->pings && is_response && message->id == PING_ID) {
-        link->pings--;
-        link->pinged_ms = now_ms(link);
+        handle_pong(link);
     } else if (link->machine.poll != POLL_IDLE && is_response && message->id == HELLO_ID) {
         on_hello_reply(sock, message);
     } else {
@@ -315,4 +326,12 @@ void primary_conn_close(struct primary_conn *link)
     CHECK(link->machine.state != LINK_CLOSED);
     primary_conn_step(link, (struct link_event){.kind = LINK_CLOSE});
     uv_close((uv_handle_t *)&link->timer, on_timer_closed);
+}
+
+void primary_conn_ping(struct primary_conn *link)
+{
+    if (link->pings || !primary_conn_is_up(link))
+        return;
+    send_ping(link);
+    primary_conn_expect_reply(link);
 }

@@ -12,6 +12,8 @@
 
 struct primary_conn;
 
+enum { PRIMARY_CONN_PINGS_MAX = 64 };
+
 struct primary_conn_events {
     /* A node has accepted `hello`. Requests may now be appended to primary_conn_socket. */
     void (*on_up)(struct primary_conn *link);
@@ -34,6 +36,8 @@ struct primary_conn_events {
     const char *(*check_node)(const struct primary_conn *link, const struct identity *candidate);
     /* The current node has reported its identity again, in machine.server. May be NULL. */
     void (*on_identity)(struct primary_conn *link);
+    /* The peer has accepted a ping that was sent at `sent_ms`, on clock_now_ms, or later. May be NULL. */
+    void (*on_pong)(struct primary_conn *link, int64_t sent_ms);
     /* After primary_conn_close: the loop no longer uses the struct. */
     void (*on_closed)(struct primary_conn *link);
 };
@@ -49,9 +53,10 @@ struct primary_conn {
     char *name;
     struct conn_group group;
     uv_timer_t timer;
-    unsigned pings;    /* number of outstanding pings */
-    int64_t pinged_ms; /* since when a ping has been outstanding without a reply to any */
-    unsigned refs;     /* number of sockets and timers that the loop still uses */
+    unsigned pings;                               /* number of outstanding pings */
+    int64_t ping_sent_ms[PRIMARY_CONN_PINGS_MAX]; /* of those pings, oldest first, on clock_now_ms */
+    int64_t pinged_ms;                            /* since when a ping has been outstanding without a reply to any */
+    unsigned refs;                                /* number of sockets and timers that the loop still uses */
 };
 
 /* Starts connecting. on_up or on_down fires after this call returns. Copies `address` (TCP or Unix), `options`, and
@@ -108,5 +113,8 @@ void primary_conn_redirect(struct primary_conn *link, struct bytes primary);
 
 /* Closes all connections and stops reconnecting. on_closed fires later. */
 void primary_conn_close(struct primary_conn *link);
+
+/* Sends a heartbeat, unless one is outstanding or there is no connection. */
+void primary_conn_ping(struct primary_conn *link);
 
 #endif

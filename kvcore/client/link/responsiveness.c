@@ -68,7 +68,7 @@ void responsiveness_expect_reply(struct link_machine *machine)
     if (link_machine_is_watching(machine))
         return;
     machine->expects_reply = true;
-    if (!machine->in_shard || machine->check_due_ms)
+    if (!link_machine_checks_peer(machine) || machine->check_due_ms)
         return;
     machine->has_received = machine->pinged = false;
     machine->stall.progress_ms = machine->now_ms;
@@ -83,8 +83,10 @@ static void suspect(struct link_machine *machine)
     if (machine->options.tunnel && machine->nodes.count == 1)
         nodes_duplicate_first(&machine->nodes);
     machine->fast_retry_until_ms = machine->now_ms + FAST_RETRY_PERIOD_MS;
+    /* The current node's address may have changed, or the path to it. Otherwise a member's redirect causes that check. */
+    bool rechecks = machine->address->by_sentinels || !machine->in_shard;
     TAILQ_FOREACH(node, &machine->nodes.list, list)
-        if (node != machine->current->node || machine->address->by_sentinels) /* its address may have changed */
+        if (node != machine->current->node || rechecks)
             node->due_ms = machine->now_ms;
 }
 

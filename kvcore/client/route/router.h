@@ -153,6 +153,8 @@ void router_recalled(struct router *router, uint64_t ticket);
 uint64_t router_inuse_query(struct router_shard *shard, const struct kv_inuse_query *gone);
 /* Reports that the shard's leases have expired. */
 void router_shard_expired(struct router_shard *shard);
+/* Likewise, but only the cache lease has ended, so the session is alive. */
+void router_shard_suspended(struct router_shard *shard);
 /* Reports a reply to a write that arrived after its call had timed out or was cancelled. */
 void router_late_reply(struct router_shard *shard, enum kv_op op, const struct kv_reply *reply);
 /* Filters the caller's held inodes in place, keeping those that it may reclaim at this shard. Returns their number. */

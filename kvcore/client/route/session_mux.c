@@ -107,6 +107,13 @@ void router_shard_expired(struct router_shard *shard)
         route_probe_unresponsive(shard);
 }
 
+void router_shard_suspended(struct router_shard *shard)
+{
+    route_dir_invalidate_all(shard);
+    if (shard->in_map)
+        route_probe_unresponsive(shard);
+}
+
 void router_notify(struct router *router, const struct kv_request *request)
 {
     const struct kv_ref *inode = route_inode(request);

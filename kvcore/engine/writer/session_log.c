@@ -24,6 +24,16 @@ static bool has_scopes(const struct resumable_session *session)
     return session->lease_scope.bounded || session->lock_scope.bounded;
 }
 
+/* The cache lease follows the name after a null byte. Earlier releases read both as the name, and so ignore it. */
+static int append_client(struct buf *out, const struct resumable_session *session)
+{
+    char text[sizeof session->session.client + VARINT_BYTES_MAX];
+    size_t name_len = strlen(session->session.client);
+    memcpy(text, session->session.client, name_len + 1);
+    size_t len = (size_t)(put_varint(text + name_len + 1, session->cache_lease_ms) - text);
+    return buf_append(out, text, session->cache_lease_ms && len < sizeof session->session.client ? len : name_len);
+}
+
 int session_log_encode_event(struct buf *out, enum session_event event, const struct resumable_session *session)
 {
     char header[2 + VARINT_BYTES_MAX + KEY_BYTES] = {(char)event};
@@ -36,7 +46,7 @@ int session_log_encode_event(struct buf *out, enum session_event event, const st
     char *at = put_varint(header + 2, session->lease_ms);
     put_u64(at, session->key);
     int rc = buf_append(out, header, (size_t)(at + KEY_BYTES - header));
-    return rc < 0 ? rc : buf_append(out, session->session.client, strlen(session->session.client));
+    return rc < 0 ? rc : append_client(out, session);
 }
 
 static int append_reply(struct buf *out, uint64_t message, uint64_t index, struct bytes reply)
@@ -72,6 +82,16 @@ int session_log_encode(struct buf *out, const struct resumable_session *session)
 
 /* --- decoding --- */
 
+static uint32_t decode_cache_lease(struct bytes client)
+{
+    const char *name_end = memchr(client.data, 0, client.len);
+    if (!name_end)
+        return 0;
+    struct decode decode = {name_end + 1, client.data + client.len, false};
+    uint64_t ms = decode_varint_to(&decode, LEASE_MS_MAX);
+    return decode.bad ? 0 : (uint32_t)ms;
+}
+
 static int restore_session(struct sessions *sessions, uint64_t id, struct bytes event,
                            struct resumable_session **ret_session)
 {
@@ -101,6 +121,7 @@ static int restore_session(struct sessions *sessions, uint64_t id, struct bytes 
     session->lease_ms = (uint32_t)lease_ms;
     memcpy(session->session.client, decode.at + KEY_BYTES, left - KEY_BYTES);
     session->session.client[left - KEY_BYTES] = '\0';
+    session->cache_lease_ms = decode_cache_lease(bytes_make(decode.at + KEY_BYTES, left - KEY_BYTES));
     *ret_session = session;
     return 0;
 }

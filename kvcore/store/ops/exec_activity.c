@@ -33,8 +33,39 @@ int exec_PREFIXES(struct exec *exec)
     return fields_finish_rows(&fields, exec->reply);
 }
 
+/* Returns the duration in the feature `cache-lease=MS`, or 0 for another or an invalid feature. */
+static uint32_t parse_cache_lease(struct bytes feature)
+{
+    const struct bytes prefix = bytes_of("cache-lease=");
+    uint32_t ms = 0;
+    if (feature.len < prefix.len || memcmp(feature.data, prefix.data, prefix.len) != 0)
+        return 0;
+    for (size_t i = prefix.len; i < feature.len; i++) {
+        if (feature.data[i] < '0' || feature.data[i] > '9' || ms > LEASE_MS_MAX)
+            return 0;
+        ms = 10 * ms + (uint32_t)(feature.data[i] - '0');
+    }
+    return ms >= LEASE_MS_MIN && ms <= LEASE_MS_MAX ? ms : 0;
+}
+
+/* A client never lengthens its cache lease, so a new primary that lacks the record only waits longer. */
+static void accept_cache_lease(struct exec *exec, uint32_t ms)
+{
+    struct resumable_session *resumable = exec->session->resumable;
+    if (!ms || !exec->session->lease_client.joined)
+        return;
+    exec->session->lease_client.cache_lease_ms = ms;
+    if (!resumable || (resumable->cache_lease_ms && resumable->cache_lease_ms <= ms) || !store_may_log(exec->store))
+        return;
+    sessions_before_change(&exec->store->state.sessions, resumable);
+    resumable->cache_lease_ms = ms;
+    exec_refresh(exec);
+    exec_log_session(exec, SESSION_STARTED, resumable);
+}
+
 int exec_SUPPORTS(struct exec *exec)
 {
+    accept_cache_lease(exec, parse_cache_lease(exec->request->name));
     exec->session->supports_spread |= bytes_equal(exec->request->name, bytes_of("spread"));
     exec->session->lease_client.supports_file_cache |= bytes_equal(exec->request->name, bytes_of("file_cache"));
     return 0;

@@ -468,6 +468,8 @@ int exec_HELLO(struct exec *exec)
         add_verifier_fields(&fields, store);
     if (leases) {
         fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
+        if (coherence->cache_lease_ms && coherence->cache_lease_ms < coherence->lease_ms)
+            fields_number(&fields, "cache_lease_ms", coherence->cache_lease_ms);
         fields_number(&fields, "traverse", 1);
         fields_number(&fields, "short_stat", 1);
         fields_number(&fields, "value", 1);

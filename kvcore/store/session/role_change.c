@@ -27,6 +27,10 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
 {
     struct session *session = &resumable->session;
     int64_t lease_ms = resumable->lease_ms > store_lease_ms(store) ? resumable->lease_ms : store_lease_ms(store);
+    if (resumable->same_host)
+        lease_ms = SESSION_SAME_HOST_MS;
+    if (resumable->cache_lease_ms && resumable->cache_lease_ms < lease_ms)
+        lease_ms = resumable->cache_lease_ms;
     session->resumable = resumable;
     session->authenticated = true;
     session->started_ms = session->last_recv_ms = clock_mono_ms(store->options.clock);
@@ -39,8 +43,7 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
         open_inodes_await(store, session);
     /* If memory runs out here, writes do not wait for the client's kernel. */
     if (store->coherence && resumable->awaiting_reclaim && resumable->lease_ms)
-        (void)coherence_await_reclaim(store->coherence, &session->lease_client, &resumable->lease_scope,
-                                      resumable->same_host ? SESSION_SAME_HOST_MS : lease_ms);
+        (void)coherence_await_reclaim(store->coherence, &session->lease_client, &resumable->lease_scope, lease_ms);
 }
 
 /* In a cluster only the id distinguishes a session from a discarded one with the same key, and no log or snapshot keeps

@@ -143,6 +143,7 @@ struct resumable_session {
     bool must_reconnect;      /* a lock was revoked since the last `hello` */
     bool rejects_reclaims;    /* in the grace period: there was no memory to extend `failed_reclaims` */
     uint32_t lease_ms;        /* lease duration; 0 if the client requested no leases */
+    uint32_t cache_lease_ms;  /* the cache lease that the client obeys at every node, or 0 (coherence.h) */
     uint64_t hello_index;     /* index of the last record that `hello` has logged in this process, or 0 */
     int64_t since_ms;         /* when the session last connected or disconnected */
     struct lease_scope lease_scope, lock_scope; /* where the session may have leases and locks (exec_scope.c) */

@@ -73,7 +73,7 @@ expect_exit_status() {
 @test "a handled signal interrupts a blocked write or fsync" {
     local call
     for call in 'EIO syswrite($file, "x")' 'EINTR $file->sync'; do
-        start_server
+        start_server --cache-lease 10s
         M=$T/mnt
         mount_kvfs "$KV_STORE" "$M"
         kv set file v
@@ -127,7 +127,7 @@ expect_exit_status() {
 }
 
 @test "Ctrl-C interrupts a read that waits for the pages of a cached inode" {
-    start_server
+    start_server --cache-lease 10s
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
     kv set file "$(printf %05000d 0)" # too large to come with the stat

@@ -153,7 +153,7 @@ child_of() { key_of "$2" "$1/c"; }
 
 @test "a listing that a change has overtaken is not cached, although another listing starts meanwhile" {
     local home near slow first second
-    start_cluster 2
+    start_cluster 2 0 --cache-lease 10s
     kv mkdir -p users/{1..50} # the new name will probably not be the last in the listing
     kv cluster spread -q users
     home=$(shard_of users)

@@ -8,7 +8,7 @@ load ../../lib/expect
 # two_mounts [LEASE]: starts a server with this lease duration and mounts it twice.
 two_mounts() {
     setup_kvfs
-    start_server --lease "${1:-10s}"
+    start_server --lease "${1:-10s}" --cache-lease "${1:-1s}"
     A=$T/a B=$T/b
     mount_kvfs "$KV_STORE" "$A"
     mount_kvfs "$KV_STORE" "$B"

@@ -78,7 +78,7 @@ read_mode() {
 }
 
 @test "fstat covers the data that a direct read has returned while its write is in flight" {
-    start_server
+    start_server --cache-lease 10s
     mount_kvfs "$KV_STORE" "$T/a" -o direct_io
     mkdir "$T/b"
     "$KV_BIN/kvfs" -f "$KV_STORE" "$T/b" >"$T/b.log" 2>&1 3>&- &

@@ -48,9 +48,9 @@ write_outside_scope() {
 }
 
 @test "a mount that dies with the primary delays no write or lock under another top-level name" {
-    start_shard --lease 60s
+    start_shard --lease 60s --cache-lease 60s
     kill_node b # after the restart, b has only its log as the source of lease scopes
-    start_node b --min-in-sync 2 --lease 60s
+    start_node b --min-in-sync 2 --lease 60s --cache-lease 60s
     wait_until in_sync a b c
     kill -STOP "${NODE_PID[a]}"
     kill -KILL "${MOUNT_PID[near]}"
@@ -62,7 +62,7 @@ write_outside_scope() {
 }
 
 @test "a stopped mount delays no write or lock under another top-level name" {
-    start_shard --lease 60s
+    start_shard --lease 60s --cache-lease 60s
     kill -STOP "${MOUNT_PID[near]}"
     kill_node a
     promote
@@ -91,7 +91,7 @@ write_outside_scope() {
 }
 
 @test "an idle mount switches from a stopped primary to the new primary immediately" {
-    start_shard --lease 600s # lease renewals are too rare to detect the unresponsive primary
+    start_shard --lease 600s --cache-lease 600s # lease renewals are too rare to detect the unresponsive primary
     kill -STOP "${NODE_PID[a]}"
     promote
     on b --timeout 20s set ours/file new

@@ -6,7 +6,7 @@ load ../../lib/expect
 
 @test "lookups in one directory do not wait for each other" {
     local M=$T/mnt slow
-    start_server --lease 60s
+    start_server --lease 60s --cache-lease 60s
     mount_kvfs "$KV_STORE" "$M"
     mkdir "$M/dir"
     for _ in 1 2 3 4; do [ ! -e "$M/dir/repeated" ]; done # the mount serves only four lookups of an absent name itself

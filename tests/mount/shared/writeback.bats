@@ -24,7 +24,7 @@ mount_writeback() {
 # mount_small_store: starts a small store, and mounts it so that writes are buffered even if the store is full.
 mount_small_store() {
     needs_mount
-    start_server --maxmemory 8M
+    start_server --maxmemory 8M --cache-lease 10s
     /usr/bin/python3 "$BATS_TEST_DIRNAME/statfs_relay.py" "$T/relay" "${KV_STORE#*://}" "${FREE_MIB:-64}" 3>&- &
     wait_until test -S "$T/relay"
     RELAY=${KV_STORE%%://*}://$T/relay mount_writeback
@@ -45,7 +45,7 @@ check() {
 
 @test "tar waits for at most 2.5 round trips a file, and 500 writes for at most 15" {
     local before count
-    start_server
+    start_server --cache-lease 10s
     mount_writeback
     check archive >"$T/files.tar"
     mkdir "$M/tree"
@@ -66,7 +66,7 @@ check() {
 }
 
 @test "changes return at once, the mount sees them, and they are sent when promised" {
-    start_server
+    start_server --cache-lease 10s
     mount_writeback
     check returns_at_once own_view synchronous renames rewrites
     check locks
@@ -99,7 +99,7 @@ check() {
 
 @test "appends query a file's capabilities again only after a change" {
     is_long
-    start_server
+    start_server --cache-lease 10s
     mount_writeback
     check append_with_xattr
 }
@@ -117,7 +117,7 @@ check() {
 
 @test "writes are not buffered while the store is nearly full" {
     is_long
-    start_server --maxmemory 8M
+    start_server --maxmemory 8M --cache-lease 10s
     mount_writeback
     check nearly_full returns_at_once
 }
@@ -131,7 +131,7 @@ check() {
 
 @test "with nolock and without writeback, the kernel sends no open, flush or release" {
     local before
-    start_server
+    start_server --cache-lease 10s
     M=$T/mnt
     KV_MOUNT_OPTIONS=nolock mount_kvfs "$KV_STORE" "$M"
     before=$(grep -E '^calls.(open|release):' "$M/.kvfs/stats")
@@ -145,14 +145,14 @@ check() {
 
 @test "an open file is written back by the timer, and the buffer is bounded" {
     is_long
-    start_server
+    start_server --cache-lease 10s
     mount_writeback
     check timer bounded
 }
 
 @test "a killed process does not wait for a stopped server, and a soft timeout reaches close" {
     is_long
-    start_server
+    start_server --cache-lease 10s
     mount_writeback -o soft,timeo=3
     check killed timeout
     grep -q '(timeout): .*1 buffered changes with 4 bytes may or may not have been applied; saved in ' "$T/mount.log"
@@ -160,7 +160,7 @@ check() {
 
 @test "the log reports a change that cannot be saved, and later ones are saved again" {
     is_long
-    start_server
+    start_server --cache-lease 10s
     RECOVERY_DIR=$T/saved mount_writeback -o soft,timeo=3
     check timeout
     grep -q "cannot save buffered changes in $T/saved/" "$T/mount.log"
@@ -181,21 +181,21 @@ check() {
 
 @test "an unlock follows the changes made under the lock, even if a signal ends its wait" {
     is_long
-    start_server
+    start_server --cache-lease 10s
     mount_writeback
     check aborted_unlock aborted_unlock_of_mapping
 }
 
 @test "no change is buffered under a lock that is being released" {
     is_long
-    start_server
+    start_server --cache-lease 10s
     mount_writeback
     check write_during_unlock
 }
 
 @test "a process may execute a program while its locked files are written back" {
     is_long
-    start_server
+    start_server --cache-lease 10s
     mount_writeback
     check executes
 }
@@ -224,7 +224,7 @@ check() {
 @test "changes that an unreachable server cannot take at the unmount are logged and saved" {
     is_long
     local status=0 saved
-    start_server
+    start_server --cache-lease 10s
     mount_writeback -o timeo=1
     check abandoned || status=$?
     [ "$status" -eq 137 ]
@@ -241,7 +241,7 @@ check() {
 
 @test "SIGTERM and unmounting send what is buffered" {
     is_long
-    start_server
+    start_server --cache-lease 10s
     mount_writeback
     check terminated
     wait "$MOUNT_PID"

@@ -80,7 +80,7 @@ expect_fresh_names() {
 
 @test "an overlay stays usable after kvfs was stopped for longer than its lease" {
     is_long
-    mount_image --lease 1s
+    mount_image --lease 1s --cache-lease 1s
     local daemon
     mount_overlay "$T/merged"
     cache_names

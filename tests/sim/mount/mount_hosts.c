@@ -6,6 +6,7 @@
 #include "kvcore/client/client.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/server/server.h"
+#include "tests/sim/mount/mount_faults.h"
 #include "tests/sim/mount/mount_history.h"
 #include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
@@ -59,6 +60,8 @@ int __wrap_uv_run(uv_loop_t *loop, uv_run_mode mode)
     do {
         if (mode != UV_RUN_NOWAIT)
             await_events(host, loop);
+        if (fiber_now_us() < host->paused_until_us)
+            fiber_sleep(host->paused_until_us - fiber_now_us());
         uv_update_time(loop);
         if (has_requests(host) && !(host->has_events && run_one_in(2)))
             serve_device(host);
@@ -77,6 +80,7 @@ static struct host *new_host(char name, void (*run)(void *user), void *user)
 {
     struct host *host = run_alloc(sizeof *host);
     host->name = name;
+    host->has_cache_lease = faults_are_enabled() ? !run_one_in(8) : mount_run.options.workload != WORKLOAD_UNRESPONSIVE;
     host->loop = fiber_start(host, run_format("%c.loop", name), run, user);
     return host;
 }
@@ -109,6 +113,7 @@ void host_open_store(struct host *host, struct disk *disk)
     const struct server_options limits = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     struct engine_options options = {.disk = disk,
                                      .mode = "server",
+                                     .cache_lease_ms = host->has_cache_lease ? CACHE_LEASE_MS_DEFAULT : 0,
                                      .lease_ms = mount_run.options.workload == WORKLOAD_UNRESPONSIVE ? LONG_LEASE_MS
                                                                                                      : LEASE_MS};
     struct engine *engine = host->engine = run_alloc(sizeof *engine);
@@ -117,6 +122,8 @@ void host_open_store(struct host *host, struct disk *disk)
     fiber_self()->host = host;
     store_config_init(&options.config);
     CHECK(__wrap_engine_open(engine, loop, &options, &errmsg) == 0 && engine_load_now(engine, &errmsg) == 0);
+    if (faults_are_enabled())
+        engine->coherence.clock = faults_skewed_clock();
     CHECK(server_new(loop, &engine->store, &limits, &host->server) == 0);
     if (disk)
         server_use_aof_writer(host->server, engine_aof_writer(engine));
@@ -138,6 +145,9 @@ struct host *host_start_server(struct disk *disk)
 static int on_send(struct kernel_conn *conn, const struct iovec *parts, int count)
 {
     (void)conn;
+    const struct fuse_out_header *header = parts[0].iov_base;
+    if (!header->unique && header->error == FUSE_NOTIFY_INVAL_ENTRY && fiber_self()->host->notify_us)
+        fiber_sleep(fiber_self()->host->notify_us);
     return vfs_write_device(&fiber_self()->host->vfs, parts, count);
 }
 
@@ -167,7 +177,8 @@ static void run_kvfs(void *server)
         strdup(server ? network_connect(host, server, socket_of(server)) : run_format("%s/data", mount_run.dir));
     const char *mode = !server ? "persistence=none" : host->buffers_writes ? "writeback" : "rw";
     bool is_old = run_one_in(4);
-    char *options = strdup(run_format("%s%s", mode, !is_old && run_one_in(5) ? ",direct_io" : ""));
+    char *options = strdup(run_format("%s%s%s", mode, server && !host->has_cache_lease ? ",longlease" : "",
+                                      !is_old && run_one_in(5) ? ",direct_io" : ""));
     char *argv[] = {"kvfs", store, strdup(run_format("/nonexistent/%c", host->name)), "-f", "-o", options, NULL};
     vfs_init(&host->vfs, is_old, host);
     TRACE("mounts on Linux %s with -o %s", host->vfs.is_old ? "6.1" : "6.18", options);

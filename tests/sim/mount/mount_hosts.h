@@ -14,6 +14,9 @@ struct host {
     struct fiber *loop;
     bool has_events; /* the loop has something to do */
     uv_timer_t lease_timer;
+    bool has_cache_lease; /* otherwise the host negotiates as an earlier release does */
+    uint64_t paused_until_us;
+    unsigned notify_us; /* how long each notification of a dentry takes */
     /* for a server: */
     uv_loop_t *server_loop;
     struct engine *engine;

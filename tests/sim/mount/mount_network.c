@@ -4,6 +4,7 @@
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_text.h"
 
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <sys/un.h>
 #include <unistd.h>
@@ -14,7 +15,7 @@ struct relay_end {
     struct host *host;
     int fd;          /* -1 while disconnected */
     struct buf sent; /* by the host, and not yet delivered */
-    uint64_t paused_until_us;
+    uint64_t paused_until_us, delay_us;
     struct relay_end *peer;
 };
 
@@ -47,7 +48,8 @@ static void deliver(struct relay_end *from, struct decoder *decoder)
         return;
     CHECK(message_decode(decoder, bytes_make(from->sent.data, len), &message) == 0);
     TRACE("    %s", text_of_message(&message));
-    network.requests += message.type == MESSAGE_REQUEST && message.request.op != KV_OP_PING;
+    network.requests +=
+        message.type == MESSAGE_REQUEST && message.request.op != KV_OP_PING && message.request.op != KV_OP_HELLO;
     CHECK(send(from->peer->fd, from->sent.data, len, MSG_NOSIGNAL) == (ssize_t)len || errno == EPIPE);
     buf_consume(&from->sent, len);
     host_wake(from->peer->host);
@@ -65,7 +67,7 @@ static void run_direction(void *user)
             fiber_sleep(LATENCY_US);
         }
         if (fiber_now_us() < from->paused_until_us)
-            fiber_sleep(from->paused_until_us - fiber_now_us());
+            fiber_sleep(MIN(from->paused_until_us - fiber_now_us(), from->delay_us));
         deliver(from, decoder);
     }
 }
@@ -75,7 +77,7 @@ const char *network_connect(struct host *client, struct host *server, const char
     CHECK(network.count < RELAYS_MAX);
     struct relay *relay = &network.relays[network.count++];
     struct sockaddr_un address = {.sun_family = AF_UNIX};
-    *relay = (struct relay){.client = {client, -1, .peer = &relay->server},
+    *relay = (struct relay){.client = {client, -1, .delay_us = FIBER_FOREVER, .peer = &relay->server},
                             .server = {server, -1, .peer = &relay->client},
                             .listener = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0),
                             .server_address = address};
@@ -152,6 +154,16 @@ void network_pause(const struct host *client, uint64_t until_us)
     for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++)
         if (relay->client.host == client)
             relay->client.paused_until_us = until_us;
+}
+
+void network_delay_replies(const struct host *client, uint64_t delay_us, uint64_t until_us)
+{
+    for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++) {
+        if (relay->client.host != client)
+            continue;
+        relay->server.delay_us = delay_us;
+        relay->server.paused_until_us = until_us;
+    }
 }
 
 bool network_is_paused(uint64_t min_us)

@@ -15,11 +15,13 @@ void network_collect(const struct host *host);
 void network_cut(const struct host *client);
 /* Delivers none of the client's messages before this time. */
 void network_pause(const struct host *client, uint64_t until_us);
+/* Delays each message to the client by `delay_us`, but not beyond `until_us`. */
+void network_delay_replies(const struct host *client, uint64_t delay_us, uint64_t until_us);
 /* Returns whether a pause is in progress, and has lasted this long. */
 bool network_is_paused(uint64_t min_us);
 /* Breaks all connections. New ones wait while the network is down. */
 void network_set_down(bool is_down);
-/* Returns the number of requests that have reached the store, apart from pings. */
+/* Returns the number of requests that have reached the store, apart from pings and hellos. */
 uint64_t network_requests(void);
 
 #endif

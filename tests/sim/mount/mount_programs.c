@@ -3,6 +3,7 @@
 #include "fsd/request/attr_barrier.h"
 #include "kvcore/engine/engine.h"
 #include "tests/sim/mount/mount_calls.h"
+#include "tests/sim/mount/mount_faults.h"
 #include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
 
@@ -21,6 +22,7 @@ enum {
     FULL_TABLE_LEASES = 8,
     UNTHROTTLED_US = LEASE_THROTTLE_MS * 1000 + IDLE_US, /* after this pause, the server leases contended names again */
     NO_PROGRESS_US = 450000,                             /* two such periods fit into FS_GRACE_MS */
+    RECOVERY_US = 3000000,
     DEADLOCK_US = 30000000,
 };
 
@@ -59,6 +61,8 @@ static const struct workload {
     [WORKLOAD_MAPPINGS] = {BIT(MAP) | BIT(STAT), IN_PLACE | RESIZES, .names_max = 1},
     [WORKLOAD_LOCKS] = {BIT(STAT) | BIT(READ) | BIT(LOCKED_WRITE), 0, .names_max = 1},
     [WORKLOAD_WRITEBACK] = {FILE_READS | RESIZES, RESIZES, .names_max = 1},
+    [WORKLOAD_OUTAGES] = {FILE_READS | DIR_READS | IN_PLACE | RENAMES, IN_PLACE | RESIZES | RENAMES,
+                          .names_max = FILE_NAMES},
     [WORKLOAD_MIXED] = {FILE_READS | DIR_READS | IN_PLACE | RESIZES | RENAMES | BIT(LINK) | BIT(UTIMES_DIR) | BIT(CUT),
                         IN_PLACE | RESIZES | RENAMES | BIT(SET), .names_max = FILE_NAMES},
 };
@@ -265,6 +269,23 @@ static void limit_leases(size_t max)
         sim.server->engine->coherence.leases.max = max;
 }
 
+/* The programs run at the start of the fault, and again when the first writers have stopped waiting for the host. */
+static void run_outage(const struct workload *workload)
+{
+    struct host *host = sim.actors[sim.count - 1].program.host;
+    read_after(UNTHROTTLED_US);
+    sim.paused_until_us = faults_inject(host) + RECOVERY_US;
+    sim.round_calls = workload->mount_calls | workload->key_calls;
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        if (actor->program.host != host || run_one_in(6))
+            start_task(actor, make_calls);
+    await_tasks();
+    run_round(workload, SHORT_STALL_US);
+    if (fiber_now_us() < sim.paused_until_us)
+        fiber_sleep(sim.paused_until_us - fiber_now_us());
+    host->notify_us = 0;
+}
+
 void programs_run(void)
 {
     const struct workload *workload = &workloads[mount_run.options.workload];
@@ -279,6 +300,8 @@ void programs_run(void)
         if (mount_run.options.workload == WORKLOAD_UNRESPONSIVE && round % (ROUNDS / 2) == 0)
             pause_last_mount();
         run_round(workload, workload->is_preempted ? PREEMPTION_US : run_one_in(3) ? LONG_STALL_US : SHORT_STALL_US);
+        if (faults_are_enabled() && mount_run.options.setting <= SETTING_USER && round % 2)
+            run_outage(workload);
         if (run_one_in(3))
             read_after(IDLE_US);
         if (run_one_in(lists ? 2 : 8)) /* the kernel stops caching a directory after some races */

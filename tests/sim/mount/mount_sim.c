@@ -1,5 +1,6 @@
 #include "tests/sim/mount/mount_sim.h"
 
+#include "tests/sim/mount/mount_cache_lease.h"
 #include "tests/sim/mount/mount_power.h"
 #include "tests/sim/mount/mount_programs.h"
 #include "tests/sim/mount/mount_run.h"
@@ -42,6 +43,8 @@ static void run_child(const struct mount_options *options, const char *dir, uint
     };
     if (options->workload == WORKLOAD_POWER)
         power_run();
+    else if (options->workload == WORKLOAD_CACHE_LEASE)
+        cache_lease_run();
     else
         programs_run();
     run_exit();

@@ -32,8 +32,10 @@
     X(MAPPINGS, "mappings")                                                                                            \
     X(LOCKS, "locks")                                                                                                  \
     X(WRITEBACK, "writeback")                                                                                          \
-    X(POWER, "power") /* see mount_power.h; always has a server */                                                     \
-    X(MIXED, "mixed") /* most of the above, with broken connections */
+    X(OUTAGES, "outages")         /* see mount_faults.h */                                                             \
+    X(CACHE_LEASE, "cache-lease") /* see mount_cache_lease.h; always has a server */                                   \
+    X(POWER, "power")             /* see mount_power.h; always has a server */                                         \
+    X(MIXED, "mixed")             /* most of the above, with broken connections */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
 #define MOUNT_SETTING_LIST(X)                                                                                          \
@@ -88,6 +90,18 @@
     X(FAILED_READ, "failed-read")             /* a READ with a slow worker fails, as in a deadlock with a write */     \
     X(RUNNING_TIMER, "running-timer")         /* deadlock timers run while requests are at the store */                \
     X(UNVERIFIED_READ, "unverified-read")     /* likewise, and the deadline sends the reply */                         \
+    X(NO_MARGIN, "no-margin")                 /* the mount uses the whole cache lease, whatever its clock */           \
+    X(ASSUMED_PROMISE, "assumed-promise")     /* the server applies the cache lease to every mount */                  \
+    X(EARLY_RENEWAL, "early-renewal")         /* a ping renews the cache lease before recalls are applied */           \
+    X(UNTIMED_DIR, "untimed-dir")             /* the attributes of a directory outlast the cache lease */              \
+    X(UNTIMED_FILE, "untimed-file")           /* likewise those of an open file */                                     \
+    X(UNTIMED_OPEN, "untimed-open")           /* likewise those from before the open */                                \
+    X(UNTIMED_TOP, "untimed-top")             /* likewise a name in the root */                                        \
+    X(UNTIMED_MOVE, "untimed-move")           /* likewise a name that was renamed into the root */                     \
+    X(NO_LEASE_WAIT, "no-lease-wait")         /* a getattr does not wait for the cache lease */                        \
+    X(SUSPENDED_CACHE, "suspended-cache")     /* the mount's cache is used without the cache lease */                  \
+    X(ROOT_LISTING, "root-listing")           /* the root keeps its listing during an outage */                        \
+    X(UNLEASED_NAMES, "unleased-names")       /* names stay valid after a reconnect */                                 \
     X(NO_BARRIER, "no-barrier")               /* no worker enters the mount */                                         \
     X(HANDLES_ONLY, "handles-only")           /* a worker opens no inode by path */                                    \
     X(NO_REFRESH, "no-refresh")               /* an open file is not fetched again after a recall */                   \

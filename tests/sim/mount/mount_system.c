@@ -187,15 +187,14 @@ WRAP(log_line);
 WRAP(boottime_timer_set);
 WRAP(boottime_timer_stop);
 
-/* A simulated kvfs is never stopped, so it needs no watchdog. */
+/* A simulated host has no watchdog, as if that were paused together with kvfs. */
 int __wrap_watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint,
-                          const struct lookup_counts *inodes, bool caches_names)
+                          const struct lookup_counts *inodes)
 {
     (void)watchdog;
     (void)fuse_fd;
     (void)mountpoint;
     (void)inodes;
-    (void)caches_names;
     return 0;
 }
 

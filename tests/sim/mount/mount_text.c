@@ -11,7 +11,8 @@ const char *text_of_error(int rc) { return rc < 0 ? error_text(rc) : "ok"; }
 
 const char *text_of_id(uint64_t id)
 {
-    if (id > ROOT_ID && mount_run.options.workload == WORKLOAD_POWER)
+    if (id > ROOT_ID &&
+        (mount_run.options.workload == WORKLOAD_POWER || mount_run.options.workload == WORKLOAD_CACHE_LEASE))
         return run_format("i%" PRIu64, id % 1000);
     return !id ? "nothing" : id == ROOT_ID ? "root" : past_label(id);
 }
@@ -70,13 +71,14 @@ const char *text_of_reply(uint32_t opcode, const struct fuse_out_header *reply)
     switch (reply->error ? 0 : opcode) {
     case FUSE_GETATTR:
     case FUSE_SETATTR:
-        return run_format("%s%s", text_of_attr(&attr->attr), attr->attr_valid ? "" : ", timeout 0");
+        return run_format("%s%s", text_of_attr(&attr->attr),
+                          attr->attr_valid || attr->attr_valid_nsec ? "" : ", timeout 0");
     case FUSE_LOOKUP:
     case FUSE_CREATE:
     case FUSE_LINK:
         return run_format("%s%s%s", entry->nodeid ? text_of_attr(&entry->attr) : "negative",
-                          entry->attr_valid || !entry->nodeid ? "" : ", timeout 0",
-                          entry->entry_valid ? "" : ", entry timeout 0");
+                          entry->attr_valid || entry->attr_valid_nsec || !entry->nodeid ? "" : ", timeout 0",
+                          entry->entry_valid || entry->entry_valid_nsec ? "" : ", entry timeout 0");
     case FUSE_READ:
         return quote((const char *)(reply + 1), (reply->len - sizeof *reply) / CELL_BYTES, CELL_BYTES);
     default:

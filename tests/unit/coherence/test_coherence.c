@@ -128,6 +128,69 @@ static unsigned acknowledge(struct session *mount)
 
 #define TEST(name) static void name(void **state __attribute__((unused)))
 
+static void cache_two_files(const char *feature)
+{
+    create_keys("d/a", "d/b");
+    assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of(feature)}));
+    lease(&f.mount, entry("d", "a"));
+    lease(&f.mount, entry("d", "b"));
+}
+
+static unsigned take_replies_after(int64_t ms)
+{
+    send_recalls();
+    f.now_ms += ms;
+    assert_null(coherence_next_expired(&f.coherence));
+    return take_replies();
+}
+
+TEST(a_recall_counts_as_acknowledged_one_cache_lease_after_the_preceding_message)
+{
+    cache_two_files("cache-lease=1000");
+    f.now_ms += 200;
+    assert_true(set_waits("d/a"));
+    assert_int_equal(take_replies_after(300), 0);
+    assert_true(set_waits("d/b"));
+    coherence_renew(&f.coherence, &f.mount.lease_client); /* its reply precedes only the second recall */
+    assert_int_equal(take_replies_after(499), 0);
+    assert_int_equal(take_replies_after(1), 1);
+    assert_int_equal(take_replies_after(499), 0);
+    assert_int_equal(take_replies_after(1), 1);
+}
+
+TEST(a_silent_mount_delays_writes_once_and_still_gets_its_recalls)
+{
+    cache_two_files("cache-lease=1000");
+    assert_true(set_waits("d/a"));
+    assert_int_equal(take_replies_after(1000), 1);
+    assert_true(set_waits("d/b"));
+    send_recalls();
+    assert_int_equal(take_replies(), 1);
+    assert_int_equal(f.coherence.messages, 2);
+    assert_int_equal(acknowledge(&f.mount), 0);
+}
+
+TEST(a_disconnect_does_not_shorten_the_cache_lease)
+{
+    cache_two_files("cache-lease=1000");
+    coherence_shorten_lease(&f.coherence, &f.mount.lease_client, 2000);
+    assert_true(set_waits("d/a"));
+    assert_int_equal(take_replies_after(999), 0);
+    assert_int_equal(take_replies_after(1), 1);
+}
+
+TEST(an_invalid_cache_lease_is_ignored)
+{
+    static const char *const features[] = {"cache-lease=", "cache-lease=99", "cache-lease=100x",
+                                           "cache-lease=4294968296"};
+    for (size_t i = 0; i < sizeof features / sizeof *features; i++)
+        assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of(features[i])}));
+    cache_two_files("cache");
+    assert_true(set_waits("d/a"));
+    assert_int_equal(take_replies_after(LEASE_MS - 1), 0);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
 TEST(a_write_waits_for_the_rename_that_gave_the_file_its_key)
 {
     create_keys("d/file", "d/new");
@@ -432,6 +495,10 @@ TEST(both_names_of_a_delayed_exchange_are_recalled)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        CASE(a_recall_counts_as_acknowledged_one_cache_lease_after_the_preceding_message),
+        CASE(a_silent_mount_delays_writes_once_and_still_gets_its_recalls),
+        CASE(a_disconnect_does_not_shorten_the_cache_lease),
+        CASE(an_invalid_cache_lease_is_ignored),
         CASE(a_write_waits_for_the_rename_that_gave_the_file_its_key),
         CASE(a_write_waits_for_a_mount_whose_listing_lacks_the_file),
         CASE(writes_at_any_depth_wait_for_the_rename_of_an_ancestor),

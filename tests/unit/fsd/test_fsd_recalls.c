@@ -50,7 +50,8 @@ static int setup_recalls(void **state)
     assert_int_equal(notifier_start(&notifier, &loop, &notified, has_inode, on_drained, NULL), 0);
     recalls_start(&recalls, true);
     recalls_set_leased(&recalls, true);
-    fs.lease_end_ms = INT64_MAX;
+    fs.lease.session_end_ms = INT64_MAX;
+    cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     return rc;
 }
 
@@ -225,7 +226,8 @@ static void permission_recall_keeps_cached_names(void **state)
 {
     (void)state;
     struct kv_reply dir = attr_of(7, S_IFDIR | 0755);
-    fs.lease_end_ms = INT64_MAX;
+    fs.lease.session_end_ms = INT64_MAX;
+    cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     dir.attr.leased = dir.has_post_op = true;
     dir.post_op_attrs = &dir.attr;
     store.replies[0] = dir;

@@ -68,8 +68,9 @@ static void write_reply_is_not_cached(void **state)
 {
     (void)state;
     struct kv_reply file = attr_of(8, S_IFREG | 0600);
-    store.backend.shared = fs.leased = fs.caches_entries = true;
-    fs.lease_end_ms = INT64_MAX;
+    store.backend.shared = fs.lease.is_held = fs.caches_entries = true;
+    fs.lease.session_end_ms = INT64_MAX;
+    cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     meta_cache_set_enabled(&fs.meta_cache, true);
     file.attr.leased = file.has_post_op = true;
     file.attr.mtime_ns = 5000000000;
@@ -94,8 +95,9 @@ static void create_that_truncates_does_not_cache_the_name(void **state)
     (void)state;
     struct fuse_create_in create = {.flags = O_WRONLY | O_TRUNC};
     struct kv_reply file = attr_of(8, S_IFREG | 0600);
-    store.backend.shared = fs.leased = fs.caches_entries = file.attr.leased = true;
-    fs.lease_end_ms = INT64_MAX;
+    store.backend.shared = fs.lease.is_held = fs.caches_entries = file.attr.leased = true;
+    fs.lease.session_end_ms = INT64_MAX;
+    cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     file.attr.uid = 1000;
     store.replies[0] = store.replies[1] = file;
     store.replies[0].attr.size = 1;
@@ -110,8 +112,9 @@ static void post_op_attributes_save_requests(void **state)
     struct kv_reply dir = attr_of(7, S_IFDIR | 0755), file = attr_of(8, S_IFREG | 0600);
     struct fuse_getxattr_in get = {.size = 64};
     struct fuse_getattr_in stat = {0};
-    store.backend.shared = fs.leased = true;
-    fs.lease_end_ms = INT64_MAX;
+    store.backend.shared = fs.lease.is_held = true;
+    fs.lease.session_end_ms = INT64_MAX;
+    cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     meta_cache_set_enabled(&fs.meta_cache, true);
     dir.attr.leased = file.attr.leased = file.attr.no_xattrs = dir.has_post_op = file.has_post_op = true;
     dir.post_op_attrs = file.post_op_attrs = &dir.attr;
@@ -135,7 +138,7 @@ static void post_op_attributes_save_requests(void **state)
     send_message(FUSE_GETXATTR, 8, &get, sizeof get, "user.kv.version");
     meta_cache_recall(&fs.meta_cache, &(struct kv_invalidation){.id = 7, .kind = KV_INVAL_ATTR});
     send_message(FUSE_GETATTR, 7, &stat, sizeof stat, NULL);
-    fs.lease_end_ms = clock_now_ms();
+    fs.lease.session_end_ms = clock_now_ms();
     send_message(FUSE_GETXATTR, 8, &get, sizeof get, "security.capability");
     assert_int_equal(store.count, 5);
 }
@@ -146,8 +149,9 @@ static void getattr_of_a_recalled_open_file_waits_for_the_barrier(void **state)
     (void)state;
     struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
     struct kv_reply file = attr_of(8, S_IFREG | 0644);
-    store.backend.shared = fs.leased = file.attr.leased = true;
-    fs.lease_end_ms = INT64_MAX;
+    store.backend.shared = fs.lease.is_held = file.attr.leased = true;
+    fs.lease.session_end_ms = INT64_MAX;
+    cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     strcpy(fs.mountpoint, "/nowhere");
     strcpy(fs.device_number, "0:999999");
     for (size_t i = 0; i < REQUESTS_MAX; i++)
@@ -188,8 +192,9 @@ static void tick_barrier(unsigned count)
 static void start_wait_without_workers(void)
 {
     struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
-    store.backend.shared = fs.leased = true;
-    fs.lease_end_ms = INT64_MAX;
+    store.backend.shared = fs.lease.is_held = true;
+    fs.lease.session_end_ms = INT64_MAX;
+    cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     for (size_t i = 0; i < REQUESTS_MAX; i++)
         store.replies[i] = attr_of(8, S_IFREG | 0644);
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");

@@ -1,0 +1,206 @@
+#!/usr/bin/env bats
+# Tests the cache lease. Sessions last for an hour here, so a write that returns has waited only for the cache lease.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/cluster
+
+setup() {
+    setup_nodes
+    M=$T/mnt STOPPED=()
+}
+
+teardown() {
+    resume || true
+    [ -z "${NESTED:-}" ] || umount "$NESTED" || true
+    umount_all
+    teardown_nodes
+}
+
+stop() {
+    STOPPED=("$@")
+    kill -STOP "$@"
+}
+
+resume() { [ ${#STOPPED[@]} -eq 0 ] || kill -CONT "${STOPPED[@]}"; }
+
+stop_host() { stop "$(daemon_of "$M")" "$(pgrep -P "$(daemon_of "$M")" -x kvguard)"; }
+
+start_store() {
+    start_node a --lease 1h "$@"
+    export KV_STORE
+    KV_STORE=kv://$(address_of a)
+}
+
+has_stat() { grep -qx "$1" "$M/.kvfs/stats"; }
+
+cache_files() {
+    kv mset top old dir/file old dir/removed old
+    KV_BIN=${MOUNT_BIN:-$KV_BIN} mount_kvfs "$KV_STORE" "$M" "$@"
+    is oldoldold cat "$M/top" "$M/dir/file" "$M/dir/removed"
+}
+
+# After a slow hello, the mount accepts only at a later ping.
+await_short_lease() { wait_until has_stat 'cache.lease_ms: 1000'; }
+
+find_old_release() {
+    local status=0
+    OLD=$("$KV_TOP/tests/released/programs" b4058765 --mount 3>&-) || status=$?
+    [ $status -ne 77 ] || skip "$OLD"
+}
+
+# expect_blocked COMMAND...: starts a command that must wait for the mount, and then succeed.
+expect_blocked() {
+    "$@" 3>&- &
+    READERS+=($!)
+    wait_until waits_for_mount $!
+}
+
+expect_new_state() {
+    local reader
+    expect_blocked grep -x newer "$M/top"
+    expect_blocked grep -x newer "$M/dir/file"
+    expect_blocked env test ! -e "$M/dir/removed"
+    resume
+    for reader in "${READERS[@]}"; do wait "$reader"; done
+}
+
+change_files() {
+    kv --timeout 30 mset top newer dir/file newer
+    kv --timeout 30 del dir/removed
+}
+
+expect_long_wait() {
+    stop_host
+    exits 3 'no reply' kv --timeout 2.5 set dir/file newer
+    resume
+    wait_until file_is "$M/dir/file" newer
+}
+
+@test "a frozen host delays writers only for its cache lease, shows no old state, and keeps its leases" {
+    start_store
+    cache_files
+    await_short_lease
+    stop_host
+    change_files
+    expect_new_state
+    has_stat 'leases.lost: 0'
+    has_stat 'cache.epochs: 0'
+}
+
+@test "the cache lease applies through a proxy" {
+    is_long
+    load ../lib/proxy
+    start_store
+    start_proxy p "$KV_STORE"
+    KV_STORE=kv://$(address_of p)
+    cache_files
+    await_short_lease
+    stop_host
+    change_files
+    expect_new_state
+}
+
+@test "a new primary waits for the logged cache lease, whatever its own setting" {
+    is_long
+    start_store
+    start_node b --lease 1h --cache-lease 1h --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    KV_STORE+=,$(address_of b)
+    cache_files
+    await_short_lease
+    touch "$M/dir/committed"
+    stop_host
+    kill_node a
+    on b promote --force
+    change_files
+    expect_new_state
+    has_stat 'cache.lease_ms: 1000'
+}
+
+@test "a reconnect expires the cached names, and keeps a nested mount" {
+    is_long
+    needs_root "to mount a tmpfs"
+    start_store
+    cache_files
+    mkdir "$M/dir/volume"
+    mount -t tmpfs none "${NESTED:=$M/dir/volume}"
+    stop_host
+    stop_node a
+    start_store
+    change_files
+    expect_new_state
+    mountpoint "$NESTED"
+    has_stat 'cache.epochs: 0'
+}
+
+@test "the option soft and a signal end the wait for the cache lease, and the mount point stays usable" {
+    is_long
+    start_store
+    cache_files -o soft,timeo=6
+    await_short_lease
+    stop "${NODE_PID[a]}"
+    wait_until exits 1 'timed out' cat "$M/dir/file"
+    expect_blocked perl -e '$SIG{TERM} = sub {}; exit(stat($ARGV[0]) || !$!{EINTR})' "$M/dir/file"
+    kill $!
+    wait $!
+    stat "$M"
+    has_stat 'cache.lease_waits: [1-9].*'
+}
+
+@test "a stopped shard blocks its own files and the root's listing, but no other shard" {
+    is_long
+    local near far reader
+    start_cluster 2 0 --lease 1h
+    near=$(key_of 1) far=$(key_of 2)
+    kv set "$near/file" near
+    kv set "$far/file" far
+    mount_kvfs "$KV_STORE" "$M"
+    is nearfar cat "$M/$near/file" "$M/$far/file"
+    ls "$M" "$M"
+    await_short_lease
+    stop "${NODE_PID[n2a]}"
+    wait_until has_stat 'leases.lost: [1-9].*'
+    expect_blocked cat "$M/$far/file"
+    expect_blocked ls "$M"
+    file_is "$M/$near/file" near
+    resume
+    for reader in "${READERS[@]}"; do wait "$reader"; done
+}
+
+@test "a mount with longlease delays writers beyond the cache lease" {
+    is_long
+    start_store
+    cache_files -o longlease
+    expect_long_wait
+}
+
+@test "a mount of release b4058765 delays writers beyond the cache lease" {
+    is_long
+    find_old_release
+    start_store
+    MOUNT_BIN=$OLD cache_files
+    expect_long_wait
+}
+
+@test "a server of release b4058765 gives no cache lease, and resumes a session that has one" {
+    is_long
+    find_old_release
+    KV_BIN=$OLD start_store
+    cache_files
+    has_stat 'cache.lease_ms: 3600000'
+    expect_long_wait
+    for step in 'snapshot --wait' sync; do
+        stop_node a
+        start_store
+        await_short_lease
+        echo "$step" >"$M/top"
+        # shellcheck disable=SC2086
+        kv $step
+        kill_node a
+        KV_BIN=$OLD start_store
+        wait_until is 1 sh -c "kv info sessions | sed -n 's/^resumed://p'"
+        file_is "$M/top" "$step"
+    done
+}
