@@ -329,8 +329,10 @@ static void extend_read(struct meta_cache *cache, const struct cached_inode *ino
     bool is_sequential = !start || read->offset == inode->read_end || find_block(cache, inode, start - BLOCK_BYTES);
     if (inode->attr.size > cache->values.bytes_max && (!is_sequential || window < BLOCK_BYTES))
         return;
-    while (is_sequential && end < MIN(start + MIN(window, ahead_bytes_max), inode->attr.size) &&
-           !find_block(cache, inode, end))
+    window = MIN(window, ahead_bytes_max);
+    /* A later read that is only partly cached would fetch all of its data again. */
+    uint64_t ahead_end = read->length > BLOCK_BYTES ? read->offset + window - window % read->length : start + window;
+    while (is_sequential && end < MIN(ahead_end, inode->attr.size) && !find_block(cache, inode, end))
         end += BLOCK_BYTES;
     read->offset = start;
     read->length = end - start;

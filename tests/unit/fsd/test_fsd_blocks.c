@@ -276,6 +276,9 @@ static void slow_link_limits_read_ahead_but_not_the_read(void **state)
     assert_int_equal(last_read.length, 2 * BLOCK);
     assert_false(read_file(2 * BLOCK, 5 * BLOCK, 0));
     assert_int_equal(last_read.length, 5 * BLOCK);
+    ahead_bytes_max = 5 * BLOCK;
+    assert_false(read_file(7 * BLOCK, 2 * BLOCK, 0));
+    assert_int_equal(last_read.length, 4 * BLOCK);
 }
 
 int main(void)
