@@ -166,7 +166,9 @@ static void log_if_slow(struct server *server, const struct session *holder, con
     struct latency *latency = &server->latency;
     int64_t now_ms = clock_mono_ms(server->store->options.clock), waited_ms = now_ms - wait->since_ms;
     int64_t *next_ms = &latency->next_warning_ms[holder->id % (sizeof latency->next_warning_ms / sizeof *next_ms)];
-    if (waited_ms < SLOW_RECALL_MS || now_ms < *next_ms || holder->lease_client.awaits_reclaim)
+    /* A cache lease ends relative to the holder's last message, so a wait that times out may be short. */
+    bool is_slow = waited_ms >= SLOW_RECALL_MS || now_ms - holder->lease_client.last_recv_ms >= SLOW_RECALL_MS;
+    if (!is_slow || now_ms < *next_ms || holder->lease_client.awaits_reclaim)
         return;
     *next_ms = now_ms + WARNING_INTERVAL_MS;
     log_warning("the mount %s (%s, session %llu) delayed a write by %lld ms: it did not acknowledge a recall in time; "
