@@ -1,0 +1,38 @@
+#!/usr/bin/env bats
+# A FUSE epoch unmounts nested mounts, so it must be rare, also if kvfs cannot read the stacks of its callers.
+
+load ../../lib/common
+load ../../lib/mounts
+
+setup() {
+    setup_kvfs
+    needs_root "to drop capabilities"
+    start_server
+    kv mkdir -p dir
+    for name in a b; do
+        KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_kvfs "$KV_STORE" "$T/$name"
+    done
+    stat "$T"/{a,b}/dir
+    grep -x 'cache.timeout: leased' "$T/a/.kvfs/stats" || skip "the kernel caches no names"
+}
+
+@test "the expiry of a tree causes an epoch, which is counted" {
+    kv set dir/sub/file x
+    cat "$T/a/dir/sub/file"
+    kv expire dir 1ms
+    wait_until grep -x 'cache.epochs: 1' "$T/a/.kvfs/stats"
+}
+
+@test "a recall of all names of a directory causes no epoch" {
+    is_long
+    [ ! -e "$T/a/dir/last" ]
+    [ ! -e "$T/b/dir/last" ]
+    /usr/bin/python3 -c 'import socket, sys
+server = socket.socket(socket.AF_UNIX)
+server.connect(sys.argv[1])
+pairs = [word for name in [*range(40000), "last"] for word in (f"dir/{name}", "x")]
+server.sendall(b"*%d\r\n" % (len(pairs) + 1) + "".join(f"${len(w)}\r\n{w}\r\n" for w in ["mset", *pairs]).encode())
+assert server.recv(100) == b"+OK\r\n"' "$T/s.sock"
+    [ -e "$T/a/dir/last" ]
+    grep -x 'cache.epochs: 0' "$T/a/.kvfs/stats"
+}
