@@ -280,6 +280,8 @@ static void begin_write(struct meta_cache *cache, const struct kv_request *reque
         sent->dir = request->inode.id;
         sent->name = hash_of(cache, sent->dir, request->inode.name);
         sent->removes = !(request->options & KV_OPT_EXCHANGE);
+        const struct cached_entry *entry = lru_table_find(&cache->entries, sent->name);
+        sent->removed_id = entry && sent->removes ? entry->id : 0;
         drop_entry(cache, sent->name);
     }
     if (created->kind == KV_REF_NAME) {
@@ -456,6 +458,19 @@ static void apply_attr(struct meta_cache *cache, const struct meta_cache_request
     meta_cache_fill_value(cache, inode, sent, kv_reply_bytes(reply));
 }
 
+/* The lease on a name outlasts the mount's own rename, which also leases the new name. */
+static void apply_rename(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
+{
+    for (size_t i = 0; i < reply->post_op_count; i++) {
+        if (reply->post_op_attrs[i].id != sent->removed_id || !meta_cache_is_current(cache, sent, sent->removed_id))
+            continue;
+        struct cached_inode *inode = lru_table_find(&cache->inodes, sent->removed_id);
+        set_entry(cache, sent, sent->dir, sent->name, NULL);
+        if (inode && inode->attr.nlink)
+            set_entry(cache, sent, sent->to_dir, sent->created, inode);
+    }
+}
+
 static void apply_write(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
     if (!reply->has_post_op || !reply->post_op_attrs) {
@@ -469,6 +484,8 @@ static void apply_write(struct meta_cache *cache, const struct meta_cache_reques
         remove_name(cache, sent->dir, sent->name);
     if (sent->created)
         add_name(cache, sent->to_dir, sent->created);
+    if (sent->removed_id && sent->created)
+        apply_rename(cache, sent, reply);
     bool is_empty_dir = sent->op == KV_OP_MKDIR && is_newest(cache, sent, reply->attr.id) && reply->attr.leased;
     struct cached_dir *dir = is_empty_dir ? meta_cache_open_dir(cache, reply->attr.id) : NULL;
     if (dir)

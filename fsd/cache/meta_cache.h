@@ -148,6 +148,7 @@ struct meta_cache_request {
     uint32_t leased_limit; /* readdir: the page size, if the entries are to be leased; else 0 */
     uint64_t dir, name;    /* the directory and the hash of the name that is looked up, removed or exchanged, or 0 */
     bool removes;          /* `name` is absent afterwards */
+    uint64_t removed_id;   /* the inode that `name` had under a lease, or 0 if unknown */
     uint64_t to_dir, created;
     uint64_t written; /* the file whose value the request changes, or 0 */
 };

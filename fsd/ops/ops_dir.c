@@ -23,7 +23,8 @@ enum {
 struct readdir_buffer {
     char *data;
     size_t len, size;
-    bool plus;
+    bool plus;      /* the format of readdirplus */
+    bool has_attrs; /* the entries count as lookups */
 };
 
 /* Adds an entry. Returns false if it does not fit. */
@@ -66,10 +67,10 @@ static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing,
             whole_len = listing->len;
         }
         struct kernel_entry shown = {.attr.st_ino = entry->attr.id, .attr.st_mode = entry->attr.mode};
-        if (listing->plus && fs_entry(call, &entry->attr, &shown) < 0)
+        if (listing->has_attrs && fs_entry(call, &entry->attr, &shown) < 0)
             break;
         if (!add_dirent(listing, name, &shown, entry->cookie)) {
-            if (listing->plus)
+            if (listing->has_attrs)
                 fs_forget(fs, entry->attr.id, 1);
             break;
         }
@@ -77,7 +78,7 @@ static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing,
     /* Either all entries fit, or a single run of equal cookies exceeds the buffer and must be split. */
     if (fitted == count || !whole)
         return (ssize_t)fitted;
-    for (size_t i = whole; i < fitted && listing->plus; i++)
+    for (size_t i = whole; i < fitted && listing->has_attrs; i++)
         fs_forget(fs, entries[i].attr.id, 1);
     listing->len = whole_len;
     return (ssize_t)whole;
@@ -109,7 +110,8 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
         fs_reply_listing_end(call->req, call->id);
         return NULL;
     }
-    struct readdir_buffer listing = {fs->scratch.data, 0, call->size, call->flags};
+    struct readdir_buffer listing = {fs->scratch.data, 0, call->size, call->req->opcode == FUSE_READDIRPLUS,
+                                     call->flags};
     add_dots(&listing, call->id, call->offset);
     ssize_t shown = add_entries(call, &listing, reply->entries, reply->count);
     if (!listing.len && reply->count) {
@@ -117,7 +119,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
         return NULL;
     }
     bool received = kernel_reply_data(call->req, listing.data, listing.len) == 0;
-    for (ssize_t i = 0; i < shown && listing.plus; i++) {
+    for (ssize_t i = 0; i < shown && listing.has_attrs; i++) {
         const struct kv_entry *entry = &reply->entries[i];
         if (received)
             fs_record_name(fs, call->id, entry->name, entry->attr.id);
@@ -138,7 +140,7 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
         return;
     call->offset = (uint64_t)offset;
     call->size = size;
-    call->flags = plus;
+    call->flags = plus && (offset || !contended_dirs_omits_attrs(call->fs, call->id));
     const struct inode_event requested = {
         .kind = INODE_LISTING_REQUESTED, .thread = (uint32_t)req->caller.pid, .start = call->offset};
     record_listing(call, &requested);
@@ -152,7 +154,7 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
         .cookie = call->offset,
         .limit = limit < LISTING_MAX ? (uint32_t)limit : LISTING_MAX,
     };
-    if (!plus)
+    if (!call->flags)
         request.options |= KV_OPT_SHORT;
     else if (call->fs->lease.is_held)
         request.options |= KV_OPT_LEASE | KV_OPT_LONG;

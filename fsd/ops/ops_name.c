@@ -65,6 +65,8 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
         meta_cache_on_file_lookup(&call->fs->meta_cache, (uint32_t)call->req->caller.pid);
     if (!reply->error && S_ISDIR(reply->attr.mode) && !call->id && fs_records_dentries(call->fs))
         moved_dirs_on_lookup(call->fs, (uint32_t)call->req->caller.pid, call->dentry.dir, reply->attr.id);
+    if (!reply->error && reply != &call->fs->cached_reply)
+        contended_dirs_count_miss(call->fs, call->dentry.dir);
     if (reply->error == -ENOENT)
         fs_record_dentry(call->fs, &call->dentry, 0);
     if (reply->error != -ENOENT || call->id || !fs_may_cache(call, 0, reply->leased) ||

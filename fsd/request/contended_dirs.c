@@ -190,6 +190,24 @@ void contended_dirs_on_recall(struct fs *fs, uint64_t id)
         add(fs, id);
 }
 
+/* --- listings --- */
+
+bool contended_dirs_omits_attrs(struct fs *fs, uint64_t id)
+{
+    struct contended_dir *dir = find(fs, id);
+    if (!dir || !dir->leased_listings)
+        return dir;
+    dir->leased_listings--;
+    return false;
+}
+
+void contended_dirs_count_miss(struct fs *fs, uint64_t id)
+{
+    struct contended_dir *dir = find(fs, id);
+    if (dir)
+        dir->leased_listings += CONTENDED_DIRS_LISTINGS_PER_MISS;
+}
+
 /* --- path walks --- */
 
 static void unblock_by_epoch(struct fs *fs, const char *cause)

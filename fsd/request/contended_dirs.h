@@ -28,6 +28,7 @@ enum {
     CONTENDED_DIRS_NAMES_MAX = 1 << 14, /* a larger directory keeps its dentries, until they are recalled */
     CONTENDED_DIRS_QUIET_MS = 10000,
     CONTENDED_DIRS_OVERLAP_MS = 50, /* a recall this soon after a local change counts as simultaneous */
+    CONTENDED_DIRS_LISTINGS_PER_MISS = 4,
     CONTENDED_DIRS_POLL_MS = 2,
     CONTENDED_DIRS_WAIT_MS = 500,
 };
@@ -42,8 +43,9 @@ struct contended_dirs {
     uint64_t next_stack_check_ms;
     struct contended_dir {
         uint64_t id;
-        uint64_t until_ms;    /* when names may be cached again, in loop time */
-        uint64_t blocked_seq; /* until this notification is sent, a valid dentry may be stale */
+        uint64_t until_ms;        /* when names may be cached again, in loop time */
+        uint64_t blocked_seq;     /* until this notification is sent, a valid dentry may be stale */
+        uint64_t leased_listings; /* how many further listings lease their entries */
     } dirs[CONTENDED_DIRS_MAX];
     unsigned count;
     struct changed_dir {
@@ -70,6 +72,12 @@ void contended_dirs_on_recall(struct fs *fs, uint64_t id);
 bool contended_dirs_block(struct fs *fs, uint64_t id, uint64_t seq);
 /* Call this before the kernel moves a valid dentry, which keeps its inode and timeout. Returns false on failure. */
 bool contended_dirs_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_dentry *to, bool may_be_stale);
+
+/* The kernel requests attributes with the first page of every listing. Their leases would delay each change by another
+ * host, so a contended directory omits them unless lookups there have had to fetch attributes (a miss). Call
+ * contended_dirs_omits_attrs once for each listing. */
+bool contended_dirs_omits_attrs(struct fs *fs, uint64_t id);
+void contended_dirs_count_miss(struct fs *fs, uint64_t id);
 
 /* Returns whether the kernel must not cache the names in the directory. */
 bool contended_dirs_has(struct fs *fs, uint64_t id);

@@ -101,7 +101,7 @@ struct fs_call {
     struct meta_cache_request sent;
     bool may_return_inode; /* the call is counted in `generation` (inuse_replies.h) */
     unsigned generation;
-    int flags;                /* create: open(2) flags; rename: renameat2(2) flags; readdir: true for readdirplus */
+    int flags;                /* create: open(2) flags; rename: renameat2(2) flags; readdir: true with attributes */
     bool is_open_file;        /* a getattr that refers to an open file */
     bool is_direct;           /* an O_DIRECT read, which bypasses the mount's cache */
     bool uses_blocks;         /* a read for which the mount's cache takes the place of the page cache */

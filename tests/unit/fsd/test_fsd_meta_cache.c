@@ -663,6 +663,16 @@ static void concurrent_writes_drop_the_value(void **state)
     assert_int_equal(sim.cache.values.bytes, 0);
 }
 
+static void both_names_are_served_after_a_rename(void **state)
+{
+    (void)state;
+    struct kv_ref from = kv_ref_name(sim.top[0], name_of(0)), to = kv_ref_name(sim.top[0], name_of(1));
+    write_file(from.id, from.name);
+    call((struct kv_request){.op = KV_OP_RENAME, .inode = from, .target = to});
+    assert_true(is_served(KV_OP_STAT, from, 0));
+    assert_true(is_served(KV_OP_STAT, to, 0));
+}
+
 static void recall_of_a_subtree_drops_all_entries(void **state)
 {
     (void)state;
@@ -759,6 +769,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(rejected_write_is_not_served, setup, teardown),
         cmocka_unit_test_setup_teardown(concurrent_writes_drop_the_value, setup, teardown),
         cmocka_unit_test_setup_teardown(delayed_read_ahead_is_discarded_after_a_recall, setup, teardown),
+        cmocka_unit_test_setup_teardown(both_names_are_served_after_a_rename, setup, teardown),
         cmocka_unit_test_setup_teardown(recall_of_a_subtree_drops_all_entries, setup, teardown),
         cmocka_unit_test_setup_teardown(read_ahead_stops_if_the_server_rejects_peek, setup, teardown),
         cmocka_unit_test_setup_teardown(random_reads_in_a_large_store_fetch_little, setup, teardown),

@@ -313,6 +313,29 @@ static void contended_directory_is_blocked_only_for_a_valid_dentry(void **state)
     assert_true(contended_dirs_is_blocked(&fs, 1));
 }
 
+static void list_root(uint64_t offset, const struct kv_entry *entry)
+{
+    const struct fuse_read_in in = {.offset = offset, .size = 4096};
+    store.count = 0;
+    store.replies[0] = (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = entry, .count = entry != NULL};
+    store.replies[1] = (struct kv_reply){.kind = KV_REPLY_ENTRIES};
+    send_message(FUSE_READDIRPLUS, 1, &in, sizeof in, NULL);
+    assert_int_equal(reply_error(), 0);
+}
+
+static void contended_directory_is_listed_with_attributes_only_after_a_miss(void **state)
+{
+    (void)state;
+    const struct kv_entry entry = {.name = bytes_of("listed"), .cookie = 9, .attr = {.id = 7, .mode = S_IFREG}};
+    fs.recalls = &recalls;
+    assert_true(contended_dirs_block(&fs, 1, 1));
+    list_root(0, &entry);
+    assert_false(fs_kernel_has_inode(&fs, 7));
+    send_lookup(8, "other");
+    list_root(0, &entry);
+    assert_true(fs_kernel_has_inode(&fs, 7));
+}
+
 static void reply_is_not_cached_after_a_recall_or_without_leases(void **state)
 {
     (void)state;
@@ -360,6 +383,7 @@ int main(void)
         TEST_RECALL(recall_of_all_names_needs_an_epoch_only_while_one_is_unrecorded),
         TEST_RECALL(recall_of_a_whole_file_causes_no_epoch),
         TEST_RECALL(contended_directory_is_blocked_only_for_a_valid_dentry),
+        TEST_RECALL(contended_directory_is_listed_with_attributes_only_after_a_miss),
         TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
