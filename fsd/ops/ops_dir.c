@@ -107,6 +107,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
         return NULL;
     }
     if (is_last) {
+        contended_dirs_on_end(fs, call->id, call->offset > COOKIE_DOT_DOT ? call->offset : 0);
         fs_reply_listing_end(call->req, call->id);
         return NULL;
     }
@@ -158,5 +159,12 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
         request.options |= KV_OPT_SHORT;
     else if (call->fs->lease.is_held)
         request.options |= KV_OPT_LEASE | KV_OPT_LONG;
-    fs_submit(call, &request);
+    struct fs *fs = call->fs;
+    uint64_t unique = req->unique;
+    if (contended_dirs_is_end(fs, call->id, call->offset))
+        fs_resume(call, NULL, 0);
+    else
+        fs_submit(call, &request);
+    if (!offset)
+        contended_dirs_prefetch_end(fs, id_of_ino(ino), unique);
 }

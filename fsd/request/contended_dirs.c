@@ -4,6 +4,7 @@
 #include "fsd/request/fs.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/param.h>
 
 struct deferred_walk {
@@ -206,6 +207,56 @@ void contended_dirs_count_miss(struct fs *fs, uint64_t id)
     struct contended_dir *dir = find(fs, id);
     if (dir)
         dir->leased_listings += CONTENDED_DIRS_LISTINGS_PER_MISS;
+}
+
+struct end_call {
+    struct kv_call call; /* must be first */
+    struct fs *fs;
+    uint64_t id, listing, cookie;
+};
+
+static void on_end_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct end_call *end = (struct end_call *)call;
+    struct contended_dir *dir = reply->error || reply->count ? NULL : find(end->fs, end->id);
+    if (dir && dir->listing == end->listing) {
+        dir->end_cookie = end->cookie;
+        dir->end_until_ms = now_ms(end->fs) + CONTENDED_DIRS_END_MS;
+    }
+    free(end);
+}
+
+void contended_dirs_prefetch_end(struct fs *fs, uint64_t id, uint64_t unique)
+{
+    struct contended_dir *dir = find(fs, id);
+    if (!dir)
+        return;
+    dir->listing = unique;
+    dir->end_until_ms = 0;
+    /* The request would overtake buffered changes. */
+    struct end_call *end = dir->last_cookie && fs_has_leases(fs) && !fs->buffers_writes ? malloc(sizeof *end) : NULL;
+    if (!end)
+        return;
+    *end = (struct end_call){{.on_reply = on_end_reply}, fs, id, unique, dir->last_cookie};
+    const struct kv_request request = {
+        .op = KV_OP_READDIR, .options = KV_OPT_SHORT, .inode = kv_ref_id(id), .cookie = end->cookie};
+    fs->control.requests++;
+    const struct kv_reply *reply = backend_submit(fs->backend, &request, &end->call);
+    if (reply)
+        on_end_reply(&end->call, reply);
+}
+
+void contended_dirs_on_end(struct fs *fs, uint64_t id, uint64_t cookie)
+{
+    struct contended_dir *dir = find(fs, id);
+    if (dir)
+        dir->last_cookie = cookie;
+}
+
+bool contended_dirs_is_end(struct fs *fs, uint64_t id, uint64_t cookie)
+{
+    const struct contended_dir *dir = find(fs, id);
+    return dir && now_ms(fs) < dir->end_until_ms && cookie >= dir->end_cookie;
 }
 
 /* --- path walks --- */

@@ -29,6 +29,7 @@ enum {
     CONTENDED_DIRS_QUIET_MS = 10000,
     CONTENDED_DIRS_OVERLAP_MS = 50, /* a recall this soon after a local change counts as simultaneous */
     CONTENDED_DIRS_LISTINGS_PER_MISS = 4,
+    CONTENDED_DIRS_END_MS = 50, /* how long a listing may use its prefetched end */
     CONTENDED_DIRS_POLL_MS = 2,
     CONTENDED_DIRS_WAIT_MS = 500,
 };
@@ -43,9 +44,12 @@ struct contended_dirs {
     uint64_t next_stack_check_ms;
     struct contended_dir {
         uint64_t id;
-        uint64_t until_ms;        /* when names may be cached again, in loop time */
-        uint64_t blocked_seq;     /* until this notification is sent, a valid dentry may be stale */
-        uint64_t leased_listings; /* how many further listings lease their entries */
+        uint64_t until_ms;                 /* when names may be cached again, in loop time */
+        uint64_t blocked_seq;              /* until this notification is sent, a valid dentry may be stale */
+        uint64_t leased_listings;          /* how many further listings lease their entries */
+        uint64_t listing;                  /* the kernel's number of the request that began the newest listing */
+        uint64_t last_cookie;              /* where the last listing ended, or 0 */
+        uint64_t end_cookie, end_until_ms; /* no entry followed this cookie after the newest listing began */
     } dirs[CONTENDED_DIRS_MAX];
     unsigned count;
     struct changed_dir {
@@ -78,6 +82,12 @@ bool contended_dirs_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_
  * contended_dirs_omits_attrs once for each listing. */
 bool contended_dirs_omits_attrs(struct fs *fs, uint64_t id);
 void contended_dirs_count_miss(struct fs *fs, uint64_t id);
+/* The empty page that ends a listing costs a round trip under the directory's lock. Call contended_dirs_prefetch_end
+ * after requesting the first page: it also requests the page at which the last listing ended (contended_dirs_on_end).
+ * contended_dirs_is_end returns whether that has shown that no entry follows `cookie`. */
+void contended_dirs_prefetch_end(struct fs *fs, uint64_t id, uint64_t unique);
+void contended_dirs_on_end(struct fs *fs, uint64_t id, uint64_t cookie);
+bool contended_dirs_is_end(struct fs *fs, uint64_t id, uint64_t cookie);
 
 /* Returns whether the kernel must not cache the names in the directory. */
 bool contended_dirs_has(struct fs *fs, uint64_t id);

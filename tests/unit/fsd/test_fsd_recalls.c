@@ -336,6 +336,22 @@ static void contended_directory_is_listed_with_attributes_only_after_a_miss(void
     assert_true(fs_kernel_has_inode(&fs, 7));
 }
 
+static void end_of_a_contended_listing_is_fetched_with_its_first_page(void **state)
+{
+    (void)state;
+    const struct kv_entry entry = {.name = bytes_of("listed"), .cookie = 9, .attr = {.id = 7, .mode = S_IFREG}};
+    assert_true(contended_dirs_block(&fs, 1, 1));
+    list_root(9, NULL);
+    list_root(0, &entry);
+    assert_int_equal(store.count, 2);
+    assert_false(contended_dirs_is_end(&fs, 1, 8));
+    list_root(9, NULL);
+    assert_int_equal(store.count, 0);
+    store.replies[0] = (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = &entry, .count = 1};
+    contended_dirs_prefetch_end(&fs, 1, 1000);
+    assert_false(contended_dirs_is_end(&fs, 1, 9));
+}
+
 static void reply_is_not_cached_after_a_recall_or_without_leases(void **state)
 {
     (void)state;
@@ -384,6 +400,7 @@ int main(void)
         TEST_RECALL(recall_of_a_whole_file_causes_no_epoch),
         TEST_RECALL(contended_directory_is_blocked_only_for_a_valid_dentry),
         TEST_RECALL(contended_directory_is_listed_with_attributes_only_after_a_miss),
+        TEST_RECALL(end_of_a_contended_listing_is_fetched_with_its_first_page),
         TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
