@@ -27,6 +27,7 @@ setup() {
     is_long
     [ ! -e "$T/a/dir/last" ]
     [ ! -e "$T/b/dir/last" ]
+    # shellcheck disable=SC2016 # the dollar sign belongs to the Redis protocol
     /usr/bin/python3 -c 'import socket, sys
 server = socket.socket(socket.AF_UNIX)
 server.connect(sys.argv[1])
