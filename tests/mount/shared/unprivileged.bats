@@ -26,7 +26,7 @@ setup() {
     rmdir "$T/b/dir"
     run /usr/bin/python3 -c 'import errno, os
 try:
-    os.fstat(4)
+    os.fchdir(4)  # Linux 6.1 would repeat an fstat itself
 except OSError as error:
     print(errno.errorcode[error.errno], oct(os.fstat(4).st_mode))'
     exec 4<&-
