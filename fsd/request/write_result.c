@@ -33,6 +33,9 @@ void fs_record_write(const struct fs_call *call, const struct kv_reply *reply, u
         call->recall_count != fs->recall_count && call->version != attr_barrier_state(&fs->barrier, call->id)->version;
     event.thread = end ? (uint32_t)call->req->caller.pid : 0;
     attr_barrier_record(&fs->barrier, call->id, &event);
+    struct open_inode *opened = open_files_find_inode(&fs->open_files, call->id);
+    if (opened)
+        opened->leased_refreshes = 2; /* one for this write, and one for the next recall */
     inode_refresh_soon(&fs->refresh, call->id);
 }
 
