@@ -32,9 +32,9 @@ class Kvfs:
         return self.runner.mount(name, *client.enter, KVFS, "-f", *options, self.address)
 
     def requests(self) -> int:
-        """Returns the number of requests that the server has received, including those of this query."""
+        """Returns the number of requests other than pings that the server has received, with those of this query."""
         info = json.loads(self.runner.run(*self.host.enter, KV, "-s", self.address, "--json", "info"))
-        return int(info["stats"]["requests"])
+        return int(info["stats"]["requests"]) - int(info["calls"].get("ping", 0))
 
 
 class Sshfs:

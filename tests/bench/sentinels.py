@@ -26,7 +26,7 @@ from sentinel_shards import KvfsShard, Shard, RedisShard
 
 FAULTS = ("kill -9", "SIGSTOP", "a cut link")
 DOWN_AFTER_S, BAR_S, DEFAULT_BAR_S = 1, 1.5, 1.0
-LEASE_S, LEASE_ROUNDS = 10, 3  # kvcored's default; each of these rounds lasts one lease
+CACHED_BAR_S, LEASE_ROUNDS = 2, 3  # a failover and the default cache lease
 LOAD_SECONDS = 60  # upper limit: a load ends when its writes resume
 PHASE_S = 1.0  # the peer's ping interval; the fault comes at a random point in it
 OUR_PHASE_S = 0.1  # kvsentinel's default ping interval
@@ -204,7 +204,7 @@ def dead_host(network: Network, disk: Disk, with_cached: bool) -> Optional[list[
             os.kill(pid, signal.SIGKILL)
         returned = [writer.start_write() for writer in writers]
         waited = [writer.waited_s(future, fault_s) for writer, future in zip(writers, returned)]
-        if any(seconds > bar for seconds, bar in zip(waited, (DEFAULT_BAR_S, LEASE_S))):
+        if any(seconds > bar for seconds, bar in zip(waited, (DEFAULT_BAR_S, CACHED_BAR_S))):
             keep_logs(shard, fault_time, f"the host a dies with its mount; writers wait {waited} s")
     network.plug("a")
     return waited
@@ -222,8 +222,8 @@ def dead_hosts(network: Network, disk: Disk, rounds: int, report: Report) -> Non
     progress("")
     add_times(report, "dead host: write(2) elsewhere in the tree, s", [waited[0] for waited in seen], [], DEFAULT_BAR_S)
     add_times(report, "dead host: write(2) to a file that its mount had cached, s",
-              [waited[1] for waited in seen[:LEASE_ROUNDS]], [], LEASE_S)
-    report.table(f"The primary's host dies, and a mount with it; the lease is {LEASE_S} s", first)
+              [waited[1] for waited in seen[:LEASE_ROUNDS]], [], CACHED_BAR_S)
+    report.table("The primary's host dies, and a mount with it", first)
 
 
 # --- idle sentinels ---

@@ -28,7 +28,7 @@ resume() { [ ${#STOPPED[@]} -eq 0 ] || kill -CONT "${STOPPED[@]}"; }
 stop_host() { stop "$(daemon_of "$M")" "$(pgrep -P "$(daemon_of "$M")" -x kvguard)"; }
 
 start_store() {
-    start_node a --lease 1h "$@"
+    start_node a --lease 1h
     export KV_STORE
     KV_STORE=kv://$(address_of a)
 }

@@ -83,7 +83,7 @@ static void suspect(struct link_machine *machine)
     if (machine->options.tunnel && machine->nodes.count == 1)
         nodes_duplicate_first(&machine->nodes);
     machine->fast_retry_until_ms = machine->now_ms + FAST_RETRY_PERIOD_MS;
-    /* The current node's address may have changed, or the path to it. Otherwise a member's redirect causes that check. */
+    /* The current node's address or route may have changed. In a shard, a member's redirect causes that check. */
     bool rechecks = machine->address->by_sentinels || !machine->in_shard;
     TAILQ_FOREACH(node, &machine->nodes.list, list)
         if (node != machine->current->node || rechecks)

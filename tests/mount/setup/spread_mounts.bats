@@ -192,7 +192,7 @@ child_of() { key_of "$2" "$1/c"; }
     wait_until waits_for_mount $caller
     # The map changes before the mount can reconnect, so its first request on the new connection is outdated.
     kill -STOP "$daemon"
-    start_node "n${home}a" && kv cluster spread -q other || status=$?
+    start_node "n${home}a" --lease 1s && kv cluster spread -q other || status=$?
     kill -CONT "$daemon"
     [ $status -eq 0 ]
     wait $caller

@@ -21,7 +21,7 @@ setup() { :; }
 calls() { awk '/^calls\.(lookup|getattr|read|readdir|readdirplus|statx|opendir):/ { sum += $2 } END { print sum }' "$1/.kvfs/stats"; }
 
 # cost_of MOUNT COMMAND...: prints the number of FUSE requests that the command causes, minus the cost of reading the
-# counters.
+# counters. An exact count needs a long cache lease, because each renewal costs a getattr for each directory.
 cost_of() {
     local mount=$1 first second third
     shift
@@ -33,7 +33,7 @@ cost_of() {
 }
 
 @test "repeated stat, cat, ls and negative lookups cause no FUSE request" {
-    two_mounts
+    two_mounts 600s
     mkdir -p "$A/d"
     echo value >"$A/d/file"
     touch "$A/d/other"
@@ -137,7 +137,7 @@ rewrite_on_a() {
 }
 
 @test "a rewrite that keeps size and mtime is visible after a change of attributes has ended the lease" {
-    two_mounts
+    two_mounts 600s
     local change
     mkdir "$A/links"
     for change in "chmod 600" "ln -t $A/links" "setfattr -n user.a -v b"; do
@@ -150,7 +150,7 @@ rewrite_on_a() {
 
 @test "a rewrite that keeps size and mtime is visible on a mount without root's capabilities" {
     needs_root "to drop a capability"
-    two_mounts
+    two_mounts 600s
     B=$T/unprivileged
     mkdir "$B"
     setpriv --bounding-set -dac_read_search "$KV_BIN/kvfs" "$KV_STORE" "$B" </dev/null >"$T/kvfs.log" 2>&1 3>&-
@@ -175,7 +175,7 @@ PY
 }
 
 @test "a new name is listed although the directory's mtime was restored after its lease had ended" {
-    two_mounts
+    two_mounts 600s
     mkdir "$A/dir"
     touch "$A/dir/x"
     touch -d 2020-01-01 "$A/dir"
@@ -188,7 +188,7 @@ PY
 }
 
 @test "a listing is cached again after the directory has changed during a partial listing" {
-    two_mounts
+    two_mounts 600s
     mkdir "$A/dir"
     printf 'dir/a-rather-long-name-%d v ' {1..2000} | xargs kv mset
     python3 -c 'import os, sys; next(os.scandir(sys.argv[1]))' "$B/dir"

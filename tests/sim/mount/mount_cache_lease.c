@@ -80,7 +80,7 @@ static void write_key(enum kv_op op, const char *key)
         run_fail(VIOLATION_STALL, "a write to %s waits for %" PRIu64 " ms", key, (fiber_now_us() - start_us) / 1000);
 }
 
-/* The kernel gets the file's attributes before the open, and the moved name before the rename, both without a timeout. */
+/* The kernel caches the attributes before the open, and the name before the rename, both without a timeout. */
 static void fill_caches(void)
 {
     struct vfs *vfs = &sim.mount->vfs;

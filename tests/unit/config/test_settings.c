@@ -163,7 +163,7 @@ static void all_settings_of_a_type_accept_the_same_spellings(void **state)
 static void help_lists_the_choices_and_the_default(void **state)
 {
     (void)state;
-    static const char *const cases[][2] = {{"lease", "other clients (default: 10s)"},
+    static const char *const cases[][2] = {{"lease", "and locks (default: 10s)"},
                                            {"watch-history", "(default: 8mb)"},
                                            {"restored", "(default: no)"},
                                            {"tls-auth-clients", "set: no, optional or required"},
