@@ -16,7 +16,7 @@
 
 enum {
     KEEP_MS = 100,  /* a program on a busy host may wait this long for a processor */
-    RETRY_MS = 500, /* how long a READ waits for a truncated file to be written again */
+    RETRY_MS = 400, /* how long a READ waits for a truncated file to be written again */
 };
 
 struct delayed_read {
@@ -94,11 +94,13 @@ static bool should_retry(struct delayed_read *read, bool has_data)
                         (!has_data && wait->kernel_bytes > wait->attr.size);
     const struct fs *fs = fs_of(read->req);
     uint64_t now_ms = uv_now(fs->deadlines.timer.loop);
-    if (!is_too_short || !fs->leased ||
-        (!read->req->is_interrupted && inode_probe_thread_state(read->req->caller.pid) == 'D'))
+    if (!is_too_short || !fs->leased)
         return false;
-    if (!read->retry_end_ms)
-        read->retry_end_ms = now_ms + RETRY_MS;
+    int thread_state = read->req->is_interrupted ? 'S' : inode_probe_thread_state(read->req->caller.pid);
+    if (thread_state == 'D')
+        return false;
+    if (!read->retry_end_ms) /* a hidden thread may wait twice, first for its readahead */
+        read->retry_end_ms = now_ms + (thread_state < 0 ? RETRY_MS / 2 : RETRY_MS);
     return now_ms < read->retry_end_ms;
 }
 
