@@ -111,11 +111,13 @@ int __wrap_engine_open(struct engine *engine, uv_loop_t *loop, const struct engi
 void host_open_store(struct host *host, struct disk *disk)
 {
     const struct server_options limits = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
+    /* An expired session loses its unlinked files, which the programs of these workloads may have open. */
+    bool keeps_sessions =
+        mount_run.options.workload == WORKLOAD_UNRESPONSIVE || mount_run.options.workload == WORKLOAD_OUTAGES;
     struct engine_options options = {.disk = disk,
                                      .mode = "server",
                                      .cache_lease_ms = host->has_cache_lease ? CACHE_LEASE_MS_DEFAULT : 0,
-                                     .lease_ms = mount_run.options.workload == WORKLOAD_UNRESPONSIVE ? LONG_LEASE_MS
-                                                                                                     : LEASE_MS};
+                                     .lease_ms = keeps_sessions ? LONG_LEASE_MS : LEASE_MS};
     struct engine *engine = host->engine = run_alloc(sizeof *engine);
     struct errmsg errmsg;
     uv_loop_t *loop = host->server_loop;
