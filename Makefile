@@ -148,6 +148,7 @@ help:
 	@echo '                     SHARDS=3 REPLICAS=1 LEASE=5 FAULTS="spread move primary": in spread directories'
 	@echo 'make stress          run fio, dbench, bonnie++ and stress-ng on mounts (SECONDS=, ON="embedded fio")'
 	@echo 'make soak            run real programs on a full, spread cache, with failovers and migrations (SECONDS=1800)'
+	@echo '                     then kill, freeze and throttle 20 mounts in turn (SECONDS=300); ON=fleet: only that'
 	@echo 'make crash           kill stores under load (ROUNDS=100, SEED=)'
 	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
 	@echo 'make cluster-faults  the same for a cluster on six hosts, with slot migrations'
@@ -238,11 +239,17 @@ coherence: all
 stress: all
 	@KV_BIN='$(CURDIR)/$(BIN)' STRESS_SECONDS='$(or $(SECONDS),5)' tests/stress/run $(ON)
 
-# ON="joblib keys" runs some of the programs.
-soak: SECONDS ?= 1800
+# ON="joblib keys" runs some of the programs, and ON=fleet only the test of many mounts. SECONDS applies to each part.
+SOAK_PROGRAMS = $(filter-out fleet,$(ON))
+run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)' \
+	$(if $(SECONDS),--seconds '$(SECONDS)')
 soak: all
-	@KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/run.py --seconds '$(SECONDS)' --logs '$(BUILD)/soak' \
-		--seed '$(RUN_SEED)' $(if $(ON),--programs $(ON))
+ifneq ($(ON),fleet)
+	@$(call run_soak,run) --logs '$(BUILD)/soak' $(if $(SOAK_PROGRAMS),--programs $(SOAK_PROGRAMS))
+endif
+ifneq ($(filter fleet,$(or $(ON),fleet)),)
+	@$(call run_soak,fleet) --logs '$(BUILD)/soak/fleet'
+endif
 
 # ROUNDS is the number of kills of each kind.
 ROUNDS ?= 100

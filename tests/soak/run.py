@@ -275,19 +275,25 @@ def parse_options():
     return parser.parse_args()
 
 
-def main():
-    options = parse_options()
+def run_and_report(test, options):
+    """Calls test(options, results), prints the failures, and returns the exit status."""
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     options.logs.mkdir(parents=True, exist_ok=True)
-    print(f"{options.seconds:.0f} s of {', '.join(options.programs)} on a store of {options.store_mib} MiB; seed {options.seed}; "
-          f"logs in {options.logs}", flush=True)
     with open(options.logs / "events.log", "w", encoding="utf-8", buffering=1) as log:
         results = Results(log)
-        soak(options, results)
+        test(options, results)
     for kind, count in results.failures.most_common():
         print(f"{count:7,} x {kind[:PRINTED_CHARACTERS]}")
     print(f"soak: {sum(results.failures.values()):,} errors" if results.failures else "soak: passed")
     return bool(results.failures)
 
 
-sys.exit(main())
+def main():
+    options = parse_options()
+    print(f"{options.seconds:.0f} s of {', '.join(options.programs)} on a store of {options.store_mib} MiB; seed {options.seed}; "
+          f"logs in {options.logs}", flush=True)
+    return run_and_report(soak, options)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
