@@ -156,16 +156,16 @@ PYTHON
 }
 
 @test "cp --sparse=always creates holes, and cp preserves existing holes" {
-    random_file "$T/block" 65536
-    head -c 3000000 /dev/zero | cat "$T/block" - "$T/block" >"$T/local"
+    random_file "$T/block" 1048576 # cp detects holes in units of st_blksize
+    head -c 3145728 /dev/zero | cat "$T/block" - "$T/block" >"$T/local"
     cp --sparse=always "$T/local" "$M/file"
     cmp "$T/local" "$M/file"
-    expect_allocated "$M/file" 65536 262144
-    [ "$(du -k "$M/file" | cut -f1)" -lt 256 ]
-    [ "$(du -k --apparent-size "$M/file" | cut -f1)" -gt 2900 ]
+    expect_allocated "$M/file" 2097152 2228224
+    [ "$(du -k "$M/file" | cut -f1)" -lt 2176 ]
+    [ "$(du -k --apparent-size "$M/file" | cut -f1)" -eq 5120 ]
     cp "$M/file" "$M/copy"
     cmp "$T/local" "$M/copy"
-    expect_allocated "$M/copy" 65536 262144
+    expect_allocated "$M/copy" 2097152 2228224
     cp --sparse=always "$M/file" "$T/back"
     cmp "$T/local" "$T/back"
 }
