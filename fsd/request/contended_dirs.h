@@ -72,7 +72,7 @@ void contended_dirs_on_change(const struct fs_call *call);
 /* Call this when the server recalls an inode's data or one of its names. */
 void contended_dirs_on_recall(struct fs *fs, uint64_t id);
 
-/* Ensures that no new call uses a dentry of the directory until notification `seq` is sent. Returns false on failure. */
+/* Ensures that no new call uses the directory's dentries until notification `seq` is sent. Returns false on failure. */
 bool contended_dirs_block(struct fs *fs, uint64_t id, uint64_t seq);
 /* Call this before the kernel moves a valid dentry, which keeps its inode and timeout. Returns false on failure. */
 bool contended_dirs_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_dentry *to, bool may_be_stale);

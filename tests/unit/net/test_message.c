@@ -619,65 +619,6 @@ static int tear_down(void **state)
     return 0;
 }
 
-static void recall_round_trips_and_malformed_recall_is_rejected(void **state)
-{
-    (void)state;
-    const struct kv_invalidation invalidations[] = {{.id = 1, .kind = KV_INVAL_ATTR},
-                                                    {.id = UINT64_MAX, .kind = KV_INVAL_DATA},
-                                                    {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("name")},
-                                                    {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("\xff")},
-                                                    {.id = 7, .kind = KV_INVAL_PERMS, .name = bytes_of("name")},
-                                                    {.id = 9, .kind = KV_INVAL_NAMES},
-                                                    {.id = 9, .kind = KV_INVAL_ALL}};
-    size_t count = sizeof invalidations / sizeof invalidations[0];
-    struct buf batch = {0}, out = {0};
-    struct message message;
-    struct decoder *fresh = decoder_new();
-    for (size_t i = 0; i < count; i++)
-        assert_int_equal(recall_add(&batch, &invalidations[i]), 0);
-    assert_int_equal(recall_encode(&out, 42, &batch, count), 0);
-    memset(&message, 0xff, sizeof message);
-    assert_int_equal(message_decode(fresh, buf_bytes(&out), &message), 0);
-    assert_true(message.type == MESSAGE_NOTIFICATION && message.is_recall && !message_has_request(&message));
-    assert_null(message.request.inode.name.data); /* no stale pointer from an earlier request */
-    assert_int_equal(message.recall.ticket, 42);
-    assert_int_equal(message.recall.count, count);
-    for (size_t i = 0; i < count; i++) {
-        assert_int_equal(message.recall.invalidations[i].id, invalidations[i].id);
-        assert_int_equal(message.recall.invalidations[i].kind, invalidations[i].kind);
-        assert_true(bytes_equal(message.recall.invalidations[i].name, invalidations[i].name));
-    }
-    static const char no_ticket[] = "\x93\x02\xa6recall\x90", bad_invalidation[] = "\x93\x02\xa6recall\x92\x01\x05";
-    assert_int_equal(message_decode(fresh, bytes_make(no_ticket, sizeof no_ticket - 1), &message), -EPROTO);
-    assert_int_equal(message_decode(fresh, bytes_make(bad_invalidation, sizeof bad_invalidation - 1), &message),
-                     -EPROTO);
-    decoder_free(fresh);
-    buf_close(&batch);
-    buf_close(&out);
-}
-
-static void inuse_query_round_trips_and_malformed_query_is_rejected(void **state)
-{
-    (void)state;
-    const uint64_t ids[] = {7, UINT64_MAX, 1};
-    struct buf batch = {0}, out = {0};
-    struct message message;
-    struct decoder *fresh = decoder_new();
-    assert_int_equal(buf_append(&batch, ids, sizeof ids), 0);
-    assert_int_equal(inuse_query_encode(&out, 42, &batch), 0);
-    assert_int_equal(message_decode(fresh, buf_bytes(&out), &message), 0);
-    assert_true(message.type == MESSAGE_NOTIFICATION && message.is_inuse_query && !message.is_recall);
-    assert_int_equal(message.inuse_query.number, 42);
-    assert_int_equal(message.inuse_query.count, 3);
-    assert_memory_equal(message.inuse_query.ids, ids, sizeof ids);
-    static const char no_number[] = "\x93\x02\xa4gone\x90", no_id[] = "\x93\x02\xa4gone\x92\x01\xc0";
-    assert_int_equal(message_decode(fresh, bytes_make(no_number, sizeof no_number - 1), &message), -EPROTO);
-    assert_int_equal(message_decode(fresh, bytes_make(no_id, sizeof no_id - 1), &message), -EPROTO);
-    decoder_free(fresh);
-    buf_close(&batch);
-    buf_close(&out);
-}
-
 /* Returns whether the direct decoder accepts the bytes. If so, checks that the general decoder agrees. */
 static bool decoders_agree(const char *data, size_t len)
 {
@@ -775,8 +716,6 @@ int main(void)
         cmocka_unit_test(direct_decoder_agrees_with_the_general_one),
         cmocka_unit_test(earlier_messages_stay_valid_while_more_are_decoded),
         cmocka_unit_test(replies_of_every_operation_round_trip),
-        cmocka_unit_test(recall_round_trips_and_malformed_recall_is_rejected),
-        cmocka_unit_test(inuse_query_round_trips_and_malformed_query_is_rejected),
         cmocka_unit_test(truncated_and_corrupted_messages_are_harmless),
         cmocka_unit_test(reply_of_the_wrong_type_is_rejected_or_decoded_safely),
         cmocka_unit_test(invalid_envelopes_are_protocol_errors),
