@@ -19,14 +19,12 @@ static enum bulk_order order_of(enum kv_op op)
     case KV_OP_PING:
     case KV_OP_STAT:
     case KV_OP_READ:
-    case KV_OP_READDIR:
     case KV_OP_READLINK:
     case KV_OP_DIRKEY:
     case KV_OP_SEEK:
     case KV_OP_GETXATTR:
     case KV_OP_LISTXATTR:
     case KV_OP_EXISTS:
-    case KV_OP_MGET:
     case KV_OP_STATFS:
     case KV_OP_WATCH:
     case KV_OP_SLOT_MAP:
@@ -37,12 +35,17 @@ static enum bulk_order order_of(enum kv_op op)
     case KV_OP_CREATE:
     case KV_OP_MKDIR:
     case KV_OP_SYNC:
+        return BULK_NAMED;
+    case KV_OP_READDIR:
+    case KV_OP_MGET:
     case KV_OP_LOCK:
     case KV_OP_UNLOCK:
     case KV_OP_GETLOCK:
     case KV_OP_KEEP:
     case KV_OP_INUSE:
-        return BULK_NAMED;
+        return BULK_INDEPENDENT;
+    case KV_OP_RELEASE:
+        return BULK_BACKGROUND;
     default:
         return BULK_GLOBAL;
     }
@@ -51,9 +54,10 @@ static enum bulk_order order_of(enum kv_op op)
 struct bulk_request bulk_flow_describe(const struct kv_request *request)
 {
     bool is_write = request->op == KV_OP_WRITE || request->op == KV_OP_APPEND;
-    uint64_t bytes = is_write ? request->value.len : request->op == KV_OP_READ ? request->length : 0;
+    bool is_large_read = request->op == KV_OP_READ && request->length >= BULK_FLOW_REQUEST_BYTES_MIN;
+    uint64_t bytes = is_write ? request->value.len : is_large_read ? request->length : 0;
     return (struct bulk_request){.ids = {request->inode.id, request->target.id},
-                                 .bytes = bytes < BULK_FLOW_REQUEST_BYTES_MIN ? 0 : MIN(bytes, BULK_FLOW_BYTES_MAX),
+                                 .bytes = MIN(bytes, BULK_FLOW_BYTES_MAX),
                                  .order = order_of(request->op)};
 }
 
@@ -83,7 +87,9 @@ static bool depends_on_held(const struct bulk_flow *flow, const struct bulk_requ
     for (size_t i = 0; i < 2; i++)
         if (request->ids[i] && isset(flow->held_ids, hash_id(request->ids[i])))
             return true;
-    return (request->order != BULK_QUERY && flow->holds_global) || (request->order == BULK_GLOBAL && flow->holds_named);
+    if (request->order == BULK_QUERY || request->order == BULK_INDEPENDENT)
+        return false;
+    return flow->holds_global || (request->order != BULK_NAMED && flow->holds_named);
 }
 
 static void hold(struct bulk_flow *flow, const struct bulk_request *request)
@@ -98,11 +104,14 @@ static void hold(struct bulk_flow *flow, const struct bulk_request *request)
 bool bulk_flow_admit(struct bulk_flow *flow, struct bulk_request *request, int64_t now_ms)
 {
     enum bulk_direction direction = direction_of(request);
-    if ((request->bytes && flight_bytes(flow, direction) >= flow->windows[direction].bytes) ||
-        (flow->holds_any && depends_on_held(flow, request))) {
+    bool is_full = request->bytes && flight_bytes(flow, direction) >= flow->windows[direction].bytes;
+    bool may_exceed = request->bytes < BULK_FLOW_REQUEST_BYTES_MIN && flow->excess_bytes < BULK_FLOW_EXCESS_BYTES;
+    if ((is_full && !may_exceed) || (flow->holds_any && depends_on_held(flow, request))) {
         hold(flow, request);
         return false;
     }
+    if (request->bytes && direction == BULK_UPLOAD)
+        flow->excess_bytes = is_full ? flow->excess_bytes + request->bytes : 0;
     request->found_idle = !flight_bytes(flow, BULK_DOWNLOAD) && !flight_bytes(flow, BULK_UPLOAD);
     request->sent_ms = now_ms;
     flow->sent_bytes[direction] += request->bytes;

@@ -5,6 +5,7 @@
  *
  * Order: other requests overtake those that are held, with two exceptions. Requests that name the same inode keep their
  * order. So do two changes if one of them may affect inodes that it does not name (enum bulk_order).
+ * Locks and `keep` do not count as changes: other hosts wait for them, and a late `keep` loses an open file.
  *
  * A reply may wait at the node for a recall or a disk, while the link is idle. So acknowledgements are cumulative: any
  * reply removes all requests that were sent before its own from the windows. The caller sends a ping to get such a
@@ -20,7 +21,8 @@
 
 enum {
     BULK_FLOW_DELAY_MS = 200,
-    BULK_FLOW_REQUEST_BYTES_MIN = 16 << 10, /* smaller reads and writes need no space in a window */
+    BULK_FLOW_REQUEST_BYTES_MIN = 16 << 10, /* smaller reads need no space in a window */
+    BULK_FLOW_EXCESS_BYTES = 32 << 10,      /* smaller writes may exceed a full window by this total */
     BULK_FLOW_FIRST_BYTES = 512 << 10,
     BULK_FLOW_BYTES_MAX = 128 << 20,
     BULK_FLOW_ID_BITS = 13,
@@ -29,14 +31,16 @@ enum {
 enum bulk_direction { BULK_DOWNLOAD, BULK_UPLOAD, BULK_DIRECTIONS };
 
 enum bulk_order {
-    BULK_QUERY,  /* changes nothing */
-    BULK_NAMED,  /* changes only the inodes in `ids` */
-    BULK_GLOBAL, /* may affect other inodes, as a rename does */
+    BULK_QUERY,       /* changes nothing */
+    BULK_INDEPENDENT, /* ordered like a query, but its reply may be large or late, so it does not measure the route */
+    BULK_NAMED,       /* changes only the inodes in `ids` */
+    BULK_GLOBAL,      /* may affect other inodes, as a rename does */
+    BULK_BACKGROUND,  /* follows all held changes, and delays no other request */
 };
 
 struct bulk_request {
     uint64_t ids[2]; /* the inodes or directories that the request names, or 0 */
-    uint64_t bytes;  /* 0 unless it is a large read or write */
+    uint64_t bytes;  /* 0 unless it is a write or a large read */
     enum bulk_order order;
     /* The fields below are set when the request is sent. */
     bool found_idle; /* no data was in flight */
@@ -47,6 +51,7 @@ struct bulk_request {
 struct bulk_flow {
     struct send_window windows[BULK_DIRECTIONS];
     uint64_t sent_bytes[BULK_DIRECTIONS], acked_bytes[BULK_DIRECTIONS]; /* totals of the connection */
+    uint64_t excess_bytes; /* of the small writes since the upload window last had space */
     /* The requests that the current pass has held. */
     bool holds_any, holds_named, holds_global;
     uint8_t held_ids[(1 << BULK_FLOW_ID_BITS) / 8]; /* one bit for each hash; a collision only delays a request */

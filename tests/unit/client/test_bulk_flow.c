@@ -109,6 +109,49 @@ static void slow_fast_and_distant_links_are_full_with_a_short_queue(void **state
         }
 }
 
+static void keep_and_locks_overtake_changes_to_other_files(void **state)
+{
+    (void)state;
+    fill(KV_OP_WRITE);
+    assert_false(admits(KV_OP_UNLINK, 4, 0));
+    assert_true(admits(KV_OP_KEEP, 0, 0));
+    assert_true(admits(KV_OP_LOCK, 3, 0));
+    assert_true(admits(KV_OP_UNLOCK, 3, 0));
+    assert_false(admits(KV_OP_UNLOCK, 2, 0));
+}
+
+static void held_release_delays_no_other_request(void **state)
+{
+    (void)state;
+    fill(KV_OP_WRITE);
+    assert_false(admits(KV_OP_RELEASE, 0, 0));
+    assert_true(admits(KV_OP_CREATE, 3, 0));
+}
+
+static void small_writes_exceed_the_window_by_a_fixed_amount(void **state)
+{
+    (void)state;
+    enum { SMALL = 8 << 10 };
+    uint64_t bytes = 0;
+    bulk_flow_init(&flow, 0);
+    for (int i = 0; i < 2048; i++)
+        bytes += admits(KV_OP_WRITE, 1, SMALL) ? SMALL : 0;
+    assert_int_equal(bytes, BULK_FLOW_FIRST_BYTES + (32 << 10));
+}
+
+static void large_or_blocked_reply_does_not_measure_the_route(void **state)
+{
+    (void)state;
+    const enum kv_op ops[] = {KV_OP_MGET, KV_OP_READDIR, KV_OP_LOCK, KV_OP_PING};
+    for (size_t i = 0; i < sizeof ops / sizeof *ops; i++) {
+        struct bulk_request request = describe(ops[i], 1, 0);
+        bulk_flow_init(&flow, 10);
+        assert_true(bulk_flow_admit(&flow, &request, 0));
+        bulk_flow_on_reply(&flow, &request, 0, 800);
+        assert_int_equal(flow.windows[BULK_DOWNLOAD].base_ms > 10, ops[i] == KV_OP_PING);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -117,6 +160,10 @@ int main(void)
         cmocka_unit_test(write_that_waits_at_the_node_leaves_the_window),
         cmocka_unit_test(one_fast_reply_allows_the_full_read_ahead),
         cmocka_unit_test(slow_fast_and_distant_links_are_full_with_a_short_queue),
+        cmocka_unit_test(keep_and_locks_overtake_changes_to_other_files),
+        cmocka_unit_test(held_release_delays_no_other_request),
+        cmocka_unit_test(small_writes_exceed_the_window_by_a_fixed_amount),
+        cmocka_unit_test(large_or_blocked_reply_does_not_measure_the_route),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
