@@ -13,6 +13,11 @@ struct pending_dir {
     uint64_t seq; /* the notification after which none of its recalled dentries is valid */
 };
 
+struct expired_dir {
+    uint64_t id;
+    uint64_t due_ms; /* on the loop's clock */
+};
+
 /* A collision only blocks a directory unnecessarily. */
 static uint64_t hash_name(uint64_t dir, struct bytes name)
 {
@@ -25,7 +30,7 @@ static bool expire_attrs(struct fs *fs, uint64_t id)
     return kernel_notify_attrs(fs->conn, ino_of_id(id)) != -ENOENT || !fs_kernel_has_inode(fs, id);
 }
 
-/* A mapping never revalidates its pages, so they must not outlive their lease. */
+/* A mapping never revalidates its pages, so they are dropped with their lease, or by the refresh that follows. */
 static bool may_be_mapped(const struct fs *fs, uint64_t id)
 {
     const struct inode_state *state = attr_barrier_state(&fs->barrier, id);
@@ -259,7 +264,7 @@ static void on_stuck(uv_timer_t *timer)
     acknowledge(recalls);
 }
 
-/* Like the two functions below, returns false if the notifier's queue is full or memory runs out. */
+/* Like the other queue_ functions with a result, returns false if the notifier's queue is full or memory runs out. */
 static bool queue_name(struct recalls *recalls, const struct kv_invalidation *change)
 {
     struct fs *fs = recalls->fs;
@@ -287,10 +292,18 @@ static void expire_name(void *user, uint64_t dir, struct bytes name) { notifier_
 static void on_repeat(uv_timer_t *timer)
 {
     struct recalls *recalls = timer->data;
-    const uint64_t *ids = (const void *)recalls->expired_dirs.data;
-    for (size_t i = 0; i < recalls->expired_dirs.len / sizeof *ids; i++)
-        dentries_visit_children(&recalls->fs->dentries, ids[i], expire_name, recalls->notifier);
-    recalls->expired_dirs.len = 0;
+    struct notifier *notifier = recalls->notifier;
+    const struct expired_dir *dirs = (const void *)recalls->expired_dirs.data;
+    size_t done = 0, count = recalls->expired_dirs.len / sizeof *dirs;
+    uint64_t now_ms = uv_now(timer->loop), expected_seq = notifier->queued_entries;
+    for (; done < count && dirs[done].due_ms <= now_ms; done++)
+        expected_seq += dentries_visit_children(&recalls->fs->dentries, dirs[done].id, expire_name, notifier);
+    if (notifier->queued_entries != expected_seq)
+        notifier_begin_epoch(notifier, "too many invalidations are pending");
+    if (done < count)
+        uv_timer_start(timer, on_repeat, dirs[done].due_ms - now_ms, 0);
+    if (done)
+        buf_consume(&recalls->expired_dirs, done * sizeof *dirs);
 }
 
 struct dir_expiry {
@@ -306,11 +319,12 @@ static void queue_child(void *user, uint64_t dir, struct bytes name)
 
 static bool queue_all_names(struct recalls *recalls, uint64_t dir)
 {
-    struct dir_expiry expiry = {recalls, dentries_is_complete(&recalls->fs->dentries, clock_now_ms())};
+    struct dir_expiry expiry = {recalls, true};
+    const struct expired_dir expired = {dir, uv_now(recalls->timer.loop) + RECALLS_REPEAT_MS};
     dentries_visit_children(&recalls->fs->dentries, dir, queue_child, &expiry);
     if (!recalls->expired_dirs.len)
         uv_timer_start(&recalls->repeat_timer, on_repeat, RECALLS_REPEAT_MS, 0);
-    return expiry.fits && buf_append(&recalls->expired_dirs, &dir, sizeof dir) == 0;
+    return expiry.fits && buf_append(&recalls->expired_dirs, &expired, sizeof expired) == 0;
 }
 
 static bool queue_notification(struct recalls *recalls, const struct kv_invalidation *change)
@@ -349,9 +363,23 @@ static void recall_capability(struct recalls *recalls, const struct kv_invalidat
     inode->has_no_capability = false;
 }
 
+/* Returns why only a new epoch can invalidate all the recalled dentries, or NULL. */
+static const char *epoch_cause_of(const struct recalls *recalls, const struct kv_invalidation *change)
+{
+    struct fs *fs = recalls->fs;
+    if (change->kind == KV_INVAL_ALL &&
+        (change->id == FUSE_ROOT_ID || lookup_counts_has_flag(&fs->inodes, change->id, LOOKUP_DIRECTORY)))
+        return "the server has recalled a whole tree";
+    if (change->kind == KV_INVAL_NAMES && recalls->recalls_entries &&
+        !dentries_is_complete(&fs->dentries, clock_now_ms()))
+        return "the server's lease table is full, and not all cached names are recorded";
+    return NULL;
+}
+
 void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
 {
-    bool must_notify = false, needs_epoch = false;
+    bool must_notify = false;
+    const char *epoch_cause = NULL;
     size_t missed = 0;
     recalls->fs->recall_count++;
     if (!recalls->names)
@@ -378,9 +406,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
             (kv_invalidation_has_name(change) && !recalls->recalls_entries))
             continue;
         must_notify = true;
-        needs_epoch |=
-            change->kind == KV_INVAL_ALL &&
-            (change->id == FUSE_ROOT_ID || lookup_counts_has_flag(&recalls->fs->inodes, change->id, LOOKUP_DIRECTORY));
+        if (!epoch_cause)
+            epoch_cause = epoch_cause_of(recalls, change);
         if (change->kind == KV_INVAL_ENTRY || change->kind == KV_INVAL_DATA)
             contended_dirs_on_recall(recalls->fs, change->id);
         bool fits = queue_notification(recalls, change);
@@ -388,8 +415,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
             attr_barrier_note(&recalls->fs->barrier, change->id, INODE_DROP_QUEUED);
         missed += !fits;
     }
-    if (missed || needs_epoch) { /* only a new epoch invalidates every dentry of a subtree */
-        expire_pending(recalls, missed ? "too many invalidations are pending" : "the server has recalled a whole tree");
+    if (missed || epoch_cause) {
+        expire_pending(recalls, missed ? "too many invalidations are pending" : epoch_cause);
         acknowledge(recalls);
     } else if (!must_notify && !uv_is_active((uv_handle_t *)&recalls->timer)) {
         acknowledge(recalls);

@@ -395,6 +395,20 @@ static void subscription_delays_no_writer_and_weakens_no_lease(void **state)
     leases_close(&leases);
 }
 
+static void bulk_change_recalls_the_whole_directory(void **state)
+{
+    (void)state;
+    struct leases leases;
+    memset(&last_recall, 0, sizeof last_recall);
+    assert_int_equal(leases_init(&leases, 1, on_recall, NULL), 0);
+    assert_int_equal(leases_join(&leases, &holders[0]), 0);
+    assert_true(leases_grant_entry(&leases, &holders[0], 7, name_of(1), false, 0));
+    leases_recall_entries(&leases, 7);
+    assert_int_equal(last_recall.kind, KV_INVAL_ALL);
+    leases_leave(&leases, &holders[0]);
+    leases_close(&leases);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -408,6 +422,7 @@ int main(void)
         cmocka_unit_test(reply_is_released_when_all_holders_acknowledge_or_leave),
         cmocka_unit_test(reply_without_an_owner_is_not_sent),
         cmocka_unit_test(subscription_delays_no_writer_and_weakens_no_lease),
+        cmocka_unit_test(bulk_change_recalls_the_whole_directory),
     };
     return cmocka_run_group_tests_name("leases", tests, NULL, NULL);
 }

@@ -380,6 +380,41 @@ static void repeated_expiry_requests_are_coalesced(void **state)
 
 #define TEST_RECALL(name) cmocka_unit_test_setup_teardown(name, setup_recalls, teardown_recalls)
 
+/* Runs the repeat timer as if the loop's clock had advanced. */
+static void repeat_after(uint64_t delay_ms)
+{
+    loop.time += delay_ms;
+    assert_true(uv_is_active((uv_handle_t *)&recalls.repeat_timer));
+    assert_int_equal(uv_timer_get_due_in(&recalls.repeat_timer), 0);
+    uv_timer_stop(&recalls.repeat_timer);
+    recalls.repeat_timer.timer_cb(&recalls.repeat_timer);
+}
+
+static void each_recall_of_all_names_is_repeated_after_the_full_delay(void **state)
+{
+    (void)state;
+    dentries_set(&fs.dentries, 1, bytes_of("absent"), 0);
+    recall(5, KV_INVAL_NAMES, 1, "");
+    loop.time += RECALLS_REPEAT_MS - 1;
+    recall(6, KV_INVAL_NAMES, 1, "");
+    repeat_after(1);
+    assert_int_equal(notifier.queued_entries, 3);
+    repeat_after(RECALLS_REPEAT_MS - 1);
+    assert_int_equal(notifier.queued_entries, 4);
+    assert_int_equal(notifier.epochs, 0);
+}
+
+static void repeat_with_a_full_queue_causes_an_epoch(void **state)
+{
+    (void)state;
+    dentries_set(&fs.dentries, 1, bytes_of("absent"), 0);
+    recall(5, KV_INVAL_NAMES, 1, "");
+    notifier.started = false; /* rejects notifications as a full queue does, which takes seconds to fill */
+    repeat_after(RECALLS_REPEAT_MS);
+    notifier.started = true;
+    assert_int_equal(notifier.epochs, 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -404,6 +439,8 @@ int main(void)
         TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
+        TEST_RECALL(each_recall_of_all_names_is_repeated_after_the_full_delay),
+        TEST_RECALL(repeat_with_a_full_queue_causes_an_epoch),
     };
     return cmocka_run_group_tests_name("fsd_recalls", tests, NULL, NULL);
 }
