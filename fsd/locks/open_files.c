@@ -112,10 +112,8 @@ bool open_files_is_direct(const struct open_files *files, uint64_t fh)
 void open_files_set_no_capability(struct open_files *files, uint64_t id, bool has_no_capability)
 {
     struct open_inode *inode = open_files_find_inode(files, id);
-    if (!inode)
-        return;
-    inode->has_no_capability = has_no_capability;
-    inode->no_capability_until_ms = 0;
+    if (inode)
+        inode->has_no_capability = has_no_capability;
 }
 
 /* --- lock owners --- */

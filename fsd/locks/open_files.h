@@ -26,11 +26,10 @@ struct lock_owner {
 struct open_inode {
     uint64_t id;
     size_t file_count, writer_count;
-    bool may_be_dirty;               /* a handle has permitted a writable shared mapping */
-    uint8_t leased_refreshes;        /* how many more refreshes take a lease, because this mount has written */
-    bool has_no_capability;          /* security.capability was absent, and no recall or setxattr has followed */
-    uint64_t no_capability_until_ms; /* after a recall of only its data, that is assumed until this loop time */
-    uint64_t released_owners;        /* counts the owners that RELEASE has removed */
+    bool may_be_dirty;        /* a handle has permitted a writable shared mapping */
+    uint8_t leased_refreshes; /* how many more refreshes take a lease, because this mount has written */
+    bool has_no_capability;   /* security.capability was absent, and no recall or setxattr has followed */
+    uint64_t released_owners; /* counts the owners that RELEASE has removed */
     LIST_HEAD(, lock_owner) owners;
 };
 

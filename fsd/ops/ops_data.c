@@ -252,15 +252,13 @@ static const struct kv_request *finish_capability(struct fs_call *call, const st
 }
 
 /* The result outlasts the leases, so that appends are still buffered while the server is unreachable. */
-static bool may_have_capability(struct kernel_request *req, int flags)
+static bool may_have_capability(struct kernel_request *req)
 {
     struct fs *fs = fs_of(req);
     struct open_inode *inode = open_files_find(&fs->open_files, req->fh)->inode;
     if (!inode->has_no_capability)
         inode->has_no_capability = fs_has_no_xattrs(fs, inode->id);
-    bool assumes_none = !(flags & O_APPEND) && uv_now(fs->deadlines.timer.loop) < inode->no_capability_until_ms &&
-                        !meta_cache_has_inode(&fs->meta_cache, inode->id);
-    return !inode->has_no_capability && !assumes_none;
+    return !inode->has_no_capability;
 }
 
 static void write_mapped(struct kernel_request *req, uint64_t ino, struct bytes data, off_t offset,
@@ -281,7 +279,7 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
         write_mapped(req, ino, bytes_make(data, size), offset, file);
         return;
     }
-    if (!is_direct_handle(req) || !may_have_capability(req, file->flags)) {
+    if (!is_direct_handle(req) || !may_have_capability(req)) {
         write_data(req, ino, data, size, offset, file);
         return;
     }

@@ -348,21 +348,6 @@ static bool may_bypass_notifier(const struct recalls *recalls)
            (recalls->names || recalls->fs->meta_cache.locking_writes);
 }
 
-/* Another host's write adds no capability, but ends the lease that would report one. Like the kernel for a paged write,
- * the mount assumes that there is none for about as long as the refresh of the inode takes. */
-static void recall_capability(struct recalls *recalls, const struct kv_invalidation *change)
-{
-    struct fs *fs = recalls->fs;
-    struct open_inode *inode = open_files_find_inode(&fs->open_files, change->id);
-    if (!inode)
-        return;
-    if (change->kind != KV_INVAL_DATA)
-        inode->no_capability_until_ms = 0;
-    else if (inode->has_no_capability || fs_has_no_xattrs(fs, change->id))
-        inode->no_capability_until_ms = uv_now(recalls->timer.loop) + 2 * INODE_REFRESH_MS;
-    inode->has_no_capability = false;
-}
-
 /* Returns why only a new epoch can invalidate all the recalled dentries, or NULL. */
 static const char *epoch_cause_of(const struct recalls *recalls, const struct kv_invalidation *change)
 {
@@ -389,8 +374,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
     prefetcher_report(&recalls->fs->prefetcher); /* the recall may be a probe before an eviction */
     for (size_t i = 0; i < recall->count; i++) {
         const struct kv_invalidation *change = &recall->invalidations[i];
-        recall_capability(recalls, change);
         meta_cache_recall(&recalls->fs->meta_cache, change);
+        open_files_set_no_capability(&recalls->fs->open_files, change->id, false);
         if (!kv_invalidation_has_name(change))
             attr_barrier_note(&recalls->fs->barrier, change->id, INODE_LEASE_ENDED);
     }

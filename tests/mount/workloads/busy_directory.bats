@@ -16,9 +16,9 @@ check() {
 
 @test "files that are looked up after their listing take few requests, also beside a writer" { check stat_after_listing; }
 
-@test "a write that follows another client's write does not query the file's capabilities" {
+@test "a write removes capabilities that another client has just set" {
     printf '6.9\n%s\n' "$(uname -r)" | sort -CV || skip "writes may be paged before Linux 6.9"
-    check shared_writes
+    check capabilities
 }
 
 @test "with lazydirtimes, new names cause few recalls and requests" { check lazy_reads -o lazydirtimes; }

@@ -64,14 +64,14 @@ def stat_after_listing():
     assert requests <= 100, requests
 
 
-def shared_writes():
-    """A mount may check for capabilities every 40 ms."""
-    start = time.monotonic()
+def capabilities():
     with open(DIR / "file", "wb", buffering=0) as file:
-        for _ in range(8):
-            CLIENT.call("append", "dir/file", "x")
+        for i in range(24):
+            for _ in range(i % 3):
+                CLIENT.call("append", "dir/file", "x")
+            CLIENT.call("setxattr", "dir/file", "security.capability", b"\0\0\0\2" + bytes(16))
             file.write(b"y")
-    assert CLIENT.call("info", "calls")["calls"].get("getxattr", 0) <= (time.monotonic() - start) / 0.039
+            assert not CLIENT.call("listxattr", "dir/file"), i
 
 
 def lazy_reads():
