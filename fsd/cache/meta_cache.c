@@ -564,7 +564,10 @@ static bool serve_lookup(struct meta_cache *cache, const struct kv_ref *ref, str
     const struct kv_attr *attr = entry ? meta_cache_attr(cache, entry->id) : NULL;
     if (attr) {
         *ret_reply = (struct kv_reply){.kind = KV_REPLY_ATTR, .attr = *attr};
-        meta_cache_count_lookup(cache, ref->id);
+        struct cached_inode *inode = lru_table_find(&cache->inodes, entry->id);
+        if (!inode->is_looked_up)
+            meta_cache_count_lookup(cache, ref->id);
+        inode->is_looked_up = true;
         return true;
     }
     if (!entry || entry->id) {

@@ -22,6 +22,7 @@ struct cached_inode {
     bool is_fetched;    /* the value came from the server, and has not been read yet */
     bool is_incidental; /* with is_fetched: as in struct meta_cache_request */
     bool is_counted;    /* with is_fetched: the server has counted the fetch as a use */
+    bool is_looked_up;  /* the record has served a lookup */
     bool is_unreported; /* the record came from a listing, which the server does not count as a use */
 };
 

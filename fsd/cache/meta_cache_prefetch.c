@@ -54,6 +54,9 @@ static bool is_paused(struct meta_cache *cache, uint64_t dir)
     return history && clock_mono_ms(cache->clock) < history->paused_until_ms;
 }
 
+/* A listing of the mount point would make every new top-level key wait for this mount. */
+static bool may_list(const struct meta_cache *cache, uint64_t dir) { return dir != ROOT_ID || cache->is_root_listed; }
+
 static struct kv_request leased_page(uint64_t dir, uint64_t cookie, uint32_t limit)
 {
     return (struct kv_request){.op = KV_OP_READDIR,
@@ -149,7 +152,7 @@ static bool next_attrs(struct meta_cache *cache, struct kv_request *ret_request)
     uint64_t id = cache->prefetch.attrs_dir;
     struct dir_history *history = lru_table_find(&cache->histories, id);
     cache->prefetch.attrs_dir = 0;
-    if (!history || !history->lacks_attrs || history->lookups < LOOKUPS_PER_PAGE)
+    if (!history || !history->lacks_attrs || history->lookups < LOOKUPS_PER_PAGE || !may_list(cache, id))
         return false;
     /* Long after the listing, a pass continues only for a program that has used most of the last page. */
     history->lacks_attrs =
@@ -313,8 +316,7 @@ static bool next_files(struct meta_cache *cache, struct kv_request *ret_request)
             .op = KV_OP_MGET, .options = KV_OPT_PEEK, .inodes = prefetch->batch, .inode_count = prefetch->batch_count};
         return true;
     }
-    /* A listing of the mount point would make every new top-level key wait for this mount. */
-    if (ahead->next == end || ahead->is_listed || (id == ROOT_ID && !cache->is_root_listed))
+    if (ahead->next == end || ahead->is_listed || !may_list(cache, id))
         return false;
     dir->savings--;
     *ret_request = leased_page(id, ahead->cookie, ahead->cookie ? META_CACHE_BATCH_FILES : META_CACHE_PAGE);

@@ -1,5 +1,6 @@
 /* Tests which requests the mount's cache saves while other clients write, with scripted replies and virtual time. */
 #include "fsd/cache/meta_cache.h"
+#include "kvcore/base/id.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/notifications.h"
 
@@ -162,6 +163,42 @@ static void large_listing_is_finished_or_ends_after_one_page(void **state)
     assert_true(meta_cache_is_absent(&cache, DIR_ID, bytes_of("name")));
 }
 
+/* Lists a directory without attributes, and makes 32 lookups of this many names. After another client has added a name,
+ * returns whether a miss prefetches a page. */
+static bool prefetches_attrs(uint64_t dir, uint64_t names)
+{
+    const struct kv_entry entry = {bytes_of("file"), .cookie = 100, .attr.id = FILE_ID};
+    struct kv_request request = {.op = KV_OP_READDIR, .options = KV_OPT_SHORT, .inode = kv_ref_id(dir)};
+    meta_cache_on_listing(&cache, dir);
+    receive(meta_cache_on_request(&cache, &request),
+            (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = &entry, .count = 1});
+    for (uint64_t i = 0; i < 32; i++) {
+        struct kv_reply reply = file_reply;
+        reply.attr.id = 100 + i % names;
+        request = (struct kv_request){.op = KV_OP_STAT,
+                                      .inode = kv_ref_name(dir, bytes_make(&reply.attr.id, sizeof reply.attr.id))};
+        if (!meta_cache_serve(&cache, &request, 0, &(struct kv_reply){0}))
+            receive(send_stat(request.inode), reply);
+    }
+    recall(dir, KV_INVAL_DATA, "");
+    request.inode.name = entry.name;
+    assert_false(meta_cache_serve(&cache, &request, 0, &(struct kv_reply){0}));
+    return meta_cache_next_prefetch(&cache, &request);
+}
+
+static void repeated_lookups_of_one_name_prefetch_no_attributes(void **state)
+{
+    (void)state;
+    assert_false(prefetches_attrs(DIR_ID, 1));
+    assert_true(prefetches_attrs(DIR_ID, 32));
+}
+
+static void attributes_are_not_prefetched_in_a_recalled_root(void **state)
+{
+    (void)state;
+    assert_false(prefetches_attrs(ROOT_ID, 32));
+}
+
 /* Changes the directory at this interval. Returns whether the next stat accepts a permission lease. */
 static bool is_lazy_after(int changes, int interval_ms)
 {
@@ -214,6 +251,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(absent_name_is_served_four_times, setup, teardown),
         cmocka_unit_test_setup_teardown(names_are_not_prefetched_for_a_second_after_a_recall, setup, teardown),
         cmocka_unit_test_setup_teardown(large_listing_is_finished_or_ends_after_one_page, setup, teardown),
+        cmocka_unit_test_setup_teardown(repeated_lookups_of_one_name_prefetch_no_attributes, setup, teardown),
+        cmocka_unit_test_setup_teardown(attributes_are_not_prefetched_in_a_recalled_root, setup, teardown),
         cmocka_unit_test_setup_teardown(only_a_busy_directory_has_lazy_times, setup, teardown),
         cmocka_unit_test_setup_teardown(listing_ends_lazy_times_also_for_a_stat_in_flight, setup, teardown),
     };
