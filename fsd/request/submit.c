@@ -63,6 +63,9 @@ static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
         prefetcher_run(&fs->prefetcher);
     if (!is_hit) {
         meta_cache_add_stat_options(&fs->meta_cache, thread, request);
+        if (request->op == KV_OP_STAT && request->options & KV_OPT_SHORT && fs->direct_io.client &&
+            client_lacks_short_stat(fs->direct_io.client, request->inode.id))
+            request->options &= ~KV_OPT_SHORT; /* so that the ordinary lease is cached as one */
         return false;
     }
     call->sent = (struct meta_cache_request){.op = request->op};

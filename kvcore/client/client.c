@@ -177,6 +177,12 @@ int64_t client_store_time_ms(const struct client *client, uint64_t id)
     return machine->session.time_ms ? machine->session.time_ms + elapsed_ms - elapsed_ms / DRIFT_DIVISOR : 0;
 }
 
+bool client_lacks_short_stat(const struct client *client, uint64_t id)
+{
+    struct channel *channel = find_channel(client, id);
+    return channel && !(channel_link(channel)->machine.session.capabilities & PEER_SHORT_STAT);
+}
+
 uint64_t client_read_bytes_max(const struct client *client, uint64_t id)
 {
     const struct channel *channel = find_channel(client, id);

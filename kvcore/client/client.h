@@ -174,6 +174,8 @@ int64_t client_cache_lease_ms(const struct client *client);
 int64_t client_store_time_ms(const struct client *client, uint64_t id);
 /* Returns the length up to which a read of this inode may be extended by read-ahead (bulk_flow.h). Needs leases. */
 uint64_t client_read_bytes_max(const struct client *client, uint64_t id);
+/* Returns whether the node that has this inode is too old to grant permission leases. Needs leases. */
+bool client_lacks_short_stat(const struct client *client, uint64_t id);
 
 struct backend *client_backend(struct client *client);
 

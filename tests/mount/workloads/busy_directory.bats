@@ -6,7 +6,7 @@ load ../../lib/expect
 
 # check CASE [MOUNT-OPTION...]
 check() {
-    start_server
+    KV_BIN=${OLD:-$KV_BIN} start_server
     kv mkdir dir
     mount_kvfs "$KV_STORE" "$T/mnt" "${@:2}"
     /usr/bin/python3 -B "$BATS_TEST_DIRNAME/busy_directory.py" "$1" "$KV_STORE" "$T/mnt"
@@ -30,6 +30,14 @@ check() {
 
 @test "with lazydirtimes, names and permissions are exact, and so are the times after a listing" {
     check lazy_limits -o lazydirtimes
+}
+
+@test "with lazydirtimes, a mount keeps the ordinary lease of an older node" {
+    is_long
+    local status=0
+    OLD=$("$KV_TOP/tests/released/programs" b4058765 3>&-) || status=$?
+    [ $status -ne 77 ] || skip "$OLD"
+    check old_node -o lazydirtimes
 }
 
 @test "a new process gets a small value with its stat" {

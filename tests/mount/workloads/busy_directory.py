@@ -11,6 +11,7 @@ from raw_client import RawClient  # pylint: disable=wrong-import-position
 
 CLIENT, MOUNT = RawClient(sys.argv[2]), pathlib.Path(sys.argv[3])
 DIR, NUMBERS = MOUNT / "dir", itertools.count()
+LAZY_S = 0.1
 
 
 def counter(name):
@@ -31,6 +32,12 @@ def wait_until(condition):
     deadline = time.monotonic() + 20
     while not condition():
         assert time.monotonic() < deadline
+
+
+def is_cached():
+    before = CLIENT.call("info", "calls")["calls"]["stat"]
+    DIR.stat()
+    return CLIENT.call("info", "calls")["calls"]["stat"] == before
 
 
 def make_lazy():
@@ -80,6 +87,16 @@ def lazy_reads():
     requests = read_between_changes(200, 1)
     recalls, seconds = counter("recalls.received") - before, time.monotonic() - start
     assert requests <= 20 + 30 * seconds and recalls <= 10 + 10 * seconds, (requests, recalls, seconds)
+
+
+def old_node():
+    """The node withholds the lease after eight recalls. Two more make the directory busy only for the mount."""
+    for _ in range(10):
+        wait_until(is_cached)
+        add_name()
+    wait_until(is_cached)
+    time.sleep(2 * LAZY_S)
+    assert is_cached()
 
 
 def lazy_limits():
