@@ -162,7 +162,7 @@ def check(name, fault, calls, options):
     is_lazy = "lazydirtimes" in options.mount_options.split(",")
     if is_lazy:
         calls = mtime.without_link_counts(calls)
-    if stale := mtime.find_stale(calls, mtime.lazy_lag(calls) if is_lazy else 0):
+    if stale := mtime.find_stale(calls, is_lazy):
         print(f"\nround {name}{fault and f' ({fault})'}: the directory's mtime does not show a completed change:")
         print("\n".join("  " + search.line_of(call, stale[0].start) for call in stale))
         print(f"\nAll calls of the round are in {save_history(calls)}")

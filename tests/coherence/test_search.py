@@ -207,8 +207,11 @@ def the_mtime_of_the_directory_advances_with_a_completed_change():
     create = call(3, 6, "create", "a")
     assert mtime.find_stale([stat(1, 10), create, stat(7, 10)])
     assert not mtime.find_stale([stat(1, 10), create, stat(5, 10), stat(7, 11)])
-    assert not mtime.find_stale([stat(1, 10), create, stat(7, 10)], lag=2)
-    assert mtime.find_stale([stat(1, 10), create, stat(9, 10)], lag=2)
+    late = 2 * mtime.LAZY_NS
+    history = [stat(1, 10), create._replace(who="A.1"), call(2, late, "read", "a")._replace(who="C.1")]
+    for who, start, is_stale in (("B.1", 7, False), ("A.2", 7, True), ("kv.1", 7, True), ("B.1", late, True),
+                                 ("C.2", late, False), ("C.2", 2 * late, True)):
+        assert bool(mtime.find_stale([*history, stat(start, 10)._replace(who=who)], is_lazy=True)) == is_stale, who
     assert not mtime.find_stale([stat(3, 11), create, stat(7, 11)])
 
 

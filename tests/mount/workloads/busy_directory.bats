@@ -40,6 +40,11 @@ check() {
     check old_node -o lazydirtimes
 }
 
+@test "with lazydirtimes, a chmod by another client denies access at once" {
+    needs_root "to act as another user"
+    check lazy_permissions -o lazydirtimes,allow_other
+}
+
 @test "a new process gets a small value with its stat" {
     start_server
     mount_kvfs "$KV_STORE" "$T/mnt"

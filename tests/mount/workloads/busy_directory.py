@@ -99,6 +99,18 @@ def old_node():
     assert is_cached()
 
 
+def lazy_permissions():
+    CLIENT.call("set", "dir/old", "value")
+    os.chdir(MOUNT)
+    os.setresuid(65534, 0, 0)  # access(2) checks the real user
+    for _ in range(3):
+        CLIENT.call("setattr", "dir", {"mode": 0o755})
+        make_lazy()
+        assert os.access("dir/old", os.F_OK)
+        CLIENT.call("setattr", "dir", {"mode": 0o700})
+        assert not os.access("dir/old", os.F_OK)
+
+
 def lazy_limits():
     for i in range(3):
         make_lazy()
@@ -115,7 +127,8 @@ def lazy_limits():
     make_lazy()
     before = DIR.stat().st_mtime_ns
     add_name()
-    wait_until(lambda: DIR.stat().st_mtime_ns > before)
+    time.sleep(2 * LAZY_S)  # the promised limit; a longer delay cannot fail the test
+    assert DIR.stat().st_mtime_ns > before
     make_lazy()
     for _ in range(3):
         assert f"lazy_limits{next(NUMBERS) - 1}" in os.listdir(DIR)
