@@ -449,7 +449,7 @@ bool leases_subscribe(struct leases *leases, struct lease_holder *holder, uint64
     return true;
 }
 
-/* Returns whether the holder has been refused often enough since another client last changed the directory. */
+/* Returns whether the holder has been refused often enough at one version. Its own writes count at any version. */
 static bool count_refusal(struct leases *leases, uint64_t key, uint64_t version, bool is_own_write)
 {
     struct lease_throttle *throttle = throttle_of(leases, key);
