@@ -158,7 +158,7 @@ static void expire_inodes(struct kernel_conn *conn, const struct watchdog_page *
  * deadline does not wake the watchdog. */
 static bool wait_for_exit(int kvfs, int timer, int64_t until_ms, int64_t done_ms)
 {
-    enum { POLL_MS = 500 };
+    enum { POLL_MS = 250 };
     int64_t at_ms = until_ms && until_ms != done_ms ? until_ms + DELAY_MS : 0; /* 0 disarms the timer */
     struct itimerspec when = {.it_value = {at_ms / 1000, at_ms % 1000 * 1000000}};
     struct pollfd fds[] = {{.fd = kvfs, .events = POLLIN}, {.fd = timer, .events = POLLIN}};

@@ -49,6 +49,9 @@ static int parse_replica_of(const struct setting_input *input, struct errmsg *er
     return 0;
 }
 
+/* A mount's safety margin is a fifth of the cache lease, and must cover its CACHE_LEASE_KERNEL_MS. */
+enum { CACHE_LEASE_MS_MIN = 500 };
+
 #define FIELD(field) SETTING_FIELD(struct config, field)
 
 static const struct setting rows[] = {
@@ -95,7 +98,7 @@ static const struct setting rows[] = {
     {DAEMON_SETTING_MAX_CONNECTIONS(struct config)},
     {"lease", SETTING_DURATION, FIELD(lease_ms), .min = LEASE_MS_MIN, .max = LEASE_MS_MAX, .initial = LEASE_MS_DEFAULT,
      .help = "how long an unresponsive mount keeps its session and locks"},
-    {"cache-lease", SETTING_DURATION, FIELD(cache_lease_ms), .min = LEASE_MS_MIN, .max = LEASE_MS_MAX,
+    {"cache-lease", SETTING_DURATION, FIELD(cache_lease_ms), .min = CACHE_LEASE_MS_MIN, .max = LEASE_MS_MAX,
      .initial = CACHE_LEASE_MS_DEFAULT,
      .help = "how long an unresponsive mount can delay writes; lease applies if it is shorter"},
     {"watch-history", SETTING_SIZE, FIELD(history_bytes), .initial = HISTORY_BYTES_DEFAULT,
