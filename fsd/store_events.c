@@ -159,6 +159,13 @@ static void check_locks(void *user)
         on_locks_checked(events);
 }
 
+static void on_map(void *user)
+{
+    struct store_events *events = user;
+    check_locks(events);
+    unleased_names_on_map(events->fs);
+}
+
 static void on_lease(void *user, bool held)
 {
     struct store_events *events = user;
@@ -281,7 +288,8 @@ void store_events_init_server(struct store_events *events, struct fs *fs, uv_loo
     options->on_cache_lease = on_cache_lease;
     options->on_recall = on_recall;
     options->on_restart = on_restart;
-    options->on_connect = options->on_map = check_locks;
+    options->on_connect = check_locks;
+    options->on_map = on_map;
     options->on_unlinked = on_gone;
     options->on_open_inodes_query = on_inuse_query;
     options->on_late_reply = on_late;

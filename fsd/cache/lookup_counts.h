@@ -49,12 +49,13 @@ enum lookup_flag {
     LOOKUP_DIRECTORY = 2,
     LOOKUP_UNLEASED_NAMES = 4, /* see unleased_names.h */
     LOOKUP_KEPT_OPEN = 8,      /* a program has kept the file open, so the watchdog expires it early */
+    LOOKUP_LONG_NAMES = 16,    /* a dentry in the directory may outlast the cache lease (unleased_names.h) */
 };
 
 struct lookup_entry {
     uint64_t id; /* 0 in an empty entry */
-    uint64_t lookups : 34;
-    uint64_t flags : 4;  /* enum lookup_flag */
+    uint64_t lookups : 33;
+    uint64_t flags : 5;  /* enum lookup_flag */
     uint64_t paged : 24; /* in minutes; 0 means never */
     uint64_t held : 1;
     uint64_t has_owner : 1;

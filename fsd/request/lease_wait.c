@@ -24,6 +24,8 @@ struct recent_open {
     uint64_t fh, due_ms;
 };
 
+enum { ANY_DIR = 0 };
+
 enum wait_step { STEP_DISPATCH, STEP_AWAIT_LEASE, STEP_PROBE, STEP_AWAIT_NAMES };
 
 void lease_wait_init(struct fs *fs, uv_loop_t *loop)
@@ -51,13 +53,18 @@ bool lease_wait_awaits_store(const struct kernel_request *req)
     return req->on_interrupt == on_interrupt || fs_awaits_store(req);
 }
 
-/* Returns whether a request to an unreachable shard may keep a directory locked for the whole outage. */
-static bool may_stay_locked(const struct fs *fs)
+static bool uses_dir(const struct fs_call *call, uint64_t dir)
+{
+    return call->id == dir || call->dentry.dir == dir || call->target.dir == dir;
+}
+
+/* Returns whether a request to an unreachable shard may keep `dir` locked for the whole outage. */
+static bool may_stay_locked(const struct fs *fs, uint64_t dir)
 {
     if (client_has_all_leases(fs->lease_wait.client))
         return false;
     for (const struct kernel_request *req = LIST_FIRST(&fs->conn->pending); req; req = LIST_NEXT(req, link))
-        if (fs_awaits_store(req))
+        if (fs_awaits_store(req) && (dir == ANY_DIR || uses_dir(req->user, dir)))
             return true;
     return false;
 }
@@ -79,7 +86,7 @@ static bool is_stuck(const struct fs *fs, struct waiting_request *waiting)
     if (now_ms - waiting->tick_ms < LEASE_WAIT_POLL_MS)
         return false;
     waiting->tick_ms = now_ms;
-    bool is_outage = may_stay_locked(fs) && (fs->lease.is_held || waiting->header.nodeid == FUSE_ROOT_ID);
+    bool is_outage = may_stay_locked(fs, ANY_DIR) && (fs->lease.is_held || waiting->header.nodeid == FUSE_ROOT_ID);
     if (is_outage != waiting->was_outage)
         waiting->timer.elapsed_ms = 0;
     waiting->was_outage = is_outage;
@@ -107,7 +114,7 @@ static enum wait_step advance(struct fs *fs, struct waiting_request *waiting)
     if (!is_top && !waiting->is_reachable && !meta_cache_has_inode(&fs->meta_cache, id))
         return STEP_PROBE;
     waiting->is_reachable = true;
-    if (!is_top || !may_stay_locked(fs))
+    if (!is_top || !may_stay_locked(fs, id))
         unleased_names_expire(fs, id);
     if (waiting->tick_ms && holds_dir_lock(fs, waiting))
         return STEP_DISPATCH;

@@ -209,13 +209,12 @@ static void acknowledge_nameless(struct recalls *recalls)
     recalls->nameless_seq = 0;
 }
 
-static bool block_pending_dirs(struct recalls *recalls)
+static void block_pending_dirs(struct recalls *recalls)
 {
     const struct pending_dir *dirs = (const void *)recalls->dirs.data;
     for (size_t i = 0; i < recalls->dirs.len / sizeof *dirs; i++)
         if (!contended_dirs_block(recalls->fs, dirs[i].id, dirs[i].seq))
-            return false;
-    return true;
+            unleased_names_mark(recalls->fs, dirs[i].id);
 }
 
 /* Returns how many directories have a recalled dentry that may still be valid. */
@@ -257,10 +256,9 @@ static void on_stuck(uv_timer_t *timer)
     }
     if (!is_expired)
         expire_pending(recalls, "the kernel has not finished a lookup of a changed file");
-    else if (has_names && !block_pending_dirs(recalls))
-        expire_pending(recalls, "too many directories are contended");
-    else
-        recalls->stuck++;
+    else if (has_names)
+        block_pending_dirs(recalls);
+    recalls->stuck += is_expired;
     acknowledge(recalls);
 }
 

@@ -124,11 +124,13 @@ static double limit_attr_timeout(struct fs *fs, const struct kv_attr *attr, doub
     return cache_lease_limit_timeout(&fs->lease, item, timeout_s, clock_now_ms());
 }
 
-static double limit_name_timeout(const struct fs *fs, uint64_t dir, double timeout_s)
+static double limit_name_timeout(struct fs *fs, uint64_t dir, double timeout_s)
 {
     if (!fs->lease.is_held)
         return timeout_s;
     enum cache_lease_item item = unleased_names_is_top_dir(fs, dir) ? CACHE_LEASE_TOP_NAME : CACHE_LEASE_OTHER;
+    if (dir && item == CACHE_LEASE_OTHER)
+        lookup_counts_set_flag(&fs->inodes, dir, LOOKUP_LONG_NAMES);
     return cache_lease_limit_timeout(&fs->lease, item, timeout_s, clock_now_ms());
 }
 

@@ -27,6 +27,11 @@ bool unleased_names_is_top_dir(const struct fs *fs, uint64_t id)
     return id == ROOT_ID || (map && spread_by_id(&map->spreads, id));
 }
 
+static bool has_only_short_names(const struct fs *fs, uint64_t id)
+{
+    return unleased_names_is_top_dir(fs, id) && !lookup_counts_has_flag(&fs->inodes, id, LOOKUP_LONG_NAMES);
+}
+
 static bool is_sent(const struct fs *fs, uint64_t seq) { return !seq || notifier_sent_seq(fs->notifier) >= seq; }
 
 static void set_all(struct fs *fs, bool is_unleased)
@@ -81,6 +86,29 @@ void unleased_names_mark_all(struct fs *fs)
         unleased_names_abort(fs, "the leases have ended, and not all cached names are recorded");
 }
 
+void unleased_names_mark(struct fs *fs, uint64_t id)
+{
+    struct unleased_names *names = &fs->unleased_names;
+    struct expiring_dir *dirs = (void *)names->expiring.data;
+    size_t kept = 0;
+    for (size_t i = 0; i < names->expiring.len / sizeof *dirs; i++)
+        if (dirs[i].id != id) /* an expiry in progress misses the newer names */
+            dirs[kept++] = dirs[i];
+    names->expiring.len = kept * sizeof *dirs;
+    names->top_end_ms = cache_lease_timeouts_end_ms(&fs->lease);
+    names->has_new_marks = true;
+    lookup_counts_set_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
+    kernel_notify_attrs(fs->conn, ino_of_id(id));
+}
+
+void unleased_names_on_map(struct fs *fs)
+{
+    const struct slot_map *map = fs->lease_wait.client ? client_map(fs->lease_wait.client) : NULL;
+    for (size_t i = 0; map && fs->caches_entries && i < map->spreads.count; i++)
+        if (!has_only_short_names(fs, map->spreads.dirs[i].id))
+            unleased_names_mark(fs, map->spreads.dirs[i].id);
+}
+
 void unleased_names_on_lookup(struct fs *fs, const struct fs_dentry *dentry)
 {
     struct unleased_names *names = &fs->unleased_names;
@@ -94,8 +122,11 @@ void unleased_names_on_lookup(struct fs *fs, const struct fs_dentry *dentry)
 void unleased_names_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_dentry *to)
 {
     struct unleased_names *names = &fs->unleased_names;
-    if (!unleased_names_is_top_dir(fs, to->dir) ||
-        (unleased_names_is_top_dir(fs, from_dir) && is_sent(fs, names->moved_seq)))
+    if (!unleased_names_is_top_dir(fs, to->dir)) {
+        lookup_counts_set_flag(&fs->inodes, to->dir, LOOKUP_LONG_NAMES);
+        return;
+    }
+    if (has_only_short_names(fs, from_dir) && is_sent(fs, names->moved_seq))
         return;
     if (notifier_expire_entry(fs->notifier, to->dir, bytes_make(to->name, to->name_len)))
         names->moved_seq = fs->notifier->queued_entries;
@@ -114,8 +145,11 @@ static void finish_expired(struct fs *fs)
     struct buf *expiring = &fs->unleased_names.expiring;
     const struct expiring_dir *dirs = (const void *)expiring->data;
     size_t done = 0;
-    for (; done < expiring->len / sizeof *dirs && is_sent(fs, dirs[done].seq); done++)
+    for (; done < expiring->len / sizeof *dirs && is_sent(fs, dirs[done].seq); done++) {
         lookup_counts_clear_flag(&fs->inodes, dirs[done].id, LOOKUP_UNLEASED_NAMES);
+        if (unleased_names_is_top_dir(fs, dirs[done].id))
+            lookup_counts_clear_flag(&fs->inodes, dirs[done].id, LOOKUP_LONG_NAMES);
+    }
     if (done)
         buf_consume(expiring, done * sizeof *dirs);
 }
@@ -127,7 +161,7 @@ bool unleased_names_has(struct fs *fs, uint64_t id)
         return false;
     if (clock_now_ms() >= names->negatives_end_ms)
         finish_expired(fs);
-    if (clock_now_ms() >= names->top_end_ms && unleased_names_is_top_dir(fs, id) && is_sent(fs, names->moved_seq))
+    if (clock_now_ms() >= names->top_end_ms && has_only_short_names(fs, id) && is_sent(fs, names->moved_seq))
         lookup_counts_clear_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
     return lookup_counts_has_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
 }

@@ -6,6 +6,7 @@
  *   leased ── the leases end ──> unleased ── a getattr ──> expiring ── the notifications are sent ──> leased
  *
  * The names in a top directory, that is, the root or a spread directory, also time out by themselves (cache_lease.h).
+ * Names that were cached before the directory was spread do not, so it becomes unleased at that point.
  *
  * A thread that revalidates a dentry holds no lock, so it may apply an old reply after the dentry was expired. The
  * directories of the last revalidations therefore become unleased again after UNLEASED_NAMES_REPEAT_MS.
@@ -48,6 +49,10 @@ bool unleased_names_is_top_dir(const struct fs *fs, uint64_t id);
 
 /* Marks all directories as unleased. The caller must then invalidate their attributes. */
 void unleased_names_mark_all(struct fs *fs);
+/* Marks one directory as unleased, and invalidates its attributes. */
+void unleased_names_mark(struct fs *fs, uint64_t id);
+/* Call this when the slot map has changed. */
+void unleased_names_on_map(struct fs *fs);
 /* Call this at each renewal of the cache lease. */
 void unleased_names_on_renewal(struct fs *fs);
 /* Call this before a lookup's reply gives a dentry a timeout. */

@@ -135,6 +135,41 @@ expect_long_wait() {
     has_stat 'cache.epochs: 0'
 }
 
+@test "a reconnect expires the names that were cached before their directory was spread" {
+    is_long
+    start_cluster 1 0 --lease 1h
+    cache_files
+    await_short_lease
+    [ ! -e "$M/dir/created" ]
+    kv cluster spread -q dir
+    ls "$M"
+    stat "$M/dir"
+    stop_host
+    stop_node n1a
+    start_node n1a --lease 1h
+    change_files
+    kv set dir/created new
+    expect_new_state
+    file_is "$M/dir/created" new
+    has_stat 'cache.epochs: 0'
+}
+
+@test "a blocked read and a stat of the mount point cause no epoch during an outage with longlease" {
+    is_long
+    local file
+    start_store
+    cache_files -o longlease
+    exec {file}<"$M/dir/file"
+    stop_node a
+    wait_until exits 124 '' timeout 1 stat -L "/proc/self/fd/$file"
+    expect_blocked cat "/proc/self/fd/$file"
+    stat "$M"
+    start_store
+    wait "${READERS[0]}"
+    exec {file}<&-
+    has_stat 'cache.epochs: 0'
+}
+
 @test "the option soft and a signal end the wait for the cache lease, and the mount point stays usable" {
     is_long
     start_store

@@ -124,6 +124,25 @@ static void stuck_name_blocks_its_directory_only_after_a_wait(void **state)
     assert_int_equal(epoch_count, 0);
 }
 
+static void stuck_names_in_many_directories_cause_no_epoch(void **state)
+{
+    (void)state;
+    enum { FIRST = 2, LAST = CONTENDED_DIRS_MAX + 10 };
+    epoch_count = 0;
+    for (uint64_t id = FIRST; id <= LAST; id++) {
+        assert_int_equal(lookup_counts_add(&fs.inodes, id), 0);
+        recall(id, KV_INVAL_ENTRY, id, "name");
+    }
+    loop_until(&loop, acknowledged == LAST);
+    size_t usable = 0;
+    for (uint64_t id = FIRST; id <= LAST; id++)
+        usable += !contended_dirs_is_blocked(&fs, id) && !unleased_names_has(&fs, id);
+    for (int i = 0; i < 2 * LAST; i++)
+        uv_sem_post(&permits);
+    assert_int_equal(usable, 0);
+    assert_int_equal(epoch_count, 0);
+}
+
 static void stuck_name_does_not_wait_for_a_change_of_names(void **state)
 {
     (void)state;
@@ -422,6 +441,7 @@ int main(void)
         TEST_RECALL(recall_is_acknowledged_after_the_kernel_is_notified),
         TEST_RECALL(stuck_notification_is_acknowledged_after_lock_free_invalidation),
         TEST_RECALL(stuck_name_blocks_its_directory_only_after_a_wait),
+        TEST_RECALL(stuck_names_in_many_directories_cause_no_epoch),
         TEST_RECALL(stuck_name_does_not_wait_for_a_change_of_names),
         TEST_RECALL(stuck_pages_after_an_invalidated_name_cause_no_epoch),
         TEST_RECALL(rename_blocks_its_directory_only_if_it_moves_a_recalled_name),
