@@ -6,22 +6,23 @@
  * The exit status is 0 after an unmount, 1 if startup or the device failed, and 2 for a usage error. When kvfs
  * daemonizes, status 0 of the command means that the mount is usable.
  */
+#include "fsd/control/mount_stats.h"
 #include "fsd/host/busy_datadir.h"
 #include "fsd/host/daemonize.h"
 #include "fsd/host/kernel.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/mountpoint.h"
 #include "fsd/host/passed_device.h"
+#include "fsd/lifecycle.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/mounter.h"
 #include "fsd/options.h"
 #include "fsd/redis_mount.h"
-#include "fsd/request/mount_stats.h"
-#include "fsd/request/subdir.h"
-#include "fsd/request/writeback.h"
+#include "fsd/state/subdir.h"
 #include "fsd/store_driver.h"
 #include "fsd/store_events.h"
 #include "fsd/unapplied.h"
+#include "fsd/writeback/writeback.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -55,6 +56,7 @@ struct kvfs {
     struct embedded *embedded; /* NULL with a server */
     struct client *client;     /* NULL with an embedded store */
     struct fs fs;
+    struct fs_modules modules;
     struct device device;
     struct store_events events;
     struct embedded_hooks watcher;
@@ -477,20 +479,21 @@ static int mount_store(struct kvfs *kvfs)
     struct backend *backend = NULL;
     struct utsname kernel;
     struct errmsg errmsg;
+    fs_reset(&kvfs->fs, &kvfs->modules);
     int rc = open_store(kvfs, &backend);
     if (rc < 0)
         return rc;
-    rc = fs_init(&kvfs->fs, &kvfs->loop, backend, &options->view);
+    rc = fs_init(&kvfs->fs, &kvfs->modules, &kvfs->loop, backend, &options->view);
     if (rc < 0)
         goto err_store;
     kvfs->fs.find_key = kvfs->embedded ? find_key : NULL;
     kvfs->fs.find_key_user = kvfs->embedded;
-    kvfs->fs.signal_timeout_ms = options->timeo_ms;
+    kvfs->fs.calls.signal_timeout_ms = options->timeo_ms;
     kvfs->fs.submounts = options->submounts;
     kvfs->fs.meta_cache.values.bytes_max = options->cache_bytes;
     kvfs->fs.meta_cache.has_lazy_dir_times = options->lazy_dir_times;
-    kvfs->fs.direct_io.is_forced = options->direct_io;
-    kvfs->fs.direct_io.client = kvfs->client;
+    kvfs->fs.forces_direct_io = options->direct_io;
+    kvfs->fs.direct_io->client = kvfs->client;
     kvfs->fs.from_replica = options->from_replica;
     if (options->store.kind == ADDRESS_TCP)
         kvfs->fs.subdir = bytes_of(options->store.path);
@@ -513,7 +516,7 @@ static int mount_store(struct kvfs *kvfs)
     rc = open_http(kvfs, &errmsg);
     if (rc < 0)
         goto err_fs;
-    kvfs->fs.control.config = options_text(options, kvfs->http ? http_server_url(kvfs->http) : NULL);
+    kvfs->fs.control->config = options_text(options, kvfs->http ? http_server_url(kvfs->http) : NULL);
     kvfs->device.on_ready = on_ready;
     kvfs->device.on_batch = kvfs->client ? on_batch : NULL;
     kvfs->device.on_end = on_end;

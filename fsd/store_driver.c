@@ -1,8 +1,10 @@
 #include "fsd/store_driver.h"
 
+#include "fsd/control/trace_line.h"
 #include "fsd/host/kernel.h"
+#include "fsd/lifecycle.h"
 #include "fsd/ops/ops.h"
-#include "fsd/request/trace_line.h"
+#include "fsd/state/control_inodes.h"
 
 #include <stdio.h>
 
@@ -32,9 +34,9 @@ static uint64_t on_init(void *user)
 
 static void begin_call(struct fs *fs, const struct fuse_in_header *header)
 {
-    bool is_for_store = !control_files_has_call(header);
-    struct trace_call *trace = is_for_store && trace_is_active(&fs->trace) ? trace_line_describe(fs, header) : NULL;
-    call_meter_begin(&fs->meter, header, is_for_store, trace, uv_hrtime());
+    bool is_for_store = !control_inodes_has_call(header);
+    struct trace_call *trace = is_for_store && trace_is_active(fs->trace) ? trace_line_describe(fs, header) : NULL;
+    call_meter_begin(fs->meter, header, is_for_store, trace, uv_hrtime());
 }
 
 /* Runs before the reply is sent, so that a call is in the counters and in the trace by the time that it returns. */
@@ -42,22 +44,22 @@ static void end_call(void *user, const struct iovec *reply, int count)
 {
     struct fs *fs = user;
     struct call_result result;
-    if (call_meter_end(&fs->meter, reply, count, uv_hrtime(), &result) && result.trace)
-        trace_write(&fs->trace, &result);
+    if (call_meter_end(fs->meter, reply, count, uv_hrtime(), &result) && result.trace)
+        trace_write(fs->trace, &result);
 }
 
 static void on_request(struct kernel_request *req, const struct fuse_in_header *message)
 {
     struct fs *fs = fs_of(req);
     struct fuse_out_header no_reply = {.unique = message->unique};
-    if (attr_barrier_serve(&fs->barrier, req, message->nodeid) || lease_wait_defer(req, message) ||
+    if (attr_barrier_serve(fs->barrier, req, message->nodeid) || lease_wait_defer(req, message) ||
         moved_dirs_defer(req, message) || contended_dirs_defer(req, message))
         return;
     begin_call(fs, message);
     kernel_dispatch_run(req, message);
     if (!kernel_dispatch_needs_reply(message->opcode))
         end_call(fs, &(struct iovec){&no_reply, sizeof no_reply}, 1);
-    call_meter_defer(&fs->meter);
+    call_meter_defer(fs->meter);
 }
 
 void store_driver_attach(struct fs *fs, struct kernel_conn *conn)
@@ -80,8 +82,8 @@ int store_driver_mount(struct device *device, uv_loop_t *loop, struct fs *fs, co
                        struct errmsg *errmsg)
 {
     store_driver_attach(fs, &device->conn);
-    fs->direct_io.waiting_max = kernel_background_max(KERNEL_BACKGROUND_MAX) / 2;
-    fs->barrier.doubts_thread_ids = options->passed_fd;
+    fs->direct_io->waiting_max = kernel_background_max(KERNEL_BACKGROUND_MAX) / 2;
+    fs->barrier->doubts_thread_ids = options->passed_fd;
     device->on_batch_end = on_batch_end;
     int rc = device_mount(device, loop, options, errmsg);
     snprintf(fs->mountpoint, sizeof fs->mountpoint, "%s", device->mountpoint);

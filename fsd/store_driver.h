@@ -3,7 +3,7 @@
 #define KV_FSD_STORE_DRIVER_H
 
 #include "fsd/device.h"
-#include "fsd/request/fs.h"
+#include "fsd/state/fs.h"
 
 /* Like device_mount. */
 int store_driver_mount(struct device *device, uv_loop_t *loop, struct fs *fs, const struct options *options,

@@ -1,8 +1,12 @@
 #include "fsd/store_events.h"
 
 #include "fsd/cache/detached_call.h"
+#include "fsd/coherence/unleased_names.h"
+#include "fsd/control/control_watch.h"
+#include "fsd/leases/lease_wait.h"
 #include "fsd/locks/lock_release.h"
-#include "fsd/request/writeback.h"
+#include "fsd/request/call.h"
+#include "fsd/writeback/writeback.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -41,16 +45,17 @@ void store_events_on_change(struct store_events *events, const struct kv_invalid
     events->fs->recall_count++;
     open_files_set_no_capability(&events->fs->open_files, change->id, false);
     if (!kv_invalidation_has_name(change))
-        attr_barrier_note(&events->fs->barrier, change->id, INODE_LEASE_ENDED);
+        attr_barrier_note(events->fs->barrier, change->id, INODE_LEASE_ENDED);
     if (!fs_kernel_has_inode(events->fs, change->id) || !notifier_change(&events->notifier, change))
         return;
     if (change->kind == KV_INVAL_DATA)
-        attr_barrier_note(&events->fs->barrier, change->id, INODE_DROP_QUEUED);
-    events->fs->has_pending_names |= change->kind == KV_INVAL_ENTRY;
+        attr_barrier_note(events->fs->barrier, change->id, INODE_DROP_QUEUED);
+    events->fs->pending_names.has_changes |= change->kind == KV_INVAL_ENTRY;
     if (change->kind == KV_INVAL_ENTRY)
         pending_names_add(&events->fs->pending_names, change->id, change->name);
-    if (events->fs->has_pending_names && change->kind == KV_INVAL_ATTR)
-        (void)buf_append(&events->fs->pending_ids, &change->id, sizeof change->id); /* the notifier follows anyway */
+    /* If memory runs out, the notifier follows anyway. */
+    if (events->fs->pending_names.has_changes && change->kind == KV_INVAL_ATTR)
+        (void)buf_append(&events->fs->pending_names.changed_ids, &change->id, sizeof change->id);
     dir_follower_on_change(&events->follower, change);
     events->is_notifying = true;
     pause_replies(events, true);
@@ -61,13 +66,13 @@ static void on_append_ended(struct attr_wait *wait)
     struct store_events *events = container_of(wait, struct store_events, append_wait);
     const struct inode_event ended = {.kind = INODE_REPAIRED, .parts = INODE_REPLY};
     if (wait->result == ATTR_WAIT_UNVERIFIED)
-        attr_barrier_record(&events->fs->barrier, wait->attr.id, &ended);
+        attr_barrier_record(events->fs->barrier, wait->attr.id, &ended);
     wait->attr.id = 0;
 }
 
 bool store_events_poll_busy(struct store_events *events, uint64_t id)
 {
-    struct attr_barrier *barrier = &events->fs->barrier;
+    struct attr_barrier *barrier = events->fs->barrier;
     if (barrier->is_stopped)
         return false;
     if (!attr_barrier_state(barrier, id)->is_appending)
@@ -305,8 +310,8 @@ void store_events_attach(struct store_events *events)
     struct fs *fs = events->fs;
     fs->lease.session_end_ms = events->lease_end_ms;
     cache_lease_renew(&fs->lease, events->cache_end_ms, false);
-    fs->lease_wait.client = events->client;
-    fs->lease_wait.timeout_ms = events->timeout_ms;
+    fs->client = events->client;
+    fs->lease_wait->timeout_ms = events->timeout_ms;
     fs->recalls = events->client ? &events->recalls : NULL;
     fs->notifier = &events->notifier;
     fs->inuse.send_keep = send_keep;
@@ -319,7 +324,7 @@ void store_events_attach(struct store_events *events)
 static void on_drained(void *user)
 {
     struct store_events *events = user;
-    attr_barrier_on_notified(&events->fs->barrier);
+    attr_barrier_on_notified(events->fs->barrier);
     if (events->fs->lock_release)
         lock_release_on_notified(events->fs->lock_release);
     fs_on_notified(events->fs);
@@ -332,8 +337,8 @@ static void on_drained(void *user)
             uv_timer_start(&events->unpin_timer, on_unpinned, INUSE_FORGET_MS, 0);
         return;
     }
-    events->fs->has_pending_names = false;
-    events->fs->pending_ids.len = 0;
+    events->fs->pending_names.has_changes = false;
+    events->fs->pending_names.changed_ids.len = 0;
     pending_names_clear(&events->fs->pending_names);
     control_watch_on_notified(events->fs);
     events->is_notifying = false;
@@ -404,7 +409,7 @@ void store_events_stop(struct store_events *events, void (*on_stopped)(void *use
     dir_follower_stop(&events->follower);
     acknowledge_delayed(events);
     prefetcher_stop(&events->fs->prefetcher);
-    events->fs->lease_wait.client = NULL;
+    events->fs->client = NULL;
     if (events->client)
         client_abort(events->client);
     if (!notifier_stop(&events->notifier, on_notifier_stopped))
@@ -413,10 +418,10 @@ void store_events_stop(struct store_events *events, void (*on_stopped)(void *use
 
 void store_events_close(struct store_events *events)
 {
-    events->fs->lease_wait.client = NULL;
+    events->fs->client = NULL;
     open_reporter_stop(&events->reporter);
     fs_on_notified(events->fs);
-    attr_barrier_stop(&events->fs->barrier);
+    attr_barrier_stop(events->fs->barrier);
     if (events->pause_replies) {
         pause_replies(events, false); /* the mount is gone, so it cannot show stale data */
         return;

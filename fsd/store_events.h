@@ -10,10 +10,11 @@
 #define KV_FSD_STORE_EVENTS_H
 
 #include "fsd/cache/notifier.h"
-#include "fsd/cache/watchdog.h"
+#include "fsd/coherence/attr_barrier.h"
 #include "fsd/host/open_reporter.h"
-#include "fsd/request/dir_follower.h"
-#include "fsd/request/recalls.h"
+#include "fsd/leases/dir_follower.h"
+#include "fsd/leases/recalls.h"
+#include "fsd/leases/watchdog.h"
 #include "kvcore/client/client.h"
 
 struct store_events {

@@ -41,8 +41,9 @@ enum {
 
 struct dentries {
     size_t count;
-    bool incomplete;       /* a name was not recorded */
-    int64_t aged_until_ms; /* until then, a negative dentry whose record has aged out may be valid */
+    bool incomplete;             /* a name was not recorded */
+    int64_t aged_until_ms;       /* until then, a negative dentry whose record has aged out may be valid */
+    int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_now_ms */
     /* The fields below are private. */
     struct dentry_bucket *buckets;
     size_t capacity; /* a power of two, or 0 */

@@ -12,6 +12,7 @@
 #ifndef KV_FSD_CACHE_PENDING_NAMES_H
 #define KV_FSD_CACHE_PENDING_NAMES_H
 
+#include "kvcore/base/buf.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/rpc/request.h"
 
@@ -22,6 +23,8 @@ enum {
 };
 
 struct pending_names {
+    bool has_changes;        /* another client has changed a name, and the notifier has not drained since */
+    struct buf changed_ids;  /* the inodes that other clients have changed since; the caller frees it */
     struct hash_set *hashes; /* NULL if no name is pending */
     struct pending_retry {
         uint32_t thread;
@@ -34,7 +37,7 @@ struct pending_names {
 
 /* Omits the name if memory runs out. */
 void pending_names_add(struct pending_names *pending, uint64_t dir, struct bytes name);
-/* Call this when the notifier has drained its queue. Frees all memory. */
+/* Call this when the notifier has drained its queue. Frees the names. */
 void pending_names_clear(struct pending_names *pending);
 
 /* Records that the mount changes a name in the directory. */

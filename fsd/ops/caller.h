@@ -12,7 +12,7 @@
 #ifndef KV_FSD_OPS_CALLER_H
 #define KV_FSD_OPS_CALLER_H
 
-#include "fsd/request/fs.h"
+#include "fsd/state/fs.h"
 
 struct caller_info {
     pid_t pid;

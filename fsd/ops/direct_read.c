@@ -6,6 +6,8 @@
  * always goes to the store.
  */
 #include "fsd/ops/ops.h"
+#include "fsd/request/call.h"
+#include "fsd/request/inode_refresh.h"
 
 #include <fcntl.h>
 #include <sys/param.h>
@@ -49,7 +51,7 @@ static const struct kv_request *finish_stat(struct fs_call *call, const struct k
     if (reply->error)
         return finish_none(call, reply);
     fs_record_attr(call, &reply->attr);
-    inode_refresh_soon(&call->fs->refresh, call->id);
+    inode_refresh_soon(call->fs->refresh, call->id);
     return request_data(call);
 }
 

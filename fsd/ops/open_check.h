@@ -8,7 +8,7 @@
 #ifndef KV_FSD_OPS_OPEN_CHECK_H
 #define KV_FSD_OPS_OPEN_CHECK_H
 
-#include "fsd/request/fs.h"
+#include "fsd/state/fs.h"
 
 /* Checks whether the caller may open `file` with call->flags. `dir` is the directory of a create, or 0. Returns like a
  * finish function. Eventually calls `finish` with the file's attributes, and with 0 if the open is permitted, -ESTALE

@@ -1,11 +1,11 @@
 /* The mount's handlers for the operations of kernel_dispatch.h. Each serves one FUSE request by sending requests to the
- * store through fs.h.
+ * store through fsd/request/call.h.
  */
 #ifndef KV_FSD_OPS_OPS_H
 #define KV_FSD_OPS_OPS_H
 
 #include "fsd/fuse/kernel_dispatch.h"
-#include "fsd/request/fs.h"
+#include "fsd/state/fs.h"
 
 /* kernel_conn.fs must be the struct fs. */
 extern const struct kernel_ops fs_ops;

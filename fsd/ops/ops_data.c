@@ -1,10 +1,13 @@
 /* FUSE operations on file contents: write, fallocate, lseek, copy_file_range and fsync. */
 #include "fsd/ops/ops.h"
 
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/direct_io.h"
 #include "fsd/ops/caller.h"
 #include "fsd/ops/paged_write.h"
-#include "fsd/request/direct_io.h"
-#include "fsd/request/writeback.h"
+#include "fsd/request/call.h"
+#include "fsd/state/control_inodes.h"
+#include "fsd/writeback/writeback.h"
 #include "kvcore/base/error.h"
 
 #include <fcntl.h>
@@ -20,7 +23,7 @@ static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
  * must not wait (direct_io.h). */
 static bool awaits_stale_pages(const struct fs_call *call)
 {
-    return !call->is_mapped && (attr_barrier_may_zero(&call->fs->barrier, call->id) ||
+    return !call->is_mapped && (attr_barrier_may_zero(call->fs->barrier, call->id) ||
                                 (!(call->flags & O_DIRECT) && (!(call->flags & O_APPEND) || call->is_aborted)));
 }
 
@@ -56,9 +59,9 @@ static const struct kv_request *finish_mapped_write(struct fs_call *call, const 
 
 static const struct kv_request *finish_notified_write(struct fs_call *call, const struct kv_reply *reply)
 {
-    direct_io_on_notified(&call->fs->direct_io);
+    direct_io_on_notified(call->fs->direct_io);
     if (call->is_aborted)
-        attr_barrier_note(&call->fs->barrier, call->id, INODE_MISWRITTEN);
+        attr_barrier_note(call->fs->barrier, call->id, INODE_MISWRITTEN);
     return reply_to_write(call, reply);
 }
 
@@ -67,12 +70,12 @@ static const struct kv_request *reply_to_direct_write(struct fs_call *call, cons
                                                       uint64_t offset, uint64_t size)
 {
     if (reply->error)
-        pending_writes_end(&call->fs->direct_io.pending, call, false);
+        pending_writes_end(&call->fs->direct_io->pending, call, false);
     if (reply->error || !direct_io_on_written(call, offset, size))
         return reply_to_write(call, reply);
     /* Until then, the reply to a lookup or getattr must not give the kernel the new size. */
-    if (call->flags & O_APPEND && attr_barrier_state(&call->fs->barrier, call->id)->contents != PART_ABSENT)
-        attr_barrier_note(&call->fs->barrier, call->id, INODE_MISWRITTEN);
+    if (call->flags & O_APPEND && attr_barrier_state(call->fs->barrier, call->id)->contents != PART_ABSENT)
+        attr_barrier_note(call->fs->barrier, call->id, INODE_MISWRITTEN);
     call->finish = finish_notified_write;
     fs_await_kernel_briefly(call);
     return NULL;
@@ -151,7 +154,7 @@ static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes d
         return false;
     const struct inode_event written = {
         .kind = INODE_WRITTEN, .thread = (uint32_t)req->caller.pid, .end = request.offset + data.len};
-    attr_barrier_record(&fs->barrier, id, &written);
+    attr_barrier_record(fs->barrier, id, &written);
     return true;
 }
 
@@ -183,9 +186,9 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     if (is_paged && !paged_write_begin(req, id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)))
         return;
     if (is_paged)
-        pending_writes_on_fill(&fs_of(req)->direct_io.pending, id_of_ino(ino), (uint64_t)offset, size);
+        pending_writes_on_fill(&fs_of(req)->direct_io->pending, id_of_ino(ino), (uint64_t)offset, size);
     if (direct_io_is_direct(file))
-        attr_barrier_note(&fs_of(req)->barrier, id_of_ino(ino), INODE_DIRECT_WRITE);
+        attr_barrier_note(fs_of(req)->barrier, id_of_ino(ino), INODE_DIRECT_WRITE);
     if (is_paged && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file, false)) {
         fs_reply_write(req, id_of_ino(ino), size, (uint64_t)offset + size);
         return;
@@ -269,7 +272,7 @@ static void write_mapped(struct kernel_request *req, uint64_t ino, struct bytes 
                          struct kernel_file *file)
 {
     struct buf copy = {0};
-    if (pending_writes_apply(&fs_of(req)->direct_io.pending, id_of_ino(ino), (uint64_t)offset, &data, &copy) < 0)
+    if (pending_writes_apply(&fs_of(req)->direct_io->pending, id_of_ino(ino), (uint64_t)offset, &data, &copy) < 0)
         kernel_reply_error(req, ENOMEM);
     else
         write_data(req, ino, data.data, data.len, offset, file);
@@ -373,7 +376,7 @@ static const struct kv_request *finish_notified_seek(struct fs_call *call, const
 {
     if (!call->is_aborted || reply->error != -ETIMEDOUT)
         return finish_seek(call, reply);
-    bool is_inside = call->size || call->second.offset < attr_barrier_state(&call->fs->barrier, call->id)->bytes;
+    bool is_inside = call->size || call->second.offset < attr_barrier_state(call->fs->barrier, call->id)->bytes;
     return finish_seek(call, &(struct kv_reply){.error = is_inside ? 0 : -ENXIO, .uint = call->second.offset});
 }
 
@@ -396,7 +399,7 @@ static const struct kv_request *finish_seek_data(struct fs_call *call, const str
 
 void op_lseek(struct kernel_request *req, uint64_t ino, off_t offset, int whence)
 {
-    if (control_files_has_ino(ino) || (whence != SEEK_DATA && whence != SEEK_HOLE)) {
+    if (control_inodes_has_ino(ino) || (whence != SEEK_DATA && whence != SEEK_HOLE)) {
         kernel_reply_error(req, EINVAL); /* cp(1) also works without SEEK_DATA */
         return;
     }
@@ -446,7 +449,7 @@ static const struct kv_request *finish_fsync(struct fs_call *call, const struct 
 /* Handles fsync and fsyncdir. The store syncs all its changes together, so fdatasync is no cheaper. */
 void op_fsync(struct kernel_request *req, uint64_t ino, struct kernel_file *file)
 {
-    if (control_files_has_ino(ino)) {
+    if (control_inodes_has_ino(ino)) {
         kernel_reply_error(req, 0);
         return;
     }

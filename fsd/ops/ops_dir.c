@@ -7,6 +7,10 @@
  */
 #include "fsd/ops/ops.h"
 
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/contended_dirs.h"
+#include "fsd/control/control_files.h"
+#include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 
@@ -88,7 +92,7 @@ static void record_listing(const struct fs_call *call, const struct inode_event 
 {
     if (meta_cache_on_listing(&call->fs->meta_cache, call->id))
         kernel_notify_attrs(call->fs->conn, ino_of_id(call->id));
-    attr_barrier_record(&call->fs->barrier, call->id, event);
+    attr_barrier_record(call->fs->barrier, call->id, event);
 }
 
 static const struct kv_request *finish_readdir(struct fs_call *call, const struct kv_reply *reply)

@@ -1,12 +1,14 @@
 /* FUSE operations on inode attributes and on the whole file system: getattr, setattr, statfs and ioctl. */
 #include "fsd/ops/ops.h"
 
+#include "fsd/control/control_files.h"
+#include "fsd/leases/recalls.h"
 #include "fsd/ops/caller.h"
 #include "fsd/ops/open_check.h"
 #include "fsd/ops/setattr.h"
-#include "fsd/request/control_files.h"
-#include "fsd/request/recalls.h"
-#include "fsd/request/writeback.h"
+#include "fsd/request/call.h"
+#include "fsd/state/control_inodes.h"
+#include "fsd/writeback/writeback.h"
 #include "kvcore/base/error.h"
 
 #include <fcntl.h>
@@ -24,7 +26,7 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
         fs_reply_last_known_root(req);
         return;
     }
-    bool must_flush = writeback_is_dirty(fs, id_of_ino(ino)) && !writeback_holds_truncation(fs, id_of_ino(ino));
+    bool must_flush = fs_is_dirty(fs, id_of_ino(ino)) && !writeback_holds_truncation(fs, id_of_ino(ino));
     /* A direct read may already have returned the data of a write in flight. */
     bool may_lag = meta_cache_is_writing(&fs->meta_cache, id_of_ino(ino)) && fs_is_open(fs, id_of_ino(ino));
     const struct kv_attr *cached = must_flush || may_lag ? NULL : fs_cached_attr(fs, id_of_ino(ino), file);
@@ -54,7 +56,7 @@ static bool leaves_setgid(struct fs_call *call, const struct kv_attr *attr)
 static const struct kv_request *finish_setattr(struct fs_call *call, const struct kv_reply *reply)
 {
     struct kv_request *request = &call->second;
-    if (reply->error == -EPERM && request->options & KV_OPT_IF_OWNER && !control_files_has_target(request)) {
+    if (reply->error == -EPERM && request->options & KV_OPT_IF_OWNER && !control_inodes_has_target(request)) {
         call->finish = finish_attr;
         return caller_add_conditions(call);
     }
@@ -105,8 +107,8 @@ static const struct kv_request *defer_setid(struct fs_call *call)
 
 static const struct kv_request *finish_dropped(struct fs_call *call, const struct kv_reply *reply)
 {
-    return reply->error == -EPERM && !control_files_has_target(&call->second) ? defer_setid(call)
-                                                                              : finish_attr(call, reply);
+    return reply->error == -EPERM && !control_inodes_has_target(&call->second) ? defer_setid(call)
+                                                                               : finish_attr(call, reply);
 }
 
 static const struct kv_request *drop_setid(struct fs_call *call)
@@ -128,7 +130,7 @@ static bool buffer_setattr(struct kernel_request *req, struct kv_request request
                            const struct kv_attr *stored, uint64_t handle)
 {
     struct kv_attr base = *stored, current = base;
-    writeback_apply(fs_of(req), &current);
+    fs_apply_buffered(fs_of(req), &current);
     if (needs_owner)
         caller_require_owner(req, &request);
     uint32_t modes = current.mode | (request.options & KV_OPT_MODE ? request.mode : 0);
@@ -226,7 +228,7 @@ void op_statfs(struct kernel_request *req, uint64_t ino)
         return;
     /* Only the router reads the inode, to select the shards. */
     struct kv_request request = {.op = KV_OP_STATFS,
-                                 .inode = kv_ref_id(control_files_has_ino(ino) ? ROOT_ID : id_of_ino(ino))};
+                                 .inode = kv_ref_id(control_inodes_has_ino(ino) ? ROOT_ID : id_of_ino(ino))};
     if (fs_submit(call, &request))
         fs_set_deadline(call, -ETIMEDOUT);
 }

@@ -3,9 +3,12 @@
  */
 #include "fsd/ops/ops.h"
 
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/leases/recalls.h"
 #include "fsd/locks/lock_release.h"
-#include "fsd/request/recalls.h"
-#include "fsd/request/writeback.h"
+#include "fsd/request/call.h"
+#include "fsd/request/inode_refresh.h"
+#include "fsd/writeback/writeback.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 
@@ -246,7 +249,7 @@ static bool may_leave_dirty_pages(struct fs *fs, const struct kv_request *reques
     reader.options |= KV_OPT_SHARED;
     reader.owner = ~request->owner;
     return (request->op == KV_OP_UNLOCK || request->options & KV_OPT_SHARED) && inode && inode->may_be_dirty &&
-           attr_barrier_state(&fs->barrier, inode->id)->contents != PART_ABSENT &&
+           attr_barrier_state(fs->barrier, inode->id)->contents != PART_ABSENT &&
            held_locks_conflicts(&fs->lock_release->held, &reader);
 }
 
@@ -280,7 +283,7 @@ static void on_written_back(struct attr_wait *wait)
 {
     struct delayed_unlock *delayed = container_of(wait, struct delayed_unlock, wait);
     struct fs *fs = fs_of(delayed->req);
-    if (fs->barrier.is_stopped)
+    if (fs->barrier->is_stopped)
         kernel_reply_error(delayed->req, ENOTCONN);
     else if (wait->result == ATTR_WAIT_DONE && !lock_release_has_deferred(fs->lock_release, wait->attr.id))
         dispatch(delayed->req, &delayed->request, delayed->waits);
@@ -300,7 +303,7 @@ static void run_request(struct kernel_request *req, const struct kv_request *req
     }
     const struct kv_attr file = {.id = request->inode.id, .mode = S_IFREG};
     bool keeps_pages = req->conn->features.can_skip_flush && may_leave_dirty_pages(fs, request) &&
-                       attr_barrier_state(&fs->barrier, file.id)->bytes > INODE_SMALL_BYTES;
+                       attr_barrier_state(fs->barrier, file.id)->bytes > INODE_SMALL_BYTES;
     struct delayed_unlock *delayed = keeps_pages ? malloc(sizeof *delayed) : NULL;
     if (!delayed) {
         drop_and_dispatch(req, request, waits);
@@ -308,7 +311,7 @@ static void run_request(struct kernel_request *req, const struct kv_request *req
     }
     *delayed = (struct delayed_unlock){
         {ATTR_WAIT_STEP, file, .required = INODE_DIRTY, .req = req, .on_done = on_written_back}, req, *request, waits};
-    attr_barrier_wait(&fs->barrier, &delayed->wait);
+    attr_barrier_wait(fs->barrier, &delayed->wait);
 }
 
 void op_flock(struct kernel_request *req, uint64_t ino, struct kernel_file *file, int operation)

@@ -1,10 +1,14 @@
 /* FUSE operations that look up, create, rename and remove directory entries. */
 #include "fsd/ops/ops.h"
 
+#include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/moved_dirs.h"
+#include "fsd/control/control_files.h"
 #include "fsd/host/kernel.h"
+#include "fsd/leases/recalls.h"
 #include "fsd/ops/caller.h"
 #include "fsd/ops/open_check.h"
-#include "fsd/request/recalls.h"
+#include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 
 #include <fcntl.h>
@@ -306,8 +310,8 @@ void op_readlink(struct kernel_request *req, uint64_t ino)
 /* The store may have removed another inode than the one that the kernel had under that name. */
 static void expire_pending_inodes(struct fs *fs)
 {
-    const uint64_t *ids = (const void *)fs->pending_ids.data;
-    for (size_t i = 0; i < fs->pending_ids.len / sizeof *ids; i++)
+    const uint64_t *ids = (const void *)fs->pending_names.changed_ids.data;
+    for (size_t i = 0; i < fs->pending_names.changed_ids.len / sizeof *ids; i++)
         kernel_notify_attrs(fs->conn, ino_of_id(ids[i]));
     if (fs->recalls)
         recalls_on_removal(fs->recalls);
@@ -378,9 +382,9 @@ void op_rename(struct kernel_request *req, uint64_t parent, const char *name, ui
         return;
     call->flags = (int)flags;
     /* The kernel moves the inode that it has cached, and a pending notification for the old name then misses it. */
-    if (call->fs->has_pending_names)
+    if (call->fs->pending_names.has_changes)
         notifier_expire_entry(call->fs->notifier, request.target.id, request.target.name);
-    if (call->fs->has_pending_names && flags & RENAME_EXCHANGE)
+    if (call->fs->pending_names.has_changes && flags & RENAME_EXCHANGE)
         notifier_expire_entry(call->fs->notifier, request.inode.id, request.inode.name);
     fs_submit(call, &request);
 }

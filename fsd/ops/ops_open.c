@@ -9,15 +9,20 @@
  */
 #include "fsd/ops/ops.h"
 
+#include "fsd/coherence/direct_io.h"
+#include "fsd/leases/lease_wait.h"
 #include "fsd/locks/lock_release.h"
-#include "fsd/request/writeback.h"
+#include "fsd/request/call.h"
+#include "fsd/request/inode_refresh.h"
+#include "fsd/state/control_inodes.h"
+#include "fsd/writeback/writeback.h"
 #include "kvcore/base/error.h"
 
 int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *file)
 {
     struct fs *fs = fs_of(req);
     file->keep_cache = file->noflush = true;
-    if (!fs_has_handles(fs) || control_files_has_ino(ino_of_id(id)))
+    if (!fs_has_handles(fs) || control_inodes_has_ino(ino_of_id(id)))
         return 0;
     struct open_file *opened = open_files_add(&fs->open_files, id);
     if (!opened)
@@ -28,7 +33,7 @@ int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *f
         return -ENOMEM;
     }
     opened->inode->may_be_dirty |= (file->flags & O_ACCMODE) == O_RDWR;
-    inode_refresh_soon(&fs->refresh, id);
+    inode_refresh_soon(fs->refresh, id);
     if (may_write)
         open_files_add_writer(&fs->open_files, opened);
     file->fh = opened->fh;

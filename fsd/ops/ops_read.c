@@ -6,9 +6,13 @@
  */
 #include "fsd/ops/ops.h"
 
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/direct_io.h"
+#include "fsd/control/control_files.h"
 #include "fsd/host/inode_probe.h"
-#include "fsd/request/direct_io.h"
-#include "fsd/request/writeback.h"
+#include "fsd/request/call.h"
+#include "fsd/request/inode_refresh.h"
+#include "fsd/writeback/writeback.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 
@@ -41,7 +45,7 @@ static void record_read(struct kernel_request *req, uint64_t id, uint64_t offset
 {
     const struct inode_event read = {
         .kind = INODE_PAGES_READ, .thread = (uint32_t)req->caller.pid, .start = offset, .end = offset + size};
-    attr_barrier_record(&fs_of(req)->barrier, id, &read);
+    attr_barrier_record(fs_of(req)->barrier, id, &read);
 }
 
 /* A call that began after a later change has fetched a newer version, except through a mapping, which the refresh
@@ -52,14 +56,14 @@ static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64
     const struct kept_read *last = kept_reads_find(&fs->kept_reads, id, offset);
     if (!last || last->size < size || uv_now(fs->deadlines.timer.loop) >= last->until_ms)
         return false;
-    const struct inode_state *state = attr_barrier_state(&fs->barrier, id);
+    const struct inode_state *state = attr_barrier_state(fs->barrier, id);
     bool is_short = last->data.len < size;
     if (state->version != last->version || (is_short && state->bytes != offset + last->data.len) ||
-        inode_state_delays_read(state, is_short) || !fs_is_open(fs, id) || writeback_is_dirty(fs, id) ||
+        inode_state_delays_read(state, is_short) || !fs_is_open(fs, id) || fs_is_dirty(fs, id) ||
         fence_forbids_caching(fs, id))
         return false;
     record_read(req, id, offset, size);
-    inode_refresh_soon(&fs->refresh, id);
+    inode_refresh_soon(fs->refresh, id);
     kernel_reply_data(req, last->data.data, is_short ? last->data.len : size);
     return true;
 }
@@ -125,7 +129,7 @@ static void on_size_stored(struct attr_wait *wait)
 /* Returns whether the reply to a direct write is waiting for a drop that was queued after the READ had begun. */
 static bool precedes_drop(const struct fs_call *read, const struct inode_state *state)
 {
-    const struct fs_call *write = read->fs->awaiting;
+    const struct fs_call *write = read->fs->calls.awaiting;
     while (write && (write->id != read->id || write->req->opcode != FUSE_WRITE))
         write = write->next_awaiting;
     return write && !state->read_pages;
@@ -152,7 +156,7 @@ static void delay_reply(struct fs_call *call, const struct kv_reply *reply, cons
                                     .may_abort = true,
                                     .on_done = on_size_stored};
     kernel_request_set_interrupt(call->req, NULL, NULL);
-    attr_barrier_wait(&call->fs->barrier, &read->wait);
+    attr_barrier_wait(call->fs->barrier, &read->wait);
 }
 
 static const struct kv_request *request_attr(struct fs_call *call);
@@ -160,9 +164,9 @@ static const struct kv_request *request_attr(struct fs_call *call);
 /* An empty reply does not show where the file ends. Changes that were buffered during the read are newer than it. */
 static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct attr_barrier *barrier = &call->fs->barrier;
+    struct attr_barrier *barrier = call->fs->barrier;
     const struct inode_state *state = attr_barrier_state(barrier, call->id);
-    if (reply->error || writeback_is_dirty(call->fs, call->id))
+    if (reply->error || fs_is_dirty(call->fs, call->id))
         return finish_data(call, reply);
     /* The next mapping of a direct handle drops these pages. */
     if (call->fs->lease.is_held && call->sent.number && open_files_is_direct(&call->fs->open_files, call->req->fh))
@@ -185,7 +189,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
 static const struct kv_request *request_data(struct fs_call *call)
 {
     record_read(call->req, call->id, call->offset, call->size);
-    pending_writes_on_fill(&call->fs->direct_io.pending, call->id, call->offset, call->size);
+    pending_writes_on_fill(&call->fs->direct_io->pending, call->id, call->offset, call->size);
     call->finish = finish_read;
     call->second = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};
@@ -217,7 +221,7 @@ static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset,
     call->size = size;
     call->retry_end_ms = retry_end_ms;
     bool needs_lease = (fs->lease.is_held || !fs->backend->shared) && fs_kernel_has_inode(fs, id) &&
-                       !attr_barrier_state(&fs->barrier, id)->is_leased;
+                       !attr_barrier_state(fs->barrier, id)->is_leased;
     fs_submit(call, needs_lease ? request_attr(call) : request_data(call));
 }
 

@@ -4,6 +4,8 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/ops/caller.h"
+#include "fsd/request/call.h"
+#include "fsd/state/control_inodes.h"
 #include "kvcore/base/error.h"
 
 #include <linux/capability.h>
@@ -58,7 +60,7 @@ void op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, siz
 {
     if (reject_namespace(req, name))
         return;
-    if (control_files_has_ino(ino)) {
+    if (control_inodes_has_ino(ino)) {
         kernel_reply_error(req, ENODATA);
         return;
     }
@@ -179,7 +181,7 @@ static const struct kv_request *finish_listxattr(struct fs_call *call, const str
 
 void op_listxattr(struct kernel_request *req, uint64_t ino, size_t size)
 {
-    if (control_files_has_ino(ino) || fs_has_no_xattrs(fs_of(req), id_of_ino(ino))) {
+    if (control_inodes_has_ino(ino) || fs_has_no_xattrs(fs_of(req), id_of_ino(ino))) {
         kernel_reply_xattr(req, size, bytes_of(""));
         return;
     }

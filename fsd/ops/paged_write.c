@@ -1,5 +1,8 @@
 #include "fsd/ops/paged_write.h"
 
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/request/call.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <unistd.h>
@@ -9,15 +12,15 @@ bool paged_write_begin(struct kernel_request *req, uint64_t id, uint64_t offset,
     struct fs *fs = fs_of(req);
     const struct inode_event written = {
         .kind = INODE_PAGES_WRITTEN, .thread = (uint32_t)req->caller.pid, .start = offset, .end = offset + data.len};
-    bool is_zeroed = recent_resizes_has_zeroed(&fs->barrier.resizes, id, written.thread, offset, data);
-    if (!attr_barrier_may_zero(&fs->barrier, id))
-        recent_resizes_drop(&fs->barrier.resizes, id);
+    bool is_zeroed = recent_resizes_has_zeroed(&fs->barrier->resizes, id, written.thread, offset, data);
+    if (!attr_barrier_may_zero(fs->barrier, id))
+        recent_resizes_drop(&fs->barrier->resizes, id);
     if (is_zeroed) {
         fs_drop_unwritten(fs, id, offset, data.len);
         kernel_reply_error(req, EINTR);
         return false;
     }
-    attr_barrier_record(&fs->barrier, id, &written);
+    attr_barrier_record(fs->barrier, id, &written);
     return true;
 }
 
@@ -25,7 +28,7 @@ void paged_write_on_append(struct fs *fs, uint64_t id, uint64_t offset, size_t s
 {
     uint64_t page_bytes = (uint64_t)getpagesize();
     if (!fs->backend->shared && size < page_bytes && (offset + size) % page_bytes == 0)
-        attr_barrier_note(&fs->barrier, id, INODE_APPEND_SPLIT);
+        attr_barrier_note(fs->barrier, id, INODE_APPEND_SPLIT);
 }
 
 /* If the file did not end where the kernel assumed, an append has left wrong pages and a wrong size. */

@@ -7,7 +7,8 @@
 #ifndef KV_FSD_OPS_PAGED_WRITE_H
 #define KV_FSD_OPS_PAGED_WRITE_H
 
-#include "fsd/request/fs.h"
+#include "fsd/coherence/direct_io.h"
+#include "fsd/state/fs.h"
 
 static inline bool paged_write_is_paged(const struct kernel_file *file)
 {

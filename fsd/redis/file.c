@@ -5,7 +5,7 @@
  */
 #include "fsd/redis/ops.h"
 
-#include "fsd/request/recovery_file.h"
+#include "fsd/writeback/recovery_file.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"

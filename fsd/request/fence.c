@@ -2,7 +2,7 @@
 
 #include "fsd/host/proc_status.h"
 #include "fsd/locks/lock_release.h"
-#include "fsd/request/fs.h"
+#include "fsd/state/fs.h"
 #include "kvcore/base/error.h"
 
 void fence_call_close(struct fence_call *fence)

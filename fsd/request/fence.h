@@ -20,16 +20,9 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/request.h"
 
+struct fence_call;
 struct fs;
 struct fs_call;
-
-/* The fencing state of a call. A zeroed struct means that no request with `locked` is in flight. */
-struct fence_call {
-    uint64_t id; /* the locked file, or 0 */
-    unsigned rejections;
-    struct kv_request request; /* a copy, for a retry */
-    struct buf bytes;          /* the memory that `request` points to */
-};
 
 void fence_call_close(struct fence_call *fence);
 

@@ -1,6 +1,7 @@
 #include "fsd/request/inode_refresh.h"
 
-#include "fsd/request/fs.h"
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/request/call.h"
 #include "kvcore/base/container_of.h"
 
 #include <stdlib.h>
@@ -13,7 +14,7 @@ struct refresh_wait {
 
 bool inode_refresh_is_current(const struct fs *fs, uint64_t id)
 {
-    const struct inode_state *state = attr_barrier_state(&fs->barrier, id);
+    const struct inode_state *state = attr_barrier_state(fs->barrier, id);
     return !fs_kernel_has_inode(fs, id) || (state->is_leased && !inode_state_stale(state));
 }
 
@@ -42,17 +43,17 @@ void inode_refresh_repair(struct fs *fs, const struct kv_attr *attr, struct kern
     enum { ALL_PARTS = INODE_PERMS | INODE_SIZE | INODE_CONTENTS | INODE_REPLY };
     struct refresh_wait *refresh = malloc(sizeof *refresh);
     if (!refresh) {
-        fs->barrier.unverified_count++;
+        fs->barrier->unverified_count++;
         if (lock)
             kernel_reply_error(lock, 0);
         return;
     }
     *refresh = (struct refresh_wait){
         .wait = {.attr = *attr, .required = ALL_PARTS, .req = lock, .may_abort = true, .on_done = on_repaired},
-        .barrier = &fs->barrier};
+        .barrier = fs->barrier};
     if (lock)
         kernel_request_set_interrupt(lock, NULL, NULL);
-    attr_barrier_wait(&fs->barrier, &refresh->wait);
+    attr_barrier_wait(fs->barrier, &refresh->wait);
 }
 
 /* Without a lease, the pages must go. During an outage, the refresh follows the reconnect instead. */
@@ -78,7 +79,7 @@ static void start_refresh(struct fs *fs, uint64_t id)
     call->is_direct = true;
     /* An active writer takes a lease, because its next write would otherwise query the file's capabilities. */
     struct open_inode *opened = open_files_find_inode(&fs->open_files, id);
-    bool is_idle = !opened->leased_refreshes && attr_barrier_state(&fs->barrier, id)->contents == PART_ABSENT;
+    bool is_idle = !opened->leased_refreshes && attr_barrier_state(fs->barrier, id)->contents == PART_ABSENT;
     uint64_t options = is_idle ? KV_OPT_TRAVERSE : 0;
     opened->leased_refreshes -= opened->leased_refreshes > 0;
     fs_submit_buffered(call, &(struct kv_request){.op = KV_OP_STAT, .options = options, .inode = kv_ref_id(id)});
@@ -86,7 +87,7 @@ static void start_refresh(struct fs *fs, uint64_t id)
 
 static bool needs_refresh(const struct fs *fs, uint64_t id)
 {
-    return fs->lease.is_held && !fs->barrier.is_stopped && fs_is_open(fs, id) && !inode_refresh_is_current(fs, id);
+    return fs->lease.is_held && !fs->barrier->is_stopped && fs_is_open(fs, id) && !inode_refresh_is_current(fs, id);
 }
 
 static int compare_ids(const void *a, const void *b) { return memcmp(a, b, sizeof(uint64_t)); }

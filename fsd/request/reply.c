@@ -1,7 +1,9 @@
 /* Converts the store's replies to FUSE replies. */
-#include "fsd/request/fs.h"
+#include "fsd/request/call.h"
 
-#include "fsd/request/writeback.h"
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/unleased_names.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
@@ -36,7 +38,7 @@ bool fs_is_leased(const struct fs_call *call, const struct kv_attr *attr)
     if (!call->fs->backend->shared)
         return call->recall_count == call->fs->recall_count;
     return attr->leased && cache_lease_has_session(&call->fs->lease, clock_now_ms()) &&
-           !writeback_is_dirty(call->fs, attr->id) && (!call->sent.is_write || !fs_is_overtaken(call, attr->id)) &&
+           !fs_is_dirty(call->fs, attr->id) && (!call->sent.is_write || !fs_is_overtaken(call, attr->id)) &&
            meta_cache_lazy_ms(&call->fs->meta_cache, &call->sent, attr) < 0;
 }
 
@@ -67,29 +69,29 @@ static bool is_unchecked(const struct kernel_request *req)
            req->opcode != FUSE_STATX;
 }
 
-static bool has_shards(const struct fs *fs) { return fs->lease_wait.client && client_map(fs->lease_wait.client); }
+static bool has_shards(const struct fs *fs) { return fs->client && client_map(fs->client); }
 
 /* Without a cache lease, an inode may have left a shard whose recall has not arrived, and changed at another. */
 static void check_lease(struct fs *fs, uint64_t id)
 {
     if (has_shards(fs) && !fs_has_leases(fs))
-        attr_barrier_note(&fs->barrier, id, INODE_LEASE_ENDED);
+        attr_barrier_note(fs->barrier, id, INODE_LEASE_ENDED);
 }
 
 struct kv_attr fs_record_attr(const struct fs_call *call, const struct kv_attr *stored)
 {
     struct kv_attr attr = *stored;
-    writeback_apply(call->fs, &attr);
+    fs_apply_buffered(call->fs, &attr);
     const struct inode_event event = {.kind = INODE_FETCHED, .attr = &attr, .is_leased = fs_is_leased(call, &attr)};
     check_lease(call->fs, attr.id);
-    attr_barrier_record(&call->fs->barrier, attr.id, &event);
+    attr_barrier_record(call->fs->barrier, attr.id, &event);
     return attr;
 }
 
 /* Records attributes that the kernel is about to get, and returns the inode's new state. */
 static const struct inode_state *record_reply(struct kernel_request *req, const struct kv_attr *attr, bool leased)
 {
-    struct attr_barrier *barrier = &fs_of(req)->barrier;
+    struct attr_barrier *barrier = fs_of(req)->barrier;
     const struct inode_event event = {.kind = is_unchecked(req) ? INODE_SET : INODE_FETCHED,
                                       .attr = attr,
                                       .is_leased = leased,
@@ -156,7 +158,7 @@ static bool may_cache_name(const struct fs_call *call)
 /* Returns whether a program may be reading the file through the page cache. */
 static bool may_use_pages(const struct fs *fs, uint64_t id)
 {
-    return attr_barrier_state(&fs->barrier, id)->is_file && (!fs_has_handles(fs) || fs_is_open(fs, id));
+    return attr_barrier_state(fs->barrier, id)->is_file && (!fs_has_handles(fs) || fs_is_open(fs, id));
 }
 
 static bool is_link_to_paged_file(const struct fs_call *call, uint64_t id)
@@ -168,7 +170,7 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
 {
     struct fs *fs = call->fs;
     struct kv_attr current = *stored, *attr = &current;
-    bool is_dirty = writeback_apply(fs, attr);
+    bool is_dirty = fs_apply_buffered(fs, attr);
     int rc = lookup_counts_add(&fs->inodes, attr->id);
     if (rc < 0)
         return rc;
@@ -178,7 +180,7 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
     double timeout = timeout_of(call, attr);
     if (!is_link_to_paged_file(call, attr->id)) /* otherwise the reply is recorded when it is sent */
         record_reply(call->req, attr, fs_is_leased(call, attr));
-    const struct inode_state *state = attr_barrier_state(&fs->barrier, attr->id);
+    const struct inode_state *state = attr_barrier_state(fs->barrier, attr->id);
     /* An embedded store's clients wait until the kernel has created a new inode, and has then invalidated it. */
     bool may_be_old =
         is_unchecked(call->req) && (fs->backend->shared || state->reply != REPLY_APPLIED || !state->is_leased);
@@ -207,7 +209,7 @@ void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups)
     if (lookup_counts_forget(&fs->inodes, id, lookups))
         releases_add(&fs->releases, id);
     if (fs->writeback && !fs_kernel_has_inode(fs, id))
-        fs->buffer_ops->forget(fs, id);
+        fs->buffer.ops->forget(fs, id);
     if (fs->dentries.count && !fs_kernel_has_inode(fs, id))
         dentries_forget(&fs->dentries, id);
 }
@@ -260,8 +262,8 @@ double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry)
     contended_dirs_on_cached(fs, dentry->dir, name);
     if (!dentry->dir || dentries_retain(&fs->dentries, dentry->dir, name))
         return limit_name_timeout(fs, dentry->dir, attr_timeout(&no_expiry, true, 0));
-    fs->negatives_expire_ms = clock_now_ms() + FS_NEGATIVE_CACHE_MS + MARGIN_MS;
-    dentries_set_timeout(&fs->dentries, dentry->dir, name, fs->negatives_expire_ms);
+    fs->dentries.negatives_expire_ms = clock_now_ms() + FS_NEGATIVE_CACHE_MS + MARGIN_MS;
+    dentries_set_timeout(&fs->dentries, dentry->dir, name, fs->dentries.negatives_expire_ms);
     return limit_name_timeout(fs, dentry->dir, FS_NEGATIVE_CACHE_MS / 1000.0);
 }
 
@@ -283,7 +285,7 @@ static void send_success(struct kernel_request *req, size_t size)
 
 static void send_no_capability(struct kernel_request *req, uint64_t id)
 {
-    struct attr_barrier *barrier = &fs_of(req)->barrier;
+    struct attr_barrier *barrier = fs_of(req)->barrier;
     if (!attr_barrier_may_zero(barrier, id))
         recent_resizes_on_write_start(&barrier->resizes, id, (uint32_t)req->caller.pid);
     kernel_reply_error(req, ENODATA);
@@ -326,15 +328,15 @@ static bool delay_reply(struct delayed_reply reply)
     if (!reply.wait.on_done)
         delayed->wait.on_done = on_repaired;
     kernel_request_set_interrupt(reply.req, NULL, NULL); /* no server request is left to interrupt */
-    attr_barrier_wait(&fs_of(reply.req)->barrier, &delayed->wait);
+    attr_barrier_wait(fs_of(reply.req)->barrier, &delayed->wait);
     return true;
 }
 
 static bool has_stale_pages(struct kernel_request *req, uint64_t id)
 {
-    const struct inode_state *state = attr_barrier_state(&fs_of(req)->barrier, id);
+    const struct inode_state *state = attr_barrier_state(fs_of(req)->barrier, id);
     return state->is_file &&
-           (inode_state_stale(state) & INODE_CONTENTS || attr_barrier_may_zero(&fs_of(req)->barrier, id));
+           (inode_state_stale(state) & INODE_CONTENTS || attr_barrier_may_zero(fs_of(req)->barrier, id));
 }
 
 static struct attr_wait pages_wait(const struct kv_attr *attr, uint64_t write_end)
@@ -347,8 +349,8 @@ static struct attr_wait pages_wait(const struct kv_attr *attr, uint64_t write_en
 static const struct kv_attr *find_cleared_mode(struct kernel_request *req, uint64_t id)
 {
     struct fs *fs = fs_of(req);
-    bool is_cleared = req->drops_setid && inode_state_stale(attr_barrier_state(&fs->barrier, id)) == INODE_PERMS &&
-                      open_files_is_direct(&fs->open_files, req->fh) && !writeback_is_dirty(fs, id);
+    bool is_cleared = req->drops_setid && inode_state_stale(attr_barrier_state(fs->barrier, id)) == INODE_PERMS &&
+                      open_files_is_direct(&fs->open_files, req->fh) && !fs_is_dirty(fs, id);
     return is_cleared ? fs_cached_attr(fs, id, false) : NULL;
 }
 
@@ -366,7 +368,7 @@ void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64
 /* After it has stored new attributes, the kernel sends this request before the next write copies its data. */
 void fs_reply_no_capability(struct kernel_request *req, uint64_t id)
 {
-    if (!attr_barrier_may_zero(&fs_of(req)->barrier, id) ||
+    if (!attr_barrier_may_zero(fs_of(req)->barrier, id) ||
         !delay_reply((struct delayed_reply){{ATTR_WAIT_STEP, {.id = id}, .required = INODE_ZEROING}, .req = req}))
         send_no_capability(req, id);
 }
@@ -375,7 +377,7 @@ void fs_reply_no_capability(struct kernel_request *req, uint64_t id)
 void fs_reply_listing_end(struct kernel_request *req, uint64_t id)
 {
     const struct kv_attr dir = {.id = id, .mode = S_IFDIR};
-    if (!(inode_state_stale(attr_barrier_state(&fs_of(req)->barrier, id)) & INODE_CONTENTS) ||
+    if (!(inode_state_stale(attr_barrier_state(fs_of(req)->barrier, id)) & INODE_CONTENTS) ||
         !delay_reply((struct delayed_reply){pages_wait(&dir, 0), .req = req}))
         send_success(req, 0);
 }
@@ -385,10 +387,10 @@ static void send_unchecked(struct delayed_reply reply, bool leased, bool keeps_s
 {
     struct fs *fs = fs_of(reply.req);
     struct kv_attr attr = reply.wait.attr;
-    attr.size = attr_barrier_state(&fs->barrier, attr.id)->bytes;
+    attr.size = attr_barrier_state(fs->barrier, attr.id)->bytes;
     const struct inode_event event = {INODE_SET, &attr, leased, .thread = (uint32_t)reply.req->caller.pid,
                                       .keeps_size = keeps_size};
-    attr_barrier_record(&fs->barrier, attr.id, &event);
+    attr_barrier_record(fs->barrier, attr.id, &event);
     reply.wait = pages_wait(&attr, 0);
     reply.entry.attr = attr_to_stat(&attr, &fs->view);
     reply.entry.attr_timeout_s = 0;
@@ -400,7 +402,7 @@ static void send_unchecked(struct delayed_reply reply, bool leased, bool keeps_s
 static void on_size_repaired(struct attr_wait *wait)
 {
     struct delayed_reply *delayed = container_of(wait, struct delayed_reply, wait);
-    struct attr_barrier *barrier = &fs_of(delayed->req)->barrier;
+    struct attr_barrier *barrier = fs_of(delayed->req)->barrier;
     const struct inode_state *state = attr_barrier_state(barrier, wait->attr.id);
     bool is_current = inode_state_has_size(state, state->bytes);
     if (wait->result == ATTR_WAIT_DONE && !is_current && state->reply == REPLY_APPLIED) {
@@ -417,9 +419,9 @@ static void on_size_repaired(struct attr_wait *wait)
 static void reply_without_resize(struct kernel_request *req, struct kv_attr attr, struct kernel_entry entry,
                                  bool leased)
 {
-    struct attr_barrier *barrier = &fs_of(req)->barrier;
+    struct attr_barrier *barrier = fs_of(req)->barrier;
     const struct inode_state *state = attr_barrier_state(barrier, attr.id);
-    writeback_apply(fs_of(req), &attr);
+    fs_apply_buffered(fs_of(req), &attr);
     struct delayed_reply reply = {{ATTR_WAIT_INODE, attr, .required = INODE_SIZE | INODE_CONTENTS, .only_size = true,
                                    .on_done = on_size_repaired},
                                   req,
@@ -442,12 +444,12 @@ static void reply_without_resize(struct kernel_request *req, struct kv_attr attr
 static bool delay_entry(struct kernel_request *req, const struct kv_attr *attr, const struct kernel_entry *entry)
 {
     bool is_lookup = req->opcode == FUSE_LOOKUP;
-    if (is_lookup ? !hides_perms(attr_barrier_state(&fs_of(req)->barrier, attr->id)) : !has_stale_pages(req, attr->id))
+    if (is_lookup ? !hides_perms(attr_barrier_state(fs_of(req)->barrier, attr->id)) : !has_stale_pages(req, attr->id))
         return false;
     struct delayed_reply reply = {pages_wait(attr, 0), req, .entry = *entry};
     if (is_lookup)
         reply.wait = (struct attr_wait){ATTR_WAIT_INODE, *attr, .required = INODE_PERMS | INODE_CONTENTS};
-    writeback_apply(fs_of(req), &reply.wait.attr);
+    fs_apply_buffered(fs_of(req), &reply.wait.attr);
     reply.entry.entry_timeout_s = reply.entry.attr_timeout_s = 0;
     return delay_reply(reply);
 }
@@ -475,10 +477,10 @@ static void reply_getattr(struct kernel_request *req, const struct kv_attr *stor
                           double timeout_s)
 {
     struct kv_attr attr = *stored;
-    if (writeback_apply(fs_of(req), &attr))
+    if (fs_apply_buffered(fs_of(req), &attr))
         timeout_s = 0;
     if (!leased && has_shards(fs_of(req)) && unleased_names_is_top_dir(fs_of(req), attr.id) &&
-        attr_barrier_state(&fs_of(req)->barrier, attr.id)->contents != PART_ABSENT)
+        attr_barrier_state(fs_of(req)->barrier, attr.id)->contents != PART_ABSENT)
         drop_listing(fs_of(req), attr.id);
     if (!inode_state_stale(record_reply(req, &attr, leased))) {
         fs_reply_stat(req, &attr, timeout_s);
@@ -497,7 +499,7 @@ void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *stored, 
         return;
     }
     struct kv_attr attr = *stored;
-    writeback_apply(fs_of(req), &attr);
+    fs_apply_buffered(fs_of(req), &attr);
     record_reply(req, &attr, leased);
     if (!attr.size || !has_stale_pages(req, attr.id) ||
         !delay_reply((struct delayed_reply){pages_wait(&attr, 0), .req = req}))

@@ -1,7 +1,12 @@
-/* The lifecycle of a struct fs_call: submitting, waiting, interrupts and deadlines. See fs.h for an overview. */
-#include "fsd/request/fs.h"
+/* The lifecycle of a struct fs_call: submitting, waiting, interrupts and deadlines. See call.h for an overview. */
+#include "fsd/request/call.h"
 
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/direct_io.h"
+#include "fsd/coherence/moved_dirs.h"
 #include "fsd/host/signals.h"
+#include "fsd/state/control_inodes.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
@@ -24,8 +29,8 @@ static void call_free(struct fs_call *call)
     clear_deadline(call);
     buf_close(&call->second_bytes);
     fence_call_close(&call->fence);
-    call->next = fs->free_calls;
-    fs->free_calls = call;
+    call->next = fs->calls.unused;
+    fs->calls.unused = call;
     if (call->may_return_inode)
         inuse_replies_end_request(&fs->inuse, call->generation);
     call->may_return_inode = false;
@@ -41,7 +46,7 @@ static bool is_synced(const struct fs *fs, const struct kv_request *request)
 
 static uint64_t ahead_bytes_max(const struct fs_call *call)
 {
-    const struct client *client = call->fs->direct_io.client;
+    const struct client *client = call->fs->direct_io->client;
     return client ? client_read_bytes_max(client, call->id) : UINT64_MAX;
 }
 
@@ -63,8 +68,8 @@ static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
         prefetcher_run(&fs->prefetcher);
     if (!is_hit) {
         meta_cache_add_stat_options(&fs->meta_cache, thread, request);
-        if (request->op == KV_OP_STAT && request->options & KV_OPT_SHORT && fs->direct_io.client &&
-            client_lacks_short_stat(fs->direct_io.client, request->inode.id))
+        if (request->op == KV_OP_STAT && request->options & KV_OPT_SHORT && fs->direct_io->client &&
+            client_lacks_short_stat(fs->direct_io->client, request->inode.id))
             request->options &= ~KV_OPT_SHORT; /* so that the ordinary lease is cached as one */
         return false;
     }
@@ -78,11 +83,11 @@ static void record_write_request(struct fs_call *call)
     struct fs *fs = call->fs;
     const struct inode_event locked = {.kind = INODE_REPAIRED, .parts = INODE_REPLY};
     kept_reads_drop(&fs->kept_reads, call->id);
-    call->version = attr_barrier_state(&fs->barrier, call->id)->version;
+    call->version = attr_barrier_state(fs->barrier, call->id)->version;
     if (call->req && !call->is_mapped && (call->req->opcode == FUSE_WRITE || call->req->opcode == FUSE_SETATTR))
-        attr_barrier_record(&fs->barrier, call->id, &locked);
-    if (call->req && !call->is_mapped && !attr_barrier_may_zero(&fs->barrier, call->id))
-        recent_resizes_drop(&fs->barrier.resizes, call->id);
+        attr_barrier_record(fs->barrier, call->id, &locked);
+    if (call->req && !call->is_mapped && !attr_barrier_may_zero(fs->barrier, call->id))
+        recent_resizes_drop(&fs->barrier->resizes, call->id);
 }
 
 static bool may_be_read(const struct fs *fs, uint64_t id)
@@ -97,7 +102,7 @@ static bool needs_value(struct fs *fs, const struct kv_ref *ref)
     if (!fs->lease.is_held)
         return false;
     uint64_t id = ref->kind == KV_REF_NAME ? dentries_find(&fs->dentries, ref->id, ref->name) : ref->id;
-    return id && may_be_read(fs, id) && !attr_barrier_state(&fs->barrier, id)->is_leased;
+    return id && may_be_read(fs, id) && !attr_barrier_state(fs->barrier, id)->is_leased;
 }
 
 static void keep_value(const struct fs_call *call, const struct kv_reply *reply)
@@ -131,7 +136,7 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
         request = &fs->request;
     }
     if (!fs->backend->shared) {
-        fs->control.requests++;
+        fs->calls.requests++;
         return backend_submit(fs->backend, request, &call->call);
     }
     if (info->flags & KV_OP_W && request->op != KV_OP_UNLINK && request->op != KV_OP_RMDIR)
@@ -144,7 +149,7 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
         return reply;
     if (serve_from_cache(call, &fs->request))
         return &fs->cached_reply;
-    fs->control.requests++;
+    fs->calls.requests++;
     call->sent = meta_cache_on_request(&fs->meta_cache, &fs->request);
     reply = backend_submit(fs->backend, &fs->request, &call->call);
     if (reply)
@@ -158,9 +163,9 @@ static const struct kv_reply *send_request(struct fs_call *call, const struct kv
     struct fs *fs = call->fs;
     if (!fs->writeback)
         return send_now(call, request);
-    if (fs->buffer_ops->delay(call, request, &fs->buffer_failure.error))
+    if (fs->buffer.ops->delay(call, request, &fs->buffer.failure.error))
         return NULL;
-    return fs->buffer_failure.error ? &fs->buffer_failure : send_now(call, request);
+    return fs->buffer.failure.error ? &fs->buffer.failure : send_now(call, request);
 }
 
 static void invalidate_changed_dirs(struct fs_call *call)
@@ -170,7 +175,7 @@ static void invalidate_changed_dirs(struct fs_call *call)
         if (!id)
             continue;
         const struct inode_event event = {.kind = INODE_NAME_CHANGED, .thread = (uint32_t)call->req->caller.pid};
-        attr_barrier_record(&call->fs->barrier, id, &event);
+        attr_barrier_record(call->fs->barrier, id, &event);
         call->changed_dirs[i] = 0;
     }
 }
@@ -220,8 +225,8 @@ void fs_await_kernel(struct fs_call *call, bool sends_second)
 {
     call->awaits_kernel = true;
     call->sends_second = sends_second;
-    call->next_awaiting = call->fs->awaiting;
-    call->fs->awaiting = call;
+    call->next_awaiting = call->fs->calls.awaiting;
+    call->fs->calls.awaiting = call;
 }
 
 /* Replies to getattr with attributes or an error. The root never gets an error. */
@@ -263,9 +268,9 @@ void fs_resume(struct fs_call *call, const struct kv_request *request, int error
 void fs_on_notified(struct fs *fs)
 {
     static const struct kv_reply nothing = {0};
-    struct fs_call *call = fs->awaiting;
-    fs->awaiting = NULL;
-    pending_writes_on_dropped(&fs->direct_io.pending);
+    struct fs_call *call = fs->calls.awaiting;
+    fs->calls.awaiting = NULL;
+    pending_writes_on_dropped(&fs->direct_io->pending);
     moved_dirs_on_notified(fs);
     while (call) {
         struct fs_call *next = call->next_awaiting;
@@ -277,7 +282,7 @@ void fs_on_notified(struct fs *fs)
 
 static void stop_awaiting(struct fs_call *call, int code)
 {
-    struct fs_call **at = &call->fs->awaiting;
+    struct fs_call **at = &call->fs->calls.awaiting;
     while (*at != call)
         at = &(*at)->next_awaiting;
     *at = call->next_awaiting;
@@ -289,7 +294,7 @@ static void abort_call(struct fs_call *call, int code)
 {
     call->is_aborted = true;
     if (call->waiter) {
-        call->fs->buffer_ops->cancel(call);
+        call->fs->buffer.ops->cancel(call);
         fs_resume(call, NULL, code);
     } else if (call->awaits_kernel) {
         stop_awaiting(call, code);
@@ -308,7 +313,7 @@ void fs_await_kernel_briefly(struct fs_call *call)
 
 void fs_on_notifier_stuck(struct fs *fs)
 {
-    for (struct fs_call *call = fs->awaiting, *next; call; call = next) {
+    for (struct fs_call *call = fs->calls.awaiting, *next; call; call = next) {
         next = call->next_awaiting;
         if (call->deadline_ms && !call->end_code)
             abort_call(call, 0);
@@ -327,7 +332,7 @@ static bool should_abort(const struct fs_call *call)
     if (rc >= 0)
         return rc;
     return call->req->is_interrupted &&
-           uv_now(fs->deadlines.timer.loop) - call->interrupted_ms >= fs->signal_timeout_ms;
+           uv_now(fs->deadlines.timer.loop) - call->interrupted_ms >= fs->calls.signal_timeout_ms;
 }
 
 static void on_interrupt(void *user)
@@ -361,17 +366,17 @@ static void on_deadline(uv_timer_t *timer)
 
 static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_finish *finish, uint64_t id)
 {
-    struct fs_call *call = fs->free_calls;
+    struct fs_call *call = fs->calls.unused;
     if (call) {
-        fs->free_calls = call->next;
+        fs->calls.unused = call->next;
     } else {
         /* the write buffer has a limit of its own */
-        call = fs->call_count < FS_CALLS_MAX || !req ? calloc(1, sizeof *call) : NULL;
+        call = fs->calls.count < FS_CALLS_MAX || !req ? calloc(1, sizeof *call) : NULL;
         if (!call)
             return NULL;
-        fs->call_count++;
-        call->next_allocated = fs->allocated_calls;
-        fs->allocated_calls = call;
+        fs->calls.count++;
+        call->next_allocated = fs->calls.allocated;
+        fs->calls.allocated = call;
         call->fs = fs;
         call->call.on_reply = on_reply;
     }
@@ -438,7 +443,7 @@ bool fs_submit(struct fs_call *call, const struct kv_request *request)
     record_changed_dirs(call, request);
     copy_dentry(call->fs, request->op, &request->inode, &call->dentry);
     copy_dentry(call->fs, request->op, &request->target, &call->target);
-    if (control_files_has_target(request))
+    if (control_inodes_has_target(request))
         return advance(call, &rejected);
     if (call->changed_dirs[0] || call->changed_dirs[1])
         contended_dirs_on_change(call);

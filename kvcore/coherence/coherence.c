@@ -397,7 +397,7 @@ static void recall_entry(struct coherence *coherence, const struct kv_invalidati
 
 /* The kernel updates the dentry for its own rename or create only when the calling process runs again, which the mount
  * cannot observe. The mount is therefore made to revalidate the name. It acknowledges only after the kernel has
- * released the directory's lock or has invalidated all dentries (fsd/request/recalls.h). */
+ * released the directory's lock or has invalidated all dentries (fsd/leases/recalls.h). */
 static void revalidate_at_linkers(struct coherence *coherence, const struct inode *inode, const struct lease_holder *by)
 {
     for (struct lease_holder *linker; (linker = leases_take_linker(&coherence->leases, inode->id, by));)

@@ -25,7 +25,7 @@
  * The mount's part: a recall makes the kernel send a new request, but does not deliver the new attributes. The reply
  * postdates the write, yet the kernel may discard it and serve the process from the inode's old attributes. The mount
  * therefore passes a reply on only where that is harmless, or once the kernel's inode matches the reply
- * (fsd/request/attr_barrier.h). This works only if no older reply can still reach the inode. For that reason every
+ * (fsd/coherence/attr_barrier.h). This works only if no older reply can still reach the inode. For that reason every
  * reply about a file is leased: a recall's invalidation makes the kernel discard all replies sent before it. A reply
  * without a lease has no such cutoff, so the mount has to enforce one itself. Directories may be without a lease for a
  * while (throttling, see leases.h), because processes depend little on their attributes.

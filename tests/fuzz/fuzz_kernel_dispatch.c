@@ -5,7 +5,9 @@
  * are true, and its inode numbers come from earlier replies. All other fields are arbitrary. Lock requests and the
  * files in .kvfs are not covered.
  */
+#include "fsd/lifecycle.h"
 #include "fsd/ops/ops.h"
+#include "fsd/state/control_inodes.h"
 #include "fsd/store_driver.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/varint.h"
@@ -38,6 +40,7 @@ static struct {
     struct session session;
     struct kv_reply reply;
     struct fs fs;
+    struct fs_modules modules;
     struct kernel_conn conn;
     uint64_t inodes[INODES_MAX];
     size_t inode_count;
@@ -94,7 +97,7 @@ static int on_send(struct kernel_conn *conn, const struct iovec *parts, int coun
         const struct fuse_entry_out *entry = (const void *)(header + 1);
         CHECK(message.len >= sizeof *header + sizeof *entry);
         /* Some files of .kvfs need an event loop and a real mount. */
-        if (entry->nodeid && !control_files_has_ino(entry->nodeid) && mount.inode_count < INODES_MAX)
+        if (entry->nodeid && !control_inodes_has_ino(entry->nodeid) && mount.inode_count < INODES_MAX)
             mount.inodes[mount.inode_count++] = entry->nodeid;
     }
     buf_close(&message);
@@ -196,9 +199,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     mount.conn = (struct kernel_conn){.send = on_send, .settings.page_bytes = 4096};
     CHECK(store_init(&mount.store, &options) == 0);
     store_session_begin(&mount.store, &mount.session);
-    CHECK(fs_init(&mount.fs, uv_default_loop(), &backend, &(struct attr_view){0}) == 0);
+    CHECK(fs_init(&mount.fs, &mount.modules, uv_default_loop(), &backend, &(struct attr_view){0}) == 0);
     store_driver_attach(&mount.fs, &mount.conn);
-    attr_barrier_stop(&mount.fs.barrier); /* its workers make system calls on a real mount */
+    attr_barrier_stop(mount.fs.barrier); /* its workers make system calls on a real mount */
 
     struct decode decode = {(const char *)data + 1, (const char *)data + size, false};
     while (send_request(&decode))

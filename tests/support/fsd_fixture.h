@@ -4,7 +4,9 @@
 #ifndef KV_TESTS_SUPPORT_FSD_FIXTURE_H
 #define KV_TESTS_SUPPORT_FSD_FIXTURE_H
 
+#include "fsd/lifecycle.h"
 #include "fsd/ops/ops.h"
+#include "fsd/request/call.h"
 #include "fsd/store_driver.h"
 #include "kvcore/base/error.h"
 
@@ -36,6 +38,7 @@ struct mock_store {
 
 static struct mock_store store;
 static struct fs fs;
+static struct fs_modules modules;
 static uv_loop_t loop;
 static struct kernel_conn conn;
 static uint64_t unique;
@@ -139,7 +142,7 @@ static inline int begin(void **state)
     kernel_reply_count = 0;
     unique = 0;
     assert_int_equal(uv_loop_init(&loop), 0);
-    assert_int_equal(fs_init(&fs, &loop, &store.backend, &(struct attr_view){0}), 0);
+    assert_int_equal(fs_init(&fs, &modules, &loop, &store.backend, &(struct attr_view){0}), 0);
     conn = (struct kernel_conn){.send = on_send, .settings.page_bytes = 4096};
     store_driver_attach(&fs, &conn);
     strcpy(fs.mountpoint, "/nonexistent");

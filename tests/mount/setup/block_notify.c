@@ -1,4 +1,4 @@
-/* An LD_PRELOAD library that blocks a thread of fsd/request/attr_worker.c in its kernel notification until kvfs has
+/* An LD_PRELOAD library that blocks a thread of fsd/coherence/attr_worker.c in its kernel notification until kvfs has
  * disconnected the device. Like a notification that waits for a page, the thread keeps the device open, and then needs
  * the reply to a request.
  *

@@ -3,11 +3,12 @@
  */
 #include "fsd/cache/inode_state.h"
 #include "fsd/cache/meta_cache_internal.h"
+#include "fsd/coherence/attr_barrier_internal.h"
 #include "fsd/fuse/kernel_reply.h"
-#include "fsd/request/attr_barrier_internal.h"
+#include "fsd/leases/recalls.h"
+#include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
-#include "fsd/request/recalls.h"
-#include "fsd/request/writeback.h"
+#include "fsd/writeback/writeback.h"
 #include "kvcore/coherence/leases.h"
 #include "tests/sim/mount/mount_run.h"
 

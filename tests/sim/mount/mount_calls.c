@@ -1,6 +1,6 @@
 #include "tests/sim/mount/mount_calls.h"
 
-#include "fsd/request/attr_barrier.h"
+#include "fsd/coherence/attr_barrier.h"
 #include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_text.h"

@@ -1,5 +1,7 @@
 /* Omits one rule of the cache lease at a time; see mount_bugs.c. */
-#include "fsd/request/fs.h"
+#include "fsd/coherence/unleased_names.h"
+#include "fsd/leases/lease_wait.h"
+#include "fsd/request/call.h"
 #include "kvcore/coherence/coherence.h"
 #include "tests/sim/mount/mount_run.h"
 

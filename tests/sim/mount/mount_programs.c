@@ -1,6 +1,6 @@
 #include "tests/sim/mount/mount_programs.h"
 
-#include "fsd/request/attr_barrier.h"
+#include "fsd/coherence/attr_barrier.h"
 #include "kvcore/engine/engine.h"
 #include "tests/sim/mount/mount_calls.h"
 #include "tests/sim/mount/mount_faults.h"

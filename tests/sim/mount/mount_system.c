@@ -1,10 +1,10 @@
 /* Replaces the functions through which kvfs uses its host. Its calls on its own mount go to the kernel model. */
-#include "fsd/cache/watchdog.h"
 #include "fsd/host/inode_probe.h"
 #include "fsd/host/kernel.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/mountpoint.h"
 #include "fsd/host/proc_stack.h"
+#include "fsd/leases/watchdog.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/boottime_timer.h"

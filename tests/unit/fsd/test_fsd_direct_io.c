@@ -1,6 +1,7 @@
 /* Tests which handles are direct on each kernel, and how direct writes are applied to the write-back of a mapping. */
+#include "fsd/coherence/direct_io.h"
 #include "fsd/fuse/kernel_conn.h"
-#include "fsd/request/fs.h"
+#include "fsd/state/fs.h"
 
 #include <fcntl.h>
 #include <setjmp.h>

@@ -1,5 +1,5 @@
 /* Tests the cases of the FUSE codec that the tests on real mounts cannot cause at will. */
-#include "fsd/request/writeback.h"
+#include "fsd/writeback/writeback.h"
 #include "tests/support/fsd_fixture.h"
 
 static struct kernel_request *last;

@@ -2,8 +2,8 @@
  * threads share each lock owner, and another host competes for the file. No fault is injected, so the store must never
  * reject a request with `locked`, and the mount must never lose a lock or leave one behind.
  */
+#include "fsd/leases/recalls.h"
 #include "fsd/locks/lock_release.h"
-#include "fsd/request/recalls.h"
 #include "tests/support/fsd_fixture.h"
 #include "tests/support/rng.h"
 
@@ -194,8 +194,8 @@ static int begin_locks(void **state)
     static const struct backend_ops ops = {.submit = send_rpc, .connected = connected};
     begin(state);
     send_lookup(ID, "file");
-    attr_barrier_note(&fs.barrier, ID, INODE_LEASE_ENDED);
-    fs.barrier.is_stopped = true; /* its workers need a kernel */
+    attr_barrier_note(fs.barrier, ID, INODE_LEASE_ENDED);
+    fs.barrier->is_stopped = true; /* its workers need a kernel */
     store.backend.ops = &ops;
     store.backend.shared = true;
     const struct lock_mount mount = {.backend = fs.backend, .files = &fs.open_files, .dentries = &fs.dentries};

@@ -1,7 +1,7 @@
 /* Tests that a recall invalidates the kernel's caches, and is acknowledged only when no program can see stale data. */
 #include "tests/support/fsd_fixture.h"
 
-#include "fsd/request/recalls.h"
+#include "fsd/leases/recalls.h"
 #include "tests/support/loop_until.h"
 
 static struct recalls recalls;
@@ -197,7 +197,7 @@ static void rename_blocks_its_directory_only_if_it_moves_a_recalled_name(void **
 static void start_blocked_walk(void)
 {
     epoch_count = 0;
-    store.defer_replies = fs.barrier.doubts_thread_ids = true;
+    store.defer_replies = fs.barrier->doubts_thread_ids = true;
     send_message(FUSE_SETATTR, 1, &(struct fuse_setattr_in){.valid = FATTR_MODE}, sizeof(struct fuse_setattr_in), NULL);
     recall(5, KV_INVAL_ENTRY, 1, "file");
     loop_until(&loop, acknowledged || recalls.waits);
@@ -317,7 +317,7 @@ static void contended_directory_is_blocked_only_for_a_valid_dentry(void **state)
 {
     (void)state;
     fs.recalls = &recalls;
-    fs.barrier.doubts_thread_ids = true;
+    fs.barrier->doubts_thread_ids = true;
     send_lookup(7, "early");
     store.replies[store.count] = (struct kv_reply){.error = -ENOENT};
     send_message(FUSE_UNLINK, 1, NULL, 0, "file");

@@ -159,12 +159,12 @@ static void getattr_of_a_recalled_open_file_waits_for_the_barrier(void **state)
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(kernel_reply_count, 2);
-    attr_barrier_note(&fs.barrier, 8, INODE_LEASE_ENDED);
+    attr_barrier_note(fs.barrier, 8, INODE_LEASE_ENDED);
     store.replies[store.count].attr.size++;
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(kernel_reply_count, 2);
     loop_until(&loop, kernel_reply_count == 3);
-    assert_int_equal(fs.barrier.unverified_count, 1);
+    assert_int_equal(fs.barrier->unverified_count, 1);
     assert_int_equal(reply_error(), 0);
     assert_int_equal(((const struct fuse_attr_out *)reply_body())->attr.mode, S_IFREG | 0644);
 }
@@ -177,7 +177,7 @@ static void caller_without_a_pid_is_not_mistaken_for_a_worker(void **state)
     store.backend.shared = true;
     store.replies[0] = attr_of(9, S_IFREG | 0644);
     fs.root = attr_of(ROOT_ID, S_IFDIR | 0755).attr;
-    fs.barrier.busy = 1;
+    fs.barrier->busy = 1;
     send_message(FUSE_GETATTR, 9, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
     assert_int_equal(reply_error(), 0);
     assert_int_equal(((const struct fuse_attr_out *)reply_body())->attr.mode, S_IFREG | 0644);
@@ -186,7 +186,7 @@ static void caller_without_a_pid_is_not_mistaken_for_a_worker(void **state)
 static void tick_barrier(unsigned count)
 {
     while (count--)
-        fs.barrier.timer.timer_cb(&fs.barrier.timer);
+        fs.barrier->timer.timer_cb(&fs.barrier->timer);
 }
 
 static void start_wait_without_workers(void)
@@ -198,9 +198,9 @@ static void start_wait_without_workers(void)
     for (size_t i = 0; i < REQUESTS_MAX; i++)
         store.replies[i] = attr_of(8, S_IFREG | 0644);
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
-    attr_barrier_note(&fs.barrier, 8, INODE_LEASE_ENDED);
+    attr_barrier_note(fs.barrier, 8, INODE_LEASE_ENDED);
     store.replies[store.count].attr.size++;
-    fs.barrier.busy = ATTR_BARRIER_THREADS;
+    fs.barrier->busy = ATTR_BARRIER_THREADS;
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(kernel_reply_count, 1);
 }
@@ -210,17 +210,17 @@ static void getattr_fails_at_the_deadline_of_the_barrier(void **state)
     (void)state;
     start_wait_without_workers();
     tick_barrier(ATTR_BARRIER_DEADLINE_MS - 1);
-    assert_true(TAILQ_FIRST(&fs.barrier.waits)->parts);
+    assert_true(TAILQ_FIRST(&fs.barrier->waits)->parts);
     loop_until(&loop, kernel_reply_count == 2);
     assert_int_equal(reply_error(), EINTR);
-    assert_int_equal(fs.barrier.unverified_count, 0);
+    assert_int_equal(fs.barrier->unverified_count, 0);
 }
 
 static void deadlock_timer_stops_only_for_earlier_requests(void **state)
 {
     (void)state;
     start_wait_without_workers();
-    const struct deadlock_timer *timer = &TAILQ_FIRST(&fs.barrier.waits)->timer;
+    const struct deadlock_timer *timer = &TAILQ_FIRST(&fs.barrier->waits)->timer;
     store.defer_replies = true;
     for (unsigned periods = 1; periods <= 3; periods++) {
         send_message(FUSE_UNLINK, 1, NULL, 0, "other");
@@ -228,7 +228,7 @@ static void deadlock_timer_stops_only_for_earlier_requests(void **state)
         assert_int_equal(timer->elapsed_ms, periods * DEADLOCK_TIMER_PERIOD_MS);
         deliver(&(struct kv_reply){.error = -ENOENT});
     }
-    attr_barrier_stop(&fs.barrier);
+    attr_barrier_stop(fs.barrier);
 }
 
 int main(void)

@@ -1,5 +1,5 @@
 /* Tests how a subdirectory mount translates inode ids and watch events. */
-#include "fsd/request/subdir.h"
+#include "fsd/state/subdir.h"
 #include "kvcore/client/route/subtree_root.h"
 
 #include <setjmp.h>

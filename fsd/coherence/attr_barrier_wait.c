@@ -1,0 +1,177 @@
+/* Starts the barrier's waits, and ends those that are in a deadlock (attr_barrier.h). */
+#include "fsd/coherence/attr_barrier_internal.h"
+
+#include <sys/param.h>
+#include <unistd.h>
+
+enum { TICK_MS = 1, OPTIONAL_FETCHES_MAX = 20 };
+
+/* --- deadlocks --- */
+
+/* A writer that waits for the last page has applied its previous reply, or will drop that page before it does. A
+ * reply that keeps the size is applied without blocking, and zeroes nothing. */
+static bool is_reply_harmless(const struct inode_state *state, const struct attr_wait *read)
+{
+    uint64_t page_bytes = (uint64_t)getpagesize();
+    if (state->reply_sets_size)
+        return state->reply_keeps_size;
+    return (state->reply_bytes - 1) / page_bytes <= MAX(read->attr.size, read->read_start) / page_bytes;
+}
+
+/* A READ waits for the inode's lock, whose holder may be waiting for the READ's page. */
+static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *read)
+{
+    const struct inode_state *state = attr_barrier_state(barrier, read->attr.id);
+    struct attr_worker *worker = attr_barrier_find_worker(barrier, read);
+    struct stat cached;
+    bool is_overdue = age_ms(barrier, read) >= ATTR_BARRIER_OPTIONAL_MS;
+    if ((worker ? !is_blocked(worker, is_overdue) : !is_overdue) || attr_barrier_awaits_writer(barrier, read))
+        return;
+    int writer = inode_probe_thread_state((pid_t)state->writer);
+    if (writer != 'D' &&
+        age_ms(barrier, read) < (writer == 'R' || writer < 0 ? PREEMPTION_MS : ATTR_BARRIER_OPTIONAL_MS))
+        return;
+    read->blocks_write = (writer == 'D' || writer < 0) && !state->reply_sets_size;
+    if ((writer != 'D' && writer > 0) || is_reply_harmless(state, read))
+        read->parts = INODE_SIZE;
+    else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
+             (uint64_t)cached.st_size == state->reply_bytes)
+        attr_barrier_keep_size(barrier, read, state->reply_bytes);
+    else
+        set_result(read, ATTR_WAIT_TOO_LARGE);
+}
+
+/* Returns false unless a worker has the inode open. */
+static bool peek(struct attr_barrier *barrier, uint64_t id, struct stat *ret_attr)
+{
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        if (barrier->repairs[i].worker.id == id && attr_worker_peek(&barrier->repairs[i].worker, ret_attr))
+            return true;
+    return false;
+}
+
+/* A truncation exposes no null bytes if it lowers the kernel's size, or if the READ has locked the old last page. The
+ * kernel then drops all pages itself. */
+static bool is_safe_truncation(const struct inode_state *state, const struct attr_wait *read, uint64_t kernel_bytes)
+{
+    return state->reply != REPLY_APPLIED && state->reply_sets_size && state->reply_bytes != kernel_bytes &&
+           (state->reply_bytes < kernel_bytes || (read->read_start <= kernel_bytes && kernel_bytes < read->read_end));
+}
+
+/* A READ depends on the write only if it needs the inode's lock, or if the kernel keeps discarding its size. Any other
+ * READ merely has a slow worker, and an error would raise SIGBUS in a program that has mapped the page. */
+static void release_page(struct attr_barrier *barrier, struct attr_wait *write, struct attr_wait *read)
+{
+    struct stat cached;
+    uint64_t bytes = peek(barrier, read->attr.id, &cached) ? (uint64_t)cached.st_size : read->attr.size;
+    if (bytes != read->attr.size && is_safe_truncation(attr_barrier_state(barrier, read->attr.id), read, bytes))
+        set_result(write, ATTR_WAIT_DONE);
+    else if (read->parts & INODE_REPLY)
+        set_result(read, ATTR_WAIT_TOO_LARGE);
+    else if (bytes != read->attr.size && read->fetches >= OPTIONAL_FETCHES_MAX)
+        attr_barrier_keep_size(barrier, read, bytes);
+}
+
+/* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end.
+ * A truncation also blocks the write-back of a modified page, and then drops all pages itself. */
+static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *write)
+{
+    const struct attr_worker *worker = attr_barrier_find_worker(barrier, write);
+    bool is_overdue = age_ms(barrier, write) >= ATTR_BARRIER_OPTIONAL_MS;
+    bool is_complete = worker && worker->is_at_last_page;
+    if (!worker || !(is_complete || is_overdue) || !is_blocked(worker, is_overdue))
+        return;
+    struct attr_wait *read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ);
+    for (; read && is_complete; read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ))
+        set_result(read, ATTR_WAIT_OUTDATED);
+    if (read)
+        release_page(barrier, write, read);
+    if (is_complete || (has_pending(barrier->fs->conn, FUSE_SETATTR) && !has_pending(barrier->fs->conn, FUSE_READ) &&
+                        !has_pending(barrier->fs->conn, FUSE_WRITE)))
+        set_result(write, ATTR_WAIT_DONE);
+}
+
+/* An unprivileged worker opens the inode by a path, on which the waiting program may have locked a directory. read(2)
+ * and lseek(2) lock none. */
+static bool may_block_worker(struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    if (wait->kind == ATTR_WAIT_STEP)
+        return wait->parts & LOCKING_PARTS;
+    if (wait->awaits_path)
+        return true;
+    struct attr_worker *worker = attr_barrier_find_worker(barrier, wait);
+    struct stat cached;
+    return !(wait->may_abort && wait->required & INODE_SIZE) && worker && !worker->only_drops &&
+           !attr_worker_peek(worker, &cached) && is_blocked(worker, true);
+}
+
+/* --- waits --- */
+
+static void drop_optional_parts(const struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    unsigned kept = wait->required | (wait->fetches < OPTIONAL_FETCHES_MAX ? INODE_SIZE : 0);
+    if (wait->parts & ~kept & INODE_REPLY && attr_barrier_awaits_writer(barrier, wait))
+        kept |= INODE_REPLY;
+    wait->parts &= kept;
+}
+
+static void check_deadlines(struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    deadlock_timer_tick(&wait->timer, barrier->fs, TICK_MS);
+    bool is_interrupted = wait->req && deadlock_timer_is_interrupted(&wait->timer, wait->req);
+    bool is_expired = wait->timer.elapsed_ms >= ATTR_BARRIER_DEADLINE_MS;
+    if (wait->may_abort && (is_interrupted || is_expired))
+        set_result(wait, ATTR_WAIT_ABORTED);
+    else if (is_interrupted)
+        attr_barrier_abandon(barrier, wait, "a signal has ended the call");
+    else if (is_expired || (wait->timer.elapsed_ms >= ATTR_BARRIER_LOCK_MS && may_block_worker(barrier, wait) &&
+                            !attr_barrier_restart_call(barrier, wait)))
+        attr_barrier_abandon(barrier, wait, "the inode has been busy for too long");
+}
+
+static void on_tick(uv_timer_t *timer)
+{
+    struct attr_barrier *barrier = timer->data;
+    for (struct attr_repair *repair = barrier->repairs; repair < barrier->repairs + ATTR_BARRIER_THREADS; repair++)
+        while (find_wait(barrier, repair->worker.id, ATTR_WAIT_READ) && attr_barrier_verify(repair))
+            continue;
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
+        if (is_read(wait) && wait->parts & INODE_REPLY)
+            break_lock_deadlock(barrier, wait);
+        if (is_drop(wait))
+            break_drop_deadlock(barrier, wait);
+        if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
+            drop_optional_parts(barrier, wait);
+        if (wait->kind == ATTR_WAIT_INODE && !wait->only_size && wait->parts & wait->required & INODE_SIZE &&
+            wait->fetches >= OPTIONAL_FETCHES_MAX && has_pending(barrier->fs->conn, FUSE_WRITE))
+            attr_barrier_exclude_writers(barrier, wait);
+        if (wait->parts)
+            check_deadlines(barrier, wait);
+    }
+    attr_barrier_end_waits(barrier, 0);
+    attr_barrier_start_workers(barrier);
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        attr_barrier_admit_writers(&barrier->repairs[i]);
+    if (TAILQ_EMPTY(&barrier->waits))
+        uv_timer_stop(timer);
+}
+
+void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    wait->parts =
+        wait->kind == ATTR_WAIT_INODE ? inode_state_stale(attr_barrier_state(barrier, wait->attr.id)) : wait->required;
+    wait->result = wait->parts && barrier->is_stopped ? ATTR_WAIT_UNVERIFIED : ATTR_WAIT_DONE;
+    if (wait->only_size)
+        wait->parts &= wait->required;
+    if (!wait->parts || barrier->is_stopped) {
+        wait->on_done(wait);
+        return;
+    }
+    wait->number = ++barrier->wait_count;
+    wait->since_ms = uv_now(barrier->timer.loop);
+    wait->timer.elapsed_ms = 0;
+    TAILQ_INSERT_TAIL(&barrier->waits, wait, link);
+    if (!uv_is_active((uv_handle_t *)&barrier->timer))
+        uv_timer_start(&barrier->timer, on_tick, TICK_MS, TICK_MS);
+    attr_barrier_start_workers(barrier);
+}

@@ -1,0 +1,133 @@
+#include "fsd/coherence/moved_dirs.h"
+
+#include "fsd/host/mountinfo.h"
+#include "fsd/state/fs.h"
+
+#include <unistd.h>
+
+struct lookup {
+    struct moved_dirs *moved;
+    uint32_t thread;
+    uint64_t dir;
+    unsigned old_names;
+};
+
+void moved_dirs_init(struct fs *fs, uv_loop_t *loop)
+{
+    uv_timer_init(loop, &fs->moved_dirs->timer);
+    fs->moved_dirs->timer.data = fs;
+}
+
+void moved_dirs_close(struct fs *fs)
+{
+    buf_close(&fs->moved_dirs->deferred);
+    uv_close((uv_handle_t *)&fs->moved_dirs->timer, NULL);
+}
+
+static struct bytes name_of(const struct old_name *old) { return bytes_make(old->name, old->name_len); }
+
+/* The kernel needs no lock to move a dentry within its directory. */
+static void add_old_name(void *user, uint64_t dir, struct bytes name)
+{
+    struct lookup *lookup = user;
+    if (dir == lookup->dir || lookup->old_names == MOVED_DIRS_MAX)
+        return;
+    struct old_name *old = &lookup->moved->names[(lookup->moved->next + lookup->old_names++) % MOVED_DIRS_MAX];
+    *old =
+        (struct old_name){.dir = dir, .new_dir = lookup->dir, .thread = lookup->thread, .name_len = (uint8_t)name.len};
+    memcpy(old->name, name.data, name.len);
+}
+
+static void invalidate_attrs(struct fs *fs, uint64_t id) { kernel_notify_attrs(fs->conn, ino_of_id(id)); }
+
+void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t id)
+{
+    struct moved_dirs *moved = fs->moved_dirs;
+    struct lookup lookup = {moved, thread, dir, 0};
+    dentries_visit_aliases(&fs->dentries, id, add_old_name, &lookup);
+    for (unsigned i = 0; i < lookup.old_names; i++, moved->next = (moved->next + 1) % MOVED_DIRS_MAX)
+        dentries_set(&fs->dentries, moved->names[moved->next].dir, name_of(&moved->names[moved->next]), 0);
+    if (lookup.old_names)
+        invalidate_attrs(fs, dir);
+}
+
+struct mount_search {
+    struct bytes name;
+    bool is_found;
+};
+
+static void match_component(void *user, const char *path)
+{
+    struct mount_search *search = user;
+    for (const char *at = path; *at; at = strchrnul(at + 1, '/'))
+        search->is_found |= bytes_equal(bytes_make(at + 1, strcspn(at + 1, "/")), search->name);
+}
+
+/* The directory's old path is unknown, so any mount whose path has that name counts. */
+static bool may_have_mount(const struct fs *fs, const struct old_name *old)
+{
+    struct mount_search search = {name_of(old), false};
+    mountinfo_visit_process_dirs(getpid(), fs->device_number, match_component, &search);
+    if (old->thread)
+        mountinfo_visit_process_dirs((pid_t)old->thread, fs->device_number, match_component, &search);
+    return search.is_found;
+}
+
+/* Returns whether an invalidation was queued, which happens only for a getattr. An old name that has an inode again
+ * stays. The reply to a lookup of the new parent would renew its attributes, and no getattr would follow. */
+static bool invalidate_old_names(struct fs *fs, const struct fuse_in_header *request)
+{
+    uint64_t id = id_of_ino(request->nodeid);
+    bool is_queued = false;
+    for (struct old_name *old = fs->moved_dirs->names; old < fs->moved_dirs->names + MOVED_DIRS_MAX; old++) {
+        if (!old->dir || old->thread != request->pid)
+            continue;
+        if (request->opcode == FUSE_LOOKUP &&
+            dentries_find(&fs->dentries, id, bytes_of((const char *)(request + 1))) == old->new_dir)
+            invalidate_attrs(fs, old->new_dir);
+        if (request->opcode == FUSE_LOOKUP || id != old->new_dir)
+            continue;
+        if (!dentries_find(&fs->dentries, old->dir, name_of(old)) && !may_have_mount(fs, old))
+            is_queued |= notifier_entry(fs->notifier, old->dir, name_of(old));
+        old->dir = 0;
+    }
+    return is_queued;
+}
+
+struct deferred_request {
+    struct kernel_request *req;
+    struct fuse_in_header header;
+    struct fuse_getattr_in body;
+};
+
+static void on_timer(uv_timer_t *timer)
+{
+    struct fs *fs = timer->data;
+    struct buf deferred = fs->moved_dirs->deferred;
+    fs->moved_dirs->deferred = (struct buf){0};
+    for (size_t at = 0; at < deferred.len && fs->conn->state == KERNEL_CONN_READY;
+         at += sizeof(struct deferred_request)) {
+        const struct deferred_request *getattr = (const void *)(deferred.data + at);
+        fs->conn->driver->on_request(getattr->req, &getattr->header);
+    }
+    buf_close(&deferred);
+}
+
+bool moved_dirs_defer(struct kernel_request *req, const struct fuse_in_header *message)
+{
+    struct moved_dirs *moved = fs_of(req)->moved_dirs;
+    if ((req->opcode != FUSE_LOOKUP && req->opcode != FUSE_GETATTR) || !invalidate_old_names(fs_of(req), message))
+        return false;
+    struct deferred_request getattr = {req, *message, *(const struct fuse_getattr_in *)(message + 1)};
+    if (buf_append(&moved->deferred, &getattr, sizeof getattr) < 0)
+        return false;
+    if (!uv_is_active((uv_handle_t *)&moved->timer) || !uv_timer_get_due_in(&moved->timer))
+        uv_timer_start(&moved->timer, on_timer, MOVED_DIRS_WAIT_MS, 0);
+    return true;
+}
+
+void moved_dirs_on_notified(struct fs *fs)
+{
+    if (fs->moved_dirs->deferred.len)
+        uv_timer_start(&fs->moved_dirs->timer, on_timer, 0, 0);
+}

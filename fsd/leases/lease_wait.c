@@ -1,0 +1,264 @@
+#include "fsd/leases/lease_wait.h"
+
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/unleased_names.h"
+#include "fsd/host/proc_stack.h"
+#include "fsd/request/call.h"
+#include "fsd/state/control_inodes.h"
+#include "kvcore/base/error.h"
+#include "kvcore/client/client.h"
+
+#include <sys/param.h>
+
+struct waiting_request {
+    struct kernel_request *req;
+    struct fuse_in_header header;
+    char body[32]; /* of a getattr, statx or open */
+    int64_t since_ms;
+    bool is_reachable;     /* the directory's shard has replied */
+    bool is_path_walk;     /* the thread's stack has been checked */
+    uint64_t sent_entries; /* the notifier's progress when `timer` was last reset */
+    uint64_t tick_ms;      /* when `timer` last advanced, in loop time */
+    bool was_outage;       /* at that time */
+    struct deadlock_timer timer;
+};
+
+struct recent_open {
+    uint64_t fh, due_ms;
+};
+
+enum { ANY_DIR = 0 };
+
+enum wait_step { STEP_DISPATCH, STEP_AWAIT_LEASE, STEP_PROBE, STEP_AWAIT_NAMES };
+
+void lease_wait_init(struct fs *fs, uv_loop_t *loop)
+{
+    uv_timer_init(loop, &fs->lease_wait->timer);
+    uv_timer_init(loop, &fs->lease_wait->open_timer);
+    fs->lease_wait->timer.data = fs->lease_wait->open_timer.data = fs;
+}
+
+void lease_wait_close(struct fs *fs)
+{
+    buf_close(&fs->lease_wait->requests);
+    buf_close(&fs->lease_wait->opens);
+    uv_close((uv_handle_t *)&fs->lease_wait->timer, NULL);
+    uv_close((uv_handle_t *)&fs->lease_wait->open_timer, NULL);
+}
+
+/* --- waiting requests --- */
+
+/* Also marks the requests that wait for the cache lease. */
+static void on_interrupt(void *user) { lease_wait_wake(user); }
+
+bool lease_wait_awaits_store(const struct kernel_request *req)
+{
+    return req->on_interrupt == on_interrupt || fs_awaits_store(req);
+}
+
+static bool uses_dir(const struct fs_call *call, uint64_t dir)
+{
+    return call->id == dir || call->dentry.dir == dir || call->target.dir == dir;
+}
+
+/* Returns whether a request to an unreachable shard may keep `dir` locked for the whole outage. */
+static bool may_stay_locked(const struct fs *fs, uint64_t dir)
+{
+    if (client_has_all_leases(fs->client))
+        return false;
+    for (const struct kernel_request *req = LIST_FIRST(&fs->conn->pending); req; req = LIST_NEXT(req, link))
+        if (fs_awaits_store(req) && (dir == ANY_DIR || uses_dir(req->user, dir)))
+            return true;
+    return false;
+}
+
+static bool holds_dir_lock(const struct fs *fs, struct waiting_request *waiting)
+{
+    if (waiting->is_path_walk || fs->barrier->doubts_thread_ids)
+        return false;
+    enum proc_stack_call call = proc_stack_classify(waiting->req->caller.pid);
+    waiting->is_path_walk = call == PROC_STACK_PATH_WALK;
+    return call == PROC_STACK_LOCKED_DIR;
+}
+
+/* The root and the reachable shards must not wait for an outage to end, so their timers do not stop during one. */
+static bool is_stuck(const struct fs *fs, struct waiting_request *waiting)
+{
+    uint64_t now_ms = uv_now(fs->lease_wait->timer.loop);
+    uint64_t sent = notifier_sent_seq(fs->notifier);
+    if (now_ms - waiting->tick_ms < LEASE_WAIT_POLL_MS)
+        return false;
+    waiting->tick_ms = now_ms;
+    bool is_outage = may_stay_locked(fs, ANY_DIR) && (fs->lease.is_held || waiting->header.nodeid == FUSE_ROOT_ID);
+    if (is_outage != waiting->was_outage)
+        waiting->timer.elapsed_ms = 0;
+    waiting->was_outage = is_outage;
+    if (is_outage)
+        waiting->timer.elapsed_ms += LEASE_WAIT_POLL_MS;
+    else if (sent != waiting->sent_entries || !fs->notifier->unsent_entries)
+        waiting->timer.elapsed_ms = 0;
+    else
+        deadlock_timer_tick(&waiting->timer, fs, LEASE_WAIT_POLL_MS);
+    waiting->sent_entries = sent;
+    return waiting->timer.elapsed_ms >=
+           (is_outage || waiting->is_path_walk ? LEASE_WAIT_STUCK_MS : LEASE_WAIT_LOCKED_MS);
+}
+
+static enum wait_step advance(struct fs *fs, struct waiting_request *waiting)
+{
+    uint64_t id = id_of_ino(waiting->header.nodeid);
+    if (!fs->client) /* the mount is stopping, and its requests fail */
+        return STEP_DISPATCH;
+    if (cache_lease_must_wait(&fs->lease, id == ROOT_ID, waiting->since_ms, clock_now_ms()))
+        return STEP_AWAIT_LEASE;
+    if (waiting->req->opcode != FUSE_GETATTR || !unleased_names_has(fs, id))
+        return STEP_DISPATCH;
+    bool is_top = unleased_names_is_top_dir(fs, id);
+    if (!is_top && !waiting->is_reachable && !meta_cache_has_inode(&fs->meta_cache, id))
+        return STEP_PROBE;
+    waiting->is_reachable = true;
+    if (!is_top || !may_stay_locked(fs, id))
+        unleased_names_expire(fs, id);
+    if (waiting->tick_ms && holds_dir_lock(fs, waiting))
+        return STEP_DISPATCH;
+    if (is_stuck(fs, waiting))
+        unleased_names_abort(fs, "the leases have ended, and a directory stays locked");
+    return unleased_names_has(fs, id) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
+}
+
+static void on_poll(uv_timer_t *timer);
+
+static void enqueue(struct fs *fs, const struct waiting_request *waiting, enum wait_step step)
+{
+    waiting->req->on_interrupt = step == STEP_AWAIT_LEASE ? on_interrupt : NULL;
+    waiting->req->user = fs;
+    if (buf_append(&fs->lease_wait->requests, waiting, sizeof *waiting) < 0)
+        kernel_reply_error(waiting->req, ENOMEM);
+    else if (!uv_is_active((uv_handle_t *)&fs->lease_wait->timer))
+        uv_timer_start(&fs->lease_wait->timer, on_poll, LEASE_WAIT_POLL_MS, 0);
+}
+
+static const struct kv_request *finish_probe(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct waiting_request *waiting = (void *)call->second_bytes.data;
+    if (reply->error)
+        return finish_none(call, reply);
+    waiting->is_reachable = true;
+    enqueue(call->fs, waiting, STEP_AWAIT_NAMES);
+    lease_wait_wake(call->fs);
+    return NULL;
+}
+
+/* Waits for the directory's shard, because the notifier must not wait for a lock during an outage. The mount's cache
+ * keeps the reply for the getattr. */
+static void start_probe(const struct waiting_request *waiting)
+{
+    uint64_t id = id_of_ino(waiting->header.nodeid);
+    struct fs_call *call = fs_call(waiting->req, finish_probe, id);
+    if (!call)
+        return;
+    if (buf_append(&call->second_bytes, waiting, sizeof *waiting) < 0)
+        fs_resume(call, NULL, -ENOMEM);
+    else
+        fs_submit(call, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)});
+}
+
+/* Returns the errno that ends the wait, or 0. For the worker of dir_follower.h, see fs_submit. */
+static int check_abort(const struct fs *fs, struct waiting_request *waiting)
+{
+    int64_t waited_ms = clock_now_ms() - waiting->since_ms;
+    pid_t thread = waiting->req->caller.pid;
+    if (waiting->header.nodeid != FUSE_ROOT_ID && fs->lease_wait->timeout_ms && waited_ms >= fs->lease_wait->timeout_ms)
+        return error_to_errno(-ETIMEDOUT);
+    if (thread && thread == fs->follower_thread && waited_ms >= FS_GRACE_MS)
+        return ENOMEM;
+    return deadlock_timer_is_interrupted(&waiting->timer, waiting->req) ? EINTR : 0;
+}
+
+static void continue_waiting(struct fs *fs, struct waiting_request *waiting, enum wait_step step)
+{
+    int error = check_abort(fs, waiting);
+    if (error)
+        kernel_reply_error(waiting->req, error);
+    else if (step == STEP_PROBE)
+        start_probe(waiting);
+    else
+        enqueue(fs, waiting, step);
+}
+
+static void on_poll(uv_timer_t *timer)
+{
+    struct fs *fs = timer->data;
+    struct buf due = fs->lease_wait->requests;
+    fs->lease_wait->requests = (struct buf){0};
+    for (size_t at = 0; at < due.len && fs->conn->state == KERNEL_CONN_READY; at += sizeof(struct waiting_request)) {
+        struct waiting_request *waiting = (void *)(due.data + at);
+        kernel_request_set_interrupt(waiting->req, NULL, NULL);
+        enum wait_step step = advance(fs, waiting);
+        if (step != STEP_DISPATCH) {
+            continue_waiting(fs, waiting, step);
+            continue;
+        }
+        fs->lease_wait->resumed = waiting->req;
+        fs->conn->driver->on_request(waiting->req, &waiting->header);
+        fs->lease_wait->resumed = NULL;
+    }
+    buf_close(&due);
+}
+
+bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *message)
+{
+    struct fs *fs = fs_of(req);
+    if ((req->opcode != FUSE_GETATTR && req->opcode != FUSE_STATX && req->opcode != FUSE_OPEN) || !fs->client ||
+        req == fs->lease_wait->resumed || req == fs->contended_dirs->resumed || control_inodes_has_call(message))
+        return false;
+    struct waiting_request waiting = {req, *message, .since_ms = clock_now_ms()};
+    enum wait_step step = advance(fs, &waiting);
+    if (step == STEP_DISPATCH)
+        return false;
+    memcpy(waiting.body, message + 1, MIN(message->len - sizeof *message, sizeof waiting.body));
+    fs->lease_wait->count += step == STEP_AWAIT_LEASE;
+    continue_waiting(fs, &waiting, step);
+    return true;
+}
+
+void lease_wait_wake(struct fs *fs)
+{
+    if (fs->lease_wait->requests.len)
+        uv_timer_start(&fs->lease_wait->timer, on_poll, 0, 0);
+}
+
+/* --- open files --- */
+
+static void on_open_timer(uv_timer_t *timer)
+{
+    struct fs *fs = timer->data;
+    const struct recent_open *opens = (const void *)fs->lease_wait->opens.data;
+    size_t done = 0;
+    for (; done < fs->lease_wait->opens.len / sizeof *opens && fs->conn->state == KERNEL_CONN_READY; done++) {
+        const struct open_file *file = open_files_find(&fs->open_files, opens[done].fh);
+        if (!file)
+            continue;
+        if (opens[done].due_ms > uv_now(timer->loop)) {
+            uv_timer_start(timer, on_open_timer, opens[done].due_ms - uv_now(timer->loop), 0);
+            break;
+        }
+        lookup_counts_set_flag(&fs->inodes, file->inode->id, LOOKUP_KEPT_OPEN);
+        kernel_notify_attrs(fs->conn, ino_of_id(file->inode->id));
+    }
+    buf_consume(&fs->lease_wait->opens, done * sizeof *opens);
+}
+
+/* The delay saves a getattr for the many files that are closed again at once. */
+void lease_wait_on_open(struct fs *fs, uint64_t id, uint64_t fh)
+{
+    struct lease_wait *wait = fs->lease_wait;
+    const struct recent_open recent = {fh, uv_now(wait->open_timer.loop) + LEASE_WAIT_OPEN_MS};
+    if (!fs->lease.is_held || !fh)
+        return;
+    if (!fs_has_leases(fs) || buf_append(&wait->opens, &recent, sizeof recent) < 0)
+        kernel_notify_attrs(fs->conn, ino_of_id(id));
+    else if (!uv_is_active((uv_handle_t *)&wait->open_timer))
+        uv_timer_start(&wait->open_timer, on_open_timer, LEASE_WAIT_OPEN_MS, 0);
+}

@@ -1,0 +1,461 @@
+#include "fsd/leases/recalls.h"
+
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/unleased_names.h"
+#include "fsd/leases/watchdog.h"
+#include "fsd/request/call.h"
+#include "fsd/request/inode_refresh.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
+
+#include <stdio.h>
+#include <sys/param.h>
+#include <xxhash.h>
+
+struct pending_dir {
+    uint64_t id;
+    uint64_t seq; /* the notification after which none of its recalled dentries is valid */
+};
+
+struct expired_dir {
+    uint64_t id;
+    uint64_t due_ms; /* on the loop's clock */
+};
+
+/* A collision only blocks a directory unnecessarily. */
+static uint64_t hash_name(uint64_t dir, struct bytes name)
+{
+    return XXH3_64bits_withSeed(name.data, name.len, dir) | 1;
+}
+
+/* Invalidates the inode's attributes. Returns false if the kernel has yet to create the inode from an older reply. */
+static bool expire_attrs(struct fs *fs, uint64_t id)
+{
+    return kernel_notify_attrs(fs->conn, ino_of_id(id)) != -ENOENT || !fs_kernel_has_inode(fs, id);
+}
+
+/* A mapping never revalidates its pages, so they are dropped with their lease, or by the refresh that follows. */
+static bool may_be_mapped(const struct fs *fs, uint64_t id)
+{
+    const struct inode_state *state = attr_barrier_state(fs->barrier, id);
+    return state->contents != PART_ABSENT && (fs_has_handles(fs) ? fs_is_open(fs, id) : state->is_file);
+}
+
+/* The refresh of an open file shows whether its data has changed, and only then drops the pages. */
+static bool awaits_data_version(const struct fs *fs, uint64_t id)
+{
+    return fs_is_open(fs, id) && attr_barrier_state(fs->barrier, id)->bytes > INLINE_BYTES_MAX;
+}
+
+/* Runs when the mount has leases again. An earlier drop would block programs that run from the mount. */
+static void refresh_open_files(struct recalls *recalls)
+{
+    struct fs *fs = recalls->fs;
+    for (size_t i = 0; i < fs->inodes.capacity; i++) {
+        uint64_t id = fs->inodes.entries[i].id;
+        if (id && fs_has_handles(fs))
+            inode_refresh_soon(fs->refresh, id);
+        else if (id && may_be_mapped(fs, id))
+            notifier_inode(recalls->notifier, id, true);
+    }
+}
+
+static void clear_pending(struct recalls *recalls)
+{
+    uv_timer_stop(&recalls->timer);
+    recalls->ids.len = recalls->dirs.len = 0;
+    hash_set_free(&recalls->names);
+    recalls->nameless_seq = 0;
+    recalls->waits = 0;
+    recalls->needs_notifier = false;
+}
+
+static void update_watchdog(const struct recalls *recalls)
+{
+    if (recalls->watchdog)
+        watchdog_set_deadline(recalls->watchdog, recalls->fs->lease.end_ms);
+}
+
+static void acknowledge(struct recalls *recalls)
+{
+    uint64_t recall_seq = recalls->recall_seq;
+    recalls->recall_seq = 0;
+    clear_pending(recalls);
+    cache_lease_on_recalled(&recalls->fs->lease);
+    update_watchdog(recalls);
+    if (recall_seq)
+        recalls->acknowledge(recalls->user, recall_seq);
+}
+
+static void end_epochs(void *user)
+{
+    struct recalls *recalls = user;
+    recalls->uses_epochs = false;
+    recalls->notifier->no_epochs = true;
+    log_info("an overlay uses this mount as a layer: the kernel caches no names from now on");
+}
+
+void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struct notifier *notifier,
+                  void (*on_done)(void *user, uint64_t recall_seq), void *user)
+{
+    *recalls = (struct recalls){.fs = fs, .notifier = notifier, .acknowledge = on_done, .user = user};
+    uv_timer_init(loop, &recalls->timer);
+    uv_timer_init(loop, &recalls->expire_timer);
+    uv_timer_init(loop, &recalls->repeat_timer);
+    recalls->timer.data = recalls->repeat_timer.data = recalls->expire_timer.data = recalls;
+    overlay_init(&recalls->overlay, loop, fs, end_epochs, recalls);
+}
+
+void recalls_start(struct recalls *recalls, bool notifies)
+{
+    struct fs *fs = recalls->fs;
+    recalls->started = notifies;
+    fs->caches_entries = notifies && !fs->submounts && kernel_notify_epoch(fs->conn) == 0;
+    recalls->uses_epochs = recalls->recalls_entries = fs->caches_entries;
+    recalls->notifier->no_epochs = !fs->caches_entries;
+    fs->lease.is_held = notifies && recalls->has_leases;
+    meta_cache_set_enabled(&fs->meta_cache, fs->lease.is_held);
+}
+
+void recalls_close(struct recalls *recalls)
+{
+    recalls->started = false;
+    acknowledge(recalls);
+    buf_close(&recalls->ids);
+    buf_close(&recalls->dirs);
+    buf_close(&recalls->expired_dirs);
+    uv_close((uv_handle_t *)&recalls->repeat_timer, NULL);
+    overlay_close(&recalls->overlay);
+    uv_close((uv_handle_t *)&recalls->timer, NULL);
+    uv_close((uv_handle_t *)&recalls->expire_timer, NULL);
+}
+
+static bool expire_pending_attrs(struct recalls *recalls)
+{
+    bool all = true;
+    uint64_t id;
+    for (size_t at = 0; at < recalls->ids.len; at += sizeof id) {
+        memcpy(&id, recalls->ids.data + at, sizeof id);
+        all &= expire_attrs(recalls->fs, id);
+    }
+    return all;
+}
+
+/* Invalidates everything that the pending notifications cover, without taking a lock. An inode that the kernel is still
+ * creating from an older reply will be looked up again, because its dentry belongs to the previous epoch. */
+static void expire_pending(struct recalls *recalls, const char *cause)
+{
+    notifier_begin_epoch(recalls->notifier, cause);
+    expire_pending_attrs(recalls);
+    recalls->stuck++;
+}
+
+static void expire_all(struct recalls *recalls)
+{
+    struct fs *fs = recalls->fs;
+    if (!recalls->started)
+        return;
+    attr_barrier_on_leases_ended(fs->barrier);
+    if (recalls->uses_epochs)
+        unleased_names_mark_all(fs);
+    expire_attrs(fs, FUSE_ROOT_ID);
+    for (size_t i = 0; i < fs->inodes.capacity; i++)
+        if (fs->inodes.entries[i].id && !expire_attrs(fs, fs->inodes.entries[i].id))
+            notifier_inode(recalls->notifier, fs->inodes.entries[i].id, false); /* retries until the inode exists */
+}
+
+static void on_expire_timer(uv_timer_t *timer) { expire_all(timer->data); }
+
+void recalls_expire_soon(struct recalls *recalls)
+{
+    meta_cache_set_enabled(&recalls->fs->meta_cache, recalls->fs->lease.is_held);
+    if (recalls->started)
+        uv_timer_start(&recalls->expire_timer, on_expire_timer, 0, 0);
+}
+
+void recalls_on_cache_lease(struct recalls *recalls, int64_t end_ms, bool is_shortened)
+{
+    cache_lease_renew(&recalls->fs->lease, end_ms, recalls->recall_seq);
+    update_watchdog(recalls);
+    unleased_names_on_renewal(recalls->fs);
+    if (!is_shortened || !recalls->started)
+        return;
+    expire_all(recalls); /* the kernel has longer timeouts */
+    refresh_open_files(recalls);
+}
+
+void recalls_set_leased(struct recalls *recalls, bool has_leases)
+{
+    struct fs *fs = recalls->fs;
+    recalls->has_leases = has_leases;
+    fs->lease.is_held = has_leases && recalls->started;
+    fs->recall_count++;
+    meta_cache_set_enabled(&fs->meta_cache, fs->lease.is_held);
+    if (fs->lease.is_held) {
+        for (struct open_file *file = LIST_FIRST(&fs->open_files.writers); file; file = LIST_NEXT(file, writer_link))
+            file->inode->has_no_capability = false; /* the mount may have missed a recall */
+        attr_barrier_on_leases_ended(fs->barrier);
+        refresh_open_files(recalls);
+    }
+    if (has_leases)
+        return;
+    recalls->lost++;
+    expire_all(recalls);
+    acknowledge(recalls); /* the session may still be alive, and the kernel now has no stale data */
+}
+
+/* A dentry's notification may be queued after a page that stays locked until an earlier recall is acknowledged. */
+static void acknowledge_nameless(struct recalls *recalls)
+{
+    if (!recalls->nameless_seq)
+        return;
+    recalls->acknowledge(recalls->user, recalls->nameless_seq);
+    recalls->nameless_seq = 0;
+}
+
+static void block_pending_dirs(struct recalls *recalls)
+{
+    const struct pending_dir *dirs = (const void *)recalls->dirs.data;
+    for (size_t i = 0; i < recalls->dirs.len / sizeof *dirs; i++)
+        if (!contended_dirs_block(recalls->fs, dirs[i].id, dirs[i].seq))
+            unleased_names_mark(recalls->fs, dirs[i].id);
+}
+
+/* Returns how many directories have a recalled dentry that may still be valid. */
+static size_t count_stale_dirs(const struct recalls *recalls)
+{
+    const struct pending_dir *dirs = (const void *)recalls->dirs.data;
+    size_t count = 0;
+    for (size_t i = 0; i < recalls->dirs.len / sizeof *dirs; i++)
+        count += dirs[i].seq > notifier_sent_seq(recalls->notifier);
+    return count;
+}
+
+/* Returns whether waiting for the notifier is better than blocking the directories, which could end with an epoch. */
+static bool should_await_names(struct recalls *recalls)
+{
+    size_t count = count_stale_dirs(recalls);
+    bool is_many = count > CONTENDED_DIRS_MAX / 2;
+    uint64_t sent_seq = notifier_sent_seq(recalls->notifier);
+    if (is_many && sent_seq != recalls->sent_seq)
+        recalls->waits = 0;
+    recalls->sent_seq = sent_seq;
+    return is_many || !recalls->fs->meta_cache.locking_writes || (count && recalls->fs->contended_dirs->lacks_stacks);
+}
+
+static void on_stuck(uv_timer_t *timer)
+{
+    struct recalls *recalls = timer->data;
+    if (recalls->names)
+        fs_on_notifier_stuck(recalls->fs);
+    bool has_names = recalls->uses_epochs && recalls->names && recalls->notifier->unsent_entries;
+    /* A recall that only waits for a batch of an overlay's notifications must not cause an epoch. */
+    bool is_expired = recalls->overlay.state != OVERLAY_EXPIRING && expire_pending_attrs(recalls);
+    if ((!is_expired || (has_names && should_await_names(recalls))) && recalls->waits < RECALLS_WAITS_MAX) {
+        recalls->waits++;
+        uv_timer_start(timer, on_stuck, RECALLS_STUCK_MS, 0);
+        if (is_expired)
+            acknowledge_nameless(recalls);
+        return;
+    }
+    if (!is_expired)
+        expire_pending(recalls, "the kernel has not finished a lookup of a changed file");
+    else if (has_names)
+        block_pending_dirs(recalls);
+    recalls->stuck += is_expired;
+    acknowledge(recalls);
+}
+
+/* Like the other queue_ functions with a result, returns false if the notifier's queue is full or memory runs out. */
+static bool queue_name(struct recalls *recalls, const struct kv_invalidation *change)
+{
+    struct fs *fs = recalls->fs;
+    if (!hash_set_add(&recalls->names, hash_name(change->id, change->name)) ||
+        !notifier_change(recalls->notifier, change))
+        return false;
+    uint64_t seq = contended_dirs_expiry_seq(fs, change->id, change->name);
+    uint64_t id = dentries_find(&fs->dentries, change->id, change->name);
+    recalls->needs_notifier |= seq > notifier_sent_seq(recalls->notifier) ||
+                               (id && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY)); /* dir_follower.h */
+    struct pending_dir dir = {change->id, MIN(seq, recalls->notifier->queued_entries)},
+                       *dirs = (void *)recalls->dirs.data;
+    uint64_t *stored_seq = dentries_expiry_seq(&fs->dentries, change->id, change->name);
+    if (stored_seq && change->kind == KV_INVAL_ENTRY)
+        *stored_seq = dir.seq;
+    size_t count = recalls->dirs.len / sizeof dir;
+    if (!count || dirs[count - 1].id != dir.id)
+        return buf_append(&recalls->dirs, &dir, sizeof dir) == 0;
+    dirs[count - 1].seq = MAX(dirs[count - 1].seq, dir.seq);
+    return true;
+}
+
+static void expire_name(void *user, uint64_t dir, struct bytes name) { notifier_expire_entry(user, dir, name); }
+
+static void on_repeat(uv_timer_t *timer)
+{
+    struct recalls *recalls = timer->data;
+    struct notifier *notifier = recalls->notifier;
+    const struct expired_dir *dirs = (const void *)recalls->expired_dirs.data;
+    size_t done = 0, count = recalls->expired_dirs.len / sizeof *dirs;
+    uint64_t now_ms = uv_now(timer->loop), expected_seq = notifier->queued_entries;
+    for (; done < count && dirs[done].due_ms <= now_ms; done++)
+        expected_seq += dentries_visit_children(&recalls->fs->dentries, dirs[done].id, expire_name, notifier);
+    if (notifier->queued_entries != expected_seq)
+        notifier_begin_epoch(notifier, "too many invalidations are pending");
+    if (done < count)
+        uv_timer_start(timer, on_repeat, dirs[done].due_ms - now_ms, 0);
+    if (done)
+        buf_consume(&recalls->expired_dirs, done * sizeof *dirs);
+}
+
+struct dir_expiry {
+    struct recalls *recalls;
+    bool fits;
+};
+
+static void queue_child(void *user, uint64_t dir, struct bytes name)
+{
+    struct dir_expiry *expiry = user;
+    expiry->fits = expiry->fits && queue_name(expiry->recalls, &(struct kv_invalidation){dir, KV_INVAL_PERMS, name});
+}
+
+static bool queue_all_names(struct recalls *recalls, uint64_t dir)
+{
+    struct dir_expiry expiry = {recalls, true};
+    const struct expired_dir expired = {dir, uv_now(recalls->timer.loop) + RECALLS_REPEAT_MS};
+    dentries_visit_children(&recalls->fs->dentries, dir, queue_child, &expiry);
+    if (!recalls->expired_dirs.len)
+        uv_timer_start(&recalls->repeat_timer, on_repeat, RECALLS_REPEAT_MS, 0);
+    return expiry.fits && buf_append(&recalls->expired_dirs, &expired, sizeof expired) == 0;
+}
+
+static bool queue_notification(struct recalls *recalls, const struct kv_invalidation *change)
+{
+    struct fs *fs = recalls->fs;
+    if (kv_invalidation_has_name(change))
+        return queue_name(recalls, change);
+    recalls->needs_notifier |= may_be_mapped(fs, change->id);
+    if (buf_append(&recalls->ids, &change->id, sizeof change->id) < 0) {
+        expire_attrs(fs, change->id);
+        return false;
+    }
+    return notifier_change(recalls->notifier, change) &&
+           (change->kind != KV_INVAL_NAMES || !recalls->recalls_entries || queue_all_names(recalls, change->id));
+}
+
+/* Returns whether the notifier is probably waiting for a directory's lock, on which no pending recall depends. */
+static bool may_bypass_notifier(const struct recalls *recalls)
+{
+    return !recalls->needs_notifier && recalls->notifier->unsent_entries &&
+           (recalls->names || recalls->fs->meta_cache.locking_writes);
+}
+
+/* Returns why only a new epoch can invalidate all the recalled dentries, or NULL. */
+static const char *epoch_cause_of(const struct recalls *recalls, const struct kv_invalidation *change)
+{
+    struct fs *fs = recalls->fs;
+    if (change->kind == KV_INVAL_ALL &&
+        (change->id == FUSE_ROOT_ID || lookup_counts_has_flag(&fs->inodes, change->id, LOOKUP_DIRECTORY)))
+        return "the server has recalled a whole tree";
+    if (change->kind == KV_INVAL_NAMES && recalls->recalls_entries &&
+        !dentries_is_complete(&fs->dentries, clock_now_ms()))
+        return "the server's lease table is full, and not all cached names are recorded";
+    return NULL;
+}
+
+void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
+{
+    bool must_notify = false;
+    const char *epoch_cause = NULL;
+    size_t missed = 0;
+    recalls->fs->recall_count++;
+    if (!recalls->names)
+        recalls->nameless_seq = recalls->recall_seq;
+    recalls->recall_seq = recall->ticket;
+    recalls->received += recall->count;
+    prefetcher_report(&recalls->fs->prefetcher); /* the recall may be a probe before an eviction */
+    for (size_t i = 0; i < recall->count; i++) {
+        const struct kv_invalidation *change = &recall->invalidations[i];
+        meta_cache_recall(&recalls->fs->meta_cache, change);
+        open_files_set_no_capability(&recalls->fs->open_files, change->id, false);
+        if (!kv_invalidation_has_name(change))
+            attr_barrier_note(recalls->fs->barrier, change->id, INODE_LEASE_ENDED);
+    }
+    for (size_t i = 0; i < recall->count && recalls->started; i++) {
+        struct kv_invalidation widened = recall->invalidations[i], *change = &widened;
+        if (change->kind == KV_INVAL_ATTR && may_be_mapped(recalls->fs, change->id) &&
+            !awaits_data_version(recalls->fs, change->id))
+            change->kind = KV_INVAL_DATA;
+        if (change->kind == KV_INVAL_ALL && may_be_mapped(recalls->fs, change->id))
+            notifier_inode(recalls->notifier, change->id, true);
+        inode_refresh_soon(recalls->fs->refresh, change->id);
+        if (!fs_kernel_has_inode(recalls->fs, change->id) ||
+            (kv_invalidation_has_name(change) && !recalls->recalls_entries))
+            continue;
+        must_notify = true;
+        if (!epoch_cause)
+            epoch_cause = epoch_cause_of(recalls, change);
+        if (change->kind == KV_INVAL_ENTRY || change->kind == KV_INVAL_DATA)
+            contended_dirs_on_recall(recalls->fs, change->id);
+        bool fits = queue_notification(recalls, change);
+        if (fits && change->kind == KV_INVAL_DATA)
+            attr_barrier_note(recalls->fs->barrier, change->id, INODE_DROP_QUEUED);
+        missed += !fits;
+    }
+    if (missed || epoch_cause) {
+        expire_pending(recalls, missed ? "too many invalidations are pending" : epoch_cause);
+        acknowledge(recalls);
+    } else if (!must_notify && !uv_is_active((uv_handle_t *)&recalls->timer)) {
+        acknowledge(recalls);
+    } else if (may_bypass_notifier(recalls) && expire_pending_attrs(recalls)) {
+        if (recalls->names)
+            fs_on_notifier_stuck(recalls->fs);
+        acknowledge(recalls);
+    } else if (!uv_is_active((uv_handle_t *)&recalls->timer)) {
+        uv_timer_start(&recalls->timer, on_stuck, RECALLS_STUCK_MS, 0);
+    }
+}
+
+void recalls_on_notified(struct recalls *recalls)
+{
+    acknowledge(recalls);
+    overlay_on_notified(&recalls->overlay);
+}
+
+static bool is_pending(const struct recalls *recalls, const struct fs_dentry *dentry)
+{
+    return hash_set_has(recalls->names, hash_name(dentry->dir, bytes_make(dentry->name, dentry->name_len)));
+}
+
+static bool has_changed_inode(const struct kv_reply *reply, uint64_t id)
+{
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
+        if (reply->post_op_attrs[i].id == id)
+            return true;
+    return false;
+}
+
+static void on_dentry_moved(struct recalls *recalls, const struct fs_dentry *from, const struct fs_dentry *to,
+                            const struct kv_reply *reply)
+{
+    struct fs *fs = recalls->fs;
+    overlay_on_rename(&recalls->overlay, to);
+    if (!recalls->uses_epochs || !contended_dirs_may_be_valid(fs, from))
+        return;
+    unleased_names_on_rename(fs, from->dir, to);
+    bool may_be_stale =
+        is_pending(recalls, from) || unleased_names_has(fs, from->dir) || contended_dirs_is_blocked(fs, from->dir);
+    if (!contended_dirs_on_rename(fs, from->dir, to, may_be_stale) ||
+        (may_be_stale && !has_changed_inode(reply, from->id)))
+        notifier_begin_epoch(recalls->notifier, "another host has replaced a file while this host renamed it");
+}
+
+void recalls_on_rename(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply)
+{
+    on_dentry_moved(recalls, &call->dentry, &call->target, reply);
+    if (call->flags & RENAME_EXCHANGE)
+        on_dentry_moved(recalls, &call->target, &call->dentry, reply);
+}
+
+void recalls_on_removal(struct recalls *recalls) { expire_pending_attrs(recalls); }

@@ -1,0 +1,116 @@
+/* Applies a server's lease recalls: invalidates the recalled data in the kernel's caches, then acknowledges the recall.
+ *
+ *   recall [7, ...] ──> the notifier thread sends notifications ──> drained ──> recalled [7]
+ *                          └─> not within RECALLS_STUCK_MS: lock-free invalidation from the loop ──> recalled [7]
+ *
+ * Stuck notifications: invalidating a dentry takes the directory's lock, and invalidating a page waits for its
+ * write-back. One of this mount's requests may hold that lock or page while its reply waits at the server for another
+ * mount, which in turn waits for this one. Two notifications take no lock: invalidating an inode's attributes, and
+ * incrementing the FUSE epoch (Linux 6.16), which invalidates all dentries. After these two the kernel returns no stale
+ * data, because it repeats each lookup, and sends a getattr before it uses pages (FUSE_AUTO_INVAL_DATA). That getattr
+ * waits until the pages are gone (attr_barrier.h). A kernel without epochs caches no dentries at all, with or without
+ * leases.
+ *
+ * Avoiding epochs: the kernel detaches a dentry of an older epoch until its new lookup returns, so getcwd(2) fails
+ * below it. Stuck pages therefore cause no epoch, and a stuck dentry only blocks its directory (contended_dirs.h). That
+ * happens at once only while this mount is changing a name or attributes. Otherwise the lock's holder is probably a
+ * lookup or a listing, which never waits for another mount.
+ *
+ * Contended directories: their locks are rarely free, so a recall does not wait for the notification of a dentry that
+ * has no timeout.
+ *
+ * All names of a directory: each recorded dentry is expired, which keeps nested mounts and working directories. The
+ * kernel revalidates a dentry without a lock, so a program that already has an older reply could make it valid again,
+ * without a lease. The names are therefore expired once more after RECALLS_REPEAT_MS. Because of that race, a server
+ * sends this recall only for unchanged names.
+ *
+ * Inodes not yet created: a program may have received an older reply and not run since, so that the kernel has not
+ * created the inode yet. The program would then open the file with stale attributes. So the acknowledgement waits for
+ * the inode, but only for a limited time, because the program may be blocked on another program's lookup.
+ *
+ * Replies in flight: replies and recalls arrive in the server's order, except that the reply to a write may have been
+ * delayed there. So a reply is not cached if a recall may have overtaken it (fs_may_cache).
+ *
+ * Submounts: the kernel unmounts, in all namespaces, whatever is mounted on a dentry from an older epoch. So with the
+ * option submounts, epochs are not used and no dentries are cached. The option soft is then rejected, because a lookup
+ * that times out also unmounts.
+ *
+ * Overlays: overlayfs does not tolerate epochs, so they are disabled when an overlay is mounted (overlay.h).
+ *
+ * Renames: another mount may change a name while this mount's rename is in flight. The notification for that recall
+ * waits for the directory's lock, which the rename holds. The server moves the inode that the name refers to now, but
+ * the kernel moves the inode that it had cached under the old name, and the notification then finds no such name. So if
+ * a notification for the old name is pending when a rename completes, the new name's directory is blocked first. That
+ * does not stop a call in progress, so the epoch is incremented too if the cached inode never had the new name.
+ *
+ * Lost leases: when the leases end, all attributes are invalidated at once, and the dentries of each directory before
+ * its next use (unleased_names.h).
+ */
+#ifndef KV_FSD_LEASES_RECALLS_H
+#define KV_FSD_LEASES_RECALLS_H
+
+#include "fsd/leases/overlay.h"
+#include "fsd/state/fs.h"
+#include "kvcore/base/hash_set.h"
+#include "kvcore/rpc/notifications.h"
+
+enum {
+    RECALLS_STUCK_MS = 5,
+    RECALLS_WAITS_MAX = 20, /* how many periods of RECALLS_STUCK_MS a stuck recall may wait */
+    RECALLS_REPEAT_MS = 1000,
+};
+
+struct watchdog;
+
+struct recalls {
+    struct fs *fs;
+    struct notifier *notifier;
+    struct watchdog *watchdog; /* borrowed; may be NULL */
+    void (*acknowledge)(void *user, uint64_t recall_seq);
+    void *user;
+    uv_timer_t timer;        /* runs while notifications are pending */
+    uv_timer_t expire_timer; /* coalesces the calls of recalls_expire_soon */
+    bool has_leases;         /* the server has granted leases */
+    bool started;            /* the notifier is running */
+    uint64_t recall_seq;     /* the recall to acknowledge when the notifier has drained, or 0 */
+    struct buf ids;          /* the inodes whose attributes the pending notifications invalidate */
+    struct buf dirs;         /* an array of struct pending_dir, for the dentries that they invalidate */
+    struct hash_set *names;  /* the hashes of the dentries that they invalidate, or NULL */
+    uint64_t nameless_seq;   /* the last pending recall before the first that has a dentry, or 0 */
+    unsigned waits;          /* how often the timer was restarted without acknowledging */
+    bool needs_notifier;     /* invalidating attributes cannot replace the pending notifications */
+    uint64_t sent_seq;       /* the notifier's progress when the timer last fired */
+    struct buf expired_dirs; /* an array of struct expired_dir, whose names repeat_timer expires again */
+    uv_timer_t repeat_timer;
+    bool uses_epochs;
+    /* Dentry recalls are passed to the kernel. That continues under an overlay, because a reply that was in flight may
+     * have revalidated a dentry after it was expired. */
+    bool recalls_entries;
+    struct overlay overlay;
+    uint64_t received, stuck, lost;
+};
+
+/* Borrows all arguments. */
+void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struct notifier *notifier,
+                  void (*acknowledge)(void *user, uint64_t recall_seq), void *user);
+/* Call this when the kernel starts to use the mount. If `notifies` is false, the notifier is not running and nothing
+ * will be cached. */
+void recalls_start(struct recalls *recalls, bool notifies);
+/* Call this when the kernel no longer uses the mount. The loop must run once more afterwards. */
+void recalls_close(struct recalls *recalls);
+
+void recalls_set_leased(struct recalls *recalls, bool has_leases);
+/* See client_options.on_cache_lease. */
+void recalls_on_cache_lease(struct recalls *recalls, int64_t end_ms, bool is_shortened);
+void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall);
+/* Empties the mount's cache, and invalidates all of the kernel's caches in the next loop iteration. */
+void recalls_expire_soon(struct recalls *recalls);
+/* Call this when the notifier has drained its queue. Acknowledges the pending recall. */
+void recalls_on_notified(struct recalls *recalls);
+/* Call this after a successful rename, before replying to the kernel. */
+void recalls_on_rename(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply);
+/* Likewise, after a removal or rename. The store may have changed another inode than the one that the kernel had under
+ * that name, so the pending invalidations of attributes must precede the reply. */
+void recalls_on_removal(struct recalls *recalls);
+
+#endif

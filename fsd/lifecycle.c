@@ -1,0 +1,108 @@
+#include "fsd/lifecycle.h"
+
+#include "fsd/writeback/writeback.h"
+#include "kvcore/base/check.h"
+#include "kvcore/os/random.h"
+
+#include <stdlib.h>
+
+/* The kernel requests these attributes again after each cache lease. */
+static bool is_pinned(void *user, const struct kv_attr *attr)
+{
+    return S_ISDIR(attr->mode) ? fs_kernel_has_inode(user, attr->id) : fs_is_open(user, attr->id);
+}
+
+void fs_reset(struct fs *fs, struct fs_modules *modules)
+{
+    *modules = (struct fs_modules){0};
+    *fs = (struct fs){.barrier = &modules->barrier,
+                      .contended_dirs = &modules->contended_dirs,
+                      .control = &modules->control,
+                      .direct_io = &modules->direct_io,
+                      .refresh = &modules->refresh,
+                      .lease_wait = &modules->lease_wait,
+                      .moved_dirs = &modules->moved_dirs,
+                      .trace = &modules->trace,
+                      .unleased_names = &modules->unleased_names,
+                      .meter = &modules->meter,
+                      .trace_readers = &modules->trace.reader_count};
+}
+
+int fs_init(struct fs *fs, struct fs_modules *modules, uv_loop_t *loop, struct backend *backend,
+            const struct attr_view *view)
+{
+    uint64_t seed = random_nonzero();
+    fs_reset(fs, modules);
+    fs->backend = backend;
+    fs->view = *view;
+    meta_cache_init(&fs->meta_cache, seed, clock_system());
+    fs->meta_cache.is_pinned = is_pinned;
+    fs->meta_cache.user = fs;
+    dentries_init(&fs->dentries, seed);
+    prefetcher_init(&fs->prefetcher, loop, &fs->meta_cache, backend);
+    fs->root = attr_placeholder_root(clock_real_ns(clock_system()));
+    inuse_replies_init(&fs->inuse, &fs->inodes);
+    fs->deadlines.timer.data = &fs->deadlines;
+    busy_poll_init(&fs->busy, loop);
+    trace_init(fs->trace, loop);
+    contended_dirs_init(fs, loop);
+    moved_dirs_init(fs, loop);
+    inode_refresh_init(fs->refresh, loop, fs);
+    lease_wait_init(fs, loop);
+    unleased_names_init(fs, loop);
+    fs->calls.awaits_store = lease_wait_awaits_store;
+    attr_barrier_init(fs->barrier, loop, fs);
+    int rc = releases_init(&fs->releases, loop, backend);
+    return rc < 0 ? rc : uv_timer_init(loop, &fs->deadlines.timer);
+}
+
+void fs_close(struct fs *fs)
+{
+    writeback_close(fs);
+    while (fs->calls.unused) {
+        struct fs_call *call = fs->calls.unused;
+        fs->calls.unused = call->next;
+        fs->calls.count--;
+        free(call);
+    }
+    CHECK(!fs->calls.count);
+    pending_writes_on_dropped(&fs->direct_io->pending);
+    releases_close(&fs->releases);
+    inuse_replies_reset(&fs->inuse);
+    control_files_close(fs->control);
+    trace_close(fs->trace);
+    call_meter_close(fs->meter);
+    prefetcher_close(&fs->prefetcher);
+    meta_cache_close(&fs->meta_cache);
+    attr_barrier_stop(fs->barrier);
+    attr_barrier_close(fs->barrier);
+    lookup_counts_close(&fs->inodes);
+    open_files_close(&fs->open_files);
+    dentries_close(&fs->dentries);
+    contended_dirs_close(fs);
+    moved_dirs_close(fs);
+    lease_wait_close(fs);
+    unleased_names_close(fs);
+    inode_refresh_close(fs->refresh);
+    kept_reads_close(&fs->kept_reads);
+    pending_names_clear(&fs->pending_names);
+    buf_close(&fs->pending_names.changed_ids);
+    buf_close(&fs->scratch);
+    buf_close(&fs->groups);
+    uv_close((uv_handle_t *)&fs->deadlines.timer, NULL);
+    busy_poll_close(&fs->busy);
+}
+
+void fs_end_batch(struct fs *fs)
+{
+    releases_send_soon(&fs->releases);
+    prefetcher_report_soon(&fs->prefetcher);
+}
+
+void fs_on_lock_loss(void *user, uint64_t id)
+{
+    struct fs *fs = user;
+    writeback_on_lock_loss(fs, id);
+    kernel_notify_attrs(fs->conn, ino_of_id(id));
+    notifier_inode(fs->notifier, id, true); /* unmaps the pages, and discards dirty ones */
+}

@@ -1,0 +1,47 @@
+/* Initializes and closes the modules of a struct fs, and passes them the events that concern several. */
+#ifndef KV_FSD_LIFECYCLE_H
+#define KV_FSD_LIFECYCLE_H
+
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/direct_io.h"
+#include "fsd/coherence/moved_dirs.h"
+#include "fsd/coherence/unleased_names.h"
+#include "fsd/control/call_meter.h"
+#include "fsd/control/control_files.h"
+#include "fsd/control/trace.h"
+#include "fsd/leases/lease_wait.h"
+#include "fsd/request/inode_refresh.h"
+#include "fsd/state/fs.h"
+
+/* The memory of the modules to which a struct fs points. */
+struct fs_modules {
+    struct attr_barrier barrier;
+    struct contended_dirs contended_dirs;
+    struct control_files control;
+    struct direct_io direct_io;
+    struct inode_refresh refresh;
+    struct lease_wait lease_wait;
+    struct moved_dirs moved_dirs;
+    struct trace trace;
+    struct unleased_names unleased_names;
+    struct call_meter meter;
+};
+
+/* Zeroes both structs and connects them, so that store_events.h can use `fs` before fs_init. */
+void fs_reset(struct fs *fs, struct fs_modules *modules);
+
+/* Borrows `modules` and the backend. Returns a libuv error on failure. */
+int fs_init(struct fs *fs, struct fs_modules *modules, uv_loop_t *loop, struct backend *backend,
+            const struct attr_view *view);
+
+/* Close the backend first, so that no call is in progress. The loop must run once more afterwards. */
+void fs_close(struct fs *fs);
+
+/* Call this after each batch of FUSE requests. Sends or schedules the accumulated releases and reports. */
+void fs_end_batch(struct fs *fs);
+
+/* The callback for lock_mount.on_loss. Drops the file from the kernel's cache. `user` is the struct fs. */
+void fs_on_lock_loss(void *user, uint64_t id);
+
+#endif

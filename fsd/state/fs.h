@@ -1,0 +1,249 @@
+/* The state that the modules of a mounted file system share, and the state of one call. The modules of higher folders
+ * are opaque here, so a file can use only those whose headers it may include. fsd/lifecycle.h connects them. */
+#ifndef KV_FSD_STATE_FS_H
+#define KV_FSD_STATE_FS_H
+
+#include "fsd/cache/attr.h"
+#include "fsd/cache/cache_lease.h"
+#include "fsd/cache/dentries.h"
+#include "fsd/cache/inuse_replies.h"
+#include "fsd/cache/kept_reads.h"
+#include "fsd/cache/lookup_counts.h"
+#include "fsd/cache/meta_cache.h"
+#include "fsd/cache/notifier.h"
+#include "fsd/cache/pending_names.h"
+#include "fsd/cache/prefetcher.h"
+#include "fsd/cache/releases.h"
+#include "fsd/cache/write_buffer.h"
+#include "fsd/fuse/kernel_notify.h"
+#include "fsd/fuse/kernel_reply.h"
+#include "fsd/locks/lock_calls.h"
+#include "fsd/locks/open_files.h"
+#include "kvcore/base/buf.h"
+#include "kvcore/net/busy_poll.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/rpc/backend.h"
+
+#include <stdatomic.h>
+#include <uv.h>
+
+enum {
+    FS_GRACE_MS = 1000,
+    FS_REPLICA_CACHE_MS = 1000,  /* how long the kernel caches a replica's replies */
+    FS_NEGATIVE_CACHE_MS = 1000, /* the timeout of a negative dentry whose record is not retained (dentries.h) */
+    FS_CALLS_MAX = 65536,        /* FUSE requests that may wait for the store; further ones fail with EAGAIN */
+};
+
+struct client;
+struct lock_release;
+struct recalls;
+struct fs_call;
+struct writeback;
+struct writeback_waiter;
+
+/* Handles the store's reply. Either replies to call->req and returns NULL, or returns the operation's next request. */
+typedef const struct kv_request *fs_finish(struct fs_call *call, const struct kv_reply *reply);
+
+/* A dentry that an operation refers to. The name is a copy, because the FUSE message is gone when the reply arrives. */
+struct fs_dentry {
+    uint64_t dir; /* 0 if the operation has no such dentry, or this mount records no dentries */
+    uint64_t id;  /* for rename: the inode that the kernel has under this name */
+    uint8_t name_len;
+    char name[NAME_BYTES_MAX];
+};
+
+/* The fencing state of a call. A zeroed struct means that no request with `locked` is in flight. */
+struct fence_call {
+    uint64_t id; /* the locked file, or 0 */
+    unsigned rejections;
+    struct kv_request request; /* a copy, for a retry */
+    struct buf bytes;          /* the memory that `request` points to */
+};
+
+/* One FUSE request in progress. */
+struct fs_call {
+    struct kv_call call; /* must be first: the backend passes it to the callback */
+    struct fs *fs;
+    struct kernel_request *req; /* NULL for a buffered change */
+    fs_finish *finish;
+    uint64_t id;           /* the inode that the operation addresses, or 0 if it addresses a name */
+    uint64_t offset;       /* readdir: the position; write: the offset that the kernel sent */
+    size_t size;           /* the size of the buffer to fill, or the number of bytes written */
+    uint64_t recall_count; /* fs.recall_count when the request was sent */
+    uint64_t version;      /* a write: the newest known version of the inode at that time */
+    uint64_t retry_end_ms; /* a paged read: the loop time until which it may be repeated, or 0 at first */
+    struct meta_cache_request sent;
+    bool may_return_inode; /* the call is counted in `generation` (inuse_replies.h) */
+    unsigned generation;
+    int flags;                /* create: open(2) flags; rename: renameat2(2) flags; readdir: true with attributes */
+    bool is_open_file;        /* a getattr that refers to an open file */
+    bool is_direct;           /* an O_DIRECT read, which bypasses the mount's cache */
+    bool uses_blocks;         /* a read for which the mount's cache takes the place of the page cache */
+    bool is_mapped;           /* the write-back of a mapping */
+    bool truncates;           /* setattr: the request has a size */
+    bool waits;               /* a blocking lock request, which a signal withdraws immediately */
+    bool awaits_kernel;       /* the call waits for the notifier, not the store (fs_await_kernel) */
+    bool is_aborted;          /* the call ended without a reply, and the store may still execute it */
+    struct kv_request second; /* the next request of a two-step operation */
+    bool sends_second;        /* send `second` when the wait for the notifier ends */
+    struct buf second_bytes;  /* memory that `second` points to, since it outlives the FUSE message */
+    struct fence_call fence;  /* the request that was sent under a lock */
+    struct lock_call lock;    /* used by lock requests */
+    fs_finish *saved_finish;  /* see caller_add_conditions and open_check_start */
+    int end_code;             /* the error that ends the call at its deadline */
+    int64_t deadline_ms;
+    uint64_t interrupted_ms;         /* in loop time; valid if req->is_interrupted */
+    struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
+    struct fs_call *next_awaiting;
+    struct fs_call *next_allocated;
+    uint64_t changed_dirs[2];        /* the directories whose names the request changes, or 0 */
+    struct fs_dentry dentry, target; /* the `inode` and `target` of the first request */
+    /* used by writeback.c */
+    uint64_t dependent_ids[2];          /* the files that the request in flight writes to or gives a name, or 0 */
+    uint64_t handle;                    /* open_file.writeback */
+    struct write_buffer_change *change; /* the buffered change that the call sends */
+    uint64_t last_change;               /* setattr: the number of the last change that was buffered before it */
+    struct writeback_waiter *waiter;    /* set while the call waits for buffered changes */
+};
+
+/* The calls with a deadline, earliest first. */
+struct fs_deadlines {
+    struct fs_call *first, *last;
+    uv_timer_t timer; /* fires at the earliest deadline */
+};
+
+/* The interface through which a write buffer (writeback.h) takes part in the calls of programs. */
+struct fs_buffer_ops {
+    /* Runs before a request is sent. Returns true if the request has to wait for buffered changes. The request is then
+     * copied, and passed to fs_resume later. Otherwise *ret_error is 0, or the error with which the request fails. */
+    bool (*delay)(struct fs_call *call, const struct kv_request *request, int *ret_error);
+    /* Ends the wait of a call, without calling fs_resume. */
+    void (*cancel)(struct fs_call *call);
+    /* Runs when the kernel has forgotten an inode. */
+    void (*forget)(struct fs *fs, uint64_t id);
+};
+
+/* The calls of a mount, which submit.c manages. */
+struct fs_calls {
+    struct fs_call *unused, *allocated;
+    size_t count;               /* calls allocated so far, either in progress or in the free list */
+    struct fs_call *awaiting;   /* calls that wait for the notifier */
+    uint32_t signal_timeout_ms; /* how long a call continues after an unknown signal */
+    uint64_t requests;          /* requests to the store; with a server, each is a round trip */
+    bool (*awaits_store)(const struct kernel_request *req); /* fs_awaits_store, for the modules that submit.c calls */
+};
+
+/* What the lower folders use of writeback.h. Valid while fs.writeback is set. */
+struct fs_buffer {
+    const struct fs_buffer_ops *ops;
+    struct kv_reply failure; /* scratch space for an error from ops->delay */
+    struct write_buffer *changes;
+};
+
+struct fs {
+    struct backend *backend;     /* borrowed */
+    struct kernel_conn *conn;    /* borrowed; set by store_driver_attach */
+    const struct client *client; /* borrowed; NULL unless the mount of a server is running */
+    char mountpoint[4096];       /* empty if unknown */
+    char device_number[32];      /* the file system's device number, such as "0:39"; empty if unknown */
+    /* borrowed; if NULL, nothing is invalidated and the kernel may show stale data for a while */
+    struct notifier *notifier;
+    struct pending_names pending_names;
+    struct cache_lease lease;
+    bool caches_entries; /* the kernel may cache dentries (recalls.h) */
+    /* The mount reads from a replica, which lags slightly and sends no recalls. The kernel therefore caches each reply
+     * only for FS_REPLICA_CACHE_MS. */
+    bool from_replica;
+    bool no_negative_dentries; /* the kernel must not cache negative lookups (kernel.h) */
+    struct bytes subdir;       /* the key of the mounted directory; empty for the whole store (subdir.h) */
+    bool submounts;            /* other file systems may be mounted inside, so no dentries are cached (recalls.h) */
+    /* counts recalls and gains or losses of leases (fs_is_overtaken) */
+    uint64_t recall_count;
+    struct lock_release *lock_release; /* NULL if the kernel manages locks, for this host only */
+    struct recalls *recalls;           /* NULL for an embedded store */
+    struct writeback *writeback;       /* NULL for an embedded store */
+    bool buffers_writes;               /* the option writeback */
+    bool forces_direct_io;             /* the option direct_io */
+    struct meta_cache meta_cache;
+    struct prefetcher prefetcher;
+    struct kv_reply cached_reply; /* the last reply from meta_cache */
+    struct kv_request request;    /* scratch space for adding options to a request */
+    struct attr_view view;
+    bool syncs_writes; /* the mount options sync and dirsync: a write completes only when it is on disk */
+    /* With an embedded store, finds an inode's key for the trace, like tree_key_of. Otherwise NULL. */
+    int (*find_key)(void *user, uint64_t id, char *out);
+    void *find_key_user;
+    struct busy_poll busy;
+    uint64_t setid_pending_id; /* an inode whose set-id bits the next write must clear (ops_inode.c) */
+    struct lookup_counts inodes;
+    struct open_files open_files; /* empty unless fs_has_handles */
+    struct dentries dentries;
+    atomic_int follower_thread; /* the worker of dir_follower.h while it is inside the mount, or 0 */
+    struct kept_reads kept_reads;
+    struct releases releases;
+    struct inuse_replies inuse;
+    struct kv_attr root; /* the root's last known attributes */
+    struct buf scratch;  /* a buffer for listings and xattr names */
+    struct buf groups;   /* the groups of the last identified caller (caller.h) */
+    struct fs_deadlines deadlines;
+    struct fs_calls calls;
+    struct fs_buffer buffer;
+    /* These point into struct fs_modules. */
+    struct attr_barrier *barrier;
+    struct contended_dirs *contended_dirs;
+    struct control_files *control;
+    struct direct_io *direct_io;
+    struct inode_refresh *refresh;
+    struct lease_wait *lease_wait;
+    struct moved_dirs *moved_dirs;
+    struct trace *trace;
+    struct unleased_names *unleased_names;
+    struct call_meter *meter;
+    const size_t *trace_readers; /* trace->reader_count */
+};
+
+static inline struct fs *fs_of(struct kernel_request *req) { return req->conn->fs; }
+
+/* Returns whether the kernel reports each open and close of a file, for locks, writeback or direct_io. */
+static inline bool fs_has_handles(const struct fs *fs)
+{
+    return fs->buffers_writes || fs->forces_direct_io || (fs->lock_release && !fs->from_replica);
+}
+
+/* Returns whether the leases are valid, so that the mount's cache may be used. Checks the clock, because the leases
+ * may have expired while kvfs was stopped or the host was suspended, before the loop has noticed. */
+static inline bool fs_has_leases(const struct fs *fs)
+{
+    return fs->lease.is_held && cache_lease_is_valid(&fs->lease, clock_now_ms());
+}
+static inline bool fs_has_no_xattrs(struct fs *fs, uint64_t id)
+{
+    return fs_has_leases(fs) && meta_cache_has_no_xattrs(&fs->meta_cache, id);
+}
+/* Returns whether the mount tracks dentries. Only with a server can dentries stay cached without a recall, and only a
+ * primary holds inodes for a mount. */
+static inline bool fs_records_dentries(const struct fs *fs) { return fs->recalls && !fs->from_replica; }
+/* A mount of a replica also records dentries while it is traced, because the trace has no other source of paths. */
+static inline bool fs_records_names(const struct fs *fs)
+{
+    return fs_records_dentries(fs) || (fs->from_replica && *fs->trace_readers);
+}
+/* Returns whether the kernel has the inode, or is about to create it from a reply. */
+static inline bool fs_kernel_has_inode(const struct fs *fs, uint64_t id)
+{
+    return id == FUSE_ROOT_ID || lookup_counts_get(&fs->inodes, id);
+}
+/* Returns whether the file has a handle. A mapping keeps its handle. */
+static inline bool fs_is_open(const struct fs *fs, uint64_t id) { return open_files_find_inode(&fs->open_files, id); }
+/* Applies the buffered changes to an inode's attributes. Returns true if there are any, in which case the kernel must
+ * not cache the result. */
+static inline bool fs_apply_buffered(const struct fs *fs, struct kv_attr *attr)
+{
+    return fs->writeback && write_buffer_apply(fs->buffer.changes, attr);
+}
+static inline bool fs_is_dirty(const struct fs *fs, uint64_t id)
+{
+    return fs->writeback && write_buffer_is_dirty(fs->buffer.changes, id);
+}
+
+#endif

@@ -1,0 +1,715 @@
+#include "fsd/writeback/writeback.h"
+
+#include "fsd/cache/logged_path.h"
+#include "fsd/host/proc_fd.h"
+#include "fsd/locks/lock_release.h"
+#include "fsd/request/call.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdlib.h>
+
+enum { WAITER_IDS = 4 }; /* a rename involves two directories and two inodes */
+
+/* A call, or an unlock that has no caller, that waits for the changes up to `number`. */
+struct writeback_waiter {
+    TAILQ_ENTRY(writeback_waiter) link;
+    uint64_t ids[WAITER_IDS];
+    uint64_t number;
+    struct fs_call *call; /* NULL if `request` is an unlock without a caller */
+    bool changes_locks;
+    bool has_request;
+    bool is_rewrite; /* the call is a write that is in the buffer itself */
+    struct kv_request request;
+    char bytes[]; /* the memory that `request` points to */
+};
+
+static struct write_buffer_handle *handle_of(uint64_t fh) { return (struct write_buffer_handle *)(uintptr_t)fh; }
+
+static bool has_lost_lock(const struct fs *fs, uint64_t id)
+{
+    return fs->lock_release && locks_has(&fs->lock_release->held.lost, id);
+}
+
+/* --- sending --- */
+
+static void on_timer(uv_timer_t *timer);
+
+static void run_soon(struct writeback *writeback) { uv_timer_start(&writeback->timer, on_timer, 0, 0); }
+
+/* The inode's error is kept until newer ones displace it. Lost writes have their own ring. */
+static void writeback_forget(struct fs *fs, uint64_t id)
+{
+    struct writeback *writeback = fs->writeback;
+    bool has_error = write_buffer_peek_error(&writeback->buffer, id), is_short = writeback_may_be_short(fs, id);
+    if (is_short && !has_error) /* no writer is left */
+        write_buffer_on_emptied(&writeback->buffer, id, UINT64_MAX);
+    if (is_short || !has_error)
+        return;
+    for (size_t i = 0; i < WRITEBACK_FORGOTTEN_MAX; i++)
+        if (writeback->forgotten[i] == id)
+            return;
+    uint64_t *oldest = &writeback->forgotten[writeback->next_forgotten++ % WRITEBACK_FORGOTTEN_MAX];
+    if (*oldest && !fs_kernel_has_inode(fs, *oldest))
+        write_buffer_on_emptied(&writeback->buffer, *oldest, UINT64_MAX);
+    *oldest = id;
+}
+
+static int save_change(void *user, const struct write_buffer_change *change)
+{
+    struct writeback *writeback = user;
+    return recovery_file_append(&writeback->recovery, (uint32_t)change->number, &change->request);
+}
+
+/* The kernel has the data of a failed change in its page cache, and its attributes in the inode. */
+static void report_loss(struct writeback *writeback, uint64_t id, struct write_buffer_loss loss, int error,
+                        bool may_be_applied)
+{
+    struct fs *fs = writeback->fs;
+    struct logged_path path;
+    bool is_saved = !loss.save_error;
+    if (!loss.changes)
+        return;
+    writeback->lost.changes += loss.changes;
+    writeback->lost.bytes += loss.bytes;
+    log_error("cannot write back inode %" PRIu64 " (%s): %s; %s%zu buffered changes with %zu bytes%s%s%s", id,
+              logged_path_find(&fs->dentries, id, &path), error_text(error), may_be_applied ? "" : "discarded ",
+              loss.changes, loss.bytes, may_be_applied ? " may or may not have been applied" : "",
+              is_saved ? "; saved in " : "", is_saved ? writeback->recovery.path : "");
+    if (!is_saved)
+        log_error("cannot save buffered changes in %s: %s", writeback->recovery.path, error_text(loss.save_error));
+    fs_drop_unwritten(fs, id, 0, 0);
+    if (!fs_kernel_has_inode(fs, id))
+        writeback_forget(fs, id);
+}
+
+static void advance(struct writeback *writeback, bool is_closing);
+static void send_change(struct writeback *writeback, struct write_buffer_change *change);
+
+static void cancel_change(const struct write_buffer_change *change, int error)
+{
+    struct fs_call *call = change->user;
+    backend_cancel(call->fs->backend, &call->call, error);
+}
+
+static const struct kv_request *finish_change(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct fs *fs = call->fs;
+    struct writeback *writeback = fs->writeback;
+    int error = reply->error == -ENOENT ? -ESTALE : reply->error;
+    struct write_buffer_loss sent = {.changes = 1, .bytes = call->change->size};
+    if (error == -ERANGE && call->change->min_size && !(error = write_buffer_on_short_file(call->change))) {
+        send_change(writeback, call->change);
+        return NULL;
+    }
+    if (error == -ETIMEDOUT || error == -ENOTCONN) /* the backend would send the later writes after a reconnect */
+        write_buffer_visit_dependents(call->change, cancel_change, error);
+    struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
+    fs_record_write(call, reply, 0);
+    bool is_cancelled = error == -ECANCELED || (error == -EIO && writeback_may_be_short(fs, call->id));
+    if (error == -ETIMEDOUT || error == -ENOTCONN || is_cancelled || error == KV_UNCERTAIN) { /* no reply */
+        sent.save_error = loss.save_error;
+        report_loss(writeback, call->id, sent, error, true);
+        loss.changes -= sent.changes;
+        loss.bytes -= sent.bytes;
+    }
+    report_loss(writeback, call->id, loss, error, false);
+    /* The reply to an earlier lookup may still arrive with older attributes. This makes the kernel discard them. */
+    if (!write_buffer_is_dirty(&writeback->buffer, call->id))
+        kernel_notify_attrs(fs->conn, ino_of_id(call->id));
+    if (writeback->is_sending)
+        run_soon(writeback);
+    else
+        advance(writeback, error == -ECANCELED);
+    return NULL;
+}
+
+static void fail_change(struct writeback *writeback, struct write_buffer_change *change, int error)
+{
+    uint64_t id = change->request.inode.id;
+    report_loss(writeback, id, write_buffer_complete(&writeback->buffer, change, error), error, false);
+}
+
+static void send_change(struct writeback *writeback, struct write_buffer_change *change)
+{
+    struct fs *fs = writeback->fs;
+    struct fs_call *call = fs_call_buffered(fs, finish_change, change->request.inode.id);
+    if (!call) {
+        fail_change(writeback, change, -ENOMEM);
+        run_soon(writeback);
+        return;
+    }
+    call->change = change;
+    call->dependent_ids[0] = call->id;
+    change->user = call;
+    writeback->requests++;
+    struct kv_request request = change->request;
+    if (change->min_size) {
+        request.options |= KV_OPT_SIZE;
+        request.size = change->min_size;
+    }
+    fs_submit_buffered(call, &request);
+}
+
+/* Sends the changes that are due, and starts the timer for the others. Resumes no waiter. */
+static void send_due(struct writeback *writeback)
+{
+    struct write_buffer_change *change;
+    int64_t now_ms = (int64_t)uv_now(writeback->timer.loop);
+    int64_t deadline_ms = write_buffer_expire(&writeback->buffer, now_ms);
+    if (deadline_ms && !uv_is_active((uv_handle_t *)&writeback->timer))
+        uv_timer_start(&writeback->timer, on_timer, (uint64_t)(deadline_ms - now_ms), 0);
+    writeback->buffer.is_serial = !free_space_is_ample(&writeback->space);
+    writeback->is_sending = true;
+    while ((change = write_buffer_next(&writeback->buffer)))
+        send_change(writeback, change);
+    writeback->is_sending = false;
+}
+
+void writeback_send_all(struct fs *fs)
+{
+    if (!fs->writeback)
+        return;
+    write_buffer_expire(&fs->writeback->buffer, INT64_MAX);
+    send_due(fs->writeback);
+}
+
+/* Returns the file whose earlier contents the request builds on, or 0. */
+static uint64_t written_id(const struct kv_request *request)
+{
+    enum kv_op op = request->op;
+    bool resizes = op == KV_OP_SETATTR && request->options & KV_OPT_SIZE && request->size;
+    if (op == KV_OP_WRITE || op == KV_OP_APPEND || op == KV_OP_FALLOCATE || resizes)
+        return request->inode.id;
+    return op == KV_OP_COPY ? request->target.id : 0;
+}
+
+/* Returns an earlier change's error if the request would skip a gap, or change contents that should have been
+ * truncated. Otherwise returns 0. */
+static int write_error(struct writeback *writeback, const struct kv_request *request)
+{
+    uint64_t id = written_id(request);
+    int error = id ? write_buffer_write_error(&writeback->buffer, id) : 0;
+    return error ? error : write_buffer_check_gap(&writeback->buffer, id ? id : request->inode.id, request);
+}
+
+/* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */
+static bool has_lock_waiter(const struct writeback *writeback, uint64_t id)
+{
+    const struct writeback_waiter *waiter = TAILQ_FIRST(&writeback->waiters);
+    while (waiter && !(waiter->changes_locks && waiter->ids[0] == id))
+        waiter = TAILQ_NEXT(waiter, link);
+    return waiter;
+}
+
+static bool may_buffer(struct writeback *writeback, uint64_t id)
+{
+    return writeback->fs->buffers_writes && !write_buffer_may_be_short(&writeback->buffer, id) &&
+           !writeback->is_stopping && !writeback->fs->syncs_writes && !has_lost_lock(writeback->fs, id) &&
+           !has_lock_waiter(writeback, id) && !recovery_file_is_full(&writeback->recovery);
+}
+
+static bool has_space(const struct writeback *writeback, const struct kv_request *request)
+{
+    return request->value.len <= free_space_budget(&writeback->space);
+}
+
+static bool add_change(struct writeback *writeback, const struct kv_request *request)
+{
+    struct fs *fs = writeback->fs;
+    int64_t now_ms = (int64_t)uv_now(writeback->timer.loop);
+    struct kv_request change = *request;
+    bool changes_data = request->op != KV_OP_SETATTR || request->options & KV_OPT_SIZE;
+    if (changes_data && fs->lock_release && locks_has(&fs->lock_release->held.locks, request->inode.id))
+        change.options |= KV_OPT_LOCKED;
+    if (!write_buffer_is_dirty(&writeback->buffer, request->inode.id)) {
+        const struct kv_attr *cached = fs_cached_attr(fs, request->inode.id, false);
+        write_buffer_set_stored_size(&writeback->buffer, request->inode.id, cached ? cached->size : 0);
+    }
+    if (!write_buffer_add(&writeback->buffer, &change, now_ms, clock_real_ns(clock_system())))
+        return false;
+    free_space_on_buffered(&writeback->space, request->value.len);
+    return true;
+}
+
+bool writeback_add(struct kernel_request *req, const struct kv_request *request, uint64_t fh)
+{
+    struct fs *fs = fs_of(req);
+    struct writeback *writeback = fs->writeback;
+    uint64_t id = request->inode.id;
+    if (!writeback || !may_buffer(writeback, id))
+        return false;
+    uint32_t thread = (uint32_t)req->caller.pid;
+    bool truncates = request->options & KV_OPT_SIZE;
+    if (write_error(writeback, request))
+        return false; /* writeback_delay rejects it */
+    /* The setattr for O_TRUNC does not name the open file. */
+    struct write_buffer_handle *handle =
+        truncates && !fh ? write_buffer_find_handle(&writeback->buffer, id, thread) : handle_of(fh);
+    if (handle && handle->error)
+        return false; /* as in NFS, so that a program notices a lasting failure before it closes the file */
+    if (!has_space(writeback, request) || !add_change(writeback, request))
+        return false;
+    if (handle) {
+        handle->has_truncated = truncates;
+        handle->truncator = thread;
+    } else if (truncates) {
+        write_buffer_flush(&writeback->buffer, id, true); /* no close will follow */
+    }
+    send_due(writeback);
+    return true;
+}
+
+/* --- waiting --- */
+
+static bool is_flushed(const struct writeback *writeback, const uint64_t ids[WAITER_IDS], uint64_t number)
+{
+    for (size_t i = 0; i < WAITER_IDS; i++)
+        if (ids[i] && !write_buffer_is_flushed(&writeback->buffer, ids[i], number))
+            return false;
+    return true;
+}
+
+/* Returns true if a change of one of the inodes has to be waited for. */
+static bool flush(struct writeback *writeback, const uint64_t ids[WAITER_IDS], bool with_truncation)
+{
+    for (size_t i = 0; i < WAITER_IDS; i++)
+        if (ids[i])
+            write_buffer_flush(&writeback->buffer, ids[i], with_truncation);
+    return !is_flushed(writeback, ids, writeback->buffer.last_number);
+}
+
+/* Returns NULL if memory runs out. `request` may be NULL. */
+static struct writeback_waiter *add_waiter(struct writeback *writeback, const uint64_t ids[WAITER_IDS],
+                                           const struct kv_request *request)
+{
+    struct kv_request copy = request ? *request : (struct kv_request){0};
+    struct bytes *parts[] = {&copy.inode.name, &copy.target.name, &copy.name, &copy.value, &copy.groups};
+    size_t count = sizeof parts / sizeof parts[0], len = 0;
+    for (size_t i = 0; i < count; i++)
+        len += parts[i]->len;
+    struct writeback_waiter *waiter = malloc(sizeof *waiter + len);
+    if (!waiter)
+        return NULL;
+    *waiter = (struct writeback_waiter){.number = writeback->buffer.last_number, .has_request = request};
+    memcpy(waiter->ids, ids, sizeof waiter->ids);
+    for (size_t i = 0, at = 0; i < count; at += parts[i++]->len)
+        if (parts[i]->len)
+            parts[i]->data = memcpy(waiter->bytes + at, parts[i]->data, parts[i]->len);
+    waiter->request = copy;
+    waiter->changes_locks = request && (copy.op == KV_OP_LOCK || copy.op == KV_OP_UNLOCK);
+    TAILQ_INSERT_TAIL(&writeback->waiters, waiter, link);
+    return waiter;
+}
+
+/* Returns true if the call waits. Otherwise it has nothing to wait for, or *ret_error is set. */
+static bool suspend(struct fs_call *call, const uint64_t ids[WAITER_IDS], bool with_truncation,
+                    const struct kv_request *request, int *ret_error)
+{
+    struct writeback *writeback = call->fs->writeback;
+    if (!flush(writeback, ids, with_truncation))
+        return false;
+    writeback->waits++;
+    call->waiter = add_waiter(writeback, ids, request);
+    if (call->waiter)
+        call->waiter->call = call;
+    else
+        *ret_error = -ENOMEM;
+    send_due(writeback);
+    return call->waiter;
+}
+
+/* Another process may have received the file's error, so the next write of each handle fails too. */
+static bool take_loss(const struct fs_call *call, uint64_t id)
+{
+    struct write_buffer_handle *handle = handle_of(open_files_find_writeback(&call->fs->open_files, call->req->fh));
+    bool fails = handle && handle->fails_next_write && handle->error;
+    if (fails)
+        handle->fails_next_write = false;
+    return write_buffer_check_loss(&call->fs->writeback->buffer, id) || fails;
+}
+
+/* Returns the error with which a request fails because of an earlier change, or 0. A file whose changes have failed
+ * must not get a new name unnoticed. The kernel would retry a rename or link after ESTALE. */
+static int take_request_error(struct fs_call *call, const struct kv_request *request)
+{
+    struct write_buffer *buffer = &call->fs->writeback->buffer;
+    uint64_t *ids = call->dependent_ids;
+    ids[0] = written_id(request);
+    /* The kernel would discard a rejected page, and skip the FSYNC that reports and clears a loss. */
+    if (call->is_mapped)
+        return write_buffer_write_error(buffer, call->id);
+    if (ids[0] && take_loss(call, ids[0]))
+        return -EIO;
+    bool may_pad = (request->op == KV_OP_COPY && request->target_offset) ||
+                   (request->op == KV_OP_FALLOCATE && !(request->options & (KV_OPT_KEEP_SIZE | KV_OPT_HOLE)));
+    if (may_pad && write_buffer_may_be_short(buffer, ids[0]))
+        return -EOPNOTSUPP; /* these cannot be conditional; the kernel or the C library falls back to writes */
+    if (request->op != KV_OP_RENAME && request->op != KV_OP_LINK)
+        return write_error(call->fs->writeback, request);
+    ids[0] = request->op == KV_OP_RENAME ? call->dentry.id : request->inode.id;
+    ids[1] = request->options & KV_OPT_EXCHANGE ? call->target.id : 0;
+    int error = write_buffer_take_error(buffer, ids[0]);
+    if (!error)
+        error = write_buffer_take_error(buffer, ids[1]);
+    return error == -ESTALE ? -EIO : error;
+}
+
+/* On a nearly full store, the first write after a held truncation is still merged with it, so that a failure leaves the
+ * old contents. Returns true if the request is such a write and has been buffered. Its call must await the result. */
+static bool add_rewrite(struct writeback *writeback, const struct kv_request *request)
+{
+    uint64_t id = request->inode.id;
+    return (request->op == KV_OP_WRITE || request->op == KV_OP_APPEND) && !has_space(writeback, request) &&
+           !request->offset && !(request->options & ~(uint64_t)KV_OPT_DROP_SETID) &&
+           write_buffer_holds_truncation(&writeback->buffer, id) && may_buffer(writeback, id) &&
+           add_change(writeback, request);
+}
+
+static bool has_prefix(struct bytes name, const char *prefix)
+{
+    return name.len >= strlen(prefix) && memcmp(name.data, prefix, strlen(prefix)) == 0;
+}
+
+/* The kernel and the C library query attributes between a truncation and the first write. The replies do not depend on
+ * a held truncation, or have it applied. The kernel also queries security.capability, which depends on no change. */
+static bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error)
+{
+    if (!call->fs->buffers_writes) {
+        *ret_error = take_request_error(call, request);
+        return false;
+    }
+    const uint64_t ids[WAITER_IDS] = {request->inode.id, request->target.id, call->dentry.id, call->target.id};
+    bool is_xattr = request->op == KV_OP_GETXATTR, is_virtual = is_xattr && has_prefix(request->name, "user.kv.");
+    bool is_query = request->op == KV_OP_STAT || request->op == KV_OP_LISTXATTR || (is_xattr && !is_virtual);
+    *ret_error = 0;
+    if (request->op == KV_OP_STATFS) /* its inode only selects the shards */
+        return false;
+    if (request->op == KV_OP_UNLOCK || (is_xattr && has_prefix(request->name, "security.")))
+        return false; /* an unlock has waited before it was recorded */
+    free_space_on_request(&call->fs->writeback->space, request);
+    if (add_rewrite(call->fs->writeback, request)) {
+        if (suspend(call, ids, true, NULL, ret_error))
+            call->waiter->is_rewrite = true;
+        return call->waiter;
+    }
+    if (suspend(call, ids, !is_query, request, ret_error))
+        return true;
+    if (!*ret_error)
+        *ret_error = take_request_error(call, request);
+    return false;
+}
+
+bool writeback_await_unlock(struct fs_call *call, int *ret_error)
+{
+    *ret_error = 0;
+    if (!call->fs->writeback || !suspend(call, (uint64_t[WAITER_IDS]){call->id}, true, NULL, ret_error))
+        return false;
+    call->waiter->changes_locks = true;
+    return true;
+}
+
+static void writeback_cancel(struct fs_call *call)
+{
+    TAILQ_REMOVE(&call->fs->writeback->waiters, call->waiter, link);
+    free(call->waiter);
+    call->waiter = NULL;
+}
+
+/* This may run while a request is being prepared, so the changes are sent later. */
+bool writeback_delay_unlock(void *user, const struct kv_request *unlock)
+{
+    struct fs *fs = user;
+    const uint64_t ids[WAITER_IDS] = {unlock->inode.id};
+    if (!fs->writeback || has_lost_lock(fs, ids[0]) || !flush(fs->writeback, ids, true))
+        return false;
+    if (!add_waiter(fs->writeback, ids, unlock))
+        log_error("cannot unlock a file: out of memory; it stays locked until the file system is unmounted");
+    run_soon(fs->writeback);
+    return true;
+}
+
+static void resume(struct writeback *writeback, struct writeback_waiter *waiter, bool is_closing)
+{
+    struct fs_call *call = waiter->call;
+    const struct kv_request *request = waiter->has_request ? &waiter->request : NULL;
+    TAILQ_REMOVE(&writeback->waiters, waiter, link);
+    if (call) {
+        call->waiter = NULL;
+        writeback_add_condition(writeback->fs, &waiter->request);
+        int error = waiter->is_rewrite ? write_buffer_peek_error(&writeback->buffer, call->id) : 0;
+        fs_resume(call, request, is_closing ? -ECANCELED : request ? take_request_error(call, request) : error);
+    } else if (!is_closing) {
+        lock_release_resume_unlock(writeback->fs->lock_release, request);
+    }
+    free(waiter);
+}
+
+static void end_stop(struct writeback *writeback)
+{
+    void (*on_stopped)(void *user) = writeback->on_stopped;
+    writeback->on_stopped = NULL;
+    uv_timer_stop(&writeback->stop_timer);
+    if (on_stopped)
+        on_stopped(writeback->user);
+}
+
+static void on_stop_timer(uv_timer_t *timer) { end_stop(timer->data); }
+
+static struct writeback_waiter *first_flushed(const struct writeback *writeback)
+{
+    struct writeback_waiter *waiter = TAILQ_FIRST(&writeback->waiters);
+    while (waiter && !is_flushed(writeback, waiter->ids, waiter->number))
+        waiter = TAILQ_NEXT(waiter, link);
+    return waiter;
+}
+
+/* Sends what is due, and resumes the waiters that it has unblocked. A backend that is closing accepts no request. */
+static void advance(struct writeback *writeback, bool is_closing)
+{
+    struct write_buffer_change *change;
+    struct writeback_waiter *waiter;
+    while (is_closing && (change = write_buffer_next(&writeback->buffer)))
+        fail_change(writeback, change, -ECANCELED);
+    if (!is_closing)
+        send_due(writeback);
+    while ((waiter = first_flushed(writeback)))
+        resume(writeback, waiter, is_closing);
+    if (writeback->on_stopped && !writeback->buffer.changes)
+        uv_timer_start(&writeback->stop_timer, on_stop_timer, 0, 0); /* not inside the backend's callback */
+}
+
+static void on_timer(uv_timer_t *timer) { advance(timer->data, false); }
+
+/* --- open files --- */
+
+uint64_t writeback_open(struct fs *fs, uint64_t id, uint32_t thread)
+{
+    return (uintptr_t)write_buffer_open(&fs->writeback->buffer, id, thread);
+}
+
+void writeback_release(struct fs *fs, uint64_t id, uint64_t fh)
+{
+    struct write_buffer_handle *handle = handle_of(fh);
+    if (!handle)
+        return;
+    if (handle->has_truncated && write_buffer_holds_truncation(&fs->writeback->buffer, id)) {
+        write_buffer_flush(&fs->writeback->buffer, id, true);
+        run_soon(fs->writeback);
+    }
+    write_buffer_release(handle);
+}
+
+/* Returns whether a close must send the file's held truncation, because no write can follow it. A thread has a
+ * duplicate left if it has more descriptors of the file than its other opens explain. Threads in another PID
+ * namespace all have the id 0, so any of their handles may be the one that has truncated. */
+static bool ends_truncation(struct fs *fs, uint64_t id, const struct write_buffer_handle *handle)
+{
+    uint32_t thread = handle->truncator;
+    if (!handle->opener)
+        return true;
+    return handle->has_truncated && write_buffer_holds_truncation(&fs->writeback->buffer, id) &&
+           proc_fd_count_writers(thread, id) <= write_buffer_count_siblings(handle, thread);
+}
+
+/* The handle keeps its error, because nothing checks the result of the closes at exit(2), execve(2) and dup2(2). */
+static const struct kv_request *finish_close(struct fs_call *call, const struct kv_reply *reply)
+{
+    int error = reply->error;
+    if (!error) {
+        int unreported = writeback_report_error(call->fs, call->id);
+        struct write_buffer_handle *handle = handle_of(call->handle);
+        error = handle->error = handle->error ? handle->error : unreported;
+    }
+    kernel_reply_error(call->req, error ? error_to_errno(error) : 0);
+    return NULL;
+}
+
+void writeback_close_file(struct kernel_request *req, uint64_t id, uint64_t fh)
+{
+    struct fs *fs = fs_of(req);
+    struct fs_call *call = fs_call(req, finish_close, id);
+    if (!call)
+        return;
+    call->handle = fh;
+    bool with_truncation = ends_truncation(fs, id, handle_of(fh));
+    int error = 0;
+    if (!suspend(call, (uint64_t[WAITER_IDS]){id}, with_truncation, NULL, &error)) {
+        fs_resume(call, NULL, error);
+        return;
+    }
+    fs_set_deadline(call, -EINTR); /* polls, because the kernel does not interrupt the closes of a killed process */
+    fs_allow_interrupt(call);
+}
+
+int writeback_take_error(struct fs *fs, uint64_t id, uint64_t handle)
+{
+    int error = fs->writeback ? write_buffer_take_error(&fs->writeback->buffer, id) : 0;
+    if (!handle || !handle_of(handle)->error)
+        return error;
+    error = handle_of(handle)->error;
+    handle_of(handle)->error = 0;
+    return error;
+}
+
+int writeback_report_error(struct fs *fs, uint64_t id)
+{
+    return fs->writeback ? write_buffer_report_error(&fs->writeback->buffer, id) : 0;
+}
+
+void writeback_on_lock_loss(struct fs *fs, uint64_t id)
+{
+    if (!fs->writeback)
+        return;
+    report_loss(fs->writeback, id, write_buffer_discard(&fs->writeback->buffer, id, KV_LOCKLOST), KV_LOCKLOST, false);
+    run_soon(fs->writeback);
+}
+
+/* --- writes that the store has lost --- */
+
+static void add_lost_id(struct writeback *writeback, uint64_t id)
+{
+    size_t index = writeback->lost_files++ % WRITEBACK_LOST_MAX;
+    if (!writeback->lost_ids && !(writeback->lost_ids = calloc(WRITEBACK_LOST_MAX, sizeof id)))
+        return;
+    uint64_t oldest = writeback->lost_ids[index];
+    if (oldest && !fs_kernel_has_inode(writeback->fs, oldest))
+        write_buffer_on_emptied(&writeback->buffer, oldest, UINT64_MAX);
+    writeback->lost_ids[index] = id;
+}
+
+static void fail_lost_file(struct writeback *writeback, uint64_t id)
+{
+    struct fs *fs = writeback->fs;
+    struct logged_path path;
+    add_lost_id(writeback, id);
+    log_error("the store may have lost changes of inode %" PRIu64 " (%s); check it, or write it again", id,
+              id == ROOT_ID ? "." : logged_path_find(&fs->dentries, id, &path));
+    if (!write_buffer_mark_lost(&writeback->buffer, id, fs_has_handles(fs)))
+        log_error("cannot report that loss to programs: out of memory");
+    report_loss(writeback, id, write_buffer_discard(&writeback->buffer, id, -EIO), -EIO, false);
+    for (struct fs_call *call = fs->calls.allocated; call; call = call->next_allocated)
+        if (call->dependent_ids[0] == id || call->dependent_ids[1] == id)
+            backend_cancel(fs->backend, &call->call, -EIO);
+    run_soon(writeback);
+}
+
+/* A change that is already buffered or submitted has no condition, so it could leave a hole. */
+static void guard_file(struct fs *fs, uint64_t id)
+{
+    const struct fs_call *call = fs->calls.allocated;
+    while (call && call->dependent_ids[0] != id)
+        call = call->next_allocated;
+    if (call || fs_is_dirty(fs, id))
+        fail_lost_file(fs->writeback, id);
+    else if (fs_kernel_has_inode(fs, id))
+        write_buffer_mark_short(&fs->writeback->buffer, id, fs_has_handles(fs));
+}
+
+static bool has_pending_loss(const struct fs *fs, const struct open_file *file)
+{
+    const struct write_buffer_handle *handle = handle_of(file->writeback);
+    return handle && handle->fails_next_write && handle->error &&
+           write_buffer_peek_error(&fs->writeback->buffer, file->inode->id);
+}
+
+/* On a mount without handles, any inode that the kernel references may be open. */
+static void on_untracked_loss(struct fs *fs, bool is_unverified)
+{
+    const struct open_file *file;
+    log_error("the store may also have lost older changes, of more files than this mount tracks");
+    LIST_FOREACH(file, &fs->open_files.writers, writer_link)
+        if (!is_unverified && !has_pending_loss(fs, file))
+            fail_lost_file(fs->writeback, file->inode->id);
+    for (size_t i = 0; i < fs->inodes.capacity; i++)
+        if (fs->inodes.entries[i].id && !writeback_may_be_short(fs, fs->inodes.entries[i].id))
+            guard_file(fs, fs->inodes.entries[i].id);
+}
+
+void writeback_on_write_loss(struct fs *fs, uint64_t id, bool is_unverified)
+{
+    struct logged_path path;
+    if (!fs->writeback)
+        return;
+    if (!id) {
+        on_untracked_loss(fs, is_unverified);
+    } else if (is_unverified) {
+        log_warning("the store cannot show that it has the synced changes of inode %" PRIu64 " (%s); check it", id,
+                    id == ROOT_ID ? "." : logged_path_find(&fs->dentries, id, &path));
+        guard_file(fs, id);
+    } else {
+        fail_lost_file(fs->writeback, id);
+    }
+}
+
+bool writeback_may_be_short(const struct fs *fs, uint64_t id)
+{
+    return fs->writeback && write_buffer_may_be_short(&fs->writeback->buffer, id);
+}
+
+void writeback_add_condition(const struct fs *fs, struct kv_request *request)
+{
+    if (request->op != KV_OP_WRITE || !writeback_may_be_short(fs, request->inode.id))
+        return;
+    request->options |= KV_OPT_SIZE;
+    request->size = request->offset;
+}
+
+int writeback_write_error(const struct fs_call *call, int error)
+{
+    return error == -ERANGE || (fs_errno(call, error) == ESTALE && writeback_may_be_short(call->fs, call->id)) ? -EIO
+                                                                                                               : error;
+}
+
+/* --- lifecycle --- */
+
+void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
+{
+    static const struct fs_buffer_ops ops = {writeback_delay, writeback_cancel, writeback_forget};
+    *writeback = (struct writeback){.fs = fs, .recovery.mountpoint = fs->mountpoint};
+    write_buffer_init(&writeback->buffer);
+    writeback->buffer.on_loss = save_change;
+    writeback->buffer.user = writeback;
+    free_space_init(&writeback->space, loop, fs->backend, &writeback->buffer);
+    TAILQ_INIT(&writeback->waiters);
+    uv_timer_init(loop, &writeback->timer);
+    uv_timer_init(loop, &writeback->stop_timer);
+    writeback->timer.data = writeback->stop_timer.data = writeback;
+    fs->writeback = writeback;
+    fs->buffer.ops = &ops;
+    fs->buffer.changes = &writeback->buffer;
+}
+
+void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void *user), void *user)
+{
+    struct writeback *writeback = fs->writeback;
+    if (writeback) {
+        writeback->is_stopping = true;
+        free_space_stop(&writeback->space);
+    }
+    if (!writeback || !writeback->buffer.changes) {
+        on_stopped(user);
+        return;
+    }
+    writeback->on_stopped = on_stopped;
+    writeback->user = user;
+    uv_timer_start(&writeback->stop_timer, on_stop_timer, timeout_ms, 0);
+    writeback_send_all(fs);
+}
+
+void writeback_close(struct fs *fs)
+{
+    struct writeback *writeback = fs->writeback;
+    if (!writeback)
+        return;
+    advance(writeback, true);
+    free_space_close(&writeback->space);
+    recovery_file_close(&writeback->recovery, writeback->timer.loop);
+    write_buffer_close(&writeback->buffer);
+    free(writeback->lost_ids);
+    uv_close((uv_handle_t *)&writeback->timer, NULL);
+    uv_close((uv_handle_t *)&writeback->stop_timer, NULL);
+    fs->writeback = NULL;
+}
