@@ -44,8 +44,6 @@ static enum bulk_order order_of(enum kv_op op)
     case KV_OP_KEEP:
     case KV_OP_INUSE:
         return BULK_INDEPENDENT;
-    case KV_OP_RELEASE:
-        return BULK_BACKGROUND;
     default:
         return BULK_GLOBAL;
     }

@@ -35,7 +35,6 @@ enum bulk_order {
     BULK_INDEPENDENT, /* ordered like a query, but its reply may be large or late, so it does not measure the route */
     BULK_NAMED,       /* changes only the inodes in `ids` */
     BULK_GLOBAL,      /* may affect other inodes, as a rename does */
-    BULK_BACKGROUND,  /* follows all held changes, and delays no other request */
 };
 
 struct bulk_request {
