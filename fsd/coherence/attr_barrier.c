@@ -16,7 +16,8 @@ enum {
     WARNING_INTERVAL_MS = 60000,
     READ_FETCHES_MAX = 100,
     OPENS_MAX = 4,
-    RESERVED_THREADS = 2, /* for READs and writes, and as many again for repairs that take no lock */
+    RESTART_RECORD_MS = 600000, /* a restarted call may need no repair, which would have cleared its record */
+    RESERVED_THREADS = 2,       /* for READs and writes, and as many again for repairs that take no lock */
     ATTRS = INODE_PERMS | INODE_SIZE,
 };
 
@@ -237,7 +238,8 @@ bool attr_barrier_restart_call(struct attr_barrier *barrier, struct attr_wait *w
     uint64_t now_ms = uv_now(barrier->timer.loop);
     struct attr_restart *last = &barrier->restarts[(unsigned)wait->req->caller.pid % ATTR_BARRIER_RESTARTS];
     for (const struct attr_restart *at = barrier->restarts; at < barrier->restarts + ATTR_BARRIER_RESTARTS; at++)
-        if (at->id == wait->attr.id && wait->since_ms >= at->at_ms + (at == last ? 0 : ATTR_BARRIER_LOCK_MS))
+        if (at->id == wait->attr.id && now_ms - at->at_ms < RESTART_RECORD_MS &&
+            wait->since_ms >= at->at_ms + (at == last ? 0 : ATTR_BARRIER_LOCK_MS))
             return false;
     *last = (struct attr_restart){wait->attr.id, now_ms};
     set_result(wait, ATTR_WAIT_RESTART);

@@ -109,14 +109,15 @@ void unleased_names_on_map(struct fs *fs)
             unleased_names_mark(fs, map->spreads.dirs[i].id);
 }
 
-void unleased_names_on_lookup(struct fs *fs, const struct fs_dentry *dentry)
+bool unleased_names_on_lookup(struct fs *fs, const struct fs_dentry *dentry)
 {
     struct unleased_names *names = fs->unleased_names;
     if (!dentry->dir || !dentries_find(&fs->dentries, dentry->dir, bytes_make(dentry->name, dentry->name_len)))
-        return;
+        return false;
     if (names->recent[names->last_recent].dir != dentry->dir)
         names->last_recent = (names->last_recent + 1) % UNLEASED_NAMES_RECENT;
     names->recent[names->last_recent] = (struct revalidation){dentry->dir, clock_now_ms()};
+    return true;
 }
 
 void unleased_names_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_dentry *to)

@@ -9,7 +9,8 @@
  * Names that were cached before the directory was spread do not, so it becomes unleased at that point.
  *
  * A thread that revalidates a dentry holds no lock, so it may apply an old reply after the dentry was expired. The
- * directories of the last revalidations therefore become unleased again after UNLEASED_NAMES_REPEAT_MS.
+ * directories of the last revalidations therefore become unleased again after UNLEASED_NAMES_REPEAT_MS. In case that
+ * misses the thread, a revalidated dentry times out after UNLEASED_NAMES_TIMEOUT_S.
  *
  * A getattr may hold the lock that the expiry needs, so a small cache is expired right after the reconnect. Rejected:
  * always doing so. Each call would wait for all names, and for any directory that a slow request has locked.
@@ -21,7 +22,12 @@
 
 #include <uv.h>
 
-enum { UNLEASED_NAMES_RECENT = 64, UNLEASED_NAMES_REPEAT_MS = 1000, UNLEASED_NAMES_EAGER_MAX = 1 << 14 };
+enum {
+    UNLEASED_NAMES_RECENT = 64,
+    UNLEASED_NAMES_REPEAT_MS = 1000,
+    UNLEASED_NAMES_EAGER_MAX = 1 << 14,
+    UNLEASED_NAMES_TIMEOUT_S = 60,
+};
 
 struct fs;
 struct fs_dentry;
@@ -55,8 +61,8 @@ void unleased_names_mark(struct fs *fs, uint64_t id);
 void unleased_names_on_map(struct fs *fs);
 /* Call this at each renewal of the cache lease. */
 void unleased_names_on_renewal(struct fs *fs);
-/* Call this before a lookup's reply gives a dentry a timeout. */
-void unleased_names_on_lookup(struct fs *fs, const struct fs_dentry *dentry);
+/* Call this before a lookup's reply gives a dentry a timeout. Returns true if the lookup may be a revalidation. */
+bool unleased_names_on_lookup(struct fs *fs, const struct fs_dentry *dentry);
 /* Call this before the kernel moves a dentry, which keeps its timeout. */
 void unleased_names_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_dentry *to);
 /* Call this before the root shows its last known attributes. */
