@@ -23,7 +23,7 @@ setup() {
     wait_until grep -x 'cache.epochs: 1' "$T/a/.kvfs/stats"
 }
 
-@test "a recall of all names of a directory causes no epoch" {
+@test "one request that creates thousands of names is visible at once, by an epoch" {
     is_long
     [ ! -e "$T/a/dir/last" ]
     [ ! -e "$T/b/dir/last" ]
@@ -35,5 +35,5 @@ pairs = [word for name in [*range(40000), "last"] for word in (f"dir/{name}", "x
 server.sendall(b"*%d\r\n" % (len(pairs) + 1) + "".join(f"${len(w)}\r\n{w}\r\n" for w in ["mset", *pairs]).encode())
 assert server.recv(100) == b"+OK\r\n"' "$T/s.sock"
     [ -e "$T/a/dir/last" ]
-    grep -x 'cache.epochs: 0' "$T/a/.kvfs/stats"
+    grep -x 'cache.epochs: 1' "$T/a/.kvfs/stats"
 }
