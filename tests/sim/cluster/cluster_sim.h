@@ -43,44 +43,44 @@
  * `simulate_cluster --bugs` prints new seeds. */
 #define CLUSTER_BUG_LIST(X)                                                                                            \
     X(REPLIES_EARLY, 52, "a client gets its reply before the record is committed")                                     \
-    X(PEER_REPLIES_EARLY, 265, "another shard gets its reply before the record is committed")                          \
+    X(PEER_REPLIES_EARLY, 537, "another shard gets its reply before the record is committed")                          \
     X(ALWAYS_SAFE, 89, "the migrator treats a freeze or an intent as committed immediately")                           \
-    X(LOSES_RECORD, 19, "a new primary lacks committed records")                                                       \
-    X(SWAPS_ANY_VERSION, 67, "the register accepts a swap that expects an older version")                              \
+    X(LOSES_RECORD, 67, "a new primary lacks committed records")                                                       \
+    X(SWAPS_ANY_VERSION, 99, "the register accepts a swap that expects an older version")                              \
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
     X(RESENDS_WITH_NEW_ID, 9, "a write without a reply is resent under a new id")                                      \
     X(RESENDS_IN_NEW_SESSION, 25, "a write is resent although the session was not resumed")                            \
-    X(RESENDS_OVERWRITES, 1233, "`mset`, `setattr`, `write` and `copy` are resent in a new session")                   \
+    X(RESENDS_OVERWRITES, 64, "`mset`, `setattr`, `write` and `copy` are resent in a new session")                     \
     X(IGNORES_SESSION_ID, 25, "a new session under the old key is mistaken for the old one")                           \
-    X(NEVER_RESENDS, 1, "a write without a reply is neither resent nor failed")                                        \
+    X(NEVER_RESENDS, 17, "a write without a reply is neither resent nor failed")                                       \
     X(REUSES_RESENT_ID, 17, "the next request gets the id of a resent one")                                            \
-    X(FORGETS_SESSION, 1, "a client that reconnects does not resume its session")                                      \
-    X(NO_LOCK_RECLAIM, 5, "a mount does not reclaim its lock at a new primary")                                        \
+    X(FORGETS_SESSION, 33, "a client that reconnects does not resume its session")                                     \
+    X(NO_LOCK_RECLAIM, 149, "a mount does not reclaim its lock at a new primary")                                      \
     X(NO_ROUTING_VERSION, 2, "ESTALE lacks the routing version, so the router does not search")                        \
     X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
-    X(RENAME_OMITS_USER, 21, "the target of a cross-shard rename does not receive the user")                           \
-    X(TREE_OMITS_LOCKS, 604, "a directory reaches another shard without the locks in it")                              \
-    X(TREE_OMITS_FILES, 16, "a directory reaches another shard without its contents")                                  \
+    X(RENAME_OMITS_USER, 37, "the target of a cross-shard rename does not receive the user")                           \
+    X(TREE_OMITS_LOCKS, 700, "a directory reaches another shard without the locks in it")                              \
+    X(TREE_OMITS_FILES, 112, "a directory reaches another shard without its contents")                                 \
     X(SPREADS_UNGATHERED, 6, "a directory is spread over a range that other shards own")                               \
-    X(UNDOES_UNGATHERED, 34, "a spread directory leaves the map while other shards have its names")                    \
+    X(UNDOES_UNGATHERED, 50, "a spread directory leaves the map while other shards have its names")                    \
     X(SHOWS_ONE_PART, 2, "a mount gets a lease on the attributes of one copy of a spread directory")                   \
     X(PURGES_BY_ROOT_NAME, 2, "the purge judges a spread directory's contents by the slot of its name")                \
     X(EXPORTS_BY_ROOT_NAME, 2, "a migration enters a spread directory only if its name migrates")                      \
     X(SYMLINK_SKIPS_CHECK, 3, "after a symlink, the slot is checked only in the root")                                 \
     X(HOME_OMITS_ATTRS, 162, "the name of a spread directory migrates without its attributes")                         \
-    X(EVICTS_IMPORTED, 91, "a target evicts files of the slots that it is importing")                                  \
-    X(EVICTS_FROZEN, 389, "a source evicts files of frozen slots")                                                     \
-    X(EVICTS_RENAMED, 1494, "a source evicts a file that it is renaming to another shard")                             \
+    X(EVICTS_IMPORTED, 334, "a target evicts files of the slots that it is importing")                                 \
+    X(EVICTS_FROZEN, 1217, "a source evicts files of frozen slots")                                                    \
+    X(EVICTS_RENAMED, 2151, "a source evicts a file that it is renaming to another shard")                             \
     X(EVICTS_LOCKED, 513, "a locked file is evicted")                                                                  \
-    X(IGNORES_POLICY, 65, "a shard evicts any file under noeviction and volatile-ttl")                                 \
-    X(STREAM_OMITS_EVICTION, 576, "a migration does not forward the source's evictions")                               \
-    X(EVICTS_WITHOUT_RECALL, 30, "an eviction recalls no lease")                                                       \
+    X(IGNORES_POLICY, 74, "a shard evicts any file under noeviction and volatile-ttl")                                 \
+    X(STREAM_OMITS_EVICTION, 603, "a migration does not forward the source's evictions")                               \
+    X(EVICTS_WITHOUT_RECALL, 93, "an eviction recalls no lease")                                                       \
     X(TARGET_NEVER_EVICTS, 99, "a full cache rejects an import instead of evicting")                                   \
-    X(TARGET_NEVER_YIELDS, 1740, "a full cache rejects an import after one slice of evictions")                        \
+    X(TARGET_NEVER_YIELDS, 2253, "a full cache rejects an import after one slice of evictions")                        \
     X(TARGET_IGNORES_LIMIT, 3, "a full target accepts an import")                                                      \
     X(FULL_TARGET_LOSES_FILE, 1, "a source removes a file that a full target has rejected")                            \
     X(FULL_TARGET_BLOCKS, 1, "a rename that a full target has rejected never ends")                                    \
-    X(FORGETS_USER, 1, "a new primary gives a user all permissions")
+    X(FORGETS_USER, 17, "a new primary gives a user all permissions")
 
 enum cluster_bug {
     CLUSTER_NO_BUG,

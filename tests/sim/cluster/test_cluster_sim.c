@@ -37,7 +37,7 @@ static void seeds_of_rare_races_pass(void **state)
 {
     static const uint64_t seeds[] = {
         25,        73,        105, /* a session is lost, and so is the reply to the `hello` that starts a new one */
-        1233,      410518594,      /* an `mset` or `setattr` is in flight when its session is lost */
+        64,        410518594,      /* an `mset` or `setattr` is in flight when its session is lost */
         744282198, 744282705, 744283556, 744284141, /* a cross-shard rename outlasts its session */
         900000462, 900000623, 161245852,            /* a client resumes a session whose start a failover then loses */
     };
