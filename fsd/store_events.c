@@ -177,8 +177,9 @@ static void on_lease(void *user, bool held)
     recalls_set_leased(&events->recalls, held);
     acknowledge_delayed(events); /* the next connection has other sequence numbers */
     if (held)
-        releases_send(&events->fs->releases);   /* inodes that the kernel forgot while the server was disconnected */
-    else if (!client_is_routed(events->client)) /* in a cluster, the other shards' queries still need replies */
+        releases_send(&events->fs->releases); /* inodes that the kernel forgot while the server was disconnected */
+    /* Only a new connection repeats the queries. In a cluster, those of the other shards still need replies. */
+    if (!held && !client_is_routed(events->client) && !backend_connected(client_backend(events->client)))
         inuse_replies_reset(&events->fs->inuse);
 }
 
@@ -206,19 +207,20 @@ static void on_recall(void *user, const struct kv_recall *recall)
         acknowledge(events, recall->ticket); /* the mount is not up yet, so nothing is cached */
 }
 
-/* Requests that wait for one shard must not block the replies to the other shards' in-use queries. */
+/* An in-use query must not time out at the server because requests wait for another shard or for a slow link. */
 static void on_overdue(uv_timer_t *timer)
 {
     struct store_events *events = timer->data;
-    if (!events->fs->backend || !inuse_replies_send_overdue(&events->fs->inuse))
+    struct fs *fs = events->fs;
+    if (!fs->client || !(client_is_routed(fs->client) ? inuse_replies_send_overdue(&fs->inuse)
+                                                      : inuse_replies_send_partial(&fs->inuse)))
         uv_timer_stop(timer);
 }
 
 static void on_gone(void *user, const struct kv_inuse_query *query)
 {
     struct store_events *events = user;
-    if (client_is_routed(events->client) && !uv_is_active((uv_handle_t *)&events->overdue_timer) &&
-        !uv_is_closing((uv_handle_t *)&events->overdue_timer))
+    if (!uv_is_active((uv_handle_t *)&events->overdue_timer) && !uv_is_closing((uv_handle_t *)&events->overdue_timer))
         uv_timer_start(&events->overdue_timer, on_overdue, INUSE_OVERDUE_MS, INUSE_OVERDUE_MS);
     if (events->fs->backend)
         inuse_replies_add_query(&events->fs->inuse, query);

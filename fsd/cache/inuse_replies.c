@@ -20,18 +20,20 @@ void inuse_replies_reset(struct inuse_replies *replies)
     batch_close(&replies->next);
 }
 
-/* Replies to the current batch with the inodes that the kernel references, and marks these inodes as held. */
-static void send_reply(struct inuse_replies *replies)
+/* Holds the inodes that the kernel references, and removes them from `ids`. For `number`, see send_keep. */
+static void keep_referenced(struct inuse_replies *replies, struct buf *ids, uint64_t number)
 {
-    struct inuse_reply_batch batch = replies->current;
     struct buf refs = {0};
+    size_t left_bytes = 0;
     uint64_t id;
-    replies->current = (struct inuse_reply_batch){0};
-    for (size_t at = 0; at < batch.ids.len; at += sizeof id) {
-        memcpy(&id, batch.ids.data + at, sizeof id);
+    for (size_t at = 0; at < ids->len; at += sizeof id) {
+        memcpy(&id, ids->data + at, sizeof id);
         struct kv_ref ref = kv_ref_id(id);
-        if (!lookup_counts_hold(replies->inodes, id))
+        if (!lookup_counts_hold(replies->inodes, id)) {
+            memcpy(ids->data + left_bytes, &id, sizeof id);
+            left_bytes += sizeof id;
             continue;
+        }
         if (buf_append(&refs, &ref, sizeof ref) < 0)
             lookup_counts_unhold(replies->inodes, id);
         if (refs.len == REFS_MAX * sizeof ref) {
@@ -39,19 +41,28 @@ static void send_reply(struct inuse_replies *replies)
             refs.len = 0;
         }
     }
-    replies->send_keep(replies->user, batch.number, (const struct kv_ref *)(const void *)refs.data,
-                       refs.len / sizeof(struct kv_ref));
+    ids->len = left_bytes;
+    if (number || refs.len)
+        replies->send_keep(replies->user, number, (const struct kv_ref *)(const void *)refs.data,
+                           refs.len / sizeof(struct kv_ref));
     buf_close(&refs);
+}
+
+static void send_reply(struct inuse_replies *replies)
+{
+    struct inuse_reply_batch batch = replies->current;
+    replies->current = (struct inuse_reply_batch){0};
+    keep_referenced(replies, &batch.ids, batch.number);
     batch_close(&batch);
 }
 
-/* Invalidates the dentries of the current batch's inodes. Returns false if there are none. */
-static bool unpin_current(struct inuse_replies *replies)
+/* Invalidates the dentries of a batch's inodes. Returns false if there are none. */
+static bool unpin_batch(struct inuse_replies *replies, const struct inuse_reply_batch *batch)
 {
     bool any = false;
     uint64_t id;
-    for (size_t at = 0; replies->unpin && at < replies->current.ids.len; at += sizeof id) {
-        memcpy(&id, replies->current.ids.data + at, sizeof id);
+    for (size_t at = 0; replies->unpin && at < batch->ids.len; at += sizeof id) {
+        memcpy(&id, batch->ids.data + at, sizeof id);
         if (lookup_counts_get(replies->inodes, id))
             any |= replies->unpin(replies->user, id);
     }
@@ -60,7 +71,7 @@ static bool unpin_current(struct inuse_replies *replies)
 
 static void unpin_or_reply(struct inuse_replies *replies)
 {
-    replies->current.unpinning = unpin_current(replies);
+    replies->current.unpinning = unpin_batch(replies, &replies->current);
     if (!replies->current.unpinning)
         send_reply(replies);
 }
@@ -85,18 +96,35 @@ void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_inus
     start_next_batch(replies);
 }
 
-bool inuse_replies_send_overdue(struct inuse_replies *replies)
+/* Notes the queries that will be overdue at the next check. Returns false if there are none. */
+static bool advance_overdue(struct inuse_replies *replies)
 {
-    if (replies->current.number && replies->current.number <= replies->overdue && !replies->current.unpinning) {
-        unpin_current(replies);
-        send_reply(replies);
-    }
     if (!replies->current.number) { /* the previous generation is still in flight, so no new one can start */
         replies->current = replies->next;
         replies->next = (struct inuse_reply_batch){0};
     }
     replies->overdue = replies->current.number;
     return replies->current.number;
+}
+
+bool inuse_replies_send_overdue(struct inuse_replies *replies)
+{
+    if (replies->current.number && replies->current.number <= replies->overdue && !replies->current.unpinning) {
+        unpin_batch(replies, &replies->current);
+        send_reply(replies);
+    }
+    return advance_overdue(replies);
+}
+
+bool inuse_replies_send_partial(struct inuse_replies *replies)
+{
+    if (replies->current.number && replies->current.number == replies->overdue && !replies->current.unpinning) {
+        unpin_batch(replies, &replies->current);
+        unpin_batch(replies, &replies->next);
+        keep_referenced(replies, &replies->current.ids, 0);
+        keep_referenced(replies, &replies->next.ids, 0);
+    }
+    return advance_overdue(replies);
 }
 
 unsigned inuse_replies_begin_request(struct inuse_replies *replies)

@@ -16,7 +16,8 @@
  *
  * In a cluster, a request may wait a long time for a shard that is down. The queries of the other shards would time
  * out, and these shards would delete files that are open here. So in a cluster a query waits at most about twice
- * INUSE_OVERDUE_MS.
+ * INUSE_OVERDUE_MS. With a single shard, a request may wait as long for write-back over a slow link. The mount then
+ * holds the inodes that the kernel already references, and completes the query later.
  */
 #ifndef KV_FSD_CACHE_INUSE_REPLIES_H
 #define KV_FSD_CACHE_INUSE_REPLIES_H
@@ -50,7 +51,7 @@ struct inuse_replies {
     void *user;
     struct inuse_reply_batch current; /* queries that wait for the requests of the previous generation */
     struct inuse_reply_batch next;    /* queries that arrived after those */
-    uint64_t overdue;                 /* current.number at the last call of inuse_replies_send_overdue */
+    uint64_t overdue;                 /* current.number at the last check for overdue queries */
     unsigned generation;              /* 0 or 1 */
     size_t in_flight[2];              /* requests in flight, by the generation in which they were sent */
 };
@@ -63,6 +64,8 @@ void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_inus
 /* Replies to the queries that have waited since the previous call, regardless of requests in flight. Call it every
  * INUSE_OVERDUE_MS. Returns whether any query is still waiting. */
 bool inuse_replies_send_overdue(struct inuse_replies *replies);
+/* Like inuse_replies_send_overdue, but the queries stay open for the inodes that requests in flight may return. */
+bool inuse_replies_send_partial(struct inuse_replies *replies);
 /* Call this when the kernel has forgotten the inodes that only dentries had pinned, or after INUSE_UNPIN_MS. */
 void inuse_replies_on_unpinned(struct inuse_replies *replies);
 /* Discards all queries, and frees all memory. Call it when the session has ended. */

@@ -135,6 +135,26 @@ static void stuck_request_delays_a_query_for_two_timer_periods(void **state)
     inuse_replies_end_request(&fixture->replies, generation);
 }
 
+static void partial_reply_holds_each_inode_once_and_leaves_the_query_open(void **state)
+{
+    struct fixture *fixture = *state;
+    unsigned generation = inuse_replies_begin_request(&fixture->replies);
+    lookup_counts_add(&fixture->inodes, 11);
+    lookup_counts_add(&fixture->inodes, 12);
+    for (uint64_t number = 1; number <= 3; number++) {
+        add_query(fixture, number, number + 10);
+        assert_true(inuse_replies_send_partial(&fixture->replies));
+    }
+    assert_int_equal(fixture->total, 2);
+    assert_int_equal(fixture->number, 0);
+    lookup_counts_add(&fixture->inodes, 13);
+    inuse_replies_end_request(&fixture->replies, generation);
+    assert_int_equal(fixture->total, 3);
+    assert_int_equal(fixture->held[0], 13);
+    assert_int_equal(fixture->number, 3);
+    assert_false(inuse_replies_send_partial(&fixture->replies));
+}
+
 static bool on_unpin(void *user, uint64_t id)
 {
     struct fixture *fixture = user;
@@ -189,6 +209,7 @@ int main(void)
         TEST(stuck_request_delays_a_query_for_two_timer_periods),
         TEST(long_inode_list_is_split_across_requests),
         TEST(inode_pinned_only_by_a_dentry_is_not_held),
+        TEST(partial_reply_holds_each_inode_once_and_leaves_the_query_open),
         TEST(an_overdue_query_unpins_its_inodes_without_waiting),
     };
     return cmocka_run_group_tests_name("fsd_inuse_replies", tests, NULL, NULL);
