@@ -125,8 +125,19 @@ uint64_t bulk_flow_read_bytes_max(const struct bulk_flow *flow)
 
 /* --- replies --- */
 
+/* A cache lease C is continuous while a ping takes at most C - C/5 - C/4 (lease.h). Each direction gets half of the
+ * time that the idle link leaves of that. */
+static int64_t delay_ms_of(const struct bulk_flow *flow, const struct send_window *window)
+{
+    int64_t spare_ms = flow->cache_lease_ms ? flow->cache_lease_ms * 11 / 20 - window->base_ms : INT64_MAX;
+    return MAX(BULK_FLOW_DELAY_MS / 2, MIN(BULK_FLOW_DELAY_MS, spare_ms / 2));
+}
+
 /* A window aims at half of the time that a lease leaves after the idle link's round trip. */
-static int64_t lease_ms_of(const struct send_window *window) { return window->base_ms + 2 * BULK_FLOW_DELAY_MS; }
+static int64_t lease_ms_of(const struct send_window *window, int64_t delay_ms)
+{
+    return window->base_ms + 2 * delay_ms;
+}
 
 /* Follows a longer route slowly, because a single reply may have waited at the node. */
 static void update_base(struct send_window *window, const struct bulk_request *request, int64_t round_trip_ms)
@@ -138,11 +149,12 @@ static void update_base(struct send_window *window, const struct bulk_request *r
 
 /* Halving a window of a few large requests would leave a distant link idle. So it keeps the size that, at the measured
  * throughput, gives a delay just below the target. */
-static void update_window(struct send_window *window, const struct send_window_sample *sample, int64_t now_ms)
+static void update_window(struct send_window *window, const struct send_window_sample *sample, int64_t delay_ms,
+                          int64_t now_ms)
 {
-    uint64_t wanted_ms = (uint64_t)window->base_ms + BULK_FLOW_DELAY_MS * 3 / 4;
+    uint64_t wanted_ms = (uint64_t)(window->base_ms + delay_ms * 3 / 4);
     uint64_t bytes_min = MIN(window->bytes, sample->flight_bytes * wanted_ms / (uint64_t)(sample->round_trip_ms + 1));
-    send_window_update(window, sample, lease_ms_of(window), now_ms);
+    send_window_update(window, sample, lease_ms_of(window, delay_ms), now_ms);
     window->bytes = MAX(window->bytes, bytes_min);
 }
 
@@ -158,9 +170,10 @@ void bulk_flow_on_reply(struct bulk_flow *flow, const struct bulk_request *reque
                                                   request->sent_bytes[direction] - flow->acked_bytes[direction],
                                                   round_trip_ms};
         flow->acked_bytes[direction] = request->sent_bytes[direction];
-        update_window(window, &sample, now_ms);
+        int64_t delay_ms = delay_ms_of(flow, window);
+        update_window(window, &sample, delay_ms, now_ms);
         if (request->found_idle)
             send_window_raise(window, direction == BULK_UPLOAD ? request->bytes : read_bytes, round_trip_ms,
-                              lease_ms_of(window));
+                              lease_ms_of(window, delay_ms));
     }
 }

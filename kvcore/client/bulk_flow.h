@@ -48,6 +48,7 @@ struct bulk_request {
 };
 
 struct bulk_flow {
+    int64_t cache_lease_ms; /* set by the caller, or 0; a short one reduces the queuing delay */
     struct send_window windows[BULK_DIRECTIONS];
     uint64_t sent_bytes[BULK_DIRECTIONS], acked_bytes[BULK_DIRECTIONS]; /* totals of the connection */
     uint64_t excess_bytes; /* of the small writes since the upload window last had space */

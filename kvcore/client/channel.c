@@ -393,7 +393,8 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
         /* The node may have expired the session since it granted the lock, and granted it to another client. */
         pending_resend(&channel->table, pending, deadline_from_now(channel));
         deadline_set(channel);
-        primary_conn_ping(&channel->link);
+        if (!channel->link.pings)
+            primary_conn_ping(&channel->link);
         send_waiting(channel);
         return;
     }

@@ -22,6 +22,12 @@ static void report_deadline(const struct channel *channel, bool is_shortened)
                                     lease->held ? lease_cache_end_ms(lease, channel->cache_lease_ms) : 0, is_shortened);
 }
 
+/* Returns whether the outstanding pings are so recent that another one can keep the cache lease continuous. */
+static bool overlaps_pings(const struct channel *channel)
+{
+    return channel->link.pings && clock_now_ms() - channel->link.ping_sent_ms[0] < channel->cache_lease_ms;
+}
+
 /* In a shard, the link's own heartbeat usually comes first. */
 static void schedule_ping(struct channel *channel)
 {
@@ -30,6 +36,9 @@ static void schedule_ping(struct channel *channel)
     if (channel->cache_lease_ms)
         interval_ms = MIN(interval_ms, channel->cache_lease_ms / (channel->link.machine.server.in_shard ? 3 : 4));
     lease->ping_ms = lease->renewed_ms + interval_ms;
+    if (channel->cache_lease_ms && channel->link.pings)
+        lease->ping_ms =
+            channel->link.ping_sent_ms[channel->link.pings - 1] + MIN(interval_ms, channel->cache_lease_ms / 4);
     lease_timer_set(channel);
 }
 
@@ -40,6 +49,7 @@ static bool choose_cache_lease(struct channel *channel, int64_t sent_ms)
     if (channel->options.accepts_cache_lease)
         channel->cache_lease_ms =
             lease_choose_cache_ms(before_ms, channel->link.machine.session.cache_lease_ms, clock_now_ms() - sent_ms);
+    channel->flow.cache_lease_ms = channel->cache_lease_ms;
     return channel->cache_lease_ms != before_ms;
 }
 
@@ -63,7 +73,7 @@ void channel_on_pong(struct primary_conn *link, int64_t sent_ms)
     bool is_shortened = choose_cache_lease(channel, sent_ms); /* the reply to hello may have been slow by chance */
     lease_renew(lease, sent_ms, clock_now_ms());
     /* On a slower link the shard would be suspended again before its next renewal. */
-    lease->is_suspended &= 3 * (clock_now_ms() - sent_ms) > channel->cache_lease_ms;
+    lease->is_suspended &= 2 * (clock_now_ms() - sent_ms) > channel->cache_lease_ms;
     lease->held &= !lease->is_suspended;
     if (lease->held && !held)
         channel->options.on_lease(channel->options.user, true);
@@ -111,8 +121,13 @@ void channel_on_lease_timer(struct boottime_timer *timer)
 {
     struct channel *channel = timer->data;
     channel_check_lease(channel);
-    if (lease_check_ping(&channel->lease, clock_now_ms()))
+    /* A long reply delays the replies to pings, but the node must still receive pings to keep the session. */
+    if (lease_check_ping(&channel->lease, clock_now_ms()) &&
+        (!channel->link.pings || overlaps_pings(channel) || primary_conn_is_transferring(&channel->link))) {
         primary_conn_ping(&channel->link);
+        if (overlaps_pings(channel))
+            channel->lease.ping_ms = MIN(channel->lease.ping_ms, clock_now_ms() + channel->cache_lease_ms / 4);
+    }
     lease_timer_set(channel);
 }
 
@@ -129,7 +144,7 @@ void channel_lease_up(struct channel *channel)
         channel->options.on_lease(channel->options.user, true);
     report_deadline(channel, false);
     /* a shard announces a new map only to a client that has sent a request since its hello */
-    if (link->machine.server.cluster)
+    if (link->machine.server.cluster && !link->pings)
         primary_conn_ping(&channel->link);
     schedule_ping(channel);
 }

@@ -9,7 +9,8 @@
  *        |---------------- T - margin ----------------|                  valid because of hello
  *                         |---------------- T - margin ----------------| valid because of the first ping
  *
- * A client that has promised a cache lease C uses its cached data only until C - C/5 after a ping was sent.
+ * A client that has promised a cache lease C uses its cached data only until C - C/5 after a ping was sent. It sends
+ * a ping every C/4, without waiting for the previous reply.
  */
 #ifndef KV_CLIENT_LEASE_H
 #define KV_CLIENT_LEASE_H

@@ -15,12 +15,29 @@ enum {
     SESSION_CHECK_MS = 1000, /* interval of the check for expired sessions if no leases are granted */
 };
 
+/* On a slow link, one write can delay a mount's pings for longer than a lease duration. Its bytes then keep the session
+ * alive. They do not renew the cache lease, so writers wait no longer. */
+static void extend_uploading_sessions(struct coherence *coherence)
+{
+    struct lease_client *mount;
+    TAILQ_FOREACH(mount, &coherence->clients, list) {
+        struct client_conn *client = container_of(mount, struct session, lease_client)->connection;
+        if (!client)
+            continue;
+        if (client->conn.in.len && client->conn.bytes_in != client->checked_bytes_in)
+            mount->last_recv_ms = clock_mono_ms(coherence->clock);
+        client->checked_bytes_in = client->conn.bytes_in;
+    }
+}
+
 /* Ends expired sessions immediately, so that no write waits for them. Their connections close later in the loop, which
  * notifies the clients. */
 static void on_session_timer(uv_timer_t *timer)
 {
     struct server *server = timer->data;
     struct session *session;
+    if (server->store->coherence)
+        extend_uploading_sessions(server->store->coherence);
     while ((session = store_next_session_to_close(server->store)))
         if (session->connection)
             conn_close(&((struct client_conn *)session->connection)->conn, -ETIMEDOUT);

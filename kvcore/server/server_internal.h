@@ -25,8 +25,9 @@ struct client_conn {
     struct request_times yielded_times; /* of the request that has yielded */
     struct conn_latency latency;
     uint64_t parked_count;
-    bool is_lingering;  /* the connection has closed, but its notifications still wait for the lease */
-    struct wait *waits; /* replies that wait for recalls */
+    uint64_t checked_bytes_in; /* conn.bytes_in at the last check for expired sessions */
+    bool is_lingering;         /* the connection has closed, but its notifications still wait for the lease */
+    struct wait *waits;        /* replies that wait for recalls */
     struct server *server;
     LIST_ENTRY(client_conn) list;
 };

@@ -330,7 +330,7 @@ void primary_conn_close(struct primary_conn *link)
 
 void primary_conn_ping(struct primary_conn *link)
 {
-    if (link->pings || !primary_conn_is_up(link))
+    if (!primary_conn_is_up(link))
         return;
     send_ping(link);
     primary_conn_expect_reply(link);

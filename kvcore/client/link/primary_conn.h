@@ -114,7 +114,7 @@ void primary_conn_redirect(struct primary_conn *link, struct bytes primary);
 /* Closes all connections and stops reconnecting. on_closed fires later. */
 void primary_conn_close(struct primary_conn *link);
 
-/* Sends a heartbeat, unless one is outstanding or there is no connection. */
+/* Sends a heartbeat, unless there is no connection. */
 void primary_conn_ping(struct primary_conn *link);
 
 #endif

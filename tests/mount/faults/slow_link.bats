@@ -38,3 +38,73 @@ keep_writing() {
     is value timeout 20 cat <&4
     exec 4<&-
 }
+
+# shape ROUND_TRIP_MS BYTES_PER_SECOND
+shape() { echo "$*" >"$T/shape.new" && mv "$T/shape.new" "$T/shape"; }
+
+# mount_shaped [ARGUMENT...]: mounts a new server at $M, over a link of 200 kB/s.
+mount_shaped() {
+    M=$T/mnt
+    start_server --listen 127.0.0.1:0 --lease "${LEASE:-3s}" --cache-lease "${CACHE_MS:=1000}ms"
+    tcp_address | sed 's|.*//||' >"$T/target"
+    shape 0 200000
+    python3 "$KV_TOP/tests/replication/shaper.py" "$T/target" "$T/shape" >"$T/address" 3>&- &
+    LINK=$!
+    kv set file value
+    wait_until test -s "$T/address"
+    KV_MOUNT_OPTIONS='' mount_kvfs "kv://$(cat "$T/address")" "$M" "$@"
+    wait_until grep -qx "cache.lease_ms: $CACHE_MS" "$M/.kvfs/stats"
+}
+
+info_field() { kv info "$1" | sed -n "s/^$2://p"; }
+
+keeps_lock_during() {
+    exec 4<"$M/file"
+    flock 4
+    timeout 30 "$@" 4<&-
+    [ "$(info_field leases lapsed)" -eq 0 ]
+    [ "$(info_field locks held)" -eq 1 ]
+}
+
+@test "a mount keeps its lock during a write that takes longer than the lease" {
+    is_long
+    mount_shaped
+    keeps_lock_during dd if=/dev/zero of="$M/large" bs=1M count=1
+}
+
+@test "a mount keeps its lock during a read that takes longer than the lease" {
+    is_long
+    mount_shaped -o direct_io
+    head -c 1M /dev/zero | kv set large
+    shape 0 100000
+    keeps_lock_during dd if="$M/large" of=/dev/null bs=1M count=1
+}
+
+@test "an open file survives its removal while a stat waits for write-back" {
+    is_long
+    mount_shaped -o writeback
+    shape 0 1000000
+    exec 4<"$M/file"
+    perl -e 'open F, ">", shift or die; syswrite F, "x" x 65536 for 1 .. 160; mkdir shift; stat F or die' \
+        "$M/large" "$T/written" 3>&- 4<&- &
+    HELPERS=$!
+    wait_until test -d "$T/written"
+    wait_until waits_for_mount "$HELPERS"
+    kv del file
+    wait "$HELPERS"
+    [ "$(info_field keyspace held)" -eq 1 ]
+    [ "$(cat <&4)" = value ]
+}
+
+@test "the cache lease has no gaps at a round trip of 45% of its duration" {
+    is_long
+    local last
+    LEASE=1h CACHE_MS=8000 mount_shaped
+    stat "$M/file"
+    last=$(($(info_field calls ping) + 5))
+    shape 3600 200000
+    has_pinged() { test -e "$M/file" && [[ $(info_field calls ping) -ge $last ]]; }
+    wait_until has_pinged
+    shape 0 200000
+    grep -x 'cache.lease_waits: 0' "$M/.kvfs/stats"
+}

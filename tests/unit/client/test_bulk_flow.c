@@ -152,6 +152,24 @@ static void large_or_blocked_reply_does_not_measure_the_route(void **state)
     }
 }
 
+static uint64_t window_after_queuing(int64_t cache_lease_ms, int64_t round_trip_ms)
+{
+    struct bulk_request read = describe(KV_OP_READ, 1, BULK_FLOW_FIRST_BYTES);
+    bulk_flow_init(&flow, round_trip_ms);
+    flow.cache_lease_ms = cache_lease_ms;
+    assert_true(bulk_flow_admit(&flow, &read, 0));
+    bulk_flow_on_reply(&flow, &read, read.bytes, round_trip_ms + BULK_FLOW_DELAY_MS);
+    return bulk_flow_read_bytes_max(&flow);
+}
+
+static void cache_lease_shortens_the_queue_of_a_distant_link(void **state)
+{
+    (void)state;
+    assert_int_equal(window_after_queuing(0, 300), BULK_FLOW_FIRST_BYTES);
+    assert_int_equal(window_after_queuing(1000, 100), BULK_FLOW_FIRST_BYTES);
+    assert_true(window_after_queuing(1000, 300) < BULK_FLOW_FIRST_BYTES);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -164,6 +182,7 @@ int main(void)
         cmocka_unit_test(create_follows_the_release_that_frees_its_memory),
         cmocka_unit_test(small_writes_exceed_the_window_by_a_fixed_amount),
         cmocka_unit_test(large_or_blocked_reply_does_not_measure_the_route),
+        cmocka_unit_test(cache_lease_shortens_the_queue_of_a_distant_link),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
