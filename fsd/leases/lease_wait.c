@@ -196,6 +196,9 @@ static void on_poll(uv_timer_t *timer)
         struct waiting_request *waiting = (void *)(due.data + at);
         kernel_request_set_interrupt(waiting->req, NULL, NULL);
         enum wait_step step = advance(fs, waiting);
+        bool is_soft = fs->lease_wait->timeout_ms && waiting->header.nodeid != FUSE_ROOT_ID;
+        fs->deadlines.soft_left_ms =
+            is_soft ? MAX(1, waiting->since_ms + fs->lease_wait->timeout_ms - clock_now_ms()) : 0;
         if (step != STEP_DISPATCH) {
             continue_waiting(fs, waiting, step);
             continue;
@@ -204,6 +207,7 @@ static void on_poll(uv_timer_t *timer)
         fs->conn->driver->on_request(waiting->req, &waiting->header);
         fs->lease_wait->resumed = NULL;
     }
+    fs->deadlines.soft_left_ms = 0;
     buf_close(&due);
 }
 

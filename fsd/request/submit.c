@@ -325,7 +325,7 @@ void fs_on_notifier_stuck(struct fs *fs)
  * handles. */
 static bool should_abort(const struct fs_call *call)
 {
-    if (call->waiter && !call->req->is_interrupted)
+    if ((call->waiter || call->soft_end_ms) && !call->req->is_interrupted)
         return signals_is_killed(call->req->caller.pid);
     const struct fs *fs = call->fs;
     int rc = call->waits ? 1 : signals_check_fatal(call->req->caller.pid, fs->backend->shared);
@@ -355,7 +355,9 @@ static void on_deadline(uv_timer_t *timer)
     while (deadlines->first && deadlines->first->deadline_ms <= now_ms) {
         struct fs_call *call = deadlines->first;
         clear_deadline(call);
-        if (call->end_code == -EINTR && !should_abort(call))
+        if (call->end_code == -EINTR && call->soft_end_ms && call->soft_end_ms <= now_ms)
+            abort_call(call, -ETIMEDOUT);
+        else if (call->end_code == -EINTR && !should_abort(call))
             fs_set_deadline(call, -EINTR); /* check again later, because the kernel does not report further signals */
         else
             abort_call(call, call->end_code);
@@ -384,6 +386,7 @@ static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_fi
     call->finish = finish;
     call->id = id;
     call->flags = 0;
+    call->soft_end_ms = 0;
     call->dentry.id = call->target.id = call->changed_dirs[0] = call->changed_dirs[1] = 0;
     call->is_open_file = call->is_direct = call->uses_blocks = call->is_mapped = false;
     call->waits = call->awaits_kernel = call->is_aborted = false;
@@ -456,6 +459,10 @@ bool fs_submit(struct fs_call *call, const struct kv_request *request)
     /* The worker must not keep the mount busy. After another error than ENOMEM, the kernel would drop the dentry. */
     if (call->req->caller.pid && call->req->caller.pid == call->fs->follower_thread)
         fs_set_deadline(call, -ENOMEM);
+    if (call->fs->deadlines.soft_left_ms) {
+        call->soft_end_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop) + call->fs->deadlines.soft_left_ms;
+        fs_set_deadline(call, -EINTR); /* the periodic check for signals also checks soft_end_ms */
+    }
     fs_allow_interrupt(call);
     return true;
 }

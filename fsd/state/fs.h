@@ -91,6 +91,7 @@ struct fs_call {
     struct lock_call lock;    /* used by lock requests */
     fs_finish *saved_finish;  /* see caller_add_conditions and open_check_start */
     int end_code;             /* the error that ends the call at its deadline */
+    int64_t soft_end_ms;      /* when fs_deadlines.soft_left_ms ends, or 0 */
     int64_t deadline_ms;
     uint64_t interrupted_ms;         /* in loop time; valid if req->is_interrupted */
     struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
@@ -108,6 +109,7 @@ struct fs_call {
 
 /* The calls with a deadline, earliest first. */
 struct fs_deadlines {
+    int64_t soft_left_ms; /* the rest of `timeo` for a request that lease_wait.h is resuming; otherwise 0 */
     struct fs_call *first, *last;
     uv_timer_t timer; /* fires at the earliest deadline */
 };

@@ -28,7 +28,7 @@ resume() { [ ${#STOPPED[@]} -eq 0 ] || kill -CONT "${STOPPED[@]}"; }
 stop_host() { stop "$(daemon_of "$M")" "$(pgrep -P "$(daemon_of "$M")" -x kvguard)"; }
 
 start_store() {
-    start_node a --lease 1h
+    start_node a --lease "${LEASE:-1h}"
     export KV_STORE
     KV_STORE=kv://$(address_of a)
 }
@@ -182,6 +182,34 @@ expect_long_wait() {
     wait $!
     stat "$M"
     has_stat 'cache.lease_waits: [1-9].*'
+}
+
+@test "the wait for the cache lease counts towards the timeout of soft" {
+    is_long
+    local file
+    LEASE=9s start_store
+    cache_files -o soft,timeo=8
+    await_short_lease
+    exec {file}<>"$M/dir/file"
+    stop "${NODE_PID[a]}"
+    wait_until exits 124 '' timeout 0.5 stat -L "/proc/self/fd/$file"
+    expect_blocked perl -e 'stat shift or mkdir shift' "/proc/self/fd/$file" "$T/failed"
+    # The fsync starts later than that stat, but before the leases end, and does not wait for the cache lease.
+    exits 124 '' timeout 2 stat -L "/proc/self/fd/$file"
+    perl -MIO::Handle -e 'STDOUT->sync and die; -d shift or die "the stat is still waiting"' "$T/failed" >&"$file"
+    resume
+    exec {file}<&-
+}
+
+@test "a lease below the minimum cache lease gives no cache lease, and a frozen host shows no old state" {
+    is_long
+    LEASE=400ms start_store
+    cache_files
+    wait_until has_stat 'cache.lease_ms: 400'
+    stop_host
+    change_files
+    kv info leases | grep -x 'lapsed:[1-9].*'
+    expect_new_state
 }
 
 @test "a stopped shard blocks its own files and the root's listing, but no other shard" {
