@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
 # The mount option writeback: what it saves, what the mount and other clients see, and how errors are reported. The
-# longer checks are in writeback.py.
+# longer checks are in writeback.py. Tests that buffer changes while the server is stopped disable the cache lease.
 
 load ../../lib/common
 load ../../lib/expect
@@ -21,10 +21,10 @@ mount_writeback() {
     wait_until grep -qs '^cache.timeout: leased' "$M/.kvfs/stats"
 }
 
-# mount_small_store: starts a small store, and mounts it so that writes are buffered even if the store is full.
+# mount_small_store [SETTING...]: starts a small store, and mounts it so that writes are buffered even if it is full.
 mount_small_store() {
     needs_mount
-    start_server --maxmemory 8M --cache-lease 10s
+    start_server --maxmemory 8M "$@"
     /usr/bin/python3 "$BATS_TEST_DIRNAME/statfs_relay.py" "$T/relay" "${KV_STORE#*://}" "${FREE_MIB:-64}" 3>&- &
     wait_until test -S "$T/relay"
     RELAY=${KV_STORE%%://*}://$T/relay mount_writeback
@@ -45,7 +45,7 @@ check() {
 
 @test "tar waits for at most 2.5 round trips a file, and 500 writes for at most 15" {
     local before count
-    start_server --cache-lease 10s
+    start_server
     mount_writeback
     check archive >"$T/files.tar"
     mkdir "$M/tree"
@@ -65,10 +65,16 @@ check() {
     kv get large | cmp - "$T/large"
 }
 
-@test "changes return at once, the mount sees them, and they are sent when promised" {
+@test "changes return at once" {
     start_server --cache-lease 10s
     mount_writeback
-    check returns_at_once own_view synchronous renames rewrites
+    check returns_at_once
+}
+
+@test "the mount sees its changes, and they are sent when promised" {
+    start_server
+    mount_writeback
+    check own_view synchronous renames rewrites
     check locks
 }
 
@@ -85,21 +91,21 @@ check() {
 
 @test "a rejected write leaves no hole" {
     is_long
-    mount_small_store
+    mount_small_store --cache-lease 10s
     check rejected_write rejected_overwrite
     grep -q tail "$T"/kvfs-unwritten-*
 }
 
 @test "a rejected write leaves no hole although the next one is in flight" {
     is_long
-    FREE_MIB=1024 mount_small_store
+    FREE_MIB=1024 mount_small_store --cache-lease 10s
     check rejected_pipelined_write
     grep -q tail "$T"/kvfs-unwritten-*
 }
 
 @test "appends query a file's capabilities again only after a change" {
     is_long
-    start_server --cache-lease 10s
+    start_server
     mount_writeback
     check append_with_xattr
 }
@@ -109,7 +115,7 @@ check() {
     mkdir "$T/links"
     ln -s ./../mnt/sub "$T/links/relative"
     ln -s "$T/links" "$T/absolute"
-    RECOVERY_DIR=$T/absolute/relative mount_small_store
+    RECOVERY_DIR=$T/absolute/relative mount_small_store --cache-lease 10s
     check rejected_write
     sed -n 's/.*; saved in //p' "$T/mount.log" | xargs rm -f
     grep -q ' in /\(var/\)\?tmp/kvfs-unwritten-' "$T/mount.log"
@@ -124,14 +130,14 @@ check() {
 
 @test "writes are buffered on a full store that evicts" {
     is_long
-    start_server --maxmemory 8M --maxmemory-policy allkeys-lru
+    start_server --maxmemory 8M --maxmemory-policy allkeys-lru --cache-lease 10s
     mount_writeback
     check fill_cache returns_at_once
 }
 
 @test "with nolock and without writeback, the kernel sends no open, flush or release" {
     local before
-    start_server --cache-lease 10s
+    start_server
     M=$T/mnt
     KV_MOUNT_OPTIONS=nolock mount_kvfs "$KV_STORE" "$M"
     before=$(grep -E '^calls.(open|release):' "$M/.kvfs/stats")
@@ -195,7 +201,7 @@ check() {
 
 @test "a process may execute a program while its locked files are written back" {
     is_long
-    start_server --cache-lease 10s
+    start_server
     mount_writeback
     check executes
 }
