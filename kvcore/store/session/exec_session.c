@@ -193,11 +193,28 @@ static struct session *next_unresponsive(struct store *store)
     return NULL;
 }
 
+/* Logs the promises that arrived while the node could not write to its log. */
+static void log_cache_leases(struct store *store)
+{
+    struct lease_client *client;
+    TAILQ_FOREACH(client, &store->coherence->clients, list) {
+        struct resumable_session *resumable = container_of(client, struct session, lease_client)->resumable;
+        if (!resumable || !client->cache_lease_ms ||
+            (resumable->cache_lease_ms && resumable->cache_lease_ms <= client->cache_lease_ms))
+            continue;
+        sessions_before_change(&store->state.sessions, resumable);
+        resumable->cache_lease_ms = client->cache_lease_ms;
+        store_log_session(store, resumable);
+    }
+}
+
 struct session *store_next_session_to_close(struct store *store)
 {
     if (store->role.is_replica || !store_may_log(store)) /* only the primary expires sessions */
         return NULL;
     fencing_log_revocations(store);
+    if (store->coherence)
+        log_cache_leases(store);
     struct session *unresponsive = next_unresponsive(store);
     if (unresponsive)
         return expire_session(store, unresponsive);

@@ -138,6 +138,34 @@ static void only_resumable_sessions_get_inuse_queries(void **state)
     assert_int_equal(f->coherence.inuse_queries.client_count, 1);
 }
 
+static int admit_all(struct store_storage *storage, const struct storage_need *need, struct kv_reply *reply)
+{
+    (void)storage, (void)need, (void)reply;
+    return 0;
+}
+
+static bool read_flag(void *flag) { return *(bool *)flag; }
+
+static void cache_lease_is_logged_once_the_node_may_log_again(void **state)
+{
+    struct fixture *f = *state;
+    static bool may_log;
+    static struct store_storage storage = {.admit = admit_all};
+    struct session *mount = hello(f, 0, "elsewhere");
+    uint64_t index = f->store.state.index;
+    f->store.may_log = read_flag;
+    f->store.may_log_user = &may_log;
+    assert_int_equal(run(f, mount, &(struct kv_request){KV_OP_SUPPORTS, .name = bytes_of("cache-lease=1000")}), 0);
+    advance_ms(f, 1);
+    assert_int_equal(mount->resumable->cache_lease_ms, 0);
+    may_log = true;
+    f->store.storage = &storage;
+    advance_ms(f, 1);
+    advance_ms(f, 1);
+    assert_int_equal(mount->resumable->cache_lease_ms, 1000);
+    assert_int_equal(f->store.state.index, index + 1);
+}
+
 static void root_recall_does_not_overtake_the_hello_reply(void **state)
 {
     struct fixture *f = *state;
@@ -499,6 +527,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(only_resumable_sessions_get_inuse_queries),
+        TEST(cache_lease_is_logged_once_the_node_may_log_again),
         TEST(root_recall_does_not_overtake_the_hello_reply),
         TEST(session_with_live_leases_is_not_evicted_for_a_new_one),
         TEST(disconnected_session_keeps_its_leases_until_it_resumes),
