@@ -20,20 +20,16 @@ void inuse_replies_reset(struct inuse_replies *replies)
     batch_close(&replies->next);
 }
 
-/* Holds the inodes that the kernel references, and removes them from `ids`. For `number`, see send_keep. */
-static void keep_referenced(struct inuse_replies *replies, struct buf *ids, uint64_t number)
+/* Holds the inodes that the kernel references, unless they are held already. For `number`, see send_keep. */
+static void keep_referenced(struct inuse_replies *replies, const struct buf *ids, uint64_t number)
 {
     struct buf refs = {0};
-    size_t left_bytes = 0;
     uint64_t id;
     for (size_t at = 0; at < ids->len; at += sizeof id) {
         memcpy(&id, ids->data + at, sizeof id);
         struct kv_ref ref = kv_ref_id(id);
-        if (!lookup_counts_hold(replies->inodes, id)) {
-            memcpy(ids->data + left_bytes, &id, sizeof id);
-            left_bytes += sizeof id;
+        if (!lookup_counts_hold(replies->inodes, id))
             continue;
-        }
         if (buf_append(&refs, &ref, sizeof ref) < 0)
             lookup_counts_unhold(replies->inodes, id);
         if (refs.len == REFS_MAX * sizeof ref) {
@@ -41,7 +37,6 @@ static void keep_referenced(struct inuse_replies *replies, struct buf *ids, uint
             refs.len = 0;
         }
     }
-    ids->len = left_bytes;
     if (number || refs.len)
         replies->send_keep(replies->user, number, (const struct kv_ref *)(const void *)refs.data,
                            refs.len / sizeof(struct kv_ref));
