@@ -169,13 +169,21 @@ static bool remove_expired(struct migrator *migrator)
     return removed || !is_due;
 }
 
+static bool awaits_reclaims(struct store *store)
+{
+    return !store_end_grace_if_due(store) && sessions_may_reclaim_any(&store->state.sessions);
+}
+
+/* Blocks new cross-shard renames from the slots, but not in the grace period, which a dead mount extends to a lease. */
+static void block_renames(struct store *store) { store->runtime.is_freezing |= !awaits_reclaims(store); }
+
 /* Returns the reason why the slots cannot be frozen now, or NULL if they can. */
 static const char *freeze_blocker(struct migrator *migrator, const struct migrating_set *migrating, bool is_walked)
 {
     struct export_progress progress = export_progress(migrator->migration.exporter);
     if (migrator->migration.recalls)
         return "a mount does not acknowledge the recall of its cached data";
-    if (!store_end_grace_if_due(migrator->store) && sessions_may_reclaim_any(&migrator->store->state.sessions))
+    if (awaits_reclaims(migrator->store))
         return "clients of the previous primary may still reclaim their state";
     if (!is_walked || progress.end - progress.acknowledged > migrator->migration.batch_bytes)
         return "the slots are written faster than the target can import them";
@@ -209,6 +217,7 @@ static void try_freeze(struct migrator *migrator, const struct migrating_set *mi
 {
     const struct coherence *coherence = migrator->store->coherence;
     int64_t waited_ms = migrator->now_ms - migrator->migration.since_ms;
+    block_renames(migrator->store);
     const char *reason = freeze_blocker(migrator, migrating, is_walked);
     const struct session *locker = reason ? NULL : lock_handoff_blocker(migrator->store, migrating);
     if (!reason && !locker) {
@@ -234,7 +243,7 @@ static void advance(struct migrator *migrator, bool is_walked)
     struct migration *migration = &migrator->migration;
     const struct migrating_set migrating = {.slots = &migrator_ownership(migrator)->migration->slots};
     if (migration->phase == MIGRATION_SENDING && is_walked && migration->has_replied) {
-        migrator->store->runtime.is_freezing = true;
+        block_renames(migrator->store);
         enter(migrator, MIGRATION_RECALLING);
         if (lock_handoff_recall_leases(migrator->store, &migrating, &migration->recalls) < 0)
             cancel(migrator, "the source is out of memory");

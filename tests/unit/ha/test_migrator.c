@@ -162,6 +162,32 @@ static void a_file_stays_if_the_target_is_removed_by_force(void **state)
     assert_not_renamed(pair, "key");
 }
 
+static void a_migration_that_awaits_the_grace_period_delays_no_rename(void **state)
+{
+    struct pair *pair = *state;
+    migrate_key(pair, "far");
+    struct side *source = begin_migration(pair);
+    struct sessions *sessions = &source->store.state.sessions;
+    struct resumable_session *mount = resumable_session(source, 7)->resumable;
+    mount->lease_ms = LEASE_MS_DEFAULT;
+    session_reset_scopes(mount, true);
+    store_session_disconnect(&source->store, &mount->session);
+    sessions_start_grace(sessions, pair->now_ms);
+    for (int i = 0; i < 100; i++)
+        pair_step(pair);
+    run_at(source, on_keys(KV_OP_RENAME, "key", "far"));
+    assert_int_equal(source->store.state.ownership.intent_count, 1);
+    STEP_UNTIL(pair, !source->store.state.ownership.intent_count);
+    expect_contents(pair, "far", "value");
+    assert_ptr_equal(owner_of(pair, "key"), source);
+
+    sessions_end_reclaim(sessions, mount);
+    pair_step(pair);
+    assert_true(source->store.runtime.is_freezing);
+    pair_run_until_idle(pair);
+    assert_ptr_not_equal(owner_of(pair, "key"), source);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -175,6 +201,7 @@ int main(void)
         PAIR_TEST(a_file_stays_if_the_targets_disk_is_full),
         PAIR_TEST(a_directory_stays_if_a_replica_connects_that_could_not_complete_its_rename),
         PAIR_TEST(a_file_stays_if_the_target_is_removed_by_force),
+        PAIR_TEST(a_migration_that_awaits_the_grace_period_delays_no_rename),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
