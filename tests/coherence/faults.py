@@ -38,13 +38,14 @@ MIGRATIONS = ("move", "spread")
 KEEP_LOCKS = ("handover", "primary", "pause", "replica", *MIGRATIONS)  # every mount can still reach the current primary
 STOP_DAEMON = ("stop", "daemon", "frozen")  # a stopped daemon misses its deadlines
 NEED_ROOT = ("cut", "link")
-LONG_LEASE_S, PAUSE_MIN_S, PAUSE_MAX_S = 5, 0.5, 12  # most pauses are short, and end only the cache lease
+LONG_LEASE_S = 5
+PAUSES_S = (0.5, 0.7, 0.9, 1.2, 2, 4, 9.5, 12)  # around the default cache lease and the default lease
 
 
 class Faults:
     def __init__(self, harness, kinds, seed):
         self.harness, self.kinds, self.rng = harness, kinds, random.Random(f"{seed} faults")
-        self.unused = set(kinds)
+        self.unused, self.unused_pauses_s, self.pauses_s = set(kinds), [], []
 
     def inject(self, prefers_unused):
         """Injects a random fault and returns its description."""
@@ -76,10 +77,14 @@ class Faults:
         self.harness.start_proxy()
 
     def random_duration_s(self):
-        """Returns a random duration, which may be shorter or longer than a lease and than a cache lease."""
+        """Returns a random duration, which may be shorter or longer than a lease and than a cache lease. With a
+        long lease a run has few pauses, so each of PAUSES_S occurs before any is repeated."""
         if self.harness.lease_s >= LONG_LEASE_S:
-            return PAUSE_MIN_S * (PAUSE_MAX_S / PAUSE_MIN_S) ** self.rng.random()
-        return self.rng.uniform(0, 2.5 * self.harness.lease_s)
+            self.unused_pauses_s = self.unused_pauses_s or self.rng.sample(PAUSES_S, len(PAUSES_S))
+            self.pauses_s.append(self.unused_pauses_s.pop())
+        else:
+            self.pauses_s.append(self.rng.uniform(0, 2.5 * self.harness.lease_s))
+        return self.pauses_s[-1]
 
     def stop(self, mount):
         with mount.suspended():

@@ -257,6 +257,14 @@ def rounds(harness, workers, options, seconds, has_result):
             yield last
         last = name, fault, workers.calls()
     yield last
+    if pauses_s := injector.pauses_s:
+        print(f"{len(pauses_s)} pauses of {min(pauses_s):.1f} to {max(pauses_s):.1f} s")
+
+
+def describe_caller(call, fault):
+    """Separates the mount that had the fault, whose calls may wait until it ends, from the healthy ones."""
+    host = call.who.partition(".")[0]
+    return "by key" if host == "kv" else "on the faulty mount" if fault.split()[1:2] == [host] else "on a mount"
 
 
 def create_harness(options):
@@ -310,15 +318,15 @@ def main():
             count, done = count + len(calls), done + 1
             kind = fault.partition(" ")[0]
             for call in calls:  # these simple key-value clients wait for a stopped primary to resume
-                where = (kind + " " if kind else "") + ("by key" if call.who.startswith("kv.") else "on a mount")
-                longest[where] = max(longest.get(where, 0), call.end - call.start)
+                where = (kind + " " if kind else "") + describe_caller(call, fault)
+                longest[where] = max(longest.get(where, (0, "")), (call.end - call.start, call.what))
         report_unverified(harness)
         if options.shards:
             harness.check()
             print(f"{harness.summary()}; between shards {across[None]} renames were done, "
                   f"and {across['EXDEV']} refused")
     print(f"{count} calls are all explained, in {done} rounds; the longest took " +
-          ", ".join(f"{took / 1e6:.0f} ms ({where})" for where, took in sorted(longest.items())))
+          ", ".join(f"{took / 1e6:.0f} ms ({where}: {what})" for where, (took, what) in sorted(longest.items())))
     if undecided:
         print(f"except for {undecided} rounds that had too many orders to try")
 
