@@ -12,6 +12,7 @@
 #include "kvcore/coherence/leases.h"
 #include "tests/sim/mount/mount_run.h"
 
+WRAP(meta_cache_on_listing);
 WRAP(writeback_on_write_loss);
 WRAP(writeback_add_condition);
 WRAP(inode_state_step);
@@ -184,4 +185,9 @@ void __wrap_recalls_on_recall(struct recalls *recalls, const struct kv_recall *r
 struct open_inode *__wrap_open_files_find_inode(const struct open_files *files, uint64_t id)
 {
     return hides_open_files ? NULL : __real_open_files_find_inode(files, id);
+}
+
+bool __wrap_meta_cache_on_listing(struct meta_cache *cache, uint64_t id)
+{
+    return !run_has_bug(BUG_LAZY_LISTING) && __real_meta_cache_on_listing(cache, id);
 }

@@ -178,6 +178,8 @@ static void run_kvfs(void *server)
     char *store =
         strdup(server ? network_connect(host, server, socket_of(server)) : run_format("%s/data", mount_run.dir));
     const char *mode = !server ? "persistence=none" : host->buffers_writes ? "writeback" : "rw";
+    if (mount_run.options.workload == WORKLOAD_LAZY_TIMES)
+        mode = "lazydirtimes";
     bool is_old = run_one_in(4);
     char *options = strdup(run_format("%s%s%s", mode, server && !host->has_cache_lease ? ",longlease" : "",
                                       !is_old && run_one_in(5) ? ",direct_io" : ""));

@@ -1,6 +1,7 @@
 #include "tests/sim/mount/mount_sim.h"
 
 #include "tests/sim/mount/mount_cache_lease.h"
+#include "tests/sim/mount/mount_lazy_times.h"
 #include "tests/sim/mount/mount_power.h"
 #include "tests/sim/mount/mount_programs.h"
 #include "tests/sim/mount/mount_run.h"
@@ -45,6 +46,8 @@ static void run_child(const struct mount_options *options, const char *dir, uint
         power_run();
     else if (options->workload == WORKLOAD_CACHE_LEASE)
         cache_lease_run();
+    else if (options->workload == WORKLOAD_LAZY_TIMES)
+        lazy_times_run();
     else
         programs_run();
     run_exit();

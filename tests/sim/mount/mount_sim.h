@@ -34,6 +34,7 @@
     X(WRITEBACK, "writeback")                                                                                          \
     X(OUTAGES, "outages")         /* see mount_faults.h */                                                             \
     X(CACHE_LEASE, "cache-lease") /* see mount_cache_lease.h; always has a server */                                   \
+    X(LAZY_TIMES, "lazy-times")   /* see mount_lazy_times.h; always has a server */                                    \
     X(POWER, "power")             /* see mount_power.h; always has a server */                                         \
     X(MIXED, "mixed")             /* most of the above, with broken connections */
 
@@ -104,6 +105,7 @@
     X(UNLEASED_NAMES, "unleased-names")       /* names stay valid after a reconnect */                                 \
     X(NO_BARRIER, "no-barrier")               /* no worker enters the mount */                                         \
     X(HANDLES_ONLY, "handles-only")           /* a worker opens no inode by path */                                    \
+    X(LAZY_LISTING, "lazy-listing")           /* with lazydirtimes, the times still lag after a listing */             \
     X(NO_REFRESH, "no-refresh")               /* an open file is not fetched again after a recall */                   \
     X(STALE_LOCK, "stale-lock")               /* a lock is granted without a refresh */                                \
     X(CACHED_APPEND, "cached-append")         /* an append goes through the page cache */                              \
