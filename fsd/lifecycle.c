@@ -49,7 +49,6 @@ int fs_init(struct fs *fs, struct fs_modules *modules, uv_loop_t *loop, struct b
     moved_dirs_init(fs, loop);
     inode_refresh_init(fs->refresh, loop, fs);
     lease_wait_init(fs, loop);
-    unleased_names_init(fs, loop);
     fs->calls.awaits_store = lease_wait_awaits_store;
     attr_barrier_init(fs->barrier, loop, fs);
     int rc = releases_init(&fs->releases, loop, backend);

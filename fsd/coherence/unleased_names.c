@@ -8,17 +8,10 @@ struct expiring_dir {
     uint64_t seq; /* notifier.queued_entries after its last name */
 };
 
-void unleased_names_init(struct fs *fs, uv_loop_t *loop)
-{
-    uv_timer_init(loop, &fs->unleased_names->timer);
-    fs->unleased_names->timer.data = fs;
-}
-
 void unleased_names_close(struct fs *fs)
 {
     buf_close(&fs->unleased_names->expiring);
-    buf_close(&fs->unleased_names->repeated);
-    uv_close((uv_handle_t *)&fs->unleased_names->timer, NULL);
+    revalidations_clear(fs);
 }
 
 bool unleased_names_is_top_dir(const struct fs *fs, uint64_t id)
@@ -51,36 +44,15 @@ void unleased_names_abort(struct fs *fs, const char *reason)
     notifier_begin_epoch(fs->notifier, reason);
     fs->unleased_names->moved_seq = 0;
     set_all(fs, false);
-}
-
-static void on_repeat(uv_timer_t *timer)
-{
-    struct fs *fs = timer->data;
-    struct unleased_names *names = fs->unleased_names;
-    const uint64_t *dirs = (const void *)names->repeated.data;
-    names->expiring.len = 0;
-    for (size_t i = 0; i < names->repeated.len / sizeof *dirs && fs->conn->state == KERNEL_CONN_READY; i++) {
-        lookup_counts_set_flag(&fs->inodes, dirs[i], LOOKUP_UNLEASED_NAMES);
-        kernel_notify_attrs(fs->conn, ino_of_id(dirs[i]));
-    }
-    names->repeated.len = 0;
-    names->has_new_marks = true;
-    unleased_names_on_renewal(fs);
+    revalidations_clear(fs);
 }
 
 void unleased_names_mark_all(struct fs *fs)
 {
     struct unleased_names *names = fs->unleased_names;
-    bool is_complete = !fs->dentries.incomplete;
     names->top_end_ms = cache_lease_timeouts_end_ms(&fs->lease);
     names->negatives_end_ms = fs->dentries.negatives_expire_ms;
-    names->repeated.len = 0;
-    for (const struct revalidation *recent = names->recent; recent < names->recent + UNLEASED_NAMES_RECENT; recent++)
-        if (recent->dir && clock_now_ms() - recent->at_ms < UNLEASED_NAMES_REPEAT_MS)
-            is_complete &= buf_append(&names->repeated, &recent->dir, sizeof recent->dir) == 0;
-    if (names->repeated.len)
-        uv_timer_start(&names->timer, on_repeat, UNLEASED_NAMES_REPEAT_MS, 0);
-    if (is_complete)
+    if (!fs->dentries.incomplete && revalidations_on_leases_ended(fs, REVALIDATIONS_ALL_DIRS))
         set_all(fs, true);
     else
         unleased_names_abort(fs, "the leases have ended, and not all cached names are recorded");
@@ -98,6 +70,8 @@ void unleased_names_mark(struct fs *fs, uint64_t id)
     names->top_end_ms = cache_lease_timeouts_end_ms(&fs->lease);
     names->has_new_marks = true;
     lookup_counts_set_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
+    if (!revalidations_on_leases_ended(fs, id))
+        unleased_names_abort(fs, "memory has run out");
     kernel_notify_attrs(fs->conn, ino_of_id(id));
 }
 
@@ -107,17 +81,6 @@ void unleased_names_on_map(struct fs *fs)
     for (size_t i = 0; map && fs->caches_entries && i < map->spreads.count; i++)
         if (!has_only_short_names(fs, map->spreads.dirs[i].id))
             unleased_names_mark(fs, map->spreads.dirs[i].id);
-}
-
-bool unleased_names_on_lookup(struct fs *fs, const struct fs_dentry *dentry)
-{
-    struct unleased_names *names = fs->unleased_names;
-    if (!dentry->dir || !dentries_find(&fs->dentries, dentry->dir, bytes_make(dentry->name, dentry->name_len)))
-        return false;
-    if (names->recent[names->last_recent].dir != dentry->dir)
-        names->last_recent = (names->last_recent + 1) % UNLEASED_NAMES_RECENT;
-    names->recent[names->last_recent] = (struct revalidation){dentry->dir, clock_now_ms()};
-    return true;
 }
 
 void unleased_names_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_dentry *to)
@@ -155,7 +118,7 @@ static void finish_expired(struct fs *fs)
         buf_consume(expiring, done * sizeof *dirs);
 }
 
-bool unleased_names_has(struct fs *fs, uint64_t id)
+static bool is_marked(struct fs *fs, uint64_t id)
 {
     const struct unleased_names *names = fs->unleased_names;
     if (!lookup_counts_has_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES))
@@ -165,6 +128,19 @@ bool unleased_names_has(struct fs *fs, uint64_t id)
     if (clock_now_ms() >= names->top_end_ms && has_only_short_names(fs, id) && is_sent(fs, names->moved_seq))
         lookup_counts_clear_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
     return lookup_counts_has_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
+}
+
+bool unleased_names_has(struct fs *fs, uint64_t id)
+{
+    return is_marked(fs, id) || revalidations_has_unverified(fs, id, INT64_MAX);
+}
+
+/* A top directory stays usable during an outage, when its names cannot be verified. */
+bool unleased_names_must_wait(struct fs *fs, uint64_t id, int64_t since_ms)
+{
+    return is_marked(fs, id) ||
+           (revalidations_has_unverified(fs, id, since_ms) &&
+            (!unleased_names_is_top_dir(fs, id) || (client_has_all_leases(fs->client) && fs_has_leases(fs))));
 }
 
 static void expire_name(void *user, uint64_t dir, struct bytes name) { notifier_expire_entry(user, dir, name); }
@@ -184,7 +160,8 @@ void unleased_names_expire(struct fs *fs, uint64_t id)
     for (size_t i = 0; i < expiring->len / sizeof *dirs; i++)
         if (dirs[i].id == id)
             return;
-    queue_names(fs, id);
+    if (is_marked(fs, id))
+        queue_names(fs, id);
 }
 
 void unleased_names_on_renewal(struct fs *fs)
@@ -194,9 +171,9 @@ void unleased_names_on_renewal(struct fs *fs)
         fs->meta_cache.locking_writes || fs->dentries.count > UNLEASED_NAMES_EAGER_MAX)
         return;
     fs->unleased_names->has_new_marks = false;
-    if (unleased_names_has(fs, ROOT_ID))
+    if (is_marked(fs, ROOT_ID))
         queue_names(fs, ROOT_ID);
     for (size_t i = 0; i < fs->inodes.capacity; i++)
-        if (fs->inodes.entries[i].id && unleased_names_has(fs, fs->inodes.entries[i].id))
+        if (fs->inodes.entries[i].id && is_marked(fs, fs->inodes.entries[i].id))
             queue_names(fs, fs->inodes.entries[i].id);
 }

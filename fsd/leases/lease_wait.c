@@ -112,19 +112,20 @@ static enum wait_step advance(struct fs *fs, struct waiting_request *waiting)
         return STEP_DISPATCH;
     if (cache_lease_must_wait(&fs->lease, id == ROOT_ID, waiting->since_ms, clock_now_ms()))
         return STEP_AWAIT_LEASE;
-    if (waiting->req->opcode != FUSE_GETATTR || !unleased_names_has(fs, id))
+    if (waiting->req->opcode != FUSE_GETATTR || !unleased_names_must_wait(fs, id, waiting->since_ms))
         return STEP_DISPATCH;
     bool is_top = unleased_names_is_top_dir(fs, id);
     if (!is_top && !waiting->is_reachable && !meta_cache_has_inode(&fs->meta_cache, id))
         return STEP_PROBE;
     waiting->is_reachable = true;
+    revalidations_verify(fs, id, waiting->since_ms);
     if (!is_top || !may_stay_locked(fs, id))
         unleased_names_expire(fs, id);
     if (waiting->tick_ms && holds_dir_lock(fs, waiting))
         return STEP_DISPATCH;
     if (is_stuck(fs, waiting))
         unleased_names_abort(fs, "the leases have ended, and a directory stays locked");
-    return unleased_names_has(fs, id) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
+    return unleased_names_must_wait(fs, id, waiting->since_ms) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
 }
 
 static void on_poll(uv_timer_t *timer);

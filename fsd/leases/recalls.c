@@ -18,11 +18,6 @@ struct pending_dir {
     uint64_t seq; /* the notification after which none of its recalled dentries is valid */
 };
 
-struct expired_dir {
-    uint64_t id;
-    uint64_t due_ms; /* on the loop's clock */
-};
-
 /* A collision only blocks a directory unnecessarily. */
 static uint64_t hash_name(uint64_t dir, struct bytes name)
 {
@@ -102,8 +97,7 @@ void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struc
     *recalls = (struct recalls){.fs = fs, .notifier = notifier, .acknowledge = on_done, .user = user};
     uv_timer_init(loop, &recalls->timer);
     uv_timer_init(loop, &recalls->expire_timer);
-    uv_timer_init(loop, &recalls->repeat_timer);
-    recalls->timer.data = recalls->repeat_timer.data = recalls->expire_timer.data = recalls;
+    recalls->timer.data = recalls->expire_timer.data = recalls;
     overlay_init(&recalls->overlay, loop, fs, end_epochs, recalls);
 }
 
@@ -124,8 +118,6 @@ void recalls_close(struct recalls *recalls)
     acknowledge(recalls);
     buf_close(&recalls->ids);
     buf_close(&recalls->dirs);
-    buf_close(&recalls->expired_dirs);
-    uv_close((uv_handle_t *)&recalls->repeat_timer, NULL);
     overlay_close(&recalls->overlay);
     uv_close((uv_handle_t *)&recalls->timer, NULL);
     uv_close((uv_handle_t *)&recalls->expire_timer, NULL);
@@ -290,25 +282,6 @@ static bool queue_name(struct recalls *recalls, const struct kv_invalidation *ch
     return true;
 }
 
-static void expire_name(void *user, uint64_t dir, struct bytes name) { notifier_expire_entry(user, dir, name); }
-
-static void on_repeat(uv_timer_t *timer)
-{
-    struct recalls *recalls = timer->data;
-    struct notifier *notifier = recalls->notifier;
-    const struct expired_dir *dirs = (const void *)recalls->expired_dirs.data;
-    size_t done = 0, count = recalls->expired_dirs.len / sizeof *dirs;
-    uint64_t now_ms = uv_now(timer->loop), expected_seq = notifier->queued_entries;
-    for (; done < count && dirs[done].due_ms <= now_ms; done++)
-        expected_seq += dentries_visit_children(&recalls->fs->dentries, dirs[done].id, expire_name, notifier);
-    if (notifier->queued_entries != expected_seq)
-        notifier_begin_epoch(notifier, "too many invalidations are pending");
-    if (done < count)
-        uv_timer_start(timer, on_repeat, dirs[done].due_ms - now_ms, 0);
-    if (done)
-        buf_consume(&recalls->expired_dirs, done * sizeof *dirs);
-}
-
 struct dir_expiry {
     struct recalls *recalls;
     bool fits;
@@ -322,12 +295,9 @@ static void queue_child(void *user, uint64_t dir, struct bytes name)
 
 static bool queue_all_names(struct recalls *recalls, uint64_t dir)
 {
-    struct dir_expiry expiry = {recalls, true};
-    const struct expired_dir expired = {dir, uv_now(recalls->timer.loop) + RECALLS_REPEAT_MS};
+    struct dir_expiry expiry = {recalls, revalidations_on_leases_ended(recalls->fs, dir)};
     dentries_visit_children(&recalls->fs->dentries, dir, queue_child, &expiry);
-    if (!recalls->expired_dirs.len)
-        uv_timer_start(&recalls->repeat_timer, on_repeat, RECALLS_REPEAT_MS, 0);
-    return expiry.fits && buf_append(&recalls->expired_dirs, &expired, sizeof expired) == 0;
+    return expiry.fits;
 }
 
 static bool queue_notification(struct recalls *recalls, const struct kv_invalidation *change)

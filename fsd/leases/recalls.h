@@ -20,9 +20,8 @@
  * has no timeout.
  *
  * All names of a directory: each recorded dentry is expired, which keeps nested mounts and working directories. The
- * kernel revalidates a dentry without a lock, so a program that already has an older reply could make it valid again,
- * without a lease. The names are therefore expired once more after RECALLS_REPEAT_MS. Because of that race, a server
- * sends this recall only for unchanged names.
+ * names that a thread may still be revalidating are also verified (revalidations.h). Older mounts omit that, so a
+ * server sends this recall only for unchanged names.
  *
  * Inodes not yet created: a program may have received an older reply and not run since, so that the kernel has not
  * created the inode yet. The program would then open the file with stale attributes. So the acknowledgement waits for
@@ -57,7 +56,6 @@
 enum {
     RECALLS_STUCK_MS = 5,
     RECALLS_WAITS_MAX = 20, /* how many periods of RECALLS_STUCK_MS a stuck recall may wait */
-    RECALLS_REPEAT_MS = 1000,
 };
 
 struct watchdog;
@@ -80,8 +78,6 @@ struct recalls {
     unsigned waits;          /* how often the timer was restarted without acknowledging */
     bool needs_notifier;     /* invalidating attributes cannot replace the pending notifications */
     uint64_t sent_seq;       /* the notifier's progress when the timer last fired */
-    struct buf expired_dirs; /* an array of struct expired_dir, whose names repeat_timer expires again */
-    uv_timer_t repeat_timer;
     bool uses_epochs;
     /* Dentry recalls are passed to the kernel. That continues under an overlay, because a reply that was in flight may
      * have revalidated a dentry after it was expired. */

@@ -21,6 +21,7 @@ struct fiber {
     uint32_t tid, uid;
     bool is_program;
     bool is_in_path_walk;
+    bool stalls_revalidation; /* while set, the fiber does not apply the revalidation of a file's name */
 };
 
 /* A read-write lock. As in the kernel, a waiting writer blocks new readers. */

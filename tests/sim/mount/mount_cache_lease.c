@@ -1,6 +1,7 @@
 #include "tests/sim/mount/mount_cache_lease.h"
 
 #include "tests/sim/mount/mount_faults.h"
+#include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/support/disk_sim.h"
 
@@ -116,6 +117,48 @@ static void run_round(void)
     vfs_close(sim.file);
 }
 
+static void run_lookup(void *path) { exists(path); }
+
+/* After an unlink, the in-use query would drop the dentry even without a lease. */
+static void rename_key(const char *key)
+{
+    struct kv_request request = {KV_OP_RENAME, .inode = kv_ref_key(bytes_of(key)),
+                                 .target = kv_ref_key(bytes_of("new"))};
+    CHECK(host_call(sim.writer, &request) == 0);
+}
+
+static void reconnect(void)
+{
+    network_cut(sim.mount);
+    fiber_sleep(SETTLE_US);
+    exists("d/other"); /* waits until the names are expired */
+}
+
+/* A thread applies its revalidation long after a reconnect. The file is renamed before or after that reconnect. */
+static void run_late_lookup(void)
+{
+    char *path = run_one_in(3) ? "late" : "d/late";
+    bool is_renamed_early = run_one_in(2);
+    write_key(KV_OP_SET, path);
+    CHECK(exists(path));
+    reconnect();
+    struct fiber *thread = fiber_start(sim.mount, "late", run_lookup, path);
+    thread->stalls_revalidation = true;
+    fiber_sleep(SETTLE_US);
+    if (is_renamed_early) {
+        network_cut(sim.mount);
+        rename_key(path);
+    }
+    reconnect();
+    if (!is_renamed_early)
+        rename_key(path);
+    fiber_sleep(SETTLE_US);
+    thread->stalls_revalidation = false;
+    fiber_sleep(SETTLE_US / 10);
+    if (exists(path))
+        run_fail(VIOLATION_NAME, "a late reply has made %s valid again", path);
+}
+
 static void on_step(void) {}
 
 void cache_lease_run(void)
@@ -132,4 +175,5 @@ void cache_lease_run(void)
     }
     for (unsigned round = 0; round < ROUNDS; round++)
         run_round();
+    run_late_lookup();
 }

@@ -13,6 +13,7 @@ WRAP(cache_lease_is_valid);
 WRAP(lease_wait_on_open);
 WRAP(unleased_names_on_rename);
 WRAP(unleased_names_mark_all);
+WRAP(revalidations_on_leases_ended);
 WRAP(fs_reply_last_known_root);
 
 void __wrap_coherence_renew(struct coherence *coherence, struct lease_client *client)
@@ -64,6 +65,11 @@ void __wrap_unleased_names_mark_all(struct fs *fs)
 {
     if (!run_has_bug(BUG_UNLEASED_NAMES))
         __real_unleased_names_mark_all(fs);
+}
+
+bool __wrap_revalidations_on_leases_ended(struct fs *fs, uint64_t dir)
+{
+    return run_has_bug(BUG_LATE_LOOKUP) || __real_revalidations_on_leases_ended(fs, dir);
 }
 
 void __wrap_fs_reply_last_known_root(struct kernel_request *req)

@@ -103,6 +103,7 @@
     X(SUSPENDED_CACHE, "suspended-cache")     /* the mount's cache is used without the cache lease */                  \
     X(ROOT_LISTING, "root-listing")           /* the root keeps its listing during an outage */                        \
     X(UNLEASED_NAMES, "unleased-names")       /* names stay valid after a reconnect */                                 \
+    X(LATE_LOOKUP, "late-lookup")             /* an expired name is trusted although a thread is revalidating it */    \
     X(NO_BARRIER, "no-barrier")               /* no worker enters the mount */                                         \
     X(HANDLES_ONLY, "handles-only")           /* a worker opens no inode by path */                                    \
     X(LAZY_LISTING, "lazy-listing")           /* with lazydirtimes, the times still lag after a listing */             \

@@ -5,6 +5,8 @@
  */
 #include "tests/sim/mount/vfs_internal.h"
 
+enum { STALL_POLL_US = 20000 };
+
 enum lookup_flag {
     LOOKUP_LOCKED = 1,     /* the caller holds the directory's lock */
     LOOKUP_REVALIDATE = 2, /* ignore the dentry's timeout */
@@ -207,6 +209,8 @@ static bool revalidate(struct vfs_dentry *dentry, unsigned flags)
     if (dentry->inode && dentry->epoch == vfs->epoch)
         send_lookup(vfs, dentry->dir->nodeid, strcpy(name, dentry->name), &entry);
     if (entry.nodeid && entry.nodeid == dentry->inode->nodeid) {
+        while (fiber_self()->stalls_revalidation && S_ISREG(entry.attr.mode))
+            fiber_sleep(STALL_POLL_US);
         apply_entry(dentry, &entry, sent);
         return true;
     }

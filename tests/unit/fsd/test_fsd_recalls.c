@@ -400,38 +400,49 @@ static void repeated_expiry_requests_are_coalesced(void **state)
 #define TEST_RECALL(name) cmocka_unit_test_setup_teardown(name, setup_recalls, teardown_recalls)
 
 /* Runs the repeat timer as if the loop's clock had advanced. */
-static void repeat_after(uint64_t delay_ms)
+/* The second lookup is a revalidation, by a thread that the mount cannot observe. */
+static void recall_revalidated_name(void)
 {
-    loop.time += delay_ms;
-    assert_true(uv_is_active((uv_handle_t *)&recalls.repeat_timer));
-    assert_int_equal(uv_timer_get_due_in(&recalls.repeat_timer), 0);
-    uv_timer_stop(&recalls.repeat_timer);
-    recalls.repeat_timer.timer_cb(&recalls.repeat_timer);
+    fs.recalls = &recalls;
+    fs.barrier->doubts_thread_ids = true;
+    send_lookup(7, "a");
+    store.replies[store.count] = attr_of(7, S_IFREG | 0644);
+    store.replies[store.count].attr.leased = true;
+    send_message(FUSE_LOOKUP, 1, NULL, 0, "a");
+    recall(5, KV_INVAL_NAMES, 1, "");
+    assert_true(unleased_names_has(&fs, 1));
 }
 
-static void each_recall_of_all_names_is_repeated_after_the_full_delay(void **state)
+static void verify_name(uint64_t id, bool leased)
+{
+    store.replies[store.count] = (struct kv_reply){.attr = {.id = id, .leased = leased}};
+    revalidations_verify(&fs, 1, INT64_MAX);
+}
+
+static void unchanged_revalidated_name_is_verified_until_it_has_a_lease(void **state)
 {
     (void)state;
-    dentries_set(&fs.dentries, 1, bytes_of("absent"), 0);
-    recall(5, KV_INVAL_NAMES, 1, "");
-    loop.time += RECALLS_REPEAT_MS - 1;
-    recall(6, KV_INVAL_NAMES, 1, "");
-    repeat_after(1);
-    assert_int_equal(notifier.queued_entries, 3);
-    repeat_after(RECALLS_REPEAT_MS - 1);
-    assert_int_equal(notifier.queued_entries, 4);
+    int64_t earlier_ms = clock_now_ms() - 1;
+    recall_revalidated_name();
+    verify_name(7, false);
+    assert_false(revalidations_has_unverified(&fs, 1, earlier_ms));
+    assert_true(unleased_names_has(&fs, 1));
+    verify_name(7, true);
+    assert_false(unleased_names_has(&fs, 1));
+    assert_int_equal(notifier.queued_entries, 1);
+}
+
+static void changed_revalidated_name_blocks_until_it_is_unhashed(void **state)
+{
+    (void)state;
+    recall_revalidated_name();
+    verify_name(8, true);
+    assert_int_equal(notifier.queued_entries, 2);
+    assert_true(unleased_names_has(&fs, 1));
+    for (int i = 0; i < 4; i++)
+        uv_sem_post(&permits);
+    loop_until(&loop, !unleased_names_has(&fs, 1));
     assert_int_equal(notifier.epochs, 0);
-}
-
-static void repeat_with_a_full_queue_causes_an_epoch(void **state)
-{
-    (void)state;
-    dentries_set(&fs.dentries, 1, bytes_of("absent"), 0);
-    recall(5, KV_INVAL_NAMES, 1, "");
-    notifier.started = false; /* rejects notifications as a full queue does, which takes seconds to fill */
-    repeat_after(RECALLS_REPEAT_MS);
-    notifier.started = true;
-    assert_int_equal(notifier.epochs, 1);
 }
 
 int main(void)
@@ -459,8 +470,8 @@ int main(void)
         TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
-        TEST_RECALL(each_recall_of_all_names_is_repeated_after_the_full_delay),
-        TEST_RECALL(repeat_with_a_full_queue_causes_an_epoch),
+        TEST_RECALL(unchanged_revalidated_name_is_verified_until_it_has_a_lease),
+        TEST_RECALL(changed_revalidated_name_blocks_until_it_is_unhashed),
     };
     return cmocka_run_group_tests_name("fsd_recalls", tests, NULL, NULL);
 }

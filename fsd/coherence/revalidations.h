@@ -1,0 +1,49 @@
+/* Keeps a late lookup reply from making a dentry valid after its lease has ended.
+ *
+ * The kernel revalidates a dentry without a lock, so a stalled thread can apply its reply after the mount has expired
+ * the dentry. An ordinary recall unhashes the dentry instead, which is final, but also unmounts nested mounts.
+ *
+ * The mount therefore records each thread's last revalidation. The reply has been applied once the thread sends another
+ * lookup, sleeps interruptibly or exits. If the lease ends before that, the name is unverified, and path walks in its
+ * directory wait (lease_wait.h) while the mount looks it up at the server:
+ *
+ *   unverified ──┬── the same inode, with a lease ──> done: the late reply is correct
+ *                ├── the same inode, without one ───> earlier path walks continue; the name stays unverified
+ *                └── another inode, or none ────────> done once the dentry is unhashed
+ *
+ * A thread outside the mount's PID namespace cannot be observed. Only the last REVALIDATIONS_HIDDEN revalidations of
+ * such threads are recorded, so their dentries time out after REVALIDATIONS_HIDDEN_TIMEOUT_S.
+ */
+#ifndef KV_FSD_COHERENCE_REVALIDATIONS_H
+#define KV_FSD_COHERENCE_REVALIDATIONS_H
+
+#include "kvcore/base/buf.h"
+
+enum { REVALIDATIONS_ALL_DIRS = 0, REVALIDATIONS_HIDDEN = 64, REVALIDATIONS_HIDDEN_TIMEOUT_S = 60 };
+
+struct fs;
+struct fs_call;
+
+/* All fields are private. A zeroed struct is empty. */
+struct revalidations {
+    struct buf replies;    /* an array of struct lookup_reply, at most one for each thread */
+    size_t kept_replies;   /* how many were left by the last removal of applied replies */
+    struct buf unverified; /* an array of struct unverified_name */
+    uint64_t hidden_ids[REVALIDATIONS_HIDDEN];
+    unsigned next_hidden;
+};
+
+/* Frees all records. Call this after an epoch, which no reply can undo, and when the mount stops. */
+void revalidations_clear(struct fs *fs);
+
+/* Call this before replying to a lookup with inode `id`. Returns the dentry's timeout, which is at most `timeout_s`. */
+double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double timeout_s);
+/* Call this before expiring the names and attributes of `dir`. Returns false if memory runs out. */
+bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir);
+
+/* Returns whether a call that began at `since_ms`, on clock_now_ms, could use a stale dentry in the directory. */
+bool revalidations_has_unverified(struct fs *fs, uint64_t dir, int64_t since_ms);
+/* Starts the lookups that such a call waits for, unless they are in flight. */
+void revalidations_verify(struct fs *fs, uint64_t dir, int64_t since_ms);
+
+#endif
