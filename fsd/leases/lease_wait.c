@@ -82,6 +82,15 @@ static bool holds_dir_lock(const struct fs *fs, struct waiting_request *waiting)
     return call == PROC_STACK_LOCKED_DIR;
 }
 
+/* A request in another directory, or for a file, matters only while the notifier is blocked on its lock or page. */
+static bool is_blocked_by_outage(const struct fs *fs, const struct waiting_request *waiting)
+{
+    uint64_t id = id_of_ino(waiting->header.nodeid);
+    if (fs->notifier->unsent_entries && notifier_sent_seq(fs->notifier) == waiting->sent_entries)
+        return may_stay_locked(fs, ANY_DIR);
+    return unleased_names_is_top_dir(fs, id) && may_stay_locked(fs, id);
+}
+
 /* The root and the reachable shards must not wait for an outage to end, so their timers do not stop during one. */
 static bool is_stuck(const struct fs *fs, struct waiting_request *waiting)
 {
@@ -90,7 +99,7 @@ static bool is_stuck(const struct fs *fs, struct waiting_request *waiting)
     if (now_ms - waiting->tick_ms < LEASE_WAIT_POLL_MS)
         return false;
     waiting->tick_ms = now_ms;
-    bool is_outage = may_stay_locked(fs, ANY_DIR) && (fs->lease.is_held || waiting->header.nodeid == FUSE_ROOT_ID);
+    bool is_outage = is_blocked_by_outage(fs, waiting) && (fs->lease.is_held || waiting->header.nodeid == FUSE_ROOT_ID);
     if (is_outage != waiting->was_outage)
         waiting->timer.elapsed_ms = 0;
     waiting->was_outage = is_outage;
