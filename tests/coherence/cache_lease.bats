@@ -8,11 +8,12 @@ load ../lib/cluster
 
 setup() {
     setup_nodes
-    M=$T/mnt STOPPED=()
+    M=$T/mnt STOPPED=() INNER=()
 }
 
 teardown() {
     resume || true
+    [ ${#INNER[@]} -eq 0 ] || kill -KILL "${INNER[@]}" || true
     [ -z "${NESTED:-}" ] || umount "$NESTED" || true
     umount_all
     teardown_nodes
@@ -71,6 +72,37 @@ change_files() {
     kv --timeout 30 del dir/removed
 }
 
+# Starts two readers whose calls avoid the root: one has a locked descriptor, the other its working directory in dir.
+# This shell must not have the descriptor, because each child would close it and so wait for the frozen mount.
+start_inner_readers() {
+    local reader
+    perl -e 'sub value { sysseek(F, 0, 0); sysread(F, my $data, 9); $data }
+        open(F, "<", $ARGV[0]) && flock(F, 2) && value() eq "old" or die;
+        kill STOP => $$; value() eq "newer" or die; kill STOP => $$' "$M/dir/file" 3>&- &
+    INNER=($!)
+    perl -MPOSIX -e 'chdir($ARGV[0]) && access("removed", F_OK) or die;
+        kill STOP => $$; !access("removed", F_OK) && $!{ENOENT} or die' "$M/dir" 3>&- &
+    INNER+=($!)
+    for reader in "${INNER[@]}"; do wait_until has_stopped "$reader"; done
+}
+
+has_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
+
+expect_new_state_and_lock() {
+    local reader
+    kill -CONT "${INNER[@]}"
+    for reader in "${INNER[@]}"; do wait_until waits_for_mount "$reader"; done
+    expect_new_state
+    wait "${INNER[1]}"
+    wait_until has_stopped "${INNER[0]}"
+    mount_kvfs "$KV_STORE" "$T/other"
+    exits 9 '' flock -n -E 9 "$T/other/dir/file" true
+    kill -CONT "${INNER[0]}"
+    wait "${INNER[0]}"
+    INNER=()
+    flock "$T/other/dir/file" true
+}
+
 expect_long_wait() {
     stop_host
     exits 3 'no reply' kv --timeout 2.5 set dir/file newer
@@ -82,9 +114,10 @@ expect_long_wait() {
     start_store
     cache_files
     await_short_lease
+    start_inner_readers
     stop_host
     change_files
-    expect_new_state
+    expect_new_state_and_lock
     has_stat 'leases.lost: 0'
     has_stat 'cache.epochs: 0'
 }
@@ -110,12 +143,13 @@ expect_long_wait() {
     KV_STORE+=,$(address_of b)
     cache_files
     await_short_lease
+    start_inner_readers
     touch "$M/dir/committed"
     stop_host
     kill_node a
     on b promote --force
     change_files
-    expect_new_state
+    expect_new_state_and_lock
     has_stat 'cache.lease_ms: 1000'
 }
 
