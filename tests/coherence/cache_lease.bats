@@ -84,6 +84,8 @@ start_inner_readers() {
         kill STOP => $$; !access("removed", F_OK) && $!{ENOENT} or die' "$M/dir" 3>&- &
     INNER+=($!)
     for reader in "${INNER[@]}"; do wait_until has_stopped "$reader"; done
+    mount_kvfs "$KV_STORE" "$T/other"
+    [ -f "$M/dir/file" ] # caches the attributes that the open and the read have expired
 }
 
 has_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
@@ -95,7 +97,6 @@ expect_new_state_and_lock() {
     expect_new_state
     wait "${INNER[1]}"
     wait_until has_stopped "${INNER[0]}"
-    mount_kvfs "$KV_STORE" "$T/other"
     exits 9 '' flock -n -E 9 "$T/other/dir/file" true
     kill -CONT "${INNER[0]}"
     wait "${INNER[0]}"
@@ -169,25 +170,6 @@ expect_long_wait() {
     has_stat 'cache.epochs: 0'
 }
 
-@test "a reconnect expires the names that were cached before their directory was spread" {
-    is_long
-    start_cluster 1 0 --lease 1h
-    cache_files
-    await_short_lease
-    [ ! -e "$M/dir/created" ]
-    kv cluster spread -q dir
-    ls "$M"
-    stat "$M/dir"
-    stop_host
-    stop_node n1a
-    start_node n1a --lease 1h
-    change_files
-    kv set dir/created new
-    expect_new_state
-    file_is "$M/dir/created" new
-    has_stat 'cache.epochs: 0'
-}
-
 @test "a blocked read and a stat of the mount point cause no epoch during an outage with longlease" {
     is_long
     local file
@@ -197,10 +179,10 @@ expect_long_wait() {
     stop_node a
     wait_until exits 124 '' timeout 1 stat -L "/proc/self/fd/$file"
     expect_blocked cat "/proc/self/fd/$file"
-    stat "$M"
+    exec {file}<&-
+    [ -d "$M" ] # stat(1) would send a statx, which does not wait for names
     start_store
     wait "${READERS[0]}"
-    exec {file}<&-
     has_stat 'cache.epochs: 0'
 }
 

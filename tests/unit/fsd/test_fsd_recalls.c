@@ -445,6 +445,20 @@ static void changed_revalidated_name_blocks_until_it_is_unhashed(void **state)
     assert_int_equal(notifier.epochs, 0);
 }
 
+/* The root stands for a directory whose names were cached before it was spread. */
+static void top_directory_with_long_names_stays_unleased_until_they_are_expired(void **state)
+{
+    (void)state;
+    fs.lease = (struct cache_lease){0};
+    unleased_names_mark_all(&fs);
+    assert_false(unleased_names_has(&fs, 1));
+    lookup_counts_set_flag(&fs.inodes, 1, LOOKUP_LONG_NAMES);
+    unleased_names_mark_all(&fs);
+    assert_true(unleased_names_has(&fs, 1));
+    unleased_names_expire(&fs, 1);
+    assert_false(unleased_names_has(&fs, 1));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -470,6 +484,7 @@ int main(void)
         TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
+        TEST_RECALL(top_directory_with_long_names_stays_unleased_until_they_are_expired),
         TEST_RECALL(unchanged_revalidated_name_is_verified_until_it_has_a_lease),
         TEST_RECALL(changed_revalidated_name_blocks_until_it_is_unhashed),
     };
