@@ -74,6 +74,17 @@ static void remove_applied(struct revalidations *state)
     state->kept_replies = state->replies.len / sizeof *replies;
 }
 
+/* While the ring is full, the dentry gets no timeout, and the mount's cache serves its next lookup. */
+static double record_hidden(struct revalidations *state, uint64_t id, double timeout_s)
+{
+    int64_t now_ms = clock_now_ms();
+    if (now_ms < state->hidden[state->next_hidden].until_ms)
+        return 0;
+    state->hidden[state->next_hidden] = (struct hidden_reply){id, now_ms + REVALIDATIONS_HIDDEN_MS};
+    state->next_hidden = (state->next_hidden + 1) % REVALIDATIONS_HIDDEN_MAX;
+    return MIN(timeout_s, REVALIDATIONS_HIDDEN_TIMEOUT_S);
+}
+
 double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double timeout_s)
 {
     struct fs *fs = call->fs;
@@ -85,10 +96,8 @@ double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double t
     if (timeout_s <= 0 || !fs->lease.is_held || !call->dentry.dir ||
         !dentries_find(&fs->dentries, call->dentry.dir, name_of(&call->dentry)))
         return timeout_s;
-    if (!reply.thread || fs->barrier->doubts_thread_ids) {
-        state->hidden_ids[state->next_hidden++ % REVALIDATIONS_HIDDEN] = id;
-        return MIN(timeout_s, REVALIDATIONS_HIDDEN_TIMEOUT_S);
-    }
+    if (!reply.thread || fs->barrier->doubts_thread_ids)
+        return record_hidden(state, id, timeout_s);
     if (state->replies.len / sizeof reply >= 2 * state->kept_replies + SPARE_REPLIES)
         remove_applied(state);
     return buf_append(&state->replies, &reply, sizeof reply) == 0 ? timeout_s : 0;
@@ -122,9 +131,11 @@ bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir)
     const struct revalidations *state = state_of(fs);
     const struct lookup_reply *replies = (const void *)state->replies.data;
     struct alias_scan scan = {fs, dir, .is_complete = true};
-    for (size_t i = 0; i < REVALIDATIONS_HIDDEN && state->hidden_ids[i]; i++) {
-        scan.reply.id = state->hidden_ids[i];
-        dentries_visit_aliases(&fs->dentries, scan.reply.id, add_unverified, &scan);
+    int64_t now_ms = clock_now_ms();
+    for (size_t i = 0; i < REVALIDATIONS_HIDDEN_MAX && state->hidden[i].id; i++) {
+        scan.reply.id = state->hidden[i].id;
+        if (now_ms < state->hidden[i].until_ms)
+            dentries_visit_aliases(&fs->dentries, scan.reply.id, add_unverified, &scan);
     }
     for (size_t i = 0; i < state->replies.len / sizeof *replies; i++) {
         scan.reply = replies[i];

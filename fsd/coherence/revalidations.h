@@ -11,15 +11,20 @@
  *                ├── the same inode, without one ───> earlier path walks continue; the name stays unverified
  *                └── another inode, or none ────────> done once the dentry is unhashed
  *
- * A thread outside the mount's PID namespace cannot be observed. Only the last REVALIDATIONS_HIDDEN revalidations of
- * such threads are recorded, so their dentries time out after REVALIDATIONS_HIDDEN_TIMEOUT_S.
+ * A thread outside the mount's PID namespace cannot be observed. Its reply is assumed to be applied within
+ * REVALIDATIONS_HIDDEN_MS. In case it is not, the dentry times out after REVALIDATIONS_HIDDEN_TIMEOUT_S.
  */
 #ifndef KV_FSD_COHERENCE_REVALIDATIONS_H
 #define KV_FSD_COHERENCE_REVALIDATIONS_H
 
 #include "kvcore/base/buf.h"
 
-enum { REVALIDATIONS_ALL_DIRS = 0, REVALIDATIONS_HIDDEN = 64, REVALIDATIONS_HIDDEN_TIMEOUT_S = 60 };
+enum {
+    REVALIDATIONS_ALL_DIRS = 0,
+    REVALIDATIONS_HIDDEN_MAX = 1024,
+    REVALIDATIONS_HIDDEN_MS = 1000,
+    REVALIDATIONS_HIDDEN_TIMEOUT_S = 60,
+};
 
 struct fs;
 struct fs_call;
@@ -29,7 +34,10 @@ struct revalidations {
     struct buf replies;    /* an array of struct lookup_reply, at most one for each thread */
     size_t kept_replies;   /* how many were left by the last removal of applied replies */
     struct buf unverified; /* an array of struct unverified_name */
-    uint64_t hidden_ids[REVALIDATIONS_HIDDEN];
+    struct hidden_reply {
+        uint64_t id;
+        int64_t until_ms;
+    } hidden[REVALIDATIONS_HIDDEN_MAX]; /* a ring */
     unsigned next_hidden;
 };
 

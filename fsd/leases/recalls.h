@@ -20,8 +20,7 @@
  * has no timeout.
  *
  * All names of a directory: each recorded dentry is expired, which keeps nested mounts and working directories. The
- * names that a thread may still be revalidating are also verified (revalidations.h). Older mounts omit that, so a
- * server sends this recall only for unchanged names.
+ * names that a thread may still be revalidating are also verified (revalidations.h).
  *
  * Inodes not yet created: a program may have received an older reply and not run since, so that the kernel has not
  * created the inode yet. The program would then open the file with stale attributes. So the acknowledgement waits for
