@@ -330,7 +330,7 @@ static const char *epoch_cause_of(const struct recalls *recalls, const struct kv
         return "the server has recalled a whole tree";
     if (change->kind == KV_INVAL_NAMES && recalls->recalls_entries &&
         !dentries_is_complete(&fs->dentries, clock_now_ms()))
-        return "the server's lease table is full, and not all cached names are recorded";
+        return "the server has recalled a whole directory, and not all cached names are recorded";
     return NULL;
 }
 

@@ -653,7 +653,7 @@ void leases_recall_entries(struct leases *leases, uint64_t dir)
     for (uint32_t index = *bucket_of(leases, dir), next; index; index = next) {
         next = at(leases, index)->next;
         if (at(leases, index)->inode == dir && at(leases, index)->names)
-            recall_all(leases, index, KV_INVAL_ALL); /* a lookup can race with KV_INVAL_NAMES, and keep an old name */
+            recall_all(leases, index, KV_INVAL_NAMES);
     }
 }
 

@@ -23,10 +23,11 @@ setup() {
     wait_until grep -x 'cache.epochs: 1' "$T/a/.kvfs/stats"
 }
 
-@test "one request that creates thousands of names is visible at once, by an epoch" {
+@test "one request that creates thousands of names is visible at once, without an epoch" {
     is_long
     [ ! -e "$T/a/dir/last" ]
     [ ! -e "$T/b/dir/last" ]
+    ls "$T/a/dir"
     # shellcheck disable=SC2016 # the dollar sign belongs to the Redis protocol
     /usr/bin/python3 -c 'import socket, sys
 server = socket.socket(socket.AF_UNIX)
@@ -35,5 +36,6 @@ pairs = [word for name in [*range(40000), "last"] for word in (f"dir/{name}", "x
 server.sendall(b"*%d\r\n" % (len(pairs) + 1) + "".join(f"${len(w)}\r\n{w}\r\n" for w in ["mset", *pairs]).encode())
 assert server.recv(100) == b"+OK\r\n"' "$T/s.sock"
     [ -e "$T/a/dir/last" ]
-    grep -x 'cache.epochs: 1' "$T/a/.kvfs/stats"
+    [ -n "$(find "$T/a/dir" -name last)" ]
+    grep -x 'cache.epochs: 0' "$T/a/.kvfs/stats"
 }

@@ -404,7 +404,7 @@ static void bulk_change_recalls_the_whole_directory(void **state)
     assert_int_equal(leases_join(&leases, &holders[0]), 0);
     assert_true(leases_grant_entry(&leases, &holders[0], 7, name_of(1), false, 0));
     leases_recall_entries(&leases, 7);
-    assert_int_equal(last_recall.kind, KV_INVAL_ALL);
+    assert_int_equal(last_recall.kind, KV_INVAL_NAMES);
     leases_leave(&leases, &holders[0]);
     leases_close(&leases);
 }
