@@ -170,9 +170,10 @@ def check(name, fault, calls, options):
     if "writeback" in options.mount_options.split(","):
         calls = search.without_buffered_views(calls)
     try:
-        search.check(calls)
+        search.check_with_pauses(calls)
         return True
     except search.Undecided:
+        print(f"round {name}{fault and f' ({fault})'}: too many orders to try", flush=True)
         return False
     except search.Violation as violation:
         print(f"\nround {name}{fault and f' ({fault})'}: no order of the calls explains the last:")

@@ -8,6 +8,8 @@ result does not fit. States (model.py) that have been visited are skipped.
 Few calls run concurrently, so the search rarely backtracks far and takes time linear in the length of the history.
 There is thus no need to partition the history by name, which rename and link would prevent anyway.
 """
+import contextlib
+import itertools
 import time
 from typing import NamedTuple
 
@@ -17,7 +19,8 @@ FOREVER = 1 << 62
 TWIN = 1 << 40  # greater than the number of any call
 REWRITES = ("write", "append")
 UNREAD = b"unread".ljust(BYTES)
-DECIDE_S = 10  # CPU time after which the search is aborted
+DECIDE_S, DECIDE_CALL_S = 10, 0.001  # CPU time after which the search is aborted, and its increase for each call
+LONG_CALL_NS, LONG_CALLS_MAX, FIRST_NS, LAST_NS = 3 * 10 ** 9, 2, 2 * 10 ** 8, 10 ** 9
 MINIMIZE_S = 20  # CPU time for minimizing the report of a violation
 
 
@@ -54,9 +57,25 @@ def hidden_effects(calls):
             yield call._replace(number=call.number + twin * TWIN, error=UNKNOWN, result=None)
 
 
+def check_with_pauses(calls):
+    """Like check, but faster if calls span a pause of their mount, during which they could see any state.
+
+    Such a call usually takes effect near its start or its end. An order that explains the shortened call also explains
+    the real one, so only the real history can prove a violation.
+    """
+    long = [call for call in calls if call.end - call.start > LONG_CALL_NS]
+    if 0 < len(long) <= LONG_CALLS_MAX:
+        rest = [call for call in calls if call not in long]
+        choices = [(call._replace(end=call.start + FIRST_NS), call._replace(start=call.end - LAST_NS)) for call in long]
+        for shortened in itertools.product(*choices):
+            with contextlib.suppress(Violation, Undecided):
+                return check(rest + list(shortened))
+    return check(calls)
+
+
 def check(calls):
     """Checks a history. Raises Violation or Undecided."""
-    deadline = time.process_time() + DECIDE_S
+    deadline = time.process_time() + DECIDE_S + DECIDE_CALL_S * len(calls)
     returns = list(returns_of(prepared(calls + list(hidden_effects(calls)))))
     tried, deepest, stack = set(), 0, [iter([INITIAL_STATE])]
     while stack:

@@ -7,6 +7,7 @@ from unittest import TestCase
 import mtime
 import ranges
 import records
+import search
 import syscalls
 from exclusion import overlap
 from model import BYTES, HOLE, Call, Directory, Inode
@@ -55,6 +56,17 @@ def no_read_is_stale_after_a_write_has_returned():
     first, second = call(0, 10, "set", "a", value="x"), call(20, 30, "set", "a", value="y")
     expect_violation(first, second, call(31, 40, "read", "a", value="x"))
     expect_valid(first, second, call(31, 40, "read", "a", value="y"))
+
+
+def a_read_across_a_pause_may_see_any_value_of_that_time_but_no_older_one():
+    def check_read(value):
+        search.check_with_pauses(numbered([*writes, call(5 * second, 17 * second, "read", "a", value=value)]))
+
+    second = 10 ** 9
+    writes = [call(4 * i * second, 4 * i * second + 1, "set", "a", value=value) for i, value in enumerate("wxyz")]
+    for value in "xyz":
+        check_read(value)
+    TestCase().assertRaises(Violation, check_read, "w")
 
 
 def reads_may_see_new_and_then_old_data_during_a_write():

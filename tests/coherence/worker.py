@@ -487,6 +487,7 @@ RECORD_CALLS = {"flock": ["transact"] * 4, "fcntl": ["transact"] * 4,
                 REWRITE: ["read_records"] * 3 + ["rewrite_record"]}
 SETATTR_CALLS = ["touch_records", "touch_records", "chmod_records"]
 RECORD_VARIANTS = {"read_records": ("", "", "", "reopen"), "write_record": ("O_WRONLY", "O_RDWR")}
+FULL_SPEED_S, LONG_FAULT_PAUSE_S = 2, 0.03  # at full speed, a long fault has more calls than search.py can check
 READER_PAUSE_S = 0.0005  # limits the history of a worker that only reads
 
 
@@ -643,9 +644,11 @@ class Worker:
         is_divided = is_prefix(name) or self.has_spread
         self.on_held = random.Random(name).choice((0.1, 0.1, 0.1, 1) if is_divided else (0.1, 1))
         self.extra = ["rename"] * 12 * is_divided + self.kinds_dir * (not is_prefix(name))
-        calls = []
-        while time.monotonic() < self.until.value:
+        calls, start = [], time.monotonic()
+        while (now := time.monotonic()) < self.until.value:
             calls.append(self.make(self.next_call()))
+            if start + FULL_SPEED_S < now < self.until.value - FULL_SPEED_S:  # the end is set when the fault is over
+                time.sleep(LONG_FAULT_PAUSE_S)
         if self.by.locked is not None:
             self.number += self.step
             calls.append(self.make(Call(self.number, self.who, "unlock", ())))
