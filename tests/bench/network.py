@@ -48,11 +48,11 @@ class Host:
 
 
 class DelayedLink:
-    """A client host and a server host, connected by relay.c."""
+    """A client host and a server host, connected by relay.c. `program` is the relay, if it is already built."""
 
-    def __init__(self, runner: Runner, round_trip_us: int) -> None:
+    def __init__(self, runner: Runner, round_trip_us: int, program: str = "") -> None:
         self.client, self.server = Host(runner, "10.77.1.2"), Host(runner, "10.77.1.1")
-        program = runner.build(os.path.join(TOP, "tests/bench/relay.c"), "-D_GNU_SOURCE")
+        program = program or runner.build(os.path.join(TOP, "tests/bench/relay.c"), "-D_GNU_SOURCE")
         self.relay = runner.start(*self.client.enter, program, str(round_trip_us))
         if self.relay.stdout.readline() != "ready\n":
             raise SystemExit("bench: the relay did not start; it needs /dev/net/tun")
@@ -60,6 +60,17 @@ class DelayedLink:
         # Large packets take the place of a network card's segmentation offload.
         for device, host, other in ("client", self.client, self.server), ("server", self.server, self.client):
             host.ip(f"link set dev {device} mtu 65000 up", f"route add {other.address} dev {device} src {host.address}")
+
+    def add_second_client(self) -> Host:
+        """Returns a host whose packets the first client forwards, so that a chain of round trips can include both."""
+        first, second = self.client, Host(self.client.runner, "10.77.1.3")
+        first.runner.run(*first.enter, "sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward")
+        first.ip(f"link add name second up mtu 65000 type veth peer name first netns {second.holder.pid}",
+                 f"route add {second.address} dev second")
+        second.ip("link set dev first mtu 65000 up", f"route add {first.address} dev first",
+                  f"route add {self.server.address} via {first.address} src {second.address}")
+        self.server.ip(f"route add {second.address} dev server")
+        return second
 
     def round_trips(self) -> int:
         """Returns the number of sequential round trips so far."""

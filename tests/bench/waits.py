@@ -42,7 +42,7 @@ def publish(path: Path) -> None:
 
 
 def lock(path: Path) -> None:
-    with path.open("rb") as file:
+    with path.open("r+b") as file:  # on NFS, an exclusive lock needs write access
         fcntl.flock(file, fcntl.LOCK_EX)
 
 
@@ -52,6 +52,18 @@ class Row(NamedTuple):
     pattern: str  # the path for a file's number; a path without a number is used once
     threads: int = 1
     target: Optional[float] = None
+
+    @property
+    def label(self) -> str:
+        return self.title + (f", {self.threads} threads" if self.threads > 1 else "")
+
+    def measure(self, link: DelayedLink, top: Path, numbers: list[int]) -> float:
+        """Returns the round trips per file."""
+        os.stat(top)
+        before = link.round_trips()
+        with ThreadPoolExecutor(self.threads) as pool:
+            list(pool.map(self.operation, dict.fromkeys(top / self.pattern.format(number) for number in numbers)))
+        return (link.round_trips() - before) / len(numbers)
 
 
 def list_rows(runner: Runner, source: Path) -> list[Row]:
@@ -74,8 +86,8 @@ def list_rows(runner: Runner, source: Path) -> list[Row]:
     ]
 
 
-def fill(source: Path, numbers: list[int]) -> None:
-    names = [OLD.format(number) for number in range(FILES)]
+def fill(source: Path, numbers: list[int], files: int = FILES) -> None:
+    names = [OLD.format(number) for number in range(files)]
     for name in names + [pattern.format(number) for pattern in (DEEP, "tree/{}") for number in numbers]:
         (source / name).parent.mkdir(parents=True, exist_ok=True)
         write(source / name)
@@ -88,13 +100,9 @@ def run(runner: Runner, _options: Namespace, report: Report) -> None:
     fill(source, numbers)
     mount = Path(kvfs.mount("kvfs", link.client).path)
     for index, row in enumerate(list_rows(runner, source)):
-        title, top = row.title + (f", {row.threads} threads" if row.threads > 1 else ""), mount / str(index)
-        progress(f"waits: {title}")
+        top = mount / str(index)
+        progress(f"waits: {row.label}")
         runner.run(*link.server.enter, KV, "-s", kvfs.address, "import", str(source), top.name)
-        os.stat(top)
-        before = link.round_trips()
-        with ThreadPoolExecutor(row.threads) as pool:
-            list(pool.map(row.operation, dict.fromkeys(top / row.pattern.format(number) for number in numbers)))
-        report.beside(title, (link.round_trips() - before) / OPERATIONS, None, row.target)
+        report.beside(row.label, row.measure(link, top, numbers), None, row.target)
     progress("")
     report.table(f"Sequential round trips per operation, for {OPERATIONS} files in a directory of {FILES:,}", first)
