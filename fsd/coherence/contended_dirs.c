@@ -1,6 +1,7 @@
 #include "fsd/coherence/contended_dirs.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/revalidations.h"
 #include "fsd/host/proc_stack.h"
 #include "fsd/state/fs.h"
 
@@ -84,8 +85,9 @@ void contended_dirs_on_cached(struct fs *fs, uint64_t dir, struct bytes name)
 
 static bool expire_name(struct fs *fs, uint64_t dir, struct bytes name)
 {
+    bool is_final = !revalidations_is_pending(fs, dentries_find(&fs->dentries, dir, name));
     bool is_queued = notifier_expire_entry(fs->notifier, dir, name);
-    set_expiry_seq(fs, dir, name, is_queued ? fs->notifier->queued_entries : UINT64_MAX);
+    set_expiry_seq(fs, dir, name, is_queued && is_final ? fs->notifier->queued_entries : UINT64_MAX);
     return is_queued;
 }
 

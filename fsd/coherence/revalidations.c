@@ -82,7 +82,7 @@ static double record_hidden(struct revalidations *state, uint64_t id, double tim
         return 0;
     state->hidden[state->next_hidden] = (struct hidden_reply){id, now_ms + REVALIDATIONS_HIDDEN_MS};
     state->next_hidden = (state->next_hidden + 1) % REVALIDATIONS_HIDDEN_MAX;
-    return MIN(timeout_s, REVALIDATIONS_HIDDEN_TIMEOUT_S);
+    return MIN(timeout_s, REVALIDATIONS_HIDDEN_MS / 1000.0);
 }
 
 double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double timeout_s)
@@ -101,6 +101,19 @@ double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double t
     if (state->replies.len / sizeof reply >= 2 * state->kept_replies + SPARE_REPLIES)
         remove_applied(state);
     return buf_append(&state->replies, &reply, sizeof reply) == 0 ? timeout_s : 0;
+}
+
+bool revalidations_is_pending(const struct fs *fs, uint64_t id)
+{
+    const struct revalidations *state = state_of(fs);
+    const struct lookup_reply *replies = (const void *)state->replies.data;
+    for (size_t i = 0; i < REVALIDATIONS_HIDDEN_MAX && state->hidden[i].id; i++)
+        if (state->hidden[i].id == id && clock_now_ms() < state->hidden[i].until_ms)
+            return true;
+    for (size_t i = 0; i < state->replies.len / sizeof *replies; i++)
+        if (replies[i].id == id && !has_applied_reply(replies[i].thread))
+            return true;
+    return false;
 }
 
 struct alias_scan {

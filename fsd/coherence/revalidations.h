@@ -12,7 +12,7 @@
  *                └── another inode, or none ────────> done once the dentry is unhashed
  *
  * A thread outside the mount's PID namespace cannot be observed. Its reply is assumed to be applied within
- * REVALIDATIONS_HIDDEN_MS. In case it is not, the dentry times out after REVALIDATIONS_HIDDEN_TIMEOUT_S.
+ * REVALIDATIONS_HIDDEN_MS. In case it is not, that is also the dentry's timeout.
  */
 #ifndef KV_FSD_COHERENCE_REVALIDATIONS_H
 #define KV_FSD_COHERENCE_REVALIDATIONS_H
@@ -23,7 +23,6 @@ enum {
     REVALIDATIONS_ALL_DIRS = 0,
     REVALIDATIONS_HIDDEN_MAX = 1024,
     REVALIDATIONS_HIDDEN_MS = 1000,
-    REVALIDATIONS_HIDDEN_TIMEOUT_S = 60,
 };
 
 struct fs;
@@ -46,6 +45,8 @@ void revalidations_clear(struct fs *fs);
 
 /* Call this before replying to a lookup with inode `id`. Returns the dentry's timeout, which is at most `timeout_s`. */
 double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double timeout_s);
+/* Returns whether a thread may still apply a reply that has this inode, and so undo an expiry. */
+bool revalidations_is_pending(const struct fs *fs, uint64_t id);
 /* Call this before expiring the names and attributes of `dir`. Returns false if memory runs out. */
 bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir);
 

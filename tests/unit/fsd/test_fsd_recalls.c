@@ -399,9 +399,8 @@ static void repeated_expiry_requests_are_coalesced(void **state)
 
 #define TEST_RECALL(name) cmocka_unit_test_setup_teardown(name, setup_recalls, teardown_recalls)
 
-/* Runs the repeat timer as if the loop's clock had advanced. */
 /* The second lookup is a revalidation, by a thread that the mount cannot observe. */
-static void recall_revalidated_name(void)
+static void revalidate_name(void)
 {
     fs.recalls = &recalls;
     fs.barrier->doubts_thread_ids = true;
@@ -409,6 +408,21 @@ static void recall_revalidated_name(void)
     store.replies[store.count] = attr_of(7, S_IFREG | 0644);
     store.replies[store.count].attr.leased = true;
     send_message(FUSE_LOOKUP, 1, NULL, 0, "a");
+}
+
+static void contended_directory_does_not_rely_on_the_expiry_of_a_revalidated_name(void **state)
+{
+    (void)state;
+    revalidate_name();
+    send_lookup(8, "b");
+    assert_true(contended_dirs_block(&fs, 1, 1));
+    assert_int_equal(contended_dirs_expiry_seq(&fs, 1, bytes_of("a")), UINT64_MAX);
+    assert_in_range(contended_dirs_expiry_seq(&fs, 1, bytes_of("b")), 1, 2);
+}
+
+static void recall_revalidated_name(void)
+{
+    revalidate_name();
     recall(5, KV_INVAL_NAMES, 1, "");
     assert_true(unleased_names_has(&fs, 1));
 }
@@ -479,6 +493,7 @@ int main(void)
         TEST_RECALL(recall_of_all_names_needs_an_epoch_only_while_one_is_unrecorded),
         TEST_RECALL(recall_of_a_whole_file_causes_no_epoch),
         TEST_RECALL(contended_directory_is_blocked_only_for_a_valid_dentry),
+        TEST_RECALL(contended_directory_does_not_rely_on_the_expiry_of_a_revalidated_name),
         TEST_RECALL(contended_directory_is_listed_with_attributes_only_after_a_miss),
         TEST_RECALL(end_of_a_contended_listing_is_fetched_with_its_first_page),
         TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
