@@ -178,8 +178,13 @@ static void on_lease(void *user, bool held)
     acknowledge_delayed(events); /* the next connection has other sequence numbers */
     if (held)
         releases_send(&events->fs->releases); /* inodes that the kernel forgot while the server was disconnected */
-    /* Only a new connection repeats the queries. In a cluster, those of the other shards still need replies. */
-    if (!held && !client_is_routed(events->client) && !backend_connected(client_backend(events->client)))
+}
+
+/* The next connection repeats the in-use queries. In a cluster, those of the other shards still need replies. */
+static void on_disconnect(void *user)
+{
+    struct store_events *events = user;
+    if (events->client && !client_is_routed(events->client))
         inuse_replies_reset(&events->fs->inuse);
 }
 
@@ -290,6 +295,7 @@ void store_events_init_server(struct store_events *events, struct fs *fs, uv_loo
     uv_timer_init(loop, &events->unpin_timer);
     events->overdue_timer.data = events->unpin_timer.data = events;
     options->on_state = on_state;
+    options->on_disconnect = on_disconnect;
     options->on_lease = on_lease;
     options->on_lease_deadline = on_trust;
     options->on_cache_lease = on_cache_lease;

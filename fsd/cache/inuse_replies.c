@@ -52,13 +52,13 @@ static void send_reply(struct inuse_replies *replies)
 }
 
 /* Invalidates the dentries of a batch's inodes. Returns false if there are none. */
-static bool unpin_batch(struct inuse_replies *replies, const struct inuse_reply_batch *batch)
+static bool unpin_batch(struct inuse_replies *replies, const struct inuse_reply_batch *batch, bool is_repeated)
 {
     bool any = false;
     uint64_t id;
     for (size_t at = 0; replies->unpin && at < batch->ids.len; at += sizeof id) {
         memcpy(&id, batch->ids.data + at, sizeof id);
-        if (lookup_counts_get(replies->inodes, id))
+        if (lookup_counts_get(replies->inodes, id) && !(is_repeated && lookup_counts_is_held(replies->inodes, id)))
             any |= replies->unpin(replies->user, id);
     }
     return any;
@@ -66,7 +66,7 @@ static bool unpin_batch(struct inuse_replies *replies, const struct inuse_reply_
 
 static void unpin_or_reply(struct inuse_replies *replies)
 {
-    replies->current.unpinning = unpin_batch(replies, &replies->current);
+    replies->current.unpinning = unpin_batch(replies, &replies->current, false);
     if (!replies->current.unpinning)
         send_reply(replies);
 }
@@ -91,9 +91,12 @@ void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_inus
     start_next_batch(replies);
 }
 
-/* Notes the queries that will be overdue at the next check. Returns false if there are none. */
-static bool advance_overdue(struct inuse_replies *replies)
+bool inuse_replies_send_overdue(struct inuse_replies *replies)
 {
+    if (replies->current.number && replies->current.number <= replies->overdue && !replies->current.unpinning) {
+        unpin_batch(replies, &replies->current, false);
+        send_reply(replies);
+    }
     if (!replies->current.number) { /* the previous generation is still in flight, so no new one can start */
         replies->current = replies->next;
         replies->next = (struct inuse_reply_batch){0};
@@ -102,24 +105,18 @@ static bool advance_overdue(struct inuse_replies *replies)
     return replies->current.number;
 }
 
-bool inuse_replies_send_overdue(struct inuse_replies *replies)
-{
-    if (replies->current.number && replies->current.number <= replies->overdue && !replies->current.unpinning) {
-        unpin_batch(replies, &replies->current);
-        send_reply(replies);
-    }
-    return advance_overdue(replies);
-}
-
 bool inuse_replies_send_partial(struct inuse_replies *replies)
 {
-    if (replies->current.number && replies->current.number == replies->overdue && !replies->current.unpinning) {
-        unpin_batch(replies, &replies->current);
-        unpin_batch(replies, &replies->next);
-        keep_referenced(replies, &replies->current.ids, 0);
-        keep_referenced(replies, &replies->next.ids, 0);
+    const struct inuse_reply_batch *current = &replies->current, *next = &replies->next;
+    /* Without a current batch, the queued queries wait for requests from before a reconnect. */
+    if (current->number <= replies->overdue && !current->unpinning) {
+        unpin_batch(replies, current, true);
+        unpin_batch(replies, next, true);
+        keep_referenced(replies, &current->ids, 0);
+        keep_referenced(replies, &next->ids, 0);
     }
-    return advance_overdue(replies);
+    replies->overdue = current->number;
+    return current->number || next->number;
 }
 
 unsigned inuse_replies_begin_request(struct inuse_replies *replies)

@@ -155,6 +155,21 @@ static void partial_reply_holds_each_inode_once_and_leaves_the_query_open(void *
     assert_false(inuse_replies_send_partial(&fixture->replies));
 }
 
+static void query_after_a_reconnect_waits_for_both_generations(void **state)
+{
+    struct fixture *fixture = *state;
+    unsigned first = inuse_replies_begin_request(&fixture->replies);
+    add_query(fixture, 1, 11);
+    inuse_replies_reset(&fixture->replies);
+    unsigned second = inuse_replies_begin_request(&fixture->replies);
+    add_query(fixture, 2, 11);
+    assert_true(inuse_replies_send_partial(&fixture->replies));
+    inuse_replies_end_request(&fixture->replies, first);
+    assert_int_equal(fixture->number, 0);
+    inuse_replies_end_request(&fixture->replies, second);
+    assert_int_equal(fixture->number, 2);
+}
+
 static bool on_unpin(void *user, uint64_t id)
 {
     struct fixture *fixture = user;
@@ -210,6 +225,7 @@ int main(void)
         TEST(long_inode_list_is_split_across_requests),
         TEST(inode_pinned_only_by_a_dentry_is_not_held),
         TEST(partial_reply_holds_each_inode_once_and_leaves_the_query_open),
+        TEST(query_after_a_reconnect_waits_for_both_generations),
         TEST(an_overdue_query_unpins_its_inodes_without_waiting),
     };
     return cmocka_run_group_tests_name("fsd_inuse_replies", tests, NULL, NULL);
