@@ -5,6 +5,7 @@
 #include "fsd/host/inode_probe.h"
 #include "fsd/host/proc_syscall.h"
 #include "fsd/state/fs.h"
+#include "kvcore/base/error.h"
 
 #include <stdlib.h>
 #include <sys/param.h>
@@ -61,7 +62,7 @@ static bool has_applied_reply(pid_t thread)
 {
     int state = inode_probe_thread_state(thread);
     if (state == 'S')
-        return proc_syscall_classify(thread) != PROC_SYSCALL_RUNNING;
+        return proc_syscall_classify(thread) == PROC_SYSCALL_OTHER;
     return state > 0 && strchr("TtXZ", state);
 }
 
@@ -178,8 +179,9 @@ bool revalidations_has_unverified(struct fs *fs, uint64_t dir, int64_t since_ms)
 static void apply_result(struct fs *fs, struct unverified_name *name, const struct kv_reply *reply)
 {
     int64_t sent_ms = name->call->sent_ms;
+    bool is_transient = reply->error == -ETIMEDOUT || reply->error == -ENOMEM || reply->error == KV_BUSY;
     name->call = NULL;
-    if (reply->error == -ETIMEDOUT || (reply->error && reply->error != -ENOENT && !fs->lease.is_held))
+    if (is_transient || (reply->error && reply->error != -ENOENT && !fs->lease.is_held))
         return;
     if (reply->error || reply->attr.id != name->dentry.id) {
         if (notifier_entry(fs->notifier, name->dentry.dir, name_of(&name->dentry)))

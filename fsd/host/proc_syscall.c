@@ -30,7 +30,7 @@ enum proc_syscall_kind proc_syscall_classify(int thread)
 {
     struct syscall_info call = {0};
     if (!read_call(thread, &call))
-        return call.running ? PROC_SYSCALL_RUNNING : PROC_SYSCALL_OTHER;
+        return call.running ? PROC_SYSCALL_RUNNING : PROC_SYSCALL_UNKNOWN;
     bool mounts = !is_compat(&call) && (call.number == SYS_mount || call.number == SYS_fsconfig);
     return mounts ? PROC_SYSCALL_MOUNT : PROC_SYSCALL_OTHER;
 }
