@@ -105,7 +105,6 @@
 #define SESSIONS_MAX         65536
 #define CACHED_REPLIES_MAX   (1u << 20) /* total for all sessions */
 #define SESSION_RETENTION_MS 3600000    /* how long a disconnected session keeps its cached replies */
-#define SESSION_SAME_HOST_MS 1000       /* time for a disconnected client on this host to drop its caches */
 #define SESSION_MIGRATED_MS  10000      /* minimum time for a migrated session without leases to connect */
 #define SESSION_REVOKED_MAX  (1u << 20) /* inodes tracked per session after its permissions shrink */
 #define SCOPE_ENTRIES_MAX    512        /* entries in a lease or lock scope; a larger scope becomes unbounded */

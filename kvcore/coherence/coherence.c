@@ -271,12 +271,6 @@ void coherence_renew(struct coherence *coherence, struct lease_client *client)
         send_inuse_query(coherence, client, batch);
 }
 
-void coherence_shorten_lease(struct coherence *coherence, struct lease_client *client, int64_t within_ms)
-{
-    int64_t last_recv_ms = now_of(coherence) + within_ms - coherence->lease_ms;
-    client->last_recv_ms = last_recv_ms < client->last_recv_ms ? last_recv_ms : client->last_recv_ms;
-}
-
 /* --- during a request --- */
 
 int coherence_begin(struct coherence *coherence, struct lease_client *client)

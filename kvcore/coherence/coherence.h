@@ -180,8 +180,6 @@ void coherence_end_session(struct coherence *coherence, struct lease_client *cli
 int coherence_leave_all(struct coherence *coherence, struct leases *ret_leases);
 /* Renews the client's leases. Must be called for each message received from the session. */
 void coherence_renew(struct coherence *coherence, struct lease_client *client);
-/* Makes the session expire within `within_ms`, unless it sends a message first. */
-void coherence_shorten_lease(struct coherence *coherence, struct lease_client *client, int64_t within_ms);
 
 /* Call coherence_begin before each request, coherence_recall_effect for each effect applied, and coherence_end
  * afterwards. If coherence_begin returns -ENOMEM, the request must not be executed. coherence_end grants the reply's

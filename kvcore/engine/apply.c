@@ -22,8 +22,6 @@ static int begin_epoch(struct store_state *state, const struct record *record, u
             (struct kept_writes){state->tree->first_sequence, state->applied_epoch, state_version(state, before)};
     tree_skip_ids(state->tree, sequence);
     history_skip(&state->history, state_version(state, before), state_version(state, record->header.index));
-    if (epoch_flags(record) & EPOCH_TAKEN_OVER)
-        sessions_clear_same_host(&state->sessions);
     if (!(epoch_flags(record) & EPOCH_SCOPES_VALID))
         sessions_invalidate_scopes(&state->sessions);
     return 0;

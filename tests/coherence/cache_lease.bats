@@ -255,6 +255,16 @@ expect_long_wait() {
     expect_long_wait
 }
 
+@test "a restarted server waits for a frozen mount with longlease on its own host" {
+    is_long
+    start_store
+    cache_files -o longlease
+    stop_host
+    stop_node a
+    start_store
+    expect_long_wait
+}
+
 @test "a mount of release b4058765 delays writers beyond the cache lease" {
     is_long
     find_old_release

@@ -1,7 +1,6 @@
 #include "kvcore/client/link/hello.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/os/host_id.h"
 #include "kvcore/rpc/cause.h"
 
 #include <stdio.h>
@@ -26,9 +25,8 @@ int hello_encode(struct buf *out, const struct hello *hello)
     if (hello->wants_lease)
         request.options |= KV_OPT_LEASE;
     if (hello->wants_session) {
-        request.options |= KV_OPT_SESSION | (hello->by_proxy ? 0 : KV_OPT_HOST);
+        request.options |= KV_OPT_SESSION;
         request.session = hello->session;
-        request.host = bytes_of(host_boot_id());
     }
     if (hello->shard) {
         request.options |= KV_OPT_SHARD;

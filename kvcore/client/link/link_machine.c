@@ -103,7 +103,6 @@ static void send_hello(struct link_machine *machine, struct link_socket *sock, b
         .wants_session = with_session,
         .wants_lease = with_session && machine->options.wants_lease,
         .session = machine->session.key,
-        .by_proxy = machine->options.tunnel,
         .is_first = sock->state == SOCKET_CONNECTING,
         .shard = sock->state == SOCKET_CONNECTING ? machine->options.tunnel : 0,
     };

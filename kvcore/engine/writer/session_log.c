@@ -8,7 +8,7 @@
 #include "kvcore/topology/peer_codec.h"
 
 enum {
-    FLAG_SAME_HOST = 1,
+    /* 1 is reserved: earlier releases set it */
     FLAG_EXPIRED = 2,
     FLAG_SCOPES = 4,
     FLAG_WAS_EXPIRED = 8,
@@ -39,10 +39,9 @@ int session_log_encode_event(struct buf *out, enum session_event event, const st
     char header[2 + VARINT_BYTES_MAX + KEY_BYTES] = {(char)event};
     if (event != SESSION_STARTED)
         return buf_append(out, header, 1);
-    header[1] =
-        (char)((session->same_host ? FLAG_SAME_HOST : 0) | (session->expired ? FLAG_EXPIRED : 0) |
-               (has_scopes(session) ? FLAG_SCOPES : 0) | (session->was_expired ? FLAG_WAS_EXPIRED : 0) |
-               (session->was_unknown ? FLAG_WAS_UNKNOWN : 0) | (session->locks_unchecked ? FLAG_LOCKS_UNCHECKED : 0));
+    header[1] = (char)((session->expired ? FLAG_EXPIRED : 0) | (has_scopes(session) ? FLAG_SCOPES : 0) |
+                       (session->was_expired ? FLAG_WAS_EXPIRED : 0) | (session->was_unknown ? FLAG_WAS_UNKNOWN : 0) |
+                       (session->locks_unchecked ? FLAG_LOCKS_UNCHECKED : 0));
     char *at = put_varint(header + 2, session->lease_ms);
     put_u64(at, session->key);
     int rc = buf_append(out, header, (size_t)(at + KEY_BYTES - header));
@@ -113,7 +112,6 @@ static int restore_session(struct sessions *sessions, uint64_t id, struct bytes 
         sessions_disconnect(sessions, session, 0);
     if (is_fresh || !(event.data[1] & FLAG_SCOPES))
         session_reset_scopes(session, event.data[1] & FLAG_SCOPES);
-    session->same_host = event.data[1] & FLAG_SAME_HOST;
     session->expired = event.data[1] & FLAG_EXPIRED;
     session->was_expired = event.data[1] & FLAG_WAS_EXPIRED;
     session->was_unknown = event.data[1] & FLAG_WAS_UNKNOWN;

@@ -4,7 +4,6 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
-#include "kvcore/os/host_id.h"
 #include "kvcore/os/random.h"
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/exec_lock.h"
@@ -142,8 +141,8 @@ void store_drop_sessions(struct store *store)
 }
 
 /* The client's kernel may not have noticed the disconnection, and may still serve cached data. The leases therefore
- * stay until the client reconnects or a lease duration has passed. A client on this host notices at the same time as
- * the server, so its leases end sooner. */
+ * stay until the client reconnects or a lease duration has passed. That includes a client on this host, which may be
+ * stopped. */
 void store_session_disconnect(struct store *store, struct session *session)
 {
     struct resumable_session *resumable = session->resumable;
@@ -159,8 +158,6 @@ void store_session_disconnect(struct store *store, struct session *session)
     } else {
         store->has_postponed_ends |= resumable->is_closing;
         sessions_disconnect(&store->state.sessions, resumable, clock_mono_ms(store->options.clock));
-        if (session->lease_client.joined && resumable->same_host)
-            coherence_shorten_lease(store->coherence, &session->lease_client, SESSION_SAME_HOST_MS);
     }
 }
 
@@ -322,7 +319,7 @@ int store_session_import(struct store *store, uint64_t key, uint32_t lease_ms, s
     sessions_disconnect(sessions, resumable, now_ms);
     session_reset_scopes(resumable, store->is_replicated);
     set_client(&resumable->session, client);
-    resumable->expired = resumable->same_host = false;
+    resumable->expired = false;
     resumable->lease_ms = lease_ms;
     if (lease_ms && store->coherence)
         inuse_queries_join(&store->coherence->inuse_queries, &resumable->session.lease_client.inuse);
@@ -374,12 +371,8 @@ static void add_verifier_fields(struct kv_fields *fields, const struct store *st
 /* Logs the session state that a restarted store needs, unless the log already has it. */
 static void log_if_changed(struct exec *exec, struct resumable_session *resumable, bool is_known, uint32_t lease_ms)
 {
-    const struct kv_request *request = exec->request;
-    bool same_host =
-        request->options & KV_OPT_HOST && request->host.len && bytes_equal(request->host, bytes_of(host_boot_id()));
-    if (is_known && resumable->same_host == same_host && resumable->lease_ms == lease_ms)
+    if (is_known && resumable->lease_ms == lease_ms)
         return;
-    resumable->same_host = same_host;
     resumable->lease_ms = lease_ms;
     exec_refresh(exec); /* removing an old session to make space may have written a record */
     exec_log_session(exec, SESSION_STARTED, resumable);

@@ -27,8 +27,6 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
 {
     struct session *session = &resumable->session;
     int64_t lease_ms = resumable->lease_ms > store_lease_ms(store) ? resumable->lease_ms : store_lease_ms(store);
-    if (resumable->same_host)
-        lease_ms = SESSION_SAME_HOST_MS;
     if (resumable->cache_lease_ms && resumable->cache_lease_ms < lease_ms)
         lease_ms = resumable->cache_lease_ms;
     session->resumable = resumable;

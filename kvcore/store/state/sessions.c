@@ -184,15 +184,6 @@ void sessions_invalidate_scopes(struct sessions *sessions)
     }
 }
 
-void sessions_clear_same_host(struct sessions *sessions)
-{
-    struct resumable_session *resumable;
-    for (uint64_t id = 0; (resumable = radix_next(&sessions->by_id, id, &id)); id++) {
-        sessions_before_change(sessions, resumable);
-        resumable->same_host = false;
-    }
-}
-
 static bool any_may_reclaim_lock(const struct resumable_list *list, uint64_t id)
 {
     const struct resumable_session *resumable;

@@ -130,7 +130,6 @@ struct resumable_session {
     struct session session; /* must be first */
     uint64_t key;
     uint64_t walk;     /* the last walk (session_walk.h) that visited this session, or during which it started */
-    bool same_host;    /* the client runs on the server's kernel */
     bool disconnected; /* the session has no connection */
     bool is_closing;   /* the client has sent `bye`, so the session ends with this connection */
     bool expired;      /* the session has lost everything but its cached replies */
@@ -215,8 +214,6 @@ void sessions_resume(struct sessions *sessions, struct resumable_session *resuma
 void session_reset_scopes(struct resumable_session *resumable, bool bounded);
 /* Resets the scopes of all sessions to everything, because the logged scopes cannot be trusted. */
 void sessions_invalidate_scopes(struct sessions *sessions);
-/* Clears `same_host` in all sessions, because the store has moved to a node that may be on another host. */
-void sessions_clear_same_host(struct sessions *sessions);
 /* Returns whether a session that is awaiting reclaim may have a lock on this inode. */
 bool sessions_may_reclaim_lock(const struct sessions *sessions, uint64_t id);
 /* Returns whether a session that is awaiting reclaim may have leases or locks. A key-value client has neither, and may

@@ -1,6 +1,5 @@
 /* Runs the timers, clocks and random numbers of kvcore/client under virtual time, in place of libuv and the kernel. */
 #include "kvcore/os/boottime_timer.h"
-#include "kvcore/os/host_id.h"
 #include "kvcore/os/random.h"
 #include "tests/sim/cluster/cluster_internal.h"
 
@@ -21,7 +20,6 @@ WRAPPED(clock_system);
 WRAPPED(random_jitter);
 WRAPPED(random_nonzero);
 WRAPPED(random_fill);
-WRAPPED(host_boot_id);
 
 /* Outlives its handle, because events may still refer to it. */
 struct sim_timer {
@@ -170,6 +168,3 @@ void __wrap_random_fill(void *ret_data, size_t len)
     for (size_t i = 0; i < len; i++)
         ((uint8_t *)ret_data)[i] = (uint8_t)rng_next(&rng);
 }
-
-/* Without an id, a primary takes no client for a process on its own host. */
-const char *__wrap_host_boot_id(void) { return ""; }

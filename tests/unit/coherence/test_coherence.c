@@ -170,15 +170,6 @@ TEST(a_silent_mount_delays_writes_once_and_still_gets_its_recalls)
     assert_int_equal(acknowledge(&f.mount), 0);
 }
 
-TEST(a_disconnect_does_not_shorten_the_cache_lease)
-{
-    cache_two_files("cache-lease=1000");
-    coherence_shorten_lease(&f.coherence, &f.mount.lease_client, 2000);
-    assert_true(set_waits("d/a"));
-    assert_int_equal(take_replies_after(999), 0);
-    assert_int_equal(take_replies_after(1), 1);
-}
-
 TEST(an_invalid_cache_lease_is_ignored)
 {
     static const char *const features[] = {"cache-lease=", "cache-lease=99", "cache-lease=100x",
@@ -497,7 +488,6 @@ int main(void)
     const struct CMUnitTest tests[] = {
         CASE(a_recall_counts_as_acknowledged_one_cache_lease_after_the_preceding_message),
         CASE(a_silent_mount_delays_writes_once_and_still_gets_its_recalls),
-        CASE(a_disconnect_does_not_shorten_the_cache_lease),
         CASE(an_invalid_cache_lease_is_ignored),
         CASE(a_write_waits_for_the_rename_that_gave_the_file_its_key),
         CASE(a_write_waits_for_a_mount_whose_listing_lacks_the_file),

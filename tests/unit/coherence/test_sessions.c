@@ -166,7 +166,6 @@ static void sessions_are_restored_from_log_and_snapshot(void **state)
     sessions_init(&again);
     assert_int_equal(sessions_add(&sessions, 0xfedcba9876543210ull, 9, 0, &resumable), 0);
     snprintf(resumable->session.client, sizeof resumable->session.client, "a client");
-    resumable->same_host = true;
     resumable->lease_ms = 10000;
     assert_int_equal(session_log_encode_event(&event, SESSION_STARTED, resumable), 0);
     assert_int_equal(session_log_replay(&sessions, &record, 0, NULL), 0);

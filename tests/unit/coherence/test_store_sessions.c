@@ -226,7 +226,7 @@ static void writes_wait_at_most_one_lease_for_a_disconnected_session(void **stat
     assert_ptr_equal(hello(f, f->key, "elsewhere"), mount);
 }
 
-static void writes_wait_only_briefly_for_a_disconnected_local_session(void **state)
+static void writes_wait_a_whole_lease_for_a_disconnected_local_session(void **state)
 {
     struct fixture *f = *state;
     write_waits(f, "seen");
@@ -234,7 +234,9 @@ static void writes_wait_only_briefly_for_a_disconnected_local_session(void **sta
     lease_name(f, mount, "seen");
     store_session_disconnect(&f->store, mount);
     assert_true(write_waits(f, "seen"));
-    advance_ms(f, SESSION_SAME_HOST_MS);
+    advance_ms(f, LEASE_MS - 1);
+    assert_int_equal(take_replies(f), 0);
+    advance_ms(f, 1);
     assert_int_equal(take_replies(f), 1);
 }
 
@@ -532,7 +534,7 @@ int main(void)
         TEST(session_with_live_leases_is_not_evicted_for_a_new_one),
         TEST(disconnected_session_keeps_its_leases_until_it_resumes),
         TEST(writes_wait_at_most_one_lease_for_a_disconnected_session),
-        TEST(writes_wait_only_briefly_for_a_disconnected_local_session),
+        TEST(writes_wait_a_whole_lease_for_a_disconnected_local_session),
         TEST(writes_do_not_wait_for_a_closed_session),
         TEST(replayed_reply_also_waits_for_recalls),
         TEST(paginated_client_list_has_each_client_once),
