@@ -1,4 +1,5 @@
 /* The rules about mounts that delay writers, Redis clients, and memory. */
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/status/rules.h"
 #include "kvcore/text/duration.h"
@@ -12,10 +13,8 @@ enum {
     FULL_ROOM_BYTES = 1 << 20,
 };
 
-#define MOUNT_REMEDY                                                                                                   \
-    "Check whether its kvfs process is stopped, or its host is overloaded or cut off. Writers wait until its leases "  \
-    "expire."
-#define FULL_REMEDY "Raise the limit with `kv config set maxmemory SIZE`, or delete keys; `kv du` shows the largest."
+#define MOUNT_REMEDY "Check whether its kvfs process is stopped, or its host is overloaded or cut off."
+#define FULL_REMEDY  "Raise the limit with `kv config set maxmemory SIZE`, or delete keys; `kv du` shows the largest."
 
 /* --- mounts --- */
 
@@ -25,15 +24,28 @@ static const char *mount_subject(const char *name, const char *address)
     return strcmp(name, "kvfs") == 0 ? address : name;
 }
 
+/* The log has neither the label nor the address of a session, so a node learns them only when the mount reconnects. */
+static struct errmsg describe_mount(const char *name, const char *address, double session)
+{
+    struct errmsg description = {0};
+    if (mount_subject(name, address)[0])
+        errmsg_append(&description, "The mount %s (%s)", name, address);
+    else
+        errmsg_append(&description, "A mount from before the restart or failover (session %.0f)", session);
+    return description;
+}
+
 void rule_mount_blocks_writers(const struct rule_input *input)
 {
     const json_t *mount = input->row;
+    const char *name = row_text(mount, "client"), *address = row_text(mount, "address");
     struct rule_input about = *input;
-    about.subject = mount_subject(row_text(mount, "client"), row_text(mount, "address"));
+    about.subject = mount_subject(name, address);
     if (row_number(mount, "recall_ms") >= RECALL_SLOW_MS)
         rule_report(&about,
-                    "The mount %s (%s) delays writers on %s: it has not acknowledged a recall for %s.\n" MOUNT_REMEDY,
-                    row_text(mount, "client"), row_text(mount, "address"), row_text(mount, "node"),
+                    "%s delays writers on %s: it has not acknowledged a recall for %s.\n" MOUNT_REMEDY
+                    " Writers wait until its leases expire.",
+                    describe_mount(name, address, row_number(mount, "session")).text, row_text(mount, "node"),
                     duration_format(row_number(mount, "recall_ms") * 1000).text);
 }
 
@@ -50,11 +62,9 @@ void rule_mount_delayed_writers(const struct rule_input *input)
         about.age_ms = age_ms < 1 ? 1 : age_ms;
         if (row_number(entry, "recall_us") >= RECALL_SLOW_MS * 1000 && row_number(entry, "mount_session") > 0 &&
             age_ms < STATUS_LINGER_MS && !rule_has_match(input->matches, input->kind, about.subject))
-            rule_report(
-                &about,
-                "The mount %s (%s) delayed writers on %s for %s: it did not acknowledge a recall.\n" MOUNT_REMEDY,
-                row_text(entry, "mount"), address, row_text(entry, "node"),
-                duration_format(row_number(entry, "recall_us")).text);
+            rule_report(&about, "%s delayed writers on %s for %s: it did not acknowledge a recall.\n" MOUNT_REMEDY,
+                        describe_mount(row_text(entry, "mount"), address, row_number(entry, "mount_session")).text,
+                        row_text(entry, "node"), duration_format(row_number(entry, "recall_us")).text);
     }
 }
 

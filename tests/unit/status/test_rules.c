@@ -146,6 +146,8 @@ static const struct rule_case {
      "mount-delays-writers: warning - - lingers"},
     {rule_mount_delayed_writers, "delayed writers", SLOWLOG("'time_ms': 40001"), SLOWLOG("'time_ms': 40000"), NULL},
     {rule_mount_delayed_writers, "delayed writers", SLOWLOG("'mount_session': 1"), SLOWLOG("'mount_session': 0"), NULL},
+    {rule_mount_delayed_writers, "restart or failover (session 4) delayed", SLOWLOG("'mount': 'kvfs'"),
+     SLOWLOG("'recall_us': 0"), NULL},
     {rule_sentinel_fault, "no majority", STORE("'checks': [{'fault': true, 'text': 'no majority'}]"),
      STORE("'checks': [{'level': 'danger'}]"), "sentinel-check: danger fault -"},
     {rule_sentinel_warning, "one machine", STORE("'checks': [{'level': 'danger', 'text': 'one machine'}]"),
