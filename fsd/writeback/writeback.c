@@ -6,6 +6,7 @@
 #include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/client/client.h"
 
 #include <fcntl.h>
 #include <inttypes.h>
@@ -580,13 +581,25 @@ static void add_lost_id(struct writeback *writeback, uint64_t id)
     writeback->lost_ids[index] = id;
 }
 
-static void fail_lost_file(struct writeback *writeback, uint64_t id)
+/* If the whole store is lost, one line replaces the list of files. */
+static void log_lost_file(struct writeback *writeback, uint64_t id)
 {
     struct fs *fs = writeback->fs;
     struct logged_path path;
+    uint64_t verifier = client_volatile_verifier(fs->client);
+    if (!verifier)
+        log_error("the store may have lost changes of inode %" PRIu64 " (%s); check it, or write it again", id,
+                  id == ROOT_ID ? "." : logged_path_find(&fs->dentries, id, &path));
+    else if (verifier != writeback->empty_verifier)
+        log_error("the store has lost all files: its server has restarted without a data directory (--dir)");
+    writeback->empty_verifier = verifier;
+}
+
+static void fail_lost_file(struct writeback *writeback, uint64_t id)
+{
+    struct fs *fs = writeback->fs;
     add_lost_id(writeback, id);
-    log_error("the store may have lost changes of inode %" PRIu64 " (%s); check it, or write it again", id,
-              id == ROOT_ID ? "." : logged_path_find(&fs->dentries, id, &path));
+    log_lost_file(writeback, id);
     if (!write_buffer_mark_lost(&writeback->buffer, id, fs_has_handles(fs)))
         log_error("cannot report that loss to programs: out of memory");
     report_loss(writeback, id, write_buffer_discard(&writeback->buffer, id, -EIO), -EIO, false);

@@ -48,7 +48,8 @@ struct writeback {
     void *user;
     uint64_t forgotten[WRITEBACK_FORGOTTEN_MAX]; /* a ring of files with an error that the kernel has forgotten */
     size_t next_forgotten;
-    uint64_t *lost_ids; /* a ring of the last WRITEBACK_LOST_MAX files with lost writes; NULL before the first */
+    uint64_t *lost_ids;      /* a ring of the last WRITEBACK_LOST_MAX files with lost writes; NULL before the first */
+    uint64_t empty_verifier; /* of the last server that was logged as having restarted empty */
     struct recovery_file recovery;
     struct free_space space;
     /* totals, for .kvfs/stats */

@@ -200,6 +200,10 @@ uint64_t client_loss_count(const struct client *client);
 /* Returns whether that number will grow once the client reconnects, given the nodes that `other` has reached. */
 bool client_has_pending_loss(const struct client *client, const struct client *other);
 
+/* If the store is a single node without a data directory, returns its write verifier, which differs in each run.
+ * Otherwise returns 0. Accepts NULL. */
+uint64_t client_volatile_verifier(const struct client *client);
+
 /* Returns whether the client routes its requests, or is about to. */
 bool client_is_routed(const struct client *client);
 

@@ -369,6 +369,13 @@ bool client_has_pending_loss(const struct client *client, const struct client *o
     return false;
 }
 
+uint64_t client_volatile_verifier(const struct client *client)
+{
+    const struct primary_conn *link = client && !client->router ? client_link(client, 0) : NULL;
+    const struct identity *server = link ? &link->machine.server : NULL;
+    return server && server->verifier.has_no_log && !server->node ? server->verifier.value : 0;
+}
+
 int shard_channel_open_seed(struct client *client)
 {
     enum { SEED_SHARDS_MAX = 4 };

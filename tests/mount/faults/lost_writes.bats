@@ -166,6 +166,22 @@ start_fragile_node() {
     restart_node a
     put_gets_eio 5 third
     is first cat "$M/file"
+    grep 'may have lost changes of inode .*file)' "$T/kvfs.log"
+}
+
+@test "each restart without a data directory logs one line for all lost files" {
+    is_long
+    local restarts
+    start_server
+    mount_logged "$KV_STORE"
+    for restarts in 1 2; do
+        touch "$M"/{a,b,c}
+        stop_server
+        start_server
+        gets_eio sync "$M"
+        is $restarts grep -c 'has lost all files' "$T/kvfs.log"
+    done
+    fails grep 'may have lost' "$T/kvfs.log"
 }
 
 @test "a restart without persistence is reported" {
