@@ -100,7 +100,7 @@ static const struct setting rows[] = {
      .help = "how long an unresponsive mount keeps its session and locks"},
     {"cache-lease", SETTING_DURATION, FIELD(cache_lease_ms), .min = CACHE_LEASE_MS_MIN, .max = LEASE_MS_MAX,
      .initial = CACHE_LEASE_MS_DEFAULT,
-     .help = "how long an unresponsive mount can delay writes; lease applies if it is shorter"},
+     .help = "how long an unresponsive mount can delay writes; never longer than lease"},
     {"watch-history", SETTING_SIZE, FIELD(history_bytes), .initial = HISTORY_BYTES_DEFAULT,
      .help = "memory for the recent events that kv watch can replay; 0: none"},
     {DAEMON_SETTING_LOG_LEVEL(struct config)},
@@ -237,6 +237,9 @@ void config_warn(const struct config *config)
     store_config_warn(&config->store, config->dir[0]);
     if (config->sub_replica && !config->replica_of[0])
         log_warning("sub-replica has no effect without replica-of: set replica-of to the node to replicate from");
+    if (config->cache_lease_ms > config->lease_ms && config->cache_lease_ms != CACHE_LEASE_MS_DEFAULT)
+        log_warning("cache-lease %gs has no effect beyond lease, which is %gs; a number without a unit means seconds",
+                    config->cache_lease_ms / 1000.0, config->lease_ms / 1000.0);
 }
 
 int config_check_files(const struct config *config, struct errmsg *errmsg)

@@ -36,8 +36,11 @@ static void on_session_timer(uv_timer_t *timer)
 {
     struct server *server = timer->data;
     struct session *session;
-    if (server->store->coherence)
+    if (server->store->coherence) {
         extend_uploading_sessions(server->store->coherence);
+        latency_log_lease_evictions(&server->latency, server->store->coherence->leases.evicted,
+                                    clock_mono_ms(server->store->options.clock));
+    }
     while ((session = store_next_session_to_close(server->store)))
         if (session->connection)
             conn_close(&((struct client_conn *)session->connection)->conn, -ETIMEDOUT);

@@ -177,6 +177,19 @@ static void log_if_slow(struct server *server, const struct session *holder, con
                 (long long)waited_ms);
 }
 
+void latency_log_lease_evictions(struct latency *latency, uint64_t evicted, int64_t now_ms)
+{
+    if (now_ms < latency->next_table_warning_ms)
+        return;
+    if (evicted > latency->evicted_leases) {
+        latency->next_table_warning_ms = now_ms + WARNING_INTERVAL_MS;
+        log_warning("the lease table is full: recalled %llu leases from the mounts with the most; find them with "
+                    "`kv clients`",
+                    (unsigned long long)(evicted - latency->evicted_leases));
+    }
+    latency->evicted_leases = evicted;
+}
+
 void latency_on_last_ack(struct waits *waits, struct wait *wait, struct wait_queue *queue)
 {
     struct server *server = container_of(waits, struct coherence, waits)->owner;

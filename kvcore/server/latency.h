@@ -32,9 +32,11 @@ struct latency_record {
 
 /* A server's state. Initialize to zero. */
 struct latency {
-    int64_t next_warning_ms[64]; /* when a slow mount may be logged again, indexed by its session id */
-    int64_t now_ns;              /* the end of the batch's last request; 0 if the next request must read the clock */
-    bool is_now_old;             /* short gets have run since now_ns */
+    int64_t next_warning_ms[64];   /* when a slow mount may be logged again, indexed by its session id */
+    int64_t next_table_warning_ms; /* when a full lease table may be logged again */
+    uint64_t evicted_leases;       /* leases.evicted at the last such warning */
+    int64_t now_ns;                /* the end of the batch's last request; 0 if the next request must read the clock */
+    bool is_now_old;               /* short gets have run since now_ns */
     bool in_batch;
     bool are_replies_paused;
     struct buf unsent;           /* array of struct latency_record */
@@ -65,6 +67,9 @@ void latency_end_recalls(struct server *server, struct wait *wait, enum outbox_r
 
 /* Callback of struct waits: notes which mount the reply waited for last. */
 void latency_on_last_ack(struct waits *waits, struct wait *wait, struct wait_queue *queue);
+
+/* Logs a warning if the lease table has overflowed since the last one, at most once a minute. */
+void latency_log_lease_evictions(struct latency *latency, uint64_t evicted, int64_t now_ms);
 
 /* Callback of struct outboxes: finishes the records of the released replies. */
 void latency_on_release(struct outbox *outbox, enum outbox_reason reason, uint64_t index, int error);

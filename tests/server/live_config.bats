@@ -199,11 +199,12 @@ fill() {
 
 @test "settings without an effect cause a warning, not an error" {
     is_long
-    start_server --durability synced --persistence log --sub-replica true
+    start_server --durability synced --persistence log --sub-replica true --cache-lease 1000
+    logged 'warning: cache-lease 1000s has no effect beyond lease, which is 10s'
     logged 'warning: durability synced has no effect without a data directory'
     logged 'warning: persistence log has no effect without a data directory'
     logged 'warning: sub-replica has no effect without replica-of'
-    is 'kvcored: the configuration is valid' kvcored --check-config
+    is 'kvcored: the configuration is valid' kvcored --check-config --lease 500ms
     [ ! -s "$T/stderr" ]
 }
 

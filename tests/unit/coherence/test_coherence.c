@@ -1,5 +1,6 @@
 /* Tests which writes wait for which mounts, using only the store and a mock clock. */
 #include "kvcore/base/error.h"
+#include "kvcore/server/latency.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/lifecycle.h"
@@ -9,6 +10,7 @@
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <unistd.h>
 
 #include <cmocka.h>
 
@@ -168,6 +170,28 @@ TEST(a_silent_mount_delays_writes_once_and_still_gets_its_recalls)
     assert_int_equal(take_replies(), 1);
     assert_int_equal(f.coherence.messages, 2);
     assert_int_equal(acknowledge(&f.mount), 0);
+}
+
+TEST(a_full_lease_table_is_logged_once_a_minute)
+{
+    struct latency latency = {0};
+    char line[256];
+    FILE *log = tmpfile();
+    assert_non_null(log);
+    int saved = dup(STDERR_FILENO);
+    dup2(fileno(log), STDERR_FILENO);
+    latency_log_lease_evictions(&latency, 0, 0);
+    latency_log_lease_evictions(&latency, 5, 1);
+    latency_log_lease_evictions(&latency, 6, 60000);
+    latency_log_lease_evictions(&latency, 8, 60001);
+    latency_log_lease_evictions(&latency, 8, 200000);
+    dup2(saved, STDERR_FILENO);
+    close(saved);
+    rewind(log);
+    assert_true(fgets(line, sizeof line, log) && strstr(line, "recalled 5 leases"));
+    assert_true(fgets(line, sizeof line, log) && strstr(line, "recalled 3 leases"));
+    assert_null(fgets(line, sizeof line, log));
+    fclose(log);
 }
 
 TEST(an_invalid_cache_lease_is_ignored)
@@ -488,6 +512,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         CASE(a_recall_counts_as_acknowledged_one_cache_lease_after_the_preceding_message),
         CASE(a_silent_mount_delays_writes_once_and_still_gets_its_recalls),
+        CASE(a_full_lease_table_is_logged_once_a_minute),
         CASE(an_invalid_cache_lease_is_ignored),
         CASE(a_write_waits_for_the_rename_that_gave_the_file_its_key),
         CASE(a_write_waits_for_a_mount_whose_listing_lacks_the_file),
