@@ -54,7 +54,8 @@ const struct mount_option option_table[] = {
      .error[ON_EMBEDDED] = "an embedded store has no round trips to save" OMIT,
      .error[ON_REDIS] = "a mount of Redis always stores a file when it is closed" OMIT},
     {"lazydirtimes", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(lazy_dir_times),
-     .help = "let the times of a directory that other hosts keep changing lag by 100 ms; speeds up a shared cache",
+     .help =
+         "let the times of a directory that other hosts keep changing lag by up to 100 ms; speeds up a shared cache",
      .error[ON_EMBEDDED] = "an embedded store has no round trips to save" OMIT,
      .error[ON_REDIS] = "does not apply to a mount of Redis" OMIT},
     {"nolock", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(nolock),
