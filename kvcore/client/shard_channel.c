@@ -372,7 +372,8 @@ bool client_has_pending_loss(const struct client *client, const struct client *o
 uint64_t client_volatile_verifier(const struct client *client)
 {
     const struct primary_conn *link = client && !client->router ? client_link(client, 0) : NULL;
-    const struct identity *server = link ? &link->machine.server : NULL;
+    /* An embedded store, which grants no leases, reports no node id even if it has snapshots. */
+    const struct identity *server = link && link->machine.session.lease_ms ? &link->machine.server : NULL;
     return server && server->verifier.has_no_log && !server->node ? server->verifier.value : 0;
 }
 

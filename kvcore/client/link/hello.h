@@ -20,9 +20,8 @@ struct hello {
     bool wants_session;        /* request a session that outlives the connection */
     bool wants_lease;
     uint64_t session; /* session to resume; 0 starts a new one */
-    /* omit the host id: through a proxy, a closed connection does not mean that the client has exited */
-    bool is_first;  /* of its connection; it announces that the client reads causes */
-    uint32_t shard; /* shard that a proxy should tunnel the connection to; 0 if none */
+    bool is_first;    /* of its connection; it announces that the client reads causes */
+    uint32_t shard;   /* shard that a proxy should tunnel the connection to; 0 if none */
 };
 
 int hello_encode(struct buf *out, const struct hello *hello);
