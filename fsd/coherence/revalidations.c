@@ -15,6 +15,7 @@ enum { SPARE_REPLIES = 64 };
 struct lookup_reply {
     pid_t thread;
     uint64_t id; /* not the name, which a rename may change before the reply is applied */
+    int64_t sent_ms;
 };
 
 struct verify_call {
@@ -58,19 +59,22 @@ void revalidations_clear(struct fs *fs)
 /* --- replies --- */
 
 /* A thread that was preempted just before it would have slept also has the state S. */
-static bool has_applied_reply(pid_t thread)
+static bool is_applied(const struct lookup_reply *reply)
 {
-    int state = inode_probe_thread_state(thread);
-    if (state == 'S')
-        return proc_syscall_classify(thread) == PROC_SYSCALL_OTHER;
-    return state > 0 && strchr("TtXZ", state);
+    int state = inode_probe_thread_state(reply->thread);
+    if (state != 'S')
+        return state > 0 && strchr("TtXZ", state);
+    enum proc_syscall_kind call = proc_syscall_classify(reply->thread);
+    if (call == PROC_SYSCALL_UNKNOWN)
+        return clock_now_ms() - reply->sent_ms >= REVALIDATIONS_HIDDEN_MS;
+    return call != PROC_SYSCALL_RUNNING;
 }
 
 static void remove_applied(struct revalidations *state)
 {
     struct lookup_reply *replies = (void *)state->replies.data;
     for (size_t i = state->replies.len / sizeof *replies; i--;)
-        if (has_applied_reply(replies[i].thread))
+        if (is_applied(&replies[i]))
             swap_remove(&state->replies, &replies[i], sizeof *replies);
     state->kept_replies = state->replies.len / sizeof *replies;
 }
@@ -90,7 +94,7 @@ double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double t
 {
     struct fs *fs = call->fs;
     struct revalidations *state = state_of(fs);
-    struct lookup_reply reply = {call->req->caller.pid, id}, *replies = (void *)state->replies.data;
+    struct lookup_reply reply = {call->req->caller.pid, id, clock_now_ms()}, *replies = (void *)state->replies.data;
     for (size_t i = state->replies.len / sizeof reply; i--;)
         if (replies[i].thread == reply.thread)
             swap_remove(&state->replies, &replies[i], sizeof reply);
@@ -112,7 +116,7 @@ bool revalidations_is_pending(const struct fs *fs, uint64_t id)
         if (state->hidden[i].id == id && clock_now_ms() < state->hidden[i].until_ms)
             return true;
     for (size_t i = 0; i < state->replies.len / sizeof *replies; i++)
-        if (replies[i].id == id && !has_applied_reply(replies[i].thread))
+        if (replies[i].id == id && !is_applied(&replies[i]))
             return true;
     return false;
 }
@@ -128,8 +132,7 @@ static void add_unverified(void *user, uint64_t dir, struct bytes name)
 {
     struct alias_scan *scan = user;
     const struct unverified_name *old;
-    if ((scan->dir != REVALIDATIONS_ALL_DIRS && dir != scan->dir) ||
-        (scan->reply.thread && has_applied_reply(scan->reply.thread)))
+    if ((scan->dir != REVALIDATIONS_ALL_DIRS && dir != scan->dir) || (scan->reply.thread && is_applied(&scan->reply)))
         return;
     for (size_t i = 0; (old = name_at(scan->fs, i)); i++)
         if (!old->unhash_seq && old->dentry.dir == dir && old->dentry.id == scan->reply.id &&
