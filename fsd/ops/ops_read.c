@@ -49,12 +49,12 @@ static void record_read(struct kernel_request *req, uint64_t id, uint64_t offset
 }
 
 /* A call that began after a later change has fetched a newer version, except through a mapping, which the refresh
- * covers. */
+ * covers. An embedded store has no refresh, and replies at once anyway. */
 static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
 {
     struct fs *fs = fs_of(req);
     const struct kept_read *last = kept_reads_find(&fs->kept_reads, id, offset);
-    if (!last || last->size < size || uv_now(fs->deadlines.timer.loop) >= last->until_ms)
+    if (!last || !fs->backend->shared || last->size < size || uv_now(fs->deadlines.timer.loop) >= last->until_ms)
         return false;
     const struct inode_state *state = attr_barrier_state(fs->barrier, id);
     bool is_short = last->data.len < size;

@@ -82,6 +82,15 @@ static void every_workload_is_coherent(void **state)
                 (struct mount_options){rng_seed() + i, workload, .setting = (workload + i) % MOUNT_SETTINGS});
 }
 
+/* In these runs, a key client changes the file right after a page fault whose reply was delayed. */
+static void embedded_mapping_gets_no_kept_data(void **state)
+{
+    (void)state;
+    static const uint64_t seeds[] = {5262, 6102, 8706};
+    for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++)
+        expect_coherence((struct mount_options){seeds[i], WORKLOAD_MAPPINGS, .setting = SETTING_EMBEDDED});
+}
+
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -118,6 +127,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_workload_is_coherent),
+        cmocka_unit_test(embedded_mapping_gets_no_kept_data),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
     };
