@@ -240,7 +240,7 @@ static void on_stuck(uv_timer_t *timer)
 {
     struct recalls *recalls = timer->data;
     if (recalls->names)
-        fs_on_notifier_stuck(recalls->fs);
+        fs_on_notifier_stuck(recalls->fs, recalls->notifier->queued_entries);
     bool has_names = recalls->uses_epochs && recalls->names && recalls->notifier->unsent_entries;
     /* A recall that only waits for a batch of an overlay's notifications must not cause an epoch. */
     bool is_expired = recalls->overlay.state != OVERLAY_EXPIRING && expire_pending_attrs(recalls);
@@ -380,7 +380,7 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
         acknowledge(recalls);
     } else if (may_bypass_notifier(recalls) && expire_pending_attrs(recalls)) {
         if (recalls->names)
-            fs_on_notifier_stuck(recalls->fs);
+            fs_on_notifier_stuck(recalls->fs, recalls->notifier->queued_entries);
         acknowledge(recalls);
     } else if (!uv_is_active((uv_handle_t *)&recalls->timer)) {
         uv_timer_start(&recalls->timer, on_stuck, RECALLS_STUCK_MS, 0);

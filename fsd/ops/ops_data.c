@@ -77,8 +77,7 @@ static const struct kv_request *reply_to_direct_write(struct fs_call *call, cons
     if (call->flags & O_APPEND && attr_barrier_state(call->fs->barrier, call->id)->contents != PART_ABSENT)
         attr_barrier_note(call->fs->barrier, call->id, INODE_MISWRITTEN);
     call->finish = finish_notified_write;
-    fs_await_kernel_briefly(call);
-    return NULL;
+    return fs_await_kernel_briefly(call) ? NULL : finish_notified_write(call, reply);
 }
 
 static const struct kv_request *finish_direct_write(struct fs_call *call, const struct kv_reply *reply)

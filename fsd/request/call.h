@@ -56,9 +56,10 @@ void fs_await_kernel(struct fs_call *call, bool sends_second);
 void fs_on_notified(struct fs *fs);
 /* Like fs_await_kernel without `sends_second`, for a caller that holds an inode's lock. The notifier may be waiting for
  * a directory whose holder waits for that lock. So the call also resumes, with `is_aborted` set and no error, at
- * fs_on_notifier_stuck or after FS_GRACE_MS. */
-void fs_await_kernel_briefly(struct fs_call *call);
-void fs_on_notifier_stuck(struct fs *fs);
+ * fs_on_notifier_stuck or after FS_GRACE_MS. If the notifier is stuck already, sets `is_aborted` and returns false. */
+bool fs_await_kernel_briefly(struct fs_call *call);
+/* The notifier counts as stuck until it has sent dentry notification `seq`. */
+void fs_on_notifier_stuck(struct fs *fs, uint64_t seq);
 /* Fetches an inode's attributes for a getattr. With `has_deadline`, the request times out after FS_GRACE_MS. */
 void fs_fetch_attr(struct kernel_request *req, uint64_t id, bool is_open_file, bool has_deadline);
 /* Makes a waiting call fail with `code` unless its reply arrives within FS_GRACE_MS. */

@@ -303,16 +303,22 @@ static void abort_call(struct fs_call *call, int code)
     }
 }
 
-void fs_await_kernel_briefly(struct fs_call *call)
+bool fs_await_kernel_briefly(struct fs_call *call)
 {
+    if (notifier_sent_seq(call->fs->notifier) < call->fs->calls.stuck_seq) {
+        call->is_aborted = true;
+        return false;
+    }
     fs_await_kernel(call, false);
     clear_deadline(call);
     kernel_request_set_interrupt(call->req, NULL, NULL); /* the write has been applied */
     fs_set_deadline(call, 0);
+    return true;
 }
 
-void fs_on_notifier_stuck(struct fs *fs)
+void fs_on_notifier_stuck(struct fs *fs, uint64_t seq)
 {
+    fs->calls.stuck_seq = seq;
     for (struct fs_call *call = fs->calls.awaiting, *next; call; call = next) {
         next = call->next_awaiting;
         if (call->deadline_ms && !call->end_code)

@@ -91,6 +91,13 @@ static void embedded_mapping_gets_no_kept_data(void **state)
         expect_coherence((struct mount_options){seeds[i], WORKLOAD_MAPPINGS, .setting = SETTING_EMBEDDED});
 }
 
+/* The notifier waits for a rename, which waits for the write. The write's reply follows the recall's deadline. */
+static void write_does_not_wait_for_a_stuck_notifier(void **state)
+{
+    (void)state;
+    expect_coherence((struct mount_options){800072, WORKLOAD_OUTAGES, .setting = SETTING_ROOT});
+}
+
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -128,6 +135,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_workload_is_coherent),
         cmocka_unit_test(embedded_mapping_gets_no_kept_data),
+        cmocka_unit_test(write_does_not_wait_for_a_stuck_notifier),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
     };
