@@ -207,6 +207,12 @@ void fiber_lock_shared(struct fiber_lock *lock, const char *reason)
     lock->readers++;
 }
 
+void fiber_await_unlock(struct fiber_lock *lock, const char *reason)
+{
+    fibers.current->last_lock = lock;
+    fiber_wait(lock, reason, FIBER_FOREVER);
+}
+
 void fiber_unlock(struct fiber_lock *lock)
 {
     CHECK(lock->has_writer || lock->readers);

@@ -51,6 +51,7 @@ void fiber_wake(const void *object);
 
 void fiber_lock(struct fiber_lock *lock, const char *reason);
 void fiber_lock_shared(struct fiber_lock *lock, const char *reason);
+void fiber_await_unlock(struct fiber_lock *lock, const char *reason);
 void fiber_unlock(struct fiber_lock *lock);
 /* Returns the letter that ps(1) would show. */
 char fiber_state(uint32_t tid);

@@ -140,7 +140,7 @@ static int load_page(struct vfs_file *file, unsigned index, bool reads_ahead)
         if (reads_ahead)
             read_ahead(file, index);
         if (inode->pages[index] && inode->pages[index]->lock.has_writer) {
-            fiber_wait(&inode->pages[index]->lock, "a page", FIBER_FOREVER);
+            fiber_await_unlock(&inode->pages[index]->lock, "a page");
         } else if (!has_page(inode, index)) {
             lock_or_add_page(inode, index);
             rc = read_pages(file, index, 1, false);
