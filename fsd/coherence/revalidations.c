@@ -139,6 +139,10 @@ static void add_unverified(void *user, uint64_t dir, struct bytes name)
             bytes_equal(name_of(&old->dentry), name))
             return;
     struct unverified_name new = {.dentry = {.dir = dir, .id = scan->reply.id, .name_len = (uint8_t)name.len}};
+    /* The lease has lasted until this recall, so earlier calls need not wait. They could otherwise wait indefinitely,
+     * because a full lease table may recall the lease of each verification. */
+    if (scan->dir != REVALIDATIONS_ALL_DIRS && fs_has_leases(scan->fs))
+        new.verified_ms = clock_now_ms();
     memcpy(new.dentry.name, name.data, name.len);
     scan->is_complete &= buf_append(&state_of(scan->fs)->unverified, &new, sizeof new) == 0;
 }

@@ -438,8 +438,13 @@ static void unchanged_revalidated_name_is_verified_until_it_has_a_lease(void **s
     (void)state;
     int64_t earlier_ms = clock_now_ms() - 1;
     recall_revalidated_name();
-    verify_name(7, false);
+    int64_t later_ms = clock_now_ms();
     assert_false(revalidations_has_unverified(&fs, 1, earlier_ms));
+    assert_true(revalidations_has_unverified(&fs, 1, later_ms));
+    while (clock_now_ms() == later_ms)
+        continue;
+    verify_name(7, false);
+    assert_false(revalidations_has_unverified(&fs, 1, later_ms));
     assert_true(unleased_names_has(&fs, 1));
     verify_name(7, true);
     assert_false(unleased_names_has(&fs, 1));
