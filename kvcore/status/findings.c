@@ -71,6 +71,7 @@ static const struct rule {
     {"unreachable", SCOPE_DAEMON, rule_daemon_unreachable, SEVERITY_WARNING, RULE_NO_LINGER, RETRY_MS},
     {"log-failed", SCOPE_MEMBER, rule_disk_unhealthy, SEVERITY_FAULT, 0, 0},
     {"snapshot-failed", SCOPE_MEMBER, rule_snapshot_failed, SEVERITY_WARNING, 0, 0},
+    {"history-short", SCOPE_MEMBER, rule_history_short, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
     {"cache-too-small", SCOPE_MEMBER, rule_cache_too_small, SEVERITY_WARNING, 0, 0},
     {"store-full", SCOPE_MEMBER, rule_store_full, SEVERITY_FAULT, 0, 0},
     {"store-full", SCOPE_MEMBER, rule_store_almost_full, SEVERITY_WARNING, 0, 0},

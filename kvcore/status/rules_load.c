@@ -1,4 +1,4 @@
-/* The rules about mounts that delay writers, Redis clients, and memory. */
+/* The rules about mounts that delay writers, Redis clients, the history, and memory. */
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/status/rules.h"
@@ -110,6 +110,20 @@ void rule_unknown_commands(const struct rule_input *input)
                     "Their library may hide the error. The log names the first client of each command; change that "
                     "application, or keep it on Redis.",
                     input->subject, names);
+}
+
+/* --- the history --- */
+
+void rule_history_short(const struct rule_input *input)
+{
+    double actual_ms = row_number(input->row, "history_ms"), missing_ms = row_number(input->row, "history_missing_ms");
+    if (missing_ms > 0)
+        rule_report(input,
+                    "The history of %s goes back only %s instead of %s, for lack of space.\n"
+                    "If keep-history is auto, which uses at most twice maxmemory, set it to a duration. Otherwise free "
+                    "disk space, or lower it.",
+                    input->subject, duration_format(1000 * actual_ms).text,
+                    duration_format(1000 * (actual_ms + missing_ms)).text);
 }
 
 /* --- memory --- */

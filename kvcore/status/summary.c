@@ -161,6 +161,8 @@ static json_t *describe_member(struct summary *summary, const struct layout_shar
     row_set_integer(row, "rejected", row_number(info->now, "keyspace.refused"));
     row_set_integer(row, "evicted", row_number(info->now, "keyspace.evicted"));
     row_set_integer(row, "snapshots_failed", row_number(info->now, "persistence.snapshots_failed"));
+    row_set_integer(row, "history_ms", row_number(info->now, "persistence.history_ms"));
+    row_set_integer(row, "history_missing_ms", row_number(info->now, "persistence.history_missing_ms"));
     row_set_text(row, "disk_health", row_text(info->now, "persistence.disk_health"));
     row_set_text(row, "log_error", strcmp(log_state, "ok") == 0 ? "" : log_state);
     row_set_text(

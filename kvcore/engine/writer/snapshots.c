@@ -5,6 +5,7 @@
 #include "kvcore/engine/writer/retention.h"
 #include "kvcore/persist/recovery/temp_files.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/text/duration.h"
 #include "kvcore/text/moment.h"
 
 enum { SLICE_BYTES = 16384, SLICE_BYTES_INLINE = 1 << 20 };
@@ -32,19 +33,58 @@ static void work_remove(uv_work_t *work)
 
 static void on_removed(uv_work_t *work, int status);
 
+static int64_t configured_history_ms(const struct snapshots *snapshots)
+{
+    if (!snapshots->writer)
+        return 0;
+    if (snapshots->policy.history_ms != SNAPSHOTS_HISTORY_AUTO)
+        return snapshots->policy.history_ms;
+    /* A cache logs much, and its files are expendable. */
+    return snapshots->store->evict.policy == EVICT_NONE ? SNAPSHOTS_HISTORY_AUTO_MS : 0;
+}
+
 /* Returns what to keep after the snapshot that has just been completed. */
 static struct retention_policy choose_retention(const struct snapshots *snapshots)
 {
     const struct store *store = snapshots->store;
-    struct retention_policy policy = {snapshots->policy.keep, snapshots->policy.history_ms,
+    struct retention_policy policy = {snapshots->policy.keep, configured_history_ms(snapshots),
                                       clock_real_ns(store->options.clock), UINT64_MAX};
-    if (!snapshots->writer || snapshots->reason == SNAPSHOT_DISK_SPACE) {
+    if (snapshots->reason == SNAPSHOT_DISK_SPACE)
         policy.history_ms = 0;
-    } else if (policy.history_ms == SNAPSHOTS_HISTORY_AUTO) { /* a cache logs much, and its files are expendable */
-        policy.history_ms = store->evict.policy == EVICT_NONE ? SNAPSHOTS_HISTORY_AUTO_MS : 0;
+    else if (snapshots->policy.history_ms == SNAPSHOTS_HISTORY_AUTO)
         policy.history_bytes_max = 2 * store->options.memory_bytes_max; /* a full snapshot, and as much log */
-    }
     return policy;
+}
+
+static int64_t actual_history_ms(const struct snapshots *snapshots)
+{
+    int64_t since_ns = snapshots->oldest.time_ns, now_ns = clock_real_ns(snapshots->store->options.clock);
+    return snapshots->writer && since_ns && since_ns < now_ns ? (now_ns - since_ns) / 1000000 : 0;
+}
+
+/* A history that is short because the store is new, or the setting was raised, does not count. */
+static int64_t missing_history_ms(const struct snapshots *snapshots)
+{
+    int64_t configured_ms = configured_history_ms(snapshots), actual_ms = actual_history_ms(snapshots);
+    return actual_ms < snapshots->cut_span_ms / 2 && actual_ms < configured_ms / 2 ? configured_ms - actual_ms : 0;
+}
+
+static void update_oldest(struct snapshots *snapshots)
+{
+    bool was_short = missing_history_ms(snapshots);
+    if (snapshots->oldest.time_ns && snapshots->files.oldest.index > snapshots->oldest.index)
+        snapshots->cut_span_ms = configured_history_ms(snapshots);
+    snapshots->oldest = snapshots->files.oldest;
+    if (!missing_history_ms(snapshots))
+        snapshots->cut_span_ms = 0;
+    else if (!was_short)
+        log_warning("the history goes back only %s instead of %s, for lack of space: %sfree disk space, or lower "
+                    "keep-history",
+                    duration_format(1000 * (double)actual_history_ms(snapshots)).text,
+                    duration_format(1000 * (double)configured_history_ms(snapshots)).text,
+                    snapshots->policy.history_ms == SNAPSHOTS_HISTORY_AUTO
+                        ? "set keep-history to a duration (auto uses at most twice maxmemory), "
+                        : "");
 }
 
 static void start_remove(struct snapshots *snapshots, struct retention_policy retention)
@@ -65,7 +105,7 @@ static void on_removed(uv_work_t *work, int status)
     (void)status;
     struct snapshots *snapshots = work->data;
     snapshots->working = false;
-    snapshots->oldest = snapshots->files.oldest;
+    update_oldest(snapshots);
     if (snapshots->work_rc < 0) {
         snapshots->state.failed_ms = now_ms(snapshots);
         log_warning("cannot remove old snapshots and log segments: %s; retrying after the next snapshot",
@@ -355,6 +395,9 @@ void snapshots_add_info(const struct snapshots *snapshots, struct kv_fields *fie
     fields_text(fields, "persistence.history_since", "%s",
                 snapshots->oldest.time_ns ? moment_format(snapshots->oldest.time_ns).text : "none");
     fields_gauge(fields, "persistence.history_index", snapshots->oldest.index, "The oldest index that can be mounted.");
+    fields_gauge(fields, "persistence.history_ms", (uint64_t)actual_history_ms(snapshots), "The span of the history.");
+    fields_gauge(fields, "persistence.history_missing_ms", (uint64_t)missing_history_ms(snapshots),
+                 "The part of keep-history that was removed for lack of space, if that is more than half.");
     fields_counter(fields, "persistence.snapshots_taken", snapshots->taken, "Snapshots completed.");
     fields_counter(fields, "persistence.snapshots_failed", snapshots->failed, "Snapshots that failed.");
     fields_text(fields, "persistence.snapshot_error", "%s",

@@ -139,6 +139,7 @@ struct snapshots {
     uv_work_t work;
     struct retention_policy retention; /* of the running removal */
     struct recovery_base oldest;       /* a copy of files.oldest that the loop may always read */
+    int64_t cut_span_ms;               /* the configured span when a removal last left less than half of it, or 0 */
     bool working;
     int work_rc;
     int open_handles;

@@ -138,3 +138,23 @@ history_starts_later() { [ "$(persistence_field a history_index)" -gt 0 ]; }
         done
     done
 }
+
+history_is_short() { [ "$(persistence_field n1a history_missing_ms)" -gt 0 ]; }
+
+@test "a history that was cut short is reported, unlike one that is still growing" {
+    is_long
+    start_cluster 1 0 --maxmemory 4mb --keep-snapshots 1 --keep-history 0
+    kv snapshot --wait
+    starts_later() { [ "$(persistence_field n1a history_index)" -gt 0 ]; }
+    wait_until starts_later
+    kv config set keep-history auto
+    fails history_is_short
+    random_file "$T/value" 1000000
+    for _ in {1..10}; do kv set key <"$T/value"; done
+    kv snapshot --wait
+    wait_until history_is_short
+    wait_until grep -q 'the history goes back only .* twice maxmemory' "$T/n1a.log"
+    exits 0 'warning .*history of .* goes back only' kv cluster check
+    kv config set keep-history 0
+    fails history_is_short
+}
