@@ -144,6 +144,11 @@ PY
     echo 'kvfs dump 99' >"$T/.kvfs/dump"
     tar -C "$T" -cf "$T/new" .kvfs/dump
     exits 4 "format 'kvfs dump 99' is newer" kv load "$T/new"
+    for layout in 'slots 5 0' 'slots 16384 0' 'slots 16383 1' 'slots 16383 0\nspread '{'0 9 a','16383 1 a','0 1'}; do
+        printf 'kvfs dump 1\nshards 1\n%b\n' "$layout" >"$T/.kvfs/dump"
+        tar -C "$T" -cf "$T/new" .kvfs/dump
+        exits 4 'layout of the cluster is invalid' kv load "$T/new"
+    done
     exits 4 'ENOENT|No such file|open' kv load "$T/nowhere"
     exits 4 'No such file' kv dump "$T/no/such/folder/dump"
     mkfifo "$T/fifo"

@@ -318,7 +318,7 @@ PYTHON
     kv mkdir app/tree
     kv cluster spread -q app/tree
     exits 0 'copied instead of hard-linked' on p import "$T/tree" app/tree
-    exits 0 'spread these directories: app app/cache app/tree' kv dump "$T/dump"
+    kv dump -q "$T/dump"
     exits 4 'app/cache.*EBUSY' kv rm -r app
     kv du --json app | is_json 'v["keys"] == 0 and v["dirs"] == 3'
     kv load -q --merge "$T/dump"
@@ -328,6 +328,59 @@ PYTHON
     is "$(stat -c %Y "$T/tree")" stat -c %Y "$T/copy"
     top_shows_all_shards() { kv top --json -n 1 -i 100ms | is_json 'len(v["shards"]) == 3'; }
     wait_until top_shows_all_shards
+}
+
+# replace_cluster SHARDS [ARGUMENT...]: replaces a cluster of three nodes by an empty one.
+replace_cluster() {
+    for node in n1a n2a n3a; do
+        kill_node $node
+        rm -r "${T:?}/$node" "$T/$node.address"
+    done
+    start_quickly "$1" 0 "${@:2}"
+}
+
+layout() { cluster_status '[.shards[].slots, (.spread[] | .key, .slots)] | tojson'; }
+
+@test "load restores the spread directories, and in an equal cluster the slots, also from a pipe through a proxy" {
+    is_long
+    start_quickly 3 0 --maxmemory 8mb
+    kv mkdir -p app/cache/nested $' odd\nname'
+    move_key app 2
+    kv cluster spread -q app/cache/nested $' odd\nname' app/cache
+    fill app/cache 600 "$(printf 'x%.0s' {1..20000})"
+    kv dump -q "$T/dump"
+    before=$(layout)
+    replace_cluster 3 --maxmemory 8mb
+    start_proxy p "$KV_STORE"
+    on p load -q - <"$T/dump" 2>"$T/err"
+    is '' cat "$T/err"
+    is "$before" echo "$(layout)"
+    kv dump -q "$T/again"
+    diff <(lz4 -d <"$T/dump" | tar --full-time -tv) <(lz4 -d <"$T/again" | tar --full-time -tv)
+    replace_cluster 2
+    kv load -q "$T/dump"
+    shares_are app/cache '128 128'
+    start_node single
+    on single load -q "$T/dump"
+    on single du --json app | is_json 'v["keys"] == 600'
+}
+
+@test "load spreads no directory that is in use, and continues if it cannot spread" {
+    is_long
+    start_quickly 3
+    fill used 5
+    fill unused 5
+    kv cluster spread -q used unused
+    kv dump -q "$T/dump"
+    replace_cluster 3
+    kv set used/own value
+    kv mkdir unused
+    kv expire unused 1h
+    exits 0 'warning: cannot restore the layout.*time to live' kv load -q --merge "$T/dump"
+    has_all unused 5
+    kv rm -r unused
+    kv load -q --merge "$T/dump"
+    is unused echo "$(cluster_status '.spread[].key')"
 }
 
 @test "load fails if a shard evicts, and its advice restores everything" {

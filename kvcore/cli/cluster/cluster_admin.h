@@ -255,6 +255,8 @@ int cluster_unmonitor(struct cluster_admin *admin, const char *addresses);
 bool cluster_is_range_tied(struct cluster_admin *admin, const struct spread_dir *dir);
 /* Distributes the names in a directory over all shards. */
 int cluster_spread(struct cluster_admin *admin, const char *key);
+/* Only gives the directory a range, on one shard. `first` is as in spread_plan_next_at. */
+int cluster_assign_range(struct cluster_admin *admin, const char *key, int first);
 /* Brings the names in a spread directory back to one shard, and makes it an ordinary directory. */
 int cluster_unspread(struct cluster_admin *admin, const char *key);
 

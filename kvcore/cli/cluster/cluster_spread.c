@@ -192,24 +192,30 @@ static int distribute(struct cluster_admin *admin, const char *key)
     return 0;
 }
 
-int cluster_spread(struct cluster_admin *admin, const char *key)
+int cluster_assign_range(struct cluster_admin *admin, const char *key, int first)
 {
     struct spread_run run = {.admin = admin, .key = key};
     int rc = 0;
     while (rc == 0) {
-        if (spread_plan_next(admin->map, bytes_of(key), &run.step) < 0)
+        if (spread_plan_next_at(admin->map, bytes_of(key), first, &run.step) < 0)
             return cluster_fail(admin, -ENOSPC,
                                 "no room for '%s': a cluster has at most %d spread directories, their ancestors "
                                 "included; `kv cluster spread --undo` frees one",
                                 key, SPREAD_DIRS_MAX);
         if (run.step.kind == SPREAD_DISTRIBUTE)
-            return distribute(admin, key);
+            return 0;
         if (!run.is_checked)
             rc = check_cluster(&run);
         else
             rc = run.step.kind == SPREAD_WAIT ? prepare(&run) : gather_or_declare(&run);
     }
     return rc;
+}
+
+int cluster_spread(struct cluster_admin *admin, const char *key)
+{
+    int rc = cluster_assign_range(admin, key, -1);
+    return rc < 0 ? rc : distribute(admin, key);
 }
 
 /* --- undoing --- */

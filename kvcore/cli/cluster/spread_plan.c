@@ -70,6 +70,11 @@ static int list_pins(const struct slot_map *map, struct spread_step *step)
 
 int spread_plan_next(const struct slot_map *map, struct bytes key, struct spread_step *ret_step)
 {
+    return spread_plan_next_at(map, key, -1, ret_step);
+}
+
+int spread_plan_next_at(const struct slot_map *map, struct bytes key, int first, struct spread_step *ret_step)
+{
     const struct spread_dir *dir = spread_by_key(&map->spreads, key);
     struct spread_step step;
     begin_step(map, key, &step);
@@ -79,7 +84,7 @@ int spread_plan_next(const struct slot_map *map, struct bytes key, struct spread
     if (dir && dir->count > 1) {
         step.kind = SPREAD_DISTRIBUTE;
     } else {
-        step.first = choose_range(map, &step);
+        step.first = first < 0 ? choose_range(map, &step) : (unsigned)first;
         add_missing_slots(map, step.first, SPREAD_RANGE_SLOTS, &step);
         if (dir)
             add_missing_slots(map, dir->first, dir->count, &step);

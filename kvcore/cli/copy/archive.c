@@ -5,7 +5,7 @@
  * stream. libarchive reads and writes it, so tar and bsdtar can list, unpack and create dumps. Data that tar cannot
  * represent is stored in xattrs (`user.kv.expires`) and in two entries whose names no key can have:
  *
- *  .kvfs/dump   first entry: "kvfs dump 1", the format version
+ *  .kvfs/dump   first entry: "kvfs dump 1", the format version, and then a cluster's layout (layout.h)
  *  .kvfs/end    last entry: the numbers of entries and bytes, so that a truncated dump is detected
  *
  * Only one chunk is in memory at a time, and the file need not be seekable. The checksums detect corruption, which is
@@ -14,9 +14,11 @@
 #include "kvcore/cli/copy/copy.h"
 
 #include "kvcore/base/buf.h"
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/attr_text.h"
 #include "kvcore/cli/copy/archive_xattrs.h"
+#include "kvcore/cli/copy/layout.h"
 
 #include <archive.h>
 #include <archive_entry.h>
@@ -189,7 +191,6 @@ static void archive_sink_close(struct item_sink *sink)
 static int begin_writing(struct sink_archive *sink)
 {
     struct archive *archive = sink->archive = archive_write_new();
-    char text[META_TEXT_BYTES];
     if (!archive)
         return -ENOMEM;
     bool to_stdout = strcmp(sink->path, "-") == 0;
@@ -199,8 +200,16 @@ static int begin_writing(struct sink_archive *sink)
         is_error(to_stdout ? archive_write_open_fd(archive, STDOUT_FILENO)
                            : archive_write_open_filename(archive, sink->path)))
         return write_failed(sink);
-    snprintf(text, sizeof text, "kvfs dump %d\n", FORMAT_VERSION);
-    return write_meta_entry(sink, ENTRY_FIRST, text);
+    return 0;
+}
+
+int sink_archive_begin(struct item_sink *sink, const char *layout)
+{
+    char *text;
+    CHECK(asprintf(&text, "kvfs dump %d\n%s", FORMAT_VERSION, layout) >= 0);
+    int rc = write_meta_entry((struct sink_archive *)sink, ENTRY_FIRST, text);
+    free(text);
+    return rc;
 }
 
 struct item_sink *sink_archive_new(struct cli *cli, const char *path)
@@ -236,6 +245,8 @@ struct source_archive {
     uint64_t items, bytes;
     uint64_t length; /* size of the archive file, or 0 if unknown */
     bool ended;      /* ENTRY_LAST was seen */
+    struct layout layout;
+    char first_text[META_TEXT_BYTES + LAYOUT_TEXT_BYTES_MAX];
 };
 
 static int read_failed(struct source_archive *from, const char *reason)
@@ -245,9 +256,9 @@ static int read_failed(struct source_archive *from, const char *reason)
     return -EBADMSG;
 }
 
-static int read_meta_entry(struct source_archive *from, char *text)
+static int read_meta_entry(struct source_archive *from, char *text, size_t size)
 {
-    la_ssize_t len = archive_read_data(from->archive, text, META_TEXT_BYTES - 1);
+    la_ssize_t len = archive_read_data(from->archive, text, size - 1);
     if (len < 0)
         return read_failed(from, archive_error_string(from->archive));
     text[len] = '\0';
@@ -266,17 +277,20 @@ static int report_not_a_dump(struct source_archive *from)
 
 static int check_first(struct source_archive *from)
 {
-    char text[META_TEXT_BYTES];
+    char *text = from->first_text;
     unsigned version;
     int rc = archive_read_next_header(from->archive, &from->entry);
     if (rc == ARCHIVE_EOF || is_error(rc) || strcmp(archive_entry_pathname(from->entry), ENTRY_FIRST) != 0)
         return report_not_a_dump(from);
-    rc = read_meta_entry(from, text);
+    rc = read_meta_entry(from, text, sizeof from->first_text);
     if (rc == 0 && (sscanf(text, "kvfs dump %u", &version) != 1 || version > FORMAT_VERSION)) {
         cli_error(from->cli, "%s: the dump format '%.*s' is newer than this program supports (%d): use a newer kv",
                   from->path, (int)strcspn(text, "\n"), text, FORMAT_VERSION);
         return KV_VERSION;
     }
+    char *newline = strchr(text, '\n');
+    if (rc == 0 && newline && !layout_parse(&from->layout, newline + 1))
+        return read_failed(from, "the layout of the cluster is invalid");
     return rc;
 }
 
@@ -284,7 +298,7 @@ static int check_last(struct source_archive *from)
 {
     char text[META_TEXT_BYTES];
     uint64_t items, bytes;
-    int rc = read_meta_entry(from, text);
+    int rc = read_meta_entry(from, text, sizeof text);
     if (rc < 0)
         return rc;
     if (sscanf(text, "entries %" SCNu64 "\nbytes %" SCNu64, &items, &bytes) != 2 || items != from->items)
@@ -454,6 +468,11 @@ struct item_source *source_archive_new(struct cli *cli, const char *path)
         return NULL;
     }
     return &from->source;
+}
+
+const struct layout *source_archive_layout(const struct item_source *source)
+{
+    return &((const struct source_archive *)source)->layout;
 }
 
 int archive_verify(struct copy *copy, const char *path)

@@ -8,6 +8,7 @@
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/copy.h"
 #include "kvcore/cli/copy/download.h"
+#include "kvcore/cli/copy/layout.h"
 #include "kvcore/cli/copy/redis_file_import.h"
 
 #include <errno.h>
@@ -377,24 +378,17 @@ static int dump_name(char *file, const char *operand, char *part, bool in_place)
     return snprintf(part, PATH_MAX, "%s%s", file, in_place ? "" : ".part") < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
-/* A dump is a plain archive that any store can load, so it does not record which directories are spread. */
-static void note_spread_directories(struct cli *cli)
+/* `download` is NULL if the dump reads the keys one by one. Returns an exit code. */
+static int begin_dump(struct cli *cli, struct item_sink *sink, const struct download *download)
 {
-    struct slot_map *map;
-    size_t count = 0;
-    (void)shards_fetch_map(cli, &map);
-    for (uint32_t i = 0; map && i < map->spreads.count; i++) {
-        if (map->spreads.dirs[i].count == 1)
-            continue;
-        if (!count++)
-            fputs("kv: dump: before loading this dump into a new cluster, create and spread these directories:",
-                  stderr);
-        fputc(' ', stderr);
-        output_name(stderr, map->spreads.dirs[i].key, true);
-    }
-    if (count)
-        fputc('\n', stderr);
+    struct slot_map *map = NULL;
+    if (!download)
+        (void)shards_fetch_map(cli, &map); /* the data is worth saving without the layout */
+    char *layout = download ? layout_format(download->shards[0].map, NULL) : layout_format(map, cli);
+    int rc = sink_archive_begin(sink, layout);
+    free(layout);
     slot_map_free(map);
+    return rc < 0 ? EXIT_FAILED : EXIT_OK;
 }
 
 /* Writes the store to the sink, and frees the sink. `file` is NULL if the dump is a stream. */
@@ -403,9 +397,12 @@ static int dump_store(struct copy *copy, struct item_sink *sink, const char *fil
     struct download download = {0};
     struct errmsg errmsg;
     int exit_code = download_run(&download, copy, file, &errmsg);
-    if (exit_code == EXIT_OK) {
+    bool has_snapshots = exit_code == EXIT_OK;
+    if (has_snapshots || exit_code == DOWNLOAD_UNAVAILABLE)
+        exit_code = begin_dump(copy->cli, sink, has_snapshots ? &download : NULL);
+    if (exit_code == EXIT_OK && has_snapshots) {
         exit_code = copy_all(copy, source_download_new(copy->cli, &download), sink, summary);
-    } else if (exit_code == DOWNLOAD_UNAVAILABLE) {
+    } else if (exit_code == EXIT_OK) {
         cli_error(copy->cli, "warning: this dump is not a point-in-time copy: %s", errmsg.text);
         exit_code = copy_all(copy, source_store_new(copy->cli, "", NULL), sink, summary);
     } else {
@@ -438,8 +435,6 @@ int run_dump(struct cli *cli, int argc, char **argv)
     }
     if (exit_code != EXIT_OK && !in_place)
         cli_error(cli, "%s: not written; the partial dump is in %s", file, part);
-    if (exit_code == EXIT_OK && !quiet)
-        note_spread_directories(cli);
     return exit_code;
 }
 
@@ -459,6 +454,28 @@ static int verify(struct cli *cli, const char *file, bool quiet, bool only_check
     else if (rc == 0 && only_check)
         printf("%s: sound: %" PRIu64 " entries (%s)\n", file, copy.items, progress_size(copy.bytes).text);
     return rc < 0 ? EXIT_FAILED : EXIT_OK;
+}
+
+/* Frees the source. */
+static int load_archive(struct copy *copy, struct item_source *source, bool is_empty, bool merges)
+{
+    const struct layout *layout = source_archive_layout(source);
+    struct slot_map *map;
+    int exit_code = shards_fetch_map(copy->cli, &map);
+    if (exit_code == EXIT_OK && layout->shard_count) {
+        is_empty &= layout_restore(layout, copy->cli, map, !merges); /* a failure may leave ordinary directories */
+        slot_map_free(map);
+        exit_code = shards_fetch_map(copy->cli, &map);
+    }
+    if (exit_code != EXIT_OK) {
+        source->close(source);
+        return exit_code;
+    }
+    evictions_begin(&copy->evictions, copy->cli, map);
+    exit_code = copy_all(copy, source, sink_store_new(copy, map, "", is_empty, false), stdout);
+    exit_code = evictions_end(&copy->evictions, exit_code, "load with --merge");
+    slot_map_free(map);
+    return exit_code;
 }
 
 int run_load(struct cli *cli, int argc, char **argv)
@@ -494,15 +511,6 @@ int run_load(struct cli *cli, int argc, char **argv)
         return EXIT_FAILED;
     }
     progress_begin(&copy.progress, "load", quiet);
-    struct slot_map *map;
-    int exit_code = shards_fetch_map(cli, &map);
-    if (exit_code == EXIT_OK) {
-        evictions_begin(&copy.evictions, cli, map);
-        struct item_source *source = source_archive_new(cli, file);
-        exit_code =
-            source ? copy_all(&copy, source, sink_store_new(&copy, map, "", !has_keys, false), stdout) : EXIT_FAILED;
-        exit_code = evictions_end(&copy.evictions, exit_code, "load with --merge");
-    }
-    slot_map_free(map);
-    return exit_code;
+    struct item_source *source = source_archive_new(cli, file);
+    return source ? load_archive(&copy, source, !has_keys, merge) : EXIT_FAILED;
 }

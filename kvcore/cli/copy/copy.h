@@ -53,6 +53,7 @@ struct copy_item {
 
 struct copy;
 struct download;
+struct layout;
 
 /* The interface of a source. Unless noted otherwise, its functions return 0 on success. If the whole source has failed,
  * they print a message and return a negative error. */
@@ -122,7 +123,7 @@ struct item_source *source_store_new(struct cli *cli, const char *key, const cha
 int source_store_single(struct item_source *source, struct copy_item *ret_item);
 /* Creates a source for the snapshots in `download`, which it borrows. Also returns NULL after reporting an error. */
 struct item_source *source_download_new(struct cli *cli, const struct download *download);
-/* Creates a sink that writes below `key` in the store. `empty` promises that nothing exists there yet, which saves the
+/* Creates a sink that writes below `key` in the store. `empty` promises that only spread directories exist, which saves
  * lookups. `sorted` promises that items arrive in name order, each directory directly followed by all its contents.
  * Borrows `map`, which is NULL if the store is a single node or shard. */
 struct item_sink *sink_store_new(struct copy *copy, const struct slot_map *map, const char *key, bool empty,
@@ -145,6 +146,10 @@ struct item_sink *sink_text_new(struct copy *copy, enum text_format format, cons
  * output. */
 struct item_source *source_archive_new(struct cli *cli, const char *path);
 struct item_sink *sink_archive_new(struct cli *cli, const char *path);
+/* Writes the first entry, with the text of a layout (layout.h). Returns a negative error after printing a message. */
+int sink_archive_begin(struct item_sink *sink, const char *layout);
+/* The result is valid until the source is closed. */
+const struct layout *source_archive_layout(const struct item_source *source);
 /* Reads a whole dump and verifies its checksums and entry count. Returns 0, or a negative error after printing a
  * message. */
 int archive_verify(struct copy *copy, const char *path);

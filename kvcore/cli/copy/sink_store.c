@@ -189,7 +189,8 @@ static bool find_in_listing(struct target_dir *dir, const char *name, struct kv_
 static void find_existing(struct sink_store *store, const struct copy_item *item)
 {
     store->exists = false;
-    if (store->empty && *item->path)
+    if (store->empty && *item->path &&
+        !(S_ISDIR(item->mode) && store->map && spread_by_key(&store->map->spreads, bytes_of(store->key))))
         return;
     if (store->sorted && store->dirs)
         store->exists = find_in_listing(store->dirs, last_name(item->path), &store->existing);
