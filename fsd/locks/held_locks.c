@@ -2,6 +2,7 @@
 
 #include "fsd/cache/logged_path.h"
 #include "kvcore/base/log.h"
+#include "kvcore/client/lock_record.h"
 
 #include <inttypes.h>
 
@@ -174,55 +175,13 @@ void held_locks_record(struct held_locks *held, const struct kv_request *request
     held->is_incomplete |= locks_acquire(&held->locks, request->inode.id, &spec, NULL) < 0;
 }
 
-/* For record locks, only a downgrade within a single lock is certain to succeed. */
 void held_locks_record_conversion(struct held_locks *held, const struct kv_request *lock)
 {
-    uint64_t id = lock->inode.id;
-    struct lock_spec spec = spec_of(held, lock), reader = spec;
-    if (!locks_has_own(&held->locks, id, &spec))
-        return;
-    reader.locker = NULL;
-    reader.shared = true;
-    const struct lock_spec *exclusive = locks_test(&held->locks, id, &reader);
-    if (spec.kind == LOCK_FLOCK && spec.shared == (exclusive != NULL))
-        (void)locks_release(&held->locks, id, &spec);
-    else if (spec.shared && exclusive && exclusive->owner == spec.owner && exclusive->start <= spec.start &&
-             exclusive->last >= spec.last)
-        (void)locks_acquire(&held->locks, id, &spec, NULL);
-}
-
-/* --- reclaims --- */
-
-struct reclaim_visitor {
-    void (*send_request)(void *user, const struct kv_request *lock);
-    void *user;
-};
-
-static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
-{
-    const struct reclaim_visitor *visitor = user;
-    bool record = spec->kind != LOCK_FLOCK;
-    struct kv_request lock = {
-        .op = KV_OP_LOCK,
-        .options = KV_OPT_RECLAIM | KV_OPT_KIND | KV_OPT_OWNER | KV_OPT_PID |
-                   (record ? KV_OPT_OFFSET | KV_OPT_LENGTH : 0) | (spec->shared ? KV_OPT_SHARED : 0),
-        .inode = kv_ref_id(id),
-        .name = bytes_of(record ? "posix" : "flock"),
-        .owner = spec->owner,
-        .pid = spec->pid,
-    };
-    (void)waits;
-    if (record) {
-        lock.offset = spec->start;
-        lock.length = spec->last == UINT64_MAX ? 0 : spec->last - spec->start + 1;
-    }
-    visitor->send_request(visitor->user, &lock);
-    return true;
+    lock_record_begin_conversion(&held->locks, lock->inode.id, spec_of(held, lock));
 }
 
 void held_locks_reclaim(const struct held_locks *held, void (*send_request)(void *user, const struct kv_request *lock),
                         void *user)
 {
-    struct reclaim_visitor visitor = {send_request, user};
-    locks_each(&held->locks, 0, on_lock, &visitor);
+    lock_record_reclaim(&held->locks, send_request, user);
 }

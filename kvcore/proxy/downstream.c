@@ -22,14 +22,24 @@ void downstream_on_login(struct auth_conn *auth, const struct kv_request *hello)
         conn_close(&downstream->conn, -ENOMEM);
 }
 
-static void on_dedicated_disconnect(void *user)
+static void on_doubt(void *user)
 {
     struct downstream *downstream = user;
-    if (!downstream->has_session_state || downstream->closed)
+    if (downstream->closed)
         return;
-    log_warning(
-        "closing connection %llu (%s): its connection to the store broke, and its locks and unlinked files may be lost",
-        (unsigned long long)downstream->number, downstream->auth.peer);
+    if (held_state_is_in_doubt(downstream->held_state))
+        conn_pause(&downstream->conn, true);
+    else
+        downstream_resume(downstream);
+}
+
+static void on_loss(void *user, const char *reason)
+{
+    struct downstream *downstream = user;
+    if (downstream->closed)
+        return;
+    log_warning("closing connection %llu (%s), whose locks and unlinked files may be lost: %s",
+                (unsigned long long)downstream->number, downstream->auth.peer, reason);
     conn_close(&downstream->conn, 0);
 }
 
@@ -40,18 +50,27 @@ static int dedicated_open(struct downstream *downstream)
     struct client_options options = proxy_client_options(proxy);
     snprintf(name, sizeof name, "kvproxy for %s", downstream->auth.peer);
     options.name = name;
-    options.on_disconnect = on_dedicated_disconnect;
-    options.user = downstream;
+    static const struct held_state_events events = {on_doubt, on_loss};
+    struct held_state *state = held_state_new(proxy->loop, &options, &events, downstream);
+    if (!state)
+        return -ENOMEM;
     int rc = downstream_open_client(downstream, &options, &downstream->dedicated);
-    proxy->dedicated_clients += rc == 0;
-    return rc;
+    if (rc < 0) {
+        held_state_free(state);
+        return rc;
+    }
+    held_state_attach(state, downstream->dedicated);
+    downstream->held_state = state;
+    proxy->dedicated_clients++;
+    return 0;
 }
 
 static void dedicated_close(struct downstream *downstream)
 {
     if (!downstream->dedicated)
         return;
-    client_free(downstream->dedicated, NULL, NULL);
+    held_state_free(downstream->held_state);
+    downstream->held_state = NULL;
     downstream->dedicated = NULL;
     downstream->proxy->dedicated_clients--;
 }
@@ -102,7 +121,7 @@ static void dispatch_hello(struct reply_target target, const struct message *mes
         pending_tunnel_begin(target, hello);
 }
 
-static void dispatch_to_dedicated(struct reply_target target, const struct message *message, bool holds)
+static void dispatch_to_dedicated(struct reply_target target, const struct message *message)
 {
     struct downstream *downstream = target.downstream;
     if (!downstream->dedicated && defer_if_busy(downstream, message))
@@ -113,7 +132,6 @@ static void dispatch_to_dedicated(struct reply_target target, const struct messa
                           error_text(rc));
         return;
     }
-    downstream->has_session_state |= holds;
     if (message->request.op == KV_OP_LOCK)
         conn_set_peer_timeout(&downstream->conn);
     forward_begin(target, &message->request);
@@ -186,7 +204,7 @@ static void dispatch(struct reply_target target, const struct message *message)
     else if (class == CLASS_LOCAL)
         dispatch_local(target, request);
     else if (class == CLASS_HOLD || class == CLASS_WATCH)
-        dispatch_to_dedicated(target, message, class == CLASS_HOLD);
+        dispatch_to_dedicated(target, message);
     else
         downstream_reject(target, -ENOTSUP, "%s: this is a proxy; send that to %s of its store, %s",
                           kv_op_info(request->op)->name, class == CLASS_NODE ? "a node" : "a sentinel",
@@ -295,7 +313,8 @@ void downstream_resume(struct downstream *downstream)
         return;
     if (is_idle && downstream->deferred.len && !downstream->awaits_tunnel)
         dispatch_deferred(downstream);
-    if (!downstream->deferred.len && downstream->window_bytes <= PROXY_WINDOW_BYTES / 2)
+    if (!downstream->deferred.len && !downstream->lookups && !held_state_is_in_doubt(downstream->held_state) &&
+        downstream->window_bytes <= PROXY_WINDOW_BYTES / 2)
         conn_pause(&downstream->conn, false);
 }
 

@@ -7,9 +7,9 @@
  * further requests and is closed with it. That request is deferred until all earlier ones have their replies, so that
  * it cannot overtake them. The same applies to a `hello` with `shard`.
  *
- * If the dedicated client loses a connection, the store may grant its locks to others, and the protocol has no way to
- * report that to a thin client. The proxy therefore closes a downstream that has requested a lock or holds an unlinked
- * inode, just as a direct connection to the node would have closed.
+ * Locks: held_state.h keeps locks and unlinked inodes across reconnects. The proxy reads no requests while they are in
+ * doubt. If they are lost, it closes the downstream, because the protocol has no other way to report that. The record
+ * needs ids, so the key of a `lock` or `unlock` is looked up first, and later requests wait for that lookup.
  *
  * Redis clients: kvcore/redis turns their commands into requests, and puts the replies in order. A request that must
  * not overtake earlier ones (redis_order.h) is deferred in the same way.
@@ -22,6 +22,7 @@
 #ifndef KV_PROXY_DOWNSTREAM_H
 #define KV_PROXY_DOWNSTREAM_H
 
+#include "kvcore/proxy/held_state.h"
 #include "kvcore/proxy/proxy.h"
 #include "kvcore/proxy/reply_bound.h"
 #include "kvcore/redis/redis_conn.h"
@@ -46,6 +47,8 @@ struct downstream {
     uint64_t number;
     struct pool *pool;                          /* the user's pool; NULL without a user, to use the proxy's pool */
     struct client *dedicated;                   /* NULL while requests go through the pool */
+    struct held_state *held_state;              /* exists with `dedicated`, and owns it */
+    uint32_t lookups;                           /* requests whose key is being looked up */
     uint64_t writes, synced_writes;             /* the acknowledged writes, and how many of them a `sync` has covered */
     uint64_t pool_writes;                       /* how many of them went through the pool */
     uint64_t loss_count;                        /* of the store clients, at the last write or `sync` */
@@ -59,8 +62,7 @@ struct downstream {
     uint64_t deferred_bytes;       /* its share of the group's input_bytes */
     int64_t read_ns;               /* when the last batch of requests was read */
     bool in_batch;
-    bool has_session_state; /* has requested a lock or a hold on an unlinked inode */
-    bool closed;            /* the connection is closed; the struct lives until its requests complete */
+    bool closed; /* the connection is closed; the struct lives until its requests complete */
     /* While waiting for a tunnel: */
     bool awaits_tunnel;
     TAILQ_ENTRY(downstream) by_tunnel_deadline;

@@ -12,6 +12,7 @@
 
 enum {
     SPARE_MAX = 4096,
+    LOOKUPS_MAX = 16, /* for one request, if its file keeps being replaced */
     SPARE_FRAME_BYTES_MAX = 1024,
     REPLY_ESTIMATE_MIN_BYTES = PROXY_WINDOW_BYTES / 256,
     SMALL_REQUEST_BYTES = 64 << 10,
@@ -24,9 +25,12 @@ struct forward {
     uint64_t bytes;        /* size of the request */
     uint64_t window_bytes; /* share of the downstream's window; 0 for a blocking request */
     enum reply_kind kind;
-    struct buf frame; /* with REPLY_LIMITED: the request, encoded without its limit */
+    struct buf frame; /* with REPLY_LIMITED or a lookup: the original request, encoded */
     TAILQ_ENTRY(forward) by_repeat;
     uint64_t covered_writes; /* for a `sync` of the whole store: downstream.writes when it was sent */
+    struct held_request held;
+    unsigned lookup_count;
+    bool is_in_lookup;
     bool withdrawn;
     bool is_atomic_exec; /* a Redis transaction that is not split by shard */
 };
@@ -170,11 +174,66 @@ static void forward_end(struct forward *forward, const struct kv_reply *reply)
         forward_free(proxy, forward);
 }
 
+static const struct kv_reply out_of_memory = {.error = -ENOMEM, .text = "the proxy is out of memory"};
+
+static const struct kv_reply *submit(struct forward *forward, struct client *client, const struct kv_request *request)
+{
+    struct held_state *state = forward->target.downstream->held_state;
+    if (state)
+        held_state_begin(state, &forward->held, request);
+    const struct kv_reply *reply = backend_submit(client_backend(client), request, &forward->call);
+    if (state && reply)
+        held_state_end(state, &forward->held, reply);
+    return reply;
+}
+
+static const struct kv_reply *submit_lookup(struct forward *forward, const struct kv_request *request)
+{
+    struct downstream *downstream = forward->target.downstream;
+    const struct kv_request lookup = {.op = KV_OP_STAT, .options = KV_OPT_FOLLOW, .inode = request->inode};
+    if (!forward->lookup_count++ && encode_request(&forward->frame, forward->target.id, request) < 0)
+        return &out_of_memory;
+    const struct kv_reply *reply = submit(forward, downstream->dedicated, &lookup);
+    if (reply)
+        return reply;
+    forward->is_in_lookup = true;
+    downstream->lookups++;
+    conn_pause(&downstream->conn, true);
+    return NULL;
+}
+
+/* Sends the request by id after its lookup, or repeats the lookup if that inode has been freed since. Returns the final
+ * reply, or NULL if a request is in flight again. */
+static const struct kv_reply *continue_lookup(struct forward *forward, const struct kv_reply *reply)
+{
+    static const struct kv_reply cancelled = {.error = -EINTR, .text = "lock: the request was cancelled"};
+    struct downstream *downstream = forward->target.downstream;
+    struct message message;
+    bool was_lookup = forward->is_in_lookup;
+    forward->is_in_lookup = false;
+    downstream->lookups -= was_lookup;
+    if (was_lookup ? reply->error != 0 : reply->error != -ESTALE || forward->lookup_count == LOOKUPS_MAX)
+        return reply;
+    if (forward->withdrawn || downstream->closed || downstream->conn.closing)
+        return &cancelled;
+    if (message_decode(downstream->proxy->group.decoder, buf_bytes(&forward->frame), &message) < 0 || message.error)
+        return &out_of_memory;
+    if (!was_lookup)
+        return submit_lookup(forward, &message.request);
+    message.request.inode = kv_ref_id(reply->attr.id);
+    return submit(forward, downstream->dedicated, &message.request);
+}
+
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     struct forward *forward = (struct forward *)call;
     struct downstream *downstream = forward->target.downstream;
-    forward_end(forward, reply);
+    if (downstream->held_state)
+        held_state_end(downstream->held_state, &forward->held, reply);
+    if (forward->lookup_count)
+        reply = continue_lookup(forward, reply);
+    if (reply)
+        forward_end(forward, reply);
     downstream_resume(downstream);
 }
 
@@ -244,13 +303,16 @@ void forward_begin_redis(struct reply_target target, const struct kv_request *re
     proxy->request_bytes += bytes;
     proxy->forwarded++;
     ++*(forward->window_bytes ? &proxy->in_flight : &proxy->waiting);
-    static const struct kv_reply out_of_memory = {.error = -ENOMEM, .text = "the proxy is out of memory"};
     struct kv_request adapted;
     bool is_adapted = kind == REPLY_LIMITED || request->options & KV_OPT_ROUND;
-    const struct kv_reply *reply =
-        is_adapted && adapt_request(forward, request, &adapted) < 0
-            ? &out_of_memory
-            : backend_submit(client_backend(client), is_adapted ? &adapted : request, &forward->call);
+    const struct kv_reply *reply;
+    if (is_adapted && adapt_request(forward, request, &adapted) < 0)
+        reply = &out_of_memory;
+    else if (downstream->held_state && (request->op == KV_OP_LOCK || request->op == KV_OP_UNLOCK) &&
+             request->inode.kind != KV_REF_ID)
+        reply = submit_lookup(forward, is_adapted ? &adapted : request);
+    else
+        reply = submit(forward, client, is_adapted ? &adapted : request);
     if (reply)
         forward_end(forward, reply);
     else if (is_optional)

@@ -96,8 +96,56 @@ start_three() { start_node a && start_node b && start_node c; }
 }
 
 @test "when the store dies, a lock holder is disconnected and other clients get a timeout" {
-    start_node_and_proxy --timeout 500ms
+    start_node a --lease 1s
+    start_proxy p --timeout 500ms "kv://$(address_of a)"
     check loses_lock "${NODE_PID[a]}"
+}
+
+@test "a lock holder whose session is killed is disconnected" {
+    start_node_and_proxy
+    check killed_holder "kv://$(address_of a)"
+}
+
+# keeps_state DIRECTORY COMMAND...: a thin client's locks and unlinked files in the directory survive the command.
+keeps_state() {
+    check keeps_state "$1" "$T/held" 3>&- &
+    HOLDER=$!
+    wait_until test -e "$T/held"
+    "${@:2}"
+    release_lock
+}
+
+@test "locks and unlinked files survive a restart of the node" {
+    is_long
+    start_node_and_proxy
+    restart() { kill_node a && start_node a; }
+    keeps_state jobs restart
+}
+
+@test "locks and unlinked files survive switchovers, a failover and the loss of another shard" {
+    is_long
+    start_cluster 3 1 --lease 30s
+    start_proxy p "$KV_STORE"
+    switch_over() { for shard; do wait_until kv sentinel failover "$shard"; done; }
+    keeps_state "$(key_of 1 a)" switch_over 1 2 1
+    keeps_state "$(key_of 2 b)" switch_over 1 2
+    wait_until cluster_check_passes
+    primary=$(primary_of 1)
+    keeps_state "$(key_of 1 c)" kill_node "$primary"
+    start_node "$primary" --lease 30s # it may host a sentinel, and so does shard 3
+    wait_until cluster_check_passes
+    keeps_state "$(key_of 2 d)" kill_shard 3
+}
+
+@test "a lock stays exclusive while clients compete for it during switchovers" {
+    is_long
+    start_cluster 2 1
+    start_proxy p "$KV_STORE"
+    check compete "$(key_of 1)" "$T/held" 3>&- &
+    HOLDER=$!
+    wait_until test -e "$T/held"
+    for shard in 1 2 1 1 2 1 1 1; do wait_until kv sentinel failover $shard; done
+    release_lock
 }
 
 @test "on SIGTERM a proxy still delivers the replies in flight" {

@@ -9,6 +9,7 @@ import select
 import signal
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import msgpack
 
@@ -175,6 +176,66 @@ def check_loses_lock(address, node_pid):
     assert holder.receive() is None
     other.expect_error("ETIMEDOUT", "no reply within", "get", "key")
     assert proxy_stat(other, "unanswered") == 1 and proxy_stat(other, "connected") == 0
+
+
+def check_killed_holder(address, node):
+    holder, admin = RawClient(address), RawClient(node)
+    holder.expect_error("ENOENT", "", "lock", "job")
+    holder.call("set", "job", "")
+    holder.call("lock", "job")
+    admin.call("kill", admin.call("getlock", "job")["session"])
+    assert holder.receive() is None
+
+
+def check_keeps_state(address, directory, held_file):
+    """Takes locks and unlinked files, creates `held_file`, and checks them when that file is removed."""
+    s, rival = RawClient(address), RawClient(address)
+    old, whole, ranges, freed, unlinked = (f"{directory}/{name}" for name in "abcde")
+    s.call("set", old, "")
+    s.call("lock", old)
+    s.call("del", old)  # instead of an unlock
+    for key in old, ranges, freed, unlinked:
+        s.call("set", key, "")
+    requests = [("lock", old, {"shared": True}), ("lock", old), ("rename", old, whole), ("lock", freed),
+                ("unlock", freed), ("lock", "", {"shared": True}),
+                ("lock", ranges, {"kind": "ofd", "owner": 7, "pid": 42}),
+                ("unlock", ranges, {"kind": "ofd", "owner": 7, "offset": 10, "length": 5})]
+    s.send(b"".join(s.request(*request) for request in requests))
+    assert not any(error for error, _ in receive_replies(s, len(requests)).values())
+    files = [s.call("tmpfile", directory)[0], s.call("unlink", unlinked, {"hold": True})]
+    s.call("release", s.call("tmpfile", directory)[0])
+    before = [rival.call("getlock", ranges, {"kind": "ofd", "offset": at, "length": 1}) for at in (9, 10, 15)]
+    open(held_file, "w").close()
+    while os.path.exists(held_file):
+        time.sleep(0.01)
+    rival.expect_error("EAGAIN", "", "lock", whole, {"shared": True})
+    rival.call("lock", freed)
+    assert before == [rival.call("getlock", ranges, {"kind": "ofd", "offset": at, "length": 1}) for at in (9, 10, 15)]
+    for file in files:
+        s.call("stat", file)
+    s.call("unlock", whole)
+    rival.call("lock", whole)
+
+
+def check_compete(address, key, held_file):
+    """Clients increment a value under a lock, and use unlinked files, until `held_file` is removed."""
+    def work(_):
+        s, count = RawClient(address), 0
+        while os.path.exists(held_file):
+            s.call("lock", f"{key}/n", {"wait": True})
+            file = s.call("tmpfile", key)[0]
+            s.call("set", f"{key}/n", str(int(s.call("get", f"{key}/n")) + 1))
+            s.call("unlock", f"{key}/n")
+            s.call("stat", file)
+            s.call("release", file)
+            count += 1
+        return count
+
+    other = RawClient(address)
+    other.call("set", f"{key}/n", "0")
+    open(held_file, "w").close()
+    with ThreadPoolExecutor(3) as pool:
+        assert 0 < sum(pool.map(work, range(3))) == int(other.call("get", f"{key}/n"))
 
 
 def check_stop(address, node_pid):

@@ -73,6 +73,7 @@ static struct link_session decode_session(const struct kv_reply *raw)
                                    .id = kv_reply_number(raw, "session_id"),
                                    .lease_ms = (int64_t)number_of(raw, "lease_ms", LEASE_MS_MAX),
                                    .cache_lease_ms = (int64_t)number_of(raw, "cache_lease_ms", LEASE_MS_MAX),
+                                   .resume_ms = (int64_t)number_of(raw, "resume_ms", LEASE_MS_MAX),
                                    .time_ms = (int64_t)number_of(raw, "time_ms", INT64_MAX / 2),
                                    .resumed = number_of(raw, "resumed", 1),
                                    .restarted = number_of(raw, "restarted", 1)};

@@ -48,6 +48,7 @@ struct link_session {
     unsigned capabilities;  /* PEER_* */
     bool resumed;           /* the node has resumed the session */
     bool restarted;         /* with `resumed`: the node has restarted since the last connection */
+    int64_t resume_ms;      /* without leases: how long the session keeps its locks while disconnected; 0 if unknown */
 };
 
 struct hello_reply {

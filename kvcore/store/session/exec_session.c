@@ -286,7 +286,7 @@ static int attach_resumable(struct exec *exec, bool *ret_resumed, bool *ret_expi
             fencing_expire_locks(store, &resumable->session, SIZE_MAX);
         cleanup_schedule(store);
         sessions_resume(&store->state.sessions, resumable, clock_mono_ms(store->options.clock));
-        if (resumable->awaiting_reclaim && resumable->lease_ms)
+        if (resumable->awaiting_reclaim)
             exec_reserve_cached_holds(exec, resumable);
     } else {
         int rc = add_resumable(store, store->state.ownership.map ? key : 0, &resumable);
@@ -476,6 +476,8 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "loading", store->role.loaded_percent);
     else if (!store->role.is_replica)
         add_verifier_fields(&fields, store);
+    if (resumable && !leases)
+        fields_number(&fields, "resume_ms", (uint64_t)store_lease_ms(store));
     if (leases) {
         fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
         if (coherence->cache_lease_ms && coherence->cache_lease_ms < coherence->lease_ms)
