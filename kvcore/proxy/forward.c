@@ -195,7 +195,7 @@ static const struct kv_reply *submit_lookup(struct forward *forward, const struc
         return &out_of_memory;
     const struct kv_reply *reply = submit(forward, downstream->dedicated, &lookup);
     if (reply)
-        return reply;
+        return reply; /* cppcheck-suppress returnDanglingLifetime ; the reply belongs to the client */
     forward->is_in_lookup = true;
     downstream->lookups++;
     conn_pause(&downstream->conn, true);
@@ -221,6 +221,7 @@ static const struct kv_reply *continue_lookup(struct forward *forward, const str
     if (!was_lookup)
         return submit_lookup(forward, &message.request);
     message.request.inode = kv_ref_id(reply->attr.id);
+    /* cppcheck-suppress returnDanglingLifetime ; the reply belongs to the client */
     return submit(forward, downstream->dedicated, &message.request);
 }
 
