@@ -15,7 +15,8 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#define STATE_FILE "duty"
+#define STATE_FILE  "duty"
+#define COPY_MARKER "copied"
 
 enum { RETRY_MS = 1000, PORT_TRIES = 8, REQUESTS_MAX = 16 };
 
@@ -45,6 +46,7 @@ struct hosted_job {
     struct auth_config auth;
     struct hosted_state state;
     struct embedded_sentinel *sentinel;
+    bool is_copy;
     int rc;
     struct errmsg errmsg;
 };
@@ -53,8 +55,10 @@ struct hosted_sentinel {
     struct service service; /* must be first: cast to struct hosted_sentinel */
     struct hosted_sentinel_options options;
     char dir[4096], trash_dir[4096 + 8]; /* the sentinel's directory, and its name during removal */
+    char copy_marker[4096 + 8];          /* path of COPY_MARKER */
     struct hosted_state state;
     struct embedded_sentinel *sentinel; /* NULL if not running */
+    bool is_copy;                       /* COPY_MARKER has prevented the last start */
     struct errmsg last_error;           /* why the saved sentinel is not running */
     uv_timer_t retry;
     struct duty_request requests[REQUESTS_MAX]; /* executed one at a time, in order */
@@ -288,6 +292,11 @@ static void work_job(uv_work_t *work)
                                   &job->errmsg);
     else if (job->action == ACTION_REMOVE)
         job->rc = remove_sentinel(hosted, &job->errmsg);
+    else if ((job->is_copy = access(hosted->copy_marker, F_OK) == 0))
+        job->rc = errmsg_set(&job->errmsg, -ESTALE,
+                             "its directory is a copy, which may lack votes. If the original has not run since the "
+                             "copy was made, remove '%.150s'; otherwise `kv cluster rebalance` replaces the sentinel",
+                             hosted->copy_marker);
     else
         job->rc = run_sentinel(hosted, &job->state, &job->errmsg);
 }
@@ -299,6 +308,7 @@ static void on_job_done(uv_work_t *work, int status)
     (void)status;
     hosted->has_job = false;
     hosted->state = job->state;
+    hosted->is_copy = job->is_copy;
     hosted->sentinel = job->sentinel;
     if (uv_is_closing((uv_handle_t *)&hosted->retry))
         return;
@@ -391,6 +401,8 @@ static void send_reply(const struct hosted_sentinel *hosted, struct conn *conn, 
     fields_text(&fields, "state", "%s", state_of(hosted));
     fields_bytes(&fields, "address", bytes_of(hosted->state.address));
     fields_bytes(&fields, "note", bytes_of(hosted->last_error.text));
+    if (hosted->is_copy)
+        fields_number(&fields, "copied", 1);
     if (rc == 0)
         rc = fields_finish(&fields, &reply);
     if (rc < 0)
@@ -476,6 +488,22 @@ static void apply_port_settings(struct hosted_sentinel *hosted)
         hosted->state.listen_port = port;
 }
 
+/* Must precede the loading of the store, after which the directory is no longer recognized as a copy. */
+static int update_copy_marker(const struct hosted_sentinel *hosted, struct errmsg *errmsg)
+{
+    struct hosted_state state;
+    struct disk *disk = NULL;
+    if (hosted->options.dir[0] && hosted->options.is_restored)
+        unlink(hosted->copy_marker);
+    if (hosted->options.is_restored || !hosted->options.is_copy || load_state(hosted->dir, &state) < 0)
+        return 0;
+    int rc = disk_system(hosted->dir, &disk);
+    if (rc == 0)
+        rc = paxos_file_save(disk, COPY_MARKER, bytes_of(state.address));
+    disk_free(disk);
+    return rc < 0 ? errmsg_set(errmsg, rc, "cannot write to '%.200s': %s", hosted->dir, error_text(rc)) : 0;
+}
+
 static void restore_sentinel(struct hosted_sentinel *hosted)
 {
     int rc = hosted->options.dir[0] ? load_state(hosted->dir, &hosted->state) : -ENOENT;
@@ -503,16 +531,17 @@ int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *o
     (void)host_boot_id(); /* the first call is not thread-safe */
     snprintf(hosted->dir, sizeof hosted->dir, "%.4000s/sentinel", options->dir);
     snprintf(hosted->trash_dir, sizeof hosted->trash_dir, "%s.gone", hosted->dir);
+    snprintf(hosted->copy_marker, sizeof hosted->copy_marker, "%s/" COPY_MARKER, hosted->dir);
     int rc = options->settings[0]
                  ? embedded_sentinel_new(options->settings, options->dir, options->auth, &hosted->sentinel, errmsg)
-                 : 0;
+                 : update_copy_marker(hosted, errmsg);
     if (rc < 0) {
         free(hosted);
         return rc;
     }
     uv_timer_init(loop, &hosted->retry);
     hosted->retry.data = hosted;
-    if (!hosted->sentinel && !options->votes_are_stale)
+    if (!hosted->sentinel)
         restore_sentinel(hosted);
     *ret_hosted = hosted;
     return 0;

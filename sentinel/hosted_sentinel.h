@@ -7,6 +7,9 @@
  * sentinels to join, so that it restarts with the node. The file is stored with the Paxos votes, so a node that has
  * lost its votes does not bootstrap new registers by itself.
  *
+ * A copy of the data directory may lack votes, so the file `sentinel/copied` keeps its sentinel from starting. The
+ * votes are not deleted: if all nodes move to new disks together, they hold the only slot map.
+ *
  * If `port` or `announced_port` is set, an ephemeral port is never used, because port forwarding and firewall rules
  * would not cover it.
  *
@@ -36,7 +39,8 @@ struct hosted_sentinel_options {
     const union socket_address *bound; /* the bound address for each entry of `listen` */
     int port;                          /* port to listen on; 0 for the default */
     int announced_port;                /* port at which other hosts reach the sentinel; 0 if the same */
-    bool votes_are_stale;              /* the data directory is a copy, so the saved sentinel must not start */
+    bool is_copy;                      /* the data directory was copied since the last start */
+    bool is_restored;                  /* the operator wants the saved sentinel to run even from a copy */
     struct service *other;             /* handles all operations except `duty` */
 };
 

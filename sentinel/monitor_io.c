@@ -5,6 +5,7 @@
 #include "kvcore/os/clock.h"
 #include "sentinel/sentinel_internal.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 
 /* A status request in flight to a node. */
@@ -80,6 +81,38 @@ static void probe_node(struct monitor_io *io, uint32_t at)
         return;
     free(probe);
     monitor_on_node_error(&io->monitor, address, ERROR_CAUSE_NONE, error_text(rc));
+}
+
+static void ignore_reply(void *user, const struct kv_reply *reply) { (void)user, (void)reply; }
+
+/* A node without replicas has no membership to correct. The request shows it where the sentinels reach it, and the node
+ * updates the slot map itself. */
+static void confirm_address(struct monitor_io *io, const char *address)
+{
+    struct status_request query = {.invitation = io->monitor.group};
+    struct buf bytes = {0};
+    snprintf(query.target_address, sizeof query.target_address, "%s", address);
+    if (status_request_encode(&bytes, &query) == 0)
+        (void)peers_call(&io->sentinel->peers, address,
+                         &(struct kv_request){.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)}, MONITOR_TIMEOUT_MS,
+                         ignore_reply, NULL);
+    buf_close(&bytes);
+}
+
+void monitor_io_report_address(struct sentinel *sentinel, const char *name, uint64_t node, const char *address)
+{
+    struct monitor_io *io = sentinel_find(sentinel, bytes_of(name));
+    if (io && io->monitor.membership.config.version) {
+        monitor_on_address(&io->monitor, node, address, clock_now_ms());
+        return;
+    }
+    for (uint32_t i = 0; i < sentinel->monitor_count; i++) { /* a configured monitor may have another name */
+        const struct monitor *monitor = &sentinel->monitors[i]->monitor;
+        char name_in_map[REGISTER_NAME_BYTES];
+        slot_map_shard_name(monitor->map_entry.number, name_in_map);
+        if (strcmp(name, name_in_map) == 0 && monitor_is_missing(monitor))
+            confirm_address(sentinel->monitors[i], address);
+    }
 }
 
 /* --- votes -------------------------------------------------------------------------------------------------------- */
@@ -162,6 +195,10 @@ static void on_timer(uv_timer_t *timer)
     const struct registers *registers = io->sentinel->registers;
     struct monitor_actions actions;
     int64_t now_ms = clock_now_ms();
+    if (sentinel_clone_error(io->sentinel)) { /* it must not fail over the original's shards */
+        uv_timer_start(timer, on_timer, MONITOR_TIMEOUT_MS, 0);
+        return;
+    }
     monitor_step(&io->monitor, registers->id, &registers->sentinels, now_ms, &actions);
     redis_commands_publish_changes(io);
     uv_update_time(timer->loop);

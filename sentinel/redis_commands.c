@@ -20,7 +20,10 @@ static struct sentinel_conn *client_of(struct redis_conn *redis)
 /* --- SENTINEL --- */
 
 /* Like Redis, lists a shard whose primary is down, but not one that has yet to be enrolled. */
-static bool is_listed(const struct monitor_io *io) { return !io->is_retired && io->monitor.membership.config.version; }
+static bool is_listed(const struct monitor_io *io)
+{
+    return !io->is_retired && io->monitor.membership.config.version && !sentinel_redirect_error(io->sentinel);
+}
 
 static struct redis_endpoint primary_of(const struct monitor *monitor)
 {
@@ -137,7 +140,8 @@ static void write_sentinels(struct resp_writer *writer, const struct sentinel_pe
  * reads would not notice. Clients respond to the null by asking the next sentinel, or by retrying. */
 static void write_primary_address(struct resp_writer *writer, const struct monitor_io *io)
 {
-    const struct redis_endpoint primary = redis_endpoint_of(bytes_of(io ? monitor_primary(&io->monitor) : ""));
+    const struct redis_endpoint primary =
+        redis_endpoint_of(bytes_of(io && is_listed(io) ? monitor_primary(&io->monitor) : ""));
     if (!primary.port) {
         resp_write_null_array(writer);
         return;
@@ -312,7 +316,7 @@ static void publish_replicas(struct monitor_io *io, const struct redis_endpoint 
 
 void redis_commands_publish_changes(struct monitor_io *io)
 {
-    const char *address = monitor_primary(&io->monitor);
+    const char *address = is_listed(io) ? monitor_primary(&io->monitor) : "";
     bool is_down = !address[0], has_moved = !is_down && strcmp(address, io->published_primary) != 0;
     if (is_down == io->is_published_down && !has_moved)
         return;

@@ -156,7 +156,10 @@ static void on_hello(struct sentinel_conn *client, const struct message *message
 {
     const struct kv_request *request = &message->request;
     const struct monitor_io *io;
-    if (request->options & KV_OPT_MONITOR && is_cluster_name(client->sentinel, request->after)) {
+    const char *redirect_error = sentinel_redirect_error(client->sentinel);
+    if (request->options & KV_OPT_MONITOR && redirect_error) {
+        send_error(client, message->id, KV_MOVED, redirect_error); /* the client tries its other sentinels */
+    } else if (request->options & KV_OPT_MONITOR && is_cluster_name(client->sentinel, request->after)) {
         redirect_to_cluster(client, message);
     } else if (request->options & KV_OPT_MONITOR) {
         if ((io = find_or_reject(client, message->id, request->after)))
@@ -222,11 +225,10 @@ static void complete_address(const struct sentinel_conn *client, char address[ME
 /* Reports the requesting member's address to its shard's monitor. */
 static void report_member_address(const struct sentinel_conn *client, struct register_request *request)
 {
-    struct monitor_io *io = sentinel_find(client->sentinel, bytes_of(request->name));
-    if (!io || !request->node)
+    if (!request->node)
         return;
     complete_address(client, request->address);
-    monitor_on_address(&io->monitor, request->node, request->address, clock_now_ms());
+    monitor_io_report_address(client->sentinel, request->name, request->node, request->address);
 }
 
 static void on_register(struct sentinel_conn *client, const struct message *message)
@@ -236,6 +238,8 @@ static void on_register(struct sentinel_conn *client, const struct message *mess
     struct pending_reply *pending;
     if (register_request_decode(message->request.value, &request) < 0) {
         send_error(client, message->id, -EPROTO, "register: the request is not valid, or of another version of kvfs");
+    } else if (sentinel_clone_error(client->sentinel)) {
+        send_error(client, message->id, KV_BUSY, sentinel_clone_error(client->sentinel));
     } else if (request.registers_id && request.registers_id != registers->id) {
         send_error(client, message->id, KV_BUSY,
                    registers->id ? "these are not the sentinels that monitored the shard; if those are permanently "
@@ -449,10 +453,12 @@ static void dispatch(struct sentinel_conn *client, const struct message *message
     }
 }
 
-/* A clone may run at another member's address, where it is sent requests for votes. */
+/* A clone may run at another member's address, where it is sent requests for votes. Its status would lead
+ * admin commands to the original. */
 static bool needs_member(enum kv_op op)
 {
-    return op == KV_OP_ACCEPTOR || op == KV_OP_OPINION || op == KV_OP_ENROLL || op == KV_OP_DISMISS;
+    return op == KV_OP_ACCEPTOR || op == KV_OP_OPINION || op == KV_OP_ENROLL || op == KV_OP_DISMISS ||
+           op == KV_OP_SHARDS || op == KV_OP_NODES || op == KV_OP_SENTINELS || op == KV_OP_ADVICE;
 }
 
 void requests_on_message(struct conn *conn, const struct message *message)
@@ -469,8 +475,8 @@ void requests_on_message(struct conn *conn, const struct message *message)
                    observation_matches(&message->request)
                        ? needs_monitor
                        : "a sentinel only redirects users to the primary; this request needs admin=/");
-    else if (client->sentinel->registers->clone_of[0] && needs_member(message->request.op))
-        send_error(client, message->id, -EBUSY, client->sentinel->registers->last_error);
+    else if (needs_member(message->request.op) && sentinel_clone_error(client->sentinel))
+        send_error(client, message->id, -EBUSY, sentinel_clone_error(client->sentinel));
     else
         dispatch(client, message);
 }

@@ -37,6 +37,42 @@ struct sentinel_peer *sentinel_find_peer(struct sentinel_peers *all, const char 
     return NULL;
 }
 
+/* A copy of etcd's data has no identity that could give it away. But it lists the original's sentinels, which include
+ * neither this one nor any in its settings. If none of them replies, the group has moved instead. */
+static bool has_foreign_list(struct sentinel *sentinel, bool counts_unpinged)
+{
+    const struct sentinel_list *stored = &sentinel->registers->sentinels, *configured = &sentinel->settings->sentinels;
+    bool is_running = false;
+    for (uint32_t i = 0; !sentinel->registers->ops->serve && configured->count && i < stored->count; i++) {
+        const struct sentinel_peer *peer = sentinel_find_peer(&sentinel->peer_table, stored->addresses[i]);
+        if (peer && peer->is_self)
+            return false;
+        for (uint32_t j = 0; j < configured->count; j++)
+            if (member_address_equal(stored->addresses[i], configured->addresses[j]))
+                return false;
+        is_running |= peer && peer->was_pinged ? peer->reply.registers_id == sentinel->registers->id : counts_unpinged;
+    }
+    return is_running;
+}
+
+const char *sentinel_clone_error(struct sentinel *sentinel)
+{
+    if (sentinel->registers->clone_of[0])
+        return sentinel->registers->last_error;
+    return has_foreign_list(sentinel, false)
+               ? "etcd lists another group of sentinels, so this one is a clone: give it its own etcd-prefix, or name "
+                 "a member of that group in `sentinels`"
+               : NULL;
+}
+
+const char *sentinel_redirect_error(struct sentinel *sentinel)
+{
+    const char *error = sentinel_clone_error(sentinel);
+    return !error && (sentinel->registers->is_unverified || has_foreign_list(sentinel, true))
+               ? "this sentinel is still verifying its identity"
+               : error;
+}
+
 void sentinel_send_vote_request(struct sentinel *sentinel, const char *address, const struct vote_request *query,
                                 peers_on_reply *on_reply, void *user)
 {

@@ -97,6 +97,10 @@ void sentinel_log_event(struct sentinel *sentinel, const char *name, const char 
 /* Returns the monitor of the shard with this name, or NULL if there is none. */
 struct monitor_io *sentinel_find(struct sentinel *sentinel, struct bytes name);
 struct sentinel_peer *sentinel_find_peer(struct sentinel_peers *all, const char *address);
+/* Returns why this sentinel's state describes the nodes of another installation, or NULL if it does not. */
+const char *sentinel_clone_error(struct sentinel *sentinel);
+/* Returns why clients must not get addresses from this sentinel, or NULL if they may. */
+const char *sentinel_redirect_error(struct sentinel *sentinel);
 /* Takes ownership of `user`, which on_reply must free. */
 void sentinel_send_vote_request(struct sentinel *sentinel, const char *address, const struct vote_request *query,
                                 peers_on_reply *on_reply, void *user);
@@ -111,6 +115,8 @@ int monitor_io_add(struct sentinel *sentinel, const struct monitor_settings *set
 /* Applies new settings with the same name. Restarts a retired monitor. */
 void monitor_io_reconfigure(struct monitor_io *io, const struct monitor_settings *settings);
 void monitor_io_retire(struct monitor_io *io);
+/* Handles the address that a node of the shard `name` has reported as its own. */
+void monitor_io_report_address(struct sentinel *sentinel, const char *name, uint64_t node, const char *address);
 
 /* --- discovery.c --- */
 

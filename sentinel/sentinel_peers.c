@@ -115,10 +115,11 @@ static void rebuild_peers(struct sentinel *sentinel)
 
 static void log_register_state(struct sentinel *sentinel)
 {
-    const char *error = sentinel->registers->last_error;
+    const char *clone_error = sentinel_clone_error(sentinel);
+    const char *error = clone_error ? clone_error : sentinel->registers->last_error;
     if (strcmp(error, sentinel->logged_error) == 0)
         return;
-    memcpy(sentinel->logged_error, error, sizeof sentinel->logged_error);
+    snprintf(sentinel->logged_error, sizeof sentinel->logged_error, "%s", error);
     sentinel_log_event(sentinel, "", error[0] ? "trouble" : "well", error[0] ? error : "this sentinel is available");
 }
 

@@ -151,8 +151,8 @@ static int open_hosted_sentinel(struct kvcored *daemon, const struct config *con
                                                     .bound = daemon->bound,
                                                     .port = config->sentinel_port,
                                                     .announced_port = config->announce_sentinel_port,
-                                                    .votes_are_stale =
-                                                        !config->restored && engine_is_copied(&daemon->engine),
+                                                    .is_copy = engine_is_copied(&daemon->engine),
+                                                    .is_restored = config->restored,
                                                     .other = &daemon->replication.service};
     int rc = hosted_sentinel_new(&daemon->loop, &options, &daemon->sentinel, errmsg);
     if (rc < 0)
@@ -362,14 +362,15 @@ static void init_live_config(struct kvcored *daemon)
 /* After a failure, the caller must still run the loop to close what was opened. */
 static int start(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
+    /* A member checks for itself whether its copy may replace the original (member_identity.c). */
+    bool has_shard = config->dir[0] && replication_has_shard_file(config->dir);
     struct engine_options engine = {.dir = config->dir[0] ? config->dir : NULL,
                                     .mode = "server",
                                     .config = config->store,
                                     .lease_ms = config->lease_ms,
                                     .cache_lease_ms = config->cache_lease_ms,
-                                    .rejects_cluster_copy = !config->restored,
-                                    .is_member = config->dir[0] &&
-                                                 (config->replica_of[0] || replication_has_shard_file(config->dir)),
+                                    .rejects_cluster_copy = !config->restored && !has_shard,
+                                    .is_member = has_shard || (config->dir[0] && config->replica_of[0]),
                                     .history_bytes = config->history_bytes};
     struct server_options server = {.connections_max = config->connections_max,
                                     .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT,

@@ -88,7 +88,7 @@ static const struct rule {
     {"unreachable", SCOPE_STORE, rule_store_not_found, SEVERITY_FAULT, RULE_NO_LINGER, 0},
     {"unreachable", SCOPE_STORE, rule_view_truncated, SEVERITY_WARNING, RULE_NO_LINGER, 0},
     {"mount-delays-writers", SCOPE_STORE, rule_mount_delayed_writers, SEVERITY_WARNING, 0, 0},
-    {"sentinel-check", SCOPE_CHECK, rule_sentinel_fault, SEVERITY_FAULT, RULE_NO_LINGER, 0},
+    {"sentinel-check", SCOPE_CHECK, rule_sentinel_fault, SEVERITY_FAULT, RULE_NO_LINGER, RETRY_MS},
     {"sentinel-check", SCOPE_CHECK, rule_sentinel_warning, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
     {"sentinel-check", SCOPE_CHECK, rule_sentinel_ok, SEVERITY_NOTE, 0, 0},
 };

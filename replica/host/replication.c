@@ -22,6 +22,7 @@ static void publish_addresses(struct replication *replication)
     const struct membership *membership = &replication->member.file.membership;
     size_t len = 0;
     replication->members[0] = '\0';
+    replication->hides_primary = replication->member.identity.is_unverified;
     for (uint32_t i = 0; i < membership->config.count; i++)
         len += membership->addresses[i][0] == '\0'
                    ? 0
@@ -33,7 +34,7 @@ static void publish_addresses(struct replication *replication)
                                        .id = membership->shard,
                                        .epoch = membership->config.epoch});
     if (replication->engine->store.role.is_replica)
-        engine_demote(replication->engine, replication_primary_address(replication));
+        engine_demote(replication->engine, replication->hides_primary ? "" : replication_primary_address(replication));
 }
 
 static bool has_lease(void *user)
@@ -223,6 +224,23 @@ static bool is_log_failing(struct replication *replication)
     return has_rejected || (writer && aof_writer_error(writer) < 0);
 }
 
+/* Such a copy must not keep running, because its slot map would lead clients to the original cluster. */
+static bool is_misplaced_cluster_copy(const struct replication *replication)
+{
+    return replication->member.identity.is_file_copy && replication->member.blocked_reason[0] &&
+           replication->engine->store.state.ownership.map;
+}
+
+static void stop_cluster_copy(struct replication *replication)
+{
+    struct errmsg errmsg;
+    errmsg_set(&errmsg, -EPERM,
+               "this data directory is a copy from a node of a cluster, and replaces that node only at its address, "
+               "%s. A new replica needs an empty directory",
+               replication->member.identity.address);
+    stop(&replication->host, errmsg.text);
+}
+
 static void on_tick(uv_timer_t *timer)
 {
     struct replication *replication = timer->data;
@@ -242,6 +260,10 @@ static void on_tick(uv_timer_t *timer)
         return;
     if (engine_is_loading(replication->engine)) { /* an unusable store gets its full sync only after a save */
         member_retry_save(&replication->member);
+        return;
+    }
+    if (is_misplaced_cluster_copy(replication)) {
+        stop_cluster_copy(replication);
         return;
     }
     member_tick(&replication->member, is_log_failing(replication), clock_now_ms());

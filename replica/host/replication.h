@@ -83,6 +83,14 @@ struct shard_file_job {
     int rc;
 };
 
+/* The probe with which a cluster's node without replicas finds out whether it is a clone, or has moved. */
+struct map_address_check {
+    char address[MEMBER_ADDRESS_BYTES]; /* the node's address in the slot map */
+    bool in_flight;
+    bool has_passed; /* no other node of this shard replies there */
+    int64_t due_ms;
+};
+
 enum leave_phase { LEAVE_NONE, LEAVE_DUE, LEAVE_REMOVING, LEAVE_PROMOTING };
 
 /* After an error, the node is still a member. `notice` tells the former shard that this node has left. */
@@ -108,6 +116,7 @@ struct replication {
     uv_timer_t commit_timer;   /* sends the commit index to the replicas when writes pause */
     uint64_t scheduled_commit; /* the commit index for which `commit_timer` was last started */
     bool lease_expired;
+    bool hides_primary; /* clients are not redirected, because this node may be a clone */
     /* the error for writes while fewer than min_in_sync members are in sync */
     char min_in_sync_error[ERROR_TEXT_BYTES];
     /* the members' addresses, for the reply to `hello` */
@@ -131,14 +140,15 @@ struct replication {
     struct pending_command pending;
     /* Address discovery (replication_search.c, replication_identify.c): */
     struct peer_search search;
-    bool joins_by_seeds;    /* the join was started by `replica-of`, not by an admin command */
-    int64_t seed_check_ms;  /* when to check whether the next seed is a member; 0 for never */
-    unsigned seeds_checked; /* number of seeds that turned out not to be members */
-    int64_t scan_ms;        /* when to probe more addresses of the slot map */
-    unsigned scan_cursor;   /* for peer_search_scan */
-    int64_t probe_ms;       /* when to probe the missing members again */
+    bool joins_by_seeds;      /* the join was started by `replica-of`, not by an admin command */
+    int64_t seed_check_ms;    /* when to check whether the next seed is a member; 0 for never */
+    unsigned seeds_checked;   /* number of seeds that turned out not to be members */
+    int64_t lost_ms;          /* from when a cluster's node assumes that addresses have changed */
+    unsigned searched_shards; /* selects the next shard for peer_search_try_shard */
+    int64_t probe_ms;         /* when to probe the missing members again */
     /* on a cluster node without replicas: the group that the sentinels last reported */
     struct sentinel_group sentinel_group;
+    struct map_address_check map_check;
     LIST_HEAD(, identification) identifications;
     LIST_HEAD(, named_command) named_commands;
     struct buf rows, text; /* buffers for building replies */

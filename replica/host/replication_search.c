@@ -1,6 +1,8 @@
 /* Sends the probes of peer_search.h, and applies its decisions to the membership and to a node that is joining. */
 #include "kvcore/base/log.h"
+#include "kvcore/net/resolver.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/topology/register_value.h"
 #include "replica/host/replication_internal.h"
 
 #include <stdio.h>
@@ -8,7 +10,9 @@
 
 enum {
     SEED_CHECK_RETRY_MS = 3000,
-    LOST_MS = 3000, /* time without a primary or, on a node without replicas, without a request from a sentinel */
+    LOST_MS = 3000,      /* time without a primary or, on a node without replicas, without a request from a sentinel */
+    MAP_SEARCH_MS = 300, /* per shard; at this rate, the locator has room for shards of three members */
+    ORIGINAL_TIMEOUT_MS = 4000, /* an original that is merely stalled must not count as stopped */
 };
 
 /* --- probes --- */
@@ -84,15 +88,106 @@ static const char *address_in_slot_map(const struct replication *replication)
     return shard ? shard->addresses : "";
 }
 
-static void scan_if_lost(struct replication *replication, int64_t now_ms)
+/* A member normally finds its shard through the sentinels. If they have all moved too, only the slot map is left. */
+static void search_map_if_lost(struct replication *replication, int64_t now_ms)
 {
-    if (member_has_primary(&replication->member, clock_now_ms()) || !address_in_slot_map(replication)[0])
-        replication->scan_ms = now_ms + LOST_MS;
-    if (now_ms < replication->scan_ms)
+    if (member_has_primary(&replication->member, now_ms) || !address_in_slot_map(replication)[0])
+        replication->lost_ms = now_ms + LOST_MS;
+    if (now_ms < replication->lost_ms || !register_client_is_unreachable(&replication->member.register_client, now_ms))
         return;
-    replication->scan_ms = now_ms + LOCATOR_PROBE_MS;
-    peer_search_scan(&replication->search, replication->engine->store.state.ownership.map, replication->member.in_shard,
-                     &replication->scan_cursor, now_ms);
+    const struct slot_map *map = replication->engine->store.state.ownership.map;
+    replication->lost_ms = now_ms + MAP_SEARCH_MS;
+    peer_search_try_shard(&replication->search, &map->shards[replication->searched_shards++ % map->shard_count],
+                          now_ms);
+}
+
+/* --- a cluster's node without replicas --- */
+
+/* Returns this node's address in the slot map if it is the only node of its shard, or else NULL. */
+static const char *single_node_address(const struct replication *replication)
+{
+    const char *recorded = address_in_slot_map(replication);
+    return replication->member.in_shard || replication->is_joining || !recorded[0] || strchr(recorded, ' ') ? NULL
+                                                                                                            : recorded;
+}
+
+static void ignore_reply(void *user, const struct kv_reply *reply) { (void)user, (void)reply; }
+
+/* Like a member, sends its address with a read of the shard's register. The sentinels then probe that address, from
+ * which this node learns its host (replication_search_request). */
+static void report_address(struct replication *replication)
+{
+    const struct slot_ownership *ownership = &replication->engine->store.state.ownership;
+    const struct sentinel_group *group = &ownership->map->group;
+    struct register_request request = {.registers_id = group->registers_id, .node = replication_id(replication)};
+    struct buf bytes = {0};
+    if (replication->sentinel_group.registers_id == group->registers_id)
+        group = &replication->sentinel_group;
+    slot_map_shard_name(ownership->number, request.name);
+    replication_announced_address(replication, NULL, request.address);
+    int rc = register_request_encode(&bytes, &request);
+    for (uint32_t i = 0; rc == 0 && i < group->sentinels.count; i++)
+        (void)peers_call(&replication->peers, group->sentinels.addresses[i],
+                         &(struct kv_request){.op = KV_OP_REGISTER, .value = buf_bytes(&bytes)}, REGISTER_TIMEOUT_MS,
+                         ignore_reply, NULL);
+    buf_close(&bytes);
+}
+
+static bool is_ip_address(const char *text)
+{
+    struct address address;
+    struct resolver_result numeric;
+    struct errmsg errmsg;
+    return address_parse_host_port(text, &address, &errmsg) == 0 &&
+           resolver_parse_numeric(address.host, address.port, &numeric);
+}
+
+static void on_map_address_reply(void *user, const struct kv_reply *reply)
+{
+    struct replication *replication = user;
+    struct map_address_check *check = &replication->map_check;
+    const struct slot_ownership *ownership = &replication->engine->store.state.ownership;
+    struct member_status status;
+    struct errmsg errmsg;
+    check->in_flight = false;
+    if (replication->on_closed || !single_node_address(replication) ||
+        strcmp(single_node_address(replication), check->address) != 0)
+        return;
+    bool has_replied = !reply->error && member_status_decode(kv_reply_bytes(reply), &status) == 0;
+    bool is_other = has_replied && status.process != replication->member.process;
+    bool is_original =
+        is_other && status.cluster == ownership->map->cluster && status.shard_number == ownership->number;
+    check->has_passed = !is_original && !(is_other && status.is_loading);
+    if (is_original && !replication->options.is_restored) {
+        errmsg_set(&errmsg, -EEXIST,
+                   "this data directory is a copy of the cluster's node that is running at %s. A new node needs an "
+                   "empty directory",
+                   check->address);
+        replication->server.on_error(replication->server.user, errmsg.text);
+    }
+    /* A host name at which nothing replies is kept, because DNS may merely lag behind. */
+    if (check->has_passed && clock_now_ms() >= replication->lost_ms &&
+        (has_replied ? is_other : is_ip_address(check->address)))
+        report_address(replication);
+}
+
+/* Probes each address that the slot map lists for this node once, and repeatedly while no sentinel polls it there. */
+static void check_map_address(struct replication *replication, int64_t now_ms)
+{
+    struct map_address_check *check = &replication->map_check;
+    const char *recorded = single_node_address(replication);
+    if (!recorded || check->in_flight)
+        return;
+    if (strcmp(recorded, check->address) != 0) {
+        *check = (struct map_address_check){0};
+        snprintf(check->address, sizeof check->address, "%s", recorded);
+        replication->lost_ms = now_ms + LOST_MS;
+    }
+    if (now_ms < check->due_ms || (check->has_passed && now_ms < replication->lost_ms))
+        return;
+    check->due_ms = now_ms + LOCATOR_PROBE_MS;
+    check->in_flight =
+        replication_probe(replication, recorded, false, ORIGINAL_TIMEOUT_MS, on_map_address_reply, replication) == 0;
 }
 
 /* --- the warning about replica-of --- */
@@ -179,12 +274,10 @@ void replication_search_start(struct replication *replication, bool is_member)
     const char *seeds = replication->options.replica_of;
     uint64_t node = is_member ? replication->member.file.node : replication_id(replication);
     peer_search_init(&replication->search, node, replication->member.process, seeds ? seeds : "", clock_now_ms());
-    replication->scan_ms = clock_now_ms() + LOST_MS;
+    replication->lost_ms = clock_now_ms() + LOST_MS;
     replication->seed_check_ms = is_member && replication->search.seed_count ? clock_now_ms() : 0;
-    /* This node may have another member's former address, which the next slot map no longer lists. */
-    if (!is_member && address_in_slot_map(replication)[0])
-        peer_search_scan(&replication->search, replication->engine->store.state.ownership.map, false,
-                         &replication->scan_cursor, clock_now_ms());
+    if (!is_member)
+        check_map_address(replication, clock_now_ms());
 }
 
 void replication_search_tick(struct replication *replication)
@@ -197,7 +290,9 @@ void replication_search_tick(struct replication *replication)
     if (replication->member.in_shard)
         check_seeds(replication, now_ms);
     member_find_moved(&replication->member, &replication->search, now_ms);
-    scan_if_lost(replication, now_ms);
+    if (replication->member.in_shard)
+        search_map_if_lost(replication, now_ms);
+    check_map_address(replication, now_ms);
     send_probes(replication, now_ms);
     probe_missing_members(replication, now_ms);
 }
@@ -217,15 +312,15 @@ void replication_search_request(struct replication *replication, const struct co
         return;
     replication->sentinel_group = status_request->invitation;
     if (!status_request->target_address[0] || strcmp(status_request->target_address, recorded) == 0)
-        replication->scan_ms = clock_now_ms() + LOST_MS;
+        replication->lost_ms = clock_now_ms() + LOST_MS;
     else
         peer_search_hint(&replication->search, status_request->target_address, clock_now_ms());
 }
 
 const char *replication_new_address(struct replication *replication)
 {
-    const char *announce = replication->options.announce, *recorded = address_in_slot_map(replication);
-    if (replication->member.in_shard || replication->is_joining || !recorded[0] || strchr(recorded, ' '))
+    const char *announce = replication->options.announce, *recorded = single_node_address(replication);
+    if (!recorded || !replication->map_check.has_passed || strcmp(recorded, replication->map_check.address) != 0)
         return NULL;
     return announce && announce[0] ? announce : peer_search_find_self(&replication->search, recorded, clock_now_ms());
 }

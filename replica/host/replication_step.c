@@ -66,6 +66,8 @@ void replication_finish_step(struct replication *replication)
     replication_start_save(replication);
     if (!replication->member.in_shard)
         return;
+    if (replication->hides_primary != replication->member.identity.is_unverified)
+        replication->host.membership_changed(&replication->host);
     release_replies(replication);
     if (replication->lease_expired && member_is_serving(&replication->member, clock_now_ms())) {
         replication->lease_expired = false;

@@ -3,8 +3,6 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { SCAN_ADDRESSES = 8 };
-
 void peer_search_init(struct peer_search *search, uint64_t node, uint64_t process, const char *seeds, int64_t now_ms)
 {
     *search = (struct peer_search){.node = node, .process = process, .started_ms = now_ms, .complete_ms = now_ms};
@@ -53,17 +51,14 @@ void peer_search_hint(struct peer_search *search, const char *address, int64_t n
         activate(search, now_ms);
 }
 
-void peer_search_scan(struct peer_search *search, const struct slot_map *map, bool is_member, unsigned *cursor,
-                      int64_t now_ms)
+void peer_search_try_shard(struct peer_search *search, const struct map_shard *shard, int64_t now_ms)
 {
     char address[MEMBER_ADDRESS_BYTES];
+    const char *at = shard->addresses;
     activate(search, now_ms);
-    for (unsigned shards = 0, count = 0; shards < map->shard_count && count < SCAN_ADDRESSES; shards++) {
-        const char *at = map->shards[(*cursor)++ % map->shard_count].addresses;
-        for (size_t len; (len = strcspn(at, " ")); at += len + (at[len] == ' '), count++) {
-            snprintf(address, sizeof address, "%.*s", (int)len, at);
-            locator_add(&search->locator, address, is_member, now_ms);
-        }
+    for (size_t len; (len = strcspn(at, " ")); at += len + (at[len] == ' ')) {
+        snprintf(address, sizeof address, "%.*s", (int)len, at);
+        locator_add(&search->locator, address, true, now_ms);
     }
 }
 

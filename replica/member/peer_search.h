@@ -9,8 +9,8 @@
  * moved. The node then corrects its own copy of the membership, and the primary publishes the correction in a new
  * version.
  *
- * In a cluster, a node may get the former address of a node of any shard. So a node that still finds no peer also
- * probes the addresses in its slot map. A node without replicas has no membership, and searches only for itself.
+ * In a cluster, every node reports its address to the sentinels. A member that reaches neither a peer nor a sentinel
+ * also probes the addresses in its slot map. A node without replicas has no membership, and searches only for itself.
  *
  * A wrong address can only delay a shard, because elections and replication identify members by their ids.
  *
@@ -62,10 +62,8 @@ void peer_search_tick(struct peer_search *search, const struct membership *membe
 /* Adds an address at which a member, possibly this one, may be running. */
 void peer_search_hint(struct peer_search *search, const char *address, int64_t now_ms);
 
-/* Probes a few more addresses of the slot map, starting at the shard *cursor, which is advanced. `is_member` is true if
- * this node is a member of a shard. */
-void peer_search_scan(struct peer_search *search, const struct slot_map *map, bool is_member, unsigned *cursor,
-                      int64_t now_ms);
+/* Probes the addresses of a shard in the slot map, which this node's peers may have taken over. */
+void peer_search_try_shard(struct peer_search *search, const struct map_shard *shard, int64_t now_ms);
 
 /* Returns the next address to probe (borrowed), or NULL if no probe is due. */
 const char *peer_search_next_probe(struct peer_search *search, int64_t now_ms);

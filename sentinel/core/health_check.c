@@ -334,12 +334,25 @@ static void check_members(struct health_report *report, const struct monitor *mo
     check_shard_member(report, monitor);
 }
 
+/* The poller of a check may reach the node at another address, but clients use the one in the slot map. */
+static void check_map_address(struct health_report *report, const struct monitor *monitor)
+{
+    const struct monitor_node *node = &monitor->nodes[0];
+    bool may_be_joining = !node->last_error[0] && !node->last.cluster && !monitor->map_entry.has_joined;
+    if (monitor_is_missing(monitor) && !may_be_joining)
+        add_finding(report, LEVEL_FAULT,
+                    "the shard is unreachable at %s, its address in the slot map (%s): start its node; if that runs at "
+                    "another address, run `kv cluster add ADDRESS`",
+                    node->address, node->last_error[0] ? node->last_error : "another store replies there");
+}
+
 void health_check_nodes(const struct monitor *monitor, struct kv_fields *fields)
 {
     struct health_report report = {fields, monitor->settings->name, true};
     for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + monitor->node_count; node++)
         if (node->last_recv_ms && !node->last_error[0] && !node->reported_ms)
             check_expiry(&report, "node", node->address, node->last.tls_expiry, node->last.time_ms);
+    check_map_address(&report, monitor);
     check_shard_member(&report, monitor);
 }
 

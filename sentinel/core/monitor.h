@@ -207,6 +207,8 @@ bool monitor_is_inactive(const struct monitor *monitor);
 const char *monitor_client_address(const struct monitor *monitor);
 /* Returns whether a node that does not belong to the shard replies at this address. */
 bool monitor_is_other_store(const struct monitor *monitor, const struct monitor_node *node);
+/* Returns whether a cluster's shard without a membership is known to be at none of its addresses. */
+bool monitor_is_missing(const struct monitor *monitor);
 /* Returns how many sentinels must consider the primary down before a failover. */
 uint32_t monitor_quorum(const struct monitor *monitor);
 /* Returns whether config.members[i] has recently replied at its address with its own node id. */

@@ -96,6 +96,14 @@ bool monitor_is_other_store(const struct monitor *monitor, const struct monitor_
                                            : !monitor_matches_map(monitor, &node->last);
 }
 
+bool monitor_is_missing(const struct monitor *monitor)
+{
+    for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + monitor->node_count; node++)
+        if (!node->last_error[0] && !monitor_is_other_store(monitor, node))
+            return false;
+    return monitor->map_entry.cluster && monitor->node_count && !monitor_has_membership(monitor);
+}
+
 /* Returns whether the node's shard may be enrolled. The shard that is already in the register may enroll again in a
  * later epoch, after the operator has released it. */
 static bool can_enroll(const struct monitor *monitor, const struct node_status *status)

@@ -70,6 +70,7 @@ struct registers {
     /* If not "", this sentinel runs on a copy of the directory of the member at this address. All calls then fail, and
      * the caller must not use `serve`. */
     char clone_of[MEMBER_ADDRESS_BYTES];
+    bool is_unverified; /* the sentinel has just started, and may still turn out to be a clone */
 };
 
 #endif

@@ -20,7 +20,7 @@ static const char *listed_address(const struct paxos *paxos)
     return index < 0 ? NULL : paxos->members->list.addresses[index];
 }
 
-void paxos_clone_init(struct paxos *paxos) { paxos->clone_check.is_unverified = listed_address(paxos); }
+void paxos_clone_init(struct paxos *paxos) { paxos->registers.is_unverified = listed_address(paxos); }
 
 void paxos_clone_start_round(struct paxos *paxos)
 {
@@ -28,7 +28,7 @@ void paxos_clone_start_round(struct paxos *paxos)
     const char *address = listed_address(paxos);
     if (!check->deadline_ms)
         check->deadline_ms = paxos->now_ms + VERIFY_MS;
-    check->is_unverified &= paxos->now_ms < check->deadline_ms;
+    paxos->registers.is_unverified &= paxos->now_ms < check->deadline_ms;
     if (address && check->verified_version != paxos->members->version)
         paxos_send(paxos, address, 0, &(struct paxos_message){.kind = PAXOS_HELLO, .tag = paxos->ballot.run});
 }
@@ -39,7 +39,7 @@ void paxos_clone_handle_reply(struct paxos *paxos, const struct paxos_message *r
     /* The tag excludes a late reply to an earlier process of this sentinel. */
     if (reply->tag != paxos->ballot.run || !address || strcmp(reply->address, address) != 0)
         return;
-    paxos->clone_check.is_unverified = false;
+    paxos->registers.is_unverified = false;
     if (reply->ballot.run == paxos->ballot.run)
         paxos->clone_check.verified_version = paxos->members->version;
     else if (reply->acceptor == paxos->acceptor.id)

@@ -47,7 +47,6 @@ struct paxos_search {
 
 /* State of the check whether another process has this sentinel's identity. */
 struct paxos_clone_check {
-    bool is_unverified;        /* requests to the own acceptor go to its listed address */
     int64_t deadline_ms;       /* when that ends without a reply; 0 before the first tick */
     uint64_t verified_version; /* the last member list whose address has led to this process */
 };

@@ -25,7 +25,7 @@ void paxos_send(struct paxos *paxos, const char *address, uint64_t addressee, st
     if (request->kind == PAXOS_HELLO)
         snprintf(request->address, sizeof request->address, "%s", address);
     int rc = paxos_message_encode(&bytes, request);
-    if (rc == 0 && addressee == paxos->acceptor.id && !paxos->clone_check.is_unverified)
+    if (rc == 0 && addressee == paxos->acceptor.id && !paxos->registers.is_unverified)
         queue_local_request(paxos, buf_bytes(&bytes));
     else if (rc == 0)
         paxos->host->send(paxos->host, address, buf_bytes(&bytes));

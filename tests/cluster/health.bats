@@ -137,3 +137,21 @@ command.wait()' "$@"
         done
     done
 }
+
+@test "a node at a new address fails the checks until the slot map lists it there" {
+    is_long
+    start_cluster 4
+    key=$(key_of 4)
+    kv set "$key" value
+    old=$(address_of n4a)
+    stop_node n4a
+    unset 'NODE_PORT[n4a]'
+    start_node n4a --announce "$old"
+    for command in cluster sentinel; do
+        wait_until exits 1 "unreachable at $old" kv -s "kv://$(address_of n1a),$(address_of n4a)" $command check
+    done
+    stop_node n4a
+    start_node n4a
+    wait_until is value on n1a --timeout 1 get "$key"
+    wait_until cluster_check_passes
+}

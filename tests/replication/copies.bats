@@ -313,3 +313,96 @@ replace_log_by_snapshots() {
     kill_node a
     kv -s "$SENTINEL_STORE" set key value
 }
+
+@test "a clone of a sentinel gives no client an address of the original" {
+    is_long
+    start_monitored_shard
+    on a set key original
+    kill -STOP "${NODE_PID[s1]}"
+    cp -a "$T/s1" "$T/s4"
+    kill -CONT "${NODE_PID[s1]}"
+    configure_sentinel s4
+    start_sentinel s4
+    clone=kv+sentinel://$(address_of s4)
+    fails kv -s "$clone/cache" --timeout 1 set key clone
+    wait_until exits 3 'is a clone' kv -s "$clone/cache" --timeout 1 set key clone
+    for command in check status; do exits 4 'is a clone' kv -s "$clone/cache" sentinel $command; done
+    exec {redis}<>"/dev/tcp/$SENTINEL_HOST/${NODE_PORT[s4]}"
+    printf '%s\r\n' 'SENTINEL get-master-addr-by-name cache' 'SENTINEL masters' >&"$redis"
+    [ "$(head -n 2 <&"$redis" | tr -d '\r\n')" = '*-1*0' ]
+    is original kv -s "$clone,$SENTINELS/cache" get key
+}
+
+@test "a clone of a replica sends no client to the primary while it waits for the original" {
+    is_long
+    start_pair
+    on a set key original
+    kill -STOP "${NODE_PID[b]}"
+    cp -a "$T/b" "$T/clone"
+    start_node clone
+    fails on clone --timeout 2 set key clone
+    is original on a get key
+}
+
+@test "a clone of a cluster's node without replicas exits, and does not announce itself" {
+    is_long
+    start_cluster 2
+    image n2a clone
+    exits 1 "node that is running at $(address_of n2a)" \
+        timeout 20 kvcored --dir "$T/clone" --listen 127.0.0.1:0 --announce "$(address_of s5)"
+    [ "$(primary_of 2)" = n2a ]
+}
+
+move_to_new_disk() {
+    cp -a "$T/$1" "$T/moved"
+    restore moved "$1"
+}
+
+@test "a cluster's replica moves to a new disk, and its sentinel does not vote until it is replaced" {
+    is_long
+    start_cluster 1 3
+    kv set key value
+    for name in n1b n1c n1d; do [ ! -e "$T/$name/sentinel/duty" ] || moved=$name; done
+    stop_node "$moved"
+    move_to_new_disk "$moved"
+    for _ in 1 2; do
+        exits 1 'replaces that node only at its address' timeout 20 kvcored --dir "$T/$moved" --listen 127.0.0.1:0
+    done
+    : >"$T/$moved.log"
+    start_node "$moved"
+    wait_until in_sync n1a "$moved"
+    wait_until node_has "$moved" key value
+    grep 'may lack votes' "$T/$moved.log"
+    fails grep 'sentinel listens' "$T/$moved.log"
+    kv cluster rebalance
+    [ ! -e "$T/$moved/sentinel/copied" ]
+    wait_until has_three_sentinels
+}
+
+has_three_sentinels() { [ "$(kv sentinel status --json | jq -c '[.sentinels[].state] | sort')" = '["this","up","up"]' ]; }
+
+@test "the sentinel of a moved replica is replaced even if no node is spare" {
+    is_long
+    start_cluster 1 2
+    stop_node n1b
+    move_to_new_disk n1b
+    start_node n1b
+    wait_until in_sync n1a n1b
+    kv cluster rebalance
+    wait_until has_three_sentinels
+}
+
+@test "all nodes of a cluster move to new disks together" {
+    is_long
+    start_cluster 2 1
+    kv set key value
+    for name in n{1,2}{b,a}; do stop_node $name; done
+    for name in n{1,2}{b,a}; do
+        move_to_new_disk $name
+        start_node $name
+    done
+    rm "$T"/n*/sentinel/copied
+    wait_until cluster_check_passes
+    is value kv get key
+    wait_until has_three_sentinels
+}

@@ -176,3 +176,19 @@ etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_
     start_etcd_sentinel
     wait_until check_reports 'enable-grpc-gateway: true'
 }
+
+@test "a sentinel that finds another running group in etcd sends no client to that group's shard" {
+    start_etcd
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    start_etcd_sentinel "monitor cache { nodes = {$(address_of a)} }"
+    wait_until shard_is_healthy 2 s1
+    kv set key original
+    sed "s/{$SENTINELS}/{$(address_of s2)}/" "$T/s1.conf" >"$T/s2.conf"
+    start_sentinel s2
+    clone=kv+sentinel://$(address_of s2)/cache
+    wait_until exits 3 'is a clone' kv -s "$clone" --timeout 1 set key clone
+    is original kv get key
+    kv sentinel add "$(address_of s2)"
+    is original kv -s "$clone" get key
+}

@@ -20,6 +20,7 @@ struct hosted_view {
     char sentinel[MEMBER_ADDRESS_BYTES]; /* address of the hosted sentinel; "" if there is none */
     bool is_configured;                  /* the node runs a sentinel from its own configuration */
     bool has_failed;
+    bool is_copy; /* it does not start, because its directory is a copy */
 };
 
 /* Sends a `duty` request. An empty `command` only queries the state. */
@@ -38,6 +39,7 @@ static int call_hosted(struct cluster_admin *admin, const char *node, const char
     reply_text(reply, "state", state, sizeof state);
     hosted.is_configured = strcmp(state, "configured") == 0;
     hosted.has_failed = strcmp(state, "failed") == 0;
+    hosted.is_copy = kv_reply_number(reply, "copied");
     *ret_hosted = hosted;
     return 0;
 }
@@ -238,7 +240,7 @@ static void add_candidate(struct cluster_admin *admin, struct sentinel_candidate
     bool is_sentinel = is_listed(&admin->sentinel_group.sentinels, hosted.sentinel);
     candidates->listed += is_sentinel;
     candidates->hosted[candidates->count++] = hosted;
-    if (!stays || hosted.is_configured || hosted.has_failed)
+    if (!stays || hosted.is_configured || (hosted.has_failed && !hosted.is_copy))
         return;
     candidates->hosted[candidates->count - 1] = candidates->hosted[candidates->eligible_count];
     candidates->hosted[candidates->eligible_count] = hosted;
@@ -250,6 +252,18 @@ static int apply_placement(struct cluster_admin *admin, struct sentinel_candidat
 {
     const struct sentinel_list *list = &admin->sentinel_group.sentinels;
     int rc = 0;
+    /* The caller has read a register, so a majority of the sentinels works without the copies. */
+    for (size_t i = 0; rc == 0 && i < candidates->eligible_count; i++) {
+        struct hosted_view *hosted = &candidates->hosted[i];
+        if (!hosted->is_copy)
+            continue;
+        if (candidates->nodes[i].is_sentinel)
+            rc = change_list(admin, KV_OP_DISMISS, hosted->sentinel);
+        if (rc == 0)
+            rc = stop_hosted(admin, hosted);
+        candidates->listed -= candidates->nodes[i].is_sentinel;
+        candidates->nodes[i].is_sentinel = false;
+    }
     plan_sentinels(candidates->nodes, candidates->eligible_count, list->count - candidates->listed);
     for (size_t i = 0; rc == 0 && i < candidates->eligible_count; i++)
         if (candidates->nodes[i].is_chosen && !candidates->nodes[i].is_sentinel && list->count < SENTINELS_MAX)

@@ -151,7 +151,7 @@ static const struct rule_case {
     {rule_mount_delayed_writers, "restart or failover (session 4) delayed", SLOWLOG("'mount': 'kvfs'"),
      SLOWLOG("'recall_us': 0"), NULL},
     {rule_sentinel_fault, "no majority", STORE("'checks': [{'fault': true, 'text': 'no majority'}]"),
-     STORE("'checks': [{'level': 'danger'}]"), "sentinel-check: danger fault -"},
+     STORE("'checks': [{'level': 'danger'}]"), "sentinel-check: danger fault - repolls"},
     {rule_sentinel_warning, "one machine", STORE("'checks': [{'level': 'danger', 'text': 'one machine'}]"),
      STORE("'checks': [{'fault': true}, {'level': 'ok'}]"), "sentinel-check: warning warning - precaution"},
     {rule_sentinel_ok, "fine", STORE("'checks': [{'level': 'ok', 'text': 'fine'}]"),
