@@ -383,6 +383,21 @@ layout() { cluster_status '[.shards[].slots, (.spread[] | .key, .slots)] | tojso
     is unused echo "$(cluster_status '.spread[].key')"
 }
 
+@test "an incomplete load leaves its new directories private, and the modes of existing ones unchanged" {
+    is_long
+    start_quickly 2
+    kv mkdir existing
+    mode_of() { kv stat --json "$1" | jq -r .mode; }
+    before=$(mode_of existing)
+    mkdir "$T/.kvfs"
+    printf '%s\n' 'kvfs dump 1' 'shards 1' 'slots 16383 0' 'spread 0 8 existing' 'spread 256 7 new/dir' >"$T/.kvfs/dump"
+    tar -C "$T" -cf "$T/dump" .kvfs/dump
+    fails kv load -q --merge - <"$T/dump"
+    is "$before" echo "$(mode_of existing)"
+    is "$(mode_of new/dir)" echo "$(mode_of new)"
+    [ "$(mode_of new)" != "$before" ]
+}
+
 @test "load fails if a shard evicts, and its advice restores everything" {
     is_long
     start_quickly 2

@@ -84,16 +84,18 @@ static bool needs_spreading(struct cli *cli, const struct slot_map *map, const c
     return reply->error ? reply->error == -ENOENT : !reply->count;
 }
 
+/* Creates the directory and its ancestors as the sink does: private until their contents are complete. */
 static int restore_dir(struct cluster_admin *admin, const struct layout_dir *dir, bool assigns_slots)
 {
-    const struct kv_request make = {.op = KV_OP_MKDIR, .inode = cli_ref(dir->key), .options = KV_OPT_PARENTS};
-    const struct kv_reply *reply = cli_call(admin->cli, &make);
-    if (reply->error && reply->error != -EEXIST)
-        return cluster_fail(admin, reply->error, "%s", reply->text);
-    /* The sink does the same for the directories that it creates, until their contents are complete. */
-    const struct kv_request protect = {.op = KV_OP_SETATTR, .inode = make.inode, .options = KV_OPT_MODE, .mode = 0700};
-    if ((reply = cli_call(admin->cli, &protect))->error)
-        return cluster_fail(admin, reply->error, "%s", reply->text);
+    for (size_t len = 1; dir->key[len - 1]; len++) {
+        if (dir->key[len] && dir->key[len] != '/')
+            continue;
+        const struct kv_request make = {
+            .op = KV_OP_MKDIR, .inode = kv_ref_key(bytes_make(dir->key, len)), .options = KV_OPT_MODE, .mode = 0700};
+        const struct kv_reply *reply = cli_call(admin->cli, &make);
+        if (reply->error && reply->error != -EEXIST)
+            return cluster_fail(admin, reply->error, "%s", reply->text);
+    }
     return assigns_slots ? cluster_assign_range(admin, dir->key, (int)dir->first) : cluster_spread(admin, dir->key);
 }
 
