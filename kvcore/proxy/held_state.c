@@ -3,10 +3,11 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/primary_conn.h"
 #include "kvcore/client/lock_record.h"
+#include "kvcore/client/route/id_shard_map.h"
 
 #include <stdlib.h>
 
-enum { PROBES_MAX = 32, PRUNE_DELAY_MS_PER_LOCK = 1 };
+enum { PROBES_MAX = 32, PRUNE_DELAY_MS_PER_LOCK = 1, MONITOR_INTERVAL_MS = 250 };
 
 struct held_probe {
     struct kv_call call; /* must be first */
@@ -21,7 +22,7 @@ struct held_state {
     void *user;
     struct locks locks;
     struct locker locker;
-    struct buf holds;                   /* one struct kv_ref for each hold on an unlinked inode */
+    struct id_shard_map holds;          /* counts the holds on each unlinked inode; `shard` is unused */
     LIST_HEAD(, held_request) requests; /* `lock` and `unlock` in flight, newest first */
     uint64_t changes;                   /* counts the starts and ends of those requests */
     bool is_ambiguous;                  /* the record may differ from the store, so nothing may be reclaimed */
@@ -29,17 +30,15 @@ struct held_state {
     struct held_probe probes[PROBES_MAX];
     bool is_check_due, has_check_failed;
     uv_timer_t check_timer;
-    uv_timer_t loss_timer; /* active while the state is in doubt */
-    const char *loss;      /* why the state is lost, or NULL */
+    uv_timer_t monitor_timer; /* active while the record has locks */
+    uv_timer_t loss_timer;    /* active while the state is in doubt */
+    const char *loss;         /* why the state is lost, or NULL */
     bool closing;
 };
 
 static void on_check_timer(uv_timer_t *timer);
+static void on_monitor_timer(uv_timer_t *timer);
 static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply);
-
-static struct kv_ref *holds_of(const struct held_state *state) { return (struct kv_ref *)(void *)state->holds.data; }
-
-static size_t hold_count(const struct held_state *state) { return state->holds.len / sizeof(struct kv_ref); }
 
 static bool has_ended(const struct held_state *state) { return state->loss || state->closing; }
 
@@ -103,21 +102,27 @@ static bool parse_spec(struct held_state *state, const struct kv_request *reques
     return bytes_equal(kind, bytes_of("flock")) && !(options & (KV_OPT_OFFSET | KV_OPT_LENGTH));
 }
 
-static struct kv_ref *find_hold(const struct held_state *state, uint64_t id)
+static void add_hold(struct held_state *state, uint64_t id)
 {
-    for (size_t i = hold_count(state); i-- > 0;)
-        if (holds_of(state)[i].id == id)
-            return &holds_of(state)[i];
-    return NULL;
+    struct id_shard_entry *hold = id_shard_map_add(&state->holds, id);
+    if (hold && hold->count < UINT16_MAX)
+        hold->count++;
+    else
+        state->is_ambiguous = true;
 }
 
 static void remove_hold(struct held_state *state, uint64_t id)
 {
-    struct kv_ref *hold = find_hold(state, id);
-    if (!hold)
-        return;
-    *hold = holds_of(state)[hold_count(state) - 1];
-    state->holds.len -= sizeof *hold;
+    struct id_shard_entry *hold = id ? id_shard_map_find(&state->holds, id) : NULL;
+    if (hold && --hold->count == 0)
+        id_shard_map_remove(&state->holds, hold);
+}
+
+static void each_hold(struct held_state *state, void (*visit)(void *state, uint64_t id))
+{
+    for (size_t i = 0; i < state->holds.capacity; i++)
+        if (state->holds.entries[i].id)
+            visit(state, state->holds.entries[i].id);
 }
 
 static void record_release(struct held_state *state, const struct held_request *held)
@@ -194,10 +199,10 @@ void held_state_end(struct held_state *state, struct held_request *held, const s
     enum kv_op op = held->op;
     if (held->id)
         record_result(state, held, reply->error);
-    if (held->may_hold && !reply->error) {
-        const struct kv_ref hold = kv_ref_id(op == KV_OP_TMPFILE ? reply->attr.id : reply->uint);
-        state->is_ambiguous |= hold.id && buf_append(&state->holds, &hold, sizeof hold) < 0;
-    }
+    if (held->may_hold && !reply->error && (op == KV_OP_TMPFILE || reply->uint))
+        add_hold(state, op == KV_OP_TMPFILE ? reply->attr.id : reply->uint);
+    if (state->locker.count && !uv_is_active((uv_handle_t *)&state->monitor_timer))
+        uv_timer_start(&state->monitor_timer, on_monitor_timer, MONITOR_INTERVAL_MS, MONITOR_INTERVAL_MS);
     /* A client may delete a file instead of unlocking it. After a reconnect, that would look like a loss of data. */
     if (state->locker.count && (op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RENAME))
         schedule_check(state, state->locker.count * PRUNE_DELAY_MS_PER_LOCK);
@@ -219,7 +224,7 @@ static void send_probe(struct held_state *state, struct held_probe *probe, uint6
     struct kv_request request = {.op = KV_OP_STAT, .inode = kv_ref_id(id)};
     anticipate_releases(state);
     locks_each(&state->locks, id, take_first_lock, &request);
-    if (request.op == KV_OP_STAT && !find_hold(state, id))
+    if (request.op == KV_OP_STAT && !id_shard_map_find(&state->holds, id))
         return;
     *probe = (struct held_probe){{.on_reply = on_probe_reply, .no_deadline = true}, state, id, state->changes};
     if (backend_submit(client_backend(state->client), &request, &probe->call)) {
@@ -304,8 +309,7 @@ static void on_check_timer(uv_timer_t *timer)
     state->has_check_failed = !resume_ms(state); /* an older node may take a probe for a new lock */
     if (!state->has_check_failed) {
         locker_each_inode(&state->locker, add_unchecked, state);
-        for (size_t i = 0; i < hold_count(state); i++)
-            add_unchecked(state, holds_of(state)[i].id);
+        each_hold(state, add_unchecked);
     }
     advance_check(state);
 }
@@ -314,10 +318,34 @@ static void on_check_timer(uv_timer_t *timer)
 
 static void begin_doubt(struct held_state *state)
 {
-    if (has_ended(state) || held_state_is_in_doubt(state) || (!state->locker.count && !hold_count(state)))
+    if (has_ended(state) || held_state_is_in_doubt(state) || (!state->locker.count && !state->holds.count))
         return;
     uv_timer_start(&state->loss_timer, on_loss_timer, (uint64_t)resume_ms(state) / 2, 0);
     state->events->on_doubt(state->user);
+}
+
+static bool has_suspect_primary(const struct held_state *state)
+{
+    const struct slot_map *map = client_map(state->client);
+    for (uint32_t i = 0; i < (map ? map->shard_count : 1); i++) {
+        const struct primary_conn *link = client_link(state->client, map ? map->shards[i].number : 0);
+        if (link && link->machine.state == LINK_SUSPECT)
+            return true;
+    }
+    return false;
+}
+
+/* An unresponsive primary closes no connection. Its successor, which the proxy may be unable to reach, grants the locks
+ * to other clients after its grace period. */
+static void on_monitor_timer(uv_timer_t *timer)
+{
+    struct held_state *state = timer->data;
+    if (has_ended(state) || !state->locker.count) {
+        uv_timer_stop(timer);
+    } else if (!held_state_is_in_doubt(state) && has_suspect_primary(state) && resume_ms(state)) {
+        schedule_check(state, 0);
+        begin_doubt(state);
+    }
 }
 
 static void on_disconnect(void *user)
@@ -331,6 +359,13 @@ static void on_disconnect(void *user)
 
 static void send_reclaim(void *client, const struct kv_request *request) { client_notify(client, request); }
 
+static void reclaim_hold(void *user, uint64_t id)
+{
+    const struct held_state *state = user;
+    const struct kv_ref hold = kv_ref_id(id);
+    client_notify(state->client, &(struct kv_request){.op = KV_OP_CLAIM, .inodes = &hold, .inode_count = 1});
+}
+
 static void on_restart(void *user)
 {
     struct held_state *state = user;
@@ -338,9 +373,7 @@ static void on_restart(void *user)
         return;
     anticipate_releases(state);
     lock_record_reclaim(&state->locks, send_reclaim, state->client);
-    for (size_t i = 0; i < hold_count(state); i++)
-        send_reclaim(state->client,
-                     &(struct kv_request){.op = KV_OP_CLAIM, .inodes = &holds_of(state)[i], .inode_count = 1});
+    each_hold(state, reclaim_hold);
 }
 
 static void on_connect(void *user) { schedule_check(user, 0); }
@@ -373,7 +406,8 @@ struct held_state *held_state_new(uv_loop_t *loop, struct client_options *option
     locks_init(&state->locks);
     uv_timer_init(loop, &state->check_timer);
     uv_timer_init(loop, &state->loss_timer);
-    options->user = state->check_timer.data = state->loss_timer.data = state;
+    uv_timer_init(loop, &state->monitor_timer);
+    options->user = state->monitor_timer.data = state->check_timer.data = state->loss_timer.data = state;
     options->on_disconnect = on_disconnect;
     options->on_restart = on_restart;
     options->on_connect = on_connect;
@@ -390,14 +424,19 @@ static void on_check_timer_closed(uv_handle_t *timer)
     uv_close((uv_handle_t *)&((struct held_state *)timer->data)->loss_timer, on_loss_timer_closed);
 }
 
+static void on_monitor_timer_closed(uv_handle_t *timer)
+{
+    uv_close((uv_handle_t *)&((struct held_state *)timer->data)->check_timer, on_check_timer_closed);
+}
+
 static void on_client_closed(void *user)
 {
     struct held_state *state = user;
     locks_drop_all(&state->locks, &state->locker);
     locks_close(&state->locks);
-    buf_close(&state->holds);
+    id_shard_map_clear(&state->holds);
     buf_close(&state->unchecked);
-    uv_close((uv_handle_t *)&state->check_timer, on_check_timer_closed);
+    uv_close((uv_handle_t *)&state->monitor_timer, on_monitor_timer_closed);
 }
 
 void held_state_free(struct held_state *state)

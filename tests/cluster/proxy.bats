@@ -101,6 +101,16 @@ start_three() { start_node a && start_node b && start_node c; }
     check loses_lock "${NODE_PID[a]}"
 }
 
+@test "a lock holder is disconnected if the primary stops replying" {
+    is_long
+    tolerate_stalls
+    start_node a --lease 2s
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    start_proxy p "kv://$(address_of a)"
+    check unresponsive_primary "${NODE_PID[a]}"
+}
+
 @test "a lock holder whose session is killed is disconnected" {
     start_node_and_proxy
     check killed_holder "kv://$(address_of a)"

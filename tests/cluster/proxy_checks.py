@@ -178,6 +178,16 @@ def check_loses_lock(address, node_pid):
     assert proxy_stat(other, "unanswered") == 1 and proxy_stat(other, "connected") == 0
 
 
+def check_unresponsive_primary(address, node_pid):
+    holder = RawClient(address)
+    holder.call("lock", "")
+    os.kill(int(node_pid), signal.SIGSTOP)
+    try:
+        assert holder.receive() is None
+    finally:
+        os.kill(int(node_pid), signal.SIGCONT)
+
+
 def check_killed_holder(address, node):
     holder, admin = RawClient(address), RawClient(node)
     holder.expect_error("ENOENT", "", "lock", "job")
