@@ -455,10 +455,12 @@ static void dispatch(struct sentinel_conn *client, const struct message *message
 
 /* A clone may run at another member's address, where it is sent requests for votes. Its status would lead
  * admin commands to the original. */
-static bool needs_member(enum kv_op op)
+static bool needs_member(const struct sentinel *sentinel, enum kv_op op)
 {
-    return op == KV_OP_ACCEPTOR || op == KV_OP_OPINION || op == KV_OP_ENROLL || op == KV_OP_DISMISS ||
-           op == KV_OP_SHARDS || op == KV_OP_NODES || op == KV_OP_SENTINELS || op == KV_OP_ADVICE;
+    if (op == KV_OP_OPINION) /* with etcd, the reply to its own ping shows a sentinel that it is listed */
+        return sentinel->registers->clone_of[0];
+    return op == KV_OP_ACCEPTOR || op == KV_OP_ENROLL || op == KV_OP_DISMISS || op == KV_OP_SHARDS ||
+           op == KV_OP_NODES || op == KV_OP_SENTINELS || op == KV_OP_ADVICE;
 }
 
 void requests_on_message(struct conn *conn, const struct message *message)
@@ -475,7 +477,7 @@ void requests_on_message(struct conn *conn, const struct message *message)
                    observation_matches(&message->request)
                        ? needs_monitor
                        : "a sentinel only redirects users to the primary; this request needs admin=/");
-    else if (needs_member(message->request.op) && sentinel_clone_error(client->sentinel))
+    else if (needs_member(client->sentinel, message->request.op) && sentinel_clone_error(client->sentinel))
         send_error(client, message->id, -EBUSY, sentinel_clone_error(client->sentinel));
     else
         dispatch(client, message);

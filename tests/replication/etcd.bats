@@ -184,11 +184,11 @@ etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_
     start_etcd_sentinel "monitor cache { nodes = {$(address_of a)} }"
     wait_until shard_is_healthy 2 s1
     kv set key original
-    sed "s/{$SENTINELS}/{$(address_of s2)}/" "$T/s1.conf" >"$T/s2.conf"
+    sed "/^listen/s/{$SENTINELS}/{$(address_of s2)}/; s/{$SENTINELS}/{$(address_of s3)}/" "$T/s1.conf" >"$T/s2.conf"
     start_sentinel s2
     clone=kv+sentinel://$(address_of s2)/cache
     wait_until exits 3 'is a clone' kv -s "$clone" --timeout 1 set key clone
     is original kv get key
     kv sentinel add "$(address_of s2)"
-    is original kv -s "$clone" get key
+    wait_until is original kv -s "$clone" --timeout 1 get key
 }
