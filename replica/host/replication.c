@@ -367,6 +367,18 @@ static void start_suspension(struct replication *replication, bool has_shard)
         replication->server.set_lease_check(replication->server.user, has_lease, replication);
 }
 
+/* A cluster's node needs another member that could show that the copy is outdated. The slot map is consulted because
+ * the membership still counts forgotten members. */
+static bool may_start_from_copy(const struct replication *replication)
+{
+    const struct slot_ownership *ownership = &replication->engine->store.state.ownership;
+    const struct shard_file *file = &replication->member.file;
+    if (!ownership->map)
+        return true;
+    const struct map_shard *shard = slot_map_shard(ownership->map, ownership->number);
+    return shard && strchr(shard->addresses, ' ') && shard_config_find(&file->membership.config, file->node);
+}
+
 static int start(struct replication *replication, struct errmsg *errmsg)
 {
     const char *replica_of = replication->options.replica_of;
@@ -374,13 +386,17 @@ static int start(struct replication *replication, struct errmsg *errmsg)
     int rc = replication->engine->disk ? shard_file_load(replication->engine->disk, file) : -ENOENT;
     if (rc < 0 && rc != -ENOENT)
         return errmsg_set(errmsg, rc, "cannot read %s: %s", SHARD_FILE_NAME, error_text(rc));
+    bool is_copy = rc == 0 && file->node != replication_id(replication);
+    if (is_copy && !replication->options.is_restored && !may_start_from_copy(replication))
+        return errmsg_set(errmsg, -EPERM,
+                          "this data directory is a copy from a node of a cluster, and may be outdated. If no other "
+                          "node has the shard's data, and no slot has moved since, start once with --restored=yes");
     replication->member.options.port = replication->options.port;
     replication->engine->store.node_id = replication_id(replication);
     replication_search_start(replication, rc == 0);
     engine_watch_log(replication->engine, on_log, replication);
     liveness_observe((struct liveness_observer){replication_on_progress, replication});
     uv_timer_start(&replication->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
-    bool is_copy = rc == 0 && file->node != replication_id(replication);
     start_suspension(replication, rc == 0);
     if (is_copy && !replication->options.is_restored && !shard_config_find(&file->membership.config, file->node)) {
         /* the original's id is not in the membership, as with a sub-replica */
@@ -422,6 +438,8 @@ void replication_close(struct replication *replication, void (*on_closed)(void *
     replication->on_closed = on_closed;
     replication->user = user;
     replication->closing += 4;
+    slot_map_free(replication->start_map);
+    replication->start_map = NULL;
     replication_identify_expire(replication, INT64_MAX);
     replication_reject_deferred(replication, -ECANCELED);
     if (replication->member.identity.committed_is_unsaved)

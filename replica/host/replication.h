@@ -88,6 +88,8 @@ struct map_address_check {
     char address[MEMBER_ADDRESS_BYTES]; /* the node's address in the slot map */
     bool in_flight;
     bool has_passed; /* no other node of this shard replies there */
+    bool is_reused;  /* a node of another shard of the cluster replies there */
+    bool has_reported, has_warned;
     int64_t due_ms;
 };
 
@@ -149,6 +151,7 @@ struct replication {
     /* on a cluster node without replicas: the group that the sentinels last reported */
     struct sentinel_group sentinel_group;
     struct map_address_check map_check;
+    struct slot_map *start_map; /* on such a node: the shards' addresses when it started; may be NULL */
     LIST_HEAD(, identification) identifications;
     LIST_HEAD(, named_command) named_commands;
     struct buf rows, text; /* buffers for building replies */

@@ -121,6 +121,7 @@ static void report_address(struct replication *replication)
     const struct sentinel_group *group = &ownership->map->group;
     struct register_request request = {.registers_id = group->registers_id, .node = replication_id(replication)};
     struct buf bytes = {0};
+    replication->map_check.has_reported = true;
     if (replication->sentinel_group.registers_id == group->registers_id)
         group = &replication->sentinel_group;
     slot_map_shard_name(ownership->number, request.name);
@@ -142,6 +143,35 @@ static bool is_ip_address(const char *text)
            resolver_parse_numeric(address.host, address.port, &numeric);
 }
 
+static bool map_lists(const struct slot_map *map, const char *address)
+{
+    for (uint32_t i = 0; map && i < map->shard_count; i++) {
+        const char *at = map->shards[i].addresses;
+        for (size_t len; (len = strcspn(at, " ")); at += len + (at[len] == ' '))
+            if (bytes_equal(bytes_make(at, len), bytes_of(address)))
+                return true;
+    }
+    return false;
+}
+
+/* An outdated disk image whose original is down looks like a node that has moved, and no replica has the newer writes.
+ * So a new IP address needs evidence that the cluster's addresses were reassigned. */
+static bool may_move_to(const struct replication *replication, const char *address)
+{
+    return !is_ip_address(address) || replication->map_check.is_reused || map_lists(replication->start_map, address) ||
+           map_lists(replication->engine->store.state.ownership.map, address);
+}
+
+static void warn_of_new_address(struct map_address_check *check, const char *address)
+{
+    if (!check->has_reported || check->has_warned)
+        return;
+    check->has_warned = true;
+    log_warning("the slot map lists this shard at %s. If this node has moved, and does not run from an outdated disk "
+                "image, run `kv cluster add %s`",
+                check->address, address);
+}
+
 static void on_map_address_reply(void *user, const struct kv_reply *reply)
 {
     struct replication *replication = user;
@@ -158,10 +188,11 @@ static void on_map_address_reply(void *user, const struct kv_reply *reply)
     bool is_original =
         is_other && status.cluster == ownership->map->cluster && status.shard_number == ownership->number;
     check->has_passed = !is_original && !(is_other && status.is_loading);
+    check->is_reused = is_other && !is_original && status.cluster == ownership->map->cluster;
     if (is_original && !replication->options.is_restored) {
         errmsg_set(&errmsg, -EEXIST,
-                   "this data directory is a copy of the cluster's node that is running at %s. A new node needs an "
-                   "empty directory",
+                   "this shard is served by the node that is running at %s. One of the two data directories is a copy: "
+                   "keep this one if it may have newer writes",
                    check->address);
         replication->server.on_error(replication->server.user, errmsg.text);
     }
@@ -276,8 +307,10 @@ void replication_search_start(struct replication *replication, bool is_member)
     peer_search_init(&replication->search, node, replication->member.process, seeds ? seeds : "", clock_now_ms());
     replication->lost_ms = clock_now_ms() + LOST_MS;
     replication->seed_check_ms = is_member && replication->search.seed_count ? clock_now_ms() : 0;
-    if (!is_member)
-        check_map_address(replication, clock_now_ms());
+    if (is_member || !single_node_address(replication))
+        return;
+    replication->start_map = slot_map_next(replication->engine->store.state.ownership.map);
+    check_map_address(replication, clock_now_ms());
 }
 
 void replication_search_tick(struct replication *replication)
@@ -313,8 +346,10 @@ void replication_search_request(struct replication *replication, const struct co
     replication->sentinel_group = status_request->invitation;
     if (!status_request->target_address[0] || strcmp(status_request->target_address, recorded) == 0)
         replication->lost_ms = clock_now_ms() + LOST_MS;
-    else
+    else if (may_move_to(replication, status_request->target_address))
         peer_search_hint(&replication->search, status_request->target_address, clock_now_ms());
+    else
+        warn_of_new_address(&replication->map_check, status_request->target_address);
 }
 
 const char *replication_new_address(struct replication *replication)

@@ -152,6 +152,7 @@ command.wait()' "$@"
     done
     stop_node n4a
     start_node n4a
+    on n1a cluster add --quiet "$(address_of n4a)"
     wait_until is value on n1a --timeout 1 get "$key"
     wait_until cluster_check_passes
 }

@@ -262,7 +262,6 @@ check_passes() { kv_quick "$1" cluster check >"$T/check.log"; }
     assign_hosts c=6
     start_node c
     wait_until sentinels_are_at a b c
-    wait_until is_filled b
     on a cluster add --quiet c
     wait_until is_filled b
 }

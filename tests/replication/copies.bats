@@ -353,6 +353,41 @@ replace_log_by_snapshots() {
     [ "$(primary_of 2)" = n2a ]
 }
 
+@test "an old image of a cluster's node without replicas does not replace the stopped original" {
+    is_long
+    start_cluster 4
+    key=$(key_of 4)
+    kv set "$key" old
+    image n4a clone
+    kv set "$key" new
+    stop_node n4a
+    start_node clone
+    wait_until grep -q "kv cluster add $(address_of clone)" "$T/clone.log"
+    fails on n1a --timeout 1 get "$key"
+    start_node n4a
+    wait_until is new on n1a get "$key"
+}
+
+cluster_omits() { kv cluster status --json >"$T/status" && ! grep -qF "$(address_of "$1")" "$T/status"; }
+
+@test "a copy of a cluster's node that has lost its last replica needs --restored" {
+    is_long
+    start_cluster 3
+    key=$(key_of 3)
+    kv set "$key" value
+    start_node b --replica-of "$(address_of n3a)"
+    wait_until in_sync n3a b
+    stop_node b
+    wait_until on n3a forget "$(address_of b)"
+    wait_until cluster_omits b
+    wait_until cluster_check_passes
+    stop_node n3a
+    move_to_new_disk n3a
+    for _ in 1 2; do exits 1 'with --restored=yes' timeout 10 kvcored --dir "$T/n3a" --listen "$(address_of n3a)"; done
+    start_node n3a --restored=yes
+    wait_until is value kv get "$key"
+}
+
 move_to_new_disk() {
     cp -a "$T/$1" "$T/moved"
     restore moved "$1"
