@@ -29,6 +29,7 @@ struct held_state {
     struct buf unchecked;               /* the ids that the current check has yet to probe */
     struct held_probe probes[PROBES_MAX];
     bool is_check_due, has_check_failed;
+    bool is_stall; /* the doubt is only about an unresponsive primary, so the sessions are unchanged */
     uv_timer_t check_timer;
     uv_timer_t monitor_timer; /* active while the record has locks */
     uv_timer_t loss_timer;    /* active while the state is in doubt */
@@ -285,7 +286,7 @@ static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply)
     } else if (reply->error == KV_LOCKLOST && !state->is_ambiguous) {
         lose(state, "the store has released a lock");
         return;
-    } else if (reply->error == -ESTALE && !held_state_is_in_doubt(state)) {
+    } else if (reply->error == -ESTALE && (!held_state_is_in_doubt(state) || state->is_stall)) {
         locks_clear_inode(&state->locks, id);
         remove_hold(state, id);
     } else {
@@ -318,6 +319,7 @@ static void on_check_timer(uv_timer_t *timer)
 
 static void begin_doubt(struct held_state *state)
 {
+    state->is_stall = false;
     if (has_ended(state) || held_state_is_in_doubt(state) || (!state->locker.count && !state->holds.count))
         return;
     uv_timer_start(&state->loss_timer, on_loss_timer, (uint64_t)resume_ms(state) / 2, 0);
@@ -345,6 +347,7 @@ static void on_monitor_timer(uv_timer_t *timer)
     } else if (!held_state_is_in_doubt(state) && has_suspect_primary(state) && resume_ms(state)) {
         schedule_check(state, 0);
         begin_doubt(state);
+        state->is_stall = true;
     }
 }
 
