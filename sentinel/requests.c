@@ -319,6 +319,10 @@ static void on_vote_request(struct sentinel_conn *client, const struct message *
     struct vote_reply vote;
     struct buf bytes = {0};
     int rc = vote_request_decode(message->request.value, &query);
+    if (rc == 0 && query.name[0] && sentinel_clone_error(client->sentinel)) {
+        send_error(client, message->id, -EBUSY, sentinel_clone_error(client->sentinel));
+        return;
+    }
     if (rc == 0 && query.clone.original[0]) {
         complete_address(client, query.clone.address);
         sentinel_peers_record_clone(client->sentinel, &query.clone);
