@@ -317,14 +317,32 @@ static void expire_pending_inodes(struct fs *fs)
         recalls_on_removal(fs->recalls);
 }
 
+/* The same holds after a recall that was acknowledged while this call held the directory's lock. The kernel updates
+ * only the inodes that it had under the names. */
+static void expire_changed_inode(const struct fs_call *call, uint64_t id)
+{
+    struct fs *fs = call->fs;
+    if (!fs->recalls || !id || id == call->dentry.dir || id == call->target.dir || !fs_kernel_has_inode(fs, id))
+        return;
+    if ((id != call->dentry.id && id != call->target.id) || fs->recalls->notifier->unsent_entries)
+        kernel_notify_attrs(fs->conn, ino_of_id(id));
+}
+
 /* Replies to unlink, rmdir and rename. reply->uint is the id of the inode that has lost its last link, or 0. */
 static const struct kv_request *finish_removal(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (!reply->error) /* only an exchange leaves an inode under the old name */
-        fs_record_dentry(call->fs, &call->dentry, call->flags & RENAME_EXCHANGE ? call->target.id : 0);
-    if (!reply->error)
-        expire_pending_inodes(call->fs);
-    if (!reply->error && reply->uint)
+    if (reply->error)
+        return finish_none(call, reply);
+    struct fs_dentry *dentry = &call->dentry;
+    if (dentry->dir && !call->target.dir) /* a rename has its ids already */
+        dentry->id = dentries_find(&call->fs->dentries, dentry->dir, bytes_make(dentry->name, dentry->name_len));
+    /* only an exchange leaves an inode under the old name */
+    fs_record_dentry(call->fs, &call->dentry, call->flags & RENAME_EXCHANGE ? call->target.id : 0);
+    expire_pending_inodes(call->fs);
+    expire_changed_inode(call, reply->uint);
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
+        expire_changed_inode(call, reply->post_op_attrs[i].id);
+    if (reply->uint)
         fs_hold(call->fs, reply->uint);
     return finish_none(call, reply);
 }

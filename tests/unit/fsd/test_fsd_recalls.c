@@ -387,6 +387,26 @@ static void reply_is_not_cached_after_a_recall_or_without_leases(void **state)
     assert_false(fs_may_cache(&call, 0, true));
 }
 
+/* Returns the number of notifications that precede the reply. */
+static size_t unlink_as(const char *name, uint64_t removed_id)
+{
+    store.replies[store.count] = (struct kv_reply){.uint = removed_id};
+    kernel_reply_count = 0;
+    send_message(FUSE_UNLINK, 1, NULL, 0, name);
+    return kernel_reply_count - 1;
+}
+
+static void unlink_of_a_replaced_name_invalidates_the_removed_inode(void **state)
+{
+    (void)state;
+    fs.recalls = &recalls;
+    send_lookup(7, "a");
+    send_lookup(8, "b");
+    send_lookup(9, "c");
+    assert_int_equal(unlink_as("a", 7), 0);
+    assert_int_equal(unlink_as("b", 9), 1);
+}
+
 static void repeated_expiry_requests_are_coalesced(void **state)
 {
     (void)state;
@@ -502,6 +522,7 @@ int main(void)
         TEST_RECALL(contended_directory_is_listed_with_attributes_only_after_a_miss),
         TEST_RECALL(end_of_a_contended_listing_is_fetched_with_its_first_page),
         TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
+        TEST_RECALL(unlink_of_a_replaced_name_invalidates_the_removed_inode),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
         TEST_RECALL(top_directory_with_long_names_stays_unleased_until_they_are_expired),
