@@ -80,7 +80,7 @@ has_reported() { [ "$(requests exists)" -ge 1 ]; }
     fusermount3 -u "$M"
     for i in {1..30}; do
         set_files "after$i" 25 20000
-        [ "$(kv info | sed -n 's/^evicted://p')" -lt 60 ] || break
+        [ "$(kv info | sed -n 's/^evicted://p')" -lt 70 ] || break
     done
     [ "$(kv exists dir/{1..10})" -eq 10 ]
     [ "$(kv exists dir/{11..30})" -eq 0 ]
