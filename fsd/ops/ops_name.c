@@ -317,8 +317,8 @@ static void expire_pending_inodes(struct fs *fs)
         recalls_on_removal(fs->recalls);
 }
 
-/* The same holds after a recall that was acknowledged while this call held the directory's lock. The kernel updates
- * only the inodes that it had under the names. */
+/* The kernel updates only the inodes that it had under the names, which another client may have replaced. While a
+ * dentry's notification is pending, the mount's record of those inodes may differ from the kernel's. */
 static void expire_changed_inode(const struct fs_call *call, uint64_t id)
 {
     struct fs *fs = call->fs;
