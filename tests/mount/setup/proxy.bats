@@ -99,6 +99,9 @@ are_coherent() {
     expect_progress "$T/second"
     on a failover
     expect_progress "$T/second"
+    # The reply to a resent write has no version, so a forced promotion would report it as lost unless it is synced.
+    sync "$M/log"
+    expect_progress "$T/second"
     wait_until in_sync b a
     kill -STOP "${NODE_PID[b]}"
     on a promote --force
