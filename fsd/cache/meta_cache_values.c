@@ -14,6 +14,7 @@
 #include "fsd/cache/meta_cache_internal.h"
 
 #include "kvcore/base/limits.h"
+#include "kvcore/base/mem.h"
 
 #include <stdlib.h>
 #include <sys/param.h>
@@ -112,6 +113,8 @@ static void patch_block(struct meta_cache *cache, struct cached_block *block, ui
         drop_block(cache, block);
         return;
     }
+    if (!block->len && len == BLOCK_BYTES)
+        mem_prefault(grown, len);
     memcpy(grown + offset, data.data, data.len);
     values->bytes += len - block->len;
     block->data = grown;
