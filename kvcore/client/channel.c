@@ -180,7 +180,7 @@ static void send_waiting(struct channel *channel)
 {
     struct pending_table *table = &channel->table;
     struct pending_request *pending, *next = TAILQ_FIRST(&table->waiting);
-    if (!primary_conn_is_up(&channel->link) || channel->in_on_identity)
+    if (!primary_conn_is_up(&channel->link) || channel->in_on_identity || unsynced_awaits_lease(&channel->unsynced))
         return;
     struct conn *conn = primary_conn_socket(&channel->link);
     bool sent = false;
@@ -303,6 +303,8 @@ static void on_up(struct primary_conn *link)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_MOUNTED, .name = bytes_of(channel->options.mount)});
     if (session->capabilities & PEER_SPREAD && !channel->options.fail_fast) /* short-lived commands save the message */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")});
+    if (session->capabilities & PEER_LOGGED && (!channel->options.fail_fast || channel->options.resumable_at_node))
+        channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("logged")});
     if (session->capabilities & PEER_FILE_CACHE)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("file_cache")});
     if (!primary_conn_is_up(link))
@@ -439,6 +441,10 @@ static void on_message(struct primary_conn *link, const struct message *message)
         channel->options.on_open_inodes_query(channel->options.user);
         return;
     }
+    if (message->logged_index) {
+        unsynced_on_logged(&channel->unsynced, message->logged_index);
+        return;
+    }
     if (message->type != MESSAGE_RESPONSE) {
         primary_conn_break(link, -EPROTO, "the server sent a request instead of a reply");
         return;
@@ -472,7 +478,12 @@ static const char *check_node(const struct primary_conn *link, const struct iden
 static void on_identity(struct primary_conn *link)
 {
     struct channel *channel = link->owner;
+    bool was_waiting = unsynced_awaits_lease(&channel->unsynced);
+    channel->in_on_identity = was_waiting;
     channel_check_verifier(channel, false);
+    channel->in_on_identity = false;
+    if (was_waiting && !channel->closing)
+        send_waiting(channel);
     channel->events->on_identity(channel->options.user, &link->machine.server, false);
 }
 

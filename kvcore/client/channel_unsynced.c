@@ -37,8 +37,13 @@ bool channel_has_loss_at(const struct channel *channel, const struct identity *n
 
 void channel_check_verifier(struct channel *channel, bool is_new)
 {
+    const struct link_machine *machine = &channel->link.machine;
+    const struct link_session *session = &machine->session;
     channel->verifier_due_ms = 0;
-    unsynced_on_hello(&channel->unsynced, &channel->link.machine.server, is_new, on_write_loss, channel);
+    if (is_new)
+        unsynced_on_session(&channel->unsynced, &machine->server, session->resumed,
+                            session->capabilities & PEER_LOGGED ? session->logged_index : UINT64_MAX);
+    unsynced_on_hello(&channel->unsynced, &machine->server, is_new, on_write_loss, channel);
 }
 
 /* After an error, the next write starts another sync. */

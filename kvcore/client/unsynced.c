@@ -33,6 +33,7 @@ static bool is_unsynced(const struct unsynced *unsynced, const struct unsynced_w
  * unknown version of a synced write must not make an unsynced write look lost. */
 static void merge(const struct unsynced *unsynced, struct unsynced_write *into, const struct unsynced_write *write)
 {
+    into->index = MAX(into->index, write->index);
     if (!write->version ||
         (write->version == UINT64_MAX && !is_unsynced(unsynced, write) && is_unsynced(unsynced, into)))
         return;
@@ -44,7 +45,7 @@ static void merge(const struct unsynced *unsynced, struct unsynced_write *into, 
 static void clear_write(struct unsynced_write *write)
 {
     if (write)
-        write->number = write->version = 0;
+        write->number = write->version = write->index = 0;
 }
 
 bool unsynced_needs_sync(const struct unsynced *unsynced)
@@ -128,7 +129,8 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
     unsynced->last_number++;
     unsynced->write_epoch = unsynced->node.epoch;
     const struct unsynced_write write = {.number = is_synced ? 0 : unsynced->last_number,
-                                         .version = version_of(op, reply)};
+                                         .version = version_of(op, reply),
+                                         .index = unsynced->logged_index};
     if (write.version != UINT64_MAX)
         unsynced->max_version = MAX(unsynced->max_version, write.version);
     if (!unsynced->tracks_inodes) {
@@ -140,6 +142,11 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
     for (size_t i = 0; i < sizeof ids / sizeof *ids; i++)
         if (ids[i])
             merge(unsynced, get_entry(unsynced, ids[i]), &write);
+}
+
+void unsynced_on_logged(struct unsynced *unsynced, uint64_t index)
+{
+    unsynced->logged_index = MAX(unsynced->logged_index, index);
 }
 
 bool unsynced_has_inode(const struct unsynced *unsynced, uint64_t id)
@@ -213,20 +220,45 @@ bool unsynced_is_lost_at(const struct unsynced *unsynced, const struct identity 
     return detect_loss(unsynced, &now, true) && is_lost(unsynced, &unsynced->untracked, &now);
 }
 
+/* A process that has discarded the session still has its writes. Another process may never have had the session. */
+void unsynced_on_session(struct unsynced *unsynced, const struct identity *node, bool is_resumed, uint64_t logged_index)
+{
+    bool is_same_run = node->verifier.run_id == unsynced->node.verifier.run_id;
+    uint64_t kept_index = is_resumed ? logged_index : 0;
+    if (!is_resumed && (is_same_run || logged_index == UINT64_MAX))
+        unsynced->logged_index = 0;
+    unsynced->lost_index = kept_index < unsynced->logged_index ? kept_index + 1 : 0;
+    unsynced->is_resumed = is_resumed;
+}
+
+/* Returns the first index at which the session's writes are missing, once, or 0. */
+static uint64_t take_lost_index(struct unsynced *unsynced, const struct identity *node)
+{
+    uint64_t index = unsynced->lost_index;
+    if (!index || !node->verifier.value || (node->lacks_lease && node->epoch < unsynced->write_epoch))
+        return 0;
+    unsynced->logged_index = index - 1;
+    unsynced->lost_index = 0;
+    return index;
+}
+
 void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
                        void (*on_loss)(void *user, uint64_t id, bool is_unverified), void *user)
 {
     const struct unsynced_table tables[] = {unsynced->newer, unsynced->older, {&unsynced->untracked, .capacity = 1}};
     struct identity now = *node;
     bool has_loss = detect_loss(unsynced, &now, is_new);
-    size_t count = has_loss ? sizeof tables / sizeof *tables : 0;
-    if (has_loss || !unsynced->node.verifier.value) /* the versions may start again at a lower number */
+    uint64_t lost_index = take_lost_index(unsynced, node);
+    size_t count = has_loss || lost_index ? sizeof tables / sizeof *tables : 0;
+    if (count || !unsynced->node.verifier.value) /* the versions may start again at a lower number */
         unsynced->max_version = 0;
     for (const struct unsynced_table *table = tables; table < tables + count; table++)
         for (size_t i = 0; i < table->capacity; i++) {
             struct unsynced_write *write = &table->entries[i];
-            bool lost = is_lost(unsynced, write, &now);
-            if (!lost && !is_unverified(unsynced, write, &now))
+            bool is_missing = lost_index && write->index >= lost_index;
+            bool lost = (has_loss && is_lost(unsynced, write, &now)) ||
+                        (is_missing && (unsynced->is_resumed || is_unsynced(unsynced, write)));
+            if (!lost && !is_missing && !(has_loss && is_unverified(unsynced, write, &now)))
                 continue;
             clear_write(write);
             on_loss(user, write->id, !lost);

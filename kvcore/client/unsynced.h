@@ -33,6 +33,7 @@ struct unsynced_request {
 struct unsynced_write {
     uint64_t id, number;
     uint64_t version; /* UINT64_MAX if the reply had none; 0 if the entry has no write */
+    uint64_t index;   /* unsynced.logged_index at the reply */
 };
 
 struct unsynced_table {
@@ -51,12 +52,16 @@ struct unsynced {
     uint64_t older_number; /* no write in `older` has a higher number */
     uint64_t max_version;  /* the highest known version of a write since the last loss */
     uint64_t write_epoch;  /* of the last write; `hello` may report a later one before its first record is logged */
+    uint64_t logged_index; /* the highest index in a notification `logged` */
+    uint64_t lost_index;   /* the node lacks the session's writes from this index on; 0 if none, or once reported */
+    bool is_resumed;       /* if false, the node may only have discarded the session */
 };
 
 void unsynced_close(struct unsynced *unsynced);
 
 struct unsynced_request unsynced_describe(const struct unsynced *unsynced, const struct kv_request *request);
 void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request *request, const struct kv_reply *reply);
+void unsynced_on_logged(struct unsynced *unsynced, uint64_t index);
 
 /* Returns whether the caller should send `sync`, because unsynced writes will soon be untracked. */
 bool unsynced_needs_sync(const struct unsynced *unsynced);
@@ -67,6 +72,15 @@ void unsynced_forget_inode(struct unsynced *unsynced, uint64_t id);
 
 /* Returns whether a new connection to this node would report a loss for the id 0. */
 bool unsynced_is_lost_at(const struct unsynced *unsynced, const struct identity *node);
+
+/* Call this for a new connection, before unsynced_on_hello. `logged_index` is the field `logged` of the reply to
+ * `hello`, or UINT64_MAX if the reply has none. */
+void unsynced_on_session(struct unsynced *unsynced, const struct identity *node, bool is_resumed,
+                         uint64_t logged_index);
+
+/* Returns whether requests must wait: the node lacks writes of the session, and is either replaced or restored. Only
+ * a restored node gets a lease, which a later reply to `hello` shows. */
+static inline bool unsynced_awaits_lease(const struct unsynced *unsynced) { return unsynced->lost_index; }
 
 /* Call this with each reply to `hello`; `is_new` is true for a new connection. Calls on_loss once for each inode with a
  * write that may be lost, and forgets that write. See client_options.on_write_loss. */

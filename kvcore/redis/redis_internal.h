@@ -83,6 +83,7 @@ static inline void redis_init_message(struct message *message)
 {
     message->type = MESSAGE_REQUEST;
     message->is_recall = message->is_inuse_query = message->is_open_inodes_query = false;
+    message->logged_index = 0;
     message->error = 0;
 }
 

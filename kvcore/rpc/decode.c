@@ -424,6 +424,13 @@ static int read_inuse_query(struct decoder *decoder, const msgpack_object *param
     return 0;
 }
 
+static int read_logged_index(const msgpack_object *params, uint64_t *ret_index)
+{
+    bool has_index = params->type == MSGPACK_OBJECT_ARRAY && params->via.array.size >= 1 &&
+                     object_uint(&params->via.array.ptr[0], ret_index);
+    return has_index && *ret_index ? 0 : -EPROTO;
+}
+
 int message_decode(struct decoder *decoder, struct bytes frame, struct message *ret_message)
 {
     msgpack_zone_clear(&decoder->zone);
@@ -456,6 +463,7 @@ int message_decode_more(struct decoder *decoder, struct bytes frame, struct mess
     ret_message->error = 0;
     ret_message->text[0] = 0;
     ret_message->is_recall = ret_message->is_inuse_query = ret_message->is_open_inodes_query = false;
+    ret_message->logged_index = 0;
     if (type == MESSAGE_RESPONSE) {
         decoder->error = body[0];
         decoder->result = body[1];
@@ -470,6 +478,9 @@ int message_decode_more(struct decoder *decoder, struct bytes frame, struct mess
     } else if (notification && bytes_equal(method, bytes_of("inuse?"))) {
         ret_message->is_open_inodes_query = true;
         ret_message->request = (struct kv_request){0};
+    } else if (notification && bytes_equal(method, bytes_of("logged"))) {
+        ret_message->request = (struct kv_request){0};
+        return read_logged_index(&body[1], &ret_message->logged_index);
     } else {
         read_request(decoder, method, &body[1], ret_message);
     }

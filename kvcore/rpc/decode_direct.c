@@ -157,6 +157,7 @@ size_t message_decode_direct(struct bytes data, struct message *ret_message)
     ret_message->type = MESSAGE_REQUEST;
     ret_message->id = (uint32_t)id;
     ret_message->is_recall = ret_message->is_inuse_query = ret_message->is_open_inodes_query = false;
+    ret_message->logged_index = 0;
     ret_message->error = 0;
     ret_message->text[0] = '\0';
     return (size_t)(input.at - start);

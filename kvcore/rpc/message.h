@@ -56,6 +56,7 @@ struct message {
     bool is_inuse_query; /* the notification `gone`: `inuse_query` is set instead of `request` */
     struct kv_inuse_query inuse_query;
     bool is_open_inodes_query; /* the notification `inuse?`: `request` is not set */
+    uint64_t logged_index;     /* not 0 for the notification `logged`: `request` is not set */
     /* the error to reply with if the request is invalid: -ENOSYS (unknown operation), -EINVAL, ... */
     int error;
     char text[ERROR_TEXT_BYTES]; /* the message for `error` */
@@ -67,7 +68,7 @@ struct message {
 static inline bool message_has_request(const struct message *message)
 {
     return message->type != MESSAGE_RESPONSE && !message->is_recall && !message->is_inuse_query &&
-           !message->is_open_inodes_query;
+           !message->is_open_inodes_query && !message->logged_index;
 }
 
 /* Decodes one complete message that frame_scan has accepted. The message points into `frame` and the decoder, and is

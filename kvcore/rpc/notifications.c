@@ -74,3 +74,18 @@ int open_inodes_query_encode(struct buf *out)
     writer_end(&writer, out);
     return 0;
 }
+
+int logged_index_encode(struct buf *out, uint64_t index)
+{
+    struct writer writer;
+    int rc = writer_begin(&writer, out, 6 * WRITER_HEADER_BYTES);
+    if (rc < 0)
+        return rc;
+    writer_array(&writer, 3);
+    writer_uint32(&writer, MESSAGE_NOTIFICATION);
+    writer_text(&writer, bytes_of("logged"));
+    writer_array(&writer, 1);
+    writer_uint64(&writer, index);
+    writer_end(&writer, out);
+    return 0;
+}

@@ -1,9 +1,10 @@
-/* The notifications that a server sends to its clients (docs/reference/protocol.md, "Leases", "Open files" and "Inodes
- * in use").
+/* The notifications that a server sends to its clients (docs/reference/protocol.md, "Leases", "Open files", "Inodes in
+ * use" and "Lost writes").
  *
  *    [2, "recall", [ticket, invalidation, ...]]   revokes leases; the client must drop the cached data
  *    [2, "gone", [number, id, ...]]               in-use query: which of these unlinked inodes are still open?
  *    [2, "inuse?", []]                            open-inodes query: which inodes must eviction skip?
+ *    [2, "logged", [index]]                       the log index of the write whose reply follows
  */
 #ifndef KV_RPC_NOTIFICATIONS_H
 #define KV_RPC_NOTIFICATIONS_H
@@ -55,5 +56,8 @@ int inuse_query_encode(struct buf *out, uint64_t number, const struct buf *ids);
 
 /* Appends an `inuse?` notification. Returns -ENOMEM on failure, with `out` unchanged. */
 int open_inodes_query_encode(struct buf *out);
+
+/* Appends a `logged` notification. Returns -ENOMEM on failure, with `out` unchanged. */
+int logged_index_encode(struct buf *out, uint64_t index);
 
 #endif

@@ -10,11 +10,36 @@ enum {
     REPLY_OVERHEAD_BYTES = 256 + sizeof(struct request_timing), /* memory overhead of a reply that waits for recalls */
 };
 
+/* Returns the index for the notification `logged`, or 0 if none precedes this reply. */
+static uint64_t logged_index_of(const struct client_conn *client, uint32_t id, const struct kv_reply *reply)
+{
+    const struct session *session = client->session;
+    return session->supports_logged && session->resumable && !reply->error ? session_write_index(session->resumable, id)
+                                                                           : 0;
+}
+
+/* The notification waits with its reply, so that a client learns only of acknowledged writes. */
+static int encode_with_index(struct client_conn *client, struct buf *out, uint32_t id, struct kv_reply *reply,
+                             struct bytes replayed)
+{
+    uint64_t index = logged_index_of(client, id, reply);
+    int rc = index ? logged_index_encode(out, index) : 0;
+    if (rc < 0)
+        return rc;
+    return replayed.len ? buf_append(out, replayed.data, replayed.len) : outbox_encode(&client->outbox, out, id, reply);
+}
+
 enum outbox_reason replies_send(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
                                 const struct durability_wait *wait)
 {
-    int rc = replayed.len ? outbox_add_encoded(&client->outbox, id, replayed, wait)
-                          : outbox_add_reply(&client->outbox, id, reply, wait);
+    struct buf encoded = {0};
+    int rc = replayed.len || logged_index_of(client, id, reply)
+                 ? encode_with_index(client, &encoded, id, reply, replayed)
+                 : 0;
+    if (rc == 0)
+        rc = encoded.len ? outbox_add_encoded(&client->outbox, id, buf_bytes(&encoded), wait)
+                         : outbox_add_reply(&client->outbox, id, reply, wait);
+    buf_close(&encoded);
     if (rc < 0)
         conn_close(&client->conn, rc);
     return rc < 0 ? OUTBOX_NOTHING : (enum outbox_reason)rc;
@@ -27,8 +52,7 @@ static void send_when_recalled(struct client_conn *client, uint32_t id, struct k
     wait->id = id;
     wait->safe = *commit_wait;
     wait_set_owner(wait, client, &client->waits);
-    int rc = replayed.len ? buf_append(&wait->reply, replayed.data, replayed.len)
-                          : outbox_encode(&client->outbox, &wait->reply, id, reply);
+    int rc = encode_with_index(client, &wait->reply, id, reply, replayed);
     if (rc < 0)
         conn_close(&client->conn, rc);
     wait->output_bytes = client->session->lease_client.joined ? 0 : wait->reply.len + REPLY_OVERHEAD_BYTES;

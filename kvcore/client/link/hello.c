@@ -71,6 +71,8 @@ static struct link_session decode_session(const struct kv_reply *raw)
     };
     struct link_session session = {.key = kv_reply_number(raw, "session"),
                                    .id = kv_reply_number(raw, "session_id"),
+                                   .logged_index = kv_reply_number(raw, "logged"),
+                                   .capabilities = kv_reply_field(raw, "logged") ? PEER_LOGGED : 0,
                                    .lease_ms = (int64_t)number_of(raw, "lease_ms", LEASE_MS_MAX),
                                    .cache_lease_ms = (int64_t)number_of(raw, "cache_lease_ms", LEASE_MS_MAX),
                                    .resume_ms = (int64_t)number_of(raw, "resume_ms", LEASE_MS_MAX),

@@ -37,11 +37,13 @@ enum {
     PEER_FENCING = 1 << 6,     /* KV_FENCING_OPTIONS */
     PEER_FILE_CACHE = 1 << 10, /* data versions and subscriptions */
     PEER_SHORT_STAT = 1 << 11, /* the option `short` of stat */
+    PEER_LOGGED = 1 << 12,     /* the notification `logged` */
 };
 
 struct link_session {
     uint64_t key;           /* of the resumable session; 0 if there is none */
     uint64_t id;            /* distinguishes sessions that had the same key; 0 from an older node */
+    uint64_t logged_index;  /* with PEER_LOGGED: the node has no write of this session above this index */
     int64_t lease_ms;       /* lease duration; 0 if the node grants no leases */
     int64_t cache_lease_ms; /* the cache lease that the node offers, or 0 */
     int64_t time_ms;        /* the node's Unix time at the hello; 0 if it was not sent */

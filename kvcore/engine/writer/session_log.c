@@ -58,7 +58,7 @@ int session_log_encode(struct buf *out, const struct resumable_session *session)
 {
     struct buf event = {0};
     char scopes[SESSION_SCOPES_BYTES_MAX];
-    uint64_t count = has_scopes(session);
+    uint64_t count = has_scopes(session) + 1;
     for (uint32_t i = 0; i < session->slot_count; i++)
         count += session->slots[i] && session->slots[i]->message;
     int rc = session_log_encode_event(&event, SESSION_STARTED, session);
@@ -76,7 +76,7 @@ int session_log_encode(struct buf *out, const struct resumable_session *session)
             rc = append_reply(out, cached->message, cached->index, buf_bytes(&cached->encoded));
     }
     buf_close(&event);
-    return rc;
+    return rc < 0 ? rc : append_reply(out, 0, session->logged_index, bytes_of(""));
 }
 
 /* --- decoding --- */
@@ -130,11 +130,13 @@ static int restore_reply(struct sessions *sessions, struct resumable_session *se
     /* even for the same id: the log omits any reads in between */
     session_clear_reply(sessions, session, message);
     int rc = session_reserve_reply(sessions, session, message);
+    session->logged_index = index; /* even if the reply cache is full */
     if (rc < 0)
         return rc == KV_BUSY ? 0 : rc;
     struct cached_reply *cached = session_reply_slot(session, message);
     rc = buf_append(&cached->encoded, reply.data, reply.len);
-    sessions_set_cached(sessions, cached, rc == 0 ? message : 0, index);
+    if (rc == 0)
+        sessions_set_cached(sessions, session, message, index);
     cached->held = unlinked;
     if (changed)
         cached->write_set = *changed;
@@ -187,7 +189,7 @@ int session_log_decode(struct sessions *sessions, struct bytes bytes)
         struct resumable_session *session = NULL;
         uint64_t id = decode_varint(&decode);
         struct bytes event = decode_bytes(&decode);
-        uint64_t count = decode_varint(&decode);
+        uint64_t count = decode_varint(&decode), logged_index = UINT64_MAX;
         rc = decode.bad ? 0 : restore_session(sessions, id, event, &session);
         for (; rc == 0 && count && !decode.bad; count--) {
             uint64_t message = decode_varint(&decode);
@@ -197,7 +199,11 @@ int session_log_decode(struct sessions *sessions, struct bytes bytes)
                 rc = restore_reply(sessions, session, message, index, reply, 0, NULL);
             else if (session && !decode.bad && reply.len && reply.data[0] == SESSION_SCOPES)
                 update_scopes(sessions, session, reply);
+            else if (!decode.bad && !reply.len)
+                logged_index = index;
         }
+        if (session)
+            session->logged_index = logged_index;
     }
     return rc;
 }

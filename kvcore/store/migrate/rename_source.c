@@ -226,7 +226,7 @@ static void cache_reply(struct exec *exec, const struct rename_intent *intent, c
     fill_reply(result, intent->is_link, intent->wants_post_op_attrs, &reply);
     if (encode_reply(&cached->encoded, (uint32_t)intent->message, &reply) < 0)
         return;
-    sessions_set_cached(&exec->store->state.sessions, cached, intent->message, exec->index);
+    sessions_set_cached(sessions, resumable, intent->message, exec->index);
     cached->held = 0;
     cached->write_set = WRITE_SET_EMPTY;
     exec->store->session_entry.result = buf_bytes(&cached->encoded);

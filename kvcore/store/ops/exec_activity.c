@@ -67,6 +67,7 @@ int exec_SUPPORTS(struct exec *exec)
 {
     accept_cache_lease(exec, parse_cache_lease(exec->request->name));
     exec->session->supports_spread |= bytes_equal(exec->request->name, bytes_of("spread"));
+    exec->session->supports_logged |= bytes_equal(exec->request->name, bytes_of("logged"));
     exec->session->lease_client.supports_file_cache |= bytes_equal(exec->request->name, bytes_of("file_cache"));
     return 0;
 }

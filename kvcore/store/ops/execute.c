@@ -170,7 +170,7 @@ static void cache_reply(struct exec *exec)
     struct cached_reply *cached = session_reply_slot(session->resumable, session->message);
     if (encode_cached_reply(exec, &cached->encoded) < 0)
         return;
-    sessions_set_cached(&exec->store->state.sessions, cached, session->message, exec->index);
+    sessions_set_cached(&exec->store->state.sessions, session->resumable, session->message, exec->index);
     cached->held = exec->held;
     cached->write_set = exec->write_set;
     exec->store->session_entry.result = buf_bytes(&cached->encoded);

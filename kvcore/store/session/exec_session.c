@@ -11,6 +11,8 @@
 #include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
 
+#include <sys/param.h>
+
 /* --- starting and ending sessions --- */
 
 void store_session_begin(struct store *store, struct session *session)
@@ -294,7 +296,7 @@ static int attach_resumable(struct exec *exec, bool *ret_resumed, bool *ret_expi
             return rc;
     }
     store_session_login(store, &resumable->session, exec->session->user);
-    resumable->must_reconnect = false;
+    resumable->must_reconnect = resumable->session.supports_logged = false;
     exec->outcome->session = resumable;
     return 0;
 }
@@ -348,7 +350,8 @@ static void add_shard_fields(struct kv_fields *fields, const struct store *store
 
 /* Every epoch that may follow a loss raises first_sequence (epoch.h), which logs, snapshots and replicas all have. The
  * verifier adds 1, because 0 means none. */
-static void add_verifier_fields(struct kv_fields *fields, const struct store *store)
+static void add_verifier_fields(struct kv_fields *fields, const struct store *store,
+                                const struct resumable_session *resumable)
 {
     const struct store_state *state = &store->state;
     fields_number(fields, "verifier", state->tree->first_sequence + 1);
@@ -357,6 +360,8 @@ static void add_verifier_fields(struct kv_fields *fields, const struct store *st
         fields_number(fields, "run_id", store->run_id);
         fields_number(fields, "start_version", store->start_version);
     }
+    if (store->has_been_primary && resumable)
+        fields_number(fields, "logged", MIN(resumable->logged_index, state->index));
     if (state->kept.version) {
         fields_number(fields, "kept_verifier", state->kept.first_sequence + 1);
         fields_number(fields, "kept_epoch", state->kept.epoch);
@@ -475,7 +480,7 @@ int exec_HELLO(struct exec *exec)
     if (store->role.is_loading)
         fields_number(&fields, "loading", store->role.loaded_percent);
     else if (!store->role.is_replica)
-        add_verifier_fields(&fields, store);
+        add_verifier_fields(&fields, store, resumable);
     if (resumable && !leases)
         fields_number(&fields, "resume_ms", (uint64_t)store_lease_ms(store));
     if (leases) {

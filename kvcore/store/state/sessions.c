@@ -249,6 +249,12 @@ bool session_has_later_reply(struct resumable_session *resumable, uint64_t messa
     return cached && cached->message > message;
 }
 
+uint64_t session_write_index(const struct resumable_session *resumable, uint32_t id)
+{
+    const struct cached_reply *cached = slot_of(resumable, id);
+    return cached && id && (uint32_t)cached->message == id ? cached->index : 0;
+}
+
 void session_clear_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message)
 {
     struct cached_reply *cached = slot_of(resumable, message);
@@ -264,11 +270,13 @@ bool sessions_may_cache(const struct sessions *sessions, size_t bytes)
            (bytes <= CACHED_REPLY_BYTES_MAX && sessions->long_reply_bytes + bytes <= LONG_REPLIES_BYTES_MAX);
 }
 
-void sessions_set_cached(struct sessions *sessions, struct cached_reply *cached, uint64_t message, uint64_t index)
+void sessions_set_cached(struct sessions *sessions, struct resumable_session *resumable, uint64_t message,
+                         uint64_t index)
 {
+    struct cached_reply *cached = slot_of(resumable, message);
     cached->message = message;
-    cached->index = index;
-    sessions->long_reply_bytes += message && cached->encoded.len > CACHED_REPLY_BYTES ? cached->encoded.len : 0;
+    cached->index = resumable->logged_index = index;
+    sessions->long_reply_bytes += cached->encoded.len > CACHED_REPLY_BYTES ? cached->encoded.len : 0;
 }
 
 /* The limit applies to the table sizes rather than to the cached replies, because one request can use any reply

@@ -93,6 +93,7 @@ struct session {
     char address[48];              /* the client's last address, filled in by the server */
     char mount[MOUNT_LABEL_BYTES]; /* HOST:MOUNTPOINT if the client has sent `mounted`; otherwise "" */
     bool supports_spread;          /* the client has sent `supports "spread"` */
+    bool supports_logged;          /* likewise for "logged" */
     uint64_t requests;             /* requests executed by this node */
     int64_t started_ms, last_recv_ms;
     struct open_report open_report;
@@ -144,6 +145,7 @@ struct resumable_session {
     uint32_t lease_ms;        /* lease duration; 0 if the client requested no leases */
     uint32_t cache_lease_ms;  /* the cache lease that the client obeys at every node, or 0 (coherence.h) */
     uint64_t hello_index;     /* index of the last record that `hello` has logged in this process, or 0 */
+    uint64_t logged_index;    /* of the last write with a cached reply; UINT64_MAX after an older snapshot */
     int64_t since_ms;         /* when the session last connected or disconnected */
     struct lease_scope lease_scope, lock_scope; /* where the session may have leases and locks (exec_scope.c) */
     uint64_t scope_index;         /* the scopes are committed with this record; 0 if no record has changed them */
@@ -236,12 +238,15 @@ const struct cached_reply *session_find_reply(struct sessions *sessions, struct 
                                               uint64_t message);
 /* Returns whether this request's reply slot caches the reply to a higher request number. */
 bool session_has_later_reply(struct resumable_session *resumable, uint64_t message);
+/* Returns the log index of the write with this message id, or 0 if its reply is not cached. */
+uint64_t session_write_index(const struct resumable_session *resumable, uint32_t id);
 /* Reserves memory for the reply before a write runs. Returns -ENOMEM, or KV_BUSY at CACHED_REPLIES_MAX. */
 int session_reserve_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message);
 /* Returns whether the limits allow caching a reply of this size. */
 bool sessions_may_cache(const struct sessions *sessions, size_t bytes);
 /* Call this when the reply has been encoded into its reply slot. */
-void sessions_set_cached(struct sessions *sessions, struct cached_reply *cached, uint64_t message, uint64_t index);
+void sessions_set_cached(struct sessions *sessions, struct resumable_session *resumable, uint64_t message,
+                         uint64_t index);
 /* Clears the reply slot of a request that writes nothing. */
 void session_clear_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message);
 /* Returns the reply slot in which to cache the reply to this write. Its buffer is empty. */

@@ -474,7 +474,7 @@ verifier_of() { hello_field "$1" verifier; }
     is kept on a ls
 }
 
-@test "a restored disk image is reported, even if other clients write first" {
+@test "a restored disk image is reported, even if the node writes and restarts before the mount returns" {
     is_long
     NODE_ARGUMENTS=(--lease 500ms)
     start_node a
@@ -493,6 +493,8 @@ verifier_of() { hello_field "$1" verifier; }
     start_node a --dir "$T/image"
     [ "$(verifier_of a)" = "$verifier" ]
     for i in {1..9}; do on a set other "$i"; done
+    stop_node a
+    start_node a --dir "$T/image"
     kill -CONT "$MOUNT_PID"
     gets_eio sync "$M/file"
     is a cat "$M/file"
@@ -625,5 +627,31 @@ client.call("sync")' "kv://$(address_of p)" "$T/starting" "$STORE" >"$T/out" 3>&
     fails on p --timeout 2s get key # meanwhile, the pool backs off
     : >"$T/starting"
     start_node a
+    wait $client
+}
+
+@test "through a proxy, sync fails after a rollback of a write whose reply has no version" {
+    is_long
+    start_node a
+    start_proxy p "kv://$(address_of a)"
+    on p incr counter
+    on a snapshot --wait
+    save_log a
+    mkfifo "$T/restarted"
+    PYTHONPATH=$KV_TOP/tests/lib timeout 60 /usr/bin/python3 -B -c 'import raw_client, sys
+client = raw_client.RawClient(sys.argv[1])
+print(client.call("incr", "counter"), flush=True)
+open(sys.argv[2]).read()
+client.expect_error("EIO", "may have lost writes", "sync")
+client.call("sync")' "kv://$(address_of p)" "$T/restarted" >"$T/out" 3>&- &
+    local client=$! verifier
+    verifier=$(verifier_of a)
+    wait_until test -s "$T/out"
+    kill_node a
+    cp "$T/a.saved"/* "$T/a"
+    start_node a
+    [ "$(verifier_of a)" = "$verifier" ]
+    is 1 on a get counter
+    : >"$T/restarted"
     wait $client
 }

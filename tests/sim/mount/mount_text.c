@@ -111,6 +111,8 @@ const char *text_of_message(const struct message *message)
     const struct kv_request *request = &message->request;
     if (message->type == MESSAGE_RESPONSE)
         return run_format("[%u] reply", message->id);
+    if (message->logged_index)
+        return run_format("logged %" PRIu64, message->logged_index);
     if (!message_has_request(message))
         return message->is_recall ? describe_recall(&message->recall) : "in-use query";
     if (message->type == MESSAGE_NOTIFICATION)

@@ -140,6 +140,48 @@ static void restart_below_an_acknowledged_version_loses_the_later_writes(void **
     assert_int_equal(lost_at(node), 0);
 }
 
+static uint64_t lost_in_session(struct identity node, bool is_resumed, uint64_t logged_index)
+{
+    unsynced_on_session(&unsynced, &node, is_resumed, logged_index);
+    return lost_at(node);
+}
+
+static void resumed_session_loses_the_writes_above_its_logged_index(void **state)
+{
+    (void)state;
+    struct identity replaced = {.node = 1, .epoch = first.epoch - 1, .lacks_lease = true, .verifier = first.verifier};
+    unsynced_on_logged(&unsynced, 2); /* a migration has raised the versions above the indexes */
+    write_inode(2, 102);
+    unsynced.synced_number = unsynced.last_number;
+    unsynced_on_logged(&unsynced, 3);
+    write_inode(3, 0);
+    assert_int_equal(lost_in_session(replaced, true, 1), 0);
+    assert_true(unsynced_awaits_lease(&unsynced));
+    assert_int_equal(lost_in_session(first, true, 3), 0);
+    assert_false(unsynced_awaits_lease(&unsynced));
+    assert_int_equal(lost_in_session(first, true, UINT64_MAX), 0);
+    assert_int_equal(lost_in_session(first, true, 2), 1 << 3);
+    assert_int_equal(lost_in_session(replaced, true, 0), 0);
+    replaced.lacks_lease = false; /* so the node was restored */
+    assert_int_equal(lost_at(replaced), 1 << 2);
+    write_inode(3, 0);
+    assert_int_equal(lost_in_session(first, true, 0), 0);
+}
+
+static void unknown_session_loses_its_writes_only_at_another_process(void **state)
+{
+    (void)state;
+    struct identity restarted = first;
+    restarted.verifier.run_id = 1;
+    unsynced_on_logged(&unsynced, 103);
+    write_inode(3, 0);
+    assert_int_equal(lost_in_session(first, false, 0), 0);
+    unsynced.synced_number = unsynced.last_number;
+    unsynced_on_logged(&unsynced, 104);
+    write_inode(4, 0);
+    assert_int_equal(lost_in_session(restarted, false, 0), 1 << 3 << 8 | 1 << 4);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -151,6 +193,8 @@ int main(void)
         cmocka_unit_test_setup(inodes_beyond_the_limit_are_reported_together, setup),
         cmocka_unit_test_setup(inodes_stay_tracked_until_a_slow_sync_ends, setup),
         cmocka_unit_test_setup(restart_below_an_acknowledged_version_loses_the_later_writes, setup),
+        cmocka_unit_test_setup(resumed_session_loses_the_writes_above_its_logged_index, setup),
+        cmocka_unit_test_setup(unknown_session_loses_its_writes_only_at_another_process, setup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
