@@ -312,7 +312,7 @@ static void on_up(struct primary_conn *link)
     channel_lease_up(channel);
     send_waiting(channel);
     channel->options.on_connect(channel->options.user);
-    if (monitors_locks(channel))
+    if (monitors_locks(channel) || unsynced_awaits_lease(&channel->unsynced))
         primary_conn_expect_reply(link);
     report_state(channel, true, &errmsg);
 }
@@ -481,10 +481,10 @@ static void on_identity(struct primary_conn *link)
     bool was_waiting = unsynced_awaits_lease(&channel->unsynced);
     channel->in_on_identity = was_waiting;
     channel_check_verifier(channel, false);
+    channel->events->on_identity(channel->options.user, &link->machine.server, false);
     channel->in_on_identity = false;
     if (was_waiting && !channel->closing)
         send_waiting(channel);
-    channel->events->on_identity(channel->options.user, &link->machine.server, false);
 }
 
 /* --- the backend ---------------------------------------------------------------------------------------------- */

@@ -119,6 +119,8 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
 {
     const struct write_verifier *verifier = &unsynced->node.verifier;
     enum kv_op op = request->op;
+    uint64_t index = unsynced->reply_index;
+    unsynced->reply_index = 0;
     if (reply->error)
         return;
     if (op == KV_OP_SYNC && !verifier->has_no_log)
@@ -128,11 +130,10 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
         return;
     unsynced->last_number++;
     unsynced->write_epoch = unsynced->node.epoch;
-    const struct unsynced_write write = {.number = is_synced ? 0 : unsynced->last_number,
-                                         .version = version_of(op, reply),
-                                         .index = unsynced->logged_index};
-    if (write.version != UINT64_MAX)
-        unsynced->max_version = MAX(unsynced->max_version, write.version);
+    const struct unsynced_write write = {
+        .number = is_synced ? 0 : unsynced->last_number, .version = version_of(op, reply), .index = index};
+    /* no version is below its write's index */
+    unsynced->max_version = MAX(unsynced->max_version, write.version == UINT64_MAX ? index : write.version);
     if (!unsynced->tracks_inodes) {
         merge(unsynced, &unsynced->untracked, &write);
         return;
@@ -146,6 +147,7 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
 
 void unsynced_on_logged(struct unsynced *unsynced, uint64_t index)
 {
+    unsynced->reply_index = index;
     unsynced->logged_index = MAX(unsynced->logged_index, index);
 }
 
@@ -224,9 +226,10 @@ bool unsynced_is_lost_at(const struct unsynced *unsynced, const struct identity 
 void unsynced_on_session(struct unsynced *unsynced, const struct identity *node, bool is_resumed, uint64_t logged_index)
 {
     bool is_same_run = node->verifier.run_id == unsynced->node.verifier.run_id;
-    uint64_t kept_index = is_resumed ? logged_index : 0;
-    if (!is_resumed && (is_same_run || logged_index == UINT64_MAX))
-        unsynced->logged_index = 0;
+    if (!is_resumed)
+        unsynced->start_index = is_same_run || logged_index == UINT64_MAX ? unsynced->logged_index : 0;
+    uint64_t kept_index = MAX(unsynced->start_index, is_resumed ? logged_index : 0);
+    unsynced->reply_index = 0;
     unsynced->lost_index = kept_index < unsynced->logged_index ? kept_index + 1 : 0;
     unsynced->is_resumed = is_resumed;
 }

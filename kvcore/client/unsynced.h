@@ -33,7 +33,7 @@ struct unsynced_request {
 struct unsynced_write {
     uint64_t id, number;
     uint64_t version; /* UINT64_MAX if the reply had none; 0 if the entry has no write */
-    uint64_t index;   /* unsynced.logged_index at the reply */
+    uint64_t index;   /* from the notification `logged`, or 0 */
 };
 
 struct unsynced_table {
@@ -53,6 +53,8 @@ struct unsynced {
     uint64_t max_version;  /* the highest known version of a write since the last loss */
     uint64_t write_epoch;  /* of the last write; `hello` may report a later one before its first record is logged */
     uint64_t logged_index; /* the highest index in a notification `logged` */
+    uint64_t reply_index;  /* the index for the next reply, or 0 */
+    uint64_t start_index;  /* `logged_index` when the session started; a node with the session has that write */
     uint64_t lost_index;   /* the node lacks the session's writes from this index on; 0 if none, or once reported */
     bool is_resumed;       /* if false, the node may only have discarded the session */
 };

@@ -43,9 +43,9 @@
  * `simulate_cluster --bugs` prints new seeds. */
 #define CLUSTER_BUG_LIST(X)                                                                                            \
     X(REPLIES_EARLY, 52, "a client gets its reply before the record is committed")                                     \
-    X(PEER_REPLIES_EARLY, 537, "another shard gets its reply before the record is committed")                          \
+    X(PEER_REPLIES_EARLY, 713, "another shard gets its reply before the record is committed")                          \
     X(ALWAYS_SAFE, 89, "the migrator treats a freeze or an intent as committed immediately")                           \
-    X(LOSES_RECORD, 67, "a new primary lacks committed records")                                                       \
+    X(LOSES_RECORD, 83, "a new primary lacks committed records")                                                       \
     X(SWAPS_ANY_VERSION, 99, "the register accepts a swap that expects an older version")                              \
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
     X(RESENDS_WITH_NEW_ID, 9, "a write without a reply is resent under a new id")                                      \

@@ -178,6 +178,9 @@ static void unknown_session_loses_its_writes_only_at_another_process(void **stat
     assert_int_equal(lost_in_session(first, false, 0), 0);
     unsynced.synced_number = unsynced.last_number;
     unsynced_on_logged(&unsynced, 104);
+    write_inode(5, 0);
+    assert_int_equal(lost_in_session(first, true, 0), 1 << 5); /* the earlier session's write is intact */
+    unsynced_on_logged(&unsynced, 104);
     write_inode(4, 0);
     assert_int_equal(lost_in_session(restarted, false, 0), 1 << 3 << 8 | 1 << 4);
 }
