@@ -230,10 +230,12 @@ void channel_notify(struct channel *channel, const struct kv_request *request)
 void channel_confirm_locks(struct channel *channel)
 {
     const struct kv_request checked = {.op = KV_OP_CLAIM, .options = KV_OPT_CHECKED};
-    channel->lost_session = false;
+    channel->lost_session = channel->may_have_lost_state = false;
     if (channel->link.machine.session.capabilities & PEER_FENCING)
         channel_notify(channel, &checked);
 }
+
+bool channel_may_have_lost_state(const struct channel *channel) { return channel->may_have_lost_state; }
 
 void channel_recalled(struct channel *channel, uint64_t recall_seq)
 {
@@ -293,6 +295,7 @@ static void on_up(struct primary_conn *link)
         pending_server_restarted(&channel->table);
         schedule_callbacks(channel);
     }
+    channel->may_have_lost_state |= channel->lost_session || session->locks_unchecked;
     channel->ever_up = true;
     channel->table.resumable = link->machine.options.resumable == RESUMABLE_ALWAYS || session->key;
     if (session->restarted) {

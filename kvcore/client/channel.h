@@ -49,6 +49,7 @@ struct backend *channel_backend(struct channel *channel);
 void channel_recalled(struct channel *channel, uint64_t recall_seq);
 void channel_notify(struct channel *channel, const struct kv_request *request);
 void channel_confirm_locks(struct channel *channel);
+bool channel_may_have_lost_state(const struct channel *channel);
 void channel_check_lease(struct channel *channel);
 uint64_t channel_read_bytes_max(const struct channel *channel);
 void channel_set_root(struct channel *channel, uint64_t id);

@@ -41,7 +41,9 @@ struct channel {
     bool is_routed;      /* under a router, whose caller may still hold leases from other channels */
     bool has_locked;     /* see channel_monitor_locks */
     bool lost_session;   /* the node had lost the session, and the caller has not confirmed its locks since */
-    bool aborted;        /* channel_abort was called */
+    /* See client_may_have_lost_state. */
+    bool may_have_lost_state;
+    bool aborted; /* channel_abort was called */
     bool closing;
     int down_code; /* error of the last failed attempt or broken connection */
     int rejected;  /* error that fails every request until a later attempt succeeds, or 0 */

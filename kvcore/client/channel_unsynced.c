@@ -43,7 +43,8 @@ void channel_check_verifier(struct channel *channel, bool is_new)
     if (is_new)
         unsynced_on_session(&channel->unsynced, &machine->server, session->resumed,
                             session->capabilities & PEER_LOGGED ? session->logged_index : UINT64_MAX);
-    unsynced_on_hello(&channel->unsynced, &machine->server, is_new, on_write_loss, channel);
+    channel->may_have_lost_state |=
+        unsynced_on_hello(&channel->unsynced, &machine->server, is_new, on_write_loss, channel);
 }
 
 /* After an error, the next write starts another sync. */

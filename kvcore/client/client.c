@@ -148,6 +148,15 @@ void client_confirm_locks(struct client *client)
             channel_confirm_locks(conn->channel);
 }
 
+bool client_may_have_lost_state(const struct client *client)
+{
+    const struct shard_channel *conn;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (!conn->closing && channel_may_have_lost_state(conn->channel))
+            return true;
+    return false;
+}
+
 void client_check_lease(struct client *client)
 {
     const struct shard_channel *conn;

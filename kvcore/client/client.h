@@ -160,6 +160,9 @@ int client_report_inuse(struct client *client, const struct kv_request *report);
 /* Reports to all connected shards that the caller has checked each of its locks since the last on_connect. Until then,
  * a shard at which the session has lost a lock rejects all its lock reclaims after a restart or failover. */
 void client_confirm_locks(struct client *client);
+/* For a client without leases: returns whether a shard has reported, since client_confirm_locks, that it may have lost
+ * data, the session, or one of its locks. */
+bool client_may_have_lost_state(const struct client *client);
 
 /* Ends the leases if they have expired. Call this before serving from a cache, because the client's own timer may be
  * late if the process was stopped or the machine is busy. */

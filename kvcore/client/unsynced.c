@@ -245,7 +245,7 @@ static uint64_t take_lost_index(struct unsynced *unsynced, const struct identity
     return index;
 }
 
-void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
+bool unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
                        void (*on_loss)(void *user, uint64_t id, bool is_unverified), void *user)
 {
     const struct unsynced_table tables[] = {unsynced->newer, unsynced->older, {&unsynced->untracked, .capacity = 1}};
@@ -267,4 +267,5 @@ void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, b
             on_loss(user, write->id, !lost);
         }
     unsynced->node = *node;
+    return has_loss || lost_index;
 }

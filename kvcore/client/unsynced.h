@@ -85,8 +85,9 @@ void unsynced_on_session(struct unsynced *unsynced, const struct identity *node,
 static inline bool unsynced_awaits_lease(const struct unsynced *unsynced) { return unsynced->lost_index; }
 
 /* Call this with each reply to `hello`; `is_new` is true for a new connection. Calls on_loss once for each inode with a
- * write that may be lost, and forgets that write. See client_options.on_write_loss. */
-void unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
+ * write that may be lost, and forgets that write. See client_options.on_write_loss. Returns whether the shard may have
+ * lost writes of any client. */
+bool unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
                        void (*on_loss)(void *user, uint64_t id, bool is_unverified), void *user);
 
 #endif

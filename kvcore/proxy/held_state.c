@@ -29,7 +29,6 @@ struct held_state {
     struct buf unchecked;               /* the ids that the current check has yet to probe */
     struct held_probe probes[PROBES_MAX];
     bool is_check_due, has_check_failed;
-    bool is_stall; /* the doubt is only about an unresponsive primary, so the sessions are unchanged */
     uv_timer_t check_timer;
     uv_timer_t monitor_timer; /* active while the record has locks */
     uv_timer_t loss_timer;    /* active while the state is in doubt */
@@ -204,7 +203,7 @@ void held_state_end(struct held_state *state, struct held_request *held, const s
         add_hold(state, op == KV_OP_TMPFILE ? reply->attr.id : reply->uint);
     if (state->locker.count && !uv_is_active((uv_handle_t *)&state->monitor_timer))
         uv_timer_start(&state->monitor_timer, on_monitor_timer, MONITOR_INTERVAL_MS, MONITOR_INTERVAL_MS);
-    /* A client may delete a file instead of unlocking it. After a reconnect, that would look like a loss of data. */
+    /* A client may delete a file instead of unlocking it. The check removes that lock from the record. */
     if (state->locker.count && (op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RENAME))
         schedule_check(state, state->locker.count * PRUNE_DELAY_MS_PER_LOCK);
     *held = (struct held_request){0};
@@ -227,6 +226,8 @@ static void send_probe(struct held_state *state, struct held_probe *probe, uint6
     locks_each(&state->locks, id, take_first_lock, &request);
     if (request.op == KV_OP_STAT && !id_shard_map_find(&state->holds, id))
         return;
+    if (request.op == KV_OP_LOCK) /* otherwise a deleted file causes a search, which waits for all shards */
+        request.options |= KV_OPT_LOCKED;
     *probe = (struct held_probe){{.on_reply = on_probe_reply, .no_deadline = true}, state, id, state->changes};
     if (backend_submit(client_backend(state->client), &request, &probe->call)) {
         probe->id = 0;
@@ -273,6 +274,14 @@ static void advance_check(struct held_state *state)
         schedule_check(state, 0);
 }
 
+/* Returns whether a probe's error means a plain deletion. -ENOENT proves one. -ESTALE can also mean that a shard has
+ * lost the file, or that another client got the lock and then deleted the file. */
+static bool is_deleted(const struct held_state *state, int error)
+{
+    bool may_be_lost = held_state_is_in_doubt(state) && client_may_have_lost_state(state->client);
+    return error == -ENOENT || (error == -ESTALE && !may_be_lost);
+}
+
 static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     struct held_probe *probe = (struct held_probe *)call;
@@ -286,7 +295,7 @@ static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply)
     } else if (reply->error == KV_LOCKLOST && !state->is_ambiguous) {
         lose(state, "the store has released a lock");
         return;
-    } else if (reply->error == -ESTALE && (!held_state_is_in_doubt(state) || state->is_stall)) {
+    } else if (is_deleted(state, reply->error)) {
         locks_clear_inode(&state->locks, id);
         remove_hold(state, id);
     } else {
@@ -319,13 +328,13 @@ static void on_check_timer(uv_timer_t *timer)
 
 static void begin_doubt(struct held_state *state)
 {
-    state->is_stall = false;
     if (has_ended(state) || held_state_is_in_doubt(state) || (!state->locker.count && !state->holds.count))
         return;
     uv_timer_start(&state->loss_timer, on_loss_timer, (uint64_t)resume_ms(state) / 2, 0);
     state->events->on_doubt(state->user);
 }
 
+/* Covers all shards, because another client may have renamed a locked file to any of them. */
 static bool has_suspect_primary(const struct held_state *state)
 {
     const struct slot_map *map = client_map(state->client);
@@ -347,7 +356,6 @@ static void on_monitor_timer(uv_timer_t *timer)
     } else if (!held_state_is_in_doubt(state) && has_suspect_primary(state) && resume_ms(state)) {
         schedule_check(state, 0);
         begin_doubt(state);
-        state->is_stall = true;
     }
 }
 

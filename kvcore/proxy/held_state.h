@@ -4,6 +4,7 @@
  * When a connection to any shard breaks, the state is in doubt until a probe of each inode has succeeded. A probe waits
  * only for the inode's own shard. The state counts as lost if a probe fails, or if the doubt lasts for half of the time
  * for which the nodes keep a disconnected session's locks. An unresponsive primary also puts locks in doubt.
+ * The deletion of a locked file is not a loss.
  *
  * Rejected: a tunnel for such a client. A tunnel reaches only one shard, and leaves the reclaim to the client.
  */

@@ -116,11 +116,16 @@ start_three() { start_node a && start_node b && start_node c; }
     check killed_holder "kv://$(address_of a)"
 }
 
-# keeps_state DIRECTORY COMMAND...: a thin client's locks and unlinked files in the directory survive the command.
-keeps_state() {
-    check keeps_state "$1" "$T/held" 3>&- &
+# start_holder CHECK ARGUMENT...: runs the check in the background until release_lock, and waits for its locks.
+start_holder() {
+    check "$@" "$T/held" 3>&- &
     HOLDER=$!
     wait_until test -e "$T/held"
+}
+
+# keeps_state DIRECTORY COMMAND...: a thin client's locks and unlinked files in the directory survive the command.
+keeps_state() {
+    start_holder keeps_state "$1"
     "${@:2}"
     release_lock
 }
@@ -147,13 +152,82 @@ keeps_state() {
     keeps_state "$(key_of 2 d)" kill_shard 3
 }
 
+# survives_deletion DIRECTORY SHARD COMMAND...: a thin client that has also used that shard, and has a lock on a deleted
+# file, stays connected. The deletion bypasses the proxy, which notices it only in the check that the command causes.
+survives_deletion() {
+    start_holder holds_two_locks "$1" "$(key_of "$2")"
+    kv del "$1/deleted"
+    "${@:3}"
+    release_lock
+}
+
+lock_requests() { on "$1" --json info --node | jq .calls.lock; }
+
+has_lock_requests() { [ "$(lock_requests "$1")" -ge "$2" ]; }
+
+# await_probes NODE COUNT COMMAND...: runs the command, and waits until the proxy has tested COUNT locks at the node.
+await_probes() {
+    local before
+    before=$(lock_requests "$1")
+    "${@:3}"
+    wait_until has_lock_requests "$1" $((before + $2))
+}
+
+@test "a lock on a deleted file is not lost in a switchover" {
+    is_long
+    start_cluster 2 1 --lease 30s
+    start_proxy p "$KV_STORE"
+    survives_deletion "$(key_of 1 a)" 2 wait_until kv sentinel failover 2
+    survives_deletion "$(key_of 1 b)" 2 wait_until kv sentinel failover 1
+}
+
+@test "a lock on a deleted file is not lost if another shard stalls, dies, or is down when the slot map changes" {
+    is_long
+    start_cluster 3 1 --lease 30s
+    start_proxy p "kv://$(address_of n1a)"
+    local dir
+    dir=$(key_of 1)
+    # The third probe belongs to a second check, so the first check has not waited for the stalled shard.
+    survives_deletion "$dir/stall" 3 await_probes n1a 3 kill -STOP "${NODE_PID[n3a]}" "${NODE_PID[n3b]}"
+    kill -CONT "${NODE_PID[n3a]}" "${NODE_PID[n3b]}"
+    survives_deletion "$dir/death" 3 await_probes n1a 1 kill_shard 3
+    survives_deletion "$dir/map" 2 await_probes n1a 1 move_key "$(key_of 2)" 1
+}
+
+@test "the holder of a deleted file is disconnected if its session was killed or has expired, or data may be lost" {
+    is_long
+    tolerate_stalls
+    start_node_and_proxy
+    # The proxy is stopped, so that it cannot notice the deletion before the fault.
+    delete_before() {
+        start_holder is_disconnected job
+        kill -STOP "${NODE_PID[p]}"
+        on a del job
+        "$@"
+        kill -CONT "${NODE_PID[p]}"
+        release_lock
+    }
+    kill_session() { on a clients --kill "$(on a --json clients | jq '.[] | select(.locks == 1).session')"; }
+    expire_session() {
+        stop_node a
+        start_node a --lease 1s
+        wait_until info_field_is a sessions expected 0
+    }
+    force_promotion() { kill_node a && on b promote --force; }
+    delete_before kill_session
+    delete_before expire_session
+    stop_node a
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    delete_before force_promotion
+}
+
 @test "a lock stays exclusive while clients compete for it during switchovers" {
     is_long
     start_cluster 2 1
     start_proxy p "$KV_STORE"
-    check compete "$(key_of 1)" "$T/held" 3>&- &
-    HOLDER=$!
-    wait_until test -e "$T/held"
+    start_holder compete "$(key_of 1)"
     for shard in 1 2 1 1 2 1 1 1; do wait_until kv sentinel failover $shard; done
     release_lock
 }
@@ -210,11 +284,7 @@ counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
 }
 
 # hold_lock KEY: starts a thin client that holds the lock until release_lock.
-hold_lock() {
-    check holds_lock "$1" "$T/held" 3>&- &
-    HOLDER=$!
-    wait_until test -e "$T/held"
-}
+hold_lock() { start_holder holds_lock "$1"; }
 
 release_lock() { rm "$T/held" && wait "$HOLDER"; }
 

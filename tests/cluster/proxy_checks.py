@@ -24,6 +24,13 @@ def until(condition):
         time.sleep(0.005)
 
 
+def pause(held_file):
+    """Creates the file, and waits until the test removes it."""
+    open(held_file, "w").close()
+    while os.path.exists(held_file):
+        time.sleep(0.01)
+
+
 def proxy_stat(s, name):
     return s.call("info", "proxy")["proxy"][name]
 
@@ -215,9 +222,7 @@ def check_keeps_state(address, directory, held_file):
     files = [s.call("tmpfile", directory)[0], s.call("unlink", unlinked, {"hold": True})]
     s.call("release", s.call("tmpfile", directory)[0])
     before = [rival.call("getlock", ranges, {"kind": "ofd", "offset": at, "length": 1}) for at in (9, 10, 15)]
-    open(held_file, "w").close()
-    while os.path.exists(held_file):
-        time.sleep(0.01)
+    pause(held_file)
     rival.expect_error("EAGAIN", "", "lock", whole, {"shared": True})
     rival.call("lock", freed)
     assert before == [rival.call("getlock", ranges, {"kind": "ofd", "offset": at, "length": 1}) for at in (9, 10, 15)]
@@ -225,6 +230,26 @@ def check_keeps_state(address, directory, held_file):
         s.call("stat", file)
     s.call("unlock", whole)
     rival.call("lock", whole)
+
+
+def check_holds_two_locks(address, directory, other_key, held_file):
+    """Locks the files `kept` and `deleted`, and expects to have the first lock after the pause."""
+    s = RawClient(address)
+    for name in "kept", "deleted":
+        s.call("set", f"{directory}/{name}", "")
+        s.call("lock", f"{directory}/{name}")
+    s.call("exists", other_key)  # waits until the dedicated session is connected to that shard
+    pause(held_file)
+    for _ in range(2):  # the first request may precede the proxy's check
+        s.call("stat", f"{directory}/kept", {"locked": True})
+
+
+def check_is_disconnected(address, key, held_file):
+    s = RawClient(address)
+    s.call("set", key, "")
+    s.call("lock", key)
+    pause(held_file)
+    assert s.receive() is None
 
 
 def check_compete(address, key, held_file):

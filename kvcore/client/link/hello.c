@@ -77,6 +77,7 @@ static struct link_session decode_session(const struct kv_reply *raw)
                                    .cache_lease_ms = (int64_t)number_of(raw, "cache_lease_ms", LEASE_MS_MAX),
                                    .resume_ms = (int64_t)number_of(raw, "resume_ms", LEASE_MS_MAX),
                                    .time_ms = (int64_t)number_of(raw, "time_ms", INT64_MAX / 2),
+                                   .locks_unchecked = number_of(raw, "unchecked", 1),
                                    .resumed = number_of(raw, "resumed", 1),
                                    .restarted = number_of(raw, "restarted", 1)};
     for (size_t i = 0; i < sizeof capabilities / sizeof *capabilities; i++)

@@ -50,6 +50,7 @@ struct link_session {
     unsigned capabilities;  /* PEER_* */
     bool resumed;           /* the node has resumed the session */
     bool restarted;         /* with `resumed`: the node has restarted since the last connection */
+    bool locks_unchecked;   /* without leases: the session has expired or lost a lock since its last check */
     int64_t resume_ms;      /* without leases: how long the session keeps its locks while disconnected; 0 if unknown */
 };
 

@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/migrate/rename_tree.h"
+#include "kvcore/store/session/fencing.h"
 #include "kvcore/store/state/effective_perm.h"
 
 enum { PASSES = 0, PARKS = 1 }; /* or a negative error */
@@ -549,6 +550,7 @@ static int check_request(struct exec *exec)
             return PASSES;
         return check_root_as_slot_zero(exec);
     case KV_OP_LOCK:
+        return fencing_tests_freed_inode(exec) ? PASSES : check_root_as_slot_zero(exec);
     case KV_OP_GETLOCK:
         return check_root_as_slot_zero(exec);
     case KV_OP_STAT: /* a client that searches for an inode must know every shard to which it may have migrated */

@@ -8,6 +8,7 @@
 #include "kvcore/store/exec/permission.h"
 #include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/migrate/slot_check.h"
+#include "kvcore/store/session/fencing.h"
 #include "kvcore/store/state/effective_perm.h"
 
 /* --- required permissions --- */
@@ -467,7 +468,8 @@ int authz_check(struct exec *exec)
     if (rule.node == PERM_NONE)
         return kv_reply_fail(exec->reply, -EACCES, "%s: this operation needs the permission %s", info->name,
                              observation_needed_permission(request));
-    if ((request->op == KV_OP_UNLOCK && is_own_lock(exec)) || (request->op == KV_OP_LOCKS && lists_all_locks(exec)))
+    if ((request->op == KV_OP_UNLOCK && is_own_lock(exec)) || (request->op == KV_OP_LOCKS && lists_all_locks(exec)) ||
+        (request->op == KV_OP_LOCK && fencing_tests_freed_inode(exec)))
         return 0;
     if (is_left_to_slot_check(exec)) {
         exec->authz.needs_recheck = true;

@@ -483,6 +483,8 @@ int exec_HELLO(struct exec *exec)
         add_verifier_fields(&fields, store, resumable);
     if (resumable && !leases)
         fields_number(&fields, "resume_ms", (uint64_t)store_lease_ms(store));
+    if (resumable && !leases && resumable->locks_unchecked)
+        fields_number(&fields, "unchecked", 1);
     if (leases) {
         fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
         if (coherence->cache_lease_ms && coherence->cache_lease_ms < coherence->lease_ms)

@@ -22,9 +22,21 @@ static int check_id(struct exec *exec, uint64_t id)
     return locks_is_held_by(&exec->store->locks, id, &exec->session->locker) ? 0 : fail_as_lost(exec);
 }
 
+bool fencing_tests_freed_inode(const struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    return request->options & KV_OPT_LOCKED && request->options & KV_OPT_RECLAIM && request->inode.kind == KV_REF_ID &&
+           !tree_find(exec->tree, request->inode.id) &&
+           locks_is_held_by(&exec->store->locks, request->inode.id, &exec->session->locker);
+}
+
 int fencing_check(struct exec *exec)
 {
     struct inode *inode;
+    if (fencing_tests_freed_inode(exec)) {
+        exec_record_read_all(exec); /* a failover could undo an uncommitted deletion */
+        return kv_reply_fail(exec->reply, -ENOENT, "lock: the locked file has been deleted");
+    }
     int rc = exec_find_inode(exec, locked_ref(exec->request), &inode);
     return rc < 0 ? rc : check_id(exec, inode->id);
 }

@@ -33,8 +33,11 @@
 #include "kvcore/store/exec/exec.h"
 
 /* Checks a request that has the option `locked`. Returns KV_LOCKLOST if the session has no lock on the file, or the
- * error of the lookup. */
+ * error of the lookup, which is -ENOENT if fencing_tests_freed_inode is true. */
 int fencing_check(struct exec *exec);
+/* Returns whether the request has `locked` and `reclaim`, and names a freed inode on which the session has a lock.
+ * That file was deleted here, because a migration would have removed the lock. */
+bool fencing_tests_freed_inode(const struct exec *exec);
 /* Call this when such a request is denied with -EACCES. Replaces the error by KV_LOCKLOST if the session has no
  * lock. */
 void fencing_explain_denial(struct exec *exec);

@@ -296,6 +296,9 @@ static void rename_to_a_hidden_key_revokes_access_immediately(void **state)
     assert_true(bytes_for(mount));
     EXPECT(0, mount, KEEP, .ticket = 1);
     store_release_unused(&env.store);
+    EXPECT(-ENOENT, mount, LOCK, ID(file), .options = KV_OPT_RECLAIM | KV_OPT_LOCKED);
+    EXPECT(-ESTALE, mount, LOCK, ID(file), .options = KV_OPT_RECLAIM);
+    EXPECT(-ESTALE, al, LOCK, ID(file), .options = KV_OPT_RECLAIM | KV_OPT_LOCKED);
     EXPECT(0, mount, UNLOCK, ID(file));
     assert_int_equal(mount->locker.count, 0);
 }
