@@ -62,9 +62,10 @@ static unsigned add_reply(struct inode_state *state, enum inode_reply_state repl
     state->writer = event->thread;
     state->reply_sets_size = event->kind == INODE_SET;
     state->reply_keeps_size = event->keeps_size;
-    state->reply_bytes = state->reply_sets_size ? event->attr->size : event->end;
-    if (state->is_file)
+    if (state->is_file) {
+        state->reply_bytes = state->reply_sets_size ? event->attr->size : event->end;
         state->read_pages = 0;
+    }
     if (reply == REPLY_OVERTAKEN)
         overtake_reply(state);
     return INODE_REPLY;
@@ -228,6 +229,11 @@ static void on_listing_requested(struct inode_state *state, const struct inode_e
 static unsigned on_listed(struct inode_state *state, const struct inode_event *event)
 {
     unsigned results = event->is_last ? add_contents(state) : 0;
+    if (event->is_last) {
+        state->has_partial_listing = state->completer;
+        if (!state->completer)
+            state->completer = event->thread ? event->thread : UINT32_MAX;
+    }
     state->listings -= event->is_last && state->listings;
     state->listers &= ~((uint32_t)event->is_last << event->thread % 32);
     if (!state->suspect_listings)
@@ -247,7 +253,9 @@ static unsigned on_listed(struct inode_state *state, const struct inode_event *e
  * A later listing must not continue in the pages of one that is in progress. */
 static unsigned on_name_changed(struct inode_state *state, uint32_t thread)
 {
-    return (take_other_readers(state, thread) ? INODE_INVALIDATE : 0) | (state->listings ? INODE_DROP_LISTING : 0);
+    bool is_partial = state->listings || state->has_partial_listing;
+    state->has_partial_listing = false;
+    return (take_other_readers(state, thread) ? INODE_INVALIDATE : 0) | (is_partial ? INODE_DROP_LISTING : 0);
 }
 
 static unsigned handle_event(struct inode_state *state, const struct inode_event *event)
@@ -296,6 +304,9 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         break;
     case INODE_REPAIRED:
         on_repaired(state, event->parts);
+        break;
+    case INODE_LISTING_MISSED:
+        state->completer = 0;
         break;
     case INODE_LISTING_REQUESTED:
         on_listing_requested(state, event);

@@ -30,6 +30,9 @@
  * 7. On a mount of a server, it also drops all pages for the mtime of its own write. So it is made to discard the
  *    replies for a large open file, until the additional getattrs have cost about as much as reading the file again.
  * 8. It splits a write after a partly written first page that is not cached, and keeps the lock between the parts.
+ * 9. An empty READDIR reply marks the cached listing as complete whenever its thread resumes, even if the cache has
+ *    been reset and refilled from older replies since. Only a complete cache is reset. So after one empty reply, no
+ *    other is sent until that thread has resumed and a new listing has missed the cache.
  */
 #ifndef KV_FSD_CACHE_INODE_STATE_H
 #define KV_FSD_CACHE_INODE_STATE_H
@@ -69,7 +72,10 @@ enum __attribute__((packed)) inode_reply_state {
 /* Only inode_state_step changes this. A zeroed struct describes an inode that the kernel does not have yet. */
 struct inode_state {
     uint64_t version, bytes; /* from the newest reply */
-    uint64_t reply_bytes;    /* the size that the last unchecked reply sets, or to which it raises a smaller size */
+    union {
+        uint64_t reply_bytes; /* the size that a file's last unchecked reply sets, or to which it raises the size */
+        uint32_t completer;   /* the thread of the empty reply (rule 9); 0 for none, UINT32_MAX if unknown */
+    };
     uint32_t perm_hash, mtime_hash;
     uint32_t writer; /* the thread of the last unchecked reply, or 0 if unknown */
     /* The thread that has fetched a directory's attributes, or read a file's pages, since this mount's last change; 0
@@ -90,7 +96,8 @@ struct inode_state {
     bool is_appending : 1;     /* the rest of a split append may follow (rule 8) */
     bool has_direct_write : 1; /* a write is in flight whose data is not in the cached pages */
     bool is_file : 1;
-    bool has_valid_version : 1; /* the store cannot have lost the write of `version`, and reused that number */
+    bool has_partial_listing : 1; /* the last listing has ended without completing the kernel's cache */
+    bool has_valid_version : 1;   /* the store cannot have lost the write of `version`, and reused that number */
     bool is_leased : 1; /* the mount would have learned of any change by another client since the newest reply */
 };
 
@@ -111,6 +118,7 @@ enum inode_event_kind {
     INODE_REPAIRED,          /* `parts` are current; INODE_NEW_CONTENTS means that pages have come since the drop */
     INODE_LISTING_REQUESTED, /* `thread` requests the page of a listing at `start` */
     INODE_LISTED,            /* the kernel gets a page of a listing; the last is empty or an error */
+    INODE_LISTING_MISSED,    /* a new listing has missed the kernel's cache, and `completer` has resumed */
     INODE_NAME_CHANGED,      /* `thread` has changed a name in the directory */
 };
 

@@ -10,6 +10,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/contended_dirs.h"
 #include "fsd/control/control_files.h"
+#include "fsd/host/inode_probe.h"
 #include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -95,6 +96,27 @@ static void record_listing(const struct fs_call *call, const struct inode_event 
     attr_barrier_record(call->fs->barrier, call->id, event);
 }
 
+/* A thread stays runnable from its reply until it has applied that reply (rule 9 in inode_state.h). */
+static bool has_completer_resumed(const struct fs_call *call)
+{
+    const struct attr_barrier *barrier = call->fs->barrier;
+    pid_t completer = (pid_t)attr_barrier_state(barrier, call->id)->completer;
+    for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
+        if (wait->attr.id == call->id && wait->kind == ATTR_WAIT_STEP)
+            return false; /* the reply has not been sent yet */
+    return completer <= 0 || completer == call->req->caller.pid || inode_probe_thread_state(completer) != 'R';
+}
+
+/* A reply that is too short for an entry ends the program's listing, but does not complete the kernel's cache. */
+static void reply_end(const struct fs_call *call)
+{
+    static const char padding[8];
+    if (attr_barrier_state(call->fs->barrier, call->id)->has_partial_listing)
+        kernel_reply_data(call->req, padding, sizeof padding);
+    else
+        fs_reply_listing_end(call->req, call->id);
+}
+
 static const struct kv_request *finish_readdir(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
@@ -112,7 +134,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     }
     if (is_last) {
         contended_dirs_on_end(fs, call->id, call->offset > COOKIE_DOT_DOT ? call->offset : 0);
-        fs_reply_listing_end(call->req, call->id);
+        reply_end(call);
         return NULL;
     }
     struct readdir_buffer listing = {fs->scratch.data, 0, call->size, call->req->opcode == FUSE_READDIRPLUS,
@@ -149,6 +171,8 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
     const struct inode_event requested = {
         .kind = INODE_LISTING_REQUESTED, .thread = (uint32_t)req->caller.pid, .start = call->offset};
     record_listing(call, &requested);
+    if (!offset && has_completer_resumed(call))
+        attr_barrier_note(call->fs->barrier, call->id, INODE_LISTING_MISSED);
     size_t limit = size / (plus ? PLUS_BYTES_MIN : ENTRY_BYTES_MIN) + 1;
     if (limit < PAGE_ENTRIES_MIN)
         limit = PAGE_ENTRIES_MIN;

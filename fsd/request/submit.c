@@ -13,6 +13,10 @@
 
 #include <stdlib.h>
 
+enum { NOTIFIER_CHECK_MS = 5 };
+
+static void on_deadline(uv_timer_t *timer);
+
 static void clear_deadline(struct fs_call *call)
 {
     struct fs_deadlines *deadlines = &call->fs->deadlines;
@@ -303,6 +307,30 @@ static void abort_call(struct fs_call *call, int code)
     }
 }
 
+static bool awaits_briefly(const struct fs_call *call) { return call->deadline_ms && !call->end_code; }
+
+static void schedule_notifier_check(struct fs *fs)
+{
+    if (uv_timer_get_due_in(&fs->deadlines.timer) > NOTIFIER_CHECK_MS)
+        uv_timer_start(&fs->deadlines.timer, on_deadline, NOTIFIER_CHECK_MS, 0);
+}
+
+/* Any dentry notification may block on a directory whose holder waits for a write. That includes those queued after
+ * the write's own notification, because the write waits until the queue is empty. */
+static void check_notifier(struct fs *fs, int64_t now_ms)
+{
+    for (const struct fs_call *call = fs->calls.awaiting; call; call = call->next_awaiting) {
+        if (!awaits_briefly(call))
+            continue;
+        int64_t waited_ms = now_ms - (call->deadline_ms - FS_GRACE_MS);
+        if (waited_ms >= NOTIFIER_CHECK_MS && fs->notifier->unsent_entries) {
+            fs_on_notifier_stuck(fs, fs->notifier->queued_entries);
+            return;
+        }
+        schedule_notifier_check(fs);
+    }
+}
+
 bool fs_await_kernel_briefly(struct fs_call *call)
 {
     if (notifier_sent_seq(call->fs->notifier) < call->fs->calls.stuck_seq) {
@@ -313,6 +341,7 @@ bool fs_await_kernel_briefly(struct fs_call *call)
     clear_deadline(call);
     kernel_request_set_interrupt(call->req, NULL, NULL); /* the write has been applied */
     fs_set_deadline(call, 0);
+    schedule_notifier_check(call->fs);
     return true;
 }
 
@@ -321,7 +350,7 @@ void fs_on_notifier_stuck(struct fs *fs, uint64_t seq)
     fs->calls.stuck_seq = seq;
     for (struct fs_call *call = fs->calls.awaiting, *next; call; call = next) {
         next = call->next_awaiting;
-        if (call->deadline_ms && !call->end_code)
+        if (awaits_briefly(call))
             abort_call(call, 0);
     }
 }
@@ -368,8 +397,10 @@ static void on_deadline(uv_timer_t *timer)
         else
             abort_call(call, call->end_code);
     }
-    if (deadlines->first)
-        uv_timer_start(timer, on_deadline, (uint64_t)(deadlines->first->deadline_ms - now_ms), 0);
+    if (!deadlines->first)
+        return;
+    uv_timer_start(timer, on_deadline, (uint64_t)(deadlines->first->deadline_ms - now_ms), 0);
+    check_notifier(deadlines->first->fs, now_ms);
 }
 
 static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_finish *finish, uint64_t id)

@@ -197,6 +197,17 @@ PY
     wait_until is_cached
 }
 
+@test "overlapping listings all end without an error, and leave the listing cached" {
+    two_mounts 600s
+    mkdir -p "$A"/dir/{a,b,c}
+    is 'abc abc abc' python3 -c 'import os, sys
+streams = [os.scandir(sys.argv[1]) for _ in range(3)]
+firsts = [next(stream) for stream in streams]
+print(*("".join(sorted(e.name for e in [first, *rest])) for first, rest in zip(firsts, streams)))' "$B/dir"
+    is_cached() { [ "$(cost_of "$B" ls "$B/dir")" -eq 0 ]; }
+    wait_until is_cached
+}
+
 @test "after the loss of its leases, a mount keeps the pages of unchanged files only" {
     two_mounts 1s
     local daemon holder shown reads

@@ -22,6 +22,7 @@ struct fiber {
     bool is_program;
     bool is_in_path_walk;
     bool stalls_revalidation; /* while set, the fiber does not apply the revalidation of a file's name */
+    void (*on_readdir_reply)(uint64_t offset); /* if set, runs before the fiber applies that reply */
 };
 
 /* A read-write lock. As in the kernel, a waiting writer blocks new readers. */

@@ -77,6 +77,8 @@ unsigned __wrap_inode_state_step(struct inode_state *state, const struct inode_e
         state->reply = REPLY_APPLIED;
     if (run_has_bug(BUG_SECOND_LISTING) && event->kind == INODE_LISTING_REQUESTED && !event->start)
         state->contents = PART_ABSENT;
+    if (run_has_bug(BUG_SECOND_END) && event->kind == INODE_LISTED)
+        state->completer = 0;
     return results;
 }
 

@@ -180,7 +180,7 @@ static void run_kvfs(void *server)
     const char *mode = !server ? "persistence=none" : host->buffers_writes ? "writeback" : "rw";
     if (mount_run.options.workload == WORKLOAD_LAZY_TIMES)
         mode = "lazydirtimes";
-    bool is_old = run_one_in(4);
+    bool is_old = run_one_in(4) || mount_run.options.workload == WORKLOAD_SCRIPTED;
     char *options = strdup(run_format("%s%s%s", mode, server && !host->has_cache_lease ? ",longlease" : "",
                                       !is_old && run_one_in(5) ? ",direct_io" : ""));
     char *argv[] = {"kvfs", store, strdup(run_format("/nonexistent/%c", host->name)), "-f", "-o", options, NULL};

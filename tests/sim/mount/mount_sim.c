@@ -5,6 +5,7 @@
 #include "tests/sim/mount/mount_power.h"
 #include "tests/sim/mount/mount_programs.h"
 #include "tests/sim/mount/mount_run.h"
+#include "tests/sim/mount/mount_scripted.h"
 
 #include <fcntl.h>
 #include <ftw.h>
@@ -48,6 +49,8 @@ static void run_child(const struct mount_options *options, const char *dir, uint
         cache_lease_run();
     else if (options->workload == WORKLOAD_LAZY_TIMES)
         lazy_times_run();
+    else if (options->workload == WORKLOAD_SCRIPTED)
+        scripted_run();
     else
         programs_run();
     run_exit();

@@ -36,7 +36,8 @@
     X(CACHE_LEASE, "cache-lease") /* see mount_cache_lease.h; always has a server */                                   \
     X(LAZY_TIMES, "lazy-times")   /* see mount_lazy_times.h; always has a server */                                    \
     X(POWER, "power")             /* see mount_power.h; always has a server */                                         \
-    X(MIXED, "mixed")             /* most of the above, with broken connections */
+    X(MIXED, "mixed")             /* most of the above, with broken connections */                                     \
+    X(SCRIPTED, "scripted")       /* see mount_scripted.h; always has a server */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
 #define MOUNT_SETTING_LIST(X)                                                                                          \
@@ -86,6 +87,8 @@
     X(OLD_DIR_REPLY, "old-dir-reply")   /* a local create or unlink lets older attributes of its directory apply */    \
     X(OVERTAKEN_LISTING, "overtaken-listing") /* a change during a listing is ignored */                               \
     X(SECOND_LISTING, "second-listing")       /* the start of a listing clears the mark of a stale one */              \
+    X(SECOND_END, "second-end")               /* every listing ends with an empty reply */                             \
+    X(STUCK_NOTIFIER, "stuck-notifier")       /* a direct write waits for the notifier until its deadline */           \
     X(RESIZING_SETATTR, "resizing-setattr")   /* the reply to a setattr or link does not wait for the size */          \
     X(PREEMPTED_SETATTR, "preempted-setattr") /* a worker stores a size before such a reply is applied */              \
     X(FAILED_READ, "failed-read")             /* a READ with a slow worker fails, as in a deadlock with a write */     \

@@ -19,6 +19,8 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_SLOW_STAT, SETTING_EMBEDDED, BUG_OLD_DIR_REPLY, VIOLATION_ATTRS},
     {1, WORKLOAD_SLOW_LISTING, SETTING_ROOT, BUG_OVERTAKEN_LISTING, VIOLATION_LISTING},
     {1, WORKLOAD_SLOW_LISTING, SETTING_ROOT, BUG_SECOND_LISTING, VIOLATION_LISTING},
+    {1, WORKLOAD_SCRIPTED, SETTING_ROOT, BUG_SECOND_END, VIOLATION_LISTING},
+    {1, WORKLOAD_SCRIPTED, SETTING_ROOT, BUG_STUCK_NOTIFIER, VIOLATION_STALL},
     {1, WORKLOAD_PREEMPTED_TOUCH, SETTING_ROOT, BUG_RESIZING_SETATTR, VIOLATION_NULLS},
     {1, WORKLOAD_PREEMPTED_TOUCH, SETTING_ROOT, BUG_PREEMPTED_SETATTR, VIOLATION_BESIDE},
     {1, WORKLOAD_PREEMPTED_WORKER, SETTING_EMBEDDED, BUG_FAILED_READ, VIOLATION_SIGBUS},
@@ -91,13 +93,6 @@ static void embedded_mapping_gets_no_kept_data(void **state)
         expect_coherence((struct mount_options){seeds[i], WORKLOAD_MAPPINGS, .setting = SETTING_EMBEDDED});
 }
 
-/* The notifier waits for a rename, which waits for the write. The write's reply follows the recall's deadline. */
-static void write_does_not_wait_for_a_stuck_notifier(void **state)
-{
-    (void)state;
-    expect_coherence((struct mount_options){800072, WORKLOAD_OUTAGES, .setting = SETTING_ROOT});
-}
-
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -135,7 +130,6 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_workload_is_coherent),
         cmocka_unit_test(embedded_mapping_gets_no_kept_data),
-        cmocka_unit_test(write_does_not_wait_for_a_stuck_notifier),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
     };

@@ -84,11 +84,14 @@ static int read_daemon(struct vfs_file *file, struct vfs_listing *listing)
     int len = vfs_call(vfs, &(struct vfs_args){opcode, dir->nodeid, {BYTES_OF(in)}, page, .out_bytes = sizeof page});
     vfs_unlock_dirop(dir);
     fiber_yield("parse a listing");
+    if (fiber_self()->on_readdir_reply)
+        fiber_self()->on_readdir_reply(in.offset);
     if (len == 0 && end_of(&dir->cache.listing) == in.offset) {
         TRACE("  completes the cached listing");
         dir->cache.is_complete = vfs->has_changed = true;
     }
-    for (const char *at = page; at - page < len;) {
+    int header_bytes = is_plus ? FUSE_NAME_OFFSET_DIRENTPLUS : FUSE_NAME_OFFSET;
+    for (const char *at = page; at - page + header_bytes <= len;) {
         const struct fuse_entry_out *found = (const void *)at;
         const struct fuse_dirent *dirent = (const void *)(is_plus ? at + sizeof *found : at);
         struct vfs_dirent entry = {.id = dirent->ino, .cookie = dirent->off};

@@ -219,7 +219,23 @@ static void listing_that_starts_in_the_cache_ends_no_other(void **state)
     assert_true(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING);
     STEP(INODE_LISTING_REQUESTED, .thread = READER, .start = 5);
     STEP(INODE_LISTED, .thread = READER, .is_last = true);
+    assert_true(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING); /* the second end has not completed the cache */
     assert_false(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING);
+}
+
+static void only_one_listing_completes_the_cache(void **state)
+{
+    (void)state;
+    start(S_IFDIR);
+    STEP(INODE_LISTED, .thread = READER, .is_last = true);
+    assert_false(inode.has_partial_listing);
+    change_here(INODE_SET, 0);
+    STEP(INODE_LISTED, .thread = WRITER, .is_last = true);
+    assert_true(inode.has_partial_listing);
+    assert_int_equal(inode.completer, READER);
+    STEP(INODE_LISTING_MISSED);
+    STEP(INODE_LISTED, .thread = WRITER, .is_last = true);
+    assert_false(inode.has_partial_listing);
 }
 
 static void size_of_a_direct_write_does_not_fit_the_cached_pages(void **state)
@@ -272,6 +288,7 @@ int main(void)
         cmocka_unit_test(only_another_threads_read_of_the_page_can_overtake_a_write),
         cmocka_unit_test(change_during_an_abandoned_listing_affects_a_limited_number),
         cmocka_unit_test(listing_that_starts_in_the_cache_ends_no_other),
+        cmocka_unit_test(only_one_listing_completes_the_cache),
         cmocka_unit_test(size_of_a_direct_write_does_not_fit_the_cached_pages),
         cmocka_unit_test(changed_name_invalidates_the_replies_of_other_threads),
         cmocka_unit_test(pages_survive_new_attributes_only_with_an_old_data_version),
