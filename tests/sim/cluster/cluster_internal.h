@@ -77,6 +77,7 @@ struct primary {
     struct buf log;                    /* the uncommitted records */
     struct message_queue replies, parked;
     LIST_HEAD(, sim_conn) conns;
+    uint32_t last_msets[SIM_USERS]; /* the checksum of the last `mset` that was executed for each user */
     bool is_deposed, is_dead, is_committing, is_migrator_due;
     bool is_shrinking; /* the store may be above a new memory limit */
     bool is_full;      /* the current request has failed to free memory */
@@ -171,6 +172,7 @@ extern struct cluster_sim {
     bool spreads;       /* the operator spreads directories */
     bool contends;      /* users write the base's attributes concurrently, and the slot of its name migrates often */
     bool moves_locks;   /* users mostly lock the deep files, and rename the directories above them */
+    bool loses_msets;   /* connections often break after an `mset` */
     bool loses_replies; /* connections often break after an increment, which shows if it is executed twice */
     bool has_limits;    /* the shards have memory limits */
     const char *base;   /* the directory that has the users' paths; "" for the root */

@@ -2,6 +2,7 @@
  * its record to be committed. A deposed primary has no lease, so it sends no reply that depends on the store.
  */
 #include "kvcore/base/container_of.h"
+#include "kvcore/base/crc32c.h"
 #include "kvcore/store/migrate/migrate_msg.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/ops/migrate_target.h"
@@ -226,6 +227,19 @@ static bool is_withheld(const struct sim_conn *conn, const struct kv_request *re
             (request->op == KV_OP_HELLO && store_needs_lease(&conn->primary->store, conn->session, request)));
 }
 
+/* The model sees a repeated `mset` only if another write and a read come in between. No two calls have one value. */
+static void check_mset_runs_once(struct sim_conn *conn, const struct kv_request *mset)
+{
+    uint32_t *last = &conn->primary->last_msets[sim_user_of(conn)->number];
+    uint32_t checksum = crc32c(0, mset->values[0].data, mset->values[0].len);
+    checksum = crc32c(checksum, mset->inodes[0].name.data, mset->inodes[0].name.len);
+    if (checksum == *last)
+        cluster_violation("an mset of %s was executed twice", conn->session->client);
+    *last = checksum;
+    if (cluster.loses_msets)
+        faults_lose_reply(conn, 2);
+}
+
 static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes frame)
 {
     struct primary *primary = conn->primary;
@@ -245,6 +259,8 @@ static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes fra
     if (outcome.session)
         take_session(conn, outcome.session);
     trace_request(conn, &message.request, &reply, &outcome);
+    if (message.request.op == KV_OP_MSET && !reply.error && !outcome.replayed.len)
+        check_mset_runs_once(conn, &message.request);
     if (cluster.loses_replies && message.request.op == KV_OP_INCR)
         faults_lose_reply(conn, 8);
     if (cluster.bug == (message.request.op == KV_OP_CARRY ? CLUSTER_PEER_REPLIES_EARLY : CLUSTER_REPLIES_EARLY))

@@ -17,7 +17,7 @@
  * seed is 2 or 3 modulo 4, the operator also spreads directories and undoes that. In most of those runs the users'
  * paths are below a *base* directory, which is spread like the directories in it. If the seed is below 4
  * modulo 9, the shards have memory limits, which are removed only for the last migration. Modulo 16, the seed 9
- * loses many replies to increments, and the seed 12 renames directories with locked files.
+ * loses many replies to increments, the seed 8 to `mset`, and the seed 12 renames directories with locked files.
  *
  * Invariants:
  *
@@ -50,7 +50,7 @@
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
     X(RESENDS_WITH_NEW_ID, 9, "a write without a reply is resent under a new id")                                      \
     X(RESENDS_IN_NEW_SESSION, 25, "a write is resent although the session was not resumed")                            \
-    X(RESENDS_OVERWRITES, 64, "`mset`, `setattr`, `write` and `copy` are resent in a new session")                     \
+    X(RESENDS_OVERWRITES, 24, "`mset`, `setattr`, `write` and `copy` are resent in a new session")                     \
     X(IGNORES_SESSION_ID, 25, "a new session under the old key is mistaken for the old one")                           \
     X(NEVER_RESENDS, 17, "a write without a reply is neither resent nor failed")                                       \
     X(REUSES_RESENT_ID, 17, "the next request gets the id of a resent one")                                            \
