@@ -8,14 +8,13 @@
 #include "kvcore/base/error.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
+#include <sys/stat.h>
 
 enum { SPARE_REPLIES = 64 };
 
 struct lookup_reply {
     pid_t thread;
     uint64_t id; /* not the name, which a rename may change before the reply is applied */
-    int64_t sent_ms;
 };
 
 struct verify_call {
@@ -53,7 +52,15 @@ void revalidations_clear(struct fs *fs)
 {
     buf_close(&state_of(fs)->replies);
     buf_close(&state_of(fs)->unverified);
+    dentries_close(&state_of(fs)->hidden);
+    dentries_close(&state_of(fs)->due_dirs);
     *state_of(fs) = (struct revalidations){0};
+}
+
+void revalidations_forget(struct fs *fs, uint64_t id)
+{
+    dentries_forget(&state_of(fs)->hidden, id);
+    dentries_forget(&state_of(fs)->due_dirs, id);
 }
 
 /* --- replies --- */
@@ -65,9 +72,7 @@ static bool is_applied(const struct lookup_reply *reply)
     if (state != 'S')
         return state > 0 && strchr("TtXZ", state);
     enum proc_syscall_kind call = proc_syscall_classify(reply->thread);
-    if (call == PROC_SYSCALL_UNKNOWN)
-        return clock_now_ms() - reply->sent_ms >= REVALIDATIONS_HIDDEN_MS;
-    return call != PROC_SYSCALL_RUNNING;
+    return call != PROC_SYSCALL_RUNNING && call != PROC_SYSCALL_UNKNOWN;
 }
 
 static void remove_applied(struct revalidations *state)
@@ -79,22 +84,28 @@ static void remove_applied(struct revalidations *state)
     state->kept_replies = state->replies.len / sizeof *replies;
 }
 
-/* While the ring is full, the dentry gets no timeout, and the mount's cache serves its next lookup. */
-static double record_hidden(struct revalidations *state, uint64_t id, double timeout_s)
+static void skip_name(void *user, uint64_t dir, struct bytes name) { (void)user, (void)dir, (void)name; }
+
+static bool has_hidden_reply(const struct fs *fs, uint64_t id)
 {
-    int64_t now_ms = clock_now_ms();
-    if (now_ms < state->hidden[state->next_hidden].until_ms)
-        return 0;
-    state->hidden[state->next_hidden] = (struct hidden_reply){id, now_ms + REVALIDATIONS_HIDDEN_MS};
-    state->next_hidden = (state->next_hidden + 1) % REVALIDATIONS_HIDDEN_MAX;
-    return MIN(timeout_s, REVALIDATIONS_HIDDEN_MS / 1000.0);
+    return dentries_visit_aliases(&state_of(fs)->hidden, id, skip_name, NULL) > 0;
 }
 
-double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double timeout_s)
+/* Returns false if the directory has too many records, or memory runs out. */
+static bool record_hidden(struct dentries *hidden, uint64_t dir, const struct kv_attr *attr)
+{
+    struct bytes key = bytes_make(&attr->id, sizeof attr->id);
+    size_t limit = S_ISDIR(attr->mode) ? 2 * REVALIDATIONS_HIDDEN_MAX : REVALIDATIONS_HIDDEN_MAX;
+    if (!dentries_find(hidden, dir, key) && dentries_visit_children(hidden, dir, skip_name, NULL) < limit)
+        dentries_set(hidden, dir, key, attr->id);
+    return dentries_find(hidden, dir, key) != 0;
+}
+
+double revalidations_on_lookup(const struct fs_call *call, const struct kv_attr *attr, double timeout_s)
 {
     struct fs *fs = call->fs;
     struct revalidations *state = state_of(fs);
-    struct lookup_reply reply = {call->req->caller.pid, id, clock_now_ms()}, *replies = (void *)state->replies.data;
+    struct lookup_reply reply = {call->req->caller.pid, attr->id}, *replies = (void *)state->replies.data;
     for (size_t i = state->replies.len / sizeof reply; i--;)
         if (replies[i].thread == reply.thread)
             swap_remove(&state->replies, &replies[i], sizeof reply);
@@ -102,7 +113,7 @@ double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double t
         !dentries_find(&fs->dentries, call->dentry.dir, name_of(&call->dentry)))
         return timeout_s;
     if (!reply.thread || fs->barrier->doubts_thread_ids)
-        return record_hidden(state, id, timeout_s);
+        return record_hidden(&state->hidden, call->dentry.dir, attr) ? timeout_s : 0;
     if (state->replies.len / sizeof reply >= 2 * state->kept_replies + SPARE_REPLIES)
         remove_applied(state);
     return buf_append(&state->replies, &reply, sizeof reply) == 0 ? timeout_s : 0;
@@ -112,19 +123,17 @@ bool revalidations_is_pending(const struct fs *fs, uint64_t id)
 {
     const struct revalidations *state = state_of(fs);
     const struct lookup_reply *replies = (const void *)state->replies.data;
-    for (size_t i = 0; i < REVALIDATIONS_HIDDEN_MAX && state->hidden[i].id; i++)
-        if (state->hidden[i].id == id && clock_now_ms() < state->hidden[i].until_ms)
-            return true;
     for (size_t i = 0; i < state->replies.len / sizeof *replies; i++)
         if (replies[i].id == id && !is_applied(&replies[i]))
             return true;
-    return false;
+    return has_hidden_reply(fs, id);
 }
 
 struct alias_scan {
     struct fs *fs;
     uint64_t dir;
     struct lookup_reply reply;
+    int64_t verified_ms;
     bool is_complete;
 };
 
@@ -139,25 +148,50 @@ static void add_unverified(void *user, uint64_t dir, struct bytes name)
             bytes_equal(name_of(&old->dentry), name))
             return;
     struct unverified_name new = {.dentry = {.dir = dir, .id = scan->reply.id, .name_len = (uint8_t)name.len}};
-    /* The lease has lasted until this recall, so earlier calls need not wait. They could otherwise wait indefinitely,
-     * because a full lease table may recall the lease of each verification. */
-    if (scan->dir != REVALIDATIONS_ALL_DIRS && fs_has_leases(scan->fs))
-        new.verified_ms = clock_now_ms();
+    new.verified_ms = scan->verified_ms;
     memcpy(new.dentry.name, name.data, name.len);
     scan->is_complete &= buf_append(&state_of(scan->fs)->unverified, &new, sizeof new) == 0;
 }
 
+/* Returns where a due directory's record stores the verified_ms of its names, or NULL if the directory is not due. */
+static uint64_t *find_due_ms(const struct fs *fs, uint64_t dir)
+{
+    return dentries_expiry_seq(&state_of(fs)->due_dirs, dir, bytes_of("."));
+}
+
+static void mark_due_if_hidden(void *user, uint64_t dir, struct bytes name)
+{
+    struct alias_scan *scan = user;
+    if (find_due_ms(scan->fs, dir) || !has_hidden_reply(scan->fs, dentries_find(&scan->fs->dentries, dir, name)))
+        return;
+    dentries_set(&state_of(scan->fs)->due_dirs, dir, bytes_of("."), dir);
+    uint64_t *due_ms = find_due_ms(scan->fs, dir);
+    if (due_ms)
+        *due_ms = (uint64_t)scan->verified_ms;
+    else
+        scan->is_complete = false;
+}
+
+static void mark_parents_due(void *user, uint64_t dir, struct bytes key)
+{
+    struct alias_scan *scan = user;
+    uint64_t id = dentries_find(&state_of(scan->fs)->hidden, dir, key);
+    dentries_visit_aliases(&scan->fs->dentries, id, mark_due_if_hidden, scan);
+}
+
 bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir)
 {
-    const struct revalidations *state = state_of(fs);
+    struct revalidations *state = state_of(fs);
     const struct lookup_reply *replies = (const void *)state->replies.data;
     struct alias_scan scan = {fs, dir, .is_complete = true};
-    int64_t now_ms = clock_now_ms();
-    for (size_t i = 0; i < REVALIDATIONS_HIDDEN_MAX && state->hidden[i].id; i++) {
-        scan.reply.id = state->hidden[i].id;
-        if (now_ms < state->hidden[i].until_ms)
-            dentries_visit_aliases(&fs->dentries, scan.reply.id, add_unverified, &scan);
-    }
+    /* The lease has lasted until this recall, so earlier calls need not wait. They could otherwise wait indefinitely,
+     * because a full lease table may recall the lease of each verification. */
+    if (dir != REVALIDATIONS_ALL_DIRS && fs_has_leases(fs))
+        scan.verified_ms = clock_now_ms();
+    if (dir == REVALIDATIONS_ALL_DIRS)
+        dentries_scan(&state->hidden, SIZE_MAX, mark_parents_due, &scan);
+    else if (state->hidden.count)
+        dentries_visit_children(&fs->dentries, dir, mark_due_if_hidden, &scan);
     for (size_t i = 0; i < state->replies.len / sizeof *replies; i++) {
         scan.reply = replies[i];
         dentries_visit_aliases(&fs->dentries, scan.reply.id, add_unverified, &scan);
@@ -179,7 +213,8 @@ bool revalidations_has_unverified(struct fs *fs, uint64_t dir, int64_t since_ms)
         else
             i++;
     }
-    return false;
+    const uint64_t *due_ms = find_due_ms(fs, dir);
+    return due_ms && since_ms >= (int64_t)*due_ms;
 }
 
 /* After a failed lookup or with a full notification queue, the waiting path walk starts another lookup. */
@@ -226,9 +261,29 @@ static void start_lookup(struct fs *fs, struct unverified_name *name)
         on_reply(&verify->call, reply);
 }
 
+static void add_if_hidden(void *user, uint64_t dir, struct bytes name)
+{
+    struct alias_scan *scan = user;
+    scan->reply.id = dentries_find(&scan->fs->dentries, dir, name);
+    if (has_hidden_reply(scan->fs, scan->reply.id))
+        add_unverified(scan, dir, name);
+}
+
+static void add_due_names(struct fs *fs, uint64_t dir, int64_t since_ms)
+{
+    const uint64_t *due_ms = find_due_ms(fs, dir);
+    if (!due_ms || since_ms < (int64_t)*due_ms)
+        return;
+    struct alias_scan scan = {fs, dir, .verified_ms = (int64_t)*due_ms, .is_complete = true};
+    dentries_visit_children(&fs->dentries, dir, add_if_hidden, &scan);
+    if (scan.is_complete)
+        dentries_forget(&state_of(fs)->due_dirs, dir);
+}
+
 void revalidations_verify(struct fs *fs, uint64_t dir, int64_t since_ms)
 {
     struct unverified_name *name;
+    add_due_names(fs, dir, since_ms);
     for (size_t i = 0; (name = name_at(fs, i)); i++)
         if (name->dentry.dir == dir && since_ms >= name->verified_ms && !name->call && !name->unhash_seq)
             start_lookup(fs, name);

@@ -11,40 +11,43 @@
  *                ├── the same inode, without one ───> earlier path walks continue; the name stays unverified
  *                └── another inode, or none ────────> done once the dentry is unhashed
  *
- * A thread outside the mount's PID namespace cannot be observed. Its reply is assumed to be applied within
- * REVALIDATIONS_HIDDEN_MS. In case it is not, that is also the dentry's timeout.
+ * A thread outside the mount's PID namespace is hidden. Its reply counts as pending until the kernel forgets the inode
+ * or the directory, both of which the thread references. Such names are verified together at the directory's next use.
+ * To bound that work, further names in the directory get a timeout of 0 from a hidden thread's revalidation.
+ *
+ * Rejected: unhashing those names, which would drop their pages and unmount mounts that kvfs cannot see.
  */
 #ifndef KV_FSD_COHERENCE_REVALIDATIONS_H
 #define KV_FSD_COHERENCE_REVALIDATIONS_H
 
+#include "fsd/cache/dentries.h"
 #include "kvcore/base/buf.h"
 
 enum {
     REVALIDATIONS_ALL_DIRS = 0,
-    REVALIDATIONS_HIDDEN_MAX = 1024,
-    REVALIDATIONS_HIDDEN_MS = 1000,
+    REVALIDATIONS_HIDDEN_MAX = 1024, /* for each directory; subdirectories may use as many records again */
 };
 
 struct fs;
 struct fs_call;
+struct kv_attr;
 
 /* All fields are private. A zeroed struct is empty. */
 struct revalidations {
-    struct buf replies;    /* an array of struct lookup_reply, at most one for each thread */
-    size_t kept_replies;   /* how many were left by the last removal of applied replies */
-    struct buf unverified; /* an array of struct unverified_name */
-    struct hidden_reply {
-        uint64_t id;
-        int64_t until_ms;
-    } hidden[REVALIDATIONS_HIDDEN_MAX]; /* a ring */
-    unsigned next_hidden;
+    struct buf replies;       /* an array of struct lookup_reply, at most one for each thread */
+    size_t kept_replies;      /* how many were left by the last removal of applied replies */
+    struct buf unverified;    /* an array of struct unverified_name */
+    struct dentries hidden;   /* the inodes in replies to hidden threads; a record's name is the inode's id */
+    struct dentries due_dirs; /* directories whose hidden replies are yet to be added to `unverified` */
 };
 
 /* Frees all records. Call this after an epoch, which no reply can undo, and when the mount stops. */
 void revalidations_clear(struct fs *fs);
+/* Call this when the kernel has forgotten the inode. */
+void revalidations_forget(struct fs *fs, uint64_t id);
 
-/* Call this before replying to a lookup with inode `id`. Returns the dentry's timeout, which is at most `timeout_s`. */
-double revalidations_on_lookup(const struct fs_call *call, uint64_t id, double timeout_s);
+/* Call this before replying to a lookup. Returns the dentry's timeout, which is at most `timeout_s`. */
+double revalidations_on_lookup(const struct fs_call *call, const struct kv_attr *attr, double timeout_s);
 /* Returns whether a thread may still apply a reply that has this inode, and so undo an expiry. */
 bool revalidations_is_pending(const struct fs *fs, uint64_t id);
 /* Call this before expiring the names and attributes of `dir`. Returns false if memory runs out. */

@@ -200,7 +200,7 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
     ret_entry->attr_timeout_s = limit_lazy(fs, &call->sent, attr, ret_entry->attr_timeout_s);
     ret_entry->attr_timeout_s = limit_attr_timeout(fs, attr, ret_entry->attr_timeout_s);
     if (call->req->opcode == FUSE_LOOKUP)
-        ret_entry->entry_timeout_s = revalidations_on_lookup(call, attr->id, ret_entry->entry_timeout_s);
+        ret_entry->entry_timeout_s = revalidations_on_lookup(call, attr, ret_entry->entry_timeout_s);
     return 0;
 }
 
@@ -210,8 +210,10 @@ void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups)
         releases_add(&fs->releases, id);
     if (fs->writeback && !fs_kernel_has_inode(fs, id))
         fs->buffer.ops->forget(fs, id);
-    if (fs->dentries.count && !fs_kernel_has_inode(fs, id))
+    if (fs->dentries.count && !fs_kernel_has_inode(fs, id)) {
         dentries_forget(&fs->dentries, id);
+        revalidations_forget(fs, id);
+    }
 }
 
 static void invalidate_dentry(void *user, uint64_t dir, struct bytes name)

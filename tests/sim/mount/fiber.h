@@ -21,6 +21,7 @@ struct fiber {
     uint32_t tid, uid;
     bool is_program;
     bool is_in_path_walk;
+    bool is_hidden;           /* its requests have no thread id, as from another PID namespace */
     bool stalls_revalidation; /* while set, the fiber does not apply the revalidation of a file's name */
     void (*on_readdir_reply)(uint64_t offset); /* if set, runs before the fiber applies that reply */
 };

@@ -135,7 +135,7 @@ static void reconnect(void)
 }
 
 /* A thread applies its revalidation long after a reconnect. The file is renamed before or after that reconnect. */
-static void run_late_lookup(void)
+static void run_late_lookup(bool is_hidden)
 {
     char *path = run_one_in(3) ? "late" : "d/late";
     bool is_renamed_early = run_one_in(2);
@@ -143,6 +143,7 @@ static void run_late_lookup(void)
     CHECK(exists(path));
     reconnect();
     struct fiber *thread = fiber_start(sim.mount, "late", run_lookup, path);
+    thread->is_hidden = is_hidden;
     thread->stalls_revalidation = true;
     fiber_sleep(SETTLE_US);
     if (is_renamed_early) {
@@ -175,5 +176,6 @@ void cache_lease_run(void)
     }
     for (unsigned round = 0; round < ROUNDS; round++)
         run_round();
-    run_late_lookup();
+    run_late_lookup(false);
+    run_late_lookup(true);
 }

@@ -25,7 +25,7 @@ WRAP(proc_stack_classify);
 
 enum proc_stack_call __wrap_proc_stack_classify(pid_t thread)
 {
-    if (!fiber_self()->host->is_privileged)
+    if (!thread || !fiber_self()->host->is_privileged)
         return PROC_STACK_UNREADABLE;
     return fiber_find((uint32_t)thread)->is_in_path_walk ? PROC_STACK_PATH_WALK : PROC_STACK_LOCKED_DIR;
 }

@@ -23,7 +23,7 @@ static struct vfs_request *queue_request(struct vfs *vfs, const struct vfs_args 
                                     .nodeid = args->nodeid,
                                     .uid = caller->uid,
                                     .gid = caller->uid,
-                                    .pid = caller->tid};
+                                    .pid = caller->is_hidden ? 0 : caller->tid};
     struct buf message = {0};
     CHECK(buf_append(&message, &header, sizeof header) == 0);
     for (size_t i = 0; i < 3 && args->in[i].len; i++)

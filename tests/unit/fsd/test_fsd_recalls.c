@@ -484,6 +484,26 @@ static void changed_revalidated_name_blocks_until_it_is_unhashed(void **state)
     assert_int_equal(notifier.epochs, 0);
 }
 
+static bool hidden_lookup_keeps_timeout(uint64_t id, uint32_t mode)
+{
+    struct kernel_request req = {0};
+    const struct fs_call call = {.fs = &fs, .req = &req, .dentry = {.dir = 1, .name = "a", .name_len = 1}};
+    return revalidations_on_lookup(&call, &(struct kv_attr){.id = id, .mode = mode}, 60) >= 60;
+}
+
+static void hidden_revalidations_are_limited_until_an_inode_is_forgotten(void **state)
+{
+    (void)state;
+    revalidate_name();
+    for (uint64_t i = 1; i < REVALIDATIONS_HIDDEN_MAX; i++)
+        assert_true(hidden_lookup_keeps_timeout(100 + i, S_IFREG));
+    assert_false(hidden_lookup_keeps_timeout(8, S_IFREG));
+    assert_true(hidden_lookup_keeps_timeout(7, S_IFREG));
+    fs_forget(&fs, 101, 1);
+    assert_true(hidden_lookup_keeps_timeout(8, S_IFREG));
+    assert_true(hidden_lookup_keeps_timeout(9, S_IFDIR));
+}
+
 /* The root stands for a directory whose names were cached before it was spread. */
 static void top_directory_with_long_names_stays_unleased_until_they_are_expired(void **state)
 {
@@ -528,6 +548,7 @@ int main(void)
         TEST_RECALL(top_directory_with_long_names_stays_unleased_until_they_are_expired),
         TEST_RECALL(unchanged_revalidated_name_is_verified_until_it_has_a_lease),
         TEST_RECALL(changed_revalidated_name_blocks_until_it_is_unhashed),
+        TEST_RECALL(hidden_revalidations_are_limited_until_an_inode_is_forgotten),
     };
     return cmocka_run_group_tests_name("fsd_recalls", tests, NULL, NULL);
 }
