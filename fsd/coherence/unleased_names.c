@@ -3,6 +3,8 @@
 #include "fsd/state/fs.h"
 #include "kvcore/client/client.h"
 
+#include <sys/param.h>
+
 struct expiring_dir {
     uint64_t id;
     uint64_t seq; /* notifier.queued_entries after its last name */
@@ -11,6 +13,7 @@ struct expiring_dir {
 void unleased_names_close(struct fs *fs)
 {
     buf_close(&fs->unleased_names->expiring);
+    late_timeouts_close(fs);
     revalidations_clear(fs);
 }
 
@@ -47,10 +50,16 @@ void unleased_names_abort(struct fs *fs, const char *reason)
     revalidations_clear(fs);
 }
 
+static void update_top_end(struct fs *fs)
+{
+    int64_t late_end_ms = late_timeouts_on_leases_ended(fs);
+    fs->unleased_names->top_end_ms = MAX(late_end_ms, cache_lease_timeouts_end_ms(&fs->lease));
+}
+
 void unleased_names_mark_all(struct fs *fs)
 {
     struct unleased_names *names = fs->unleased_names;
-    names->top_end_ms = cache_lease_timeouts_end_ms(&fs->lease);
+    update_top_end(fs);
     names->negatives_end_ms = fs->dentries.negatives_expire_ms;
     if (!fs->dentries.incomplete && revalidations_on_leases_ended(fs, REVALIDATIONS_ALL_DIRS))
         set_all(fs, true);
@@ -58,7 +67,7 @@ void unleased_names_mark_all(struct fs *fs)
         unleased_names_abort(fs, "the leases have ended, and not all cached names are recorded");
 }
 
-void unleased_names_mark(struct fs *fs, uint64_t id)
+static void set_mark(struct fs *fs, uint64_t id)
 {
     struct unleased_names *names = fs->unleased_names;
     struct expiring_dir *dirs = (void *)names->expiring.data;
@@ -67,12 +76,30 @@ void unleased_names_mark(struct fs *fs, uint64_t id)
         if (dirs[i].id != id) /* an expiry in progress misses the newer names */
             dirs[kept++] = dirs[i];
     names->expiring.len = kept * sizeof *dirs;
-    names->top_end_ms = cache_lease_timeouts_end_ms(&fs->lease);
     names->has_new_marks = true;
     lookup_counts_set_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
+}
+
+void unleased_names_mark(struct fs *fs, uint64_t id)
+{
+    update_top_end(fs);
+    set_mark(fs, id);
     if (!revalidations_on_leases_ended(fs, id))
         unleased_names_abort(fs, "memory has run out");
     kernel_notify_attrs(fs->conn, ino_of_id(id));
+}
+
+bool unleased_names_can_verify(const struct fs *fs)
+{
+    return fs->client && client_has_all_leases(fs->client) && fs_has_leases(fs);
+}
+
+/* The reply may have undone an expiry. Without an outage, the name is verified instead (revalidations.h). */
+void unleased_names_on_late_timeout(struct fs *fs, uint64_t id, int64_t end_ms)
+{
+    fs->unleased_names->top_end_ms = MAX(fs->unleased_names->top_end_ms, end_ms);
+    if (!unleased_names_can_verify(fs) && revalidations_has_unverified(fs, id, INT64_MAX))
+        set_mark(fs, id);
 }
 
 void unleased_names_on_map(struct fs *fs)
@@ -125,7 +152,8 @@ static bool is_marked(struct fs *fs, uint64_t id)
         return false;
     if (clock_now_ms() >= names->negatives_end_ms)
         finish_expired(fs);
-    if (clock_now_ms() >= names->top_end_ms && has_only_short_names(fs, id) && is_sent(fs, names->moved_seq))
+    if (clock_now_ms() >= names->top_end_ms && has_only_short_names(fs, id) && is_sent(fs, names->moved_seq) &&
+        !late_timeouts_has_stalled(fs, id))
         lookup_counts_clear_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
     return lookup_counts_has_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
 }
@@ -138,9 +166,8 @@ bool unleased_names_has(struct fs *fs, uint64_t id)
 /* A top directory stays usable during an outage, when its names cannot be verified. */
 bool unleased_names_must_wait(struct fs *fs, uint64_t id, int64_t since_ms)
 {
-    return is_marked(fs, id) ||
-           (revalidations_has_unverified(fs, id, since_ms) &&
-            (!unleased_names_is_top_dir(fs, id) || (client_has_all_leases(fs->client) && fs_has_leases(fs))));
+    return is_marked(fs, id) || (revalidations_has_unverified(fs, id, since_ms) &&
+                                 (!unleased_names_is_top_dir(fs, id) || unleased_names_can_verify(fs)));
 }
 
 static void expire_name(void *user, uint64_t dir, struct bytes name) { notifier_expire_entry(user, dir, name); }
@@ -167,6 +194,7 @@ void unleased_names_expire(struct fs *fs, uint64_t id)
 void unleased_names_on_renewal(struct fs *fs)
 {
     const struct client *client = fs->client;
+    late_timeouts_poll(fs);
     if (!fs->unleased_names->has_new_marks || !client || !client_has_all_leases(client) ||
         fs->meta_cache.locking_writes || fs->dentries.count > UNLEASED_NAMES_EAGER_MAX)
         return;

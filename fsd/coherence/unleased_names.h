@@ -16,6 +16,7 @@
 #ifndef KV_FSD_COHERENCE_UNLEASED_NAMES_H
 #define KV_FSD_COHERENCE_UNLEASED_NAMES_H
 
+#include "fsd/coherence/late_timeouts.h"
 #include "fsd/coherence/revalidations.h"
 
 enum { UNLEASED_NAMES_EAGER_MAX = 1 << 14 };
@@ -29,6 +30,7 @@ struct unleased_names {
     int64_t top_end_ms, negatives_end_ms; /* when those kinds of unleased names have timed out, on clock_now_ms */
     uint64_t moved_seq;                   /* notifier.queued_entries after the last rename into a top directory */
     struct revalidations revalidations;
+    struct late_timeouts late_timeouts;
     bool has_new_marks; /* since the last eager expiry */
 };
 
@@ -46,9 +48,13 @@ void unleased_names_on_map(struct fs *fs);
 void unleased_names_on_renewal(struct fs *fs);
 /* Call this before the kernel moves a dentry, which keeps its timeout. */
 void unleased_names_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_dentry *to);
+/* Call this when a stalled thread has made an unleased name in a top directory valid until `end_ms`. */
+void unleased_names_on_late_timeout(struct fs *fs, uint64_t id, int64_t end_ms);
 /* Call this before the root shows its last known attributes. */
 void unleased_names_on_outage(struct fs *fs);
 
+/* Returns false during an outage of any shard. */
+bool unleased_names_can_verify(const struct fs *fs);
 /* Returns whether the kernel may have a valid dentry without a lease in this inode. */
 bool unleased_names_has(struct fs *fs, uint64_t id);
 /* Returns whether a path walk that began at `since_ms` must wait for such a dentry. */

@@ -2,6 +2,7 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/late_timeouts.h"
 #include "fsd/coherence/moved_dirs.h"
 #include "fsd/control/control_files.h"
 #include "fsd/host/kernel.h"
@@ -78,6 +79,7 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
         contended_dirs_has(call->fs, call->dentry.dir))
         return finish_entry(call, reply);
     struct kernel_entry none = {.entry_timeout_s = fs_cache_negative(call->fs, &call->dentry)};
+    none.entry_timeout_s = late_timeouts_record(call, call->dentry.dir, none.entry_timeout_s);
     kernel_reply_entry(call->req, &none);
     return NULL;
 }

@@ -5,7 +5,14 @@
 #include "tests/sim/mount/mount_run.h"
 #include "tests/support/disk_sim.h"
 
-enum { ROUNDS = 6, WRITE_US_MAX = 1200000, ROUND_US_MAX = 60000000, SETTLE_US = 2000000, STALL_US = 3000 };
+enum {
+    ROUNDS = 6,
+    WRITE_US_MAX = 1200000,
+    ROUND_US_MAX = 60000000,
+    SETTLE_US = 2000000,
+    OUTAGE_US = 8000000,
+    STALL_US = 3000,
+};
 
 /* Each has its own program, because a call may wait until the fault ends. */
 enum item { ITEM_OPEN_FILE, ITEM_NAME, ITEM_TOP_NAME, ITEM_MOVED_NAME, ITEM_LISTING, ITEMS };
@@ -144,7 +151,7 @@ static void run_late_lookup(bool is_hidden)
     reconnect();
     struct fiber *thread = fiber_start(sim.mount, "late", run_lookup, path);
     thread->is_hidden = is_hidden;
-    thread->stalls_revalidation = true;
+    thread->stalls_lookup = true;
     fiber_sleep(SETTLE_US);
     if (is_renamed_early) {
         network_cut(sim.mount);
@@ -154,10 +161,36 @@ static void run_late_lookup(bool is_hidden)
     if (!is_renamed_early)
         rename_key(path);
     fiber_sleep(SETTLE_US);
-    thread->stalls_revalidation = false;
+    thread->stalls_lookup = false;
     fiber_sleep(SETTLE_US / 10);
     if (exists(path))
         run_fail(VIOLATION_NAME, "a late reply has made %s valid again", path);
+}
+
+static void run_root_access(void *vfs) { CHECK(vfs_access(((struct vfs *)vfs)->root, S_IXUSR) == 0); }
+
+/* A thread applies a first lookup or a revalidation in the root during an outage, with or without a disconnect. */
+static void run_late_timeout(void)
+{
+    char *path = "stalled";
+    write_key(KV_OP_SET, path);
+    if (run_one_in(2))
+        CHECK(exists(path));
+    fiber_sleep(SETTLE_US);
+    struct fiber *thread = fiber_start(sim.mount, "late", run_lookup, path);
+    thread->stalls_lookup = true;
+    fiber_sleep(SETTLE_US);
+    if (run_one_in(2))
+        network_cut(sim.mount);
+    network_pause(sim.mount, fiber_now_us() + OUTAGE_US);
+    network_delay_replies(sim.mount, OUTAGE_US, fiber_now_us() + OUTAGE_US);
+    rename_key(path);
+    fiber_start(sim.mount, "root", run_root_access, &sim.mount->vfs);
+    fiber_sleep(SETTLE_US);
+    thread->stalls_lookup = false;
+    fiber_sleep(SETTLE_US / 10);
+    if (exists(path))
+        run_fail(VIOLATION_NAME, "a late timeout has kept %s valid", path);
 }
 
 static void on_step(void) {}
@@ -178,4 +211,5 @@ void cache_lease_run(void)
         run_round();
     run_late_lookup(false);
     run_late_lookup(true);
+    run_late_timeout();
 }

@@ -14,6 +14,7 @@ WRAP(lease_wait_on_open);
 WRAP(unleased_names_on_rename);
 WRAP(unleased_names_mark_all);
 WRAP(revalidations_on_leases_ended);
+WRAP(late_timeouts_record);
 WRAP(fs_reply_last_known_root);
 
 void __wrap_coherence_renew(struct coherence *coherence, struct lease_client *client)
@@ -65,6 +66,11 @@ void __wrap_unleased_names_mark_all(struct fs *fs)
 {
     if (!run_has_bug(BUG_UNLEASED_NAMES))
         __real_unleased_names_mark_all(fs);
+}
+
+double __wrap_late_timeouts_record(const struct fs_call *call, uint64_t dir, double timeout_s)
+{
+    return run_has_bug(BUG_LATE_TIMEOUT) ? timeout_s : __real_late_timeouts_record(call, dir, timeout_s);
 }
 
 bool __wrap_revalidations_on_leases_ended(struct fs *fs, uint64_t dir)

@@ -106,6 +106,7 @@
     X(SUSPENDED_CACHE, "suspended-cache")     /* the mount's cache is used without the cache lease */                  \
     X(ROOT_LISTING, "root-listing")           /* the root keeps its listing during an outage */                        \
     X(UNLEASED_NAMES, "unleased-names")       /* names stay valid after a reconnect */                                 \
+    X(LATE_TIMEOUT, "late-timeout")           /* a timeout is assumed to start when the reply is sent */               \
     X(LATE_LOOKUP, "late-lookup")             /* an expired name is trusted although a thread is revalidating it */    \
     X(NO_BARRIER, "no-barrier")               /* no worker enters the mount */                                         \
     X(HANDLES_ONLY, "handles-only")           /* a worker opens no inode by path */                                    \

@@ -4,6 +4,7 @@
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/mountpoint.h"
 #include "fsd/host/proc_stack.h"
+#include "fsd/host/proc_stat.h"
 #include "fsd/leases/watchdog.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/busy_poll.h"
@@ -28,6 +29,17 @@ enum proc_stack_call __wrap_proc_stack_classify(pid_t thread)
     if (!thread || !fiber_self()->host->is_privileged)
         return PROC_STACK_UNREADABLE;
     return fiber_find((uint32_t)thread)->is_in_path_walk ? PROC_STACK_PATH_WALK : PROC_STACK_LOCKED_DIR;
+}
+
+WRAP(proc_stat_is_runnable);
+
+bool __wrap_proc_stat_is_runnable(int thread, uint64_t *ret_ticks)
+{
+    enum { TICK_US = 10000 };
+    if (fiber_state((uint32_t)thread) != 'R')
+        return false;
+    *ret_ticks = (fiber_now_us() - fiber_find((uint32_t)thread)->stalled_us) / TICK_US;
+    return true;
 }
 
 /* --- inode_probe.h --- */

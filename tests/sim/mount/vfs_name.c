@@ -5,7 +5,7 @@
  */
 #include "tests/sim/mount/vfs_internal.h"
 
-enum { STALL_POLL_US = 20000 };
+enum { STALL_POLL_US = 10000 };
 
 enum lookup_flag {
     LOOKUP_LOCKED = 1,     /* the caller holds the directory's lock */
@@ -194,6 +194,10 @@ static int send_lookup(struct vfs *vfs, uint64_t dir, const char *name, struct f
     *ret_entry = (struct fuse_entry_out){0};
     int rc = vfs_call(
         vfs, &(struct vfs_args){FUSE_LOOKUP, dir, {vfs_name_bytes(name)}, ret_entry, .out_bytes = sizeof *ret_entry});
+    while (fiber_self()->stalls_lookup && S_ISREG(ret_entry->attr.mode)) {
+        fiber_self()->stalled_us += STALL_POLL_US;
+        fiber_sleep(STALL_POLL_US);
+    }
     return rc < 0 && rc != -ENOENT ? rc : 0;
 }
 
@@ -209,8 +213,6 @@ static bool revalidate(struct vfs_dentry *dentry, unsigned flags)
     if (dentry->inode && dentry->epoch == vfs->epoch)
         send_lookup(vfs, dentry->dir->nodeid, strcpy(name, dentry->name), &entry);
     if (entry.nodeid && entry.nodeid == dentry->inode->nodeid) {
-        while (fiber_self()->stalls_revalidation && S_ISREG(entry.attr.mode))
-            fiber_sleep(STALL_POLL_US);
         apply_entry(dentry, &entry, sent);
         return true;
     }

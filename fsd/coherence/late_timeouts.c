@@ -1,0 +1,104 @@
+#include "fsd/coherence/late_timeouts.h"
+
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/unleased_names.h"
+#include "fsd/host/proc_stat.h"
+#include "fsd/state/fs.h"
+
+#include <sys/param.h>
+
+enum {
+    PROGRESS_TICKS = 3, /* user and system time are each rounded down, so this proves one whole tick */
+    ROUNDING_MS = 20,   /* the kernel counts timeouts in jiffies */
+};
+
+struct timed_reply {
+    pid_t thread;
+    bool is_unleased;
+    uint64_t dir;
+    int64_t timeout_ms;
+    uint64_t goal_ticks; /* the CPU time at which a runnable thread has applied the reply; 0 before the first poll */
+};
+
+static struct late_timeouts *state_of(const struct fs *fs) { return &fs->unleased_names->late_timeouts; }
+
+static size_t count_replies(const struct fs *fs) { return state_of(fs)->replies.len / sizeof(struct timed_reply); }
+
+static struct timed_reply *reply_at(const struct fs *fs, size_t index)
+{
+    return (struct timed_reply *)(void *)state_of(fs)->replies.data + index;
+}
+
+void late_timeouts_close(struct fs *fs) { buf_close(&state_of(fs)->replies); }
+
+static void remove_reply(struct fs *fs, size_t index)
+{
+    struct late_timeouts *state = state_of(fs);
+    const struct timed_reply reply = *reply_at(fs, index);
+    int64_t end_ms = clock_now_ms() + reply.timeout_ms + ROUNDING_MS;
+    *reply_at(fs, index) = *reply_at(fs, count_replies(fs) - 1);
+    state->replies.len -= sizeof reply;
+    state->end_ms = MAX(state->end_ms, end_ms);
+    if (reply.is_unleased)
+        unleased_names_on_late_timeout(fs, reply.dir, end_ms);
+}
+
+double late_timeouts_record(const struct fs_call *call, uint64_t dir, double timeout_s)
+{
+    struct fs *fs = call->fs;
+    pid_t thread = call->req->caller.pid;
+    if (timeout_s <= 0 || !fs->lease.is_held || !fs->client || !thread || fs->barrier->doubts_thread_ids ||
+        !unleased_names_is_top_dir(fs, dir))
+        return timeout_s;
+    for (size_t i = count_replies(fs); i--;)
+        if (reply_at(fs, i)->thread == thread)
+            remove_reply(fs, i);
+    /* Not timeout_s, because another name in the same listing may have a longer one. */
+    const struct timed_reply reply = {thread, .dir = dir, .timeout_ms = fs->lease.end_ms - clock_now_ms()};
+    return buf_append(&state_of(fs)->replies, &reply, sizeof reply) == 0 ? timeout_s : 0;
+}
+
+static bool is_stalled(struct timed_reply *reply)
+{
+    uint64_t ticks;
+    if (!proc_stat_is_runnable(reply->thread, &ticks))
+        return false;
+    if (!reply->goal_ticks)
+        reply->goal_ticks = ticks + PROGRESS_TICKS;
+    return ticks < reply->goal_ticks;
+}
+
+void late_timeouts_poll(struct fs *fs)
+{
+    for (size_t i = count_replies(fs); i--;)
+        if (!is_stalled(reply_at(fs, i)))
+            remove_reply(fs, i);
+}
+
+int64_t late_timeouts_on_leases_ended(struct fs *fs)
+{
+    late_timeouts_poll(fs);
+    for (size_t i = count_replies(fs); i--;)
+        reply_at(fs, i)->is_unleased = true;
+    return state_of(fs)->end_ms;
+}
+
+bool late_timeouts_has_stalled(const struct fs *fs, uint64_t dir)
+{
+    for (size_t i = count_replies(fs); i--;)
+        if (reply_at(fs, i)->is_unleased && reply_at(fs, i)->dir == dir)
+            return true;
+    return false;
+}
+
+/* While the cache lease is suspended, only the root stops waiting for it, and no reply has a timeout. */
+bool late_timeouts_must_wait(struct fs *fs, uint64_t id, int64_t since_ms)
+{
+    bool is_suspended = id == ROOT_ID && fs->lease.is_held && since_ms >= fs->lease.end_ms;
+    if (!is_suspended && !late_timeouts_has_stalled(fs, id))
+        return false;
+    late_timeouts_poll(fs);
+    if (is_suspended)
+        return count_replies(fs) || clock_now_ms() < state_of(fs)->end_ms;
+    return late_timeouts_has_stalled(fs, id) && !unleased_names_can_verify(fs);
+}

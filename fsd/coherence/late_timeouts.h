@@ -1,0 +1,39 @@
+/* Determines when the names in top directories (unleased_names.h) have really timed out.
+ *
+ * During an outage these names cannot be verified, so only their timeouts end them. The kernel starts a timeout when
+ * the calling thread runs again, which may be long after the reply. The mount therefore records each thread's last such
+ * reply, and counts the timeout from when it sees that the thread has run. Until then the thread is stalled, and path
+ * walks in the directory wait if there is an outage.
+ *
+ * A blocked or hidden thread does not count as stalled. It could remain so for the whole outage, and a getattr does not
+ * show which name its path walk will use, so waiting would also block .kvfs and the reachable shards.
+ */
+#ifndef KV_FSD_COHERENCE_LATE_TIMEOUTS_H
+#define KV_FSD_COHERENCE_LATE_TIMEOUTS_H
+
+#include "kvcore/base/buf.h"
+
+struct fs;
+struct fs_call;
+
+/* All fields are private. A zeroed struct is empty. */
+struct late_timeouts {
+    struct buf replies; /* an array of struct timed_reply, at most one for each thread */
+    int64_t end_ms;     /* when the timeouts of all other replies have passed, on clock_now_ms */
+};
+
+void late_timeouts_close(struct fs *fs);
+
+/* Call this before a reply gives a timeout to a name in `dir`. Returns `timeout_s`, or 0 if memory runs out. */
+double late_timeouts_record(const struct fs_call *call, uint64_t dir, double timeout_s);
+/* Removes the records of threads that have run. Call this at each renewal of the cache lease. */
+void late_timeouts_poll(struct fs *fs);
+/* Returns when the timeouts that have started end. Each other one is reported to unleased_names_on_late_timeout. */
+int64_t late_timeouts_on_leases_ended(struct fs *fs);
+
+/* Returns whether a stalled thread has a reply for `dir` whose lease has ended. */
+bool late_timeouts_has_stalled(const struct fs *fs, uint64_t dir);
+/* Returns whether a getattr that arrived at `since_ms` must wait for a stalled thread or a late timeout. */
+bool late_timeouts_must_wait(struct fs *fs, uint64_t id, int64_t since_ms);
+
+#endif
