@@ -273,6 +273,21 @@ void store_release_unused(struct store *store)
     exec_end(&exec);
 }
 
+/* A partial keep has no query number, so its message id is recorded. Returns whether that id was recorded already.
+ * An existing hold does not prove a resend: it may belong to a removal whose reply the mount will respond to with a
+ * release. */
+static bool record_partial_keep(struct exec *exec)
+{
+    struct session *session = exec->session;
+    if (!exec_can_replay(session) ||
+        session_reserve_reply(&exec->store->state.sessions, session->resumable, session->message) < 0)
+        return false;
+    struct cached_reply *slot = session_reply_slot(session->resumable, session->message);
+    bool is_resent = slot->keep_message == session->message;
+    slot->keep_message = session->message;
+    return is_resent;
+}
+
 /* A mount's reply to an in-use query, listing the inodes that it still uses. Only an existing, unlinked inode can be
  * held. A request that is resent after a reconnect adds no second hold, which the mount would never release. */
 int exec_KEEP(struct exec *exec)
@@ -283,7 +298,8 @@ int exec_KEEP(struct exec *exec)
     if (!coherence || !session->lease_client.inuse.joined)
         return kv_reply_fail(exec->reply, -EINVAL,
                              "keep: only a resumable session with leases receives in-use queries; see hello");
-    bool is_resent = request->ticket && request->ticket <= session->lease_client.inuse.last_replied;
+    bool is_resent =
+        request->ticket ? request->ticket <= session->lease_client.inuse.last_replied : record_partial_keep(exec);
     for (size_t i = 0; i < request->inode_count; i++) {
         const struct kv_ref *ref = &request->inodes[i];
         if (is_resent && radix_find(&session->held, ref->id))

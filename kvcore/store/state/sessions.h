@@ -123,6 +123,7 @@ struct cached_reply {
     struct buf encoded; /* the whole encoded message */
     uint64_t held;      /* inode that the write left unlinked; 0 if none, or if the reply was loaded from a snapshot */
     struct write_set write_set; /* a replay waits for disconnected sessions whose scopes intersect this set */
+    uint64_t keep_message;      /* the last partial keep in this reply slot; like its holds, it is not logged */
 };
 
 TAILQ_HEAD(session_list, session);

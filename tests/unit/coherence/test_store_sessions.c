@@ -466,6 +466,23 @@ static void resent_keep_adds_no_second_hold(void **state)
     expect_release_frees(f, mount, ref.id);
 }
 
+static void partial_keep_adds_one_hold_for_each_message_id(void **state)
+{
+    struct fixture *f = *state;
+    const struct kv_ref ref = kv_ref_id(leave_orphan(f));
+    struct kv_request request = {.op = KV_OP_KEEP, .inodes = &ref, .inode_count = 1};
+    struct session *mount = hello(f, 0, "elsewhere");
+    const uint64_t messages[] = {0x10001, 0x10002, 0x10001, 0x10002};
+    for (size_t i = 0; i < sizeof messages / sizeof *messages; i++) {
+        mount->message = messages[i];
+        assert_int_equal(run(f, mount, &request), 0);
+    }
+    mount->message = 0;
+    request.op = KV_OP_RELEASE;
+    assert_int_equal(run(f, mount, &request), 0);
+    expect_release_frees(f, mount, ref.id);
+}
+
 static void replayed_reply_keeps_its_inode_held(void **state)
 {
     struct fixture *f = *state;
@@ -542,6 +559,7 @@ int main(void)
         TEST(after_a_restart_writes_wait_for_former_lease_holders),
         TEST(session_ids_are_unique_after_a_restart),
         TEST(only_reclaimed_orphans_survive_the_grace_period),
+        TEST(partial_keep_adds_one_hold_for_each_message_id),
         TEST(resent_keep_adds_no_second_hold),
         TEST(replayed_reply_keeps_its_inode_held),
         TEST(retried_release_frees_the_inode_of_a_cached_reply),
