@@ -1,6 +1,7 @@
 /* Tests that a recall invalidates the kernel's caches, and is acknowledged only when no program can see stale data. */
 #include "tests/support/fsd_fixture.h"
 
+#include "fsd/host/proc_stat.h"
 #include "fsd/leases/recalls.h"
 #include "tests/support/loop_until.h"
 
@@ -504,6 +505,18 @@ static void hidden_revalidations_are_limited_until_an_inode_is_forgotten(void **
     assert_true(hidden_lookup_keeps_timeout(9, S_IFDIR));
 }
 
+static void running_thread_gains_cpu_time(void **state)
+{
+    (void)state;
+    uint64_t first, ticks;
+    assert_false(proc_stat_is_runnable(0, &first));
+    assert_true(proc_stat_is_runnable(getpid(), &first));
+    do
+        assert_true(proc_stat_is_runnable(getpid(), &ticks));
+    while (ticks == first);
+    assert_true(ticks > first);
+}
+
 /* The root stands for a directory whose names were cached before it was spread. */
 static void top_directory_with_long_names_stays_unleased_until_they_are_expired(void **state)
 {
@@ -549,6 +562,7 @@ int main(void)
         TEST_RECALL(unchanged_revalidated_name_is_verified_until_it_has_a_lease),
         TEST_RECALL(changed_revalidated_name_blocks_until_it_is_unhashed),
         TEST_RECALL(hidden_revalidations_are_limited_until_an_inode_is_forgotten),
+        TEST_RECALL(running_thread_gains_cpu_time),
     };
     return cmocka_run_group_tests_name("fsd_recalls", tests, NULL, NULL);
 }
