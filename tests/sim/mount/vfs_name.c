@@ -5,7 +5,10 @@
  */
 #include "tests/sim/mount/vfs_internal.h"
 
-enum { STALL_POLL_US = 10000 };
+enum {
+    STALL_POLL_US = 10000,
+    STALL_US_MAX = 60000000, /* a first lookup holds a lock for which the rest of the run may wait */
+};
 
 enum lookup_flag {
     LOOKUP_LOCKED = 1,     /* the caller holds the directory's lock */
@@ -194,7 +197,7 @@ static int send_lookup(struct vfs *vfs, uint64_t dir, const char *name, struct f
     *ret_entry = (struct fuse_entry_out){0};
     int rc = vfs_call(
         vfs, &(struct vfs_args){FUSE_LOOKUP, dir, {vfs_name_bytes(name)}, ret_entry, .out_bytes = sizeof *ret_entry});
-    while (fiber_self()->stalls_lookup && S_ISREG(ret_entry->attr.mode)) {
+    while (fiber_self()->stalls_lookup && fiber_self()->stalled_us < STALL_US_MAX && S_ISREG(ret_entry->attr.mode)) {
         fiber_self()->stalled_us += STALL_POLL_US;
         fiber_sleep(STALL_POLL_US);
     }
