@@ -230,9 +230,11 @@ static unsigned on_listed(struct inode_state *state, const struct inode_event *e
 {
     unsigned results = event->is_last ? add_contents(state) : 0;
     if (event->is_last) {
-        state->has_partial_listing = state->completer;
-        if (!state->completer)
+        state->has_partial_listing = state->completer || event->is_error;
+        if (!state->has_partial_listing) {
             state->completer = event->thread ? event->thread : UINT32_MAX;
+            state->completer_ticks = event->ticks;
+        }
     }
     state->listings -= event->is_last && state->listings;
     state->listers &= ~((uint32_t)event->is_last << event->thread % 32);

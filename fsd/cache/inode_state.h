@@ -74,7 +74,10 @@ struct inode_state {
     uint64_t version, bytes; /* from the newest reply */
     union {
         uint64_t reply_bytes; /* the size that a file's last unchecked reply sets, or to which it raises the size */
-        uint32_t completer;   /* the thread of the empty reply (rule 9); 0 for none, UINT32_MAX if unknown */
+        struct {
+            uint32_t completer;       /* the thread of the empty reply (rule 9); 0 for none, UINT32_MAX if unknown */
+            uint32_t completer_ticks; /* its CPU time at that reply */
+        };
     };
     uint32_t perm_hash, mtime_hash;
     uint32_t writer; /* the thread of the last unchecked reply, or 0 if unknown */
@@ -131,7 +134,8 @@ struct inode_event {
     uint64_t start, end; /* `end` is 0 for a write that leaves the kernel's size alone */
     unsigned parts;
     bool keeps_size; /* INODE_SET: the kernel has the size of `attr` already */
-    bool is_last;
+    uint32_t ticks;  /* with is_last: the CPU time of `thread` */
+    bool is_last, is_error;
     bool is_open; /* the file has a handle */
 };
 

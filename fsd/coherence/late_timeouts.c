@@ -8,8 +8,8 @@
 #include <sys/param.h>
 
 enum {
-    PROGRESS_TICKS = 3, /* user and system time are each rounded down, so this proves one whole tick */
-    ROUNDING_MS = 20,   /* the kernel counts timeouts in jiffies */
+    BLOCKED_MS_MAX = 3000, /* longer than a failover */
+    ROUNDING_MS = 20,      /* the kernel counts timeouts in jiffies */
 };
 
 struct timed_reply {
@@ -17,7 +17,8 @@ struct timed_reply {
     bool is_unleased;
     uint64_t dir;
     int64_t timeout_ms;
-    uint64_t goal_ticks; /* the CPU time at which a runnable thread has applied the reply; 0 before the first poll */
+    int64_t blocked_ms;  /* since when the thread has been in the state D, or 0 */
+    uint64_t goal_ticks; /* the CPU time at which the thread has applied the reply; 0 before the first poll */
 };
 
 static struct late_timeouts *state_of(const struct fs *fs) { return &fs->unleased_names->late_timeouts; }
@@ -43,16 +44,22 @@ static void remove_reply(struct fs *fs, size_t index)
         unleased_names_on_late_timeout(fs, reply.dir, end_ms);
 }
 
+void late_timeouts_on_request(struct fs *fs, int thread)
+{
+    for (size_t i = count_replies(fs); i--;)
+        if (reply_at(fs, i)->thread == thread)
+            remove_reply(fs, i);
+}
+
 double late_timeouts_record(const struct fs_call *call, uint64_t dir, double timeout_s)
 {
     struct fs *fs = call->fs;
     pid_t thread = call->req->caller.pid;
-    if (timeout_s <= 0 || !fs->lease.is_held || !fs->client || !thread || fs->barrier->doubts_thread_ids ||
-        !unleased_names_is_top_dir(fs, dir))
+    if (timeout_s <= 0 || !fs->lease.is_held || !fs->client || !unleased_names_is_top_dir(fs, dir))
         return timeout_s;
-    for (size_t i = count_replies(fs); i--;)
-        if (reply_at(fs, i)->thread == thread)
-            remove_reply(fs, i);
+    if (!thread || fs->barrier->doubts_thread_ids)
+        return 0;
+    late_timeouts_on_request(fs, thread);
     /* Not timeout_s, because another name in the same listing may have a longer one. */
     const struct timed_reply reply = {thread, .dir = dir, .timeout_ms = fs->lease.end_ms - clock_now_ms()};
     return buf_append(&state_of(fs)->replies, &reply, sizeof reply) == 0 ? timeout_s : 0;
@@ -61,10 +68,13 @@ double late_timeouts_record(const struct fs_call *call, uint64_t dir, double tim
 static bool is_stalled(struct timed_reply *reply)
 {
     uint64_t ticks;
-    if (!proc_stat_is_runnable(reply->thread, &ticks))
+    char state = proc_stat_read(reply->thread, &ticks);
+    if (state != 'R' && state != 'D')
         return false;
+    if (state == 'R' || !reply->blocked_ms)
+        reply->blocked_ms = state == 'D' ? clock_now_ms() : 0;
     if (!reply->goal_ticks)
-        reply->goal_ticks = ticks + PROGRESS_TICKS;
+        reply->goal_ticks = ticks + PROC_STAT_PROGRESS_TICKS;
     return ticks < reply->goal_ticks;
 }
 
@@ -91,6 +101,14 @@ bool late_timeouts_has_stalled(const struct fs *fs, uint64_t dir)
     return false;
 }
 
+static bool has_long_blocked(const struct fs *fs)
+{
+    for (size_t i = count_replies(fs); i--;)
+        if (reply_at(fs, i)->blocked_ms && clock_now_ms() - reply_at(fs, i)->blocked_ms >= BLOCKED_MS_MAX)
+            return true;
+    return false;
+}
+
 /* While the cache lease is suspended, only the root stops waiting for it, and no reply has a timeout. */
 bool late_timeouts_must_wait(struct fs *fs, uint64_t id, int64_t since_ms)
 {
@@ -98,7 +116,11 @@ bool late_timeouts_must_wait(struct fs *fs, uint64_t id, int64_t since_ms)
     if (!is_suspended && !late_timeouts_has_stalled(fs, id))
         return false;
     late_timeouts_poll(fs);
-    if (is_suspended)
-        return count_replies(fs) || clock_now_ms() < state_of(fs)->end_ms;
-    return late_timeouts_has_stalled(fs, id) && !unleased_names_can_verify(fs);
+    bool must_wait = is_suspended ? count_replies(fs) || clock_now_ms() < state_of(fs)->end_ms
+                                  : late_timeouts_has_stalled(fs, id) && !unleased_names_can_verify(fs);
+    if (must_wait && has_long_blocked(fs)) {
+        unleased_names_abort(fs, "the server is unreachable, and a thread stays blocked after its lookup");
+        state_of(fs)->replies.len = 0;
+    }
+    return must_wait;
 }

@@ -5,8 +5,9 @@
  * reply, and counts the timeout from when it sees that the thread has run. Until then the thread is stalled, and path
  * walks in the directory wait if there is an outage.
  *
- * A blocked or hidden thread does not count as stalled. It could remain so for the whole outage, and a getattr does not
- * show which name its path walk will use, so waiting would also block .kvfs and the reachable shards.
+ * A thread that is blocked in the kernel may wait for the end of the outage. That must not block .kvfs and the
+ * reachable shards, so an epoch ends the wait after a few seconds. A hidden thread cannot be observed, and gets no
+ * timeout.
  */
 #ifndef KV_FSD_COHERENCE_LATE_TIMEOUTS_H
 #define KV_FSD_COHERENCE_LATE_TIMEOUTS_H
@@ -24,8 +25,10 @@ struct late_timeouts {
 
 void late_timeouts_close(struct fs *fs);
 
-/* Call this before a reply gives a timeout to a name in `dir`. Returns `timeout_s`, or 0 if memory runs out. */
+/* Call this before a reply gives a timeout to a name in `dir`. Returns `timeout_s` or 0. */
 double late_timeouts_record(const struct fs_call *call, uint64_t dir, double timeout_s);
+/* Call this when a thread waits for a new request, and so has applied its earlier replies. */
+void late_timeouts_on_request(struct fs *fs, int thread);
 /* Removes the records of threads that have run. Call this at each renewal of the cache lease. */
 void late_timeouts_poll(struct fs *fs);
 /* Returns when the timeouts that have started end. Each other one is reported to unleased_names_on_late_timeout. */

@@ -2,10 +2,12 @@
 #ifndef KV_FSD_HOST_PROC_STAT_H
 #define KV_FSD_HOST_PROC_STAT_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
-/* Returns whether /proc shows the thread as running or waiting for a CPU. If so, sets its CPU time in clock ticks. */
-bool proc_stat_is_runnable(int thread, uint64_t *ret_ticks);
+/* User and system time are each rounded down, so this difference proves that a thread has run for one whole tick. */
+enum { PROC_STAT_PROGRESS_TICKS = 3 };
+
+/* Returns the letter of the thread's state and sets its CPU time in clock ticks, or returns 0 if /proc lacks it. */
+char proc_stat_read(int thread, uint64_t *ret_ticks);
 
 #endif

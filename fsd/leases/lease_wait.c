@@ -229,6 +229,7 @@ bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *m
     if ((req->opcode != FUSE_GETATTR && req->opcode != FUSE_STATX && req->opcode != FUSE_OPEN) || !fs->client ||
         req == fs->lease_wait->resumed || req == fs->contended_dirs->resumed || control_inodes_has_call(message))
         return false;
+    late_timeouts_on_request(fs, req->caller.pid);
     struct waiting_request waiting = {req, *message, .since_ms = clock_now_ms()};
     enum wait_step step = advance(fs, &waiting);
     if (step == STEP_DISPATCH)

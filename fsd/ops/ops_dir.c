@@ -10,7 +10,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/contended_dirs.h"
 #include "fsd/control/control_files.h"
-#include "fsd/host/inode_probe.h"
+#include "fsd/host/proc_stat.h"
 #include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -100,11 +100,14 @@ static void record_listing(const struct fs_call *call, const struct inode_event 
 static bool has_completer_resumed(const struct fs_call *call)
 {
     const struct attr_barrier *barrier = call->fs->barrier;
-    pid_t completer = (pid_t)attr_barrier_state(barrier, call->id)->completer;
+    const struct inode_state *state = attr_barrier_state(barrier, call->id);
+    pid_t completer = (pid_t)state->completer;
+    uint64_t ticks = 0;
     for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
         if (wait->attr.id == call->id && wait->kind == ATTR_WAIT_STEP)
             return false; /* the reply has not been sent yet */
-    return completer <= 0 || completer == call->req->caller.pid || inode_probe_thread_state(completer) != 'R';
+    return completer <= 0 || completer == call->req->caller.pid || proc_stat_read(completer, &ticks) != 'R' ||
+           (uint32_t)ticks - state->completer_ticks >= PROC_STAT_PROGRESS_TICKS;
 }
 
 /* A reply that is too short for an entry ends the program's listing, but does not complete the kernel's cache. */
@@ -121,8 +124,14 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
 {
     struct fs *fs = call->fs;
     bool is_last = reply->error || (!reply->count && call->offset >= COOKIE_DOT_DOT);
-    const struct inode_event listed = {
-        .kind = INODE_LISTED, .thread = (uint32_t)call->req->caller.pid, .is_last = is_last};
+    uint64_t ticks = 0;
+    if (is_last && call->req->caller.pid)
+        proc_stat_read(call->req->caller.pid, &ticks);
+    const struct inode_event listed = {.kind = INODE_LISTED,
+                                       .thread = (uint32_t)call->req->caller.pid,
+                                       .ticks = (uint32_t)ticks,
+                                       .is_last = is_last,
+                                       .is_error = reply->error};
     record_listing(call, &listed);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);

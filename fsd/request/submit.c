@@ -319,11 +319,14 @@ static void schedule_notifier_check(struct fs *fs)
  * the write's own notification, because the write waits until the queue is empty. */
 static void check_notifier(struct fs *fs, int64_t now_ms)
 {
+    uint64_t unsent_seq = fs->notifier && fs->notifier->unsent_entries ? notifier_sent_seq(fs->notifier) + 1 : 0;
+    if (unsent_seq != fs->calls.unsent_seq)
+        fs->calls.unsent_ms = now_ms;
+    fs->calls.unsent_seq = unsent_seq;
     for (const struct fs_call *call = fs->calls.awaiting; call; call = call->next_awaiting) {
         if (!awaits_briefly(call))
             continue;
-        int64_t waited_ms = now_ms - (call->deadline_ms - FS_GRACE_MS);
-        if (waited_ms >= NOTIFIER_CHECK_MS && fs->notifier->unsent_entries) {
+        if (unsent_seq && now_ms - fs->calls.unsent_ms >= NOTIFIER_CHECK_MS) {
             fs_on_notifier_stuck(fs, fs->notifier->queued_entries);
             return;
         }

@@ -131,6 +131,8 @@ struct fs_calls {
     size_t count;               /* calls allocated so far, either in progress or in the free list */
     struct fs_call *awaiting;   /* calls that wait for the notifier */
     uint64_t stuck_seq;         /* see fs_on_notifier_stuck */
+    uint64_t unsent_seq;        /* the first unsent dentry notification at the last check */
+    int64_t unsent_ms;          /* when a check first saw it */
     uint32_t signal_timeout_ms; /* how long a call continues after an unknown signal */
     uint64_t requests;          /* requests to the store; with a server, each is a round trip */
     bool (*awaits_store)(const struct kernel_request *req); /* fs_awaits_store, for the modules that submit.c calls */

@@ -132,7 +132,7 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
     unsynced->write_epoch = unsynced->node.epoch;
     const struct unsynced_write write = {
         .number = is_synced ? 0 : unsynced->last_number, .version = version_of(op, reply), .index = index};
-    /* no version is below its write's index */
+    /* A write's version is at least its log index. */
     unsynced->max_version = MAX(unsynced->max_version, write.version == UINT64_MAX ? index : write.version);
     if (!unsynced->tracks_inodes) {
         merge(unsynced, &unsynced->untracked, &write);

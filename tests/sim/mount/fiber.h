@@ -21,9 +21,11 @@ struct fiber {
     uint32_t tid, uid;
     bool is_program;
     bool is_in_path_walk;
-    bool is_hidden;                            /* its requests have no thread id, as from another PID namespace */
+    bool is_listing; /* it has not applied a READDIR reply yet, so its CPU time does not advance */
+    bool is_hidden;  /* its requests have no thread id, as from another PID namespace */
     void (*on_readdir_reply)(uint64_t offset); /* if set, runs before the fiber applies that reply */
     uint64_t stalled_us;                       /* the time that stalls_lookup has taken from its CPU time */
+    bool is_blocked;                           /* with stalls_lookup: /proc shows the state D */
     bool stalls_lookup; /* while set, the fiber does not apply the reply to the lookup of a file */
 };
 

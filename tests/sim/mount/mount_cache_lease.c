@@ -178,6 +178,8 @@ static void run_late_timeout(void)
         CHECK(exists(path));
     fiber_sleep(SETTLE_US);
     struct fiber *thread = fiber_start(sim.mount, "late", run_lookup, path);
+    thread->is_hidden = run_one_in(3);
+    thread->is_blocked = run_one_in(2);
     thread->stalls_lookup = true;
     fiber_sleep(SETTLE_US);
     if (run_one_in(2))

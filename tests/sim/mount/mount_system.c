@@ -31,15 +31,17 @@ enum proc_stack_call __wrap_proc_stack_classify(pid_t thread)
     return fiber_find((uint32_t)thread)->is_in_path_walk ? PROC_STACK_PATH_WALK : PROC_STACK_LOCKED_DIR;
 }
 
-WRAP(proc_stat_is_runnable);
+WRAP(proc_stat_read);
 
-bool __wrap_proc_stat_is_runnable(int thread, uint64_t *ret_ticks)
+char __wrap_proc_stat_read(int thread, uint64_t *ret_ticks)
 {
     enum { TICK_US = 10000 };
-    if (fiber_state((uint32_t)thread) != 'R')
-        return false;
-    *ret_ticks = (fiber_now_us() - fiber_find((uint32_t)thread)->stalled_us) / TICK_US;
-    return true;
+    char state = fiber_state((uint32_t)thread);
+    if (state == 'X')
+        return 0;
+    const struct fiber *fiber = fiber_find((uint32_t)thread);
+    *ret_ticks = fiber->is_listing ? 0 : (fiber_now_us() - fiber->stalled_us) / TICK_US;
+    return fiber->stalls_lookup && fiber->is_blocked ? 'D' : state;
 }
 
 /* --- inode_probe.h --- */

@@ -80,6 +80,7 @@ static int read_daemon(struct vfs_file *file, struct vfs_listing *listing)
                    (!(vfs->flags & FUSE_READDIRPLUS_AUTO) || dir->wants_readdirplus || !in.offset);
     uint32_t opcode = is_plus ? FUSE_READDIRPLUS : FUSE_READDIR;
     dir->wants_readdirplus = false;
+    fiber_self()->is_listing = true;
     vfs_lock_dirop(dir);
     int len = vfs_call(vfs, &(struct vfs_args){opcode, dir->nodeid, {BYTES_OF(in)}, page, .out_bytes = sizeof page});
     vfs_unlock_dirop(dir);
@@ -102,6 +103,7 @@ static int read_daemon(struct vfs_file *file, struct vfs_listing *listing)
             vfs_add_listed_name(dir, entry.name, found, sent);
         at = (const char *)dirent + FUSE_DIRENT_SIZE(dirent);
     }
+    fiber_self()->is_listing = false;
     dir->invalid |= STATX_ATIME;
     return len < 0 ? len : 0;
 }

@@ -234,6 +234,8 @@ static void only_one_listing_completes_the_cache(void **state)
     assert_true(inode.has_partial_listing);
     assert_int_equal(inode.completer, READER);
     STEP(INODE_LISTING_MISSED);
+    STEP(INODE_LISTED, .thread = READER, .is_last = true, .is_error = true);
+    assert_true(inode.has_partial_listing);
     STEP(INODE_LISTED, .thread = WRITER, .is_last = true);
     assert_false(inode.has_partial_listing);
 }

@@ -509,10 +509,10 @@ static void running_thread_gains_cpu_time(void **state)
 {
     (void)state;
     uint64_t first, ticks;
-    assert_false(proc_stat_is_runnable(0, &first));
-    assert_true(proc_stat_is_runnable(getpid(), &first));
+    assert_int_equal(proc_stat_read(0, &first), 0);
+    assert_int_equal(proc_stat_read(getpid(), &first), 'R');
     do
-        assert_true(proc_stat_is_runnable(getpid(), &ticks));
+        assert_int_equal(proc_stat_read(getpid(), &ticks), 'R');
     while (ticks == first);
     assert_true(ticks > first);
 }
