@@ -8,8 +8,9 @@
 #include <sys/param.h>
 
 enum {
-    BLOCKED_MS_MAX = 3000, /* longer than a failover */
-    ROUNDING_MS = 20,      /* the kernel counts timeouts in jiffies */
+    POLL_MS = 5,
+    WAIT_MS_MAX = 3000, /* longer than a failover */
+    ROUNDING_MS = 20,   /* the kernel counts timeouts in jiffies */
 };
 
 struct timed_reply {
@@ -17,7 +18,6 @@ struct timed_reply {
     bool is_unleased;
     uint64_t dir;
     int64_t timeout_ms;
-    int64_t blocked_ms;  /* since when the thread has been in the state D, or 0 */
     uint64_t goal_ticks; /* the CPU time at which the thread has applied the reply; 0 before the first poll */
 };
 
@@ -71,8 +71,6 @@ static bool is_stalled(struct timed_reply *reply)
     char state = proc_stat_read(reply->thread, &ticks);
     if (state != 'R' && state != 'D')
         return false;
-    if (state == 'R' || !reply->blocked_ms)
-        reply->blocked_ms = state == 'D' ? clock_now_ms() : 0;
     if (!reply->goal_ticks)
         reply->goal_ticks = ticks + PROC_STAT_PROGRESS_TICKS;
     return ticks < reply->goal_ticks;
@@ -80,6 +78,7 @@ static bool is_stalled(struct timed_reply *reply)
 
 void late_timeouts_poll(struct fs *fs)
 {
+    state_of(fs)->polled_ms = clock_now_ms();
     for (size_t i = count_replies(fs); i--;)
         if (!is_stalled(reply_at(fs, i)))
             remove_reply(fs, i);
@@ -101,25 +100,18 @@ bool late_timeouts_has_stalled(const struct fs *fs, uint64_t dir)
     return false;
 }
 
-static bool has_long_blocked(const struct fs *fs)
-{
-    for (size_t i = count_replies(fs); i--;)
-        if (reply_at(fs, i)->blocked_ms && clock_now_ms() - reply_at(fs, i)->blocked_ms >= BLOCKED_MS_MAX)
-            return true;
-    return false;
-}
-
 /* While the cache lease is suspended, only the root stops waiting for it, and no reply has a timeout. */
 bool late_timeouts_must_wait(struct fs *fs, uint64_t id, int64_t since_ms)
 {
     bool is_suspended = id == ROOT_ID && fs->lease.is_held && since_ms >= fs->lease.end_ms;
     if (!is_suspended && !late_timeouts_has_stalled(fs, id))
         return false;
-    late_timeouts_poll(fs);
+    if (clock_now_ms() - state_of(fs)->polled_ms >= POLL_MS)
+        late_timeouts_poll(fs);
     bool must_wait = is_suspended ? count_replies(fs) || clock_now_ms() < state_of(fs)->end_ms
                                   : late_timeouts_has_stalled(fs, id) && !unleased_names_can_verify(fs);
-    if (must_wait && has_long_blocked(fs)) {
-        unleased_names_abort(fs, "the server is unreachable, and a thread stays blocked after its lookup");
+    if (must_wait && count_replies(fs) && clock_now_ms() - since_ms >= WAIT_MS_MAX) {
+        unleased_names_abort(fs, "the server is unreachable, and a thread is stalled after its lookup");
         state_of(fs)->replies.len = 0;
     }
     return must_wait;

@@ -21,6 +21,7 @@ struct fs_call;
 struct late_timeouts {
     struct buf replies; /* an array of struct timed_reply, at most one for each thread */
     int64_t end_ms;     /* when the timeouts of all other replies have passed, on clock_now_ms */
+    int64_t polled_ms;
 };
 
 void late_timeouts_close(struct fs *fs);

@@ -91,11 +91,13 @@ static bool has_hidden_reply(const struct fs *fs, uint64_t id)
     return dentries_visit_aliases(&state_of(fs)->hidden, id, skip_name, NULL) > 0;
 }
 
-/* Returns false if the directory has too many records, or memory runs out. */
+/* Returns false if the directory has too many records, the file has several names to verify, or memory runs out. */
 static bool record_hidden(struct dentries *hidden, uint64_t dir, const struct kv_attr *attr)
 {
     struct bytes key = bytes_make(&attr->id, sizeof attr->id);
     size_t limit = S_ISDIR(attr->mode) ? 2 * REVALIDATIONS_HIDDEN_MAX : REVALIDATIONS_HIDDEN_MAX;
+    if (!S_ISDIR(attr->mode) && attr->nlink > 1)
+        return false;
     if (!dentries_find(hidden, dir, key) && dentries_visit_children(hidden, dir, skip_name, NULL) < limit)
         dentries_set(hidden, dir, key, attr->id);
     return dentries_find(hidden, dir, key) != 0;

@@ -199,9 +199,9 @@ int fs_entry(struct fs_call *call, const struct kv_attr *stored, struct kernel_e
     };
     ret_entry->attr_timeout_s = limit_lazy(fs, &call->sent, attr, ret_entry->attr_timeout_s);
     ret_entry->attr_timeout_s = limit_attr_timeout(fs, attr, ret_entry->attr_timeout_s);
+    ret_entry->entry_timeout_s = late_timeouts_record(call, parent_of(call), ret_entry->entry_timeout_s);
     if (call->req->opcode == FUSE_LOOKUP)
         ret_entry->entry_timeout_s = revalidations_on_lookup(call, attr, ret_entry->entry_timeout_s);
-    ret_entry->entry_timeout_s = late_timeouts_record(call, parent_of(call), ret_entry->entry_timeout_s);
     return 0;
 }
 
