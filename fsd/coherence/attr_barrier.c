@@ -500,7 +500,8 @@ static void record_resize(struct attr_repair *repair, const struct stat *cached)
 {
     const struct inode_state *state = attr_barrier_state(repair->barrier, repair->worker.id);
     uint64_t size = (uint64_t)repair->sent_size, page_bytes = (uint64_t)getpagesize();
-    bool is_own = state->reply != REPLY_APPLIED && state->reply_bytes == size && cached->st_size < repair->sent_size;
+    bool is_own = state->reply != REPLY_APPLIED && state->reply != REPLY_OVERTAKEN && state->reply_bytes == size &&
+                  cached->st_size < repair->sent_size;
     repair->previous_size = -1;
     if (may_zero(repair, repair->worker.id) && !is_own &&
         recent_resizes_add(&repair->barrier->resizes, repair->worker.id, size, roundup(size, page_bytes)))

@@ -97,7 +97,8 @@ void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struc
     *recalls = (struct recalls){.fs = fs, .notifier = notifier, .acknowledge = on_done, .user = user};
     uv_timer_init(loop, &recalls->timer);
     uv_timer_init(loop, &recalls->expire_timer);
-    recalls->timer.data = recalls->expire_timer.data = recalls;
+    uv_timer_init(loop, &recalls->retry_timer);
+    recalls->timer.data = recalls->retry_timer.data = recalls->expire_timer.data = recalls;
     overlay_init(&recalls->overlay, loop, fs, end_epochs, recalls);
 }
 
@@ -118,9 +119,11 @@ void recalls_close(struct recalls *recalls)
     acknowledge(recalls);
     buf_close(&recalls->ids);
     buf_close(&recalls->dirs);
+    buf_close(&recalls->unexpired);
     overlay_close(&recalls->overlay);
     uv_close((uv_handle_t *)&recalls->timer, NULL);
     uv_close((uv_handle_t *)&recalls->expire_timer, NULL);
+    uv_close((uv_handle_t *)&recalls->retry_timer, NULL);
 }
 
 static bool expire_pending_attrs(struct recalls *recalls)
@@ -143,6 +146,27 @@ static void expire_pending(struct recalls *recalls, const char *cause)
     recalls->stuck++;
 }
 
+static void on_retry_timer(uv_timer_t *timer)
+{
+    struct recalls *recalls = timer->data;
+    uint64_t *ids = (void *)recalls->unexpired.data;
+    size_t kept = 0;
+    for (size_t i = 0; i < recalls->unexpired.len / sizeof *ids; i++)
+        if (!expire_attrs(recalls->fs, ids[i]))
+            ids[kept++] = ids[i];
+    recalls->unexpired.len = kept * sizeof *ids;
+    if (kept)
+        uv_timer_start(timer, on_retry_timer, 1, 0);
+}
+
+/* The notifier retries too, but may wait for a directory's lock until after the reconnect. */
+static void expire_when_created(struct recalls *recalls, uint64_t id)
+{
+    notifier_inode(recalls->notifier, id, false);
+    if (buf_append(&recalls->unexpired, &id, sizeof id) == 0)
+        uv_timer_start(&recalls->retry_timer, on_retry_timer, 1, 0);
+}
+
 static void expire_all(struct recalls *recalls)
 {
     struct fs *fs = recalls->fs;
@@ -152,9 +176,10 @@ static void expire_all(struct recalls *recalls)
     if (recalls->uses_epochs)
         unleased_names_mark_all(fs);
     expire_attrs(fs, FUSE_ROOT_ID);
+    recalls->unexpired.len = 0;
     for (size_t i = 0; i < fs->inodes.capacity; i++)
         if (fs->inodes.entries[i].id && !expire_attrs(fs, fs->inodes.entries[i].id))
-            notifier_inode(recalls->notifier, fs->inodes.entries[i].id, false); /* retries until the inode exists */
+            expire_when_created(recalls, fs->inodes.entries[i].id);
 }
 
 static void on_expire_timer(uv_timer_t *timer) { expire_all(timer->data); }

@@ -67,6 +67,8 @@ struct recalls {
     void *user;
     uv_timer_t timer;        /* runs while notifications are pending */
     uv_timer_t expire_timer; /* coalesces the calls of recalls_expire_soon */
+    struct buf unexpired;    /* the ids of inodes that the kernel was still creating when the leases ended */
+    uv_timer_t retry_timer;  /* runs while there are any */
     bool has_leases;         /* the server has granted leases */
     bool started;            /* the notifier is running */
     uint64_t recall_seq;     /* the recall to acknowledge when the notifier has drained, or 0 */

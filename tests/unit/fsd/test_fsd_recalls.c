@@ -531,6 +531,26 @@ static void top_directory_with_long_names_stays_unleased_until_they_are_expired(
     assert_false(unleased_names_has(&fs, 1));
 }
 
+static unsigned missing_attempts;
+
+/* The kernel creates inode 7 only after two attempts to invalidate it. */
+static int send_to_slow_kernel(struct kernel_conn *sender, const struct iovec *iov, int count)
+{
+    (void)sender, (void)count;
+    bool is_inode = ((const struct fuse_out_header *)iov[0].iov_base)->error == FUSE_NOTIFY_INVAL_INODE;
+    return is_inode && *(const uint64_t *)iov[1].iov_base == ino_of_id(7) && ++missing_attempts < 3 ? -ENOENT : 0;
+}
+
+static void inode_that_appears_after_a_disconnect_expires_without_the_notifier(void **state)
+{
+    (void)state;
+    send_lookup(7, "file");
+    fs.conn->send = send_to_slow_kernel;
+    recalls_set_leased(&recalls, false);
+    loop_until(&loop, missing_attempts == 3);
+    assert_int_equal(recalls.unexpired.len, 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -563,6 +583,7 @@ int main(void)
         TEST_RECALL(changed_revalidated_name_blocks_until_it_is_unhashed),
         TEST_RECALL(hidden_revalidations_are_limited_until_an_inode_is_forgotten),
         TEST_RECALL(running_thread_gains_cpu_time),
+        TEST_RECALL(inode_that_appears_after_a_disconnect_expires_without_the_notifier),
     };
     return cmocka_run_group_tests_name("fsd_recalls", tests, NULL, NULL);
 }
