@@ -18,6 +18,15 @@ static bool is_reply_harmless(const struct inode_state *state, const struct attr
     return (state->reply_bytes - 1) / page_bytes <= MAX(read->attr.size, read->read_start) / page_bytes;
 }
 
+/* Such a writer sleeps although it has not applied its reply. */
+static bool is_reply_withheld(const struct attr_barrier *barrier, uint64_t id, pid_t writer)
+{
+    for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
+        if (wait->attr.id == id && is_drop(wait) && wait->req && wait->req->caller.pid == writer)
+            return true;
+    return false;
+}
+
 /* A READ waits for the inode's lock, whose holder may be waiting for the READ's page. */
 static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *read)
 {
@@ -32,7 +41,8 @@ static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *
         age_ms(barrier, read) < (writer == 'R' || writer < 0 ? PREEMPTION_MS : ATTR_BARRIER_OPTIONAL_MS))
         return;
     read->blocks_write = (writer == 'D' || writer < 0) && !state->reply_sets_size;
-    if ((writer != 'D' && writer > 0) || is_reply_harmless(state, read))
+    bool is_applied = writer != 'D' && writer > 0 && !is_reply_withheld(barrier, read->attr.id, (pid_t)state->writer);
+    if (is_applied || is_reply_harmless(state, read))
         read->parts = INODE_SIZE;
     else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
              (uint64_t)cached.st_size == state->reply_bytes)

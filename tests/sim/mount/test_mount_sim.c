@@ -94,10 +94,11 @@ static void embedded_mapping_gets_no_kept_data(void **state)
         expect_coherence((struct mount_options){seeds[i], WORKLOAD_MAPPINGS, .setting = SETTING_EMBEDDED});
 }
 
-static void resize_to_the_end_of_an_overtaken_write_zeroes_no_write(void **state)
+static void overtaken_write_causes_no_null_bytes(void **state)
 {
     (void)state;
     expect_coherence((struct mount_options){92401260, WORKLOAD_SLOW_WRITE, .setting = SETTING_ROOT});
+    expect_coherence((struct mount_options){83001279, WORKLOAD_SLOW_WRITE, .setting = SETTING_EMBEDDED_USER});
 }
 
 static void seed_repeats_its_run(void **state)
@@ -137,7 +138,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_workload_is_coherent),
         cmocka_unit_test(embedded_mapping_gets_no_kept_data),
-        cmocka_unit_test(resize_to_the_end_of_an_overtaken_write_zeroes_no_write),
+        cmocka_unit_test(overtaken_write_causes_no_null_bytes),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
     };
