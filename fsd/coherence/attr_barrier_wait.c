@@ -18,11 +18,12 @@ static bool is_reply_harmless(const struct inode_state *state, const struct attr
     return (state->reply_bytes - 1) / page_bytes <= MAX(read->attr.size, read->read_start) / page_bytes;
 }
 
-/* Such a writer sleeps although it has not applied its reply. */
+/* Returns whether the writer sleeps only because its reply still waits at the barrier. */
 static bool is_reply_withheld(const struct attr_barrier *barrier, uint64_t id, pid_t writer)
 {
     for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
-        if (wait->attr.id == id && is_drop(wait) && wait->req && wait->req->caller.pid == writer)
+        if (wait->attr.id == id && wait->req && wait->req->caller.pid == writer &&
+            (wait->req->opcode == FUSE_WRITE || wait->req->opcode == FUSE_SETATTR))
             return true;
     return false;
 }

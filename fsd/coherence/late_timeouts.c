@@ -113,6 +113,7 @@ bool late_timeouts_must_wait(struct fs *fs, uint64_t id, int64_t since_ms)
     if (must_wait && count_replies(fs) && clock_now_ms() - since_ms >= WAIT_MS_MAX) {
         unleased_names_abort(fs, "the server is unreachable, and a thread is stalled after its lookup");
         state_of(fs)->replies.len = 0;
+        state_of(fs)->end_ms = 0;
     }
     return must_wait;
 }

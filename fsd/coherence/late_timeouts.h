@@ -5,7 +5,7 @@
  * reply, and counts the timeout from when it sees that the thread has run. Until then the thread is stalled, and path
  * walks in the directory wait if there is an outage.
  *
- * A thread that is blocked in the kernel may wait for the end of the outage. That must not block .kvfs and the
+ * A blocked or starved thread may stay so until the end of the outage. That must not block .kvfs and the
  * reachable shards, so an epoch ends the wait after a few seconds. A hidden thread cannot be observed, and gets no
  * timeout.
  */

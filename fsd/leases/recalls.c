@@ -13,6 +13,8 @@
 #include <sys/param.h>
 #include <xxhash.h>
 
+enum { RETRY_MS_FIRST = 1, RETRY_MS_MAX = 100 }; /* the retries end when the kernel creates or forgets the inode */
+
 struct pending_dir {
     uint64_t id;
     uint64_t seq; /* the notification after which none of its recalled dentries is valid */
@@ -155,8 +157,9 @@ static void on_retry_timer(uv_timer_t *timer)
         if (!expire_attrs(recalls->fs, ids[i]))
             ids[kept++] = ids[i];
     recalls->unexpired.len = kept * sizeof *ids;
-    if (kept)
-        uv_timer_start(timer, on_retry_timer, 1, 0);
+    uv_timer_set_repeat(timer, MIN(uv_timer_get_repeat(timer) + 1, RETRY_MS_MAX));
+    if (!kept)
+        uv_timer_stop(timer);
 }
 
 /* The notifier retries too, but may wait for a directory's lock until after the reconnect. */
@@ -164,7 +167,7 @@ static void expire_when_created(struct recalls *recalls, uint64_t id)
 {
     notifier_inode(recalls->notifier, id, false);
     if (buf_append(&recalls->unexpired, &id, sizeof id) == 0)
-        uv_timer_start(&recalls->retry_timer, on_retry_timer, 1, 0);
+        uv_timer_start(&recalls->retry_timer, on_retry_timer, RETRY_MS_FIRST, RETRY_MS_FIRST);
 }
 
 static void expire_all(struct recalls *recalls)
