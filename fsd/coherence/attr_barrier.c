@@ -495,7 +495,8 @@ static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, 
     return false;
 }
 
-/* The kernel discards the size to which a local write is extending the file. After another client's write, an equal size is a coincidence. */
+/* The kernel discards the size to which a local write is extending the file. After another client's write, an equal
+ * size is a coincidence. */
 static void record_resize(struct attr_repair *repair, const struct stat *cached)
 {
     const struct inode_state *state = attr_barrier_state(repair->barrier, repair->worker.id);
